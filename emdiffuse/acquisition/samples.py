@@ -36,6 +36,7 @@ STREAKY = Degrade(dataset="sample", noise=Noise(gaussian=0.12, correlation=0.8))
 """A detector that lags behind the scan, whose noise the shipped denoiser does not know."""
 COARSE = Degrade(dataset="sample", bin=2, noise=Noise(electrons=800, gaussian=0.01))
 SECTIONING = Disturbances(noise=0.025, correlation=0.3, flicker=0.015, contrast=0.04, warp=0.5)
+BLOCK_FACE = SECTIONING.but(warp=0)
 FACTOR = 6
 """Anisotropy factor of the thick slices."""
 BLOCK_FACTOR, BLURRED_SLICE, DEFOCUS = 4, 9, 3.0
@@ -110,12 +111,12 @@ def _volumes() -> Iterator[tuple[str, Sample]]:
     yield "fib.tif", first
     other = isotropic_volume(2)
     yield "fib_other.tif", other
-    sections = _sectioned(first.values)
+    sections = _sectioned(first.values, FACTOR, SECTIONING)
     yield "sbf.tif", sections
     shifts = np.random.default_rng(0).normal(0, 4, (len(sections.values), 2))
     shifted = [ndimage.shift(*both, mode="mirror") for both in zip(sections.values, shifts, strict=True)]
     yield "stack.tif", Sample(np.stack(shifted), spacing=sections.spacing)
-    block = _sectioned(other.values, BLOCK_FACTOR, blurred=BLURRED_SLICE)
+    block = _sectioned(other.values, BLOCK_FACTOR, BLOCK_FACE, blurred=BLURRED_SLICE)
     for z, image in enumerate(block.values):
         yield f"block/{z:02}.tif", Sample(image)
 
@@ -154,12 +155,12 @@ def _scanned(image: Image, settings: Degrade, seed: int) -> Image:
     return degraded(image, settings, Scaling(np.array(0.0), np.array(255.0)), seed)
 
 
-def _sectioned(volume: Image, factor: int = FACTOR, blurred: int | None = None) -> Sample:
+def _sectioned(volume: Image, factor: int, disturbances: Disturbances, blurred: int | None = None) -> Sample:
     """Return an isotropic volume as thick, noisy and imperfect slices, like those of SBF-SEM."""
     slabs = volume[: len(volume) // factor * factor].reshape(-1, factor, *volume.shape[1:]).mean(1)
     if blurred is not None:
         slabs[blurred] = ndimage.gaussian_filter(slabs[blurred], DEFOCUS)
-    slices = np.stack([disturbed_slice(slab, SECTIONING, 255, z) for z, slab in enumerate(slabs)])
+    slices = np.stack([disturbed_slice(slab, disturbances, 255, z) for z, slab in enumerate(slabs)])
     return Sample(cast_to(slices, volume.dtype), spacing=factor * VOXEL_SIZE)
 
 

@@ -5,7 +5,10 @@ import re
 import subprocess
 import sys
 
+import pytest
 import yaml
+from blank_figures import BLANK
+from browsing import browsed
 from helpers import ROOT
 from small_project import Project
 
@@ -31,16 +34,25 @@ def psnr_by_method(table):
     return {row["method"]: float(row["mean"]) for row in rows if row["measure"] == "psnr"}
 
 
-def test_demo_finds_the_blurred_slice_and_its_training_pays(tmp_path, samples, commands):
-    output = run_on_samples("config.yaml", tmp_path, samples, commands)
+@pytest.mark.browser
+def test_demo_finds_the_blurred_slice_and_shows_each_task_with_its_gain(tmp_path, samples, commands):
+    with_figures = {name: value for name, value in commands.items() if name != BLANK}
+    output = run_on_samples("config.yaml", tmp_path, samples, with_figures)
     (finding,) = re.findall(r"(?m)^  (?:block|sections): .*", output)
     assert "09.tif" in finding and "out of focus" in finding
-    tuned = psnr_by_method(tmp_path / "results/evaluation/islet_noisy/tuned.csv")
+    tuned = psnr_by_method(tmp_path / "results/evaluation/islet_noisy/streak_denoiser.csv")
     shipped = psnr_by_method(tmp_path / "results/evaluation/islet_noisy/emdiffuse-n.csv")
     assert tuned["restored"] > max(shipped.values()) + 0.3
     assert (tmp_path / "results/exported/block.tif").is_file()
+    rows = csv.DictReader((tmp_path / "results/report.csv").read_text(encoding="utf-8").splitlines())
+    assert [row["verdict"].split()[0] for row in rows if row["verdict"]] == 5 * ["Better"]
+    with browsed(tmp_path / "results/report.html", 1280) as page:
+        assert page.get_by_alt_text("islet_noisy: Diffusion sample").bounding_box()["y"] < 500
+        side_view = page.locator("#stack-1 .whole-stack").last.bounding_box()
+        assert side_view["width"] / side_view["height"] == pytest.approx(184 / 60, rel=0.02)
 
 
+@pytest.mark.exhaustive  # the demo has three of the tasks, and `test_adapt` the fourth
 def test_all_four_tasks_beat_a_classical_method(tmp_path, samples, commands):
     run_on_samples("four-tasks.yaml", tmp_path, samples, commands)
     tables = list(tmp_path.glob("results/evaluation/*/*.csv"))
