@@ -89,11 +89,11 @@ define beside
 endef
 
 test: env bytecode  ## Style, types and the quick tests.
-	$(call beside,$(MAKE) --no-print-directory lint,$(PYTEST) $(IN_PARALLEL) -n $(CORES) -m "not slow")
+	$(call beside,$(MAKE) --no-print-directory lint,$(PYTEST) $(IN_PARALLEL) -n $(CORES) -m "not slow" --junitxml build/quick.xml)
 
 # Many slow tests wait for others, hence a process more than cores. The cluster tests mostly wait, and run beside the rest.
 test-slow: env bytecode  ## The tests that `make test` leaves out.
-	$(call beside,$(PYTEST) tests/cluster,nice env $(PYTEST) $(IN_PARALLEL) -n $$(($(CORES) + 1)) -m slow)
+	$(call beside,$(PYTEST) tests/cluster,nice env $(PYTEST) $(IN_PARALLEL) -n $$(($(CORES) + 1)) -m slow --junitxml build/slow.xml)
 
 test-all: PYTEST_FLAGS += --exhaustive
 test-all: test test-slow  ## Both, with every case of the expensive sets.

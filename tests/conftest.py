@@ -22,6 +22,7 @@ import pytest
 import simulated
 import tifffile
 import torch
+from blank_figures import BLANK, render_only_if_wanted
 from forking import forked_commands
 from helpers import made_once, raw_file, write_volume
 from learning import model_settings
@@ -33,6 +34,8 @@ from emdiffuse.models.description import Description
 from emdiffuse.models.networks.weights import save_model
 from emdiffuse.patches.cut import cut_patches
 
+os.environ[BLANK] = "1"
+render_only_if_wanted()
 hypothesis.settings.register_profile("seeded", derandomize=True, deadline=None, database=None)
 hypothesis.settings.load_profile("seeded")
 
@@ -60,6 +63,16 @@ def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.Tes
     sections = [[part.encode("utf-8", "backslashreplace").decode() for part in s] for s in report.sections]
     report.sections = [tuple(section) for section in sections]
     return report
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_call(item: pytest.Item) -> Generator[None, None, None]:
+    """Record the CPU seconds of each test, without its fixtures and forked commands."""
+    before = sum(os.times()[:4])
+    try:
+        return (yield)
+    finally:
+        item.user_properties.append(("cpu", round(sum(os.times()[:4]) - before, 2)))
 
 
 QUICK = (
@@ -110,6 +123,12 @@ def commands(_temporary_folder: None, tmp_path_factory: pytest.TempPathFactory) 
     """The environment in which `emdiffuse` and `snakemake` start instantly, as forks of one process."""
     with forked_commands(tmp_path_factory.mktemp("commands")) as environment:
         yield environment
+
+
+@pytest.fixture
+def figures(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Render matplotlib's figures, which other tests leave blank."""
+    monkeypatch.delenv(BLANK)
 
 
 @pytest.fixture(scope="session")

@@ -20,4 +20,4 @@ def wait(widget, until, seconds=300):
     while not until():
         assert time.monotonic() < end, f"napari did not come to that: {widget.state.text()}"
         QApplication.processEvents()
-        time.sleep(0.01)
+        time.sleep(0.1)  # each round may redraw the window, on the CPU

@@ -119,6 +119,7 @@ def _warm_up() -> None:
     """Fill the caches that every fork would otherwise fill again; at toy size they dominate a job."""
     import snakemake.cli
     import typer.main
+    from blank_figures import render_only_if_wanted
     from matplotlib.figure import Figure
 
     from emdiffuse.cli import app
@@ -134,6 +135,7 @@ def _warm_up() -> None:
     figure = Figure()
     figure.subplots().imshow([[0]])
     figure.savefig(io.BytesIO())
+    render_only_if_wanted()
 
 
 def _answer(connection: socket.socket) -> None:

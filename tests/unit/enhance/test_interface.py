@@ -291,6 +291,7 @@ def test_restoration_is_saved_and_not_computed_twice(specimen, small_model, tmp_
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("figures")
 def test_notebook_shows_scan_and_result(specimen, small_model, tmp_path, monkeypatch):
     """The preview computes only the central tile."""
     from emdiffuse.restoration.running.inference import Inference

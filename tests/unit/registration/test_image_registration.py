@@ -170,6 +170,7 @@ def test_unregistrable_pair_is_refused_with_its_reason(scans, specimen, flow):
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("figures")
 def test_bad_pairs_are_named_and_the_rest_is_registered(scans, specimen, tmp_path):
     clean, noisy = (uint8(image)[:256, :256] for image in scans)
     shifted = uint8(warp(scans[1], identity((256, 256)) + np.array([5.3, 3.6], np.float32)[:, None, None]))
@@ -253,6 +254,7 @@ def test_dataset_without_an_aligned_pair_is_refused(specimen, tmp_path):
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("figures")
 def test_one_pair_is_aligned_without_a_workflow(scans, tmp_path):
     clean = uint8(scans[0])[:256, :288]
     tifffile.imwrite(tmp_path / "clean.tif", clean)

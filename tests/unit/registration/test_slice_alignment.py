@@ -61,6 +61,7 @@ def test_aligned_stack_of_few_slices_stays_as_it_is(specimen, tmp_path, count):
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("figures")
 def test_align_detects_reports_and_corrects_transforms(tmp_path, jumping):
     values, truth = jumping
     path = saved(tmp_path / "stack.tif", values)
