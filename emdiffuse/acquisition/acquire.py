@@ -205,12 +205,15 @@ def convert(
         require_own_folder(out)
         array = shared_array(store.path / "0", slices.shape, slices.dtype, store.journal)
         threads = workers or default_workers()
-        facts, corrections = _convert(slices, array, conversion, name, files, store.journal, threads)
+        is_stack = bool(consecutive or conversion.aligned_by or not conversion.images)
+        has_record = is_stack and not conversion.is_aligned_later
+        journal = store.journal
+        facts, corrections = _convert(slices, array, conversion, name, files, journal, threads, has_record)
         if share is None:
             provenance = made_by("acquire", name, settings | corrections, raw(facts.sources))
             facts = facts.but(made=provenance, survey=survey)
-            if consecutive or conversion.aligned_by or not conversion.images:
-                facts = examined(Volume(store.path, array, size, facts), slices, reading.crop)
+            if is_stack:
+                facts = examined(Volume(store.path, array, size, facts), slices, has_record)
             if slices.archived:  # only the earlier pictures show their findings as they were measured
                 pictures = load_arrays(store.path / PICTURES) | load_arrays(out / PICTURES)
                 save_arrays(store.path / PICTURES, pictures)
@@ -237,6 +240,7 @@ def _convert(
     files: Callable[[], tuple[SourceFile, ...]],
     journal: Journal,
     threads: int,
+    has_record: bool,
 ) -> tuple[VolumeFacts, dict[str, Any]]:
     """Copy a source into an array; return its facts, and the corrections to record in the provenance."""
     images = conversion.images
@@ -266,8 +270,8 @@ def _convert(
         missing = untrusted_slices(corrected, doubtful)
         findings += doubtful_findings(corrected, doubtful)
         fill_untrusted(array, missing, journal)
-    record = StoredRecord(array, source.valid, missing, statistics.digests)
-    if source.shape[0] > 1:  # nothing reads that of a single image
+    if has_record:
+        record = StoredRecord(array, source.valid, missing, statistics.digests)
         record.write(f"acquire {name}: noise and sharpness", journal, threads)
     if rescaled := [] if images else statistics.locally_changed(missing):
         message = "%s: a part of the field is much darker or brighter in %s, so the neighbours set the scale"

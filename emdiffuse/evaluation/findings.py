@@ -45,6 +45,9 @@ def findings_of(results: Path, dataset: str, further: Sequence[Finding] = ()) ->
     facts = acquisition_facts(results, dataset)
     if facts is None:
         return []
+    registered = stored_facts(results, layout.registered(results, dataset))
+    if registered and registered.made and facts.made in registered.made.inputs:
+        facts = facts.but(findings=registered.findings)  # with those of the record of the aligned slices
     findings = [*(facts.findings or _recorded_corrections(facts)), *further]
     explained = slices_of(finding for finding in findings if finding.action == "left out")
     findings += findings_for("missing", set(facts.missing) - explained, "left out")

@@ -24,6 +24,8 @@ MAX_REMAP_SIDE = 2**15 - 2
 """Largest side of an image that OpenCV can warp, in pixels."""
 TILE = 2**12
 """Side of the tiles in which larger images are warped."""
+STEPS = cv2.INTER_TAB_SIZE
+"""Positions between two pixels that `resample` tells apart."""
 TAPS = 4
 """Upper bound on the radius of the interpolation kernel, in pixels."""
 CLIP = 3.0
@@ -93,6 +95,25 @@ def resample(image: NDArray[np.generic], positions: Map, kernel: int = cv2.INTER
     """Sample an image at `positions` (2, y, x); the Lanczos kernel keeps most of its noise."""
     values, y, x = (np.ascontiguousarray(part, np.float32) for part in (image, *positions))
     return np.asarray(cv2.remap(values, x, y, kernel, borderMode=cv2.BORDER_REPLICATE), np.float32)
+
+
+def shifted(image: NDArray[np.generic], first: NDArray[np.float64], shape: Sequence[int]) -> Image:
+    """Return `resample` at the pixels of a `shape` that begins at the position `first` (y, x).
+
+    Two filters take a fifth of the time. Those of OpenCV round differently at the ends of a row, so that a
+    region would differ from the whole.
+    """
+    taps = np.arange(2 * TAPS)
+    values = image.astype(np.float32)
+    for start, length in zip(first, shape, strict=True):
+        whole, fraction = divmod(start, 1)
+        weights = resample(np.eye(2 * TAPS), np.stack(np.meshgrid(TAPS - 1 + fraction, taps)))
+        rows = values.take(np.arange(1 - TAPS, length + TAPS) + int(whole), 0, mode="clip")
+        values = np.zeros_like(rows[:length])
+        for tap in np.flatnonzero(weights):
+            values += weights[tap] * rows[tap : tap + length]
+        values = np.asarray(cv2.transpose(values), np.float32)
+    return values
 
 
 def inside(positions: Map, shape: tuple[int, ...]) -> NDArray[np.bool_]:

@@ -39,6 +39,8 @@ KINDS = {
     "displaced": "not aligned with the slices nearby",
 }
 """What each kind of finding says about its slices."""
+CHANGES = ("blurred", "noisy", "brighter", "darker")
+"""Kinds that the record shows. In a stack that is aligned, they refer to the aligned slices."""
 HARMLESS = ("noisy", "brighter", "darker")
 """Kinds that leave the tissue as it is, and that a restoration allows for."""
 MAX_BRIDGED = 3

@@ -2,6 +2,7 @@
 
 * A cell depends only on its own pixels in its slice and the two adjacent ones, so a region that is measured
   on demand gets the same numbers as a whole volume.
+* A stack is measured once: by its conversion, or by its alignment if it has one. Separate images are not.
 * A stored image keeps its record in a hidden folder of its array, in *parts* that workers share. A part is
   named by a digest of all that it is computed from. It is therefore right whenever it is found, and it is
   measured when it is read if it is missing or damaged, as in the stores of earlier versions.
@@ -94,17 +95,18 @@ class StoredRecord(Record):
         self._parts: Memo[Values] = Memo(CACHED_PARTS)
 
     def write(self, label: str, journal: Journal = NO_JOURNAL, threads: int = 1) -> None:
-        """Store all parts; those that a change has left alone come from the array that this one replaces."""
+        """Store the absent parts; those that a change has left alone come from the earlier array."""
         parts = self._all_parts()
         earlier = self._array.earlier
 
         def write_parts(numbers: range) -> Iterator[None]:
             for number in numbers:
                 name = self._name(parts[number])
-                values = _load(earlier / name) if earlier else None
-                if values is None:
-                    values = self._measure_part(parts[number])
-                _save(self._array.path / name, values, journal.require_current)
+                if not (self._array.path / name).exists():
+                    values = _load(earlier / name) if earlier else None
+                    if values is None:
+                        values = self._measure_part(parts[number])
+                    _save(self._array.path / name, values, journal.require_current)
                 yield None
 
         journal.map("record", write_parts, len(parts), label, "block", threads=threads)

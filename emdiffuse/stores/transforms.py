@@ -100,6 +100,11 @@ class Transforms:
             positions = bent - bend_at(self.bends[z], self.size, positions)
         return positions
 
+    def pure_shift(self, z: int) -> NDArray[np.float64] | None:
+        """Return the shift (y, x) of a slice, unless it is also rotated, stretched or bent."""
+        is_shift = np.array_equal(self.matrices[z, :2, :2], np.eye(2)) and not self.bends[z].any()
+        return self.matrices[z, 1::-1, 2] if is_shift else None
+
     def flipped(self) -> Transforms:
         """Return the transforms of the same stack with its rows in reverse order."""
         flip = np.array([[1, 0, 0], [0, -1, self.size[0] - 1], [0, 0, 1]], np.float64)

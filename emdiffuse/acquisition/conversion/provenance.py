@@ -21,6 +21,7 @@ class Conversion:
     """How a volume or a stack of images is converted; see `acquire` for the fields.
 
     `within` is the part of a source's name that selects data inside a file; files are identified by content.
+    The record of a stack that `is_aligned_later` is left to its alignment, which changes the measures.
     """
 
     within: str = ""
@@ -35,6 +36,7 @@ class Conversion:
     invert: bool
     float32: bool
     aligned_by: str | None
+    is_aligned_later: bool = False
 
     @classmethod
     def of(cls, dataset: Dataset) -> Conversion:
@@ -53,6 +55,7 @@ class Conversion:
             invert=dataset.invert,
             float32=dataset.float32 is True,
             aligned_by=dataset.aligned_by,
+            is_aligned_later=dataset.on_canvas and not dataset.images,
         )
 
     def settings(self) -> dict[str, Any]:

@@ -25,7 +25,7 @@ from emdiffuse.evaluation.report.side_views import Plane, affordable_columns, si
 from emdiffuse.imaging.sampling import tissue_field
 from emdiffuse.registration.stacks.alignment_check import CachedVolume
 from emdiffuse.runtime.errors import DataError
-from emdiffuse.stores.findings import Finding, slices_of
+from emdiffuse.stores.findings import CHANGES, Finding, slices_of
 from emdiffuse.stores.provenance import digest
 from emdiffuse.stores.record import record_of
 from emdiffuse.stores.volume import Volume, open_volume
@@ -97,7 +97,7 @@ def _take(acquired: Volume, registered: Volume, findings: list[Finding], made: s
     curves = dict.fromkeys(MEASURES, np.full(array.shape[0], np.nan, np.float32))
     changes = []
     if is_examined or prod(array.shape) <= MAX_UNRECORDED:
-        record = record_of(acquired)
+        record = record_of(registered)
         measures = record.curves()
         curves = {name: getattr(measures, name) for name in MEASURES}
         if not is_examined:
@@ -107,7 +107,7 @@ def _take(acquired: Volume, registered: Volume, findings: list[Finding], made: s
             changes += find_changes(record, slices_of(changes))
 
     tissue = tissue_field(array, evidence.SIDE, acquired.valid)
-    of_alignment = [finding for finding in findings if finding.kind in ("displaced", "unrelated")]
+    of_alignment = [finding for finding in findings if finding.kind in ("displaced", "unrelated", *CHANGES)]
     pictures = evidence.load_arrays(acquired.path / evidence.FILE)
     pictures |= evidence.take_pictures(array, changes, tissue)
     pictures |= evidence.take_pictures(registered.array, of_alignment, tissue)

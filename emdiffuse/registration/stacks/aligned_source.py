@@ -7,7 +7,8 @@ pixels are 0, or NaN in a masked source. Labels take the value of the nearest pi
 
 from __future__ import annotations
 
-from functools import cache
+from collections.abc import Callable
+from functools import cache, partial
 from typing import Any
 
 import cv2
@@ -16,7 +17,7 @@ from numpy.typing import NDArray
 
 from emdiffuse.core.boxes import cells_in, intersect, relative_to
 from emdiffuse.imaging.fill import RUN, fill
-from emdiffuse.imaging.warping import TAPS, Map, resample, warp
+from emdiffuse.imaging.warping import STEPS, TAPS, Image, Map, resample, shifted, warp
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.canvas import EDGE_MARGIN
 from emdiffuse.readers.corrected import SourceView
@@ -29,6 +30,7 @@ TILE = 2048
 """Maximum side of a tile that is interpolated at once, in pixels."""
 NEIGHBOURS = np.ones((3, 3), np.uint8)
 LOWEST = np.finfo(np.float32).min
+Sampler = Callable[[NDArray[Any]], Image]
 
 
 class Aligned(SourceView):
@@ -81,7 +83,11 @@ class Aligned(SourceView):
             tile: NDArray[Any] = values[*np.clip(nearest, 0, np.array(values.shape)[:, None, None] - 1)]
         else:
             origins -= corner  # exact, so that the positions do not depend on the region
-            tile = resampled(values, origins)
+            lanczos: Sampler = partial(resample, positions=origins)
+            if (shift := self.transforms.pure_shift(z)) is not None:
+                first = np.rint(shift * STEPS) / STEPS + (rows.start, columns.start) - corner.ravel()
+                lanczos = partial(shifted, first=first, shape=origins.shape[1:])
+            tile = resampled(values, origins, lanczos)
         tile[unknown] = fill_value
         return tile
 
@@ -101,8 +107,8 @@ class Aligned(SourceView):
         return values, low[:, None, None].astype(np.float32)
 
 
-def resampled(values: NDArray[Any], positions: Map) -> NDArray[Any]:
-    """Sample an image at positions (2, ...) by Lanczos interpolation, in its type; whole shifts are exact.
+def resampled(values: NDArray[Any], positions: Map, lanczos: Sampler) -> NDArray[Any]:
+    """Sample an image in its type at positions (2, ...), as `lanczos` does; whole shifts are exact.
 
     Masked pixels and padding of any value do not mix with the tissue. A pixel that touches them joins them.
     """
@@ -110,10 +116,10 @@ def resampled(values: NDArray[Any], positions: Map) -> NDArray[Any]:
     padding = _padding(values)
     unknown = masked | padding
     if not unknown.any():
-        return cast_to(resample(values, positions), values.dtype)
+        return cast_to(lanczos(values), values.dtype)
     touches_unknown = _touches(unknown, positions)
-    known_weight = np.where(touches_unknown, np.float32(1), 1 - resample(unknown, positions))
-    image = resample(np.where(unknown, 0, values), positions) / known_weight
+    known_weight = np.where(touches_unknown, np.float32(1), 1 - lanczos(unknown))
+    image = lanczos(np.where(unknown, 0, values)) / known_weight
     nearby = cv2.dilate(np.where(padding, values, LOWEST).astype(np.float32), NEIGHBOURS)
     image[touches_unknown] = resample(nearby, positions, cv2.INTER_NEAREST)[touches_unknown]
     if masked.any():

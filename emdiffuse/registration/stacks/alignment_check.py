@@ -9,6 +9,7 @@ from typing import Any
 
 from numpy.typing import NDArray
 
+from emdiffuse.acquisition.defects.examination import with_changes
 from emdiffuse.acquisition.defects.repair import is_screened_in_parts
 from emdiffuse.config import Alignment
 from emdiffuse.core.boxes import Box, shape_of
@@ -162,11 +163,14 @@ def link_registered(
         for key, value in report.items()
         if key not in ("program", "dataset", "pairs", "slices", "regions", "reason")
     }
+    facts = volume.facts
+    if facts.findings is not None:  # derived volumes and those of earlier versions were never examined
+        facts = facts.but(findings=with_changes(volume, CachedVolume(volume)))
     with replaced(out, [volume.path]) as partial:
         link(volume.array.path, partial / "0")
         if memory is not None:
             memory.hand_over(partial)
         made = provenance or made_by("register", name, {}, volume.made)
-        facts = volume.facts.but(stage="register", made=made, alignment=summary)
+        facts = facts.but(stage="register", made=made, alignment=summary)
         write_image(partial, name, volume.voxel_size, facts, volume.translation)
         require_same_tissue(out, partial)

@@ -54,7 +54,7 @@ def align_volume(job: AlignmentJob, out: Path, quality: Path, figure: Path) -> N
     """Finish a job and write the volume, its quality file and a figure; an aligned one is hard-linked."""
     alignment = job.alignment()
     stack = Aligned(job.source, alignment.transforms)
-    result = job.finished(alignment) if job.path.exists() else job.volume
+    result = job.finished(alignment)
     report = report_of(result, alignment.quality or check_volume(result, job.tolerance))
     sentence = job.keep_transforms(alignment)
     is_said_already = not report["conclusive"] and alignment.notes == [TOO_SMALL] and not alignment.unrelated
@@ -198,34 +198,41 @@ class AlignmentJob:
                 f"{self.work_folder}: the transforms have not been estimated; first run this without --worker"
             )
         stack = Aligned(self.source, saved.transforms)
-        if not self.path.exists():
-            return []
-        array = Array(self.path)
-        journal = self._journal(share)
-        if array.attributes.get("hash") not in (self.provenance.hash, None):  # earlier versions had none
-            raise ReplacedError(self.path)
+        moves = self.path.exists()
+        array = Array(self.path if moves else self.volume.array.path)
         if self.memory.earlier is not None:
             array.earlier = self.memory.earlier / "0"
-        transforms = saved.transforms
-        pixels = slice_digests(self.volume)
+        journal = self._journal(share)
+        label = "measure aligned slices"
+        slices: list[SliceStatistics] = []
+        digests = slice_digests(self.volume)
+        if moves:
+            self._write_slices(stack, array, digests, journal)
+            slices, digests = measure_slices(array, self.volume.valid, label, journal, thread_count(4))
+        record = StoredRecord(array, self.volume.valid, stack.missing, digests)
+        record.write(f"{label}: noise and sharpness", journal, thread_count(4))
+        return slices
+
+    def _write_slices(self, stack: Aligned, array: Array, digests: list[str], journal: Journal) -> None:
+        """Write the aligned slices, given the digests of the unaligned ones."""
+        if array.attributes.get("hash") not in (self.provenance.hash, None):  # earlier versions had none
+            raise ReplacedError(self.path)
+        transforms = stack.transforms
 
         def inputs_of(box: Box) -> object:
-            sources = [pixels[z] for z in transforms.order[box[0]]]
+            sources = [digests[z] for z in transforms.order[box[0]]]
             # The grid of the bends depends on all slices, and matters only to those that are bent.
             bends = [bend if bend.any() else None for bend in transforms.bends[box[0]]]
             moves = (transforms.order[box[0]], transforms.matrices[box[0]], bends)
             return "aligned", box, transforms.size, array.dtype.name, stack.masked, sources, moves
 
         write_shards(array, stack.voxels.read, journal, inputs_of)
-        label = "measure aligned slices"
-        slices, digests = measure_slices(array, self.volume.valid, label, journal, thread_count(4))
-        record = StoredRecord(array, self.volume.valid, stack.missing, digests)
-        record.write(f"{label}: noise and sharpness", journal, thread_count(4))
-        return slices
 
     def finished(self, alignment: StackAlignment) -> Volume:
         """Complete the volume as `acquire` would from aligned slices, and open it."""
         slices = self.write()
+        if not slices:  # nothing moves
+            return self.volume
         missing = Aligned(self.source, alignment.transforms).missing
         ends = min(each.lowest for each in slices), max(each.highest for each in slices)
         statistics = Statistics(self.source.dtype, slices, ends)
