@@ -52,7 +52,7 @@ def findings_of(results: Path, dataset: str, further: Sequence[Finding] = ()) ->
     explained = slices_of(finding for finding in findings if finding.action == "left out")
     findings += findings_for("missing", set(facts.missing) - explained, "left out")
     quality = read_json(layout.alignment_quality(results, dataset)) or {}
-    if quality.get("conclusive"):
+    if quality.get("conclusive") or quality.get("unrelated"):
         findings = _after_alignment(findings, quality)
     findings.sort(key=lambda finding: finding.first)
     return [finding.named(partial(file_name, facts)) for finding in findings]
@@ -79,7 +79,7 @@ def _after_alignment(findings: list[Finding], quality: Mapping[str, Any]) -> lis
     findings = [each for each in findings if each.kind != "unmatched" or not matched >= set(each.slices)]
     defective = slices_of(each for each in findings if each.is_open and not each.is_lasting)
     findings += findings_for("unrelated", (z for z in unrelated if not {z, z + 1} & defective))
-    for finding in findings_for("displaced", quality.get("exceeding", ())):
+    for finding in findings_for("displaced", quality.get("exceeding", ()) if quality["conclusive"] else ()):
         if finding.is_lasting or defective.isdisjoint(finding.slices):
             findings.append(finding.but(region=_worst_region(finding, quality)))
     return findings

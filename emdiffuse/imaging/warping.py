@@ -42,11 +42,6 @@ def normalised(image: NDArray[np.floating]) -> NDArray[np.float32]:
     return np.clip((image - middle) / (CLIP * spread), -1, 1).astype(np.float32)
 
 
-def binning_for(size: tuple[int, int], longest: int, shortest: int) -> int:
-    """Return the binning that brings an image's long side down to `longest`, unless it gets too narrow."""
-    return max(min(-(-max(size) // longest), min(size) // shortest), 1)
-
-
 def identity(shape: tuple[int, ...]) -> Map:
     """Return the identity map of an image of a shape (y, x)."""
     return np.stack(np.meshgrid(*(np.arange(n, dtype=np.float32) for n in shape), indexing="ij"))
@@ -68,6 +63,15 @@ def about_centre(size: Sequence[int], linear: Matrix, shift: ArrayLike = 0.0) ->
     """Return the homography of a linear map about the centre of an image (y, x), then a shift (x, y)."""
     centre = (np.array(size[::-1]) - 1) / 2
     return np.vstack([np.column_stack([linear, centre - linear @ centre + np.asarray(shift)]), [0, 0, 1]])
+
+
+def warp_linearly(
+    image: Image, linear: Matrix, shift: ArrayLike = 0.0, kernel: int = cv2.INTER_LINEAR, beyond: float = 0.0
+) -> Image:
+    """Sample an image by the map of `about_centre`; it has the value `beyond` outside."""
+    matrix = about_centre(image.shape, linear, shift)[:2]
+    flags = kernel | cv2.WARP_INVERSE_MAP
+    return np.asarray(cv2.warpAffine(image, matrix, image.shape[::-1], flags=flags, borderValue=[beyond]))
 
 
 def warp(image: NDArray[np.floating], positions: Map, cubic: bool = True) -> Image:
@@ -131,6 +135,11 @@ def smoothed(image: NDArray[np.floating], sigma: float) -> Image:
     """Return an image (y, x) smoothed by a Gaussian, as float32."""
     values = np.ascontiguousarray(image, np.float32)
     return np.asarray(cv2.GaussianBlur(values, (0, 0), sigma, borderType=cv2.BORDER_REFLECT), np.float32)
+
+
+def gradient_of(image: Image, side: int = 3) -> Image:
+    """Return the range of the values in the square around each pixel: the morphological gradient."""
+    return np.asarray(cv2.morphologyEx(image, cv2.MORPH_GRADIENT, np.ones((side, side), np.uint8)))
 
 
 def correlation(

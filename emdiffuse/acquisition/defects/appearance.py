@@ -10,7 +10,7 @@ import numpy as np
 
 from emdiffuse.imaging.fill import fill
 from emdiffuse.imaging.morphology import Mask, coverage, dilate
-from emdiffuse.imaging.warping import Image, smoothed
+from emdiffuse.imaging.warping import Image, gradient_of, smoothed
 
 SIGMA = 1.5
 """Smoothing of the thumbnails, in their pixels."""
@@ -46,7 +46,7 @@ def appearance_of(thumbnail: Image) -> Appearance:
 def _ground(thumbnail: Image) -> Mask:
     """Return a dark or bright margin that has noise, such as the bare support beside a section."""
     image = smoothed(thumbnail, SIGMA)
-    gradient = cv2.blur(cv2.morphologyEx(image, cv2.MORPH_GRADIENT, np.ones((3, 3))), (5, 5))
+    gradient = cv2.blur(gradient_of(image), (5, 5))
     distance = np.abs(image - np.median(image[::2, ::2]))
     plain = gradient < SMOOTH * np.median(gradient[::2, ::2])
     distinct = distance > np.median(distance[::2, ::2])

@@ -16,8 +16,9 @@ import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.config.slice_numbers import runs_of
-from emdiffuse.core.boxes import shape_of
+from emdiffuse.core.boxes import intersect, shape_of
 from emdiffuse.imaging.measures import Measures
+from emdiffuse.runtime.progress import logger
 from emdiffuse.stores.cells import Record
 from emdiffuse.stores.findings import MAX_BRIDGED, Finding, Region, slices_of
 from emdiffuse.stores.record import PART
@@ -58,6 +59,8 @@ def find_changes(record: Record, explained: Collection[int] = ()) -> list[Findin
     with warnings.catch_warnings(action="ignore", category=RuntimeWarning):  # of regions without tissue
         regions = _Regions(record)
         measures = regions.measures
+        if np.isfinite(measures.sharpness).any((1, 2)).sum() < CONTEXT:
+            logger.info("the focus was not judged, because the slices are too few, too small or too noisy")
         findings = regions.findings("blurred", -np.log(measures.sharpness + 0.01), BLUR, explained)
         explained = {*explained, *slices_of(each for each in findings if each.region is None)}
         findings += regions.findings("noisy", np.log(measures.grain), NOISE, explained)
@@ -97,7 +100,7 @@ class _Regions:
 
         values[list(slices_of(findings))] = np.nan
         brief, lasting = np.zeros((2, *values.shape), np.bool_)
-        for row, column in np.ndindex(values.shape[1:]):
+        for row, column in np.argwhere(np.nanmax(values, 0) - np.nanmin(values, 0) > limits.part):
             for first, last in _raised(values[:, row, column], limits.part):
                 marked = brief if last - first < MAX_BRIDGED else lasting
                 marked[first : last + 1, row, column] = True
@@ -111,12 +114,10 @@ class _Regions:
         """Return the pixels around the largest connected group of some regions."""
         import cv2
 
-        _, groups = cv2.connectedComponents(marked.view(np.uint8))
-        largest = groups == np.bincount(np.extract(marked, groups)).argmax()
-        cells = []
-        for indices, count in zip(np.nonzero(largest), self.grid.shape, strict=True):
-            cells.append(slice(indices.min() * self.side, min((indices.max() + 1) * self.side, count)))
-        y, x = self.grid.pixels(tuple(cells))
+        groups = cv2.connectedComponentsWithStats(marked.view(np.uint8))[2][1:]
+        left, top, width, height, _ = self.side * groups[groups[:, cv2.CC_STAT_AREA].argmax()]
+        cells = (slice(top, top + height), slice(left, left + width))
+        y, x = self.grid.pixels(intersect(cells, self.grid.whole))
         return y.start, y.stop, x.start, x.stop
 
 

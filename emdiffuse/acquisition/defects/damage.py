@@ -1,12 +1,17 @@
 """Find damage that affects only one slice of a stack: folds, tears and debris.
 
-Both neighbours are laid on the slice, by the patches that also align a stack. Damage is of two kinds:
+Both neighbours are laid on the slice, by the patches that also align a stack. Damage is of three kinds:
 
 * An *unmatched* region matches neither neighbour, although these match each other there. A fold or a
   tear draws the tissue aside. Intact tissue is more like each neighbour than these are like each other.
 * A *covered* region is darker or brighter than both neighbours and than nearly all of their tissue,
   and is large or lacks detail. This finds what is too narrow for a correlation. An organelle that appears in
   only one slice is smaller and has detail, and a brighter tile still matches.
+* A *void* has no detail at all, and another brightness than the neighbours. This finds a tear or a dark fold
+  even in tissue that has the same extremes, or that is too unlike its neighbours to be matched.
+
+The first and the last slice are compared with the next two. These lie closer to each other than to that
+slice, so more evidence is needed.
 
 Intensities are in units of the tissue's contrast, and lengths in pixels of a thumbnail. Only what lies within
 the specimen in all three slices is compared.
@@ -26,7 +31,7 @@ from emdiffuse.imaging.morphology import Mask, close, dilate
 from emdiffuse.imaging.noise import TINY
 from emdiffuse.imaging.slice_matching.overlay import match_thumbnails, positions_of
 from emdiffuse.imaging.slice_matching.patches import Matches, significance_of
-from emdiffuse.imaging.warping import Image, binned, correlation, inside, smoothed, warp
+from emdiffuse.imaging.warping import Image, binned, correlation, gradient_of, inside, smoothed, warp
 
 MIN_SIDE = 48
 """Smaller images are not examined."""
@@ -40,7 +45,7 @@ RESIN_POWER = 0.02
 """Fraction of the mean power of a texture below which a window has no tissue, and counts as matched."""
 UNMATCHED, MATCHED = 0.25, 0.55
 """Fractions of the usual match in the core of an unmatched region, and at its outline."""
-MIN_AREA = 6000
+MIN_AREA = 8000
 """Smallest unmatched region. In smaller ones, intact tissue fails to match by chance."""
 MIN_LEAD, BESIDE_COVER = 15.0, 4.0
 """Lead of the neighbours' correlation over that of the slice, times the root of the area, that confirms an
@@ -56,6 +61,13 @@ MIN_EVIDENCE, LEAST_DETAIL = 800.0, 0.15
 Organelles reach 600."""
 SPECK = 1000
 """Area in unbinned pixels below which a region needs twice the evidence, as real sections have specks."""
+FLAT, MIN_VOID = 0.4, 400.0
+"""Fraction of the usual gradient below which a pixel is flat, and the smallest sum of a void's differences
+beyond `OUTLINE`. Intact tissue reaches 280."""
+FLAT_SIGMA = 2.0
+"""Smoothing of that gradient."""
+AT_END = 4.0
+"""Factor on the evidence for an unmatched or covered region in the first or the last slice."""
 OFFSET_SIGMA = 3.0
 """Smoothing of the difference from the neighbours, by which a region with texture holds together."""
 TILE_RADIUS = 10
@@ -98,15 +110,20 @@ class Layer(NamedTuple):
         return (self.image * self.contrast + self.median - other.median) / other.contrast
 
 
-def damaged_region(slices: Sequence[Appearance], binning: int, core: Box = ()) -> Mask | None:
-    """Return the mask of what is damaged in the thumbnail of the second of three slices; None if intact.
+def damaged_region(slices: Sequence[Appearance], binning: int, core: Box = (), index: int = 1) -> Mask | None:
+    """Return the mask of what is damaged in the thumbnail of one of three slices; None if it is intact.
 
     In a block of a wide slice, only regions that reach the `core` count: too little is seen of the others.
     """
+    slices = slices[index - 1], slices[index], slices[index - 2]
     tissue, outside = common_tissue(slices)
     if min(tissue.shape) < MIN_SIDE or tissue[::SAMPLE, ::SAMPLE].sum() < (MIN_SIDE / SAMPLE) ** 2:
         return None
-    layers = [Layer.of(each.image, tissue, beyond) for each, beyond in zip(slices, outside, strict=True)]
+
+    # The slices are scaled without the flat regions, so that a large void does not upset the comparison.
+    gradient = smoothed(gradient_of(slices[1].sharp), FLAT_SIGMA)
+    flat = gradient < FLAT * np.percentile(_sample(gradient, tissue), 60)
+    layers = [Layer.of(each.image, tissue & ~flat, out) for each, out in zip(slices, outside, strict=True)]
     own = layers[1]
 
     # The neighbour with the firmer match shows where the slice may be damaged.
@@ -120,14 +137,14 @@ def damaged_region(slices: Sequence[Appearance], binning: int, core: Box = ()) -
         mended = np.where(np.any(suspects, axis=0), first.image, own.image)
         matches[weaker] = match_thumbnails(mended, layers[weaker].image) or matches[weaker]
     second = layers[weaker].moved(matches[weaker])
-    triple = _Triple(own, first, second, tissue)
+    triple = _Triple(own, first, second, tissue, 1.0 if index == 1 else AT_END)
     if not triple.tissue[::SAMPLE, ::SAMPLE].any():
         return None
 
-    regions = [region for sign in (1, -1) for region in triple.covered(sign, slices[1].sharp, binning)]
+    regions = [region for sign in (1, -1) for region in triple.covered(sign, slices[1].sharp, flat, binning)]
     covered = np.any(regions, axis=0)
     for region in suspects:
-        if triple.lead(region) > (BESIDE_COVER if (region & covered).any() else MIN_LEAD):
+        if triple.lead(region) > triple.caution * (BESIDE_COVER if (region & covered).any() else MIN_LEAD):
             regions.append(region)
     regions = [region for region in regions if region[core].any()]
     if not regions:
@@ -159,10 +176,14 @@ def _unmatched(own: Layer, other: Layer, tissue: Mask) -> Iterator[Mask]:
 
 
 class _Triple:
-    """A slice with both neighbours laid on it. All three show what is `compared`."""
+    """A slice with both neighbours laid on it. All three show what is `compared`.
 
-    def __init__(self, own: Layer, first: Layer, second: Layer, tissue: Mask) -> None:
+    The `caution` multiplies the evidence that is needed.
+    """
+
+    def __init__(self, own: Layer, first: Layer, second: Layer, tissue: Mask, caution: float) -> None:
         self.own = own
+        self.caution = caution
         self.neighbours = (first, second)
         self.compared = own.shown & first.shown & second.shown
         self.tissue = tissue & self.compared
@@ -176,8 +197,8 @@ class _Triple:
         best = max(0.0, *(correlation(self.own.texture, each, region) for each in (first, second)))
         return float((between - best) * np.sqrt(region.sum())) if best < MATCHED * between else 0.0
 
-    def covered(self, sign: int, sharp: Image, binning: int) -> Iterator[Mask]:
-        """Yield the covered regions that are bright, or for a negative `sign` those that are dark."""
+    def covered(self, sign: int, sharp: Image, flat: Mask, binning: int) -> Iterator[Mask]:
+        """Yield the voids and covered regions that are bright, or for a negative `sign` the dark ones."""
         # A change of the specimen's area upsets the scales, so the measured intensities must differ too.
         image = sign * self.own.image
         scaled = [sign * each.image for each in self.neighbours]
@@ -187,7 +208,14 @@ class _Triple:
         offset = smoothed((image - between) * self.own.shown, OFFSET_SIGMA)
         allowed = self._offset_of_tiles(offset)
 
-        # The evidence lies in extreme pixels, unless a neighbour is extreme nearby too.
+        # A void is a connected flat region that differs from the mean of the neighbours.
+        flat = flat & self.compared
+        _, labels = cv2.connectedComponents(flat.view(np.uint8), connectivity=4)
+        sums = np.bincount(labels[flat], (image - between - allowed - OUTLINE)[flat])
+        for label in np.flatnonzero(sums > MIN_VOID):
+            yield dilate(labels == label, CRACK)
+
+        # The evidence for a covered region lies in extreme pixels, unless a neighbour has some nearby.
         limit = np.percentile([_sample(each, self.tissue) for each in scaled], EXTREME)
         is_extreme = (image > limit) & self.compared
         nearby = cv2.dilate(highest, np.ones((2 * MOTION + 1,) * 2, np.uint8))
@@ -197,7 +225,7 @@ class _Triple:
         excess = (image - allowed - highest) * self.own.shown
         differs = (excess > OUTLINE) | (is_extreme & (excess > FAINT))
         _, labels = cv2.connectedComponents((differs | (offset - allowed > OUTLINE)).view(np.uint8))
-        sums = np.bincount(labels[differs], evidence[differs])
+        sums = np.bincount(labels[differs], evidence[differs]) / self.caution
         for label in np.flatnonzero(sums > MIN_EVIDENCE * LEAST_DETAIL):
             region = labels == label
             extreme = region & is_extreme

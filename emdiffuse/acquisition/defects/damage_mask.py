@@ -6,16 +6,19 @@ damage. Such a mask marks most of the stack, or the same region in one slice aft
 
 from __future__ import annotations
 
+from functools import partial
 from math import prod
 
 import numpy as np
 
 from emdiffuse.acquisition.defects.local_repair import REACH
+from emdiffuse.acquisition.defects.thumbnails import READ_DEPTH, Area
 from emdiffuse.core.boxes import ceil_to, shape_of
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.labels import random_cells, stretched
 from emdiffuse.readers.reasons import warn_once
 from emdiffuse.runtime.errors import DataError
+from emdiffuse.runtime.journal import NO_JOURNAL, Journal
 from emdiffuse.runtime.mentions import announce
 
 MAX_MARKED, MAX_PERSISTENT = 0.5, 0.01
@@ -28,23 +31,36 @@ SIDE = 256
 """Side of the regions of that sample, in pixels."""
 
 
-def check_damage_mask(source: Source, mask: Source) -> list[int]:
-    """Refuse an implausible mask of a source, or state the fraction that it marks and return its slices."""
+def check_damage_mask(source: Source, mask: Source, journal: Journal = NO_JOURNAL) -> list[int]:
+    """Refuse an implausible mask of a source, or state the fraction that it marks and return its slices.
+
+    Of a large mask, only a conversion with its `journal` reads more than a sample.
+    """
     marked, persistent, exact, zs = _coverage(mask)
+    if journal.folder and not exact:
+        search = partial(_are_marked, mask)
+        by_slice = journal.map(
+            "marked", search, mask.shape[0], f"reading {mask.name}", "slice", size=READ_DEPTH
+        )
+        zs = np.flatnonzero(by_slice).tolist()
     share = f"{'' if exact else 'about '}{100 * marked:.3g} % of {source.name}"
     if marked > MAX_MARKED or persistent > max(MAX_PERSISTENT, marked / 2):
         raise DataError(
             f"{mask.name}: this mask marks {share} as damaged, which leaves too little to fill it in from; "
             "give a mask that is 0 wherever the stack is intact"
         )
-    if not marked:
+    if not zs:
         warn_once("%s: this mask marks %s; check that it is not 0 where there is damage", mask.name, share)
         return []
     announce("%s: %s is marked as damaged, and is filled in from the neighbouring slices", mask.name, share)
     if persistent:
         message = "%s: pixels stay as they are if they are also marked in the %d slices on both sides"
         warn_once(message, mask.name, REACH)
-    return sorted(zs)
+    return zs
+
+
+def _are_marked(mask: Source, zs: range) -> list[bool]:
+    return list(map(bool, Area.of(mask.valid).read(mask, zs).any((1, 2))))
 
 
 def marked_share(mask: Source, z: int) -> float:
@@ -52,7 +68,7 @@ def marked_share(mask: Source, z: int) -> float:
     return float(stretched(mask, (mask.shape[0], SIDE, SIDE)).read(z, z + 1).mean())
 
 
-def _coverage(mask: Source) -> tuple[float, float, bool, set[int]]:
+def _coverage(mask: Source) -> tuple[float, float, bool, list[int]]:
     """Return the fractions marked at all and through `RUN` slices, whether they are exact, and the slices."""
     cell = list(map(ceil_to, (RUN, SIDE, SIDE), mask.block))
     exact = prod(mask.shape) <= MAX_READ
@@ -70,4 +86,4 @@ def _coverage(mask: Source) -> tuple[float, float, bool, set[int]]:
         if z.stop - z.start >= min(RUN, mask.shape[0]):
             persistent += int(np.count_nonzero(throughout)) * (z.stop - z.start)
     total = sum(prod(shape_of(region)) for region in regions)
-    return marked / total, persistent / total, exact, zs
+    return marked / total, persistent / total, exact, sorted(zs)

@@ -8,8 +8,8 @@ lies in slices that are displaced by much of one.
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections import deque
-from collections.abc import Iterable, Iterator, Sequence
+from collections import defaultdict, deque
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from functools import partial
 from itertools import product, starmap
 from math import ceil, prod
@@ -76,20 +76,27 @@ def findings_of_damage(damage: Iterable[Damage], action: Action = "kept") -> lis
     return findings
 
 
-def damaged_thumbnails(thumbnails: Iterable[tuple[int, Image]], binning: int, core: Box = ()) -> Pieces:
-    """Return the damage in each of a series of numbered thumbnails, except the first and the last."""
+def damaged_thumbnails(
+    thumbnails: Iterable[tuple[int, Image]], ends: Collection[int], binning: int, core: Box = ()
+) -> Pieces:
+    """Return the damage in a series of numbered thumbnails; the outer ones count if they are the `ends`."""
     recent: deque[tuple[int, Appearance]] = deque(maxlen=3)
     damaged = {}
-    for z, thumbnail in thumbnails:
-        recent.append((z, appearance_of(thumbnail)))
+    for last, thumbnail in thumbnails:
+        recent.append((last, appearance_of(thumbnail)))
         numbers, appearances = zip(*recent, strict=True)
-        mask = damaged_region(appearances, binning, core) if len(recent) == 3 else None
-        if mask is not None:
-            pieces = cv2.connectedComponentsWithStats(mask.view(np.uint8))[2][1:]
-            damaged[numbers[1]] = [
-                (y, y + height, x, x + width) for x, y, width, height, _ in pieces.tolist()
-            ]
+        for index, z in enumerate(numbers if len(recent) == 3 else ()):
+            mask = damaged_region(appearances, binning, core, index) if index == 1 or z in ends else None
+            if mask is not None:
+                pieces = cv2.connectedComponentsWithStats(mask.view(np.uint8))[2][1:]
+                damaged[z] = [(y, y + height, x, x + width) for x, y, width, height, _ in pieces.tolist()]
     return damaged
+
+
+def ends_among(source: Source, zs: Iterable[int]) -> list[int]:
+    """Return those of some slices that are the first or the last one of a stack, without missing ones."""
+    first, *_, last = _present(source)
+    return [z for z in zs if z in (first, last)]
 
 
 def search_blocks(source: Source, tissue: Box, zs: range, journal: Journal | None) -> list[Damage]:
@@ -142,27 +149,27 @@ def _search(source: Source, field: Area, blocks: Sequence[Box], zs: range, journ
     bins = expand(hull(blocks), OVERLAP, field.shape)
     area = field.part(bins)
     images = dict(zip(zs, area.read(source, zs), strict=True))
-    numbers = _with_neighbours(source, zs)
+    present = _present(source)
+    numbers = present[max(bisect_left(present, zs.start) - 1, 0) : bisect_left(present, zs.stop) + 1]
     images |= {z: area.of_slice(source, z) for z in numbers if z not in zs}
     inputs = []
     for block in blocks:
         seen = expand(block, OVERLAP, field.shape)
         thumbnails = [(z, images[z][relative_to(seen, bins)]) for z in numbers]
-        inputs.append((thumbnails, field.binning, relative_to(block, seen)))
+        inputs.append((thumbnails, ends_among(source, numbers), field.binning, relative_to(block, seen)))
     return journal.recalled(("damage", inputs), lambda: list(starmap(damaged_thumbnails, inputs)))
 
 
-def _with_neighbours(source: Source, zs: range) -> list[int]:
-    """Return those of some slices that are present, and the nearest such slice on each side."""
-    present = sorted(set(range(source.shape[0])) - set(source.missing))
-    return present[max(bisect_left(present, zs.start) - 1, 0) : bisect_left(present, zs.stop) + 1]
+def _present(source: Source) -> list[int]:
+    return sorted(set(range(source.shape[0])) - set(source.missing))
 
 
 def mask_of(source: Source, damage: Damage) -> Mask | None:
     """Return the damaged bins of an area, if the source shows any."""
-    numbers = _with_neighbours(source, range(damage.z, damage.z + 1))
+    present = _present(source)
+    numbers = present[: max(present.index(damage.z) + 2, 3)][-3:]
     slices = [appearance_of(damage.area.of_slice(source, z)) for z in numbers]
-    return damaged_region(slices, damage.area.binning, damage.core)
+    return damaged_region(slices, damage.area.binning, damage.core, numbers.index(damage.z))
 
 
 class DetectedDamage:
@@ -170,15 +177,15 @@ class DetectedDamage:
 
     def __init__(self, source: Source, damage: Iterable[Damage] = ()) -> None:
         self._source = source
-        self._by_slice: dict[int, list[Damage]] = {}
+        self._by_slice: dict[int, list[Damage]] = defaultdict(list)
         for each in damage:
-            self._by_slice.setdefault(each.z, []).append(each)
+            self._by_slice[each.z].append(each)
         self._masks: Memo[Mask | None] = Memo(256)
 
     def pixels(self, z: int, box: Box) -> Mask:
         """Return the damaged pixels in a box (y, x) of a slice."""
         damaged = np.zeros(shape_of(box), np.bool_)
-        for number, damage in enumerate(self._by_slice.get(z, ())):
+        for number, damage in enumerate(self._by_slice[z]):
             area = damage.area
             if not overlaps(box, area.box):
                 continue
@@ -186,7 +193,6 @@ class DetectedDamage:
             if bins is not None:
                 part = intersect(box, area.box)
                 rows, columns = (np.r_[side] // area.binning for side in relative_to(part, area.box))
-                damaged[relative_to(part, box)] |= bins.take(rows, 0, mode="clip").take(
-                    columns, 1, mode="clip"
-                )
+                enlarged = bins.take(rows, 0, mode="clip").take(columns, 1, mode="clip")
+                damaged[relative_to(part, box)] |= enlarged
         return damaged

@@ -31,9 +31,8 @@ def with_changes(volume: Volume, source: Source) -> tuple[Finding, ...]:
     explained = slices_of(finding for finding in screened if finding.kind in ("damaged", "blank"))
     crop = volume.facts.sources[0].crop
     changes = find_changes(record_of(volume), explained)
-    changes = [
-        with_rest(each, source.shape[0], crop) for each in changes if not _is_only_motion(source, each)
-    ]
+    changes = [each for each in changes if not _is_only_motion(source, each)]
+    changes = [with_rest(each, source.shape[0], crop) for each in changes]
     warn_of(source, [finding for finding in changes if finding not in known])
 
     blurred = slices_of(finding for finding in changes if finding.kind == "blurred")

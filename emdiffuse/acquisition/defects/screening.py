@@ -20,6 +20,7 @@ from emdiffuse.acquisition.defects.damage_search import (
     Damage,
     Pieces,
     damaged_thumbnails,
+    ends_among,
     findings_of_damage,
     mask_of,
     search_blocks,
@@ -45,7 +46,7 @@ from emdiffuse.readers.base import Source
 from emdiffuse.readers.corrected import Corrected, Corrections
 from emdiffuse.runtime.journal import NO_JOURNAL, Journal, slices_per_task
 from emdiffuse.runtime.threads import in_order, thread_count
-from emdiffuse.stores.findings import Finding, findings_for
+from emdiffuse.stores.findings import findings_for
 
 MARGIN, FIELD = 12, 2048
 """Slices on each side of a part of a stack that are screened with it, and the most pixels along y and x."""
@@ -60,7 +61,7 @@ FLICKER_MULTIPLE, FLICKER_REACH = 2, 8
 EXPLAINED = 0.2
 """Fraction of a slice that a mask must mark to explain why it is unlike its neighbours."""
 Compared = tuple[float, Comparison, Pieces]
-"""The median of a slice, its comparison with the preceding ones, and any damage of the one before it."""
+"""The median of a slice, its comparison with the preceding ones, and, once in a stretch, its damage."""
 
 
 def _region_of(source: Source, bounded: bool = False) -> Area:
@@ -77,7 +78,7 @@ def screened(
 
     With `among`, the result holds only for those slices, and the caller checks the mask of damage.
     """
-    marked = [] if source.damage is None or among else check_damage_mask(source, source.damage)
+    marked = [] if source.damage is None or among else check_damage_mask(source, source.damage, journal)
     masked = tuple(findings_for("masked", marked, "filled in"))
     if source.odd_slices == "keep":
         return source if source.damage is None else Repaired(source, Corrections(findings=masked))
@@ -100,7 +101,9 @@ def _decide(
 ) -> Corrections:
     """Return the corrections of a stack, and warn about them and about what is left as it is."""
     remaining = odd if source.damage is None else _not_masked(source, source.damage, odd)
-    findings = _uncorrected(source, remaining, aligning)
+    findings = findings_of_damage(remaining.damage, "filled in" if source.repair else "kept")
+    findings += findings_for("thin cut", remaining.thin)
+    findings += findings_for("unmatched", () if aligning else remaining.unmatched)
     repaired = odd.damaged if source.repair else ()
     missing = tuple(sorted(set(chain(*remaining.unusable.values()))))
     usable = {z: median for z, median in medians.items() if z not in missing}
@@ -143,15 +146,6 @@ def _is_mended(source: Source, mask: Source, z: int) -> bool:
     first = max(z - REACH, 0)
     around.crop(Crop(z=(first, min(z + REACH + 1, source.shape[0]))))
     return z - first not in chain(*classify(around)[0].unusable.values())
-
-
-def _uncorrected(source: Source, odd: OddSlices, aligning: bool) -> list[Finding]:
-    """Return the findings about slices that stay in the stack."""
-    findings = findings_of_damage(odd.damage, "filled in" if source.repair else "kept")
-    findings += findings_for("thin cut", odd.thin)
-    if not aligning:
-        findings += findings_for("unmatched", odd.unmatched)
-    return findings
 
 
 def classify(
@@ -269,25 +263,27 @@ def _compare(source: Source, region: Area, journal: Journal, zs: range) -> Itera
     for _, group in groupby(zs, lambda z: z // STRETCH):
         stretch = list(group)
         present = [(z, preview) for z, preview in islice(previews, len(stretch)) if z not in missing]
-        compare = partial(_compare_previews, preceding, present, region.binning)
-        rows = iter(journal.recalled(("comparisons", preceding, present, region.binning), compare))
+        inputs = preceding, present, ends_among(source, dict(preceding + present)), region.binning
+        rows = iter(journal.recalled(("comparisons", *inputs), partial(_compare_previews, *inputs)))
         yield from (None if z in missing else next(rows) for z in stretch)
         preceding = [*preceding, *present][-MAX_LAG:]
         present.clear()  # before the next previews are read
 
 
 def _compare_previews(
-    preceding: Sequence[tuple[int, Image]], previews: Sequence[tuple[int, Image]], binning: int
+    preceding: Sequence[tuple[int, Image]],
+    previews: Sequence[tuple[int, Image]],
+    ends: list[int],
+    binning: int,
 ) -> list[Compared]:
     """Compare some numbered thumbnails, which follow the `preceding` ones."""
     comparer = Comparer()
-    damaged = damaged_thumbnails([*preceding[-2:], *previews], binning)
+    damaged = damaged_thumbnails([*preceding[-2:], *previews], ends, binning)
+    last = max(dict(previews), default=None)
     rows = []
-    of_previous: Pieces = {}
     for z, thumbnail in (*preceding, *previews):
         compared = comparer.compare(z, features_of(thumbnail))
-        rows.append((float(np.median(thumbnail)), compared, of_previous))
-        of_previous = {z: damaged[z]} if z in damaged else {}
+        rows.append((float(np.median(thumbnail)), compared, damaged if z == last else {}))
     return rows[len(preceding) :]
 
 

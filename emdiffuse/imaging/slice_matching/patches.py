@@ -21,7 +21,7 @@ from numpy.typing import NDArray
 
 from emdiffuse.core.boxes import Box
 from emdiffuse.imaging.phase_correlation import peaks
-from emdiffuse.imaging.warping import Image, smoothed, warp
+from emdiffuse.imaging.warping import Image, gradient_of, smoothed, warp
 
 SIDE, RADIUS = 20, 6
 """Side of a patch and radius of its search, in binned pixels."""
@@ -58,7 +58,7 @@ def texture_of(image: Image) -> Image:
     smooth = smoothed(image, NOISE_SIGMA)
     detail = smooth - cv2.blur(smooth, window)
     contrast = cv2.blur(np.abs(detail), window)
-    is_flat = cv2.morphologyEx(image, cv2.MORPH_GRADIENT, np.ones((5, 5), np.uint8)) == 0
+    is_flat = gradient_of(image, 5) == 0
     is_padding = cv2.dilate(is_flat.view(np.uint8), np.ones(window, np.uint8))
     contrast[is_padding.view(np.bool_) | (contrast <= 0)] = np.inf
     return np.asarray(detail / contrast, np.float32)

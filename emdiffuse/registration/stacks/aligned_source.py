@@ -17,7 +17,8 @@ from numpy.typing import NDArray
 
 from emdiffuse.core.boxes import cells_in, intersect, relative_to
 from emdiffuse.imaging.fill import RUN, fill
-from emdiffuse.imaging.warping import STEPS, TAPS, Image, Map, resample, shifted, warp
+from emdiffuse.imaging.morphology import dilate
+from emdiffuse.imaging.warping import STEPS, TAPS, Image, Map, gradient_of, resample, shifted, warp
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.canvas import EDGE_MARGIN
 from emdiffuse.readers.corrected import SourceView
@@ -133,8 +134,8 @@ def _padding(values: NDArray[Any]) -> NDArray[np.bool_]:
     if not runs.any():
         return runs
     image = np.nan_to_num(values.astype(np.float32))
-    is_flat = runs & (cv2.morphologyEx(image, cv2.MORPH_GRADIENT, NEIGHBOURS) == 0)
-    return np.asarray((runs & (values == 0)) | (cv2.dilate(is_flat.view(np.uint8), NEIGHBOURS) > 0))
+    is_flat = runs & (gradient_of(image) == 0)
+    return np.asarray((runs & (values == 0)) | dilate(is_flat, 1))
 
 
 def _touches(mask: NDArray[np.bool_], positions: Map) -> NDArray[np.bool_]:

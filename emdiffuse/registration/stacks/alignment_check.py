@@ -130,8 +130,8 @@ def check_alignment(volume: Path, alignment: Alignment, out: Path, quality: Path
     if report["unrelated"]:
         logger.warning("%s: %s", report["dataset"], describe_unrelated(report["unrelated"]))
         report["conclusion"] += f" However, {describe_unrelated(report['unrelated'])}."
-    if drift := describe_drift(report, known_size(opened.voxel_size[2])):
-        report["conclusion"] += f" {drift}"
+    for remark in filter(None, (describe_drift(report, known_size(opened.voxel_size[2])), report["caveat"])):
+        report["conclusion"] += f" {remark}"
     write_json(quality, report)
     draw_quality(report, figure)
     if is_unaligned(report):
@@ -161,7 +161,7 @@ def link_registered(
     summary = {
         key: value
         for key, value in report.items()
-        if key not in ("program", "dataset", "pairs", "slices", "regions", "reason")
+        if key not in ("program", "dataset", "pairs", "slices", "regions", "reason", "caveat")
     }
     facts = volume.facts
     if facts.findings is not None:  # derived volumes and those of earlier versions were never examined

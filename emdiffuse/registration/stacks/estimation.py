@@ -77,7 +77,8 @@ class StackAlignment:
     def sentence(self) -> str:
         """A summary for the user."""
         warning = f"However, {describe_unrelated(self.unrelated)}." if self.unrelated else ""
-        return " ".join(filter(None, [self._moves, warning, self.drift]))
+        caveat = self.quality and self.quality.get("caveat")
+        return " ".join(filter(None, [self._moves, warning, self.drift, caveat]))
 
     @property
     def _moves(self) -> str:

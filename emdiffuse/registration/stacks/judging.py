@@ -20,15 +20,17 @@ from emdiffuse.config.slice_numbers import in_words
 from emdiffuse.core.boxes import Box
 from emdiffuse.imaging.slice_matching.patches import SIGNIFICANCE
 from emdiffuse.registration.stacks.measuring import Measurements
-from emdiffuse.registration.stacks.solving import Settings, Solution, smallest_field
+from emdiffuse.registration.stacks.solving import WITH_PARTS, Settings, Solution, smallest_field
 from emdiffuse.runtime.wording import first_few
 
 Quality = dict[str, Any]
 """The content of a quality file, with distances in pixels."""
 NOTABLE_DRIFT = 10.0
 """Distance in pixels from which the drift through a whole stack is mentioned."""
-COMMON_DRIFT = 0.8
-"""Drift per slice, relative to the scatter of the patches, from which it may be the microscope's."""
+COMMON_DRIFT, AMONG_DISPLACED = 1.5, 0.8
+"""Drift per slice, relative to the scatter of the patches, from which it may be the microscope's; and that in
+a stack whose slices were displaced too. Of 16 aligned stacks, 15 have at most 1.2."""
+SMALL_FIELD = "In so small a field, a fold or a tear can go unnoticed."
 GROSS = 2.0
 """Multiple of the limits by which most slices are off in a stack that was never aligned."""
 
@@ -44,9 +46,11 @@ def judge(
     drift = np.median(steps, axis=0)
     offsets = solution.survey.residuals if is_applied else solution.survey.offsets
     sizes = offsets.max((1, 2))
-    is_large = bool(np.sqrt(np.prod(links.size)) >= smallest_field(settings.spacing))
+    extent = float(np.sqrt(np.prod(links.size)) / smallest_field(settings.spacing))
+    is_large = extent >= 1
     quality: Quality = {
         "conclusive": is_large and bool(pairs),
+        "caveat": SMALL_FIELD if extent < WITH_PARTS else "",
         "tolerance": settings.tolerance,
         "limits": limits,
         "field": [[int(side.start), int(side.stop)] for side in field],
@@ -57,7 +61,7 @@ def judge(
         "ncc": {"median": float(np.median(correlations)), "smallest": min(correlations)},
         "exceeding": np.flatnonzero(sizes > limits["jitter"]).tolist(),
         "blank": [link.z for link in links if link.is_blank],
-        "unrelated": _unrelated(links, pairs, limits["drift"]) if is_large else [],
+        "unrelated": _unrelated(links, pairs, limits["drift"], is_large),
         "damaged": [each.first for each in links.source.findings if each.kind == "damaged" and each.is_open],
         "pairs": pairs,
         "slices": _slices(pairs),
@@ -130,15 +134,20 @@ def _slices(pairs: list[dict[str, float]]) -> list[dict[str, float]]:
     ]
 
 
-def _unrelated(links: Measurements, pairs: list[dict[str, float]], fastest: float) -> list[int]:
+def _unrelated(
+    links: Measurements, pairs: list[dict[str, float]], fastest: float, is_large: bool
+) -> list[int]:
     """Return the slices whose tissue does not continue in the next one with an image.
 
-    Across a gap, the match must be firm, and must leave no more motion than the `fastest` tissue has.
+    Across a gap, the match must be firm, and must leave no more motion than the `fastest` tissue has. In a
+    small field, where matches are weak, only gaps are judged, and only if the usual match is firm.
     """
+    if not is_large and np.median([link.significance for link in links]) < SIGNIFICANCE:
+        return []
     speeds = {pair["slice"]: np.hypot(pair["y"], pair["x"]) for pair in pairs}
     unrelated = []
     for first, then in pairwise(link for link in links if not link.is_blank):
-        continues = then.matches is not None
+        continues = then.matches is not None or (then.z - first.z == 1 and not is_large)
         if then.z - then.earlier > 1:
             continues = then.significance > SIGNIFICANCE and speeds[then.earlier] <= fastest
         if first.has_tissue and then.has_tissue and not continues:
@@ -177,8 +186,9 @@ def describe_drift(quality: Quality, pixel_size: float | None) -> str:
         return ""
     distance, unit = (total * pixel_size, "nm") if pixel_size else (total, "pixels")
     statement = f"The content drifts by {distance:.0f} {unit} ({distance / len(pairs):.2f} per slice)"
-    if total / len(pairs) < COMMON_DRIFT * quality["scatter"]:
-        return f"{statement}; its regions move in different directions, as those of tissue do."
+    needed = AMONG_DISPLACED if np.any(quality["regions"]["moves"]) else COMMON_DRIFT
+    if total / len(pairs) < needed * quality["scatter"]:
+        return f"{statement}, and as unevenly as oblique tissue does."
     return (
         f"{statement} as a whole, which oblique tissue may do too; if the microscope has drifted, add "
         "`--drift remove`, or set `alignment.drift` in a project."

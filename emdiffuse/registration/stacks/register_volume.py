@@ -58,8 +58,7 @@ def align_volume(job: AlignmentJob, out: Path, quality: Path, figure: Path) -> N
     report = report_of(result, alignment.quality or check_volume(result, job.tolerance))
     sentence = job.keep_transforms(alignment)
     is_said_already = not report["conclusive"] and alignment.notes == [TOO_SMALL] and not alignment.unrelated
-    if not is_said_already:
-        report["conclusion"] += f" {sentence}"
+    report["conclusion"] += f" {report['caveat'] if is_said_already else sentence}"
     write_json(quality, report)
     draw_paths(job.source, stack, sentence, figure)
     link_registered(result, report, out, None if result is job.volume else job.result, job.memory)

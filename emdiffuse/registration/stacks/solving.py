@@ -50,6 +50,8 @@ They are not squared, since single links have errors of up to 5. In fields of 11
 up to 6, aligned medulla mostly has 0, and a jitter of 2 pixels has 15 or more. The limit rises with the
 length of a stack, which sums more errors; 99 aligned draws of `sweep` with ten slices had at most 3.3.
 """
+WITH_PARTS = 2
+"""Multiple of the `smallest_field` from which its parts can be told apart, as by a mesh or beside a fold."""
 UNDERSTATED = 1.5
 """Factor on the errors in a field that is too small to judge. Medulla at a factor of 10 needs 1.4."""
 TISSUE_SCATTER = 0.3
@@ -250,9 +252,8 @@ class _Window:
         mesh = np.zeros_like(origins)
         is_matched = correlations > CHANCE
         has_tissue = np.asarray(is_matched.any(0))
-        has_parts = np.sqrt(np.prod(self.size) * has_tissue.mean()) >= 2 * smallest_field(
-            self.settings.spacing
-        )
+        side = np.sqrt(np.prod(self.size) * has_tissue.mean())
+        has_parts = side >= WITH_PARTS * smallest_field(self.settings.spacing)
         if self.settings.method == "elastic" and has_parts and self.pairs:
             # Away from the tissue, a step is only the extrapolation of an affine map.
             nearby = gaussian_filter(1.0 * is_matched[self.chain.later], 0.7, axes=(1, 2))[..., None]
