@@ -63,9 +63,8 @@ def haar_noise_ratio(images: NDArray[Any]) -> NDArray[np.float64]:
 
 
 def median_haar_noise_ratio(images: Iterable[NDArray[Any]]) -> float:
-    """Return the median `haar_noise_ratio` in the parts of some images (y, x); 0 if they are blank."""
-    ratios = [ratio for part in _parts(images) for ratio in haar_noise_ratio(part[None])]
-    return float(np.median(ratios)) if ratios else 0.0
+    """Return the median `haar_noise` relative to the contrast, in the parts of some images (y, x)."""
+    return float(np.median(list(map(haar_noise, _parts(images))) or 0))
 
 
 def row_difference_noise_ratio(images: Iterable[NDArray[Any]]) -> float:
@@ -74,19 +73,18 @@ def row_difference_noise_ratio(images: Iterable[NDArray[Any]]) -> float:
     Differences between rows also detect noise that is correlated along the scan lines, which the diagonal
     Haar detail misses; the larger of the two estimates counts.
     """
-    ratios = []
-    for part in _parts(images):
-        if len(part) > ORDER and part.std() > 0:
-            across = np.median(np.abs(np.diff(part, ORDER, axis=0))) / (0.6745 * 70**0.5)
-            ratios.append(max(across / part.std(), *haar_noise_ratio(part[None])))
-    return float(np.median(ratios)) if ratios else 0.0
+    ratios = [max(_difference_noise(part, 0), float(haar_noise(part))) for part in _parts(images)]
+    return float(np.median(ratios or 0))
 
 
 def directional_noise_ratios(images: Iterable[NDArray[Any]]) -> NDArray[np.float64]:
     """Return the ratios (part, 2) of noise to contrast along y and x, in the parts of some images (y, x)."""
-    parts = (part / part.std() for part in _parts(images) if min(part.shape) > ORDER and part.std() > 0)
-    ratios = [[np.median(np.abs(np.diff(part, ORDER, axis))) for axis in (0, 1)] for part in parts]
-    return np.asarray(np.reshape(ratios, (-1, 2)) / (0.6745 * 70**0.5))
+    return np.reshape([_difference_noise(part, axis) for part in _parts(images) for axis in (0, 1)], (-1, 2))
+
+
+def _difference_noise(image: NDArray[np.float64], axis: int) -> float:
+    """Return the standard deviation of the noise, from the differences along an axis."""
+    return float(np.median(np.abs(np.diff(image, ORDER, axis))) / (0.6745 * 70**0.5))
 
 
 def is_scanned_along_columns(image: NDArray[np.float32]) -> bool:
@@ -100,10 +98,12 @@ def is_scanned_along_columns(image: NDArray[np.float32]) -> bool:
 
 
 def _parts(images: Iterable[NDArray[Any]]) -> Iterator[NDArray[np.float64]]:
-    """Divide images (y, x) into parts of about `PART` pixels a side."""
+    """Yield the parts of images (y, x) that are not blank, scaled to a contrast of 1."""
     for image in images:
         for strip in np.array_split(image.astype(np.float64), max(len(image) // PART, 1)):
-            yield from np.array_split(strip, max(strip.shape[1] // PART, 1), axis=1)
+            for part in np.array_split(strip, max(strip.shape[1] // PART, 1), axis=1):
+                if min(part.shape) > ORDER and part.std() > 0:
+                    yield part / part.std()
 
 
 def tissue_pixels(image: NDArray[Any]) -> NDArray[np.bool_]:

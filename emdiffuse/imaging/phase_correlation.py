@@ -17,6 +17,8 @@ from numpy.typing import NDArray
 
 BAND = (1.5, 12.0)
 """Sigmas of the difference of Gaussians that removes noise and shading, in pixels."""
+FAR_PENALTY = 1.3
+"""Divisor for the height of a peak at a large shift, which is less likely."""
 PATCH = 64
 """Side of a patch, in pixels."""
 SEARCH_RADIUS = 8
@@ -55,6 +57,12 @@ def phase_correlation(
 def _band_pass(shape: tuple[int, ...], fine: float, broad: float) -> NDArray[np.float32]:
     squared = (2 * np.pi) ** 2 * (np.fft.fftfreq(shape[0])[:, None] ** 2 + np.fft.rfftfreq(shape[1]) ** 2)
     return np.asarray(np.exp(-squared * fine**2 / 2) - np.exp(-squared * broad**2 / 2), np.float32)
+
+
+def around_centre(surface: NDArray[np.float32], radii: NDArray[np.floating[Any]]) -> NDArray[np.float32]:
+    """Crop a surface to the shifts of at most some `radii` (y, x)."""
+    sides = zip(surface.shape, radii.astype(int), strict=True)
+    return surface[tuple(slice(n // 2 - radius, n // 2 + radius + 1) for n, radius in sides)]
 
 
 def integer_peak(surface: NDArray[np.floating[Any]]) -> NDArray[np.int64]:

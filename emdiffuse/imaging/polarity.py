@@ -36,34 +36,16 @@ def membrane_darkness(image: NDArray[Any], tissue: NDArray[np.bool_]) -> float:
     padding = ~np.isfinite(values) | fill(values)
     if padding.any():  # whose edge would outweigh all membranes
         values[padding] = values[tissue].mean()
-    scores = []
-    for sigma in SIGMAS:
-        curvature, anisotropy = _curvatures(values, sigma)
-        scores.append(_correlation(curvature[counted], anisotropy[counted]))
-    return float(np.mean(scores))
+    return float(np.mean([_score(values, sigma, counted) for sigma in SIGMAS]))
 
 
-def _curvatures(image: NDArray[np.float32], sigma: float) -> tuple[NDArray[Any], NDArray[Any]]:
-    """Return the sum and the difference of the eigenvalues of the Hessian within the margin."""
-    import cv2  # five times as fast as SciPy here
+def _score(image: NDArray[np.float32], sigma: float, counted: NDArray[np.bool_]) -> float:
+    """Return the correlation of the sum and the difference of the Hessian's eigenvalues within the margin."""
+    import cv2  # which a plan does not need
 
-    smooth = cv2.GaussianBlur(image, (0, 0), sigma, borderType=cv2.BORDER_REFLECT)
+    from emdiffuse.imaging.warping import correlation, smoothed
 
-    def at(y: int, x: int) -> NDArray[Any]:
-        return smooth[MARGIN + y : y - MARGIN, MARGIN + x : x - MARGIN]
-
-    centre = 2 * at(0, 0)
-    yy = at(-1, 0) + at(1, 0) - centre
-    xx = at(0, -1) + at(0, 1) - centre
-    twice_xy = (at(1, 1) - at(1, -1) - at(-1, 1) + at(-1, -1)) / 2
-    return yy + xx, np.sqrt((yy - xx) ** 2 + twice_xy**2)
-
-
-def _correlation(first: NDArray[Any], second: NDArray[Any]) -> float:
-    """Return the correlation coefficient of two samples; 0 if one is constant."""
-    first = first - first.mean()
-    second = second - second.mean()
-    spread = np.sqrt(np.sum(first**2)) * np.sqrt(np.sum(second**2))
-    if not spread:
-        return 0.0
-    return float(np.sum(first * second) / spread)
+    smooth = smoothed(image, sigma)
+    orders = ((2, 0), (0, 2), (1, 1))
+    xx, yy, xy = (cv2.Sobel(smooth, -1, *order, ksize=1)[MARGIN:-MARGIN, MARGIN:-MARGIN] for order in orders)
+    return correlation(xx + yy, np.hypot(xx - yy, xy / 2), counted)

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import warnings
 from abc import ABC, abstractmethod
-from collections.abc import Collection
+from collections.abc import Callable, Collection, Sequence
 from functools import partial
 from typing import Any
 
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.core.boxes import Box, relative_to, shape_of
+from emdiffuse.core.boxes import Box, cells_in, intersect, relative_to, shape_of
 from emdiffuse.imaging.cell_grid import CellGrid
 from emdiffuse.imaging.measures import UNMEASURED, Measures, Values, measure_cell
 from emdiffuse.imaging.noise import Spectra
@@ -54,6 +54,14 @@ class Record(ABC):
     @abstractmethod
     def _values(self, box: Box) -> Values:
         """Return the measures (z, row, column, measure) of a box of cells."""
+
+    def _in_groups(self, box: Box, group: Sequence[int], read: Callable[[Box], Values]) -> Values:
+        """Return the measures of a box of cells, which are read in the groups of a fixed grid."""
+        values = unmeasured(box)
+        for _, cells in cells_in(box, group, self.shape):
+            common = intersect(cells, box)
+            values[relative_to(common, box)] = read(common)
+        return values
 
     def _compared(self, zs: slice) -> range:
         """Return some slices and the two that adjoin them."""

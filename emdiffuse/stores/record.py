@@ -23,7 +23,7 @@ import numpy as np
 from cachetools import LRUCache
 
 from emdiffuse.config.layout import RECORD
-from emdiffuse.core.boxes import Box, cells_in, intersect, relative_to, shape_of
+from emdiffuse.core.boxes import Box, cells_in, relative_to, shape_of
 from emdiffuse.imaging.measures import Values
 from emdiffuse.imaging.voxels import Voxels
 from emdiffuse.runtime.errors import EmdiffuseError
@@ -33,7 +33,7 @@ from emdiffuse.runtime.memory import fingerprint
 from emdiffuse.runtime.progress import progress
 from emdiffuse.runtime.threads import Memo
 from emdiffuse.stores.array import Array
-from emdiffuse.stores.cells import Record, unmeasured
+from emdiffuse.stores.cells import Record
 from emdiffuse.stores.digests import slice_digests
 from emdiffuse.stores.volume import Volume
 
@@ -63,12 +63,8 @@ class LazyRecord(Record):
         self._known = known
 
     def _values(self, box: Box) -> Values:
-        values = unmeasured(box)
-        for _, group in cells_in(box, READ_ON_DEMAND, self.shape):
-            common = intersect(group, box)
-            with self._known.lock:
-                values[relative_to(common, box)] = self._recall_or_measure(common)
-        return values
+        with self._known.lock:
+            return self._in_groups(box, READ_ON_DEMAND, self._recall_or_measure)
 
     def _recall_or_measure(self, box: Box) -> Values:
         known = self._known.values
@@ -124,12 +120,11 @@ class StoredRecord(Record):
         return [part for _, part in cells_in(whole, PART, self.shape)]
 
     def _values(self, box: Box) -> Values:
-        values = unmeasured(box)
-        for index, part in cells_in(box, PART, self.shape):
-            stored = self._parts.get(index, partial(self._load_or_measure, part))
-            common = intersect(part, box)
-            values[relative_to(common, box)] = stored[relative_to(common, part)]
-        return values
+        return self._in_groups(box, PART, self._within_part)
+
+    def _within_part(self, box: Box) -> Values:
+        ((index, part),) = cells_in(box, PART, self.shape)
+        return self._parts.get(index, partial(self._load_or_measure, part))[relative_to(box, part)]
 
     def _load_or_measure(self, part: Box) -> Values:
         file = self._array.path / self._name(part)
@@ -141,10 +136,7 @@ class StoredRecord(Record):
         return values
 
     def _measure_part(self, part: Box) -> Values:
-        values = unmeasured(part)
-        for _, group in cells_in(part, READ_FROM_STORE, self.shape):
-            values[relative_to(group, part)] = self._measure(group)
-        return values
+        return self._in_groups(part, READ_FROM_STORE, self._measure)
 
     def _name(self, part: Box) -> Path:
         """Return the path of a part within the array."""

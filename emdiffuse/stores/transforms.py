@@ -27,7 +27,7 @@ from numpy.typing import NDArray
 from scipy.sparse import csr_array
 
 from emdiffuse.config.migrations import migrate, numbered
-from emdiffuse.imaging.warping import Map, Matrix, about_centre, mapped, warp
+from emdiffuse.imaging.warping import Map, Matrix, about_centre, warp
 from emdiffuse.runtime.errors import DataError, StoreError
 from emdiffuse.runtime.files.atomic import replaced, write_json
 from emdiffuse.runtime.files.embedded import PROGRAM
@@ -89,9 +89,7 @@ class Transforms:
 
     def origin(self, z: int, positions: NDArray[np.float64]) -> NDArray[np.float64]:
         """Map positions (2, ...) in an aligned slice to the stored slice."""
-        if self.bends[z].any():
-            positions = positions + bend_at(self.bends[z], self.size, positions)
-        return _affine(self.matrices[z], positions)
+        return _affine(self.matrices[z], positions + bend_at(self.bends[z], self.size, positions))
 
     def destination(self, z: int, origins: NDArray[np.float64]) -> NDArray[np.float64]:
         """Map positions (2, ...) in the stored slice to the aligned slice z; the inverse of `origin`."""
@@ -128,10 +126,7 @@ class Transforms:
         """Return a slice's displacement in pixels on a regular grid, (2, count, count)."""
         rows, columns = (np.linspace(0, n - 1, count) for n in self.size)
         positions = np.stack(np.meshgrid(rows, columns, indexing="ij"))
-        points = positions
-        if self.bends[z].any():
-            points = positions + bend_at(self.bends[z], self.size, positions)
-        return np.asarray(mapped(self.matrices[z], points.astype(np.float32)) - positions, np.float64)
+        return self.origin(z, positions) - positions
 
     def extended(self, corner: tuple[int, int], size: tuple[int, int]) -> Transforms:
         """Return the transforms of larger slices of a `size`, in which these begin at a `corner` (y, x)."""
@@ -293,13 +288,8 @@ def from_entries(path: Path, content: Any, shape: tuple[int, int, int]) -> Trans
         matrices.append(matrix)
         bends.append(bend)
         order.append(source)
-    return Transforms(size, np.stack(matrices), on_common_grid(bends), tuple(order))
-
-
-def on_common_grid(bends: list[Map]) -> NDArray[np.float32]:
-    """Resample bends to the finest of their grids."""
-    rows, columns = (max(bend.shape[axis] for bend in bends) for axis in (1, 2))
-    return _on_grid(bends, rows, columns)
+    _, *finest_grid = np.max([bend.shape for bend in bends], 0)
+    return Transforms(size, np.stack(matrices), _on_grid(bends, *finest_grid), tuple(order))
 
 
 def _on_grid(bends: list[Map] | Map, rows: int, columns: int) -> NDArray[np.float32]:

@@ -19,7 +19,6 @@ from itertools import groupby, pairwise, product
 from math import hypot
 from typing import Any
 
-import cv2
 import numpy as np
 from numpy.typing import NDArray
 
@@ -35,7 +34,7 @@ from emdiffuse.acquisition.defects.slice_comparison import (
 )
 from emdiffuse.imaging.morphology import dilate
 from emdiffuse.imaging.phase_correlation import spectrum_of
-from emdiffuse.imaging.warping import Image
+from emdiffuse.imaging.warping import warp_linearly
 
 PART, PART_MARGIN = 64, 32
 """Number of slices that are judged together, and of those on each side that they are judged with."""
@@ -420,7 +419,7 @@ def _magnified(
 def _rescaled_height(reread: Reread, noise: float, pair: Pair, scale: float) -> float:
     """Return the peak height of two slices after the larger one was shrunk; it is at least the `noise`."""
     larger, smaller = map(reread, pair if scale < 1 else pair[::-1])
-    shrunk = spectrum_of(_shrunk(larger.texture, min(scale, 1 / scale)), taper=0.5)
+    shrunk = spectrum_of(warp_linearly(larger.texture, max(scale, 1 / scale) * np.eye(2)), taper=0.5)
     surface = z_scores(shrunk, smaller.spectrum, max(larger.extent, smaller.extent))
     return max(noise, *peak_heights(surface))
 
@@ -446,11 +445,3 @@ def _shows_resin(features: Features) -> bool:
         return True
     plain = contrast < RESIN_CONTRAST * np.percentile(contrast, 90)
     return bool(plain.mean() > RESIN_SHARE)
-
-
-def _shrunk(image: Image, scale: float) -> Image:
-    """Shrink an image about its centre, padding it with zeros."""
-    centre = (np.array(image.shape[::-1]) - 1) / 2
-    matrix = np.column_stack([np.eye(2) / scale, centre - centre / scale])
-    flags = cv2.INTER_LINEAR | cv2.WARP_INVERSE_MAP
-    return np.asarray(cv2.warpAffine(image, matrix, image.shape[::-1], flags=flags), np.float32)

@@ -11,13 +11,19 @@ from numpy.typing import ArrayLike, NDArray
 
 from emdiffuse.imaging.fill import fill
 from emdiffuse.imaging.morphology import Mask, coverage, dilate
-from emdiffuse.imaging.phase_correlation import BAND, Spectrum, integer_peak, phase_correlation, spectrum_of
+from emdiffuse.imaging.phase_correlation import (
+    BAND,
+    FAR_PENALTY,
+    Spectrum,
+    around_centre,
+    integer_peak,
+    phase_correlation,
+    spectrum_of,
+)
 from emdiffuse.imaging.warping import Image, smoothed
 
 MAX_LAG = 3
 """Number of preceding slices that a slice is compared with; bridges two odd slices in a row."""
-FAR_PENALTY = 1.3
-"""Divisor for the height of peaks at shifts beyond a twelfth of the slice, which are less likely."""
 MIN_CELL, MAX_CELLS = 24, 8
 """Minimum side of a contrast cell in pixels, and maximum number of cells along a side."""
 MAX_PADDING, MAX_EQUAL = 0.5, 0.3
@@ -59,13 +65,10 @@ def features_of(thumbnail: Image) -> Features:
     """Compute the features of a thumbnail (y, x)."""
     padding = _padding(thumbnail)
     median = float(np.median(thumbnail[~padding]))
-    if padding.any():
-        # Its edge is the same in every slice, and must not make them look alike.
-        thumbnail = np.where(padding, 0, thumbnail - median)
-        weight = (~padding).astype(np.float32)
-        fine, broad = (weight * smoothed(thumbnail, s) / (smoothed(weight, s) + 1e-6) for s in BAND)
-    else:
-        fine, broad = (smoothed(thumbnail, sigma) for sigma in BAND)
+    # The edge of the padding is the same in every slice, and must not make them look alike.
+    thumbnail = np.where(padding, 0, thumbnail - median)
+    weight = (~padding).astype(np.float32)
+    fine, broad = (weight * smoothed(thumbnail, s) / (smoothed(weight, s) + 1e-6) for s in BAND)
     texture = fine - broad
     spread = 1.5 * float(np.median(np.abs(texture[~padding]))) or 1.0
     texture = np.clip(texture, -3 * spread, 3 * spread) / spread  # holes and folds must not dominate
@@ -141,23 +144,19 @@ class Comparer:
         return compared
 
 
-def _centre(surface: Image, divisor: float) -> Image:
-    """Crop a surface to ``side // divisor`` pixels on each side of its centre."""
-    return surface[
-        tuple(slice(n // 2 - int(n // divisor), n // 2 + int(n // divisor) + 1) for n in surface.shape)
-    ]
-
-
 def z_scores(fixed: Spectrum, moving: Spectrum, extent: float) -> Image:
     """Return the phase correlation for shifts of up to a third of the tissue, in standard deviations."""
-    surface = _centre(phase_correlation(fixed, moving, band=None), 3 / extent)
+    surface = around_centre(phase_correlation(fixed, moving, band=None), np.divide(fixed.shape, 3 / extent))
     return np.asarray(surface / (surface.std() + 1e-12), np.float32)
 
 
 def peak_heights(surface: Image) -> tuple[float, float]:
     """Return the heights of the positive and of the negative peak."""
-    same, opposite = (max(_centre(s, 8).max(), s.max() / FAR_PENALTY) for s in (surface, -surface))
-    return float(same), float(opposite)
+    near = around_centre(surface, np.divide(surface.shape, 8))
+    same, opposite = (
+        float(max(np.max(sign * near), np.max(sign * surface) / FAR_PENALTY)) for sign in (1, -1)
+    )
+    return same, opposite
 
 
 def overlap_correlation(fixed: Image, moving: Image, shift: ArrayLike = (0, 0)) -> float:

@@ -143,14 +143,10 @@ def jitter(image: Image) -> NDArray[np.float64]:
 
 
 def _smooth(lines: Image, sigma: float) -> Image:
-    """Filter along x with a Gaussian, mirrored at the edges, without the cost of importing SciPy."""
-    reach = round(4 * sigma)
-    weights = np.exp(-0.5 * (np.arange(-reach, reach + 1) / sigma) ** 2).astype(lines.dtype)
-    wide = np.pad(lines, ((0, 0), (reach, reach)), mode="symmetric")
-    smooth = np.zeros_like(lines)
-    for i, weight in enumerate(weights / weights.sum()):
-        smooth += weight * wide[:, i : i + lines.shape[1]]
-    return smooth
+    """Filter along x with a Gaussian, mirrored at the edges."""
+    import cv2
+
+    return cv2.GaussianBlur(lines, (2 * round(4 * sigma) + 1, 1), sigma, borderType=cv2.BORDER_REFLECT)
 
 
 def _covariances(profiles: NDArray[np.float64]) -> NDArray[np.float64]:

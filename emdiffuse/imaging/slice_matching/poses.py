@@ -8,7 +8,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from functools import cached_property
 from typing import NamedTuple
 
@@ -16,9 +15,17 @@ import cv2
 import numpy as np
 import scipy.fft
 
-from emdiffuse.imaging.phase_correlation import Spectrum, integer_peak, phase_correlation, spectrum_of
+from emdiffuse.imaging.matching import resized
+from emdiffuse.imaging.phase_correlation import (
+    FAR_PENALTY,
+    Spectrum,
+    around_centre,
+    integer_peak,
+    phase_correlation,
+    spectrum_of,
+)
 from emdiffuse.imaging.slice_matching.patches import Values, texture_of
-from emdiffuse.imaging.warping import Image, about_centre, smoothed
+from emdiffuse.imaging.warping import Image, smoothed, warp_linearly
 
 SIDE, SEARCH_SIDE = 256, 96
 BAND = (1.0, 12.0)
@@ -31,9 +38,8 @@ EDGE_STEP = 3.5
 """Distance by which a step of the rotation moves the edge of a thumbnail, in its pixels."""
 ROTATION_GAIN = 1.3
 """Factor by which a rotation must raise the significance. Swirling tissue gains up to about 1.25."""
-NEAR, FAR_PENALTY = 12, 1.3
-"""Peaks within 1/NEAR of the side are preferred; others, and those at any angle, must be higher by this
-factor."""
+NEAR = 12
+"""Peaks beyond 1/NEAR of the side, and those at any angle, have the `FAR_PENALTY`."""
 
 
 class Pose(NamedTuple):
@@ -67,34 +73,24 @@ class _Thumbnail:
     def small(self) -> _Thumbnail:
         """The thumbnail on which all angles are searched."""
         scale = max(np.sqrt(self.image.size) / SEARCH_SIDE, 1.0)
-        return _Thumbnail(_shrunk(smoothed(self.image, scale / 2), scale))
+        return _Thumbnail(resized(smoothed(self.image, scale / 2), 1 / scale))
 
     def rotated(self, pose: Pose) -> _Thumbnail:
         """Resample the image by the mirroring and rotation of a pose."""
         if not (pose.angle or pose.mirrored):
             return self
-        matrix = about_centre(self.image.shape, pose.linear)[:2]
-        mean = float(self.image.mean())
-        flags = cv2.INTER_LINEAR | cv2.WARP_INVERSE_MAP
-        size = self.image.shape[::-1]
-        image = cv2.warpAffine(self.image, matrix, size, flags=flags, borderValue=(mean,) * 4)
-        return _Thumbnail(np.asarray(image, np.float32))
+        return _Thumbnail(warp_linearly(self.image, pose.linear, beyond=float(self.image.mean())))
 
     def match(self, moving: _Thumbnail, angle: float = 0.0, mirrored: bool = False) -> Pose:
         """Return the pose with this orientation for which ``moving(linear p + shift)`` matches at p."""
         orientation = Pose(angle, mirrored)
         surface = phase_correlation(self.spectrum, moving.rotated(orientation).spectrum, BAND)
-        surface = surface[_around_centre(surface, [n // 2 for n in self.image.shape])]
-        near = surface[_around_centre(surface, [n // NEAR for n in self.image.shape])]
+        surface = around_centre(surface, np.divide(self.image.shape, 2))
+        near = around_centre(surface, np.divide(self.image.shape, NEAR))
         best = near if near.max() > surface.max() / FAR_PENALTY else surface
         x, y = orientation.linear @ integer_peak(best)[::-1]
         significance = best.max() / (surface.std() + 1e-12)
         return Pose(angle, mirrored, (float(x), float(y)), float(significance))
-
-
-def _around_centre(surface: Image, radii: Sequence[int]) -> tuple[slice, ...]:
-    centres = (n // 2 for n in surface.shape)
-    return tuple(slice(at - radius, at + radius + 1) for at, radius in zip(centres, radii, strict=True))
 
 
 def _climb(fixed: _Thumbnail, moving: _Thumbnail, start: Pose) -> Pose:
@@ -147,14 +143,9 @@ def _scale(image: Image) -> float:
 
 
 def _thumbnail(image: Image) -> _Thumbnail:
-    return _Thumbnail(texture_of(_shrunk(image, _scale(image))))
+    return _Thumbnail(texture_of(resized(image, 1 / _scale(image))))
 
 
 def _in_pixels(pose: Pose, image: Image) -> Pose:
     x, y = pose.shift
     return pose._replace(shift=(_scale(image) * x, _scale(image) * y))
-
-
-def _shrunk(image: Image, scale: float) -> Image:
-    small = cv2.resize(image, None, fx=1 / scale, fy=1 / scale, interpolation=cv2.INTER_AREA)
-    return np.asarray(small, np.float32)

@@ -16,7 +16,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.imaging.phase_correlation import integer_peak, phase_correlation, spectrum_of
-from emdiffuse.imaging.warping import Image, Map, Matrix, mapped, normalised, smoothed
+from emdiffuse.imaging.warping import Image, Map, Matrix, binned, mapped, normalised, smoothed
 
 FEATURES = 4000
 """Most ORB features that are taken from an image."""
@@ -39,18 +39,15 @@ class Homography:
 
     def magnification(self, shape: tuple[int, ...]) -> float:
         """Return the ratio of lengths in the moving image to those in the fixed image of `shape` (y, x)."""
-        y, x = mapped(self.matrix, _corners(shape)).astype(np.float64)
-        return float(np.sqrt(0.5 * abs(np.dot(x, np.roll(y, 1)) - np.dot(y, np.roll(x, 1))) / np.prod(shape)))
+        area = cv2.contourArea(mapped(self.matrix, _corners(shape)).T)
+        return float(np.sqrt(area / np.prod(shape)))
 
 
 def shift_of(fixed: Image, moving: Image, binning: int = 2) -> NDArray[np.float64]:
     """Return the shift (y, x) at which ``moving(p + shift)`` matches ``fixed(p)``, to `binning` pixels."""
     padded = [2 * (max(a, b) // binning) for a, b in zip(fixed.shape, moving.shape, strict=True)]
-    spectra = []
-    for image in (fixed, moving):
-        size = (image.shape[1] // binning, image.shape[0] // binning)
-        spectra.append(spectrum_of(cv2.resize(normalised(image), size, interpolation=cv2.INTER_AREA), padded))
-    surface = phase_correlation(spectra[0], spectra[1], band=(1.5, 16.0))
+    first, second = (spectrum_of(binned(normalised(image), binning), padded) for image in (fixed, moving))
+    surface = phase_correlation(first, second, band=(1.5, 16.0))
     return binning * integer_peak(surface).astype(np.float64)
 
 

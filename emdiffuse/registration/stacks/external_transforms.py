@@ -28,7 +28,7 @@ from emdiffuse.registration.provenance import XML_FILES
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.wording import natural_key, plural
 from emdiffuse.stores.placement import Mapping, Placement, nearest
-from emdiffuse.stores.transforms import Transforms, bend_at, from_entries, on_common_grid
+from emdiffuse.stores.transforms import Transforms, bend_at, from_entries
 
 MAX_BYTES = 2**28
 """Size limit for the file of another program."""
@@ -216,6 +216,5 @@ def _sofima(path: Path, shape: tuple[int, int, int]) -> Transforms:
         )
     if not np.isfinite(values).all():
         raise DataError(f"{path}: has grid points without a position (NaN); fill them with SOFIMA first")
-    bends = values[::-1].transpose(1, 0, 2, 3).astype(np.float32)
-    still = Transforms.still(shape[0], (shape[1], shape[2]))
-    return Transforms(still.size, still.matrices, on_common_grid(list(bends)), still.order)
+    bends = values[::-1].transpose(1, 0, 2, 3).astype(np.float32, "C")
+    return replace(Transforms.still(shape[0], shape[1:]), bends=bends)

@@ -29,7 +29,7 @@ from emdiffuse.imaging.slice_matching.patches import (
     summits,
     texture_of,
 )
-from emdiffuse.imaging.warping import Image, about_centre, smoothed
+from emdiffuse.imaging.warping import Image, smoothed, warp_linearly
 
 BAND = (0.6, 1.2)
 """Scales of the detail within a texture, in pixels. Finer ones were better only without noise."""
@@ -57,10 +57,7 @@ def refinement(first: Image, second: Image, matches: Matches) -> Values:
     # The linear map of the patches may be the tissue's, which upright membranes do not follow.
     for linear in (np.eye(2), matches.linear):
         shift = matches.affine(centre) - linear @ centre
-        matrix = about_centre(first.shape, linear[::-1, ::-1], np.rint(shift[::-1]))[:2]
-        moved = cv2.warpAffine(
-            second, matrix, first.shape[::-1], flags=cv2.INTER_CUBIC | cv2.WARP_INVERSE_MAP
-        )
+        moved = warp_linearly(second, linear[::-1, ::-1], np.rint(shift[::-1]), cv2.INTER_CUBIC)
         surface = np.asarray(cv2.matchTemplate(moved, patch, cv2.TM_CCORR), np.float32)
         surface[is_far] = 0
         (offset,), (height,) = summits(surface[None] / (cv2.norm(patch) * cv2.norm(second) + 1e-9))

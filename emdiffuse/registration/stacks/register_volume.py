@@ -8,13 +8,12 @@ interruption (`runtime.journal`). The transforms end up beside the quality file,
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
 from typing import Any
 
 import numpy as np
-from numpy.typing import NDArray
 
 from emdiffuse.acquisition.conversion.streaming import measure_slices
 from emdiffuse.acquisition.defects.repair import fill_untrusted
@@ -54,7 +53,7 @@ def align_volume(job: AlignmentJob, out: Path, quality: Path, figure: Path) -> N
     """Finish a job and write the volume, its quality file and a figure; an aligned one is hard-linked."""
     alignment = job.alignment()
     stack = Aligned(job.source, alignment.transforms)
-    result = job.finished(alignment)
+    result = job.finished(stack)
     report = report_of(result, alignment.quality or check_volume(result, job.tolerance))
     sentence = job.keep_transforms(alignment)
     is_said_already = not report["conclusive"] and alignment.notes == [TOO_SMALL] and not alignment.unrelated
@@ -64,34 +63,40 @@ def align_volume(job: AlignmentJob, out: Path, quality: Path, figure: Path) -> N
     link_registered(result, report, out, None if result is job.volume else job.result, job.memory)
 
 
-def write_shards(
-    array: Array,
-    compute: Callable[[Box], NDArray[Any]],
-    journal: Journal,
-    inputs_of: Callable[[Box], object] | None = None,
-) -> None:
-    """Write the shards of an array that are still missing, computing each from its box.
+def write_shards(array: Array, stack: Aligned, digests: list[str], journal: Journal) -> None:
+    """Write the shards of an aligned stack that are still missing, given the digests of its stored slices.
 
-    `inputs_of` returns all that a box is computed from. Shards of the same inputs are then taken over from
-    the array that this one replaces.
+    A shard with the same pixels and transforms is taken over from the array that this one replaces.
     """
     shards = list(np.ndindex(*array.grid))
+    transforms = stack.transforms
+
+    def inputs_of(box: Box) -> object:
+        order = transforms.order[box[0]]
+        # The grid of the bends depends on all slices, and matters only to those that are bent.
+        bends = [bend if bend.any() else None for bend in transforms.bends[box[0]]]
+        moves = (order, transforms.matrices[box[0]], bends)
+        return (
+            "aligned",
+            box,
+            transforms.size,
+            array.dtype.name,
+            stack.masked,
+            [digests[z] for z in order],
+            moves,
+        )
 
     def write_anew(index: tuple[int, ...]) -> str:
-        array[array.box(index)] = compute(array.box(index))
+        box = array.box(index)
+        array[box] = stack.voxels[box]
         return array.checksum(index)
-
-    def take_over_or_write(index: tuple[int, ...]) -> None:
-        if inputs_of is not None:
-            checksum = journal.recalled(inputs_of(array.box(index)), partial(write_anew, index))
-            if array.exists(index) or array.take_over(index, checksum):
-                return
-        write_anew(index)
 
     def write(numbers: range) -> Iterator[None]:
         for index in (shards[number] for number in numbers):
             if not array.intact(index):
-                take_over_or_write(index)
+                checksum = journal.recalled(inputs_of(array.box(index)), partial(write_anew, index))
+                if not (array.exists(index) or array.take_over(index, checksum)):
+                    write_anew(index)
             yield None
 
     def is_intact(number: int, _: None) -> bool:
@@ -128,10 +133,9 @@ class AlignmentJob:
         self.drift = alignment.drift
         if self.drift != "keep":
             settings["drift"] = self.drift
-        inputs = [
-            self.volume.made,
-            *([link_of_transforms(self.transforms_file)] if self.transforms_file else []),
-        ]
+        inputs = [self.volume.made]
+        if self.transforms_file:
+            inputs.append(link_of_transforms(self.transforms_file))
         name = self.volume.facts.dataset or volume.name.split(".")[0]
         self.provenance = made_by("register", name, settings, *inputs)
         # earlier versions kept the intensity ranges of the unaligned slices
@@ -206,41 +210,28 @@ class AlignmentJob:
         slices: list[SliceStatistics] = []
         digests = slice_digests(self.volume)
         if moves:
-            self._write_slices(stack, array, digests, journal)
+            if array.attributes.get("hash") not in (self.provenance.hash, None):  # earlier versions had none
+                raise ReplacedError(self.path)
+            write_shards(array, stack, digests, journal)
             slices, digests = measure_slices(array, self.volume.valid, label, journal, thread_count(4))
         record = StoredRecord(array, self.volume.valid, stack.missing, digests)
         record.write(f"{label}: noise and sharpness", journal, thread_count(4))
         return slices
 
-    def _write_slices(self, stack: Aligned, array: Array, digests: list[str], journal: Journal) -> None:
-        """Write the aligned slices, given the digests of the unaligned ones."""
-        if array.attributes.get("hash") not in (self.provenance.hash, None):  # earlier versions had none
-            raise ReplacedError(self.path)
-        transforms = stack.transforms
-
-        def inputs_of(box: Box) -> object:
-            sources = [digests[z] for z in transforms.order[box[0]]]
-            # The grid of the bends depends on all slices, and matters only to those that are bent.
-            bends = [bend if bend.any() else None for bend in transforms.bends[box[0]]]
-            moves = (transforms.order[box[0]], transforms.matrices[box[0]], bends)
-            return "aligned", box, transforms.size, array.dtype.name, stack.masked, sources, moves
-
-        write_shards(array, stack.voxels.read, journal, inputs_of)
-
-    def finished(self, alignment: StackAlignment) -> Volume:
+    def finished(self, stack: Aligned) -> Volume:
         """Complete the volume as `acquire` would from aligned slices, and open it."""
         slices = self.write()
         if not slices:  # nothing moves
             return self.volume
-        missing = Aligned(self.source, alignment.transforms).missing
+        missing, transforms = stack.missing, stack.transforms
         ends = min(each.lowest for each in slices), max(each.highest for each in slices)
         statistics = Statistics(self.source.dtype, slices, ends)
         name = str(self.volume.path)
         intensity = statistics.intensity(name, missing=missing, invert=self.volume.intensity.invert)
         fill_untrusted(Array(self.path), missing, self._journal(None))
-        zs = alignment.transforms.moved
-        moved = {"largest": max(map(alignment.transforms.largest_move, zs)), "slices": len(zs)}
-        step = Step(shape=self.source.shape, alignment=alignment.transforms.packed())
+        zs = transforms.moved
+        moved = {"largest": max(map(transforms.largest_move, zs)), "slices": len(zs)}
+        step = Step(shape=self.source.shape, alignment=transforms.packed())
         placement = self.volume.facts.placement_after(step)
         facts = self.volume.facts.but(
             slices_moved=moved, placement=placement, intensity=intensity, missing=missing

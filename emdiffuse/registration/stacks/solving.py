@@ -38,7 +38,7 @@ BLOCK = 8
 WAVELENGTHS = (20, 10, 6.5, 4.5, 3)
 """Borders between the bands of a mesh, in nodes."""
 CAUTION = 2
-"""Factor on the prices of deformations. With a factor of 1, a mesh bent aligned medulla by 3 pixels."""
+"""Factor on the penalties of deformations. With a factor of 1, a mesh bent aligned medulla by 3 pixels."""
 NODE_SIGMA, NODE_ERROR = 0.5, 0.4
 """Width in patches of the mean that a node takes, and its standard error relative to that of one patch."""
 NODE_VARIANCE = 3.0
@@ -220,8 +220,8 @@ class _Window:
             strains = (change - change @ change / 2) * half  # the logarithm
             candidates = chain.candidates(CAUTION, "jitter", "displaced", "jump")
             for n, (row, column) in enumerate(np.ndindex(2, 2), STRAIN.start):
-                causes = tissue(errors * half[column] / levers[:, column])
-                parameters[:, [n]] = chain.fleeting(strains[:, row, [column]], causes, candidates)
+                components = tissue(errors * half[column] / levers[:, column])
+                parameters[:, [n]] = chain.fleeting(strains[:, row, [column]], components, candidates)
 
         inverses = np.linalg.inv(_linears(self.size, self.mirrored, parameters))
         steps = np.zeros((len(self.pairs), 2))

@@ -88,11 +88,15 @@ def _plot_transforms(figure: Any, transforms: Transforms, worst: list[int]) -> N
         right.plot(values, ".-", color=color, linewidth=0.8, label=name)
     right.set(ylabel="other motion", xlabel="slice")
     for panel in (left, right):
-        panel.grid(color="0.9", linewidth=0.6)
-        panel.spines[["top", "right"]].set_visible(False)
+        _add_grid(panel)
         panel.legend(fontsize="small", ncols=3)
         for z in worst:
             panel.axvline(z, color="0.6", linewidth=0.8, linestyle=":", zorder=0)
+
+
+def _add_grid(panel: Any) -> None:
+    panel.grid(color="0.9", linewidth=0.6)
+    panel.spines[["top", "right"]].set_visible(False)
 
 
 def draw_quality(report: dict[str, Any], path: Path) -> None:
@@ -113,8 +117,7 @@ def draw_quality(report: dict[str, Any], path: Path) -> None:
     matches.set(ylabel="NCC with the next slice", xlabel="slice")
     shifts.legend(ncols=3, fontsize="small")
     for panel in panels:
-        panel.grid(color="0.9", linewidth=0.6)
-        panel.spines[["top", "right"]].set_visible(False)
+        _add_grid(panel)
     verdict = "aligned" if report["aligned"] else "NOT aligned"
     figure.suptitle(f"{report['dataset']}: {verdict if report['conclusive'] else 'not judged'}")
     save_figure(figure, path)

@@ -1,7 +1,7 @@
 """Tell the motion of the microscope from that of tissue, in a window of slices.
 
 Motion on which the whole field agrees is the microscope's. Tissue moves each patch in its own way, so the
-scatter of the patches limits how much of a common step it can explain. See `causes` for the division.
+scatter of the patches limits how much of a common step it can explain. See `motion_model`.
 
 Windows begin at fixed slice numbers and fade into each other. One passes on only a position in whole pixels
 to the next, and the small moves of a wandering field are forgotten again. Their errors therefore do not add
@@ -19,10 +19,10 @@ import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.imaging.slice_matching.patches import Values
-from emdiffuse.registration.stacks.causes import Cause, explain
 from emdiffuse.registration.stacks.measuring import STRETCH
+from emdiffuse.registration.stacks.motion_model import Component, decompose
 
-PRICES = {
+PENALTIES = {
     "jitter": 2.0,
     "drift": 3.0,
     "turn": 6.0,
@@ -31,9 +31,9 @@ PRICES = {
     "jump": 11.0,
     "burst": 11.0,
 }
-"""Log-likelihood that a cause must gain. Those that last cost most, because their errors never end."""
+"""Log-likelihood that a component must gain. Those that last cost most, because their errors never end."""
 JUMP_AT_GAP = 4.0
-"""Price of a jump where sections were lost, as the two usually come together."""
+"""Penalty of a jump where sections were lost, as the two usually come together."""
 WIDTHS = {"turn": 1, "displaced": 1, "jump": 1, "burst": 9}
 """Numbers of paths that make one event; a burst is the jitter of some slices in a row."""
 QUIET_WALK = 0.3
@@ -122,29 +122,30 @@ class Chain:
             "jump": onwards,
             "burst": 1.0 * (since == 0),
         }
-        self.causes = {}
+        self.components = {}
         for name, each in paths.items():
-            self.causes[name] = Cause(name, each, self.steps_of(each), PRICES[name], WIDTHS.get(name, 0))
-        self.causes["turn"] = replace(self.causes["turn"], limits=(0, 2 * self.spacing**2))
+            width = WIDTHS.get(name, 0)
+            self.components[name] = Component(name, each, self.steps_of(each), PENALTIES[name], width)
+        self.components["turn"] = replace(self.components["turn"], limits=(0, 2 * self.spacing**2))
         across = self.gaps[:, 0] > 1
         if across.any():
             after = onwards[:, self.ranks[self.earlier[across]]]
-            self.causes["gap"] = Cause("jump", after, self.steps_of(after), JUMP_AT_GAP, 1)
+            self.components["gap"] = Component("jump", after, self.steps_of(after), JUMP_AT_GAP, 1)
         distances = np.abs(zs[:, None] - zs) * self.spacing / PERSISTENCE
         directions = np.linalg.cholesky((1 + distances) * np.exp(-distances))  # a Matérn process
         self._courses = self.steps_of(onwards) @ directions
 
-    def candidates(self, caution: float, *names: str) -> list[Cause]:
-        """Return some causes at a multiple of their price, and the drift and the turns of tissue."""
-        chosen = [replace(self.causes[name], price=caution * PRICES[name]) for name in names]
-        return [self.causes["drift"], self.causes["turn"], *chosen]
+    def candidates(self, caution: float, *names: str) -> list[Component]:
+        """Return some components at a multiple of their penalty, and the drift and the turns of tissue."""
+        chosen = [replace(self.components[name], penalty=caution * PENALTIES[name]) for name in names]
+        return [self.components["drift"], self.components["turn"], *chosen]
 
     def steps_of(self, path: Values) -> Values:
         """Return the step of each link along a path (slices, ...)."""
         return path[self.later] - path[self.earlier]
 
-    def tissue(self, errors: Values, coherence: float, erratic: float = ERRATIC[1]) -> list[Cause]:
-        """Return the causes that are tissue, given the standard errors (links,) for independent patches.
+    def tissue(self, errors: Values, coherence: float, erratic: float = ERRATIC[1]) -> list[Component]:
+        """Return the components that are tissue, given the standard errors (links,) for independent patches.
 
         Up to `coherence` patches may move as one, and `erratic` limits the variance from slice to slice.
         """
@@ -152,31 +153,31 @@ class Chain:
         limits = (STEADY[0], max(STEADY[1], COHERENT * coherence))
         # The patches of a link across a gap scatter more, but their tissue is as fast as elsewhere.
         speeds = np.where(np.abs(self.gaps[:, 0]) > 1, errors.min(initial=np.inf), errors)
-        steady = Cause("tissue", none, speeds[:, None] * self._courses, limits=limits)
-        return [Cause("tissue", none, np.diag(errors), limits=(ERRATIC[0], erratic)), steady]
+        steady = Component("tissue", none, speeds[:, None] * self._courses, limits=limits)
+        return [Component("tissue", none, np.diag(errors), limits=(ERRATIC[0], erratic)), steady]
 
-    def slope(self, error: float) -> Cause:
+    def slope(self, error: float) -> Component:
         """Return the straight course of oblique tissue, given the standard error of a step."""
         variance = min(OBLIQUE * error, STEEPEST * self.spacing) ** 2
-        return Cause("tissue", np.zeros(0), self.gaps, limits=(variance, variance))
+        return Component("tissue", np.zeros(0), self.gaps, limits=(variance, variance))
 
-    def jumps_among(self, shares: dict[str, Values]) -> dict[int, float]:
+    def jumps_among(self, motions: dict[str, Values]) -> dict[int, float]:
         """Return the size of each jump, by the rank of the slice after it."""
-        if "jump" not in shares:
+        if "jump" not in motions:
             return {}
-        sizes = np.linalg.norm(self.steps_of(shares["jump"]), axis=1)
+        sizes = np.linalg.norm(self.steps_of(motions["jump"]), axis=1)
         return dict(zip(self.ranks[self.later[sizes > 0]], sizes[sizes > 0], strict=True))
 
-    def settling(self, jumps: dict[int, float], price: float) -> Cause:
+    def settling(self, jumps: dict[int, float], penalty: float) -> Component:
         """Return the creep, back or onwards, after jumps of some sizes at some ranks."""
         since = (self.ranks[:, None] - list(jumps)).clip(0)
         paths = np.hstack([np.exp(-since / time) * list(jumps.values()) for time in SETTLING_TIMES])
-        return Cause("settling", paths - paths[0], self.steps_of(paths), price, limits=SETTLING)
+        return Component("settling", paths - paths[0], self.steps_of(paths), penalty, limits=SETTLING)
 
-    def fleeting(self, steps: Values, tissue: list[Cause], candidates: list[Cause]) -> Values:
+    def fleeting(self, steps: Values, tissue: list[Component], candidates: list[Component]) -> Values:
         """Return the displacements (slices, series) of a deformation, which ends with the window."""
-        shares = explain(steps, tissue, candidates)
-        removed = [share for name, share in shares.items() if name not in ("drift", "turn")]
+        motions = decompose(steps, tissue, candidates)
+        removed = [motion for name, motion in motions.items() if name not in ("drift", "turn")]
         return sum(removed, np.zeros((len(self.ranks), steps.shape[1])))
 
 
@@ -195,18 +196,18 @@ class Trajectory:
         self._origin = np.zeros(1)
         self._recent_moves: deque[Values] = deque(maxlen=len(MEMORY))
 
-    def extend(self, chain: Chain, steps: Values, tissue: list[Cause]) -> Path:
+    def extend(self, chain: Chain, steps: Values, tissue: list[Component]) -> Path:
         """Return the path of the next window, given the steps (links, series) of its chain.
 
-        The `tissue` begins with the two causes of `Chain.tissue`.
+        The `tissue` begins with the two components of `Chain.tissue`.
         """
         still = np.zeros((len(chain.ranks), steps.shape[1]))
         errors = tissue[0].steps.diagonal()
         error = float(np.median(errors)) if errors.size else 0.0
-        shares = defaultdict(lambda: still, self._shares(chain, steps, tissue, error))
-        jumps = shares["jump"]
-        fleeting = shares["jitter"] + shares["burst"] + shares["displaced"]
-        wandering = shares["walk"] + shares["settling"]
+        motions = defaultdict(lambda: still, self._motions(chain, steps, tissue, error))
+        jumps = motions["jump"]
+        fleeting = motions["jitter"] + motions["burst"] + motions["displaced"]
+        wandering = motions["walk"] + motions["settling"]
 
         weights = (error / errors.clip(error)) ** 2  # a doubtful step must not tilt the stack
         remaining = steps - chain.steps_of(fleeting + jumps + wandering)
@@ -215,46 +216,48 @@ class Trajectory:
         drifts = self.removes_drift or np.linalg.norm(drift) > fastest
         if drifts:
             wandering = wandering + np.outer(chain.ranks, drift)
-        is_scattered = shares["jitter"].std() > WIDE_JITTER
+        is_scattered = motions["jitter"].std() > WIDE_JITTER
         wanders = bool(is_scattered or np.abs(wandering - wandering.mean(0)).max() > self.tolerance)
         # Whole pixels need no interpolation, and rarely change if a slice nearby is replaced.
         resting = np.rint(jumps) * (np.linalg.norm(jumps, axis=1).max() > self.tolerance + CERTAIN * error)
         path = Path(fleeting + jumps + wandering, resting, wanders)
         return self._continued(path, chain, must_last=bool(drifts or is_scattered))
 
-    def _shares(self, chain: Chain, steps: Values, tissue: list[Cause], error: float) -> dict[str, Values]:
-        """Explain steps. Smooth motion may be the microscope's only where abrupt motion has given it away.
+    def _motions(
+        self, chain: Chain, steps: Values, tissue: list[Component], error: float
+    ) -> dict[str, Values]:
+        """Decompose steps. Smooth motion may be the microscope's only where abrupt motion gives it away.
 
         That may have happened in the previous window, but a window passes on only what it has found itself.
         """
         erratic, steady, *_ = tissue
         calm = [erratic, replace(steady, limits=(STEADY[0], STEADY[0]))]
-        shares = explain(steps, tissue, list(chain.causes.values()))
-        if "jitter" in shares and shares["jitter"].std() > WIDE_JITTER:
+        motions = decompose(steps, tissue, list(chain.components.values()))
+        if "jitter" in motions and motions["jitter"].std() > WIDE_JITTER:
             # The chance trend of such offsets is far steeper than tissue, and must not be kept as its slope.
             tissue = calm
-            shares = explain(steps, tissue, list(chain.causes.values()))
+            motions = decompose(steps, tissue, list(chain.components.values()))
         walked = self._walked
         jumps = {rank - STRETCH: size for rank, size in self._jumps.items() if rank <= STRETCH}
-        walk = shares.pop("walk", None)
+        walk = motions.pop("walk", None)
         quiet = max(QUIET_WALK * np.sqrt(chain.spacing), CERTAIN / 2 * error)
         self._walked = walk is not None and chain.steps_of(walk).std() > quiet
-        self._jumps = chain.jumps_among(shares)
+        self._jumps = chain.jumps_among(motions)
         jumps |= self._jumps
 
         if walked or self._walked:
             tissue = calm
-            candidates = [chain.causes[name] for name in ("jitter", "drift", "displaced", "jump")]
-            candidates.append(replace(chain.causes["walk"], price=0))
-            price = 0.0
+            candidates = [chain.components[name] for name in ("jitter", "drift", "displaced", "jump")]
+            candidates.append(replace(chain.components["walk"], penalty=0))
+            penalty = 0.0
         elif jumps:
-            candidates = [cause for name, cause in chain.causes.items() if name != "walk"]
-            price = PRICES["jump"]
+            candidates = [component for name, component in chain.components.items() if name != "walk"]
+            penalty = PENALTIES["jump"]
         else:
-            return shares
+            return motions
         if jumps:
-            candidates.append(chain.settling(jumps, price))
-        return explain(steps, tissue, candidates)
+            candidates.append(chain.settling(jumps, penalty))
+        return decompose(steps, tissue, candidates)
 
     def _continued(self, path: Path, chain: Chain, must_last: bool) -> Path:
         """Move a path so that it continues the previous one, in the middle of their overlap."""

@@ -1,0 +1,138 @@
+"""Decompose the steps between slices into components of motion.
+
+Each component moves the slices along a random combination of its paths: jitter moves each slice alone, a
+random walk moves all later ones too, and tissue changes its direction slowly. The measured steps are then
+normally distributed::
+
+    covariance = sum over components of  variance * (steps of its paths) (steps of its paths)^T
+
+The variances maximise the marginal likelihood, by the fixed point of sparse Bayesian learning (Tipping 2001).
+A component is admitted only if it raises the log-likelihood by its penalty, so an aligned stack has none but
+tissue. The displacements of each one are then its posterior mean.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from functools import cached_property
+
+import numpy as np
+from scipy.linalg.lapack import dpotrf, dtrtri
+
+from emdiffuse.imaging.slice_matching.patches import Values
+
+ITERATIONS, CONVERGED = 25, 0.05
+"""Most updates of the variances, and the change of the log-likelihood at which they end."""
+MAX_EVENTS = 16
+"""Most events in a window. Any more are common enough to count as jitter or as a walk."""
+
+
+@dataclass(frozen=True, eq=False)
+class Component:
+    """A kind of motion, with its `paths` (slices, n) and their `steps` (links, n).
+
+    An event has a `width`: any so many paths in a row are a component of their own.
+    The variance stays within the `limits`.
+    """
+
+    name: str
+    paths: Values
+    steps: Values
+    penalty: float = 0.0
+    width: int = 0
+    limits: tuple[float, float] = (1e-8, 1e8)
+
+    @cached_property
+    def covariance(self) -> Values:
+        """The covariance of the steps, for a variance of 1."""
+        return self.steps @ self.steps.T
+
+
+class _Model:
+    """Some components, whose `variances` are fitted to steps (links, series)."""
+
+    def __init__(self, steps: Values, start: dict[Component, float]) -> None:
+        self.steps = steps
+        series = steps.shape[1]
+        covariances = np.stack([component.covariance.ravel() for component in start])
+        lowest, highest = np.transpose([component.limits for component in start])
+        variances = np.clip(list(start.values()), lowest, highest)
+        penalties = sum(component.penalty for component in start)
+        self.score = -np.inf
+        for _ in range(ITERATIONS):
+            # Invert the covariance of the steps by its Cholesky factor.
+            factor, _ = dpotrf((variances @ covariances).reshape(len(steps), -1), lower=True)
+            inverse, _ = dtrtri(factor, lower=True)
+            self.precision = inverse.T @ inverse
+            self.weighted = self.precision @ steps
+            self.variances = dict(zip(start, variances, strict=True))
+
+            # The score is the Gaussian log-likelihood, less the penalties.
+            previous = self.score
+            log_determinant = 2 * series * np.log(factor.diagonal()).sum()
+            self.score = -(np.vdot(steps, self.weighted) + log_determinant) / 2 - penalties
+            if abs(self.score - previous) < CONVERGED:
+                break
+
+            # Scale each variance by the ratio of the observed to the expected power along its paths.
+            observed = covariances @ (self.weighted @ self.weighted.T).ravel()
+            expected = series * covariances @ self.precision.ravel()
+            variances = np.clip(variances * observed / expected, lowest, highest)
+
+    def plus(self, component: Component) -> _Model:
+        """Return the model with one more component, or this one if the steps show no trace of it."""
+        # Compare the power of the steps along each path with what the model expects there.
+        observed = np.mean((component.steps.T @ self.weighted) ** 2, axis=1)
+        expected = np.sum(component.steps * (self.precision @ component.steps), axis=0) + 1e-12
+        needed = 1.0
+        if component.width:
+            # Of an event, only the run of paths with the largest excess is tried.
+            run = np.ones(min(component.width, len(observed)))
+            first = np.argmax(np.convolve(observed / expected, run, "valid"))
+            best = slice(first, first + component.width)
+            component = replace(component, paths=component.paths[:, best], steps=component.steps[:, best])
+            observed, expected = observed[best], expected[best]
+            needed += component.penalty / self.steps.shape[1] / 2
+
+        # Without an excess, a fit is not worth its time. Otherwise the excess is its first guess.
+        if component in self.variances or observed.sum() <= needed * expected.sum():
+            return self
+        return _Model(self.steps, self.variances | {component: observed.mean() / expected.mean() ** 2})
+
+    def minus(self, component: Component) -> _Model:
+        """Return the model without a component."""
+        return _Model(
+            self.steps, {other: size for other, size in self.variances.items() if other != component}
+        )
+
+
+def decompose(
+    steps: Values, tissue: Sequence[Component], candidates: Sequence[Component]
+) -> dict[str, Values]:
+    """Return the displacements (slices, series) of each kind of candidate that the steps call for.
+
+    The `steps` are (links, series), and their series share the variances, as y and x do.
+    """
+    if not steps.size:
+        return {}
+    model = _Model(steps, {component: float(np.sqrt(np.prod(component.limits))) for component in tissue})
+    # The cheap components enter together, or an expensive one would pass for their sum.
+    for component in sorted(candidates, key=lambda component: component.penalty)[:2]:
+        model = model.plus(component)
+    # Forward selection: admit the best candidate for as long as the score rises.
+    for _ in range(MAX_EVENTS):
+        best = max([model, *map(model.plus, candidates)], key=lambda other: other.score)
+        if best is model:
+            break
+        model = best
+    # Backward elimination: a component may have stood in for one that was admitted after it.
+    for component in list(model.variances)[len(tissue) :]:
+        model = max(model, model.minus(component), key=lambda other: other.score)
+
+    # The posterior means of the admitted components are summed by their names.
+    motions: dict[str, Values] = {}
+    for component, variance in list(model.variances.items())[len(tissue) :]:
+        mean = variance * component.paths @ (component.steps.T @ model.weighted)
+        motions[component.name] = motions.get(component.name, 0) + mean
+    return motions
