@@ -12,6 +12,7 @@ from pathlib import Path
 import psutil
 
 from emdiffuse.project.rules import PARTS
+from emdiffuse.runtime.slurm.jobs import own_state
 
 OVERHEAD = "snakemake"
 """The stage of all processes that run no command of emdiffuse."""
@@ -19,10 +20,13 @@ OVERHEAD = "snakemake"
 
 @dataclass
 class Usage:
-    """What the jobs of a stage used. `memory` and `requested` are the bytes of the job that was fullest."""
+    """What the jobs of a stage used. `memory` and `requested` are the bytes of the job that was fullest.
+
+    `jobs` has the seconds for which each job has run, and those that it requested.
+    """
 
     seconds: dict[int, float] = field(default_factory=dict)
-    jobs: set[str] = field(default_factory=set)
+    jobs: dict[str, tuple[int, int]] = field(default_factory=dict)
     memory: int = 0
     requested: int = 1
 
@@ -49,9 +53,10 @@ class Monitor:
                     self.stages[stage].seconds[process.pid] = sum(process.cpu_times()[:2])
                     running[stage, job] = environment
         self.nodes = {stage: environment["SLURMD_NODENAME"] for (stage, _), environment in running.items()}
+        times = {job: _times(job) for job in memory}
         for (stage, job), environment in running.items():
             usage, requested = self.stages[stage], _requested(environment)
-            usage.jobs.add(job)
+            usage.jobs[job] = times[job]
             if memory[job] / requested > usage.memory / usage.requested:
                 usage.memory, usage.requested = memory[job], requested
 
@@ -66,6 +71,11 @@ def _stage(process: psutil.Process) -> str:
         if any(word.startswith("submitit.") for word in command):
             return "train"
     return OVERHEAD
+
+
+def _times(job: str) -> tuple[int, int]:
+    state = own_state(job)
+    return state.run_time or 0, state.time_limit or 0
 
 
 def _peak(process: psutil.Process) -> int:

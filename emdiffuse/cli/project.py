@@ -190,8 +190,10 @@ def estimate(
     from emdiffuse.runtime import machine
 
     work = count(read_config(config), [config.parent])
-    stages = stage_costs(work, Trials(device), workers or machine.cores(), workers or 1)
-    print(summary.text(work, stages, workers or machine.cores(), card or ()))
+    trials = Trials(device)
+    jobs = workers or machine.cores()
+    stages = stage_costs(work, trials, jobs, workers or 1)
+    print(summary.text(work, stages, jobs, trials.gpu_cores, card or ()))
 
 
 @app.command(rich_help_panel=PROJECTS)

@@ -23,7 +23,8 @@ from emdiffuse.runtime import machine
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.extras import EXTRAS, install_advice, require_torchvision
 from emdiffuse.runtime.slurm.choice import completed
-from emdiffuse.runtime.slurm.requests import Request, either, find_obstacle
+from emdiffuse.runtime.slurm.obstacles import either, find_obstacle
+from emdiffuse.runtime.slurm.requests import Request
 from emdiffuse.runtime.slurm.site import GPU, Access, Site, ask_site
 from emdiffuse.runtime.slurm.trials import Trials
 from emdiffuse.runtime.system import NO_WORKFLOW, WINDOWS

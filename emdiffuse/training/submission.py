@@ -18,7 +18,7 @@ import os
 import signal
 import time
 from dataclasses import replace
-from typing import Any
+from typing import Any, NoReturn
 
 from pydantic import Field
 
@@ -28,15 +28,9 @@ from emdiffuse.runtime.extras import require
 from emdiffuse.runtime.files.atomic import write_json
 from emdiffuse.runtime.interruption import Interrupted, Stop, caught
 from emdiffuse.runtime.progress import logger
-from emdiffuse.runtime.slurm.jobs import (
-    FULL_QUEUE,
-    STUCK_MINUTES,
-    JobState,
-    Suspicion,
-    patience_for,
-    query_job,
-    remedy_for,
-)
+from emdiffuse.runtime.slurm.jobs import FULL_QUEUE, JobState, query_job
+from emdiffuse.runtime.slurm.requests import Request
+from emdiffuse.runtime.slurm.watch import NOT_REQUEUED, STUCK_MINUTES, Watch
 from emdiffuse.training import slurm
 from emdiffuse.training.checkpoints import training_lock
 from emdiffuse.training.launch import TrainingJob
@@ -48,12 +42,8 @@ GRACE_SECONDS = 15.0
 """Time that a result may take to appear on a shared file system after its job has ended."""
 FULL_QUEUE_SECONDS = 30
 """Time between two attempts to submit to a full queue."""
-ALWAYS_SET = (
-    "JOB_NAME", "TIMELIMIT", "MEM_PER", "OUTPUT", "ERROR", "OPEN_MODE", "SIGNAL", "NO_REQUEUE", "EXPORT",
-)  # fmt: skip
+ALWAYS_SET = ("JOB_NAME", "TIMELIMIT", "MEM_PER", "OUTPUT", "ERROR", "OPEN_MODE", "SIGNAL", "NO_REQUEUE")
 """Options of sbatch that every training job sets, by the names of their environment variables."""
-SAME_NAME = ("partition", "account", "qos", "constraint", "reservation", "exclude", "gres")
-"""Resources that sbatch knows by the same name."""
 
 
 class Preempted(LaunchError):
@@ -131,14 +121,12 @@ def train_on_slurm(work: TrainingJob, resources: Resources) -> None:
 
 def _wait_for_room(work: TrainingJob, resources: Resources, stop: Stop) -> tuple[str, bool]:
     """Return the job to follow, and whether it is new, as soon as the queue accepts it."""
-    has_waited = False
+    watch = Watch(logger.warning)
     while not stop.number:
         try:
             return _attach_or_submit(work, resources)
         except QueueIsFull as full:
-            if not has_waited:
-                logger.warning("%s", full)
-            has_waited = True
+            watch.warn_once(str(full))
         for _ in range(FULL_QUEUE_SECONDS):
             if not stop.number:
                 time.sleep(1)
@@ -194,33 +182,22 @@ def _submit(work: TrainingJob, resources: Resources) -> str:
     import submitit
     from submitit.core.utils import FailedJobError
 
-    gpus = f"{resources.gpu_model}:{resources.gpus}" if resources.gpu_model else resources.gpus
-    named = slurm.names_gpus({"gres": resources.gres, "slurm_extra": resources.extra})
-    per_cpu = resources.memory_mb_per_cpu
+    values = resources.model_dump(exclude={"requeue", "requeues", "stuck_minutes"}, exclude_none=True)
+    options = Request(**values, is_training=True).options()
+    options["export"] = "ALL"  # whatever the site's default is, as for the other jobs
+    options["requeue" if resources.requeue else "no-requeue"] = True
     cpus = resources.cpus
-    optional: dict[str, object] = {
-        **{name: getattr(resources, name) for name in SAME_NAME},
-        "clusters": resources.cluster,
-        "export": "ALL",  # whatever the site's default is, as for the other jobs
-        "gpus_per_node": gpus if resources.gpus and not named else None,
-        "cpus_per_task": cpus or None,
-        "mem_per_cpu": f"{per_cpu}M" if per_cpu else None,
-        "mem": None if per_cpu or not resources.memory_mb else f"{resources.memory_mb}M",
-        "requeue" if resources.requeue else "no_requeue": True,
-    }
-    given = {key: value for key, value in optional.items() if value is not None}
-    overridden = [*ALWAYS_SET, *map(str.upper, given), *(["GPUS", "GRES"] if resources.gpus else [])]
+    overridden = [*ALWAYS_SET, *(name.upper().replace("-", "_") for name in options)]
+    if resources.gpus:
+        overridden += ["GPUS", "GRES"]
     with slurm.submission_environment(overridden):
         executor = submitit.SlurmExecutor(work.run / "slurm", max_num_timeout=resources.requeues + 1)
         executor.update_parameters(
             job_name=work.job_name,
-            nodes=resources.nodes,
-            ntasks_per_node=max(resources.gpus, 1),
-            time=resources.minutes,
             stderr_to_stdout=True,
             signal_delay_s=min(120, 10 * resources.minutes),  # before the time limit; less for short jobs
             wckey=None,  # submitit's own name is refused where keys are checked
-            additional_parameters=given | slurm.sbatch_options(resources.extra),
+            additional_parameters=options | slurm.sbatch_options(resources.extra),
             # srun inherits neither the cores nor the log mode from sbatch
             srun_args=[
                 *([f"--cpus-per-task={cpus}"] if cpus else []),
@@ -241,18 +218,16 @@ def _submit(work: TrainingJob, resources: Resources) -> str:
             raise LaunchError(f"{work.job_name}: sbatch refused the job: {reason}") from None
 
 
-class _Watch:
+class _Follower:
     """What is known of a job between two queries; `poll` raises an error once it has no future."""
 
-    def __init__(self, job: str, label: str, log: Log, stuck_minutes: int = STUCK_MINUTES) -> None:
+    def __init__(self, job: str, label: str, log: Log, stuck_minutes: int) -> None:
         self.job = job
         self.label = label
         self.log = log
         self.stuck_minutes = stuck_minutes
-        self._suspicion: Suspicion | None = None
-        self._last: JobState | None = None
+        self._watch = Watch(logger.warning)
         self._running: JobState | None = None  # the last state in which it had nodes
-        self._failed_at = 0.0
 
     def poll(self, now: float) -> None:
         """Ask SLURM for the state of the job, at a time of the monotonic clock."""
@@ -261,60 +236,42 @@ class _Watch:
         except LaunchError as error:
             logger.warning("%s", error)
             return
-        _log_change(self.label, self._last, state)
-        if state is not None:
-            self._last = state
+        seconds = self._watch.lasted(self.job, state and (state.state, state.reason), now)
+        if state:
+            if not seconds:
+                _log_state(self.label, state)
             self._follow_nodes(state)
-            self._end_if_stuck(state, now)
+            if cause := self._watch.hopeless(state, seconds, self.stuck_minutes):
+                self._fail(f"it {cause} for the rule `train`, and start again")
 
         reason = slurm.failure(state)
-        if not reason:
-            self._failed_at = 0.0
-        elif not self._failed_at:
-            self._failed_at = now
-        if now - self._failed_at <= GRACE_SECONDS:
+        if not reason or seconds <= GRACE_SECONDS:
             return
-        if _was_preempted(state):
-            raise Preempted(f"{self.label}: it was preempted, and SLURM does not run it again")
-        if reason:
-            # its tasks may have been reported dead before the node was
-            _end_if_lost(self.job, self.label, self._running)
-            slurm.cancel(self.job)
-            where = f"; its log is {self.log.path}" if self.log.path.exists() else ""
-            raise LaunchError(f"{self.label}: {reason}{where}")
-
-    def _end_if_stuck(self, state: JobState, now: float) -> None:
-        """Warn at once about a reason that waiting seldom ends, and cancel the job if it has lasted."""
-        remedy = remedy_for(state.reason, state.partition)
-        if state.state != "PENDING" or remedy is None:
-            self._suspicion = None
-            return
-        remedy += " for the rule `train`, and start again"
-        if self._suspicion is None or self._suspicion.reason != state.reason:
-            self._suspicion = Suspicion(state.reason, now, patience_for(state.reason, self.stuck_minutes))
-            logger.warning(
-                "%s may not start (%s); %s", self.label, state.reason, self._suspicion.advice(remedy)
-            )
-        if self._suspicion.is_confirmed(now):
-            slurm.cancel(self.job)
-            raise LaunchError(f"{self.label}: it can never start ({state.reason}); {remedy}")
+        if state and _was_preempted(state):
+            raise Preempted(f"{self.label}: it {NOT_REQUEUED}")
+        self._end_if_lost()  # its tasks may have been reported dead before the node was
+        self._fail(f"{reason}; its log is {self.log.path}" if self.log.path.exists() else reason)
 
     def _follow_nodes(self, state: JobState) -> None:
         """Remember where the job runs, and end it if it was requeued because one of those nodes was lost."""
-        if self._running is not None:
-            was_requeued = state.state == "PENDING" or state.restarts > self._running.restarts
-            if was_requeued:
-                _end_if_lost(self.job, self.label, self._running)
-                self._running = None
+        if self._running and (state.state == "PENDING" or state.restarts > self._running.restarts):
+            self._end_if_lost()
+            self._running = None
         if state.nodes:
             self._running = state
 
+    def _end_if_lost(self) -> None:
+        if self._running and (lost := slurm.nodes_down(self._running.nodes)):
+            self._fail(f"its node {', '.join(lost)} was lost; start again to resume")
 
-def _was_preempted(state: JobState | None) -> bool:
-    if state is None:
-        return False
+    def _fail(self, reason: str) -> NoReturn:
+        slurm.cancel(self.job)
+        raise LaunchError(f"{self.label}: {reason}")
+
+
+def _was_preempted(state: JobState) -> bool:
     if state.state == "FAILED":  # a task that is preempted while it starts cannot requeue its job
-        return bool(state.preempted)
+        return state.preempted
     return state.state == "PREEMPTED"
 
 
@@ -324,7 +281,7 @@ def _follow(job: str, work: TrainingJob, log: Log, stop: Stop, stuck_minutes: in
 
     label = f"job {job} ({work.job_name})"
     result = JobPaths(work.run / "slurm", job, 0).result_pickle
-    watch = _Watch(job, label, log, stuck_minutes)
+    follower = _Follower(job, label, log, stuck_minutes)
     begin = time.monotonic()
     last_poll = -POLL_SECONDS
     while not result.exists():
@@ -339,7 +296,7 @@ def _follow(job: str, work: TrainingJob, log: Log, stop: Stop, stuck_minutes: in
         interval = min(1 + (now - begin) / 20, POLL_SECONDS)  # short at first, when most jobs start or fail
         if now - last_poll > interval:
             last_poll = now
-            watch.poll(now)
+            follower.poll(now)
         time.sleep(0.5)
     outcome, value = pickle_load(result)
     if outcome == "error":
@@ -350,17 +307,7 @@ def _follow(job: str, work: TrainingJob, log: Log, stop: Stop, stuck_minutes: in
         raise LaunchError(f"{label}: {value}; its log is {log.path}")
 
 
-def _end_if_lost(job: str, label: str, running: JobState | None) -> None:
-    """If SLURM has lost a node of a job, cancel the job and raise LaunchError."""
-    if running and (lost := slurm.nodes_down(running.nodes)):
-        slurm.cancel(job)
-        raise LaunchError(f"{label}: its node {', '.join(lost)} was lost; start again to resume")
-
-
-def _log_change(label: str, last: JobState | None, state: JobState | None) -> None:
-    """Log changes in the state of a job."""
-    if state is None or (last and (last.state, last.reason) == (state.state, state.reason)):
-        return
+def _log_state(label: str, state: JobState) -> None:
     if state.state == "PENDING":
         attempt = f" for attempt {state.restarts + 1}" if state.restarts else ""
         logger.info("%s is waiting in the queue%s (%s)", label, attempt, state.reason)

@@ -6,6 +6,7 @@ import sys
 from pathlib import Path
 from types import SimpleNamespace
 
+import numpy as np
 import pytest
 import tifffile
 import torch
@@ -15,16 +16,17 @@ from slurm_answers import answer
 
 from benchmarks.support.simulated_gpus import simulated
 from benchmarks.support.simulated_gpus.cards import A100, M2
-from emdiffuse.config import read_config
+from emdiffuse.config import Model, read_config
 from emdiffuse.config.shipped import SHIPPED, SHIPPED_FOLDER
 from emdiffuse.doctor import checks as doctor
 from emdiffuse.doctor import model_trials
 from emdiffuse.doctor.checks import Check, examine
 from emdiffuse.models.networks.build import NoDetail
-from emdiffuse.project.estimation import speed, summary
+from emdiffuse.project.estimation import costs, speed, summary, workload
 from emdiffuse.project.estimation.estimate import estimate
 from emdiffuse.project.estimation.speed import Speed, Trials
 from emdiffuse.project.estimation.stage_costs import stage_costs
+from emdiffuse.project.rules import RULES
 from emdiffuse.restoration.planning.plan import read_plan
 from emdiffuse.runtime import machine
 from emdiffuse.runtime.errors import ConfigError
@@ -183,17 +185,51 @@ def test_estimate_is_the_same_for_model_name_and_folder(config, name):
     )
 
 
-def with_speed(counted, seconds, on_gpu, workers):
-    fixed = Speed(seconds, on_gpu)
-    trials = SimpleNamespace(restoration=lambda _: fixed, training=lambda _: fixed, ratio=lambda _: 0.5)
+def with_speed(counted, seconds, gpu_cores, workers, slowness=1.0):
+    fixed = Speed(seconds, seconds / 100)
+    trials = SimpleNamespace(gpu_cores=gpu_cores, slowness=slowness, ratio=lambda _: 0.5)
+    trials.restoration = trials.training = lambda *_: fixed
     return stage_costs(counted, trials, workers, workers)
 
 
 def test_trials_run_existing_and_untrained_models(config, monkeypatch):
     monkeypatch.setattr(speed, "SECONDS", 1e-9)
     counted, trials = estimate(read_config(config)), Trials("cpu")
-    speeds = [*map(trials.restoration, counted.restorations), trials.training(counted.training_runs[0])]
-    assert all(0 < measured.seconds < 1 and not measured.on_gpu for measured in speeds)
+    training = trials.training(counted.config.models["learned"], counted.training_runs["learned"])
+    for measured in (*map(trials.restoration, counted.restorations), training):
+        assert 0 < measured.modelled < measured.seconds < 1
+    assert trials.slowness > 0 and not trials.gpu_cores
+
+
+def test_requests_and_estimate_have_the_same_costs(config):
+    values = yaml.safe_load(config.read_text())
+    values["datasets"]["thick"]["alignment"] = {"method": "elastic"}
+    values["restorations"] = [{"dataset": "thick", "model": "linear"}]
+    values |= {"models": {"linear": {"task": "vemdiffuse-i", "weights": "linear"}}, "export": "tiff"}
+    del values["datasets"]["cubes"]
+    tifffile.imwrite("thick.tif", np.random.default_rng(0).integers(256, size=(40, 200, 200), dtype=np.uint8))
+    config.write_text(yaml.safe_dump(values))
+    counted = estimate(read_config(config))
+    fields = workload.measure(counted.config, config.parent, lambda _: [Path("thick.tif")])
+    work = workload.Workload(counted.config.datasets, limits={"convert": 1, "align": 1}, **fields)
+    stages, slow = (with_speed(counted, 0, 0, 1, slowness) for slowness in (1, 3))
+    for rule in ("acquire", "motion", "align", "restore", "stitch", "export_result"):
+        of_restoration = {"model": "linear"} if rule in ("restore", "stitch", "export_result") else {}
+        requested = work.seconds(rule, {"dataset": "thick", **of_restoration}) - RULES[rule].start
+        assert stages[rule].cpu - RULES[rule].start == pytest.approx(requested, rel=0.05), rule
+        assert slow[rule].cpu == pytest.approx(3 * stages[rule].cpu)
+
+
+def test_patches_include_the_blocks_that_are_restored_for_them():
+    def seconds(voxels, **patches):
+        model = Model(task="vemdiffuse-a", datasets=["a"], factor=6, patches=patches)
+        return costs.seconds_of("patches", costs.size_of_patches(model, voxels))
+
+    def restoring(voxels, limit):
+        return seconds(voxels, limit=limit, restored_planes=True) - seconds(voxels, limit=limit)
+
+    assert 0 < restoring(10**6, 6000) < restoring(10**10, 6000) < restoring(10**10, 60000) / 5
+    assert restoring(10**12, 6000) == pytest.approx(restoring(10**10, 6000))
 
 
 def test_estimated_size_of_a_dataset_is_that_of_its_store(config):
@@ -202,7 +238,7 @@ def test_estimated_size_of_a_dataset_is_that_of_its_store(config):
     acquire("cubes.tif", (10, 10, 10), config.parent / "cubes.ome.zarr", "cubes")
     stored = sum(path.stat().st_size for path in config.parent.glob("cubes.ome.zarr/0/c/*/*/*"))
     extent = estimate(read_config(config)).extents["cubes"]
-    assert extent.bytes * speed.compression(extent) == pytest.approx(stored, rel=0.1)
+    assert extent.work.voxels * speed.compression(extent) == pytest.approx(stored, rel=0.1)
 
 
 def test_estimate_counts_pairs_before_and_after_they_are_archived(config, specimen):
@@ -251,17 +287,20 @@ def test_networks_count_as_gpu_time_on_a_gpu(config):
     assert stages["restore"].cpu < stages["restore"].gpu / 100
 
 
-def test_gpu_hours_include_the_wait_for_too_few_cores(config, monkeypatch):
-    counted, hours = estimate(read_config(config)), []
-    for cores in (1, 4):
-        monkeypatch.setattr("emdiffuse.project.estimation.stage_costs.cores", lambda cores=cores: cores)
-        monkeypatch.setattr("emdiffuse.project.estimation.stage_costs.installed_gpus", lambda: ["A100"])
-        stages = with_speed(counted, 1e-12, True, 1)
-        hours.append(stages["restore"])
-    assert hours[0].wait == pytest.approx(4 * hours[1].wait, rel=0.01)
-    assert hours[0].gpu - hours[1].gpu == pytest.approx(hours[0].wait - hours[1].wait)
-    assert "With 4 cores per GPU" in summary.text(counted, stages, 1)
-    assert not with_speed(counted, 1.0, True, 1)["restore"].wait
+def test_gpu_hours_include_the_wait_for_too_few_cores(config):
+    counted = estimate(read_config(config))
+    runs = [with_speed(counted, 1e-12, cores, 1) for cores in (1, 4)]
+    start = len(counted.restorations) * RULES["restore"].start
+    one, four = (stages["restore"].gpu - start for stages in runs)
+    assert one == pytest.approx(4 * four, rel=0.01)
+    assert "the wait for the 4 cores" in summary.text(counted, runs[1], 1, 4)
+
+
+def test_without_a_gpu_its_hours_are_modelled(config):
+    counted = estimate(read_config(config))
+    stages = with_speed(counted, 1.0, 0, 1)
+    assert stages["train"].modelled == pytest.approx(50 * 4 * 64 * 64 / 100, rel=0.01)
+    assert "modelled GPU hours are 2.28 for train and " in summary.text(counted, stages, 1)
 
 
 @pytest.mark.parametrize(("native", "on_gpu"), [(True, False), (False, False), (True, True)])
@@ -275,7 +314,7 @@ def test_estimate_recommends_bfloat16_only_on_a_processor_that_has_it(config, mo
 def test_printed_estimate_has_every_stage_and_their_sum(config):
     counted = estimate(read_config(config))
     stages = with_speed(counted, 1e-2, False, 2)
-    text = summary.text(counted, stages, 2, ("A100",))
+    text = summary.text(counted, stages, 2, cards=("A100",))
     assert {"acquire", "register", "patches", "train", "restore", "stitch", "report"} <= set(stages)
     assert all(f"\n{name} " in text for name in stages)
     assert f"{sum(stage.cpu for stage in stages.values()) / 3600:.3g} CPU hours, 0 GPU hours" in text

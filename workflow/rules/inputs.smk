@@ -20,8 +20,7 @@ def helper_markers(rule, pattern):
     """Return the marker files of the workers that share a large dataset; a small one has none."""
 
     def files(wildcards):
-        dataset = CONFIG.datasets[wildcards.dataset]
-        workers = SCHEDULING.workload.helpers(rule, wildcards.dataset, dataset)
+        workers = SCHEDULING.workload.helpers(rule, wildcards.dataset)
         shares = [f"{number}-of-{workers}" for number in range(1, workers + 1)]
         return expand(pattern, dataset=wildcards.dataset, scatteritem=shares)
 

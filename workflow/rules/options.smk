@@ -2,7 +2,7 @@
 import json
 import shlex
 
-from emdiffuse.training.slurm import gpu_count
+from emdiffuse.project.running.cluster.sbatch import gpu_count
 
 
 def acquisition_settings(wildcards):

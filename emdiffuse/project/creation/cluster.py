@@ -10,16 +10,10 @@ import yaml
 
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.progress import logger
-from emdiffuse.runtime.slurm.choice import completed
-from emdiffuse.runtime.slurm.requests import (
-    Request,
-    either,
-    find_obstacle,
-    granted,
-    suitable_partitions,
-    with_login_defaults,
-)
-from emdiffuse.runtime.slurm.site import Site, ask_site
+from emdiffuse.runtime.slurm.choice import completed, describe_choice
+from emdiffuse.runtime.slurm.obstacles import either, find_obstacle, granted, suitable_partitions
+from emdiffuse.runtime.slurm.requests import Request
+from emdiffuse.runtime.slurm.site import Site, ask_site, most_minutes
 from emdiffuse.runtime.slurm.trials import Trials
 
 
@@ -46,7 +40,7 @@ def complete_cluster(given: Cluster, ask: Callable[[str, str], str] | None) -> C
     if not site.partitions:
         return given
     trials = Trials()
-    common = with_login_defaults(Request(account=given.account or ""))
+    common = Request(account=given.account or "").with_login_defaults()
     plain = replace(common, partition=given.partition or "")
     with_gpu = replace(common, partition=given.gpu_partition or "", gpus=1)
     if given.partition or given.account:
@@ -62,19 +56,22 @@ def complete_cluster(given: Cluster, ask: Callable[[str, str], str] | None) -> C
     account = given.account
     if plain.account != common.account:
         account = plain.account
-    cluster = Cluster(plain.named_partition, account=account, gpu=False, minutes=_time_limit(site, plain))
+    cluster = Cluster(
+        plain.named_partition, account=account, gpu=False, minutes=most_minutes(granted(site, plain))
+    )
     if not with_gpu.partition:
         if any(partition.gpu_models for partition in site.partitions.values()):
             logger.warning("on SLURM, no partition with GPUs is open to this account; see `emdiffuse doctor`")
         return cluster
-    cores = [access.most("cpu") for access in granted(site, with_gpu)]
+    accesses = granted(site, with_gpu)
+    cores = [access.most("cpu") for access in accesses]
     if first := site.partitions.get(with_gpu.partition.split(",")[0]):
         cores.append(first.cores_per_gpu)
     return replace(
         cluster,
         gpu_partition=with_gpu.named_partition,
         gpu=True,
-        gpu_minutes=_time_limit(site, with_gpu),
+        gpu_minutes=most_minutes(accesses),
         cores_per_gpu=min(filter(None, cores), default=None),
     )
 
@@ -120,21 +117,13 @@ def _choose(
     choice = completed(site, request, trials)
     if request.partition or not choice.partition:
         return choice
-    kind = "with a GPU" if request.gpus else "without a GPU"
-    if choice.is_routed:
-        logger.info("on SLURM, jobs %s name no partition, so that the site chooses it", kind)
+    names = list(
+        dict.fromkeys([choice.partition, *suitable_partitions(site, replace(choice, qos=request.qos))])
+    )
+    if ask is None or len(names) == 1 or choice.is_routed:
+        logger.info("on SLURM, jobs %s", describe_choice(choice, names, option))
         return choice
-    suitable = suitable_partitions(site, replace(choice, qos=request.qos))
-    names = list(dict.fromkeys([choice.partition, *suitable]))
-    if ask is None or len(names) == 1:
-        others = f"; {option} can also be {either(names[1:])}" if names[1:] else ""
-        logger.info("on SLURM, jobs %s run in the partition %s%s", kind, choice.partition, others)
-        return choice
-    question = f"Partition for jobs {kind} ({', '.join(names)})?"
+    question = f"Partition for jobs {'with' if request.gpus else 'without'} a GPU ({', '.join(names)})?"
     while (answer := ask(question, choice.partition).strip()) not in names:
         logger.warning("please answer %s", either(names))
     return completed(site, replace(request, partition=answer), trials)
-
-
-def _time_limit(site: Site, request: Request) -> int | None:
-    return min((access.minutes for access in granted(site, request) if access.minutes), default=None)

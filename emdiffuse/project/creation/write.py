@@ -24,7 +24,8 @@ from emdiffuse.project.creation.entries import GIVEN_DENOISER, Entry
 from emdiffuse.project.creation.holding_out import held_out
 from emdiffuse.project.creation.proposal import GivenModel, ModelToTrain, Proposal
 from emdiffuse.project.creation.survey import RawData
-from emdiffuse.project.estimation.workload import FEW_DATASETS, MAX_GPU_THREADS, MAX_MINUTES
+from emdiffuse.project.estimation.costs import MAX_GPU_THREADS, cores_per_gpu
+from emdiffuse.project.estimation.workload import FEW_DATASETS, MAX_MINUTES
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.files.atomic import write_atomically
 from emdiffuse.version import __version__
@@ -178,7 +179,7 @@ def _cell(value: object) -> str:
 
 def local_profile(cores: int, gpus: int, datasets: int = 1) -> str:
     """Return the profile of this machine, with one worker per GPU, or else per core."""
-    threads = min(max(cores // max(gpus, 1), 1), MAX_GPU_THREADS)
+    threads = cores_per_gpu(cores, gpus)
     return _render(
         "local.yaml.j2", cores=cores, gpus=gpus, gpu_threads=threads, many_datasets=datasets > FEW_DATASETS
     )

@@ -17,7 +17,7 @@ from numpy.typing import NDArray
 
 from emdiffuse.acquisition.frames.sources import open_dataset, open_side
 from emdiffuse.acquisition.pairs.layouts import pairs_of
-from emdiffuse.config import Config, Dataset, Model, Restoration, Tiling, anisotropy_factor
+from emdiffuse.config import Config, Dataset, Model, Restoration, anisotropy_factor
 from emdiffuse.config.paths import converted
 from emdiffuse.config.registry import import_plugins
 from emdiffuse.config.shipped import model_folder
@@ -30,6 +30,7 @@ from emdiffuse.imaging.uniform import uniform_value
 from emdiffuse.models.description import Description, read_description
 from emdiffuse.models.specs import UnetSpec
 from emdiffuse.project.completion import complete
+from emdiffuse.project.estimation.costs import Size
 from emdiffuse.project.estimation.workload import FEW_DATASETS
 from emdiffuse.readers import open_source
 from emdiffuse.readers.arrivals import LAST_COMPLETE, ending_at
@@ -53,6 +54,8 @@ MOST_ROWS = 48
 """Most rows that are read otherwise."""
 MOST_PIXELS = 2**28
 """Most pixels that these rows may hold."""
+BLANK_EFFORT = 0.15
+"""Time to write and average blank shards, relative to others."""
 GOLDEN, SILVER = (5**0.5 - 1) / 2, 2**0.5 - 1
 """Steps that spread any number of samples evenly over two axes."""
 
@@ -70,23 +73,21 @@ class Extent:
     thickness: float = 0.0
 
     @property
-    def bytes(self) -> int:
-        """Bytes of all voxels."""
-        return prod(self.shape) * self.source.dtype.itemsize
+    def work(self) -> Size:
+        """The size of the work on the dataset."""
+        return Size(self.shape[0], prod(self.shape))
 
 
 @dataclass(frozen=True)
 class RestorationCost:
-    """The work of a restoration; `folder` is that of its model, if it exists already.
+    """The work of a restoration.
 
     `computed` is the share of the tiles that are not skipped, and `masked` whether there is a tissue mask.
     """
 
     item: Restoration
     description: Description
-    folder: Path | None
     extent: Extent
-    tiling: Tiling
     grid: BlockGrid
     computed: float
     masked: bool
@@ -118,6 +119,16 @@ class RestorationCost:
         return prod(self.grid.volume)
 
     @property
+    def assembled(self) -> float:
+        """Share of the voxels that are not blank canvas; around a mask there may be resin."""
+        return 1.0 if self.masked else self.computed
+
+    def work(self, network: float = 0) -> Size:
+        """Return the size of the work, if the networks take so many seconds for each pixel of a tile."""
+        effort = max(self.assembled, BLANK_EFFORT)
+        return Size(0, effort * prod(self.extent.shape), effort * self.voxels, network * self.pixels)
+
+    @property
     def outputs(self) -> tuple[int, int]:
         """Number of outputs in the type of the input, which includes intervals, and of those in float32."""
         return 1 + 2 * (self.item.calibration is not None), int(self.item.sampler.has_map)
@@ -140,36 +151,13 @@ class RestorationCost:
 
 
 @dataclass(frozen=True)
-class TrainingCost:
-    """The work of a training, whose datasets have `voxels` together."""
-
-    name: str
-    model: Model
-    description: Description
-    voxels: int
-
-    @property
-    def slices(self) -> int:
-        """Number of slices of a gap."""
-        return max(self.model.factors) - 1 or 1
-
-    @property
-    def patches(self) -> int:
-        """Approximate number of patches."""
-        settings = self.model.patches
-        orientations = len(settings.axes) if self.description.fills_gaps else 1
-        step = max(settings.size * (1 - settings.overlap), 1)
-        return min(ceil(orientations * self.voxels / step**2), settings.limit)
-
-
-@dataclass(frozen=True)
 class Estimate:
-    """The work of a configuration."""
+    """The work of a configuration; `training_runs` describes the models that are to be trained."""
 
     config: Config
     extents: dict[str, Extent]
     restorations: tuple[RestorationCost, ...]
-    training_runs: tuple[TrainingCost, ...]
+    training_runs: dict[str, Description]
 
 
 @ending_at(LAST_COMPLETE)
@@ -186,13 +174,7 @@ def estimate(config: Config, folders: Sequence[Path] = ()) -> Estimate:
         _restoration(config, item, descriptions[item.model], extents[item.dataset], folders)
         for item in config.restorations
     )
-    training_runs = tuple(
-        TrainingCost(
-            name, model, descriptions[name], sum(prod(extents[each].shape) for each in model.datasets)
-        )
-        for name, model in config.models.items()
-        if not model.weights
-    )
+    training_runs = {name: descriptions[name] for name, model in config.models.items() if not model.weights}
     return Estimate(config, extents, restorations, training_runs)
 
 
@@ -278,9 +260,7 @@ def _restoration(
         computed = computed_share(
             grid, description.scale, extent.source, converted(item.dataset, folders), mask, extent.size
         )
-    weights = config.models[item.model].weights
-    folder = model_folder(weights) if weights and model_folder(weights).is_dir() else None
-    return RestorationCost(item, description, folder, extent, tiling, grid, computed, bool(mask))
+    return RestorationCost(item, description, extent, grid, computed, bool(mask))
 
 
 def computed_share(

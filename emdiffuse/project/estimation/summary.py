@@ -3,40 +3,55 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import astuple
 from math import ceil
 
 from tqdm import tqdm
 
-from emdiffuse.project.estimation.estimate import Estimate, RestorationCost, TrainingCost
-from emdiffuse.project.estimation.stage_costs import StageCost, cores_per_gpu
+from emdiffuse.config import Model
+from emdiffuse.config.instruments import IF_NEEDED
+from emdiffuse.project.estimation.costs import MAX_GPU_THREADS
+from emdiffuse.project.estimation.estimate import Estimate, RestorationCost
+from emdiffuse.project.estimation.stage_costs import StageCost
 from emdiffuse.runtime import machine
 from emdiffuse.runtime.progress import duration
 from emdiffuse.runtime.wording import plural
 
 
-def text(estimate: Estimate, stages: Mapping[str, StageCost], workers: int, cards: Sequence[str] = ()) -> str:
+def text(
+    estimate: Estimate,
+    stages: Mapping[str, StageCost],
+    workers: int,
+    gpu_cores: int = 0,
+    cards: Sequence[str] = (),
+) -> str:
     """Return an estimate as text; `cards` are other GPUs that the user asked about."""
-    costs: list[RestorationCost | TrainingCost] = [*estimate.training_runs, *estimate.restorations]
-    total = StageCost(*map(sum, zip(*map(astuple, stages.values()), strict=True)))
+    config = estimate.config
+    total = StageCost(*map(sum, zip(*stages.values(), strict=True)))
     rows = [("stage", "CPU time", "GPU time", "wall time", "disk")]
     for name, cost in (*stages.items(), ("total", total)):
         times = (duration(seconds) if seconds else "-" for seconds in (cost.cpu, cost.gpu, cost.wall))
         rows.append((name, *times, tqdm.format_sizeof(cost.bytes, "B") if cost.bytes else "-"))  # type: ignore[arg-type]
-    lines = [line for cost in costs for line in _describe(cost)]
+    lines = [_describe_training(name, config.models[name]) for name in estimate.training_runs]
+    lines += map(_describe_restoration, estimate.restorations)
     lines += ["", *(f"{name:<15}" + "".join(f"{cell:>11}" for cell in cells) for name, *cells in rows), ""]
     lines += [
         f"The run needs about {total.cpu / 3600:.3g} CPU hours, {total.gpu / 3600:.3g} GPU hours and "
         f"{tqdm.format_sizeof(total.bytes, 'B')} of disk space at its peak.",
-        f"With {plural(workers, 'worker')}, it takes about {duration(total.wall)} plus queueing.",
-        "The networks were timed on this GPU."
-        if total.gpu
-        else "The networks were timed on this CPU; for GPU hours, run this command on a machine with a GPU.",
+        f"With {plural(workers, 'worker')} (`set-scatter`), it takes about {duration(total.wall)} "
+        "plus queueing.",
     ]
-    if total.wait:
+    if any(dataset.alignment.method == IF_NEEDED for dataset in config.datasets.values()):
+        lines.append("Slices that turn out to be aligned already do not need the stage `align`.")
+    if total.gpu:
         lines.append(
-            f"With {plural(cores_per_gpu(), 'core')} per GPU, as here, {total.wait / total.gpu:.0%} of the "
-            "GPU time is spent waiting for data to be read and written."
+            "The networks were timed on this GPU. Its time includes the wait for the "
+            f"{plural(gpu_cores, 'core')} that each GPU has here."
+        )
+    elif total.modelled:
+        hours = (f"{cost.modelled / 3600:.3g} for {name}" for name, cost in stages.items() if cost.modelled)
+        lines.append(
+            f"The networks were timed on this CPU. On an A100 with {MAX_GPU_THREADS} cores, the modelled GPU "
+            f"hours are {' and '.join(hours)}; to measure them, run this command on a machine with a GPU."
         )
     if estimate.restorations and not total.gpu and machine.has_native_bfloat16():
         setting = "`precision: bfloat16` for `restore` under `set-resources` in the profile"
@@ -47,23 +62,24 @@ def text(estimate: Estimate, stages: Mapping[str, StageCost], workers: int, card
     return "\n".join(lines)
 
 
-def _describe(cost: RestorationCost | TrainingCost) -> list[str]:
-    if isinstance(cost, TrainingCost):
-        training = cost.model.training
-        limit = f", at most {training.minutes:g} minutes" if training.minutes else ""
-        if training.patience:
-            patience_steps = training.patience * training.validate_every
-            limit += f"; stops early after {patience_steps} steps without improvement"
-        return [
-            f"train {cost.name}: {sum(training.rounds)} steps of {training.batch} patches of "
-            f"{cost.model.patches.size} x {cost.model.patches.size} pixels{limit}",
-        ]
+def _describe_training(name: str, model: Model) -> str:
+    training = model.training
+    side = model.patches.size
+    line = f"train {name}: {sum(training.rounds)} steps of {training.batch} patches of {side} x {side} pixels"
+    if training.minutes:
+        line += f", at most {training.minutes:g} minutes"
+    if training.patience:
+        line += f"; stops early after {training.patience * training.validate_every} steps without improvement"
+    return line
+
+
+def _describe_restoration(cost: RestorationCost) -> str:
     skipped = f" (about {100 * (1 - cost.computed):.3g} % are skipped)" if cost.computed < 1 else ""
     files = ceil(cost.shards * cost.pyramid) * sum(cost.outputs)
     memory = ", ".join(f"{stage} {mb / 1000:.1f} GB" for stage, mb in cost.memory.items())
-    return [
+    return (
         f"restore {cost.item.dataset} by {cost.item.label}: {' x '.join(map(str, cost.grid.volume))} voxels, "
-        f"{cost.tiles} tiles{skipped}, {cost.evaluations} network evaluations",
-        f"  workers that can share it: {cost.tiles}; files of the result: about {files}",
-        f"  memory per worker: {memory}",
-    ]
+        f"{cost.tiles} tiles{skipped}, {cost.evaluations} network evaluations\n"
+        f"  workers that can share it: {cost.tiles}; files of the result: about {files}\n"
+        f"  memory per worker: {memory}"
+    )

@@ -336,7 +336,7 @@ class MainProcess(Listener):
         self.scheduling.workload, self.scheduling.gpus, self.run.last_files, self.run.left_out  # noqa: B018
         self.invocation.snapshot.save()
         if self.invocation.uses_slurm:
-            self._queue.add(self.run, self.scheduling.destinations)
+            self._queue.add(self.scheduling.destinations)
 
     def _ending(self, record: Any) -> tuple[str, str]:
         """Return the state in which a group has ended, and why sbatch refused it, if it did.

@@ -168,15 +168,15 @@ class Invocation:
         return {key.removeprefix("slurm_"): given[key] for key in given if key.startswith("slurm_")}
 
     @cached_property
-    def dropped(self) -> dict[str, dict[str, Any]]:
-        """The resources of the profiles that Snakemake has dropped, by rule, and under `DEFAULTS`.
+    def _of_profiles(self) -> dict[str, dict[str, Any]]:
+        """The resources of the profiles by rule, with their `DEFAULTS` and `THREADS`, if any may be lost.
 
         An option such as ``--set-resources`` replaces the whole section of a profile, and not just the values
-        that it names. The rules therefore declare the others themselves.
+        that it names. The rules therefore declare these values themselves, which the option overrides.
         """
-        return dict(self.snapshot.frozen("dropped resources", self._find_dropped))
+        return dict(self.snapshot.frozen("resources of the profiles", self._read_profiles))
 
-    def _find_dropped(self) -> dict[str, dict[str, Any]]:
+    def _read_profiles(self) -> dict[str, dict[str, Any]]:
         if not self._has_overrides:
             return {}
         given = self._command_line
@@ -184,24 +184,21 @@ class Invocation:
         others = [f"--snakefile={self.snakefile}"]
         if workflow_profile := given.get("workflow_profile"):
             others.append(f"--workflow-profile={workflow_profile}")
-        wanted = _by_rule(_options(*profiles, *others))
+        sections = _by_rule(_options(*profiles, *others))
 
         # Of a profile that another one replaces, only the account and the like stay in force.
+        defaults = sections[DEFAULTS]
         for profile in reversed(profiles):
-            defaults = _by_rule(_options(profile, "--workflow-profile=none"))[DEFAULTS]
-            wanted[DEFAULTS] = {key: defaults[key] for key in SITE_RESOURCES if key in defaults} | wanted[
-                DEFAULTS
-            ]
+            own = _by_rule(_options(profile, "--workflow-profile=none"))[DEFAULTS]
+            defaults = {key: own[key] for key in SITE_RESOURCES if key in own} | defaults
 
-        kept = _by_rule(given)
-        return {
-            rule: {key: value for key, value in values.items() if key not in kept.get(rule, ())}
-            for rule, values in wanted.items()
-        }
+        # What a rule declares would override the defaults that Snakemake has kept.
+        kept = _by_rule(given)[DEFAULTS]
+        return sections | {DEFAULTS: {key: value for key, value in defaults.items() if key not in kept}}
 
     def declared(self, rule: str) -> dict[str, Any]:
-        """Return the dropped resources of a rule or a section, in the form in which a rule declares them."""
-        return {name: _evaluated(name, value) for name, value in self.dropped.get(rule, {}).items()}
+        """Return what the profiles have for a rule or in a section, as a rule would declare it."""
+        return {name: _evaluated(name, value) for name, value in self._of_profiles.get(rule, {}).items()}
 
     @cached_property
     def limits(self) -> dict[str, str]:
@@ -212,13 +209,13 @@ class Invocation:
     def set_resources(self) -> dict[str, dict[str, str]]:
         """The values of ``--set-resources``, by rule."""
         kept = self._workflow.resource_settings.overwrite_resources
-        rules = {*kept, *self.dropped} - {DEFAULTS, THREADS}
-        return {rule: self._with_dropped(rule, kept.get(rule, {})) for rule in rules}
+        rules = {*kept, *self._of_profiles} - {DEFAULTS, THREADS}
+        return {rule: self._with_profiles(rule, kept.get(rule, {})) for rule in rules}
 
     @cached_property
     def set_threads(self) -> dict[str, str]:
         """The values of ``--set-threads``, by rule."""
-        return self._with_dropped(THREADS, self._workflow.resource_settings.overwrite_threads)
+        return self._with_profiles(THREADS, self._workflow.resource_settings.overwrite_threads)
 
     def resources(self, rule: str) -> dict[str, str]:
         """Return the resources that the profile gives to a rule, including the defaults."""
@@ -288,13 +285,13 @@ class Invocation:
         sources += ("SNAKEMAKE_PROFILE" in os.environ) + Path("profiles/default").exists()
         return self.is_main and sources > 1
 
-    def _with_dropped(self, section: str, kept: Mapping[str, Any]) -> dict[str, str]:
-        return _as_text({**self.dropped.get(section, {}), **kept})
+    def _with_profiles(self, section: str, kept: Mapping[str, Any]) -> dict[str, str]:
+        return _as_text({**self._of_profiles.get(section, {}), **kept})
 
     @cached_property
     def default_resources(self) -> dict[str, str]:
         """The values of ``--default-resources``."""
-        return self._with_dropped(DEFAULTS, self._workflow.resource_settings.default_resources or {})
+        return self._with_profiles(DEFAULTS, self._workflow.resource_settings.default_resources or {})
 
     def _executor_has(self, setting: str) -> bool:
         plugin = self._workflow.executor_plugin  # None for options such as --dag

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import replace
 
-from emdiffuse.runtime.slurm.requests import Request, suitable_accesses, suitable_partitions
+from emdiffuse.runtime.slurm.obstacles import either, suitable_accesses, suitable_partitions
+from emdiffuse.runtime.slurm.requests import Request
 from emdiffuse.runtime.slurm.site import Site
 from emdiffuse.runtime.slurm.trials import Trials
 
@@ -30,6 +31,16 @@ def completed(site: Site, request: Request, trials: Trials) -> Request:
     if choice.is_routed:
         return replace(choice, partition=_destination(site, choice, trials))
     return choice
+
+
+def describe_choice(choice: Request, partitions: Iterable[str], setting: str) -> str:
+    """Return the rest of a sentence about "jobs": where they go, and which other `partitions` would do."""
+    kind = "with a GPU" if choice.gpus else "without a GPU"
+    if choice.is_routed:
+        return f"{kind} name no partition, so that the site chooses it"
+    others = either(name for name in partitions if name != choice.partition)
+    alternatives = f"; {setting} can also be {others}" if others else ""
+    return f"{kind} run in the partition {choice.partition}{alternatives}"
 
 
 def _candidates(site: Site, request: Request, trials: Trials) -> Iterator[Request]:

@@ -1,4 +1,4 @@
-"""The states of jobs, and what their reasons for waiting mean.
+"""The states of jobs.
 
 Conventions
 -----------
@@ -11,38 +11,18 @@ from __future__ import annotations
 
 import os
 import re
-from dataclasses import dataclass
 from typing import NamedTuple
 
 from emdiffuse.runtime.errors import LaunchError
 from emdiffuse.runtime.slurm import commands
-from emdiffuse.runtime.wording import plural
 
-LASTING_REASONS = {
-    r"(QOS|Assoc)Max(WallDuration|\w+Minutes)PerJob|PartitionTimeLimit": "lower `time_limit` or `runtime`",
-    r"(QOS|Assoc)MaxGRESPer(Job|Node)|QOSMinGRES": "change `gpu` or `slurm_partition`",
-    r"(QOS|Assoc)MaxCpuPer(Job|Node)|QOSMinCpu": "change `set-threads`",
-    r"(QOS|Assoc)MaxMem(ory)?Per(Job|Node)|QOSMinMemory|MaxMemPerLimit": "change `mem_mb`",
-    r"(QOS|Assoc)MaxNodePerJob|QOSMinNode": "change `nodes`",
-    r"(QOS|Assoc)Max\w+Per(Job|Node)|QOSMin": "change `set-threads`, `mem_mb` or `gpu`",
-    r"AccountNotAllowed|InvalidAccount|Job's.account.not": "change `slurm_partition` or `slurm_account`",
-    r"QOSNotAllowed|InvalidQOS|Job's.QOS.not": "change `slurm_partition` or `qos`",
-    r"PartitionConfig|BadConstraints": "change `slurm_partition`, `constraint` or the size of the job",
-    r"ReservationDeleted": "remove `slurm-reservation`",
-    r"DependencyNeverSatisfied": "remove the dependency from `slurm_extra`",
-    r"launch.failed.requeued.held|JobHoldMaxRequeue": "list faulty nodes in `slurm-exclude-failed-nodes`",
-}
-"""The beginnings of reasons that waiting seldom ends, with the remedy in a profile."""
-STUCK_MINUTES = 5
-"""Time for which such a reason must last. By default, SLURM looks at every waiting job once a minute."""
 FULL_QUEUE = re.compile(r"\w*(?:Max|Grp)SubmitJob\w*")
 """The reasons with which sbatch refuses a job while too many are in the queue."""
 OWN_JOBS = re.compile(r"QOSMax\w+PerUser|AssocMax(Submit)?Job")
 """The reasons that only the end of the user's own jobs removes."""
 
 
-@dataclass(frozen=True)
-class JobState:
+class JobState(NamedTuple):
     """The state of a job as reported by scontrol. Its times are in seconds."""
 
     name: str
@@ -109,46 +89,6 @@ def queued_jobs(cluster: str = "", states: str = "") -> list[Queued]:
         "squeue", "--me", "--noheader", "--format=%i|%T|%P|%r|%Z|%k", *options, cluster=cluster
     )
     return [Queued(**row) for row in commands.parse_table(text or "", Queued._fields)]
-
-
-def remedy_for(reason: str, partition: str) -> str | None:
-    """Return what to change if the reason of a pending job lasts, or None if waiting will do."""
-    if "," in partition:  # the reason may concern only one of them
-        return None
-    return next((remedy for pattern, remedy in LASTING_REASONS.items() if re.match(pattern, reason)), None)
-
-
-def patience_for(reason: str, minutes: int, cluster: str = "") -> int:
-    """Return the `minutes` after which a job with a lasting reason is cancelled, or 0 if it never is.
-
-    Where accounts are not enforced, SLURM 23.11 shows InvalidAccount for as long as an ordinary job waits.
-    """
-    if reason != "InvalidAccount":
-        return minutes
-    settings = commands.parse_settings(commands.output("scontrol", "show", "config", cluster=cluster) or "")
-    return minutes if "associations" in settings.get("AccountingStorageEnforce", "") else 0
-
-
-@dataclass(frozen=True)
-class Suspicion:
-    """A `reason` that a job has shown `since` a time of the monotonic clock, and may for some `minutes`."""
-
-    reason: str
-    since: float
-    minutes: int
-
-    def is_confirmed(self, now: float) -> bool:
-        """Return whether the job is to be cancelled, which with 0 minutes it never is."""
-        return 0 < 60 * self.minutes <= now - self.since
-
-    def advice(self, remedy: str) -> str:
-        """Return what to do, and what will happen, if the reason lasts."""
-        if not self.minutes:
-            return f"if this lasts, {remedy}"
-        duration = plural(self.minutes, "minute")
-        return (
-            f"if this lasts for {duration} (`stuck_minutes`), the job is cancelled, and you should {remedy}"
-        )
 
 
 def is_preempted(job: str) -> bool:

@@ -10,10 +10,11 @@ Conventions
 from __future__ import annotations
 
 import getpass
-import re
 import time
-from collections.abc import Iterable, Iterator, Mapping
+from collections import Counter
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
+from functools import cache
 from typing import Literal, NamedTuple
 
 from emdiffuse.runtime.slurm import commands
@@ -24,6 +25,7 @@ GPU = "gres/gpu"
 Scope = Literal["job", "node", "user", "account", "group", "minimum"]
 Limits = Mapping[tuple[Scope, str], int]
 """Amounts by scope and resource. Besides SLURM's own resources, there are minutes, queued and running."""
+Ask = Callable[..., str]
 COMMON_LIMITS: dict[str, tuple[Scope, str]] = {
     "MaxWall": ("job", "minutes"),
     "MaxTRES": ("job", ""),
@@ -52,97 +54,90 @@ ASSOCIATION_COLUMNS = (
 )  # fmt: skip
 SINFO_FORMAT = "%P|%l|%G|%c|%m|%f"
 QOS_COLUMNS = ("Name", "Flags", *QOS_LIMITS)
+NODE_LIMITS = {"cpu": "MaxCPUsPerNode", "mem": "MaxMemPerNode"}
 NESTED_ACCOUNTS_SINCE = 23
 """The version of SLURM from which a partition that admits an account also admits those below it."""
-
-
-class Nodes(NamedTuple):
-    """Nodes of one kind, with the GPUs of each by type ("" if unnamed). A size of 0 is unknown."""
-
-    cores: int
-    megabytes: int
-    gpus: Mapping[str, int]
-    features: tuple[str, ...] | None = None
-
-
-class Admission(NamedTuple):
-    """The accounts or QOS that a partition allows (all, if none is listed), or else denies."""
-
-    allowed: tuple[str, ...] = ()
-    denied: tuple[str, ...] = ()
-
-    def admits(self, names: Iterable[str]) -> bool:
-        """Return whether something that goes by any of these names is admitted."""
-        lower = {name.lower() for name in names}
-        if self.allowed:
-            return any(name.lower() in lower for name in self.allowed)
-        return not any(name.lower() in lower for name in self.denied)
 
 
 @dataclass(frozen=True)
 class Partition:
     """A partition, whose time limit is None if there is none.
 
-    One that `is_special` is hidden or reserved, so it is used only if the user names it.
+    `nodes` has the resources of each kind of node, of which 0 cores or megabytes are unknown. A constraint
+    can name their `features`. `record` is the partition as scontrol shows it.
     """
 
     name: str
     is_default: bool
     minutes: int | None
-    nodes: tuple[Nodes, ...]
-    accounts: Admission = field(default_factory=Admission)
-    qualities: Admission = field(default_factory=Admission)
-    groups: tuple[str, ...] = ()
-    qos: str = ""
-    max_nodes: int | None = None
-    max_cores: int | None = None
-    max_megabytes: int | None = None
-    accepts_jobs: bool = True
-    is_down: bool = False
-    is_special: bool = False
-    preempts: bool = False
-    cancels_preempted: bool = False
+    nodes: tuple[Counter[str], ...] = ()
+    features: tuple[str, ...] = ()
+    record: Mapping[str, str] = field(default_factory=dict)
 
     @property
     def gpu_models(self) -> list[str]:
-        """The types of its GPUs."""
-        return sorted({model for nodes in self.nodes for model in nodes.gpus})
-
-    @property
-    def features(self) -> list[str] | None:
-        """The features of its nodes, which a constraint can name, if they are known."""
-        if any(nodes.features is None for nodes in self.nodes):
-            return None
-        return sorted({feature for nodes in self.nodes for feature in nodes.features or ()})
+        """The types of its GPUs; "" stands for those without a name."""
+        return sorted({name.partition(":")[2] for nodes in self.nodes for name in nodes if ":" in name})
 
     @property
     def cores_per_gpu(self) -> int | None:
         """The smallest ratio among its nodes with GPUs."""
-        ratios = []
-        for nodes in self.nodes:
-            gpus = sum(nodes.gpus.values())
-            if gpus and nodes.cores:
-                ratios.append(max(nodes.cores // gpus, 1))
-        return min(ratios, default=None)
+        return _lowest(
+            max(nodes["cpu"] // nodes[GPU], 1) for nodes in self.nodes if nodes[GPU] and nodes["cpu"]
+        )
+
+    @property
+    def is_down(self) -> bool:
+        """Whether it starts no jobs at present."""
+        return self.record.get("State", "UP") != "UP"
+
+    @property
+    def accepts_jobs(self) -> bool:
+        """Whether jobs can be submitted to it."""
+        return self.record.get("State") not in ("DRAIN", "INACTIVE") or bool(self.names("Alternate"))
+
+    @property
+    def is_special(self) -> bool:
+        """Whether it is hidden or reserved, and therefore used only if the user names it."""
+        return "YES" in map(self.record.get, ("Hidden", "RootOnly", "ReqResv"))
+
+    @property
+    def preempts(self) -> bool:
+        """Whether its jobs may be ended for others."""
+        return not {"CANCEL", "REQUEUE"}.isdisjoint(self.names("PreemptMode"))
+
+    @property
+    def cancels_preempted(self) -> bool:
+        """Whether such jobs have no time to requeue themselves."""
+        return "CANCEL" in self.names("PreemptMode") and self.record.get("GraceTime") == "0"
+
+    def names(self, key: str) -> tuple[str, ...]:
+        """Return a list in its record."""
+        return parse_names(self.record.get(key, ""))
+
+    def size(self, key: str) -> int | None:
+        """Return a number in its record, if it is limited."""
+        return _size(self.record.get(key, "")) or None
+
+    def admits(self, kind: Literal["Accounts", "Qos"], names: Collection[str]) -> bool:
+        """Return whether something that goes by any of these names, in lower case, is admitted."""
+        allowed = self.names(f"Allow{kind}")
+        is_listed = any(name.lower() in names for name in allowed or self.names(f"Deny{kind}"))
+        return is_listed == bool(allowed)
 
     def largest(self, resource: str) -> int | None:
         """Return the most that one of its nodes has of a resource, if that is known."""
-        if resource == "cpu":
-            return _lowest([max(nodes.cores for nodes in self.nodes) or None, self.max_cores])
-        if resource == "mem":
-            return _lowest([max(nodes.megabytes for nodes in self.nodes) or None, self.max_megabytes])
-        if resource == GPU:
-            return max(sum(nodes.gpus.values()) for nodes in self.nodes)
-        model = resource.removeprefix(f"{GPU}:")
-        return max(nodes.gpus.get(model, 0) for nodes in self.nodes)
+        most = max(nodes[resource] for nodes in self.nodes)
+        if resource in NODE_LIMITS:
+            return _lowest([most or None, self.size(NODE_LIMITS[resource])])
+        return most
 
 
-@dataclass(frozen=True)
-class Quality:
-    """A quality of service (QOS)."""
+class Qos(NamedTuple):
+    """A quality of service."""
 
-    limits: Limits = field(default_factory=dict)
-    flags: tuple[str, ...] = ()
+    limits: Limits
+    flags: tuple[str, ...]
 
 
 @dataclass(frozen=True)
@@ -189,7 +184,7 @@ class Access:
         """The most nodes of a job, if they are limited."""
         if "PartitionMaxNodes" in self.flags:
             return self.total("node")
-        return _lowest([self.partition.max_nodes, self.total("node")])
+        return _lowest([*map(self.partition.size, ("MaxNodes", "TotalNodes")), self.total("node")])
 
     def most(self, resource: str, nodes: int = 1) -> int | None:
         """Return the most of a resource that a job gets on each of its nodes, if that is limited."""
@@ -224,7 +219,7 @@ class Site:
     partitions: Mapping[str, Partition] = field(default_factory=dict)
     settings: Mapping[str, str] = field(default_factory=dict)
     associations: tuple[Association, ...] = ()
-    qualities: Mapping[str, Quality] = field(default_factory=dict)
+    qualities: Mapping[str, Qos] = field(default_factory=dict)
     groups: frozenset[str] | None = None
     reservations: Mapping[str, str] = field(default_factory=dict)
 
@@ -267,7 +262,8 @@ class Site:
         return found
 
     def _is_open(self, partition: Partition) -> bool:
-        if partition.groups and self.groups is not None and self.groups.isdisjoint(partition.groups):
+        groups = partition.names("AllowGroups")
+        if groups and self.groups is not None and self.groups.isdisjoint(groups):
             return False
         return partition.accepts_jobs
 
@@ -283,12 +279,12 @@ class Site:
         return list(by_account.values())
 
     def _accesses(self, partition: Partition, association: Association, qos: str) -> Iterator[Access]:
-        is_admitted = partition.accounts.admits(association.lineage or [association.account])
+        is_admitted = partition.admits("Accounts", association.lineage or [association.account])
         if association.lineage and not is_admitted:
             return
-        is_doubtful = not is_admitted or (bool(partition.groups) and self.groups is None)
+        is_doubtful = not is_admitted or (bool(partition.names("AllowGroups")) and self.groups is None)
         for name in self._qualities_of(association, qos):
-            if name and not partition.qualities.admits([name]):
+            if name and not partition.admits("Qos", [name]):
                 continue
             limits = self._limits(partition, association, name)
             flags = self._quality(name).flags
@@ -312,58 +308,70 @@ class Site:
         if not self.enforces("limits"):
             return {}
         of_job = self._quality(qos)
-        of_partition = self._quality(partition.qos)
+        of_partition = self._quality(partition.record.get("QoS", ""))
         if "OverPartQOS" in of_job.flags:
             return {**association.limits, **of_partition.limits, **of_job.limits}
         return {**association.limits, **of_job.limits, **of_partition.limits}
 
-    def _quality(self, name: str) -> Quality:
-        return self.qualities.get(name.lower(), Quality())
+    def _quality(self, name: str) -> Qos:
+        return self.qualities.get(name.lower(), Qos({}, ()))
+
+
+def most_minutes(accesses: Iterable[Access]) -> int | None:
+    """Return the time that all of some accesses allow a job, if it is limited."""
+    return _lowest(access.minutes or None for access in accesses)
 
 
 def ask_site(cluster: str = "") -> Site:
     """Ask SLURM about this machine's cluster, or about another one of the site."""
-    inquiry = _Inquiry(cluster)
-    partitions = parse_partitions(inquiry.ask("sinfo", "--all", "--noheader", "--exact", "-o", SINFO_FORMAT))
+    ask = _inquiry(cluster)
+    partitions = parse_partitions(ask("sinfo", "--all", "--noheader", "--exact", "-o", SINFO_FORMAT))
     if not partitions:
         return Site()
-    details = parse_details(inquiry.ask("scontrol", "--all", "--oneliner", "show", "partition"))
-    if details and not all(_agree(entry, details) for entry in partitions.values()):
+    records = parse_records(ask("scontrol", "--all", "--oneliner", "show", "partition"), "PartitionName")
+    if records and not all(_agree(entry, records) for entry in partitions.values()):
         return Site(partitions)  # the two commands have answered for different clusters
-    partitions = {name: with_details(entry, details.get(name, {})) for name, entry in partitions.items()}
-    settings = commands.parse_settings(inquiry.ask("scontrol", "show", "config"))
-    reservations = parse_reservations(inquiry.ask("scontrol", "--oneliner", "show", "reservation"))
+    partitions = {name: replace(entry, record=records.get(name, {})) for name, entry in partitions.items()}
+    settings = commands.parse_settings(ask("scontrol", "show", "config"))
+    records = parse_records(ask("scontrol", "--oneliner", "show", "reservation"), "ReservationName")
+    reservations = {
+        name: "".join(parse_names(each.get("PartitionName", ""))) for name, each in records.items()
+    }
     site = Site(partitions, settings, groups=own_groups(), reservations=reservations)
     if not (site.has_accounting and site.enforces("associations")):
         return site  # without accounting, sacctmgr would wait for a database
-    listed = inquiry.ask_database(ASSOCIATION_COLUMNS, "user", getpass.getuser(), "withassoc")
-    associations = parse_associations(listed, settings.get("ClusterName", ""))
-    qualities = parse_qualities(inquiry.ask_database(QOS_COLUMNS, "qos"))
-    return replace(site, associations=_with_lineages(associations, site, inquiry), qualities=qualities)
+
+    rows = _ask_database(ask, ASSOCIATION_COLUMNS, "user", getpass.getuser(), "withassoc")
+    own_rows = [row for row in rows if row["Cluster"] == settings.get("ClusterName", "").lower()]
+    qualities = {row["Name"]: parse_qos(row) for row in _ask_database(ask, QOS_COLUMNS, "qos")}
+    associations = tuple(
+        parse_association(row, _lineage(row["Account"].lower(), site, ask)) for row in own_rows
+    )
+    return replace(site, associations=associations, qualities=qualities)
 
 
 def ask_clusters() -> list[str]:
     """Return the names of all clusters of a site with accounting."""
-    return _Inquiry("").ask_database(("Cluster",), "cluster").split()
+    return [row["Cluster"] for row in _ask_database(_inquiry(""), ("Cluster",), "cluster")]
 
 
-class _Inquiry:
-    """A series of queries that share their patience."""
+def _inquiry(cluster: str) -> Ask:
+    """Return a function for a series of queries, which share their patience."""
+    deadline = time.monotonic() + commands.PATIENCE
 
-    def __init__(self, cluster: str) -> None:
-        self._cluster = cluster
-        self._deadline = time.monotonic() + commands.PATIENCE
-
-    def ask(self, *command: str) -> str:
-        seconds = self._deadline - time.monotonic()
+    @cache
+    def ask(*command: str) -> str:
+        seconds = deadline - time.monotonic()
         if seconds <= 0:
             return ""
-        return commands.output(*command, cluster=self._cluster, seconds=seconds) or ""
+        return commands.output(*command, cluster=cluster, seconds=seconds) or ""
 
-    def ask_database(self, columns: tuple[str, ...], *subject: str) -> str:
-        return self.ask(
-            "sacctmgr", "--noheader", "--parsable2", "show", *subject, f"format={','.join(columns)}"
-        )
+    return ask
+
+
+def _ask_database(ask: Ask, columns: tuple[str, ...], *subject: str) -> list[dict[str, str]]:
+    text = ask("sacctmgr", "--noheader", "--parsable2", "show", *subject, f"format={','.join(columns)}")
+    return commands.parse_table(text, columns)
 
 
 def parse_partitions(text: str) -> dict[str, Partition]:
@@ -373,12 +381,14 @@ def parse_partitions(text: str) -> dict[str, Partition]:
         if line.count("|") < 2:  # it names a cluster
             continue
         label, limit, resources, cores, megabytes, features = (*line.strip().split("|"), "", "", "")[:6]
+        nodes = Counter(cpu=_size(cores), mem=_size(megabytes))
+        for model, count in commands.parse_gpus(resources).items():
+            nodes.update({GPU: count, f"{GPU}:{model}": count})
         name = label.removesuffix("*")
-        nodes = Nodes(_size(cores), _size(megabytes), commands.parse_gpus(resources))
-        if features:
-            nodes = nodes._replace(features=parse_names(features))
-        known = partitions.get(name, Partition(name, label.endswith("*"), parse_minutes(limit), ()))
-        partitions[name] = replace(known, nodes=(*known.nodes, nodes))
+        known = partitions.get(name, Partition(name, label.endswith("*"), parse_minutes(limit)))
+        partitions[name] = replace(
+            known, nodes=(*known.nodes, nodes), features=known.features + parse_names(features)
+        )
     return partitions
 
 
@@ -388,19 +398,9 @@ def _size(text: str) -> int:
     return int(number) if number.isdecimal() else 0
 
 
-def parse_details(text: str) -> dict[str, dict[str, str]]:
-    """Parse the output of ``scontrol --oneliner show partition`` into records by name."""
-    records = map(commands.parse_record, text.splitlines())
-    return {record["PartitionName"]: record for record in records if "PartitionName" in record}
-
-
-def parse_reservations(text: str) -> dict[str, str]:
-    """Parse the output of ``scontrol --oneliner show reservation`` into the partition of each."""
-    partitions = {}
-    for record in map(commands.parse_record, text.splitlines()):
-        if name := record.get("ReservationName"):
-            partitions[name] = record.get("PartitionName", "").replace("(null)", "")
-    return partitions
+def parse_records(text: str, key: str) -> dict[str, dict[str, str]]:
+    """Parse the output of ``scontrol --oneliner`` into records by the value of a key."""
+    return {record[key]: record for record in map(commands.parse_record, text.splitlines()) if key in record}
 
 
 def _agree(partition: Partition, details: Mapping[str, Mapping[str, str]]) -> bool:
@@ -410,66 +410,29 @@ def _agree(partition: Partition, details: Mapping[str, Mapping[str, str]]) -> bo
     return limit is None or parse_minutes(limit) == partition.minutes
 
 
-def with_details(partition: Partition, record: Mapping[str, str]) -> Partition:
-    """Return a partition with what its record from scontrol adds."""
-
-    def names(key: str) -> tuple[str, ...]:
-        return parse_names(record.get(key, ""))
-
-    state = record.get("State", "UP")
-    preemption = set(names("PreemptMode"))
-    max_nodes = [_size(record.get(key, "")) or None for key in ("MaxNodes", "TotalNodes")]
-    return replace(
-        partition,
-        accounts=Admission(names("AllowAccounts"), names("DenyAccounts")),
-        qualities=Admission(names("AllowQos"), names("DenyQos")),
-        groups=names("AllowGroups"),
-        qos="".join(names("QoS")),
-        max_nodes=_lowest(max_nodes),
-        max_cores=_size(record.get("MaxCPUsPerNode", "")) or None,
-        max_megabytes=_size(record.get("MaxMemPerNode", "")) or None,
-        accepts_jobs=state not in ("DRAIN", "INACTIVE") or bool(names("Alternate")),
-        is_down=state != "UP",
-        is_special="YES" in (record.get("Hidden"), record.get("RootOnly"), record.get("ReqResv")),
-        preempts=not preemption.isdisjoint({"CANCEL", "REQUEUE"}),
-        cancels_preempted="CANCEL" in preemption and record.get("GraceTime") == "0",
+def parse_association(row: Mapping[str, str], lineage: tuple[str, ...]) -> Association:
+    """Parse the `ASSOCIATION_COLUMNS` of sacctmgr, which include the limits that a user inherits."""
+    qualities = parse_names(row["QOS"])
+    usual_qos = qualities[0] if len(qualities) == 1 else "normal"
+    default_qos = row["DefaultQOS"] or usual_qos
+    return Association(
+        account=row["Account"].lower(),
+        is_default=row["Account"] == row["DefaultAccount"],
+        partition=row["Partition"],
+        qualities=qualities,
+        default_qos=default_qos if default_qos in qualities else "",  # sbatch refuses a job that names none
+        limits=_parse_limits(row, ASSOCIATION_LIMITS),
+        lineage=lineage,
     )
 
 
-def parse_associations(text: str, cluster: str) -> tuple[Association, ...]:
-    """Parse the `ASSOCIATION_COLUMNS` of sacctmgr, which include the limits that a user inherits."""
-    associations = []
-    for row in commands.parse_table(text, ASSOCIATION_COLUMNS):
-        if row["Cluster"] != cluster.lower():
-            continue
-        qualities = parse_names(row["QOS"])
-        usual_qos = qualities[0] if len(qualities) == 1 else "normal"
-        default_qos = row["DefaultQOS"] or usual_qos
-        if default_qos not in qualities:  # sbatch then refuses a job that names none
-            default_qos = ""
-        associations.append(
-            Association(
-                account=row["Account"].lower(),
-                is_default=row["Account"] == row["DefaultAccount"],
-                partition=row["Partition"],
-                qualities=qualities,
-                default_qos=default_qos,
-                limits=_parse_limits(row, ASSOCIATION_LIMITS),
-            )
-        )
-    return tuple(associations)
-
-
-def parse_qualities(text: str) -> dict[str, Quality]:
+def parse_qos(row: Mapping[str, str]) -> Qos:
     """Parse the `QOS_COLUMNS` of sacctmgr."""
-    qualities = {}
-    for row in commands.parse_table(text, QOS_COLUMNS):
-        flags = parse_names(row["Flags"])
-        columns = QOS_LIMITS
-        if "Relative" in flags:  # its cores, memory and GPUs are percentages, which we leave to SLURM
-            columns = {name: (scope, resource) for name, (scope, resource) in columns.items() if resource}
-        qualities[row["Name"]] = Quality(_parse_limits(row, columns), flags)
-    return qualities
+    flags = parse_names(row["Flags"])
+    columns = QOS_LIMITS
+    if "Relative" in flags:  # its cores, memory and GPUs are percentages, which we leave to SLURM
+        columns = {name: (scope, resource) for name, (scope, resource) in columns.items() if resource}
+    return Qos(_parse_limits(row, columns), flags)
 
 
 def _parse_limits(row: Mapping[str, str], columns: Mapping[str, tuple[Scope, str]]) -> Limits:
@@ -485,44 +448,22 @@ def _parse_limits(row: Mapping[str, str], columns: Mapping[str, tuple[Scope, str
     return limits
 
 
-def _with_lineages(
-    associations: tuple[Association, ...], site: Site, inquiry: _Inquiry
-) -> tuple[Association, ...]:
-    """Add the accounts above each one, where they decide which partitions admit it."""
-    version = re.match(r"\d+", site.settings.get("SLURM_VERSION", ""))
-    is_nested = version is not None and int(version[0]) >= NESTED_ACCOUNTS_SINCE
-    is_restricted = any(partition.accounts != Admission() for partition in site.partitions.values())
-    if not (is_nested and is_restricted):
-        return tuple(replace(entry, lineage=(entry.account,)) for entry in associations)
-    parents = _ask_parents({entry.account for entry in associations}, site, inquiry)
-    return tuple(replace(entry, lineage=_lineage(entry.account, parents)) for entry in associations)
-
-
-def _ask_parents(accounts: set[str], site: Site, inquiry: _Inquiry) -> dict[str, str]:
-    """Return the parent of each account and of those above, level by level: the whole tree may be huge."""
-    columns = ("Account", "ParentName")
-    cluster = f"cluster={site.settings.get('ClusterName', '')}"
-    parents: dict[str, str] = {}
-    asked = {"root"}
-    while accounts - asked:
-        listed = inquiry.ask_database(
-            columns, "assoc", cluster, f"account={','.join(sorted(accounts - asked))}"
-        )
-        rows = commands.parse_table(listed, columns)
-        parents |= {row["Account"]: row["ParentName"] for row in rows if row["ParentName"]}
-        asked |= accounts
-        accounts = set(parents.values())
-    return parents
-
-
-def _lineage(account: str, parents: Mapping[str, str]) -> tuple[str, ...]:
-    """Return an account and those above it, or nothing if the site hides some of them."""
+def _lineage(account: str, site: Site, ask: Ask) -> tuple[str, ...]:
+    """Return an account, and those above it if they open partitions; nothing if the site hides any."""
+    version = _size(site.settings.get("SLURM_VERSION", "").partition(".")[0])
+    is_restricted = any(
+        each.names("AllowAccounts") or each.names("DenyAccounts") for each in site.partitions.values()
+    )
     lineage = [account]
-    while lineage[-1] != "root":
-        parent = parents.get(lineage[-1])
-        if parent is None or parent in lineage:
+    while version >= NESTED_ACCOUNTS_SINCE and is_restricted and account != "root":
+        # The accounts are asked for one by one, as the whole tree may be huge.
+        subject = ("assoc", f"cluster={site.settings['ClusterName']}", f"account={account}")
+        rows = _ask_database(ask, ("Account", "ParentName"), *subject)
+        parents = {row["ParentName"] for row in rows if row["Account"] == account} - {"", *lineage}
+        if not parents:
             return ()
-        lineage.append(parent)
+        account = parents.pop()
+        lineage.append(account)
     return tuple(lineage)
 
 

@@ -7,7 +7,8 @@ from typing import Literal, NamedTuple
 
 from emdiffuse.runtime.slurm import commands
 from emdiffuse.runtime.slurm.jobs import FULL_QUEUE
-from emdiffuse.runtime.slurm.requests import Obstacle, Request
+from emdiffuse.runtime.slurm.obstacles import Obstacle
+from emdiffuse.runtime.slurm.requests import Request
 
 NO_ANSWER = re.compile(
     r"fatal:|Unable to contact|Communication \w+ failure|Connection refused|timed out|Zero Bytes|standby mode"
@@ -46,7 +47,10 @@ class Trials:
     def _ask(self, request: Request) -> Verdict:
         if self._is_silent:
             return Verdict("unknown")
-        trial = commands.run("sbatch", "--test-only", *_options(request), "--wrap=true")
+        # The trial has all that a real job has, as a site's script may require any of it.
+        values = {"job-name": "emdiffuse", "comment": "emdiffuse", **request.options()}
+        options = [f"--{name}={value}" for name, value in values.items()]
+        trial = commands.run("sbatch", "--test-only", *options, *request.extra_words(), "--wrap=true")
         if trial is None:
             self._is_silent = True
             return Verdict("unknown")
@@ -66,25 +70,3 @@ def parse_verdict(exit_code: int, text: str) -> Verdict:
     if NO_NODES.search(words):
         return Verdict("no nodes", words)
     return Verdict("refused", words)
-
-
-def _options(request: Request) -> list[str]:
-    """Return the options of a trial. It has all that a real job has, as a site's script may require any."""
-    values = {
-        "job-name": "emdiffuse",
-        "comment": "emdiffuse",
-        "clusters": request.cluster,
-        "partition": request.named_partition,
-        "account": request.account,
-        "qos": request.qos,
-        "reservation": request.reservation,
-        "constraint": request.constraint,
-        "nodes": request.nodes,
-        "time": request.minutes or 1,
-    }
-    options = [f"--{name}={value}" for name, value in values.items() if value]
-    if request.options:
-        return [*options, *request.options]
-    if request.gpus:
-        options.append(f"--gpus={request.gpus}")
-    return [*options, "--ntasks=1", "--cpus-per-task=1", "--mem=1000"]

@@ -11,6 +11,7 @@ from restoring import plan_in_small_shards, settings, shard_files
 
 from emdiffuse.config import Config
 from emdiffuse.config.shipped import model_folder
+from emdiffuse.project.estimation.costs import Size
 from emdiffuse.project.estimation.estimate import estimate
 from emdiffuse.project.estimation.workload import Workload
 from emdiffuse.project.running.status.progress import stages_of
@@ -50,7 +51,7 @@ def test_estimate_counts_the_tiles_with_tissue(values, case):
 
 
 def test_requested_time_leaves_out_skipped_tiles():
-    workload = Workload({"a/m": 1}, {"a/m": 1e5}, [], {"restore": 1}, gpu=False, on_cluster=True)
+    workload = Workload({}, {"a/m": Size(network=1e5)}, {})
     seconds = workload.seconds("restore", {"dataset": "a", "model": "m"}, skipped=0.9)
     assert seconds == pytest.approx(1e4, rel=0.01)
 

@@ -5,6 +5,7 @@ from graphlib import TopologicalSorter
 
 import pytest
 
+from emdiffuse.project.estimation.costs import Size
 from emdiffuse.project.estimation.workload import Workload
 from emdiffuse.project.running.cluster.groups import MAX_JOBS, ShortJob, form_groups
 
@@ -46,8 +47,5 @@ def test_long_job_holds_up_only_what_needs_it():
     [(1, 1, True, 1), (1500, 1, True, 3), (1e6, 1, True, 8), (1, 1, False, 8), (1, 100, False, 1)],
 )
 def test_workers_follow_from_the_size_of_the_work(seconds, rows, on_cluster, workers):
-    names = [f"{row}/m" for row in range(rows)]
-    work = Workload(
-        dict.fromkeys(names, 1), dict.fromkeys(names, seconds), [], {"restore": 8}, False, on_cluster
-    )
+    work = Workload({}, {"0/m": Size(network=seconds), "": Size(rows)}, {"restore": 8}, on_cluster=on_cluster)
     assert work.workers("restore", {"dataset": "0", "model": "m"}) == workers

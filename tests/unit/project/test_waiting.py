@@ -38,14 +38,14 @@ def watch(jobs, clock, tmp_path, monkeypatch):
     monkeypatch.setattr(
         waiting.threading, "main_thread", object
     )  # so it starts no thread, and handles no signal
+    monkeypatch.setattr(waiting.logger, "warning", clock.said.append)
     watch = waiting.QueueWatch(SimpleNamespace())
     run = SimpleNamespace(jobs=dict(enumerate(jobs)), record=JobRecord(Path()))
     destinations = SimpleNamespace(
         run=run, clusters=lambda: {""}, limits_the_queue=bool, site_routes_jobs=bool
     )
     destinations.stuck_minutes = lambda rule="": clock.stuck_minutes
-    watch.add(run, destinations)
-    monkeypatch.setattr(waiting.logger, "warning", clock.said.append)
+    watch.add(destinations)
     for number in (2, 3):
         waiting.logger.info(f"Job 0 has been submitted with SLURM jobid {number} (log: a.log).")
     return watch

@@ -1,6 +1,7 @@
 """What a user may do on a cluster, read from the output of SLURM 22.05 and of later versions."""
 
 import os
+from dataclasses import replace
 
 import pytest
 from hypothesis import given, settings
@@ -9,8 +10,9 @@ from slurm_answers import answer
 
 from emdiffuse.project.creation.cluster import Cluster, complete_cluster
 from emdiffuse.runtime.errors import ConfigError
-from emdiffuse.runtime.slurm import choice, commands, jobs, site
-from emdiffuse.runtime.slurm.requests import Request, find_obstacle, granted
+from emdiffuse.runtime.slurm import choice, commands, jobs, site, watch
+from emdiffuse.runtime.slurm.obstacles import find_obstacle, granted
+from emdiffuse.runtime.slurm.requests import Request
 from emdiffuse.runtime.slurm.site import ask_site
 from emdiffuse.runtime.slurm.trials import Trials, parse_verdict
 
@@ -112,12 +114,12 @@ def test_the_obvious_choice_is_made(university, version):
         (Request("accel", qos="gpu", gpus=1, gpu_model="h100"), "gpu_model", "a100"),
         (Request("accel", qos="gpu", gpus=3), "gpus", "at most 2"),
         (Request("accel", qos="gpu", gpus=2, nodes=2), "gpus", "at most 1"),
-        (Request("accel", qos="gpu", gpus=1, cores=9), "cores", "at most 8"),
-        (Request("accel", qos="gpu", gpus=1, megabytes=40000), "megabytes", "at most 32768"),
+        (Request("accel", qos="gpu", gpus=1, cpus=9), "cores", "at most 8"),
+        (Request("accel", qos="gpu", gpus=1, memory_mb=40000), "megabytes", "at most 32768"),
         (Request("main", constraint="amd|[arm*2]"), "constraint", "avx2 or intel"),
         (Request("main", minutes=3000), "minutes", "at most 2880"),
         (Request("main", nodes=5), "nodes", "at most 4"),
-        (Request("main", cores=17), "cores", "at most 16"),
+        (Request("main", cpus=17), "cores", "at most 16"),
     ],
 )
 def test_obstacle_names_what_to_change_and_the_values_that_work(university, request_, key, values):
@@ -141,8 +143,8 @@ def test_one_working_partition_of_several_is_enough(university):
 @pytest.mark.parametrize("names", ["accel,main", "main,accel"])
 def test_one_large_enough_partition_of_several_is_enough(university, names):
     found = university(qualities=[{"Name": "accel", "MaxTRES": "cpu=8"}])
-    assert find_obstacle(found, Request(names, qos="gpu", cores=16)) is None
-    assert find_obstacle(found, Request(names, qos="gpu", cores=17)).key == "cores"
+    assert find_obstacle(found, Request(names, qos="gpu", cpus=16)) is None
+    assert find_obstacle(found, Request(names, qos="gpu", cpus=17)).key == "cores"
 
 
 def test_percentages_are_not_read_as_amounts(university):
@@ -259,7 +261,7 @@ def test_silent_command_is_given_up_once(silent, tmp_path, monkeypatch):
     ],
 )
 def test_lasting_reason_has_a_remedy_unless_another_partition_may_take_the_job(reason):
-    assert jobs.remedy_for(reason, "a") and not jobs.remedy_for(reason, "a,b")
+    assert watch.remedy_for(reason, "a") and not watch.remedy_for(reason, "a,b")
 
 
 @pytest.mark.parametrize(
@@ -271,7 +273,7 @@ def test_lasting_reason_has_a_remedy_unless_another_partition_may_take_the_job(r
     ],
 )
 def test_reason_that_may_pass_is_waited_for(reason):
-    assert jobs.remedy_for(reason, "a") is None
+    assert watch.remedy_for(reason, "a") is None
 
 
 @quick
@@ -312,9 +314,9 @@ def test_free_text_changes_no_field_of_a_job(text):
 @given(st.lists(st.text(st.sampled_from("a1|:=,*-+(). G²"), max_size=40), max_size=4).map("\n".join))
 def test_no_output_crashes_a_parser(text):
     for partition in site.parse_partitions(text).values():
-        assert site.with_details(partition, commands.parse_record(text)).name == partition.name
-    row = "|".join([text.replace("|", "").replace("\n", "")] * len(site.QOS_COLUMNS))
-    assert len(site.parse_qualities(row)) == 1
-    assert len(site.parse_associations(text, "a")) <= len(text.splitlines())
+        assert replace(partition, record={"MaxCPUsPerNode": text}).largest("cpu") != 0
+    row = dict.fromkeys((*site.QOS_COLUMNS, *site.ASSOCIATION_COLUMNS), text)
+    assert min(site.parse_qos(row).limits.values(), default=0) >= 0
+    assert site.parse_association(row, ()).partition == text
     assert parse_verdict(0, text).outcome == "accepted" != parse_verdict(1, text).outcome
-    assert not site.parse_reservations(text)
+    assert not site.parse_records(text, "ReservationName")

@@ -14,7 +14,8 @@ from benchmarks.support.simulated_gpus.cards import M2
 from emdiffuse.core.networks.native import NativeNetwork
 from emdiffuse.models.devices import exclusive
 from emdiffuse.patches.cut import cut_patches
-from emdiffuse.training import slurm, validation
+from emdiffuse.project.running.cluster.sbatch import as_request
+from emdiffuse.training import validation
 from emdiffuse.training.parallel import Ranks
 from emdiffuse.training.train import train
 
@@ -88,6 +89,6 @@ def test_gpus_are_counted_however_they_are_requested():
         options = {"gpus-per-node": f"{kind}{count}", "gpus": f"{kind}{count * nodes}", "gres": gres}
         extras = [f"{quote}--cpus-per-gpu=9 --{name}{sign}{value}{quote}" for name, value in options.items()]
         for given in ({"gres": gres}, *({"slurm_extra": extra} for extra in extras)):
-            assert slurm.names_gpus(given)
-            assert slurm.training_request({"gpu": 1, "nodes": nodes, **given}, {}, 2)["gpus"] == count
-    assert not slurm.names_gpus({"gres": "tmp:20", "slurm_extra": "--cpus-per-gpu=9"})
+            request = as_request({"gpu": 1, "nodes": nodes, **given}, {})
+            assert request.names_gpus and request.gpus == count
+    assert not as_request({"gres": "tmp:20", "slurm_extra": "--cpus-per-gpu=9"}, {}).names_gpus

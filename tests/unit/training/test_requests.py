@@ -10,6 +10,7 @@ import snakemake_executor_plugin_slurm as plugin
 import snakemake_executor_plugin_slurm_jobstep as jobstep
 
 from emdiffuse.config import Model
+from emdiffuse.project.running.cluster import sbatch
 from emdiffuse.runtime.slurm.jobs import parse_job
 from emdiffuse.training import slurm, submission
 from emdiffuse.training.launch import TrainingJob
@@ -41,8 +42,8 @@ def submit(tmp_path, monkeypatch):
     work = TrainingJob(tmp_path, Model(task="emdiffuse-n", datasets=["a"]), "m", tmp_path)
 
     def options(resources, settings):
-        given = {"gpu": 1, "mem_mb": 1000, "runtime": 60, "slurm_account": "lab"} | resources
-        submission._submit(work, submission.Resources(**slurm.training_request(given, settings, 2)))
+        given = {"gpu": 1, "mem_mb": 1000, "runtime": 60, "slurm_account": "lab", "_cores": 2} | resources
+        submission._submit(work, submission.Resources(**sbatch.training_request(given, settings)))
         return re.findall(r"#SBATCH (.*)", (tmp_path / "script").read_text())
 
     return options
@@ -52,14 +53,23 @@ def submit(tmp_path, monkeypatch):
 def test_every_resource_of_the_plugin_is_passed_on_or_named(submit, name):
     value = 37 if re.match("|".join(NUMBERS), name) else "--hint=a37" if name == "slurm_extra" else "a37"
     added = set(submit({name: value}, {})) - set(submit({}, {}))
-    assert ("37" in " ".join(added)) != (slurm.not_passed_on({name: value}, {}) == [name])
+    assert ("37" in " ".join(added)) != (sbatch.not_passed_on({name: value}, {}) == [name])
 
 
 @pytest.mark.parametrize("field", SETTINGS, ids=lambda field: field.name)
 def test_every_setting_of_the_plugin_is_passed_on_or_named(submit, field):
     settings = {field.name: True if field.default is False else "a37"}
     options = submit({}, settings)
-    assert f"--{field.name}" in options or options != submit({}, {}) or slurm.not_passed_on({}, settings)
+    assert f"--{field.name}" in options or options != submit({}, {}) or sbatch.not_passed_on({}, settings)
+
+
+@pytest.mark.parametrize(
+    "resources", [{"gpu": 2, "cpus_per_gpu": 3, "qos": "long"}, {"gres": "gpu:a100:2", "mem_mb_per_cpu": 500}]
+)
+def test_training_is_submitted_with_the_options_of_its_trial(submit, resources):
+    given = {"mem_mb": 1000, "runtime": 60, "launcher": "submitit", "_cores": 2} | resources
+    tried = {f"--{name}={value}" for name, value in sbatch.as_request(given, {}).options().items()}
+    assert "--ntasks-per-node=2" in tried and tried <= set(submit(given, {}))
 
 
 def test_job_gets_the_environment_whatever_the_site_exports(submit, tmp_path, monkeypatch):

@@ -1,6 +1,5 @@
 """What follows from the states in which SLURM reports a submitted training."""
 
-from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
@@ -10,16 +9,17 @@ from emdiffuse.runtime.slurm.jobs import JobState
 from emdiffuse.training import slurm, submission
 
 RUNNING = JobState("m", "RUNNING", "None", "n1", "0:0", 0)
-REQUEUED = replace(RUNNING, state="PENDING", nodes="", restarts=1)
-FAILED = replace(RUNNING, state="FAILED", exit_code="3:0")
+REQUEUED = RUNNING._replace(state="PENDING", nodes="", restarts=1)
+FAILED = RUNNING._replace(state="FAILED", exit_code="3:0")
 LATE = submission.GRACE_SECONDS + 2
 
 
 @pytest.fixture
 def cluster(tmp_path, monkeypatch):
     """A cluster whose `report` shows the watch of job 7 a state at some time."""
-    cluster = SimpleNamespace(down=[], cancelled=[])
-    watch = submission._Watch("7", "job 7", SimpleNamespace(path=tmp_path / "log"))
+    cluster = SimpleNamespace(down=[], cancelled=[], warnings=[])
+    monkeypatch.setattr(submission.logger, "warning", cluster.warnings.append)
+    watch = submission._Follower("7", "job 7", SimpleNamespace(path=tmp_path / "log"), 5)
     monkeypatch.setattr(slurm, "nodes_down", lambda nodes: cluster.down)
     monkeypatch.setattr(slurm, "cancel", cluster.cancelled.append)
 
@@ -45,7 +45,7 @@ def test_ended_job_gets_time_for_its_result_to_appear(cluster, state, reason):
 def test_requeued_job_is_followed_unless_its_node_was_lost(cluster):
     cluster.report(RUNNING, 1)
     cluster.report(REQUEUED, LATE)
-    cluster.report(replace(RUNNING, restarts=1), 2 * LATE)
+    cluster.report(RUNNING._replace(restarts=1), 2 * LATE)
     assert not cluster.cancelled
     cluster.down = ["n1"]
     with pytest.raises(LaunchError, match="n1 was lost"):
@@ -53,7 +53,7 @@ def test_requeued_job_is_followed_unless_its_node_was_lost(cluster):
 
 
 def test_job_that_failed_by_preemption_is_submitted_again(cluster):
-    preempted = replace(FAILED, preempted=True)
+    preempted = FAILED._replace(preempted=True)
     cluster.report(preempted, 1)
     with pytest.raises(submission.Preempted):
         cluster.report(preempted, LATE)
@@ -63,12 +63,10 @@ def test_job_that_failed_by_preemption_is_submitted_again(cluster):
     ("reason", "setting"),
     [("QOSMaxWallDurationPerJobLimit", "`time_limit`"), ("launch_failed_requeued_held", "failed-nodes`")],
 )
-def test_waiting_job_is_cancelled_only_if_its_reason_lasts(cluster, monkeypatch, reason, setting):
-    warnings = []
-    monkeypatch.setattr(submission.logger, "warning", lambda text, *values: warnings.append(text % values))
-    stuck = replace(REQUEUED, reason=reason)
+def test_waiting_job_is_cancelled_only_if_its_reason_lasts(cluster, reason, setting):
+    stuck = REQUEUED._replace(reason=reason)
     cluster.report(stuck, 1)
-    assert setting in warnings[0]
+    assert setting in cluster.warnings[0]
     cluster.report(REQUEUED, 200)
     cluster.report(stuck, 400)
     cluster.report(stuck, 699)
@@ -81,6 +79,6 @@ def test_waiting_job_is_cancelled_only_if_its_reason_lasts(cluster, monkeypatch,
 def test_cancelling_can_be_turned_off_without_replacing_the_job(cluster):
     cluster.watch.stuck_minutes = 0
     for now in (1, 10**6):
-        cluster.report(replace(REQUEUED, reason="BadConstraints"), now)
+        cluster.report(REQUEUED._replace(reason="BadConstraints"), now)
     assert not cluster.cancelled
     assert submission.Resources(stuck_minutes=0).request() == submission.Resources().request()

@@ -7,31 +7,32 @@ import re
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import replace
-from functools import cached_property, partial
+from functools import cache, partial
 from typing import Any
 
-from emdiffuse.project.running.cluster.sbatch import as_request, imposed_partition, is_training
+from emdiffuse.project.running.cluster import sbatch
 from emdiffuse.project.running.invocation import minutes_of
 from emdiffuse.project.running.run import Run
 from emdiffuse.runtime.errors import ConfigError
-from emdiffuse.runtime.slurm.choice import completed
-from emdiffuse.runtime.slurm.jobs import STUCK_MINUTES
-from emdiffuse.runtime.slurm.requests import (
+from emdiffuse.runtime.slurm.choice import completed, describe_choice
+from emdiffuse.runtime.slurm.obstacles import (
     Key,
     Obstacle,
-    Request,
     either,
     find_obstacle,
     granted,
     suitable_partitions,
 )
-from emdiffuse.runtime.slurm.site import Access, Site, ask_clusters, ask_site
-from emdiffuse.runtime.slurm.trials import Trials, Verdict
-from emdiffuse.training import slurm
+from emdiffuse.runtime.slurm.requests import Request
+from emdiffuse.runtime.slurm.site import Access, Site, ask_clusters, ask_site, most_minutes
+from emdiffuse.runtime.slurm.trials import Trials
+from emdiffuse.runtime.slurm.watch import STUCK_MINUTES
 
 GPU_RULES = ("train", "restore")
 OPEN_KEYS: tuple[Key, ...] = ("partition", "account", "qos")
 """The parts of a request that a profile may leave open."""
+OPTIONAL_KEYS = ("constraint", "gpu_model", "reservation")
+"""Those that a job can do without."""
 RESOURCES: dict[Key, str] = {
     "partition": "slurm_partition",
     "account": "slurm_account",
@@ -45,6 +46,8 @@ RESOURCES: dict[Key, str] = {
     "minutes": "runtime",
 }
 """The names that the parts of a request have in a profile."""
+PLACES = {"slurm_account": " (under `default-resources`)", "slurm-reservation": ""}
+"""Where these belong, unless that is among the resources of a rule."""
 UNDETERMINED = "<TBD>"
 """Snakemake's value for a resource that depends on a file that does not exist yet."""
 
@@ -59,9 +62,10 @@ class Destinations:
         self.run = run
         self.invocation = run.invocation
         self._trials = Trials()
-        self._sites: dict[str, Site] = {}
-        self._requests: dict[str, Request] = {}
-        self._accesses: dict[str, list[Access]] = {}
+        self._imposed_partition = cache(sbatch.imposed_partition)
+        self._site = cache(self._ask_site)
+        self._request = cache(self._complete_request)
+        self._granted = cache(self._find_accesses)
 
     def given(self, rule: str) -> dict[str, str]:
         """Return the resources that the profile gives to a rule. Its own `gpu` overrides a default."""
@@ -70,6 +74,12 @@ class Destinations:
         if rule in GPU_RULES and "gpu" not in self.invocation.set_resources.get(name, {}):
             given.pop("gpu", None)
         return given
+
+    def stated(self, rule: str, gpus: int = 0, threads: int = 1) -> Request:
+        """Return what the profile says about a rule that declares some GPUs and threads."""
+        resources = {"gpu": gpus, "_cores": threads} | self.given(rule)
+        request = sbatch.as_request(resources, self.invocation.slurm_settings)
+        return replace(request, minutes=0)  # the time will follow from the limits of our choice
 
     def open_resources(self, rule: str) -> dict[str, Callable[[Any], str | None]]:
         """Return a function for each resource that has no default, which gives our choice."""
@@ -85,7 +95,7 @@ class Destinations:
 
     def chosen(self, rule: str) -> dict[str, str]:
         """Return the resources that we add for a rule."""
-        stated = self._stated(rule)
+        stated = self.stated(rule)
         request = self._request(rule)
         request = replace(request, partition=request.named_partition)
         keys = [key for key in OPEN_KEYS if getattr(request, key) != getattr(stated, key)]
@@ -100,7 +110,7 @@ class Destinations:
 
     def most_minutes(self, rule: str) -> int | None:
         """Return the time that all partitions of a rule allow, if it is limited."""
-        return min((access.minutes for access in self._granted(rule) if access.minutes), default=None)
+        return most_minutes(self._granted(rule))
 
     def most_megabytes(self, rule: str) -> int | None:
         """Return the most memory that a job of a rule can get, if that is known."""
@@ -112,8 +122,7 @@ class Destinations:
 
     def clusters(self) -> set[str]:
         """Return the clusters to which Snakemake submits jobs; that of this machine is ""."""
-        given = [self.given(rule) for rule in self.run.rules]
-        return {slurm.cluster_of(one) for one in given if not is_training(one)}
+        return {request.cluster for request in map(self.stated, self.run.rules) if not request.is_training}
 
     def site_routes_jobs(self) -> bool:
         """Return whether the jobs of any rule leave their partition to the site."""
@@ -130,10 +139,13 @@ class Destinations:
         refusals: dict[object, str] = {}
         doubts: dict[object, str] = {}
         for rule, resources in planned.items():
-            request = as_request(resources, self.invocation.slurm_settings)
+            request = sbatch.as_request(resources, self.invocation.slurm_settings)
             if not self._can_be_tried(request):
                 continue
-            verdict = self._verdict(request, resources)
+            tried = request
+            if not (request.partition or request.is_training):  # the plugin may add one
+                tried = replace(request, partition=self._imposed_partition(), is_routed=False)
+            verdict = self._trials.verdict(tried)
             if not request.partition:
                 expected = verdict.partition or self._request(rule).partition
                 request = replace(request, partition=expected, is_routed=True)
@@ -154,15 +166,10 @@ class Destinations:
 
     def remarks(self, rule: str) -> Iterator[str]:
         """Yield what the user should know about our choice for a rule, and about GPUs that stay unused."""
-        site = self._site_of(rule)
         request = self._request(rule)
-        kind = "with a GPU" if request.gpus else "without a GPU"
-        if request.is_routed:
-            yield f"Jobs {kind} name no partition, so that the site chooses it."
-        elif partition := self.chosen(rule).get("slurm_partition"):
-            others = [name for name in suitable_partitions(site, request) if name != partition]
-            alternatives = f"; `slurm_partition` can also be {either(others)}" if others else ""
-            yield f"Jobs {kind} run in the partition {partition}{alternatives}."
+        site = self._site(request.cluster)
+        if request.is_routed or "slurm_partition" in self.chosen(rule):
+            yield f"Jobs {describe_choice(request, suitable_partitions(site, request), '`slurm_partition`')}."
         if rule not in GPU_RULES or "gpu" in self.given(rule) or not self.lacks_gpus(rule):
             return
         for account in (request.account, *site.accounts):
@@ -185,18 +192,6 @@ class Destinations:
             return False
         return bool(self._site(request.cluster).partitions or self._site("").partitions)
 
-    def _verdict(self, request: Request, resources: Mapping[str, Any]) -> Verdict:
-        """Try a request with the changes that it undergoes at its submission."""
-        if self.invocation.slurm_settings.get("no_account"):
-            request = replace(request, account="")
-        if not (request.partition or is_training(resources)):
-            request = replace(request, partition=self._imposed_partition, is_routed=False)
-        return self._trials.verdict(request)
-
-    @cached_property
-    def _imposed_partition(self) -> str:
-        return imposed_partition()
-
     def _explain_refusal(
         self, rule: str, resources: Mapping[str, Any], request: Request, obstacle: Obstacle | None
     ) -> str:
@@ -204,14 +199,14 @@ class Destinations:
         if obstacle:
             return f", as {obstacle.reason}: {self._advice(rule, resources, obstacle)}"
         if request.cluster and self._site("").has_accounting and not self._site(request.cluster).partitions:
-            key = next(key for key in slurm.CLUSTER_RESOURCES if resources.get(key))
+            key = next(key for key in sbatch.CLUSTER_RESOURCES if resources.get(key))
             if known := ask_clusters():
                 return f": set `{key}` to {either(known)}{self._lines(key, request.cluster)}"
         if self._trials.verdict(replace(request, is_routed=True)).outcome != "accepted":
             return f": change its resources (under `set-resources`, for `{self.run.name_of(rule)}`)"
-        if self._imposed_partition and request.is_routed:
+        if request.is_routed and (imposed := self._imposed_partition()):
             return (
-                f", as Snakemake's plugin names the partition {self._imposed_partition}: ask your "
+                f", as Snakemake's plugin names the partition {imposed}: ask your "
                 "administrator which `slurm_partition` you may name, or use profiles/local within one job"
             )
         lines = self._lines("slurm_partition", request.partition)
@@ -227,65 +222,43 @@ class Destinations:
                 + self._lines("slurm-status-command", "squeue")
             )
 
-    def _stated(self, rule: str, takes_gpu: bool = True) -> Request:
-        """Return what the profile says about a rule, of which `GPU_RULES` take a GPU if there is one."""
-        given = self.given(rule)
-        declared = {"gpu": int(takes_gpu and rule in GPU_RULES and not slurm.names_gpus(given))}
-        request = as_request(declared | given, self.invocation.slurm_settings)
-        return replace(request, minutes=0)  # the time will follow from the limits of our choice
+    def _complete_request(self, rule: str) -> Request:
+        """Return the request of a rule, of which `GPU_RULES` take a GPU if there is one."""
+        request = self.stated(rule, gpus=int(rule in GPU_RULES))
+        if not self.invocation.is_for_slurm or self._plugin_chooses():
+            return request
+        site = self._site(request.cluster)
+        request = completed(site, request, self._trials)
+        return request if request.partition else completed(site, self.stated(rule), self._trials)
 
-    def _request(self, rule: str) -> Request:
-        if rule not in self._requests:
-            site = self._site_of(rule)
-            request = self._stated(rule)
-            if self.invocation.is_for_slurm and not self._plugin_chooses():
-                request = completed(site, request, self._trials)
-                if not request.partition:
-                    request = completed(site, self._stated(rule, takes_gpu=False), self._trials)
-            self._requests[rule] = request
-        return self._requests[rule]
-
-    def _granted(self, rule: str) -> list[Access]:
-        if rule not in self._accesses:
-            request = self._request(rule)
-            is_unknown = self._plugin_chooses() and not request.partition
-            self._accesses[rule] = [] if is_unknown else granted(self._site_of(rule), request)
-        return self._accesses[rule]
+    def _find_accesses(self, rule: str) -> list[Access]:
+        request = self._request(rule)
+        is_unknown = self._plugin_chooses() and not request.partition
+        return [] if is_unknown else granted(self._site(request.cluster), request)
 
     def _advice(self, rule: str, resources: Mapping[str, Any], obstacle: Obstacle) -> str:
         """Return the setting to change, with the values that would work and its lines in the profile."""
         name = self.run.name_of(rule)
-        if obstacle.key == "reservation":
-            resources = {"slurm-reservation": self.invocation.slurm_settings.get("reservation")}
-        if not obstacle.values and obstacle.key in ("constraint", "gpu_model", "reservation"):
-            key = RESOURCES[obstacle.key]
-            return f"remove `{key}`{self._lines(key, resources.get(key))}"
-        if not obstacle.values:
-            return "ask your administrator"
-        if obstacle.key == "cores":
-            return self._advice_on_cores(name, resources, obstacle.values)
-        key = RESOURCES[obstacle.key]
-        value = resources.get(key)
-        if key == "qos" and self.invocation.slurm_settings.get("qos"):
+        given = {
+            **resources,
+            **{f"slurm-{key}": value for key, value in self.invocation.slurm_settings.items()},
+        }
+        key = RESOURCES.get(obstacle.key) or sbatch.cores_resource(resources)
+        if key == "qos" and given.get("slurm-qos"):
             key = "slurm-qos"
-            value = self.invocation.slurm_settings["qos"]
-        if key in ("gpu", "gpu_model") and "gpu" in str(resources.get("gres", "")):
-            what = "number" if key == "gpu" else "type"
-            return f"set the {what} in `gres` to {obstacle.values}{self._lines('gres', resources['gres'])}"
-        place = self._lines(key, value) or f" (under `set-resources`, for `{name}`)"
-        if key == "slurm_account" and value is None:
-            place = " (under `default-resources`)"
-        if obstacle.key == "reservation":  # an option of the plugin, and no resource
-            place = self._lines(key, value)
-        return f"set `{key}` to {obstacle.values}{place}"
+        lines = self._lines(key, given.get(key))
+        values = obstacle.values
+        if not values:
+            return f"remove `{key}`{lines}" if obstacle.key in OPTIONAL_KEYS else "ask your administrator"
 
-    def _advice_on_cores(self, name: str, resources: Mapping[str, Any], values: str) -> str:
-        if slurm.gpu_count(resources) > 1:
+        if obstacle.key == "cores" and sbatch.gpu_count(resources) > 1:
             values += ", divided by the number of GPUs"
-        for key in ("cpus_per_task", "cpus_per_gpu"):
-            if resources.get(key):
-                return f"set `{key}` to {values}{self._lines(key, resources[key])}"
-        return f"under `set-threads`, set `{name}` to {values}{self._lines(name, resources.get('_cores'))}"
+        if key == "_cores":
+            return f"under `set-threads`, set `{name}` to {values}{self._lines(name, given.get(key))}"
+        if key in ("gpu", "gpu_model") and "gpu" in str(given.get("gres")):
+            what = "number" if key == "gpu" else "type"
+            return f"set the {what} in `gres` to {values}{self._lines('gres', given['gres'])}"
+        return f"set `{key}` to {values}{lines or PLACES.get(key, f' (under `set-resources`, for `{name}`)')}"
 
     def _lines(self, key: str, value: object) -> str:
         """Return the lines of a profile that give a key this value, in parentheses; "" if none does."""
@@ -305,12 +278,5 @@ class Destinations:
         has_option = bool(self.invocation.slurm_settings.get("partition_config"))
         return has_option or "SNAKEMAKE_SLURM_PARTITIONS" in os.environ
 
-    def _site_of(self, rule: str) -> Site:
-        return self._site(slurm.cluster_of(self.given(rule)))
-
-    def _site(self, cluster: str) -> Site:
-        if not (self.invocation.is_main and self.invocation.submits):
-            return Site()
-        if cluster not in self._sites:
-            self._sites[cluster] = ask_site(cluster)
-        return self._sites[cluster]
+    def _ask_site(self, cluster: str) -> Site:
+        return ask_site(cluster) if self.invocation.is_main and self.invocation.submits else Site()

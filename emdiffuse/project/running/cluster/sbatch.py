@@ -4,45 +4,101 @@ from __future__ import annotations
 
 import os
 import re
-import shlex
 from collections.abc import Mapping
+from dataclasses import asdict, replace
+from functools import cache
+from types import SimpleNamespace
 from typing import Any
 
+from emdiffuse.runtime.errors import LaunchError
+from emdiffuse.runtime.progress import logger
 from emdiffuse.runtime.slurm import commands
-from emdiffuse.runtime.slurm.requests import Request, with_login_defaults
-from emdiffuse.training import slurm
+from emdiffuse.runtime.slurm.requests import TRIAL_MB, Request
 
 NO_PARTITION = "left-to-the-site"
 """A filter with which sinfo lists no partition."""
+NOT_FOR_TRAINING = ("is_routed", "is_training", "has_cpus_per_gpu", "tasks")
+"""The parts of a request that are no keys of `training.submission.Resources`."""
+CLUSTER_RESOURCES = ("cluster", "clusters", "slurm_cluster")
+"""The names under which Snakemake's plugin for SLURM accepts a cluster."""
+IGNORED_RESOURCES = ("tasks", "tasks_per_node", "tasks_per_gpu", "mpi")
+"""Resources of Snakemake's plugin for SLURM that do not apply to a training, which has one task per GPU."""
+IGNORED_SETTINGS = ("jobname_prefix", "logdir", "partition_config", "efficiency_report")
+"""Options of that plugin that would concern a training job, but are not passed on."""
 
 
 def as_request(resources: Mapping[str, Any], settings: Mapping[str, Any]) -> Request:
     """Translate resources and the plugin's `settings`. A size that is still an expression is left out."""
-    gpus = slurm.gpu_count(resources)
-    cores_per_gpu = _number(resources, "cpus_per_gpu")
-    cores = _number(resources, "cpus_per_task") or cores_per_gpu * gpus or _number(resources, "_cores")
-    if is_training(resources) and not cores_per_gpu:
-        cores *= max(gpus, 1)  # it has a task for each GPU
-    accounts = _text(resources, "slurm_account").replace(",", " ").split()
-    extra = _extra_options(resources)
-    reservations = re.findall(r"--reservation[= ](\S+)", " ".join(extra))
+
+    def text(name: str) -> str:
+        return str(resources.get(name) or "")
+
+    def number(name: str) -> int | None:
+        value = str(resources.get(name))
+        return int(value) if value.isdecimal() else None
+
+    cores = cores_resource(resources)
+    gpus = gpu_count(resources)
+    reservation = re.search(r"--reservation[= ]+['\"]?([^\s'\"]+)", text("slurm_extra"))
     request = Request(
-        cluster=slurm.cluster_of(resources),
-        partition=_text(resources, "slurm_partition"),
+        cluster=next(filter(None, map(text, CLUSTER_RESOURCES)), ""),
+        partition=text("slurm_partition"),
         is_routed=resources.get("slurm_partition") == "",
-        account=next(iter(accounts), ""),
-        qos=_text(settings, "qos") or _text(resources, "qos"),
-        reservation=next(iter(reservations), _text(settings, "reservation")),
-        constraint=_text(resources, "constraint"),
-        gpu_model=slurm.gpu_model(resources),
+        account=re.split("[, ]", text("slurm_account").strip())[0],
+        qos=settings.get("qos") or text("qos"),
+        reservation=reservation[1] if reservation else settings.get("reservation") or "",
+        exclude=settings.get("exclude_failed_nodes") or "",
+        constraint=text("constraint"),
+        gres=text("gres"),
+        extra=text("slurm_extra"),
+        gpu_model=text("gpu_model") or next(iter(commands.parse_gpus(text("gres"))), ""),
         gpus=gpus,
-        nodes=_number(resources, "nodes") or 1,
-        cores=cores,
-        megabytes=_number(resources, "mem_mb_per_cpu") * cores or _number(resources, "mem_mb"),
-        minutes=_number(resources, "runtime"),
-        options=(*_gpu_options(resources), *_core_options(resources), *_memory_options(resources), *extra),
-    )
-    return with_login_defaults(request)
+        nodes=number("nodes") or 1,
+        tasks=(gpus and number("tasks_per_gpu")) or number("tasks"),
+        cpus=number(cores) or 0,  # a negative number leaves them to SLURM
+        has_cpus_per_gpu=cores == "cpus_per_gpu" and not is_training(resources),
+        memory_mb=number("mem_mb"),
+        memory_mb_per_cpu=(number("mem_mb_per_cpu") or TRIAL_MB) if text("mem_mb_per_cpu") else None,
+        minutes=number("runtime") or 0,
+        is_training=is_training(resources),
+    ).with_login_defaults()
+    return replace(request, account="") if settings.get("no_account") else request
+
+
+def training_request(resources: Mapping[str, Any], settings: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the request of a training as the keys of `training.submission.Resources`."""
+    values = asdict(as_request(resources, settings)) | {"requeues": resources.get("requeues")}
+    if settings.get("no_requeue"):
+        values |= {"requeue": False, "requeues": 0}
+    return {
+        key: value for key, value in values.items() if key not in NOT_FOR_TRAINING and value not in ("", None)
+    }
+
+
+def not_passed_on(resources: Mapping[str, Any], settings: Mapping[str, Any]) -> list[str]:
+    """Return the given resources and settings that `training_request` leaves out."""
+    names = [name for name in IGNORED_RESOURCES if resources.get(name) not in (None, 1)]
+    return names + [f"slurm-{name.replace('_', '-')}" for name in IGNORED_SETTINGS if settings.get(name)]
+
+
+def cores_resource(resources: Mapping[str, Any]) -> str:
+    """Return the name of the resource that decides the cores of a job; ``_cores`` has its threads."""
+    if resources.get("cpus_per_task"):
+        return "cpus_per_task"
+    return "cpus_per_gpu" if resources.get("cpus_per_gpu") and gpu_count(resources) else "_cores"
+
+
+def gpu_count(resources: Mapping[str, Any]) -> int:
+    """Return the GPUs per node in the resources of a rule: by `slurm_extra`, by `gres`, or by `gpu`."""
+    options = re.sub("['\"]", "", f"{resources.get('slurm_extra', '')} --gres={resources.get('gres', '')}")
+    for name, value in re.findall(r"--(gres|gpus|gpus-per-node)[= ]+(\S+)", options):
+        listed = value if name == "gres" else re.sub("^|,", ",gpu:", value)
+        if counts := commands.parse_gpus(listed).values():
+            nodes = str(resources.get("nodes"))
+            is_for_all_nodes = name == "gpus" and nodes.isdecimal()
+            return sum(counts) // (max(int(nodes), 1) if is_for_all_nodes else 1)
+    count = str(resources.get("gpu", 0))
+    return int(count) if count.isdecimal() else 1
 
 
 def is_training(resources: Mapping[str, Any]) -> bool:
@@ -61,62 +117,27 @@ def imposed_partition() -> str:
     return next((name.partition("*")[0] for name in listed.split() if "*" in name), "")
 
 
-def _gpu_options(resources: Mapping[str, Any]) -> list[str]:
-    options = []
-    if gres := _text(resources, "gres"):
-        options.append(f"--gres={gres}")
-    gpus = slurm.gpu_count(resources)
-    if gpus and not slurm.names_gpus(resources):
-        name = "gpus-per-node" if is_training(resources) else "gpus"
-        value = f"{_text(resources, 'gpu_model')}:{gpus}".removeprefix(":")
-        options.append(f"--{name}={value}")
-    return options
+def require_accepted_by_plugin(resources: Any) -> None:
+    """Run the checks that Snakemake's plugin makes before it submits a job with these resources.
 
-
-def _core_options(resources: Mapping[str, Any]) -> list[str]:
-    gpus = slurm.gpu_count(resources)
-    options = []
-    if is_training(resources):
-        options.append(f"--ntasks-per-node={max(gpus, 1)}")
-    elif not gpus:
-        options.append(f"--ntasks={_number(resources, 'tasks') or 1}")
-    elif tasks := _number(resources, "tasks_per_gpu") or _number(resources, "tasks"):
-        options.append(f"--ntasks-per-gpu={tasks}")
-
-    name = "cpus-per-task"
-    cores = _number(resources, "_cores") or 1
-    if resources.get("cpus_per_task"):
-        cores = _number(resources, "cpus_per_task")
-    elif gpus and resources.get("cpus_per_gpu"):
-        cores = _number(resources, "cpus_per_gpu")
-        if not is_training(resources):
-            name = "cpus-per-gpu"
-    if cores:  # a negative number leaves them to SLURM
-        options.append(f"--{name}={cores}")
-    return options
-
-
-def _memory_options(resources: Mapping[str, Any]) -> list[str]:
-    """Return the memory of a job, or a small amount while its plan is not known."""
-    if resources.get("mem_mb_per_cpu"):
-        return [f"--mem-per-cpu={_number(resources, 'mem_mb_per_cpu') or 1000}"]
-    if resources.get("mem_mb") in (0, "0"):  # to SLURM, 0 would mean all memory of a node
-        return []
-    return [f"--mem={_number(resources, 'mem_mb') or 1000}"]
-
-
-def _extra_options(resources: Mapping[str, Any]) -> list[str]:
-    """Return the words of `slurm_extra`, which the plugin passes to a shell."""
+    If they fail for a group, the plugin (2.8) reports nothing, and Snakemake waits forever.
+    """
     try:
-        return shlex.split(os.path.expandvars(_text(resources, "slurm_extra")))
-    except ValueError:  # a profile's text has lost its outer quotes; the planned job has the whole value
-        return []
+        from snakemake_executor_plugin_slurm.utils import set_gres_string
+        from snakemake_executor_plugin_slurm.validation import validate_slurm_extra
+
+        for check in (validate_slurm_extra, set_gres_string):
+            check(SimpleNamespace(resources=resources))
+        for account in str(resources.get("slurm_account", "")).replace(",", " ").split():
+            _require_account(account)
+    except ImportError:  # another version of the plugin
+        return
+    except Exception as error:
+        raise LaunchError(f"the jobs cannot be submitted: {' '.join(str(error).split())}") from None
 
 
-def _text(resources: Mapping[str, Any], name: str) -> str:
-    return str(resources.get(name) or "")
+@cache
+def _require_account(account: str) -> None:
+    from snakemake_executor_plugin_slurm.accounts import validate_account
 
-
-def _number(resources: Mapping[str, Any], name: str) -> int:
-    text = _text(resources, name)
-    return int(text) if text.isdecimal() else 0
+    validate_account(account, logger)

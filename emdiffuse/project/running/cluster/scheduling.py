@@ -18,6 +18,7 @@ from snakemake_interface_common.exceptions import WorkflowError
 
 from emdiffuse.project.estimation import workload
 from emdiffuse.project.rules import PARTS, RULES
+from emdiffuse.project.running.cluster import sbatch
 from emdiffuse.project.running.cluster.destinations import GPU_RULES, Destinations
 from emdiffuse.project.running.cluster.groups import SHORT_SECONDS, ShortJob, form_groups, needs_of_run
 from emdiffuse.project.running.data.keeping import jobs_behind, refused_conversions
@@ -25,7 +26,7 @@ from emdiffuse.project.running.invocation import DEFAULTS, THREADS, minutes_of
 from emdiffuse.project.running.run import Run
 from emdiffuse.project.running.status.jobs import Job
 from emdiffuse.runtime.errors import ConfigError
-from emdiffuse.training import slurm
+from emdiffuse.training.slurm import sbatch_options
 from emdiffuse.training.starting_model import require_same_width
 
 GROUP_MINUTES = 60
@@ -67,20 +68,20 @@ class Scheduling:
         submits = self.invocation.submits
 
         def measure() -> dict[str, Any]:
-            sizes = workload.measure(run.config, run.folder, lambda name: run.raw(name).paths)
-            given = self._resources("restore")
-            declared = {"gpu": str(self.gpus["restore"] if submits else 0)}
-            gpu = (declared | given)["gpu"] != "0" or slurm.names_gpus(given)
-            return {**sizes, "gpu": gpu, "on_cluster": submits}
+            fields = workload.measure(run.config, run.folder, lambda name: run.raw(name).paths)
+            has_gpu = self.destinations.stated("restore", submits * self.gpus["restore"]).gpus
+            threads = self.invocation.set_threads.get(run.name_of("restore"), "")
+            cores = int(threads) if threads.isdecimal() else 1
+            return {**fields, "gpu_cores": cores if has_gpu else 0, "on_cluster": submits}
 
-        return workload.Workload(**self._frozen("workload", measure), limits=self.limits)
+        return workload.Workload(run.config.datasets, limits=self.limits, **self._frozen("workload", measure))
 
     @cached_property
     def gpus(self) -> dict[str, int]:
         """The GPUs that rules declare: one, unless the partition has none or the profile uses `gres`."""
 
         def count(rule: str) -> int:
-            return int(not (slurm.names_gpus(self._resources(rule)) or self.destinations.lacks_gpus(rule)))
+            return int(not (self.destinations.stated(rule).names_gpus or self.destinations.lacks_gpus(rule)))
 
         return dict(self._frozen("gpus", lambda: {rule: count(rule) for rule in GPU_RULES}))
 
@@ -99,9 +100,9 @@ class Scheduling:
             return 0
         needed = planned or RULES[rule].megabytes
         if rule == "train":
-            gpus = slurm.gpu_count({"gpu": self.gpus[rule]} | self._resources(rule))
+            gpus = self.destinations.stated(rule, self.gpus[rule]).gpus
             return gpus * (needed + DRIVER_MB) or needed
-        driver = DRIVER_MB if rule == "restore" and self.workload.gpu else 0
+        driver = DRIVER_MB if rule == "restore" and self.workload.gpu_cores else 0
         return max(needed + driver, min(needed * attempt + driver, largest or sys.maxsize))
 
     def threads(self, name: str, default: int) -> Any:
@@ -112,16 +113,9 @@ class Scheduling:
         """Return what a rule of some `name` declares: the `planned` resources, and those of the site."""
 
         def per_core(wildcards: Any, input: Any, attempt: int, threads: int) -> int:
-            given = self._resources(rule)
-            set_for_rule = self.invocation.set_resources.get(self.run.name_of(rule), {}).get("mem_mb", "")
-            needed = (
-                int(set_for_rule)
-                if set_for_rule.isdecimal()
-                else planned["mem_mb"](wildcards, input, attempt)
-            )
-            cores = threads
-            if rule == "train" and self.submits_training:
-                cores *= max(slurm.gpu_count({"gpu": self.gpus[rule]} | given), 1)
+            given = self._set_for(rule, "mem_mb")
+            needed = int(given) if given.isdecimal() else planned["mem_mb"](wildcards, input, attempt)
+            cores = self.destinations.stated(rule, self.gpus.get(rule, 0), threads).cores or threads
             return max(int(default_per_core), math.ceil(needed / cores))
 
         resources = {
@@ -136,9 +130,11 @@ class Scheduling:
 
     def training_request(self, resources: Mapping[str, Any], threads: int) -> dict[str, Any]:
         """Return what a submitted training requests, given the resources of its rule."""
-        request = slurm.training_request(resources, self.invocation.slurm_settings, threads)
-        request["stuck_minutes"] = self.destinations.stuck_minutes("train")
-        return request | {"minutes": min(request["minutes"], self.time_limit("train") or math.inf)}
+        request = sbatch.training_request(
+            dict(resources.items(), _cores=threads), self.invocation.slurm_settings
+        )
+        request["minutes"] = self._within_limit("train", request["minutes"])
+        return request | {"stuck_minutes": self.destinations.stuck_minutes("train")}
 
     def minutes(self, rule: str, wildcards: Mapping[str, str], attempt: int, skipped: float = 0.0) -> int:
         """Return the time that a job requests, which grows with each attempt."""
@@ -148,17 +144,17 @@ class Scheduling:
             minutes = workload.training_minutes(self.run.config.models[wildcards["model"]].training)
         else:
             seconds = self.workload.seconds(rule, wildcards, skipped)
-            name = wildcards.get("dataset", "")
-            if dataset := self.run.config.datasets.get(name):
-                seconds = self.workload.finishing_seconds(rule, name, dataset) or seconds
-            minutes = RULES[rule].minutes or workload.requested_minutes(seconds)
-        return min(minutes * attempt, self.time_limit(rule) or minutes * attempt)
+            minutes = max(workload.requested_minutes(seconds), RULES[rule].minutes)
+        return self._within_limit(rule, minutes * attempt)
 
     def time_limit(self, rule: str) -> int | None:
         """Return the longest time that the jobs of a rule may request, by the profile and the site."""
         given = (self.invocation.limits | self._resources(rule)).get("time_limit", "0")
         limits = [minutes_of(given), self.destinations.most_minutes(rule)]
         return min(filter(None, limits), default=None)
+
+    def _within_limit(self, rule: str, minutes: int) -> int:
+        return min(minutes, self.time_limit(rule) or minutes)
 
     def require_valid_resources(self) -> None:
         """Refuse values of our own resources that mean nothing; Snakemake checks only those that it knows."""
@@ -184,8 +180,8 @@ class Scheduling:
             )
         for rule, number in examples.items():
             if self.invocation.uses_slurm:
-                slurm.require_accepted_by_plugin(self.run.planned[number].resources())
-            minutes = self._set_runtime(rule)
+                sbatch.require_accepted_by_plugin(self.run.planned[number].resources())
+            minutes = self._set_for(rule, "runtime")
             limit = self.time_limit(rule)
             if rule != "train" and minutes.isdecimal() and limit and int(minutes) > limit:
                 yield f"`runtime` of the rule {rule} exceeds the limit of {limit} minutes; lower or remove it"
@@ -200,32 +196,31 @@ class Scheduling:
         threads = self.invocation.set_threads.get(self.run.name_of(rule), "")
         if self.invocation.is_dry_run and threads.isdecimal():  # it plans for a single core
             resources["_cores"] = int(threads)
-        if resources.get("launcher") == "submitit":
-            resources["runtime"] = self.training_request(resources, 1)["minutes"]
-        elif not isinstance(resources.get("runtime"), int) or not resources["runtime"]:
-            # It shares the time of its group, or its plan is still to be made.
-            resources["runtime"] = min(workload.requested_minutes(0), self.time_limit(rule) or math.inf)
+        minutes = resources.get("runtime")
+        if not (isinstance(minutes, int) and minutes):  # its group has it, or its plan is still to be made
+            resources["runtime"] = self._within_limit(rule, workload.MIN_MINUTES)
+        elif sbatch.is_training(resources):
+            resources["runtime"] = self._within_limit(rule, minutes)
         return resources
 
     def _check_training(self, model: str, resources: Mapping[str, Any]) -> Iterator[str]:
-        per_node = max(slurm.gpu_count(resources), 1)
-        nodes = 1
-        if resources.get("launcher") == "submitit":
-            request = self.training_request(resources, 1)
-            slurm.sbatch_options(request.get("extra", ""))
-            nodes = request.get("nodes", 1)
-            if ignored := slurm.not_passed_on(resources, self.invocation.slurm_settings):
+        request = sbatch.as_request(resources, self.invocation.slurm_settings)
+        processes = per_node = max(request.gpus, 1)
+        if request.is_training:
+            processes *= request.nodes
+            sbatch_options(request.extra)
+            if ignored := sbatch.not_passed_on(resources, self.invocation.slurm_settings):
                 yield f"Training jobs are submitted by emdiffuse, which does not pass on {', '.join(ignored)}"
         settings = self.run.config.model_to_train(model, self.run.folder)
         if self.run.config.models[model].training.init_from not in self.run.config.models:
             require_same_width(settings, model)
         batch = settings.training.batch
-        if batch % (per_node * nodes):
+        if batch % processes:
             raise ConfigError(
-                f"models.{model}.training.batch: {per_node * nodes} processes cannot share a batch of "
+                f"models.{model}.training.batch: {processes} processes cannot share a batch of "
                 f"{batch}; make it a multiple of that number, or change `gpu` or `nodes` of the rule train"
             )
-        if self.invocation.submits and 0 < resources.get("mem_mb", 0) < per_node * RULES["train"].megabytes:
+        if self.invocation.submits and 0 < request.megabytes < per_node * RULES["train"].megabytes:
             needed = self.megabytes("train", 1)
             yield f"The rule train may need {needed} MB per node; raise its `mem_mb`, or remove that setting"
 
@@ -296,7 +291,7 @@ class Scheduling:
         return {number: job for number, job in short.items() if job.row not in rows}
 
     def _is_groupable(self, rule: str) -> bool:
-        is_changed = self.run.rules[rule].changes != "nothing" or self._set_runtime(rule)
+        is_changed = self.run.rules[rule].changes != "nothing" or self._set_for(rule, "runtime")
         return not (rule == "train" or rule in PARTS or self._is_local(rule) or is_changed)
 
     def _is_local(self, rule: str) -> bool:
@@ -311,8 +306,9 @@ class Scheduling:
     def _resources(self, rule: str) -> dict[str, str]:
         return self.destinations.given(rule)
 
-    def _set_runtime(self, rule: str) -> str:
-        return self.invocation.set_resources.get(self.run.name_of(rule), {}).get("runtime", "")
+    def _set_for(self, rule: str, resource: str) -> str:
+        """Return the value of a resource under `set-resources`, or ""."""
+        return self.invocation.set_resources.get(self.run.name_of(rule), {}).get(resource, "")
 
     def _frozen(self, key: str, compute: Callable[[], Any]) -> Any:
         return self.invocation.snapshot.frozen(f"{key} of {self.run.folder}", compute)

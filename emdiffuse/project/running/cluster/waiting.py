@@ -14,7 +14,7 @@ import signal
 import sys
 import threading
 import time
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from contextlib import suppress
 from pathlib import Path
 from types import FrameType
@@ -28,20 +28,11 @@ from emdiffuse.project.rules import RULES
 from emdiffuse.project.running.cluster.destinations import Destinations
 from emdiffuse.project.running.cluster.sbatch import as_request, hide_default_partition
 from emdiffuse.project.running.invocation import Invocation, once_per_workflow
-from emdiffuse.project.running.run import Run
-from emdiffuse.project.running.status.jobs import NEVER_STARTS, NOT_REQUEUED
+from emdiffuse.project.running.status.jobs import Job
 from emdiffuse.runtime.slurm import commands
-from emdiffuse.runtime.slurm.jobs import (
-    FULL_QUEUE,
-    OWN_JOBS,
-    Queued,
-    Suspicion,
-    patience_for,
-    queued_jobs,
-    remedy_for,
-)
+from emdiffuse.runtime.slurm.jobs import FULL_QUEUE, OWN_JOBS, Queued, queued_jobs
 from emdiffuse.runtime.slurm.trials import Trials
-from emdiffuse.training import slurm
+from emdiffuse.runtime.slurm.watch import NOT_REQUEUED, Watch, remedy_for
 
 SUBMITTED = re.compile(r"Job \S+ has been submitted with SLURM jobid (\d+)")
 """The message of the plugin."""
@@ -56,36 +47,31 @@ SUBMISSIONS = layout.workflow_state(Path()) / "submissions.txt"
 
 
 class QueueWatch:
-    """The watch over the SLURM jobs of one Snakemake, whose modules each `add` their run."""
+    """The watch over the SLURM jobs of one Snakemake, whose modules each `add` those of their run."""
 
     def __init__(self, invocation: Invocation) -> None:
         self._enclosing_job = os.environ.get("SLURM_JOB_ID", "")  # the plugin will remove the variable
         self._invocation = invocation
-        self._runs: list[Run] = []
         self._destinations: list[Destinations] = []
         self._clusters: set[str] = set()
-        self._submitted: dict[str, str] = {}  # the cluster of each job that is not known to have ended
-        self._latest_cluster = ""
+        self._submitted: set[str] = set()
         self._has_submitted = threading.Event()
         self._has_ended = threading.Event()
         self._opens_group = False
         self._asks_for_room = False
         self._full_queue = ""  # the reason, while a job is held back
         self._pause = SHORTEST_PAUSE
-        self._said: set[str] = set()
-        self._suspects: dict[str, Suspicion] = {}
-        self._preempted: set[str] = set()
+        self._watch = Watch(logger.warning)
         self._gives_up = False
 
-    def add(self, run: Run, destinations: Destinations) -> None:
+    def add(self, destinations: Destinations) -> None:
         """Watch the jobs of a run, which is about to start."""
-        self._runs.append(run)
         self._destinations.append(destinations)
         if destinations.site_routes_jobs():
             hide_default_partition()
         self._clusters |= destinations.clusters()
         self._asks_for_room |= destinations.limits_the_queue()
-        if len(self._runs) > 1:
+        if len(self._destinations) > 1:
             return
         if len(self._clusters) == 1 and "" not in self._clusters:  # the plugin's squeue names no cluster
             os.environ["SLURM_CLUSTERS"] = min(self._clusters)
@@ -94,7 +80,7 @@ class QueueWatch:
         logger.addFilter(self._notice)
         if threading.current_thread() is threading.main_thread():
             self._snakemakes_handler = signal.signal(signal.SIGTERM, self._terminate)
-            threading.Thread(target=self._watch, daemon=True).start()
+            threading.Thread(target=self._keep_looking, daemon=True).start()
 
     def end(self) -> None:
         """Stop watching."""
@@ -106,12 +92,15 @@ class QueueWatch:
         with suppress(OSError):
             earlier = SUBMISSIONS.read_text(encoding="utf-8", errors="surrogateescape").splitlines()
             if earlier[:1] == [folder]:  # and not the folder that this one was copied from
-                for cluster in self._clusters:
-                    for job in queued_jobs(cluster, "PENDING"):
-                        if job.number in earlier and _is_snakemakes(job):
-                            commands.run("scancel", job.number, cluster=cluster)
+                self._cancel(earlier, "PENDING")
         with suppress(OSError):
             SUBMISSIONS.write_text(f"{folder}\n", encoding="utf-8", errors="surrogateescape")
+
+    def _cancel(self, numbers: Collection[str], states: str = "") -> None:
+        """Cancel those of some jobs that are unfinished, or in some states."""
+        for cluster in self._clusters:
+            if jobs := [job.number for job in _among(queued_jobs(cluster, states), numbers)]:
+                commands.run("scancel", *jobs, cluster=cluster)
 
     # The methods below run in Snakemake's threads.
 
@@ -136,14 +125,13 @@ class QueueWatch:
 
     def _wait_for_room(self, resources: Mapping[str, Any]) -> None:
         """Return when SLURM would accept another job with these resources."""
-        if self._asks_for_room or len(self._clusters) > 1:
+        if self._asks_for_room:
             self._has_submitted.wait(SUBMISSION_SECONDS)  # the previous job counts too
         self._has_submitted.clear()
-        self._latest_cluster = slurm.cluster_of(resources)
         pause = SHORTEST_PAUSE
         while self._asks_for_room and (limit := self._limit_reached(resources)):
             self._full_queue = limit
-            self._say_once(f"The queue is full ({limit}); further jobs are submitted as others end.")
+            self._watch.warn_once(f"The queue is full ({limit}); further jobs are submitted as others end.")
             time.sleep(pause)
             pause = min(pause + 1, LONGEST_PAUSE)
         self._full_queue = ""
@@ -155,7 +143,7 @@ class QueueWatch:
         return limit[0] if limit else ""
 
     def _record_submission(self, number: str) -> None:
-        self._submitted[number] = self._latest_cluster
+        self._submitted.add(number)
         self._pause = SHORTEST_PAUSE
         self._has_submitted.set()
         with suppress(OSError), SUBMISSIONS.open("a", encoding="utf-8") as file:
@@ -168,14 +156,12 @@ class QueueWatch:
                 self._snakemakes_handler(number, frame)
             return
         self.end()
-        for cluster in self._clusters:
-            if jobs := [job for job, where in list(self._submitted.items()) if where == cluster]:
-                commands.run("scancel", *jobs, cluster=cluster)
+        self._cancel(self._submitted)
         raise KeyboardInterrupt
 
     # The methods below run in the thread of the watch.
 
-    def _watch(self) -> None:
+    def _keep_looking(self) -> None:
         was_at_a_standstill = False
         last_query = time.monotonic()
         while not self._has_ended.wait(1):
@@ -196,104 +182,68 @@ class QueueWatch:
         """Act on the queue, and return whether only jobs that were given up are left."""
         unfinished = []
         for cluster in self._clusters:
-            submitted = [job for job, where in list(self._submitted.items()) if where == cluster]
             queue = queued_jobs(cluster, "PENDING,CONFIGURING,RUNNING,SUSPENDED,COMPLETING,PREEMPTED")
-            ours = [job for job in queue if job.number in submitted and _is_snakemakes(job)]
-            unfinished += [job for job in ours if not self._give_up_if_stuck(job, cluster)]
+            unfinished += [job for job in _among(queue, self._submitted) if not self._give_up(job, cluster)]
             if any(job.number == self._enclosing_job for job in queue):
                 self._end_if_in_own_way(queue)
-        jobs = [job for run in self._runs for job in list(run.jobs.values())]
+        jobs = [job for each in self._destinations for job in list(each.run.jobs.values())]
         is_busy = bool(unfinished) or any(job.state == "submitted" for job in jobs)
         return any(job.is_stuck for job in jobs) and not is_busy
 
-    def _give_up_if_stuck(self, queued: Queued, cluster: str) -> bool:
-        """Cancel a job and return True if waiting for it has proved to be in vain."""
-        cause = self._lasting_cause(queued, cluster) or self._final_preemption(queued)
+    def _give_up(self, queued: Queued, cluster: str) -> bool:
+        """Say why a job waits; cancel it and return True once waiting has proved to be in vain."""
+        destinations, members = self._members(queued.comment)
+        seconds = self._watch.lasted(queued.number, (queued.state, queued.reason), time.monotonic())
+        minutes = destinations.stuck_minutes(members[0].rule if members else "")
+        cause = self._watch.hopeless(queued, seconds, minutes, cluster)
+        if queued.state == "PREEMPTED":
+            self._pause = SHORTEST_PAUSE
+            if seconds:  # two queries in a row have shown it
+                cause = f"{NOT_REQUEUED}; start again to resume, or change `slurm_partition`"
+        elif queued.state == "PENDING" and not remedy_for(queued.reason, queued.partition):
+            reason = queued.reason.partition(",")[0]  # without a list of nodes
+            if reason not in USUAL_REASONS:
+                self._watch.warn_once(f"Jobs are waiting in the partition {queued.partition} ({reason}).")
         if not cause:
             return False
+
         logger.warning(f"SLURM job {queued.number} {cause}.")
-        self._record_failure(queued.comment, cause)
+        record = destinations.run.record
+        for job in members[:1]:  # the first of a group is blamed
+            record.update([job], state="failed", reason=f"{job.name}: the job `{job.rule}` {cause}")
+        record.update(members[1:], state="waiting")
         commands.run("scancel", queued.number, cluster=cluster)  # it takes up room in the queue
-        del self._submitted[queued.number]
+        self._submitted.remove(queued.number)
         return True
 
-    def _lasting_cause(self, queued: Queued, cluster: str) -> str:
-        """Say at once why a job waits, and return why it is given up once that has lasted."""
-        suspicion = self._suspects.pop(queued.number, None)
-        if queued.state != "PENDING" or queued.reason in USUAL_REASONS:
-            return ""
-        remedy = remedy_for(queued.reason, queued.partition)
-        if remedy is None:
-            reason = queued.reason.partition(",")[0]  # without a list of nodes
-            self._say_once(f"Jobs are waiting in the partition {queued.partition} ({reason}).")
-            return ""
-        where = f"in the partition {queued.partition} ({queued.reason})"
-        if suspicion is None or suspicion.reason != queued.reason:
-            minutes = patience_for(queued.reason, self._stuck_minutes(queued.comment), cluster)
-            suspicion = Suspicion(queued.reason, time.monotonic(), minutes)
-            self._say_once(f"A job is waiting {where}; {suspicion.advice(remedy)}.")
-        self._suspects[queued.number] = suspicion
-        if suspicion.is_confirmed(time.monotonic()):
-            return f"{NEVER_STARTS} {where}; {remedy}"
-        return ""
-
-    def _final_preemption(self, queued: Queued) -> str:
-        """Return why a job is given up if two queries in a row show that SLURM has ended it."""
-        if queued.state != "PREEMPTED":
-            self._preempted.discard(queued.number)
-        elif queued.number in self._preempted:
-            return f"{NOT_REQUEUED}; start again to resume, or change `slurm_partition`"
-        else:
-            self._preempted.add(queued.number)
-            self._pause = SHORTEST_PAUSE
-        return ""
-
-    def _stuck_minutes(self, comment: str) -> int:
-        """Return the setting for the job with this comment, or the general one if it is not ours."""
+    def _members(self, comment: str) -> tuple[Destinations, list[Job]]:
+        """Return the submitted jobs that run in the SLURM job with a comment, in order, and their run."""
         for destinations in self._destinations:
-            for job in list(destinations.run.jobs.values()):
-                if job.runs_in(comment):
-                    return destinations.stuck_minutes(job.rule)
-        return self._destinations[0].stuck_minutes()
-
-    def _record_failure(self, comment: str, cause: str) -> None:
-        """Blame the job with this comment, or the first of its group."""
-        for run in self._runs:
-            members = [
-                job for job in list(run.jobs.values()) if job.state == "submitted" and job.runs_in(comment)
-            ]
-            members.sort(key=lambda job: list(RULES).index(job.rule))
-            for job in members[:1]:
-                run.record.update([job], state="failed", reason=f"{job.name}: the job `{job.rule}` {cause}")
-            run.record.update(members[1:], state="waiting")
+            jobs = list(destinations.run.jobs.values())
+            if members := [job for job in jobs if job.state == "submitted" and job.runs_in(comment)]:
+                return destinations, sorted(members, key=lambda job: list(RULES).index(job.rule))
+        return self._destinations[0], []
 
     def _end_if_in_own_way(self, queue: list[Queued]) -> None:
         """End the job that runs Snakemake if it alone uses up what the user may have at a time."""
         others = [job for job in queue if job.number != self._enclosing_job and job.state != "PREEMPTED"]
         reasons = [job.reason for job in others] or [self._full_queue]
         is_blocked = all(job.state == "PENDING" for job in others) and all(map(OWN_JOBS.match, reasons))
-        if not is_blocked:
-            self._suspects.pop(self._enclosing_job, None)
-            return
-        now = time.monotonic()
-        suspicion = Suspicion(reasons[0], now, self._destinations[0].stuck_minutes())
-        suspicion = self._suspects.setdefault(self._enclosing_job, suspicion)
+        seconds = self._watch.lasted(self._enclosing_job, is_blocked, time.monotonic())
+        problem = f"Snakemake's own job holds up the others ({reasons[0]})"
         remedy = "run Snakemake on the login node, or lower the resources of its jobs"
-        self._say_once(f"Snakemake's own job holds up the others ({reasons[0]}); {suspicion.advice(remedy)}.")
-        if suspicion.is_confirmed(now):
+        if is_blocked and self._watch.gives_up(
+            problem, remedy, seconds, self._destinations[0].stuck_minutes()
+        ):
             logger.error(
                 f"error: no job can start beside the one that runs Snakemake ({reasons[0]}); {remedy}"
             )
             commands.run("scancel", self._enclosing_job)
 
-    def _say_once(self, message: str) -> None:
-        if message not in self._said:
-            self._said.add(message)
-            logger.warning(message)
 
-
-def _is_snakemakes(job: Queued) -> bool:
-    return job.comment.startswith("rule_")
+def _among(queue: list[Queued], numbers: Collection[str]) -> list[Queued]:
+    """Return the jobs with some numbers that Snakemake has submitted; another cluster may repeat a number."""
+    return [job for job in queue if job.number in numbers and job.comment.startswith("rule_")]
 
 
 queue_watch = once_per_workflow(QueueWatch)

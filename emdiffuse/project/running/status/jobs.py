@@ -20,12 +20,11 @@ from emdiffuse.project.rules import PARTS
 from emdiffuse.project.running.configuration import Origin
 from emdiffuse.runtime.files.atomic import short
 from emdiffuse.runtime.files.disks import FULL, MIN_FREE_BYTES, describe_failure
+from emdiffuse.runtime.slurm.watch import NEVER_STARTS, NOT_REQUEUED
 from emdiffuse.runtime.status import Status, earlier_log, status_file
 
 State = Literal["waiting", "submitted", "done", "failed"]
 REFUSED = "was refused by SLURM"
-NEVER_STARTS = "can never start"
-NOT_REQUEUED = "was preempted, and SLURM does not run it again"
 SLURM_STATES = {
     "TIMEOUT": "reached its time limit without saving any work; raise `runtime` of this rule in the profile",
     "OUT_OF_MEMORY": "ran out of memory; raise `mem_mb` of this rule in the profile",

@@ -1,0 +1,150 @@
+"""The model of costs, which `emdiffuse estimate`, the dry run of `enhance` and the jobs' requests share.
+
+Conventions
+-----------
+* Times are CPU seconds on one core of the *reference machine*, a Xeon of 2 GHz. That is slow for a cluster,
+  so jobs request these times as they are. An estimate scales them to its own machine (`Trials.slowness`).
+* The rates are those of ``python -m benchmarks host_costs``, on noisy and misaligned slices.
+  ``python -m benchmarks cluster_run`` compares the model with a whole run.
+"""
+
+from __future__ import annotations
+
+from math import ceil, inf
+from typing import NamedTuple
+
+from emdiffuse.config import Dataset, Model
+from emdiffuse.config.tasks import TASKS
+
+SAMPLED_VOXELS = 64 * 32 * 256**2
+"""Most voxels that an evaluation measures; see `evaluation.blocks`, which is slow to import."""
+
+
+class Size(NamedTuple):
+    """The `items` (slices, patches or restorations) and `voxels` that a stage reads, and those it restores.
+
+    `network` is the time that this takes in the networks.
+    """
+
+    items: float = 0
+    voxels: float = 0
+    restored: float = 0
+    network: float = 0
+
+
+class Rate(NamedTuple):
+    """Nanoseconds per `voxel` that is read and per `restored` one, and seconds per `item`.
+
+    The work stops growing at `most` voxels.
+    """
+
+    voxel: float = 0
+    restored: float = 0
+    item: float = 0
+    most: float = inf
+
+
+RATES = {
+    # Measured by the benchmark.
+    "acquire": Rate(260, item=0.05),
+    "motion": Rate(70, item=0.05),
+    "align": Rate(190, item=0.02),
+    "restore": Rate(120, 25),
+    "stitch": Rate(20, 9),
+    "export_result": Rate(restored=6),
+    # Measured in single runs.
+    "tiles": Rate(restored=20),  # what a GPU would do besides the networks, if there is none
+    "network": Rate(4000),  # one evaluation of a shipped network, per pixel of its input
+    "keep_every": Rate(100),
+    "degrade": Rate(400, item=0.03),
+    "split_pairs": Rate(500, item=1),
+    "flow": Rate(10_000, item=3),  # registering pairs
+    "check_alignment": Rate(70, item=0.002, most=2**30),
+    "record": Rate(100),  # of an input that has none yet
+    "finish": Rate(6),  # what the workers of a dataset have done
+    "patches": Rate(10, item=0.025),
+    "plan": Rate(restored=0.3),  # 5 ms for each shard, on a network file system
+    "pyramid": Rate(restored=0.3),
+    "calibrate": Rate(restored=250, most=SAMPLED_VOXELS),
+    "baselines": Rate(restored=7000, most=SAMPLED_VOXELS),
+    "evaluate": Rate(restored=2200, most=SAMPLED_VOXELS),
+    "report": Rate(restored=0.3, item=20),
+}
+"""The rates of the kinds of work, most of which are named after their rule."""
+PROBE_SECONDS = 0.0106
+"""Time of the probe of `Trials.slowness` on the reference machine."""
+GPU_FLOPS, STEP_SECONDS = 18e12, 0.018
+"""FLOP/s that the networks reach on a modelled A100, and the time to launch a step of training."""
+MAX_GPU_THREADS = 8
+"""Most cores that a job uses to keep a GPU busy."""
+
+CHECKED_PIXELS, CHECK_SECONDS = 24 * 256**2, 600
+"""Pixels that the check of a model restores, and the longest that it spends in the network."""
+WORKER_SECONDS, MAX_HELPERS = 600, 100
+"""Least work that is worth a job of its own, and the most jobs that convert or align a dataset by default."""
+NO_MOVES = ("auto", "check")
+"""The methods of alignment that only check a volume."""
+
+
+def seconds_of(kind: str, size: Size) -> float:
+    """Return the time of a kind of work on one core, without that of starting a job."""
+    if kind == "check":
+        return min(size.network * CHECKED_PIXELS / max(size.voxels, 1), CHECK_SECONDS)
+    rate = RATES.get(kind, Rate())
+    nanoseconds = rate.voxel * min(size.voxels, rate.most) + rate.restored * min(size.restored, rate.most)
+    return 1e-9 * nanoseconds + rate.item * size.items + size.network * (kind == "patches")
+
+
+def network_seconds(pixels: float) -> float:
+    """Return the time in which a shipped network is evaluated once on so many pixels."""
+    return seconds_of("network", Size(voxels=pixels))
+
+
+def restoring_seconds(size: Size, gpu_cores: int = 0, slowness: float = 1) -> float:
+    """Return the time of a restoration on one core, or on a GPU with some cores that work beside it."""
+    host = slowness * seconds_of("restore", size)
+    if gpu_cores:
+        return max(size.network, host / gpu_cores)
+    return size.network + host + slowness * seconds_of("tiles", size)
+
+
+def cores_per_gpu(cores: int, gpus: int) -> int:
+    """Return the cores that a job gets beside its GPU, on a machine with so many of both."""
+    return min(max(cores // max(gpus, 1), 1), MAX_GPU_THREADS)
+
+
+def helper_count(kind: str, size: Size) -> int:
+    """Return the number of jobs that share a kind of work on a dataset by default."""
+    return min(ceil(seconds_of(kind, size) / WORKER_SECONDS), MAX_HELPERS)
+
+
+def conversion(dataset: Dataset) -> str:
+    """Return the kind of work that makes the store of a dataset."""
+    if dataset.keep_every:
+        return "keep_every"
+    return "degrade" if dataset.degrade else "acquire"
+
+
+def alignment(dataset: Dataset) -> tuple[str, ...]:
+    """Return the kinds of work that register a dataset, if its slices turn out to be displaced."""
+    if dataset.holds_pairs:
+        return ("flow",) if dataset.pairs else ()
+    if dataset.alignment.method in NO_MOVES:
+        return () if dataset.images else ("check_alignment",)
+    return ("align",) if dataset.alignment.transforms else ("motion", "align")
+
+
+def size_of_patches(model: Model, voxels: float) -> Size:
+    """Return the size of cutting patches from so many voxels, and of restoring the blocks that need it."""
+    settings = model.patches
+    orientations = len(settings.axes) if TASKS[model.task].volumetric else 1
+    step = max(settings.size * (1 - settings.overlap), 1)
+    patches = min(ceil(orientations * voxels / step**2), settings.limit)
+    if not settings.restored_planes:
+        return Size(patches, voxels)
+
+    from emdiffuse.patches import gaps, lateral  # slow to import
+
+    blocks = ceil(settings.limit / lateral.PATCHES_PER_BLOCK) + 2 * len(model.datasets)  # for validation
+    pixels = min(blocks * gaps.BLOCK_SIDE**3 / max(model.factors), voxels)
+    return Size(patches, voxels, network=network_seconds(pixels))

@@ -1,0 +1,192 @@
+"""The partitions that suit a request, and what may keep it from starting.
+
+All this follows from our reading of the site, so it only advises; `trials` asks SLURM itself. A trial alone
+would not do: SLURM accepts some jobs that it never starts, such as those for the partition of another group.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator
+from dataclasses import replace
+from math import ceil, inf
+from typing import Literal, NamedTuple
+
+from emdiffuse.runtime.slurm.requests import Request
+from emdiffuse.runtime.slurm.site import GPU, Access, Site
+from emdiffuse.runtime.wording import plural
+
+Key = Literal[
+    "partition", "account", "qos", "reservation", "constraint", "gpu_model", "gpus", "nodes", "cores",
+    "megabytes", "minutes",
+]  # fmt: skip
+
+
+class Obstacle(NamedTuple):
+    """The `reason` why a job cannot start, the `key` to change, and the `values` that would work, if any."""
+
+    key: Key
+    reason: str
+    values: str
+
+
+def suitable_partitions(site: Site, request: Request) -> list[str]:
+    """Return the partitions that suit a job with or without GPUs, the most natural choice first."""
+    usual_name = "gpu" if request.gpus else "cpu"
+
+    def rank(access: Access) -> tuple[object, ...]:
+        partition = access.partition
+        is_usual = partition.name == usual_name
+        # Where all nodes have GPUs, the one that is named after them is still meant for them.
+        preferred = (is_usual, partition.is_default) if request.gpus else (partition.is_default, is_usual)
+        wastes_gpus = not request.gpus and bool(partition.gpu_models)
+        unpreferred = [not is_preferred for is_preferred in preferred]
+        drawbacks = [wastes_gpus, partition.is_down, partition.preempts]
+        return access.is_doubtful, unpreferred, drawbacks, -(access.minutes or inf)
+
+    accesses = suitable_accesses(site, replace(request, partition=""))
+    ordinary = [access for access in accesses if not access.partition.is_special]
+    with_model = [access for access in ordinary if request.gpu_model in access.partition.gpu_models]
+    if request.gpu_model and with_model:
+        ordinary = with_model
+    return list(dict.fromkeys(access.partition.name for access in sorted(ordinary, key=rank)))
+
+
+def granted(site: Site, request: Request) -> list[Access]:
+    """Return the access that SLURM would give a request, in each of its partitions that admits it."""
+    account = request.account or site.default_account
+    if site.associations and not account:
+        return []
+    found = []
+    for name in _partition_names(site, request):
+        accesses = site.accesses(name, account, request.qos)
+        found += [access for access in accesses if request.qos or access.has_default_qos]
+    return found
+
+
+def find_obstacle(site: Site, request: Request) -> Obstacle | None:
+    """Return why a job may never start, if the site shows a reason."""
+    if not site.partitions:
+        return None
+    names = _partition_names(site, request)
+    unknown = [name for name in names if name not in site.partitions]
+    if unknown:
+        return _other_partition(site, request, f"this cluster has no partition {unknown[0]}")
+    reserved = site.reservations.get(request.reservation)
+    if reserved and reserved not in names:
+        return Obstacle(
+            "partition", f"the reservation {request.reservation} is in another partition", reserved
+        )
+    if request.reservation and site.reservations.keys().isdisjoint(request.reservation.split(",")):
+        reason = f"this cluster shows no reservation {request.reservation}"
+        return Obstacle("reservation", reason, _names(site.reservations))
+    if not names and site.rewrites_jobs:
+        return None
+    accesses = [access for access in granted(site, request) if access.suits(bool(request.gpus))]
+    if not accesses:
+        return _refusal(site, request, names)
+    obstacles = [next(_misfits(request, access), None) for access in accesses]
+    return obstacles[0] if all(obstacles) else None
+
+
+def _partition_names(site: Site, request: Request) -> list[str]:
+    names = request.partition or site.default_partition
+    return names.split(",") if names else []
+
+
+def suitable_accesses(site: Site, request: Request) -> list[Access]:
+    """Return what the user may combine with the names in a request, for a job with or without GPUs."""
+    accesses = site.accesses(request.partition, request.account or site.default_account, request.qos)
+    return [access for access in accesses if access.suits(bool(request.gpus))]
+
+
+def _refusal(site: Site, request: Request, names: list[str]) -> Obstacle:
+    """Return why none of some partitions admits a request, or suits it."""
+    account = request.account or site.default_account
+    if site.associations and account.lower() not in site.accounts:
+        reason = f"you cannot charge the account {account}" if account else "you have no default account"
+        return Obstacle("account", reason, either(site.accounts))
+    if not names:
+        return _other_partition(site, request, "this cluster has no default partition")
+
+    name = names[0]
+    where = f"the partition {name}"
+    others: dict[Key, list[Access]] = {"qos": site.accesses(name, account), "account": site.accesses(name)}
+    is_admitted = bool(granted(site, request))
+    if is_admitted:
+        reason = f"{where} offers you no GPU" if request.gpus else f"{where} is only for jobs with a GPU"
+    elif others["qos"]:
+        qos = f"the QOS {request.qos}" if request.qos else "your default QOS"
+        reason = f"you cannot use {qos} in {where}"
+    elif others["account"]:
+        reason = f"{where} is not open to the account {account}"
+    else:
+        reason = (
+            f"{where} is not open to you"
+            if site.partitions[name].accepts_jobs
+            else f"{where} accepts no jobs"
+        )
+
+    # The partition is kept if another QOS or account opens it.
+    for key, accesses in others.items():
+        if values := [getattr(access, key) for access in accesses if access.suits(bool(request.gpus))]:
+            return Obstacle(key, reason, _names(values))
+    if is_admitted and request.gpus and not suitable_partitions(site, request):
+        return Obstacle("gpus", reason, "0")
+    return _other_partition(site, request, reason)
+
+
+def _misfits(request: Request, access: Access) -> Iterator[Obstacle]:
+    """Yield the hardware that an access lacks, and the sizes of a request that lie outside its limits."""
+    partition = access.partition
+    where = f"the partition {partition.name}"
+    named = re.findall(r"[^][&|,*()]+", request.constraint)  # whichever way they are combined
+    if named and set(named).isdisjoint(partition.features):
+        yield Obstacle(
+            "constraint", f"{where} has no node with {request.constraint}", _names(partition.features)
+        )
+    models = [model for model in partition.gpu_models if model and access.most(f"{GPU}:{model}")]
+    if request.gpus and request.gpu_model and request.gpu_model not in models:
+        reason = f"{where} offers you no GPU of the type {request.gpu_model}"
+        yield Obstacle("gpu_model", reason, either(models))
+
+    if access.most_nodes is not None and request.nodes > access.most_nodes:
+        yield Obstacle(
+            "nodes", f"{where} allows you {plural(access.most_nodes, 'node')}", f"at most {access.most_nodes}"
+        )
+    if access.minutes and request.minutes > access.minutes:
+        yield Obstacle(
+            "minutes", f"{where} allows you {plural(access.minutes, 'minute')}", f"at most {access.minutes}"
+        )
+    sizes: list[tuple[Key, str, str]] = [
+        ("gpus", GPU, "GPU"),
+        ("cores", "cpu", "core"),
+        ("megabytes", "mem", "megabyte"),
+    ]
+    if request.gpu_model:
+        sizes.append(("gpus", f"{GPU}:{request.gpu_model}", "GPU"))
+    for key, resource, unit in sizes:
+        amount = getattr(request, key)
+        most = access.most(resource, request.nodes)
+        least = ceil(access.least(resource) / request.nodes)
+        if most is not None and amount > most:
+            yield Obstacle(key, f"{where} allows you {plural(most, unit)} per node", f"at most {most}")
+        if 0 < amount < least:
+            yield Obstacle(key, f"{where} requires {plural(least, unit)} per node", f"at least {least}")
+
+
+def _other_partition(site: Site, request: Request, reason: str) -> Obstacle:
+    names = suitable_partitions(site, request)
+    if not names and request.gpus:
+        names = suitable_partitions(site, replace(request, gpus=0))
+        reason += ", and you may use none with GPUs"
+    return Obstacle("partition", reason, either(names))
+
+
+def either(names: Iterable[str]) -> str:
+    """Return alternatives, such as "a, b or c"."""
+    return " or ".join(", ".join(names).rsplit(", ", 1))
+
+
+def _names(names: Iterable[str]) -> str:
+    return either(sorted(set(names)))

@@ -1,0 +1,85 @@
+"""Notice jobs that wait in vain, whether Snakemake has submitted them or a training."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Hashable
+from functools import cache
+
+from emdiffuse.runtime.slurm import commands
+from emdiffuse.runtime.slurm.jobs import JobState, Queued
+from emdiffuse.runtime.wording import plural
+
+LASTING_REASONS = {
+    r"(QOS|Assoc)Max(WallDuration|\w+Minutes)PerJob|PartitionTimeLimit": "lower `time_limit` or `runtime`",
+    r"(QOS|Assoc)MaxGRESPer(Job|Node)|QOSMinGRES": "change `gpu` or `slurm_partition`",
+    r"(QOS|Assoc)MaxCpuPer(Job|Node)|QOSMinCpu": "change `set-threads`",
+    r"(QOS|Assoc)MaxMem(ory)?Per(Job|Node)|QOSMinMemory|MaxMemPerLimit": "change `mem_mb`",
+    r"(QOS|Assoc)MaxNodePerJob|QOSMinNode": "change `nodes`",
+    r"(QOS|Assoc)Max\w+Per(Job|Node)|QOSMin": "change `set-threads`, `mem_mb` or `gpu`",
+    r"AccountNotAllowed|InvalidAccount|Job's.account.not": "change `slurm_partition` or `slurm_account`",
+    r"QOSNotAllowed|InvalidQOS|Job's.QOS.not": "change `slurm_partition` or `qos`",
+    r"PartitionConfig|BadConstraints": "change `slurm_partition`, `constraint` or the size of the job",
+    r"ReservationDeleted": "remove `slurm-reservation`",
+    r"DependencyNeverSatisfied": "remove the dependency from `slurm_extra`",
+    r"launch.failed.requeued.held|JobHoldMaxRequeue": "list faulty nodes in `slurm-exclude-failed-nodes`",
+}
+"""The beginnings of reasons that waiting seldom ends, with the remedy in a profile."""
+STUCK_MINUTES = 5
+"""Time for which such a reason must last. By default, SLURM looks at every waiting job once a minute."""
+NEVER_STARTS = "can never start"
+NOT_REQUEUED = "was preempted, and SLURM does not run it again"
+
+
+class Watch:
+    """Remembers since when each job has been as it is, and gives each warning once."""
+
+    def __init__(self, warn: Callable[[str], object]) -> None:
+        self.warn_once = cache(warn)
+        self._enforces_accounts = cache(_enforces_accounts)
+        self._seen: dict[str, tuple[Hashable, float]] = {}
+
+    def lasted(self, job: str, situation: Hashable, now: float) -> float:
+        """Note the situation of a job at a time in seconds, and return for how long it has been in it."""
+        previous, since = self._seen.get(job, (situation, now))
+        if situation != previous:
+            since = now
+        self._seen[job] = situation, since
+        return now - since
+
+    def gives_up(self, problem: str, remedy: str, seconds: float, minutes: int) -> bool:
+        """Warn of a problem that has lasted some `seconds`; return whether the `minutes` for it are over.
+
+        With 0 minutes they never are.
+        """
+        if minutes:
+            duration = plural(minutes, "minute")
+            remedy = f" for {duration} (`stuck_minutes`), the job is cancelled, and you should {remedy}"
+        else:
+            remedy = f", {remedy}"
+        self.warn_once(f"{problem}; if this lasts{remedy}.")
+        return 0 < 60 * minutes <= seconds
+
+    def hopeless(self, job: JobState | Queued, seconds: float, minutes: int, cluster: str = "") -> str:
+        """Return why a job that has been as it is for some `seconds` is to be cancelled, or else ""."""
+        remedy = remedy_for(job.reason, job.partition)
+        if job.state != "PENDING" or remedy is None:
+            return ""
+        if job.reason == "InvalidAccount" and not self._enforces_accounts(cluster):
+            minutes = 0  # SLURM 23.11 then shows this reason for as long as an ordinary job waits
+        where = f"in the partition {job.partition} ({job.reason})"
+        if self.gives_up(f"A job is waiting {where}", remedy, seconds, minutes):
+            return f"{NEVER_STARTS} {where}; {remedy}"
+        return ""
+
+
+def remedy_for(reason: str, partition: str) -> str | None:
+    """Return what to change if the reason of a pending job lasts, or None if waiting will do."""
+    if "," in partition:  # the reason may concern only one of them
+        return None
+    return next((remedy for pattern, remedy in LASTING_REASONS.items() if re.match(pattern, reason)), None)
+
+
+def _enforces_accounts(cluster: str) -> bool:
+    settings = commands.parse_settings(commands.output("scontrol", "show", "config", cluster=cluster) or "")
+    return "associations" in settings.get("AccountingStorageEnforce", "")
