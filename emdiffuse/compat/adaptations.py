@@ -1,31 +1,25 @@
-"""The recipe of an `adapt` that an earlier version began, which recorded only the parts that it used."""
+"""The recipe of an `adapt` that an earlier version began, and did not store."""
 
 from __future__ import annotations
 
 from collections.abc import Container
+from pathlib import Path
+from typing import Any
 
-from emdiffuse.config import Augmentation, Model
-
-LATERAL_PATCHES = 6000
-"""The number of patches that were cut from restored planes, on any device."""
-
-
-def began_with_interpolated_planes(recorded: Container[str] | None) -> bool:
-    """Return whether an adaptation to gaps began before their planes were restored."""
-    return recorded is not None and "recipe" not in recorded and "restored_planes" not in recorded
+from emdiffuse.config import Patches
+from emdiffuse.stores.provenance import read_link
 
 
-def as_begun(model: Model, recorded: Container[str], gpu: bool) -> Model:
-    """Return today's recipe without the parts that an interrupted adaptation has not `recorded`."""
-    if model.patches.restored_planes:
-        model = model.but(patches=model.patches.but(restorer=None, limit=LATERAL_PATCHES))
-    if model.augmentation.scan_noise and "other_noise" not in recorded:
-        model = model.but(augmentation=Augmentation(transposition=False))
-    if model.network.reverse_process and "reverse_process" not in recorded:
-        network = model.network.but(reverse_process=False)
-        model = model.but(network=network, training=model.training.but(mean_share=1.0))
-    if model.training.uncertainty_share and "uncertainty" not in recorded:
-        share_on_cpu = 1.0 if model.network.mean else 0.75
-        training = model.training.but(uncertainty_share=0.0, mean_share=0.5 if gpu else share_on_cpu)
-        model = model.but(training=training)
-    return model
+def has_first_recipe(recorded: Container[str] | None) -> bool:
+    """Return whether an adaptation began before any settings were recorded; its planes were interpolated."""
+    return recorded is not None and "settings" not in recorded
+
+
+def recipe_as_begun(provenance: Path) -> dict[str, Any]:
+    """Return the recipe in the file of `provenance` of a training; it is empty if that had not begun."""
+    if not provenance.is_file():
+        return {}
+    training = read_link(provenance)
+    cutting = training.inputs[0].settings
+    patches = {key: value for key, value in cutting.items() if key in Patches.model_fields}
+    return {**training.settings, "patches": patches}

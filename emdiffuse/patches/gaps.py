@@ -104,7 +104,7 @@ class GapSource(VolumeSource):
 
     def length(self, factor: int) -> int:
         """Return the number of isotropic slices needed for a gap with the thickest slices."""
-        return 3 * factor + ceil(window(factor, self.model.thicknesses[1]))
+        return gap_length(factor, self.model.thicknesses[1])
 
     def origins(self, number: int) -> Iterator[Origin]:
         """Yield the positions of all gaps: regular grids in the region of each split."""
@@ -183,8 +183,9 @@ class GapSource(VolumeSource):
         ranges = [tissue_range(self.volume, axis) for axis in range(3)]
         lateral = self.stretch > 1
         split_axis = 1 if lateral else 0
-        shortest, largest = (self.length(f(self.model.factors)) for f in (min, max))
-        min_length = max(largest, settings.size) if lateral else shortest
+        shortest = self.length(min(self.model.factors))
+        longest = self.length(max(self.model.factors))
+        min_length = max(longest, settings.size) if lateral else shortest
         low, high = ranges[split_axis]
         if self.validated:
             fraction = validation_length(self.volume, split_axis, settings.validation)
@@ -277,6 +278,11 @@ class GapSource(VolumeSource):
         if self._leaves_out(origin):
             return cut_gap(stack, factor=2, window=1, end=False, depth=depth)
         return cut_gap(stack, factor, window(factor, origin.permille / 1000), bool(origin.end), depth)
+
+
+def gap_length(factor: int, thickness: float) -> int:
+    """Return the number of isotropic slices that a gap and the four real slices around it cover."""
+    return 3 * factor + ceil(window(factor, thickness))
 
 
 def draw_thickness(model: Model, factor: int, random: np.random.Generator) -> tuple[int, int]:

@@ -91,8 +91,8 @@ def test_init_configures_every_kind_of_data(case, raw, tmp_path):
     trained = [item for item in config.restorations if item.model != "shipped"]
     assert [item.dataset for item in trained] == restored
     for item in trained:  # the shipped model restores the test data, and nothing else
-        rivals = [config.models[other.model].weights for other in config.beside(item)]
-        assert rivals == ([shipped_model_for(task)] if config.truth(item) else [])
+        baselines = [config.models[other.model].weights for other in config.beside(item)]
+        assert baselines == ([shipped_model_for(task)] if config.truth(item) else [])
     assert all(config.truth(item) for item in config.restorations if item not in trained)
     assert (tmp_path / "run/datasets.tsv").exists() == (len({*restored} - {"pairs_test"}) > 1)
     assert bool(model.training.init_from) == (case != "noisy isotropic ones")
@@ -118,11 +118,12 @@ def test_named_task_is_trained_and_compared_with_the_shipped_model(
     ((name, model),) = ((name, model) for name, model in config.models.items() if model.datasets)
     assert (model.task, model.datasets) == (task, learned)
     assert (model.network.architecture == "unet") == (not model.training.init_from) == (recipe == "published")
-    (rival,) = (item for item in config.restorations if item.model == "shipped")
-    ours = config.beside(rival)
+    (baseline,) = (item for item in config.restorations if item.model == "shipped")
+    ours = config.beside(baseline)
     assert {item.model for item in ours} == {name}
-    assert bool(config.truth(rival)) == (task != "vemdiffuse-a")
-    assert len({item.sampler for item in ours}) == (2 if config.truth(rival) else 1)  # the mean and a sample
+    assert baseline.dataset not in model.datasets
+    assert bool(config.truth(baseline)) == (task != "vemdiffuse-a")  # which `check` tests
+    assert len({item.sampler for item in ours}) == 2  # the mean and a sample
 
 
 def test_pairs_and_both_kinds_of_volumes_train_a_denoiser_and_a_model_of_gaps(raw, tmp_path):

@@ -288,7 +288,7 @@ class NoiseCheck(Answer):
             gain = f"{self.gains['volume']:+.2f} dB"
             return f"Check again with `--neighbours`, which denoises it as a volume (about {gain})."
         if self._meets_unfamiliar_noise:
-            command = "emdiffuse adapt" if self.adaptable else "emdiffuse init --train"
+            command = "emdiffuse adapt --model emdiffuse-n" if self.adaptable else "emdiffuse init --train"
             return f"The model does not know this noise: train it on these data with `{command}`."
         if self.outcome == "better":
             return RESTORE_AS_CHECKED

@@ -8,7 +8,7 @@ from math import ceil
 from typing import Any
 
 from emdiffuse.config.reading import Crop
-from emdiffuse.imaging.slabs import window
+from emdiffuse.patches.gaps import gap_length
 from emdiffuse.project.creation.survey import RawData
 from emdiffuse.runtime.errors import ConfigError
 
@@ -18,6 +18,8 @@ MAX_HELD_OUT = 5
 """Largest number of specimens, fields or images that are held out."""
 TEST_GAPS = (3, 16)
 """Smallest and largest number of gaps in the held-out end of an isotropic volume."""
+FEWEST_ROWS = 32
+"""Smallest height of the held-out end of an anisotropic volume: that of a small patch."""
 MOST_DEGRADED = 200
 """Number of slices of a stack that are made into pairs; neighbouring ones would add little."""
 DEGRADATIONS: dict[str, dict[str, Any]] = {
@@ -25,6 +27,7 @@ DEGRADATIONS: dict[str, dict[str, Any]] = {
     "emdiffuse-r": {"bin": 2, "noise": {"electrons": [100, 800], "gaussian": [0, 0.03]}},
 }
 """How clean images become the fast or coarse scans of a task."""
+Divided = tuple[tuple[RawData, ...], RawData]
 
 
 @dataclass(frozen=True)
@@ -51,12 +54,10 @@ def _count(total: int) -> int:
 
 def fewest_slices(factor: int, thickness: float = 0) -> int:
     """Return the depth of an isotropic volume that holds a gap for training and one for validation."""
-    return 7 * factor + 2 * ceil(window(factor, thickness))
+    return 2 * gap_length(factor, thickness) + factor
 
 
-def divide_volumes(
-    volumes: Sequence[RawData], factor: int, thickness: float
-) -> tuple[tuple[RawData, ...], RawData]:
+def divide_volumes(volumes: Sequence[RawData], factor: int, thickness: float) -> Divided:
     """Return isotropic volumes to train on, and one to test on: the last, or the end of a single one."""
     *others, last = volumes
     if others:
@@ -73,7 +74,7 @@ def divide_volumes(
     return _split(last, 0, length) if depth - length >= needed else _split(last, 1, height // 4)
 
 
-def divide_images(stacks: Sequence[RawData]) -> tuple[tuple[RawData, ...], RawData]:
+def divide_images(stacks: Sequence[RawData]) -> Divided:
     """Return clean images to train on, and some to test on; of a single image, these are its last rows."""
     *others, last = stacks
     count, height, _ = last.shape
@@ -83,7 +84,15 @@ def divide_images(stacks: Sequence[RawData]) -> tuple[tuple[RawData, ...], RawDa
     return (tuple(others), last) if others else _split(last, 1, height // 4)
 
 
-def _split(data: RawData, axis: int, length: int) -> tuple[tuple[RawData], RawData]:
+def far_end(volume: RawData) -> RawData:
+    """Return some slices of the last rows of an anisotropic volume, which its training only validates on."""
+    depth, height, _ = volume.shape
+    rows = max(int(height * HELD_OUT_FRACTION), FEWEST_ROWS)
+    _, strip = _split(volume, 1, min(rows, height - 1))
+    return _part(strip, 0, 0, min(depth, TEST_GAPS[1] + 1))
+
+
+def _split(data: RawData, axis: int, length: int) -> Divided:
     """Divide data along an axis, so that the second part has some `length`."""
     border = data.shape[axis] - length
     test = replace(_part(data, axis, border, data.shape[axis]), name=f"{data.name}_test")

@@ -16,7 +16,6 @@ from typing import Any, TypeVar
 from emdiffuse.acquisition.conversion.sizes import SQUARE, unknown_size
 from emdiffuse.config import Config, validate
 from emdiffuse.config.instruments import Instrument
-from emdiffuse.config.shipped import shipped_model_for
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.config.text import read_text
 from emdiffuse.config.voxel_sizes import parse_voxel_size, with_sides_of_file
@@ -53,7 +52,6 @@ from emdiffuse.runtime.mentions import warn_no_effect
 from emdiffuse.runtime.progress import logger
 from emdiffuse.runtime.system import WINDOWS
 from emdiffuse.training.recipes import Device, this_cpu
-from emdiffuse.training.starting_model import network_like
 
 Ask = Callable[[str, str], str]
 """Function that asks the user a question with a default; an empty default requires an answer."""
@@ -152,26 +150,18 @@ def _proposal(datasets: Sequence[RawData], options: InitOptions, device: Device)
         proposal = with_given_model(datasets, given)
         logger.info("%s", proposal.reason)
         return proposal
-    wish = _with_recipe_of_start(_wish(options))
+    wish = _wish(options).with_recipe_of_start()
     proposal = with_recipe(propose(datasets, wish), wish, device)
+    if not any(part.restored or part.test_scales for part in proposal.parts):
+        raise ConfigError(
+            f"{datasets[0].typed_path}: a single field to learn from, and nothing to restore; add images or "
+            "a volume with another --raw"
+        )
     logger.info("%s", proposal.reason)
     others = other_tasks(datasets, *(part.model.task for part in proposal.parts))
     if others and not (wish.task or wish.start):
         logger.info("with `--task`, these data can also train %s", " or ".join(others))
     return proposal
-
-
-def _with_recipe_of_start(wish: Wish) -> Wish:
-    """Add the recipe that the starting model needs, and refuse options that do not suit it."""
-    if wish.start is None:
-        return wish
-    name = wish.start.weights
-    if wish.task and shipped_model_for(wish.task) != shipped_model_for(wish.start.task):
-        raise ConfigError(f"--model {name}: it was trained for {wish.start.task}; leave it out, or `--task`")
-    recipe = "published" if network_like(wish.start.path)["architecture"] == "unet" else "fine-tune"
-    if wish.recipe not in (None, recipe):
-        raise ConfigError(f"--model {name}: its network needs `--recipe {recipe}`; leave out one of the two")
-    return replace(wish, recipe=recipe)
 
 
 def _require_extras(cluster: Cluster) -> None:

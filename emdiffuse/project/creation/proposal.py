@@ -1,4 +1,4 @@
-"""Propose how to restore data: with which model, and what it learns from.
+"""Propose how to restore data: with which model, and what it learns from. `init` and `adapt` both ask here.
 
 Conventions
 -----------
@@ -22,7 +22,7 @@ from typing import Any
 
 from emdiffuse.acquisition.pairs.words import names_test
 from emdiffuse.config.datasets import LARGEST_FACTOR, training_factors
-from emdiffuse.config.shipped import SHIPPED, model_folder
+from emdiffuse.config.shipped import SHIPPED, model_folder, shipped_model_for
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.decision.decision import default_model
 from emdiffuse.models.description import read_description
@@ -32,6 +32,7 @@ from emdiffuse.project.creation.survey import RawData, as_given
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.stores.survey import Survey
 from emdiffuse.training.recipes import is_noisy
+from emdiffuse.training.starting_model import network_like
 
 PATCH, MARGIN = 64, 16
 """Side of a patch, and distance between training and validation patches, in pixels."""
@@ -69,16 +70,34 @@ class GivenModel:
 
 @dataclass(frozen=True)
 class Wish:
-    """What the user has said about a training; `start` is the model to fine-tune."""
+    """What the user has said about a training; `start` is the model to fine-tune.
+
+    Outside a project, there is no report to hold out test data for, and a denoiser learns from the
+    neighbouring slices of a volume, however clean these are.
+    """
 
     task: str | None = None
     recipe: str | None = None
     start: GivenModel | None = None
+    for_project: bool = True
 
     @property
     def is_stated(self) -> bool:
         """Whether anything was said. The report then compares the model with the shipped one in any case."""
         return self != Wish()
+
+    def with_recipe_of_start(self) -> Wish:
+        """Add the recipe that the starting model needs, and refuse options that do not suit it."""
+        start = self.start
+        if start is None:
+            return self
+        option = f"--model {start.weights}"
+        if self.task and shipped_model_for(self.task) != shipped_model_for(start.task):
+            raise ConfigError(f"{option}: it was trained for {start.task}; leave it out, or `--task`")
+        recipe = "fine-tune" if network_like(start.path)["architecture"] == "native" else "published"
+        if self.recipe not in (None, recipe):
+            raise ConfigError(f"{option}: its network needs `--recipe {recipe}`; leave out one of the two")
+        return replace(self, recipe=recipe)
 
 
 @dataclass(frozen=True)
@@ -101,8 +120,8 @@ class Proposal:
     """A proposed configuration.
 
     `training` data are not restored. `reason` explains the choice in one sentence. `tests` only evaluate the
-    model: they are pairs, or the truth of the last of the `derived` datasets. `further` holds a proposal for
-    each other model.
+    model: they are pairs, a part of an anisotropic volume, or the truth of the last of the `derived`
+    datasets. `further` holds a proposal for each other model.
     """
 
     model: GivenModel | ModelToTrain
@@ -127,6 +146,12 @@ class Proposal:
             tests=tuple(map(change, self.tests)),
             further=tuple(part.with_data(change) for part in self.further),
         )
+
+    @property
+    def sources(self) -> tuple[RawData, ...]:
+        """The data that the model learns from."""
+        assert isinstance(self.model, ModelToTrain)
+        return self.training or tuple(data for data in self.restored if data.name in self.model.datasets)
 
     @property
     def used(self) -> set[str]:
@@ -170,7 +195,7 @@ def suitable(datasets: Sequence[RawData], task: str) -> tuple[RawData, ...]:
     if task == "vemdiffuse-a":
         return tuple(data for data in datasets if data.anisotropic)
     if task == "vemdiffuse-i":
-        return tuple(data for data in datasets if data.kind == "volume" and data.isotropic)
+        return tuple(data for data in datasets if data.kind == "volume" and data.sized and data.isotropic)
     pairs = [data for data in datasets if data.kind == "pairs"]
     of_task = tuple(data for data in pairs if (data.scale > 1) == (task == "emdiffuse-r"))
     return of_task or _without_pairs(datasets)
@@ -189,7 +214,8 @@ def likely_task(datasets: Sequence[RawData], start: GivenModel | None) -> str:
         return "vemdiffuse-i" if isotropic else "vemdiffuse-a"
     is_deep = any(data.shape[0] >= holding_out.fewest_slices(THINNING) for data in isotropic)
     has_test = is_deep or len(isotropic) > 1
-    return "vemdiffuse-i" if has_test and not _are_noisy(isotropic) else "emdiffuse-n"
+    is_to_be_denoised = any(data.instrument for data in isotropic) or _are_noisy(isotropic)
+    return "vemdiffuse-i" if has_test and not is_to_be_denoised else "emdiffuse-n"
 
 
 def _are_noisy(datasets: Sequence[RawData]) -> bool:
@@ -204,17 +230,20 @@ def propose(datasets: Sequence[RawData], wish: Wish) -> Proposal:
     task = wish.task or likely_task(datasets, wish.start)
     training = suitable(datasets, task)
     if not training:
+        other = other_tasks(datasets, task)[-1]
+        option = f"--model {shipped_model_for(other)}" if wish.start else f"--task {other}"
         raise ConfigError(
-            f"{task} learns from {NEEDS[task]}, but --raw has none; add some, check --voxel-size, or choose "
-            f"`--task` {' or '.join(other_tasks(datasets, task))}"
+            f"{datasets[0].typed_path}: {task} learns from {NEEDS[task]}, but these data have none; add "
+            f"some, check --voxel-size, or use `{option}`"
         )
     if TASKS[task].volumetric:
         return _for_gaps(task, training, suitable(datasets, "vemdiffuse-a"), wish)
     if training[0].kind == "pairs":
         return _from_pairs(training, _without_pairs(datasets))
-    if task == "emdiffuse-n" and _are_noisy(training):
+    uses_neighbours = not wish.for_project and all(data.kind == "volume" for data in training)
+    if task == "emdiffuse-n" and (uses_neighbours or _are_noisy(training)):
         return _from_noisy(training)
-    return _from_clean(task, training)
+    return _from_clean(task, training, wish)
 
 
 def other_tasks(datasets: Sequence[RawData], *tasks: str) -> list[str]:
@@ -286,18 +315,21 @@ def _from_noisy(images: tuple[RawData, ...]) -> Proposal:
     )
 
 
-def _from_clean(task: str, images: tuple[RawData, ...]) -> Proposal:
+def _from_clean(task: str, images: tuple[RawData, ...], wish: Wish) -> Proposal:
     """Propose a model that learns from degraded copies. Super-resolution restores any coarser images."""
     pixels = {data.name: data.size[2] or 1 for data in images if data.sized and task == "emdiffuse-r"}
     finest = min(pixels.values(), default=1)
     coarse = tuple(data for data in images if pixels.get(data.name, finest) > SAME_PIXEL * finest)
-    clean = [_as_images(data) for data in images if data not in coarse]
-    training, test = holding_out.divide_images(clean)
+    training = tuple(_as_images(data) for data in images if data not in coarse)
+    tests = []
+    if wish.for_project:
+        training, *tests = holding_out.divide_images(training)
     training = _trainable(training)
     pairs = [holding_out.degraded_pairs(data, task) for data in training]
     model = ModelToTrain(_model_name(task), task, tuple(each.name for each in pairs))
     reason = f"a model learns from degraded copies of the images, which count as clean ({TASKS[task].title})"
-    return Proposal(model, coarse, training, (*pairs, holding_out.degraded_test(test, task)), reason, (test,))
+    degraded_tests = [holding_out.degraded_test(test, task) for test in tests]
+    return Proposal(model, coarse, training, (*pairs, *degraded_tests), reason, tuple(tests))
 
 
 def _as_images(data: RawData) -> RawData:
@@ -326,11 +358,6 @@ def _from_pairs(pairs: tuple[RawData, ...], restored: tuple[RawData, ...]) -> Pr
     parts: list[Proposal] = []
     for kind in kinds.values():
         parts.append(_from_one_kind(kind, taken=[part.model_name for part in parts]))
-    if not restored and not any(part.test_scales for part in parts):
-        raise ConfigError(
-            f"{pairs[0].typed_path}: a single field to learn from, and nothing to restore; add images or a "
-            "volume with another --raw"
-        )
     reason = "; ".join(part.reason for part in parts)
     if restored and len(parts) > 1:
         reason += f"; '{parts[0].model_name}' restores the other data"
@@ -357,11 +384,8 @@ def _from_one_kind(pairs: Sequence[RawData], taken: Sequence[str]) -> Proposal:
             f"the scans are equally noisy, so {learner} learns to predict one from the other (Noise2Noise)"
         )
         return Proposal(model, (), training, reason=reason)
-    proposal = Proposal(model, (), training, tests=tests)
     reason = f"{learner} learns from the pairs ({TASKS[task].title})"
-    if proposal.test_scales:
-        reason += ", and is evaluated on some that are held out"
-    return replace(proposal, reason=reason)
+    return Proposal(model, (), training, reason=reason, tests=tests)
 
 
 def _for_gaps(
@@ -375,11 +399,11 @@ def _for_gaps(
     factors = training_factors(ratios)
     model = ModelToTrain("gaps", task, _names(training), factors)
     if task == "vemdiffuse-a":
-        return Proposal(
-            model, anisotropic, reason="a model learns from the xy planes of the volumes themselves"
-        )
+        reason = "a model learns from the xy planes of the volumes themselves"
+        tests = (holding_out.far_end(training[-1]),) if wish.is_stated else ()
+        return Proposal(model, anisotropic, reason=reason, tests=tests)
     reason = "a model learns to fill gaps from isotropic volumes"
-    if anisotropic and not wish.is_stated:
+    if not wish.for_project or (anisotropic and not wish.is_stated):
         return Proposal(model, anisotropic, training, reason=reason)
 
     factor = factors[-1]

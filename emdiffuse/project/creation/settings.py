@@ -2,17 +2,23 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any
 
+from emdiffuse.config import Patches
 from emdiffuse.config.published import PUBLISHED
 from emdiffuse.config.shipped import is_shipped_name, shipped_model_for
+from emdiffuse.patches.gaps import gap_length
+from emdiffuse.patches.origins import training_length
 from emdiffuse.project.creation.proposal import ModelToTrain, Proposal, Wish
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.progress import logger
 from emdiffuse.training.recipes import Device, disturbances_of, fine_tuning
 from emdiffuse.training.starting_model import network_like
 
+SIDES = (128, 64, 48, 32, 16)
+"""Sides of the patches that are tried on a small volume, in pixels."""
 SMALLEST_PATCH = 32
 """Side of the smallest patch of the published recipe, in pixels."""
 
@@ -27,7 +33,7 @@ def with_recipe(proposal: Proposal, wish: Wish, device: Device) -> Proposal:
     elif model.noisy:
         keys = _without_clean_images(start if wish.start or wish.recipe else None)
     else:
-        keys = _fine_tuned(proposal, model, start, device)
+        keys = fine_tuned(proposal, model, start, device)
     if wish.start:
         keys["training"]["init_from"] = wish.start.weights
     settings = {key: value for key, value in keys.items() if value}
@@ -35,19 +41,39 @@ def with_recipe(proposal: Proposal, wish: Wish, device: Device) -> Proposal:
     return replace(proposal, model=replace(model, settings=settings), further=further)
 
 
-def _fine_tuned(proposal: Proposal, model: ModelToTrain, start: str, device: Device) -> dict[str, Any]:
+def fine_tuned(proposal: Proposal, model: ModelToTrain, start: str, device: Device) -> dict[str, Any]:
     """Return the recipe that fine-tunes a model; gaps are trained like those that will be filled."""
-    side = min(min(data.shape[1:]) for data in proposal.training or proposal.restored)
-    keys: dict[str, Any] = fine_tuning(model.task, start, device, side)
+    shape = smallest_shape(proposal)
+    keys: dict[str, Any] = fine_tuning(model.task, start, device, min(shape[1:]))
     if not (model.factors and proposal.restored):
         return keys
     thicknesses = [data.slice_thickness for data in proposal.restored]
     thin, thick = min(thicknesses), max(thicknesses)
+    if model.task == "vemdiffuse-a":
+        factor = max(model.factors)
+        keys["patches"]["size"] = fitting_size(
+            Patches(**keys["patches"]), shape, factor, gap_length(factor, thick)
+        )
     volume, *isotropic = (
         data.open_source().voxels for data in (proposal.restored[0], *proposal.training[:1])
     )
     keys["augmentation"]["disturbances"] = disturbances_of(volume, thick > 0, *isotropic)
     return {"thickness": thick if thin == thick else [thin, thick], **keys}
+
+
+def smallest_shape(proposal: Proposal) -> tuple[int, int, int]:
+    """Return the shape of the training data whose images have the shortest side."""
+    return min((data.shape for data in proposal.sources), key=lambda shape: min(shape[1:]))
+
+
+def fitting_size(patches: Patches, shape: Sequence[int], margin: int, fewest_rows: int = 0) -> int:
+    """Return the largest size, up to that of `patches`, that fits beside the held-out rows of a volume."""
+    _, height, width = shape
+    for size in SIDES:
+        rows, _ = training_length(height, patches.validation, max(fewest_rows, size), margin)
+        if size <= min(patches.size, rows, width):
+            break
+    return size
 
 
 def _without_clean_images(start: str | None) -> dict[str, Any]:
@@ -77,7 +103,7 @@ def _published(proposal: Proposal, model: ModelToTrain, wish: Wish) -> dict[str,
 def _published_size(proposal: Proposal, model: ModelToTrain) -> int:
     """Halve the published size of a patch until the data have room for it, and for a validation patch."""
     room: list[float] = []
-    for data in proposal.training or proposal.restored:
+    for data in proposal.sources:
         count, height, width = data.shape
         divides_rows = model.task == "vemdiffuse-a" or count < 3
         room += [height // 2.5 if divides_rows else height, width]

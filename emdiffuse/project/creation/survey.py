@@ -26,7 +26,7 @@ from emdiffuse.acquisition.pairs.purpose import check_sides, kinds_of_pairs_in
 from emdiffuse.acquisition.pairs.words import kept_for_testing, names_scans
 from emdiffuse.config.instruments import ISOTROPIC, Instrument
 from emdiffuse.config.names import allowed_name
-from emdiffuse.config.reading import AS_STORED
+from emdiffuse.config.reading import AS_STORED, Reading
 from emdiffuse.config.sources import is_slice, parse_source
 from emdiffuse.config.voxel_sizes import with_sides_of_file
 from emdiffuse.project.creation.opening import PLAINLY, Opening
@@ -108,7 +108,7 @@ class RawData:
         """Slice spacing over the shorter side of a pixel; the voxel size must be known."""
         z, y, x = self.size
         assert z is not None and y is not None and x is not None
-        return z / min(y, x)
+        return round(z / min(y, x), 6)  # so that 19.8 / 3.3 is whole
 
     @property
     def slice_thickness(self) -> float:
@@ -251,7 +251,11 @@ def _inspect_pairs(
         kinds = [(listing, PairsKeys(scale=scale)) for scale, listing in enumerate(listings, 1)]
     else:
         kinds = [kind for listing in listings for kind in _divide_by_scale(directory, listing)]
-    datasets = [_describe_pairs(directory, folder, listing, keys) for listing, keys in kinds]
+    datasets = []
+    for listing, keys in kinds:
+        check_sides(directory, listing)
+        datasets.append(describe_pairs(directory, folder, listing, keys))
+        log_partners(str(directory), listing.pairs)
     if len(datasets) > 1:
         datasets = [replace(data, name=f"{data.name}_{data.scale}x") for data in datasets]
     return datasets
@@ -274,13 +278,13 @@ def _divide_by_scale(directory: Path, listing: PairListing) -> list[tuple[PairLi
     return [(listing.select({"only": names}, directory), PairsKeys(only=names)) for names in selections]
 
 
-def _describe_pairs(directory: Path, folder: Path, listing: PairListing, keys: PairsKeys) -> RawData:
+def describe_pairs(
+    directory: Path, folder: Path, listing: PairListing, keys: PairsKeys, reading: Reading = AS_STORED
+) -> RawData:
     """Return the dataset for pairs of one kind."""
     path = str(directory)
-    check_sides(directory, listing)
-    typical = typical_pair(listing)
-    log_partners(path, listing.pairs)
-    _, target = typical.at_scale(typical.scale, None)
+    typical = typical_pair(listing, reading)
+    _, target = typical.at_scale(typical.scale, reading.crop)
     if typical.scale > 2:
         keys = replace(keys, scale=typical.scale)
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import builtins
 import csv
 import io
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from importlib.util import find_spec
 from pathlib import Path
 
@@ -72,7 +72,6 @@ def config_text(
     is_decided = isinstance(proposal.model, GivenModel) and not proposal.model.named
     shown = [data.name for data in (*proposal.restored, *tested)]
     shown += [data.name for part in proposal.parts for data in part.tests]
-    rivals = _rivals(proposal, thorough)
     return _render(
         "config.yaml.j2",
         version=__version__,
@@ -83,7 +82,8 @@ def config_text(
         has_lpips=find_spec("torchmetrics") is not None,
         tested=tested,
         parts=() if is_decided else proposal.parts,
-        rivals=rivals,
+        baselines=_baselines(proposal, thorough),
+        shipped_tasks=SHIPPED,
         model_name=proposal.model_name,
         tasks=TASKS,
         entries=entries,
@@ -93,28 +93,20 @@ def config_text(
     )
 
 
-@dataclass(frozen=True)
-class _Rival:
-    """A shipped model, and the test data on which it is compared with a trained one."""
+def _baselines(proposal: Proposal, always: bool) -> dict[str, tuple[str, list[str]]]:
+    """Return the entries of the shipped models, each with its weights and the test data that it restores.
 
-    name: str
-    weights: str
-    task: str
-    datasets: list[str]
-
-
-def _rivals(proposal: Proposal, always: bool) -> list[_Rival]:
-    """Return the shipped model of each task that has test data; `always`, it else restores a dataset too."""
-    rivals: list[_Rival] = []
+    With `always`, a task without test data is compared on a dataset that is restored anyway.
+    """
+    baselines: dict[str, tuple[str, list[str]]] = {}
     for part in proposal.parts:
         datasets = [name for name, scale in part.test_scales.items() if scale <= SHIPPED_ZOOM]
         if always and not part.test_scales:
             datasets = [data.name for data in part.restored[:1]]
         if datasets:
-            name = f"shipped_{part.model_name}" if rivals else "shipped"
-            weights = shipped_model_for(part.model.task)
-            rivals.append(_Rival(name, weights, SHIPPED[weights], datasets))
-    return rivals
+            name = f"shipped_{part.model_name}" if baselines else "shipped"
+            baselines[name] = shipped_model_for(part.model.task), datasets
+    return baselines
 
 
 def _yaml_line(value: object) -> str:

@@ -27,6 +27,8 @@ from emdiffuse.models.inference import RestorationModel
 from emdiffuse.patches import gaps
 from emdiffuse.patches.cut import PatchStore, cut_patches
 from emdiffuse.patches.origins import ORIGIN_COLUMNS, TRAINING, VALIDATION
+from emdiffuse.patches.provenance import patches_link
+from emdiffuse.project.creation.initialise import InitOptions, initialise
 from emdiffuse.runtime.errors import EmdiffuseError, OutputError
 from emdiffuse.runtime.files.work_folders import mark
 from emdiffuse.runtime.interruption import Interrupted
@@ -34,6 +36,7 @@ from emdiffuse.stores.intensity import network_input
 from emdiffuse.stores.volume import open_volume
 from emdiffuse.training import recipes
 from emdiffuse.training import train as training
+from emdiffuse.training.provenance import record_settings, training_link
 from emdiffuse.training.train import train
 
 
@@ -142,24 +145,6 @@ def test_foreign_folder_is_refused_and_stays(thin, small_model, tmp_path, foreig
     assert (out / (foreign or "")).read_text() in ("{}", "mine") and not list(tmp_path.glob(".*"))
 
 
-@pytest.mark.parametrize("began", [None, {}, {"restored_planes": True}], ids=["new", "earlier", "resumed"])
-def test_only_work_of_an_earlier_version_learns_from_interpolated_planes(thin, tmp_path, monkeypatch, began):
-    if began is not None:
-        (tmp_path / ".mine.adapting").mkdir()
-        mark(tmp_path / ".mine.adapting")
-        (tmp_path / ".mine.adapting/adapting.json").write_text(json.dumps(began))
-
-    def stop(stores, model, *more):
-        raise StopIteration(model.patches)
-
-    monkeypatch.setattr("emdiffuse.enhance.adapt.cut_patches", stop)
-    with pytest.raises(StopIteration) as stopped:
-        adapt(thin, tmp_path / "mine", Enhancement(model_folder("vemdiffuse"), factor=Fraction(6)))
-    patches = stopped.value.value
-    assert (patches.left_out_slices, patches.restored_planes) == (began == {}, began != {})
-    assert patches.restorer == (f"vemdiffuse@{newest('vemdiffuse')}" if began is None else None)
-
-
 def recipe_of(monkeypatch, *arguments):
     """Return the stores and the settings with which `adapt` would cut its patches."""
 
@@ -170,6 +155,54 @@ def recipe_of(monkeypatch, *arguments):
     with pytest.raises(StopIteration) as stopped:
         adapt(*arguments)
     return stopped.value.value
+
+
+def test_work_without_recorded_settings_learns_from_interpolated_planes(thin, tmp_path, monkeypatch):
+    (tmp_path / ".mine.adapting/model").mkdir(parents=True)
+    mark(tmp_path / ".mine.adapting")
+    settings = Enhancement(model_folder("vemdiffuse"), factor=Fraction(6))
+    for _ in range(2):  # the first call stores this recipe
+        _, model = recipe_of(monkeypatch, thin, tmp_path / "mine", settings)
+        assert model.patches.left_out_slices and not model.patches.restored_planes
+
+
+def test_work_without_a_stored_recipe_resumes_with_that_of_its_provenance(thin, tmp_path, monkeypatch):
+    settings = Enhancement(model_folder("vemdiffuse"), factor=Fraction(6))
+    _, today = recipe_of(monkeypatch, thin, tmp_path / "mine", settings)
+    assert today.patches.restorer == f"vemdiffuse@{newest('vemdiffuse')}"
+    earlier = today.but(
+        patches=today.patches.but(restorer=None, limit=7),
+        training=today.training.but(optimizer="adamw", uncertainty_share=0.0, precision="auto"),
+    )
+    state = tmp_path / ".mine.adapting/adapting.json"
+    state.write_text(json.dumps({"settings": json.loads(state.read_text())["settings"]}))
+    (run := state.with_name("model") / "run").mkdir(parents=True)
+    record_settings(run, training_link(earlier, "mine", patches_link(earlier, [])))
+    assert recipe_of(monkeypatch, thin, tmp_path / "mine", settings)[1] == earlier
+
+
+@pytest.mark.parametrize(
+    ("slices", "noise", "options", "task"),
+    [
+        (np.s_[:25:6], 0, {"voxel_size": (19.8, 3.3, 3.3)}, "vemdiffuse-a"),
+        (np.s_[:48], 0, {"voxel_size": (10, 10, 10)}, "vemdiffuse-i"),
+        (np.s_[:8], 25, {"voxel_size": (10, 10, 10)}, "emdiffuse-n"),
+    ],
+)
+def test_adapt_trains_the_task_that_init_proposes(
+    specimen, tmp_path, monkeypatch, slices, noise, options, task
+):
+    file = tmp_path / "volume.tif"
+    values = np.random.default_rng(0).normal(specimen[slices, :64, :64], noise)
+    tifffile.imwrite(file, values.clip(0, 255).astype(np.uint8), photometric="minisblack")
+    monkeypatch.setattr("emdiffuse.enhance.adapt.OpenedInput.acquire", lambda *_: None)
+    monkeypatch.setattr("emdiffuse.enhance.adapt._distils", lambda *_: False)
+    _, adapted = recipe_of(monkeypatch, file, tmp_path / "mine", Enhancement(None, **options))
+    proposed = initialise(
+        tmp_path / "run", InitOptions((str(file),), (options["voxel_size"],), train=True)
+    ).model
+    assert adapted.task == proposed.task == task
+    assert adapted.factors == (proposed.factors or (1,)) == ((1,) if noise else (6,))
 
 
 def test_preparation_follows_the_minutes_and_the_stored_recipe_is_resumed(thin, tmp_path, monkeypatch):
@@ -193,7 +226,7 @@ def test_all_stacks_or_clean_images_of_a_folder_train_one_model(
     settings = Enhancement(model_folder(model), voxel_size=(60, 10, 10) if model == "vemdiffuse" else None)
     stores, recipe = recipe_of(monkeypatch, tmp_path / "raw", tmp_path / "mine", settings)
     assert recipe.training.init_from == model
-    assert len(stores) == len(recipe.datasets) == (3 if model == "vemdiffuse" else 2)
+    assert len(stores) == len(recipe.datasets) == 3
 
 
 @pytest.mark.parametrize(

@@ -32,7 +32,6 @@ from emdiffuse.registration.pairs.align_pair import align
 from emdiffuse.registration.pairs.split import split_pairs
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.files.embedded import PROGRAM
-from emdiffuse.runtime.files.work_folders import mark
 from emdiffuse.stores.pairs import open_pairs
 from emdiffuse.training.train import train
 
@@ -96,26 +95,6 @@ def test_gain_at_zoom_three_is_stated_over_the_best_interpolation(tmp_path):
     gain = 10 * np.log10(min(np.mean((each - truth) ** 2) for each in rivals) / np.mean((mine - truth) ** 2))
     outlook = json.loads((tmp_path / "best/metrics.json").read_text())["outlook"]
     assert outlook["gain"] == pytest.approx(gain, abs=0.15)
-
-
-@pytest.mark.parametrize("began", [None, {}, {"other_noise": True}], ids=["new", "earlier", "resumed"])
-def test_only_work_of_an_earlier_version_sees_no_other_noise(tmp_path, monkeypatch, began):
-    def stop(stores, model, *more):
-        raise StopIteration(model)
-
-    monkeypatch.setattr("emdiffuse.enhance.adapt.register", lambda *arguments: None)
-    monkeypatch.setattr("emdiffuse.enhance.adapt.cut_patches", stop)
-    if began is not None:
-        (tmp_path / ".mine.adapting").mkdir()
-        mark(tmp_path / ".mine.adapting")
-        (tmp_path / ".mine.adapting/adapting.json").write_text(json.dumps(began))
-    with pytest.raises(StopIteration) as stopped:
-        adapt(
-            write_stacks(tmp_path / "raw", (0, 1)),
-            tmp_path / "mine",
-            Enhancement(model_folder("emdiffuse-n")),
-        )
-    assert (stopped.value.value.augmentation.scan_noise is None) == (began == {})
 
 
 def test_adapt_takes_as_many_pairs_as_the_time_can_use_and_no_test_pairs(tmp_path, monkeypatch):

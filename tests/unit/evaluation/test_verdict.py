@@ -143,7 +143,7 @@ def test_training_is_advised_only_for_noise_that_the_shipped_model_leaves(noise_
     advised = [result for result in noise_checks if "train" in result.advice]
     assert advised and {result.outcome for result in advised} == {"ineffective"}
     assert all(result.comparisons[0].outcome == "worse" for result in advised)
-    assert "`emdiffuse adapt`" in replace(advised[0], adaptable=True).advice
+    assert "`emdiffuse adapt --model emdiffuse-n`" in replace(advised[0], adaptable=True).advice
     assert "train" not in replace(advised[0], model="adapted", shipped=advised[0]).advice
     assert not any("--neighbours" in result.advice for result in noise_checks if result.neighbours)
 
