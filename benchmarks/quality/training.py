@@ -43,6 +43,7 @@ from benchmarks.support.textbook_unet import TextbookUNet, train_unet
 from emdiffuse.acquisition.image_pairs import acquire_pairs
 from emdiffuse.config import Model
 from emdiffuse.config.datasets import Disturbances
+from emdiffuse.config.shipped import shipped_model_for
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.core.slice_grid import SliceGrid
 from emdiffuse.imaging.resampling import enlarge
@@ -51,11 +52,19 @@ from emdiffuse.patches.cut import PatchStore, cut_patches
 from emdiffuse.runtime.allocator import keep_freed_memory
 from emdiffuse.training import run as bookkeeping
 from emdiffuse.training.feed import read_batch
-from emdiffuse.training.recipes import disturbances_of, recipe, this_cpu
+from emdiffuse.training.recipes import disturbances_of, fine_tuning, this_cpu
 from emdiffuse.training.train import train
 
 Task = Literal["emdiffuse-n", "emdiffuse-r", "vemdiffuse-i", "vemdiffuse-a"]
 Method = Literal["fine-tuned", "scratch", "unet"]
+FROM_SCRATCH = {
+    "init_from": None,
+    "steps": 5000,
+    "learning_rate": 4e-3,
+    "validate_every": 250,
+    "weight_decay": 0.5,
+}
+"""The training of a small network, which without this weight decay learns a few images by heart."""
 FACTOR, PIXEL = 6, 10
 SLICE_NOISE = 0.15
 """Noise of the thick slices, relative to the contrast of the tissue."""
@@ -133,9 +142,15 @@ class Problem:
         return self.folder / "pairs"
 
     def model(self, init_from: str | None, changes: dict[str, Any]) -> Model:
-        """Return the model that `init` would propose, with some changes."""
+        """Return the model that `init` would propose, or a small one from scratch, with some changes."""
         keys: dict[str, Any] = {"task": self.task, "datasets": ["data"]}
-        sections = recipe(self.task, init_from, this_cpu())
+        sections = fine_tuning(self.task, init_from or shipped_model_for(self.task), this_cpu())
+        if init_from is None:
+            narrow = {"multipliers": [1, 1, 1], "blocks": 1}  # updating wide levels takes the longest
+            sections["network"] |= narrow if self.gaps else narrow | {"mean": narrow | {"blocks": 2}}
+            sections["training"] |= FROM_SCRATCH
+            del sections["patches"]["validation"]
+            sections["augmentation"].pop("scan_noise", None)
         if self.gaps:
             keys |= {"factor": FACTOR, "thickness": 1}
             sections["augmentation"]["disturbances"] = disturbances_of(self.test, thick=True)

@@ -15,7 +15,7 @@ from typing import Any, TypeVar
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.config import Sampler, anisotropy_factor
+from emdiffuse.config import Sampler
 from emdiffuse.config.instruments import has_gaps
 from emdiffuse.config.reading import Reading
 from emdiffuse.config.shipped import ModelRef, model_ref, shipped_model_for
@@ -156,7 +156,9 @@ def _name(decision: Decided) -> str:
 
 def _with_shipped_model(decision: Decided, task: str, **switches: bool) -> Decided:
     """Return the steps with which the user would restore the same data without training."""
-    kept = {"hide_annotations", *(("denoise_first", "neighbours", "strength") if decision.denoiser else ())}
+    kept = {"hide_annotations", "texture", "sharpen"}  # a sample always has a larger error than a mean
+    if decision.denoiser:
+        kept |= {"denoise_first", "neighbours", "strength"}
     sampler = Sampler.model_validate(decision.sampler.model_dump(include=kept) | switches)
     return _variant(decision, model_ref(shipped_model_for(task)), decision.denoiser, sampler)
 
@@ -328,7 +330,7 @@ def check_gaps(volume: Volume, decision: Decided, name: str) -> GapCheck:
         return restored_slices(kept, decision, zs, volume.intensity.invert)
 
     def test(decision: Decided) -> GapCheck:
-        compare = partial(compare_with_interpolation, volume, factor, partial(restore, decision))
+        compare = partial(compare_with_interpolation, volume, partial(restore, decision))
         compared = tuple(progress(on_all_cores(compare, windows), len(windows), "check", "region"))
         return GapCheck(name, _name(decision), factor, compared, pixel_size=volume.voxel_size[2])
 
@@ -338,11 +340,10 @@ def check_gaps(volume: Volume, decision: Decided, name: str) -> GapCheck:
             result = replace(result, shipped=test(_with_shipped_model(decision, "vemdiffuse-i")))
         if not has_gaps(factor):
             return result
-        exact = anisotropy_factor(volume.voxel_size)
         typical = result.compared[result.typical]
-        side = side_view(volume, exact, partial(restore, decision), typical, result.baseline)
+        side = side_view(volume, partial(restore, decision), typical, result.baseline)
         denoise = partial(_denoise_by, SECTION_REFERENCE, decision, volume)
-        section = restore_section(volume, exact, partial(restore, decision), denoise, typical.window)
+        section = restore_section(volume, partial(restore, decision), denoise, typical.window)
         return replace(result, side=side, section=section)
 
 

@@ -17,12 +17,12 @@ from pathlib import Path
 
 import numpy as np
 
+from emdiffuse.evaluation.checks.stack_denoising import model_errors
 from emdiffuse.models.card import CARD_FILE
 from emdiffuse.models.description import model_link, training_sources
 from emdiffuse.models.inference import RestorationModel
-from emdiffuse.models.neighbours.bands import Floats
 from emdiffuse.models.neighbours.covariance import TINY
-from emdiffuse.models.neighbours.risk import Method, estimate_errors
+from emdiffuse.models.neighbours.risk import error_estimator
 from emdiffuse.models.neighbours.wiener import WienerFilter
 from emdiffuse.models.networks.weights import save_model
 from emdiffuse.patches.origins import tissue_range
@@ -83,9 +83,11 @@ def keep_better(volumes: Sequence[Volume], start: RestorationModel, folder: Path
     count = ceil(TEST_WINDOWS / len(volumes))
     stacks = [stack for volume in volumes for stack in probe_stacks(volume, count, _split(volume)[1])]
     # an estimate favours the method whose noise spectrum it assumes, so it assumes that of the start
-    student = start.description.student
-    filters = [WienerFilter(stack, None if student else posterior_mean(start, stack[0])) for stack in stacks]
-    before, after = (_errors(stacks, filters, model) for model in (start, trained))
+    estimators = []
+    for stack in stacks:
+        denoised = None if start.description.student else posterior_mean(start, stack[0])
+        estimators.append(error_estimator(stack, WienerFilter(stack, denoised)))
+    before, after = np.maximum([model_errors(estimators, model) for model in (start, trained)], TINY)
     as_volume, alone = 10 * np.log10(before / after)
     sentence = "judged by the neighbours of held-out slices, " + (
         f"training gained about {as_volume:.2f} dB on the volume, and {alone:.2f} dB on single slices"
@@ -104,16 +106,6 @@ def keep_better(volumes: Sequence[Volume], start: RestorationModel, folder: Path
         folder / CARD_FILE, f"{card}\nThe targets were estimated from a noisy volume; {sentence}.\n"
     )
     return sentence
-
-
-def _errors(stacks: Sequence[Floats], filters: Sequence[WienerFilter], model: RestorationModel) -> Floats:
-    """Return the total estimated errors of a denoiser with neighbouring slices, and without them."""
-    methods: dict[str, Method] = {
-        "volume": lambda stack: fuse(model, stack).denoised,
-        "alone": lambda stack: posterior_mean(model, stack[0]),
-    }
-    estimates = [estimate_errors(*pair, methods) for pair in zip(stacks, filters, strict=True)]
-    return np.maximum([sum(estimate[name] for estimate in estimates) for name in methods], TINY)
 
 
 def _split(volume: Volume) -> tuple[range, range]:

@@ -69,6 +69,7 @@ class BlockLayout:
     @cached_property
     def cuts(self) -> tuple[list[int], list[int], list[int]]:
         """Start of the blocks along each axis, and end of the last one."""
+        # Along z, blocks hold whole gaps; along y and x, they have equal sizes.
         gaps = max(int(DEPTH / self.grid.factor), 1)
         along_z = [self.grid.first(gap) for gap in range(0, self.grid.gaps, gaps)] + [self.grid.length]
         lateral = []
@@ -135,6 +136,7 @@ class BlockLayout:
     def groups(self) -> dict[str, NDArray[np.int64]]:
         """Bootstrap group of every entry, by orientation."""
         blocks = np.arange(len(self.chosen))
+        # The planes of a sampled block are drawn together; otherwise, those of a gap or of a run are.
         if self.sampled:
             sizes = np.diff(self._offsets, axis=0)
             groups = {name: np.repeat(blocks, sizes[:, axis]) for name, axis in PLANES.items()}
@@ -167,6 +169,7 @@ class BlockLayout:
         for row, z in enumerate(slices.tolist()):
             gap = self.grid.gap_of(z)
             members = self.grid.generated(gap)
+            # Each gap takes the next positions of one shuffled order, so that all occur equally often.
             order = np.random.default_rng(SEED).permutation(len(members))
             begin = gap * self.costly_per_gap
             taken = order[np.arange(begin, begin + self.costly_per_gap) % len(members)]
@@ -201,9 +204,12 @@ class BlockLayout:
             core = []
             entries = []
             for axis, (begin, end) in enumerate(self._extents(position)):
+                # Add the margin that the windows of SSIM need.
                 length = self.shape[axis]
                 start = max(begin - MARGIN, 0)
                 box.append(slice(start, min(end + MARGIN, length)))
+
+                # Along z, only generated slices count. Along y and x, a window must lie within the plane.
                 if axis == 0:
                     indices = window_indices = self._between(begin, end)
                 else:
@@ -213,6 +219,8 @@ class BlockLayout:
                 counted.append(indices - start)
                 windows.append(window_indices - start)
                 core.append(slice(begin - start, end - start))
+
+                # The sums of a metric list sampled blocks one after another, and others at their position.
                 shift = int(self._offsets[index, axis]) - begin if self.sampled else 0
                 entries.append(indices + shift)
             generated = np.isin(

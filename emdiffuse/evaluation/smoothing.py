@@ -12,9 +12,9 @@ Conventions
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass, replace
-from functools import cache, partial
+from collections.abc import Iterator, Sequence
+from dataclasses import astuple, dataclass
+from functools import partial
 from math import ceil
 from typing import Any
 
@@ -25,12 +25,11 @@ from scipy.ndimage import gaussian_filter
 from emdiffuse.evaluation.baselines import compute_baseline
 from emdiffuse.evaluation.blocks import BlockLayout, Grid
 from emdiffuse.evaluation.comparison import EvaluationData, read
+from emdiffuse.imaging.tuning import best_sigmas
 from emdiffuse.imaging.voxels import LazyVoxels, Voxels
 from emdiffuse.stores.array import Box
 from emdiffuse.stores.intensity import cast_to
 
-SIGMAS = (0.0, 0.4, 0.5, 0.6, 0.7, 0.8, 0.9, 1.0, 1.15, 1.3,
-          1.5, 1.75, 2.0, 2.4, 2.8, 3.4, 4.0, 5.0, 6.5, 8.0)  # fmt: skip
 TRUNCATE = 4.0
 """Radius of the filter, in standard deviations."""
 TUNING_BLOCKS, TUNING_SLICES = 4, 12
@@ -80,8 +79,8 @@ def tune_smoothing(data: EvaluationData) -> Smoothing:
     scale = data.scale
     samples = [(box, rows, read(data.truth, box)[rows]) for box, rows in _tuning_boxes(data)]
 
-    @cache
-    def error(smoothing: Smoothing) -> float:
+    def error(interpolation: str, *sigmas: float) -> float:
+        smoothing = Smoothing(interpolation, *sigmas)
         errors = []
         for box, rows, truth in samples:
             values = smoothing.compute(data.input.array, data.grid, box, scale)[rows].astype(np.float64)
@@ -95,25 +94,9 @@ def tune_smoothing(data: EvaluationData) -> Smoothing:
     facts = data.input.facts
     has_every_slice = (facts.degraded or {}).get("every") == 1
     is_stack = facts.kind == "volume" or (has_every_slice and scale == 1)
-    widths = ("sigma_xy", "sigma_z") if is_stack and not facts.missing else ("sigma_xy",)
-    starts = [Smoothing(interpolation) for interpolation in interpolations]
-    return min((_descend(error, start, widths) for start in starts), key=error)
-
-
-def _descend(error: Callable[[Smoothing], float], best: Smoothing, widths: Sequence[str]) -> Smoothing:
-    """Change one width at a time by up to two entries of `SIGMAS`, for as long as the error falls."""
-    while True:
-        candidates = [best]
-        for width in widths:
-            index = SIGMAS.index(getattr(best, width))
-            changes: list[dict[str, Any]] = [
-                {width: sigma} for sigma in SIGMAS[max(index - 2, 0) : index + 3]
-            ]
-            candidates += [replace(best, **change) for change in changes]
-        winner = min(candidates, key=error)
-        if winner == best:
-            return best
-        best = winner
+    axes = 2 if is_stack and not facts.missing else 1
+    tuned = [Smoothing(kind, *best_sigmas(partial(error, kind), axes)) for kind in interpolations]
+    return min(tuned, key=lambda smoothing: error(*astuple(smoothing)))
 
 
 def _tuning_boxes(data: EvaluationData) -> Iterator[tuple[Box, NDArray[np.int64]]]:

@@ -1,6 +1,6 @@
 """The one rule by which `check` and the report turn figures into a verdict.
 
-A model is better than its rival in a measure if the whole interval of its gain lies above zero, and worse
+A model is better than its baseline in a measure if the whole interval of its gain lies above zero, and worse
 if it lies below zero. The interval is judged as it is printed, so that a reader can verify every verdict.
 """
 
@@ -19,12 +19,12 @@ FORMATS = {"PSNR": (2, " dB"), "SSIM": (3, "")}
 POINTS = (1, " points")
 """Decimals and unit of a gain; all other measures are percentages."""
 RELATIONS = {"better": "better than", "worse": "worse than", "same": "not clearly different from"}
-SHIPPED_RIVAL = "the shipped model"
+SHIPPED_MODEL = "the shipped model"
 
 
 @dataclass(frozen=True)
 class Gain:
-    """How much better than its `rival` a model scores in one measure, on the same voxels.
+    """How much better than its baseline (`rival`, a stored key) a model scores in one measure.
 
     The `mean` is None if the result equals the ground truth, and the ends of the interval are None if there
     is too little data.
@@ -37,7 +37,7 @@ class Gain:
     high: float | None = None
 
     @classmethod
-    def of_regions(cls, measure: str, rival: str, gains: ArrayLike) -> Gain:
+    def of_regions(cls, measure: str, baseline: str, gains: ArrayLike) -> Gain:
         """Return the mean of the gains in independent regions, with its 95 % interval (Student)."""
         from scipy.stats import t
 
@@ -45,9 +45,9 @@ class Gain:
         mean = float(values.mean())
         count = len(values)
         if count < 2:
-            return cls(measure, rival, mean)
+            return cls(measure, baseline, mean)
         reach = float(t.ppf(0.975, count - 1) * values.std(ddof=1) / np.sqrt(count))
-        return cls(measure, rival, mean, mean - reach, mean + reach)
+        return cls(measure, baseline, mean, mean - reach, mean + reach)
 
     @property
     def outcome(self) -> Outcome:
@@ -95,15 +95,15 @@ def overall(gains: Sequence[Gain]) -> Outcome:
     return next((outcome for outcome in ranking if outcome in outcomes), "unknown")
 
 
-def conclusion(subject: str, rival: str, gains: Sequence[Gain]) -> str:
+def conclusion(subject: str, baseline: str, gains: Sequence[Gain]) -> str:
     """Return the verdict as a sentence that names every measure."""
     if overall(gains) == "unknown":
-        return f"There is too little data to tell whether {subject} is better than {rival}."
+        return f"There is too little data to tell whether {subject} is better than {baseline}."
     parts = []
     for outcome, measures in _by_outcome(gains).items():
         if outcome in RELATIONS:
-            parts.append(f"{RELATIONS[outcome]} {rival} in {measures}")
-            rival = "it"
+            parts.append(f"{RELATIONS[outcome]} {baseline} in {measures}")
+            baseline = "it"
         elif outcome == "equal":
             parts.append(f"equal to the ground truth in {measures}")
     link = ", but " if overall(gains) == "mixed" else ", and "

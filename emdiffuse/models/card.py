@@ -159,8 +159,8 @@ def _limits(description: Description) -> list[str]:
         "convincing. Evaluate it on your own data with ground truth (`emdiffuse evaluate`).",
         "* The results apply only to the tissue, stain, microscope and voxel size of the training data.",
     ]
-    if description.shortfall_warning:
-        limits.append(f"* {description.shortfall_warning}.")
+    if description.deficit_warning:
+        limits.append(f"* {description.deficit_warning}.")
     if description.learned_from:
         limits.append(
             f"* It was trained on noisy images alone ({description.learned_from}). It gives the mean of the "

@@ -434,7 +434,7 @@ class Description(Record):
         )
 
     @property
-    def shortfall_warning(self) -> str | None:
+    def deficit_warning(self) -> str | None:
         """A warning if the model lost to the shipped one."""
         if self.shortfall is None:
             return None

@@ -30,7 +30,6 @@ from numpy.typing import NDArray
 
 from emdiffuse.config import Model
 from emdiffuse.config.tasks import TASKS
-from emdiffuse.core.slice_grid import CONDITION_OFFSETS
 from emdiffuse.patches.correlation import noise_correlation
 from emdiffuse.patches.gaps import BLOCK_SCALES, GapSource
 from emdiffuse.patches.held_out import write_regions
@@ -110,7 +109,6 @@ def cut_patches(
             datasets=model.datasets,
             columns=ORIGIN_COLUMNS,
             sources=training_files,
-            residual_scale=_residual_scale(sources, chosen),
             noisy=noisy,
             measured=not noisy or any(source.validation_only for source in sources),
             noise=_correlation(sources) if noisy == "hidden pixels" else None,
@@ -291,21 +289,6 @@ def _balanced_order(origins: list[Origin], random: np.random.Generator) -> NDArr
     _, kind, counts = np.unique(kinds, axis=0, return_inverse=True, return_counts=True)
     keys = random.exponential(size=len(origins)) * np.sqrt(counts)[kind.ravel()]
     return np.argsort(keys)
-
-
-def _residual_scale(sources: list[PatchSource], chosen: list[Origin]) -> float:
-    """Return the standard deviation of target minus plain estimate, over about 512 training patches."""
-    training = [o for o in chosen if o.split == TRAINING]
-    squares = []
-    for origin in training[:: max(len(training) // 512, 1)]:
-        condition, target, positions = sources[origin.dataset].cut(origin)
-        depth = int((~np.isnan(positions)).sum())
-        estimate = condition[len(condition) // 2][None]  # the image, or the slice between its neighbours
-        if len(condition) == len(CONDITION_OFFSETS):
-            t = positions[:depth, None, None].clip(0, 1)
-            estimate = condition[1] + t * (condition[2] - condition[1])
-        squares.append(float(np.mean((target[:depth] - estimate) ** 2)))
-    return float(np.sqrt(np.mean(squares)))
 
 
 class PatchStore:

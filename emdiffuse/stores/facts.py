@@ -284,7 +284,7 @@ class PatchFacts(Facts):
     datasets: tuple[str, ...]
     columns: tuple[str, ...]
     sources: tuple[SourceFile, ...] = ()
-    residual_scale: float = Field(ge=0)
+    residual_scale: float | None = None  # only earlier versions stored it
     noisy: Literal["hidden pixels", "second scan"] | None = None
     measured: bool = True
     noise: NoiseCorrelation | None = None

@@ -18,13 +18,12 @@ from __future__ import annotations
 from collections.abc import Callable
 from math import ceil
 
-import numpy as np
 import torch
 import torch.nn.functional as F
 from torch import Tensor
 
 from emdiffuse.config import Training
-from emdiffuse.core.batch import Reach, cross, plain_estimate
+from emdiffuse.core.batch import Reach, cross
 from emdiffuse.core.devices import to_device
 from emdiffuse.patches.correlation import reach
 from emdiffuse.patches.cut import PatchStore
@@ -33,8 +32,6 @@ CELL_RATIO = 4
 """Size of the cells relative to the blind spot; for single pixels, 1/16 of pixels is replaced."""
 MIN_RADIUS = 4
 """Minimum distance in pixels up to which replacements are drawn; larger for wider blind spots."""
-SCALE_PATCHES = 256
-"""Number of patches on which the scale of the residual is measured."""
 
 
 def blind_spot_of(patches: PatchStore, training: Training) -> Reach | None:
@@ -128,17 +125,3 @@ def _put(pixels: Tensor, positions: Tensor, values: Tensor, valid: Tensor) -> Te
 def _offsets(mask: Tensor) -> Tensor:
     """Return the positions (y, x) of a mask relative to its centre, (M, 2)."""
     return mask.nonzero() - mask.shape[0] // 2
-
-
-def residual_scale(patches: PatchStore, spot: Reach) -> float:
-    """Return the standard deviation between noisy pixels and their surroundings, over some training patches.
-
-    It includes the unpredictable noise, so the network's output is of order one or smaller.
-    """
-    rows = patches.training[:: max(len(patches.training) // SCALE_PATCHES, 1)]
-    squares = []
-    for row in rows:
-        condition, target = map(torch.from_numpy, patches.read(np.array([row])))
-        estimate = plain_estimate(condition, torch.from_numpy(patches.positions[[row]]), spot)
-        squares.append(float((target - estimate).square().mean()))
-    return float(np.sqrt(np.mean(squares)))

@@ -23,7 +23,6 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from fractions import Fraction
-from functools import partial
 from math import ceil, log, sqrt
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -39,19 +38,19 @@ from emdiffuse.config import Augmentation, Model, Restoration, Sampler, Tiling
 from emdiffuse.config.datasets import Disturbances
 from emdiffuse.core.batch import Batch
 from emdiffuse.core.slice_grid import SliceGrid
+from emdiffuse.evaluation.metrics.left_out import block_means, leave_out
 from emdiffuse.imaging.noise import haar_noise
 from emdiffuse.imaging.slabs import window
+from emdiffuse.imaging.tuning import best_sigmas
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.neighbours.risk import PROBE
 from emdiffuse.patches.correlation import noise_like
 from emdiffuse.patches.cut import PatchStore
 from emdiffuse.patches.held_out import Region, write_region_image
 from emdiffuse.restoration.corrections.denoising import fuse_tensors
-from emdiffuse.restoration.output.assembly import assemble, blend
-from emdiffuse.restoration.planning.plan import Plan
+from emdiffuse.restoration.planning.grids import slice_grid
 from emdiffuse.restoration.planning.planner import chain_of_entry, prepare, with_noise
-from emdiffuse.restoration.running.engine import Engine
-from emdiffuse.restoration.running.skipping import needed_tiles
+from emdiffuse.restoration.running.in_memory import restore_box
 from emdiffuse.stores.placement import UNKNOWN_PIXEL
 from emdiffuse.stores.volume import Volume, open_volume
 from emdiffuse.training.feed import read_batch
@@ -60,20 +59,14 @@ from emdiffuse.training.validation import crps, validation_rows
 
 Errors = NDArray[np.float64]
 
-BLOCK = 32
-"""Side of the blocks whose errors count as independent, in pixels."""
 CONFIDENCE = 0.95
 """Level of the two-sided interval around a gain."""
 SMALLEST_GAIN = 0.05
 """Gain in dB below which a model is not replaced: gains differ by as much between parts of one volume."""
 SAMPLED_REGIONS = 1
 """Number of regions in which samples are drawn, which takes 16 times as long as the mean."""
-WIDEST_GAP = 12
-"""Largest factor of the gaps around a left-out slice; wider ones are presented to a model as this."""
 MOST_NOISE = 0.9
 """Largest part of an error against noisy pixels that is put down to their noise, whose level is uncertain."""
-SIGMAS = (0, 0.3, 0.35, 0.4, 0.45, 0.5, 0.6, 0.7, 0.85, 1, 1.25)
-"""Gaussians that are tried before cubic interpolation, in pixels of the input."""
 
 
 class Improvement(NamedTuple):
@@ -141,15 +134,17 @@ class Trial:
         chain = chain_of_entry(volume, model.directory, settings)
         plan = with_noise(prepare(volume, chain, settings), volume)
         box = tuple(slice(0, length) for length in plan.shape)
-        tiles = needed_tiles(plan, volume, box)
-        parts = list(Engine(lambda: model).compute(plan, volume, tiles, lambda count: None))
-        sums = partial(blend, plan.grid, dict(zip(tiles, parts, strict=True)))
-        return [self._as_truth(assemble(plan, volume, sums, name, box), plan) for name in plan.quantities]
+        return [self._as_truth(output) for output in restore_box(plan, volume, model, box)]
 
-    def _as_truth(self, output: NDArray[Any], plan: Plan) -> NDArray[np.float64]:
-        restored = output[: self.weights.shape[1]]
-        if plan.images and (rest := self.truth.shape[2] / restored.shape[2]) != 1:  # of another zoom
-            restored = _interpolated(restored, rest)
+    def enlarged(self, images: NDArray[Any]) -> NDArray[Any]:
+        """Enlarge images (n, y, x) to the truth by a cubic spline, which is sharper than convolution."""
+        factor = self.truth.shape[2] / images.shape[2]
+        if factor == 1:
+            return images
+        return np.asarray(zoom(images, (1, factor, factor), np.float32, mode="reflect", grid_mode=True))
+
+    def _as_truth(self, output: NDArray[Any]) -> NDArray[np.float64]:
+        restored = self.enlarged(output[: self.weights.shape[1]])
         estimate = np.tensordot(self.weights, restored, 1)
         return estimate if self.row_weights is None else self.row_weights @ estimate
 
@@ -163,13 +158,10 @@ class Trial:
         noise = min(self.noise / np.nanmean(errors**2), MOST_NOISE) if self.noise else 0.0
         return np.asarray(errors * sqrt((1 - noise) * (2 - np.square(weights).sum(1).mean())))
 
-    def in_blocks(self, errors: NDArray[np.float64]) -> Errors:
-        """Return the means of errors (n, y, x) in the blocks that have a truth."""
-        rows, columns = (max(length // BLOCK, 1) for length in errors.shape[1:])
-        blocks = (
-            part for strip in np.array_split(errors, rows, 1) for part in np.array_split(strip, columns, 2)
-        )
-        return np.array([np.nanmean(block) for block in blocks if np.isfinite(block).any()])
+    def in_blocks(self, errors: NDArray[np.float64], power: int = 2) -> Errors:
+        """Return the mean `power` of errors (n, y, x) in the blocks with a truth, in units of the range."""
+        means = block_means((errors / self.input.intensity.span) ** power)
+        return means[np.isfinite(means)]
 
 
 def trials_of(regions: Sequence[Region], model: Model, folder: Path) -> Iterator[Trial]:
@@ -211,24 +203,23 @@ def scores_of(model: RestorationModel, trials: Sequence[Trial]) -> Scores:
     errors, noise = [], []
     for trial in trials:
         estimate = trial.restore(model, Sampler())
-        span = trial.input.intensity.span
-        squares = np.square((estimate - trial.truth) / span)
-        without_noise = squares if trial.denoised is None else np.square((estimate - trial.denoised) / span)
-        errors.append(trial.in_blocks(squares))
-        noise.append(trial.in_blocks(squares - without_noise))
+        errors.append(trial.in_blocks(estimate - trial.truth))
+        truth = trial.truth if trial.denoised is None else trial.denoised
+        noise.append(errors[-1] - trial.in_blocks(estimate - truth))
     return Scores(np.concatenate(errors), np.concatenate(noise))
 
 
 def interpolation_scores(trials: Sequence[Trial]) -> Scores:
     """Return the scores of cubic interpolation with the smoothing that suits the trials best."""
 
-    def errors(trial: Trial, sigma: float) -> Errors:
-        scale = trial.truth.shape[2] // trial.input.array.shape[2]
-        smooth = gaussian_filter(trial.input.array[:, :, :][0].astype(float), sigma)
-        estimate = _interpolated(smooth[None], scale)
-        return trial.in_blocks(np.square((estimate - trial.truth) / trial.input.intensity.span))
+    def errors(sigma: float) -> Errors:
+        blocks = []
+        for trial in trials:
+            smooth = gaussian_filter(trial.input.array[:, :, :], sigma, output=float, axes=(1, 2))
+            blocks.append(trial.in_blocks(trial.enlarged(smooth) - trial.truth))
+        return np.concatenate(blocks)
 
-    return Scores(min((np.concatenate([errors(t, sigma) for t in trials]) for sigma in SIGMAS), key=np.mean))
+    return Scores(errors(*best_sigmas(lambda sigma: errors(sigma).mean())))
 
 
 def denoising_scores(model: RestorationModel, patches: PatchStore, augmentation: Augmentation) -> Scores:
@@ -241,7 +232,7 @@ def denoising_scores(model: RestorationModel, patches: PatchStore, augmentation:
     for row in validation_rows(patches):
         batch, target = read_batch(patches, row, augmentation if patches.facts.measured else None)
         stack = batch.condition[0]
-        denoised = _denoised(model, batch.condition[0])
+        denoised = _denoised(model, stack)
         errors.append(float((denoised - target[0, 0]).square().mean()))
         if patches.facts.noise and not patches.facts.measured:
             noise = torch.from_numpy(noise_like(target[0, 0].numpy(), patches.facts.noise, row))
@@ -250,11 +241,6 @@ def denoising_scores(model: RestorationModel, patches: PatchStore, augmentation:
             variances.append(float(noise.square().mean()))
     error = np.mean(errors, keepdims=True)
     return Scores(error, np.minimum(np.mean(variances or [0]), MOST_NOISE * error))
-
-
-def _interpolated(images: NDArray[Any], factor: float) -> NDArray[np.float32]:
-    """Enlarge images (n, y, x) by a cubic spline, which is sharper than cubic convolution."""
-    return np.asarray(zoom(images, (1, factor, factor), np.float32, mode="reflect", grid_mode=True))
 
 
 def _denoised(model: RestorationModel, stack: torch.Tensor) -> torch.Tensor:
@@ -280,7 +266,7 @@ def sample_errors(model: RestorationModel, trials: Sequence[Trial]) -> Errors:
     for trial in trials[:SAMPLED_REGIONS]:
         samples = [trial.restore(model, Sampler(texture=1, seed=seed)) for seed in (0, 1)]
         first, second = np.random.default_rng(0).normal(samples, sqrt(trial.noise))
-        scores.append(trial.in_blocks(crps(first, second, trial.truth) / trial.input.intensity.span))
+        scores.append(trial.in_blocks(crps(first, second, trial.truth), power=1))
     return np.square(np.concatenate(scores))
 
 
@@ -291,38 +277,36 @@ def _thinned(volume: Volume, path: Path, model: Model, factor: int, number: int)
     typical = TYPICAL_SECTIONS if stated and window(factor, thickness) > 1 else None
     disturbances = stated if isinstance(stated, Disturbances) else typical
     keep_every(volume.path, factor, path, "held_out", thickness, disturbances=disturbances)
-    slices = open_volume(path)
-    grid = SliceGrid(slices.array.shape[0], Fraction(factor), thickness=_thickness(slices))
+    slices = _without_size(open_volume(path), factor)
+    grid = slice_grid(slices)
     # the ends would count far more in a shallow region than they do in a volume
     inner = range(ceil(grid.centre(0)), ceil(grid.centre(grid.slices - 1)))
     generated = [z for z in inner if grid.real(z) is None]
-    return Trial(
-        _without_size(slices, factor), volume.array[:, :, :][generated], np.eye(grid.length)[generated]
-    )
+    return Trial(slices, volume.array[:, :, :][generated], np.eye(grid.length)[generated])
 
 
 def _leaving_out(volume: Volume, path: Path) -> Trial:
     """Return the trial of an anisotropic volume: its even slices, from which the odd ones are predicted."""
-    factor = min(ceil(volume.voxel_size[0] / volume.voxel_size[2]), WIDEST_GAP // 2)
     keep_every(volume.path, 2, path, "held_out")
     kept = open_volume(path)
-    kept = replace(kept, facts=kept.facts.but(thickness=volume.facts.thickness / 2))
-    grid = SliceGrid(2 * kept.array.shape[0] - 1, Fraction(factor), thickness=_thickness(volume))
-    left_out = list(range(1, grid.slices, 2))
-    weights = _slice_weights(grid, left_out, (grid.slices - 1) * factor)
+    grid, with_left_out = leave_out(slice_grid(volume), kept.array.shape[0])
+    kept = replace(kept, facts=kept.facts.but(thickness=float(grid.thickness)))
+    left_out = range(1, with_left_out.slices, 2)
+    weights = _slice_weights(with_left_out, left_out, grid.length)
     measured = volume.array[:, :, :][left_out]
-    return Trial(_without_size(kept, 2 * factor), measured, weights, noise=_noise_variance(measured))
+    return Trial(_without_size(kept, float(grid.factor)), measured, weights, noise=_noise_variance(measured))
 
 
 def _against_slices(trial: Trial, slices: Volume) -> Trial:
     """Return a trial of lateral planes in which the truth of each row is the nearest measured slice."""
-    spacing = Fraction(slices.voxel_size[1] / slices.voxel_size[2]).limit_denominator(1000)
-    grid = SliceGrid(slices.array.shape[1], spacing, thickness=_thickness(slices))
+    geometry = (slices.voxel_size[1] / slices.voxel_size[2], slices.facts.thickness)
+    spacing, thickness = (Fraction(value).limit_denominator(1000) for value in geometry)
+    grid = SliceGrid(slices.array.shape[1], spacing, thickness=thickness)
     nearest = [grid.nearest(z) for z in range(grid.length)]
     weights = _slice_weights(grid, nearest, grid.length)
     planes = slices.array[:, :, :]
-    denoised = weights @ trial.truth
     measured = planes[trial.weights.argmax(1)][:, nearest]
+    denoised = np.where(np.isnan(measured), np.nan, weights @ trial.truth)
     # what the restoration removed includes coarse grain, but is nothing if it kept the slices
     noise = max(_noise_variance(planes.swapaxes(0, 1)), float(np.nanmean((measured - denoised) ** 2)))
     return replace(trial, truth=measured, row_weights=weights, denoised=denoised, noise=noise)
@@ -340,10 +324,6 @@ def _slice_weights(grid: SliceGrid, slices: Sequence[int], length: int) -> NDArr
     return weights
 
 
-def _thickness(volume: Volume) -> Fraction:
-    return Fraction(volume.facts.thickness).limit_denominator(1000)
-
-
-def _without_size(volume: Volume, factor: int) -> Volume:
+def _without_size(volume: Volume, factor: float) -> Volume:
     """Return a volume of an anisotropy factor, whose pixel size no model warns of."""
     return replace(volume, voxel_size=(factor * UNKNOWN_PIXEL, UNKNOWN_PIXEL, UNKNOWN_PIXEL))

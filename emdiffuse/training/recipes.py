@@ -1,4 +1,4 @@
-"""The training settings that `init` and `adapt` propose, by task, starting point and device.
+"""The settings with which `init` and `adapt` fine-tune a model, by task and device.
 
 On a CPU, time is short: small batches of small patches take the most steps. A GPU gets steps of at least
 0.5 TFLOP, so that it does not wait for launches. Every recipe ends with a mean, a variance and a sampler.
@@ -13,7 +13,6 @@ from typing import Any, Literal
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.config import Patches
 from emdiffuse.config.datasets import Disturbances
 from emdiffuse.config.shipped import is_shipped_name, model_folder, newest, shipped_model_for
 from emdiffuse.config.tasks import TASKS
@@ -25,14 +24,15 @@ from emdiffuse.runtime import machine
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.training.starting_model import network_like
 
-Recipe = dict[str, dict[str, Any]]
+Section = dict[str, Any]
+Recipe = dict[str, Section]
 Device = Literal["cpu", "cpu with bfloat16", "gpu"]
 
 TYPICAL_SECTIONS = Disturbances(noise=0.04, correlation=0.3, flicker=0.02, contrast=0.04, warp=0.25)
 """Moderate disturbances of thick slices."""
 LEFT_OVER = {"flicker": 0.01, "contrast": 0.02, "warp": 0.15}
 """What is typically left of them after alignment and the correction of brightness."""
-COMMON = {"optimizer": "muon", "uncertainty_share": 0.1}
+COMMON = {"optimizer": "muon", "learning_rate": 1e-3, "ema": 0.99, "uncertainty_share": 0.1}
 """Training settings of every recipe."""
 WINDOWS, WINDOW = 8, 256
 """Number and side of the windows in which the noise of a volume is measured."""
@@ -45,84 +45,51 @@ def this_cpu() -> Device:
     return "cpu with bfloat16" if machine.has_native_bfloat16() else "cpu"
 
 
-def recipe(task: str, init_from: str | None, device: Device, side: int = 0) -> Recipe:
-    """Return the sections `patches`, `augmentation`, `network` and `training` of a model.
+def fine_tuning(task: str, start: str, device: Device, side: int = 0) -> Recipe:
+    """Return the sections `patches`, `augmentation`, `network` and `training` for fine-tuning a native model.
 
     `side` is the shortest side of the training images, in pixels.
     """
-    volumetric = TASKS[task].volumetric
-    has_start = bool(init_from)
-    size, network, training = _for_gpu(side) if device == "gpu" else _for_cpu(has_start)
-    if device == "cpu with bfloat16":
-        training["precision"] = "bfloat16"
-    if network and not volumetric:
-        network = {**network, "mean": {**network, "blocks": 2}}
-    if not volumetric:
-        network["reverse_process"] = True
-        training["mean_share"] = 0.75
-    if task == "vemdiffuse-a" and has_start:  # it has little to learn, and much to forget
-        training["learning_rate"] = 4e-4
-    # scan noise has a direction
-    augmentation: dict[str, Any] = {} if volumetric else {"transposition": False}
-    if task == "emdiffuse-n" and has_start:  # or it forgets all other noise
-        augmentation["scan_noise"] = {"share": 0.25, "level": [0.01, 0.12]}
-    return {
-        "patches": {"size": size, **_patches(task, has_start, device)},
-        "augmentation": augmentation,
-        "network": network,
-        "training": {**({"init_from": init_from} if init_from else {}), **training, **COMMON},
-    }
-
-
-def fine_tuning(task: str, start: str, device: Device, side: int) -> Recipe:
-    """Return the recipe for fine-tuning a native model, with its network unless it is a shipped one."""
     description = read_description(model_folder(start))
-    network = network_like(start)
-    sections = recipe(task, start, device, side)
-    is_of_images = not TASKS[task].volumetric
-    if (
-        description.context
-        or getattr(description.network, "blind_spot", None)
-        or network["architecture"] != "native"
-    ):
+    inherited = network_like(start)
+    hides_pixels = getattr(description.network, "blind_spot", None)
+    if description.context or hides_pixels or inherited["architecture"] != "native":
         raise ConfigError(
             f"--model {start}: it cannot learn from these data; use `--model {shipped_model_for(task)}`"
         )
-    if not is_shipped_name(start):
-        sections["network"] |= network
-    if is_of_images and not network.get("mean"):  # a reverse process would start from scratch
-        sections["network"]["reverse_process"] = False
-        sections["training"]["mean_share"] = 1.0
-    return sections
 
-
-def _patches(task: str, has_start: bool, device: Device) -> dict[str, Any]:
-    # a CPU gets little data, of which a smaller part would not show a gain reliably
-    held_out = {"validation": 0.25} if has_start and device != "gpu" else {}
-    dense = {"overlap": 0.75, "limit": 6000}
+    patches, training = _for_gpu(side) if device == "gpu" else _for_cpu(task)
+    training = {"init_from": start, **training, **COMMON}
+    network = {} if is_shipped_name(start) else inherited
+    augmentation: dict[str, Any] = {}
+    if device == "cpu with bfloat16":
+        training["precision"] = "bfloat16"
     if task == "vemdiffuse-a":
         restorer = f"vemdiffuse@{newest('vemdiffuse')}"
-        limit = {"limit": Patches().limit} if device == "gpu" else {}
-        return {"restored_planes": True, "restorer": restorer, **held_out, **dense, **limit}
-    if task == "vemdiffuse-i" and device != "gpu":  # more patches matter more than samples along z
-        return {"axes": ["z", "y", "x"], **held_out, **dense}
-    if device != "gpu":  # with an odd stride, the patches meet the network's grid in every phase
-        return {**held_out, **dense, "overlap": 0.77}
-    return held_out
+        patches |= {"restored_planes": True, "restorer": restorer, "overlap": 0.75}
+        training["learning_rate"] = 4e-4  # it has little to learn, and much to forget
+    if not TASKS[task].volumetric:
+        has_mean = bool(inherited.get("mean"))  # without it, a reverse process would start from scratch
+        network["reverse_process"] = has_mean
+        training["mean_share"] = 0.75 if has_mean else 1.0
+        augmentation["transposition"] = False  # scan noise has a direction
+    if task == "emdiffuse-n":  # or it forgets all other noise
+        augmentation["scan_noise"] = {"share": 0.25, "level": [0.01, 0.12]}
+    return {"patches": patches, "augmentation": augmentation, "network": network, "training": training}
 
 
-def _for_cpu(has_start: bool) -> tuple[int, dict[str, Any], dict[str, Any]]:
-    common = {"batch": 4, "mean_share": 0.75, "warmup": 20, "ema": 0.99}
-    if has_start:
-        return 48, {}, {"steps": 1000, "learning_rate": 1e-3, "validate_every": 100, **common}
-    narrow = {"multipliers": [1, 1, 1], "blocks": 1}  # updating wide levels takes longer than running them
-    schedule = {"steps": 5000, "learning_rate": 4e-3, "validate_every": 250}
-    return 48, narrow, {**schedule, "weight_decay": 0.5, **common}  # or it learns a few images by heart
+def _for_cpu(task: str) -> tuple[Section, Section]:
+    # A CPU gets little data, of which a smaller held-out part would not show a gain reliably. With an odd
+    # stride, the patches meet the network's grid in every phase.
+    patches: Section = {"size": 48, "validation": 0.25, "overlap": 0.77, "limit": 6000}
+    if task == "vemdiffuse-i":  # more patches matter more than samples along z
+        patches |= {"axes": ["z", "y", "x"], "overlap": 0.75}
+    return patches, {"steps": 1000, "batch": 4, "mean_share": 0.75, "warmup": 20, "validate_every": 100}
 
 
-def _for_gpu(side: int) -> tuple[int, dict[str, Any], dict[str, Any]]:
+def _for_gpu(side: int) -> tuple[Section, Section]:
     size, batch = (128, 96) if side >= 3 * 128 else (64, 384)  # batches that 2, 3, 4 or 8 GPUs can share
-    return size, {}, {"steps": 2000, "minutes": 20, "batch": batch, "learning_rate": 1e-3, "ema": 0.99}
+    return {"size": size}, {"steps": 2000, "minutes": 20, "batch": batch}
 
 
 def disturbances_of(volume: Voxels, thick: bool, training: Voxels | None = None) -> dict[str, float]:

@@ -68,8 +68,8 @@ from emdiffuse.training.comparison import (
     trials_along_z,
     trials_of,
 )
+from emdiffuse.training.convergence import Choice, assess
 from emdiffuse.training.feed import draw_batch
-from emdiffuse.training.outlook import Choice, outlook
 from emdiffuse.training.run import Run
 from emdiffuse.training.state import TrainingState
 from emdiffuse.training.validation import batch_picture, restored_patches
@@ -119,7 +119,7 @@ def _write_model(run: Run, best: Path) -> None:
         logger.info("%s: comparing it with the starting model on the held-out data", name)
     work = run.folder / "comparison"
     shipped = model_folder(shipped_model_for(model.task))
-    shortfall = None
+    deficit = None
     remove(work)  # of a run that was killed here
     with filtered(lambda record: False):  # the messages would be about temporary files
         if start:
@@ -129,14 +129,12 @@ def _write_model(run: Run, best: Path) -> None:
                 description = _as_starting_model(description, start.description)
         same = start is not None and model_link(start.directory).hash == model_link(shipped).hash
         if not same or description.zoom:
-            rival = RestorationModel.load(shipped, str(run.ranks.device))
-            shortfall = _Comparison(rival, model, patches, work / "shipped", 3).shortfall(
-                network, description
-            )
+            baseline = RestorationModel.load(shipped, str(run.ranks.device))
+            deficit = _Comparison(baseline, model, patches, work / "shipped", 3).deficit(network, description)
     remove(work)
-    description = description.but(shortfall=shortfall, sources=sources)
+    description = description.but(shortfall=deficit, sources=sources)
     save_model(best, network, description)
-    assessment = outlook(state.history, run.stop_reason, choice)
+    assessment = assess(state.history, run.stop_reason, choice)
     metrics = {
         "steps": state.step,
         "seconds": round(state.seconds, 1),
@@ -150,8 +148,8 @@ def _write_model(run: Run, best: Path) -> None:
     keep_model(best)
     for message in assessment.sentences:
         logger.info("%s: %s", name, message)
-    if description.shortfall_warning:
-        logger.warning("%s", description.shortfall_warning)
+    if description.deficit_warning:
+        logger.warning("%s", description.deficit_warning)
     if assessment.verdict == "more":
         logger.info("%s: to continue this training in a project, add `training.extra_steps`", name)
 
@@ -182,8 +180,8 @@ class _Comparison:
                 trained = filtered
                 scores = filtered_scores
         if description.scale != self.start.description.scale:
-            rival, gain = self._least_gain(scores)
-            return trained.description, Choice(True, *gain, self._data, rival=rival)
+            baseline, gain = self._least_gain(scores)
+            return trained.description, Choice(True, *gain, self._data, baseline=baseline)
         gain = scores.gain_over(self._scores(self.start))
         if self.patches.facts.lateral:
             return trained.description, self._choose_along_z(trained, gain)
@@ -203,7 +201,7 @@ class _Comparison:
             not objection, *gain, data, objection, samples=samples.decibels if samples.clear else 0.0
         )
 
-    def shortfall(self, network: nn.Module, description: Description) -> float | None:
+    def deficit(self, network: nn.Module, description: Description) -> float | None:
         """Return by how many dB a network is worse than the other model, 0 if unclear, or else None."""
         score = self._scores
         if not self.trials and (description.context or description.learned_from == "hidden pixels"):
@@ -228,16 +226,16 @@ class _Comparison:
         return self._choose(trained, gain, data)
 
     def _least_gain(self, scores: Scores) -> tuple[str, Improvement]:
-        """Return the strongest rival of a model with another zoom than its start, and the gain over it."""
+        """Return the strongest baseline of a model with another zoom than its start, and the gain over it."""
         start = self._scores(self.start)
         if not self.trials:
             return "the starting weights", scores.gain_over(start)
-        rivals = {
+        baselines = {
             "the starting model followed by interpolation": start,
             "smoothed cubic interpolation": interpolation_scores(self.trials),
         }
-        rival = min(rivals, key=lambda name: rivals[name].errors.mean())
-        return rival, scores.gain_over(rivals[rival])
+        baseline = min(baselines, key=lambda name: baselines[name].errors.mean())
+        return baseline, scores.gain_over(baselines[baseline])
 
     @property
     def _data(self) -> str:

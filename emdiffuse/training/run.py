@@ -34,9 +34,9 @@ from emdiffuse.runtime.status import TRAINING_STATUS
 from emdiffuse.stores.facts import require_made
 from emdiffuse.stores.provenance import Link
 from emdiffuse.training import checkpoints
+from emdiffuse.training.convergence import Timing
 from emdiffuse.training.curve import STATS_FILE
 from emdiffuse.training.feed import batch_rows, batches
-from emdiffuse.training.outlook import Timing
 from emdiffuse.training.parallel import Ranks, process_group
 from emdiffuse.training.provenance import pin_starting_model, record_settings, round_links
 from emdiffuse.training.rounds import keep_round, latest_round, warn_of_raised_steps

@@ -15,6 +15,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Literal
 
+import numpy as np
 import torch
 from torch import nn
 
@@ -24,7 +25,7 @@ from emdiffuse.config.migrations import migrate, numbered
 from emdiffuse.config.registry import PLUGIN, import_plugins
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.config.tasks import TASKS
-from emdiffuse.core.batch import Reach
+from emdiffuse.core.batch import Reach, plain_estimate
 from emdiffuse.core.networks.native import NativeNetwork, blocks_per_level
 from emdiffuse.core.networks.reverse import ADAPTER_RANK
 from emdiffuse.core.process import Process
@@ -49,11 +50,14 @@ from emdiffuse.patches.cut import PatchStore
 from emdiffuse.runtime.errors import ConfigError, DataError, StoreError
 from emdiffuse.runtime.progress import logger
 from emdiffuse.training import checkpoints
-from emdiffuse.training.blind_spot import blind_spot_of, residual_scale, self_supervision_summary
+from emdiffuse.training.blind_spot import blind_spot_of, self_supervision_summary
 from emdiffuse.training.examples.gaps import NARROWING
+from emdiffuse.training.feed import read_batch
 from emdiffuse.training.optimizers import new_optimizer
 
 PROGRESS_FIELDS = ("step", "seconds", "best", "stale", "losses", "history", "round_starts", "revision")
+SCALE_PATCHES = 256
+"""Number of patches on which the scale of the residual is measured."""
 STATEFUL = ("network", "average", "optimizer", "scaler")
 OF_THE_MEAN = ("mean.", "timing.", "adapters.")
 LAST_WITH_SAMPLER = {"emdiffuse-n": "emdiffuse-n@8", "emdiffuse-r": "emdiffuse-r@4"}
@@ -97,7 +101,7 @@ def new_state(
     import_plugins(model.plugins)
     torch.manual_seed(training.seed)
     spot = blind_spot_of(patches, training)
-    scale = patches.facts.residual_scale if spot is None else residual_scale(patches, spot)
+    scale = _residual_scale(patches, spot)
     noise = model.augmentation.scan_noise
     if noise is not None:
         scale = math.hypot(scale, 2 * math.sqrt(math.prod(noise.level)))  # what a typical example adds
@@ -135,6 +139,21 @@ def new_state(
     autocast, scaler = autocast_for(device, training.precision, training=True)
     loss = loss_function(training.loss, process)
     return TrainingState(process, loss, spec, network, average, optimizer, autocast, scaler, start)
+
+
+def _residual_scale(patches: PatchStore, spot: Reach | None) -> float:
+    """Return the standard deviation of the targets about their plain estimates: the unit of the output.
+
+    With a blind spot, it includes the noise, which cannot be predicted.
+    """
+    if spot is None and patches.facts.residual_scale:  # with which a training may have begun
+        return patches.facts.residual_scale
+    squares = []
+    for row in patches.training[:: max(len(patches.training) // SCALE_PATCHES, 1)]:
+        batch, target = read_batch(patches, row)
+        estimate = plain_estimate(batch.condition, batch.positions, spot)
+        squares.append(float((target - estimate).square().nanmean()))
+    return math.sqrt(np.mean(squares))
 
 
 def _load_initial_weights(network: nn.Module, spec: NetworkSpec, start: RestorationModel) -> None:

@@ -38,10 +38,10 @@ from emdiffuse.runtime.files.atomic import as_json_line, write_atomically
 from emdiffuse.runtime.progress import clock, logger
 from emdiffuse.training import checkpoints
 from emdiffuse.training.blind_spot import hide
+from emdiffuse.training.convergence import score
 from emdiffuse.training.curve import STATS_FILE, describe_validation
 from emdiffuse.training.feed import MASKING, VALIDATION, read_batch, seed_of
 from emdiffuse.training.lateral import slice_axis
-from emdiffuse.training.outlook import score
 from emdiffuse.training.state import TrainingState
 
 if TYPE_CHECKING:  # only installed for training

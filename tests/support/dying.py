@@ -7,9 +7,11 @@ import signal
 from pathlib import Path
 
 import torch
+from learning import train_briefly
+from pytest import MonkeyPatch
 
 from emdiffuse.config import Model
-from emdiffuse.enhance import adapt, adapt_settings
+from emdiffuse.enhance import adapt
 from emdiffuse.enhance.one_file import Enhancement
 from emdiffuse.training import train as training
 
@@ -53,7 +55,7 @@ def train_and_die(store: Path, experiment: Path, model: Model, step: int, saving
 def adapt_and_die(source: Path, out: Path, model: Path, place: str) -> None:
     """Adapt a model in six steps, and be killed before a stage or a step, or before a folder is renamed."""
     torch.set_num_threads(1)
-    adapt_settings.MAX_STEPS = 6
+    train_briefly(MonkeyPatch(), steps=6)
 
     def kill(*_, **__):
         os.kill(os.getpid(), signal.SIGKILL)

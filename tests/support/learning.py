@@ -17,5 +17,20 @@ def model_settings(**training):
     )
 
 
+def train_briefly(monkeypatch, steps=2):
+    """Let `adapt` take every stage, but with few steps, patches and held-out regions."""
+    for name, value in {
+        "enhance.adapt_settings.MAX_STEPS": steps,
+        "enhance.adapt_settings.BUDGETS": (0.005, 0.005),
+        "enhance.distillation.TRAINING_WINDOWS": 3,
+        "enhance.distillation.TEST_WINDOWS": 1,
+        "patches.held_out.MOST_VOLUMES": 1,
+        "patches.held_out.MOST_IMAGES": 1,
+        "patches.held_out.GAPS": 4,
+        "training.validation.PATCHES": 2,
+    }.items():
+        monkeypatch.setattr(f"emdiffuse.{name}", value)
+
+
 def weights(experiment):
     return RestorationModel.load(experiment / "best").network.state_dict()

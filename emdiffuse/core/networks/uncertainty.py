@@ -75,15 +75,21 @@ class UncertaintyNetwork(nn.Module):
     def deviation(self, batch: Batch, mean: Tensor) -> Tensor:
         """Return the standard deviation of the error of a mean (N, D, H, W)."""
         depth, height, width = mean.shape[1:]
-        # as measured: some of what a denoiser removed was tissue, and is missing from the mean
+        # Take the slices as measured: some of what a denoiser removed was tissue, which the mean lacks.
         slices = torch.stack(batch.condition.split(len(CONDITION_OFFSETS), 1)).sum(0)
         middle = slices.shape[1] // 2
         before, after = slices[:, -middle - 1, None], slices[:, middle, None]
+
+        # Measure local powers: of the correction by the network, the change across the gap, and fine detail.
         removed = plain_estimate(slices, batch.positions) - mean
         signals = [removed, after - before, binomial(removed, 1), *octaves(mean, 2), *octaves(after, 1)]
         powers = [F.avg_pool2d(x * x, CELL, ceil_mode=True).expand(-1, depth, -1, -1) for x in signals]
+
+        # The first two give the unit of the variance, so that the network sees only ratios.
         unit = binomial(binomial(powers[0] + powers[1] / 16, 1), 2) + SMALLEST_ERROR**2
         ratios = (torch.stack(powers, 2) / unit[:, :, None] + FAINT).log() / 3
+
+        # From these and its position in the gap, predict the deviation of each cell in that unit.
         places = position_features(batch.positions.nan_to_num(0.5), batch.factor, batch.thickness)
         inputs = torch.cat([ratios, places[..., None, None].expand(-1, -1, -1, *unit.shape[2:])], 2)
         logarithm = self.variance(inputs.flatten(0, 1)).view_as(unit).clamp(-LARGEST_LOG, LARGEST_LOG)
@@ -92,6 +98,7 @@ class UncertaintyNetwork(nn.Module):
 
     def bind(self, batch: Batch, mean: Tensor, deviation: Tensor) -> Callable[[Tensor, Tensor], Tensor]:
         """Return ``velocity(x, gamma)`` of the noisy residuals (N, 1, H, W) around a mean."""
+        # Give the context in units of the deviation; asinh compresses strong edges.
         removed = plain_estimate(batch.condition, batch.positions) - mean
         context = (torch.cat([removed, *octaves(mean, 2)], 1) / deviation).asinh()
 

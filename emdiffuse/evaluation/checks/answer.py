@@ -6,7 +6,7 @@ from abc import ABC, abstractmethod
 from dataclasses import asdict
 from typing import Any, Self
 
-from emdiffuse.evaluation.verdict import SHIPPED_RIVAL, Gain, against_shipped
+from emdiffuse.evaluation.verdict import SHIPPED_MODEL, Gain, against_shipped
 
 RESTORE_AS_CHECKED = "Restore it with the same options."
 """The advice if the model helps; the command line gives the command instead."""
@@ -47,13 +47,13 @@ class Answer(ABC):
         """What to do next."""
 
     @abstractmethod
-    def gain_over(self, other: Self, rival: str) -> Gain:
+    def gain_over(self, other: Self, baseline: str) -> Gain:
         """Return the gain over another model that was tested on the same regions."""
 
     @property
     def over_shipped(self) -> Gain | None:
         """The gain of a trained model over the shipped one."""
-        return None if self.shipped is None else self.gain_over(self.shipped, SHIPPED_RIVAL)
+        return None if self.shipped is None else self.gain_over(self.shipped, SHIPPED_MODEL)
 
     @property
     def _switch_to_shipped(self) -> str | None:

@@ -203,9 +203,9 @@ class NoiseCheck(Answer):
     @property
     def _in_error(self) -> Gain:
         gain = self.error_reduction() - self.error_reduction(self.best_gaussian)
-        rival = f"the best Gaussian (sigma = {self.best_gaussian:g})"
+        baseline = f"the best Gaussian (sigma = {self.best_gaussian:g})"
         return Gain(
-            "error reduction", rival, gain, gain - ACCURACY - OPTIMISM - 100 * self.doubt, gain + ACCURACY
+            "error reduction", baseline, gain, gain - ACCURACY - OPTIMISM - 100 * self.doubt, gain + ACCURACY
         )
 
     @property
@@ -235,10 +235,10 @@ class NoiseCheck(Answer):
         doubt = float(10 * np.log10(1 + self.doubt))
         return [_estimate("PSNR", f"the best {best[-2]}-D Gaussian", gain, STACK_ACCURACY, doubt), contrast]
 
-    def gain_over(self, other: NoiseCheck, rival: str) -> Gain:
+    def gain_over(self, other: NoiseCheck, baseline: str) -> Gain:
         """Return the gain over another model that denoised the same regions."""
         gain = self.error_reduction() - other.error_reduction()
-        estimate = _estimate("error reduction", rival, gain)
+        estimate = _estimate("error reduction", baseline, gain)
         return estimate if self.measurable else replace(estimate, low=None, high=None)
 
     @property
@@ -411,9 +411,9 @@ class NoiseCheck(Answer):
         }
 
 
-def _estimate(measure: str, rival: str, gain: float, accuracy: float = ACCURACY, doubt: float = 0) -> Gain:
+def _estimate(measure: str, baseline: str, gain: float, accuracy: float = ACCURACY, doubt: float = 0) -> Gain:
     """Return an estimated gain; its interval is the accuracy of its method, and a `doubt` below that."""
-    return Gain(measure, rival, gain, gain - accuracy - doubt, gain + accuracy)
+    return Gain(measure, baseline, gain, gain - accuracy - doubt, gain + accuracy)
 
 
 def _responses(removals: Sequence[Removal], sigma: float | None) -> list[Response]:

@@ -14,7 +14,7 @@ import numpy as np
 from numpy.typing import NDArray
 from PIL import Image, ImageDraw, ImageFont, PngImagePlugin
 
-from emdiffuse.evaluation.checks.left_out import BLOCK
+from emdiffuse.evaluation.metrics.left_out import BLOCK
 from emdiffuse.imaging.figures import ScaleBar, scale_bar
 from emdiffuse.runtime.files.atomic import replaced_file
 from emdiffuse.runtime.files.embedded import PROGRAM

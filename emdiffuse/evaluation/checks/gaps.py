@@ -112,9 +112,9 @@ class GapCheck(Answer):
             Gain.of_regions("membrane overlap", interpolation(best), restored - overlaps[best]),
         ]
 
-    def gain_over(self, other: GapCheck, rival: str) -> Gain:
+    def gain_over(self, other: GapCheck, baseline: str) -> Gain:
         """Return the gain in PSNR over another model that restored the same slices."""
-        return Gain.of_regions("PSNR", rival, _decibels(other.errors["restored"], self.errors["restored"]))
+        return Gain.of_regions("PSNR", baseline, _decibels(other.errors["restored"], self.errors["restored"]))
 
     @property
     def over_linear(self) -> Gain:

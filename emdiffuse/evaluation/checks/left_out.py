@@ -6,15 +6,14 @@ Conventions
   is to fill. A slice in the middle is restored and interpolated from the same kept slices.
 * Errors are mean squared differences from the measured slice, in squared grey levels. Its noise is part of
   each error, but is independent of both estimates; `gaps` states what follows from that.
-* The model sees the kept slices as the same tissue at half the number of slices. Gaps wider than
-  `MAXIMUM_FACTOR` pixels are clamped to this width.
+* The model sees the kept slices as the same tissue at half the number of slices (`metrics.left_out`).
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
-from fractions import Fraction
+from functools import partial
 from itertools import product, takewhile
 from math import ceil
 from typing import Any
@@ -22,13 +21,15 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.config import MAXIMUM_FACTOR
 from emdiffuse.core.slice_grid import SliceGrid
 from emdiffuse.evaluation.baselines import interpolate
 from emdiffuse.evaluation.methods import baselines_of
+from emdiffuse.evaluation.metrics.left_out import BLOCK, block_means, leave_out
 from emdiffuse.evaluation.metrics.structures import membrane_overlap
 from emdiffuse.imaging.noise import haar_noise
+from emdiffuse.imaging.tuning import best_sigmas
 from emdiffuse.imaging.warping import smoothed
+from emdiffuse.restoration.planning.grids import slice_grid
 from emdiffuse.restoration.planning.probes import Window
 from emdiffuse.stores.volume import Volume
 
@@ -36,12 +37,8 @@ KEPT = 4
 """Kept slices on each side of the left-out one."""
 MARGIN = 16
 """Pixels at the sides of a window that are not compared, because the network sees nothing beyond them."""
-BLOCK = 32
-"""Side of the blocks within which errors are averaged, in pixels."""
 FEWEST = 3
 """Minimum number of blocks along each side of a quarter of a window."""
-SIGMAS = (0.4, 0.6, 0.8, 1.2, 1.8, 2.7)
-"""Gaussians that are tried on interpolated slices, in pixels; on noisy stacks they gain about 1 dB."""
 DEPTH, ROWS = 96, 64
 """Height of a side view, and rows that the methods see around it, in voxels."""
 Image = NDArray[np.float32]
@@ -82,74 +79,75 @@ class LeftOutSlice:
             yield self.window.part(y, x), blocks
 
 
-def compare_with_interpolation(
-    volume: Volume, factor: float, restore: Restore, window: Window
-) -> LeftOutSlice:
+def compare_with_interpolation(volume: Volume, restore: Restore, window: Window) -> LeftOutSlice:
     """Leave out the slice of a window, and compare its restoration with plain and smoothed interpolation."""
-    earlier, later = (range(window.z + sign, window.z + 2 * KEPT * sign, 2 * sign) for sign in (-1, 1))
-    numbers = sorted(_present(earlier, volume) + _present(later, volume))
-    before = sum(z < window.z for z in numbers)
-    sides = (window.y, window.x)
-    kept = np.concatenate([volume.array[(slice(z, z + 1), *sides)] for z in numbers])
-    measured = volume.array[(slice(window.z, window.z + 1), *sides)][0].astype(np.float32)
-    pixels = min(max(round(factor), 1), MAXIMUM_FACTOR // 2)  # from a slice to the next
-    thickness = Fraction(volume.facts.thickness).limit_denominator(1000)
-    # the left-out slice is number 2 * before - 1 of this grid, and has the same voxels in that of the kept
-    every = SliceGrid(2 * len(numbers) - 1, Fraction(pixels), thickness=thickness)
-    grid = SliceGrid(len(numbers), Fraction(2 * pixels), thickness=thickness / 2)
-    first, weights = every.integrated(2 * before - 1)
+    # Keep every second slice around the window.
+    earlier, later = (
+        _present(range(window.z + sign, window.z + 2 * KEPT * sign, 2 * sign), volume) for sign in (-1, 1)
+    )
+    kept = np.stack([window._replace(z=z).read(volume) for z in sorted(earlier + later)])
+    grid, with_left_out = leave_out(slice_grid(volume), len(kept))
+
+    # Fill the gap, and average each estimate over the thickness of the left-out slice.
+    first, weights = with_left_out.integrated(2 * len(earlier) - 1)
     zs = range(first, first + len(weights))
-    inner = _inner(window.y, volume.valid[0]), _inner(window.x, volume.valid[1])
     _, *baselines = baselines_of("vemdiffuse-i", grid.thick)  # without the nearest slice
     estimates = {name: interpolate(kept, grid, zs, name) for name in baselines}
     estimates["restored"] = restore(kept, grid, slice(zs.start, zs.stop))
     images = {name: np.tensordot(weights, slices, 1).astype(np.float32) for name, slices in estimates.items()}
-    kind, sigma = min(
-        product(baselines, SIGMAS),
-        key=lambda choice: float(np.mean((smoothed(images[choice[0]], choice[1]) - measured)[inner] ** 2)),
-    )
-    images["smoothed"] = smoothed(images[kind], sigma)
-    measured = measured[inner]
+
+    # Tune the smoothing of the interpolations against the slice; on noisy stacks it gains about 1 dB.
+    inner = _inner(window.y, volume.valid[0]), _inner(window.x, volume.valid[1])
+    measured = window.read(volume)[inner].astype(np.float32)
+
+    def error(kind: str, sigma: float) -> float:
+        return float(np.mean((_smoothed(images[kind], sigma)[inner] - measured) ** 2))
+
+    tuned = [(kind, best_sigmas(partial(error, kind))[0]) for kind in baselines]
+    kind, sigma = min(tuned, key=lambda smoothing: error(*smoothing))
+    images["smoothed"] = _smoothed(images[kind], sigma)
+
+    # Score all of them away from the edges of the window.
     images = {name: image[inner] for name, image in images.items()}
-    errors = {name: _blocks((image - measured) ** 2) for name, image in images.items()}
+    errors = {name: block_means((image - measured) ** 2) for name, image in images.items()}
     sign = -1 if volume.intensity.invert else 1  # membranes must be dark
     overlaps = {name: 100 * membrane_overlap(sign * image, sign * measured) for name, image in images.items()}
-    contrast = _blocks((measured - measured.mean()) ** 2)
+    contrast = block_means((measured - measured.mean()) ** 2)
     noise = float(haar_noise(measured))
     return LeftOutSlice(
         window.part(*inner), measured, images, errors, overlaps, contrast, noise, (kind, sigma)
     )
 
 
-def side_view(
-    volume: Volume, factor: Fraction, restore: Restore, place: LeftOutSlice, baseline: str
-) -> dict[str, Image]:
+def side_view(volume: Volume, restore: Restore, place: LeftOutSlice, baseline: str) -> dict[str, Image]:
     """Return the xz plane through a tested place: measured (``input``), by the `baseline`, and restored."""
     z, y, x = place.window
     top = max((y.start + y.stop - ROWS) // 2, y.start)
     strip = Window(z, slice(top, min(top + ROWS, y.stop)), x)
-    slices, grid, _ = slices_around(volume, factor, strip, ceil(DEPTH / 2 / factor))
+    slices, grid, _ = slices_around(volume, strip, ceil(DEPTH / 2 / slice_grid(volume).factor))
     zs = range(grid.length)
     (kind, sigma) = place.smoothing if baseline == "smoothed" else (baseline, 0)
     sigma /= 2  # it was tuned on gaps that are twice as wide
     interpolated = interpolate(slices.astype(np.float32), grid, zs, kind)
     volumes = {
         "input": interpolate(slices, grid, zs, "nearest"),
-        baseline: np.stack([smoothed(plane, sigma) for plane in interpolated]) if sigma else interpolated,
+        baseline: np.stack([_smoothed(plane, sigma) for plane in interpolated]),
         "restored": restore(slices, grid, slice(0, grid.length)),
     }
     return {name: values[:, slices.shape[1] // 2].astype(np.float32) for name, values in volumes.items()}
 
 
-def slices_around(
-    volume: Volume, factor: Fraction, window: Window, reach: int
-) -> tuple[NDArray[Any], SliceGrid, int]:
+def slices_around(volume: Volume, window: Window, reach: int) -> tuple[NDArray[Any], SliceGrid, int]:
     """Return a window in up to `reach` slices on each side too, their grid, and the index of its own."""
     z, y, x = window
     first, last = (_present(range(z, z + sign * (reach + 1), sign), volume)[-1] for sign in (-1, 1))
     slices = volume.array[(slice(first, last + 1), y, x)]
-    thickness = Fraction(volume.facts.thickness).limit_denominator(1000)
-    return slices, SliceGrid(len(slices), factor, thickness=thickness), z - first
+    whole = slice_grid(volume)
+    return slices, SliceGrid(len(slices), whole.factor, thickness=whole.thickness), z - first
+
+
+def _smoothed(image: Image, sigma: float) -> Image:
+    return smoothed(image, sigma) if sigma else image
 
 
 def _halves(count: int) -> list[slice]:
@@ -172,11 +170,3 @@ def _inner(side: slice, whole: slice) -> slice:
     if length <= 4 * MARGIN:
         return slice(0, length)
     return slice(MARGIN * (side.start > whole.start), length - MARGIN * (side.stop < whole.stop))
-
-
-def _blocks(values: Image) -> NDArray[np.float64]:
-    """Return the means of blocks of at least `BLOCK` pixels a side, which cover an image."""
-    edges = [np.arange(max(n // BLOCK, 1)) * BLOCK for n in values.shape]
-    sums = np.add.reduceat(np.add.reduceat(values.astype(np.float64), edges[0], 0), edges[1], 1)
-    rows, columns = (np.diff([*edge, n]) for edge, n in zip(edges, values.shape, strict=True))
-    return np.asarray(sums / np.outer(rows, columns))

@@ -10,9 +10,10 @@ from numpy.typing import NDArray
 from scipy.ndimage import gaussian_filter
 
 from emdiffuse.evaluation.checks.drawing import Panel
-from emdiffuse.evaluation.checks.left_out import BLOCK, LeftOutSlice
+from emdiffuse.evaluation.checks.left_out import LeftOutSlice
 from emdiffuse.evaluation.checks.section import RestoredSection
 from emdiffuse.evaluation.methods import label
+from emdiffuse.evaluation.metrics.left_out import BLOCK
 from emdiffuse.imaging.figures import display_range
 from emdiffuse.restoration.planning.probes import Window
 from emdiffuse.runtime.wording import significant

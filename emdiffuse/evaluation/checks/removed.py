@@ -83,16 +83,23 @@ class Removal:
 
 def measure_removal(window: Window, scan: Image, denoise: Denoiser, reference: Denoiser) -> Removal:
     """Denoise an image (y, x) twice, the second time with more noise, and measure what was removed."""
+    # Find the pixels that have noise, and its strength at each.
     smooth = reference(scan)
     roughness = np.abs(laplace(scan))
     usable = _usable(roughness)
     level = _noise_level(roughness, gaussian_filter(smooth, 1), usable)
+
+    # Make more such noise from what the reference removes where the tissue has the least slope.
     slope = gaussian_filter(np.hypot(*np.gradient(gaussian_filter(smooth, 1.5))), PATCH / 4)
     slope[~usable] = np.inf
     noise = level * _patchwork(without_lattices(scan - smooth) / np.maximum(level, 0.1), slope)
+
+    # The fraction of it that the reference removes again tells how much stronger the true noise may be.
     flat = slope <= np.quantile(slope[usable], FLAT)
     removed = noise - (reference(scan + ADDED * noise) - smooth) / ADDED
     removable = float(np.mean(removed[flat] ** 2) / max(np.mean(noise[flat] ** 2), 1e-30))
+
+    # Measure what each method does to the scan, and what it passes on of the added noise.
     fine_scan = fine_structure(scan)
     fine_noise = fine_structure(noise)
 
@@ -118,12 +125,14 @@ def measure_removal(window: Window, scan: Image, denoise: Denoiser, reference: D
 def _usable(roughness: Image) -> Mask:
     """Return the mask of the pixels away from wide regions that have hardly any noise."""
     local = uniform_filter(roughness, 5)
+    # The minimum drops quiet specks; the maximum restores the wide regions, and adds their edges.
     holes = maximum_filter(minimum_filter(local < QUIET * np.quantile(local, 0.6), 7), 11 + 2 * EDGE)
     return np.asarray(~holes if holes.mean() < 0.9 else np.ones_like(holes))
 
 
 def _noise_level(roughness: Image, brightness: Image, usable: Mask) -> Image:
     """Return the strength of the noise at each pixel, as a function of its brightness; 1 is typical."""
+    # Divide the pixels into levels of brightness, and keep those with enough pixels.
     darkest, brightest = np.percentile(brightness[usable], (0.2, 99.8))
     edges = np.linspace(darkest, brightest, LEVELS + 1)
     groups = np.where(usable, np.digitize(brightness, edges[1:-1]), -1)
@@ -131,22 +140,28 @@ def _noise_level(roughness: Image, brightness: Image, usable: Mask) -> Image:
     members = [mask for mask in masks if mask.sum() >= MIN_PIXELS]
     if not members or not (typical := roughness.mean(where=usable)):
         return np.ones_like(brightness)
+    # Interpolate between the mean roughness of the levels.
     centres, levels = ([values[chosen].mean() for chosen in members] for values in (brightness, roughness))
     return np.asarray(np.interp(brightness, centres, levels) / typical)
 
 
 def _patchwork(removed: Image, slope: Image) -> Image:
     """Return noise like that in the flattest patches of an image, assembled from them at random."""
+    # Cover the image with patches; the last ones are moved inwards.
     rows, columns = (-(-n // PATCH) for n in removed.shape)
     starts = [
         np.minimum(np.arange(n) * PATCH, max(side - PATCH, 0))
         for n, side in zip((rows, columns), removed.shape, strict=True)
     ]
     corners = [(y, x) for y in starts[0] for x in starts[1]]
+
+    # Keep the flattest, which hold the least tissue.
     slopes = [slope[y : y + PATCH, x : x + PATCH].mean() for y, x in corners]
     flattest = np.argsort(slopes)[: max(round(FLAT * np.isfinite(slopes).sum()), 1)]
     patches = np.stack([removed[y : y + PATCH, x : x + PATCH] for y, x in (corners[i] for i in flattest)])
     patches = patches - patches.mean()
+
+    # Draw one of these for each place, and flip it at random, so that no pattern repeats.
     random = np.random.default_rng(0)
     chosen = patches[random.integers(len(patches), size=(rows, columns))]
     for axis in (2, 3):

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from fractions import Fraction
 from typing import Any
 
 import numpy as np
@@ -51,10 +50,10 @@ class RestoredSection:
 
 
 def restore_section(
-    volume: Volume, factor: Fraction, restore: Restore, denoise: Callable[[Any], NDArray[Any]], window: Window
+    volume: Volume, restore: Restore, denoise: Callable[[Any], NDArray[Any]], window: Window
 ) -> RestoredSection:
     """Restore the slices around a window at their real spacing, and average the result over its slice."""
-    slices, grid, middle = slices_around(volume, factor, window, NEIGHBOURS)
+    slices, grid, middle = slices_around(volume, window, NEIGHBOURS)
     first, weights = grid.integrated(middle)
     restored = np.tensordot(weights, restore(slices, grid, slice(first, first + len(weights))), 1)
     measured = np.nan_to_num(slices[middle])

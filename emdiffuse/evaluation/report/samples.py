@@ -2,17 +2,12 @@
 
 from __future__ import annotations
 
-from functools import partial
-
 import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.config import Tiling
-from emdiffuse.core.tiles import tiles_in
 from emdiffuse.evaluation.report.pictures import View
-from emdiffuse.restoration.corrections.reach import required_box
 from emdiffuse.restoration.planning.plan import open_input, read_plan
-from emdiffuse.restoration.running.engine import Engine
 from emdiffuse.runtime.errors import EmdiffuseError
 
 SMALL_TILES = Tiling(tile=192, halo=16, blend=16)
@@ -24,7 +19,7 @@ def diffusion_sample(view: View) -> NDArray[np.float32] | None:
     if not asked or not asked.uncertainty or asked.texture or asked.sharpen:
         return None
     from emdiffuse.models.inference import RestorationModel  # loads PyTorch
-    from emdiffuse.restoration.output.assembly import assemble, blend
+    from emdiffuse.restoration.running.in_memory import restore_box
 
     try:
         plan = read_plan(view.volumes["restored"].path.with_name("plan.json"))
@@ -36,6 +31,5 @@ def diffusion_sample(view: View) -> NDArray[np.float32] | None:
     facts = plan.facts.but(sampler=sampler)
     plan = plan.but(facts=facts, tiling=SMALL_TILES)
     box = slice(view.middle[0], view.middle[0] + 1), *(slice(r.start, r.stop) for r in view.box[1:])
-    tiles = list(tiles_in(plan.grid, required_box(plan, box)))
-    parts = dict(zip(tiles, Engine(lambda: model).compute(plan, volume, tiles, lambda _: None), strict=True))
-    return assemble(plan, volume, partial(blend, plan.grid, parts), "restored", box)[0].astype(np.float32)
+    restored, *_ = restore_box(plan, volume, model, box)
+    return restored[0].astype(np.float32)

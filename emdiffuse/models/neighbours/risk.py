@@ -8,7 +8,7 @@ slice would not do: it favours blur, and methods that have seen that slice.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 
 import numpy as np
 
@@ -21,8 +21,8 @@ Method = Callable[[Floats], Floats]
 """Maps a stack (n, y, x) to its first slice, denoised."""
 
 
-def estimate_errors(stack: Floats, wiener: WienerFilter, methods: Mapping[str, Method]) -> dict[str, float]:
-    """Return the mean squared error of each method on the first slice of a stack, given its filter."""
+def error_estimator(stack: Floats, wiener: WienerFilter) -> Callable[[Method], float]:
+    """Return the function that gives the mean squared error of a method on the first slice of a stack."""
     bands = wiener.bands
     signs = np.random.default_rng(0).choice([-1.0, 1.0], (1, *stack[0].shape))
     white = bands.spectra(as_tensor(signs, bands.device))
@@ -30,9 +30,10 @@ def estimate_errors(stack: Floats, wiener: WienerFilter, methods: Mapping[str, M
     variance = np.average(wiener.noise, weights=bands.sizes)
     perturbed = stack.astype(np.float64)
     perturbed[0] += PROBE * noise
-    errors = {}
-    for name, method in methods.items():
+
+    def error(method: Method) -> float:
         denoised = method(stack)
         passed = (method(perturbed) - denoised) / PROBE
-        errors[name] = float(np.mean((denoised - stack[0]) ** 2) - variance + 2 * np.mean(noise * passed))
-    return errors
+        return float(np.mean((denoised - stack[0]) ** 2) - variance + 2 * np.mean(noise * passed))
+
+    return error

@@ -234,7 +234,7 @@ def _check_model(model: ModelRef, volume: Volume) -> None:
     size = volume.voxel_size[2] / description.scale
     if volume.voxel_size[2] != UNKNOWN_PIXEL and (warning := description.pixel_size_warning(size)):
         logger.warning("%s: %s", volume.path, warning)
-    if warning := description.shortfall_warning:
+    if warning := description.deficit_warning:
         logger.warning("%s", warning)
     if description.context:
         require_neighbours(volume)

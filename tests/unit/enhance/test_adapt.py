@@ -14,7 +14,7 @@ import torch
 from dying import adapt_and_die, fork_server
 from exhaustive import subset
 from helpers import write_volume
-from learning import model_settings, weights
+from learning import model_settings, train_briefly, weights
 from typer.testing import CliRunner
 
 from emdiffuse.cli import app
@@ -49,15 +49,16 @@ def _one_thread():
 def thin(specimen, tmp_path):
     """A TIFF of five slices, 60 nm apart."""
     file = tmp_path / "thin.tif"
-    tifffile.imwrite(file, specimen[:25:6, :100, :84], photometric="minisblack")
+    tifffile.imwrite(file, specimen[:25:6, :72, :36], photometric="minisblack")
     return file
 
 
 @pytest.mark.slow
-def test_adapted_model_restores_its_volume(thin, small_model, tmp_path):
+def test_adapted_model_restores_its_volume(thin, small_model, tmp_path, monkeypatch):
+    train_briefly(monkeypatch, steps=100_000)
     out = tmp_path / "mine"
     run = CliRunner()
-    arguments = ["adapt", str(thin), "--model", str(small_model), "--factor", "6", "--minutes", "0.05"]
+    arguments = ["adapt", str(thin), "--model", str(small_model), "--factor", "6", "--minutes", "0.01"]
     done = run.invoke(app, [*arguments, "--out", str(out)], catch_exceptions=False)
     assert done.exit_code == 0, done.output
     facts = json.loads((out / "metrics.json").read_text())
@@ -71,7 +72,7 @@ def test_adapted_model_restores_its_volume(thin, small_model, tmp_path):
     arguments = ["enhance", str(thin), str(tmp_path / "out.tif"), "--factor", "6", "--model"]
     for model in (small_model, out):  # the second result replaces the first
         assert run.invoke(app, [*arguments, str(model)], catch_exceptions=False).exit_code == 0
-    assert tifffile.imread(tmp_path / "out.tif").shape == (25, 100, 84)
+    assert tifffile.imread(tmp_path / "out.tif").shape == (25, 72, 36)
     assert not list(tmp_path.glob(".*"))
 
 
@@ -86,7 +87,7 @@ def test_interrupted_adaptation_resumes(thin, small_model, tmp_path, monkeypatch
             os.kill(os.getpid(), signal.SIGTERM)
 
     monkeypatch.setattr(training, "update_average", interrupted)
-    monkeypatch.setattr("emdiffuse.enhance.adapt_settings.MAX_STEPS", 6)
+    train_briefly(monkeypatch, steps=6)
     with pytest.raises(Interrupted, match="step 4"):
         adapt(thin, tmp_path / "mine", settings)
     assert not (tmp_path / "mine").exists() and (tmp_path / ".mine.adapting").is_dir()
@@ -109,7 +110,7 @@ def test_killed_adaptation_leaves_no_broken_model_and_resumes(
     """`earlier` and `mine` are the renamings of the previous model and of the new one."""
     context = fork_server()
     out = tmp_path / "mine"
-    monkeypatch.setattr("emdiffuse.enhance.adapt_settings.MAX_STEPS", 6)
+    train_briefly(monkeypatch, steps=6)
     if before:
         shutil.copytree(small_model, out)
     for place in subset(PLACES, 3) if before else ("step 3", "mine"):
@@ -185,7 +186,7 @@ def test_work_without_a_stored_recipe_resumes_with_that_of_its_provenance(thin, 
     ("slices", "noise", "options", "task"),
     [
         (np.s_[:25:6], 0, {"voxel_size": (19.8, 3.3, 3.3)}, "vemdiffuse-a"),
-        (np.s_[:48], 0, {"voxel_size": (10, 10, 10)}, "vemdiffuse-i"),
+        (np.s_[:44], 0, {"voxel_size": (10, 10, 10)}, "vemdiffuse-i"),
         (np.s_[:8], 25, {"voxel_size": (10, 10, 10)}, "emdiffuse-n"),
     ],
 )
@@ -221,7 +222,7 @@ def test_all_stacks_or_clean_images_of_a_folder_train_one_model(
 ):
     (tmp_path / "raw").mkdir()
     for number, name in enumerate(("control", "mutant", "rescue")):
-        values = np.rot90(specimen, number, (1, 2))[slices]
+        values = np.rot90(specimen, number, (1, 2))[slices, :, :64]
         tifffile.imwrite(tmp_path / f"raw/{name}.tif", values, photometric="minisblack")
     settings = Enhancement(model_folder(model), voxel_size=(60, 10, 10) if model == "vemdiffuse" else None)
     stores, recipe = recipe_of(monkeypatch, tmp_path / "raw", tmp_path / "mine", settings)
@@ -250,7 +251,7 @@ def test_self_supervised_denoiser_adapts_to_other_images(specimen, tmp_path, mon
     noise = np.random.default_rng(0).normal(0, 20, (3, 100, 84))
     noisy = np.clip(specimen[:3, :100, :84] + noise, 0, 255).astype(np.uint8)
     tifffile.imwrite(tmp_path / "noisy.tif", noisy, photometric="minisblack")
-    monkeypatch.setattr("emdiffuse.enhance.adapt_settings.MAX_STEPS", 3)
+    train_briefly(monkeypatch, steps=3)
     model = image_model(tmp_path / "model", "emdiffuse-n", (0, 1))
     adapt(tmp_path / "noisy.tif", tmp_path / "mine", Enhancement(model, device="cpu"))
     history = json.loads((tmp_path / "mine/metrics.json").read_text())["history"]

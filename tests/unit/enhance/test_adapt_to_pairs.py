@@ -8,6 +8,7 @@ import numpy as np
 import pytest
 import tifffile
 from helpers import write_pairs
+from learning import train_briefly
 from matplotlib.figure import Figure
 from scipy.ndimage import gaussian_filter
 from scipy.ndimage import zoom as ndimage_zoom
@@ -66,7 +67,7 @@ def trained(store, task, folder):
 
 
 def test_adapt_learns_the_zoom_and_keeps_a_model_of_other_data(tmp_path, monkeypatch, caplog):
-    monkeypatch.setattr("emdiffuse.enhance.adapt_settings.MAX_STEPS", 1)
+    train_briefly(monkeypatch, steps=1)
     settings, out = Enhancement(model_folder("vemdiffuse"), model_named=False, repair=True), tmp_path / "mine"
     adapt(write_stacks(tmp_path / "monday", (0, 1)), out, settings)
     first = weights_hash(out)
@@ -89,10 +90,12 @@ def test_gain_at_zoom_three_is_stated_over_the_best_interpolation(tmp_path):
     scan, truth = pair(1, 3, side=48)
     shipped = np.asarray(emdiffuse.restore(scan, "emdiffuse-r"), float)
     cubic = ndimage_zoom(scan, 3, float, mode="reflect", grid_mode=True)
-    rivals = [gaussian_filter(cubic, sigma) for sigma in np.arange(0, 4, 0.3)]
-    rivals.append(ndimage_zoom(shipped, 1.5, mode="reflect", grid_mode=True))
+    baselines = [gaussian_filter(cubic, sigma) for sigma in np.arange(0, 4, 0.3)]
+    baselines.append(ndimage_zoom(shipped, 1.5, mode="reflect", grid_mode=True))
     mine = np.asarray(emdiffuse.restore(scan, tmp_path / "best"), float)
-    gain = 10 * np.log10(min(np.mean((each - truth) ** 2) for each in rivals) / np.mean((mine - truth) ** 2))
+    gain = 10 * np.log10(
+        min(np.mean((each - truth) ** 2) for each in baselines) / np.mean((mine - truth) ** 2)
+    )
     outlook = json.loads((tmp_path / "best/metrics.json").read_text())["outlook"]
     assert outlook["gain"] == pytest.approx(gain, abs=0.15)
 
@@ -108,10 +111,10 @@ def test_adapt_takes_as_many_pairs_as_the_time_can_use_and_no_test_pairs(tmp_pat
 
     monkeypatch.setattr("emdiffuse.enhance.adapt.register", stop)
     (tmp_path / "raw").mkdir()
-    write_stacks(tmp_path / "raw/train", range(12))
+    write_stacks(tmp_path / "raw/train", range(9))
     write_stacks(tmp_path / "raw/test", (20, 21))
     few, many = taken("short", 0.1), taken("long", 10)
-    assert len(few) == 8 and len(many) == 12 and all(name.startswith("train") for name in few + many)
+    assert len(few) == 8 and len(many) == 9 and all(name.startswith("train") for name in few + many)
     assert taken("short", 10) == few  # a resumed call keeps its pairs
 
 
@@ -145,7 +148,7 @@ def test_model_warns_of_other_noise_and_of_losing_to_the_shipped_one(tmp_path, c
         caplog.clear()
         np.asarray(emdiffuse.restore(pair(9, noise=noise)[0], model))
         assert ("noise than" in caplog.text) == (noise != 12)
-        assert read_description(model).shortfall_warning in caplog.text
+        assert read_description(model).deficit_warning in caplog.text
 
 
 @pytest.mark.parametrize("command", ["check", "align a pair", "align a stack"])

@@ -41,7 +41,7 @@ from emdiffuse.evaluation.report.pictures import encode, scale_bar, to_gray
 from emdiffuse.evaluation.report.pipeline import stage_times
 from emdiffuse.evaluation.report.restorations import model_origin
 from emdiffuse.evaluation.report.settings import flatten, parameters
-from emdiffuse.evaluation.report.shipped import gain_of
+from emdiffuse.evaluation.report.shipped import gain_of, gains_on_test_data
 from emdiffuse.evaluation.report.tables import heading, metric_table, report_rows
 from emdiffuse.evaluation.report.verdicts import gains_of, surpassing, verdict
 from emdiffuse.evaluation.report.viewer import SIDE, sheet
@@ -109,6 +109,16 @@ def test_trained_model_without_a_comparison_says_so(made):
     text = made[2]
     assert "Not compared with the shipped model" in text[: text.index("</table>")]
     assert text.index("They are not results on test data") < text.index("All 100 steps were completed")
+
+
+@pytest.mark.parametrize("means", [(0.2, -2.0), (-2.0, 0.2)])
+def test_sample_does_not_hide_the_gain_of_the_mean(means, monkeypatch):
+    config = parse(Config, CONFIG)
+    item = config.restorations[0]
+    config = config.model_copy(update={"restorations": (item, item.but(name="sample"))})
+    gains = (Gain("PSNR", "the shipped model", mean) for mean in means)
+    monkeypatch.setattr("emdiffuse.evaluation.report.shipped._gain", lambda *_: next(gains))
+    assert gains_on_test_data(config, None)[item.model][item.dataset].mean == 0.2
 
 
 def test_trained_model_without_ground_truth_takes_the_best_evidence():

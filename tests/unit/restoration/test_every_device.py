@@ -15,7 +15,7 @@ import tifffile
 import torch
 from exhaustive import marked
 from helpers import write_volume
-from learning import model_settings
+from learning import model_settings, train_briefly
 from restoring import settings, volumes
 
 import emdiffuse
@@ -121,12 +121,12 @@ def test_check_gives_the_verdict_of_the_cpu(specimen, usage, task):
 def test_model_is_adapted_on_each_device(
     specimen, small_model, image_models, tmp_path, usage, task, monkeypatch
 ):
-    monkeypatch.setattr(validation, "PATCHES", 2)
+    train_briefly(monkeypatch)
     monkeypatch.chdir(tmp_path)
-    values = specimen[:25:6] if task == "gaps" else noisy(specimen[:8])
-    tifffile.imwrite("input.tif", values[..., :128, :128], photometric="minisblack")
+    values = specimen[:25:6, :72, :36] if task == "gaps" else noisy(specimen[:8, :64, :64])
+    tifffile.imwrite("input.tif", values, photometric="minisblack")
     model = [small_model, "--factor", 6] if task == "gaps" else [image_models / "emdiffuse-n"]
-    arguments = ["adapt", "input.tif", "--minutes", 0.01, "--out", "mine", "--model", *model]
+    arguments = ["adapt", "input.tif", "--out", "mine", "--model", *model]
     app(list(map(str, arguments)), standalone_mode=False)
     assert json.loads((tmp_path / "mine/metrics.json").read_text())["history"][-1]["step"] > 0
     assert usage.operations["convolution_backward"]

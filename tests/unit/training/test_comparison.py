@@ -24,7 +24,7 @@ from emdiffuse.patches.cut import cut_patches
 from emdiffuse.patches.held_out import read_regions
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.training.comparison import Improvement, Trial, sample_errors, trials_of
-from emdiffuse.training.outlook import score
+from emdiffuse.training.convergence import score
 from emdiffuse.training.result import _Comparison
 from emdiffuse.training.train import train
 from emdiffuse.training.validation import Restored, _scores

@@ -8,7 +8,7 @@ from learning import model_settings
 
 from emdiffuse.config import Training
 from emdiffuse.patches.cut import PatchStore
-from emdiffuse.training import outlook
+from emdiffuse.training import convergence
 from emdiffuse.training.feed import batches
 
 
@@ -32,8 +32,8 @@ def test_loader_reads_with_as_many_threads_as_were_requested(store, monkeypatch,
 
 def test_announced_time_leaves_out_all_up_to_the_first_step(monkeypatch):
     now = 0.0
-    monkeypatch.setattr(outlook.time, "monotonic", lambda: now)
-    timing, sentences = outlook.Timing(Training(patience=None), 1001, 0.0), []
+    monkeypatch.setattr(convergence.time, "monotonic", lambda: now)
+    timing, sentences = convergence.Timing(Training(patience=None), 1001, 0.0), []
     for step in range(1, 50):
         now = 100 + step / 2
         sentences.append(timing.after(step))

@@ -129,7 +129,7 @@ def test_denoiser_trains_on_noisy_images_alone(specimen, tmp_path):
         description.resolve(Sampler(samples=2))
     assert description.resolve(Sampler()).steps == 1
     assert description.samples_drawn(Sampler()) == 0
-    assert description.shortfall is not None and description.shortfall_warning in card
+    assert description.shortfall is not None and description.deficit_warning in card
 
 
 @pytest.mark.slow

@@ -16,7 +16,7 @@ from emdiffuse.models.networks.build import build_network
 from emdiffuse.models.processes import new_process
 from emdiffuse.patches.cut import PatchStore, cut_patches
 from emdiffuse.training.feed import draw_batch
-from emdiffuse.training.recipes import disturbances_of, recipe
+from emdiffuse.training.recipes import disturbances_of, fine_tuning
 from emdiffuse.training.state import network_spec
 
 
@@ -38,7 +38,7 @@ def step_flops(model):
 @pytest.mark.parametrize("task", ["emdiffuse-n", "vemdiffuse-i"])
 @pytest.mark.parametrize("side", [200, 2000])
 def test_step_on_a_gpu_has_half_a_teraflop(task, side):
-    sections = recipe(task, task.removesuffix("-i"), "gpu", side)
+    sections = fine_tuning(task, task.removesuffix("-i"), "gpu", side)
     gaps = {"factor": 6} if TASKS[task].volumetric else {}
     assert step_flops(Model(task=task, datasets=("a",), **gaps, **sections)) >= 0.5e12
 
@@ -47,14 +47,14 @@ def test_step_on_a_gpu_has_half_a_teraflop(task, side):
     ("device", "precision"), [("cpu", "auto"), ("cpu with bfloat16", "bfloat16"), ("gpu", "auto")]
 )
 def test_precision_suits_the_device(device, precision):
-    model = Model(task="emdiffuse-n", datasets=("a",), **recipe("emdiffuse-n", None, device))
+    model = Model(task="emdiffuse-n", datasets=("a",), **fine_tuning("emdiffuse-n", "emdiffuse-n", device))
     assert model.training.precision == precision
 
 
 def test_fine_tuned_denoiser_sees_simulated_noise_in_some_examples(specimen, tmp_path):
     clean = specimen[:16:8, :64, :64]
     store = write_pairs(tmp_path / "a.zarr", [(image + np.float32(40), image) for image in clean])
-    model = Model(task="emdiffuse-n", datasets=("a",), **recipe("emdiffuse-n", "emdiffuse-n", "cpu"))
+    model = Model(task="emdiffuse-n", datasets=("a",), **fine_tuning("emdiffuse-n", "emdiffuse-n", "cpu"))
     cut_patches([store], model, tmp_path / "p.zarr")
     examples = [draw_batch(PatchStore(tmp_path / "p.zarr"), model, step, np.arange(4)) for step in range(20)]
     noise = torch.cat([(batch.condition - target).std((1, 2, 3)) for batch, target in examples])

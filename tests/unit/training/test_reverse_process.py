@@ -22,7 +22,7 @@ from emdiffuse.models.sharing import load_mean
 from emdiffuse.patches.cut import PatchStore, cut_patches
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.training.examples.mixture import draw_examples
-from emdiffuse.training.recipes import recipe
+from emdiffuse.training.recipes import fine_tuning
 from emdiffuse.training.state import network_spec, new_state
 from emdiffuse.training.train import train
 
@@ -135,9 +135,11 @@ def test_tiles_leave_no_seam_and_a_region_equals_the_whole(specimen, options, sl
 
 @pytest.mark.slow
 def test_recipe_trains_one_network_whose_samples_match_its_error(specimen, tmp_path):
-    keys = recipe("emdiffuse-n", None, "cpu")
-    keys["network"]["mean"] = SMALL
-    keys["training"] |= {"steps": 200, "uncertainty_share": 0.2}
+    keys = fine_tuning("emdiffuse-n", "emdiffuse-n", "cpu")
+    keys["network"] |= {"multipliers": [1, 1, 1], "blocks": 1, "mean": SMALL}
+    keys["augmentation"].pop("scan_noise")
+    keys["training"] |= {"init_from": None, "learning_rate": 4e-3, "weight_decay": 0.5}
+    keys["training"] |= {"steps": 200, "validate_every": 200, "uncertainty_share": 0.2}
     model = denoiser(**keys | {"patches": {"size": 32}})
     train(patches_for(model, specimen, tmp_path).path, model, "mine", tmp_path, "cpu")
     best = tmp_path / "best"

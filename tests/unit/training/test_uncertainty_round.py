@@ -7,7 +7,7 @@ import pytest
 import tifffile
 import torch
 from helpers import write_pairs
-from learning import model_settings, weights
+from learning import model_settings, train_briefly, weights
 
 import emdiffuse
 from emdiffuse.config import Model
@@ -84,13 +84,17 @@ def test_denoiser_gets_a_calibrated_map_and_samples_around_its_frozen_mean(speci
 
 
 @pytest.mark.parametrize("thickness", [0, 1])
-def test_noise_of_the_slices_does_not_inflate_the_map_of_an_adapted_model(specimen, tmp_path, thickness):
+def test_noise_of_the_slices_does_not_inflate_the_map_of_an_adapted_model(
+    specimen, tmp_path, monkeypatch, thickness
+):
+    train_briefly(monkeypatch)
+    monkeypatch.setattr("emdiffuse.patches.held_out.MOST_VOLUMES", 2)
     truth = specimen[:60, :, :96].astype(np.float32)
     clean = truth.reshape(10, 6, *truth.shape[1:]).mean(1) if thickness else truth[::6]
     slices = np.random.default_rng(0).normal(clean, 20).astype(np.float32)
     tifffile.imwrite(tmp_path / "slices.tif", slices, photometric="minisblack")
     settings = Enhancement(model_folder("vemdiffuse"), factor=Fraction(6), thickness=thickness)
-    adapt(tmp_path / "slices.tif", tmp_path / "m", settings, minutes=0.02)
+    adapt(tmp_path / "slices.tif", tmp_path / "m", settings)
     restored = emdiffuse.restore(slices, tmp_path / "m", factor=6, thickness=thickness, uncertainty=True)
     error, spread = (np.asarray(restored) - truth[: len(restored)])[3::6], restored.uncertainty[:][3::6]
     assert 0.8 < np.mean(abs(error) <= 1.645 * spread) < 0.98

@@ -7,7 +7,7 @@ import pytest
 from learning import model_settings
 
 from emdiffuse.config import Training
-from emdiffuse.training.outlook import SIGNIFICANCE, Choice, expected, outlook, slope
+from emdiffuse.training.convergence import SIGNIFICANCE, Choice, assess, expected, slope
 from emdiffuse.training.train import train
 
 
@@ -46,8 +46,8 @@ def test_slope_error_matches_repeated_curves():
         ([20, 21, 22], "unclear", "too few validations to tell"),
     ],
 )
-def test_outlook_reports_whether_more_steps_would_help(values, verdict, sentence):
-    result = outlook(curve(values), "all steps were completed")
+def test_assessment_reports_whether_more_steps_would_help(values, verdict, sentence):
+    result = assess(curve(values), "all steps were completed")
     assert result.verdict == verdict and sentence in result.sentence
     if result.rise is not None:
         assert (abs(result.rise) > SIGNIFICANCE * result.error) == (verdict != "unclear")
@@ -55,17 +55,17 @@ def test_outlook_reports_whether_more_steps_would_help(values, verdict, sentence
 
 def test_earliest_best_step_is_kept_and_gain_is_relative_to_the_start():
     history = curve([21, 20.5, 20.5], begun=True)  # the comparison decides, not these patches
-    better = outlook(history, "", Choice(True, 0.3, 0.1, "held-out regions"))
+    better = assess(history, "", Choice(True, 0.3, 0.1, "held-out regions"))
     assert (better.kept_step, better.gain) == (100, 0.3) and "0.30 ± 0.10 dB better" in better.kept
-    same = outlook(history, "", Choice(False, 0.3, 0.4, "held-out regions"))
+    same = assess(history, "", Choice(False, 0.3, 0.4, "held-out regions"))
     assert (same.kept_step, same.gain) == (0, 0) and "unchanged" in same.kept
-    assert outlook(curve([20, 21]), "").gain is None
+    assert assess(curve([20, 21]), "").gain is None
 
 
 @pytest.mark.slow
 def test_stalled_training_stops_and_reports_why(store, tmp_path, monkeypatch, caplog):
     assert Training().patience == 10
-    monkeypatch.setattr("emdiffuse.training.outlook.TIMED_SECONDS", 0.0)
+    monkeypatch.setattr("emdiffuse.training.convergence.TIMED_SECONDS", 0.0)
     monkeypatch.setattr("emdiffuse.runtime.progress.logger.propagate", True)
     caplog.set_level("INFO", "emdiffuse")
     train(store, model_settings(steps=1000, validate_every=1, learning_rate=1.0), "m", tmp_path, "cpu")

@@ -47,7 +47,7 @@ TIMED_SECONDS = 10.0
 
 
 class Choice(NamedTuple):
-    """Whether the `trained` weights are kept, and their gain in dB over a `rival` on some `data`.
+    """Whether the `trained` weights are kept, and their gain in dB over a `baseline` on some `data`.
 
     The `objection` says why they do not, despite a clear gain. `samples` is any clear gain of samples.
     """
@@ -57,7 +57,7 @@ class Choice(NamedTuple):
     error: float
     data: str
     objection: str = ""
-    rival: str = "the starting model"
+    baseline: str = "the starting model"
     samples: float = 0.0
 
     @classmethod
@@ -66,12 +66,12 @@ class Choice(NamedTuple):
         return cls(trained=False, gain=0.0, error=0.0, data="", objection=reason)
 
 
-class Outlook(Record):
+class Convergence(Record):
     """Assessment of a training curve, for ``metrics.json``, the card and the report.
 
     * ended: why the training stopped.
     * kept_step: step of the saved weights; 0 is the starting model.
-    * gain: gain of the saved weights over the starting model or, at another zoom, the best rival, in dB.
+    * gain: gain of the saved weights over the starting model or, at another zoom, the best baseline, in dB.
     * choice: the comparison on which that rests.
     * rise, error: rise of the last third of the curve in dB, and its standard error.
     """
@@ -105,7 +105,7 @@ class Outlook(Record):
         measured = f"{abs(choice.gain):.2f} ± {choice.error:.2f} dB {direction}"
         if choice.trained:
             samples = f"; its samples were {choice.samples:.2f} dB better (CRPS)" if choice.samples else ""
-            return f"kept: step {self.kept_step}, {measured} than {choice.rival} on {choice.data}{samples}"
+            return f"kept: step {self.kept_step}, {measured} than {choice.baseline} on {choice.data}{samples}"
         reason = f"but {choice.objection}" if choice.objection else "which is no clear gain"
         return f"kept: the starting model, unchanged; the best step was {measured} on {choice.data}, {reason}"
 
@@ -118,7 +118,7 @@ class Outlook(Record):
         return ADVICE[self.verdict].format(f"{rise} ± {self.error:.2f} dB")
 
 
-def outlook(history: History, ended: str, choice: Choice | None = None) -> Outlook:
+def assess(history: History, ended: str, choice: Choice | None = None) -> Convergence:
     """Assess a training curve; `choice` is the outcome of the comparison with a starting model."""
     best = max((entry for entry in history if entry["step"]), key=score)
     trend = slope(history)
@@ -126,7 +126,7 @@ def outlook(history: History, ended: str, choice: Choice | None = None) -> Outlo
     if choice:
         fields |= {"gain": choice.gain} if choice.trained else {"gain": 0.0, "kept_step": 0}
     if trend is None:
-        return Outlook(**fields)
+        return Convergence(**fields)
     rise, error = trend
     verdict: Verdict = "unclear"
     if rise < -SIGNIFICANCE * error:
@@ -136,7 +136,7 @@ def outlook(history: History, ended: str, choice: Choice | None = None) -> Outlo
     elif rise > SIGNIFICANCE * error:
         # against noisy pixels, whose noise remains, even a small rise can be a large gain
         verdict = "little" if "validation_psnr" in best and rise < WORTHWHILE else "more"
-    return Outlook(**fields, rise=rise, error=error, verdict=verdict)
+    return Convergence(**fields, rise=rise, error=error, verdict=verdict)
 
 
 def score(entry: dict[str, float]) -> float:

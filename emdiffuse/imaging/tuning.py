@@ -1,0 +1,29 @@
+"""Tune the Gaussian filter that a restoration has to beat."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import cache
+
+SIGMAS = (0.0, 0.4, 0.5, 0.6, 0.7, 0.8, 0.9, 1.0, 1.15, 1.3,
+          1.5, 1.75, 2.0, 2.4, 2.8, 3.4, 4.0, 5.0, 6.5, 8.0)  # fmt: skip
+"""The standard deviations that are tried, in pixels or slices."""
+
+
+def best_sigmas(error: Callable[..., float], count: int = 1) -> tuple[float, ...]:
+    """Return the `count` sigmas that minimize ``error(*sigmas)``.
+
+    The search starts without smoothing, and moves one sigma at a time by up to two entries of `SIGMAS`.
+    """
+    cached = cache(error)
+    best = (0.0,) * count
+    while True:
+        candidates = [best]
+        for axis, sigma in enumerate(best):
+            index = SIGMAS.index(sigma)
+            for other in SIGMAS[max(index - 2, 0) : index + 3]:
+                candidates.append((*best[:axis], other, *best[axis + 1 :]))
+        winner = min(candidates, key=lambda sigmas: cached(*sigmas))
+        if winner == best:
+            return best
+        best = winner

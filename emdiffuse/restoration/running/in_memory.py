@@ -1,0 +1,24 @@
+"""Restore a small box at once, with a loaded model and without storing anything."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Any
+
+from numpy.typing import NDArray
+
+from emdiffuse.core.boxes import Box
+from emdiffuse.models.inference import RestorationModel
+from emdiffuse.restoration.output.assembly import assemble, blend
+from emdiffuse.restoration.planning.plan import Plan
+from emdiffuse.restoration.running.engine import Engine
+from emdiffuse.restoration.running.skipping import needed_tiles
+from emdiffuse.stores.volume import Volume
+
+
+def restore_box(plan: Plan, volume: Volume, model: RestorationModel, box: Box) -> list[NDArray[Any]]:
+    """Return a box (z, y, x) of the result of a plan, followed by any uncertainty; `volume` is its input."""
+    tiles = needed_tiles(plan, volume, box)
+    parts = Engine(lambda: model).compute(plan, volume, tiles, lambda count: None)
+    sums = partial(blend, plan.grid, dict(zip(tiles, parts, strict=True)))
+    return [assemble(plan, volume, sums, name, box) for name in plan.quantities]
