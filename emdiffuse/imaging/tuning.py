@@ -10,8 +10,10 @@ SIGMAS = (0.0, 0.4, 0.5, 0.6, 0.7, 0.8, 0.9, 1.0, 1.15, 1.3,
 """The standard deviations that are tried, in pixels or slices."""
 
 
-def best_sigmas(error: Callable[..., float], count: int = 1) -> tuple[float, ...]:
-    """Return the `count` sigmas that minimize ``error(*sigmas)``.
+def best_sigmas(
+    error: Callable[..., float], count: int = 1, largest: float = SIGMAS[-1]
+) -> tuple[float, ...]:
+    """Return the `count` sigmas, up to the `largest`, that minimize ``error(*sigmas)``.
 
     The search starts without smoothing, and moves one sigma at a time by up to two entries of `SIGMAS`.
     """
@@ -22,7 +24,8 @@ def best_sigmas(error: Callable[..., float], count: int = 1) -> tuple[float, ...
         for axis, sigma in enumerate(best):
             index = SIGMAS.index(sigma)
             for other in SIGMAS[max(index - 2, 0) : index + 3]:
-                candidates.append((*best[:axis], other, *best[axis + 1 :]))
+                if other <= largest:
+                    candidates.append((*best[:axis], other, *best[axis + 1 :]))
         winner = min(candidates, key=lambda sigmas: cached(*sigmas))
         if winner == best:
             return best

@@ -1,5 +1,7 @@
 """The settings of a small gap training, and its results."""
 
+import numpy as np
+
 from emdiffuse.config import Model
 from emdiffuse.models.inference import RestorationModel
 
@@ -17,8 +19,10 @@ def model_settings(**training):
     )
 
 
-def train_briefly(monkeypatch, steps=2):
-    """Let `adapt` take every stage, but with few steps, patches and held-out regions."""
+def train_briefly(monkeypatch, steps=2, samples=False):
+    """Let `adapt` take every stage with few steps, patches and regions; `samples` are compared on request."""
+    if not samples:
+        monkeypatch.setattr("emdiffuse.training.result.sample_errors", lambda model, trials: np.ones(2))
     for name, value in {
         "enhance.adapt_settings.MAX_STEPS": steps,
         "enhance.adapt_settings.BUDGETS": (0.005, 0.005),

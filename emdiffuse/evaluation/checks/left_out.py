@@ -39,6 +39,8 @@ MARGIN = 16
 """Pixels at the sides of a window that are not compared, because the network sees nothing beyond them."""
 FEWEST = 3
 """Minimum number of blocks along each side of a quarter of a window."""
+WIDEST = 2.8
+"""Largest sigma of the smoothing, in pixels; more would lower the error only by erasing the tissue."""
 DEPTH, ROWS = 96, 64
 """Height of a side view, and rows that the methods see around it, in voxels."""
 Image = NDArray[np.float32]
@@ -103,7 +105,7 @@ def compare_with_interpolation(volume: Volume, restore: Restore, window: Window)
     def error(kind: str, sigma: float) -> float:
         return float(np.mean((_smoothed(images[kind], sigma)[inner] - measured) ** 2))
 
-    tuned = [(kind, best_sigmas(partial(error, kind))[0]) for kind in baselines]
+    tuned = [(kind, best_sigmas(partial(error, kind), largest=WIDEST)[0]) for kind in baselines]
     kind, sigma = min(tuned, key=lambda smoothing: error(*smoothing))
     images["smoothed"] = _smoothed(images[kind], sigma)
 

@@ -55,7 +55,7 @@ def thin(specimen, tmp_path):
 
 @pytest.mark.slow
 def test_adapted_model_restores_its_volume(thin, small_model, tmp_path, monkeypatch):
-    train_briefly(monkeypatch, steps=100_000)
+    train_briefly(monkeypatch, steps=100_000, samples=True)
     out = tmp_path / "mine"
     run = CliRunner()
     arguments = ["adapt", str(thin), "--model", str(small_model), "--factor", "6", "--minutes", "0.01"]

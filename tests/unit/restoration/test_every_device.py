@@ -121,7 +121,7 @@ def test_check_gives_the_verdict_of_the_cpu(specimen, usage, task):
 def test_model_is_adapted_on_each_device(
     specimen, small_model, image_models, tmp_path, usage, task, monkeypatch
 ):
-    train_briefly(monkeypatch)
+    train_briefly(monkeypatch, samples=True)
     monkeypatch.chdir(tmp_path)
     values = specimen[:25:6, :72, :36] if task == "gaps" else noisy(specimen[:8, :64, :64])
     tifffile.imwrite("input.tif", values, photometric="minisblack")

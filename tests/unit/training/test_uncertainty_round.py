@@ -89,7 +89,7 @@ def test_noise_of_the_slices_does_not_inflate_the_map_of_an_adapted_model(
 ):
     train_briefly(monkeypatch)
     monkeypatch.setattr("emdiffuse.patches.held_out.MOST_VOLUMES", 2)
-    truth = specimen[:60, :, :96].astype(np.float32)
+    truth = specimen[:60, :128, :64].astype(np.float32)
     clean = truth.reshape(10, 6, *truth.shape[1:]).mean(1) if thickness else truth[::6]
     slices = np.random.default_rng(0).normal(clean, 20).astype(np.float32)
     tifffile.imwrite(tmp_path / "slices.tif", slices, photometric="minisblack")
