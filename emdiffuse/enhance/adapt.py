@@ -123,10 +123,10 @@ def adapt(
 
     inputs = [] if pairs else [_opened(data, settings, proposal) for data in proposal.sources]
     _require_free(out, [Path(source), *(path for data in inputs for path in data.inputs)], overwrite)
-    if pairs and recorded is None:
-        state["pairs"] = usable_pairs(minutes, prod(datasets[0].shape[1:]), settings)
-    elif pairs:
+    if recorded is not None:
         state["pairs"] = recorded.get("pairs")  # earlier versions took all
+    elif pairs:
+        state["pairs"] = usable_pairs(minutes, prod(datasets[0].shape[1:]), settings)
     with _adapting(out, state, overwrite) as work:
         job = TrainingJob(
             work / "patches.zarr", model, plain_name(out.name, "adapted"), work / "model", settings.device

@@ -321,7 +321,7 @@ def _from_clean(task: str, images: tuple[RawData, ...], wish: Wish) -> Proposal:
     finest = min(pixels.values(), default=1)
     coarse = tuple(data for data in images if pixels.get(data.name, finest) > SAME_PIXEL * finest)
     training = tuple(_as_images(data) for data in images if data not in coarse)
-    tests = []
+    tests: list[RawData] = []
     if wish.for_project:
         training, *tests = holding_out.divide_images(training)
     training = _trainable(training)
