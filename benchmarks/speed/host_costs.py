@@ -1,6 +1,7 @@
 """What each job of a project costs the host, and how busy that would keep a GPU.
 
     python -m benchmarks host_costs [--cases sbf-sem images] [--beside OTHER_CHECKOUT]
+    python -m benchmarks host_costs --scaling
 
 The input is noisy, misaligned and flickering tissue, and the configuration names only the instrument and the
 voxel size. The jobs are those that Snakemake plans for it. `restore` runs on a simulated A100 whose networks
@@ -8,6 +9,9 @@ answer at once; the time of the simulation is replaced by 10 microseconds for ea
 
 Times are CPU nanoseconds per input voxel, and multiples of a plain copy of the input. What a job needs for
 tiny slices is subtracted, and so are the imports. The card's time is a roofline model, not a measurement.
+
+`--scaling` needs a quiet machine. It measures the wall time of `restore` on one core and on two, from 30 to
+70 % of a narrow stack. That time includes the simulation, which runs in the processes of the job.
 """
 
 from collections.abc import Sequence
@@ -19,9 +23,10 @@ import tifffile
 import yaml
 
 from benchmarks.support.data import Images, temporary_folder, tissue, to_uint8
-from benchmarks.support.instant_jobs import Seconds, time_projects
+from benchmarks.support.instant_jobs import Seconds, planned_jobs, restoring_speed, run_job, time_projects
 from benchmarks.support.tables import Table
 from benchmarks.support.timing import in_new_process
+from emdiffuse.restoration.planning.footprint import WORKERS_PER_GPU
 
 CHECKOUT = Path(__file__).parents[2]
 SIGMA, TINY = 14, 128
@@ -85,10 +90,23 @@ def measure(checkout: Path, case: Case, values: Images) -> Seconds:
     return rates | {"all other jobs": sum(rate for name, rate in rates.items() if name not in parts)}
 
 
-def busy(rates: Seconds, cores: int, workers: int = 1) -> float:
+def busy(rates: Seconds, cores: int, workers: int) -> float:
     """Return the modelled fraction of the time in which the card works; a feeding thread waits for it."""
     card = rates["card"]
     return card / max(card, rates["restore"] / cores, (rates["feeding thread"] + card) / workers)
+
+
+def compare_cores(case: Case) -> None:
+    """Print how much faster a second core makes `restore`."""
+    values = acquisition(case, 6 * 64 // case.factor, 384)  # six shards
+    with temporary_folder() as folder:
+        project = write_project(folder / "project", case, values)
+        for job in planned_jobs(CHECKOUT, project):
+            if job[0] == "restore":
+                break
+            run_job(job, project)
+        one, two = (restoring_speed(Path(job[1]), project, cores) * values.size / 1e6 for cores in (1, 2))
+    Table("one core (input megavoxels per second)", "two cores", "times as fast").row(one, two, two / one)
 
 
 def main(
@@ -97,7 +115,11 @@ def main(
     beside: Annotated[Path | None, "another checkout of emdiffuse"] = None,
     slices: int = 10,
     side: int = 2048,
+    scaling: Annotated[bool, "compare one core with two, for the first case"] = False,
 ) -> None:
+    if scaling:
+        compare_cores(CASES[cases[0]])
+        return
     checkouts = {"this": CHECKOUT} | ({"other": beside} if beside else {})
     for name in cases:
         values = acquisition(CASES[name], slices, side)
@@ -106,4 +128,6 @@ def main(
         for job in results[0]:
             table.row(job, *(f"{r.get(job, 0):.1f}; {r.get(job, 0) / r['plain copy']:.1f}" for r in results))
         for cores in CORES:
-            table.row(f"card busy with {cores} cores", *(f"{busy(rates, cores):.0%}" for rates in results))
+            workers = [min(cores, WORKERS_PER_GPU), 1]  # version 0.3.0 has one for each card
+            shares = (busy(rates, cores, count) for rates, count in zip(results, workers, strict=False))
+            table.row(f"card busy with {cores} cores", *(f"{share:.0%}" for share in shares))

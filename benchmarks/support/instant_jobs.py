@@ -5,21 +5,28 @@ emdiffuse is imported only after `use_checkout`, so that any version can be meas
 
 from __future__ import annotations
 
+import io
+import multiprocessing
 import os
 import re
 import shlex
+import shutil
 import subprocess
 import sys
 import threading
 import time
 from collections.abc import Callable, Iterator
-from contextlib import chdir, contextmanager, redirect_stderr
+from contextlib import ExitStack, chdir, contextmanager, redirect_stderr
 from importlib import import_module
+from math import prod
 from pathlib import Path
 from tempfile import mkdtemp
-from typing import Any, NamedTuple
+from typing import Any
 from unittest.mock import patch
 
+import numpy as np
+import psutil
+import tifffile
 import torch
 from torch import Tensor
 from torch.utils._pytree import tree_leaves, tree_map_only
@@ -32,19 +39,11 @@ from benchmarks.support.timing import cpu_seconds, timed
 
 SNAKEFILE = Path("workflow", "Snakefile")
 Seconds = dict[str, float]
+Job = list[str]
+"""A command of the workflow, without the program and its global options."""
+UNTIL_EXIT = ExitStack()
 ANSWERS: dict[object, tuple[Any, Usage]] = {}
 """The result and the cost of each network for each shape of its input."""
-
-
-class Job(NamedTuple):
-    """A command of the workflow, without the program and its global options."""
-
-    arguments: list[str]
-
-    @property
-    def name(self) -> str:
-        """The name of the command."""
-        return self.arguments[0]
 
 
 def use_checkout(checkout: Path) -> None:
@@ -56,13 +55,20 @@ def use_checkout(checkout: Path) -> None:
 
 def planned_jobs(checkout: Path, project: Path) -> list[Job]:
     """Return the jobs that Snakemake would run for a project, in their order, without the report."""
-    options = ["--configfile", "config.yaml", "--cores", "1", "--dry-run", "--printshellcmds"]
+    options = [
+        "--configfile",
+        "config.yaml",
+        "--cores",
+        "1",
+        "--dry-run",
+        "--printshellcmds --set-scatter restore=1 stitch=1",
+    ]
     command = [sys.executable, "-m", "snakemake", "--snakefile", str(checkout / SNAKEFILE), *options]
     run = subprocess.run(command, cwd=project, capture_output=True, text=True, check=False)
     lines = re.findall(r"emdiffuse --log \S+ --threads \d+ (.*)", run.stdout + run.stderr)
     if not lines:
         raise RuntimeError(run.stdout + run.stderr)
-    return [Job(shlex.split(line)) for line in lines if not line.startswith("report")]
+    return [shlex.split(line) for line in lines if not line.startswith("report")]
 
 
 @contextmanager
@@ -96,14 +102,14 @@ def instant_card() -> Iterator[Usage]:
 
 def run_job(job: Job, project: Path) -> None:
     """Run a job in the folder of its project."""
-    with chdir(project):
-        import_module("emdiffuse.cli").app(job.arguments, standalone_mode=False)
+    with chdir(project), redirect_stderr(io.StringIO()):
+        import_module("emdiffuse.cli").app(job, standalone_mode=False)
 
 
 def time_job(job: Job, project: Path) -> Seconds:
     """Return the CPU time of a job; for `restore`, also that of the feeding thread, and the card's time."""
-    if job.name != "restore":
-        return {job.name: cpu_seconds(lambda: run_job(job, project))}
+    if job[0] != "restore":
+        return {job[0]: cpu_seconds(lambda: run_job(job, project))}
 
     with instant_card() as usage, timed() as elapsed:
         start = time.thread_time()
@@ -119,16 +125,18 @@ def time_job(job: Job, project: Path) -> Seconds:
 
 
 def time_copy(project: Path) -> float:
-    """Return the CPU time of copying a project's converted input, shard by shard."""
+    """Return the CPU time of copying as many voxels as a project's input has, in shards that are full."""
     arrays = import_module("emdiffuse.stores.array")
-    source = arrays.Array(next(project.glob("results/acquired/*.ome.zarr")) / "0")
+    values = tifffile.imread(project / "raw.tif")
+    source = arrays.create_image_array(project / "shard" / "0", arrays.SHARD, values.dtype)
+    source[source.box((0, 0, 0))] = np.resize(values, arrays.SHARD)
 
     def copy() -> None:
         target = arrays.create_image_array(Path(mkdtemp(dir=project), "0"), source.shape, source.dtype)
         for box in target.boxes():
             target[box] = source[box]
 
-    return cpu_seconds(copy, repeats=3)
+    return cpu_seconds(copy, repeats=3) * values.size / prod(arrays.SHARD)
 
 
 def time_projects(checkout: Path, projects: list[Path]) -> list[Seconds]:
@@ -136,11 +144,36 @@ def time_projects(checkout: Path, projects: list[Path]) -> list[Seconds]:
     use_checkout(checkout)
     jobs = planned_jobs(checkout, projects[-1])
     results = []
-    with Path(os.devnull).open("w", encoding="utf-8") as messages, redirect_stderr(messages):
-        for project in projects:
-            seconds: Seconds = {}
-            for job in jobs:
-                for name, value in time_job(job, project).items():
-                    seconds[name] = seconds.get(name, 0) + value
-            results.append(seconds | {"plain copy": time_copy(project)})
+    for project in projects:
+        seconds: Seconds = {}
+        for job in jobs:
+            for name, value in time_job(job, project).items():
+                seconds[name] = seconds.get(name, 0) + value
+        results.append(seconds | {"plain copy": time_copy(project)})
     return results
+
+
+def load_model(folder: Path, *options: object) -> Any:
+    """Load a model onto the instant card, which a helper process first has to install."""
+    if multiprocessing.parent_process():
+        UNTIL_EXIT.enter_context(instant_card())
+    return import_module("emdiffuse.models.inference").RestorationModel.load(folder, "cuda")
+
+
+def restoring_speed(plan: Path, project: Path, cores: int) -> float:
+    """Return the share of a plan that its job restores per second on some cores, after its start."""
+    usable = sorted(os.sched_getaffinity(os.getppid()))[:cores]
+    for thread in psutil.Process().threads():
+        os.sched_setaffinity(thread.id, usable)
+    shutil.rmtree(project / plan.parent / "restored.ome.zarr/restored/0/c", ignore_errors=True)
+    reports: list[tuple[float, float]] = []
+    with (
+        instant_card(),
+        patch("emdiffuse.restoration.running.worker._load_model", load_model),
+        import_module("emdiffuse.runtime.progress").followed(
+            lambda label, share, left: reports.append((share, time.monotonic()))
+        ),
+    ):
+        run_job(["--threads", str(cores), "restore", str(plan)], project)
+    start, end = np.interp((0.3, 0.7), *np.transpose(reports))
+    return float(0.4 / (end - start))

@@ -348,11 +348,15 @@ def restore(
 ) -> None:
     """Restore and write a worker's share of the volume; finished parts are skipped.
 
-    Batch size and compilation change the volume only by rounding.
+    Batch size and compilation change the volume only by rounding. On an NVIDIA GPU, one process for each
+    thread shares the card, up to four and as far as the memory allows.
     """
     from emdiffuse.models.gpus import claimed_devices
+    from emdiffuse.restoration.planning.footprint import WORKERS_PER_GPU
     from emdiffuse.restoration.planning.plan import read_plan
     from emdiffuse.restoration.running.worker import restore as run
+    from emdiffuse.runtime.machine import cores
+    from emdiffuse.runtime.threads import thread_count
 
     keep_freed_memory()
     (number, workers) = parse_share(worker)
@@ -367,6 +371,7 @@ def restore(
             compilation=compilation,
             precision=precision,
             done=done,
+            processes=min(thread_count(WORKERS_PER_GPU), cores()),
         )
 
 

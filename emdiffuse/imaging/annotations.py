@@ -71,9 +71,7 @@ def find_annotations(plane: NDArray[Any]) -> Mask | None:
     Beside zeros, 16-bit tissue with a narrow range looks flat itself. Flatness is therefore
     judged by the range of the pixels that are not fill.
     """
-    if plane.size > MAX_PIXELS or min(plane.shape) < 2 * RUN:
-        return None
-    if plane.dtype.kind == "f" and not np.isfinite(plane).all():
+    if not _is_searched(plane):
         return None
     annotated = np.zeros(plane.shape, np.bool_)
     flat = fill(plane)
@@ -93,6 +91,32 @@ def find_annotations(plane: NDArray[Any]) -> Mask | None:
     for box, mask in find_lettering(plane, annotated):
         annotated[box] |= mask
     return annotated if 0 < coverage(annotated) <= MAX_COVERAGE else None
+
+
+def inside_frame(plane: NDArray[Any]) -> Box:
+    """Return the part (y, x) of a slice within the blank lines along its edges, and read little else.
+
+    Only lines that end at a straight edge count. `find_annotations` finds them too, but much more slowly.
+    """
+    whole = tuple(map(slice, (0, 0), plane.shape))
+    if not _is_searched(plane):
+        return whole
+    tolerance = JPEG_TOLERANCE * np.ptp(plane[::RUN, ::RUN].astype(np.float64))
+
+    def blank(lines: NDArray[Any]) -> int:
+        value = lines[0, 0]
+        count = next((n for n, line in enumerate(lines) if (line != value).any()), 0)
+        is_straight = np.mean(np.abs(lines[count] - np.float64(value)) <= tolerance) <= MAX_FLAT_OUTSIDE
+        return count if is_straight and count >= MIN_SIDE else 0
+
+    inside = tuple(slice(blank(lines), len(lines) - blank(lines[::-1])) for lines in (plane, plane.T))
+    return inside if plane[inside].size >= (1 - MAX_COVERAGE) * plane.size else whole
+
+
+def _is_searched(plane: NDArray[Any]) -> bool:
+    if plane.size > MAX_PIXELS or min(plane.shape) < 2 * RUN:
+        return False
+    return plane.dtype.kind != "f" or bool(np.isfinite(plane).all())
 
 
 def _nearly_flat(plane: NDArray[Any], span: float) -> Mask:

@@ -2,20 +2,21 @@
 
 This covers what `annotations` detects and everything outside `Volume.valid`, such as a data bar of
 stated height. Models for single images are also shown noise on a clipped `ground`. A slice is searched
-when it is first read.
+when it is first read. A frame around it is mirrored as strips, whose cost follows their area.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from copy import copy
 from functools import lru_cache, partial
+from math import prod
 from typing import Any, NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.core.boxes import Box, intersect, overlaps, relative_to
+from emdiffuse.core.boxes import Box, intersect, overlaps, relative_to, shape_of
 from emdiffuse.imaging.voxels import Voxels
 from emdiffuse.runtime.mentions import announce
 from emdiffuse.runtime.threads import Memo
@@ -67,37 +68,39 @@ class Annotations:
         return patches
 
     def _find(self, z: int) -> list[Patch]:
-        from emdiffuse.imaging.annotations import MAX_PIXELS, find_annotations  # loads OpenCV
+        from emdiffuse.imaging.annotations import MAX_PIXELS, find_annotations, inside_frame  # loads OpenCV
         from emdiffuse.imaging.ground import with_noisy_ground
+        from emdiffuse.imaging.morphology import components
 
-        _, height, width = self.array.shape
-        if height * width > MAX_PIXELS:
-            rows, columns = self.valid
-            uncropped = (rows.start, rows.stop, columns.start, columns.stop) == (0, height, 0, width)
-            return [] if uncropped else self._bar(z)
-        plane = self.array[slice(z, z + 1), slice(0, height), slice(0, width)][0]
-        mask = find_annotations(plane[self.valid])
-        if mask is not None:
+        def read(box: Box) -> NDArray[Any]:
+            return self.array[slice(z, z + 1), *box][0]
+
+        whole = tuple(slice(0, length) for length in self.array.shape[1:])
+        if prod(shape_of(whole)) > MAX_PIXELS:
+            return list(_frame(read, self.valid, whole))
+        plane = read(whole)
+        inside = _placed(inside_frame(plane[self.valid]), self.valid)
+        mask = find_annotations(plane[inside])
+        if mask is not None or inside != self.valid:
             _announce_once(self.name)
-        annotated = np.ones(plane.shape, np.bool_)
-        annotated[self.valid] = False if mask is None else mask
-        if annotated.all():
-            return []
-        patches: list[Patch] = []
-        if self.ground and (noisy := with_noisy_ground(plane, annotated, seed=z)):
-            plane, ground = noisy
-            patches += _patches(plane, ground, mirror=False)
-        return [*patches, *_patches(plane, annotated, mirror=True)] if annotated.any() else patches
+        hidden = np.ones(plane.shape, np.bool_)
+        hidden[inside] = False if mask is None else mask
+        noisy = with_noisy_ground(plane, hidden, seed=z) if self.ground else None
+        if mask is None and noisy is None:
+            return list(_frame(plane.__getitem__, inside, whole))
 
-    def _bar(self, z: int) -> list[Patch]:
-        """Return the rows below an image that is too large to be searched."""
-        _, height, width = self.array.shape
-        bar_top = self.valid[0].stop
-        rows = height - self.valid[0].stop
-        first = max(bar_top - rows, 0)
-        tissue = self.array[slice(z, z + 1), slice(first, bar_top), slice(0, width)][0][::-1]
-        below = np.pad(tissue, ((0, rows - len(tissue)), (0, 0)), mode="edge")
-        return [Patch((slice(bar_top, height), slice(0, width)), np.ones(below.shape, np.bool_), below)]
+        # Lines that are annotated from end to end join the frame, so that no box spans the slice.
+        lines = (np.flatnonzero(~hidden.all(axis)).tolist() for axis in (1, 0))
+        inside = tuple(slice(shown[0], shown[-1] + 1) for shown in lines)
+        filled, ground = noisy or (plane.copy(), np.zeros_like(hidden))
+        replaced = hidden[inside] | ground[inside]
+        for box, _ in components(hidden[inside].copy(), 1):
+            _mirror(filled[inside], hidden[inside], box)
+        parts = [
+            Patch(_placed(box, inside), part, filled[inside][box].copy())
+            for box, part in components(replaced, 1)
+        ]
+        return [*parts, *_frame(filled.__getitem__, inside, whole)]
 
     def hide(self, values: NDArray[Any], box: Box) -> NDArray[Any]:
         """Return a box (z, y, x) of the image with tissue in place of annotations."""
@@ -132,17 +135,26 @@ def _announce_once(name: str) -> None:
     announce(message, name)
 
 
-def _patches(plane: NDArray[Any], annotated: Mask, mirror: bool) -> Iterator[Patch]:
-    """Yield the annotated parts of a slice with what is shown: mirrored tissue, or else their own pixels."""
-    from scipy.ndimage import find_objects, label
+def _placed(box: Box, outer: Box) -> Box:
+    """Return the position in the slice of a box that is counted from the corner of another."""
+    return tuple(slice(b.start + a.start, b.start + a.stop) for a, b in zip(box, outer, strict=True))
 
-    labels, _ = label(annotated, np.ones((3, 3)))
-    boxes = find_objects(labels)
-    filled, hidden = plane.copy(), annotated.copy()
-    for box in boxes if mirror else ():
-        _mirror(filled, hidden, box)
-    for number, box in enumerate(boxes, 1):
-        yield Patch(box, labels[box] == number, filled[box].copy())
+
+def _frame(read: Callable[[Box], NDArray[Any]], inside: Box, whole: Box) -> Iterator[Patch]:
+    """Yield the strips of a slice that surround a box, with the mirror image of its pixels."""
+    (rows, columns), (height, width) = inside, shape_of(whole)
+    sources = [
+        np.pad(np.r_[side], (side.start, length - side.stop), "symmetric")
+        for side, length in ((rows, height), (columns, width))
+    ]
+    above_and_below = [(side, whole[1]) for side in (slice(0, rows.start), slice(rows.stop, height))]
+    beside = [(rows, side) for side in (slice(0, columns.start), slice(columns.stop, width))]
+    for strip in above_and_below + beside:
+        if all(shape_of(strip)):
+            y, x = sources[0][strip[0]], sources[1][strip[1]]
+            pixels = read(tuple(slice(int(lines.min()), int(lines.max()) + 1) for lines in (y, x)))
+            tissue = pixels[y - y.min()][:, x - x.min()]
+            yield Patch(strip, np.broadcast_to(True, tissue.shape), tissue)
 
 
 def _mirror(filled: NDArray[Any], hidden: Mask, box: Box) -> None:

@@ -38,7 +38,7 @@ default-resources:
 
 set-threads:
   train: 2  # EDIT: cores per GPU
-  restore: 2  # EDIT: as above; 8 keep a fast GPU busy
+  restore: 2  # EDIT: as above; set 8 if your nodes have them, or a fast GPU waits for data
 
 set-resources:
   train:

@@ -5,15 +5,11 @@ tissue. The flicker of a whole slice is therefore removed by its intensity range
 scaled by its matched range, and the result is mapped back by its steady one (`intensities.matched_ranges`).
 Without matched ranges (`Plan.matched_ranges`), a slice is scaled by the median of the ranges around it.
 
-The cells of a wide slice then lose their own flicker (`local_flicker`).
-What remains is the shading within a slice, which is brought to the median of the slices around it.
-A median along z keeps a steady drift and a lasting step. A median across cells keeps structures that only
-one slice shows, if they are narrower than about 100 pixels. Shading is in network units.
+The cells of a wide slice then lose their own flicker (`local_flicker`). What remains is `shading`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any
 
@@ -23,18 +19,13 @@ from numpy.typing import NDArray
 
 from emdiffuse.config import MINIMUM_FACTOR
 from emdiffuse.core.boxes import Box
-from emdiffuse.restoration.corrections.cells import CELL, RADIUS, cell_moments, cells_around, smooth_cells
-from emdiffuse.restoration.corrections.local_flicker import LocalFlicker, local_flicker
+from emdiffuse.restoration.corrections.local_flicker import local_flicker
 from emdiffuse.restoration.planning.plan import Plan
-from emdiffuse.stores.intensity import Intensity, firm_threshold, to_unit
+from emdiffuse.stores.intensity import Intensity, to_unit
 from emdiffuse.stores.volume import Volume
 
 REACH = 2
 """Slices, and cells, on each side that a median is taken over."""
-SURROUNDINGS = (RADIUS + REACH + 2) * CELL
-"""Pixels around a tile from which its shading is measured."""
-TOLERANCE = 0.03
-"""Difference in local brightness that is attributed to the tissue."""
 
 
 def reference_slices(z: int, count: int) -> list[int]:
@@ -108,31 +99,3 @@ def _steady(plan: Plan, intensity: Intensity, slices: slice = slice(None)) -> ND
     matched = intensity.ranges[:, slices]
     steady = np.array([side[slices] for side in intensity.steady])
     return np.asarray(matched + removed_share(plan) * (steady - matched))
-
-
-def cell_means(
-    volume: Volume, z: int, origin: tuple[int, int], shape: tuple[int, int], local: LocalFlicker | None
-) -> NDArray[np.float64]:
-    """Return the mean of a slice in the cells that `flicker` needs for a tile; outer cells are repeated."""
-    wanted = cells_around(origin, shape, RADIUS + REACH)
-    rows, columns = (
-        np.clip(cells, side.start // CELL, (side.stop - 1) // CELL)
-        for cells, side in zip(wanted, volume.valid, strict=True)
-    )
-    count, total, _ = cell_moments(
-        volume, z, range(rows[0], rows[-1] + 1), range(columns[0], columns[-1] + 1), local
-    )
-    return (total / np.maximum(count, 1))[np.ix_(rows - rows[0], columns - columns[0])]
-
-
-def flicker(volume: Volume, means: Sequence[NDArray[np.float64]]) -> NDArray[np.float64]:
-    """Return by how much the middle one of some slices is too bright, from their `cell_means`.
-
-    The result has the cells of the tile, and one more on each side.
-    """
-    excess = means[REACH] - np.median(means, 0)
-    widespread = np.median(sliding_window_view(excess, (2 * REACH + 1,) * 2), (2, 3))
-    weight, total = smooth_cells(np.stack([np.ones_like(widespread), widespread]))
-    # a field with fewer cells than the median takes gives less evidence
-    filled = [min((side.stop - side.start) / (CELL * (2 * REACH + 1)), 1) for side in volume.valid]
-    return firm_threshold(total / weight, TOLERANCE / np.sqrt(np.prod(filled)))

@@ -8,7 +8,9 @@ returns to the result as far as slices must stay as they were measured.
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any, NamedTuple
+from weakref import WeakKeyDictionary
 
 import numpy as np
 from numpy.typing import NDArray
@@ -17,18 +19,24 @@ from emdiffuse.acquisition.intensities.slice_flicker import (
     CONTRAST,
     FLICKER_REACH,
     Changes,
+    LinearMap,
     flicker_correction,
 )
 from emdiffuse.core.boxes import Box
 from emdiffuse.imaging.cell_grid import CellGrid
 from emdiffuse.imaging.measures import Measures
 from emdiffuse.restoration.planning.plan import Plan
+from emdiffuse.runtime.threads import Memo
+from emdiffuse.stores.cells import Record
 from emdiffuse.stores.intensity import Scaling, to_unit
-from emdiffuse.stores.record import record_of
+from emdiffuse.stores.record import StoredRecord, record_of
 from emdiffuse.stores.volume import Volume
 
 REACH = FLICKER_REACH + 1
 """Slices on each side whose changes the flicker of a slice depends on."""
+SLAB = 16
+"""Slices of a stored record that are solved at once, which takes little longer than one."""
+_SOLVED: WeakKeyDictionary[Record, Memo[LinearMap]] = WeakKeyDictionary()
 
 
 class LocalFlicker(NamedTuple):
@@ -61,16 +69,27 @@ def local_flicker(plan: Plan, volume: Volume, z: int, sides: Box) -> LocalFlicke
         return None
     record = record_of(volume)
     cells = record.grid.cells(sides, 1)
-    zs = range(max(z - REACH, 0), min(z + REACH + 1, record.shape[0]))
-    measures = record.read(zs, cells)
-    earlier = volume.intensity.at(max(n - 1, zs.start) for n in zs)
-    changes = _in_network_units(measures, earlier, volume.intensity.at(zs))
-    structure = np.moveaxis(measures.contrast.astype(np.float64), 0, -1)
-    mapping = flicker_correction(changes, np.array(2 * CONTRAST), structure)
+    # A slice gets the same bits in any window that covers its reach. On demand, each further one is measured.
+    depth = SLAB if isinstance(record, StoredRecord) else 1
+    first = z // depth * depth
+    zs = range(max(first - REACH, 0), min(first + depth + REACH, record.shape[0]))
+    solved = _SOLVED.setdefault(record, Memo(256))
+    mapping = solved.get(
+        (zs, *((side.start, side.stop) for side in cells)), partial(_solve, volume, zs, cells)
+    )
     gain, offset = (each[..., z - zs.start].astype(np.float32) for each in mapping)
     if (gain == 1).all() and not offset.any():
         return None
     return LocalFlicker(record.grid, cells, gain, offset)
+
+
+def _solve(volume: Volume, zs: range, cells: Box) -> LinearMap:
+    """Return the mapping (row, column, z) that removes the flicker from some cells of some slices."""
+    measures = record_of(volume).read(zs, cells)
+    earlier = volume.intensity.at(max(n - 1, zs.start) for n in zs)
+    changes = _in_network_units(measures, earlier, volume.intensity.at(zs))
+    structure = np.moveaxis(measures.contrast.astype(np.float64), 0, -1)
+    return flicker_correction(changes, np.array(2 * CONTRAST), structure)
 
 
 def _in_network_units(measures: Measures, earlier: Scaling, own: Scaling) -> Changes:

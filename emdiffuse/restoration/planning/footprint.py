@@ -27,6 +27,10 @@ PLUGIN_CHANNELS = 32
 """The network of a plug-in is assumed to need as much as a published one of this width."""
 GPU_SHARE = 0.25
 """Fraction of a GPU's memory that the tiles of a batch may need."""
+DRIVER_MB = 2000
+"""Host memory that the driver of a GPU needs in each process."""
+WORKERS_PER_GPU = 4
+"""Most processes that share a GPU, which they keep busy; see the `host_costs` benchmark."""
 REGION = (16, 8, 4)
 """Shards along (z, y, x) of a region (`shards`). A wider one needs more memory, but fewer strips."""
 SHARDS_AT_ONCE = 4

@@ -14,10 +14,7 @@ from itertools import filterfalse, islice
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.core.boxes import Box
 from emdiffuse.imaging.resampling import enlarge
-from emdiffuse.restoration.corrections.margins import lacking
-from emdiffuse.restoration.planning.plan import Plan
 from emdiffuse.stores.intensity import network_input
 from emdiffuse.stores.volume import Volume
 
@@ -34,21 +31,6 @@ def read_condition(
     """
     first, last = min(slices), max(slices)
     return read_image(volume, first, origin, shape, 1, last + 1 - first)[[z - first for z in slices]]
-
-
-def stand_ins(plan: Plan, volume: Volume, slices: Sequence[int], sides: Box) -> NDArray[np.float32] | None:
-    """Return weights (to, from, y, x) that fill what a slice lacks from the nearest ones that show it.
-
-    There are none if all lack the same pixels. Those pass through from the input, so that the tissue which
-    is mirrored into them reaches no result.
-    """
-    hidden = np.stack([lacking(plan, volume, z, sides) for z in slices])
-    if (hidden == hidden[0]).all():
-        return None
-    apart = np.abs(np.subtract.outer(slices, slices))
-    distance = apart[:, :, None, None] + hidden * (apart.max() + 1)
-    nearest = (distance == distance.min(1, keepdims=True)).astype(np.float32)
-    return np.asarray(nearest / nearest.sum(1, keepdims=True))
 
 
 def neighbourhood(z: int, slices: int) -> range:

@@ -15,8 +15,10 @@ from itertools import tee
 from typing import TYPE_CHECKING
 
 from emdiffuse.core.tiles import Tile, in_batches
+from emdiffuse.restoration.planning.footprint import DRIVER_MB, memory_mb, tile_bytes
 from emdiffuse.restoration.planning.plan import Plan
 from emdiffuse.runtime.errors import ConfigError, ModelError
+from emdiffuse.runtime.machine import memory
 from emdiffuse.runtime.progress import logger
 from emdiffuse.stores.volume import Volume
 
@@ -45,6 +47,20 @@ class Engine:
     def model(self) -> RestorationModel:
         """The model, loaded on first use."""
         return self._load_model()
+
+    def copy(self) -> Engine:
+        """Return an engine that has not loaded its model, and can be sent to another process."""
+        return Engine(self._load_model, self._batch)
+
+    def copies_that_fit(self, plan: Plan) -> int:
+        """Return how many engines like this one fit into the memory of its NVIDIA GPU, and of the host."""
+        from emdiffuse.models.devices import free_memory
+
+        description = self.model.description
+        on_host = memory_mb(plan.grid, len(plan.quantities), description)["restore"] * 10**6
+        # What the host would need without a GPU also covers the tiles that are held, and CUDA's context.
+        on_card = on_host + self._batch_size(plan) * tile_bytes(plan.grid, description)
+        return min(free_memory(self.model.device) // on_card, memory() // (on_host + DRIVER_MB * 10**6))
 
     def in_best_order(self, plan: Plan, tiles: list[Tile]) -> list[Tile]:
         """Sort tiles by depth if they must fill batches; otherwise those that share slices stay together."""

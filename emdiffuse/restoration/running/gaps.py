@@ -7,15 +7,12 @@ from collections.abc import Iterator, Sequence
 import numpy as np
 import torch
 from numpy.typing import ArrayLike
-from torch import Tensor
 
 from emdiffuse.core.batch import Batch, cubic_interpolation, linear_interpolation
 from emdiffuse.core.slice_grid import CONDITION_OFFSETS
 from emdiffuse.models.inference import at_strength
-from emdiffuse.restoration.corrections.brightness import BrightnessMatch, match_brightness
 from emdiffuse.restoration.corrections.flicker import removed_share
 from emdiffuse.restoration.corrections.surfaces import with_measured_brightness
-from emdiffuse.restoration.running.conditions import stand_ins
 from emdiffuse.restoration.running.prediction import ModelInput, batch_of, predict
 from emdiffuse.restoration.running.prepared import Estimate, SliceSource, TileSlices
 from emdiffuse.restoration.running.views import View
@@ -30,43 +27,29 @@ def restore_gaps(source: SliceSource, tiles: Sequence[TileSlices], batch_size: i
         yield from map(_with_measured_slices, tiles)
         return
 
-    prepared = [_denoise_and_equalise(slices, batch_size) for slices in tiles]
-    estimates = _generate(source, [shown for shown, _ in prepared], batch_size)
-    for (shown, match), estimate in zip(prepared, estimates, strict=True):
+    inputs = [_model_input(slices, batch_size) for slices in tiles]
+    for shown, estimate in zip(inputs, _generate(source, inputs, batch_size), strict=True):
         gap = batch_of(source, [shown])
-        # Both steps compare the estimate with the equalised slices, so the brightness returns after them.
         estimate = _keep_surfaces(estimate, shown.slices, gap)
         estimate = _blend_narrow_gap(estimate, shown.slices, gap)
-        estimate = _undo_equalising(estimate, shown.slices, match)
         estimate = _add_errors_of_slices(estimate, shown.slices, gap)
         yield _with_measured_slices(shown.slices, estimate)
 
 
-def _denoise_and_equalise(slices: TileSlices, batch_size: int) -> tuple[ModelInput, BrightnessMatch | None]:
-    """Return what the model sees of the slices around a gap, and how their brightness was matched."""
+def _model_input(slices: TileSlices, batch_size: int) -> ModelInput:
+    """Return what the model sees of the slices around a gap: denoised, and without margins."""
     source = slices.source
-    plan = source.plan
-    shares = stand_ins(plan, source.volume, slices.numbers, slices.sides)
-
-    def complete(images: list[Tensor]) -> list[Tensor]:
-        if shares is None:
-            return images
-        return list((source.upload(shares) * torch.stack(images)).sum(1))
-
-    # Denoising comes first, because four gaps share its result, and each equalises it in its own way.
-    denoised = complete([slices.denoised(z).values[0] for z in slices.numbers])
-    matched = match_brightness(denoised, slices.brightness) if slices.brightness else None
-    condition, match = matched or (torch.stack(denoised), None)
+    condition = slices.completed([slices.denoised(z).values[0] for z in slices.numbers])
 
     # All tiles of a batch need the same channels, even if nothing was removed from some.
     is_denoised = any(slices.verdicts(z).is_denoised for z in slices.numbers)
     if _sees_removed(source) and (batch_size > 1 or is_denoised):
-        measured = complete([slices.images[z] for z in slices.numbers])
-        condition = torch.cat([condition, torch.stack(measured) - torch.stack(denoised)])
+        measured = slices.completed([slices.images[z] for z in slices.numbers])
+        condition = torch.cat([condition, measured - condition])
 
     before = slices.numbers[CONDITION_OFFSETS.index(0)]
     view = View(slices.verdicts(before).inverts(), slices.is_transposed(before, source.model))
-    return ModelInput(slices, condition, view), match
+    return ModelInput(slices, condition, view)
 
 
 def _sees_removed(source: SliceSource) -> bool:
@@ -113,15 +96,6 @@ def _blend_narrow_gap(estimate: Estimate, slices: TileSlices, gap: Batch) -> Est
     if plan.blended:
         values = torch.lerp(values, estimate.values, NETWORK_SHARE)
     return estimate._replace(values=values)
-
-
-def _undo_equalising(estimate: Estimate, slices: TileSlices, match: BrightnessMatch | None) -> Estimate:
-    """Give the estimate the brightness of the measured slices, in place."""
-    source = slices.source
-    if match:
-        positions = source.grid.z.positions(slices.tile.gap).tolist()
-        match.undo(positions, *estimate[: len(source.plan.quantities)])
-    return estimate
 
 
 def _add_errors_of_slices(estimate: Estimate, slices: TileSlices, gap: Batch) -> Estimate:

@@ -27,8 +27,6 @@ from emdiffuse.models.devices import upload
 from emdiffuse.models.filters import upsample
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.neighbours.bands import bands_of
-from emdiffuse.restoration.corrections.brightness import Brightness, local_brightness
-from emdiffuse.restoration.corrections.cells import CELL, among_cells
 from emdiffuse.restoration.corrections.denoising import (
     NoisyStack,
     denoise_in_part,
@@ -37,14 +35,10 @@ from emdiffuse.restoration.corrections.denoising import (
 )
 from emdiffuse.restoration.corrections.exposure import Exposure, local_exposure
 from emdiffuse.restoration.corrections.filled_in import filling_error
-from emdiffuse.restoration.corrections.flicker import (
-    SURROUNDINGS,
-    cell_means,
-    flicker,
-    reference_slices,
-    with_steady_ranges,
-)
+from emdiffuse.restoration.corrections.flicker import reference_slices, with_steady_ranges
 from emdiffuse.restoration.corrections.local_flicker import LocalFlicker, local_flicker
+from emdiffuse.restoration.corrections.margins import lacking, stand_ins
+from emdiffuse.restoration.corrections.shading import CELL, SURROUNDINGS, among_cells, cell_means, shading
 from emdiffuse.restoration.corrections.shares import Shares
 from emdiffuse.restoration.corrections.texture import NoiseBound
 from emdiffuse.restoration.planning.footprint import CARRIED_SLICES, tiles_per_region
@@ -59,8 +53,8 @@ from emdiffuse.stores.record import record_of
 from emdiffuse.stores.volume import Volume
 
 Origin = tuple[int, int]
-CACHED_FOR_A_TILE = 48
-"""Slices, spectra and measurements that are cached for one tile; a gap between noisy slices uses about 40."""
+CACHED_FOR_A_TILE = 52
+"""Slices, spectra and measurements that are cached for one tile; a gap between noisy slices uses about 44."""
 CACHED_PER_THREAD = 5
 """Further entries for each thread, as each works on a gap of its own."""
 
@@ -87,7 +81,6 @@ class SliceCache:
     def __init__(self, grid: BlockGrid, threads: int) -> None:
         self.recent: Memo[Any] = Memo(CACHED_FOR_A_TILE + CACHED_PER_THREAD * threads)
         self.verdicts: Memo[Shares] = Memo(self.recent.capacity)
-        self.flicker: Memo[LocalFlicker | None] = Memo(self.recent.capacity)
         self._carried: Memo[Memo[Estimate]] = Memo(tiles_per_region(grid))
 
     def denoised(self, z: int, origin: Origin, denoise: Callable[[], Estimate]) -> Estimate:
@@ -128,12 +121,12 @@ class SliceSource:
         for z in sorted(needed):
             read = partial(self._read_slice, z, origin)
             images[z], along_columns[z] = self.recent.get(("image", z, origin), read)
-        brightness = self._brightness_to_match(numbers, origin)
+        fillers = [] if self.plan.images else self._stand_ins(numbers, origin)
         bounds = self._noise_bounds(to_denoise, sides)
         exposure = None
         if self.plan.by_cell:
             exposure = local_exposure(self._scaled, numbers, sides, self.model.working_device)
-        return TileSlices(self, tile, sides, numbers, images, along_columns, brightness, bounds, exposure)
+        return TileSlices(self, tile, sides, numbers, images, along_columns, fillers, bounds, exposure)
 
     def verdicts(self, z: int, origin: Origin) -> Shares:
         """Return the verdicts on a slice in a tile."""
@@ -178,43 +171,31 @@ class SliceSource:
             pixels = pixels + local.correction(pixels, np.r_[rows], np.r_[columns])
         image = self.upload(pixels)
         if self.verdicts(z, origin).corrects:
-            image = self._without_flicker(image, z, origin)
+            image = self._without_shading(image, z, origin)
         return image, is_scanned_along_columns(pixels)
 
     def flicker_of(self, z: int, origin: Origin) -> LocalFlicker | None:
         """Return the local flicker that is removed from a slice in and around a tile."""
         sides = expand(self._sides(origin), SURROUNDINGS, self.plan.shape[1:])
-        return self.cache.flicker.get((z, origin), partial(local_flicker, self.plan, self._scaled, z, sides))
+        return local_flicker(self.plan, self._scaled, z, sides)
 
-    def _without_flicker(self, image: Tensor, z: int, origin: Origin) -> Tensor:
+    def _without_shading(self, image: Tensor, z: int, origin: Origin) -> Tensor:
+        sides = self._sides(origin)
         means = []
         for n in reference_slices(z, self.plan.slices):
-            measure = partial(cell_means, self._scaled, n, origin, self.shape, self.flicker_of(n, origin))
+            measure = partial(cell_means, self._scaled, n, sides, self.flicker_of(n, origin))
             means.append(self.recent.get(("cells", n, origin), measure))
-        excess = flicker(self.volume, means)
+        excess = shading(self.volume, means)
         if not excess.any():
             return image
-        return image - upsample(excess, CELL, among_cells(origin, self.shape), image.device)
+        return image - upsample(excess, CELL, among_cells(sides), image.device)
 
-    def _brightness_to_match(self, numbers: Sequence[int], origin: Origin) -> list[Brightness]:
-        """Return the brightness of the slices around a gap, or nothing if they are not to be equalised."""
-        if self.plan.images or self.model.description.corrects_slices:
-            return []
-        if any(self.verdicts(z, origin).corrects for z in numbers):
-            return []
-        fields = []
+    def _stand_ins(self, numbers: Sequence[int], origin: Origin) -> list[Tensor]:
+        masks = []
         for z in numbers:
-            measure = partial(
-                local_brightness,
-                self._scaled,
-                z,
-                origin,
-                self.shape,
-                self.model.working_device,
-                self.flicker_of(z, origin),
-            )
-            fields.append(self.recent.get(("brightness", z, origin), measure))
-        return fields
+            find = partial(lacking, self.plan, self.volume, z, self._sides(origin))
+            masks.append(self.recent.get(("lacking", z, origin), find))
+        return list(map(self.upload, stand_ins(numbers, masks)))
 
     def _noise_bounds(self, numbers: Sequence[int], sides: Box) -> dict[int, NoiseBound | None]:
         if not self.denoiser_description.keeps_texture:
@@ -230,7 +211,7 @@ class TileSlices:
     * numbers: the slices that the model sees.
     * images: these slices, and those that they are denoised with.
     * along_columns: whether each image was scanned along its columns.
-    * brightness: that of the slices that the model sees, if they are to be equalised.
+    * stand_ins: how these slices fill what one of them lacks; see `margins.stand_ins`.
     * bounds: the bounds of the noise of those slices whose dense texture is kept.
     * exposure: the local range in which the model sees them, unless it is that of the whole slices.
     """
@@ -241,7 +222,7 @@ class TileSlices:
     numbers: Sequence[int]
     images: dict[int, Tensor]
     along_columns: dict[int, bool]
-    brightness: list[Brightness]
+    stand_ins: list[Tensor]
     bounds: dict[int, NoiseBound | None]
     exposure: Exposure | None
 
@@ -257,6 +238,15 @@ class TileSlices:
     def is_transposed(self, z: int, model: RestorationModel) -> bool:
         """Return whether a model is shown a slice transposed."""
         return self.along_columns[z] and model.description.prefers_scans_along_rows
+
+    def completed(self, images: list[Tensor]) -> Tensor:
+        """Stack an image of each slice that the model sees, with stand-ins for what it lacks."""
+        stack = torch.stack(images)
+        if self.stand_ins:
+            pixels, patterns, weights = self.stand_ins
+            flat = stack.flatten(1)
+            flat[:, pixels] = (weights[:, :, patterns.long()] * flat[:, pixels]).sum(1)
+        return stack
 
     def denoised(self, z: int) -> Estimate:
         """Return a slice as the network for gaps sees it, denoised as far as its verdicts say."""

@@ -79,7 +79,7 @@ class Shards:
         indices = indices[np.lexsort(region_of(indices.T)[::-1])]
         work = self.work[*indices.T]
         voxels = self._voxels[*indices.T]
-        owners = np.where(work > 0, _owners(work, workers), _owners(voxels * (work == 0), workers))
+        owners = np.where(work > 0, owners_of(work, workers), owners_of(voxels * (work == 0), workers))
         return list(map(tuple, indices[owners == worker].tolist()))
 
     def remove_damaged(self) -> None:
@@ -119,7 +119,7 @@ def _overlaps(axis: TileAxis, size: int) -> NDArray[np.float64]:
     return np.asarray(lengths / lengths.sum(1, keepdims=True))
 
 
-def _owners(weights: NDArray[np.float64], workers: int) -> NDArray[np.int64]:
+def owners_of(weights: NDArray[np.float64], workers: int) -> NDArray[np.int64]:
     """Return the worker (counted from 1) of each item, so that all get runs of about equal weight."""
     return np.asarray((weights.cumsum() - weights / 2) / (weights.sum() or 1) * workers, np.int64) + 1
 

@@ -3,15 +3,21 @@
 A worker writes its shards of the restored volume (`regions`); a shard is done if it exists. If there are too
 few shards, the workers share the tiles instead and store them as strips. The worker that stores the last
 tile of a shard writes that shard.
+
+One process cannot keep a GPU busy, so a worker divides its shards among several. They use the same batches,
+and so give the same voxels. If a helper fails, as on a card in exclusive mode, the worker writes its shards.
 """
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Mapping, Sequence
-from contextlib import closing, nullcontext
+from contextlib import ExitStack, closing, nullcontext
 from functools import partial
 from itertools import chain, groupby
 from pathlib import Path
+
+import numpy as np
 
 from emdiffuse.core.tiles import Tile
 from emdiffuse.models.description import model_link, read_description
@@ -23,11 +29,12 @@ from emdiffuse.restoration.output.assembly import Part
 from emdiffuse.restoration.planning.plan import Plan, open_input
 from emdiffuse.restoration.running.engine import Engine
 from emdiffuse.restoration.running.regions import Region
-from emdiffuse.restoration.running.shards import Index, Shards, region_of
+from emdiffuse.restoration.running.shards import Index, Shards, owners_of, region_of
 from emdiffuse.restoration.running.skipping import needed_tiles
 from emdiffuse.restoration.running.strips import Strips
 from emdiffuse.restoration.running.unfamiliar_noise import warn_if_noisy
 from emdiffuse.runtime.errors import StoreError
+from emdiffuse.runtime.helpers import Advance, Helper
 from emdiffuse.runtime.progress import Progress, logger
 from emdiffuse.runtime.threads import ahead, background_writer
 from emdiffuse.stores.volume import Volume
@@ -47,11 +54,13 @@ def restore(
     precision: str = "auto",
     reuse: Mapping[Tile, Part] | None = None,
     done: Path | None = None,
+    processes: int = 1,
 ) -> None:
     """Restore what is unfinished of the share of `worker` (counted from 1) in a plan.
 
     `model` is the plan's model, if it is already loaded; `compilation` is a mode of `torch.compile`. `reuse`
     holds tiles of the same restoration that were computed on demand. At the end, the mark `done` is written.
+    Up to so many `processes` share an NVIDIA GPU.
     """
     volume = open_input(plan)
     for folder, link in ((plan.model, plan.restored_by.inputs[1]), (plan.denoiser, plan.denoiser_link)):
@@ -59,24 +68,55 @@ def restore(
             raise StoreError(f"{folder}: changed since the plan was made; run the stage `plan` again")
     if worker == 1 and not plan.facts.denoising:
         warn_if_noisy(volume, read_description(plan.model), range(plan.slices))
-
-    def load_model() -> RestorationModel:
-        loaded = model or RestorationModel.load(plan.model, resolve_device(device), precision)
-        return loaded if compilation is None else loaded.compiled(compilation)
-
-    _Worker(plan, volume, Engine(load_model, batch), worker, workers).run(reuse or {})
+    engine = Engine(partial(_load_model, model or plan.model, device, precision, compilation), batch)
+    _Worker(plan, volume, engine, worker, workers, processes).run(reuse or {})
     plan.mark_done(done)
+
+
+def _load_model(
+    model: RestorationModel | Path, device: str, precision: str, compilation: str | None
+) -> RestorationModel:
+    if isinstance(model, Path):
+        model = RestorationModel.load(model, resolve_device(device), precision)
+    return model if compilation is None else model.compiled(compilation)
+
+
+def _write_regions(
+    plan: Plan,
+    engine: Engine,
+    items: Mapping[Index, float],
+    advance: Advance,
+    known: Mapping[Tile, Part] | None = None,
+    volume: Volume | None = None,
+) -> None:
+    """Write shards, each of which counts as so many `items` of progress; `known` tiles are reused."""
+    volume = volume or open_input(plan)
+    shards = Shards(plan)
+
+    def advance_region(total: float, share: float) -> None:
+        advance(share * total)
+
+    groups = [list(group) for _, group in groupby(items, region_of)]
+    # a region reads its input to choose its tiles; a GPU must not wait for that
+    regions = (Region(plan, volume, shards, indices) for indices in groups)
+    with ahead(regions, 1) if len(groups) > 1 else nullcontext(regions) as prepared:
+        for indices, region in zip(groups, prepared, strict=True):
+            total = sum(items[index] for index in indices)
+            region.restore(engine, known or {}, partial(advance_region, total))
 
 
 class _Worker:
     """The worker with a `number` (counted from 1) among `count` workers; `volume` is the plan's input."""
 
-    def __init__(self, plan: Plan, volume: Volume, engine: Engine, number: int, count: int) -> None:
+    def __init__(
+        self, plan: Plan, volume: Volume, engine: Engine, number: int, count: int, processes: int
+    ) -> None:
         self.plan = plan
         self.volume = volume
         self.engine = engine
         self.number = number
         self.count = count
+        self.processes = processes
         self.shards = Shards(plan)
         self.strips = Strips(plan, volume)
         self.label = "restoring" if count == 1 else f"restoring, worker {number} of {count}"
@@ -106,17 +146,36 @@ class _Worker:
         total = len(assigned)
         done = min(round(total * (1 - left / sum(work.values()))), total - 1)
         tracker = Progress(total, self.label, "shard", done)
+        own, *others = self._divided({index: (total - done) * work[index] / left for index in pending})
+        write = partial(
+            _write_regions, self.plan, self.engine, advance=tracker.advance, known=known, volume=self.volume
+        )
+        with tracker.bar, ExitStack() as running:
+            helpers = []
+            for share in others:
+                helper = Helper(
+                    partial(_write_regions, self.plan, self.engine.copy(), share), tracker.advance
+                )
+                helpers.append(running.enter_context(closing(helper)))
+            write(own)
+            for helper, share in zip(helpers, others, strict=True):
+                helper.wait()
+                if rest := [index for index in share if not self.shards.written(index)]:
+                    write(dict.fromkeys(rest, (sum(share.values()) - helper.reported) / len(rest)))
 
-        def advance(items: float, share: float) -> None:
-            tracker.advance(share * items)
-
-        groups = [list(group) for _, group in groupby(pending, region_of)]
-        # a region reads its input to choose its tiles; a GPU must not wait for that
-        regions = (Region(self.plan, self.volume, self.shards, indices) for indices in groups)
-        with tracker.bar, ahead(regions, 1) if len(groups) > 1 else nullcontext(regions) as prepared:
-            for indices, region in zip(groups, prepared, strict=True):
-                items = (total - done) * sum(work[index] for index in indices) / left
-                region.restore(self.engine, known, partial(advance, items))
+    def _divided(self, items: dict[Index, float]) -> list[dict[Index, float]]:
+        """Divide shards, with their items of progress, into a run for each process."""
+        busy = sum(bool(self.shards.work[index]) for index in items)
+        count = min(self.processes, busy // SHARDS_PER_WORKER)
+        if count > 1:
+            count = min(count, self.engine.copies_that_fit(self.plan))
+        if count <= 1:
+            return [items]
+        logger.info("%s: %d processes share the GPU", self.label, count)
+        shares: dict[int, dict[Index, float]] = defaultdict(dict)
+        for index, owner in zip(items, owners_of(np.array(list(items.values())), count), strict=True):
+            shares[owner][index] = items[index]
+        return list(shares.values())
 
     def _share_tiles(self, indices: Sequence[Index]) -> list[Index]:
         """Store this worker's share of the tiles of some shards; return the shards that it can now write."""

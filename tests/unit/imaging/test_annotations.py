@@ -173,3 +173,14 @@ def test_tissue_beside_a_clipped_ground_is_denoised_like_the_rest(level, stored)
     beside_ground, restored = error(image)
     assert beside_ground < 1.3 * error(TISSUE)[0]
     np.testing.assert_array_equal(restored[150:, :60], image[150:, :60])
+
+
+@pytest.mark.parametrize("widths", [((30, 0), (12, 0)), ((0, 0), (0, 9)), ((4, 5), (6, 7))])
+def test_blank_frame_is_mirrored_as_strips(widths):
+    tissue = np.random.default_rng(0).integers(60, 200, (150, 170), np.uint8)
+    stack = np.pad(tissue, widths)[None]
+    whole = tuple(slice(0, length) for length in stack.shape)
+    annotations = Annotations(stack, whole[1:])
+    np.testing.assert_array_equal(annotations.hide(stack, whole)[0], np.pad(tissue, widths, "symmetric"))
+    np.testing.assert_array_equal(annotations.mask(0, *whole[1:]), stack[0] == 0)
+    assert sum(patch.tissue.size for patch in annotations.patches(0)) == stack.size - tissue.size

@@ -346,8 +346,7 @@ def test_levels_and_empty_share_agree_with_the_whole_volume(undisturbed, tmp_pat
 
 
 @pytest.mark.parametrize("dtype", ["u1", "i1", "u2", "i2", "f4"])
-def test_linear_interpolates_without_seams(specimen, tmp_path, monkeypatch, dtype):
-    monkeypatch.setattr("emdiffuse.restoration.corrections.brightness.TOLERANCE", 2.0)
+def test_linear_interpolates_without_seams(specimen, tmp_path, dtype):
     low, high = (-1e3, 1e3) if dtype == "f4" else (np.iinfo(dtype).min, np.iinfo(dtype).max)
     values = (low + specimen[:9:4, :100, :84] / 255 * (high - low)).astype(dtype)
     volume = write_volume(tmp_path / "a.ome.zarr", values, (40, 10, 10), intensity={"low": low, "high": high})

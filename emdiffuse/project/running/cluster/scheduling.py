@@ -25,6 +25,7 @@ from emdiffuse.project.running.data.keeping import jobs_behind, refused_conversi
 from emdiffuse.project.running.invocation import DEFAULTS, THREADS, minutes_of
 from emdiffuse.project.running.run import Run
 from emdiffuse.project.running.status.jobs import Job
+from emdiffuse.restoration.planning.footprint import DRIVER_MB, WORKERS_PER_GPU
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.training.slurm import sbatch_options
 from emdiffuse.training.starting_model import require_same_width
@@ -33,8 +34,6 @@ GROUP_MINUTES = 60
 """Estimated work in a group, unless the resource `group_minutes` says otherwise."""
 UNSCHEDULED_MB = 1
 """The memory that SLURM reports for the nodes of a site that does not schedule it."""
-DRIVER_MB = 2000
-"""Memory that CUDA's driver and libraries add to a process with a GPU."""
 CHOICES = {
     "launcher": ("local|submitit", "local or submitit"),
     "requeues": (r"\d+", "a whole number"),
@@ -102,8 +101,10 @@ class Scheduling:
         if rule == "train":
             gpus = self.destinations.stated(rule, self.gpus[rule]).gpus
             return gpus * (needed + DRIVER_MB) or needed
-        driver = DRIVER_MB if rule == "restore" and self.workload.gpu_cores else 0
-        return max(needed + driver, min(needed * attempt + driver, largest or sys.maxsize))
+        cores = self.workload.gpu_cores if rule == "restore" else 0
+        driver = DRIVER_MB if cores else 0
+        processes = min(cores, WORKERS_PER_GPU) if cores and planned else 1  # fewer run if memory is short
+        return max(needed + driver, min(processes * (needed * attempt + driver), largest or sys.maxsize))
 
     def threads(self, name: str, default: int) -> Any:
         """Return the threads that a rule declares: those of the profile, if Snakemake has dropped them."""

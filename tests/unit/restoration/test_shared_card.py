@@ -1,0 +1,89 @@
+"""Several processes of one job share a GPU."""
+
+import subprocess
+import sys
+from contextlib import suppress
+
+import numpy as np
+import psutil
+import pytest
+from helpers import write_volume
+from restoring import settings, volumes
+from sharing_a_card import load_exclusively, load_in_any_process
+
+from benchmarks.support.simulated_gpus import simulated
+from benchmarks.support.simulated_gpus.cards import A100
+from emdiffuse.config.shipped import model_folder
+from emdiffuse.restoration.planning.plan import read_plan
+from emdiffuse.restoration.planning.planner import make_plan
+from emdiffuse.restoration.running import worker
+from emdiffuse.runtime.progress import followed
+
+JOB = """
+import signal, sys, time
+from contextlib import closing
+from emdiffuse.runtime.helpers import Helper
+
+def work(advance):
+    try:
+        advance(1)
+        time.sleep(600)
+    finally:
+        print("saved", flush=True)
+
+if __name__ == "__main__":
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
+    with closing(Helper(work, lambda count: print("working", flush=True))):
+        time.sleep(600)
+"""
+
+
+def restore_on(card, folder, processes):
+    """Restore four shards; return the voxels, the reported shares and this process's launches."""
+    values = np.random.default_rng(0).integers(40, 200, (17, 48, 48), np.uint8)
+    volume = write_volume(folder / "a.ome.zarr", values, (150, 10, 10))
+    mean = settings(steps=1, samples=1, texture=None)
+    make_plan(volume, model_folder("linear"), mean, folder / "plan.json")
+    plan, shares = read_plan(folder / "plan.json"), []
+    with simulated(card) as usage, followed(lambda label, share, seconds: shares.append(share)):
+        worker.restore(plan, 1, 1, processes=processes)
+    return volumes(plan)[0], shares, usage.launches
+
+
+@pytest.fixture(scope="module")
+def alone(tmp_path_factory):
+    return restore_on(A100, tmp_path_factory.mktemp("alone"), 1)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("load", "is_shared"), [(load_in_any_process, True), (load_exclusively, False)])
+def test_voxels_and_progress_are_those_of_one_process(alone, tmp_path, monkeypatch, caplog, load, is_shared):
+    monkeypatch.setattr(worker, "_load_model", load)
+    voxels, shares, launches = restore_on(A100, tmp_path, 2)
+    np.testing.assert_array_equal(voxels, alone[0])
+    assert max(shares) == 1 and shares.count(1) <= 2
+    assert (launches < 0.7 * alone[2]) == is_shared
+    assert ("busy or unavailable" in caplog.text) != is_shared
+
+
+def test_small_card_has_one_process(alone, tmp_path, monkeypatch):
+    monkeypatch.delattr(worker, "Helper")
+    voxels, _, _ = restore_on(A100._replace(memory=2.0), tmp_path, 2)
+    np.testing.assert_array_equal(voxels, alone[0])
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("end", "output"), [("terminate", "saved\n"), ("kill", "")])
+def test_no_helper_outlives_its_job(tmp_path, end, output):
+    (tmp_path / "job.py").write_text(JOB, encoding="utf-8")
+    with subprocess.Popen([sys.executable, tmp_path / "job.py"], stdout=subprocess.PIPE, text=True) as job:
+        assert job.stdout.readline() == "working\n"
+        children = psutil.Process(job.pid).children()
+        try:
+            getattr(job, end)()
+            # The pipe ends only when all processes that inherited it have ended.
+            assert job.communicate(timeout=60)[0] == output
+        finally:
+            for child in children:
+                with suppress(psutil.NoSuchProcess):
+                    child.kill()
