@@ -367,17 +367,18 @@ def run(specimen, small_model, image_models, tmp_path_factory):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    "spelling",
-    [
-        pytest.param(name, marks=() if name == "link and two dots" else pytest.mark.exhaustive)
-        for name in list(SPELLINGS)[1:]
-    ],
-)
+def test_commands_and_functions_follow_a_link_before_two_dots(run):
+    """A path that is merely shortened leads elsewhere, where no input is found and an output is a stray."""
+    _, voxels = run("link and two dots")
+    assert len(voxels) > 32
+
+
+@pytest.mark.slow
+@pytest.mark.exhaustive
+@pytest.mark.parametrize("spelling", list(SPELLINGS)[1:])
 def test_commands_and_functions_give_the_same_results(spelling, run):
     (expected_names, expected_voxels), (names, voxels) = run("relative"), run(spelling)
     assert names == expected_names
-    assert len(voxels) > 32
     for name, values in expected_voxels.items():
         np.testing.assert_array_equal(voxels[name], values, name)
 

@@ -70,11 +70,15 @@ def run_stages(folder):
 
 
 @pytest.mark.parametrize(
-    ("instrument", "step", "spacing", "name"),
-    [("FIB-SEM", 1, 10, "a.tif"), ("fib-sem", 1, 12.5, "a.tif"), ("serial-sections", 2, 20, "a.mrc")],
+    ("instrument", "step", "spacing", "side", "name"),
+    [
+        ("FIB-SEM", 1, 10, 64, "a.tif"),
+        ("fib-sem", 1, 12.5, 64, "a.tif"),
+        ("serial-sections", 2, 20, 96, "a.mrc"),
+    ],
 )
-def test_entrances_agree(instrument, step, spacing, name, specimen, tmp_path, monkeypatch):
-    slices = noisy(specimen[: 10 * step : step, :96, :96], 15)
+def test_entrances_agree(instrument, step, spacing, side, name, specimen, tmp_path, monkeypatch):
+    slices = noisy(specimen[: 10 * step : step, :side, :side], 15)
     slices[2], slices[7] = 255 - slices[2], 0
     slices[4] = np.roll(slices[4], 7 * (step > 1), axis=1)
     tifffile.imwrite(

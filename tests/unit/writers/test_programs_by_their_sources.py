@@ -1,4 +1,4 @@
-"""Our files meet what other programs demand, by their sources or specifications; none has a light package.
+"""Our files meet what other programs demand, by their own readers, sources or specifications.
 
 Each file is exported from a TIFF in micrometers, and is read without our own readers.
 """
@@ -78,12 +78,11 @@ def test_hdf5_for_gunpowder(exported):
 
 
 def test_hdf5_for_pytorch_3dunet(exported):
-    """Its `datasets/hdf5.py` reads `raw` (z, y, x) with plain h5py, and adds a padded copy to the file."""
-    with h5py.File(exported("a.h5"), "r+") as file:
-        assert file["raw"].compression == "gzip", "other filters need plug-ins"
-        np.testing.assert_array_equal(file["raw"], VALUES)
-        file["raw_padded"] = np.pad(VALUES, 2, "reflect")
-    exported("a.h5")  # that is no edit of our voxels
+    from pytorch3dunet.datasets.hdf5 import StandardHDF5Dataset
+
+    patches = {"name": "SliceBuilder", "patch_shape": VALUES.shape, "stride_shape": VALUES.shape}
+    ((patch, _),) = StandardHDF5Dataset(str(exported("a.h5")), "test", patches, {"raw": []})
+    np.testing.assert_array_equal(patch, VALUES)
 
 
 def test_precomputed_for_webknossos(exported):
