@@ -53,7 +53,8 @@ def parse_positions(value: Any) -> tuple[float, ...]:
         if (position - previous) * direction <= 0:
             raise ValueError(
                 f"slice {z} at {position:g} nm does not lie beyond slice {z - 1} at {previous:g} nm; give "
-                "positions in the order of the slices, not the distances between them"
+                "positions in the order of the slices, not the distances between them, and without commas or "
+                "points between thousands"
             )
     return positions
 
