@@ -47,7 +47,7 @@ UNMATCHED, MATCHED = 0.25, 0.55
 """Fractions of the usual match in the core of an unmatched region, and at its outline."""
 MIN_AREA = 8000
 """Smallest unmatched region. In smaller ones, intact tissue fails to match by chance."""
-MIN_LEAD, BESIDE_COVER = 15.0, 4.0
+MIN_LEAD, BESIDE_COVER = 20.0, 4.0
 """Lead of the neighbours' correlation over that of the slice, times the root of the area, that confirms an
 unmatched region; and that which does so beside a covered one."""
 EXTREME = 95

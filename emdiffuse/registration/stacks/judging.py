@@ -10,7 +10,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from itertools import pairwise
 from typing import Any
 
@@ -18,10 +18,11 @@ import numpy as np
 
 from emdiffuse.config.slice_numbers import in_words
 from emdiffuse.core.boxes import Box
-from emdiffuse.imaging.slice_matching.patches import SIGNIFICANCE
+from emdiffuse.imaging.slice_matching.patches import CHANCE, SIGNIFICANCE
 from emdiffuse.registration.stacks.measuring import Measurements
 from emdiffuse.registration.stacks.solving import WITH_PARTS, Settings, Solution, smallest_field
 from emdiffuse.runtime.wording import first_few
+from emdiffuse.stores.findings import slices_of
 
 Quality = dict[str, Any]
 """The content of a quality file, with distances in pixels."""
@@ -31,6 +32,10 @@ COMMON_DRIFT, AMONG_DISPLACED = 1.5, 0.8
 """Drift per slice, relative to the scatter of the patches, from which it may be the microscope's; and that in
 a stack whose slices were displaced too. Of 16 aligned stacks, 15 have at most 1.2."""
 SMALL_FIELD = "In so small a field, a fold or a tear can go unnoticed."
+FIRM_SIDE = 120
+"""Side of the smallest field that has enough patches for a firm match across a gap."""
+UNMATCHED = 0.65
+"""Fraction of a region's best correlation nearby below which it is unmatched."""
 GROSS = 2.0
 """Multiple of the limits by which most slices are off in a stack that was never aligned."""
 
@@ -48,6 +53,7 @@ def judge(
     sizes = offsets.max((1, 2))
     extent = float(np.sqrt(np.prod(links.size)) / smallest_field(settings.spacing))
     is_large = extent >= 1
+    unrelated = {*_unrelated(links, pairs, limits["drift"], is_large), *_out_of_place(links, solution)}
     quality: Quality = {
         "conclusive": is_large and bool(pairs),
         "caveat": SMALL_FIELD if extent < WITH_PARTS else "",
@@ -61,7 +67,7 @@ def judge(
         "ncc": {"median": float(np.median(correlations)), "smallest": min(correlations)},
         "exceeding": np.flatnonzero(sizes > limits["jitter"]).tolist(),
         "blank": [link.z for link in links if link.is_blank],
-        "unrelated": _unrelated(links, pairs, limits["drift"], is_large),
+        "unrelated": sorted(unrelated),
         "damaged": [each.first for each in links.source.findings if each.kind == "damaged" and each.is_open],
         "pairs": pairs,
         "slices": _slices(pairs),
@@ -140,9 +146,9 @@ def _unrelated(
     """Return the slices whose tissue does not continue in the next one with an image.
 
     Across a gap, the match must be firm, and must leave no more motion than the `fastest` tissue has. In a
-    small field, where matches are weak, only gaps are judged, and only if the usual match is firm.
+    small field, where matches are weak, only gaps are judged.
     """
-    if not is_large and np.median([link.significance for link in links]) < SIGNIFICANCE:
+    if not is_large and np.prod(links.size) < FIRM_SIDE**2:
         return []
     speeds = {pair["slice"]: np.hypot(pair["y"], pair["x"]) for pair in pairs}
     unrelated = []
@@ -153,6 +159,18 @@ def _unrelated(
         if first.has_tissue and then.has_tissue and not continues:
             unrelated.append(first.z)
     return unrelated
+
+
+def _out_of_place(links: Measurements, solution: Solution) -> Iterator[int]:
+    """Yield the repaired slices in which a region still matches neither neighbour.
+
+    Far from a fold in a wide slice, the tissue that it has drawn aside looks intact, and is not filled in.
+    """
+    matches = solution.survey.matches
+    for z in slices_of(each for each in links.source.findings if each.action == "filled in"):
+        usual = matches[max(z - 2, 0) : z + 4].max(0)
+        if np.any((matches[z : z + 2].max(0) < UNMATCHED * usual) & (usual > CHANCE / UNMATCHED)):
+            yield z
 
 
 def _describe_excess(quality: Quality) -> str:
@@ -199,7 +217,7 @@ def describe_unrelated(zs: Sequence[int]) -> str:
     """Return the warning for slices that show other tissue than the next one."""
     return (
         f"the tissue does not continue after {in_words(zs)} (counted from 0), so whatever is restored there "
-        "is invented, and may be out of place; check whether sections were lost or are in a wrong order"
+        "is invented, and may be out of place; check for lost or folded sections, and a wrong order"
     )
 
 

@@ -98,6 +98,28 @@ def test_black_debris_is_found_among_black_membranes(real_data):
     assert defects.open_slices(stack) == {2}
 
 
+@pytest.mark.parametrize("z", [0, 2, 4])
+def test_tear_as_bright_as_the_tissue_is_found_in_any_slice(intact, z):
+    stack = intact.copy()
+    tear = np.s_[z, :, 70:110]
+    stack[tear] = np.random.default_rng(0).normal(np.percentile(stack, 97), 2, stack[tear].shape)
+    source = screened(open_combined(stack, Reading(), True))
+    assert [(each.kind, each.first) for each in source.findings] == [("damaged", z)]
+    assert error(source.read(0, 5)[tear], intact[tear]) < 0.8 * error(stack[tear], intact[tear])
+
+
+@pytest.mark.slow
+def test_wide_section_is_not_called_aligned_while_tissue_lies_beside_its_place(real_data):
+    files = [real_data / f"more/mouse_cortex_atum_{corner}_63x480.tif" for corner in ("nw", "ne", "sw", "se")]
+    parts = [tifffile.imread(file, key=range(z, z + 5)) for z in (44, 23, 33, 53) for file in files]
+    sections = np.concatenate(parts, 2)
+    stack = sections[..., 32:-32].copy()
+    stack[2] = np.delete(sections[2, :, 2:-2], np.s_[3300:3360], 1)
+    stack[2, :, 3285:3315] //= 4
+    _, alignment = aligned(open_combined(stack, Reading(), True), 5)
+    assert alignment.unrelated == [2] and "are aligned" not in alignment.quality["conclusion"]
+
+
 @pytest.fixture
 def wide(intact):
     return np.pad(intact[1:4], ((0, 0), (0, 0), (0, 8192 - intact.shape[2])), "reflect")
@@ -165,6 +187,14 @@ def test_damage_mask_replaces_exactly_its_pixels(intact, tmp_path, slices):
 def test_masked_slices_get_a_finding_that_is_not_open(folded):
     (finding,) = screened(open_combined(folded, Reading(damage_mask=as_setting(fold_mask(folded))))).findings
     assert (finding.kind, finding.first, finding.is_open) == ("masked", 2, False)
+
+
+def test_conversion_names_all_slices_of_a_large_mask(tmp_path, monkeypatch):
+    monkeypatch.setattr(damage_mask, "MAX_READ", 2**10)
+    mask = np.zeros((90, 8, 8), np.uint8)
+    mask[::10, 3, 3] = 1
+    source = ArraySource(mask)
+    assert damage_mask.check_damage_mask(source, source, Journal(tmp_path)) == list(range(0, 90, 10))
 
 
 def test_changed_damage_mask_changes_the_store(intact, tmp_path):

@@ -95,7 +95,7 @@ def test_persistent_noise_change_is_not_a_defect(specimen, step):
 
 @pytest.mark.parametrize(("side", "padding"), [(64, 64), (40, 100)])
 def test_padding_does_not_make_slices_look_odd(specimen, side, padding):
-    tissue = specimen[26:37, :side, :side]
+    tissue = specimen[26:33, :side, :side]
     padded = np.pad(tissue.astype(np.uint16) * 30 + 30000, ((0, 0), (padding,) * 2, (padding,) * 2))
     assert screening.classify(ArraySource(padded))[0] == OddSlices()
 

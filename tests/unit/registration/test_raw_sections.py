@@ -123,6 +123,15 @@ def test_jump_at_lost_sections_is_removed(real_data, lost):
     assert remaining < 20 and not is_named
 
 
+def test_small_field_is_not_called_sound(specimen):
+    stack = specimen[:14:2, :128, :128].copy()
+    stack[3] = 0
+    stack[4:] = specimen[-6::2, :128, :128].swapaxes(1, 2)[:, ::-1]
+    _, alignment = aligned(ArraySource(stack), 4)
+    assert not alignment.quality["conclusive"] and alignment.unrelated == [2]
+    assert "can go unnoticed" in alignment.sentence
+
+
 def test_gap_that_no_match_spans_is_named_and_not_called_aligned(specimen):
     stack = specimen[:7].copy()
     stack[3] = 0

@@ -181,6 +181,17 @@ def test_padding_does_not_mix_with_the_tissue_of_a_moved_slice(specimen, dtype, 
     assert np.array_equal(stack.read(0, 2, slice(30, 32), slice(60, 64)), whole[:, 30:32, 60:64])
 
 
+@pytest.mark.parametrize("offset", [(2.3, -7.71), (-3, 0.5)])
+def test_pure_shift_equals_the_general_warp_and_is_the_same_in_any_region(specimen, offset, monkeypatch):
+    source = ArraySource(specimen[:1].astype(np.float32))
+    still = Transforms.still(1, source.shape[1:])
+    stack = Aligned(source, replace(still, matrices=matrix_of(still.size, offset)[None]))
+    whole = stack.read(0, 1)
+    np.testing.assert_array_equal(stack.read(0, 1, slice(31, 74), slice(57, 66)), whole[:, 31:74, 57:66])
+    monkeypatch.setattr(Transforms, "pure_shift", lambda *_: None)
+    np.testing.assert_allclose(stack.read(0, 1), whole, atol=0.001)
+
+
 def test_jitter_of_a_pixel_is_corrected_if_needed(specimen):
     moves = 0.7 * (-1) ** np.arange(12)
     values = np.stack([shift(specimen[3 * z], (0, move), mode="nearest") for z, move in enumerate(moves)])
