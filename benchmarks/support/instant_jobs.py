@@ -55,14 +55,8 @@ def use_checkout(checkout: Path) -> None:
 
 def planned_jobs(checkout: Path, project: Path) -> list[Job]:
     """Return the jobs that Snakemake would run for a project, in their order, without the report."""
-    options = [
-        "--configfile",
-        "config.yaml",
-        "--cores",
-        "1",
-        "--dry-run",
-        "--printshellcmds --set-scatter restore=1 stitch=1",
-    ]
+    options = ["--configfile", "config.yaml", "--cores", "1", "--dry-run", "--printshellcmds"]
+    options += ["--set-scatter", "restore=1", "stitch=1"]
     command = [sys.executable, "-m", "snakemake", "--snakefile", str(checkout / SNAKEFILE), *options]
     run = subprocess.run(command, cwd=project, capture_output=True, text=True, check=False)
     lines = re.findall(r"emdiffuse --log \S+ --threads \d+ (.*)", run.stdout + run.stderr)
