@@ -218,6 +218,8 @@ def test_requests_and_estimate_have_the_same_costs(config):
         requested = work.seconds(rule, {"dataset": "thick", **of_restoration}) - RULES[rule].start
         assert stages[rule].cpu - RULES[rule].start == pytest.approx(requested, rel=0.05), rule
         assert slow[rule].cpu == pytest.approx(3 * stages[rule].cpu)
+    sampled = work.seconds("baselines", {"dataset": "thick", "baselines": "slices"})
+    assert sampled > work.seconds("evaluate", {"dataset": "thick", "model": "linear"}) > 10
 
 
 def test_patches_include_the_blocks_that_are_restored_for_them():

@@ -45,14 +45,14 @@ class Rate(NamedTuple):
 
 
 RATES = {
-    # Measured by the benchmark.
+    # From the benchmark, whose `register` is `motion` and `align` together.
     "acquire": Rate(260, item=0.05),
     "motion": Rate(70, item=0.05),
     "align": Rate(190, item=0.02),
     "restore": Rate(120, 25),
     "stitch": Rate(20, 9),
     "export_result": Rate(restored=6),
-    # Measured in single runs.
+    # Rough figures, from single runs.
     "tiles": Rate(restored=20),  # what a GPU would do besides the networks, if there is none
     "network": Rate(4000),  # one evaluation of a shipped network, per pixel of its input
     "keep_every": Rate(100),

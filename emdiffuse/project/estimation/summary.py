@@ -48,7 +48,7 @@ def text(
             f"{plural(gpu_cores, 'core')} that each GPU has here."
         )
     elif total.modelled:
-        hours = (f"{cost.modelled / 3600:.3g} for {name}" for name, cost in stages.items() if cost.modelled)
+        hours = (f"{cost.modelled / 3600:,.2f} for {name}" for name, cost in stages.items() if cost.modelled)
         lines.append(
             f"The networks were timed on this CPU. On an A100 with {MAX_GPU_THREADS} cores, the modelled GPU "
             f"hours are {' and '.join(hours)}; to measure them, run this command on a machine with a GPU."

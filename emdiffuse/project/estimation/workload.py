@@ -173,6 +173,7 @@ def measure(config: Config, folder: Path, raw_paths: Callable[[str], Sequence[Pa
             evaluations[key] = _evaluations(config, item, factor)
         network = costs.network_seconds(pixels * (evaluations[key] + bool(item.denoiser)))
         sizes[name] = Size(slices, voxels, pixels * factor, network)
+        sizes[item.dataset] = Size(slices, voxels, pixels * factor)  # its baselines are as large
         total += pixels * factor
         if task.volumetric and _lacks_record(item, folder):
             unmeasured.append(name)
