@@ -137,7 +137,7 @@ def _holds_chunks(relative: Path, written: Collection[str]) -> bool:
 
 def attributes_of(node: Path) -> dict[str, Any]:
     """Return the attributes of a group or an array, also while it is being rewritten."""
-    attributes = {}
+    attributes: dict[str, Any] = {}
     for name in (ADDED, KEPT, *_ATTRIBUTE_FILES):
         content = _read_json(node / name)
         values = content if name == ".zattrs" else content.get("attributes")
