@@ -85,6 +85,14 @@ def test_patches_come_from_a_few_restored_blocks_of_tissue(tmp_path, monkeypatch
         assert np.corrcoef(source.stack(origin).ravel(), truth.ravel())[0, 1] > 0.97
 
 
+def test_larger_budget_restores_more_blocks(tmp_path, monkeypatch):
+    monkeypatch.setattr(lateral, "BLOCK_SIDE", 1)  # as small as the patches allow
+    volume = thick(field(2, (12, 176, 160)), tmp_path)
+    for limit, blocks in ((1500, 2), (9000, 12)):
+        model = settings(patches={"size": 16, "limit": limit, "restorer": "vemdiffuse@8"})
+        assert len(RestoredSource(volume, model)._blocks[TRAINING]) == blocks
+
+
 @pytest.mark.slow
 def test_interrupted_cutting_keeps_its_restored_blocks(tmp_path, monkeypatch):
     volume, calls = thick(field(2), tmp_path), []
