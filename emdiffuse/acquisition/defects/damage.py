@@ -211,8 +211,8 @@ class _Triple:
         # A void is a connected flat region that differs from the mean of the neighbours.
         flat = flat & self.compared
         _, labels = cv2.connectedComponents(flat.view(np.uint8), connectivity=4)
-        sums = np.bincount(labels[flat], (image - between - allowed - OUTLINE)[flat])
-        for label in np.flatnonzero(sums > MIN_VOID):
+        voids = np.bincount(labels[flat], (image - between - allowed - OUTLINE)[flat])
+        for label in np.flatnonzero(voids > MIN_VOID):
             yield dilate(labels == label, CRACK)
 
         # The evidence for a covered region lies in extreme pixels, unless a neighbour has some nearby.

@@ -60,7 +60,7 @@ def check_damage_mask(source: Source, mask: Source, journal: Journal = NO_JOURNA
 
 
 def _are_marked(mask: Source, zs: range) -> list[bool]:
-    return list(map(bool, Area.of(mask.valid).read(mask, zs).any((1, 2))))
+    return [bool(image.any()) for image in Area.of(mask.valid).read(mask, zs)]
 
 
 def marked_share(mask: Source, z: int) -> float:

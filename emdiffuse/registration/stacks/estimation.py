@@ -77,7 +77,7 @@ class StackAlignment:
     def sentence(self) -> str:
         """A summary for the user."""
         warning = f"However, {describe_unrelated(self.unrelated)}." if self.unrelated else ""
-        caveat = self.quality and self.quality.get("caveat")
+        caveat = (self.quality or {}).get("caveat")
         return " ".join(filter(None, [self._moves, warning, self.drift, caveat]))
 
     @property
