@@ -4,7 +4,7 @@ Conventions
 -----------
 * Times are CPU seconds on one core of the *reference machine*, a Xeon of 2 GHz. That is slow for a cluster,
   so jobs request these times as they are. An estimate scales them to its own machine (`Trials.slowness`).
-* The rates are those of ``python -m benchmarks host_costs``, on noisy and misaligned slices.
+* ``python -m benchmarks host_costs`` measures the rates, on noisy and misaligned slices.
   ``python -m benchmarks cluster_run`` compares the model with a whole run.
 """
 
@@ -45,12 +45,12 @@ class Rate(NamedTuple):
 
 
 RATES = {
-    # From the benchmark, whose `register` is `motion` and `align` together.
-    "acquire": Rate(260, item=0.05),
+    # The jobs of the benchmarks, whose `register` is `motion` and `align` together.
+    "acquire": Rate(210, item=0.05),
     "motion": Rate(70, item=0.05),
-    "align": Rate(190, item=0.02),
+    "align": Rate(240, item=0.02),
     "restore": Rate(120, 25),
-    "stitch": Rate(20, 9),
+    "stitch": Rate(12, 7),
     "export_result": Rate(restored=6),
     # Rough figures, from single runs.
     "tiles": Rate(restored=20),  # what a GPU would do besides the networks, if there is none
