@@ -1,6 +1,7 @@
 """Through Snakemake a user's mistake gives one clean sentence, in the last lines of the output."""
 
 import json
+import os
 import pickle
 import re
 import shutil
@@ -103,6 +104,7 @@ def broken(folder):
     (folder / "gap").mkdir()
     for z in (0, 1, 3):
         tifffile.imwrite(folder / f"gap/{z}.tif", VALUES[z % 3])
+        os.utime(folder / f"gap/{z}.tif", (0, 0))  # a run waits for a recent gap to be closed
     zarr.create_array(folder / "lost.zarr", data=VALUES, chunks=(1, 32, 32))
     next(path for path in (folder / "lost.zarr/c").rglob("*") if path.is_file()).unlink()
     zarr.create_array(folder / "bad.zarr", data=VALUES)
