@@ -28,8 +28,10 @@ PATCHES = Patches(size=64, limit=4000)
 SCHEDULE = {"learning_rate": 3e-4, "warmup": 50, "ema": 0.99, "validate_every": 50, "checkpoint_minutes": 0.5}
 MARGIN = 16
 """Rows between the training part and the validation part of a slice."""
-USUAL_MINUTES, BUDGETS = 10, (0.1, 4)
-"""The time for which a recipe has its patches, and the range of the factor by which another changes them."""
+USUAL_MINUTES = 10
+"""The time for which a recipe has its patches."""
+BUDGETS = (0.1, 4)
+"""Range of the factor by which another time changes their number."""
 MAX_STEPS = 100_000
 """So many steps that the time ends a training first."""
 FEWEST_PAIRS = 8

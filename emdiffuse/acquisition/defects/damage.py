@@ -39,8 +39,10 @@ BROAD, STRONGEST = 9, 1.0
 """Width of the shading that is removed from a texture, and its limit, so that no edge dominates a match."""
 SAMPLE = 4
 """Distance between the pixels from which percentiles and windows are computed."""
-WINDOW, USUAL = 7.0, (0.25, 0.7)
-"""Sigma of the window, times the usual match; and the limits of that match. A weaker one is not judged."""
+WINDOW = 7.0
+"""Sigma of the window, times the usual match."""
+USUAL = (0.25, 0.7)
+"""Limits of the usual match. A weaker one is not judged."""
 RESIN_POWER = 0.02
 """Fraction of the mean power of a texture below which a window has no tissue, and counts as matched."""
 UNMATCHED, MATCHED = 0.25, 0.55

@@ -9,6 +9,7 @@ from __future__ import annotations
 import tempfile
 import time
 from collections.abc import Callable, Hashable
+from contextlib import nullcontext
 from functools import cached_property
 from pathlib import Path
 from typing import NamedTuple
@@ -144,12 +145,13 @@ class Trials:
         return self._speed(lambda: model.restore(batch, short, lambda *_: noise), share * shape[0] * shape[1])
 
     def _speed(self, run: Callable[[], object], pixels: float) -> Speed:
-        """Count the arithmetic of some work, and then time it."""
+        """Time some work. Without a GPU, its arithmetic is counted first, to model one."""
         by_cpu_time = self._threads == 1 and not self.gpu_cores
+        counter = FlopCounterMode(display=False)
         threads = torch.get_num_threads()
         torch.set_num_threads(self._threads)
         try:
-            with FlopCounterMode(display=False) as counter:
+            with nullcontext() if self.gpu_cores else counter:
                 run()
             seconds = _seconds(run, time.process_time if by_cpu_time else time.perf_counter)
         finally:

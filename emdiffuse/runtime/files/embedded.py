@@ -57,8 +57,10 @@ def _png(file: Path) -> str | None:
 def _mrc(file: Path) -> str | None:
     header = _beginning(file)
     labels = header[MRC_LABELS].strip("\0 ")
+    if f"{PROGRAM}: " not in labels:
+        return None
     methods = METHODS.match(header, MRC_LABELS.stop)
-    return labels + (methods[0] if methods else "") if f"{PROGRAM}: " in labels else None
+    return labels + methods[0] if methods else labels
 
 
 def _hdf5(file: Path) -> str | None:
