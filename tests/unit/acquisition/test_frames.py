@@ -38,6 +38,7 @@ def combine(data, reading):
     return open_combined(data, reading).read(0, 1)[0]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("sigma", [8, 60])
 def test_four_drifting_frames_halve_the_noise(sigma):
     result = average([scan(number, sigma) for number in range(4)])
@@ -51,6 +52,7 @@ def test_frame_weights_follow_noise_regardless_of_contrast():
     assert error(result.image) < 11
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("reason", "position"),
     [
@@ -90,6 +92,7 @@ def drifting(image, count=5):
     return np.stack([ndimage.shift(image, (1.3 * k, -0.9 * k), mode="reflect") for k in range(count)])
 
 
+@pytest.mark.slow
 def test_bad_pixels_do_not_reach_the_average():
     frames = noisy(drifting(TISSUE), 0)
     frames[:, 50, 60], frames[:, 90:92, 30:32], frames[:, :, 120] = 65535, 9000, -3000
@@ -105,12 +108,14 @@ def test_frames_are_not_aligned_on_a_fixed_pattern(shape):
     assert error(result.image) < 0.3 * error(frames[0])
 
 
+@pytest.mark.slow
 def test_frames_are_not_aligned_on_a_coarse_pattern():
     pattern = ndimage.gaussian_filter(noisy(0 * TISSUE, 1, 300), 2)
     result = average(noisy(drifting(TISSUE, 6) + pattern, 0))
     assert result.patterned and result.drift == pytest.approx(7.9, abs=0.6)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("change", ["flash", "contamination"])
 def test_changing_specimen_is_no_coarse_pattern(change):
     frames = noisy(np.stack([TISSUE] * 5), 0, 4)
@@ -121,6 +126,7 @@ def test_changing_specimen_is_no_coarse_pattern(change):
     assert not average(frames).patterned
 
 
+@pytest.mark.slow
 def test_corrections_of_frames_are_logged_and_can_be_switched_off(caplog):
     frames = noisy(drifting(TISSUE, 3), 0)[[0, 1, 2, 2]]
     frames[:, 50, 60] = 400
@@ -132,12 +138,14 @@ def test_corrections_of_frames_are_logged_and_can_be_switched_off(caplog):
         assert "averaged 4 of 4" in caplog.text and "auto_correct" not in caplog.text
 
 
+@pytest.mark.slow
 def test_frames_of_sharp_tissue_show_no_camera_defect():
     for frames in (drifting(TISSUE, 3), np.stack([TISSUE] * 3)):
         result = average(noisy(frames, 0, 2))
         assert not result.patterned and not result.bad_pixels
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("period", [7, 24])
 def test_frames_of_a_crystal_follow_its_drift(period):
     y, x = 2 * np.pi / period * np.indices(TISSUE.shape)
@@ -146,6 +154,7 @@ def test_frames_of_a_crystal_follow_its_drift(period):
     assert result.drift == pytest.approx(6.3, abs=0.4) and error(result.image, truth=crystal) < 8.5
 
 
+@pytest.mark.slow
 def test_electron_counts_are_not_rounded():
     dose = (TISSUE[:128, :128] / TISSUE.mean()) ** 3
     counts = np.random.default_rng(0).poisson(dose, (9, *dose.shape)).astype(np.uint8)

@@ -56,6 +56,7 @@ def test_fold_is_only_reported_without_repair(folded, tmp_path, caplog):
     assert "slice 2 is damaged" in caplog.text and "`repair: true`" in caplog.text
 
 
+@pytest.mark.slow
 def test_slices_are_compared_again_if_an_earlier_release_began_the_run(folded, tmp_path):
     journal = Journal(tmp_path)
     journal.map("comparisons", lambda zs: [(128.0, (), None)] * len(zs), len(folded), "old", "slice", size=64)
@@ -85,6 +86,7 @@ def test_tissue_that_a_fold_has_drawn_aside_is_filled_in(specimen, band):
     np.testing.assert_array_equal(result[:, :80], intact[2, :, :80])
 
 
+@pytest.mark.slow
 def test_really_folded_section_is_found_and_not_called_aligned(real_data):
     pages = tifffile.imread(real_data / "more/fly_sections_real_fold_3x1000.tif")
     stack, alignment = aligned(ArraySource(pages[[0, 1, 0]]), 1)
@@ -98,6 +100,7 @@ def test_black_debris_is_found_among_black_membranes(real_data):
     assert defects.open_slices(stack) == {2}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("z", [0, 2, 4])
 def test_tear_as_bright_as_the_tissue_is_found_in_any_slice(intact, z):
     stack = intact.copy()
@@ -125,6 +128,7 @@ def wide(intact):
     return np.pad(intact[1:4], ((0, 0), (0, 0), (0, 8192 - intact.shape[2])), "reflect")
 
 
+@pytest.mark.slow
 def test_debris_is_found_in_a_wide_strip_also_between_two_blocks(wide):
     debris = np.s_[1, 60:100, 7150:7190]
     stack = wide.copy()
@@ -135,6 +139,7 @@ def test_debris_is_found_in_a_wide_strip_also_between_two_blocks(wide):
     assert error(source.read(0, 3)[debris], wide[debris]) < wide.std()
 
 
+@pytest.mark.slow
 def test_each_damaged_place_of_a_wide_slice_is_named_once(wide):
     wide[1, 60:100, 7150:7190] //= 5
     wide[1, 50:110, 1350:1410] //= 5
@@ -145,6 +150,7 @@ def test_each_damaged_place_of_a_wide_slice_is_named_once(wide):
     assert damaged_shares([finding], wide.shape).tolist() == [0, 4 / 32, 0]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("gain", "offset"), [(1, 70), (1.3, 0), (0.8, -30)])
 def test_intact_tile_of_another_brightness_is_never_repaired(wide, gain, offset):
     stack = wide[..., :3072].astype(np.float32)
@@ -152,6 +158,7 @@ def test_intact_tile_of_another_brightness_is_never_repaired(wide, gain, offset)
     np.testing.assert_array_equal(corrected(stack, repair=True), stack)
 
 
+@pytest.mark.slow
 def test_intact_tile_at_the_end_of_a_compressed_section_is_never_repaired(specimen):
     stack = recorded([specimen], Row((3, 640, 6144)), seed=0)[0].astype(np.float32)
     stack[1] = stack[1][:, np.linspace(0, 6000, 6144).astype(int)]
@@ -159,6 +166,7 @@ def test_intact_tile_at_the_end_of_a_compressed_section_is_never_repaired(specim
     np.testing.assert_array_equal(corrected(stack, repair=True), stack)
 
 
+@pytest.mark.slow
 def test_stored_and_lazy_repairs_agree_in_any_region(folded, tmp_path, monkeypatch):
     monkeypatch.setattr(local_repair, "TILE", 90)
     path = saved(tmp_path / "a.tif", folded)
@@ -197,6 +205,7 @@ def test_conversion_names_all_slices_of_a_large_mask(tmp_path, monkeypatch):
     assert damage_mask.check_damage_mask(source, source, Journal(tmp_path)) == list(range(0, 90, 10))
 
 
+@pytest.mark.slow
 def test_changed_damage_mask_changes_the_store(intact, tmp_path):
     path, hashes = saved(tmp_path / "a.tif", intact), set()
     for row in (10, 30):
@@ -238,6 +247,7 @@ def test_large_damage_mask_is_judged_by_a_sample(tmp_path, monkeypatch):
         corrected(stack, damage_mask=saved(tmp_path / "mask.tif", stack))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("row", [FOLD[1], slice(10, 26)], ids=["the fold", "another region"])
 def test_only_damage_outside_the_mask_is_reported(folded, tmp_path, caplog, row):
     caplog.set_level("INFO")
@@ -248,6 +258,7 @@ def test_only_damage_outside_the_mask_is_reported(folded, tmp_path, caplog, row)
     assert ("will spread" in caplog.text) == (row != FOLD[1])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("marked", [slice(0, 70), slice(120, 130)], ids=["the tear", "another region"])
 def test_torn_slice_is_kept_if_the_mask_covers_the_tear(specimen, caplog, marked):
     stack = specimen[6:33:3].copy()

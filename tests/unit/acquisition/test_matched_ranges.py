@@ -167,6 +167,7 @@ def test_interpolated_edge_of_padding_is_no_tissue(tissue):
     assert measure_image(aligned).width == pytest.approx(measure_image(plane).width, rel=0.1)
 
 
+@pytest.mark.slow
 def test_each_inverted_slice_gets_the_brightness_of_its_neighbours(tissue):
     intact = noisy(tissue + np.linspace(-15, 15, len(tissue))[:, None, None]) * 30 + 20000
     stack = intact.copy()
@@ -176,6 +177,7 @@ def test_each_inverted_slice_gets_the_brightness_of_its_neighbours(tissue):
     assert np.abs((corrected - intact).mean((1, 2))).max() < 2 * 30
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("jitter", [1, 3])
 def test_jittering_platinum_cap_is_no_damage(tissue, jitter):
     block = tissue[:10].copy()
@@ -189,6 +191,7 @@ def test_jittering_platinum_cap_is_no_damage(tissue, jitter):
     assert not classify(ArraySource(noisy(np.stack(stack), 8)))[0].damaged
 
 
+@pytest.mark.slow
 def test_noisy_resin_around_the_specimen_is_not_reported(tissue):
     stack = tissue.copy()
     stack[:3] = RESIN
@@ -196,6 +199,7 @@ def test_noisy_resin_around_the_specimen_is_not_reported(tissue):
     assert not classify(ArraySource(noisy(stack, 25)))[0].unmatched
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("height", [20, 33])
 def test_end_of_a_cell_is_not_another_magnification(specimen, height):
     z, y, x = np.ogrid[0:50:5, :184, :184]

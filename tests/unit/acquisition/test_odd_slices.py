@@ -69,6 +69,7 @@ def damaged(intact, tmp_path):
     return saved(tmp_path, stack)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("defect", DEFECTS)
 def test_each_defect_is_classified(specimen, defect):
     damage, expected = DEFECTS[defect]
@@ -78,6 +79,7 @@ def test_each_defect_is_classified(specimen, defect):
     assert screening.classify(ArraySource(stack))[0] == expected
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("noise", "named"), [(15, True), (40, False)])
 def test_slice_of_pure_noise_between_tissue_is_reported(specimen, noise, named):
     stack = specimen[:10].astype(np.float32)
@@ -86,6 +88,7 @@ def test_slice_of_pure_noise_between_tissue_is_reported(specimen, noise, named):
     assert odd == (OddSlices(unusable={"blank": (5,)}) if named else OddSlices(unmatched=(5,)))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("step", [1, 6])
 def test_persistent_noise_change_is_not_a_defect(specimen, step):
     stack = specimen[::step][:12].astype(np.float32)
@@ -93,6 +96,7 @@ def test_persistent_noise_change_is_not_a_defect(specimen, step):
     assert screening.classify(ArraySource(stack))[0] == OddSlices()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("side", "padding"), [(64, 64), (40, 100)])
 def test_padding_does_not_make_slices_look_odd(specimen, side, padding):
     tissue = specimen[26:33, :side, :side]
@@ -100,6 +104,7 @@ def test_padding_does_not_make_slices_look_odd(specimen, side, padding):
     assert screening.classify(ArraySource(padded))[0] == OddSlices()
 
 
+@pytest.mark.slow
 @pytest.mark.each_value_once
 @pytest.mark.parametrize("order", [1, -1], ids=["first", "last"])
 @pytest.mark.parametrize("noise", [0.7, 4])
@@ -110,6 +115,7 @@ def test_resin_at_an_end_of_the_stack_is_kept(intact, tmp_path, caplog, order, n
     assert "left out" not in caplog.text and "does not continue" not in caplog.text
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("z", [1, 3, 4])
 def test_inverted_slice_is_found_where_the_specimen_begins(specimen, z):
     tissue = specimen[:60:6, :128, :128]
@@ -147,12 +153,14 @@ def test_coarse_structure_shows_where_an_inversion_ends_if_there_is_no_peak(spec
     assert find_odd_slices(compared, features.__getitem__).inverted == (5,)
 
 
+@pytest.mark.slow
 def test_slices_that_are_turned_around_are_not_inverted_for_their_shading(specimen):
     stack = specimen[:40:4] + np.linspace(0, 300, specimen.shape[2])
     stack[5] = stack[5, ::-1, ::-1]
     assert not screening.classify(ArraySource(stack))[0].inverted
 
 
+@pytest.mark.slow
 def test_growing_droplet_is_not_another_magnification():
     z, y, x = np.ogrid[0:48:4, :136, :136]
     distance = np.sqrt((z - 46) ** 2 + (y - 66) ** 2 + (x - 70) ** 2) - 30
@@ -163,6 +171,7 @@ def test_growing_droplet_is_not_another_magnification():
     assert screening.classify(ArraySource(stack))[0].unusable == {"blank": (7,)}
 
 
+@pytest.mark.slow
 def test_first_slice_below_the_surface_is_inverted_back_to_the_brightness_of_the_tissue(specimen):
     stack = specimen[:20:2, :128, :128].astype(np.float32)
     stack[:3] = stack[3, :, :90] = 200
@@ -173,12 +182,14 @@ def test_first_slice_below_the_surface_is_inverted_back_to_the_brightness_of_the
     assert abs(np.mean(corrected - intact)) < 3
 
 
+@pytest.mark.slow
 def test_section_that_is_much_brighter_and_rotated_is_not_inverted(specimen):
     stack = specimen[:40:4].astype(np.float32)
     stack[5] = np.rot90(stack[5]) + 100
     assert screening.classify(ArraySource(stack))[0].inverted == ()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("level", [65535, 65650])
 @pytest.mark.parametrize("debris", [False, True])
 def test_full_scale_is_preferred_only_if_it_explains_an_inverted_slice(specimen, level, debris):
@@ -192,12 +203,14 @@ def test_full_scale_is_preferred_only_if_it_explains_an_inverted_slice(specimen,
     assert error == 0 if level == 65535 else abs(error) < 30
 
 
+@pytest.mark.slow
 def test_runs_of_zero_counts_are_no_padding(specimen):
     dose = (specimen[:40:4] / specimen.mean()) ** 5
     counts = np.random.default_rng(0).poisson(0.2 * dose).astype(np.uint8)
     assert not screening.classify(ArraySource(counts))[0].unusable
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("cut", "repeated"), [(0, (5,)), (1, ())])
 def test_thin_cut_is_not_taken_for_a_repeated_block_face(cut, repeated):
     depths = np.cumsum([0, 3, 3, 3, 3, cut, 3, 3, 3, 3])
@@ -213,6 +226,7 @@ def test_tissue_after_much_resin_is_not_repeated(intact):
     assert screening.classify(ArraySource(stack))[0] == OddSlices()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("align", [False, True])
 def test_lazy_and_stored_restorations_agree(damaged, intact, small_model, tmp_path, caplog, align):
     lazy = emdiffuse.restore(damaged, small_model, factor=2, steps=1, without="5", align=align)
@@ -254,6 +268,7 @@ def test_large_stack_is_corrected_alike_when_stored_and_when_read_in_part(long_s
     assert len(source.seen) < 0.7 * len(stack)
 
 
+@pytest.mark.slow
 def test_part_of_a_stack_does_not_invert_what_may_be_the_majority(long_stack):
     stack = long_stack[48:104]
     stack[32:] = 255 - stack[32:]
@@ -272,6 +287,7 @@ def test_existing_store_is_not_screened_again(damaged, tmp_path, monkeypatch, co
     assert acquired(tmp_path, damaged).made.hash == before
 
 
+@pytest.mark.slow
 def test_close_slices_are_not_repeats_if_their_positions_are_given(specimen, tmp_path):
     positions = [0, 60, 120, 180, 181, 240, 300, 360]
     stack = specimen[[position // 10 for position in positions]]
@@ -318,6 +334,7 @@ def test_images_beyond_the_size_limit_of_opencv_are_warped():
     np.testing.assert_allclose(warp(image, identity(image.shape) + shift)[:, :-3], image[:, 3:], atol=1e-6)
 
 
+@pytest.mark.slow
 def test_slices_whose_coarse_structure_continues_are_not_inverted():
     """Only their fine detail is reversed, as when cristae move by half a period."""
     noise = np.random.default_rng(0).normal(size=(2, 96, 256))
@@ -328,6 +345,7 @@ def test_slices_whose_coarse_structure_continues_are_not_inverted():
     assert screening.classify(ArraySource(stack))[0].inverted == (5, 6, 7)
 
 
+@pytest.mark.slow
 def test_real_sections_in_a_narrow_field_are_not_inverted(real_data):
     sections = tifffile.imread(real_data / "more/vnc_sections_20x96x256.tif")
     assert not screening.classify(ArraySource(sections))[0].inverted

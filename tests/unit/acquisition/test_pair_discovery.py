@@ -78,6 +78,7 @@ def test_random_roles_are_recovered_from_names():
         assert len(first) == 6 and all({first[name], second[name]} in pairs for name in first)
 
 
+@pytest.mark.slow
 def test_missing_file_shifts_no_partner(tmp_path):
     for number in range(4):  # which are alike, as successive slices are
         save(tmp_path / f"fast/img_{number}.tif", noisy(image := 0.7 * field(9) + 0.3 * field(number)))

@@ -118,6 +118,7 @@ def test_blank_slices_are_replaced_only_between_others(tmp_path_factory, bad):
     np.testing.assert_array_equal(volume.array[:, :, :], values[nearest])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("auto_correct", [True, False])
 def test_slices_that_are_not_corrected_keep_their_voxels(
     tmp_path, small_model, specimen, caplog, auto_correct
@@ -145,6 +146,7 @@ def test_separate_images_are_not_repaired_like_slices(tmp_path, caplog):
     assert open_volume(tmp_path / "a.ome.zarr").facts.missing == ()
 
 
+@pytest.mark.slow
 def test_training_gaps_avoid_missing_slices(tmp_path):
     values = tissue((60, 40, 40))
     source = write_slices(tmp_path / "raw", values, leave_out=(20,))
@@ -158,6 +160,7 @@ def test_training_gaps_avoid_missing_slices(tmp_path):
     assert any(o.z > 20 for o in origins) and any(o.z + gaps.extent(o)[0] <= 20 for o in origins)
 
 
+@pytest.mark.slow
 def test_repaired_slices_are_restored_like_gaps(tmp_path, small_model, specimen):
     """From raw slices with a gap in their numbers to a volume with the missing slice restored."""
     source = write_slices(tmp_path / "raw", specimen[:7, :64, :64], leave_out=(3,))
@@ -169,6 +172,7 @@ def test_repaired_slices_are_restored_like_gaps(tmp_path, small_model, specimen)
     assert not np.array_equal(restored[3], restored[2]) and restored[3].std() > 0
 
 
+@pytest.mark.slow
 def test_restoration_of_inverted_input_keeps_its_contrast(tmp_path, small_model, specimen):
     """A model sees the same if both contrast and `invert` are reversed."""
     kept = specimen[:13:6, :64, :64]

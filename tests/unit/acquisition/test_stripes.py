@@ -93,6 +93,7 @@ def test_destriping_keeps_padding_and_nan(clean):
     assert np.isfinite(mended).sum() == image.size - 20
 
 
+@pytest.mark.slow
 @pytest.mark.filterwarnings("error::RuntimeWarning")
 def test_spikes_hide_no_stripes_and_spread_to_no_neighbours(clean, tmp_path):
     spoilt = striped(clean["slices"][:3], 0).astype(np.float32)
@@ -113,6 +114,7 @@ def test_spikes_hide_no_stripes_and_spread_to_no_neighbours(clean, tmp_path):
     assert np.abs(mended[1] - mended[0])[away].max() < AMOUNT / 4
 
 
+@pytest.mark.slow
 def test_acquisition_reports_stripes_and_repairs_on_request(clean, tmp_path, caplog, monkeypatch):
     monkeypatch.setattr("emdiffuse.runtime.progress.logger.propagate", True)
     spoilt = striped(clean["slices"][:3], 0)
@@ -136,6 +138,7 @@ def test_acquisition_reports_stripes_and_repairs_on_request(clean, tmp_path, cap
     assert open_volume(tmp_path / "thin.ome.zarr").facts.destriped
 
 
+@pytest.mark.slow
 def test_image_border_is_not_a_stripe(clean, tmp_path):
     images = np.pad(clean["slices"][:, :120, :120], [(0, 0), (40, 40), (60, 20)])
     small = np.pad(clean["slices"][:, :50, :50], [(0, 0), (40, 40), (60, 20)])  # too little to tell
@@ -145,6 +148,7 @@ def test_image_border_is_not_a_stripe(clean, tmp_path):
         assert open_volume(tmp_path / f"{name}.ome.zarr").facts.artefacts == ()
 
 
+@pytest.mark.slow
 def test_clean_and_small_data_are_acquired_unchanged(clean, tmp_path):
     small = clean["slices"][:, : SMALLEST - 1]
     for name, values in (("clean", clean["slices"]), ("small", small)):

@@ -61,6 +61,7 @@ def test_user_error_gives_one_line(name, tmp_path, monkeypatch, emdiffuse):
     assert not [p for p in tmp_path.rglob("*") if p.is_file()]
 
 
+@pytest.mark.slow
 def test_published_weights_are_imported_and_run(tmp_path, emdiffuse):
     shapes = {name: list(value.shape) for name, value in UNet(in_channels=2).state_dict().items()}
     weights = random_weights(shapes, seed=0)
@@ -112,6 +113,7 @@ def test_help_of_enhance_begins_with_examples_and_basic_options():
     assert "--crop" not in text and "--crop" in CliRunner().invoke(app, ["enhance", "--help-all"]).output
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("arguments", "code"), [("schema", 0), ("provenance nothing", 1), ("--unknown", 2)])
 def test_quick_exit_keeps_the_exit_code_the_output_and_exit_handlers(arguments, code):
     script = (

@@ -134,6 +134,7 @@ def test_workflow_loads_without_heavy_libraries():
     assert not set(done.stdout.split()) & HEAVY - {"snakemake"}
 
 
+@pytest.mark.slow
 def test_command_line_loads_no_numerical_library():
     """Otherwise `--threads` would come too late."""
     script = "import sys, emdiffuse.cli; sys.exit('numpy' in sys.modules)"

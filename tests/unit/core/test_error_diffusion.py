@@ -47,6 +47,7 @@ def test_untrained_sampler_adds_the_predicted_variance_to_the_mean(network, name
     assert abs(residual.mean()) < 0.05 and residual.std() == pytest.approx(1, abs=0.1)
 
 
+@pytest.mark.slow
 def test_training_learns_the_size_and_the_grain_of_the_errors(network):
     def scans():
         noise = 0.1 * torch.randn(4, 1, 16, 8).repeat_interleave(2, 3)  # pairs of columns are equal

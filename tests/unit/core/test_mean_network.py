@@ -133,6 +133,7 @@ def test_scan_noise_levels_are_log_uniform():
     assert 0.25 < (beside > 0.15).mean() < 0.6
 
 
+@pytest.mark.slow
 def test_validation_uses_the_added_noise(specimen, tmp_path):
     write_pairs(tmp_path / "pairs.zarr", [(specimen[z, :96, :48],) * 2 for z in (0, 40)])
     settings = {"steps": 1, "batch": 2, "warmup": 0, "validate_every": 1}
@@ -152,6 +153,7 @@ def test_validation_uses_the_added_noise(specimen, tmp_path):
     assert trained["history"][-1]["plain_psnr"] == pytest.approx(20, abs=1)  # a tenth of the range
 
 
+@pytest.mark.slow
 def test_noise_is_added_to_clean_images_and_not_to_scans(specimen, tmp_path):
     scan, clean = specimen[0, :96, :96], specimen[1, :96, :96]
     write_pairs(tmp_path / "pairs.zarr", [(scan, clean), (clean, clean)])

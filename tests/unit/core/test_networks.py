@@ -63,6 +63,7 @@ def test_parameter_names_and_shapes_match_the_published_network(kind):
     assert hashlib.sha256(lines.encode()).hexdigest() == digest
 
 
+@pytest.mark.slow
 @pytest.mark.each_value_once
 @pytest.mark.parametrize("images", [1, 3])
 @pytest.mark.parametrize("kind", PUBLISHED)
@@ -113,6 +114,7 @@ def test_upsampled_convolution_is_one_transposed_convolution():
     torch.testing.assert_close(upsampled_convolution(x, convolve), convolve(double(x)), rtol=1e-5, atol=1e-6)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("checkpointing", [False, True])
 def test_gradients_equal_the_reference_implementation(checkpointing):
     network = filled(UNet(2, base_channels=16, checkpointing=checkpointing)).train()

@@ -170,6 +170,7 @@ SPECTRA = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("spectrum", SPECTRA)
 def test_twelve_steps_beat_the_published_thousand(spectrum):
     variance = SPECTRA[spectrum]

@@ -44,6 +44,7 @@ def block_grids(draw):
     )
 
 
+@pytest.mark.slow
 @given(st.tuples(st.integers(1, 9000), st.integers(1, 9000)), st.sampled_from([8, 32, 64, 256]))
 def test_fitted_tiles_cost_less_within_the_stated_memory(shape, channels):
     """Never more pixels than tiles of 256, give or take the tolerance, and always the same tiles."""
@@ -111,6 +112,7 @@ def test_slice_no_thicker_than_the_output_spacing_counts_as_thin():
     assert [grid.generated(gap) for gap in range(2)] == [thin.generated(gap) for gap in range(2)]
 
 
+@pytest.mark.slow
 @given(st.integers(2, 10), factors, thicknesses)
 def test_every_output_slice_is_real_or_generated_once(slices, factor, thickness):
     grid = SliceGrid(slices, factor, thickness=thickness)
@@ -212,6 +214,7 @@ def test_blocks_partition_the_tiles(grid):
         assert all(block.box[0].start <= z < block.box[0].stop for z in made)
 
 
+@pytest.mark.slow
 @given(block_grids(), st.data())
 @settings(max_examples=60)
 def test_overlapping_finds_exactly_the_blocks_that_meet_a_box(grid, data):

@@ -182,6 +182,7 @@ def test_work_without_a_stored_recipe_resumes_with_that_of_its_provenance(thin, 
     assert recipe_of(monkeypatch, thin, tmp_path / "mine", settings)[1] == earlier
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("slices", "noise", "options", "task"),
     [
@@ -216,6 +217,7 @@ def test_preparation_follows_the_minutes_and_the_stored_recipe_is_resumed(thin, 
     assert recipe_of(monkeypatch, thin, tmp_path / "new", settings, 1)[1] != short
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("model", "slices"), [("vemdiffuse", slice(0, 25, 6)), ("emdiffuse-r", 0)])
 def test_all_stacks_or_clean_images_of_a_folder_train_one_model(
     specimen, tmp_path, monkeypatch, model, slices
@@ -247,6 +249,7 @@ def test_unsuitable_adaptation_is_refused(specimen, small_model, tmp_path, shape
     assert not (tmp_path / "mine").exists()
 
 
+@pytest.mark.slow
 def test_self_supervised_denoiser_adapts_to_other_images(specimen, tmp_path, monkeypatch):
     noise = np.random.default_rng(0).normal(0, 20, (3, 100, 84))
     noisy = np.clip(specimen[:3, :100, :84] + noise, 0, 255).astype(np.uint8)

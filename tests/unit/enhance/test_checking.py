@@ -94,6 +94,7 @@ def test_only_a_changed_model_is_compared_with_the_shipped_one(thin, tmp_path, n
     assert ruined.as_json()["over_shipped"]["mean"] < 0
 
 
+@pytest.mark.slow
 def test_side_view_is_the_restoration_at_the_real_spacing(thin):
     part = thin[:4, :48, :64]
     result = emdiffuse.check(part, "vemdiffuse", voxel_size=(60, 10, 10), thickness=1)
@@ -193,6 +194,7 @@ def test_second_scan_must_match(specimen):
         emdiffuse.check(specimen[::6], "vemdiffuse", factor=6, second_scan=specimen[::6])
 
 
+@pytest.mark.slow
 def test_check_knows_the_version_of_the_model_and_the_pixel_size(specimen):
     result = emdiffuse.check(specimen[0, :64, :64], "emdiffuse-n@2", voxel_size=(30, 5, 5))
     assert (result.model, result.pixel_size) == ("emdiffuse-n@2", 5)
@@ -257,6 +259,7 @@ def scan(specimen):
     )
 
 
+@pytest.mark.slow
 def test_noise_that_remains_is_reported(scan):
     full, weak = (checked(scan, lambda y, s=s: y + s * (blur(y) - y)) for s in (1, 0.1))
     assert full.verdict == "good" and full.noise_removed > 0.6
@@ -317,6 +320,7 @@ def test_erased_lattice_is_named_but_stripes_are_not(scan):
     assert checked(scan + np.random.default_rng(1).normal(0, 8, (184, 1)), blur).lattice is None
 
 
+@pytest.mark.slow
 def test_invented_fibres_are_noticed():
     grain = 100 + gaussian_filter(np.random.default_rng(0).normal(0, 40, (128, 128)), 0.85)
     assert measure_invention(grain, blur).fraction < 0.02
@@ -339,6 +343,7 @@ def test_excluded_slice_is_not_tested(thin):
     assert gains[0] == pytest.approx(gains[1])
 
 
+@pytest.mark.slow
 def test_noisy_stack_is_compared_with_smoothed_interpolation(thin):
     noisy = thin[:3, :64, :64] + np.random.default_rng(0).normal(0, 30, (3, 64, 64))
     result = emdiffuse.check(noisy.astype(np.float32), "vemdiffuse", factor=6)

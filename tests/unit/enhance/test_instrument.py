@@ -46,6 +46,7 @@ def displaced(specimen, tmp_path):
     return save(tmp_path / "my stack.tif", np.stack(slices), 40)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("instrument", "spacing", "explicit"),
     [
@@ -68,6 +69,7 @@ def test_saving_does_not_repeat_the_hint(specimen, tmp_path, caplog):
     assert caplog.text.count("Name your instrument") == 1
 
 
+@pytest.mark.slow
 def test_explicit_settings_override_the_instrument(displaced):
     explicit = {"model": "linear", "thickness": 0, "align": False}
     restored = emdiffuse.restore(displaced, instrument="serial-sections", **explicit)
@@ -180,6 +182,7 @@ def test_nearly_cubic_voxels_get_cubic_interpolation(specimen, caplog):
     assert "cubic interpolation" in repr(restored)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("thickness", [0, 1])
 def test_network_improves_on_the_interpolation_of_nearly_cubic_voxels(thickness, real_medulla):
     slices, truth = acquire(real_medulla[:18, :128, :128], Fraction(3, 2), bool(thickness))

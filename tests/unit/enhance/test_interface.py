@@ -70,6 +70,7 @@ KEY = st.one_of(
 )
 
 
+@pytest.mark.slow
 @hypothesis_settings(max_examples=200)
 @given(key=st.one_of(KEY, st.lists(KEY, max_size=4).map(tuple)), flat=st.booleans())
 def test_lazy_array_indexes_like_numpy(key, flat):
@@ -117,6 +118,7 @@ def test_lazy_array_class_has_every_numpy_method():
     assert methods <= set(dir(LazyArray))
 
 
+@pytest.mark.slow
 def test_all_entry_points_give_the_same_voxels(specimen, denoiser, tmp_path):
     """Python, the command, a watched folder, dask, and the stages of the workflow, with their defaults."""
     image = np.tile(specimen[0], (2, 2))[:300, :64]  # several tiles
@@ -140,6 +142,7 @@ def test_all_entry_points_give_the_same_voxels(specimen, denoiser, tmp_path):
         np.testing.assert_array_equal(values, doors["python"], err_msg=name)
 
 
+@pytest.mark.slow
 def test_arrays_are_restored_with_their_own_voxel_size(specimen, small_model, tmp_path):
     values = specimen[:19:6, :40, :50]
     axes = {"z": 0.06 * np.arange(4), "y": 0.01 * np.arange(40), "x": 0.01 * np.arange(50)}
@@ -267,6 +270,7 @@ def test_changed_array_is_restored_again_and_old_tiles_are_freed(specimen, small
         gc.enable()
 
 
+@pytest.mark.slow
 def test_failed_read_fails_again_on_retry(specimen, small_model):
     """A read does not wait for tiles whose computation failed."""
     made = emdiffuse.restore(specimen[:13:6], small_model, factor=6, device="cuda:99")
@@ -275,6 +279,7 @@ def test_failed_read_fails_again_on_retry(specimen, small_model):
             made[3]
 
 
+@pytest.mark.slow
 def test_restoration_is_saved_and_not_computed_twice(specimen, small_model, tmp_path, monkeypatch):
     made = emdiffuse.restore(specimen[:19:6, :40, :50], small_model, voxel_size=(60, 10, 10), samples=2)
     spread = np.asarray(made.uncertainty)
@@ -351,6 +356,7 @@ def test_docstring_examples_pass(monkeypatch, samples, tmp_path):
     assert doctest.testmod(emdiffuse, optionflags=doctest.NORMALIZE_WHITESPACE) == (0, 13)
 
 
+@pytest.mark.slow
 def test_only_large_slices_are_viewed_in_small_tiles(specimen, monkeypatch):
     monkeypatch.setattr("emdiffuse.enhance.lazy.SCREEN", 256**2)
     small, large = (emdiffuse.restore(np.tile(specimen[0], (n, n))) for n in (1, 2))
@@ -369,6 +375,7 @@ def test_viewing_does_not_repeat_the_warnings_of_a_restoration(specimen, caplog)
     assert "WARNING" in warnings and caplog.text == warnings
 
 
+@pytest.mark.slow
 def test_precision_reaches_the_network_from_python_and_from_files(specimen, tmp_path):
     scan = specimen[0, :32, :32]
     exact, rough = (np.asarray(emdiffuse.restore(scan, precision=name)) for name in ("float32", "bfloat16"))

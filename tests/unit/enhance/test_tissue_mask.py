@@ -48,6 +48,7 @@ def test_windows_lie_within_the_mask_and_shrink_to_fit(volume):
     assert all(y.stop - y.start == 64 and lies_within(z, y.start, x.start, 1, 64) for z, y, x in windows)
 
 
+@pytest.mark.slow
 def test_check_looks_only_at_the_tissue(specimen, monkeypatch):
     monkeypatch.setattr(check, "WINDOWS", 2)
     result = emdiffuse.check(specimen[:48:4, :160, :160], "linear", factor=4, tissue_mask=MASK)
@@ -55,6 +56,7 @@ def test_check_looks_only_at_the_tissue(specimen, monkeypatch):
     assert len(windows) == 2 and all(lies_within(4 * z, y.start, x.start, 1, 64) for z, y, x in windows)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("keys", [{"task": "vemdiffuse-i", "factor": 2}, {"task": "emdiffuse-n"}])
 def test_patches_lie_within_the_mask(volume, tmp_path, keys):
     model = Model.model_validate({"datasets": ["a"], "patches": {"size": 16, "limit": 60}, **keys})

@@ -185,6 +185,7 @@ def scanned_twice(folder, noise, seed=2, shape=(3, 128, 128), heavy=False):
     return path, given, again, truth, inside
 
 
+@pytest.mark.slow
 @pytest.mark.each_value_once
 @pytest.mark.parametrize("heavy", [False, True])
 @pytest.mark.parametrize("noise", [2.0, 30.0])

@@ -35,6 +35,7 @@ def linear(tmp_path_factory):
     return case, case.run()
 
 
+@pytest.mark.slow
 def test_perfect_restoration_gets_perfect_scores_in_both_files(tmp_path):
     result = Case(tmp_path, tissue((13, 24, 30))).run()
     psnr, ssim, *steps = (
@@ -63,6 +64,7 @@ def test_linear_restoration_scores_like_the_linear_baseline(linear):
     assert result["gain"]["psnr"] == {"mean": 0, "low": 0, "high": 0}
 
 
+@pytest.mark.slow
 def test_real_slices_are_excluded_from_scores(tmp_path, linear):
     case, before = linear
     restored = case.linear()
@@ -294,6 +296,7 @@ def large(tmp_path, monkeypatch, chosen):
     return Case(tmp_path, tissue((33, 64, 64)))
 
 
+@pytest.mark.slow
 def test_large_volume_is_evaluated_on_a_reported_sample(tmp_path, monkeypatch):
     case = large(tmp_path, monkeypatch, 3)
     linear = case.linear()

@@ -111,6 +111,7 @@ def test_evaluation_includes_lpips_on_request(tmp_path, backbone, lpips, monkeyp
     assert "lpips" not in json.loads((tmp_path / "out.json").read_text())["methods"]["linear"]["xy"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("online", [True, False])
 def test_torchvision_fetches_the_weights_or_only_lpips_is_left_out(tmp_path, backbone, monkeypatch, online):
     def download(weights, **options):

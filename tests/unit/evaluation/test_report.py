@@ -294,6 +294,7 @@ def test_report_shows_denoised_slices_as_the_input_of_gaps(tmp_path):
     np.testing.assert_array_equal(inputs[0], to_gray(volume[4] + 50, low, high))
 
 
+@pytest.mark.slow
 def test_uncertainty_is_shown_beside_the_differences(tmp_path):
     volume = np.random.default_rng(0).integers(0, 256, (9, 16, 16), np.uint8)
     run(tmp_path, volume, volume)

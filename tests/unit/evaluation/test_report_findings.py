@@ -94,6 +94,7 @@ def test_findings_are_the_same_everywhere(folder, capsys):
     assert [row["open_findings"] for row in rows_of(folder / "report.csv")] == ["1"]
 
 
+@pytest.mark.slow
 def test_store_of_an_earlier_version_is_examined_for_the_report(specimen, tmp_path):
     stack = specimen[:26:2, :128, :128].copy()
     stack[3, 40:70, 50:80] = 1
@@ -116,6 +117,7 @@ def test_picture_shows_a_slice_that_the_store_has_replaced(folder):
     assert np.ptp(affected) == 0 < np.ptp(intact)
 
 
+@pytest.mark.slow
 def test_findings_and_raw_layer_outlast_the_stores(folder):
     measured = tifffile.imread("raw/s&103.tif")
     _, raw, *_ = napari_layers(RESULT, with_raw=True)
@@ -130,6 +132,7 @@ def test_findings_and_raw_layer_outlast_the_stores(folder):
     np.testing.assert_array_equal(raw["data"][0][6], measured)
 
 
+@pytest.mark.slow
 def test_corrected_store_is_called_neither_raw_nor_acquired(folder):
     assert "As acquired" in (folder / "report.html").read_text()
     shutil.rmtree("raw")

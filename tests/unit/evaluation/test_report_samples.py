@@ -27,6 +27,7 @@ def view_of(folder, name, model=None, **sampler):
     return View(volumes, plan.grid.z, (range(3), range(4, 44), range(8, 48)), (factor, 20, 20), (0.0, 255.0))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", CASES)
 def test_sample_is_that_of_the_restoration(tmp_path, name):
     mean, drawn = view_of(tmp_path / "a", name, uncertainty=True), view_of(tmp_path / "b", name, texture=1)
@@ -38,6 +39,7 @@ def test_sample_is_that_of_the_restoration(tmp_path, name):
     assert [cell["name"] for cell in rows[1]["cells"]] == ["sample", "restored"]
 
 
+@pytest.mark.slow
 def test_report_needs_no_model(tmp_path):
     model = shutil.copytree(model_folder("emdiffuse-n"), tmp_path / "model")
     view = view_of(tmp_path, "emdiffuse-n", model, uncertainty=True)

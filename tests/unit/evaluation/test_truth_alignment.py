@@ -83,6 +83,7 @@ def test_other_displacements_are_reported(specimen, tmp_path, task, spoil, words
     assert words in warning
 
 
+@pytest.mark.slow
 def test_simulated_warps_raise_no_alarm(specimen, tmp_path):
     truth, thick = write_volume(tmp_path / "truth", specimen[:24], (5, 5, 5)), tmp_path / "thick"
     keep_every(truth, 4, thick, "thick", 1.0, disturbances=Disturbances(warp=1))

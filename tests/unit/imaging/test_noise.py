@@ -25,6 +25,7 @@ def test_noise_is_estimated_relative_to_contrast(specimen, strength):
     assert abs(haar_noise(tissue) - np.hypot(strength, 4)).max() < 2  # it has grain of its own
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("strength", "warnings"), [(0, 0), (25, 1)])
 def test_excess_noise_is_reported_once(specimen, tmp_path, caplog, strength, warnings):
     noise = strength * np.random.default_rng(0).standard_normal((3, 64, 64))

@@ -21,6 +21,7 @@ def test_noise_does_not_become_fibres(model, noise):
     assert invented(noise, restored(noise, model)) < 0.03
 
 
+@pytest.mark.slow
 def test_very_noisy_scan_does_not_get_ridges(specimen):
     noise = gaussian_filter(white((256, 256)), (0, 0.6), mode="wrap")
     tissue = zoom(specimen[40].astype(float), 2)[:256, :256]
@@ -43,6 +44,7 @@ def test_lattices_keep_their_contrast(model, scale, period, amplitude):
     assert 0.75 < kept(restored(scan[:96, :96], model), truth[: 96 * scale, : 96 * scale]) < 1.1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("options", [{}, {"model": "vemdiffuse", "factor": 2}], ids=["denoising", "gaps"])
 def test_lattices_keep_their_contrast_in_noisy_stacks(options):
     truth = lattice(4, 1.25)[1][:64, :64]

@@ -72,6 +72,7 @@ def test_blur_equals_the_gaussian_of_scipy():
             assert np.allclose(blur(as_tensor(images), 3), gaussian_filter(images, (0, 3, 3)), atol=1e-5)
 
 
+@pytest.mark.slow
 def test_volume_denoising_beats_single_slices_and_the_best_gaussian():
     truth = TISSUE[:12]
     scan = noisy(truth)
@@ -147,6 +148,7 @@ def test_one_odd_neighbour_does_not_cancel_the_gain(model, spoil):
     assert gain(fuse(model, stack).denoised, posterior_mean(model, stack[0]), truth[0] / 128 - 1) > 0.7
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "sources",
     [
@@ -170,6 +172,7 @@ def test_interpolated_slices_do_not_pass_their_noise_off_as_tissue(sources):
     assert new > -1.5 and pinned > -1.5
 
 
+@pytest.mark.slow
 def test_ordinary_stack_has_the_same_voxels_in_versions_5_and_6():
     scan = noisy(TISSUE[:7, :48, :48])
     older, newer = (emdiffuse.restore(scan, f"emdiffuse-n@{n}", neighbours=True) for n in (5, 6))
@@ -214,6 +217,7 @@ def test_student_keeps_structure_that_its_network_removes():
     assert abs((denoised - stack[0])[42:46, 42:46].mean()) < 12
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("factor", [6, 12])
 def test_distant_sections_are_denoised_after_an_alignment_has_resampled_them(factor):
     def moved(images):
@@ -308,6 +312,7 @@ def test_gaps_of_noisy_volumes_are_filled_from_denoised_slices():
     assert np.array_equal(fill(truth[::4]), fill(truth[::4], denoise_first=False)), "clean slices are not"
 
 
+@pytest.mark.slow
 def test_even_denoises_thick_slices():
     truth = TISSUE[:16, :48, :48]
     scan = noisy(truth.reshape(4, 4, 48, 48).mean(1))

@@ -53,6 +53,7 @@ def test_model_argument_distinguishes_names_from_paths():
     assert str(model_folder("experiments/a/best")) == "experiments/a/best"
 
 
+@pytest.mark.slow
 def test_modified_model_files_are_detected(tmp_path):
     assert verify_shipped() == len([*SHIPPED_FOLDER.glob("*/*"), CARD_FILE])
     shutil.copytree(SHIPPED_FOLDER, tmp_path / "weights")

@@ -171,6 +171,7 @@ def test_published_checkpoint_is_imported_and_reproduced(tmp_path, prefix):
     assert source.sha256 == hashlib.sha256((tmp_path / source.path).read_bytes()).hexdigest()
 
 
+@pytest.mark.slow
 def test_volume_checkpoint_becomes_a_model_that_takes_a_slice_index(tmp_path):
     torch.save(blank_weights(3, slice_index=True), tmp_path / "vem.pth")
     import_model(tmp_path / "vem.pth", "vemdiffuse-a", tmp_path / "best")

@@ -3,6 +3,7 @@
 import itertools
 
 import numpy as np
+import pytest
 from helpers import write_volume
 
 from emdiffuse.config import Model
@@ -30,6 +31,7 @@ def test_small_dataset_has_every_position_in_order(tmp_path):
     np.testing.assert_array_equal(origins(tmp_path, 128, 3)[:, [1, 3, 4]], expected)
 
 
+@pytest.mark.slow
 def test_terabyte_has_a_bounded_and_even_sample(tmp_path):
     drawn = origins(tmp_path, 50_000, 400)
     assert 0.98 * MAX_POSITIONS < len(np.unique(drawn, axis=0)) == len(drawn) < 1.02 * MAX_POSITIONS

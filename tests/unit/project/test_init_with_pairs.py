@@ -121,6 +121,7 @@ def test_only_telling_names_are_kept_for_testing():
     assert not kept_for_testing(["test/1", "test/2"])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("form", "scans"),
     [

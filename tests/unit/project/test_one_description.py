@@ -173,6 +173,7 @@ def test_gap_is_noticed_without_an_instrument():
         by_init("gap", {})
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("folder", ["cells", "detectors"])
 def test_separate_volumes_are_joined_only_on_request(folder):
     with pytest.raises(EmdiffuseError, match=f"separate volumes.*'{folder}/v{{z}}.tif'"):

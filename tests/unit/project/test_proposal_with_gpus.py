@@ -26,6 +26,7 @@ def project(tmp_path, specimen, monkeypatch):
     return write
 
 
+@pytest.mark.slow
 def test_gpu_does_not_change_what_is_delivered(project):
     (plain, _), (config, profile) = project(0, 0), project(3, 2)
     assert config["restorations"] == plain["restorations"]

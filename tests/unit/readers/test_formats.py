@@ -182,6 +182,7 @@ def test_remote_volume_is_read(tmp_path, address, write):
     assert source_files(location) == []
 
 
+@pytest.mark.slow
 def test_remote_volume_is_acquired(tmp_path, address):
     acquire(f"{address}/{ome_zarr(tmp_path).name}", None, tmp_path / "out.ome.zarr", "out")
     volume = open_volume(tmp_path / "out.ome.zarr")

@@ -342,6 +342,7 @@ def test_data_bar_is_found_by_appearance(tmp_path):
     assert volume.array.shape == (3, 150, 160), "it is kept"
 
 
+@pytest.mark.slow
 def test_listing_the_files_of_a_source_loads_no_numerical_library(tmp_path):
     tifffile.imwrite(tmp_path / "a.tif", VOLUME)
     code = (

@@ -176,6 +176,7 @@ def test_refused_file_is_closed_at_once(tmp_path):
             open_source(str(tmp_path / "a.h5"))
 
 
+@pytest.mark.slow
 def test_missing_hdf5_filter_is_reported(tmp_path):
     import hdf5plugin
 
@@ -262,6 +263,7 @@ open_source(sys.argv[1]).read(0, 4)
 """
 
 
+@pytest.mark.slow
 def test_server_stalling_during_a_read_is_reported(tmp_path):
     """In a separate process, as the timeout of a stalled transfer is read only once."""
     zarr.create_array(tmp_path / "a.zarr", data=VOLUME, chunks=VOLUME.shape)
@@ -300,6 +302,7 @@ with socket.create_server(("127.0.0.1", server.server_port), backlog=0):
 """
 
 
+@pytest.mark.slow
 def test_refused_connection_during_a_read_is_reported(tmp_path):
     zarr.create_array(tmp_path / "a.zarr", data=VOLUME, chunks=VOLUME.shape)
     environment = {**os.environ, "TENSORSTORE_CURL_CONNECT_TIMEOUT_SECONDS": "1"}

@@ -23,6 +23,7 @@ def marked_cells(mask, voxels):
     return mask.cells[*(side // n for side, n in zip(np.nonzero(voxels), mask.cell, strict=True))].all()
 
 
+@pytest.mark.slow
 @settings(max_examples=30)
 @given(
     st.tuples(*[st.integers(20, 50)] * 3), st.floats(0.25, 3), st.integers(5, 9), st.sampled_from([8, 2**26])

@@ -117,6 +117,7 @@ def test_deformed_noisy_image_is_registered_below_a_third_of_a_pixel(scans, flow
     assert (registered.mask == known).mean() > 0.98 and not known.all()
 
 
+@pytest.mark.slow
 def test_aligned_pair_stays_bit_identical(scans, flow):
     clean, noisy = scans
     registered = register_pair(uint8(clean)[:192, :192], uint8(noisy)[:192, :192], flow)
@@ -158,6 +159,7 @@ def test_sixteen_bit_image_of_other_contrast_registers_to_eight_bit(scans, flow)
     assert registered.moving.dtype == np.uint16 and registered.moving[registered.mask].mean() > 20000
 
 
+@pytest.mark.slow
 def test_unregistrable_pair_is_refused_with_its_reason(scans, specimen, flow):
     clean, noisy = (image[:256, :256] for image in scans)
     with pytest.raises(NotRegistered, match="blank"):

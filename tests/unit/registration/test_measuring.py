@@ -36,6 +36,7 @@ def test_shift_is_found_at_any_distance_and_brightness(scale, move):
     np.testing.assert_allclose(links_of(image, shift(image, move))[1].matches.shift, move, atol=0.1)
 
 
+@pytest.mark.slow
 def test_finest_detail_drifts_less_with_oblique_tissue(real_medulla):
     links = links_of(*real_medulla[:60].reshape(10, 6, 184, 184).mean(1, np.float32))[1:]
     of_patches = sum(link.matches.shift for link in links)

@@ -116,6 +116,7 @@ def test_restoration_aligns_sections_of_different_sizes(sections):
     assert emdiffuse.restore(sections, "linear", factor=2, align=True).shape == (11, 150, 150)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("lost", [1, 2])
 def test_jump_at_lost_sections_is_removed(real_data, lost):
     sections = tifffile.imread(real_data / "more/vnc_sections_13x512.tif")
@@ -123,6 +124,7 @@ def test_jump_at_lost_sections_is_removed(real_data, lost):
     assert remaining < 20 and not is_named
 
 
+@pytest.mark.slow
 def test_small_field_is_not_called_sound(specimen):
     stack = specimen[:14:2, :128, :128].copy()
     stack[3] = 0
@@ -132,6 +134,7 @@ def test_small_field_is_not_called_sound(specimen):
     assert "can go unnoticed" in alignment.sentence
 
 
+@pytest.mark.slow
 def test_gap_that_no_match_spans_is_named_and_not_called_aligned(specimen):
     stack = specimen[:7].copy()
     stack[3] = 0

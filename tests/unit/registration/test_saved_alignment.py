@@ -3,11 +3,13 @@
 from unittest.mock import patch
 
 import numpy as np
+import pytest
 
 from emdiffuse.readers.arrays import ArraySource
 from emdiffuse.registration import align_stack
 
 
+@pytest.mark.slow
 def test_alignment_is_estimated_again_only_for_other_settings_or_after_damage(specimen, tmp_path):
     source = ArraySource(np.stack([specimen[z, 5 * (z == 2) :][:80, :80] for z in range(5)]))
     saved = tmp_path / "alignment.npz"

@@ -27,6 +27,7 @@ def measured(monkeypatch):
     return measure
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("jump", "method"), [(6, "elastic"), (0, "elastic"), (0, "check")])
 def test_stack_is_measured_once_and_keeps_its_findings(specimen, tmp_path, measured, jump, method):
     stack = specimen[:7, :140, :140].copy()

@@ -122,6 +122,7 @@ def test_lost_sections_are_named_in_a_warning(specimen, tmp_path, caplog, method
     assert ("after slice 2 " in report["conclusion"]) == lost
 
 
+@pytest.mark.slow
 def test_transforms_can_be_given_by_hand_and_by_other_programs(tmp_path, specimen):
     values = specimen[:3, :64, :80]
     path = saved(tmp_path / "stack.tif", values)
@@ -192,6 +193,7 @@ def test_pure_shift_equals_the_general_warp_and_is_the_same_in_any_region(specim
     np.testing.assert_allclose(stack.read(0, 1), whole, atol=0.001)
 
 
+@pytest.mark.slow
 def test_jitter_of_a_pixel_is_corrected_if_needed(specimen):
     moves = 0.7 * (-1) ** np.arange(12)
     values = np.stack([shift(specimen[3 * z], (0, move), mode="nearest") for z, move in enumerate(moves)])

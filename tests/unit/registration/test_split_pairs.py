@@ -14,6 +14,7 @@ from emdiffuse.runtime.errors import ConfigError, DataError
 from emdiffuse.stores.volume import open_volume
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("scale", [1, 2])
 def test_truth_is_registered_onto_an_untouched_input(specimen, tmp_path, scale):
     tissue = ndimage.zoom(ndimage.gaussian_filter(specimen[0], 1), scale, order=3)

@@ -39,6 +39,7 @@ def by_slice(entries):
     return {entry["slice"]: np.array([entry["y"], entry["x"]]) for entry in entries}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("distance", [1, 6])
 @pytest.mark.parametrize("name", ["real_tissue", "specimen"])
 def test_real_tissue_counts_as_aligned(request, name, distance):
@@ -72,6 +73,7 @@ def test_displaced_slice_is_found_and_measured(specimen, size):
     assert "slice 5 by" in report["reason"].split(",")[0]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["real_tissue", "specimen"])
 def test_jitter_is_found_at_60_nm_spacing(request, name):
     values = request.getfixturevalue(name)[::6][:11]
@@ -121,6 +123,7 @@ def test_alignment_tolerance_scales_with_slice_spacing(specimen):
     assert looked_at(values, 1, 3.5)["aligned"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("z", "size"), [(1, 4), (16, 12), (47, 3), (99, 30), (50, 0)])
 def test_single_jump_in_a_long_volume_is_found(specimen, z, size):
     forwards_and_back = np.concatenate([specimen[:50], specimen[50:0:-1]])[:, :96]

@@ -57,6 +57,7 @@ def test_slice_is_never_its_own_neighbour():
         context_slices(0, 2, missing=[1])
 
 
+@pytest.mark.slow
 def test_patches_hold_the_neighbours_and_share_no_slice_between_the_splits(specimen, tmp_path):
     values = specimen[:12, :64, :64]
     store = write_volume(tmp_path / "a.ome.zarr", values, (30, 10, 10), sources=[raw_file("x")], missing=[4])
@@ -96,6 +97,7 @@ def test_tiles_read_the_neighbours(specimen, model, tmp_path):
         assert (opened.restore(Batch.of_images(turned), plan.sampler, None)[0] - alone).abs().max() > 0.01
 
 
+@pytest.mark.slow
 def test_stack_is_denoised_with_context_and_then_interpolated(specimen, model, small_model, tmp_path):
     """Denoised slices as input of another restoration give the same as `real_slices`."""
     values = specimen[:13:3, :64, :64]

@@ -103,6 +103,7 @@ def test_sampling_works_without_64_bit_types(monkeypatch, sampler):
     assert out.isfinite().all()
 
 
+@pytest.mark.slow
 def test_batch_size_follows_the_memory_and_changes_only_rounding(dataset, small_model, reference, tmp_path):
     description = read_description(small_model)
     alone, eight = (

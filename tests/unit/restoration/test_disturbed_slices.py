@@ -36,12 +36,14 @@ def averaged(volume):
     return volume.reshape(-1, FACTOR, *volume.shape[1:]).mean(1)
 
 
+@pytest.mark.slow
 def test_trust_falls_gradually_with_the_noise(truth):
     stacks = (thick_slices(truth, FACTOR, Disturbances(noise=noise)) for noise in (0, 0.11, 0.3))
     clean, lightly, noisy = (np.mean(measured(restore(slices)).trust) for slices in stacks)
     assert 1 == clean > lightly > noisy == 0
 
 
+@pytest.mark.slow
 def test_noisy_slices_are_denoised_in_full_unless_it_is_switched_off(truth):
     stacks = [thick_slices(truth, FACTOR, Disturbances(noise=noise)) for noise in (0, 0.2)]
     clean, noisy = (measured(restore(slices)) for slices in stacks)
@@ -49,6 +51,7 @@ def test_noisy_slices_are_denoised_in_full_unless_it_is_switched_off(truth):
     assert measured(restore(stacks[1], denoise_first=False)).denoiser is None
 
 
+@pytest.mark.slow
 def test_earlier_version_finds_the_noise_of_tissue_that_is_off_centre(truth):
     slices = thick_slices(truth, FACTOR, Disturbances(noise=0.2))
     plan = measured(restore(np.pad(slices, ((0, 0), (0, 0), (0, 500))), "vemdiffuse@3"))
@@ -56,6 +59,7 @@ def test_earlier_version_finds_the_noise_of_tissue_that_is_off_centre(truth):
     assert plan.trust == 0.5, "only the blank one of the two cells is trusted"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("disturbances", "model", "options"),
     [
@@ -70,6 +74,7 @@ def test_slices_are_reproduced(truth, disturbances, model, options):
     assert np.abs(averaged(restore(slices, model, **options)) - slices).mean() < 0.2
 
 
+@pytest.mark.slow
 def test_disturbed_slices_come_out_better_than_by_smoothed_interpolation(truth):
     slices = thick_slices(truth, FACTOR, DISTURBED)
     restored = restore(slices)
@@ -77,6 +82,7 @@ def test_disturbed_slices_come_out_better_than_by_smoothed_interpolation(truth):
     assert psnr(np.asarray(restored), truth, 255) > psnr(baseline, truth, 255) + 0.4
 
 
+@pytest.mark.slow
 def test_band_is_removed_but_step_and_particle_stay(truth):
     slices = thick_slices(truth, FACTOR, Disturbances(noise=0.2)).astype(np.float32)
     changed = slices.copy()
@@ -89,6 +95,7 @@ def test_band_is_removed_but_step_and_particle_stay(truth):
     assert change[5, 47:50, 47:50].mean() > 50
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("noise", marked([0.11, 0.3], 2))
 def test_slice_computed_alone_equals_the_written_one(truth, tmp_path, noise):
     slices = thick_slices(
@@ -102,6 +109,7 @@ def test_slice_computed_alone_equals_the_written_one(truth, tmp_path, noise):
         np.testing.assert_array_equal(restore(tmp_path / "a.tif")[z], written[z])
 
 
+@pytest.mark.slow
 def test_large_structure_in_one_slice_is_not_taken_for_flicker():
     slices = thick_slices(simulated.tissue((7 * FACTOR, 160, 160)), FACTOR, Disturbances(noise=0.2))
     patch = np.zeros(slices.shape, np.float32)

@@ -1,6 +1,7 @@
 """`sampler.even`: real slices have the texture of the generated ones; nothing else changes."""
 
 import numpy as np
+import pytest
 from scipy.ndimage import gaussian_filter
 
 import emdiffuse
@@ -11,6 +12,7 @@ def roughness(images):
     return np.mean([np.std(image - gaussian_filter(image, 1)) for image in images.astype(float)])
 
 
+@pytest.mark.slow
 def test_real_slices_get_the_texture_of_generated_ones(real_medulla):
     truth = real_medulla[:13, :96, :96]
     settings = {"model": "vemdiffuse", "factor": 4, "tile": 128}

@@ -148,6 +148,7 @@ def test_volume_is_restored_on_each_device(thin, small_model, tmp_path, usage, s
     assert np.abs(ours - theirs).max() <= 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("model", ["linear", "emdiffuse-n"])
 @on_each(GTX)
 def test_only_finished_voxels_leave_the_device(specimen, tmp_path, usage, model):
@@ -226,6 +227,7 @@ def test_denoiser_input_estimate_is_not_rounded(usage):
     assert out.dtype is torch.float32 and len(out.cpu().unique()) > 4000
 
 
+@pytest.mark.slow
 @on_each(A100)
 def test_sampler_does_not_wait_for_the_gpu_in_each_step(usage, small_model):
     model = RestorationModel.load(small_model, "cuda", "float32")

@@ -137,6 +137,7 @@ def test_cancelled_tiles_are_computed_by_next_read(specimen, small_model):
     np.testing.assert_array_equal(alone.read("restored", box), volume.read("restored", box))
 
 
+@pytest.mark.slow
 def test_doubtful_slice_is_restored_on_demand(specimen, small_model, tmp_path):
     values = np.resize(specimen[:, :40, :40], (80, 40, 40)).copy()
     values[70] = 0
@@ -146,6 +147,7 @@ def test_doubtful_slice_is_restored_on_demand(specimen, small_model, tmp_path):
     assert restored.read("restored", (slice(420, 421), slice(0, 40), slice(0, 40))).std() > 10
 
 
+@pytest.mark.slow
 def test_large_slice_is_measured_in_the_same_windows(tmp_path):
     """This also holds if the specimen covers only part of the slice."""
     rng = np.random.default_rng(0)

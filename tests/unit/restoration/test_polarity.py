@@ -16,6 +16,7 @@ def restore(slices, model="vemdiffuse", **options):
     return emdiffuse.restore(slices.astype(np.float32), model, factor=3, **options)
 
 
+@pytest.mark.slow
 def test_inverting_the_contrast_negates_the_score():
     assert darkness(sections()[0]) > 0.1
     assert darkness(255 - sections()[0]) == pytest.approx(-darkness(sections()[0]))
@@ -28,6 +29,7 @@ def test_noise_edges_and_blank_images_do_not_count_as_bright():
         assert darkness(image) > BRIGHT
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("options", [{}, {"thickness": 1}, {"uncertainty": True}])
 def test_bright_membranes_give_the_negative_of_dark_ones(options):
     slices = sections()[8:, :64, :64]
@@ -37,6 +39,7 @@ def test_bright_membranes_give_the_negative_of_dark_ones(options):
         assert np.std(np.asarray(bright.uncertainty) - dark.uncertainty) < 0.1
 
 
+@pytest.mark.slow
 def test_earlier_versions_see_the_contrast_as_it_is():
     slices = sections()[8:, :64, :64]
     dark, bright = (np.asarray(restore(each, "vemdiffuse@5")) for each in (slices, 255 - slices))

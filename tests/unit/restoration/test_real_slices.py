@@ -99,6 +99,7 @@ def test_raw_slices_are_refused_as_denoised_ones(dataset, small_model, tmp_path)
         make_plan(dataset, small_model, settings(real_slices="denoise"), tmp_path / "plan.json")
 
 
+@pytest.mark.slow
 def test_missing_slices_stay_missing(specimen, denoiser, small_model, tmp_path):
     lost = write_volume(tmp_path / "a.ome.zarr", specimen[:31:6, :64, :48], (60, 10, 10), missing=[2, 3])
     slices = run(lost, denoiser, tmp_path / "n", by="denoise", samples=1)

@@ -110,6 +110,7 @@ def test_each_tile_is_computed_once_for_any_number_of_workers(
     assert content(plan.restored) == content(undisturbed.restored)
 
 
+@pytest.mark.slow
 def test_worker_computes_the_tiles_of_its_neighbours_last(stack, computed, tmp_path):
     """Workers that began with the tiles on their common border would all compute these at the same time."""
     plan = make_plan(stack, LINEAR, settings(**MEAN), tmp_path / "plan.json")
@@ -122,6 +123,7 @@ def test_worker_computes_the_tiles_of_its_neighbours_last(stack, computed, tmp_p
     assert foreign == sorted(foreign) and set(foreign) == {False, True}
 
 
+@pytest.mark.slow
 def test_each_slice_is_denoised_once_across_slabs_and_gaps_of_two_depths(specimen, tmp_path, monkeypatch):
     denoised = []
 

@@ -126,6 +126,7 @@ def test_ensemble_averages_all_flips_and_rotations(tmp_path):
         torch.testing.assert_close(restored(*turn, 8), torch.stack(single).mean(0), atol=1e-5, rtol=0)
 
 
+@pytest.mark.slow
 def test_single_step_needs_no_noise_and_has_no_uncertainty(dataset, small_model, tmp_path):
     plan = run(dataset, small_model, tmp_path / "a", steps=1, samples=1, texture=None, seed=1)
     assert (
@@ -295,6 +296,7 @@ def test_every_generated_slice_is_scored(reference):
     assert reliability.reliable == (np.array(reliability.scores) <= 0.12).sum()
 
 
+@pytest.mark.slow
 def test_batches_hold_gaps_of_one_depth(specimen, small_model, tmp_path):
     path = write_volume(
         tmp_path / "a.ome.zarr", specimen[:4, :100, :40], (25, 10, 10)
@@ -305,6 +307,7 @@ def test_batches_hold_gaps_of_one_depth(specimen, small_model, tmp_path):
     assert difference.max() <= 1 and volumes(alone)[0].std() > 5
 
 
+@pytest.mark.slow
 def test_missing_slices_are_restored_from_the_good_ones_on_both_sides(specimen, small_model, tmp_path):
     """Slices 2 and 3 of 6 are lost: a gap of 18 slices, in which copies of a neighbour are not used."""
     values = specimen[:31:6, :64, :48].copy()

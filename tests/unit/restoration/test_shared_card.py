@@ -66,6 +66,7 @@ def test_voxels_and_progress_are_those_of_one_process(alone, tmp_path, monkeypat
     assert ("busy or unavailable" in caplog.text) != is_shared
 
 
+@pytest.mark.slow
 def test_small_card_has_one_process(alone, tmp_path, monkeypatch):
     monkeypatch.delattr(worker, "Helper")
     voxels, _, _ = restore_on(A100._replace(memory=2.0), tmp_path, 2)

@@ -93,6 +93,7 @@ def test_blank_canvas_is_skipped_without_changing_a_voxel(
     assert 0 < len(computed) - every < 0.45 * every
 
 
+@pytest.mark.slow
 def test_grey_canvas_that_the_network_would_change_is_computed(small_model, computed, tmp_path):
     volume = write_volume(tmp_path / "a.zarr", on_canvas(128), (30, 10, 10), intensity=RANGE)
     plan = planned(volume, small_model, tmp_path, **MEAN, empty="restore")
@@ -100,6 +101,7 @@ def test_grey_canvas_that_the_network_would_change_is_computed(small_model, comp
     assert plan.skipped == 0 and len(computed) == 4 * plan.grid.x.count
 
 
+@pytest.mark.slow
 @pytest.mark.each_value_once
 @pytest.mark.parametrize("canvas", [0, 128])
 @pytest.mark.parametrize(
@@ -122,6 +124,7 @@ def corner(tmp_path_factory):
     return write_volume(tmp_path_factory.mktemp("corner") / "a.zarr", values, (30, 10, 10), intensity=RANGE)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("workers", [3, 7])
 def test_workers_get_equal_shares_of_the_computed_tiles(corner, computed, tmp_path, workers):
     plan, counts = planned(corner, LINEAR, tmp_path, **MEAN), []
@@ -135,6 +138,7 @@ def test_workers_get_equal_shares_of_the_computed_tiles(corner, computed, tmp_pa
     assert not Shards(plan).work[:, :, 3:].any()
 
 
+@pytest.mark.slow
 def test_blank_shards_are_small_and_a_missing_one_is_an_error(corner, tmp_path):
     plan = planned(corner, LINEAR, tmp_path, **MEAN)
     restore(read_plan(tmp_path / "plan.json"), 1, 1)

@@ -61,6 +61,7 @@ def test_noise_with_a_wide_grain_is_removed():
     assert plan.trust == 0 and plan.denoiser and plan.denoised == 1
 
 
+@pytest.mark.slow
 def test_strength_weakens_the_denoising_of_thick_slices_only_once():
     clean = sections()[:4, :64, :64]
     noise = np.random.default_rng(0).normal(0, 20, clean.shape)
@@ -100,6 +101,7 @@ def partly_noisy(count, noisy_slices):
     return np.rint(values).clip(1, 255).astype(np.uint8)
 
 
+@pytest.mark.slow
 def test_only_the_noisy_slices_are_corrected():
     plan = measured(partly_noisy(40, [7, 30, 31, 32]))[0]
     assert np.flatnonzero(plan.denoised).tolist() == [7, 30, 31, 32]
@@ -154,12 +156,14 @@ def test_a_slice_with_less_contrast_is_treated_like_the_rest_of_its_scan():
     assert np.ptp([plan.replaced_share(z) for z in (2, 3, 4)]) <= 0.125
 
 
+@pytest.mark.slow
 def test_one_clean_slice_among_noisy_ones_is_kept():
     sigma = np.array([20, 20, 20, 2, 20, 20, 20])[:, None, None]
     plan = judged(np.random.default_rng(0).normal(sections()[:7], sigma).astype(np.float32))
     assert [z for z in range(7) if not plan.replaces(z)] == [3]
 
 
+@pytest.mark.slow
 def test_denoised_slices_enter_the_result_gradually():
     clean = partly_noisy(5, []).astype(np.float32)
     noise = np.random.default_rng(0).normal(0, clean.std(), clean.shape).astype(np.float32)
@@ -193,6 +197,7 @@ def test_noise_along_the_scan_lines_counts_in_full():
     assert noise_ratio(tissue + streaks) == pytest.approx(noise_ratio(tissue + white), rel=0.1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("noise", "expected"), [(2, False), (30, True)])
 @pytest.mark.parametrize("kind", ["off-centre", "mostly resin"])
 def test_models_for_clean_slices_judge_the_tissue(kind, noise, expected, caplog):

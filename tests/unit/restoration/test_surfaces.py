@@ -36,6 +36,7 @@ def test_flicker_and_organelles_are_left_to_the_network():
     assert not corrected(slices).any()
 
 
+@pytest.mark.slow
 def test_noise_of_resin_is_removed_where_empty_regions_are_only_interpolated():
     slices = sections()[:6, :64, :64].astype(np.float32)
     slices[:3] = slices.mean() + slices.std()
@@ -44,6 +45,7 @@ def test_noise_of_resin_is_removed_where_empty_regions_are_only_interpolated():
     assert np.std(restored[:2]) < 0.4 * noise
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("factor", "noise"), [(2, 12), (2, 3), (1, 12)], ids=["noisy", "slices kept", "only denoised"]
 )
@@ -64,6 +66,7 @@ def test_map_is_higher_where_damage_was_filled_in(tmp_path, factor, noise):
     assert spread[2].mean() > 1.3 * spread[[1, 3]].mean()
 
 
+@pytest.mark.slow
 def test_map_of_a_denoised_stack_is_higher_in_a_missing_slice():
     slices = noisy(sections()[:5, :64, :64], 12)
     restored = emdiffuse.restore(slices, instrument="fib-sem", factor=1, without="2", uncertainty=True)
@@ -96,6 +99,7 @@ def test_zeros_beside_a_narrow_range_are_padding_and_do_not_change_the_polarity(
     assert volume.annotations.patches(0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("factor", "remaining"), [(1.5, 0.75), (1.99, 0.4)])
 def test_flicker_of_thick_slices_is_also_removed_below_a_factor_of_two(factor, remaining):
     slices = noisy(np.repeat(sections()[:1, :64, :64], 7, 0), 3)

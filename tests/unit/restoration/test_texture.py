@@ -53,6 +53,7 @@ def test_granules_survive_in_a_stack():
     assert kept(emdiffuse.restore(scan, NEW, neighbours=True)[1], granules[1]) > 0.7
 
 
+@pytest.mark.slow
 def test_granules_survive_before_gaps_are_filled():
     scan, granules = specimen(slices=3)
     restored = emdiffuse.restore(scan, factor=2, instrument="fib-sem", align=False, denoise_first=True)
@@ -109,6 +110,7 @@ def test_noise_of_an_enlarged_image_is_not_put_back(factor, order):
     assert after < 1.02 * before
 
 
+@pytest.mark.slow
 def test_check_names_and_shows_texture_that_was_erased(tmp_path):
     (scan,), _ = specimen()
     erased, saved = (emdiffuse.check(scan[:, ::-1], model) for model in (OLD, NEW))

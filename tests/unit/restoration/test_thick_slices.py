@@ -73,6 +73,7 @@ def test_restored_slab_averages_to_its_thick_slice(thick, reference):
     assert (restored(reference, "uncertainty") > 0).mean() > 0.99
 
 
+@pytest.mark.slow
 def test_network_output_is_kept_without_consistency(thick, small_model, reference, tmp_path):
     plan = run(thick, small_model, tmp_path, consistent=False)
     free, held = restored(plan).astype(float), restored(reference).astype(float)
@@ -83,6 +84,7 @@ def test_network_output_is_kept_without_consistency(thick, small_model, referenc
     assert spread.max() <= 2  # the smallest change that does it is the same in all four
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("block, workers", [((1, 1, 1), 1), ((2, 2, 1), 3)])
 def test_result_is_independent_of_blocks_and_workers(thick, small_model, reference, tmp_path, block, workers):
     plan = run(thick, small_model, tmp_path, block=block, workers=workers)
@@ -92,6 +94,7 @@ def test_result_is_independent_of_blocks_and_workers(thick, small_model, referen
         assert content(plan.restored) == content(reference.restored)
 
 
+@pytest.mark.slow
 def test_region_equals_the_whole_volume(thick, reference):
     """Across shard borders, a slice constrains everything it integrates over."""
     volume, whole = open_volume(thick), restored(reference)

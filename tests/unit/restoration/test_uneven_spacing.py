@@ -39,6 +39,7 @@ def test_every_output_slice_is_real_or_in_exactly_one_gap(thickness):
         assert generated == [(z, grid.gap_of(z)) for z in range(grid.length) if grid.real(z) is None]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("thickness", [0, 1])
 def test_slices_end_up_at_their_positions(specimen, small_model, tmp_path, thickness):
     slices = specimen[KEPT, :48, :48]

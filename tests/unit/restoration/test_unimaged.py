@@ -40,6 +40,7 @@ def moved_back(slices, shifts, folder, turn=0):
     return out
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("shift", "turn"), [(12, 0), (24, 3)])
 def test_the_margin_of_one_moved_slice_is_filled_from_its_neighbours(shift, turn, specimen, tmp_path):
     whole = specimen[:12:2, :64, :128].clip(1)
@@ -51,6 +52,7 @@ def test_the_margin_of_one_moved_slice_is_filled_from_its_neighbours(shift, turn
     assert (restored - expected.astype(float)).std((1, 2)).max() < 0.45 * expected.std()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("instrument", ["sbf-sem", "fib-sem"])
 def test_the_margin_after_a_jump_is_empty(instrument, specimen, tmp_path):
     aligned = moved_back(specimen[:8, :48, :128].clip(1), [0] * 3 + [9] * 5, tmp_path)
@@ -58,6 +60,7 @@ def test_the_margin_after_a_jump_is_empty(instrument, specimen, tmp_path):
     assert restored[0].all() and not restored[-1, :, :7].any() and restored[-1, :, 7:].all()
 
 
+@pytest.mark.slow
 def test_between_different_margins_only_their_common_part_is_empty(specimen, tmp_path):
     aligned = moved_back(specimen[:6, :48, :128].clip(1), [9] * 3 + [20] * 3, tmp_path)
     restored = emdiffuse.restore(aligned, instrument="fib-sem", align=False, odd_slices="keep")

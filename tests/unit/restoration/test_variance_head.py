@@ -46,6 +46,7 @@ def stack(specimen):
     return np.random.default_rng(0).normal(specimen[:4, :64, :72], 10).astype(np.float32)
 
 
+@pytest.mark.slow
 def test_map_leaves_the_voxels_alone_and_ignores_how_the_work_is_split(
     specimen, small_model, filler, tmp_path
 ):
@@ -85,6 +86,7 @@ def test_noise_that_is_put_back_counts_as_error(denoiser, stack, neighbours):
     np.testing.assert_allclose(half.uncertainty, expected, rtol=1e-3)
 
 
+@pytest.mark.slow
 def test_map_of_a_chain_includes_the_denoising(filler, denoiser, image_models, stack):
     settings = {"factor": 6, "denoise_first": True, "neighbours": False, "empty": "restore"}
     chain = emdiffuse.restore(stack, filler, denoiser=denoiser, uncertainty=True, **settings)
@@ -100,6 +102,7 @@ def test_map_of_a_chain_includes_the_denoising(filler, denoiser, image_models, s
         emdiffuse.restore(stack, filler, denoiser=image_models / "emdiffuse-n", uncertainty=True, **settings)
 
 
+@pytest.mark.slow
 def test_head_stands_in_for_samples_of_a_volume_with_too_few_steps(stack):
     def uncertainty(model="vemdiffuse", **settings):
         return np.asarray(emdiffuse.restore(stack[:3, :48, :48], model, factor=3, **settings).uncertainty)

@@ -38,6 +38,7 @@ def test_only_noise_that_is_correlated_along_columns_counts():
     assert not any(map(is_scanned_along_columns, (image, white, np.zeros((64, 64)), image.T[:3])))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("model", "options"),
     [
@@ -54,6 +55,7 @@ def test_transposed_scan_gives_the_transposed_result_and_map(model, options):
     assert difference(along_rows.uncertainty, along_columns.uncertainty) < 0.1
 
 
+@pytest.mark.slow
 @torch.inference_mode()
 def test_tiles_of_a_batch_each_keep_their_own_view():
     model = shared_model(model_folder("vemdiffuse"), "cpu", "float32", "")

@@ -81,6 +81,7 @@ def test_planning_for_a_model_of_clean_slices_reads_no_pixels(noise, is_denoised
     assert bool(plan.denoiser) == is_denoised
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("model", ["vemdiffuse", "vemdiffuse@2"])
 @pytest.mark.parametrize("canvas", [(0, 0, 0), (110, 120, 130)])
 def test_planning_knows_the_canvas_from_the_record(model, canvas, tmp_path, monkeypatch):

@@ -275,6 +275,7 @@ def steady(specimen):
     return values, generated(values.astype(np.float32))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("drift", DRIFTS)
 def test_brightness_drift_does_not_change_the_restored_tissue(steady, drift):
     values, expected = steady
@@ -284,12 +285,14 @@ def test_brightness_drift_does_not_change_the_restored_tissue(steady, drift):
     assert rms(restored - expected) < 0.02 * values.std()
 
 
+@pytest.mark.slow
 def test_resin_does_not_change_the_restored_tissue_beside_it(steady):
     values, expected = steady[0].astype(np.float32), steady[1]
     values[8:16, :, :56] = np.random.default_rng(0).normal(152, 3, (8, 112, 56))
     assert rms((generated(values) - expected)[:, :, 80:]) < 0.05 * values.std()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("change", "parts"), [(-60, [2]), (100, [6, 20])])
 def test_charging_leaves_other_tissue_alone_and_is_recorded(steady, tmp_path, change, parts):
     values, charged = steady[0].copy(), [2, 5, 6, 17, 18, 19]

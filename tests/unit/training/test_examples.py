@@ -32,6 +32,7 @@ def pairs(path, images, scale=1):
     return write_pairs(path, list(zip(noisy, images, strict=True)), scale)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["emdiffuse-n", "emdiffuse-r", "vemdiffuse"])
 def test_recipe_draws_examples_that_depend_only_on_seed_step_and_slot(name, specimen, tmp_path):
     stages = parse(Config, (ROOT / f"config/pretrained/{name}.yaml").read_text()).models
@@ -72,6 +73,7 @@ def test_every_kind_of_scan_is_finite_even_for_flat_and_noiseless_patches(kind, 
         assert np.isfinite([scan, target]).all(), draw.__name__
 
 
+@pytest.mark.slow
 def test_datasets_are_drawn_by_their_shares(specimen, tmp_path):
     levels = (40, 128, 216)
     stores = [pairs(tmp_path / f"{n}", specimen[:2, :32, :32] // 8 + level) for n, level in enumerate(levels)]

@@ -78,6 +78,7 @@ def test_plugin_fills_gaps_and_its_model_names_no_code(store, tmp_path, monkeypa
         loaded.description.resolve(Sampler(samples=2))
 
 
+@pytest.mark.slow
 def test_plugin_cannot_start_from_a_shipped_model(store, tmp_path):
     with pytest.raises(ConfigError, match=r"init_from: 'vemdiffuse'.*architecture"):
         train(
@@ -85,6 +86,7 @@ def test_plugin_cannot_start_from_a_shipped_model(store, tmp_path):
         )
 
 
+@pytest.mark.slow
 def test_plugin_keeps_its_batch_norm_and_warns_when_edited(store, specimen, tmp_path, monkeypatch, caplog):
     model = settings({"architecture": "mine"}, plugin_file(tmp_path, REGISTERED), steps=2)
     train(store, model, "m", tmp_path, "cpu")

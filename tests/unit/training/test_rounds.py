@@ -78,6 +78,7 @@ def test_raised_steps_point_to_extra_steps(run, tmp_path, log):
     assert "set `steps: 4` and `extra_steps: 1`" in log.text
 
 
+@pytest.mark.slow
 def test_previous_model_stays_usable(run, store, tmp_path):
     run(tmp_path)
     before = weights_hash(tmp_path / "best")

@@ -101,12 +101,14 @@ def test_dropout_is_seeded_by_the_step(noisy_store, tmp_path):
     assert all(torch.equal(a[name], b[name]) for name in a)
 
 
+@pytest.mark.slow
 def test_time_limit_ends_a_training(store, tmp_path):
     train(store, model_settings(steps=10**6, minutes=0.003), "m", tmp_path, "cpu")
     facts = json.loads((tmp_path / "best" / "metrics.json").read_text())
     assert 0 < facts["steps"] < 10**6 and len(facts["history"]) >= 1
 
 
+@pytest.mark.slow
 def test_early_stopping_ends_a_stalled_training(store, tmp_path):
     """At this rate the moving average hardly moves, and is never better than at the first validation."""
     model = model_settings(steps=1000, validate_every=1, learning_rate=10.0, patience=3)
@@ -118,6 +120,7 @@ def test_early_stopping_ends_a_stalled_training(store, tmp_path):
     assert len(json.loads((tmp_path / "best" / "metrics.json").read_text())["history"]) == len(scores)
 
 
+@pytest.mark.slow
 def test_best_weights_are_kept(store, tmp_path):
     train(store, model_settings(), "m", tmp_path, "cpu")
     lines = [json.loads(line) for line in (tmp_path / "run/stats.jsonl").read_text().splitlines()]
@@ -211,6 +214,7 @@ def test_training_starts_from_another_model(noisy_store, tmp_path):
         train(noisy_store, wider, "m", tmp_path / "c", "cpu")
 
 
+@pytest.mark.slow
 def test_fine_tuned_model_has_at_least_the_blocks_of_its_start(noisy_store, tmp_path):
     """This lets a configuration without `blocks` start from any shipped model."""
     deep = image_model(steps=1)
@@ -223,6 +227,7 @@ def test_fine_tuned_model_has_at_least_the_blocks_of_its_start(noisy_store, tmp_
     assert all(torch.allclose(first[name], second[name], atol=1e-6) for name in first)
 
 
+@pytest.mark.slow
 def test_accumulation_and_checkpointing_give_the_same_weights(noisy_store, tmp_path):
     model = image_model(steps=3, accumulate=4)
     saving = model.model_copy(update={"network": model.network.model_copy(update={"checkpointing": True})})
@@ -277,6 +282,7 @@ def test_device_feed_equals_the_threaded_feed(store, noise):
     torch.testing.assert_close(whole[0].condition[places], expected[0].condition, rtol=0, atol=0)
 
 
+@pytest.mark.slow
 def test_model_is_retrained_when_only_card_and_figure_remain(store, tmp_path):
     """Snakemake removes a rule's outputs before rerunning it, but not the card beside the model."""
     train(store, model_settings(steps=1), "m", tmp_path, "cpu")

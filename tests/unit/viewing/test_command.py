@@ -53,6 +53,7 @@ def test_every_option_of_view_is_tried():
     assert options - tried == {"path", "--host", "--port", "--napari"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("options", "screen"),
     [
@@ -87,6 +88,7 @@ def test_printed_command_writes_the_voxels_in_the_browser(options, screen, speci
     np.testing.assert_array_equal(tifffile.imread(tmp_path / "my scan_restored.tif"), shown["voxels"])
 
 
+@pytest.mark.slow
 def test_notebook_shows_a_command_that_does_not_round_few_counts(specimen, tmp_path):
     counts = np.random.default_rng(0).poisson(specimen[0, :64, :64] / 80).astype(np.uint8)
     Image.fromarray(counts).save(tmp_path / "faint.png")

@@ -83,6 +83,7 @@ def test_missing_chunk_raises_instead_of_showing_black(store, tmp_path):
         layer["data"][0].dask[0].compute()
 
 
+@pytest.mark.slow
 def test_every_readable_source_can_be_viewed_and_exported(store, tmp_path):
     """A URL, an archive, and an array alone; with their coarser levels."""
     values = np.tile(store[1][:8], (1, 4, 4))
@@ -254,6 +255,7 @@ def test_folder_without_images_is_refused(tmp_path):
         find_images(tmp_path)
 
 
+@pytest.mark.slow
 def test_view_prints_the_url_and_exits_cleanly(store):
     command = [sys.executable, "-u", "-m", "emdiffuse.cli", "view", str(store[0])]
     process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
