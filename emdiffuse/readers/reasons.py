@@ -68,7 +68,8 @@ def perhaps_incomplete(earlier: int) -> Iterator[None]:
         yield
     except DataError as error:
         if earlier > 1:
-            error.args = (f"{error}, or leave out this and all later files with `crop: z=0:{earlier}`",)
+            remedy = f"leave out this and all later files with `crop: z=0:{earlier}`"
+            error.args = (f"{error}, or {remedy} after moving any earlier output aside",)
         raise
 
 

@@ -18,7 +18,7 @@ from emdiffuse.runtime.allocator import keep_freed_memory
 from emdiffuse.runtime.progress import logger
 
 PATIENCE = 20.0
-"""Seconds in which a helper that is told to stop may save its work."""
+"""Seconds that a helper has to save its work after SIGTERM."""
 Advance = Callable[[float], None]
 
 

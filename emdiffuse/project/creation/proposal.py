@@ -70,7 +70,7 @@ class GivenModel:
 
 @dataclass(frozen=True)
 class Wish:
-    """What the user has said about a training; `start` is the model to fine-tune.
+    """The user's choices for a training; `start` is the model to fine-tune.
 
     Outside a project, there is no report to hold out test data for, and a denoiser learns from the
     neighbouring slices of a volume, however clean these are.

@@ -51,7 +51,7 @@ up to 6, aligned medulla mostly has 0, and a jitter of 2 pixels has 15 or more. 
 length of a stack, which sums more errors; 99 aligned draws of `sweep` with ten slices had at most 3.3.
 """
 WITH_PARTS = 2
-"""Multiple of the `smallest_field` from which its parts can be told apart, as by a mesh or beside a fold."""
+"""Multiple of the `smallest_field` from which a mesh or a fold can be resolved."""
 UNDERSTATED = 1.5
 """Factor on the errors in a field that is too small to judge. Medulla at a factor of 10 needs 1.4."""
 TISSUE_SCATTER = 0.3

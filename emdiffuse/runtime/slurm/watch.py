@@ -1,4 +1,4 @@
-"""Notice jobs that wait in vain, whether Snakemake has submitted them or a training."""
+"""Notice jobs that cannot start, both those of Snakemake and training jobs."""
 
 from __future__ import annotations
 

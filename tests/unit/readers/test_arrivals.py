@@ -58,7 +58,7 @@ def test_incomplete_part_of_a_stack_is_refused_or_waits(count, tmp_path):
     cut(save(tmp_path, parts=np.split(STACK, count))[-1])
     complete = STACK[: -len(STACK) // count]
     source = tmp_path / "{z}_plain.tif"
-    with pytest.raises(DataError, match=f"`crop: z=0:{len(complete)}`"):
+    with pytest.raises(DataError, match=f"`crop: z=0:{len(complete)}` after moving any earlier output"):
         read(source)
     np.testing.assert_array_equal(read(source, crop={"z": (0, len(complete))}), complete)
     with ending_at(LAST_COMPLETE):

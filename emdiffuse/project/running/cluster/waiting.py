@@ -191,7 +191,7 @@ class QueueWatch:
         return any(job.is_stuck for job in jobs) and not is_busy
 
     def _give_up(self, queued: Queued, cluster: str) -> bool:
-        """Say why a job waits; cancel it and return True once waiting has proved to be in vain."""
+        """Say why a job waits; cancel it and return True once it is clear that it cannot start."""
         destinations, members = self._members(queued.comment)
         seconds = self._watch.lasted(queued.number, (queued.state, queued.reason), time.monotonic())
         minutes = destinations.stuck_minutes(members[0].rule if members else "")
