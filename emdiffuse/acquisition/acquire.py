@@ -226,7 +226,7 @@ def convert(
 def _origin(source: Source, size: Sequence[float], reading: Reading) -> tuple[float, float, float]:
     """Return the position of the first voxel; the positions of slices that were cropped off count too."""
     spacing = size[0]
-    skipped = reading.crop.z[0] if reading.crop and reading.crop.z else 0
+    skipped = reading.first_slice
     if skipped and len(reading.positions) > source.shape[0]:
         spacing = mean_spacing(reading.positions[: skipped + 1])
     return source.translation_at((spacing, *size[1:]))
@@ -245,8 +245,7 @@ def _convert(
     """Copy a source into an array; return its facts, and the corrections to record in the provenance."""
     images = conversion.images
     if source.separate:  # a last file that is still being written must not end hours of work
-        depth, height, _ = source.shape
-        source.read(depth - 1, depth, slice(height - 1, height))
+        source.require_last_row()
     positions = conversion.reading.slice_positions(source.shape[0], source.name)
     corrected = source if images else correct_odd_slices(source, journal)
     artefacts = find_artefacts(corrected)
@@ -262,9 +261,10 @@ def _convert(
     if images:
         statistics.slices = with_particles(statistics.slices, source.particles == "restore", source.name)
         doubtful = statistics.doubtful()
-        for z in sorted(doubtful[ENDS] + doubtful["blank"]):
+        blank = doubtful[ENDS] + doubtful["blank"]
+        for z in sorted(blank):
             logger.warning("%s: this image is almost uniform", source.where(z))
-        findings += findings_for("blank", {*doubtful[ENDS], *doubtful["blank"]}.difference(missing))
+        findings += findings_for("blank", set(blank).difference(missing))
     else:
         doubtful = statistics.doubtful(corrected.missing)
         missing = untrusted_slices(corrected, doubtful)
@@ -276,7 +276,6 @@ def _convert(
     if rescaled := [] if images else statistics.locally_changed(missing):
         message = "%s: a part of the field is much darker or brighter in %s, so the neighbours set the scale"
         announce(message, source.name, in_words(rescaled))
-    rows, columns = source.valid
     facts = VolumeFacts(
         stage="acquire",
         kind="images" if images else "volume",
@@ -290,7 +289,7 @@ def _convert(
         destriped=destripe,
         evened=conversion.brightness,
         intensity=statistics.intensity(source.name, images=images, missing=missing, invert=conversion.invert),
-        valid=(rows.start, rows.stop, columns.start, columns.stop) if source.bar else None,
+        valid=source.valid_bounds,
         display=display_of(source),
         placement=source.placement,
         findings=tuple(findings) or None,
@@ -442,8 +441,7 @@ def _read_thinned(
 
     images = []
     for z in range(box[0].start, box[0].stop):
-        whole = (slice(z, z + 1), *(slice(0, side) for side in volume.array.shape[1:]))
-        image = _read_slabs(volume.array, factor, weights, whole)[0]
+        (image,) = _read_slabs(volume.array, factor, weights, (slice(z, z + 1),))
         image[volume.valid] = cast_to(
             disturbed_slice(image[volume.valid], disturbances, volume.intensity.span, z), image.dtype
         )
@@ -454,8 +452,9 @@ def _read_thinned(
 def _read_slabs(array: Array, factor: int, weights: NDArray[Any], box: Box) -> NDArray[Any]:
     """Return a box of the kept slices, each the weighted mean of consecutive slices of an array."""
     z, *sides = box
-    firsts = (z.start * factor, (z.stop - 1) * factor + 1)
-    parts = (array[(slice(firsts[0] + i, firsts[1] + i, factor), *sides)] for i in range(len(weights)))
+    start = z.start * factor
+    stop = (z.stop - 1) * factor + 1
+    parts = (array[(slice(start + i, stop + i, factor), *sides)] for i in range(len(weights)))
     if len(weights) == 1:
         return next(parts)
     mean = sum(weight * part for weight, part in zip(weights, parts, strict=True))

@@ -137,9 +137,8 @@ def _write_images(
     )
     z, y, x = origin.voxel_size
     size = (z, y * settings.bin, x * settings.bin)
-    first, *corner = origin.translation
-    sides = (start + side * centre for start, side in zip(corner, (y, x), strict=True))
-    write_image(store.path, name, size, facts, (first + z * slices[0], *sides))
+    front, top, left = origin.translation
+    write_image(store.path, name, size, facts, (front, top + y * centre, left + x * centre))
 
 
 def _write_pairs(

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import json
 from pathlib import Path
 
 from emdiffuse.config import layout
-from emdiffuse.runtime.errors import ConfigError
+from emdiffuse.runtime.errors import ConfigError, StoreError
 from emdiffuse.runtime.files.links import link_file
-from emdiffuse.stores.provenance import kept_copy
+from emdiffuse.stores.provenance import kept_copy, read_record
 
 PROVENANCE_FILES = (
     str(layout.acquired(layout.RESULTS, "*") / "zarr.json"),
@@ -34,12 +33,10 @@ def require_continuable(run: Path = Path()) -> None:
     """
     for file in (file for pattern in PROVENANCE_FILES for file in sorted(run.glob(pattern))):
         try:
-            content = json.loads(file.read_text(encoding="utf-8"))
-            record = content["attributes"]["emdiffuse"] if "node_type" in content else content
-            early = "made" not in record and ("stage" in record or record.get("version") == 1)
-        except (OSError, ValueError, KeyError, TypeError, AttributeError):
+            record = read_record(file)
+        except StoreError:
             continue  # the stage that reads it reports the error
-        if early:
+        if "made" not in record and ("stage" in record or record.get("version") == 1):
             raise ConfigError(
                 f"{file.parent}: made by an early version of emdiffuse; it can still be opened and used as "
                 "an input, but not continued: run in a new folder, or move `results` and `experiments` away"

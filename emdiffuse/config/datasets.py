@@ -16,7 +16,7 @@ from emdiffuse.config.settings import PathText, Section, added_field, may_be_omi
 from emdiffuse.config.sources import parse_source
 from emdiffuse.config.tasks import Scale
 from emdiffuse.config.units import NAMES, NANOMETERS
-from emdiffuse.config.voxel_sizes import SIZES, SMALLEST_PIXEL, THINNEST, Size, size_keys
+from emdiffuse.config.voxel_sizes import SIZES, SMALLEST_PIXEL, THINNEST, UNKNOWN_SIZE, Size, size_keys
 from emdiffuse.runtime.errors import ConfigError
 
 MINIMUM_FACTOR, MAXIMUM_FACTOR = 2, 12
@@ -402,7 +402,7 @@ class Dataset(Reading):
     @property
     def whole_voxel_size(self) -> tuple[float, float, float] | None:
         """The voxel size (z, y, x) in nanometers, unless a side is left to the files."""
-        z, y, x = self.voxel_size.nanometers if self.voxel_size else (None, None, None)
+        z, y, x = self.voxel_size.nanometers if self.voxel_size else UNKNOWN_SIZE
         return (z, y, x) if z and y and x else None
 
     @property

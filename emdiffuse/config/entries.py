@@ -11,12 +11,12 @@ from typing import Any, Literal
 from pydantic import Field, model_validator
 
 from emdiffuse.config import layout
-from emdiffuse.config.datasets import Alignment, Dataset, Degrade, KeepEvery
+from emdiffuse.config.datasets import Alignment, Dataset
 from emdiffuse.config.models import Model
 from emdiffuse.config.names import Name
 from emdiffuse.config.restorations import Restoration
 from emdiffuse.config.settings import PathText, Section, added_field, may_be_omitted
-from emdiffuse.config.tasks import TASKS
+from emdiffuse.config.tasks import TASKS, Task
 
 
 class Entries(Section):
@@ -127,6 +127,10 @@ class Entries(Section):
         clean = (self.datasets[name].holds_clean_images for name in settings.datasets)
         return settings.task == "emdiffuse-n" and not all(clean)
 
+    def task_of(self, item: Restoration) -> Task:
+        """Return the task of the model of a restoration."""
+        return TASKS[self.models[item.model].task]
+
     def restorations_of(self, dataset: str) -> list[Restoration]:
         """Return the restorations of a dataset."""
         return [item for item in self.restorations if item.dataset == dataset]
@@ -155,7 +159,7 @@ class Entries(Section):
 
     def baselines(self, item: Restoration) -> str:
         """Return the name of a restoration's baselines, unique within its dataset."""
-        kind = "gaps" if TASKS[self.models[item.model].task].volumetric else self.baselines_task(item)
+        kind = "gaps" if self.task_of(item).volumetric else self.baselines_task(item)
         between = f"-between-{item.real_slices}" if item.real_slices else ""
         return f"{kind}-of-{self.truth(item)}{between}"
 
@@ -212,12 +216,11 @@ class Entries(Section):
     def truth(self, item: Restoration) -> str | None:
         """Return the dataset that is the ground truth of a restoration, if any."""
         dataset = self.datasets[item.dataset]
-        derivation: KeepEvery | Degrade | None = dataset.keep_every
-        if not TASKS[self.models[item.model].task].volumetric:
-            derivation = dataset.degrade if dataset.degrade and dataset.degrade.every == 1 else None
-        if dataset.pairs is not None:
+        if item.truth or dataset.pairs:
             return item.truth or item.dataset
-        return item.truth or (derivation.dataset if derivation else None)
+        if self.task_of(item).volumetric:
+            return dataset.keep_every.dataset if dataset.keep_every else None
+        return dataset.degrade.dataset if dataset.degrade and dataset.degrade.every == 1 else None
 
     def input_store(self, item: Restoration) -> str:
         """Return the name of the registered store that is restored; pairs are split into two."""
@@ -249,7 +252,7 @@ class Entries(Section):
 
     def is_checked(self, item: Restoration) -> bool:
         """Return whether a restoration is checked on its own data, for lack of ground truth."""
-        enlarges = TASKS[self.models[item.model].task].scale > 1
+        enlarges = self.task_of(item).scale > 1
         return self.check and self.truth(item) is None and not enlarges
 
     def voxel_size(self, dataset: str) -> tuple[float, float, float] | None:
@@ -258,11 +261,12 @@ class Entries(Section):
         For pairs it is that of the clean images.
         """
         settings = self.datasets[dataset]
-        size = self.datasets[self.origin(dataset)].whole_voxel_size
+        origin = self.datasets[self.origin(dataset)]
+        size = origin.whole_voxel_size
         if size is None:
             return None
         z, y, x = size
-        if self.datasets[self.origin(dataset)].square_pixels:
+        if origin.square_pixels:
             y = x = min(y, x)
         axial = settings.keep_every.factor if settings.keep_every else 1
         lateral = settings.degrade.bin if settings.degrade and settings.images else 1

@@ -126,6 +126,11 @@ def model(run: Path, name: str) -> Path:
     return run / "experiments" / name / "best"
 
 
+def training_run(run: Path, name: str) -> Path:
+    """Return the folder with the saved state of a model's training."""
+    return model(run, name).with_name("run")
+
+
 def job_record(run: Path) -> Path:
     """Return the file with the states of the latest run's jobs."""
     return run / "logs" / "jobs.jsonl"

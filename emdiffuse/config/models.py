@@ -336,6 +336,11 @@ class Model(Section):
     )
 
     @property
+    def volumetric(self) -> bool:
+        """Whether it fills the gaps between slices."""
+        return TASKS[self.task].volumetric
+
+    @property
     def factors(self) -> tuple[int, ...]:
         """The anisotropy factors, in increasing order; (1,) for images."""
         if self.factor is None:
@@ -381,7 +386,7 @@ class Model(Section):
 
     def _check_keys_of_volumes(self) -> None:
         """Require the keys that describe gaps for a model of volumes, and refuse them for one of images."""
-        volumetric = TASKS[self.task].volumetric
+        volumetric = self.volumetric
         if volumetric:
             if not self.factor:
                 raise ValueError(
@@ -419,7 +424,7 @@ class Model(Section):
 
     def _check_learning(self) -> None:
         """Refuse the ways of training that do not suit the task."""
-        sees_single_images = not (TASKS[self.task].volumetric or self.patches.context)
+        sees_single_images = not (self.volumetric or self.patches.context)
         is_denoiser = self.task == "emdiffuse-n"
         noise = self.augmentation.scan_noise
         adds_scan_noise = noise is not None and noise.share > 0
@@ -446,7 +451,7 @@ class Model(Section):
         if self.examples.simulated and (self.task == "vemdiffuse-a" or self.patches.context):
             raise ValueError("`examples.simulated` is for single images and isotropic volumes; remove it")
         teacher = self.examples.teacher
-        sees_neighbours = TASKS[self.task].volumetric or self.patches.context
+        sees_neighbours = self.volumetric or self.patches.context
         if sees_neighbours and (self.examples.heavy or teacher):
             raise ValueError("`examples.heavy` and `examples.teacher` are for single images; remove them")
         if teacher and not teacher.startswith(self.task):
@@ -478,7 +483,7 @@ class Model(Section):
         if loss in LOSSES.built_in and loss not in kind.losses:
             users = " and ".join(user for user, other in kinds.items() if loss in other.losses)
             raise ValueError(f"`training.loss: {loss}` is for {users}, not for the architecture {name}")
-        if kind.whole_gaps and not TASKS[self.task].volumetric:
+        if kind.whole_gaps and not self.volumetric:
             raise ValueError(f"`network.architecture: {name}` is for volumes; {self.task} needs unet")
         if kind.whole_gaps and len(self.factors) > 1:
             raise ValueError(f"`network.architecture: {name}` is trained for one `factor`; name only one")

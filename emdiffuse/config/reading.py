@@ -38,9 +38,7 @@ class Crop(Section):
     def _not_empty(self) -> Crop:
         for axis, side in self:
             if side is not None and not 0 <= side[0] < side[1]:
-                raise ValueError(
-                    f"{axis}: [{side[0]}, {side[1]}] is empty; the first number must be below the second"
-                )
+                raise ValueError(f"{axis}: {list(side)} is empty; the first number must be below the second")
         return self
 
 
@@ -168,7 +166,21 @@ class Reading(Section):
 
     def slice_positions(self, slices: int, name: str) -> tuple[float, ...]:
         """Return the positions of the `slices` slices read from the source `name`; none if not given."""
-        return match_positions(self.positions, slices, self.crop.z if self.crop else None, name)
+        return match_positions(self.positions, slices, self.cropped_slices, name)
+
+    @property
+    def cropped_slices(self) -> Interval | None:
+        """Start and stop of the slices that the `crop` selects, if it selects any."""
+        return self.crop.z if self.crop else None
+
+    @property
+    def first_slice(self) -> int:
+        """The number, in the file, of the first slice that is read."""
+        return self.cropped_slices[0] if self.cropped_slices else 0
+
+    def ends_before(self, z: int) -> bool:
+        """Return whether the `crop` leaves out a slice and all that follow it."""
+        return self.cropped_slices is not None and self.cropped_slices[1] <= z
 
     @property
     def changed(self) -> list[str]:

@@ -55,7 +55,7 @@ def require_model_fits(config: Entries, name: str) -> None:
     model = config.models[name]
     for dataset in model.datasets:
         _require_known(f"models.{name}.datasets", dataset, config.datasets)
-        needs_pairs = not TASKS[model.task].volumetric
+        needs_pairs = not model.volumetric
         if needs_pairs != config.datasets[dataset].holds_pairs and model.task != "emdiffuse-n":
             kind = "image pairs" if needs_pairs else "volumes"
             raise ValueError(f"models.{name}.datasets: {model.task} learns from {kind}, not '{dataset}'")
@@ -192,7 +192,7 @@ def _structure(model: Model) -> tuple[object, ...]:
     network = model.network
     blocks = None if network.architecture == "native" else network.blocks
     sizes = (network.channels, network.multipliers, blocks, network.options)
-    return (TASKS[model.task].volumetric, model.patches.context, network.architecture, *sizes)
+    return (model.volumetric, model.patches.context, network.architecture, *sizes)
 
 
 def _require_known(key: str, name: str, names: dict[str, Any]) -> None:

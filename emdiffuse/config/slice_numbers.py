@@ -39,13 +39,10 @@ SliceNumbers = Annotated[tuple[int, ...], BeforeValidator(slice_numbers)]
 
 def runs_of(numbers: Iterable[int]) -> list[tuple[int, int]]:
     """Return the first and the last number of each run of consecutive ones."""
-    runs: list[tuple[int, int]] = []
-    for number in sorted(numbers):
-        if runs and number == runs[-1][1] + 1:
-            runs[-1] = (runs[-1][0], number)
-        else:
-            runs.append((number, number))
-    return runs
+    given = set(numbers)
+    firsts = sorted(number for number in given if number - 1 not in given)
+    lasts = sorted(number for number in given if number + 1 not in given)
+    return list(zip(firsts, lasts, strict=True))
 
 
 def as_ranges(numbers: Iterable[int]) -> str:

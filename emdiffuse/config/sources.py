@@ -17,7 +17,7 @@ from __future__ import annotations
 
 import os
 import re
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterable
 from dataclasses import dataclass
 from itertools import islice
@@ -95,7 +95,7 @@ class SourceName:
     @property
     def exists(self) -> bool:
         """Whether the source exists; a URL is assumed to."""
-        return self.remote or Path(self.path).exists() or any(True for _ in matches(self.path))
+        return self.remote or Path(self.path).exists() or any(matches(self.path))
 
 
 def parse_source(source: str) -> SourceName:
@@ -169,7 +169,11 @@ def kind_of(file: str) -> Kind:
 
 def is_slice(file: Path) -> bool:
     """Return whether a file of a folder may be a slice of a series, judged by its name."""
-    return not file.name.startswith(".") and _extension(file.name) is not None and file.is_file()
+    return _is_image_name(file.name) and file.is_file()
+
+
+def _is_image_name(name: str) -> bool:
+    return not name.startswith(".") and _extension(name) is not None
 
 
 def is_pattern(location: str) -> bool:
@@ -232,7 +236,7 @@ def image_files(location: str) -> list[Path]:
     if path.is_file():
         return [path]
     if not path.is_dir():
-        files = sorted(file for file in matches(location) if is_slice(file))
+        files = sorted(filter(is_slice, matches(location)))
         if not files:
             problem = "no image matching this pattern" if is_pattern(location) else "no such file or folder"
             raise DataError(f"{location}: there is {problem}; check the path")
@@ -241,13 +245,13 @@ def image_files(location: str) -> list[Path]:
         entries = [file for file in path.iterdir() if file.is_file() and not file.name.startswith(".")]
     except PermissionError:
         raise DataError(f"{location}: no permission to read this folder; check its permissions") from None
-    files = sorted(file for file in entries if is_slice(file))
+    files = sorted(filter(is_slice, entries))
     if not files:
         refuse_tiles_below(location)
         _refuse_images_below(location)
         other = f", but '{min(entries).name}'" if entries else ""
         raise DataError(
-            f"{location}: this folder contains no image ({', '.join([*SUFFIXES[:2], '.png', '.mrc'])}, "
+            f"{location}: this folder contains no image (.tif, .tiff, .png, .mrc, "
             f"...){other}; check the path, or export the images as TIFF"
         )
     return _require_one_format(location, without_own_files(files))
@@ -255,15 +259,14 @@ def image_files(location: str) -> list[Path]:
 
 def _refuse_images_below(location: str) -> None:
     """Refuse a folder whose images are in subfolders, and name those with the most."""
-    counts = {}
+    counts: Counter[str] = Counter()
     for parent, folders, names in islice(os.walk(location), MAX_FOLDERS):
         folders[:] = sorted(name for name in folders if not name.startswith("."))
-        if count := sum(not name.startswith(".") and _extension(name) is not None for name in names):
+        if count := sum(map(_is_image_name, names)):
             counts[as_posix(parent)] = count
     counts.pop(as_posix(location), None)  # its own entries are no readable files
     if counts:
-        fullest = sorted(counts, key=lambda folder: -counts[folder])[:MAX_SUGGESTED]
-        sources = " or ".join(f"'{folder}'" for folder in fullest)
+        sources = " or ".join(f"'{folder}'" for folder, _ in counts.most_common(MAX_SUGGESTED))
         raise DataError(f"{location}: the images are in a subfolder; give {sources} as the source")
 
 

@@ -33,6 +33,7 @@ SEPARATORS = (r"[;x\N{MULTIPLICATION SIGN}]", r",\s", r"\s+(?=[\d.])", r"\s*[,;x
 """What may stand between three sides. A bare comma comes last, as it may be a decimal one."""
 Size = tuple[float | None, float | None, float | None]
 """Sizes along (z, y, x), None where unknown."""
+UNKNOWN_SIZE: Size = (None, None, None)
 Sides = dict[str, float]
 
 
@@ -66,8 +67,8 @@ def size_keys(value: Any, unit: str = "") -> dict[str, Any]:
 
 def with_sides_of_file(given: Sequence[float | None] | None, in_file: Size | None) -> Size:
     """Return a size whose missing sides are those of a file. One side of a square pixel stands for both."""
-    z, y, x = (None, None, None) if given is None else given
-    spacing, height, width = in_file or (None, None, None)
+    z, y, x = UNKNOWN_SIZE if given is None else given
+    spacing, height, width = in_file or UNKNOWN_SIZE
     is_rectangular = height and width and not math.isclose(height, width, rel_tol=0.01)
     if not is_rectangular:
         y, x = y or x, x or y

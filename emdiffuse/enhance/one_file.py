@@ -48,7 +48,7 @@ from emdiffuse.writers.mrc_metadata import mrc_metadata_of
 from emdiffuse.writers.output_image import OutputImage
 from emdiffuse.writers.stamps import Stamp, methods_entry
 from emdiffuse.writers.tiff import without_calibration
-from emdiffuse.writers.tiff_facts import facts_of, first_slice, labels_of, spread
+from emdiffuse.writers.tiff_facts import facts_of, labels_of, spread
 
 if TYPE_CHECKING:
     from emdiffuse.models.inference import RestorationModel
@@ -261,7 +261,7 @@ def _picture(plan: Plan, data: OpenedInput, input_stamp: Stamp) -> OutputImage:
         name=plan.facts.dataset or "restored",
         history=history_of_result(plan, "restored", input_stamp),
         labels=spread(labels_of(facts, source.shape[0], reading), numbers),
-        mrc_metadata=mrc_metadata_of(source, first_slice(reading)),
+        mrc_metadata=mrc_metadata_of(source, reading.first_slice),
         tiff_metadata=facts if same_pixels else facts.on_new_pixels(),
         bottom=None if source.upright else source.translation_at((z, height, height))[1] - (height - y) / 2,
         placement=plan.facts.placement,

@@ -20,7 +20,6 @@ from emdiffuse.config.instruments import IF_NEEDED
 from emdiffuse.config.settings import parse
 from emdiffuse.config.shipped import SHIPPED, ModelRef, model_folder, model_ref, shipped_model_for
 from emdiffuse.config.slice_positions import mean_spacing
-from emdiffuse.config.tasks import TASKS
 from emdiffuse.decision.decision import decide, default_denoiser
 from emdiffuse.decision.in_project import ProjectRequest, is_numbered
 from emdiffuse.decision.request import Request
@@ -69,7 +68,7 @@ def _unmarked_images(config: Config, project: Project, folder: Path) -> dict[str
 
     If a model or a key asks for a volume, the entry stays, so that only its own job fails.
     """
-    fillers = {name for name, model in project.models.items() if TASKS[model.task].volumetric}
+    fillers = {name for name, model in project.models.items() if model.volumetric}
     volumes = {item.dataset for item in config.restorations if item.model in fillers}
     volumes.update(*(project.models[name].datasets for name in fillers))
     images = {}

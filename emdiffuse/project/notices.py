@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Iterator
 
 from emdiffuse.config import Restoration
-from emdiffuse.config.tasks import TASKS
 from emdiffuse.decision.in_project import ProjectRequest
 from emdiffuse.decision.steps import Denoise
 from emdiffuse.project.completion import Project, expected_decision
 from emdiffuse.runtime.errors import ConfigError
+from emdiffuse.runtime.wording import first_few
 
 LISTED = 5
 """Largest number of names in one notice."""
@@ -24,10 +25,7 @@ def notices(project: Project) -> Iterator[str]:
 
 
 def _listed(names: list[str]) -> str:
-    text = ", ".join(names[:LISTED])
-    if len(names) > LISTED:
-        text += f" and {len(names) - LISTED} more"
-    return text
+    return first_few(names, LISTED)
 
 
 def _datasets_left_out(project: Project) -> Iterator[str]:
@@ -73,7 +71,7 @@ def _lacks_denoising(project: Project, item: Restoration) -> bool:
     dataset = project.datasets[item.dataset]
     if not dataset.instrument or item.decide is not None or item.denoiser or item.real_slices:
         return False
-    if TASKS[project.models[item.model].task].scale > 1:
+    if project.task_of(item).scale > 1:
         return False
     sampler = item.sampler.but(uncertainty=False)  # an old model may have no variance head
     request = ProjectRequest(dataset=dataset, model=item.model, sampler=sampler)
@@ -88,12 +86,12 @@ def _lacks_denoising(project: Project, item: Restoration) -> bool:
 
 
 def _unused_keys(project: Project) -> Iterator[str]:
-    datasets: dict[tuple[str, str], list[str]] = {}
+    datasets: dict[tuple[str, str], list[str]] = defaultdict(list)
     for item in project.restorations:
         if item.decide:
             decision = expected_decision(project.request_of(item), project.models)
             for key, reason in decision.unused:
                 if key in type(item.sampler).model_fields or key in ("model", "denoiser"):
-                    datasets.setdefault((key, reason), []).append(item.dataset)
+                    datasets[key, reason].append(item.dataset)
     for (key, reason), names in datasets.items():
         yield f"`{key}` has no effect on {_listed(names)}, because {reason}."

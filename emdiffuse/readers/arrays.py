@@ -29,7 +29,7 @@ from emdiffuse.core.boxes import intersect, relative_to, shape_of
 from emdiffuse.readers import apply_reading
 from emdiffuse.readers.axes import find_layout, letters_of
 from emdiffuse.readers.base import Source
-from emdiffuse.readers.contents import Axis, Location
+from emdiffuse.readers.contents import Axis, Index, Location, as_box, named_axes
 from emdiffuse.readers.reasons import read_errors
 from emdiffuse.readers.sizes import position_of, size_of
 from emdiffuse.runtime.errors import DataError
@@ -61,18 +61,25 @@ class ArraySource(Source):
             layout = find_layout(array.shape, axes, reading)
         self._array = DaskBlocks(array) if hasattr(array, "dask") else array
         self._layout = layout
-        by_letter = dict(zip(layout.letters, axes, strict=True))
-        stack = [by_letter.get(letter, Axis()) for letter in "zyx"]
+        stack = layout.in_stack(axes, Axis())
         depth = layout.along(getattr(self._array, "chunks", None))[0]
         dtype = _dtype_of(array)
         if dtype is None:
             raise DataError(f"{name}: its values are of a type that numpy does not have; convert them")
-        super().__init__(name, layout.shape, dtype, (depth, 1, 1), (), size_of(stack), labels=labels)
-        self.start = position_of(stack)
-        self.frames = layout.frames
-        self.channel_count = layout.channel_count
-        self.flat = "z" not in layout.letters
-        self.identify = lambda: self._checksum
+        super().__init__(
+            name,
+            layout.shape,
+            dtype,
+            (depth, 1, 1),
+            [],
+            size_of(stack),
+            labels=labels,
+            start=position_of(stack),
+            frames=layout.frames,
+            channel_count=layout.channel_count,
+            flat="z" not in layout.letters,
+            identify=lambda: self._checksum,
+        )
 
     @cached_property
     def _checksum(self) -> bytes:
@@ -161,8 +168,7 @@ def axes_of(array: Any) -> list[Axis]:
         names = array.domain.labels
     elif hasattr(array, "dims"):  # h5py
         names = [dim.label for dim in array.dims]
-    rank = len(array.shape)
-    return [Axis(name or None) for name in (names if len(names) == rank else [None] * rank)]
+    return named_axes(names, len(array.shape))
 
 
 def _axis(name: str, coordinate: Any) -> Axis:
@@ -205,8 +211,8 @@ class DaskBlocks:
         self._cache: LRUCache[tuple[int, ...], NDArray[Any]] = LRUCache(CACHE_BYTES, _cached_size)
         self._lock = threading.Lock()  # dask itself computes blocks in parallel
 
-    def __getitem__(self, index: Sequence[int | slice]) -> NDArray[Any]:
-        box = tuple(slice(n, n + 1) if isinstance(n, int) else n for n in index)
+    def __getitem__(self, index: Index) -> NDArray[Any]:
+        box = as_box(index)
         sides = zip(self._edges, box, strict=True)
         numbers = [range(bisect_right(edges, n.start) - 1, bisect_left(edges, n.stop)) for edges, n in sides]
         values = np.empty(shape_of(box), self.dtype)

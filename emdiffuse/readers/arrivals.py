@@ -121,7 +121,6 @@ def readable_slices(file: Path | str, reading: Reading) -> int:
     with suppress(EmdiffuseError), silenced(), closing(open_stack(file, reading)) as source:
         source.masked = True  # NaN is no sign of an unfinished file
         source.require_chunks(reading.missing_chunks == "fill")
-        depth, height, _ = source.shape
-        source.read(depth - 1, depth, slice(height - 1, height))
-        return depth
+        source.require_last_row()
+        return source.shape[0]
     return 0

@@ -13,7 +13,7 @@ import re
 from collections.abc import Sequence
 from dataclasses import dataclass
 from math import prod
-from typing import Any
+from typing import Any, TypeVar
 
 import numpy as np
 from numpy.typing import NDArray
@@ -34,6 +34,7 @@ RECIPROCAL = re.compile(r"1 ?/|.*(\^ ?-1|⁻¹)|m?rad(ian)?s?$", re.IGNORECASE)
 """Names and units of axes that are not in space."""
 MAX_CHANNELS = 8
 """A last axis up to this length is ambiguous if the others are much longer: it may hold channels."""
+Value = TypeVar("Value")
 
 
 @dataclass(frozen=True)
@@ -63,8 +64,13 @@ class Layout:
 
     def along(self, sizes: Sequence[int] | None) -> tuple[int, int, int]:
         """Reorder a property of the stored axes, such as the chunk shape, to (z, y, x)."""
-        z, y, x = (int(sizes[self.letters.index(a)]) if sizes and a in self.letters else 1 for a in "zyx")
+        z, y, x = map(int, self.in_stack(sizes or (), 1))
         return z, y, x
+
+    def in_stack(self, values: Sequence[Value], default: Value) -> tuple[Value, ...]:
+        """Return the values of z, y and x among those of the stored axes; an absent axis has the default."""
+        by_letter = dict(zip(self.letters, values, strict=False))
+        return tuple(by_letter.get(letter, default) for letter in "zyx")
 
     def region(self, z0: int, z1: int, y: slice, x: slice) -> tuple[int | slice, ...]:
         """Return the index of a part of the stack in the stored array."""
@@ -138,7 +144,7 @@ def find_layout(
     frames = is_movie and reading.axes is None and reading.timepoint is None
     if frames:  # time takes the place of z
         letters = [{"z": "?", "t": "z"}.get(letter, letter) for letter in letters]
-    unnamed = [i for i, letter in enumerate(letters) if letter == "?" and lengths[i] > 1]
+    unnamed = _unnamed_axes(letters, lengths)
     if "z" not in letters and len(unnamed) == 1:
         letters[unnamed[0]] = "z"
     expected = "expected an array of three axes (z, y, x), but"
@@ -151,6 +157,11 @@ def find_layout(
         example = "tczyx"[-len(lengths) :]
         raise Reason(f"{expected} its shape is {times(lengths)}; state the axes, such as `axes: {example}`")
     return Layout("".join(letters), lengths, _fixed_indices(letters, lengths, reading, channels), frames)
+
+
+def _unnamed_axes(letters: Sequence[str], lengths: Sequence[int]) -> list[int]:
+    """Return the positions of the axes that have no name, and more than one entry."""
+    return [i for i, letter in enumerate(letters) if letter == "?" and lengths[i] > 1]
 
 
 def _fixed_indices(
@@ -223,7 +234,7 @@ def _has_duplicates(letters: str) -> bool:
 
 def _complete_letters(letters: str, lengths: tuple[int, ...]) -> list[str]:
     """Return the axes of a file that names some of them; its names override the usual order."""
-    unnamed = [i for i, letter in enumerate(letters) if letter == "?" and lengths[i] > 1]
+    unnamed = _unnamed_axes(letters, lengths)
     unused = "".join(letter for letter in "zyx" if letter not in letters)
     if unused == "zyx":  # only channels and times are named
         unused = default_letters([lengths[i] for i in unnamed])

@@ -14,6 +14,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, field, fields
 from itertools import islice
 from math import prod
 from pathlib import Path
@@ -23,6 +24,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.config.reading import Crop
+from emdiffuse.config.voxel_sizes import UNKNOWN_SIZE
 from emdiffuse.imaging.voxels import LazyVoxels
 from emdiffuse.readers.contents import times
 from emdiffuse.readers.reasons import warn_once
@@ -53,16 +55,9 @@ MAX_LENGTH = 2**22
 """Maximum number of slices, rows or columns."""
 MAX_LISTED, MAX_COUNTED = 3, 1000
 """Maximum number of missing chunks that a message names, and that are counted."""
-INHERITED = (
-    "name", "files", "checksums", "identify", "altered", "series", "shape", "block", "chunks", "dtype",
-    "stored", "masked", "voxel_size", "start", "bar", "upright", "shown", "display_range", "channel",
-    "channel_count", "missing", "evenly_spaced", "labels", "declared_labels", "separate", "flat", "frames",
-    "interval", "odd_slices", "particles", "corrected", "auto_correct", "damage", "repair", "placement",
-    "findings", "archived",
-)  # fmt: skip
-"""Attributes that a source takes from the one that it wraps."""
 
 
+@dataclass(eq=False, repr=False)
 class Source(ABC):
     """A stack of slices (z, y, x) on disk or on the web, which messages call `name`.
 
@@ -97,72 +92,74 @@ class Source(ABC):
     * identify: computes `metadata`.
     """
 
-    def __init__(
-        self,
-        name: str,
-        shape: Sequence[int],
-        dtype: np.dtype[Any],
-        block: Shape,
-        files: Sequence[Path],
-        voxel_size: Size | None = None,
-        missing: Sequence[int] = (),
-        labels: bool = False,
-    ) -> None:
-        z, y, x = (int(n) for n in shape)
-        self.name = name
-        self.shape = (z, y, x)
-        self.block = block
-        self.files = list(files)
-        self.archived: dict[int, SourceFile] = {}
-        self.voxel_size = voxel_size
-        self.missing = tuple(missing)
-        self.labels = labels
-        self.separate = self.masked = self.frames = self.declared_labels = False
-        self.bar = 0
-        self.chunks = 1
-        self.series = 0
-        self.altered = ""
-        self.checksums: dict[Path, tuple[int, str]] = {}
-        self.start = (0.0, 0.0, 0.0)
-        self.display_range: tuple[float, float] | None = None
-        self.flat: bool | None = None
-        self.channel: str | None = None
-        self.interval: float | None = None
-        self.upright = True
-        self.channel_count = 1
-        self.corrected: dict[str, int] = {}
-        self.findings: tuple[Finding, ...] = ()
-        self.auto_correct = True
-        self.odd_slices = "auto"
-        self.particles = "keep"
-        self.repair = False
-        self.damage: Source | None = None
-        self.evenly_spaced = True
-        self.shown: PixelTransform | None = None
-        self.identify: Callable[[], bytes] = bytes
-        self.recorded: Any = None
+    name: str
+    shape: Shape
+    stored: np.dtype[Any]
+    block: Shape
+    files: Sequence[Path]
+    voxel_size: Size | None = None
+    missing: tuple[int, ...] = ()
+    labels: bool = False
+
+    # what the files state
+    start: tuple[float, float, float] = (0.0, 0.0, 0.0)
+    upright: bool = True
+    bar: int = 0
+    series: int = 0
+    channel: str | None = None
+    channel_count: int = 1
+    display_range: tuple[float, float] | None = None
+    frames: bool = False
+    interval: float | None = None
+    declared_labels: bool = False
+    shown: PixelTransform | None = None
+    recorded: Any = None
+    separate: bool = False
+    flat: bool | None = None
+    chunks: int = 1
+
+    # what the user asks for
+    masked: bool = False
+    evenly_spaced: bool = True
+    auto_correct: bool = True
+    odd_slices: str = "auto"
+    particles: str = "keep"
+    repair: bool = False
+    damage: Source | None = None
+
+    # what identifies the voxels, and what was done to them
+    identify: Callable[[], bytes] = bytes
+    checksums: dict[Path, tuple[int, str]] = field(default_factory=dict)
+    archived: dict[int, SourceFile] = field(default_factory=dict)
+    altered: str = ""
+    corrected: dict[str, int] = field(default_factory=dict)
+    findings: tuple[Finding, ...] = ()
+
+    def __post_init__(self) -> None:
+        name = self.name
+        _, height, width = shape = self.shape
         self._placement: Placement | None = None
-        self.stored = dtype.newbyteorder("=")
-        as_stored = labels and self.stored.kind in "iuf"
+        self.stored = self.stored.newbyteorder("=")
+        as_stored = self.labels and self.stored.kind in "iuf"
         self.dtype = self.stored if as_stored else np.dtype(CONVERSIONS.get(self.stored.name, self.stored))
         self._origin = (0, 0, 0)
-        self._rows = y
+        self._rows = height
         if not as_stored and self.dtype.name not in DTYPES:
             raise DataError(
                 f"{name}: pixels of type {self.dtype.name} are not supported; convert them to "
                 f"{', '.join(DTYPES)}"
             )
-        if self.shape[1] * self.shape[2] * self.stored.itemsize > MAX_SLICE_BYTES:
+        if height * width * self.stored.itemsize > MAX_SLICE_BYTES:
             raise DataError(
-                f"{name}: a slice of {times(shape[1:])} pixels is too large for memory; the header may be "
+                f"{name}: a slice of {height} x {width} pixels is too large for memory; the header may be "
                 "damaged, otherwise divide it into smaller ones"
             )
-        if max(self.shape) > MAX_LENGTH:
+        if max(shape) > MAX_LENGTH:
             raise DataError(
                 f"{name}: its header states {times(shape)} voxels, but the limit is {MAX_LENGTH:,} along "
                 "each axis; the header may be damaged, otherwise divide the data into smaller parts"
             )
-        if prod(block) * self.stored.itemsize > MAX_SLICE_BYTES:
+        if prod(self.block) * self.stored.itemsize > MAX_SLICE_BYTES:
             raise DataError(
                 f"{name}: the chunks are too large to be read one by one; store the data in smaller ones"
             )
@@ -185,6 +182,22 @@ class Source(ABC):
         return slice(0, self.shape[1] - self.bar), slice(0, self.shape[2])
 
     @property
+    def valid_bounds(self) -> tuple[int, int, int, int] | None:
+        """The same as a store records it: top, bottom, left and right; None without a data bar."""
+        rows, columns = self.valid
+        return (0, rows.stop, 0, columns.stop) if self.bar else None
+
+    @property
+    def stated_size(self) -> Size:
+        """The `voxel_size`, with None for each side that is unknown."""
+        return self.voxel_size or UNKNOWN_SIZE
+
+    @property
+    def decodes_whole_slices(self) -> bool:
+        """Whether reading a part of a slice costs as much as reading all of it."""
+        return self.block[1:] == self.shape[1:]
+
+    @property
     def voxels(self) -> LazyVoxels:
         """The stack as an array (z, y, x)."""
         return LazyVoxels(self.shape, self.dtype, lambda box: self.read(box[0].start, box[0].stop, *box[1:]))
@@ -199,18 +212,19 @@ class Source(ABC):
         self._source = source
         self._origin = (0, 0, 0)
         self._rows = source.shape[1]
+        for each in fields(Source):
+            setattr(self, each.name, getattr(source, each.name))
+        self.dtype = source.dtype
+        self.placement = source.placement
         self.recorded = None
-        for name in INHERITED:
-            setattr(self, name, getattr(source, name))
 
     @property
     def placement(self) -> Placement:
         """Where the voxels that are read lie in the file, and in the data that this was made from."""
         if self._placement is not None:
             return self._placement
-        size = self.voxel_size or (None, None, None)
         origin = np.nan_to_num(self.translation).tolist()
-        grid = VoxelGrid(shape=self.shape, voxel_size=size, origin=origin, upright=self.upright)
+        grid = VoxelGrid(shape=self.shape, voxel_size=self.stated_size, origin=origin, upright=self.upright)
         return Placement(raw=grid, earlier=self._recorded_placement())
 
     @placement.setter
@@ -232,7 +246,7 @@ class Source(ABC):
     @property
     def translation(self) -> tuple[float, float, float]:
         """Position (z, y, x) in nanometers of the first voxel that is read, with the stated voxel size."""
-        return self.translation_at(self.voxel_size or (None, None, None))
+        return self.translation_at(self.stated_size)
 
     def translation_at(self, voxel_size: Sequence[float | None]) -> tuple[float, float, float]:
         """Return the position (z, y, x) of the first voxel that is read, with the voxel size that is used."""
@@ -255,13 +269,13 @@ class Source(ABC):
         _, height, width = self.shape
         step = -(-height * width * self.stored.itemsize // LARGE_SLICE_BYTES)
         in_bands = step > 1 and self.block[::2] == (1, width) and self.rows_around == (0, 0)
-        if self.bar or not (in_bands or self.block[1:] == self.shape[1:]):
+        if self.bar or not (in_bands or self.decodes_whole_slices):
             return  # microscopes write bars only below whole images
         band = max(self.block[1], height // step)
 
         def sample(z: int) -> NDArray[Any]:
             """Read every row, but only some of the columns of a large slice."""
-            bands = (self.read(z, z + 1, slice(top, top + band))[0] for top in range(0, height, band))
+            bands = (self.plane(z, slice(top, top + band)) for top in range(0, height, band))
             return np.concatenate([part[:, ::step].copy() for part in bands])
 
         ends = {0, self.shape[0] - 1} - set(self.missing)
@@ -284,12 +298,14 @@ class Source(ABC):
                 )
             bounds.append((first, last))
         (z0, z1), (y0, y1), (x0, x1) = bounds
-        top = y0 if self.upright else self.shape[1] - y1
-        self.placement = self.placement.then(Step(shape=(z1 - z0, y1 - y0, x1 - x0), start=(z0, top, x0)))
+        shape = (z1 - z0, y1 - y0, x1 - x0)
+        rows_after = self.shape[1] - y1
+        top = y0 if self.upright else rows_after
+        self.placement = self.placement.then(Step(shape=shape, start=(z0, top, x0)))
         z, y, x = self._origin
         self._origin = (z + z0, y + y0, x + x0)
-        self.bar = max(0, self.bar - (self.shape[1] - y1))
-        self.shape = (z1 - z0, y1 - y0, x1 - x0)
+        self.bar = max(0, self.bar - rows_after)
+        self.shape = shape
         self.missing = tuple(number - z0 for number in self.missing if z0 <= number < z1)
         if self.bar >= self.shape[1]:
             raise DataError(f"{self.name}: `crop` contains only the data bar; choose other rows")
@@ -325,17 +341,25 @@ class Source(ABC):
         """
         if not 0 <= z0 < z1 <= self.shape[0]:
             raise IndexError(f"slices {z0} to {z1} of {self.shape[0]}")
-        z, *corner = self._origin
-        rows, columns = (
-            slice(side.indices(length)[0] + first, side.indices(length)[1] + first)
-            for side, length, first in zip((y, x), self.shape[1:], corner, strict=True)
-        )
-        values = self._read(z0 + z, z1 + z, rows, columns)
+        _, height, width = self.shape
+        y0, y1, _ = y.indices(height)
+        x0, x1, _ = x.indices(width)
+        front, top, left = self._origin
+        values = self._read(front + z0, front + z1, slice(top + y0, top + y1), slice(left + x0, left + x1))
         if values.dtype != self.dtype:
             values = self._converted(values, z0)
         if self.dtype.kind == "f" and not self.labels:
             self._check_finite(values, z0)
         return values
+
+    def plane(self, z: int, *window: slice) -> NDArray[Any]:
+        """Return a slice (y, x), or some rows and columns of it; see `read`."""
+        (values,) = self.read(z, z + 1, *window)
+        return values
+
+    def require_last_row(self) -> None:
+        """Raise `DataError` unless the stack can be read to its end."""
+        self.plane(self.shape[0] - 1, slice(-1, None))
 
     def _converted(self, values: NDArray[Any], z0: int) -> NDArray[Any]:
         if self.dtype.kind == "f" and values.dtype.kind in "iu" and values.size:

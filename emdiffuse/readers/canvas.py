@@ -12,7 +12,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.readers.contents import times
+from emdiffuse.readers.contents import read_at, times
 from emdiffuse.readers.reasons import warn_once
 from emdiffuse.runtime.errors import DataError
 
@@ -50,7 +50,6 @@ def on_canvas(
         return np.asarray(read(y, x))
     rows, columns = np.arange(y.start, y.stop), np.arange(x.start, x.stop)
     inside = np.minimum(rows, height - 1), np.minimum(columns, width - 1)
-    stored = read(*(slice(int(side[0]), int(side[-1]) + 1) for side in inside))
-    plane: NDArray[Any] = stored[np.ix_(*(side - side[0] for side in inside))]
+    plane = read_at(lambda box: read(*box), inside)
     plane[rows >= height + EDGE_MARGIN] = plane[:, columns >= width + EDGE_MARGIN] = 0
     return plane

@@ -11,13 +11,14 @@ from __future__ import annotations
 import json
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import cached_property
-from math import ceil, prod
+from math import prod
 from typing import Any
 
 import tensorstore as ts
 from numpy.typing import NDArray
 
-from emdiffuse.readers.contents import Index, boxes_of, times
+from emdiffuse.core.boxes import Box, shape_of
+from emdiffuse.readers.contents import Index, as_box, boxes_of, times
 from emdiffuse.readers.reasons import Reason, read_errors
 from emdiffuse.readers.stores import (
     CONTEXT,
@@ -32,6 +33,7 @@ from emdiffuse.readers.stores import (
     while_busy,
 )
 from emdiffuse.runtime.threads import require_threads
+from emdiffuse.stores.grids import grid_shape
 
 Key = Callable[[Sequence[int]], Sequence[str]]
 LARGEST_CHUNK = 2**30
@@ -124,28 +126,26 @@ class StoredArray(KeyedArray):
         if self._key is not None:
             yield from super().absent(region)
         elif "://" not in self._path and not self._sharded:
-            box = [slice(n, n + 1) if isinstance(n, int) else n for n in region]
-            sides = zip(box, self.chunks, strict=True)
-            yield from self._find_missing([slice(n.start // step * step, n.stop) for n, step in sides])
+            sides = zip(as_box(region), self.chunks, strict=True)
+            yield from self._find_missing(tuple(slice(n.start // step * step, n.stop) for n, step in sides))
 
-    def _find_missing(self, box: Sequence[slice]) -> Iterator[tuple[slice, ...]]:
+    def _find_missing(self, box: Box) -> Iterator[tuple[slice, ...]]:
         """Yield the absent chunks of a box, by halving it until a part has all or none."""
-        counts = [ceil((side.stop - side.start) / step) for side, step in zip(box, self.chunks, strict=True)]
+        counts = grid_shape(shape_of(box), self.chunks)
         if prod(counts) <= MAX_QUERIED:
             with store_errors(self._path):
-                part = self._store[tuple(box)]
+                part = self._store[box]
                 statistics = wait_for(part.storage_statistics(query_fully_stored=True, query_not_stored=True))
             if statistics.fully_stored:
                 return
             if statistics.not_stored or prod(counts) == 1:
-                yield from boxes_of(tuple(box), self.chunks)
+                yield from boxes_of(box, self.chunks)
                 return
         axis = next(axis for axis, count in enumerate(counts) if count > 1)
         side = box[axis]
-        step = self.chunks[axis]
-        middle = side.start + max((side.stop - side.start) // step // 2, 1) * step
+        middle = side.start + counts[axis] // 2 * self.chunks[axis]
         for half in (slice(side.start, middle), slice(middle, side.stop)):
-            yield from self._find_missing([*box[:axis], half, *box[axis + 1 :]])
+            yield from self._find_missing((*box[:axis], half, *box[axis + 1 :]))
 
     def __getitem__(self, index: Index) -> NDArray[Any]:
         by_key = self._sharded and self._key is not None
@@ -262,4 +262,4 @@ def open_chunked(path: str, direct: Callable[[], Any], fallback: Callable[[], An
 
 def slowest_first(store: ts.TensorStore) -> ts.TensorStore:
     """Reverse the axes of an N5 or precomputed array, which lists its fastest axis first."""
-    return store[ts.d[:].transpose[::-1]][ts.d[:].translate_to[0]][ts.d[:].label[("",) * store.rank]]
+    return store.T.translate_to[0].label[("",) * store.rank]

@@ -21,7 +21,7 @@ from numpy.typing import NDArray
 
 from emdiffuse.config.reading import Raw
 from emdiffuse.config.sources import Kind
-from emdiffuse.core.boxes import cells_in
+from emdiffuse.core.boxes import Box, cells_in
 from emdiffuse.imaging.voxels import Voxels
 
 if TYPE_CHECKING:
@@ -79,9 +79,30 @@ class Chunked(Protocol):
         """Yield the boxes of missing chunks in a region, as far as this is known without reading."""
 
 
+def as_box(region: Index) -> Box:
+    """Return a part of an array with a slice in place of each number."""
+    return tuple(slice(n, n + 1) if isinstance(n, int) else n for n in region)
+
+
+def from_other_end(side: slice, length: int) -> slice:
+    """Return where a range lies once its axis is reversed."""
+    return slice(length - side.stop, length - side.start)
+
+
+def box_around(indices: Iterable[NDArray[np.intp]]) -> Box:
+    """Return the smallest box that contains some indices along each axis."""
+    return tuple(slice(int(side.min()), int(side.max()) + 1) for side in indices)
+
+
+def read_at(read: Callable[[Box], Any], indices: Sequence[NDArray[np.intp]]) -> NDArray[Any]:
+    """Return the values at some indices along each axis of an array that is `read` in boxes."""
+    values = read(box_around(indices))
+    return values[np.ix_(*(side - side.min() for side in indices))]
+
+
 def boxes_of(region: Index, steps: Sequence[int]) -> Iterator[tuple[slice, ...]]:
     """Yield the boxes of the chunks that a region of an array needs, up to the end of the region."""
-    box = tuple(slice(n, n + 1) if isinstance(n, int) else n for n in region)
+    box = as_box(region)
     return (cell for _, cell in cells_in(box, steps, [side.stop for side in box]))
 
 
@@ -100,6 +121,11 @@ class Axis(NamedTuple):
     start: Any = 0
     kind: str | None = None
     factor: float = 1
+
+
+def named_axes(names: Sequence[str | None], rank: int) -> list[Axis]:
+    """Return axes with some names, or without any unless there is one for each."""
+    return [Axis(name) for name in names] if len(names) == rank else [Axis()] * rank
 
 
 class Channel(NamedTuple):
@@ -182,7 +208,7 @@ class Planes:
     def __getitem__(self, index: Index) -> NDArray[Any]:
         loops = index[: self._loops]
         part = index[self._loops :]
-        ranges = [range(n, n + 1) if isinstance(n, int) else range(n.start, n.stop) for n in loops]
+        ranges = [range(side.start, side.stop) for side in as_box(loops)]
         planes = np.stack([self._read(numbers, part) for numbers in itertools.product(*ranges)])
         lengths = [len(side) for side, n in zip(ranges, loops, strict=True) if isinstance(n, slice)]
         return planes.reshape(*lengths, *planes.shape[1:])

@@ -50,11 +50,11 @@ def show_one_field(ordered: Sequence[Path]) -> bool | None:
     similarities = []
     for number in np.unique(np.linspace(0, len(ordered) - 2, COMPARED).astype(int)):
         try:
-            sources = [open_source(str(file)) for file in ordered[number : number + 2]]
+            sources = [open_source(file) for file in ordered[number : number + 2]]
             side = min(WINDOW, *(length for source in sources for length in source.shape[1:]))
             if side < SMALLEST or any(source.shape[0] > 1 for source in sources):
                 return None
-            images = [source.read(0, 1, *central_box(source.shape[1:], side))[0] for source in sources]
+            images = [source.plane(0, *central_box(source.shape[1:], side)) for source in sources]
         except DataError:  # which is reported when the files are used
             return None
         similarities.append(similarity(*images))

@@ -15,6 +15,7 @@ from numpy.typing import NDArray
 
 from emdiffuse.config.slice_numbers import in_words
 from emdiffuse.readers.base import Source
+from emdiffuse.readers.contents import from_other_end
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.stores.findings import Finding, findings_for
 from emdiffuse.stores.intensity import cast_to
@@ -119,7 +120,7 @@ class Upright(Source):
 
     def _read(self, z0: int, z1: int, y: slice, x: slice) -> NDArray[Any]:
         height = self.shape[1]
-        values = self._source.read(z0, z1, slice(height - y.stop, height - y.start), x)
+        values = self._source.read(z0, z1, from_other_end(y, height), x)
         return np.ascontiguousarray(values[:, ::-1])
 
 

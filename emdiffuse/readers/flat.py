@@ -42,7 +42,7 @@ class MappedArray:
         order: Literal["C", "F"] = "C",
         view: tuple[slice, ...] = (),
     ) -> None:
-        self.shape = tuple(int(n) for n in shape)
+        self.shape = tuple(map(int, shape))
         self.dtype = stored.newbyteorder("=")
         self.needed = offset + prod(self.shape) * stored.itemsize
         self.available = file.stat().st_size if isinstance(file, Path) else file.seek(0, 2)

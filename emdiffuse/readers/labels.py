@@ -22,14 +22,16 @@ from numpy.typing import NDArray
 
 from emdiffuse.config.reading import ArrayName, Reading
 from emdiffuse.config.slice_numbers import in_words
-from emdiffuse.core.boxes import Box, ceil_to
+from emdiffuse.core.boxes import Box, ceil_to, shape_of
 from emdiffuse.imaging.segmentations import is_segmentation
 from emdiffuse.readers import open_stack
 from emdiffuse.readers.arrays import ArraySource, snapshot
 from emdiffuse.readers.base import Source
+from emdiffuse.readers.contents import box_around, read_at
 from emdiffuse.readers.corrected import SourceView, Upright, upright
 from emdiffuse.readers.placing import locate, require_overlap
 from emdiffuse.runtime.errors import DataError
+from emdiffuse.stores.grids import grid_boxes, grid_shape
 from emdiffuse.stores.placement import Mapping, nearest
 
 MAX_READ = 2**25
@@ -109,7 +111,7 @@ def open_segmentation(path: str | os.PathLike[str], reading: Reading) -> Source 
 
 def random_cells(shape: Sequence[int], cell: Sequence[int], most: int) -> Iterator[Box]:
     """Yield at most so many cells of a regular grid over a shape, in a random but fixed order."""
-    counts = [-(-n // side) for n, side in zip(shape, cell, strict=True)]
+    counts = grid_shape(shape, cell)
     for number in np.random.default_rng(0).choice(prod(counts), min(most, prod(counts)), replace=False):
         corner = np.array(np.unravel_index(number, counts)) * cell
         yield tuple(map(slice, corner.tolist(), np.minimum(corner + cell, shape).tolist()))
@@ -120,10 +122,9 @@ def _scattered_planes(labels: Source) -> Iterator[NDArray[Any]]:
     cell = list(map(ceil_to, (1, SIDE, SIDE), labels.block))
     sparse = next(labels.missing_chunks(), None) is not None
     most = MAX_SEARCHED // prod(cell) + 1 if sparse else prod(labels.shape)
-    for z, y, x in random_cells(labels.shape, cell, most):
-        for plane in labels.read(z.start, z.stop, y, x):
-            rows, columns = (range(0, n, SIDE) for n in plane.shape)
-            yield from (plane[top : top + SIDE, left : left + SIDE] for top in rows for left in columns)
+    for box in random_cells(labels.shape, cell, most):
+        for plane in labels.voxels[box]:
+            yield from (plane[part] for part in grid_boxes(plane.shape, (SIDE, SIDE)))
 
 
 def as_setting(mask: Any) -> Any:
@@ -175,10 +176,8 @@ class Nearest(Source):
 
     def _pick(self, indices: list[Indices]) -> NDArray[Any]:
         """Return the stored voxels at the indices along z, y and x, halving a region that is too large."""
-        z, y, x = box = [slice(int(side.min()), int(side.max()) + 1) for side in indices]
-        if np.prod([side.stop - side.start for side in box]) <= MAX_READ:
-            values = self._source.read(z.start, z.stop, y, x)
-            return values[np.ix_(*(side - side.min() for side in indices))]
+        if prod(shape_of(box_around(indices))) <= MAX_READ:
+            return read_at(self._source.voxels.read, indices)
         axis = int(np.argmax([np.ptp(side) / n for side, n in zip(indices, self._source.block, strict=True)]))
         halves = ([*indices[:axis], half, *indices[axis + 1 :]] for half in np.array_split(indices[axis], 2))
         return np.concatenate([self._pick(half) for half in halves], axis)
@@ -204,8 +203,7 @@ class _Realigned(Nearest):
         values = np.zeros(inside.shape, self.dtype)
         if inside.any():
             y, x = y[inside], x[inside]
-            box = (slice(int(side.min()), int(side.max()) + 1) for side in (y, x))
-            plane = self._source.read(int(number), int(number) + 1, *box)[0]
+            plane = self._source.plane(int(number), *box_around((y, x)))
             values[inside] = plane[y - y.min(), x - x.min()]
         return values
 

@@ -12,6 +12,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
+from emdiffuse.core.boxes import shape_of
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.corrected import SourceView, upright
 from emdiffuse.readers.labels import placed
@@ -42,7 +43,7 @@ class _Blanked(SourceView):
     def _read(self, z0: int, z1: int, y: slice, x: slice) -> NDArray[Any]:
         if not any(z0 <= z < z1 for z in self.missing):
             return self._source.read(z0, z1, y, x)
-        values = np.zeros((z1 - z0, y.stop - y.start, x.stop - x.start), self.dtype)
+        values = np.zeros(shape_of((slice(z0, z1), y, x)), self.dtype)
         for z in set(range(z0, z1)).difference(self.missing):
-            values[z - z0] = self._source.read(z, z + 1, y, x)[0]
+            values[z - z0] = self._source.plane(z, y, x)
         return values

@@ -61,17 +61,18 @@ def sort_slices(
     """Sort files by slice number; None stands for a missing slice."""
     if images:
         return [*sorted(files, key=lambda file: natural_key(file.name))]
-    by_number = {number: file for file, number in number_slices(source, files, step).items()}
+    by_number = _files_by_number(source, number_slices(source, files, step))
     present = list(by_number)
     increment = step or usual_step(present)
-    outlier = next((n for n in present if (n - present[0]) % increment), None)
+    first, last = present[0], present[-1]
+    expected = range(first, last + 1, increment)
+    outlier = next((n for n in present if n not in expected), None)
     if outlier is not None:
         raise DataError(
             f"{source}: the numbers rise by {increment}, but '{by_number[outlier].name}' is not among them; "
             "correct `step`, or the name"
         )
-    expected = range(present[0], present[-1] + 1, increment)
-    absent = (present[-1] - present[0]) // increment + 1 - len(present)
+    absent = (last - first) // increment + 1 - len(present)
     can_be_repaired = repair and absent <= len(present)
     if absent and not can_be_repaired:
         raise _missing_slices(source, by_number, expected, absent, repair)
@@ -234,7 +235,7 @@ def _infer_numbers(source: str, files: Sequence[Path]) -> Numbered:
 def _likeliest_columns(columns: list[list[int]]) -> list[list[int]]:
     """Return which numbers in the names most resemble slice numbers. A column has one number per file."""
     distinct = [column for column in columns if len(set(column)) == len(column)]
-    regular = [column for column in distinct if len(_steps(column)) == 1 or len(column) == 2]
+    regular = [column for column in distinct if len(_steps(column)) == 1]
     if not regular:  # some slices may be missing
         regular = [column for column in distinct if _gaps(column) <= len(column)]
     if regular:
@@ -274,12 +275,11 @@ def _steps(column: Sequence[int]) -> Counter[int]:
 def usual_step(values: Sequence[int]) -> int:
     """Return the step of sorted numbers: the common one, the most frequent one, or 1."""
     steps = _steps(values)
-    if not steps:
+    if len(values) < 3:  # two numbers do not define a step
         return 1
     smallest = min(steps)
-    too_few = len(values) < 3  # two numbers do not define a step
-    regular = all(step % smallest == 0 for step in steps) and 2 * steps[smallest] >= sum(steps.values())
-    return smallest if regular and not too_few else 1
+    regular = all(step % smallest == 0 for step in steps) and 2 * steps[smallest] >= steps.total()
+    return smallest if regular else 1
 
 
 def _gaps(column: Sequence[int]) -> int:

@@ -37,12 +37,18 @@ class JoinedParts(Source):
         first = open_part(self.parts[0])
         shape = (self.starts[-1], *first.shape[1:])
         super().__init__(
-            name, shape, first.stored, first.block, self.parts, first.voxel_size, labels=first.labels
+            name,
+            shape,
+            first.stored,
+            first.block,
+            self.parts,
+            first.voxel_size,
+            labels=first.labels,
+            start=first.start,
+            shown=first.shown,
+            series=first.series,
         )
         self.take_description(first)
-        self.start = first.start
-        self.shown = first.shown
-        self.series = first.series
         self._open_part = open_part
         self._latest = (0, first)
 

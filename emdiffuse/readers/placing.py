@@ -52,7 +52,8 @@ def locate(
 
     Raises `DataError`, with the `remedy`, if the files do not say enough, or place the layer elsewhere.
     """
-    first = list(_stages(layer))[-len(_earliest(layer).grids)]
+    earliest = _earliest(layer).raw
+    first = Stage(earliest, earliest, layer.all_steps)
     if mapping := _by_shape(first, volume):
         return mapping
     own = Stage(volume.raw, volume.raw, volume.steps)
@@ -73,8 +74,8 @@ def locate(
             f"{name}: its {times(first.grid.shape)} voxels are not the {times(volume.raw.shape)} of the "
             f"data, and {lacking} no voxel size; {remedy}"
         )
-    moves = (*Mapping.backwards(stage.steps).moves, (fit, True), *((step, False) for step in first.steps))
-    return Mapping(moves, rounded and not first.steps)
+    moves = Mapping.backwards((fit, *stage.steps)).moves
+    return Mapping(moves, rounded).then(first.steps)
 
 
 def require_overlap(mapping: Mapping, layer: Placement, volume: Placement, name: str) -> None:
@@ -111,8 +112,7 @@ def _by_shape(first: Stage, volume: Placement) -> Mapping | None:
         return None
     stage = max(matches, key=shared)
     common = shared(stage)
-    backwards = Mapping.backwards(stage.steps[common:])
-    return Mapping((*backwards.moves, *((step, False) for step in first.steps[common:])))
+    return Mapping.backwards(stage.steps[common:]).then(first.steps[common:])
 
 
 def _is_same_grid(layer: VoxelGrid, stage: Stage) -> bool:

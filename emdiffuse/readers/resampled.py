@@ -18,6 +18,7 @@ from numpy.typing import NDArray
 
 from emdiffuse.imaging.resampling import TAPS, keys_weights, weighted_sum
 from emdiffuse.readers.base import Source
+from emdiffuse.readers.contents import box_around
 from emdiffuse.readers.labels import placed
 from emdiffuse.stores.intensity import cast_to
 from emdiffuse.stores.placement import Mapping, Step
@@ -32,34 +33,39 @@ class SquarePixels(Source):
         side = min(y, x)
         self._axis = axis = 1 if y > x else 2
         self._step = step = side / max(y, x)  # output pixel, in pixels of the source
-        shape = list(source.shape)
-        block = list(source.block)
-        corner = list(source.translation_at(voxel_size))
-        shape[axis] = max(1, round(shape[axis] / step))
-        block[axis] = ceil(block[axis] / step)
-        corner[axis] += (side - max(y, x)) / 2  # of the centre of the first pixel
-        self.shape = (shape[0], shape[1], shape[2])
-        self.block = (block[0], block[1], block[2])
-        self.start = (corner[0], corner[1], corner[2])
+        scale = (1, step, 1) if axis == 1 else (1, 1, step)
+        depth, height, width = (round(n / s) for n, s in zip(source.shape, scale, strict=True))
+        self.shape = shape = (depth, height, width)
+        slices, rows, columns = (ceil(n / s) for n, s in zip(source.block, scale, strict=True))
+        self.block = (slices, rows, columns)
+        # The corner of the first pixel stays in place, so its centre moves.
+        front, top, left = source.translation_at(voxel_size)
+        self.start = (front, top + (side - y) / 2, left + (side - x) / 2)
         self.voxel_size = (z, side, side)
         self.bar = ceil(source.bar / step) if axis == 1 else source.bar
-        self._rows = self.shape[1]
-        resampling = Step.resampling(shape, (1, step, 1) if axis == 1 else (1, 1, step))
+        self._rows = height
+        resampling = Step.resampling(shape, scale)
         self.placement = source.placement.then(resampling)
         if source.damage:
-            self.damage = placed(source.damage, Mapping(((resampling, True),)), shape)
+            self.damage = placed(source.damage, Mapping.backwards([resampling]), shape)
 
     def _where(self, z: int) -> str:
         return self._source.where(z)
 
     def _read(self, z0: int, z1: int, y: slice, x: slice) -> NDArray[Any]:
-        sides = [y, x]
-        span = sides[self._axis - 1]
-        positions = (np.arange(span.start, span.stop) + 0.5) * self._step - 0.5
-        last = self._source.shape[self._axis] - 1
-        pixels = np.clip(np.floor(positions).astype(int)[:, None] + TAPS, 0, last)
-        first = int(pixels.min())
-        sides[self._axis - 1] = slice(first, int(pixels.max()) + 1)
-        weights = keys_weights(positions - np.floor(positions))
-        values = weighted_sum(self._source.read(z0, z1, *sides), pixels - first, weights, self._axis)
+        axis = self._axis
+        box = [slice(z0, z1), y, x]
+        taps, weights = cubic_kernel(box[axis], self._step, self._source.shape[axis])
+        (box[axis],) = box_around([taps])
+        values = weighted_sum(self._source.voxels[box], taps - taps.min(), weights, axis)
         return cast_to(values, self.dtype)
+
+
+def cubic_kernel(side: slice, step: float, length: int) -> tuple[NDArray[np.intp], NDArray[np.float64]]:
+    """Return the old pixels (n, 4) that a range of n smaller pixels depends on, and their weights.
+
+    `step` is the size of a new pixel in old pixels, and `length` the number of old pixels.
+    """
+    positions = (np.arange(side.start, side.stop) + 0.5) * step - 0.5
+    taps = np.floor(positions).astype(int)[:, None] + TAPS
+    return taps.clip(0, length - 1), keys_weights(positions % 1)

@@ -19,6 +19,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.config.reading import Crop, Reading
+from emdiffuse.core.boxes import intersect, relative_to
 from emdiffuse.readers.axes import Layout, find_layout, index_of, require_spatial
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.canvas import REMEDY
@@ -26,6 +27,7 @@ from emdiffuse.readers.contents import Axis, Chunked, Image, Level, Location, ti
 from emdiffuse.readers.flat import MappedArray
 from emdiffuse.readers.reasons import Reason, read_errors, warn_once
 from emdiffuse.readers.sizes import position_of, seconds_of, size_of
+from emdiffuse.stores.grids import grid_shape
 
 FORMAT_NAMES = {
     "tiff": "TIFF", "pictures": "picture", "mrc": "MRC file", "hdf5": "HDF5 file", "czi": "CZI file",
@@ -44,8 +46,7 @@ class Stack(Source):
         self, location: Location, format_name: str, image: Image, level: Level, layout: Layout
     ) -> None:
         array = level.array
-        by_letter = dict(zip(layout.letters, level.axes, strict=True))
-        axes = [by_letter.get(letter, Axis()) for letter in "zyx"]
+        axes = layout.in_stack(level.axes, Axis())
         super().__init__(
             location.name,
             layout.shape,
@@ -54,37 +55,36 @@ class Stack(Source):
             image.files or ([] if location.remote else [location.file]),
             size_of(axes),
             labels=location.labels,
+            start=position_of(axes),
+            declared_labels=image.labels,
+            frames=layout.frames,
+            channel_count=layout.channel_count,
+            interval=seconds_of(axes[0]) if layout.frames else None,
+            upright=image.upright,
+            bar=level.bar,
+            shown=level.shown,
         )
         self._array = array
         self._format_name = format_name
         self._layout = layout
-        self.start = position_of(axes)
-        self.declared_labels = image.labels
-        self.frames = layout.frames
-        self.channel_count = layout.channel_count
-        self.interval = seconds_of(axes[0]) if layout.frames else None
-        self.upright = image.upright
-        self.bar = level.bar
-        self.shown = level.shown
         if image.metadata is not None:
             self.identify = json.dumps(image.metadata, sort_keys=True).encode
         channel = layout.fixed.get(layout.letters.find("c"), 0)
         if channel < len(image.channels):
             self.channel, self.display_range = image.channels[channel]
         if isinstance(array, Chunked):
-            steps = layout.along(array.chunks)
-            self.chunks = prod(-(-n // step) for n, step in zip(self.shape, steps, strict=True))
+            self.chunks = prod(grid_shape(self.shape, layout.along(array.chunks)))
 
     def missing_chunks(self) -> Iterator[tuple[slice, ...]]:
         """Yield the boxes (z, y, x) of the missing chunks, within the crop and counted from its corner."""
         if not isinstance(self._array, Chunked):
             return
-        z, y, x = crop = [slice(first, first + n) for first, n in zip(self._origin, self.shape, strict=True)]
+        z, y, x = (slice(first, first + n) for first, n in zip(self._origin, self.shape, strict=True))
+        crop = (z, y, x)
         with read_errors(self.name, self._format_name):
             for box in self._array.absent(self._layout.region(z.start, z.stop, y, x)):
-                sides = dict(zip(self._layout.letters, box, strict=True))
-                parts = zip((sides.get(letter, slice(0, 1)) for letter in "zyx"), crop, strict=True)
-                yield tuple(slice(max(a.start - b.start, 0), min(a.stop, b.stop) - b.start) for a, b in parts)
+                chunk = self._layout.in_stack(box, slice(0, 1))
+                yield relative_to(intersect(chunk, crop), crop)
 
     def _read(self, z0: int, z1: int, y: slice, x: slice) -> NDArray[Any]:
         with read_errors(self.name, self._format_name):
@@ -188,8 +188,7 @@ def _format_images(images: Sequence[Image], numbers: Sequence[int]) -> str:
 def _truncated(name: str, array: MappedArray, layout: Layout, reading: Reading) -> Layout:
     """Return the layout of the complete slices of an interrupted recording, if a crop selects among them."""
     complete = array.complete_slices if layout.letters[0] == "z" else 0
-    selected = None if reading.crop is None else reading.crop.z
-    if selected is not None and selected[1] <= complete:
+    if reading.ends_before(complete):
         warn_once("%s: the file is truncated after %d of %d slices", name, complete, layout.lengths[0])
         return replace(layout, lengths=(complete, *layout.lengths[1:]))
     alternative = f", or keep the {complete} slices that are there by `crop: {{z: [0, {complete}]}}`"

@@ -21,6 +21,7 @@ from numpy.typing import NDArray
 
 from emdiffuse.config.reading import Reading
 from emdiffuse.config.sources import kind_of
+from emdiffuse.core.boxes import shape_of
 from emdiffuse.readers.base import LARGE_SLICE_BYTES, Source
 from emdiffuse.readers.canvas import (
     REMEDY,
@@ -62,7 +63,7 @@ class NumberedSlices(Source):
         self._shapes = shapes
         self._file_type = first.stored  # a conversion may set `stored` to float32
         self._canvas = (height, width)
-        self._in_bands = large and first.block[1:] != first.shape[1:]
+        self._in_bands = large and not first.decodes_whole_slices
         super().__init__(
             name,
             (len(slices), height, width),
@@ -70,10 +71,10 @@ class NumberedSlices(Source):
             first.block if self._in_bands else (1, height, width),
             list(present.values()),
             first.voxel_size,
-            missing=[z for z in range(len(slices)) if z not in present],
+            missing=tuple(z for z in range(len(slices)) if z not in present),
+            separate=True,
             labels=first.labels,
         )
-        self.separate = True
         self.take_description(first)
         self._reading = reading
         self._file_of = [  # or of the nearest slice
@@ -86,7 +87,7 @@ class NumberedSlices(Source):
 
     def _read(self, z0: int, z1: int, y: slice, x: slice) -> NDArray[Any]:
         planes = []
-        is_whole = (y.stop - y.start, x.stop - x.start) == self._canvas and not self._in_bands
+        is_whole = shape_of((y, x)) == self._canvas and not self._in_bands
         for z, file in enumerate(self._file_of[z0:z1], z0):
             with perhaps_incomplete(z), read_errors(str(file), "image"):
                 content = None
@@ -116,7 +117,7 @@ def _header(file: Path, earlier: int, reading: Reading, labels: bool) -> Stack |
         with perhaps_incomplete(earlier), closing(_open(file, reading, labels)) as header:
             return header
     except DataError:
-        if reading.crop and reading.crop.z and reading.crop.z[1] <= earlier:
+        if reading.ends_before(earlier):
             return None
         raise
 
@@ -209,7 +210,7 @@ def _open_parts(
 
 
 def _have_same_spacing(*parts: Source) -> bool:
-    spacings = [part.voxel_size[0] for part in parts if part.voxel_size and part.voxel_size[0]]
+    spacings = [spacing for part in parts if (spacing := part.stated_size[0])]
     return max(spacings, default=0) <= (1 + PIXEL_TOLERANCE) * min(spacings, default=0)
 
 
@@ -245,9 +246,9 @@ def _require_same_format(candidate: Source, first: Source, canvas: bool) -> None
             "the same shape and type"
         )
         raise UnequalSectionsError(f"{problem}, but {REMEDY}") if similar else DataError(problem)
-    sizes = ((source.voxel_size or (None, None, None))[1:] for source in (candidate, first))
+    sizes = (source.stated_size[1:] for source in (candidate, first))
     for size, expected in zip(*sizes, strict=True):
-        if size is not None and expected is not None and abs(size - expected) > PIXEL_TOLERANCE * expected:
+        if size and expected and abs(size - expected) > PIXEL_TOLERANCE * expected:
             raise DataError(
                 f"{candidate.name}: pixels are {size:.4g} nm, unlike {first.name} with {expected:.4g} nm; "
                 "all slices must have the same magnification"

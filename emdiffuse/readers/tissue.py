@@ -14,7 +14,7 @@ from numpy.typing import NDArray
 
 from emdiffuse.compat.unrecorded import was_cropped
 from emdiffuse.config.slice_numbers import in_words
-from emdiffuse.core.boxes import Box, ceil_to, cells_in
+from emdiffuse.core.boxes import Box, ceil_to
 from emdiffuse.imaging.uniform import any_in_ranges
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.corrected import upright
@@ -22,6 +22,7 @@ from emdiffuse.readers.labels import open_mask
 from emdiffuse.readers.placing import locate, require_overlap
 from emdiffuse.readers.reasons import warn_once
 from emdiffuse.runtime.errors import DataError
+from emdiffuse.stores.grids import covering_cells, grid_boxes, grid_shape
 from emdiffuse.stores.placement import Mapping, Placement, Step
 from emdiffuse.stores.provenance import Link, digest, made_by
 from emdiffuse.stores.tissue import Mask, TissueMask
@@ -110,24 +111,23 @@ def read_tissue_mask(given: Any, volume: Placement) -> TissueMask:
 
 def _pooled(mask: Source, pool: Sequence[int]) -> tuple[Mask, str, bool]:
     """Return the blocks of the shape `pool` that hold a marked voxel, the checksum, and whether any is 0."""
-    pooled = np.zeros([-(-n // side) for n, side in zip(mask.shape, pool, strict=True)], np.bool_)
+    pooled = np.zeros(grid_shape(mask.shape, pool), np.bool_)
     checksum = hashlib.sha256()
     has_zeros = False
     for box, values in _parts(mask):
         checksum.update(np.packbits(values).tobytes())
         has_zeros |= not values.all()
-        touched = [slice(side.start // n, -(-side.stop // n)) for side, n in zip(box, pool, strict=True)]
+        touched = covering_cells(box, pool)
         for axis, n in enumerate(pool):
             starts = np.arange(touched[axis].start, touched[axis].stop) * n - box[axis].start
             values = any_in_ranges(values, starts, starts + n, axis) if n > 1 else values
-        pooled[tuple(touched)] |= values
+        pooled[touched] |= values
     return pooled, checksum.hexdigest(), has_zeros
 
 
 def _parts(mask: Source) -> Iterator[tuple[Box, Mask]]:
-    whole = tuple(slice(0, n) for n in mask.shape)
-    for _, box in cells_in(whole, list(map(ceil_to, PART, mask.block)), mask.shape):
-        yield box, mask.read(box[0].start, box[0].stop, *box[1:])
+    for box in grid_boxes(mask.shape, list(map(ceil_to, PART, mask.block))):
+        yield box, mask.voxels[box]
 
 
 def _links(mask: Source, checksum: str) -> tuple[Link, Link]:
@@ -168,8 +168,8 @@ def _cells(
     pooled: Mask, pool: Sequence[int], readings: list[Mapping], shape: Sequence[int], cell: Sequence[int]
 ) -> Mask:
     """Return the cells of a volume that overlap a mask, which is pooled in blocks of the shape `pool`."""
-    zs, ys, xs = (np.r_[0:n:side, n] - 0.5 for n, side in zip(shape, cell, strict=True))
-    cells = np.zeros((len(zs) - 1, len(ys) - 1, len(xs) - 1), np.bool_)
+    _, ys, xs = (np.r_[0:n:side, n] - 0.5 for n, side in zip(shape, cell, strict=True))
+    cells = np.zeros(grid_shape(shape, cell), np.bool_)
     depth = 1 if readings[0].aligns else cell[0]
     boxes = None
     for z in range(0, shape[0], depth):

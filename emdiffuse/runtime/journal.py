@@ -20,7 +20,7 @@ import threading
 import time
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager, nullcontext, suppress
+from contextlib import contextmanager, nullcontext
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, TypeVar
@@ -162,10 +162,14 @@ class _Records:
 
     def read(self, task: range) -> list[Any] | None:
         """Return the recorded results of a task, if any."""
-        if self.folder is not None:
-            with suppress(OSError):
-                return self._parse(task, (self.folder / f"{task.start}.json").read_bytes())
-        return None
+        if self.folder is None:
+            return None
+        try:
+            results = list(decode(json.loads((self.folder / f"{task.start}.json").read_bytes())))
+        except (OSError, ValueError, TypeError, KeyError):
+            return None
+        intact = len(results) == len(task) and (not self.is_intact or all(map(self.is_intact, task, results)))
+        return results if intact else None
 
     def obtain(self, task: range, compute: Callable[[], list[Any]], wait: bool) -> list[Any] | None:
         """Return the recorded or computed results of a task; None if another process is computing them."""
@@ -191,14 +195,6 @@ class _Records:
             temporary.write_bytes(json.dumps(encode(results)).encode())
         return results
 
-    def _parse(self, task: range, content: bytes) -> list[Any] | None:
-        try:
-            results = list(decode(json.loads(content)))
-        except (ValueError, TypeError, KeyError):
-            return None
-        intact = len(results) == len(task) and (not self.is_intact or all(map(self.is_intact, task, results)))
-        return results if intact else None
-
 
 @dataclass(frozen=True)
 class PartialStore:
@@ -212,12 +208,13 @@ class PartialStore:
         """Move the store to its final path."""
         # first away from its records, which must never be applied to the store that it replaces
         folder = self.path.parent
-        finished = self.path.parent.with_name("finished")
+        finished = folder.with_name("finished")
         move(folder, finished, self.out)
-        for leftover in list((finished / self.path.name).rglob(TEMPORARY)):  # of killed workers
+        store = finished / self.path.name
+        for leftover in list(store.rglob(TEMPORARY)):  # of killed workers
             leftover.unlink(missing_ok=True)
         try:
-            swap_in(finished / self.path.name, self.out)
+            swap_in(store, self.out)
         except EmdiffuseError:
             move(finished, folder, self.out)
             raise
@@ -250,14 +247,15 @@ def partial_store(
         for other in work.iterdir():
             if other.is_dir() and other.name != key and not share:
                 discard(other)
+        folder = work / key
+        store, steps = folder / "store", folder / "steps"
         try:
-            (work / key / "store").mkdir(parents=True, exist_ok=True)
-            (work / key / "steps").mkdir(exist_ok=True)
-            mark(work / key / "store")
+            store.mkdir(parents=True, exist_ok=True)
+            steps.mkdir(exist_ok=True)
+            mark(store)
             if share:
-                (work / key / "shared").touch()
-            memory = Memory(work / key / "store", builds_on)
-            yield PartialStore(memory.store, out, Journal(work / key / "steps", share, memory))
+                (folder / "shared").touch()
+            yield PartialStore(store, out, Journal(steps, share, Memory(store, builds_on)))
         except Exception as error:
             if disk_error := full_disk(out, error):
                 raise disk_error from error

@@ -9,7 +9,6 @@ Conventions
 from __future__ import annotations
 
 import os
-import shutil
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
@@ -22,8 +21,6 @@ BFLOAT16_GAIN = "this processor is about 1.3 times as fast, and the result chang
 
 def command_output(*command: str) -> str | None:
     """Return the output of a command, or None if it is missing, fails, or takes too long."""
-    if shutil.which(command[0]) is None:
-        return None
     try:
         process = subprocess.run(command, capture_output=True, errors="replace", timeout=PATIENCE)
     except (OSError, subprocess.TimeoutExpired):
@@ -77,4 +74,4 @@ def has_native_bfloat16(cpuinfo: Path = Path("/proc/cpuinfo")) -> bool:
 def gpus() -> list[str]:
     """Return the names of this machine's NVIDIA GPUs, as reported by the driver."""
     names = command_output("nvidia-smi", "--query-gpu=name", "--format=csv,noheader")
-    return names.split("\n")[:-1] if names else []
+    return names.splitlines() if names else []

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import os
 import re
+from collections.abc import Iterator
 from pathlib import Path
 
 from emdiffuse.runtime.errors import ConfigError
@@ -41,6 +42,12 @@ def local_path(path: PathLike) -> Path:
 def absolute(path: PathLike) -> Path:
     """Return an absolute path without ``..``."""
     return _folded(Path(path).absolute())
+
+
+def files_below(folder: Path) -> Iterator[Path]:
+    """Yield the files below a folder lazily, without asking for the status of each."""
+    for parent, _, names in os.walk(folder):
+        yield from (Path(parent, name) for name in names)
 
 
 def _folded(path: Path) -> Path:

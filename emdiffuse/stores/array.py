@@ -20,7 +20,7 @@ import shutil
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from functools import partial
-from math import ceil, prod
+from math import prod
 from pathlib import Path
 from typing import Any
 
@@ -29,19 +29,22 @@ import tensorstore as ts
 from numpy.typing import DTypeLike, NDArray
 
 from emdiffuse.core.boxes import Box as Box
-from emdiffuse.core.boxes import shape_of
+from emdiffuse.core.boxes import ceil_to, cells_in, shape_of
 from emdiffuse.imaging.uniform import uniform_value
 from emdiffuse.runtime.errors import AccessError, DamagedError, ReplacedError, StoreError
-from emdiffuse.runtime.files.atomic import Check, replaced_file, write_json
+from emdiffuse.runtime.files.atomic import Check, replaced_file, write_bytes, write_json
 from emdiffuse.runtime.files.disks import describe_failure
 from emdiffuse.runtime.files.leftovers import TEMPORARY
 from emdiffuse.runtime.files.links import link_file
 from emdiffuse.runtime.files.outputs import prepare_output_folder
-from emdiffuse.runtime.paths import absolute
+from emdiffuse.runtime.files.shards import first_missing
+from emdiffuse.runtime.paths import absolute, files_below
 from emdiffuse.runtime.progress import logger
 from emdiffuse.runtime.threads import Memo, require_threads, thread_count
 from emdiffuse.stores.damage import MISSING, damage_of, first_line, is_usage_error, os_error
-from emdiffuse.stores.metadata import read_metadata
+from emdiffuse.stores.grids import bounded, grid_shape
+from emdiffuse.stores.metadata import is_finished, read_attributes, read_metadata
+from emdiffuse.stores.provenance import file_sha256
 
 CHUNK = (32, 64, 64)
 """The part (z, y, x) that is compressed and read as one."""
@@ -94,8 +97,9 @@ class Array:
         self.attributes: dict[str, Any] = metadata.get("attributes", {})
         self.shape: tuple[int, ...] = tuple(self._store.shape)
         self.dtype: np.dtype[Any] = self._store.dtype.numpy_dtype
-        self.chunk = tuple(int(n or 0) for n in self._store.chunk_layout.write_chunk.shape or ())
-        self.read_chunk = tuple(int(n or 0) for n in self._store.chunk_layout.read_chunk.shape or ())
+        layout: Any = self._store.chunk_layout
+        self.chunk: tuple[int, ...] = layout.write_chunk.shape or ()
+        self.read_chunk: tuple[int, ...] = layout.read_chunk.shape or ()
         self._chunk_bytes = prod(self.chunk) * self.dtype.itemsize
         if 0 in self.shape or not 0 < self._chunk_bytes <= LARGEST_CHUNK:
             raise StoreError(
@@ -126,10 +130,7 @@ class Array:
         if is_usage_error(error):
             return error
         self.require_current()
-        starts = (range(n)[side].start // c for n, side, c in zip(self.shape, box, self.chunk, strict=False))
-        ends = (range(n)[side].stop for n, side in zip(self.shape, box, strict=False))
-        ranges = (range(a, ceil(e / c)) for a, e, c in zip(starts, ends, self.chunk, strict=False))
-        for index in itertools.product(*ranges, *map(range, self.grid[len(box) :])):
+        for index, _ in cells_in(bounded(box, self.shape), self.chunk, self.shape):
             if problem := self.loss(index):
                 return DamagedError(self.path, self.chunk_path(index), problem, store_of(self.path))
         return AccessError(describe_failure(self.path, "read", os_error(error), first_line(error)))
@@ -155,10 +156,7 @@ class Array:
         try:
             if content == self.earlier_chunk(index) and self._link_earlier(index, content):
                 return
-            with replaced_file(self.chunk_path(index), self.require_current) as path, path.open("wb") as file:
-                file.write(content)
-                file.flush()
-                os.fsync(file.fileno())
+            write_bytes(self.chunk_path(index), content, self.require_current)
         except OSError as error:
             raise AccessError(describe_failure(self.path, "written", error.errno or 0, str(error))) from None
 
@@ -178,7 +176,7 @@ class Array:
 
     def checksum(self, index: Sequence[int]) -> str:
         """Return the SHA-256 of the file of a chunk (or shard)."""
-        return hashlib.sha256(self.chunk_path(index).read_bytes()).hexdigest()
+        return file_sha256(self.chunk_path(index))
 
     def _link_earlier(self, index: Sequence[int], content: bytes) -> bool:
         """Link a chunk of the earlier array, unless it has lost this content or links are not possible."""
@@ -218,7 +216,7 @@ class Array:
         box = self.box(index)
         with suppress(OSError):  # reading its voxels will report this
             if path.stat().st_size * BLANK_RATIO < self._chunk_bytes:
-                first = self[tuple(slice(side.start, side.start + 1) for side in box)]
+                first = self[_first_voxel(box)]
                 if path.read_bytes() == self._encoded(index, np.broadcast_to(first, shape_of(box))):
                     return first.flat[0]
         return None
@@ -237,7 +235,7 @@ class Array:
     @property
     def grid(self) -> tuple[int, ...]:
         """Number of chunks (or shards) along each axis."""
-        return tuple(ceil(n / c) for n, c in zip(self.shape, self.chunk, strict=True))
+        return grid_shape(self.shape, self.chunk)
 
     def box(self, index: Sequence[int]) -> Box:
         """Return the box of the chunk (or shard) at a grid position, cropped to the array."""
@@ -263,7 +261,7 @@ class Array:
 
     def is_complete(self, box: Box) -> bool:
         """Return whether the shard of a box exists and is not truncated, without decoding all of it."""
-        return self._read_or_discard(tuple(slice(side.start, side.start + 1) for side in box))
+        return self._read_or_discard(_first_voxel(box))
 
     def _read_or_discard(self, box: Box) -> bool:
         """Return whether a box is readable; a damaged shard is removed, as it cannot be rewritten in part."""
@@ -277,23 +275,22 @@ class Array:
 
     def require_whole(self) -> None:
         """Raise `DamagedError` for the first missing chunk (or shard)."""
-        for index in np.ndindex(*self.grid):
-            if not self.exists(index):
-                self.require_current()
-                raise DamagedError(self.path, self.chunk_path(index), MISSING, store_of(self.path))
+        if lost := first_missing(self.path):
+            self.require_current()
+            raise DamagedError(self.path, lost, MISSING, store_of(self.path))
 
     def written(self) -> dict[tuple[int, ...], float]:
         """Return the grid positions of written chunks (or shards), and their times (epoch seconds)."""
         root = self.path / "c"
         times = {}
-        for path in _files(root):
+        for path in files_below(root):
             if path.name.isdigit():
                 times[tuple(map(int, path.relative_to(root).parts))] = path.stat().st_mtime
         return times
 
     def tidy(self) -> None:
         """Remove the temporary files of killed writers; no writer may be active."""
-        for path in _files(self.path / "c"):
+        for path in files_below(self.path / "c"):
             if not path.name.isdigit():
                 path.unlink(missing_ok=True)
 
@@ -303,7 +300,11 @@ class Array:
 
     def chunk_path(self, index: Sequence[int]) -> Path:
         """Return the file of the chunk (or shard) at a grid position."""
-        return self.path.joinpath("c", *(str(i) for i in index))
+        return self.path.joinpath("c", *map(str, index))
+
+
+def _first_voxel(box: Box) -> Box:
+    return tuple(slice(side.start, side.start + 1) for side in box)
 
 
 def local_store(path: Path) -> dict[str, Any]:
@@ -323,7 +324,7 @@ def local_store(path: Path) -> dict[str, Any]:
 def require_hash(path: Path, expected: str | None) -> None:
     """Raise `ReplacedError` unless an array exists, and has the attribute ``hash`` that it had before."""
     try:
-        attributes = read_metadata(path, "array").get("attributes", {})
+        attributes = read_attributes(path, "array")
     except StoreError:
         raise ReplacedError(path) from None
     except OSError as error:
@@ -334,15 +335,9 @@ def require_hash(path: Path, expected: str | None) -> None:
 
 def store_of(path: Path) -> Path:
     """Return the store of an array: the outermost group around it, or the array itself."""
-    while (path.parent / "zarr.json").exists():
+    while is_finished(path.parent):
         path = path.parent
     return path
-
-
-def _files(folder: Path) -> Iterator[Path]:
-    """Yield the files below a folder lazily, since there may be many."""
-    for parent, _, names in os.walk(folder):
-        yield from (Path(parent, name) for name in names)
 
 
 def create_array(
@@ -409,7 +404,7 @@ def shard_shape(
     shape: Sequence[int], chunk: Sequence[int] = CHUNK, shard: Sequence[int] = SHARD
 ) -> tuple[int, ...]:
     """Return the shard shape of an array: whole chunks, no larger than the array needs."""
-    return tuple(min(s, ceil(n / c) * c) for n, c, s in zip(shape, chunk, shard, strict=True))
+    return tuple(min(s, ceil_to(n, c)) for n, c, s in zip(shape, chunk, shard, strict=True))
 
 
 def slab_depth(shape: Sequence[int]) -> int:
@@ -438,7 +433,7 @@ def create_image_array(
         dtype,
         chunk=chunk,
         shard=shard_shape(shape, chunk),
-        axes=tuple(axes),
+        axes=axes,
         attributes=attributes,
         keep_chunks=keep_chunks,
         check=check,

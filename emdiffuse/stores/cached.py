@@ -15,6 +15,7 @@ from emdiffuse.imaging.voxels import Voxels
 from emdiffuse.runtime.errors import ReplacedError
 from emdiffuse.runtime.threads import Memo
 from emdiffuse.stores.array import Array
+from emdiffuse.stores.grids import bounded
 
 CACHE_BYTES = 2**28
 """Memory for the decoded cells of one array."""
@@ -56,10 +57,11 @@ class CachedArray:
 
     def __getitem__(self, box: Box) -> NDArray[Any]:
         """Return a box, which must not be changed: within one cell it is a view."""
-        box = tuple(slice(*side.indices(n)[:2]) for side, n in zip(box, self.shape, strict=True))
+        box = bounded(box, self.shape)
         cells = list(cells_in(box, self.cell, self.shape))
         if len(cells) == 1:
-            return self._decoded(*cells[0])[relative_to(box, cells[0][1])]
+            ((index, cell),) = cells
+            return self._decoded(index, cell)[relative_to(box, cell)]
         values = np.empty(shape_of(box), self.dtype)
         for index, cell in cells:
             overlap = intersect(cell, box)

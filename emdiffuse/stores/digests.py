@@ -23,7 +23,7 @@ from emdiffuse.runtime.errors import StoreError
 from emdiffuse.runtime.files.atomic import Check, write_json
 from emdiffuse.runtime.journal import Journal
 from emdiffuse.stores.array import SHARD, Array
-from emdiffuse.stores.metadata import read_metadata
+from emdiffuse.stores.metadata import read_attributes, read_metadata
 from emdiffuse.stores.volume import Volume
 
 ATTRIBUTE = "digests"
@@ -59,7 +59,7 @@ class Digests(Record):
 def read_digests(array: Path) -> Digests | None:
     """Return the digests that an array records; those of earlier versions have none."""
     try:
-        attributes = read_metadata(array, "array").get("attributes", {})
+        attributes = read_attributes(array, "array")
         return Digests.model_validate(attributes[ATTRIBUTE])
     except (StoreError, KeyError, ValidationError):
         return None

@@ -10,6 +10,16 @@ from emdiffuse.runtime.errors import AccessError, StoreError
 from emdiffuse.runtime.files.disks import read_regular_file
 
 
+def is_finished(store: Path) -> bool:
+    """Return whether a store has its metadata, which are written last."""
+    return (store / "zarr.json").is_file()
+
+
+def read_attributes(path: Path, kind: str) -> dict[str, Any]:
+    """Return the attributes of a node; see `read_metadata`."""
+    return read_metadata(path, kind).get("attributes", {})
+
+
 def read_metadata(path: Path, kind: str) -> dict[str, Any]:
     """Return the ``zarr.json`` of a node, which must be of the given `kind`: "array" or "group"."""
     try:

@@ -13,8 +13,9 @@ from math import prod
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.core.boxes import Box
+from emdiffuse.core.boxes import Box, shape_of
 from emdiffuse.stores.array import Array
+from emdiffuse.stores.grids import covering_cells, grid_shape, whole_box
 
 DECODED_VOXELS = 2**27
 """Largest number of voxels, in chunks that are not blank, that are decoded."""
@@ -28,12 +29,12 @@ Mask = NDArray[np.bool_]
 def occupied_chunks(array: Array, decode: bool) -> Iterator[tuple[slice, Mask]]:
     """Yield ranges of slices, and which chunks (y, x) are not blank in them."""
     depth = array.read_chunk[0]
-    occupied = np.ones(_in_chunks(array, tuple(slice(0, n) for n in array.shape))[1], np.bool_)
+    occupied = np.ones(grid_shape(array.shape, array.read_chunk), np.bool_)
     limit = HEADER_BYTES + prod(array.read_chunk) * array.dtype.itemsize / BLANK_RATIO
     if array.read_chunk != array.chunk:
         for index in np.ndindex(*array.grid):
-            box, shape = _in_chunks(array, array.box(index))
-            occupied[box] = _stored_bytes(array, index)[tuple(map(slice, shape))] > limit
+            chunks = covering_cells(array.box(index), array.read_chunk)
+            occupied[chunks] = _stored_bytes(array, index)[whole_box(shape_of(chunks))] > limit
     voxels = occupied.sum() * min(depth, array.shape[0]) * prod(array.read_chunk[1:])
     if not decode or voxels > DECODED_VOXELS:
         yield from ((slice(n * depth, (n + 1) * depth), chunks) for n, chunks in enumerate(occupied))
@@ -43,22 +44,15 @@ def occupied_chunks(array: Array, decode: bool) -> Iterator[tuple[slice, Mask]]:
         planes = np.zeros((zs.stop - zs.start, *occupied.shape[1:]), np.bool_)
         for position in np.ndindex(*array.grid[1:]):
             box = array.box((row, *position))
-            chunks = _in_chunks(array, box)[0]
+            chunks = covering_cells(box, array.read_chunk)
             if occupied[chunks].any():
                 planes[:, *chunks[1:]] = _varying(array, box)
         yield from ((slice(z, z + 1), plane) for z, plane in enumerate(planes, zs.start))
 
 
-def _in_chunks(array: Array, box: Box) -> tuple[Box, tuple[int, ...]]:
-    """Return the chunks that a box overlaps, and their number along each axis."""
-    sides = zip(box, array.read_chunk, strict=True)
-    chunks = tuple(slice(side.start // n, -(-side.stop // n)) for side, n in sides)
-    return chunks, tuple(side.stop - side.start for side in chunks)
-
-
 def _stored_bytes(array: Array, index: tuple[int, ...]) -> NDArray[np.uint64]:
     """Return the size of each chunk of a shard. The index holds offsets and sizes, and then a checksum."""
-    shape = [shard // chunk for shard, chunk in zip(array.chunk, array.read_chunk, strict=True)]
+    shape = grid_shape(array.chunk, array.read_chunk)
     try:
         with array.chunk_path(index).open("rb") as file:
             file.seek(-16 * prod(shape) - 4, os.SEEK_END)

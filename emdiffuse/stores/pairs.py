@@ -16,6 +16,7 @@ from pathlib import Path
 from emdiffuse.config.tasks import Scale
 from emdiffuse.runtime.errors import StoreError
 from emdiffuse.stores.facts import PairField, PairsFacts, parse_facts
+from emdiffuse.stores.metadata import is_finished
 from emdiffuse.stores.volume import Volume, kind_of, open_volume, read_facts, write_group
 
 SCALES: tuple[Scale, ...] = (1, 2, 3, 4)
@@ -45,7 +46,7 @@ class PairStore:
 
     def has_mask(self, field: PairField) -> bool:
         """Return whether a field has a mask."""
-        return (self.path / field.group / "mask" / "zarr.json").exists()
+        return is_finished(self.path / field.group / "mask")
 
 
 def finish_pairs(path: Path, facts: PairsFacts) -> None:

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
+from itertools import accumulate
 from math import isclose
 from typing import Annotated, Any
 
@@ -20,6 +21,7 @@ from numpy.typing import NDArray
 from pydantic import Field, PositiveFloat, PositiveInt
 
 from emdiffuse.config.settings import Record, added_field
+from emdiffuse.config.voxel_sizes import UNKNOWN_SIZE
 
 Coordinates = NDArray[np.float64]
 Position = tuple[Any, Any, Any]
@@ -50,7 +52,7 @@ class VoxelGrid(Record):
     """
 
     shape: tuple[PositiveInt, PositiveInt, PositiveInt]
-    voxel_size: tuple[Side, Side, Side] = added_field((None, None, None))
+    voxel_size: tuple[Side, Side, Side] = added_field(UNKNOWN_SIZE)
     origin: tuple[float, float, float] = added_field((0.0, 0.0, 0.0))
     upright: bool = added_field(True)
 
@@ -150,10 +152,7 @@ class Placement(Record):
     @property
     def grids(self) -> list[VoxelGrid]:
         """The grid of the raw file, and that after each step."""
-        grids = [self.raw]
-        for step in self.steps:
-            grids.append(grids[-1].after(step))
-        return grids
+        return list(accumulate(self.steps, VoxelGrid.after, initial=self.raw))
 
     @property
     def shape(self) -> tuple[int, int, int]:
@@ -214,6 +213,11 @@ class Mapping:
     def backwards(cls, steps: Sequence[Step]) -> Mapping:
         """Return the mapping from the grid after some steps to that before them."""
         return cls(tuple((step, True) for step in reversed(steps)))
+
+    def then(self, steps: Sequence[Step]) -> Mapping:
+        """Return the mapping that goes on to the grid after some steps."""
+        moves = self.moves + tuple((step, False) for step in steps)
+        return Mapping(moves, self.rounded and not steps)
 
     def __call__(self, z: Any, y: Any, x: Any) -> Position:
         """Map positions; if it `aligns`, z is a single number, and y and x have two axes."""

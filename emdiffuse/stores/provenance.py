@@ -28,6 +28,7 @@ from emdiffuse.runtime.files.atomic import Check, as_json, write_atomically, wri
 from emdiffuse.runtime.files.manifest import Manifest
 from emdiffuse.runtime.paths import absolute
 from emdiffuse.runtime.progress import logger
+from emdiffuse.runtime.wording import first_few
 
 Sha256 = Annotated[str, Field(pattern="^[0-9a-f]{64}$")]
 
@@ -119,8 +120,7 @@ def raw(sources: Sequence[SourceFile]) -> Link:
     folder = os.path.commonpath([path.parent for path in paths]) if len(paths) > 1 else ""
     names = [path.relative_to(folder).as_posix() if folder else "" for path in paths]
     content = digest([[name, source.sha256] for name, source in zip(names, sources, strict=True)])
-    suffix = f" and {len(paths) - 1} more" if len(paths) > 1 else ""
-    name = f"{paths[0].name}{suffix}" if paths else "nothing"
+    name = first_few([path.name for path in paths], 1) if paths else "nothing"
     return made_by("raw", name, {"sha256": sources[0].sha256 if len(sources) == 1 else content})
 
 
@@ -143,6 +143,11 @@ def kept_copy(path: Path) -> Path:
 def file_or_copy(path: Path) -> Path:
     """Return a file, or its kept copy if Snakemake has removed it."""
     return path if path.exists() else kept_copy(path)
+
+
+def metadata_file(store: Path) -> Path:
+    """Return the file with the metadata of a store, also while Snakemake makes it again."""
+    return file_or_copy(store / "zarr.json")
 
 
 def write_and_keep(path: Path, content: dict[str, Any], check: Check = None) -> None:
@@ -255,6 +260,11 @@ def read_record(path: Path) -> dict[str, Any]:
         ) from None
     except (ValueError, KeyError, TypeError):
         raise StoreError(f"{file}: its provenance is not recorded; create it again", file) from None
+
+
+def recorded_sources(path: Path) -> list[SourceFile]:
+    """Return the raw files that a store was made from."""
+    return list(map(SourceFile.model_validate, read_record(path)["sources"]))
 
 
 def read_link(path: Path) -> Link:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Iterator, Sequence
-from math import ceil, prod
+from math import prod
 from pathlib import Path
 from typing import Any
 
@@ -18,6 +18,7 @@ from numpy.typing import NDArray
 from emdiffuse.core.boxes import cells_in, intersect, relative_to, shape_of
 from emdiffuse.runtime.errors import DamagedError, StoreError
 from emdiffuse.stores.array import CHUNK, Array, Box, create_image_array
+from emdiffuse.stores.grids import covering_cells, grid_shape
 from emdiffuse.stores.intensity import cast_to
 
 SMALLEST_LEVEL = 64
@@ -42,7 +43,9 @@ class Pyramid:
         finest = self.levels[0]
         self.scales = level_scales(finest.shape, voxel_size)
         for number, scale in enumerate(self.scales[1:], 1):
-            self.levels.append(_level(image / str(number), _reduced(finest.shape, scale), finest, image_hash))
+            self.levels.append(
+                _level(image / str(number), grid_shape(finest.shape, scale), finest, image_hash)
+            )
 
     def shared_level(self, workers: int) -> int:
         """Return the coarsest level whose shards are numerous enough to be shared among workers."""
@@ -83,14 +86,13 @@ class Pyramid:
         step = self._step(level)
         values = np.empty(shape_of(box), source.dtype)
         for index, shard in cells_in(_finer(box, step, source.shape), source.chunk, source.shape):
-            sides = zip(shard, step, strict=True)
-            part = intersect(tuple(slice(side.start // n, -(-side.stop // n)) for side, n in sides), box)
+            part = intersect(covering_cells(shard, step), box)
             value = source.uniform_value(index)
             values[relative_to(part, box)] = average_box(source, part, step) if value is None else value
         return values
 
     def _step(self, level: int) -> tuple[int, ...]:
-        return tuple(a // b for a, b in zip(self.scales[level], self.scales[level - 1], strict=True))
+        return grid_shape(self.scales[level], self.scales[level - 1])
 
 
 def build_pyramid(image: Path, voxel_size: Sequence[float]) -> list[tuple[int, int, int]]:
@@ -102,15 +104,12 @@ def build_pyramid(image: Path, voxel_size: Sequence[float]) -> list[tuple[int, i
 
 def level_scales(shape: Sequence[int], voxel_size: Sequence[float]) -> list[tuple[int, int, int]]:
     """Return the downsampling (z, y, x) of every level of an image."""
-    scales = [(1, 1, 1)]
-    while step := halving(_reduced(shape, scales[-1]), np.multiply(voxel_size, scales[-1]).tolist()):
-        z, y, x = (s * t for s, t in zip(scales[-1], step, strict=True))
-        scales.append((z, y, x))
+    scale = (1, 1, 1)
+    scales = [scale]
+    while step := halving(grid_shape(shape, scale), np.multiply(voxel_size, scale).tolist()):
+        scale = tuple(np.multiply(scale, step).tolist())
+        scales.append(scale)
     return scales
-
-
-def _reduced(shape: Sequence[int], scale: Sequence[int]) -> list[int]:
-    return [ceil(n / s) for n, s in zip(shape, scale, strict=True)]
 
 
 def halving(shape: Sequence[int], voxel_size: Sequence[float]) -> tuple[int, int, int] | None:

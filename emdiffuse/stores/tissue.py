@@ -17,9 +17,10 @@ from pathlib import Path
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.core.boxes import Box
+from emdiffuse.core.boxes import Box, intersect
 from emdiffuse.runtime.errors import StoreError
 from emdiffuse.runtime.files.atomic import replaced_file
+from emdiffuse.stores.grids import covering_cells, whole_box
 from emdiffuse.stores.provenance import Link, made_by
 
 Mask = NDArray[np.bool_]
@@ -35,8 +36,7 @@ class TissueMask:
 
     def in_cells(self, box: Box) -> Box:
         """Return the cells that overlap a box, which may reach beyond the volume."""
-        sides = zip(box, self.cell, self.cells.shape, strict=True)
-        return tuple(slice(max(side.start // n, 0), min(-(-side.stop // n), end)) for side, n, end in sides)
+        return intersect(covering_cells(box, self.cell), whole_box(self.cells.shape))
 
     def contains(self, box: Box) -> bool:
         """Return whether a box lies within the tissue."""

@@ -253,17 +253,17 @@ def matrix_of(size: tuple[int, int], shift: Any = (0, 0), degrees: float = 0.0) 
 
 def from_entries(path: Path, content: Any, shape: tuple[int, int, int]) -> Transforms:
     """Validate a parsed transforms file against the shape of a stack, and return its transforms."""
-    depth, *sides = shape
-    size = (sides[0], sides[1])
+    depth, height, width = shape
+    size = (height, width)
     content = migrate("transforms", content, path, DataError) if isinstance(content, dict) else {}
     entries = content.get("slices")
     if not isinstance(entries, list) or not all(isinstance(entry, dict) for entry in entries):
         raise DataError(f"{path}: this is no file of transforms: it has no list `slices`")
-    stated = content.get("height", size[0]), content.get("width", size[1])
+    stated = content.get("height", height), content.get("width", width)
     if len(entries) != depth or stated != size:
         raise DataError(
             f"{path}: the transforms are for {plural(len(entries), 'slice')} of {stated[0]} x {stated[1]} "
-            f"pixels, but the stack has {depth} of {size[0]} x {size[1]}"
+            f"pixels, but the stack has {depth} of {height} x {width}"
         )
     meshes = _read_meshes(path, content["meshes"], depth) if "meshes" in content else None
     matrices = []

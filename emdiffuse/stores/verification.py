@@ -75,9 +75,10 @@ def report_losses(store: Path, lost: list[Loss], total: int, repair: bool) -> No
     if not lost:
         logger.info("%s: all %d chunks and metadata files are intact", store, total)
     elif not repair:
-        suffix = f", and {plural(len(lost) - 1, 'other')}" if len(lost) > 1 else ""
+        first, *others = lost
+        suffix = f", and {plural(len(others), 'other')}" if others else ""
         raise StoreError(
-            f"{lost[0]}{suffix} of the {total} chunks and metadata files of {store}; run `emdiffuse verify "
+            f"{first}{suffix} of the {total} chunks and metadata files of {store}; run `emdiffuse verify "
             f"{shlex.quote(str(store))} --repair`, then run the workflow again to recompute the lost parts"
         )
 

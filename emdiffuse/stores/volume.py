@@ -28,7 +28,7 @@ from emdiffuse.runtime.files.atomic import Check, write_json
 from emdiffuse.stores.array import Array, Box
 from emdiffuse.stores.facts import Display, Facts, RestoredFacts, VolumeFacts, parse_facts, require_made
 from emdiffuse.stores.intensity import Intensity
-from emdiffuse.stores.metadata import read_metadata
+from emdiffuse.stores.metadata import read_attributes
 from emdiffuse.stores.placement import Placement, VoxelGrid
 from emdiffuse.stores.provenance import Link, write_and_keep
 from emdiffuse.stores.tissue import TissueMask
@@ -41,7 +41,7 @@ ORIGIN = (0.0, 0.0, 0.0)
 
 def read_facts(path: Path) -> dict[str, Any]:
     """Return the facts of a finished group as JSON; empty for a foreign one."""
-    return dict(read_metadata(path, "group").get("attributes", {}).get("emdiffuse", {}))
+    return dict(read_attributes(path, "group").get("emdiffuse", {}))
 
 
 def kind_of(path: Path) -> str:
@@ -55,10 +55,8 @@ def write_group(path: Path, attributes: dict[str, Any], check: Check = None) -> 
     If the group records its provenance, a copy is kept, so that it can be recognized later.
     """
     metadata = {"zarr_format": 3, "node_type": "group", "attributes": attributes}
-    if "made" in attributes.get("emdiffuse", {}):
-        write_and_keep(path / "zarr.json", metadata, check)
-    else:
-        write_json(path / "zarr.json", metadata, check)
+    write = write_and_keep if "made" in attributes.get("emdiffuse", {}) else write_json
+    write(path / "zarr.json", metadata, check)
 
 
 def multiscale(
@@ -168,7 +166,7 @@ class Volume:
 
 def open_volume(path: Path) -> Volume:
     """Open an OME-Zarr 0.5 image of three axes (z, y, x), or the frames of a movie (t, y, x)."""
-    attributes = read_metadata(path, "group").get("attributes", {})
+    attributes = read_attributes(path, "group")
     try:
         image = attributes["ome"]["multiscales"][0]
         axes = [str(axis["name"]) for axis in image["axes"]]

@@ -23,6 +23,7 @@ from emdiffuse.runtime.errors import ConfigError, DataError, InUseError
 from emdiffuse.runtime.extras import require
 from emdiffuse.runtime.files.additions import Grid
 from emdiffuse.runtime.files.atomic import NESTED, scratch, swap_in
+from emdiffuse.runtime.files.embedded import HDF5, MRC, TIFF
 from emdiffuse.runtime.files.manifest import mark, seal
 from emdiffuse.runtime.files.moving import move, unused_name
 from emdiffuse.runtime.files.outputs import is_own, require_free, require_own_folder, require_unchanged
@@ -52,9 +53,9 @@ class VolumeFormat(StrEnum):
 
 
 ENDINGS = {
-    VolumeFormat.tiff: (".tif", ".tiff", ".btf", ".tf8"),
-    VolumeFormat.mrc: (".mrc", ".rec", ".map", ".st"),
-    VolumeFormat.hdf5: (".h5", ".hdf5", ".hdf"),
+    VolumeFormat.tiff: TIFF,
+    VolumeFormat.mrc: MRC,
+    VolumeFormat.hdf5: HDF5,
     VolumeFormat.ome_zarr: (".zarr",),
     VolumeFormat.precomputed: (".precomputed",),
     VolumeFormat.png: (".png",),

@@ -17,10 +17,11 @@ from typing import Any, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.core.boxes import Box, cells_in
+from emdiffuse.core.boxes import Box
 from emdiffuse.runtime.files.atomic import replaced_file
 from emdiffuse.runtime.files.moving import remove
 from emdiffuse.runtime.journal import Journal
+from emdiffuse.stores.grids import grid_boxes
 from emdiffuse.writers.output_image import OutputImage
 
 BAND_VOXELS = 2**24
@@ -34,6 +35,12 @@ class Place(NamedTuple):
 
     file: Path
     offset: int
+
+
+def consecutive_places(file: Path, start: int, shape: Sequence[int], dtype: np.dtype[Any]) -> list[Place]:
+    """Return the places of uncompressed slices that follow each other from the byte `start` on."""
+    depth, height, width = shape
+    return [Place(file, start + z * height * width * dtype.itemsize) for z in range(depth)]
 
 
 def is_large(image: OutputImage) -> bool:
@@ -51,8 +58,7 @@ def bands_of(image: OutputImage) -> list[Box]:
     depth *= max(BAND_VOXELS // (depth * rows * width), 1)
     # Very large blocks are rather decoded several times than held in memory.
     depth = min(depth, max(MAX_BYTES // (rows * width * image.voxels.dtype.itemsize), 1))
-    whole = tuple(slice(0, length) for length in shape)
-    return [band for _, band in cells_in(whole, (depth, rows, width), shape)]
+    return grid_boxes(shape, (depth, rows, width))
 
 
 def in_whole_slices(image: OutputImage) -> OutputImage:

@@ -20,6 +20,7 @@ from emdiffuse.config.sources import parse_source
 from emdiffuse.config.voxel_sizes import with_sides_of_file
 from emdiffuse.imaging.voxels import LazyVoxels, Voxels
 from emdiffuse.readers import open_source, open_stack
+from emdiffuse.readers.base import DTYPES
 from emdiffuse.readers.continuity import are_separate_images
 from emdiffuse.readers.corrected import upright
 from emdiffuse.readers.labels import open_labels, open_segmentation, placed
@@ -29,14 +30,14 @@ from emdiffuse.readers.state import state_of_files
 from emdiffuse.runtime.errors import ConfigError, DataError, EmdiffuseError, StoreError
 from emdiffuse.runtime.files.additions import image_metadata
 from emdiffuse.runtime.files.manifest import Manifest
-from emdiffuse.runtime.progress import logger, progress
+from emdiffuse.runtime.progress import logger
 from emdiffuse.stores.array import CHUNK
 from emdiffuse.stores.facts import EMPTY_LAYER, Display
 from emdiffuse.stores.placement import RECORD, Placement, Step, known_size
 from emdiffuse.writers import VolumeFormat, require_writable, write
 from emdiffuse.writers.from_source import display_of, image_of_source
 from emdiffuse.writers.label_grids import mapping_to_labels
-from emdiffuse.writers.levels import boxes_of
+from emdiffuse.writers.levels import read_shards
 from emdiffuse.writers.output_image import OutputImage
 from emdiffuse.writers.stamps import (
     Stamp,
@@ -131,7 +132,7 @@ def _image_of(source: Path | str, reading: Reading, labels: bool | None) -> Outp
         images = []
     if images:
         return _image_of_store(path, images)
-    opened = open_source(str(source), reading=reading)
+    opened = open_source(source, reading=reading)
     if opened.separate and are_separate_images(opened.files):
         logger.warning(
             "%s: these files show different fields, but become one stack without their names; to keep the "
@@ -198,14 +199,14 @@ def _image_of_store(path: Path, images: Sequence[StoredImage]) -> OutputImage:
     """Return the main image of an OME-Zarr store, with all levels."""
     image = _main_image(path, images)
     group = path / image.group
-    levels = [_level(group, image, number) for number in range(len(image.levels))]
-    if len(levels[0].shape) != 3:
+    finest, *coarser = (_level(group, image, number) for number in range(len(image.levels)))
+    if len(finest.shape) != 3:
         raise DataError(f"{path}: expected three axes (z, y, x); export one channel")
     display = Display()
     placement = None
     block = CHUNK
     with contextlib.suppress(EmdiffuseError):
-        source = open_source(str(group))
+        source = open_source(group)
         display = display_of(source)
         placement = source.placement.of_copy()
         block = source.block
@@ -216,18 +217,19 @@ def _image_of_store(path: Path, images: Sequence[StoredImage]) -> OutputImage:
     )
     if separate and _lacks_pixel_size(image):
         z = y = x = None
-    origin = [position if side else 0.0 for position, side in zip(image.translation, (z, y, x), strict=True)]
+    sides = zip(image.translation, (z, y, x), strict=True)
+    front, top, left = (position if side else 0.0 for position, side in sides)
     return OutputImage(
-        levels[0],
+        finest,
         (None if separate else z, y, x),
-        (origin[0], origin[1], origin[2]),
+        (front, top, left),
         volume=not (separate or display.frames),
         display=display.but(window=display.window or image.contrast),
         name=image.name,
-        objects=levels[0].dtype.kind in "iu" and levels[0].dtype.itemsize > 2,
+        objects=finest.dtype.kind in "iu" and finest.dtype.itemsize > 2,
         history=history,
-        coarser=levels[1:],
-        scales=[(level[0], level[1], level[2]) for level in image.factors[1:]],
+        coarser=coarser,
+        scales=[(z, y, x) for z, y, x in image.factors[1:]],
         placement=placement,
         block=block,
         files=[group / image.levels[0]],
@@ -264,9 +266,9 @@ def _level(group: Path, image: StoredImage, number: int) -> Voxels:
     import zarr
 
     array = zarr.open_array(group / image.levels[number], mode="r")
-    if array.ndim != 3 or array.dtype.name not in ("uint8", "uint16", "int16", "float32"):
+    if array.ndim != 3 or array.dtype.name not in DTYPES:
         return array
-    return open_source(str(group), reading=Reading(level=number)).voxels
+    return open_source(group, reading=Reading(level=number)).voxels
 
 
 def resampled(image: OutputImage, voxel_size: Sequence[float | None], source: Path | str) -> OutputImage:
@@ -330,13 +332,11 @@ def with_bits(image: OutputImage, bits: int, span: tuple[float, float] | None) -
 
 def _intensity_range(voxels: Voxels) -> tuple[float, float]:
     """Return the smallest and the largest value, or percentiles if dead or hot pixels set these."""
-    boxes = boxes_of(voxels.shape)
     random = np.random.default_rng(0)
     lowest = np.inf
     highest = -np.inf
     samples = []
-    for box in progress(boxes, len(boxes), "range of intensities", "part"):
-        values = np.asarray(voxels[box])
+    for _, values in read_shards(voxels, "range of intensities"):
         values = values[np.isfinite(values)]
         if not values.size:
             continue

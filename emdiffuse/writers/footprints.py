@@ -26,7 +26,7 @@ from emdiffuse.runtime.files.manifest import Manifest
 from emdiffuse.stores.digests import read_digests
 from emdiffuse.stores.placement import RECORD, TOLERANCE, Placement, nearest
 from emdiffuse.stores.placement import Mapping as Moves
-from emdiffuse.stores.provenance import digest, file_or_copy, read_record
+from emdiffuse.stores.provenance import digest, metadata_file, read_record
 
 MAX_SHIFT = 1.0
 """Pixels by which tissue may move under its labels; the default tolerance of an alignment."""
@@ -64,7 +64,7 @@ class Footprint:
     def of_folder(cls, folder: Path) -> Footprint:
         """Return the footprint of a store, also of one that is being made again, or of an exported folder."""
         with suppress(StoreError):
-            facts = read_record(file_or_copy(folder / "zarr.json"))
+            facts = read_record(metadata_file(folder))
             if facts.get("sources"):
                 digests = read_digests(folder / "restored" / "0") or read_digests(folder / "0")
                 return cls.of_facts(facts, digests.of_inputs if digests else ())
@@ -160,7 +160,7 @@ def _finest_arrays(node: Path) -> Iterator[Path]:
 def _begins_like(labels: Source, image: Placement) -> bool:
     """Return whether labels have the voxels of an image, perhaps without the slices that it gained later."""
     *earlier, grid = image.grids
-    spacing = labels.voxel_size[0] if labels.voxel_size else None
+    spacing = labels.stated_size[0]
     if spacing and grid.voxel_size[0]:
         has_its_slices = isclose(spacing, grid.voxel_size[0], rel_tol=TOLERANCE)
     else:  # they may have been drawn on the measured slices alone

@@ -10,7 +10,7 @@ from emdiffuse.readers.corrected import upright
 from emdiffuse.stores.facts import Display
 from emdiffuse.writers.mrc_metadata import mrc_metadata_of
 from emdiffuse.writers.output_image import OutputImage
-from emdiffuse.writers.tiff_facts import facts_of, first_slice, labels_of
+from emdiffuse.writers.tiff_facts import facts_of, labels_of
 
 
 def display_of(source: Source) -> Display:
@@ -25,7 +25,7 @@ def image_of_source(original: Source, path: Path, reading: Reading) -> OutputIma
     """Return the image of an opened file, with all its metadata."""
     source = upright(original)
     metadata = facts_of(original, reading)
-    size = source.voxel_size or (None, None, None)
+    size = source.stated_size
     return OutputImage(
         source.voxels,
         size,
@@ -37,7 +37,7 @@ def image_of_source(original: Source, path: Path, reading: Reading) -> OutputIma
         history=f"converted from {path.name}",
         labels=labels_of(metadata, source.shape[0], reading),
         tiff_metadata=metadata,
-        mrc_metadata=mrc_metadata_of(original, first_slice(reading)),
+        mrc_metadata=mrc_metadata_of(original, reading.first_slice),
         bottom=None if original.upright or size[1] is None else original.translation[1],
         placement=source.placement.of_copy(),
         block=source.block,

@@ -20,11 +20,10 @@ import numpy as np
 
 from emdiffuse.runtime.files.additions import Grid, refusal
 from emdiffuse.runtime.files.embedded import PROGRAM
-from emdiffuse.runtime.progress import progress
 from emdiffuse.stores.array import CHUNK
 from emdiffuse.stores.placement import RECORD
 from emdiffuse.writers.footprints import Footprint
-from emdiffuse.writers.levels import boxes_of
+from emdiffuse.writers.levels import read_shards
 from emdiffuse.writers.output_image import OutputImage
 
 DATASET = "raw"
@@ -60,9 +59,10 @@ def carry_over(old: Path, new: Path) -> None:
         added = additions(before)
         if added and not _grid(before).same(_grid(after)):
             raise refusal(old / added[0], old, overwrite=False)
-        if set(before) - {DATASET} and (movement := _footprint(before).movement(_footprint(after))):
+        members = set(before) - {DATASET}
+        if members and (movement := _footprint(before).movement(_footprint(after))):
             raise refusal(old / added[0], old, False, movement)
-        for name in set(before) - {DATASET}:
+        for name in members:
             link = before.get(name, getlink=True)
             if isinstance(link, h5py.HardLink):
                 before.copy(name, after)
@@ -88,12 +88,18 @@ def write_hdf5(path: Path, image: OutputImage, destination: Path) -> None:
     voxels = image.voxels
     with h5py.File(path, "w") as file:
         file.attrs["program"] = PROGRAM
-        chunks = tuple(min(c, n) for c, n in zip(CHUNK, voxels.shape, strict=True))
-        compression = {"compression": "gzip", "compression_opts": 1, "shuffle": True}
-        data = file.create_dataset(DATASET, voxels.shape, voxels.dtype, chunks=chunks, **compression)
-        boxes = boxes_of(voxels.shape)
-        for box in progress(boxes, len(boxes), f"writing {destination}", "part"):
-            data[box] = np.asarray(voxels[box])
+        chunks = tuple(map(min, CHUNK, voxels.shape))
+        data = file.create_dataset(
+            DATASET,
+            voxels.shape,
+            voxels.dtype,
+            chunks=chunks,
+            compression="gzip",
+            compression_opts=1,
+            shuffle=True,
+        )
+        for box, values in read_shards(voxels, f"writing {destination}"):
+            data[box] = values
         for dimension, axis in zip(data.dims, image.axes, strict=True):
             dimension.label = axis
         axes = [{"key": a, "typeFlags": KINDS[a], "resolution": 0, "description": ""} for a in image.axes]

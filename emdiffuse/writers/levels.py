@@ -6,7 +6,7 @@ the image itself is read once. Labels are subsampled instead.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from math import inf
 from pathlib import Path
@@ -15,10 +15,11 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.core.boxes import cells_in
 from emdiffuse.imaging.voxels import LazyVoxels, Voxels
+from emdiffuse.readers.contents import read_at
 from emdiffuse.runtime.progress import progress
 from emdiffuse.stores.array import SHARD, Box
+from emdiffuse.stores.grids import grid_boxes, grid_shape
 from emdiffuse.stores.pyramid import average_box, halving
 from emdiffuse.writers.output_image import OutputImage
 
@@ -27,35 +28,35 @@ Scale = tuple[int, int, int]
 
 def downsample(voxels: Voxels, step: Scale) -> LazyVoxels:
     """Average boxes of `step` voxels."""
-    shape = tuple(-(-n // s) for n, s in zip(voxels.shape, step, strict=True))
+    shape = grid_shape(voxels.shape, step)
     return LazyVoxels(shape, voxels.dtype, lambda box: average_box(voxels, box, step))
 
 
 def subsample(voxels: Voxels, step: Scale) -> LazyVoxels:
     """Take the first of each box of `step` voxels, since labels cannot be averaged."""
-
-    def read(box: Box) -> NDArray[Any]:
-        finer = tuple(slice(a.start * s, (a.stop - 1) * s + 1) for a, s in zip(box, step, strict=True))
-        return np.asarray(voxels[finer])[:: step[0], :: step[1], :: step[2]]
-
-    return LazyVoxels(downsample(voxels, step).shape, voxels.dtype, read)
+    return _at_indices(voxels, [np.arange(0, n, s) for n, s in zip(voxels.shape, step, strict=True)])
 
 
 def pad_front(voxels: Voxels, widths: Sequence[int]) -> Voxels:
     """Repeat the first voxel along each axis `widths` times."""
+    indices = [np.arange(-width, n).clip(0) for n, width in zip(voxels.shape, widths, strict=True)]
+    return _at_indices(voxels, indices) if any(widths) else voxels
+
+
+def _at_indices(voxels: Voxels, indices: Sequence[NDArray[np.intp]]) -> LazyVoxels:
+    """Return a view of the voxels at some indices along each axis."""
 
     def read(box: Box) -> NDArray[Any]:
-        indices = [np.maximum(np.arange(s.start, s.stop) - w, 0) for s, w in zip(box, widths, strict=True)]
-        values = np.asarray(voxels[tuple(slice(index[0], index[-1] + 1) for index in indices)])
-        return values[np.ix_(*(index - index[0] for index in indices))]
+        return read_at(voxels.__getitem__, [side[part] for side, part in zip(indices, box, strict=True)])
 
-    shape = tuple(n + width for n, width in zip(voxels.shape, widths, strict=True))
-    return LazyVoxels(shape, voxels.dtype, read) if any(widths) else voxels
+    return LazyVoxels(tuple(map(len, indices)), voxels.dtype, read)
 
 
-def boxes_of(shape: Sequence[int]) -> list[Box]:
-    """Return the shards (z, y, x) that cover a shape."""
-    return [box for _, box in cells_in(tuple(slice(0, n) for n in shape), SHARD, shape)]
+def read_shards(voxels: Voxels, label: str) -> Iterator[tuple[Box, NDArray[Any]]]:
+    """Yield the box (z, y, x) and the values of each shard, and report the progress under a `label`."""
+    boxes = grid_boxes(voxels.shape, SHARD)
+    for box in progress(boxes, len(boxes), label, "part"):
+        yield box, _read(voxels, box)
 
 
 def write_levels(
@@ -76,30 +77,29 @@ def write_levels(
         spacing = inf  # frames and separate images are never averaged with each other
     size = [spacing, *sides]
     source = image.voxels
-    scales = [(1, 1, 1)]
+    scale = (1, 1, 1)
+    scales: list[Scale] = []
     while True:
-        number = len(scales) - 1
-        target = create(number, source, scales[-1])
-        boxes = boxes_of(source.shape)
-        for box in progress(boxes, len(boxes), f"writing {destination}, level {number}", "part"):
-            target[box] = np.asarray(source[box])
+        number = len(scales)
+        scales.append(scale)
+        target = create(number, source, scale)
+        for box, values in read_shards(source, f"writing {destination}, level {number}"):
+            target[box] = values
         if copy_levels:
             if number == len(image.coarser):
                 return scales
             source = image.coarser[number]
-            scales.append(image.scales[number])
+            scale = image.scales[number]
             continue
-        level_size = [scale * side for scale, side in zip(scales[-1], size, strict=True)]
-        step = halving(source.shape, level_size)
+        step = halving(source.shape, np.multiply(scale, size).tolist())
         if step is None:
             return scales
         # Padding in front makes the averaged blocks begin on the global grid.
-        widths = [first // scale % s for first, scale, s in zip(offset, scales[-1], step, strict=True)]
+        widths = [first // factor % s for first, factor, s in zip(offset, scale, step, strict=True)]
         written = LazyVoxels(source.shape, np.dtype(source.dtype.name), partial(_read, target))
         shrink = subsample if image.objects else downsample  # the mean of two object IDs is no object
         source = shrink(pad_front(written, widths), step)
-        z, y, x = (a * b for a, b in zip(scales[-1], step, strict=True))
-        scales.append((z, y, x))
+        scale = tuple(np.multiply(scale, step).tolist())
 
 
 def _read(level: Any, box: Box) -> NDArray[Any]:

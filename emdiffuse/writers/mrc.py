@@ -24,7 +24,7 @@ from emdiffuse.runtime.files.embedded import PROGRAM
 from emdiffuse.runtime.files.manifest import UNSEALED
 from emdiffuse.runtime.journal import NO_JOURNAL, Journal
 from emdiffuse.stores.placement import MRC_MARK
-from emdiffuse.writers.bands import Place, begin_file, write_bands
+from emdiffuse.writers.bands import begin_file, consecutive_places, write_bands
 from emdiffuse.writers.mrc_metadata import COUNTS
 from emdiffuse.writers.output_image import OutputImage
 from emdiffuse.writers.stamps import methods_entry, split_methods
@@ -52,8 +52,7 @@ def write_mrc(path: Path, image: OutputImage, destination: Path, journal: Journa
         mrcfile.new_mmap(file, shape, mode, overwrite=True, extended_header=extended).close()
 
     begin_file(path, create, journal)
-    size = prod(shape[1:]) * stored.itemsize
-    places = [Place(path, HEADER_BYTES + len(extended) + z * size) for z in range(shape[0])]
+    places = consecutive_places(path, HEADER_BYTES + len(extended), shape, stored)
     statistics = write_bands(
         image,
         places,
@@ -80,9 +79,7 @@ def write_mrc(path: Path, image: OutputImage, destination: Path, journal: Journa
             file.voxel_size = (10 * x_size, 10 * y_size, 10 * (z_size or x_size))
         z_origin, y_origin, x_origin = image.origin
         bottom = image.bottom if image.bottom is not None else y_origin
-        header.origin.x = 10 * x_origin
-        header.origin.y = 10 * bottom
-        header.origin.z = 10 * z_origin
+        header.origin = (10 * x_origin, 10 * bottom, 10 * z_origin)
         _describe(header, image, bool(records))
 
 

@@ -72,14 +72,15 @@ def read_mrc_metadata(path: Path) -> MrcMetadata:
         content = b"" if file.extended_header is None else file.extended_header.tobytes()
     labels = (bytes(label).rstrip() for label in header.label[: int(header.nlabl)])
     foreign = takewhile(lambda label: not label.startswith(PROGRAM.encode()), labels)
-    titles = tuple(label for label in foreign if label)
+    titles = tuple(filter(None, foreign))[:MAX_TITLES]
     kind = bytes(header.exttyp)
     counts = header.tobytes()[COUNTS : COUNTS + 4]
     if not any(content) or kind in SYMMETRY:
-        return MrcMetadata(titles[:MAX_TITLES])
+        return MrcMetadata(titles)
     size = _record_size(header, counts, content)
-    starts = range(0, size * int(header.nz), size) if 0 < size * int(header.nz) <= len(content) else ()
-    return MrcMetadata(titles[:MAX_TITLES], True, kind, counts, tuple(content[n : n + size] for n in starts))
+    end = size * int(header.nz)
+    starts = range(0, end, size) if 0 < end <= len(content) else ()
+    return MrcMetadata(titles, True, kind, counts, tuple(content[n : n + size] for n in starts))
 
 
 def _record_size(header: Any, counts: bytes, content: bytes) -> int:

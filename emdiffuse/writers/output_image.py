@@ -13,6 +13,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from emdiffuse.config.voxel_sizes import UNKNOWN_SIZE, Size
 from emdiffuse.imaging.voxels import Voxels
 from emdiffuse.stores.array import CHUNK
 from emdiffuse.stores.facts import Display
@@ -41,7 +42,7 @@ class OutputImage:
     """
 
     voxels: Voxels
-    voxel_size: tuple[float | None, float | None, float | None] = (None, None, None)
+    voxel_size: Size = UNKNOWN_SIZE
     origin: tuple[float, float, float] = (0.0, 0.0, 0.0)
     volume: bool = True
     display: Display = field(default_factory=Display)

@@ -13,6 +13,7 @@ import numpy as np
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.files.embedded import PROGRAM
 from emdiffuse.runtime.files.manifest import UNSEALED
+from emdiffuse.stores.grids import whole_box
 from emdiffuse.stores.placement import RECORD
 from emdiffuse.writers.output_image import OutputImage
 
@@ -23,7 +24,7 @@ def write_png(path: Path, image: OutputImage, destination: Path) -> None:
 
     if image.voxels.dtype.name not in ("uint8", "uint16"):
         raise DataError(f"{destination}: a PNG does not support {image.voxels.dtype}; write .tif instead")
-    (pixels,) = np.asarray(image.voxels[tuple(slice(0, side) for side in image.voxels.shape)])
+    (pixels,) = np.asarray(image.voxels[whole_box(image.voxels.shape)])
     save_png(path, Image.fromarray(pixels), image.history, image.record)
 
 

@@ -41,7 +41,7 @@ def write_precomputed(folder: Path, image: OutputImage, destination: Path) -> No
     z, y, x = image.voxel_size
     if y is None or x is None:
         raise DataError(f"{destination}: precomputed needs the voxel size, which the source does not state")
-    size = (z if z is not None else x, y, x)
+    size = (z or x, y, x)
     dtype = image.voxels.dtype
     if dtype.name not in DTYPES:
         raise DataError(
@@ -70,7 +70,7 @@ def write_precomputed(folder: Path, image: OutputImage, destination: Path) -> No
             },
         }
         store = ts.open(spec, create=True, open=True).result()
-        return store[..., 0][ts.d[:].transpose[::-1]][ts.d[:].translate_to[0]]
+        return store[..., 0].T.translate_to[0]
 
     write_levels(image, create, destination, offset)
     info = json.loads((folder / "info").read_text(encoding="utf-8"))

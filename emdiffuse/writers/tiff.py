@@ -32,7 +32,15 @@ from emdiffuse.runtime.mentions import announce
 from emdiffuse.runtime.progress import logger, progress
 from emdiffuse.stores.intensity import cast_to
 from emdiffuse.stores.placement import TIFF_TAG
-from emdiffuse.writers.bands import Place, bands_of, begin_file, in_whole_slices, is_large, write_bands
+from emdiffuse.writers.bands import (
+    Place,
+    bands_of,
+    begin_file,
+    consecutive_places,
+    in_whole_slices,
+    is_large,
+    write_bands,
+)
 from emdiffuse.writers.output_image import OutputImage
 from emdiffuse.writers.tiff_facts import TiffFacts
 
@@ -105,7 +113,7 @@ class _Layout:
         is_converted = stored is not None and stored.name in ROUND_TRIP_TYPES
         self.dtype = np.dtype(stored if is_converted else image.voxels.dtype)
         depth, *sides = image.voxels.shape
-        self.shape = (depth, *(sides[::-1] if original.shown.orientation >= 5 else sides))
+        self.shape = (depth, *(sides[::-1] if original.shown.transposed else sides))
         self.big = prod(self.shape) * self.dtype.itemsize > CLASSIC_TIFF_BYTES
         self.kind = _kind(name, image, original, self.dtype, self.big)
 
@@ -134,8 +142,7 @@ class _Layout:
         """Return the places of the uncompressed slices in a file; they follow each other."""
         with tifffile.TiffFile(path) as tif:
             start = tif.pages.first.dataoffsets[0]
-        size = prod(self.shape[1:]) * self.dtype.itemsize
-        return [Place(path, start + z * size) for z in range(self.shape[0])]
+        return consecutive_places(path, start, self.shape, self.dtype)
 
     def fill(self, places: Sequence[Place], destination: Path, journal: Journal) -> None:
         """Write the uncompressed voxels; slices that are stored turned or mirrored are read whole."""
@@ -184,7 +191,7 @@ def _imagej(image: OutputImage, original: TiffFacts) -> dict[str, Any]:
 
     Lengths are in micrometers, because Bio-Formats takes the spacing for that whatever the unit is.
     """
-    spacing, height, width = image.voxel_size
+    spacing, *_ = image.voxel_size
     display = image.display
     properties = {**original.imagej, "axes": image.axes.upper()}
     properties["Info"] = _description(image, original)
@@ -192,9 +199,9 @@ def _imagej(image: OutputImage, original: TiffFacts) -> dict[str, Any]:
         unit = str(properties["vunit"])
         properties["vunit"] = re.sub(r"[^ -~]", lambda match: rf"\u{ord(match[0]):04X}", unit)
     options: dict[str, Any] = {"metadata": properties}
-    if width is not None and height is not None:
+    if resolution := _resolution(image, "micron", "NONE"):
         properties["unit"] = "micron"
-        options |= _resolution(image, "micron", "NONE")
+        options |= resolution
     if display.frames and display.interval is not None:
         properties |= {"finterval": display.interval, "tunit": "sec"}
     elif spacing is not None:
@@ -225,11 +232,14 @@ def _ome(image: OutputImage, original: TiffFacts) -> dict[str, Any]:
     if image.display.channel:
         metadata["Channel"] = {"Name": _NOT_XML.sub("", image.display.channel)}
     if any(image.origin):
-        first, *corner = image.origin
+        first, top, left = image.origin
         step = 0.0 if frames else spacing or 0.0
-        metadata["Plane"] = {"PositionZ": [first + z * step for z in range(depth)]}
-        metadata["Plane"] |= {f"Position{a}": [start] * depth for a, start in zip("YX", corner, strict=True)}
-        metadata["Plane"] |= {f"Position{axis}Unit": ["nm"] * depth for axis in "ZYX"}
+        metadata["Plane"] = {
+            "PositionZ": [first + z * step for z in range(depth)],
+            "PositionY": [top] * depth,
+            "PositionX": [left] * depth,
+            **{f"Position{axis}Unit": ["nm"] * depth for axis in "ZYX"},
+        }
     return {"metadata": metadata} | _resolution(image)
 
 
@@ -242,7 +252,8 @@ def _plain(image: OutputImage, original: TiffFacts) -> dict[str, Any]:
     """Return the options of any other file, of which only pixel size and position can be stated."""
     tags = []
     calibrated = image.voxel_size[2] is not None
-    for code, origin in ((X_POSITION, image.origin[2]), (Y_POSITION, image.origin[1])):
+    _, top, left = image.origin
+    for code, origin in ((X_POSITION, left), (Y_POSITION, top)):
         if origin > 0 and calibrated:
             centimeters = Fraction(origin / UNITS["cm"]).limit_denominator(2**31)
             tags.append((code, 5, 1, (centimeters.numerator, centimeters.denominator), True))

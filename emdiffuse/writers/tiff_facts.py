@@ -68,7 +68,7 @@ def facts_of(source: Source, reading: Reading | None = None) -> TiffFacts:
 
     For a series of files, the first selected file is used.
     """
-    number = first_slice(reading) if source.separate and reading is not None else 0
+    number = reading.first_slice if source.separate and reading else 0
     first = source.files[min(number, len(source.files) - 1)] if source.files else None
     if first is None or not (source.shown or (source.separate and _is_tiff(first))):
         return TiffFacts(stored=source.stored)
@@ -86,15 +86,10 @@ def _is_tiff(file: Path) -> bool:
 
 def labels_of(metadata: TiffFacts, slices: int, reading: Reading) -> tuple[str, ...]:
     """Return the names of the slices that are read, if the file has one for each slice of one channel."""
-    first = first_slice(reading)
+    first = reading.first_slice
     single_stack = reading.channel is None and reading.timepoint is None
     labels = metadata.labels[first : first + slices]
     return labels if single_stack and len(labels) == slices else ()
-
-
-def first_slice(reading: Reading) -> int:
-    """Return the number, in the file, of the first slice that is read."""
-    return reading.crop.z[0] if reading.crop is not None and reading.crop.z is not None else 0
 
 
 def tiff_facts(path: Path, number: int = 0) -> TiffFacts:

@@ -10,17 +10,20 @@ Conventions
 from __future__ import annotations
 
 from collections.abc import Sequence
-from math import ceil
+from math import ceil, prod
 from typing import Any
 
 import numpy as np
 from numpy.typing import DTypeLike, NDArray
 
 from emdiffuse.config.reading import Reading
-from emdiffuse.imaging.resampling import TAPS, keys_weights, weighted_sum
+from emdiffuse.imaging.resampling import weighted_sum
 from emdiffuse.imaging.voxels import LazyVoxels, Voxels
+from emdiffuse.readers.contents import box_around
 from emdiffuse.readers.labels import Nearest, open_labels
+from emdiffuse.readers.resampled import cubic_kernel
 from emdiffuse.stores.array import Box
+from emdiffuse.stores.grids import bounded
 from emdiffuse.stores.intensity import cast_to
 
 STRIP_VOXELS = 2**25
@@ -43,8 +46,8 @@ def resample_voxels(voxels: Voxels, steps: Sequence[float]) -> LazyVoxels:
     shape = tuple(max(1, round(n / step)) for n, step in zip(voxels.shape, steps, strict=True))
 
     def read(box: Box) -> NDArray[Any]:
-        z, y, x = (slice(*side.indices(n)[:2]) for side, n in zip(box, shape, strict=True))
-        voxels_per_row = (z.stop - z.start) * (x.stop - x.start) * float(np.prod(steps))
+        z, y, x = bounded(box, shape)
+        voxels_per_row = (z.stop - z.start) * (x.stop - x.start) * prod(steps)
         rows = max(1, int(STRIP_VOXELS / max(voxels_per_row, 1)))
         strips = [slice(top, min(top + rows, y.stop)) for top in range(y.start, y.stop, rows)]
         return np.concatenate([_resample_box(voxels, steps, (z, strip, x)) for strip in strips], 1)
@@ -61,7 +64,7 @@ def nearest_voxels(labels: Voxels, steps: Sequence[float]) -> LazyVoxels:
 
 def _resample_box(voxels: Voxels, steps: Sequence[float], box: Box) -> NDArray[Any]:
     kernels = [_kernel(side, step, n) for side, step, n in zip(box, steps, voxels.shape, strict=True)]
-    values = np.asarray(voxels[tuple(slice(int(taps.min()), int(taps.max()) + 1) for taps, _ in kernels)])
+    values = np.asarray(voxels[box_around(taps for taps, _ in kernels)])
     for axis, (taps, weights) in enumerate(kernels):
         values = weighted_sum(values, taps - taps.min(), weights.astype(np.float32), axis)
     return cast_to(values, voxels.dtype)
@@ -72,11 +75,9 @@ def _kernel(side: slice, step: float, length: int) -> tuple[NDArray[np.intp], ND
 
     `step` is the size of a new pixel in old pixels, and `length` the number of old pixels.
     """
-    indices = np.arange(side.start, side.stop)[:, None]
     if step < 1:
-        positions = (indices + 0.5) * step - 0.5
-        taps = np.clip(np.floor(positions).astype(int) + TAPS, 0, length - 1)
-        return taps, keys_weights(positions[:, 0] % 1)
+        return cubic_kernel(side, step, length)
+    indices = np.arange(side.start, side.stop)[:, None]
     begin = indices * step
     end = np.minimum((indices + 1) * step, length)
     pixels = begin.astype(int) + np.arange(ceil(step) + (step % 1 > 0))

@@ -18,7 +18,7 @@ from emdiffuse.imaging.voxels import Voxels
 from emdiffuse.runtime.files.atomic import write_json
 from emdiffuse.stores.array import create_image_array, local_store
 from emdiffuse.stores.placement import RECORD
-from emdiffuse.stores.volume import as_frames, multiscale, omero
+from emdiffuse.stores.volume import as_frames, multiscale, omero, write_group
 from emdiffuse.writers.levels import Scale, write_levels
 from emdiffuse.writers.output_image import OutputImage
 
@@ -35,7 +35,7 @@ def write_zarr(folder: Path, image: OutputImage, destination: Path) -> None:
 
     entry = _multiscale(image, write_levels(image, create, destination))
     ome = {"version": "0.5", "multiscales": [entry], **omero(image.display, image.voxels.dtype)}
-    write_json(folder / "zarr.json", {"zarr_format": 3, "node_type": "group", "attributes": {"ome": ome}})
+    write_group(folder, {"ome": ome})
 
 
 def write_old_zarr(folder: Path, image: OutputImage, destination: Path) -> None:
@@ -47,7 +47,7 @@ def write_old_zarr(folder: Path, image: OutputImage, destination: Path) -> None:
             "kvstore": local_store(folder / str(number)),
             "metadata": {
                 "shape": list(source.shape),
-                "chunks": [min(c, n) for c, n in zip(CHUNK, source.shape, strict=True)],
+                "chunks": list(map(min, CHUNK, source.shape)),
                 "dtype": source.dtype.str,
                 "compressor": COMPRESSOR,
                 "dimension_separator": "/",
@@ -65,7 +65,7 @@ def write_old_zarr(folder: Path, image: OutputImage, destination: Path) -> None:
 def _multiscale(image: OutputImage, scales: list[Scale]) -> dict[str, Any]:
     """Return the metadata of a multiscale image."""
     pixel = image.voxel_size[2]
-    size = [side if side is not None else pixel or 1.0 for side in image.voxel_size]
+    size = [side or pixel or 1.0 for side in image.voxel_size]
     paths = [str(number) for number in range(len(scales))]
     entry = multiscale(image.name, size, paths, scales, image.origin)
     if pixel is None:

@@ -19,13 +19,13 @@ from emdiffuse.acquisition.defects.findings import file_of
 from emdiffuse.config import Dataset
 from emdiffuse.readers import apply_reading
 from emdiffuse.readers.base import Source
-from emdiffuse.readers.contents import Location
+from emdiffuse.readers.contents import Location, from_other_end
 from emdiffuse.readers.corrected import SourceView
 from emdiffuse.readers.series import open_series
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.stores.array import Array
 from emdiffuse.stores.facts import VolumeFacts, parse_facts
-from emdiffuse.stores.provenance import file_or_copy, read_record
+from emdiffuse.stores.provenance import metadata_file, read_record
 
 CACHE_BYTES = 2**29
 """Memory for decoded chunks, each of which holds a part of many slices."""
@@ -35,7 +35,7 @@ def open_continued(
     dataset: Dataset, files: Sequence[Path], archived: Collection[Path], store: Path
 ) -> Source:
     """Open the present `files` of a dataset together with the `archived` ones, which its `store` holds."""
-    facts = parse_facts(VolumeFacts, read_record(file_or_copy(store / "zarr.json")), store)
+    facts = parse_facts(VolumeFacts, read_record(metadata_file(store)), store)
     names = facts.slice_files or [Path(source.path).name for source in facts.sources]
     counts = Counter(names)
     depths = {file: counts[file.name] for file in archived}
@@ -94,4 +94,4 @@ class Continued(SourceView):
         if self.upright:
             return self._array[slice(z0, z1), y, x]
         height = self.shape[1]
-        return self._array[slice(z0, z1), slice(height - y.stop, height - y.start), x][:, ::-1]
+        return self._array[slice(z0, z1), from_other_end(y, height), x][:, ::-1]

@@ -10,17 +10,16 @@
 from __future__ import annotations
 
 import hashlib
-import json
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.state import bytes_in, files_in, state_of_files, status_of, unreadable
-from emdiffuse.runtime.errors import DataError
+from emdiffuse.runtime.errors import DataError, StoreError
 from emdiffuse.runtime.journal import NO_JOURNAL, Journal
 from emdiffuse.stores.pairs import holds_pairs, open_pairs
-from emdiffuse.stores.provenance import SourceFile, kept_copy
+from emdiffuse.stores.provenance import SourceFile, kept_copy, read_record
 from emdiffuse.stores.volume import open_volume
 
 THREADS = 4
@@ -44,8 +43,7 @@ def checksums(
 ) -> tuple[SourceFile, ...]:
     """Return path, size in bytes and SHA-256 of all files of a source, comparable with those of a `store`."""
     if not source.files:
-        sha256 = hashlib.sha256(source.metadata).hexdigest()
-        return (SourceFile(path=source.name, bytes=len(source.metadata), sha256=sha256),)
+        return (SourceFile(path=source.name, bytes=len(source.metadata), sha256=state_of(source)),)
     whole = store is not None and _hashed_whole(store)
     files = list(file_checksums(source.files, name, source.checksums, journal, whole))
     for position, file in source.archived.items():
@@ -56,9 +54,9 @@ def checksums(
 def _hashed_whole(store: Path) -> bool:
     """Return whether a store has the checksum of a file of more than `MAX_WHOLE` bytes as a whole."""
     try:
-        facts = json.loads(kept_copy(store / "zarr.json").read_bytes())["attributes"]["emdiffuse"]
-        return any(file["bytes"] > MAX_WHOLE and "piece_bytes" not in file for file in facts["sources"])
-    except (OSError, ValueError, KeyError, TypeError):
+        sources = read_record(kept_copy(store / "zarr.json"))["sources"]
+        return any(file["bytes"] > MAX_WHOLE and "piece_bytes" not in file for file in sources)
+    except (StoreError, KeyError, TypeError):
         return False
 
 

@@ -121,7 +121,7 @@ class SourceVolume:
 
     def read(self, zs: range, y: slice = EVERYTHING, x: slice = EVERYTHING) -> NDArray[Any]:
         """Return a part (z, y, x) of neighbouring slices."""
-        if self.source.block[1:] == self.source.shape[1:] and self._decoded.capacity >= 4:
+        if self.source.decodes_whole_slices and self._decoded.capacity >= 4:
             planes = (self._decoded.get(z, partial(self._corrected(z).read, z, z + 1)) for z in zs)
             return np.stack([plane[0, y, x] for plane in planes])
         runs = ((source, list(run)) for source, run in itertools.groupby(zs, self._corrected))
@@ -201,7 +201,6 @@ class SourceVolume:
     def _findings_of(self, missing: list[int], intensity: Intensity, judged: range) -> _Findings:
         """Return findings that are valid for the `judged` slices."""
         header = self.header
-        rows, columns = self.source.valid
         facts = VolumeFacts(
             stage="acquire",
             kind=header.kind,
@@ -211,7 +210,7 @@ class SourceVolume:
             placement=header.placement,
             missing=tuple(missing),
             intensity=intensity,
-            valid=(rows.start, rows.stop, columns.start, columns.stop) if self.source.bar else None,
+            valid=self.source.valid_bounds,
         )
         return _Findings(facts, nearest_trusted(missing, judged))
 

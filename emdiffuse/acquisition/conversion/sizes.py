@@ -32,7 +32,7 @@ def agreed_voxel_size(
     The two must agree unless `override` is set. Separate `images` need no size. With `square` false,
     pixels will be resampled and `given` may be the size after resampling.
     """
-    stated_size: Size = source.voxel_size or (None, None, None)
+    stated_size: Size = source.stated_size
     if given is None:
         return _size_from_source(source, stated_size, images, square)
     z, y, x = given
@@ -60,7 +60,7 @@ def _size_from_source(
     if y is None or x is None:
         return (UNKNOWN_PIXEL, UNKNOWN_PIXEL, UNKNOWN_PIXEL)
     if abs(y - x) <= SQUARE * y:
-        y = x = (y + x) / 2 if y != x else y
+        y = x = (y + x) / 2
     elif square:
         _require_square(source, y, x)
     return (min(y, x) if images or z is None else z, y, x)

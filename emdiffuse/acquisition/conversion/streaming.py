@@ -16,7 +16,8 @@ from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import astuple
 from functools import partial
-from math import ceil, prod
+from itertools import accumulate
+from math import prod
 from pathlib import Path
 from typing import Any
 
@@ -25,11 +26,12 @@ from numpy.typing import DTypeLike, NDArray
 
 from emdiffuse.acquisition.intensities.ranges import SliceStatistics
 from emdiffuse.acquisition.intensities.statistics import Statistics, extremes_of, measure
-from emdiffuse.core.boxes import cells_in, relative_to, shape_of
+from emdiffuse.core.boxes import ceil_to, cells_in, relative_to, shape_of
 from emdiffuse.runtime.journal import Journal
 from emdiffuse.runtime.threads import in_order, thread_count
 from emdiffuse.stores.array import Array, Box, create_image_array
 from emdiffuse.stores.digests import record_pixel_digests
+from emdiffuse.stores.grids import grid_boxes
 
 SLAB_MEMORY = 2**28
 """Largest slab that is kept in memory, in bytes."""
@@ -65,11 +67,10 @@ def stream(
 
     `block` is the shape (z, y, x) that `read` decodes at once.
     """
-    block = [min(side, length) for side, length in zip(block, array.shape, strict=True)]
+    block = list(map(min, block, array.shape))
     depth, height, width = array.chunk
-    slab_shape = (depth, ceil(block[1] / height) * height, ceil(block[2] / width) * width)
-    whole = tuple(slice(0, length) for length in array.shape)
-    slabs = [slab for _, slab in cells_in(whole, slab_shape, array.shape)]
+    slab_shape = (depth, ceil_to(block[1], height), ceil_to(block[2], width))
+    slabs = grid_boxes(array.shape, slab_shape)
     direct = slab_shape == array.chunk
 
     def write(shard: Box, values: NDArray[Any]) -> tuple[float, float]:
@@ -81,8 +82,8 @@ def stream(
             if direct:
                 yield np.array(write(slab, read(slab)))
             else:
-                ends = np.array(_copy_slab(array, slab, read, write, block, threads))
-                yield np.array([ends[:, 0].min(), ends[:, 1].max()])
+                lows, highs = np.transpose(_copy_slab(array, slab, read, write, block, threads))
+                yield np.array([lows.min(), highs.max()])
 
     def is_intact(number: int, _: object) -> bool:
         return all(array.is_complete(shard) for _, shard in cells_in(slabs[number], array.chunk, array.shape))
@@ -106,32 +107,33 @@ def _copy_slab(
     """Read a slab layer by layer into a buffer, and return the results of writing it shard by shard."""
     shards = [box for _, box in cells_in(slab, array.chunk, array.shape)]
     itemsize = array.dtype.itemsize
-    shapes = list(map(shape_of, shards))
-    offsets = np.cumsum([0, *(prod(shape) * itemsize for shape in shapes)]).tolist()
-    starts = range(slab[0].start, slab[0].stop, block[0])
-    layers = [(slice(z, min(z + block[0], slab[0].stop)), *slab[1:]) for z in starts]
-    decoders = min(max(DECODING_MEMORY // (block[0] * prod(shape_of(slab[1:])) * itemsize), 1), threads)
+    offsets = list(accumulate((prod(shape_of(shard)) * itemsize for shard in shards), initial=0))
+    zs, rows, columns = slab
+    depth = block[0]
+    layer_bytes = depth * prod(shape_of((rows, columns))) * itemsize
+    decoders = min(max(DECODING_MEMORY // layer_bytes, 1), threads)
     turn = threading.Lock()
 
-    def collect(layer: Box) -> None:
-        values = read(layer)
-        for shard, shape, offset in zip(shards, shapes, offsets, strict=False):
-            part = np.ascontiguousarray(values[:, *relative_to(shard[1:], slab[1:])], array.dtype)
+    def collect(z: int) -> None:
+        values = read((slice(z, min(z + depth, zs.stop)), rows, columns))
+        for shard, offset in zip(shards, offsets, strict=False):
+            _, y, x = relative_to(shard, slab)
+            part = np.ascontiguousarray(values[:, y, x], array.dtype)
             with turn:
-                buffer.seek(offset + (layer[0].start - slab[0].start) * prod(shape[1:]) * itemsize)
+                buffer.seek(offset + (z - zs.start) * part[0].nbytes)
                 buffer.write(part.data)
 
     def emit(number: int) -> tuple[float, float]:
-        values = np.empty(shapes[number], array.dtype)
+        values = np.empty(shape_of(shards[number]), array.dtype)
         with turn:
             buffer.seek(offsets[number])
             buffer.readinto(values.data)
         return write(shards[number], values)
 
-    small = offsets[-1] <= SLAB_MEMORY
-    with io.BytesIO(bytes(offsets[-1])) if small else tempfile.TemporaryFile(dir=array.path) as buffer:
+    size = offsets[-1]
+    with io.BytesIO(bytes(size)) if size <= SLAB_MEMORY else tempfile.TemporaryFile(dir=array.path) as buffer:
         with ThreadPoolExecutor(decoders) as pool:
-            list(in_order(pool, collect, layers, decoders))
+            list(in_order(pool, collect, range(zs.start, zs.stop, depth), decoders))
         with ThreadPoolExecutor(threads) as pool:
             return list(in_order(pool, emit, range(len(shards)), threads))
 

@@ -23,7 +23,7 @@ from scipy.optimize import minimize
 
 from emdiffuse.acquisition.frames.contrast import Mask
 from emdiffuse.acquisition.frames.drift import Shift, find_shift_beside_pattern
-from emdiffuse.core.boxes import central_box
+from emdiffuse.core.boxes import central_box, shape_of
 from emdiffuse.imaging.noise import TINY
 from emdiffuse.imaging.phase_correlation import peak, spectrum_of
 from emdiffuse.imaging.warping import Image, correlation, identity, inside, smoothed, warp
@@ -121,11 +121,11 @@ class _Band:
 
     def __init__(self, shape: tuple[int, ...]) -> None:
         self.box = central_box(shape, SIDE)
-        self.shape = [min(side, SIDE) for side in shape]
-        grid = np.stack(
-            np.broadcast_arrays(np.fft.fftfreq(self.shape[0])[:, None], np.fft.rfftfreq(self.shape[1]))
-        )
-        self.mask = (np.hypot(*grid) < 1 / PERIODS[0]) & (np.hypot(*grid) > 1 / PERIODS[1])
+        self.shape = height, width = shape_of(self.box)
+        grid = np.stack(np.meshgrid(np.fft.fftfreq(height), np.fft.rfftfreq(width), indexing="ij"))
+        radius = np.hypot(*grid)
+        shortest, longest = PERIODS
+        self.mask = (radius < 1 / shortest) & (radius > 1 / longest)
         self.frequencies = 2 * np.pi * grid[:, self.mask]
         self.weights = np.ones(self.mask.sum())
 

@@ -14,10 +14,11 @@ from emdiffuse.acquisition.frames.averaging import Average, average_frames
 from emdiffuse.acquisition.frames.detectors import HALO, Match, fuse, match_detector, shows_structure
 from emdiffuse.acquisition.intensities.counts import announce_float32
 from emdiffuse.config.reading import Reading
-from emdiffuse.core.boxes import Box, shape_of
+from emdiffuse.core.boxes import Box, expand, relative_to, shape_of
 from emdiffuse.imaging.sampling import tissue_region
 from emdiffuse.imaging.warping import Image
 from emdiffuse.readers.base import Source
+from emdiffuse.readers.contents import times
 from emdiffuse.readers.corrected import SourceView
 from emdiffuse.readers.reasons import warn_once
 from emdiffuse.runtime.errors import ConfigError, DataError
@@ -64,7 +65,7 @@ class AveragedFrames(_Combination):
 
         def read(number: int) -> Image:
             stack, z = frames[number]
-            return np.asarray(stack.read(z, z + 1)[0], np.float32)
+            return np.asarray(stack.plane(z), np.float32)
 
         numbers = self._select(len(frames), reading)
         average = average_frames(lambda number: read(number)[self.valid], numbers, self.auto_correct)
@@ -130,7 +131,7 @@ class AveragedFrames(_Combination):
 
 def _require_compatible(stacks: Sequence[Source]) -> None:
     def describe(stack: Source) -> str:
-        return f"{stack.shape[1]} x {stack.shape[2]} pixels of {stack.dtype}"
+        return f"{times(stack.shape[1:])} pixels of {stack.dtype}"
 
     for stack in stacks:
         if len(stacks) > 1 and stack.shape[0] > 1:
@@ -182,14 +183,13 @@ class FusedDetectors(_Combination):
             )  # fmt: skip
 
     def _read(self, z0: int, z1: int, y: slice, x: slice) -> NDArray[Any]:
-        top, left = max(y.start - HALO, 0), max(x.start - HALO, 0)
-        window = slice(top, y.stop + HALO), slice(left, x.stop + HALO)
+        window = expand((y, x), HALO, self.shape[1:])
         primary, *secondaries = (part.read(z0, z1, *window) for part in (self._source, *self._matches))
-        rows = self.valid[0].stop - top
+        rows = self.valid[0].stop - window[0].start
         for z in range(z1 - z0 if rows > 0 else 0):
             first, *others = (stack[z, :rows].astype(np.float32) for stack in (primary, *secondaries))
             primary[z, :rows] = cast_to(fuse(first, others, list(self._matches.values())), self.dtype)
-        return primary[:, y.start - top : y.stop - top, x.start - left : x.stop - left].copy()
+        return primary[:, *relative_to((y, x), window)].copy()
 
 
 def _sample(source: Source, region: Box) -> list[Image]:
@@ -204,8 +204,8 @@ def _sample(source: Source, region: Box) -> list[Image]:
     ]
     patches = []
     for z in np.linspace(0, depth - 1, min(depth, SAMPLED_SLICES), dtype=int).tolist():
-        plane = source.read(z, z + 1)[0] if source.block[1:] == source.shape[1:] else None  # decoded whole
+        plane = source.plane(z) if source.decodes_whole_slices else None  # decoded whole
         for box in boxes:
-            patch = source.read(z, z + 1, *box)[0] if plane is None else plane[box]
+            patch = source.plane(z, *box) if plane is None else plane[box]
             patches.append(np.nan_to_num(patch.astype(np.float32)))
     return patches

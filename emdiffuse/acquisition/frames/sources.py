@@ -55,7 +55,7 @@ def _open_channels(data: Any, reading: Reading, repair: bool, images: bool, canv
     def open_channel(channel: int | str | None) -> Source:
         choice = reading.but(channel=channel)
         if isinstance(data, str | Path):
-            return open_source(str(data), repair, choice, images, canvas)
+            return open_source(data, repair, choice, images, canvas)
         return open_array(data, choice)
 
     if reading.channel != ALL_CHANNELS:

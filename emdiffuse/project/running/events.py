@@ -40,10 +40,12 @@ from emdiffuse.project.running.status.ending import print_findings, print_result
 from emdiffuse.project.running.status.jobs import Job, is_newer
 from emdiffuse.readers.arrivals import describe_waiting, ending_at
 from emdiffuse.runtime.errors import EmdiffuseError
+from emdiffuse.runtime.paths import files_below
 from emdiffuse.runtime.slurm.commands import require_slurm
 from emdiffuse.runtime.slurm.jobs import own_state, query_job, requeue
 from emdiffuse.runtime.status import SUPERSEDED, earlier_log, is_superseded
 from emdiffuse.runtime.wording import plural
+from emdiffuse.stores.metadata import is_finished
 from emdiffuse.training.slurm import require_plain_folder
 
 LISTED_REASONS = 20
@@ -165,7 +167,7 @@ class MainProcess(Listener):
             raw = self.run.raw(name)
             if raw.summary:
                 logger.info(f"datasets.{name}: {raw.summary}")
-            elif raw.missing and (raw.store / "zarr.json").exists():
+            elif raw.missing and is_finished(raw.store):
                 logger.info(f"datasets.{name}: the raw data are missing; using the converted {raw.store}")
             elif raw.missing and raw.loss:
                 logger.warning(f"datasets.{name}: there is no '{raw.location}'; its results are kept")
@@ -258,7 +260,7 @@ class MainProcess(Listener):
             if job.rule == "acquire" and job.state == "failed":
                 self.run.raw(job.name).put_back()
         print_results(jobs, self._submitted)
-        print_findings(self.run.folder / layout.RESULTS, self.run.config.datasets)
+        print_findings(self.run.results, self.run.config.datasets)
         # A job that failed in the same way in several attempts is listed once.
         failures = {(job.name, job.reason): job for job in jobs if job.state == "failed"}
         if failed := list(failures.values()):
@@ -355,7 +357,7 @@ class MainProcess(Listener):
     def _finish(self, job: Job) -> None:
         self.run.record.update([job], state="done")
         if files := self._raw_files.pop(job, None):
-            files.confirm(layout.acquired(self.run.folder / layout.RESULTS, job.name))
+            files.confirm(layout.acquired(self.run.results, job.name))
 
     def _explanation(self) -> list[str]:
         """Return a line for each change that makes jobs run again, and one on the grouping of jobs."""
@@ -371,7 +373,7 @@ class MainProcess(Listener):
 
     def _report_finished(self, jobs: list[Job], failed: list[Job]) -> None:
         config = self.run.config
-        results = self.run.folder / layout.RESULTS
+        results = self.run.results
         unfinished = {job.name for job in jobs if job.state != "done"}
         finished = tuple(
             item
@@ -420,11 +422,8 @@ def requeue_before_time_limit(has_saved_work: Callable[[], bool]) -> None:
 
 def has_new_files(folders: Iterable[Path], since: float) -> bool:
     """Return whether a finished file was written below some folders since a time."""
-    for parent, _, names in (entry for folder in folders for entry in os.walk(folder)):
-        files = (Path(parent, name) for name in names)
-        if any(is_newer(file, since) and not TEMPORARY.search(str(file)) for file in files):
-            return True
-    return False
+    files = (file for folder in folders for file in files_below(folder))
+    return any(is_newer(file, since) and not TEMPORARY.search(str(file)) for file in files)
 
 
 def watch(job: str, has_saved_work: Callable[[], bool]) -> None:

@@ -22,16 +22,16 @@ from emdiffuse.restoration.output.written import discard_chunks
 from emdiffuse.restoration.planning.plan import read_plan
 from emdiffuse.runtime.errors import EmdiffuseError
 from emdiffuse.runtime.files.manifest import Manifest
-from emdiffuse.stores.provenance import discard_record, file_or_copy, read_link
+from emdiffuse.stores.provenance import discard_record, file_or_copy, metadata_file, read_link
 
 ALWAYS_RECOMPUTED = ("decide", "plan", "export_result", "report")
 """Rules that keep no work."""
 QUALITY = ".quality.json"
+OF_RESTORATIONS = (layout.plan, layout.calibration, layout.baselines, layout.evaluation, layout.check)
 RECORDS = (
     *(str(path(layout.RESULTS, "*")) for path in (layout.acquired, layout.patches)),
     *(f"{layout.RESULTS}/registered/{name}" for name in ("*.zarr", "*/*.zarr", "*.quality.json")),
-    *(str(path(layout.RESULTS, "*", "*")) for path in (layout.plan, layout.calibration, layout.baselines)),
-    *(str(path(layout.RESULTS, "*", "*")) for path in (layout.evaluation, layout.check)),
+    *(str(path(layout.RESULTS, "*", "*")) for path in OF_RESTORATIONS),
     str(layout.model(Path(), "*") / "model.json"),
 )
 """Glob patterns of the stores and files that record their provenance."""
@@ -108,7 +108,7 @@ def _hashes_that_may_stay(job: Job, config: Config, results: Path) -> Iterator[s
     if job.rule == "restore":
         yield read_plan(layout.plan(results, *job.name.split("/"))).hash
     elif job.rule in ("acquire", "convert") and parse_source(config.datasets[job.name].source or "").remote:
-        file = file_or_copy(layout.acquired(results, job.name) / "zarr.json")
+        file = metadata_file(layout.acquired(results, job.name))
         if file.exists():
             yield read_link(file).hash
         else:

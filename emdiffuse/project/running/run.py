@@ -48,6 +48,7 @@ class Run:
     def __init__(self, workflow: Any, folder: Path) -> None:
         self.invocation = invocation_of(workflow)
         self.folder = folder
+        self.results = folder / layout.RESULTS
         self.record = JobRecord(folder)
         self.origin, self.reruns = Origin([], {}), Reruns(workflow, self._judge)
         self.rules = self.reruns.rules
@@ -229,14 +230,16 @@ class Run:
     def _other_files_wait(self) -> str | None:
         """Return why the report is out of date, if it names other files as left out."""
         with suppress(EmdiffuseError):
-            numbers = read_json(layout.report(self.folder / layout.RESULTS).with_suffix(".json"))
+            numbers = read_json(layout.report(self.results).with_suffix(".json"))
             if numbers and numbers.get("left_out", {}) != self.left_out:
                 return "other raw files are left out"
         return None
 
     def _judge(self, rule: str, wildcards: Mapping[str, str], outputs: list[Path]) -> str | None:
-        cause = self._staleness.reason(rule, wildcards, outputs) if self.invocation.is_main else None
-        if rule == "report" and self.invocation.is_main and not cause:
+        if not self.invocation.is_main:
+            return None
+        cause = self._staleness.reason(rule, wildcards, outputs)
+        if rule == "report" and not cause:
             cause = self._other_files_wait()
         if cause:
             self.causes.add(f"{subject(wildcards) or rule}: {cause}")

@@ -47,6 +47,7 @@ from emdiffuse.restoration.planning.plan import Plan, read_plan
 from emdiffuse.restoration.planning.provenance import intervals_link, restoration_link
 from emdiffuse.runtime.errors import EmdiffuseError
 from emdiffuse.runtime.files.manifest import Manifest
+from emdiffuse.stores.metadata import is_finished
 from emdiffuse.stores.provenance import Link, raw_file, read_link, read_record
 from emdiffuse.stores.tissue import masked_link
 from emdiffuse.stores.volume import open_volume
@@ -87,7 +88,7 @@ class Staleness:
         self.results = folder / layout.RESULTS
         self.config = with_decisions(complete(config), self.results)
         self._notify = cache(notify)
-        self._lost_file = cache(lambda store: Manifest(store).missing() if _is_finished(store) else None)
+        self._lost_file = cache(lambda store: Manifest(store).missing() if is_finished(store) else None)
         self._raw_file = cache(raw_file)
         self._tissue_links = cache(tissue_links)
         self._description = cache(lambda model: read_description(layout.model(folder, model)))
@@ -104,9 +105,10 @@ class Staleness:
         try:
             if rule in ("restore", "stitch"):
                 return self._worker(outputs[0], **names)
-            judge: Callable[..., str | None] = getattr(self, PARTS.get(rule, rule))
+            stage = PARTS.get(rule, rule)
+            judge: Callable[..., str | None] = getattr(self, stage)
             # the markers of parts do not say what they were made for
-            return judge(**names) or self._incomplete(PARTS.get(rule, rule), names)
+            return judge(**names) or self._incomplete(stage, names)
         except (EmdiffuseError, OSError, ValueError, KeyError, TypeError, IndexError):
             if not exists or self._has_lost_an_input(wildcards):
                 return None
@@ -177,11 +179,11 @@ class Staleness:
         kind = "pairs" if self.config.datasets[dataset].holds_pairs else kind
         widely_spaced = alignment.method == "warp" and kind == "volume"
         acquired = layout.acquired(self.results, dataset)
-        if widely_spaced and _is_finished(acquired):
+        if widely_spaced and is_finished(acquired):
             widely_spaced = is_widely_spaced(acquired)
         elif widely_spaced:
             widely_spaced = recorded.settings["method"] == "elastic"
-        if _is_finished(store) and read_link(store).hash != read_record(quality)["registered"]:
+        if is_finished(store) and read_link(store).hash != read_record(quality)["registered"]:
             return f"{store} was replaced"
         expected = alignment_link(kind, dataset, alignment, self._acquired(dataset), widely_spaced)
         return difference(recorded, expected, "alignment.{}".format)
@@ -255,13 +257,13 @@ class Staleness:
         if item.calibration:
             expected = intervals_link(expected, read_link(layout.calibration(self.results, dataset, model)))
         lost = self._lost_file(plan.restored) if plan.restored.exists() else plan.restored
-        checks = {
-            "calibration changed": plan.hash != expected.hash,
-            "reliable changed": plan.reliable != item.reliable,
-            "it was renamed": (plan.facts.dataset, plan.facts.model) != (dataset, item.model),
-            f"{lost} was deleted": bool(lost),
-        }
-        return next((reason for reason, applies in checks.items() if applies), None)
+        if plan.hash != expected.hash:
+            return "calibration changed"
+        if plan.reliable != item.reliable:
+            return "reliable changed"
+        if (plan.facts.dataset, plan.facts.model) != (dataset, item.model):
+            return "it was renamed"
+        return f"{lost} was deleted" if lost else None
 
     def pyramid(self, dataset: str, model: str) -> str | None:
         """Judge a restored volume."""
@@ -328,7 +330,7 @@ class Staleness:
     def _worker(self, marker: Path, dataset: str, model: str) -> str | None:
         """Judge the marker of a restoration's worker. Once the result is finished, markers do not matter."""
         plan = self._plan(dataset, model)
-        finished = _is_finished(plan.restored) and self._restored(dataset, model).hash == plan.hash
+        finished = is_finished(plan.restored) and self._restored(dataset, model).hash == plan.hash
         return None if finished or marker.read_bytes().strip() == plan.hash.encode() else "its plan changed"
 
     def _offer_upgrade(self, model: str, version: str, instruction: str) -> None:
@@ -337,7 +339,7 @@ class Staleness:
 
     def _acquired(self, dataset: str) -> Link:
         store = layout.acquired(self.results, dataset)
-        if _is_finished(store):
+        if is_finished(store):
             return read_link(store)
         quality = layout.alignment_quality(self.results, dataset)
         if quality.exists():
@@ -346,7 +348,7 @@ class Staleness:
 
     def _registered(self, dataset: str) -> Link:
         store = layout.registered(self.results, dataset)
-        if _is_finished(store):
+        if is_finished(store):
             return read_link(store)
         pairs, _, part = dataset.partition("/")
         if part:
@@ -357,7 +359,7 @@ class Staleness:
     def _patches(self, model: str) -> Link:
         store = layout.patches(self.results, model)
         return (
-            read_link(store) if _is_finished(store) else read_link(layout.model(self.folder, model)).inputs[0]
+            read_link(store) if is_finished(store) else read_link(layout.model(self.folder, model)).inputs[0]
         )
 
     def _restored(self, dataset: str, model: str) -> Link:
@@ -379,7 +381,7 @@ class Staleness:
             return None
         covering, placed = self._tissue_links(mask)
         store = layout.registered(self.results, dataset)
-        if _is_finished(store):
+        if is_finished(store):
             return placed if is_placed(mask, open_volume(store).placement) else covering
         return placed if placed.hash in self._remembered else covering
 
@@ -398,17 +400,10 @@ class Staleness:
     @cached_property
     def _remembered(self) -> dict[str, Link]:
         """The provenance of everything that plans, baselines, calibrations and models were made from."""
-        here = Path()
-        files = [
-            *self.results.glob(str(layout.plan(here, "*", "*"))),
-            *self.results.glob(str(layout.baselines(here, "*", "*"))),
-            *self.results.glob(str(layout.calibration(here, "*", "*"))),
-            *self.folder.glob(str(layout.model(here, "*") / "model.json")),
-        ]
+        of_restorations = (layout.plan, layout.baselines, layout.calibration)
+        patterns = [path(layout.RESULTS, "*", "*") for path in of_restorations]
+        patterns.append(layout.model(Path(), "*") / "model.json")
+        files = (file for pattern in patterns for file in self.folder.glob(str(pattern)))
         records = (json.loads(file.read_bytes()) for file in files)
         links = (record.get("restored_by") or record.get("made") for record in records)
         return {link.hash: link for made in links if made for _, link in Link.model_validate(made).chain()}
-
-
-def _is_finished(store: Path) -> bool:
-    return (store / "zarr.json").is_file()

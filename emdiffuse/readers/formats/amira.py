@@ -10,6 +10,7 @@ Conventions
 
 from __future__ import annotations
 
+import io
 import re
 import zlib
 from collections.abc import Iterator
@@ -83,15 +84,10 @@ def _unpacked(file: Path, start: int, compression: str, count: int) -> Iterator[
 def run_lengths(packed: bytes) -> bytes:
     """Decode Amira's run lengths: n and a byte repeated n times, or 128 + n and n literal bytes."""
     parts = []
-    offset = 0
-    while offset + 1 < len(packed):
-        count = packed[offset]
-        if count & 128:
-            parts.append(packed[offset + 1 : offset + 1 + (count & 127)])
-            offset += 1 + (count & 127)
-        else:
-            parts.append(packed[offset + 1 : offset + 2] * count)
-            offset += 2
+    stream = io.BytesIO(packed)
+    while marker := stream.read(1):
+        is_literal, count = divmod(ord(marker), 128)
+        parts.append(stream.read(count) if is_literal else stream.read(1) * count)
     return b"".join(parts)
 
 

@@ -10,20 +10,22 @@ Conventions
 from __future__ import annotations
 
 import threading
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from typing import Any
+from xml.etree import ElementTree
 
 import numpy as np
 from numpy.typing import NDArray
 
+from emdiffuse.core.boxes import shape_of
 from emdiffuse.readers.contents import Axis, Channel, Image, Level, Location, Planes, image_of
 from emdiffuse.readers.reasons import Reason
 from emdiffuse.runtime.extras import require
 
 PIXELS = {"Gray8": "uint8", "Gray16": "uint16", "Gray32Float": "float32"}
 LOOPS = "TCZ"
-SCALING = "ImageDocument/Metadata/Scaling/Items/Distance"
-CHANNELS = "ImageDocument/Metadata/Information/Image/Dimensions/Channels/Channel"
+SCALING = "Metadata/Scaling/Items/Distance"
+CHANNELS = "Metadata/Information/Image/Dimensions/Channels/Channel"
 
 
 def images(location: Location) -> list[Image]:
@@ -36,18 +38,20 @@ def images(location: Location) -> list[Image]:
     if extra_axes:
         raise Reason(f"it has an axis {extra_axes[0]} besides z, channels and time; export one part")
     ranges = [box.get(axis, (0, 1)) for axis in LOOPS]
-    kinds = [str(kind) for kind in file.pixel_types.values()]
-    if not any(kind in PIXELS for kind in kinds):
+    kinds = file.pixel_types.values()
+    grey_types = [PIXELS[kind] for kind in kinds if kind in PIXELS]
+    if not grey_types:
         raise Reason(f"its pixels are {', '.join(kinds) or 'unknown'}, not grayscale; convert them")
-    dtype = np.result_type(*(PIXELS[kind] for kind in kinds if kind in PIXELS))
-    meters = {item.get("@Id"): item.get("Value") for item in _elements_at(file.metadata, SCALING)}
+    dtype = np.result_type(*grey_types)
+    metadata = ElementTree.fromstring(file.raw_metadata)
+    meters = {item.get("Id"): item.findtext("Value") for item in metadata.iterfind(SCALING)}
     axes = [Axis("t"), Axis("c"), *(Axis(axis, meters.get(axis), "m") for axis in "ZYX")]
-    channels = [Channel(channel.get("@Name")) for channel in _elements_at(file.metadata, CHANNELS)]
+    channels = [Channel(channel.get("Name")) for channel in metadata.iterfind(CHANNELS)]
     areas = sorted(scenes.items()) if len(scenes) > 1 else [(None, file.total_bounding_rectangle_no_pyramid)]
     images = []
     for number, area in areas:
         scene = _scene(file, number, area, ranges, dtype)
-        level = Level(scene, axes, (1, 1, 1, *scene.shape[-2:]))
+        level = Level(scene, axes, (1, 1, 1, area.h, area.w))
         summary = f"{area.h} x {area.w} {dtype.name}"
         scene_channels = channels if len(channels) == scene.shape[1] else []
         name = "" if number is None else f"scene {number}"
@@ -64,7 +68,7 @@ def _scene(
     def read(plane: tuple[int, ...], part: Any) -> NDArray[Any]:
         y, x = part
         numbers = {axis: n + first for axis, n, (first, _) in zip(LOOPS, plane, ranges, strict=True)}
-        box = (area.x + x.start, area.y + y.start, x.stop - x.start, y.stop - y.start)
+        box = (area.x + x.start, area.y + y.start, *shape_of((x, y)))
         with lock:
             pixels = file.read(plane=numbers, roi=box, scene=scene)
         if pixels.shape[-1] != 1:
@@ -85,12 +89,3 @@ def _ranges(file: Any) -> dict[str, tuple[int, int]]:
 
     file.enumerate_subblocks(note)
     return {axis: (min(numbers), max(numbers) + 1) for axis, numbers in positions.items()}
-
-
-def _elements_at(metadata: Any, path: str) -> list[Any]:
-    """Return the elements at a path of the metadata: one, several or none."""
-    for key in path.split("/"):
-        metadata = metadata.get(key) if isinstance(metadata, Mapping) else None
-    if isinstance(metadata, list):
-        return metadata
-    return [metadata] if isinstance(metadata, Mapping) else []

@@ -37,11 +37,13 @@ from emdiffuse.readers.contents import (
     Planes,
     boxes_of,
     describe_array,
+    named_axes,
 )
 from emdiffuse.readers.formats import emd
 from emdiffuse.readers.formats.bigdataviewer import setups
 from emdiffuse.readers.reasons import Reason
 from emdiffuse.runtime.extras import install_advice, require
+from emdiffuse.stores.grids import grid_shape, whole_box
 from emdiffuse.stores.placement import RECORD
 
 MAX_LISTED = 5
@@ -69,10 +71,10 @@ class Dataset:
             return
         if node.chunks is None:  # allocated as a whole once something is written
             if node.id.get_offset() is None and not node.id.get_storage_size():
-                yield tuple(slice(0, n) for n in node.shape)
+                yield whole_box(node.shape)
             return
         count = node.id.get_num_chunks()
-        if count >= prod(-(-n // step) for n, step in zip(node.shape, node.chunks, strict=True)):
+        if count >= prod(grid_shape(node.shape, node.chunks)):
             return
         written = {node.id.get_chunk_info(i).chunk_offset for i in range(count)}
         boxes = boxes_of(region, node.chunks)
@@ -88,7 +90,7 @@ class Dataset:
                 "its pixels are compressed with a filter that is not installed; install hdf5plugin "
                 f"({install_advice('formats')}), or repack the file with gzip (h5repack)"
             ) from None
-        return values.view(self.dtype) if self.dtype != values.dtype else values
+        return values.view(self.dtype)
 
     def close(self) -> None:
         """Close the file."""
@@ -176,8 +178,7 @@ def _named_axes(node: Any) -> list[Axis]:
     tags = node.attrs.get("axistags")
     if tags is not None:
         with contextlib.suppress(ValueError, KeyError, TypeError):
-            axes = [Axis(str(axis["key"])) for axis in json.loads(tags)["axes"]]
-            return axes if len(axes) == node.ndim else [Axis()] * node.ndim
+            return named_axes([str(axis["key"]) for axis in json.loads(tags)["axes"]], node.ndim)
     scales = [(dim.label or None, emd.axis_of(dim[0]) if len(dim) else Axis()) for dim in node.dims]
     return [axis._replace(name=label or axis.name) for label, axis in scales]
 
@@ -230,9 +231,8 @@ class StackedDatasets(Planes):
     """Datasets of equal shape, stacked along new leading axes."""
 
     def __init__(self, nodes: Sequence[Any], lengths: tuple[int, ...]) -> None:
-        parts = np.empty(len(nodes), object)
-        parts[:] = [Dataset(node) for node in nodes]
-        self._parts = parts.reshape(lengths)
+        parts = [Dataset(node) for node in nodes]
+        self._parts = dict(zip(np.ndindex(lengths), parts, strict=True))
         first = parts[0]
         super().__init__(lengths, first.shape, first.dtype, lambda index, part: self._parts[index][part])
         self.chunks: Sequence[int] = (*(1 for _ in lengths), *first.chunks)
@@ -240,8 +240,8 @@ class StackedDatasets(Planes):
 
     def absent(self, region: Index) -> Iterator[tuple[slice, ...]]:
         """Yield the missing chunks."""
-        loops = region[: self._parts.ndim]
-        part = region[self._parts.ndim :]
+        loops = region[: self._loops]
+        part = region[self._loops :]
         for plane in boxes_of(loops, (1,) * len(loops)):
             for box in self._parts[tuple(side.start for side in plane)].absent(part):
                 yield (*plane, *box)

@@ -17,6 +17,7 @@ The framing of ``LZ4BlockOutputStream``
 
 from __future__ import annotations
 
+import io
 import re
 import struct
 from collections.abc import Sequence
@@ -70,9 +71,11 @@ def _node_images(location: Location, min_rank: int = 0) -> list[Image]:
             if "dimensions" not in level:
                 break
             levels.append((path, len(levels), level))
-    if not levels or len(levels[0][2]["dimensions"]) < min_rank:
+    if not levels:
         return []
-    finest = levels[0][2]
+    _, _, finest = levels[0]
+    if len(finest["dimensions"]) < min_rank:
+        return []
     summary = f"{times(finest['dimensions'][::-1])} {finest.get('dataType')}"
     labels = bool(finest.get("isLabelMultiset") or group_attributes.get("isLabelMultiset"))
     labels |= (group_attributes.get("painteraData") or {}).get("type") == "label"
@@ -110,7 +113,7 @@ def _level(path: str, number: int, attributes: Metadata, group_attributes: Metad
 
 def without_lz4(_: str, block: bytes) -> bytes:
     """Return a block, given its key, with uncompressed voxels after its header."""
-    mode, rank = (int.from_bytes(block[offset : offset + 2], "big") for offset in (0, 2))
+    mode, rank = struct.unpack_from(">2H", block)
     header = 4 + 4 * rank + 4 * (mode == 1)
     return block[:header] + unpacked(block[header:])
 
@@ -173,7 +176,7 @@ def _factors(attributes: Metadata, group_attributes: Metadata, number: int, rank
     factors = attributes.get("downsamplingFactors", listed)
     if factors is None:
         factors = 1 if number == 0 else np.nan
-    values = [float(v) for v in np.atleast_1d(np.asarray(factors, float))[::-1]]
+    values = np.array(factors, float, ndmin=1)[::-1].tolist()
     return [1.0] * (rank - len(values)) + values if len(values) > 1 else values * rank
 
 
@@ -181,17 +184,17 @@ def unpacked(content: bytes) -> bytes:
     """Return the original content; raise an exception if it is truncated or damaged."""
     import imagecodecs
 
-    offset = 0
+    stream = io.BytesIO(content)
     parts = []
-    while offset < len(content):
-        magic, token, packed, size, checksum = PART.unpack_from(content, offset)
-        part = content[offset + PART.size : offset + PART.size + packed]
-        offset += PART.size + packed
+    while header := stream.read(PART.size):
+        magic, token, packed, size, checksum = PART.unpack(header)
+        part = stream.read(packed)
         if magic != b"LZ4Block" or len(part) < packed:
             raise EOFError("unexpected end of a block")
         if size:
             is_raw = token >> 4 == 1  # the upper four bits name the method
-            parts.append(part if is_raw else bytes(imagecodecs.lz4_decode(part, out=size)))
-            if xxhash.xxh32_intdigest(parts[-1], SEED) & 0x0FFFFFFF != checksum:  # lz4-java keeps 28 bits
+            original = part if is_raw else bytes(imagecodecs.lz4_decode(part, out=size))
+            if xxhash.xxh32_intdigest(original, SEED) & 0x0FFFFFFF != checksum:  # lz4-java keeps 28 bits
                 raise ValueError("its checksum is wrong: the block is damaged")
+            parts.append(original)
     return b"".join(parts)

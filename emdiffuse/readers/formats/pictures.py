@@ -53,8 +53,8 @@ def is_picture(location: Location) -> bool:
     """Return whether a file is in one of these formats, by its first bytes."""
     content = location.content
     if content is None:
-        with read_errors(location.name, "image"), location.file.open("rb") as stream:
-            content = stream.read(16)
+        with read_errors(location.name, "image"):
+            content = head(location.file, 16)
     return content[8:12] == b"WEBP" if content.startswith(b"RIFF") else content.startswith(SIGNATURES)
 
 
@@ -135,11 +135,12 @@ def _single_image(
         values = decode(location.file.read_bytes() if location.content is None else location.content)
         return transform.apply(values if values.ndim == 2 else np.moveaxis(values, -1, 0))[part]
 
-    shape = ((samples,) if samples > 1 else ()) + tuple(size[::-1] if orientation >= 5 else size)
+    shape = ((samples,) if samples > 1 else ()) + tuple(size[::-1] if transform.transposed else size)
     array = LazyVoxels(shape, np.dtype(dtype), read)
     height, width, bar = sidecar_metadata(location.file, size[1], size[0])
-    sizes = {"y": height, "x": width} if orientation < 5 else {"y": width, "x": height}
-    axes = [Axis(letter, sizes.get(letter), "nm") for letter in "syx"[-len(shape) :]]
+    if transform.transposed:
+        height, width = width, height
+    axes = [Axis("s"), Axis("y", height, "nm"), Axis("x", width, "nm")][-len(shape) :]
     return [image_of(Level(array, axes, shape, bar=bar or 0), placement=placement)]
 
 

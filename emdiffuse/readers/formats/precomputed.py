@@ -38,17 +38,18 @@ def images(location: Location) -> list[Image]:
         info = read_json(path, "info") if path and not path.endswith("/") else None
     try:
         metadata = info or {}
-        scales = [
-            s for s in enumerate(metadata["scales"]) if scale_name in (None, Path(str(s[1].get("key"))).name)
+        scales = metadata["scales"]
+        numbers = [
+            n for n, scale in enumerate(scales) if scale_name in (None, Path(str(scale.get("key"))).name)
         ]
-        scales.sort(key=lambda item: prod(float(v) for v in item[1]["resolution"]))
-        size = scales[0][1]["size"]
+        numbers.sort(key=lambda n: prod(map(float, scales[n]["resolution"])))
+        size = scales[numbers[0]]["size"]
     except (KeyError, IndexError, TypeError, ValueError):
         raise Reason(
             "there is no precomputed volume ('info' with a scale); check the path, "
             "or prefix it with zarr:// or n5://"
         ) from None
-    levels = [partial(_level, path, metadata, i, scale) for i, scale in scales]
+    levels = [partial(_level, path, metadata, n, scales[n]) for n in numbers]
     summary = f"{times(size[::-1])} {metadata.get('data_type')}"
     labels = metadata.get("type") == "segmentation"
     return [Image(levels, summary=summary, labels=labels, metadata=metadata, placement=metadata.get(RECORD))]

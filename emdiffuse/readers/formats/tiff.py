@@ -34,23 +34,37 @@ from emdiffuse.core.boxes import cells_in, intersect, relative_to, shape_of
 from emdiffuse.imaging.voxels import LazyVoxels, Voxels
 from emdiffuse.readers.base import LARGE_SLICE_BYTES
 from emdiffuse.readers.canvas import are_similar, canvas_shape, on_canvas, warn_of_canvas
-from emdiffuse.readers.contents import Axis, Channel, Image, Index, Level, Location, Planes, describe_array
+from emdiffuse.readers.contents import (
+    Axis,
+    Channel,
+    Image,
+    Index,
+    Level,
+    Location,
+    Planes,
+    describe_array,
+    from_other_end,
+)
 from emdiffuse.readers.flat import MappedArray
 from emdiffuse.readers.formats.pictures import require_plausible, warn_of_loss
 from emdiffuse.readers.formats.tiff_sizes import axes_of, channels_of, interleaved_detectors
-from emdiffuse.readers.formats.tiff_transform import COLOURS, PixelTransform, pixel_transform
+from emdiffuse.readers.formats.tiff_transform import (
+    COLOURS,
+    FIRST_TRANSPOSED,
+    REVERSED_COLUMNS,
+    REVERSED_ROWS,
+    PixelTransform,
+    pixel_transform,
+)
 from emdiffuse.readers.formats.vendors import vendor_metadata
 from emdiffuse.readers.reasons import Reason, read_errors, warn_once
+from emdiffuse.stores.grids import bounded
 from emdiffuse.stores.placement import TIFF_TAG
 
 SAME_ASPECT = 0.02
 """Relative tolerance between the aspect ratios of an overview and its image."""
 LOSSY = (tifffile.COMPRESSION.OJPEG, tifffile.COMPRESSION.JPEG)
 GRAY = (tifffile.PHOTOMETRIC.MINISBLACK, tifffile.PHOTOMETRIC.MINISWHITE)
-# Values of the tag Orientation (TIFF 6.0), by what they do to the page as it is shown.
-REVERSED_COLUMNS = (2, 3, 6, 7)
-REVERSED_ROWS = (3, 4, 7, 8)
-FIRST_TRANSPOSED = 5
 COMPANION = re.compile(r'<(?:\w+:)?BinaryOnly\b[^>]*\bMetadataFile="([^"]+)"')
 logging.getLogger("tifffile").setLevel(logging.CRITICAL)  # our errors cover what it logs about damaged files
 warnings.filterwarnings("ignore", message=".*from closed file")  # for an image in several files
@@ -157,13 +171,13 @@ def _level(location: Location, file: _OpenFile, number: int, level: int, detecto
     transform, dtype = pixel_transform(location.file, keyframe, series.dtype, location.labels)
     names = _axis_names(location.file, tif, series)
     lengths = list(series.shape)
-    planes = prod(lengths[: len(lengths) - keyframe.ndim])
+    planes = prod(lengths[: -keyframe.ndim])
     array: Voxels
     if len(series.pages) == 1 and planes > 1:  # as ImageJ stores a large stack
         array = _contiguous(location, tif, series, transform, dtype)
         block = None
     else:
-        letters = "".join(names[len(names) - keyframe.ndim :])
+        letters = "".join(names[-keyframe.ndim :])
         if not {"y", "x"} <= set(letters):
             raise Reason(
                 f"a page is not a plane of rows and columns ({series.axes}); export it as plain slices"
@@ -180,7 +194,7 @@ def _level(location: Location, file: _OpenFile, number: int, level: int, detecto
         block = [*(1,) * (len(lengths) - keyframe.ndim), *array.shape[-keyframe.ndim :]]
         if height := band_height(keyframe):
             # The stored rows of a transposed page are shown as columns.
-            axis_in_page = 1 if transform.orientation >= FIRST_TRANSPOSED else 0
+            axis_in_page = 1 if transform.transposed else 0
             block[axis_in_page - keyframe.ndim] = height
     axes = axes_of(tif, names, number, level, location.file, transform.orientation)
     bar = vendor_metadata(keyframe, location.file).bar if transform.orientation == 1 else 0
@@ -293,7 +307,7 @@ def _pages(
             return np.moveaxis(planes, (-2, -1), (y, x))[part]
 
     shape = stored.copy()
-    if transform.orientation >= FIRST_TRANSPOSED:
+    if transform.transposed:
         shape[y], shape[x] = stored[x], stored[y]
     return Planes(loops, shape, dtype, read, file.close)
 
@@ -337,16 +351,16 @@ def read_window(frame: Any, rows: slice, columns: slice, orientation: int) -> ND
     file = Path(frame.parent.filehandle.path)
     height, width = page.shape[1::-1] if orientation >= FIRST_TRANSPOSED else page.shape[:2]
     if orientation in REVERSED_COLUMNS:
-        columns = slice(width - columns.stop, width - columns.start)
+        columns = from_other_end(columns, width)
     if orientation in REVERSED_ROWS:
-        rows = slice(height - rows.stop, height - rows.start)
+        rows = from_other_end(rows, height)
     if orientation >= FIRST_TRANSPOSED:
         rows, columns = columns, rows
     if not _is_flat(page):
         return _decode(frame, file, rows, columns)
     stored = page.dtype.newbyteorder(page.parent.byteorder)
     pixels = MappedArray(file, page.shape, stored, frame.dataoffsets[0])
-    return pixels[(rows, columns, *(slice(0, samples) for samples in page.shape[2:]))]
+    return pixels[bounded((rows, columns), page.shape)]
 
 
 def _decode(frame: Any, file: Path, rows: slice, columns: slice) -> NDArray[Any]:

@@ -66,9 +66,9 @@ def voxel_size(tif: tifffile.TiffFile, series: int, file: Path, files: int = 1) 
     for read in readers:
         with contextlib.suppress(KeyError, IndexError, TypeError, ValueError, ZeroDivisionError):
             for axis, value in enumerate(read() or ()):
-                size[axis] = size[axis] if size[axis] is not None else plausible_size(value)
+                size[axis] = size[axis] or plausible_size(value)
     z, y, x = size
-    return z, x if y is None else y, y if x is None else x
+    return z, y or x, x or y
 
 
 def level_factors(tif: tifffile.TiffFile, series: int, level: int) -> tuple[float, float, float]:
@@ -107,7 +107,7 @@ def channels_of(tif: tifffile.TiffFile, series: int) -> list[Channel]:
     return []
 
 
-def _position(tif: tifffile.TiffFile, series: int, size: Size) -> tuple[float, float, float]:
+def _position(tif: tifffile.TiffFile, series: int, size: Size) -> list[float]:
     """Return the position (z, y, x) of the first voxel in nanometers, as far as it is stated."""
     origin = [0.0, 0.0, 0.0]
     with contextlib.suppress(KeyError, IndexError, ValueError, ElementTree.ParseError):
@@ -118,7 +118,7 @@ def _position(tif: tifffile.TiffFile, series: int, size: Size) -> tuple[float, f
     with contextlib.suppress(TypeError, ValueError):
         for i, axis in enumerate("zyx"):  # ImageJ states the voxel at position 0
             origin[i] -= float((tif.imagej_metadata or {}).get(f"{axis}origin", 0)) * (size[i] or 0.0)
-    return origin[0], origin[1], origin[2]
+    return origin
 
 
 def _interval(tif: tifffile.TiffFile, series: int) -> float | None:
@@ -158,11 +158,11 @@ def _mib(series: Any, files: int) -> Size | None:
         return None
     box = [float(word) for word in page.description.replace("|", " ").split()[1:7]]
     counts = (page.imagewidth, page.imagelength, files * series.size // page.size)
-    steps = [
-        round((last - first) / (count - 1), 9) if count > 1 else None
-        for first, last, count in zip(box[::2], box[1::2], counts, strict=True)
+    axes = [
+        Axis(letter, round((last - first) / (count - 1), 9) if count > 1 else None, "µm")
+        for letter, first, last, count in zip("xyz", box[::2], box[1::2], counts, strict=True)
     ]
-    return size_of([Axis(axis, step, "µm") for axis, step in zip("zyx", steps[::-1], strict=True)])
+    return size_of(axes[::-1])
 
 
 def _vendor(page: Any, file: Path) -> Size:
@@ -184,9 +184,10 @@ def _resolution(page: Any) -> Size | None:
 
 def interleaved_detectors(tif: tifffile.TiffFile, series: Any) -> list[str]:
     """Return the detectors between which the pages of a series alternate; none if they do not."""
-    if series.kind == "ome" or len(series.pages) < 2 or (tif.imagej_metadata or {}).get("channels"):
+    properties = tif.imagej_metadata or {}
+    if series.kind == "ome" or len(series.pages) < 2 or properties.get("channels"):
         return []
-    labels = list((tif.imagej_metadata or {}).get("Labels") or [])
+    labels = list(properties.get("Labels") or [])
     detectors = [_detector(page.aspage()) for page in series.pages] if not labels else []
     titles = labels or [_title(page.aspage()) for page in series.pages]
     for names, min_cycles in ((detectors, 1), (titles, 2)):

@@ -13,6 +13,10 @@ from numpy.typing import NDArray
 from emdiffuse.readers.reasons import Reason, warn_once
 
 COLOURS = (tifffile.PHOTOMETRIC.RGB, tifffile.PHOTOMETRIC.YCBCR)
+# Values of the tag Orientation (TIFF 6.0), by what they do to the page as it is shown.
+REVERSED_COLUMNS = (2, 3, 6, 7)
+REVERSED_ROWS = (3, 4, 7, 8)
+FIRST_TRANSPOSED = 5
 MAX_COLOURED_INDICES = 0.25
 """Maximum fraction of palette indices that may be colours."""
 MAX_COLOURED_PIXELS = 0.01
@@ -36,26 +40,31 @@ class PixelTransform:
     orientation: int = 1
     palette: NDArray[Any] | None = None
 
+    @property
+    def transposed(self) -> bool:
+        """Whether the stored rows are shown as columns."""
+        return self.orientation >= FIRST_TRANSPOSED
+
     def apply(self, plane: NDArray[Any]) -> NDArray[Any]:
         """Convert stored planes (..., y, x) to the shown ones."""
         if self.palette is not None:
             plane = self.palette[plane]
         if self.inverted:
             plane = inverted(plane, self.bits)
-        return self._mirrored(plane.swapaxes(-1, -2) if self.orientation >= 5 else plane)
+        return self._mirrored(plane.swapaxes(-1, -2) if self.transposed else plane)
 
     def undo(self, plane: NDArray[Any]) -> NDArray[Any]:
         """Convert shown planes to the stored ones; palettes are not restored: greys are written directly."""
         plane = self._mirrored(plane)
-        if self.orientation >= 5:
+        if self.transposed:
             plane = plane.swapaxes(-1, -2)
         bits = self.bits if self.palette is None else 0
         return np.ascontiguousarray(inverted(plane, bits) if self.inverted else plane)
 
     def _mirrored(self, plane: NDArray[Any]) -> NDArray[Any]:
-        if self.orientation in (2, 3, 6, 7):
+        if self.orientation in REVERSED_COLUMNS:
             plane = plane[..., ::-1]
-        return plane[..., ::-1, :] if self.orientation in (3, 4, 7, 8) else plane
+        return plane[..., ::-1, :] if self.orientation in REVERSED_ROWS else plane
 
 
 def inverted(values: NDArray[Any], bits: int = 0) -> NDArray[Any]:

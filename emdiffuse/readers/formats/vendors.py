@@ -64,7 +64,7 @@ def vendor_metadata(page: Any, file: Path) -> VendorMetadata:
         with contextlib.suppress(*UNREADABLE):
             candidates.append(read(page))
     sizes = [(plausible_size(y), plausible_size(x)) for y, x, _ in candidates]
-    height, width = next((size for size in sizes if size != (None, None)), (None, None))
+    height, width = next((size for size in sizes if any(size)), (None, None))
     bars = (bar for _, _, bar in candidates if bar and 0 < bar < page.imagelength / 2)
     return VendorMetadata(height, width, next(bars, None))
 
@@ -162,8 +162,9 @@ def _atlas(page: Any) -> VendorMetadata:
     if columns is not None and int(columns.text or 0) != page.imagewidth:
         return VendorMetadata()  # stale metadata of a resized image
     unit = _unit(field, "um")
-    steps = [_number(root, name) for name in ("Vx", "Vy", "Ux", "Uy")]
-    height, width = (abs(complex(x or 0, y or 0)) * unit for x, y in (steps[:2], steps[2:]))
+    vx, vy, ux, uy = (_number(root, name) or 0 for name in ("Vx", "Vy", "Ux", "Uy"))
+    height = abs(complex(vx, vy)) * unit
+    width = abs(complex(ux, uy)) * unit
     if not width:
         height = _length(root, "FOV_Y", "um") / page.imagelength
         width = _length(root, "FOV_X", "um") / page.imagewidth
@@ -217,12 +218,10 @@ def _jeol_tem(page: Any) -> VendorMetadata:
     root = _xml(str(page.tags.valueof(DESCRIPTION)))
     pixel = _number(root, "a_LengthPerPixel")
     if pixel is not None:
-        kind = _element(root, "a_MeasurementUnitType")
-        pixel = None if kind is not None and "Diffraction" in (kind.text or "") else pixel
+        pixel = None if "Diffraction" in _text(root, "a_MeasurementUnitType") else pixel
         return VendorMetadata(pixel, pixel)
-    mode = _element(root, "ModeString")
     magnification = _number(root, "SelectorValue")
-    if mode is None or (mode.text or "").strip() != "MAG" or not magnification:
+    if _text(root, "ModeString").strip() != "MAG" or not magnification:
         return VendorMetadata()
     y, x = per_pixel(page)
     unit = UNITS["inch" if int(page.tags["ResolutionUnit"].value) == 2 else "cm"]
@@ -245,9 +244,13 @@ def _element(root: ElementTree.Element, name: str) -> ElementTree.Element | None
     return root.find(f".//{{*}}{name}")
 
 
+def _text(root: ElementTree.Element, name: str) -> str:
+    return root.findtext(f".//{{*}}{name}", "")
+
+
 def _number(root: ElementTree.Element, name: str) -> float | None:
-    element = _element(root, name)
-    return None if element is None or not element.text else float(element.text)
+    text = _text(root, name)
+    return float(text) if text else None
 
 
 def _unit(element: ElementTree.Element | None, default_unit: str) -> float:

@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Any
 
 from emdiffuse.readers.chunked import StoredArray, open_chunked
-from emdiffuse.readers.contents import Axis, Image, Level, Location, Metadata, times
+from emdiffuse.readers.contents import Axis, Image, Level, Location, Metadata, named_axes, times
 from emdiffuse.readers.formats import ome
 from emdiffuse.readers.groups import images_at, images_below
 from emdiffuse.readers.reasons import Reason
@@ -102,9 +102,10 @@ def _array_image(path: str, attributes: Metadata, array: Metadata) -> Image:
     if parent and not parent.endswith(":/"):
         try:
             images = ome.images_of(node_at(parent, required=False)[0])
-        except Reason as error:  # the parent of an array need not be readable
-            if isinstance(error, NoResponseError):
-                raise
+        except NoResponseError:
+            raise
+        except Reason:  # the parent of an array need not be readable
+            pass
     summary = f"{times(array['shape'])} {array.get('data_type') or array.get('dtype')}"
     standalone = ome.OmeImage("", [name_in_group], [[]], (), False)
     image = next((image for image in images if name_in_group in image.paths), standalone)
@@ -123,7 +124,7 @@ def _level(path: str, axes: Sequence[Axis]) -> Level:
     rank = len(array.shape)
     names = metadata.get("dimension_names") or attributes.get("_ARRAY_DIMENSIONS") or []
     if len(axes) != rank:
-        axes = [Axis(name) for name in (names if len(names) == rank else [None] * rank)]
+        axes = named_axes(names, rank)
     return Level(array, axes, array.block)
 
 

@@ -40,11 +40,11 @@ _CHUNK_FOLDER = re.compile(r"c|\d[\d._e+-]*")
 """Names of the folders of chunks, including precomputed scales such as 8_8_30."""
 _SYSTEM_FILE = re.compile(r"\.DS_Store|\._.*|Thumbs\.db|desktop\.ini|\.nfs[0-9a-f]+|\.snakemake_timestamp")
 _NODE_FILES = {"zarr.json", ".zgroup", ".zarray", "info"}
-_ATTRIBUTE_FILES = ("zarr.json", ".zattrs")
 ADDED = ".added.json"
 """File that holds a group's user attributes while the group is being rewritten."""
 KEPT = ".zarr.json.kept"
 """Backup of a group's metadata, which survives when Snakemake deletes them; see `stores.provenance`."""
+_ATTRIBUTE_FILES = (KEPT, "zarr.json", ".zattrs")
 
 
 class Grid(NamedTuple):
@@ -138,8 +138,8 @@ def _holds_chunks(relative: Path, written: Collection[str]) -> bool:
 def attributes_of(node: Path) -> dict[str, Any]:
     """Return the attributes of a group or an array, also while it is being rewritten."""
     attributes: dict[str, Any] = {}
-    for name in (ADDED, KEPT, *_ATTRIBUTE_FILES):
-        content = _read_json(node / name)
+    for name in (ADDED, *_ATTRIBUTE_FILES):
+        content = json_or_empty(node / name)
         values = content if name == ".zattrs" else content.get("attributes")
         if isinstance(values, dict):
             attributes.update(values)
@@ -160,10 +160,11 @@ def image_metadata(folder: Path) -> dict[str, Any]:
     """Return the part of an OME-Zarr or a precomputed volume that holds its description and placement."""
     with contextlib.suppress(LookupError, TypeError, ValueError):
         return dict(_multiscale(folder)["metadata"])
-    return _read_json(folder / "info")
+    return json_or_empty(folder / "info")
 
 
-def _read_json(file: Path) -> dict[str, Any]:
+def json_or_empty(file: Path) -> dict[str, Any]:
+    """Return the mapping in a JSON file; it is empty if the file is missing or damaged."""
     with contextlib.suppress(OSError, ValueError):
         content = json.loads(file.read_text(encoding="utf-8"))
         return content if isinstance(content, dict) else {}
@@ -177,10 +178,10 @@ def grid_of(folder: Path) -> Grid | None:
             level = _multiscale(image)["datasets"][0]
             array = image / level["path"]
             steps = {step["type"]: tuple(step[step["type"]]) for step in level["coordinateTransformations"]}
-            shape = (_read_json(array / "zarr.json") or _read_json(array / ".zarray"))["shape"]
+            shape = (json_or_empty(array / "zarr.json") or json_or_empty(array / ".zarray"))["shape"]
             return Grid(tuple(shape), steps["scale"], steps["translation"])
     with contextlib.suppress(LookupError, TypeError):
-        scale = _read_json(folder / "info")["scales"][0]
+        scale = json_or_empty(folder / "info")["scales"][0]
         size = tuple(scale["resolution"])
         position = tuple(a * b for a, b in zip(scale["voxel_offset"], size, strict=True))
         return Grid(tuple(scale["size"][::-1]), size[::-1], position[::-1])
@@ -208,8 +209,9 @@ def carry_over(old: Path, new: Path, written: Collection[str], overwrite: bool |
         if not (same_grid and (new / image.relative_to(old)).is_dir()):
             raise refusal(path, old, overwrite)
     for path in added:
-        (new / path.relative_to(old)).parent.mkdir(parents=True, exist_ok=True)
-        link_tree(path, new / path.relative_to(old))
+        target = new / path.relative_to(old)
+        target.parent.mkdir(parents=True, exist_ok=True)
+        link_tree(path, target)
     for node, values in attributes.items():
         _add_attributes(new / node, values)
 
@@ -254,11 +256,12 @@ def refusal(addition: Path, folder: Path, overwrite: bool | None, cause: str = "
 
 
 def _add_attributes(node: Path, values: dict[str, Any]) -> None:
-    for file in (node / KEPT, *(node / name for name in _ATTRIBUTE_FILES)):
-        content = _read_json(file)
+    for name in _ATTRIBUTE_FILES:
+        file = node / name
+        content = json_or_empty(file)
         if not content:
             continue
-        if file.name == ".zattrs":
+        if name == ".zattrs":
             content = values | content
         else:
             content["attributes"] = values | content.get("attributes", {})

@@ -50,12 +50,13 @@ Check = Callable[[], object] | None
 
 def write_atomically(path: Path, text: str, check: Check = None) -> None:
     """Write a text file atomically: readers see the complete new or the old version."""
-    with (
-        replaced_file(path, check) as temporary,
-        # paths in the text may contain bytes that are not UTF-8
-        temporary.open("w", encoding="utf-8", errors="backslashreplace", newline="\n") as file,
-    ):
-        file.write(text)
+    write_bytes(path, text.encode(errors="backslashreplace"), check)  # its paths need not be UTF-8
+
+
+def write_bytes(path: Path, content: bytes, check: Check = None) -> None:
+    """Write a binary file atomically, and wait until it has reached the disk."""
+    with replaced_file(path, check) as temporary, temporary.open("wb") as file:
+        file.write(content)
         file.flush()
         os.fsync(file.fileno())
 

@@ -14,6 +14,8 @@ from typing import Any
 PROGRAM = "emdiffuse"
 IMAGE_HISTORY = 37395
 """The TIFF tag ImageHistory, which lists what has been done to an image."""
+TIFF = (".tif", ".tiff", ".btf", ".tf8")
+MRC = (".mrc", ".rec", ".map", ".st")
 HDF5 = (".h5", ".hdf5", ".hdf")
 METHODS = re.compile(r'; methods: ([^;"]*)')
 """The entry of a history that holds a paragraph for a methods section."""
@@ -101,8 +103,8 @@ def _beginning(file: Path) -> str:
 
 
 _READERS: dict[str, Callable[[Path], str | None]] = {
-    **dict.fromkeys((".tif", ".tiff", ".btf", ".tf8"), _tiff),
-    **dict.fromkeys((".mrc", ".rec", ".map", ".st"), _mrc),
+    **dict.fromkeys(TIFF, _tiff),
+    **dict.fromkeys(MRC, _mrc),
     **dict.fromkeys(HDF5, _hdf5),
     **dict.fromkeys((".zip", ".pt2"), _zip),
     ".png": _png,

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Collection, Hashable, Iterable, Iterator
+from functools import cache
 from pathlib import Path
 
 from emdiffuse.runtime.errors import OutputError
@@ -23,21 +24,18 @@ from emdiffuse.runtime.paths import absolute
 
 def require_apart(output: Path, inputs: Iterable[Path | str]) -> None:
     """Raise `OutputError` if the output is an input, contains one, or lies inside one. URLs are ignored."""
-    output_id = _file_id(output)
-    ancestor_ids = {parent_id for path in _parents(output) if (parent_id := _file_id(path))}
-    containers: dict[Path, Path] = {}
-    for name in inputs:
-        path = Path(name)
-        input_id = _file_id(path)
+    file_id = cache(_file_id)  # thousands of inputs may share their folders
+    output_id = file_id(output)
+    ancestor_ids = set(map(file_id, _parents(output)))
+    for path in map(Path, inputs):
+        input_id = file_id(path)
         if input_id is None:
             continue
         if input_id == output_id:
             raise OutputError(f"{output}: this is the input {path}; choose another output")
         if input_id in ancestor_ids:
             raise OutputError(f"{output}: this is inside the input {path}; choose an output outside it")
-        containers |= dict.fromkeys((parent for parent in _parents(path) if parent not in containers), path)
-    for container, path in containers.items():
-        if output_id is not None and _file_id(container) == output_id:
+        if output_id and output_id in map(file_id, _parents(path)):
             raise OutputError(f"{output}: this folder contains the input {path}; choose another output")
 
 

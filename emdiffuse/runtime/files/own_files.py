@@ -17,6 +17,7 @@ from pathlib import Path
 
 from emdiffuse.runtime.files.outputs import is_own
 from emdiffuse.runtime.mentions import announce
+from emdiffuse.runtime.wording import first_few
 
 DERIVED_NAME = re.compile(r"(_restored|\.check|\.uncertainty)\.")
 """What emdiffuse adds to the name of an input."""
@@ -34,11 +35,10 @@ def without_own_files(paths: Sequence[Path], is_own: Callable[[Path], bool] = is
         own = {path for path in paths if DERIVED_NAME.search(path.name)}
     if len(own) in (0, len(paths)):
         return list(paths)
-    _announce_once(min(own), len(own) - 1)
+    _announce_once(first_few(sorted(own), 1), "them" if len(own) > 1 else "it")
     return [path for path in paths if path not in own]
 
 
 @cache
-def _announce_once(first: Path, others: int) -> None:
-    more = f" and {others} more" if others else ""
-    announce("%s%s: skipped, because emdiffuse wrote %s", first, more, "them" if others else "it")
+def _announce_once(files: str, pronoun: str) -> None:
+    announce("%s: skipped, because emdiffuse wrote %s", files, pronoun)

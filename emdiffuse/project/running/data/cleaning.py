@@ -6,7 +6,6 @@ if it can be made again, if all that is made from it is finished, and if users h
 
 from __future__ import annotations
 
-import os
 import shutil
 import uuid
 from collections import Counter
@@ -29,6 +28,7 @@ from emdiffuse.project.running.staleness import Staleness
 from emdiffuse.runtime.errors import StoreError
 from emdiffuse.runtime.files.additions import added_attributes
 from emdiffuse.runtime.files.manifest import Manifest
+from emdiffuse.runtime.paths import files_below
 from emdiffuse.runtime.progress import progress
 
 TRASH = ".deleted-"
@@ -52,11 +52,6 @@ class Cleaning:
         self.config = config = with_decisions(config, self.results)
         self._staleness = Staleness(config, folder, notify=lambda message: None)
         self._finished = [item for item in config.restorations if self._is_finished(item)]
-        self._raw = {
-            name: RawInput.of(config, folder, name)
-            for name, dataset in config.datasets.items()
-            if not dataset.derived
-        }
 
     def stores(self) -> list[Store]:
         """Return all intermediate stores that exist, and the remains of an interrupted cleaning."""
@@ -66,15 +61,16 @@ class Cleaning:
         stores = []
         for path in self._existing():
             if path.name.startswith(TRASH):
-                stores.append(Store(path))
+                reason = None
             elif path not in reasons:
-                stores.append(Store(path, "it is not part of the configuration"))
+                reason = "it is not part of the configuration"
             elif path.resolve() in named:
-                stores.append(Store(path, "the configuration names it as raw data or as a mask"))
+                reason = "the configuration names it as raw data or as a mask"
             elif obstacle := remaking.obstacle(path):
-                stores.append(Store(path, f"{obstacle}, so it could not be made again"))
+                reason = f"{obstacle}, so it could not be made again"
             else:
-                stores.append(Store(path, reasons[path] or _irreplaceable_content(path)))
+                reason = reasons[path] or _irreplaceable_content(path)
+            stores.append(Store(path, reason))
         return stores
 
     def delete(self, stores: Sequence[Path]) -> None:
@@ -151,8 +147,10 @@ class Cleaning:
 
     def _named_files(self) -> Iterator[Path]:
         """Yield the raw data and masks of the configuration, and all folders that contain them."""
-        paths = [path for raw in self._raw.values() for path in raw.paths]
-        for dataset in self.config.datasets.values():
+        paths = []
+        for name, dataset in self.config.datasets.items():
+            if not dataset.derived:
+                paths += RawInput.of(self.config, self.folder, name).paths
             masks = filter(None, (dataset.tissue_mask, dataset.damage_mask))
             paths += [Path(parse_source(mask).path) for mask in masks]
         for path in map(Path.resolve, paths):
@@ -199,11 +197,9 @@ def _freed_bytes(stores: Sequence[Path]) -> list[int]:
     sizes = []
     for store in stores:
         size = 0
-        for parent, _, names in os.walk(store):
-            for name in names:
-                status = Path(parent, name).lstat()
-                deleted_links[status.st_ino] += 1
-                if deleted_links[status.st_ino] == status.st_nlink:
-                    size += status.st_size
+        for status in map(Path.lstat, files_below(store)):
+            deleted_links[status.st_ino] += 1
+            if deleted_links[status.st_ino] == status.st_nlink:
+                size += status.st_size
         sizes.append(size)
     return sizes

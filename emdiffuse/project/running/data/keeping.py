@@ -6,9 +6,8 @@ of the conversion refuses to work, and so no job behind it starts.
 
 from __future__ import annotations
 
-from graphlib import TopologicalSorter
-
 from emdiffuse.project.running.run import Run
+from emdiffuse.project.running.status.jobs import with_dependents
 
 CONVERSIONS = ("acquire", "convert")
 
@@ -31,9 +30,4 @@ def refused_conversions(run: Run) -> dict[int, str]:
 
 def jobs_behind(run: Run, numbers: set[int]) -> set[int]:
     """Return some jobs, and all that wait for them."""
-    behind = set(numbers)
-    needs = {number: job.needs for number, job in run.planned.items() if job.runs}
-    for number in TopologicalSorter(needs).static_order():
-        if not behind.isdisjoint(needs.get(number, ())):
-            behind.add(number)
-    return behind
+    return with_dependents(numbers, {number: job.needs for number, job in run.planned.items() if job.runs})

@@ -8,7 +8,6 @@ were touched, the comparison is left to a job, unless the files were merely copi
 
 from __future__ import annotations
 
-import json
 import os
 import shutil
 from collections.abc import Sequence
@@ -26,16 +25,18 @@ from emdiffuse.readers.arrivals import arrived_files, ending_at, in_order, recen
 from emdiffuse.readers.names import sort_slices
 from emdiffuse.readers.state import files_in
 from emdiffuse.runtime.errors import DataError, EmdiffuseError
+from emdiffuse.runtime.files.additions import json_or_empty
 from emdiffuse.runtime.files.atomic import replaced_file, write_atomically, write_json
 from emdiffuse.runtime.progress import silenced
 from emdiffuse.stores.provenance import (
     Link,
     SourceFile,
     digest,
-    file_or_copy,
     kept_copy,
+    metadata_file,
     read_link,
     read_record,
+    recorded_sources,
 )
 
 if TYPE_CHECKING:
@@ -120,7 +121,7 @@ class RawInput:
             stores += self._later_records()
         for store in stores:
             with suppress(EmdiffuseError):
-                file = file_or_copy(store / "zarr.json")
+                file = metadata_file(store)
                 if read_record(file).get("sources"):
                     return file
         return None
@@ -128,9 +129,7 @@ class RawInput:
     @cached_property
     def _sources(self) -> list[SourceFile]:
         """The raw files of the last conversion."""
-        return (
-            list(map(SourceFile.model_validate, read_record(self.record)["sources"])) if self.record else []
-        )
+        return recorded_sources(self.record) if self.record else []
 
     @cached_property
     def _recorded_names(self) -> set[str]:
@@ -202,7 +201,7 @@ class RawInput:
         if self.loss is None or self._is_confirmed() or self.archived:
             return None
         remedy = f"bring back '{self.location}' as it was"
-        if self._is_converted() and not self.can_continue():
+        if self._conversion() and not self.can_continue():
             remedy += ", or undo the change of its settings"
         if not self.missing:
             remedy += ", or convert the remaining files under another name"
@@ -218,10 +217,8 @@ class RawInput:
 
     def can_continue(self) -> bool:
         """Return whether the converted store exists, and has the settings of the configuration."""
-        if not self._is_converted():
-            return False
-        recorded = read_link(file_or_copy(self.store / "zarr.json"))
-        return self.has_settings_of(recorded)
+        recorded = self._conversion()
+        return recorded is not None and self.has_settings_of(recorded)
 
     def has_settings_of(self, recorded: Link) -> bool:
         """Return whether a conversion had the present settings, as far as that shows without the files."""
@@ -231,7 +228,7 @@ class RawInput:
     def put_back(self) -> None:
         """Restore the metadata of the converted store, which Snakemake removes before a job that may fail."""
         file = self.store / "zarr.json"
-        if not file.exists() and self._is_converted():
+        if not file.exists() and self._conversion():
             with suppress(OSError, EmdiffuseError), replaced_file(file) as temporary:
                 shutil.copy2(kept_copy(file), temporary)  # its time tells which raw files are newer
 
@@ -276,10 +273,11 @@ class RawInput:
     def _is_in_project(self) -> bool:
         return self.store == layout.acquired(self._results, self.name)
 
-    def _is_converted(self) -> bool:
+    def _conversion(self) -> Link | None:
+        """Return the provenance of the converted store, if there is one."""
         with suppress(EmdiffuseError):
-            return bool(read_link(file_or_copy(self.store / "zarr.json")))
-        return False
+            return read_link(metadata_file(self.store))
+        return None
 
     def _is_confirmed(self) -> bool:
         return self._consent.is_file() and self._consent.read_bytes() == digest(self.loss).encode()
@@ -362,8 +360,8 @@ class RawFiles:
 
     def change(self, store: Path) -> str | None:
         """Return how the files differ from those that a store was made from, or None if they do not."""
-        record = file_or_copy(store / "zarr.json")
-        recorded = read_record(record)["sources"]
+        record = metadata_file(store)
+        recorded = recorded_sources(record)
         receipt = self._read_receipt(recorded)
         for key, value in receipt.get("request", {}).items():
             if value != self.request[key]:
@@ -376,13 +374,12 @@ class RawFiles:
             return "raw files were added, removed or renamed"
         touched = self._touched(sources, seen, record.stat().st_mtime_ns)
         for path, entry in touched.items():
-            if path not in sources or sources[path].get("bytes") not in (None, entry.size):
+            if path not in sources or sources[path].bytes not in (None, entry.size):
                 return f"{path} changed"
         if sum(entry.size for entry in touched.values()) <= MAX_HASHED_BYTES:
-            if changed := next(
-                (path for path in touched if sha256_of(path) != sources[path]["sha256"]), None
-            ):
-                return f"{changed} changed"
+            for path in touched:
+                if sha256_of(path) != sources[path].sha256:
+                    return f"{path} changed"
         elif not (
             all(path in seen and entry.looks_like(seen[path]) for path, entry in touched.items())
             and receipt["folder"] != self.receipt.parent.stat().st_ino  # the run was copied, too
@@ -397,58 +394,55 @@ class RawFiles:
         with suppress(OSError, EmdiffuseError):  # a dry run must work in a read-only folder
             self.receipt.parent.mkdir(parents=True, exist_ok=True)
             receipt = {
-                "content": _content(read_record(store)["sources"]),
+                "content": _content(recorded_sources(store)),
                 "folder": self.receipt.parent.stat().st_ino,
                 "request": self.request,
                 "entries": self.entries,
             }
             write_json(self.receipt, receipt)
 
-    def _read_receipt(self, sources: list[dict[str, Any]]) -> dict[str, Any]:
+    def _read_receipt(self, sources: list[SourceFile]) -> dict[str, Any]:
         """Return the receipt, unless it is for other content than that of these sources."""
-        with suppress(OSError, ValueError, KeyError):
-            receipt: dict[str, Any] = json.loads(self.receipt.read_bytes())
-            if receipt["content"] == _content(sources):
-                return receipt
-        return {}
+        receipt = json_or_empty(self.receipt)
+        return receipt if receipt.get("content") == _content(sources) else {}
 
     def _touched(
-        self, sources: dict[str, dict[str, Any]], seen: dict[str, Entry], written: int
+        self, sources: dict[str, SourceFile], seen: dict[str, Entry], written: int
     ) -> dict[str, Entry]:
         """Return the files touched since they were `seen`, or else since the store was `written`."""
         touched = {}
         for path in dict.fromkeys((*self.entries, *sources)):
             entry = self.entries.get(path) or Entry.of(Path(path))
-            source = sources.get(path, {})
+            source = sources.get(path)
             if path in seen:
                 untouched = entry == seen[path]
             else:
-                same = source.get("path") == path and source.get("bytes") in (None, entry.size)
+                same = source is not None and source.path == path and source.bytes in (None, entry.size)
                 untouched = same and entry.changed <= written
             if not untouched:
                 touched[path] = entry
         return touched
 
-    def _match(self, sources: list[dict[str, Any]], same_listing: bool) -> dict[str, dict[str, Any]] | None:
+    def _match(self, sources: list[SourceFile], same_listing: bool) -> dict[str, SourceFile] | None:
         """Return the recorded sources by their present paths, or None if these are other files.
 
         A reader may open further files than those listed, such as the data of a header, and may skip some.
         """
         if not self.paths:  # a URL
             return {}
-        recorded = [Path(source["path"]) for source in sources]
+        recorded = [Path(source.path) for source in sources]
         by_name = dict(zip(_names(recorded), sources, strict=True))
         present = dict(zip(_names(self.paths), self.entries, strict=True))
         if by_name.keys() == present.keys():
             return {path: by_name[name] for name, path in present.items()}
         companions = len(self.paths) == 1 and self.paths[0] in recorded
         if same_listing or (companions and not self.receipt.exists()):
-            return {source["path"]: source for source in sources}
+            return {source.path: source for source in sources}
         return None
 
 
-def _content(sources: list[dict[str, Any]]) -> str:
-    return digest([source["sha256"] for source in sources])
+def _content(sources: list[SourceFile]) -> str:
+    return digest([source.sha256 for source in sources])
 
 
 def _names(files: Sequence[Path]) -> list[str]:

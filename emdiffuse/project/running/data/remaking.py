@@ -18,7 +18,8 @@ from emdiffuse.runtime.errors import ConfigError, EmdiffuseError, StoreError
 from emdiffuse.runtime.files.manifest import Manifest
 from emdiffuse.runtime.paths import absolute
 from emdiffuse.stores.array import Array
-from emdiffuse.stores.provenance import file_or_copy, read_link, read_record
+from emdiffuse.stores.metadata import is_finished
+from emdiffuse.stores.provenance import file_or_copy, metadata_file, read_link, read_record
 
 NO_TRANSFORMS = "the transforms of its alignment are not saved anywhere else"
 
@@ -39,8 +40,9 @@ class Remaking:
                 self._inputs[acquired] = [layout.acquired(results, config.origin(name))]
             else:
                 self._converted[acquired] = name
-            self._qualities[layout.registered(results, name)] = layout.alignment_quality(results, name)
-            self._files[layout.registered(results, name)] = [config.alignment(name).transforms]
+            registered = layout.registered(results, name)
+            self._qualities[registered] = layout.alignment_quality(results, name)
+            self._files[registered] = [config.alignment(name).transforms]
             for store in (name, f"{name}/input", f"{name}/truth"):
                 self._inputs[layout.registered(results, store)] = [acquired]
         for name, model in config.models.items():
@@ -75,7 +77,7 @@ class Remaking:
 
     def _unsaved_alignment(self, store: Path) -> str | None:
         try:
-            facts = read_record(file_or_copy(store / "zarr.json"))
+            facts = read_record(metadata_file(store))
         except StoreError:
             return None
         if store in self._converted:
@@ -123,4 +125,4 @@ def _has_transforms(store: Path, quality: Path) -> bool:
 
 def _is_complete(store: Path) -> bool:
     """Return whether a store is finished and has all its shards; a purge may have reached it too."""
-    return (store / "zarr.json").is_file() and not Manifest(store).missing()
+    return is_finished(store) and not Manifest(store).missing()

@@ -13,7 +13,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field, fields
 from pathlib import Path
-from typing import Any, Literal
+from typing import Any, Literal, TypeVar
 
 from emdiffuse.config import layout
 from emdiffuse.project.rules import PARTS
@@ -24,6 +24,7 @@ from emdiffuse.runtime.slurm.watch import NEVER_STARTS, NOT_REQUEUED
 from emdiffuse.runtime.status import Status, earlier_log, status_file
 
 State = Literal["waiting", "submitted", "done", "failed"]
+Key = TypeVar("Key")
 REFUSED = "was refused by SLURM"
 SLURM_STATES = {
     "TIMEOUT": "reached its time limit without saving any work; raise `runtime` of this rule in the profile",
@@ -99,9 +100,9 @@ class Job:
         """Yield the folders of a `run` in which the job saves work that it can resume."""
         results = run / layout.RESULTS
         if self.rule == "train":
-            yield layout.model(run, self.name).with_name("run")
+            yield layout.training_run(run, self.name)
         elif self.rule in ("restore", "stitch", "pyramid"):
-            plan = layout.plan(results, self.wildcards["dataset"], self.wildcards["model"])
+            plan = layout.plan(results, *self.name.split("/"))
             yield from filter(Path.is_dir, plan.parent.glob("*"))
         elif self.wildcards.keys() - {"scatteritem"} == {"dataset"}:
             registers = PARTS.get(self.rule, self.rule) in ("register", "split_pairs")
@@ -205,6 +206,13 @@ def _relative(file: str) -> str:
     with suppress(ValueError):
         return str(Path(file).relative_to(Path.cwd()))
     return file
+
+
+def with_dependents(jobs: set[Key], needs: Mapping[Key, Iterable[Key]]) -> set[Key]:
+    """Return some jobs, and all that need their results, directly or not."""
+    while more := {job for job in needs if not jobs.isdisjoint(needs[job])} - jobs:
+        jobs = jobs | more
+    return jobs
 
 
 def subject(wildcards: Mapping[str, str]) -> str:

@@ -6,7 +6,6 @@ themselves, which also show work that was done outside the workflow.
 
 from __future__ import annotations
 
-import json
 import os
 import shutil
 import time
@@ -23,13 +22,17 @@ from emdiffuse.config import layout
 from emdiffuse.project.rules import PARTS, RULES
 from emdiffuse.project.running.folder import entered, is_running
 from emdiffuse.project.running.staleness import Staleness
-from emdiffuse.project.running.status.jobs import Job, JobRecord, is_newer
+from emdiffuse.project.running.status.jobs import Job, JobRecord, is_newer, with_dependents
 from emdiffuse.restoration.output.written import completion, describe_kept
 from emdiffuse.restoration.planning.plan import WORK_PREFIX, Plan, read_plan
 from emdiffuse.runtime.errors import EmdiffuseError, StoreError
+from emdiffuse.runtime.files.additions import json_or_empty
+from emdiffuse.runtime.paths import files_below
 from emdiffuse.runtime.progress import duration
 from emdiffuse.runtime.slurm.jobs import Queued, queued_jobs
 from emdiffuse.runtime.status import TRAINING_STATUS, Status, status_file
+from emdiffuse.runtime.wording import first_few
+from emdiffuse.stores.metadata import is_finished
 from emdiffuse.training.curve import latest_validation
 
 State = Literal["failed", "running", "queued", "stopped", "stale", "waiting", "deleted", "done"]
@@ -57,10 +60,11 @@ class Stage:
     log: str | None = None
 
     def __str__(self) -> str:
-        parts = [f"{self.stage} {self.state}"]
-        parts += [] if self.percent is None else [f"{self.percent:.0f} %"]
-        parts += [] if self.seconds_left is None else [f"{duration(self.seconds_left)} left"]
-        text = ", ".join(parts)
+        text = f"{self.stage} {self.state}"
+        if self.percent is not None:
+            text += f", {self.percent:.0f} %"
+        if self.seconds_left is not None:
+            text += f", {duration(self.seconds_left)} left"
         if self.state == "failed":
             return f"{text}: {self.detail} (see {self.log})" if self.log else f"{text}: {self.detail}"
         return f"{text} ({self.detail})" if self.detail else text
@@ -95,7 +99,7 @@ def stages_of(folder: Path, results: Path) -> list[Stage]:
         if stage.state == "stopped":
             stages[key] = stage = replace(stage, seconds_left=None)
         if stage.stage == "train" and stage.state in ("running", "stopped"):
-            validation = latest_validation(layout.model(folder, stage.name).with_name("run"))
+            validation = latest_validation(layout.training_run(folder, stage.name))
             stages[key] = replace(stage, detail=validation or stage.detail)
         if stage.stage == "restore" and stage.state in ("running", "stopped", "done"):
             details = (stage.detail, _kept_share(layout.plan(results, *stage.name.split("/"))))
@@ -162,11 +166,16 @@ def _combine(workers: list[Stage]) -> Stage:
         return stage
     shares = [100 if worker.state == "done" else worker.percent or 0 for worker in workers]
     times = [worker.seconds_left for worker in workers if worker.seconds_left is not None]
-    counts = Counter(worker.state for worker in workers)
-    detail = "workers: " + ", ".join(f"{counts[state]} {state}" for state in STATES if counts[state])
+    detail = f"workers: {_count_states(workers)}"
     return replace(
         stage, percent=sum(shares) / len(shares), seconds_left=max(times, default=None), detail=detail
     )
+
+
+def _count_states(stages: Iterable[Stage]) -> str:
+    """Return how many stages are in each state, such as "1 running, 3 done"."""
+    counts = Counter(stage.state for stage in stages)
+    return ", ".join(f"{counts[state]} {state}" for state in STATES if counts[state])
 
 
 def _from_files(folder: Path, results: Path, skip: set[str]) -> Iterator[Stage]:
@@ -174,7 +183,7 @@ def _from_files(folder: Path, results: Path, skip: set[str]) -> Iterator[Stage]:
     for rule, store in (("acquire", layout.acquired), ("register", layout.registered)):
         for path in store(results, "*").parent.glob("*.ome.zarr*"):
             name = path.name.removeprefix(".").rpartition(".ome.zarr")[0]
-            if (store(results, name) / "zarr.json").exists():
+            if is_finished(store(results, name)):
                 yield Stage(name, rule, "done")
             elif path.is_dir() and path.name.startswith("."):  # its work folder
                 status = Status.read(status_file(folder / "logs" / rule / f"{name}.log"))
@@ -201,7 +210,7 @@ def _activity(files: Iterable[Path]) -> State:
 
 def _restoration(name: str, plan: Plan) -> Stage:
     """Return the state of a restoration from its store."""
-    if (plan.restored / "zarr.json").exists():
+    if is_finished(plan.restored):
         return Stage(name, "restore", "done")
     stage, share, seconds_left, is_active = completion(plan, WINDOW)
     return Stage(name, stage, "running" if is_active else "stopped", 100 * share, seconds_left)
@@ -211,9 +220,8 @@ def _in_queue(job: Job, queue: list[Queued], folder: Path) -> Queued | None:
     """Return the SLURM job of one of ours: by its comment, or by the number of a submitted training."""
     number = ""
     if job.rule == "train":
-        with suppress(OSError, ValueError, KeyError):
-            record = layout.model(folder, job.name).with_name("run") / "job.json"
-            number = str(json.loads(record.read_bytes())["job"])
+        record = layout.training_run(folder, job.name) / "job.json"
+        number = str(json_or_empty(record).get("job", ""))
     for queued in queue:
         if queued.number == number or job.runs_in(queued.comment):
             return queued
@@ -235,12 +243,13 @@ def disk_use(folder: Path, results: Path) -> dict[str, int]:
     seen = set()
     for top in filter(Path.is_dir, (*sorted(results.glob("*")), folder / "experiments")):
         sizes[top.name] = 0
-        for parent, _, names in os.walk(top):
-            for name in names:
-                with suppress(OSError):  # jobs rename their files
-                    status = Path(parent, name).stat()
-                    sizes[top.name] += 0 if status.st_ino in seen else status.st_size
-                    seen.update([status.st_ino] if status.st_nlink > 1 else [])
+        for file in files_below(top):
+            with suppress(OSError):  # jobs rename their files
+                status = file.stat()
+                if status.st_ino not in seen:
+                    sizes[top.name] += status.st_size
+                if status.st_nlink > 1:
+                    seen.add(status.st_ino)
     return sizes | {"free": shutil.disk_usage(results if results.exists() else folder).free}
 
 
@@ -252,12 +261,8 @@ def as_text(stages: Sequence[Stage], disk: dict[str, int], active: bool) -> str:
     names: dict[tuple[str, str], list[str]] = defaultdict(list)
     for name, its_stages in by_name.items():
         names[_describe(its_stages), name if len(by_name) <= MAX_LINES else ""].append(name)
-    lines = [
-        f"{same[0]}{f' and {len(same) - 1} more' if same[1:] else ''}: {text}"
-        for (text, _), same in names.items()
-    ]
-    counts = Counter(stage.state for stage in stages)
-    totals = ", ".join(f"{counts[state]} {state}" for state in STATES if counts[state]) or "none has begun"
+    lines = [f"{first_few(same, 1)}: {text}" for (text, _), same in names.items()]
+    totals = _count_states(stages) or "none has begun"
     sizes = {name: tqdm.format_sizeof(size, "B") for name, size in disk.items()}
     free = sizes.pop("free")
     used = ", ".join(f"{name} {size}" for name, size in sizes.items()) or "nothing used"
@@ -304,6 +309,5 @@ def _job_of(name: str, stage: str) -> tuple[str, dict[str, str]]:
 def _depending_on(stages: Collection[Key], jobs: Sequence[Job]) -> set[Key]:
     """Return the stages that need the results of some others, directly or not."""
     logs = {job.log for job in jobs if (job.name, job.rule) in stages}
-    while more := {job.log for job in jobs if not logs.isdisjoint(job.needs)} - logs:
-        logs |= more
+    logs = with_dependents(logs, {job.log: job.needs for job in jobs})
     return {(job.name, job.rule) for job in jobs if job.log in logs}

@@ -1,0 +1,34 @@
+"""Regular grids of cells over an array, such as its chunks or shards. The last cells may be cropped."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from itertools import zip_longest
+
+from emdiffuse.core.boxes import Box, cells_in
+
+
+def whole_box(shape: Sequence[int]) -> Box:
+    """Return the box that covers an array."""
+    return tuple(slice(0, length) for length in shape)
+
+
+def bounded(box: Box, shape: Sequence[int]) -> Box:
+    """Return a box with explicit bounds within an array; an axis that it omits is taken whole."""
+    sides = zip_longest(box, shape)
+    return tuple(slice(*(side or slice(None)).indices(length)[:2]) for side, length in sides)
+
+
+def covering_cells(box: Box, cell: Sequence[int]) -> Box:
+    """Return the part of the grid whose cells overlap a box."""
+    return tuple(slice(side.start // n, -(-side.stop // n)) for side, n in zip(box, cell, strict=True))
+
+
+def grid_shape(shape: Sequence[int], cell: Sequence[int]) -> tuple[int, ...]:
+    """Return the number of cells along each axis."""
+    return tuple(-(-length // n) for length, n in zip(shape, cell, strict=True))
+
+
+def grid_boxes(shape: Sequence[int], cell: Sequence[int]) -> list[Box]:
+    """Return the boxes of all cells, in the order of the grid."""
+    return [box for _, box in cells_in(whole_box(shape), cell, shape)]
