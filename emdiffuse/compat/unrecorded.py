@@ -52,7 +52,8 @@ def was_planned_for(settings: Any, resolved: Sampler, sampler: Sampler, tiling: 
     left_open = {key: getattr(sampler, key) for key, value in settings.sampler if value is None}
     same_sampler = resolved.but(**left_open) == sampler and resolved.draws == sampler.draws
     same_tiling = settings.tiling.fit or settings.tiling == tiling
-    return same_sampler and same_tiling and not (settings.instrument or settings.denoiser)
+    has_further_steps = settings.instrument or settings.denoiser
+    return same_sampler and same_tiling and not has_further_steps
 
 
 def denoiser_as_typed(recorded: str) -> str:

@@ -18,6 +18,7 @@ from emdiffuse.config.tasks import Scale
 from emdiffuse.config.units import NAMES, NANOMETERS
 from emdiffuse.config.voxel_sizes import SIZES, SMALLEST_PIXEL, THINNEST, UNKNOWN_SIZE, Size, size_keys
 from emdiffuse.runtime.errors import ConfigError
+from emdiffuse.runtime.wording import format_sides
 
 MINIMUM_FACTOR, MAXIMUM_FACTOR = 2, 12
 """Range of the anisotropy factors that models are trained on."""
@@ -60,7 +61,7 @@ class VoxelSize(Section):
         if not sides:
             raise ValueError("it has no side; give `z`, `y` and `x`, or those that the files lack")
         if not all(SIZES[0] <= side <= SIZES[1] for side in self.nanometers if side is not None):
-            typed = " x ".join(f"{side:g}" for side in sides)
+            typed = format_sides(sides)
             raise ValueError(
                 f"a voxel of {typed} {self.unit}s is implausible; correct the numbers or the `unit`"
             )

@@ -45,7 +45,7 @@ class Crop(Section):
 def are_apart(first: Crop | None, second: Crop | None) -> bool:
     """Return whether two crops of one source share no voxel."""
     sides = ((getattr(first, axis, None), getattr(second, axis, None)) for axis in "zyx")
-    return any(one and other and (one[1] <= other[0] or other[1] <= one[0]) for one, other in sides)
+    return any(one[1] <= other[0] or other[1] <= one[0] for one, other in sides if one and other)
 
 
 class Raw(Section):

@@ -29,7 +29,8 @@ def is_single_image(name: str, dataset: Dataset, folder: Path) -> bool:
     source = parse_source(dataset.source or "")
     path = Path(source.path)
     earlier_depth = _earlier_depth(name, folder / layout.RESULTS)
-    if earlier_depth > 1 or source.remote or (source.kind == "image" and not path.is_file()):
+    may_be_series = source.kind == "image" and not path.is_file()
+    if earlier_depth > 1 or source.remote or may_be_series:
         return earlier_depth == 1 and not source.exists
     with suppress(EmdiffuseError, OSError), silenced():  # its job reports what is wrong with a file
         if path.suffix.lower() in PACKED and path.stat().st_size > LARGEST_PACKED:

@@ -49,7 +49,8 @@ def detect_data_bar(plane: NDArray[Any]) -> int:
     height = plane.shape[0]
     max_rows = int(MAX_HEIGHT * height)
     bottom = plane[height - max_rows :]
-    background = _histogram(bottom[-MIN_ROWS:])[0][0]
+    greys, counts = np.unique(bottom[-MIN_ROWS:], return_counts=True)
+    background = greys[np.argsort(counts)[-1]]
     flat = (bottom == background).mean(axis=1)
     rows = 0
     for count, fraction in enumerate(flat[::-1], 1):
@@ -60,16 +61,15 @@ def detect_data_bar(plane: NDArray[Any]) -> int:
     if rows < MIN_ROWS or rows >= max_rows:
         return 0
     upwards = plane[: height - rows][:-5:-1]  # a bar may begin with a line of one grey, apart from its ends
-    rows += sum(1 for _ in takewhile(lambda row: _histogram(row)[1][0] >= LINE, upwards))
+    rows += sum(1 for _ in takewhile(lambda row: _uniformity(row) >= LINE, upwards))
     image = plane[: height - rows]
     bar = plane[height - rows :]
-    tones = _histogram(bar)[1]
-    above = _histogram(image[-max_rows:])[1]
     span = float(plane.max()) - float(plane.min()) or 1.0
     contrast = np.abs(bar.astype(np.float64) - background) / span
-    has_text = sum(tones[:2]) >= TWO_TONES and _is_drawn(contrast)
-    has_edge = _uniformity(bar[:3]) - _uniformity(image[-2:-1]) >= EDGE
-    return rows if has_text and has_edge and above[0] <= IMAGE_TONE else 0
+    has_text = _uniformity(bar, greys=2) >= TWO_TONES and _is_drawn(contrast)
+    has_edge = max(map(_uniformity, bar[:3])) - _uniformity(image[-2]) >= EDGE
+    is_below_image = _uniformity(image[-max_rows:]) <= IMAGE_TONE
+    return rows if has_text and has_edge and is_below_image else 0
 
 
 def _is_drawn(contrast: NDArray[np.float64]) -> bool:
@@ -86,13 +86,7 @@ def _is_drawn(contrast: NDArray[np.float64]) -> bool:
     return bool(np.mean(inner > np.percentile(inner, 95) - INK_TOLERANCE) >= MIN_SOLID)
 
 
-def _uniformity(rows: NDArray[Any]) -> float:
-    """Return the largest fraction of any row that has a single grey."""
-    return max(float(_histogram(row)[1][0]) for row in rows)
-
-
-def _histogram(values: NDArray[Any]) -> tuple[NDArray[Any], NDArray[np.float64]]:
-    """Return the greys of an image, most common first, and the fraction of each."""
-    greys, counts = np.unique(values, return_counts=True)
-    order = np.argsort(counts)[::-1]
-    return greys[order], counts[order] / values.size
+def _uniformity(values: NDArray[Any], greys: int = 1) -> float:
+    """Return the fraction of some pixels that have the most common grey, or one of so many."""
+    _, counts = np.unique(values, return_counts=True)
+    return float(sum(np.sort(counts)[-greys:] / values.size))

@@ -46,7 +46,7 @@ class MappedArray:
         self.dtype = stored.newbyteorder("=")
         self.needed = offset + prod(self.shape) * stored.itemsize
         self.available = file.stat().st_size if isinstance(file, Path) else file.seek(0, 2)
-        self._slab = prod(self.shape[1:]) * stored.itemsize
+        self._slab = max(prod(self.shape[1:]) * stored.itemsize, 1)
         self._file = file
         self._stored = stored
         self._offset = offset
@@ -58,13 +58,13 @@ class MappedArray:
         """Number of complete entries along the first axis, if it is the slowest."""
         if self._order == "F" or self._view:
             return self.shape[0] if self.available >= self.needed else 0
-        return max(self.available - self._offset, 0) // max(self._slab, 1)
+        return max(self.available - self._offset, 0) // self._slab
 
     def __getitem__(self, index: Index) -> NDArray[Any]:
         first, *rest = index
         if isinstance(first, int) or self._order == "F":
             return np.array(self._map()[index], self.dtype)
-        step = max(1, MAP_BYTES // max(self._slab, 1))
+        step = max(1, MAP_BYTES // self._slab)
         sides = [side.stop - side.start for side in rest if isinstance(side, slice)]
         values = np.empty([first.stop - first.start, *sides], self.dtype)
         for start in range(first.start, first.stop, step):

@@ -28,13 +28,14 @@ Images = Callable[[Location], Sequence[Image]]
 
 def images_below(location: Location, folder: Path | zipfile.Path, images: Images) -> list[Image]:
     """Return the images in the folders of a group, sorted by the numbers in their paths."""
-    budget = [MAX_FOLDERS]
+    budget = MAX_FOLDERS
 
     def below(folder: Path | zipfile.Path, path: str, depth: int) -> Iterator[Image]:
+        nonlocal budget
         for child in folder.iterdir():
-            if not child.is_dir() or not budget[0] or child.name.startswith("."):
+            if not child.is_dir() or not budget or child.name.startswith("."):
                 continue
-            budget[0] -= 1
+            budget -= 1
             matches: Sequence[Image] = ()
             with suppress(Reason):  # a folder may be damaged, or something else
                 matches = images_at(location, f"{path}{child.name}", images)

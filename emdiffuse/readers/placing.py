@@ -130,17 +130,18 @@ def _by_size(
     for stage in stages:
         if fit := _same_region(layer, stage, tissue):
             return stage, fit, True
-    raw = stages[0].grid
+    first = stages[0]
+    raw = first.grid
     if layer.shape == raw.shape and not layer.has_position:
         warn_once("%s: it has the shape of the raw data, so its different voxel size is ignored", name)
-        return stages[0], Step(shape=raw.shape), True
+        return first, Step(shape=raw.shape), True
     z = _without_spacing(layer, raw, tissue) or _by_position(layer, raw, 0)
     if z is None:
         raise DataError(
             f"{name}: it has {layer.shape[0]} slices and the raw data have {raw.shape[0]}, but a slice "
             f"spacing is not stated; {remedy}"
         )
-    return stages[0], _step(raw, [z, _by_position(layer, raw, 1), _by_position(layer, raw, 2)]), False
+    return first, _step(raw, [z, _by_position(layer, raw, 1), _by_position(layer, raw, 2)]), False
 
 
 def _same_region(layer: VoxelGrid, stage: Stage, tissue: bool) -> Step | None:

@@ -151,8 +151,8 @@ def open_series(
         if (archived.get(lowest) or _open(lowest, reading, labels).shape[0]) > 1:
             return _open_parts(source, numbers, reading, labels, archived)
     slices = sort_slices(source, files, repair, reading.step, images)
-    present = [file for file in slices if file is not None]
-    first = _open(stand_ins.get(present[0], present[0]), reading, labels)
+    lowest = next(filter(None, slices))
+    first = _open(stand_ins.get(lowest, lowest), reading, labels)
     shapes = {}
     for z, file in enumerate(slices):
         if file is None:
@@ -238,8 +238,9 @@ def _size_with_spacing(tiff: Path, files: Sequence[Path], depth: int) -> Size | 
 
 def _require_same_format(candidate: Source, first: Source, canvas: bool) -> None:
     """Refuse a slice with another shape, type or pixel size than the first; see also `canvas`."""
-    similar = candidate.stored == first.stored and are_similar(candidate.shape[1:], first.shape[1:])
-    if not similar or (candidate.shape[1:] != first.shape[1:] and not canvas):
+    shape, first_shape = candidate.shape[1:], first.shape[1:]
+    similar = candidate.stored == first.stored and are_similar(shape, first_shape)
+    if not similar or (shape != first_shape and not canvas):
         actual, other = (f"{times(s.shape[1:])} pixels of {s.stored.name}" for s in (candidate, first))
         problem = (
             f"{candidate.name}: {actual}, unlike {first.name} with {other}; all slices must have "

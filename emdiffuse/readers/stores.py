@@ -95,6 +95,10 @@ def key_value_store(path: str) -> dict[str, Any]:
     return {"driver": "http", "base_url": url_of(path, "")}
 
 
+def _open_store(path: str) -> ts.KvStore:
+    return wait_for(ts.KvStore.open(key_value_store(path), context=CONTEXT))
+
+
 def _s3_options() -> dict[str, Any]:
     options: dict[str, Any] = {} if has_aws_account() else {"aws_credentials": {"type": "anonymous"}}
     if endpoint := os.environ.get("AWS_ENDPOINT_URL"):
@@ -127,7 +131,7 @@ def is_stored(path: str, key: str) -> bool:
             return web.resolve(url_of(path, key)) is not None
     try:
         with store_errors(path):
-            store = wait_for(ts.KvStore.open(key_value_store(path), context=CONTEXT))
+            store = _open_store(path)
             return bool(wait_for(store.list(ts.KvStore.KeyRange(key, f"{key}\0"))))
     except ForbiddenError:  # public buckets may allow reading, but not listing
         return read_file(path, key) is not None
@@ -147,8 +151,7 @@ def read_file(path: str, key: str) -> bytes | None:
     with store_errors(path):
         if is_http(path):
             return web.download(url_of(path, key))
-        store = wait_for(ts.KvStore.open(key_value_store(path), context=CONTEXT))
-        result = wait_for(store.read(key))
+        result = wait_for(_open_store(path).read(key))
         return bytes(result.value) if result.state == "value" else None
 
 
@@ -222,7 +225,7 @@ def store_errors(path: str) -> Iterator[None]:
                 "the server does not support range requests, which a sharded store needs; download the "
                 "store, or serve it with another program, such as nginx"
             ) from None
-        reason = shorten_message(" ".join(text.split(" [")[0].split()))
+        reason = shorten_message(text.split(" [")[0])
         if MISSING.search(text):
             raise missing_chunk(reason.removeprefix("NOT_FOUND: ")) from None
         if any(phrase in text for phrase in FORBIDDEN):

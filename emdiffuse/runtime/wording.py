@@ -1,7 +1,7 @@
 """Phrases that messages share, and the order in which people list names."""
 
 import re
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from decimal import Decimal
 
 
@@ -26,6 +26,11 @@ def listed(words: Sequence[str]) -> str:
     """Return words as "a, b and c"."""
     *others, last = words
     return f"{', '.join(others)} and {last}" if others else last
+
+
+def format_sides(sides: Iterable[float]) -> str:
+    """Return the sides of a voxel as "40 x 4.5 x 4.5"."""
+    return " x ".join(f"{side:g}" for side in sides)
 
 
 def distance(pixels: float, pixel_size: float | None) -> str:

@@ -92,7 +92,7 @@ class Pyramid:
         return values
 
     def _step(self, level: int) -> tuple[int, ...]:
-        return grid_shape(self.scales[level], self.scales[level - 1])
+        return tuple(a // b for a, b in zip(self.scales[level], self.scales[level - 1], strict=True))
 
 
 def build_pyramid(image: Path, voxel_size: Sequence[float]) -> list[tuple[int, int, int]]:

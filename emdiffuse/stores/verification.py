@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import json
 import shlex
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
@@ -98,13 +98,12 @@ def _linked_stores(store: Path, lost: Sequence[Loss]) -> list[Path]:
 def losses(
     store: Path,
     expected: Iterable[str] = (),
-    written: Callable[[Index], bool] = lambda index: True,
     share: tuple[int, int] = (1, 1),
 ) -> tuple[list[Loss], int]:
     """Return the lost parts of a store, and the number of files checked.
 
-    `expected` lists nodes that must exist besides those in the metadata; `written` says whether the chunk at
-    a grid position should exist. With the `share` (i, n), only the i-th of every n chunks is read.
+    `expected` lists nodes that must exist besides those in the metadata. With the `share` (i, n), only the
+    i-th of every n chunks is read.
     """
     lost: list[Loss] = []
     chunks: list[tuple[Array, Index]] = []
@@ -116,7 +115,7 @@ def losses(
             except StoreError as error:
                 problem = f"damaged ({error})"
             else:
-                chunks += [(array, index) for index in np.ndindex(*array.grid) if written(index)]
+                chunks += [(array, index) for index in np.ndindex(*array.grid)]
         if problem is not None:
             lost.append(Loss(node, None, node / METADATA, problem))
     chunks = chunks[share[0] - 1 :: share[1]]

@@ -31,6 +31,7 @@ from emdiffuse.runtime.errors import ConfigError, DataError, EmdiffuseError, Sto
 from emdiffuse.runtime.files.additions import image_metadata
 from emdiffuse.runtime.files.manifest import Manifest
 from emdiffuse.runtime.progress import logger
+from emdiffuse.runtime.wording import format_sides
 from emdiffuse.stores.array import CHUNK
 from emdiffuse.stores.facts import EMPTY_LAYER, Display
 from emdiffuse.stores.placement import RECORD, Placement, Step, known_size
@@ -283,7 +284,7 @@ def resampled(image: OutputImage, voxel_size: Sequence[float | None], source: Pa
         raise DataError(f"{source}: does not state its voxel size, so it cannot be resampled to another one")
     steps = [after / before for before, after in zip(old, new, strict=True)]
     if not all(1 / MAX_RESAMPLING <= step <= MAX_RESAMPLING for step in steps):
-        stated_size = " x ".join(f"{side:g}" for side in old)
+        stated_size = format_sides(old)
         raise DataError(
             f"{source}: its voxels have {stated_size} nm; choose a `--voxel-size` that is closer to it"
         )

@@ -68,9 +68,12 @@ def facts_of(source: Source, reading: Reading | None = None) -> TiffFacts:
 
     For a series of files, the first selected file is used.
     """
+    if not source.files:
+        return TiffFacts(stored=source.stored)
     number = reading.first_slice if source.separate and reading else 0
-    first = source.files[min(number, len(source.files) - 1)] if source.files else None
-    if first is None or not (source.shown or (source.separate and _is_tiff(first))):
+    first = source.files[min(number, len(source.files) - 1)]
+    is_tiff = source.shown or (source.separate and _is_tiff(first))
+    if not is_tiff:
         return TiffFacts(stored=source.stored)
     metadata = tiff_facts(first, source.series)
     if source.separate and metadata.kind == "ome":

@@ -245,7 +245,7 @@ def _align(frames: _Frames, numbers: Sequence[int], anchor: int) -> tuple[dict[i
     others = sorted(set(numbers) - {anchor}, key=lambda number: (number < anchor, number))
     for number in progress(others, len(others), "aligning frames", "frame"):
         template = mean.image
-        (frame, measured) = frames.read(number)
+        frame, measured = frames.read(number)
         if frames.patterned:  # the mean holds shifted copies of the pattern, so it cannot be the template
             coarse = frames.coarse_pattern
             shift = coarse.shift(first, frame) if coarse else find_shift_beside_pattern(first, frame)

@@ -90,11 +90,12 @@ def without_streaks(average: Image, first: Image, last: Image, motion: Motion) -
     A denoiser would take them for fibres. The pattern's variance is measured in the `first` and `last` frame.
     """
     known = np.isfinite(average)
-    image = np.where(known, average - average[known].mean(), 0)
+    mean = average[known].mean()
+    image = np.where(known, average - mean, 0)
     for axes in (0, 1, ()):
         part, *frames = (each.mean(axes, keepdims=True) for each in (image, first, last))
         image = image - _streaks(part, _shared_variance(*frames), motion)
-    return np.where(known, image + average[known].mean(), average).astype(np.float32)
+    return np.where(known, image + mean, average).astype(np.float32)
 
 
 def _shared_variance(first: Image, second: Image) -> float:
@@ -111,9 +112,9 @@ def _streaks(image: Image, variance: float, motion: Motion) -> Image:
     y, x = (-2j * np.pi * np.fft.fftfreq(side) for side in spectrum.shape)
     transfer = sum(np.outer(weight * np.exp(y * dy), np.exp(x * dx)) for weight, (dy, dx) in motion)
     power = np.fft.ifftshift(smoothed(np.fft.fftshift(np.abs(spectrum) ** 2), SPECTRAL_BINS))
-    share = np.minimum(variance * np.abs(transfer) ** 2 / (power + TINY), 1)
+    wiener_gain = np.minimum(variance * np.abs(transfer) ** 2 / (power + TINY), 1)
     inner = tuple(slice(n, n + side) for n, side in zip(margins, image.shape, strict=True))
-    return np.asarray(scipy.fft.ifft2(share * spectrum, norm="ortho").real[inner], np.float32)
+    return np.asarray(scipy.fft.ifft2(wiener_gain * spectrum, norm="ortho").real[inner], np.float32)
 
 
 class _Band:
@@ -192,8 +193,9 @@ def _regress(spectra: Spectra, regressor: NDArray[Any]) -> tuple[Spectra, Spectr
     """Fit a line over the frames at each frequency; return its slope, the residuals and their leverages."""
     centred = regressor - regressor.mean(0)
     power = np.abs(centred) ** 2
-    slope = (centred.conj() * spectra).sum(0) / (power.sum(0) + RIDGE)
-    leverages = 1 / len(spectra) + power / (power.sum(0) + RIDGE)
+    damped_total = power.sum(0) + RIDGE
+    slope = (centred.conj() * spectra).sum(0) / damped_total
+    leverages = 1 / len(spectra) + power / damped_total
     return slope, spectra - spectra.mean(0) - slope * centred, leverages
 
 

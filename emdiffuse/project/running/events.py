@@ -120,7 +120,7 @@ class ClusterJob(Listener):
         """Watch the time limit from the first job on."""
         folder = self.run.folder
         self.run.find_jobs()
-        if jobs := [job for job in self.run.jobs.values() if job.state != "done"]:
+        if jobs := self.run.unfinished_jobs:
             with suppress(OSError):  # the job reports a full disk
                 start = self.run.record.now()
                 requeue_before_time_limit(
@@ -361,7 +361,7 @@ class MainProcess(Listener):
 
     def _explanation(self) -> list[str]:
         """Return a line for each change that makes jobs run again, and one on the grouping of jobs."""
-        jobs = [job for job in self.run.jobs.values() if job.state != "done"]
+        jobs = self.run.unfinished_jobs
         causes = self.run.causes
         lines = sorted(causes)[:LISTED_REASONS]
         if len(causes) > LISTED_REASONS:

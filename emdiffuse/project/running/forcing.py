@@ -17,7 +17,7 @@ from emdiffuse.config.sources import parse_source
 from emdiffuse.models.backups import discard_training, kept_model
 from emdiffuse.models.description import WEIGHTS_FILE
 from emdiffuse.project.rules import PARTS
-from emdiffuse.project.running.status.jobs import Job
+from emdiffuse.project.running.status.jobs import Job, plan_of
 from emdiffuse.restoration.output.written import discard_chunks
 from emdiffuse.restoration.planning.plan import read_plan
 from emdiffuse.runtime.errors import EmdiffuseError
@@ -46,7 +46,7 @@ def discard_forced(jobs: list[Job], config: Config, folder: Path) -> list[str]:
         with suppress(EmdiffuseError):  # it has not been made yet
             hashes.update(_hashes_that_may_stay(job, config, results))
         if job.rule in ("restore", "stitch", "pyramid"):
-            _discard_restoration(layout.plan(results, *job.name.split("/")), job.rule)
+            _discard_restoration(plan_of(job.name, results), job.rule)
         elif job.rule == "train":
             discard_training(layout.model(folder, job.name))
         elif job.rule == "import_weights":  # the rest of the copy tells the version of a shipped model
@@ -106,7 +106,7 @@ def _results_of(job: Job, results: Path) -> list[Path]:
 def _hashes_that_may_stay(job: Job, config: Config, results: Path) -> Iterator[str]:
     """Yield the hash of a job's result, if its voxels can change without it."""
     if job.rule == "restore":
-        yield read_plan(layout.plan(results, *job.name.split("/"))).hash
+        yield read_plan(plan_of(job.name, results)).hash
     elif job.rule in ("acquire", "convert") and parse_source(config.datasets[job.name].source or "").remote:
         file = metadata_file(layout.acquired(results, job.name))
         if file.exists():

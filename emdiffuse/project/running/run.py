@@ -89,6 +89,11 @@ class Run:
         return self._raw[name]
 
     @property
+    def unfinished_jobs(self) -> list[Job]:
+        """Those of our jobs that are not done."""
+        return [job for job in self.jobs.values() if job.state != "done"]
+
+    @property
     def raw_names(self) -> list[str]:
         """The datasets that are not derived from others."""
         return [name for name, dataset in self.config.datasets.items() if not dataset.derived]

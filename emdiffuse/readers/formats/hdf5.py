@@ -18,7 +18,6 @@ import contextlib
 import json
 import re
 from collections.abc import Iterator, Sequence
-from dataclasses import replace
 from functools import partial
 from math import prod
 from typing import Any
@@ -130,8 +129,18 @@ def images(location: Location) -> list[Image]:
         level = partial(_level, node)
         address = f"{location.path}:/{path}"
         channels = [Channel(name)] if name else []
-        image = Image([level], name or path, describe_array(node), address, channels, auxiliary=auxiliary)
-        images.append(replace(image, placement=node.attrs.get(RECORD) if is_own else None))
+        placement = node.attrs.get(RECORD) if is_own else None
+        images.append(
+            Image(
+                [level],
+                name or path,
+                describe_array(node),
+                address,
+                channels,
+                auxiliary=auxiliary,
+                placement=placement,
+            )
+        )
     return images
 
 

@@ -43,15 +43,15 @@ def images(location: Location) -> list[Image]:
         shape = [int(n) for n in header["sizes"]][::-1]
         skip = int(header.get("byte skip", header.get("byteskip", 0)))
         data_file = str(header.get("data file", header.get("datafile", "")))
-        files = [location.file, *([location.file.parent / data_file] if data_file else [])]
+        pixel_file = location.file.parent / data_file if data_file else location.file
         line_skip = int(header.get("line skip", header.get("lineskip", 0)))
         needs_pynrrd = skip < 0 or line_skip or len(data_file.split()) > 1
         axes, view = _axes(header, shape[::-1])
         array: Voxels
-        if not files[-1].is_file() and not needs_pynrrd:
+        if not pixel_file.is_file() and not needs_pynrrd:
             raise Reason(f"its pixels are in '{data_file}', which is not beside it; copy it there")
         if encoding == "raw" and not needs_pynrrd:
-            array = MappedArray(files[-1], shape, stored, skip + (0 if data_file else start), view=view)
+            array = MappedArray(pixel_file, shape, stored, skip + (0 if data_file else start), view=view)
         elif encoding in ("gzip", "gz", "bzip2", "bz2") and not needs_pynrrd and not data_file:
             stream = zlib.decompressobj(47) if encoding.startswith("g") else bz2.BZ2Decompressor()
             array = MappedArray(scratch_file(decompressed(file, stream)), shape, stored, skip, view=view)
@@ -59,6 +59,7 @@ def images(location: Location) -> list[Image]:
             read_all = cache(lambda: nrrd.read(str(location.file), index_order="C")[0][view])
             array = LazyVoxels(tuple(shape), stored.newbyteorder("="), lambda part: read_all()[part].copy())
     labels = any(str(key).startswith("Segment0_") for key in header)  # as written by 3D Slicer
+    files = [location.file, pixel_file] if data_file else None
     return [image_of(Level(array, axes), labels=labels, files=files)]
 
 

@@ -135,9 +135,11 @@ def _single_image(
         values = decode(location.file.read_bytes() if location.content is None else location.content)
         return transform.apply(values if values.ndim == 2 else np.moveaxis(values, -1, 0))[part]
 
-    shape = ((samples,) if samples > 1 else ()) + tuple(size[::-1] if transform.transposed else size)
+    rows, columns = size
+    plane = (columns, rows) if transform.transposed else (rows, columns)
+    shape = (samples, *plane) if samples > 1 else plane
     array = LazyVoxels(shape, np.dtype(dtype), read)
-    height, width, bar = sidecar_metadata(location.file, size[1], size[0])
+    height, width, bar = sidecar_metadata(location.file, columns, rows)
     if transform.transposed:
         height, width = width, height
     axes = [Axis("s"), Axis("y", height, "nm"), Axis("x", width, "nm")][-len(shape) :]

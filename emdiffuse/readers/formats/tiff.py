@@ -260,9 +260,10 @@ def _check_pages(tif: tifffile.TiffFile, series: Any, planes: int) -> None:
         page = frame.aspage()
         size = frame.parent.filehandle.size
         subject = f"page {index} (counted from 0): " if len(series.pages) > 1 else ""
-        if page.imagelength * page.imagewidth == 0:
+        shape = (page.imagelength, page.imagewidth)
+        if 0 in shape:
             raise Reason(f"{subject}the image has no height or width; export it again")
-        require_plausible((page.imagelength, page.imagewidth), size)
+        require_plausible(shape, size)
         parts = zip(page.dataoffsets, page.databytecounts, strict=False)
         present = sum(0 < offset < offset + count <= size for offset, count in parts)
         expected = prod(page.chunked)
@@ -288,7 +289,7 @@ def _pages(
 ) -> Planes:
     """Return the pages of a series as they are shown; the file is kept open."""
     loops = tuple(lengths[: -len(letters)])
-    stored = list(lengths[-len(letters) :])
+    stored = lengths[-len(letters) :]
     y, x = letters.index("y"), letters.index("x")
     lock = threading.RLock()
 
@@ -306,7 +307,7 @@ def _pages(
             planes = transform.apply(np.moveaxis(values, (y, x), (-2, -1)))
             return np.moveaxis(planes, (-2, -1), (y, x))[part]
 
-    shape = stored.copy()
+    shape = list(stored)
     if transform.transposed:
         shape[y], shape[x] = stored[x], stored[y]
     return Planes(loops, shape, dtype, read, file.close)

@@ -143,18 +143,18 @@ def hidden_name(path: Path) -> str:
 
 
 @contextlib.contextmanager
-def replaced(path: Path, inputs: Iterable[Path | str] = (), overwrite: bool | None = None) -> Iterator[Path]:
+def replaced(path: Path, inputs: Iterable[Path | str] = ()) -> Iterator[Path]:
     """Yield a temporary folder in which to build a store; it replaces `path` if the block succeeds.
 
     A symbolic link is followed. Raises `OutputError`, leaving `path` unchanged, if
     `outputs.require_own_folder` refuses it or if user additions would be lost.
     """
-    require_own_folder(path, inputs, overwrite=overwrite)
+    require_own_folder(path, inputs)
     path = path.resolve()
     with scratch(path) as partial:
         mark(partial)
         yield partial
-        swap_in(partial, path, overwrite)
+        swap_in(partial, path)
 
 
 def swap_in(partial: Path, path: Path, overwrite: bool | None = None, sealed: bool = False) -> None:

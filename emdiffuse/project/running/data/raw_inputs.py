@@ -162,7 +162,8 @@ class RawInput:
         is_filtered = dataset.repairs_stripes or dataset.repairs_brightness or dataset.square_pixels
         if is_filtered or dataset.combines or dataset.aligned_by or dataset.pairs:
             return []
-        if not (self._lost and self.new_files and self.can_continue()) or self._is_confirmed():
+        can_append = self._lost and self.new_files and self.can_continue()
+        if not can_append or self._is_confirmed():
             return []
         lost = list(map(Path, self._lost))
         with suppress(DataError), silenced():  # unless their names continue the stack

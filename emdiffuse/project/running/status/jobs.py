@@ -102,7 +102,7 @@ class Job:
         if self.rule == "train":
             yield layout.training_run(run, self.name)
         elif self.rule in ("restore", "stitch", "pyramid"):
-            plan = layout.plan(results, *self.name.split("/"))
+            plan = plan_of(self.name, results)
             yield from filter(Path.is_dir, plan.parent.glob("*"))
         elif self.wildcards.keys() - {"scatteritem"} == {"dataset"}:
             registers = PARTS.get(self.rule, self.rule) in ("register", "split_pairs")
@@ -218,6 +218,11 @@ def with_dependents(jobs: set[Key], needs: Mapping[Key, Iterable[Key]]) -> set[K
 def subject(wildcards: Mapping[str, str]) -> str:
     """Return what a job works on: a dataset, a model, or ``dataset/model``."""
     return "/".join(wildcards[key] for key in ("dataset", "model") if key in wildcards)
+
+
+def plan_of(name: str, results: Path) -> Path:
+    """Return the plan of the restoration that is the `subject` of a job."""
+    return layout.plan(results, *name.split("/"))
 
 
 def is_newer(path: Path, time: float) -> bool:

@@ -22,7 +22,7 @@ from emdiffuse.config import layout
 from emdiffuse.project.rules import PARTS, RULES
 from emdiffuse.project.running.folder import entered, is_running
 from emdiffuse.project.running.staleness import Staleness
-from emdiffuse.project.running.status.jobs import Job, JobRecord, is_newer, with_dependents
+from emdiffuse.project.running.status.jobs import Job, JobRecord, is_newer, plan_of, with_dependents
 from emdiffuse.restoration.output.written import completion, describe_kept
 from emdiffuse.restoration.planning.plan import WORK_PREFIX, Plan, read_plan
 from emdiffuse.runtime.errors import EmdiffuseError, StoreError
@@ -102,7 +102,7 @@ def stages_of(folder: Path, results: Path) -> list[Stage]:
             validation = latest_validation(layout.training_run(folder, stage.name))
             stages[key] = replace(stage, detail=validation or stage.detail)
         if stage.stage == "restore" and stage.state in ("running", "stopped", "done"):
-            details = (stage.detail, _kept_share(layout.plan(results, *stage.name.split("/"))))
+            details = (stage.detail, _kept_share(plan_of(stage.name, results)))
             stages[key] = replace(stage, detail="; ".join(filter(None, details)))
     rank = {rule: number for number, rule in enumerate(RULES)}
     return sorted(stages.values(), key=lambda s: (s.stage == "report", s.name, rank.get(s.stage, len(rank))))
