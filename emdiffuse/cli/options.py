@@ -1,7 +1,7 @@
 """The options that several commands share, and the records that they become."""
 
-from fractions import Fraction
-from typing import TYPE_CHECKING, Annotated, Any, TypedDict
+from dataclasses import replace
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
@@ -14,7 +14,7 @@ from emdiffuse.config.notation import parse_crop, parse_raw
 from emdiffuse.config.reading import Reading
 from emdiffuse.config.restorations import Precision
 from emdiffuse.config.shipped import ModelRef, model_ref
-from emdiffuse.config.voxel_sizes import Size, parse_voxel_size
+from emdiffuse.config.voxel_sizes import parse_voxel_size
 
 if TYPE_CHECKING:
     from emdiffuse.enhance.settings import Enhancement
@@ -208,20 +208,6 @@ NetworkPrecision = Annotated[
 ]
 
 
-class InputFields(TypedDict):
-    """The fields of `Enhancement` that every command with a model and an input sets."""
-
-    factor: Fraction | None
-    voxel_size: Size | None
-    instrument: Instrument | None
-    thickness: float
-    reading: Reading
-    repair: bool
-    override: bool
-    tissue_mask: str | None
-    device: str
-
-
 @with_options(reading=reading_options)
 def input_options(
     *,
@@ -234,29 +220,32 @@ def input_options(
     override: Override = False,
     tissue_mask: TissueMask = None,
     device: Device = "auto",
-) -> InputFields:
-    """Return what the options say about the input."""
-    return {
-        "factor": None if factor is None else parse_factor(factor),
-        "voxel_size": None if voxel_size is None else parse_voxel_size(voxel_size, "--voxel-size"),
-        "instrument": instrument,
-        "thickness": thickness,
-        "reading": reading,
-        "repair": repair,
-        "override": override,
-        "tissue_mask": tissue_mask,
-        "device": device,
-    }
+) -> "Enhancement":
+    """Return a request without a model, with what the options say about the input."""
+    from emdiffuse.enhance.settings import Enhancement
+
+    return Enhancement(
+        None,
+        factor=None if factor is None else parse_factor(factor),
+        voxel_size=None if voxel_size is None else parse_voxel_size(voxel_size, "--voxel-size"),
+        instrument=instrument,
+        thickness=thickness,
+        reading=reading,
+        repair=repair,
+        override=override,
+        tissue_mask=tissue_mask,
+        device=device,
+    )
 
 
-@with_options(sampler=sampler_options, fields=input_options)
+@with_options(sampler=sampler_options, request=input_options)
 def enhancement_options(
     context: typer.Context,
     *,
     model: Model = DENOISER,
     denoiser: Denoiser = None,
     sampler: Sampler,
-    fields: InputFields,
+    request: "Enhancement",
     even: Even = False,
     align: Align = False,
     drift: SteadyDrift = Drift.keep,
@@ -266,29 +255,27 @@ def enhancement_options(
 ) -> "Enhancement":
     """Return the settings of `enhance`, `watch` and `check`."""
     tiling = parse_options(Tiling, {"tile": tile} if was_given(context, "tile") else {"fit": True})
-    return _enhancement(
-        context,
-        model,
-        even,
-        frames,
+    request = replace(
+        request,
+        model=model,
         sampler=sampler,
         align=align,
         drift=str(drift),
         denoiser=denoiser,
         tiling=tiling,
         precision=str(precision),
-        **fields,
     )
+    return _as_typed(context, request, even=even, frames=frames)
 
 
-@with_options(sampler=sampler_options, fields=input_options)
+@with_options(sampler=sampler_options, request=input_options)
 def viewing_options(
     context: typer.Context,
     *,
     model: ViewedModel = None,
     denoiser: Denoiser = None,
     sampler: Sampler,
-    fields: InputFields,
+    request: "Enhancement",
     uncertainty: Annotated[
         bool, typer.Option("--uncertainty", help="Also show the uncertainty.", rich_help_panel=RESTORING)
     ] = False,
@@ -298,45 +285,38 @@ def viewing_options(
     frames: Frames = False,
 ) -> "Enhancement":
     """Return the settings of `view`, for which the model is optional."""
-    if not (model or denoiser or fields["instrument"]):
+    if not (model or denoiser or request.instrument):
         restoring = [key.name for key in SAMPLER_KEYS]
         restoring += ["even", "uncertainty", "thickness", "repair", "tissue_mask", "device", "align", "drift"]
         warn_if_given(context, restoring, "nothing is restored without `--instrument` or `--model`")
     is_open = not was_given(context, "even")
     if uncertainty and sampler.samples == 1:
         sampler = sampler.but(uncertainty=True)
-    return _enhancement(
-        context,
-        model or denoiser,
-        even and not is_open,
-        frames,
+    request = replace(
+        request,
+        model=model or denoiser,
         even_if_thin=is_open,
         sampler=sampler,
         align=align,
         drift=str(drift),
         denoiser=denoiser,
-        **fields,
     )
+    return _as_typed(context, request, even=even and not is_open, frames=frames)
 
 
-@with_options(fields=input_options)
+@with_options(request=input_options)
 def volume_options(
-    context: typer.Context, *, model: StartingModel = FILLER, fields: InputFields
+    context: typer.Context, *, model: StartingModel = FILLER, request: "Enhancement"
 ) -> "Enhancement":
     """Return the settings of `adapt`, which does not sample."""
-    return _enhancement(context, model, even=False, frames=False, **fields)
+    return _as_typed(context, replace(request, model=model), even=False, frames=False)
 
 
-def _enhancement(
-    context: typer.Context, model: ModelRef | None, even: bool, frames: bool, **fields: Any
-) -> "Enhancement":
+def _as_typed(context: typer.Context, request: "Enhancement", **switches: bool) -> "Enhancement":
     """Return a request in which only the options that were typed override those of the instrument."""
-    from emdiffuse.enhance.settings import Enhancement, with_settings
+    from emdiffuse.enhance.settings import with_settings
 
-    typed = {
-        key: fields.pop(key)
-        for key in ("instrument", "thickness", "align", "drift")
-        if was_given(context, key)
-    }
-    settings = Enhancement(model, model_named=was_given(context, "model"), **fields)
-    return with_settings(settings, typed | {"even": even, "frames": frames})
+    keys = ("instrument", "thickness", "align", "drift")
+    typed = {key: getattr(request, key) for key in keys if was_given(context, key)}
+    request = replace(request, model_named=was_given(context, "model"))
+    return with_settings(request, typed | switches)

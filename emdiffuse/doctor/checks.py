@@ -120,8 +120,8 @@ def try_models(device: str = "auto") -> Iterator[Check]:
         finding = f"{rate / 1e6:.3g} Mvoxel/s on {device}"
         wrong = False
         if differences is not None:
-            largest = differences.max()
-            wrong = bool(differences.max() > TOLERANCE)
+            largest = int(differences.max())
+            wrong = largest > TOLERANCE
             finding += f"; {(differences > 0).mean():.1%} of the voxels differ from the CPU's"
             finding += f", by up to {largest} of 255 grey levels" if largest else ""
         yield Check(name, finding, advice if wrong else "", fatal=wrong)
@@ -290,8 +290,8 @@ def _holders(accesses: list[Access]) -> str:
     parts = []
     if accounts := sorted({access.account for access in accesses} - {""}):
         parts.append(f"account {either(accounts)}")
-    if qualities := sorted({access.qos for access in accesses} - {""}):
-        parts.append(f"QOS {either(qualities)}")
+    if qos_names := sorted({access.qos for access in accesses} - {""}):
+        parts.append(f"QOS {either(qos_names)}")
     return f" ({'; '.join(parts)})" if parts else ""
 
 

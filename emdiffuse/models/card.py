@@ -26,6 +26,32 @@ from emdiffuse.stores.provenance import SourceFile
 
 CARD_FILE = "README.md"
 MAX_LISTED_SOURCES = 10
+TEMPLATE = """\
+---
+library_name: emdiffuse
+pipeline_tag: image-to-image
+tags: [electron-microscopy, image-restoration, diffusion]
+---
+# {name}
+
+Task {task}.
+
+{usage}
+
+## Training data
+
+{sources}
+
+## Results
+
+{results}
+
+## Limits
+
+{limits}
+
+The method: Lu et al., Nature Communications 2024, doi 10.1038/s41467-024-49125-z.
+"""
 
 
 def write_card(directory: Path) -> None:
@@ -41,36 +67,17 @@ def card_text(directory: Path, metrics: dict[str, Any] | None) -> str:
     task = TASKS[description.task]
     name = description.name or description.task
     zoom = f" ({description.scale}x)" if description.scale > 1 else ""
-    parts = [
-        "---",
-        "library_name: emdiffuse",
-        "pipeline_tag: image-to-image",
-        "tags: [electron-microscopy, image-restoration, diffusion]",
-        "---",
-        f"# {name}",
-        "",
-        f"Task `{description.task}`: {task.title}{zoom}.",
-        "",
-        *_usage(description),
-        "",
-        "## Training data",
-        "",
-        *_sources(training_sources(directory)),
-        "",
-        "## Results",
-        "",
-        *_quality(description, metrics),
-        "",
-        "## Limits",
-        "",
-        *_limits(description),
-        "",
-        "The method: Lu et al., Nature Communications 2024, doi 10.1038/s41467-024-49125-z.",
-    ]
-    return "\n".join(parts) + "\n"
+    return TEMPLATE.format(
+        name=name,
+        task=f"`{description.task}`: {task.title}{zoom}",
+        usage=_usage(description),
+        sources=_sources(training_sources(directory)),
+        results=_quality(description, metrics),
+        limits=_limits(description),
+    )
 
 
-def _usage(description: Description) -> list[str]:
+def _usage(description: Description) -> str:
     """Return how the model is run."""
     network = description.network.model_dump(exclude={"residual_scale", "mean"})
     factor_option = "--factor N " if description.fills_gaps else ""
@@ -84,75 +91,70 @@ def _usage(description: Description) -> list[str]:
         sampling += " `--uncertainty FILE` writes the predicted error, without samples."
     if isinstance(description.network, PluginSpec):
         sampling = f"Its plug-in must be installed, or named in the variable {PLUGINS_VARIABLE}."
-    return [
-        f"    emdiffuse enhance INPUT.tif OUTPUT.tif {factor_option}--model FOLDER",
-        "",
-        f"Network: {', '.join(f'{key} {value}' for key, value in network.items())}. {sampling}",
-    ]
+    sizes = ", ".join(f"{key} {value}" for key, value in network.items())
+    command = f"emdiffuse enhance INPUT.tif OUTPUT.tif {factor_option}--model FOLDER"
+    return f"    {command}\n\nNetwork: {sizes}. {sampling}"
 
 
-def _sources(sources: Sequence[SourceFile]) -> list[str]:
+def _sources(sources: Sequence[SourceFile]) -> str:
     """Return the list of training files."""
     listed = [
         f"* `{source.path}` (sha256 `{source.sha256[:16]}…`)" for source in sources[:MAX_LISTED_SOURCES]
     ]
     if len(sources) > MAX_LISTED_SOURCES:
         listed.append(f"* and {len(sources) - MAX_LISTED_SOURCES} more files, see `sources.json`")
-    return listed or ["The training files are unknown."]
+    return "\n".join(listed) or "The training files are unknown."
 
 
-def _quality(description: Description, metrics: dict[str, Any] | None) -> list[str]:
+def _quality(description: Description, metrics: dict[str, Any] | None) -> str:
     """Return the validation scores of the weights that were kept, beside their baseline."""
     if metrics is None:
-        return ["Not measured here: the weights were imported."]
+        return "Not measured here: the weights were imported."
     history = metrics["history"]
     outlook = metrics.get("outlook") or {}
     kept = next((entry for entry in history if entry["step"] == outlook.get("kept_step")), None)
     if "validation_psnr" in history[-1]:
         best = kept or max(history, key=lambda entry: entry["validation_psnr"])
-        caption, *table = _scores(description, best, history[0])
+        scores = _scores(description, best, history[0])
     else:
         best = kept or min(history, key=lambda entry: entry["validation_loss"])
-        caption, *table = _scores_without_truth(description, best)
-    return [
-        f"{metrics['steps']} steps in {clock(metrics['seconds'])} on {metrics['device']}. {caption}",
-        "",
-        *table,
-        *(["", *(f"* {sentence}." for sentence in outlook["sentences"])] if outlook else []),
-    ]
+        scores = _scores_without_truth(description, best)
+    text = f"{metrics['steps']} steps in {clock(metrics['seconds'])} on {metrics['device']}. {scores}"
+    if outlook:
+        text += "\n" + "".join(f"\n* {sentence}." for sentence in outlook["sentences"])
+    return text
 
 
-def _scores(description: Description, best: dict[str, float], first: dict[str, float]) -> list[str]:
+def _scores(description: Description, best: dict[str, float], first: dict[str, float]) -> str:
     """Return the caption and the table of a validation against clean images."""
     baseline = "linear interpolation" if description.fills_gaps else "the (enlarged) input"
-    rows = {"this model": best} | ({"the starting model": first} if first["step"] == 0 else {})
-    return [
-        "On held-out patches of its datasets:",
-        "| | PSNR (dB) | SSIM |",
-        "| --- | --- | --- |",
-        *(f"| {row} | {e['validation_psnr']:.2f} | {e['validation_ssim']:.3f} |" for row, e in rows.items()),
-        # infinite if an earlier version validated only on pairs of identical images
-        f"| {baseline} | {best['plain_psnr'] or inf:.2f} | {best['plain_ssim']:.3f} |",
-    ]
+    entries = {"this model": best}
+    if first["step"] == 0:
+        entries["the starting model"] = first
+    text = "On held-out patches of its datasets:\n\n| | PSNR (dB) | SSIM |\n| --- | --- | --- |\n"
+    for name, entry in entries.items():
+        text += f"| {name} | {entry['validation_psnr']:.2f} | {entry['validation_ssim']:.3f} |\n"
+    # infinite if an earlier version validated only on pairs of identical images
+    return f"{text}| {baseline} | {best['plain_psnr'] or inf:.2f} | {best['plain_ssim']:.3f} |"
 
 
-def _scores_without_truth(description: Description, best: dict[str, float]) -> list[str]:
+def _scores_without_truth(description: Description, best: dict[str, float]) -> str:
     """Return the caption and the table of the error against noisy pixels, the only available reference."""
     noisy, baseline = "the second scan", "the first"
     if description.learned_from == "hidden pixels":
         noisy = "hidden noisy pixels"
         baseline = "the pixels around them"
-    return [
+    return (
         "There were no clean images to compare with. On held-out patches of its datasets, squared error "
-        f"against {noisy}, which includes the noise variance (intensities in [-1, 1]):",
-        "| | squared error |",
-        "| --- | --- |",
-        f"| this model | {best['validation_loss']:.5f} |",
-        f"| {baseline} | {best['plain_loss']:.5f} |",
-    ]
+        f"against {noisy}, which includes the noise variance (intensities in [-1, 1]):\n\n"
+        "| | squared error |\n"
+        "| --- | --- |\n"
+        f"| this model | {best['validation_loss']:.5f} |\n"
+        f"| {baseline} | {best['plain_loss']:.5f} |"
+    )
 
 
-def _limits(description: Description) -> list[str]:
+def _limits(description: Description) -> str:
     """Return the limits of the model."""
     limits = [
         "* The detail that it adds is typical of such data, not measured: it can be wrong and still look "
@@ -174,4 +176,4 @@ def _limits(description: Description) -> list[str]:
         )
     if description.fills_gaps and description.factors:
         limits.append(f"* Anisotropy factors from {min(description.factors)} to {max(description.factors)}.")
-    return limits
+    return "\n".join(limits)

@@ -390,12 +390,11 @@ class Description(Record):
 
     def pixel_size_warning(self, size: float) -> str | None:
         """Return a warning if the output pixel size, in nanometers, is far outside the training range."""
-        if (
-            self.pixels is None
-            or self.pixels[0] / DOMAIN_TOLERANCE <= size <= self.pixels[1] * DOMAIN_TOLERANCE
-        ):
+        if self.pixels is None:
             return None
         low, high = self.pixels
+        if low / DOMAIN_TOLERANCE <= size <= high * DOMAIN_TOLERANCE:
+            return None
         trained_range = f"{low:g}" if low == high else f"{low:g} to {high:g}"
         bin_first = ", bin the images first" if size < low else ""
         return (
@@ -500,12 +499,17 @@ def weights_hash(directory: PathLike) -> str:
     """Return the SHA-256 of a model's weights; those of a shipped model must match its table."""
     path = model_file(directory, WEIGHTS_FILE)
     shipped = shipped_file(directory, WEIGHTS_FILE)
+    return verified_sha256(path, shipped.sha256 if shipped else None)
+
+
+def verified_sha256(path: Path, shipped: str | None) -> str:
+    """Return the SHA-256 of a model's file, which must be that of the `shipped` file if there is one."""
     remedy = "install emdiffuse again" if shipped else "train or import the model first"
     try:
         checksum = _installed_sha256(path, path.stat().st_mtime_ns) if shipped else file_sha256(path)
     except OSError as error:
         raise ModelError(f"{path} cannot be read: {error.strerror}; {remedy}", path) from error
-    if shipped and checksum != shipped.sha256:
+    if shipped and checksum != shipped:
         raise ModelError(f"{path} differs from the file that was shipped; {remedy}", path)
     return checksum
 

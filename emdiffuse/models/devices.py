@@ -46,7 +46,7 @@ def resolve_device(device: str) -> str:
     if kind not in ("cpu", "cuda", "mps") or (number and not number.isdecimal()):
         raise ConfigError(f"--device: there is no device '{device}'; give auto, cpu, cuda, cuda:0 or mps")
     if kind == "cuda":
-        count = torch.cuda.device_count() if torch.cuda.is_available() else 0
+        count = _gpu_count()
         if int(number or 0) >= count:
             available = f"GPUs are numbered from 0 to {count - 1}" if count else "PyTorch finds no CUDA GPU"
             raise ConfigError(
@@ -63,15 +63,18 @@ def resolve_device(device: str) -> str:
 
 def usable_gpus() -> list[int]:
     """Return the numbers of the NVIDIA GPUs that PyTorch can use."""
-    count = torch.cuda.device_count() if torch.cuda.is_available() else 0
-    return [number for number in range(count) if unusable(number) is None]
+    return [number for number in range(_gpu_count()) if unusable(number) is None]
+
+
+def _gpu_count() -> int:
+    return torch.cuda.device_count() if torch.cuda.is_available() else 0
 
 
 def _first_gpu() -> str | None:
     """Return the first NVIDIA GPU that PyTorch can use; if there is none, log the reason once."""
     if usable := usable_gpus():
         return f"cuda:{usable[0]}" if usable[0] else "cuda"
-    reason = unusable(0) if torch.cuda.is_available() and torch.cuda.device_count() else _why_invisible()
+    reason = unusable(0) if _gpu_count() else _why_invisible()
     if reason is not None and reason not in _warned:
         _warned.add(reason)
         logger.warning("running without a GPU: %s", reason)

@@ -10,14 +10,13 @@ Conventions
 
 from __future__ import annotations
 
-import hashlib
 from pathlib import Path
 
 import yaml
 
 from emdiffuse.config.shipped import SHIPPED_FOLDER, read_table
 from emdiffuse.models.card import CARD_FILE
-from emdiffuse.runtime.errors import ModelError
+from emdiffuse.models.description import verified_sha256
 
 
 def licences(folder: Path) -> tuple[str, list[str]]:
@@ -33,14 +32,5 @@ def verify_shipped(folder: Path = SHIPPED_FOLDER) -> int:
     """Compare the files of the shipped models with their checksums; return their number."""
     files = sorted({(row.file, row.sha256) for row in read_table(folder)})
     for name, expected in files:
-        if hashlib.sha256(_read(folder / name)).hexdigest() != expected:
-            path = folder / name
-            raise ModelError(f"{path} differs from the file that was shipped; install emdiffuse again", path)
+        verified_sha256(folder / name, expected)
     return len(files)
-
-
-def _read(path: Path) -> bytes:
-    try:
-        return path.read_bytes()
-    except OSError as error:
-        raise ModelError(f"{path} cannot be read: {error.strerror}; install emdiffuse again", path) from error

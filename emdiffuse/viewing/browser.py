@@ -103,12 +103,14 @@ def show(
 def show_restored(viewer: neuroglancer.Viewer, restored: Restored) -> None:
     """Show a scan beside its live restoration, with a side view of a volume or the noise removed."""
     volume = restored.volume
-    shape = restored.volume.plan.shape
-    gap = volume.plan.grid.z.gaps // 2
-    generated = volume.plan.grid.z.restored(gap)  # between two measured slices
+    plan = volume.plan
+    shape = plan.shape
+    gap = plan.grid.z.gaps // 2
+    generated = plan.grid.z.restored(gap)  # between two measured slices
     centre = ((generated.start + generated.stop) // 2, shape[1] // 2, shape[2] // 2)
     scan = volume.source.measured_around(gap, gap)
-    size, origin = (function(volume.plan, scan) for function in (restored_voxel_size, restored_origin))
+    size = restored_voxel_size(plan, scan)
+    origin = restored_origin(plan, scan)
     units = ["nm" if restored.voxel_size else ""] * 3
     corner = np.divide(origin, size)
     assert isinstance(volume.source, SourceVolume)
@@ -124,10 +126,10 @@ def show_restored(viewer: neuroglancer.Viewer, restored: Restored) -> None:
     if restored.command:
         _set_status(viewer, "command", f"To write what you see: {restored.command}")
     copies = _live_levels(viewer, LiveView(volume), size, units, origin)
-    extras = [*([REMOVED] if is_denoising(volume.plan) else []), *volume.plan.quantities[1:]]
+    extras = [*([REMOVED] if is_denoising(plan) else []), *plan.quantities[1:]]
     names = ["raw", "restored", *extras]
     contrast = (scan.intensity.low, scan.intensity.high)
-    planes = ["xy"] if restored.ndim == 2 or volume.plan.images else ["xy", "xz"]
+    planes = ["xy"] if restored.ndim == 2 or plan.images else ["xy", "xz"]
     with viewer.txn() as state:
         state.dimensions = _axes(copies[0])
         state.position = np.add(centre, corner)[::-1]
@@ -136,9 +138,7 @@ def show_restored(viewer: neuroglancer.Viewer, restored: Restored) -> None:
         state.show_axis_lines = state.show_default_annotations = False
         _add_layer(state, "raw", contrast, [raw])
         # the scan shows through while the restoration loads
-        _add_layer(
-            state, "restored", contrast, [*([raw] if volume.plan.images else _inner_slices(raw)), *copies]
-        )
+        _add_layer(state, "restored", contrast, [*([raw] if plan.images else _inner_slices(raw)), *copies])
         for name in extras:
             limit = REMOVED_CONTRAST * scan.intensity.span
             levels = _live_levels(viewer, LiveView(volume, name), size, units, origin)

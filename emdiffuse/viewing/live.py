@@ -16,7 +16,6 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from functools import partial
-from itertools import product, starmap
 from math import ceil, dist
 from typing import Any
 from weakref import WeakSet
@@ -24,9 +23,9 @@ from weakref import WeakSet
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.core.boxes import Box, intersect, overlaps, relative_to, shape_of
+from emdiffuse.core.boxes import Box, cells_in, intersect, overlaps, relative_to, shape_of
 from emdiffuse.core.tiles import Bounds
-from emdiffuse.restoration.running.on_demand import RestoredVolume
+from emdiffuse.restoration.running.on_demand import RestoredVolume, key_of
 from emdiffuse.runtime.errors import EmdiffuseError
 from emdiffuse.runtime.progress import Stopped, logger
 from emdiffuse.runtime.threads import thread_count
@@ -78,16 +77,14 @@ class LiveView:
 
     def request(self, box: Box, timeout: float) -> NDArray[Any]:
         """Schedule a box, and return the best values available within `timeout` seconds."""
-        keys = self._split(box)
+        boxes = self._split(box)
         with self._condition:
-            if new := {
-                key: ViewRegion(tuple(starmap(slice, key))) for key in keys if key not in self._visible
-            }:
+            if new := {key: ViewRegion(part) for key, part in boxes.items() if key not in self._visible}:
                 self._visible |= new
                 self._error, self._dirty = "", True
                 self._spawn(self._work, True)
                 self._spawn(self._redraw)
-            parts = [self._visible[key] for key in keys]
+            parts = [self._visible[key] for key in boxes]
             self._condition.wait_for(lambda: all(part.values is not None for part in parts), timeout)
         result = np.empty(shape_of(box), self.dtype)
         for part in parts:
@@ -116,15 +113,11 @@ class LiveView:
             return f"Restoring what you see: {plural(left, 'part')} left"
         return self._error or "What you see is restored."
 
-    def _split(self, box: Box) -> list[Bounds]:
+    def _split(self, box: Box) -> dict[Bounds, Box]:
         """Cover a box with parts on a fixed grid; along an axis of length 1 they are not extended."""
-        sides = []
-        for side, n, end in zip(box, self._part_shape, self.shape, strict=True):
-            if side.stop - side.start == 1:
-                sides.append([(side.start, side.stop)])
-            else:
-                sides.append([(a, min(a + n, end)) for a in range(side.start // n * n, side.stop, n)])
-        return list(product(*sides))
+        lengths = zip(shape_of(box), self._part_shape, strict=True)
+        cell = [1 if length == 1 else side for length, side in lengths]
+        return {key_of(part): part for _, part in cells_in(box, cell, self.shape)}
 
     def _placeholder(self, box: Box) -> NDArray[Any]:
         """Return the nearest measured voxels; zeros for outputs that the input does not have."""
