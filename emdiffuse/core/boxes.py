@@ -48,10 +48,31 @@ def relative_to(box: Box, outer: Box) -> Box:
 
 def expand(box: Box, margin: int, shape: Sequence[int]) -> Box:
     """Return a box with a margin on every side, clipped to an array of the given shape."""
+    return expand_axes(box, [margin] * len(box), shape)
+
+
+def expand_axes(box: Box, margins: Sequence[int], shape: Sequence[int]) -> Box:
+    """Return a box as `expand` does, but with a margin for each axis."""
     return tuple(
         slice(max(side.start - margin, 0), min(side.stop + margin, length))
-        for side, length in zip(box, shape, strict=True)
+        for side, margin, length in zip(box, margins, shape, strict=True)
     )
+
+
+def with_bounds(index: Sequence[slice], shape: Sequence[int]) -> Box:
+    """Return the box that some slices, which may be open or too long, select from an array."""
+    return tuple(slice(*side.indices(length)) for side, length in zip(index, shape, strict=True))
+
+
+def coarsened(box: Sequence[slice], scale: int) -> Box:
+    """Return the pixels that cover a box, in a grid whose pixels are `scale` times as large."""
+    return tuple(slice(side.start // scale, -(-side.stop // scale)) for side in box)
+
+
+def slice_around(centre: int, size: int, limits: slice) -> slice:
+    """Return at most `size` indices within some limits, as nearly around a centre as these allow."""
+    start = max(min(centre - size // 2, limits.stop - size), limits.start)
+    return slice(start, min(start + size, limits.stop))
 
 
 def central_slice(length: int, size: int, offset: int = 0) -> slice:

@@ -7,6 +7,7 @@ from typing import Any
 
 from numpy.typing import NDArray
 
+from emdiffuse.core.boxes import coarsened, slice_around
 from emdiffuse.enhance.arrays import LazyArray
 from emdiffuse.imaging.figures import display_range, draw_panel, draw_scale_bar
 from emdiffuse.restoration.planning.plan import Plan
@@ -24,9 +25,9 @@ def preview(plan: Plan, scan: LazyArray, restored: LazyArray, title: str) -> byt
     z = (generated.start + generated.stop) // 2
     y, x = (_central_tile(axis.starts, axis.tile, axis.length) for axis in (plan.grid.y, plan.grid.x))
     result = restored[y, x] if restored.ndim == 2 else restored[z, y, x]
-    sides = [slice(side.start // plan.scale, -(-side.stop // plan.scale)) for side in (y, x)]
+    sides = coarsened((y, x), plan.scale)
     nearest = plan.grid.z.nearest(z)
-    image = scan[tuple(sides)] if scan.ndim == 2 else scan[(nearest, *sides)]
+    image = scan[sides] if scan.ndim == 2 else scan[(nearest, *sides)]
     pixel = None if restored.voxel_size is None else restored.voxel_size[-1]
     return _draw(image, result, title, pixel)
 
@@ -34,8 +35,7 @@ def preview(plan: Plan, scan: LazyArray, restored: LazyArray, title: str) -> byt
 def _central_tile(starts: tuple[int, ...], tile: int, length: int) -> slice:
     """Return the middle of the tile nearest to the middle of an axis, which needs one evaluation."""
     centre = min((start + tile // 2 for start in starts), key=lambda centre: abs(centre - length // 2))
-    begin = min(max(centre - SIDE // 2, 0), max(length - SIDE, 0))
-    return slice(begin, min(begin + SIDE, length))
+    return slice_around(centre, SIDE, slice(0, length))
 
 
 def _draw(scan: NDArray[Any], result: NDArray[Any], title: str, pixel: float | None) -> bytes:

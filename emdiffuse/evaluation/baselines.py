@@ -28,7 +28,7 @@ import numpy as np
 from numpy.typing import NDArray
 from scipy.ndimage import gaussian_filter
 
-from emdiffuse.core.boxes import expand, relative_to
+from emdiffuse.core.boxes import coarsened, expand, relative_to, with_bounds
 from emdiffuse.core.slice_grid import ImageStack, SliceGrid
 from emdiffuse.imaging.noise import two_scale_haar_noise
 from emdiffuse.imaging.resampling import enlarge, keys_weights
@@ -94,8 +94,8 @@ def weights_of(grid: SliceGrid, z_range: range, kind: str) -> tuple[int, NDArray
     first = min(real[0] for real, _ in mixtures)
     last = max(real[-1] for real, _ in mixtures)
     weights = np.zeros((len(z_range), last + 1 - first))
-    for row, (real, shares) in zip(weights, mixtures, strict=True):
-        np.add.at(row, np.subtract(real, first), shares)  # at the ends, a slice occurs several times
+    for row, (real, mixture) in zip(weights, mixtures, strict=True):
+        np.add.at(row, np.subtract(real, first), mixture)  # at the ends, a slice occurs several times
     return first, weights
 
 
@@ -137,7 +137,7 @@ def _spline(grid: SliceGrid, gap: int) -> tuple[tuple[int, ...], NDArray[np.floa
 
 def _along_flow(slices: Voxels, grid: SliceGrid, z_range: range, window: Sequence[slice]) -> NDArray[Any]:
     """Interpolate output slices along the optical flow between the real ones; see `interpolate`."""
-    box = tuple(slice(*side.indices(n)[:2]) for side, n in zip(window, slices.shape[1:], strict=True))
+    box = with_bounds(window, slices.shape[1:])
     outer = expand(box, MARGIN, slices.shape[1:])
     inner = relative_to(box, outer)
     planes = []
@@ -172,8 +172,7 @@ def denoised(image: NDArray[Any], kind: str) -> NDArray[np.float32]:
 def image_baseline(images: Voxels, box: Sequence[slice], kind: str, scale: int) -> NDArray[Any]:
     """Smooth or enlarge a box (z, y, x, in output pixels) of images, reading only what it needs."""
     margin = MARGIN if kind in DENOISERS else 2
-    coarse = tuple(slice(side.start // scale, -(-side.stop // scale)) for side in box[1:])
-    outer = expand(coarse, margin, images.shape[1:])
+    outer = expand(coarsened(box[1:], scale), margin, images.shape[1:])
     values = images[(box[0], *outer)]
     if kind in DENOISERS:
         values = cast_to(np.stack([denoised(plane, kind) for plane in values]), images.dtype)

@@ -13,14 +13,17 @@ Conventions
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from functools import cached_property
+from itertools import pairwise, starmap
 from math import ceil, prod
+from operator import getitem
 
 import numpy as np
 from numpy.typing import NDArray
 
+from emdiffuse.core.boxes import Box, expand, intersect, relative_to, shape_of
 from emdiffuse.core.slice_grid import ImageStack, SliceGrid
 
 Grid = SliceGrid | ImageStack
@@ -50,10 +53,10 @@ class EvaluationBlock:
     """
 
     index: int
-    box: tuple[slice, slice, slice]
+    box: Box
     counted: tuple[NDArray[np.int64], ...]
     windows: tuple[NDArray[np.int64], ...]
-    own: tuple[slice, slice, slice]
+    own: Box
     generated: NDArray[np.bool_]
     places: tuple[NDArray[np.int64], ...]
     costly: tuple[int, ...]
@@ -67,32 +70,28 @@ class BlockLayout:
     shape: tuple[int, int, int]
 
     @cached_property
-    def cuts(self) -> tuple[list[int], list[int], list[int]]:
-        """Start of the blocks along each axis, and end of the last one."""
-        # Along z, blocks hold whole gaps; along y and x, they have equal sizes.
-        gaps = max(int(DEPTH / self.grid.factor), 1)
-        along_z = [self.grid.first(gap) for gap in range(0, self.grid.gaps, gaps)] + [self.grid.length]
-        lateral = []
-        for length in self.shape[1:]:
-            parts = ceil(length / TILE)
-            lateral.append([length * part // parts for part in range(parts + 1)])
-        return along_z, lateral[0], lateral[1]
+    def _parts(self) -> list[list[slice]]:
+        """The extents of the blocks along each axis: whole gaps along z, and equal parts along y and x."""
+        grid = self.grid
+        gaps = max(int(DEPTH / grid.factor), 1)
+        starts = map(grid.first, range(0, grid.gaps, gaps))
+        layers = starmap(slice, pairwise([*starts, grid.length]))
+        along_z = [layer for layer in layers if self.generated[layer].any()]
+        along_y, along_x = (equal_parts(length, ceil(length / TILE)) for length in self.shape[1:])
+        return [along_z, along_y, along_x]
 
     @cached_property
-    def generated(self) -> NDArray[np.int64]:
-        """The generated slices, in order."""
-        return np.array([z for gap in range(self.grid.gaps) for z in self.grid.generated(gap)])
-
-    @cached_property
-    def _layers(self) -> list[int]:
-        """Layers of blocks with generated slices."""
-        edges = np.searchsorted(self.generated, self.cuts[0])
-        return np.flatnonzero(np.diff(edges)).tolist()
+    def generated(self) -> NDArray[np.bool_]:
+        """The mask of the generated slices."""
+        mask = np.zeros(self.shape[0], bool)
+        for gap in range(self.grid.gaps):
+            mask[self.grid.generated(gap)] = True
+        return mask
 
     @property
     def total(self) -> int:
         """Number of blocks with generated slices."""
-        return len(self._layers) * prod(len(cut) - 1 for cut in self.cuts[1:])
+        return prod(map(len, self._parts))
 
     @property
     def sampled(self) -> bool:
@@ -100,37 +99,24 @@ class BlockLayout:
         return self.total > BLOCKS
 
     @cached_property
-    def chosen(self) -> list[tuple[int, int, int]]:
-        """Positions (z, y, x) of the measured blocks, in order."""
-        rows, columns = (len(cut) - 1 for cut in self.cuts[1:])
-        numbers = np.arange(self.total)
-        if self.sampled:
-            numbers = np.sort(np.random.default_rng(SEED).choice(self.total, BLOCKS, replace=False))
-        return [
-            (self._layers[n // (rows * columns)], n // columns % rows, n % columns) for n in numbers.tolist()
-        ]
-
-    def _extents(self, position: tuple[int, int, int]) -> list[tuple[int, int]]:
-        return [(cut[i], cut[i + 1]) for cut, i in zip(self.cuts, position, strict=True)]
+    def chosen(self) -> list[Box]:
+        """The measured blocks without their margins, in order."""
+        return sample_boxes(self._parts, BLOCKS)
 
     @cached_property
-    def _offsets(self) -> NDArray[np.int64]:
-        """Start of the entries of every sampled block along each axis, and end of the last one."""
-        sizes = [[end - begin for begin, end in self._extents(position)] for position in self.chosen]
-        return np.concatenate([[[0, 0, 0]], np.cumsum(sizes, axis=0)])
+    def _sizes(self) -> NDArray[np.int64]:
+        """The shapes (block, axis) of the measured blocks."""
+        return np.array(list(map(shape_of, self.chosen)))
 
     @property
     def voxels(self) -> int:
         """Number of generated voxels that are measured."""
-        return sum(prod(len(indices) for indices in block.counted) for block in self.blocks())
+        return sum(prod(map(len, block.counted)) for block in self.blocks())
 
     @property
     def lengths(self) -> dict[str, int]:
         """Number of entries of each orientation in a metric's sums."""
-        sizes = self._offsets[-1].tolist() if self.sampled else list(self.shape)
-        if isinstance(self.grid, ImageStack):
-            return {"xy": sizes[0]}
-        return {name: sizes[axis] for name, axis in PLANES.items()} | {"xyz": len(self.chosen)}
+        return {name: len(entries) for name, entries in self.groups.items()}
 
     @property
     def groups(self) -> dict[str, NDArray[np.int64]]:
@@ -138,13 +124,14 @@ class BlockLayout:
         blocks = np.arange(len(self.chosen))
         # The planes of a sampled block are drawn together; otherwise, those of a gap or of a run are.
         if self.sampled:
-            sizes = np.diff(self._offsets, axis=0)
-            groups = {name: np.repeat(blocks, sizes[:, axis]) for name, axis in PLANES.items()}
+            xy, xz, yz = (blocks.repeat(sizes) for sizes in self._sizes.T)
         else:
-            groups = {"xy": np.array([int(z / self.grid.factor) for z in range(self.shape[0])])}
-            groups |= {name: np.arange(self.shape[axis]) // RUN for name, axis in PLANES.items() if axis}
-        groups["xyz"] = blocks
-        return {name: groups[name] for name in self.lengths}
+            depth, *sides = self.shape
+            xy = np.array([z // self.grid.factor for z in range(depth)])
+            xz, yz = (np.arange(side) // RUN for side in sides)
+        if isinstance(self.grid, ImageStack):
+            return {"xy": xy}
+        return {"xy": xy, "xz": xz, "yz": yz, "xyz": blocks}
 
     @property
     def bootstrap_units(self) -> str:
@@ -172,7 +159,7 @@ class BlockLayout:
             # Each gap takes the next positions of one shuffled order, so that all occur equally often.
             order = np.random.default_rng(SEED).permutation(len(members))
             begin = gap * self.costly_per_gap
-            taken = order[np.arange(begin, begin + self.costly_per_gap) % len(members)]
+            taken = order.take(range(begin, begin + self.costly_per_gap), mode="wrap")
             if z - members.start in taken:
                 rows.append(row)
         return tuple(rows)
@@ -197,52 +184,43 @@ class BlockLayout:
 
     def blocks(self) -> Iterator[EvaluationBlock]:
         """Yield the measured blocks."""
-        for index, position in enumerate(self.chosen):
-            box = []
-            counted = []
-            windows = []
-            core = []
-            entries = []
-            for axis, (begin, end) in enumerate(self._extents(position)):
-                # Add the margin that the windows of SSIM need.
-                length = self.shape[axis]
-                start = max(begin - MARGIN, 0)
-                box.append(slice(start, min(end + MARGIN, length)))
+        whole_windows = tuple(map(inside, self.shape))
+        for index, core in enumerate(self.chosen):
+            # Add the margin that the windows of SSIM need.
+            box = expand(core, MARGIN, self.shape)
+            own = relative_to(core, box)
 
-                # Along z, only generated slices count. Along y and x, a window must lie within the plane.
-                if axis == 0:
-                    indices = window_indices = self._between(begin, end)
-                else:
-                    indices = np.arange(begin, end)
-                    within = inside(length)
-                    window_indices = indices[(indices >= within.start) & (indices < within.stop)]
-                counted.append(indices - start)
-                windows.append(window_indices - start)
-                core.append(slice(begin - start, end - start))
+            # Along z, only generated slices count. Along y and x, a window must lie within the plane.
+            generated = self.generated[box[0]]
+            slices, rows, columns = (np.r_[side] for side in own)
+            slices = slices[generated[slices]]
+            counted = slices, rows, columns
+            _, y, x = relative_to(intersect(core, whole_windows), box)
+            windows = slices, np.r_[y], np.r_[x]
 
-                # The sums of a metric list sampled blocks one after another, and others at their position.
-                shift = int(self._offsets[index, axis]) - begin if self.sampled else 0
-                entries.append(indices + shift)
-            generated = np.isin(
-                np.arange(box[0].start, box[0].stop), self._between(box[0].start, box[0].stop)
-            )
-            yield EvaluationBlock(
-                index,
-                (box[0], box[1], box[2]),
-                tuple(counted),
-                tuple(windows),
-                (core[0], core[1], core[2]),
-                generated,
-                tuple(entries),
-                self._costly(counted[0] + box[0].start),
-            )
-
-    def _between(self, begin: int, end: int) -> NDArray[np.int64]:
-        """Return the generated slices in a range."""
-        low, high = np.searchsorted(self.generated, (begin, end))
-        return self.generated[low:high]
+            # The sums of a metric list sampled blocks one after another, and others at their position.
+            offsets = [side.start for side in box]
+            if self.sampled:
+                offsets = self._sizes[:index].sum(0) - [side.start for side in own]
+            places = tuple(map(np.add, counted, offsets))
+            costly = self._costly(slices + box[0].start)
+            yield EvaluationBlock(index, box, counted, windows, own, generated, places, costly)
 
 
 def inside(length: int) -> slice:
     """Return the pixels along an axis whose SSIM window is within it; all if it is too short."""
     return slice(MARGIN, length - MARGIN) if length > 2 * MARGIN else slice(0, length)
+
+
+def equal_parts(length: int, count: int) -> list[slice]:
+    """Divide an axis into parts whose lengths differ by at most one."""
+    return [slice(length * part // count, length * (part + 1) // count) for part in range(count)]
+
+
+def sample_boxes(parts: Sequence[Sequence[slice]], limit: int) -> list[Box]:
+    """Return the boxes that the parts of each axis form, in order; of more than `limit`, a fixed sample."""
+    counts = list(map(len, parts))
+    total = prod(counts)
+    numbers = np.random.default_rng(SEED).choice(total, min(limit, total), replace=False)
+    positions = (np.unravel_index(number, counts) for number in sorted(numbers))
+    return [tuple(map(getitem, parts, position)) for position in positions]

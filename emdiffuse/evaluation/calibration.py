@@ -15,7 +15,6 @@ Conventions
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Iterator
 from math import ceil, exp, log
 from pathlib import Path
 from typing import Any
@@ -25,6 +24,7 @@ from numpy.typing import NDArray
 
 from emdiffuse.config import Calibration
 from emdiffuse.config.settings import parse_record
+from emdiffuse.evaluation.blocks import equal_parts, sample_boxes
 from emdiffuse.evaluation.comparison import Comparison, compare, read
 from emdiffuse.evaluation.provenance import calibration_link
 from emdiffuse.evaluation.second_scan import gauss_factor, square_errors, upper_limit
@@ -53,10 +53,10 @@ def hoeffding_bentkus(risk: float, alpha: float, units: int) -> float:
     bound, exp(-n h(min(risk, alpha), alpha)) with h the relative entropy of two Bernoulli distributions, and
     Bentkus's, e P(Binomial(n, alpha) <= ceil(n risk)).
     """
-    from scipy.special import bdtr, xlogy
+    from scipy.special import bdtr, rel_entr
 
     low = min(risk, alpha)
-    entropy = float(xlogy(low, low / alpha) + xlogy(1 - low, (1 - low) / (1 - alpha)))
+    entropy = rel_entr(low, alpha) + rel_entr(1 - low, 1 - alpha)
     # subtract 1e-9 so that a sum that is an integer up to rounding is not rounded up
     tail = float(bdtr(ceil(units * risk - 1e-9), units, alpha))
     return min(exp(-units * entropy), exp(1) * tail)
@@ -73,12 +73,11 @@ def scale_of(losses: NDArray[np.float64], alpha: float, delta: float) -> float |
     `losses` (units, len(SCALES)) is the fraction of each unit's voxels outside their interval. The risk
     exceeds `alpha` with probability at most `delta`.
     """
-    risks = losses.mean(axis=0)
-    first = bisect_left(
-        range(len(SCALES)),
-        True,
-        key=lambda i: hoeffding_bentkus(float(risks[i]), alpha, len(losses)) <= delta,
-    )
+
+    def is_controlled(risk: float) -> bool:
+        return hoeffding_bentkus(risk, alpha, len(losses)) <= delta
+
+    first = bisect_left(losses.mean(axis=0), True, key=is_controlled)
     return float(SCALES[first]) if first < len(SCALES) else None
 
 
@@ -98,7 +97,7 @@ def calibrate(
     """
     require_free(out, [restored, dataset, truth], overwrite=None)
     comparison = compare(restored, dataset, truth, move=not second_scan)  # resampling would change its noise
-    if "uncertainty" not in comparison.extras:
+    if comparison.uncertainty is None:
         raise DataError(f"{restored}: no uncertainty to calibrate; restore with `samples` or `uncertainty`")
     facts = comparison.restored.restoration
     if facts.sampler is None or facts.weights is None:
@@ -140,7 +139,8 @@ def _choose_units(restored: Path, comparison: Comparison, settings: Calibration)
     """Return the boxes to calibrate on, and their kind: whole images if there are enough, else blocks."""
     needed = units_needed(settings.alpha, DELTA)
     whole_images = comparison.images and comparison.shape[0] >= needed
-    boxes = list(units_of(comparison, None if whole_images else settings.block, max(needed, MAX_UNITS)))
+    side = max(comparison.shape) if whole_images else settings.block
+    boxes = units_of(comparison, side, max(needed, MAX_UNITS))
     if len(boxes) < needed:
         raise DataError(
             f"{restored}: {len(boxes)} blocks are too few to calibrate on, alpha {settings.alpha:g} and "
@@ -168,26 +168,18 @@ def _by_second_scan(comparison: Comparison, boxes: list[Box], settings: Calibrat
     return {"scale": scale if scale <= SCALES[-1] else None, "levels": tuple(levels), "noise": noise}
 
 
-def units_of(comparison: Comparison, side: int | None, limit: int) -> Iterator[Box]:
-    """Yield the units: images or gaps, divided into blocks of about `side` pixels unless that is None.
+def units_of(comparison: Comparison, side: int, limit: int) -> list[Box]:
+    """Return the units: images or gaps, divided into blocks of about `side` pixels.
 
     Beyond `limit` units, a fixed random sample is taken.
     """
-    cuts = []
-    for length in comparison.shape[1:]:
-        parts = max(round(length / side), 1) if side else 1
-        cuts.append([slice(length * i // parts, length * (i + 1) // parts) for i in range(parts)])
-    gaps = [zs for gap in range(comparison.grid.gaps) if (zs := comparison.grid.generated(gap))]
-    rows, columns = (len(cut) for cut in cuts)
-    numbers = np.arange(len(gaps) * rows * columns)
-    if len(numbers) > limit:
-        numbers = np.sort(np.random.default_rng(0).choice(numbers, limit, replace=False))
-    for number in numbers.tolist():
-        zs = gaps[number // (rows * columns)]
-        yield (slice(zs.start, zs.stop), cuts[0][number // columns % rows], cuts[1][number % columns])
+    grid = comparison.grid
+    gaps = [slice(zs.start, zs.stop) for zs in map(grid.generated, range(grid.gaps)) if zs]
+    rows, columns = (equal_parts(length, max(round(length / side), 1)) for length in comparison.shape[1:])
+    return sample_boxes([gaps, rows, columns], limit)
 
 
 def ratios(comparison: Comparison, box: Box) -> NDArray[np.float32]:
-    """Return the error of every voxel divided by its uncertainty, which is at least the floor."""
+    """Return the error of every voxel divided by its uncertainty."""
     error = read(comparison.restored, box).astype(np.float32) - read(comparison.truth, box)
-    return np.abs(error) / np.maximum(read(comparison.extras["uncertainty"], box), comparison.floor(box))
+    return abs(error) / comparison.floored_uncertainty(box)

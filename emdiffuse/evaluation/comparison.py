@@ -68,14 +68,19 @@ class EvaluationData:
 
 @dataclass(frozen=True)
 class Comparison(EvaluationData):
-    """A restored volume with its input and ground truth; `extras` are its uncertainty and bounds."""
+    """A restored volume with its input and ground truth, and its uncertainty if it has one."""
 
     restored: Volume
-    extras: dict[str, Volume]
+    uncertainty: Volume | None
 
     def floor(self, box: Box) -> NDArray[np.float32]:
         """Return the least uncertainty in each slice of a box, in intensities."""
         return floors(self.restored.intensity.at(range(box[0].start, box[0].stop)))
+
+    def floored_uncertainty(self, box: Box) -> NDArray[np.float32]:
+        """Return the uncertainty in a box, raised to its `floor`."""
+        assert self.uncertainty
+        return np.maximum(read(self.uncertainty, box), self.floor(box))
 
     def names(self) -> dict[str, str | None]:
         """Return the names of dataset, model and truth."""
@@ -97,16 +102,18 @@ def open_evaluation_data(dataset: Path, truth: Path, task: str, move: bool = Tru
     source = open_volume(dataset)
     target = open_volume(truth)
     grid = grid_of(source, task)
-    scale = max(target.array.shape[2] // source.array.shape[2], 2) if TASKS[task].scale > 1 else 1
-    sides = tuple(n * scale for n in source.array.shape[1:])
-    if target.array.shape[1:] != sides:
+    depth, height, width = target.array.shape
+    _, rows, columns = source.array.shape
+    scale = max(width // columns, 2) if TASKS[task].scale > 1 else 1
+    sides = rows * scale, columns * scale
+    if (height, width) != sides:
         raise DataError(
-            f"{target.path}: its slices have {_dimensions(target.array.shape[1:])} pixels, but those of "
+            f"{target.path}: its slices have {height} x {width} pixels, but those of "
             f"{source.path} have {_dimensions(sides)}; the truth must show the same field"
         )
-    if target.array.shape[0] < grid.length:
+    if depth < grid.length:
         raise DataError(
-            f"{target.path}: it has {target.array.shape[0]} slices, but the restored volume has "
+            f"{target.path}: it has {depth} slices, but the restored volume has "
             f"{grid.length}; the truth must be at least as deep"
         )
     if target.array.dtype != source.array.dtype:
@@ -126,12 +133,16 @@ def compare(restored: Path, dataset: Path, truth: Path, move: bool = True) -> Co
     data = open_evaluation_data(dataset, truth, result.restoration.task or "vemdiffuse-i", move)
     _check(result, data, open_volume(truth).array.shape)
     window = data.alignment.window
-    extras = {
-        name: view_of(open_volume(restored / name), window)
-        for name in ("uncertainty", "lower", "upper")
-        if (restored / name / "zarr.json").exists()
-    }
-    return Comparison(**vars(data), restored=view_of(result, window), extras=extras)
+    uncertainty = open_uncertainty(restored)
+    if uncertainty:
+        uncertainty = view_of(uncertainty, window)
+    return Comparison(**vars(data), restored=view_of(result, window), uncertainty=uncertainty)
+
+
+def open_uncertainty(restored: Path) -> Volume | None:
+    """Open the uncertainty of a restored volume, if it has one."""
+    store = restored / "uncertainty"
+    return open_volume(store) if (store / "zarr.json").exists() else None
 
 
 def read(volume: Volume, box: Box) -> NDArray[Any]:

@@ -38,7 +38,7 @@ from numpy.typing import NDArray
 from emdiffuse.config.migrations import migrate, numbered
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.evaluation.baselines import compute_baseline
-from emdiffuse.evaluation.blocks import BlockLayout, EvaluationBlock
+from emdiffuse.evaluation.blocks import BlockLayout, EvaluationBlock, equal_parts
 from emdiffuse.evaluation.comparison import (
     Comparison,
     EvaluationData,
@@ -51,7 +51,7 @@ from emdiffuse.evaluation.methods import absent_baselines, baselines_of, referen
 from emdiffuse.evaluation.metrics import MEASURES, METRICS, Metric, Piece, Scores, Setting, psnr
 from emdiffuse.evaluation.provenance import baselines_link, evaluation_link, lpips_link
 from emdiffuse.evaluation.smoothing import Smoothing, tune_smoothing
-from emdiffuse.evaluation.tables import as_csv, csv_rows, table
+from emdiffuse.evaluation.tables import as_csv, csv_rows, map_scores, table
 from emdiffuse.evaluation.trust import assess
 from emdiffuse.runtime.errors import DataError, StoreError
 from emdiffuse.runtime.files.atomic import write_atomically
@@ -94,8 +94,14 @@ def measure_baselines(dataset: Path, truth: Path, task: str, out: Path, lpips: P
         _read_baselines(out, link)  # refuses a damaged file
         return
     scores, smoothing = _baselines(data, lpips)
-    content = {**names, "made": link.model_dump(mode="json"), "planes": _converted(scores, scores_to_json)}
-    write_and_keep(out, numbered("evaluation", {**content, "smoothing": asdict(smoothing)}))
+    planes = map_scores(lambda values, _: scores_to_json(values), scores)
+    content = {
+        **names,
+        "made": link.model_dump(mode="json"),
+        "planes": planes,
+        "smoothing": asdict(smoothing),
+    }
+    write_and_keep(out, numbered("evaluation", content))
 
 
 def _read_baselines(path: Path, link: Link) -> Baselines | None:
@@ -103,7 +109,7 @@ def _read_baselines(path: Path, link: Link) -> Baselines | None:
     try:
         content = migrate("evaluation", json.loads(path.read_text(encoding="utf-8")), path)
         made = Link.model_validate(content["made"])
-        scores = _converted(content["planes"], scores_from_json)
+        scores = map_scores(lambda values, _: scores_from_json(values), content["planes"])
         baselines = (scores, Smoothing(**content["smoothing"])) if "smoothing" in content else None
     except StoreError:
         raise
@@ -112,17 +118,6 @@ def _read_baselines(path: Path, link: Link) -> Baselines | None:
     if made.hash != link.hash:
         raise DataError(f"{path}: these baselines were measured on other data; delete it and start again")
     return baselines
-
-
-def _converted(methods: dict[str, Any], convert: Callable[[Any], Any]) -> dict[str, Any]:
-    """Convert the values of each method, orientation and metric."""
-    return {
-        method: {
-            orientation: {name: convert(values) for name, values in measures.items()}
-            for orientation, measures in scores.items()
-        }
-        for method, scores in methods.items()
-    }
 
 
 def evaluate(
@@ -150,26 +145,26 @@ def evaluate(
     provenance = _evaluation_link(comparison, link)
     alignment = comparison.alignment
     shifts = {"truth_shifts": alignment.shifts.tolist()} if alignment.shifts.any() else {}
-    if provenance and (cached := restore_from_copy(out, provenance)):
+    result = restore_from_copy(out, provenance) if provenance else None
+    if result:
         logger.info("%s: already measured on the same data; nothing to do", out)
-        if shifts and "truth_shifts" not in cached:
+        if shifts and "truth_shifts" not in result:
             logger.warning(
                 "%s: an earlier version ignored that the ground truth is displaced; "
                 "delete this file and %s to measure again",
                 out,
                 kept_copy(out).name,
             )
-        write_atomically(out.with_suffix(".csv"), as_csv(HEADINGS[0], csv_rows(cached)))
-        return cached
-    for sentence in filter(None, [alignment.correction if shifts else "", alignment.warning]):
-        logger.warning("%s: %s", truth, sentence)
-    stored = _read_baselines(baselines, link) if baselines else None
-    classical = stored or _baselines(comparison, lpips)
-    origin = {"made": provenance.model_dump(mode="json")} if provenance else {}
-    ground = digest(link.hash, shifts) if shifts else link.hash
-    content = {**origin, **comparison.names(), "ground": ground, **shifts}
-    result = numbered("evaluation", content | _measurements(comparison, classical, lpips))
-    write_and_keep(out, result)
+    else:
+        for sentence in filter(None, [alignment.correction if shifts else "", alignment.warning]):
+            logger.warning("%s: %s", truth, sentence)
+        stored = _read_baselines(baselines, link) if baselines else None
+        classical = stored or _baselines(comparison, lpips)
+        origin = {"made": provenance.model_dump(mode="json")} if provenance else {}
+        ground = digest(link.hash, shifts) if shifts else link.hash
+        content = {**origin, **comparison.names(), "ground": ground, **shifts}
+        result = numbered("evaluation", content | _measurements(comparison, classical, lpips))
+        write_and_keep(out, result)
     write_atomically(out.with_suffix(".csv"), as_csv(HEADINGS[0], csv_rows(result)))
     return result
 
@@ -206,7 +201,7 @@ def _parts(comparison: Comparison, planes: NDArray[np.float64], layout: BlockLay
     if not comparison.images or count >= FEWEST_IMAGES:
         return {"psnr": scores_to_json(planes), "groups": layout.groups["xy"].tolist()}
     rows, columns = _tiles(height), _tiles(width)
-    boxes = list(product([slice(z, z + 1) for z in range(count)], rows, columns))
+    boxes = list(product(equal_parts(count, count), rows, columns))
     restored = comparison.restored
     truth = comparison.truth
     scores = [psnr(read(restored, box), read(truth, box), comparison.data_range) for box in boxes]
@@ -317,10 +312,6 @@ def _score_to_json(value: float) -> float | str | None:
 
 def scores_from_json(values: list[float | str | None]) -> NDArray[np.float64]:
     """Invert `scores_to_json`."""
-    return np.array(list(map(_score_from_json, values)))
-
-
-def _score_from_json(value: float | str | None) -> float:
-    if value is None:
-        return np.nan
-    return np.inf if value == "identical" else float(value)
+    return np.array(
+        [np.inf if value == "identical" else value for value in values], float
+    )  # None becomes NaN

@@ -31,7 +31,7 @@ from emdiffuse.stores.facts import RestoredFacts, VolumeFacts, parse_facts
 from emdiffuse.stores.findings import slices_of
 from emdiffuse.stores.placement import UNKNOWN_PIXEL, known_size
 from emdiffuse.stores.provenance import read_link, read_record
-from emdiffuse.stores.volume import open_volume
+from emdiffuse.stores.volume import Volume, open_volume
 
 CITATION = "an independent implementation of EMDiffuse (Lu et al. 2024, doi 10.1038/s41467-024-49125-z)"
 INSTRUMENTS = {
@@ -156,10 +156,9 @@ class Procedure:
     def _steps(self) -> Iterator[str]:
         if self.source.slices_aligned:
             yield "aligned"
-        if self.facts.real_slices:
-            yield f"denoised ({self.facts.real_slices.model})"
-        if self.facts.denoising:
-            yield f"denoised ({self.facts.denoising.model})"
+        for step in (self.facts.real_slices, self.facts.denoising):
+            if step:
+                yield f"denoised ({step.model})"
         if self._is_unchanged:
             yield "processed without denoising"
         else:
@@ -179,7 +178,7 @@ class Procedure:
         return f"upsampled {float(self.grid.factor):g}-fold along z"
 
     def _means(self) -> str:
-        if self.facts.estimator == CUBIC and not has_wide_gaps(self.grid):
+        if self.is_cubic:
             return "cubic interpolation"
         return "linear interpolation" if self._is_linear else f"a neural network ({self.model.name})"
 
@@ -200,8 +199,8 @@ class Procedure:
         if corrected["repaired"] or corrected["marked"]:
             yield "Damaged regions were filled in from adjacent slices."
         if source.missing:
-            share = f"{len(source.missing)} of {self.grid.slices}"
-            yield f"Missing or unusable slices ({share}) were estimated from the adjacent ones."
+            portion = f"{len(source.missing)} of {self.grid.slices}"
+            yield f"Missing or unusable slices ({portion}) were estimated from the adjacent ones."
         for kind, defect in KEPT_DEFECTS.items():
             if zs := slices_of(each for each in source.findings or () if each.kind == kind and each.is_open):
                 yield f"{defect} was detected in {_slices(len(zs))}, and was not corrected."
@@ -304,8 +303,8 @@ class Procedure:
         if sampler.consistent:
             yield f"{adjusted} equals the measured slice."
         elif self.adjusted:
-            share = f" ({self.adjusted} of {measured} slices)" if self.adjusted < measured else ""
-            yield f"{adjusted} matches the measured slice to within its noise{share}."
+            portion = f" ({self.adjusted} of {measured} slices)" if self.adjusted < measured else ""
+            yield f"{adjusted} matches the measured slice to within its noise{portion}."
         if sampler.even and grid.real(0) is not None:
             yield "For an even texture, each measured slice was interpolated from the new ones beside it."
 
@@ -333,12 +332,16 @@ class Procedure:
     @property
     def _has_network(self) -> bool:
         """Whether the last step ran a network anywhere."""
-        only_cubic = self.facts.estimator == CUBIC and not has_wide_gaps(self.grid)
-        return not (only_cubic or self._is_linear or self._is_unchanged)
+        return not (self.is_cubic or self._is_linear or self._is_unchanged)
 
     def _distance(self, pixels: float) -> str:
         """Return a distance that is given in pixels of the input."""
         return distance(pixels, known_size(self.voxel_size[2] * self._scale))
+
+    @property
+    def is_cubic(self) -> bool:
+        """Whether all gaps were filled by cubic interpolation."""
+        return self.facts.estimator == CUBIC and not has_wide_gaps(self.grid)
 
     @property
     def _is_linear(self) -> bool:
@@ -375,7 +378,7 @@ def methods_paragraph(plan: Plan, instrument: Instrument | None = None) -> str:
 
 def _adjusted(plan: Plan) -> int:
     """Return the number of thick slices towards which a plan corrects its result."""
-    if isinstance(plan.grid.z, ImageStack) or not plan.grid.z.thick:
+    if not plan.grid.z.thick:
         return 0
     return sum(plan.consistency(z) > 0 for z in set(range(plan.slices)) - set(plan.missing))
 
@@ -384,9 +387,7 @@ def procedure_of(store: Path) -> Procedure:
     """Return how a restored store of a project was made; its input may have been deleted."""
     result = open_volume(store)
     plan = read_plan(store.with_name("plan.json"))
-    facts = result.restoration
-    with suppress(EmdiffuseError):  # earlier versions recorded the denoising only in the plan
-        facts = facts.but(denoising=facts.denoising or denoising_of(plan))
+    facts = restoration_facts(result)
     # the result itself tells of the alignment, but not of all corrections
     source: VolumeFacts = facts
     with suppress(EmdiffuseError, ValueError, IndexError):
@@ -395,6 +396,15 @@ def procedure_of(store: Path) -> Procedure:
     return Procedure(
         facts, source, plan.grid.z, result.voxel_size, model, decided_instrument(store), _adjusted(plan)
     )
+
+
+def restoration_facts(result: Volume) -> RestoredFacts:
+    """Return the facts of a result, with the denoising that earlier versions recorded only in its plan."""
+    facts = result.restoration
+    with suppress(EmdiffuseError):
+        step = facts.denoising or denoising_of(read_plan(result.path.with_name("plan.json")))
+        return facts.but(denoising=step)
+    return facts
 
 
 def decided_instrument(store: Path) -> Instrument | None:

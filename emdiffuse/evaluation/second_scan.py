@@ -45,10 +45,9 @@ def gauss_factor(alpha: float) -> float:
 
 def upper_limit(values: NDArray[np.float64], delta: float) -> float:
     """Return the upper limit that the population mean exceeds with probability `delta` (Student)."""
-    from scipy.stats import t
+    from scipy.stats import sem, t
 
-    error = float(values.std(ddof=1)) / np.sqrt(len(values))
-    return float(values.mean() + t.ppf(1 - delta, len(values) - 1) * error)
+    return float(values.mean() + t.isf(delta, len(values) - 1) * sem(values))
 
 
 def square_errors(comparison: Comparison, boxes: Sequence[Box]) -> tuple[NDArray[np.float64], float]:
@@ -61,7 +60,7 @@ def square_errors(comparison: Comparison, boxes: Sequence[Box]) -> tuple[NDArray
     errors = []
     for box in boxes:
         first, second, restored, level = _read_scans(comparison, box)
-        uncertainty = np.maximum(read(comparison.extras["uncertainty"], box), comparison.floor(box))
+        uncertainty = comparison.floored_uncertainty(box)
         expected = variances[level]
         noise_scale = float((0.5 * (first - second) ** 2).mean() / max(expected.mean(), 1e-12))
         errors.append(float((((second - restored) ** 2 - noise_scale * expected) / uncertainty**2).mean()))

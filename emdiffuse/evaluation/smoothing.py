@@ -22,6 +22,7 @@ import numpy as np
 from numpy.typing import NDArray
 from scipy.ndimage import gaussian_filter
 
+from emdiffuse.core.boxes import expand_axes, relative_to, with_bounds
 from emdiffuse.evaluation.baselines import compute_baseline
 from emdiffuse.evaluation.blocks import BlockLayout, Grid
 from emdiffuse.evaluation.comparison import EvaluationData, read
@@ -49,19 +50,23 @@ class Smoothing:
         smoothed = LazyVoxels(source.shape, np.dtype(np.float32), partial(self._filtered, source))
         return cast_to(compute_baseline(self.interpolation, smoothed, grid, box, scale), source.dtype)
 
+    @property
+    def sigmas(self) -> tuple[float, float, float]:
+        """Standard deviations (z, y, x) of the filter."""
+        return self.sigma_z, self.sigma_xy, self.sigma_xy
+
+    def support(self, box: Box, shape: Sequence[int]) -> Box:
+        """Return the voxels of an input of some shape that the filter reads for a box."""
+        return expand_axes(box, [ceil(TRUNCATE * sigma) for sigma in self.sigmas], shape)
+
     def _filtered(self, source: Voxels, box: Box) -> NDArray[Any]:
         """Return a box of the filtered input, which equals the same box of the whole filtered volume."""
-        sigmas = (self.sigma_z, self.sigma_xy, self.sigma_xy)
-        outer = []
-        inner = []
-        for part, length, sigma in zip(box, source.shape, sigmas, strict=True):
-            start, stop, _ = part.indices(length)
-            radius = ceil(TRUNCATE * sigma)
-            first = max(start - radius, 0)
-            outer.append(slice(first, min(stop + radius, length)))
-            inner.append(slice(start - first, stop - first))
-        values = source[tuple(outer)].astype(np.float32)
-        return np.asarray(gaussian_filter(values, sigmas, truncate=TRUNCATE)[tuple(inner)])
+        box = with_bounds(box, source.shape)
+        outer = self.support(box, source.shape)
+        values: NDArray[Any] = gaussian_filter(
+            source[outer].astype(np.float32), self.sigmas, truncate=TRUNCATE
+        )
+        return values[relative_to(box, outer)]
 
     @property
     def sentence(self) -> str:

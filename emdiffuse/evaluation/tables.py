@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import csv
 import io
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import lru_cache
 from math import inf
 from typing import Any
@@ -28,14 +28,17 @@ def _draws(groups: int) -> NDArray[np.float64]:
     return np.random.default_rng(0).multinomial(groups, uniform, RESAMPLES).astype(np.float64)
 
 
-def mean_interval(sums: NDArray[Any], counts: NDArray[Any]) -> tuple[float, float]:
-    """Return the 95 % bootstrap interval of a mean, from the sum and count of each group's values.
+def mean_interval(values: NDArray[Any], groups: NDArray[np.int64]) -> tuple[float, float]:
+    """Return the 95 % bootstrap interval of the mean of some values, given the group of each.
 
     Groups are resampled whole, since values within one (neighbouring planes, a block's voxels) are
     correlated.
     """
-    draws = _draws(len(counts))
-    low, high = np.percentile(draws @ sums / (draws @ counts), (2.5, 97.5))
+    counts = np.bincount(groups)
+    sums = np.bincount(groups, values)
+    (present,) = counts.nonzero()
+    draws = _draws(len(present))
+    low, high = np.percentile(draws @ sums[present] / (draws @ counts[present]), (2.5, 97.5))
     return float(low), float(high)
 
 
@@ -46,17 +49,26 @@ def summary(values: Vector, groups: NDArray[np.int64]) -> Summary:
     resampled together; with fewer than two groups the interval is None.
     """
     finite = np.isfinite(values)
-    result: Summary = {"mean": None, "low": None, "high": None}
+    mean = low = high = None
     if finite.any():
-        result["mean"] = float(values[finite].mean())
-        _, members = np.unique(groups[finite], return_inverse=True)
-        sums = np.bincount(members, values[finite])
-        counts = np.bincount(members)
-        if len(counts) > 1:
-            result["low"], result["high"] = mean_interval(sums, counts)
-    if np.isinf(values).any():
-        result["identical"] = int(np.isinf(values).sum())
+        mean = float(values[finite].mean())
+    if len(set(groups[finite])) > 1:
+        low, high = mean_interval(values[finite], groups[finite])
+    result: Summary = {"mean": mean, "low": low, "high": high}
+    if identical := int(np.isinf(values).sum()):
+        result["identical"] = identical
     return result
+
+
+def map_scores(convert: Callable[[Any, str], Any], methods: Mapping[str, Any]) -> dict[str, Any]:
+    """Apply ``convert(values, orientation)`` to the values of each method, orientation and metric."""
+    return {
+        method: {
+            orientation: {name: convert(values, orientation) for name, values in measures.items()}
+            for orientation, measures in scores.items()
+        }
+        for method, scores in methods.items()
+    }
 
 
 def table(
@@ -75,13 +87,7 @@ def table(
         input_resolution = scores[baselines[0]]["xy"]["frc_resolution"]
         for entry in scores.values():
             entry["xy"][RELATIVE.name] = entry["xy"]["frc_resolution"] / input_resolution
-    methods = {
-        method: {
-            name: {measure: summary(values, groups[name]) for measure, values in entry.items()}
-            for name, entry in orientations.items()
-        }
-        for method, orientations in scores.items()
-    }
+    methods = map_scores(lambda values, orientation: summary(values, groups[orientation]), scores)
 
     def mean(method: str, measure: str) -> float:
         value = methods[method]["xy"][measure]["mean"]
@@ -102,18 +108,29 @@ def table(
     }
 
 
-def as_csv(heading: str, rows: Iterable[Sequence[object]]) -> str:
-    """Return rows as CSV, below a line of headings."""
+def as_csv(heading: str, rows: Iterable[Mapping[str, object]]) -> str:
+    """Return rows as CSV, with the columns that a line of headings names."""
     text = io.StringIO()
-    csv.writer(text, lineterminator="\n").writerows([heading.split(","), *rows])
-    return text.getvalue()
+    writer = csv.DictWriter(text, heading.split(","), extrasaction="ignore", lineterminator="\n")
+    writer.writerows({name: _escaped(value) for name, value in row.items()} for row in rows)
+    return f"{heading}\n{text.getvalue()}"
 
 
-def csv_rows(result: dict[str, Any]) -> Iterator[list[object]]:
+def _escaped(value: object) -> object:
+    """Escape a CSV cell that a spreadsheet would take for a formula, such as ``-5deg``."""
+    return f"'{value}" if isinstance(value, str) and value.startswith(("=", "+", "-", "@", "\t")) else value
+
+
+def csv_rows(result: dict[str, Any]) -> Iterator[dict[str, object]]:
     """Yield a row for each method, orientation and metric of an evaluation."""
     for method, orientations in result["methods"].items():
         for plane, measures in orientations.items():
             for measure, value in measures.items():
                 unit = result.get("units", {}).get(measure, "")
-                numbers = [value.get(key) for key in ("mean", "low", "high")]
-                yield [plane, measure, unit, method, *numbers, value.get("identical", 0)]
+                yield {
+                    "plane": plane,
+                    "measure": measure,
+                    "unit": unit,
+                    "method": method,
+                    "identical": 0,
+                } | value

@@ -16,7 +16,8 @@ Conventions
 from __future__ import annotations
 
 from dataclasses import dataclass
-from math import ceil
+from itertools import pairwise
+from math import ceil, prod
 from statistics import NormalDist
 from typing import Any
 
@@ -24,12 +25,14 @@ import numpy as np
 from numpy.typing import NDArray
 from scipy.ndimage import gaussian_gradient_magnitude
 
+from emdiffuse.core.boxes import shape_of
 from emdiffuse.evaluation.calibration import LEVELS, units_of
 from emdiffuse.evaluation.comparison import Comparison, read
 from emdiffuse.evaluation.tables import mean_interval
 from emdiffuse.restoration.output.intervals import interval
 from emdiffuse.runtime.progress import progress
 from emdiffuse.stores.facts import CalibrationFacts
+from emdiffuse.stores.volume import Volume
 
 VOXELS, UNITS = 2_000_000, 2048
 """Most voxels and calibration units that are measured; of more, a sample is taken."""
@@ -39,7 +42,7 @@ BLOCK = 64
 """Side of a unit in pixels, if intervals are not calibrated."""
 BINS = 5
 """Number of equally large bins into which voxels are sorted."""
-SHARES = np.linspace(0, 0.95, 20)
+FRACTIONS = np.linspace(0, 0.95, 20)
 """Fractions of voxels removed."""
 EDGE_SIGMA = 1.5
 """Width in pixels of the Gaussian for gradients; the steepest fifth counts as edges."""
@@ -72,11 +75,11 @@ def assess(comparison: Comparison) -> dict[str, Any] | None:
     Returns None without an uncertainty. ``diagram`` is observed against nominal coverage; ``doubtful`` lists
     the groups of voxels with less than the promised ``coverage``.
     """
-    if "uncertainty" not in comparison.extras:
+    if comparison.uncertainty is None:
         return None
     facts = comparison.restored.restoration
     calibration = facts.calibration
-    sample = sample_voxels(comparison)
+    sample = sample_voxels(comparison, comparison.uncertainty)
     result: dict[str, Any] = {
         "voxels": len(sample.truth),
         "reliability": facts.reliability.model_dump(mode="json") if facts.reliability else None,
@@ -93,10 +96,10 @@ def assess(comparison: Comparison) -> dict[str, Any] | None:
     return result
 
 
-def sample_voxels(comparison: Comparison) -> Sample:
+def sample_voxels(comparison: Comparison, uncertainty: Volume) -> Sample:
     """Read voxels, evenly thinned if there are many."""
-    boxes = list(units_of(comparison, BLOCK, UNITS))
-    total = sum(int(np.prod([part.stop - part.start for part in box])) for box in boxes)
+    boxes = units_of(comparison, BLOCK, UNITS)
+    total = sum(prod(shape_of(box)) for box in boxes)
     step = ceil(total / VOXELS)
     boxes_per_group = ceil(len(boxes) / GROUPS)
     parts = []
@@ -105,7 +108,7 @@ def sample_voxels(comparison: Comparison) -> Sample:
         slopes = [gaussian_gradient_magnitude(plane.astype(np.float32), EDGE_SIGMA) for plane in truth]
         fields = (
             read(comparison.restored, box),
-            read(comparison.extras["uncertainty"], box),
+            read(uncertainty, box),
             truth,
             np.broadcast_to(comparison.floor(box), truth.shape),
             np.stack(slopes),
@@ -136,24 +139,21 @@ def coverage(sample: Sample, inside: NDArray[np.bool_]) -> list[dict[str, Any]]:
     groups |= {"at structure edges": steep, "away from edges": ~steep}
     for quantity, values in (("intensity", sample.restored), ("uncertainty", sample.uncertainty)):
         limits = np.unique(np.quantile(values.astype(np.float64), np.linspace(0, 1, BINS + 1)))
-        bins = np.clip(np.searchsorted(limits, values, side="right") - 1, 0, max(len(limits) - 2, 0))
-        for number in range(len(limits) - 1):
+        bins = np.digitize(values, limits[1:-1])
+        for number, (low, high) in enumerate(pairwise(limits)):
             members = bins == number
             if members.any():
-                groups[f"{quantity} {limits[number]:.4g} to {limits[number + 1]:.4g}"] = members
+                groups[f"{quantity} {low:.4g} to {high:.4g}"] = members
     return [
-        {"group": name, "voxels": int(members.sum()), **_share(inside[members], sample.unit[members])}
+        {"group": name, "voxels": int(members.sum()), **_fraction(inside[members], sample.unit[members])}
         for name, members in groups.items()
     ]
 
 
-def _share(inside: NDArray[np.bool_], unit: NDArray[np.int64]) -> dict[str, float]:
+def _fraction(inside: NDArray[np.bool_], unit: NDArray[np.int64]) -> dict[str, float]:
     """Return a fraction, and its 95 % bootstrap interval over units."""
-    counts = np.bincount(unit)
-    hits = np.bincount(unit, inside)[counts > 0]
-    counts = counts[counts > 0]
-    low, high = mean_interval(hits, counts)
-    return {"mean": float(hits.sum() / counts.sum()), "low": low, "high": high}
+    low, high = mean_interval(inside, unit)
+    return {"mean": float(inside.mean()), "low": low, "high": high}
 
 
 def sparsification(error: NDArray[Any], uncertainty: NDArray[Any]) -> dict[str, Any]:
@@ -163,14 +163,14 @@ def sparsification(error: NDArray[Any], uncertainty: NDArray[Any]) -> dict[str, 
     """
     squares = error.astype(np.float64) ** 2
     total = np.sqrt(squares.mean())
-    kept = np.maximum(np.rint(len(squares) * (1 - SHARES)).astype(int), 1)
+    kept = np.maximum(np.rint(len(squares) * (1 - FRACTIONS)).astype(int), 1)
     curve, oracle = (
         np.sqrt(np.cumsum(squares[order])[kept - 1] / kept) / (total or 1)
         for order in (np.argsort(uncertainty, kind="stable"), np.argsort(error))
     )
     rows = [
-        {"share": float(share), "uncertainty": float(remaining), "oracle": float(best)}
-        for share, remaining, best in zip(SHARES, curve, oracle, strict=True)
+        {"share": float(fraction), "uncertainty": float(remaining), "oracle": float(best)}
+        for fraction, remaining, best in zip(FRACTIONS, curve, oracle, strict=True)
     ]
-    area, random = (float(np.trapezoid(remaining - oracle, SHARES)) for remaining in (curve, 1.0))
+    area, random = (float(np.trapezoid(remaining - oracle, FRACTIONS)) for remaining in (curve, 1.0))
     return {"sparsification": rows, "ause": area, "ause_random": random}

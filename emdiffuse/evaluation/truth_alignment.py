@@ -67,16 +67,17 @@ class TruthAlignment:
 
 def _read_window(array: Array, window: Window, shifts: NDArray[np.float64] | None, box: Box) -> NDArray[Any]:
     """Read a box of a window (y, x) of an array, whose slices may be shifted first."""
-    depth = range(array.shape[0])[box[0]]
-    spans = (range(side.start, side.stop)[part] for side, part in zip(window, box[1:], strict=True))
+    slices, *parts = box
+    spans = (range(side.start, side.stop)[part] for side, part in zip(window, parts, strict=True))
     region = tuple(slice(span.start, span.stop) for span in spans)
     if shifts is None:
-        return array[(box[0], *region)]
-    outer = expand(region, ceil(np.abs(shifts[box[0]]).max()) + KERNEL_RADIUS, array.shape[1:])
-    corner = np.array([side.start for side in relative_to(region, outer)])
+        return array[slices, *region]
+    shifts = shifts[slices]
+    outer = expand(region, ceil(abs(shifts).max()) + KERNEL_RADIUS, array.shape[1:])
+    corner = [side.start for side in relative_to(region, outer)]
     positions = identity(shape_of(region))
-    planes = zip(depth, array[(box[0], *outer)], strict=True)
-    moved = [resample(plane, _moved(positions, corner + shifts[z])) for z, plane in planes]
+    planes = zip(array[slices, *outer], shifts, strict=True)
+    moved = [resample(plane, _moved(positions, shift + corner)) for plane, shift in planes]
     return cast_to(np.stack(moved), array.dtype)
 
 
@@ -110,10 +111,11 @@ def align_truth(source: Volume, truth: Volume, grid: Grid, scale: int, move: boo
     slices = list(range(grid.length) if isinstance(grid, ImageStack) else grid.good)
     sample = slices[:: ceil(len(slices) / SAMPLES)]
     separate = source.facts.kind == "images" and source.facts.derived_from is None
+    measured = np.array([_shift(images.input(z), images.truth(z)) for z in (slices if separate else sample)])
     if separate:
-        shifts[: len(slices)] = [scale * _shift(images.input(z), images.truth(z)) for z in slices]
+        shifts[: len(slices)] = scale * measured
     else:
-        shifts[:] = scale * np.median([_shift(images.input(z), images.truth(z)) for z in sample], axis=0)
+        shifts[:] = scale * np.median(measured, axis=0)
     window = _overlap(truth, shifts, scale)
     moved = _Images(input_window(source, window, scale), view_of(truth, window, shifts), grid, scale)
     if separate:
@@ -213,7 +215,7 @@ def _overlap(truth: Volume, shifts: NDArray[np.float64], scale: int) -> Window:
 def _correction(shifts: NDArray[np.float64], window: Window) -> str:
     if not shifts.any():
         return ""
-    height, width = (side.stop - side.start for side in window)
+    height, width = shape_of(window)
     return (
         f"The ground truth is displaced by up to {np.hypot(*shifts.T).max():.1f} pixels against the input. "
         f"It was moved onto the input, and only the {height} x {width} pixels that both cover are scored."

@@ -19,6 +19,7 @@ FORMATS = {"PSNR": (2, " dB"), "SSIM": (3, "")}
 POINTS = (1, " points")
 """Decimals and unit of a gain; all other measures are percentages."""
 RELATIONS = {"better": "better than", "worse": "worse than", "same": "not clearly different from"}
+IN_SHORT = {"equal": "perfect", "better": "better", "worse": "worse", "same": "no clear difference"}
 SHIPPED_MODEL = "the shipped model"
 
 
@@ -39,14 +40,14 @@ class Gain:
     @classmethod
     def of_regions(cls, measure: str, baseline: str, gains: ArrayLike) -> Gain:
         """Return the mean of the gains in independent regions, with its 95 % interval (Student)."""
-        from scipy.stats import t
+        from scipy.stats import sem, t
 
         values = np.asarray(gains, float)
         mean = float(values.mean())
         count = len(values)
         if count < 2:
             return cls(measure, baseline, mean)
-        reach = float(t.ppf(0.975, count - 1) * values.std(ddof=1) / np.sqrt(count))
+        reach = float(t.ppf(0.975, count - 1) * sem(values))
         return cls(measure, baseline, mean, mean - reach, mean + reach)
 
     @property
@@ -104,7 +105,7 @@ def conclusion(subject: str, baseline: str, gains: Sequence[Gain]) -> str:
         if outcome in RELATIONS:
             parts.append(f"{RELATIONS[outcome]} {baseline} in {measures}")
             baseline = "it"
-        elif outcome == "equal":
+        else:
             parts.append(f"equal to the ground truth in {measures}")
     link = ", but " if overall(gains) == "mixed" else ", and "
     return f"{subject} is {link.join(parts)}."
@@ -112,13 +113,15 @@ def conclusion(subject: str, baseline: str, gains: Sequence[Gain]) -> str:
 
 def short_verdict(gains: Sequence[Gain]) -> str:
     """Return the verdict in a few words."""
-    words = {"better": "better", "worse": "worse", "same": "no clear difference", "equal": "perfect"}
-    groups = {outcome: measures for outcome, measures in _by_outcome(gains).items() if outcome in words}
-    if overall(gains) in ("unknown", "equal"):
-        return "Too little data to tell" if overall(gains) == "unknown" else "Equals the ground truth"
-    if len({gain.outcome for gain in gains}) == 1:
-        return capitalized(words[gains[0].outcome])
-    return capitalized(", ".join(f"{words[outcome]} in {measures}" for outcome, measures in groups.items()))
+    outcome = overall(gains)
+    if outcome == "unknown":
+        return "Too little data to tell"
+    if outcome == "equal":
+        return "Equals the ground truth"
+    if all(gain.outcome == outcome for gain in gains):
+        return capitalized(IN_SHORT[outcome])
+    parts = [f"{IN_SHORT[outcome]} in {measures}" for outcome, measures in _by_outcome(gains).items()]
+    return capitalized(", ".join(parts))
 
 
 def against_shipped(gain: Gain) -> str:
@@ -148,6 +151,5 @@ def capitalized(text: str) -> str:
 
 def _by_outcome(gains: Sequence[Gain]) -> dict[str, str]:
     """Return the names of the measures with each outcome, the clear differences first."""
-    order = ("equal", "better", "worse", "same")
-    names = {outcome: [gain.measure for gain in gains if gain.outcome == outcome] for outcome in order}
+    names = {outcome: [gain.measure for gain in gains if gain.outcome == outcome] for outcome in IN_SHORT}
     return {outcome: " and ".join(measures) for outcome, measures in names.items() if measures}

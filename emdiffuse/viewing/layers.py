@@ -16,6 +16,7 @@ from numpy.typing import NDArray
 
 from emdiffuse.config.reading import Reading
 from emdiffuse.config.sources import parse_source
+from emdiffuse.core.boxes import with_bounds
 from emdiffuse.enhance.arrays import portions
 from emdiffuse.enhance.lazy import Scan
 from emdiffuse.enhance.results import is_result
@@ -48,9 +49,8 @@ class StoredLevel:
         self.chunks = portions(self.shape, self._array.block, self.dtype.itemsize)
 
     def __getitem__(self, key: tuple[slice, ...]) -> NDArray[Any]:
-        sides = [slice(*side.indices(length)) for side, length in zip(key, self.shape, strict=True)]
         with read_errors(self.path, "Zarr array"):
-            return np.asarray(self._array[tuple(sides)])
+            return np.asarray(self._array[with_bounds(key, self.shape)])
 
     @property
     def dask(self) -> Any:

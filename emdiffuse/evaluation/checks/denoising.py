@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
-from functools import cached_property
+from functools import cached_property, partial
+from itertools import combinations
 from pathlib import Path
 from typing import Any
 
@@ -13,10 +14,10 @@ import numpy as np
 from emdiffuse.evaluation.checks.answer import RESTORE_AS_CHECKED, Answer
 from emdiffuse.evaluation.checks.dense_texture import LostTexture
 from emdiffuse.evaluation.checks.drawing import Panel, draw
-from emdiffuse.evaluation.checks.pictures import denoised_row, marked, position
+from emdiffuse.evaluation.checks.pictures import denoised_row, marked
 from emdiffuse.evaluation.checks.removed import SIGMAS, Removal, Response
 from emdiffuse.evaluation.checks.second_scan import SecondScan, resolutions, weakening
-from emdiffuse.evaluation.checks.spectra import Lattice
+from emdiffuse.evaluation.checks.spectra import Invention, Lattice
 from emdiffuse.evaluation.verdict import Gain, conclusion, overall, percent
 from emdiffuse.imaging.noise import excess_over_white
 from emdiffuse.runtime.wording import plural, significant
@@ -118,7 +119,7 @@ class NoiseCheck(Answer):
         (low, high) = sorted(_weakening_ends(self.removals))
         count = len(self.removals)
         if count > 1:
-            subsets = ([*self.removals[:i], *self.removals[i + 1 :]] for i in range(count))
+            subsets = combinations(self.removals, count - 1)
             errors = np.std([sorted(_weakening_ends(s)) for s in subsets], axis=0) * np.sqrt(count - 1)
             low, high = low - errors[0], high + errors[1]  # jackknife
         return float(np.clip(low, 0, 1)), float(np.clip(high, 0, 1))
@@ -131,7 +132,7 @@ class NoiseCheck(Answer):
     @property
     def lost_texture(self) -> LostTexture | None:
         """The dense texture that loses the most contrast, if it loses much."""
-        if self.texture is None or self.texture.share < NOTED_TEXTURE_LOSS:
+        if self.texture is None or self.texture.fraction < NOTED_TEXTURE_LOSS:
             return None
         return self.texture
 
@@ -153,8 +154,12 @@ class NoiseCheck(Answer):
     @property
     def invented(self) -> float | None:
         """The most fine detail drawn into structureless noise, as a fraction of its contrast."""
-        fractions = [removal.invention.fraction for removal in self.removals if removal.invention]
-        return max(fractions, default=None)
+        return self._invention.fraction if self._invention else None
+
+    @property
+    def _invention(self) -> Invention | None:
+        inventions = [removal.invention for removal in self.removals if removal.invention]
+        return max(inventions, key=lambda invention: invention.fraction, default=None)
 
     @property
     def lattice(self) -> Lattice | None:
@@ -204,9 +209,7 @@ class NoiseCheck(Answer):
     def _in_error(self) -> Gain:
         gain = self.error_reduction() - self.error_reduction(self.best_gaussian)
         baseline = f"the best Gaussian (sigma = {self.best_gaussian:g})"
-        return Gain(
-            "error reduction", baseline, gain, gain - ACCURACY - OPTIMISM - 100 * self.doubt, gain + ACCURACY
-        )
+        return _estimate("error reduction", baseline, gain, doubt=OPTIMISM + 100 * self.doubt)
 
     @property
     def _gaussian(self) -> str:
@@ -246,7 +249,7 @@ class NoiseCheck(Answer):
         """The most serious of the `FAULTS`, or else the outcome of the `comparisons` together."""
         faults = {
             "erases": self.lattice,
-            "smooths": self.texture is not None and self.texture.share > MAX_TEXTURE_LOSS,
+            "smooths": self.texture is not None and self.texture.fraction > MAX_TEXTURE_LOSS,
             "invents": round(self.invented or 0, 3) > MAX_INVENTED,
             "ineffective": self.noise_removed < MIN_REMOVED,
             "unclear": not self.comparisons,
@@ -325,8 +328,8 @@ class NoiseCheck(Answer):
             ]
         if self.lost_texture is not None:
             remarks.append(
-                f"Dense texture loses at least {percent(self.lost_texture.share)} of its contrast in the "
-                f"region that loses most ({self._texture_place(self.lost_texture)}), which the picture marks."
+                f"Dense texture loses at least {percent(self.lost_texture.fraction)} of its contrast in the "
+                f"region that loses most ({self._place(self.lost_texture)}), which the picture marks."
             )
         elif self.measurable and len(self.removals) > 1:
             remarks[0] += f" Look at the region that loses most ({self._place(self.worst)})."
@@ -358,37 +361,38 @@ class NoiseCheck(Answer):
 
     def save(self, path: str | Path) -> None:
         """Write a PNG of the region that lost most and of the test for invented detail, beside a Gaussian."""
-        shown = self.worst
-        if self.lattice is not None:
-            shown = next(removal for removal in self.removals if removal.lattice == self.lattice)
-        sigma = self.better_gaussian or self.gaussian_sigma
-        rows = [denoised_row(f"Scan ({self._place(shown)})", shown.scan, shown.restored, sigma, self.model)]
-        if self.lost_texture is not None:
-            of_lattice = [] if self.lattice is None else rows
-            rows = [self._texture_row(self.lost_texture, sigma), *of_lattice]
-        if inventions := [removal.invention for removal in self.removals if removal.invention]:
-            worst = max(inventions, key=lambda invention: invention.fraction)
-            title = "Pure noise: shapes in its result are invented"
-            rows.append(denoised_row(title, worst.field, worst.restored, sigma, self.model))
+        row = partial(denoised_row, sigma=self.better_gaussian or self.gaussian_sigma, model=self.model)
+
+        def row_of(region: Removal | LostTexture) -> list[Panel]:
+            return row(f"Scan ({self._place(region)})", region.scan, region.restored)
+
+        rows = []
+        if lost := self.lost_texture:
+            rows.append(marked(row_of(lost), lost.centre))
+        if self.lattice:
+            rows.append(row_of(next(each for each in self.removals if each.lattice == self.lattice)))
+        if not rows:
+            rows.append(row_of(self.worst))
+        if invention := self._invention:
+            rows.append(
+                row("Pure noise: shapes in its result are invented", invention.field, invention.restored)
+            )
         draw(path, self.conclusion, rows, self.pixel_size)
 
-    def _texture_row(self, lost: LostTexture, sigma: float) -> list[Panel]:
-        title = f"Scan ({self._texture_place(lost)})"
-        return marked(denoised_row(title, lost.scan, lost.restored, sigma, self.model), lost.centre)
-
-    def _texture_place(self, lost: LostTexture) -> str:
-        row, column = lost.place
-        place = f"around row {row}, column {column}"
+    def _place(self, region: Removal | LostTexture) -> str:
+        """Return where a tested region begins, or where the lost texture lies, in words."""
+        z, y, x = region.window
+        place = f"from row {y.start}, column {x.start}"
+        if isinstance(region, LostTexture):
+            row, column = region.centre
+            place = f"around row {y.start + row}, column {x.start + column}"
         in_stack = any(each.window.z for each in self.removals)
-        return f"slice {lost.window.z}, {place}" if in_stack else place
-
-    def _place(self, removal: Removal) -> str:
-        return position(removal.window, in_stack=any(each.window.z for each in self.removals))
+        return f"slice {z}, {place}" if in_stack else place
 
     def as_json(self) -> dict[str, Any]:
         """Return the figures and sentences as JSON data."""
         lost = self.lost_texture
-        worst = self.worst if lost is None else lost
+        worst = lost or self.worst
         return {
             "kind": "removed noise",
             **self._common_json(),
@@ -407,7 +411,7 @@ class NoiseCheck(Answer):
             "resolutions": self.resolutions,
             "places": [removal.window.as_json() for removal in self.removals],
             "worst_place": worst.window.as_json(),
-            "lost_texture": None if lost is None else round(lost.share, 4),
+            "lost_texture": None if lost is None else round(lost.fraction, 4),
         }
 
 

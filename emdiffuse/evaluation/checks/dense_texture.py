@@ -15,6 +15,7 @@ import torch
 import torch.nn.functional as F
 from torch import Tensor
 
+from emdiffuse.core.boxes import slice_around
 from emdiffuse.evaluation.checks.second_scan import Image
 from emdiffuse.restoration.corrections.texture import CELL, CENTRES, band_powers, keep_texture, pooled
 from emdiffuse.restoration.planning.probes import Window
@@ -31,18 +32,13 @@ FINE = slice(1, len(CENTRES))
 
 
 class LostTexture(NamedTuple):
-    """A window before and after denoising, and the `share` of the contrast that is lost around a pixel."""
+    """A window before and after denoising, and the `fraction` of the contrast that is lost around a pixel."""
 
     window: Window
     scan: Image
     restored: Image
     centre: tuple[int, int]
-    share: float
-
-    @property
-    def place(self) -> tuple[int, int]:
-        """Row and column of the centre in the slice."""
-        return self.window.y.start + self.centre[0], self.window.x.start + self.centre[1]
+    fraction: float
 
 
 class TextureTest:
@@ -64,7 +60,7 @@ class TextureTest:
         spread = np.random.default_rng(0).permutation(corners)[:SEARCHED_BLOCKS].tolist()
         places = sorted((self._densest_place(*corner) for corner in spread), reverse=True)
         windows = [
-            Window(z, _around(y, side, rows), _around(x, side, columns))
+            Window(z, slice_around(y, side, rows), slice_around(x, side, columns))
             for density, z, y, x in places
             if density > DISTINCT
             and self.volume.is_tissue((slice(z, z + 1), slice(y, y + 1), slice(x, x + 1)))
@@ -98,7 +94,7 @@ class TextureTest:
     def worst_loss(self, results: Iterable[tuple[Window, Image, Image]]) -> LostTexture | None:
         """Return the largest loss among windows, each with its scan and restoration; None without any."""
         losses = filter(None, (self._loss(*result) for result in results))
-        return max(losses, key=lambda loss: loss.share, default=None)
+        return max(losses, key=lambda loss: loss.fraction, default=None)
 
     def _loss(self, window: Window, scan: Image, restored: Image) -> LostTexture | None:
         bound = self.bounds.around(self.volume, window.z, (window.y, window.x))
@@ -112,12 +108,12 @@ class TextureTest:
         # the covariance of the removed part with the scan, of which the noise explains at most its own power
         lost = ((before - after + removed)[FINE] / 2 - noise).clamp(min=0)
         sizes = torch.tensor(CENTRES[FINE])[:, None, None]  # a ring grows with its radius
-        shares = (sizes * lost).sum(0) / (sizes * texture).sum(0)
+        fractions = (sizes * lost).sum(0) / (sizes * texture).sum(0)
         is_distinct = (before[FINE] / noise).amax(0) > DISTINCT
-        shares = torch.where(is_distinct, shares, 0).nan_to_num(0.0).clamp(max=1)
-        if not shares.any():
+        fractions = torch.where(is_distinct, fractions, 0).nan_to_num(0.0).clamp(max=1)
+        if not fractions.any():
             return None
-        return LostTexture(window, scan, restored, _centre_of_highest(shares), float(shares.max()))
+        return LostTexture(window, scan, restored, _centre_of_highest(fractions), float(fractions.max()))
 
     def _in_units(self, window: Window, image: Image) -> Tensor:
         """Return an image in network units, mirrored so that it consists of whole cells."""
@@ -129,9 +125,3 @@ def _centre_of_highest(cells: Tensor) -> tuple[int, int]:
     """Return the central pixel of the cell with the highest value."""
     row, column = divmod(int(cells.argmax()), cells.shape[1])
     return row * CELL + CELL // 2, column * CELL + CELL // 2
-
-
-def _around(centre: int, side: int, limits: slice) -> slice:
-    """Return a range of at most `side` pixels within some limits, as nearly centred as possible."""
-    start = max(min(centre - side // 2, limits.stop - side), limits.start)
-    return slice(start, min(start + side, limits.stop))

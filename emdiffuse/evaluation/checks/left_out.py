@@ -21,6 +21,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
+from emdiffuse.core.boxes import slice_around
 from emdiffuse.core.slice_grid import SliceGrid
 from emdiffuse.evaluation.baselines import interpolate
 from emdiffuse.evaluation.methods import baselines_of
@@ -72,13 +73,9 @@ class LeftOutSlice:
 
     def parts(self) -> Iterator[tuple[Window, tuple[slice, slice]]]:
         """Yield the quarters of the window, and their blocks; a small window is not divided."""
-        rows, columns = (_halves(count) for count in self.contrast.shape)
-        for blocks in product(rows, columns):
-            y, x = (
-                slice(side.start * BLOCK, length if side.stop == count else side.stop * BLOCK)
-                for side, count, length in zip(blocks, self.contrast.shape, self.measured.shape, strict=True)
-            )
-            yield self.window.part(y, x), blocks
+        along_y, along_x = map(_halves, self.contrast.shape, self.measured.shape)
+        for (rows, y), (columns, x) in product(along_y, along_x):
+            yield self.window.part(y, x), (rows, columns)
 
 
 def compare_with_interpolation(volume: Volume, restore: Restore, window: Window) -> LeftOutSlice:
@@ -124,8 +121,7 @@ def compare_with_interpolation(volume: Volume, restore: Restore, window: Window)
 def side_view(volume: Volume, restore: Restore, place: LeftOutSlice, baseline: str) -> dict[str, Image]:
     """Return the xz plane through a tested place: measured (``input``), by the `baseline`, and restored."""
     z, y, x = place.window
-    top = max((y.start + y.stop - ROWS) // 2, y.start)
-    strip = Window(z, slice(top, min(top + ROWS, y.stop)), x)
+    strip = Window(z, slice_around((y.start + y.stop) // 2, ROWS, y), x)
     slices, grid, _ = slices_around(volume, strip, ceil(DEPTH / 2 / slice_grid(volume).factor))
     zs = range(grid.length)
     (kind, sigma) = place.smoothing if baseline == "smoothed" else (baseline, 0)
@@ -152,11 +148,13 @@ def _smoothed(image: Image, sigma: float) -> Image:
     return smoothed(image, sigma) if sigma else image
 
 
-def _halves(count: int) -> list[slice]:
-    """Return the two halves of a row of blocks, or the whole if it is short."""
-    if count < 2 * FEWEST:
-        return [slice(0, count)]
-    return [slice(0, count // 2), slice(count // 2, count)]
+def _halves(blocks: int, pixels: int) -> list[tuple[slice, slice]]:
+    """Return the blocks and the pixels of each half of a side, or of the whole if it is short."""
+    if blocks < 2 * FEWEST:
+        return [(slice(blocks), slice(0, pixels))]
+    half = blocks // 2
+    middle = half * BLOCK
+    return [(slice(half), slice(0, middle)), (slice(half, blocks), slice(middle, pixels))]
 
 
 def _present(numbers: range, volume: Volume) -> list[int]:

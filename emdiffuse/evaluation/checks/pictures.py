@@ -79,10 +79,10 @@ def marked(row: Sequence[Panel], centre: tuple[int, int]) -> list[Panel]:
     return [panel._replace(marks=[(y, x)]) for panel in row]
 
 
-def position(window: Window, in_stack: bool = True) -> str:
+def position(window: Window) -> str:
     """Return where a window begins, in words."""
     z, y, x = window
-    return f"{f'slice {z}, ' if in_stack else ''}from row {y.start}, column {x.start}"
+    return f"slice {z}, from row {y.start}, column {x.start}"
 
 
 def _baseline_title(baseline: str) -> str:

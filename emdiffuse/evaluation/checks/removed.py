@@ -16,12 +16,14 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
+from itertools import product
 from typing import NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
 from scipy.ndimage import gaussian_filter, laplace, maximum_filter, minimum_filter, uniform_filter
 
+from emdiffuse.core.boxes import slice_around
 from emdiffuse.evaluation.checks.second_scan import Image, SecondScan, fine_structure
 from emdiffuse.evaluation.checks.spectra import Invention, Lattice, find_lost_lattice, without_lattices
 from emdiffuse.restoration.planning.probes import Window
@@ -36,7 +38,7 @@ SIGMAS = (0.3, 0.4, 0.5, 0.6, 0.7, 0.85, 1.0, 1.2, 1.4, 2.0, 2.8, 4.0)
 """Gaussians that the result is compared with, in pixels."""
 LEVELS, MIN_PIXELS = 12, 200
 """Number of brightness levels at which the noise is measured, and the pixels that each needs."""
-QUIET, EDGE = 0.4, 12
+MIN_NOISE, EDGE = 0.4, 12
 """Relative noise below which a region is a hole, and the width of its edge in pixels."""
 Denoiser = Callable[[Image], Image]
 Mask = NDArray[np.bool_]
@@ -106,7 +108,7 @@ def measure_removal(window: Window, scan: Image, denoise: Denoiser, reference: D
     def response(result: Image, passed: Image) -> Response:
         kept = fine_structure(result) * fine_scan, fine_structure(passed) * fine_noise
         products = (*kept, passed**2, (result - scan) ** 2, passed * noise)
-        return Response(*(float(np.mean(product * usable)) for product in products))
+        return Response(*(float(np.mean(each * usable)) for each in products))
 
     restored = denoise(scan)
     return Removal(
@@ -126,7 +128,7 @@ def _usable(roughness: Image) -> Mask:
     """Return the mask of the pixels away from wide regions that have hardly any noise."""
     local = uniform_filter(roughness, 5)
     # The minimum drops quiet specks; the maximum restores the wide regions, and adds their edges.
-    holes = maximum_filter(minimum_filter(local < QUIET * np.quantile(local, 0.6), 7), 11 + 2 * EDGE)
+    holes = maximum_filter(minimum_filter(local < MIN_NOISE * np.quantile(local, 0.6), 7), 11 + 2 * EDGE)
     return np.asarray(~holes if holes.mean() < 0.9 else np.ones_like(holes))
 
 
@@ -148,24 +150,24 @@ def _noise_level(roughness: Image, brightness: Image, usable: Mask) -> Image:
 def _patchwork(removed: Image, slope: Image) -> Image:
     """Return noise like that in the flattest patches of an image, assembled from them at random."""
     # Cover the image with patches; the last ones are moved inwards.
-    rows, columns = (-(-n // PATCH) for n in removed.shape)
-    starts = [
-        np.minimum(np.arange(n) * PATCH, max(side - PATCH, 0))
-        for n, side in zip((rows, columns), removed.shape, strict=True)
-    ]
-    corners = [(y, x) for y in starts[0] for x in starts[1]]
+    rows, columns = (
+        [slice_around(start + PATCH // 2, PATCH, slice(0, length)) for start in range(0, length, PATCH)]
+        for length in removed.shape
+    )
+    boxes = list(product(rows, columns))
 
     # Keep the flattest, which hold the least tissue.
-    slopes = [slope[y : y + PATCH, x : x + PATCH].mean() for y, x in corners]
+    slopes = [slope[box].mean() for box in boxes]
     flattest = np.argsort(slopes)[: max(round(FLAT * np.isfinite(slopes).sum()), 1)]
-    patches = np.stack([removed[y : y + PATCH, x : x + PATCH] for y, x in (corners[i] for i in flattest)])
+    patches = np.stack([removed[boxes[index]] for index in flattest])
     patches = patches - patches.mean()
 
     # Draw one of these for each place, and flip it at random, so that no pattern repeats.
     random = np.random.default_rng(0)
-    chosen = patches[random.integers(len(patches), size=(rows, columns))]
+    counts = len(rows), len(columns)
+    chosen = random.choice(patches, counts)
     for axis in (2, 3):
-        flipped = random.random((rows, columns)) < 0.5
+        flipped = random.random(counts) < 0.5
         chosen[flipped] = np.flip(chosen, axis)[flipped]
-    whole = chosen.transpose(0, 2, 1, 3).reshape(rows * chosen.shape[2], columns * chosen.shape[3])
-    return np.asarray(whole[: removed.shape[0], : removed.shape[1]])
+    height, width = removed.shape
+    return np.vstack([np.hstack(row) for row in chosen])[:height, :width]

@@ -27,16 +27,16 @@ Image = NDArray[np.float64]
 class SecondScan:
     """A window of two scans, and of their restorations.
 
-    * shift: displacement (y, x) of the second scan, in pixels.
+    * displacement: that of the second scan, in pixels.
     * kept, shared: mean products of the second scan's fine structure with that of the restored first scan,
       and of the first scan itself.
     * rings: sums for the Fourier ring correlation of the scans, and of the restored ones.
     """
 
-    shift: tuple[float, float]
+    displacement: float
     kept: float
     shared: float
-    rings: tuple[Image, Image]
+    rings: list[Image]
 
 
 def compare_scans(first: Image, second: Image, restored: tuple[Image, Image]) -> SecondScan:
@@ -47,19 +47,16 @@ def compare_scans(first: Image, second: Image, restored: tuple[Image, Image]) ->
     size = first.shape
     shift, _, _ = phase_cross_correlation(*restored, upsample_factor=10, normalization=None)
     return SecondScan(
-        shift=(float(shift[0]), float(shift[1])),
+        displacement=np.hypot(*shift),
         kept=float(np.mean(fine_structure(restored[0]) * fine)),
         shared=float(np.mean(fine_structure(first) * fine)),
-        rings=(
-            ring_sums(spectrum(first), spectrum(second), size),
-            ring_sums(spectrum(restored[0]), spectrum(restored[1]), size),
-        ),
+        rings=[ring_sums(spectrum(a), spectrum(b), size) for a, b in ((first, second), restored)],
     )
 
 
 def displacement(scans: Sequence[SecondScan]) -> float:
     """Return the distance between two scans in pixels, the median over all windows."""
-    return float(np.median([np.hypot(*scan.shift) for scan in scans]))
+    return float(np.median([scan.displacement for scan in scans]))
 
 
 def weakening(scans: Sequence[SecondScan]) -> float:
@@ -69,7 +66,7 @@ def weakening(scans: Sequence[SecondScan]) -> float:
 
 def resolutions(scans: Sequence[SecondScan]) -> tuple[float, float]:
     """Return the resolution of the scans and of the restored ones, in pixels."""
-    before, after = (sum((scan.rings[i] for scan in scans), start=np.zeros(())) for i in (0, 1))
+    before, after = np.sum([scan.rings for scan in scans], axis=0)
     return correlation_resolution(before), correlation_resolution(after)
 
 

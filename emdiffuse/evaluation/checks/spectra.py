@@ -21,8 +21,8 @@ PEAK = 25.0
 """Height of a Bragg peak above the median power around it; noise reaches 17 in a window of 256 pixels."""
 LONGEST_PERIOD = 20
 """Longest period that is looked for, in pixels."""
-MIN_SHARE = 0.01
-"""Smallest share of a lattice in the variance of the removed part."""
+MIN_FRACTION = 0.01
+"""Smallest fraction of a lattice in the variance of the removed part."""
 
 
 class Invention(NamedTuple):
@@ -72,7 +72,7 @@ def find_lost_lattice(scan: Image, restored: Image) -> Lattice | None:
     """Return the strongest periodic pattern in what was removed from a scan, if there is one."""
     removed = _power(scan - restored)
     peaks = _peaks(removed)
-    if removed[maximum_filter(peaks, 3, mode="wrap")].sum() <= MIN_SHARE * removed.sum():
+    if removed[maximum_filter(peaks, 3, mode="wrap")].sum() <= MIN_FRACTION * removed.sum():
         return None
     strongest = np.unravel_index(np.where(peaks, removed, 0).argmax(), removed.shape)
     lost = np.sqrt(removed[strongest] / _power(scan)[strongest])
@@ -108,4 +108,4 @@ def _peaks(power: Image) -> NDArray[np.bool_]:
 
 def _frequencies(shape: tuple[int, ...]) -> Image:
     """Return the spatial frequency of each element of a spectrum, in cycles per pixel."""
-    return np.asarray(np.hypot(np.fft.fftfreq(shape[0])[:, None], np.fft.fftfreq(shape[1])))
+    return np.hypot.outer(*map(np.fft.fftfreq, shape))

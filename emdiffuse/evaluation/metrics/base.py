@@ -18,7 +18,7 @@ from typing import Any, ClassVar, TypeVar
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.evaluation.blocks import EvaluationBlock
+from emdiffuse.evaluation.blocks import PLANES, EvaluationBlock
 
 Image = NDArray[Any]
 Vector = NDArray[np.float64]
@@ -83,6 +83,11 @@ class Setting:
         return "xz" not in self.lengths
 
     @property
+    def orientations(self) -> dict[str, int]:
+        """The orientations of the measured planes, each with the axis that is perpendicular to them."""
+        return {"xy": 0} if self.images else PLANES
+
+    @property
     def centre(self) -> float:
         """Middle of the intensity range, an integer if intensities are integers."""
         middle = self.low + self.data_range / 2
@@ -127,9 +132,8 @@ class Piece:
 
     def plane(self, row: int) -> NDArray[Any]:
         """Return one counted plane, unchanged."""
-        _, y, x = self.block.counted
-        values: NDArray[Any] = self.values[self.block.counted[0][row], y[0] : y[-1] + 1, x[0] : x[-1] + 1]
-        return values
+        _, y, x = self.block.own
+        return self.values[self.block.counted[0][row], y, x]
 
 
 def _centred(piece: Piece) -> NDArray[np.float32]:

@@ -79,7 +79,7 @@ def phase_congruency(image: Image) -> NDArray[np.float32]:
         amplitudes = [_length(*response) for response in responses]
         for magnitude in amplitudes:
             amplitude += magnitude
-        real, imaginary = (sum(parts[1:], parts[0]) for parts in zip(*responses, strict=True))
+        real, imaginary = np.sum(responses, axis=0)
         length = _length(real, imaginary)
         shrink = np.reciprocal(length + np.float32(_EPSILON))
         real = real * shrink
@@ -170,20 +170,18 @@ class FeatureSimilarity(Metric):
 
     def __init__(self, setting: Setting) -> None:
         super().__init__(setting)
-        self.per_plane("similarity", "weight")
+        self.per_plane("fsim", entries=(2,))
 
     def add(self, ours: Piece, truth: Piece, block: EvaluationBlock) -> None:
         """Add the weighted similarity of features."""
         for row, features, true_features in zip(
             block.costly, _features(ours), truth.once(_features), strict=True
         ):
-            similarity, weight = fsim_pool(features, true_features)
-            self.sums["similarity"][block.places[0][row]] += similarity
-            self.sums["weight"][block.places[0][row]] += weight
+            self.sums["fsim"][block.places[0][row]] += fsim_pool(features, true_features)
 
     def score(self) -> Scores:
         """Return FSIM in xy."""
-        return {"xy": {"fsim": ratio(self.sums["similarity"], self.sums["weight"])}}
+        return {"xy": {"fsim": ratio(*self.sums["fsim"].T)}}
 
 
 def _features(piece: Piece) -> list[Features]:

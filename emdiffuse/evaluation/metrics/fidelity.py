@@ -6,7 +6,7 @@ from math import inf, log10, sqrt
 
 import numpy as np
 
-from emdiffuse.evaluation.blocks import PLANES, EvaluationBlock
+from emdiffuse.evaluation.blocks import EvaluationBlock
 from emdiffuse.evaluation.metrics.base import Image, Measure, Metric, Piece, Scores, Setting, Vector, ratio
 
 
@@ -30,7 +30,7 @@ def psnr(image: Image, truth: Image, data_range: float) -> float:
     float
         In dB; infinite for identical images.
     """
-    return psnr_of(float(np.mean((image.astype(np.float64) - truth) ** 2)), data_range)
+    return psnr_of(_mean_squared_error(image, truth), data_range)
 
 
 def nrmse(image: Image, truth: Image) -> float:
@@ -41,11 +41,15 @@ def nrmse(image: Image, truth: Image) -> float:
     float
         Without unit: 0 for identical images, infinite if only the truth is all zeros.
     """
-    error = float(np.mean((image.astype(np.float64) - truth) ** 2))
-    power = float(np.mean(truth.astype(np.float64) ** 2))
+    error = _mean_squared_error(image, truth)
+    power = _mean_squared_error(truth, 0)
     if power > 0:
         return sqrt(error / power)
     return 0.0 if error == 0 else inf
+
+
+def _mean_squared_error(image: Image, truth: Image | float) -> float:
+    return float(np.mean((image.astype(np.float64) - truth) ** 2))
 
 
 class Fidelity(Metric):
@@ -65,8 +69,7 @@ class Fidelity(Metric):
 
     def __init__(self, setting: Setting) -> None:
         super().__init__(setting)
-        self.orientations = [name for name in PLANES if name in setting.lengths]
-        for name in self.orientations:
+        for name in setting.orientations:
             self.per_plane(f"error {name}", f"voxels {name}", orientation=name)
         self.per_plane("energy")
         if setting.images:
@@ -76,12 +79,10 @@ class Fidelity(Metric):
         """Add squared errors, summed over every plane."""
         squares = np.square(ours.planes - truth.planes)
         over_x = squares.sum(axis=2, dtype=np.float64)
-        sums = {"xy": over_x.sum(axis=1), "xz": over_x.sum(axis=0)}
-        if not self.setting.images:
-            sums["yz"] = squares.sum(axis=(0, 1), dtype=np.float64)
-        for name in self.orientations:
-            index = block.places[PLANES[name]]
-            self.sums[f"error {name}"][index] += sums[name]
+        sums = over_x.sum(axis=1), over_x.sum(axis=0), squares.sum(axis=(0, 1), dtype=np.float64)
+        for name, axis in self.setting.orientations.items():
+            index = block.places[axis]
+            self.sums[f"error {name}"][index] += sums[axis]
             self.sums[f"voxels {name}"][index] += squares.size / len(index)
         self.sums["energy"][block.places[0]] += truth.once(_energy)
         if self.setting.images:
@@ -92,7 +93,7 @@ class Fidelity(Metric):
     def score(self) -> Scores:
         """Return PSNR for all orientations, and the other metrics in xy."""
         scores: Scores = {}
-        for name in self.orientations:
+        for name in self.setting.orientations:
             mean = ratio(self.sums[f"error {name}"], self.sums[f"voxels {name}"])
             scores[name] = {"psnr": self._psnr(mean)}
         with np.errstate(divide="ignore", invalid="ignore"):
@@ -109,11 +110,11 @@ class Fidelity(Metric):
     def _fitted(self) -> Vector:
         """Return the mean squared error of every image after the best linear fit to its truth."""
         moments = ratio(self.sums["moments"].T, self.sums["voxels xy"])
-        mean, true_mean = moments[:2]
-        variance = moments[2] - mean**2
-        true_variance = moments[3] - true_mean**2
-        covariance = moments[4] - mean * true_mean
-        explained = np.divide(covariance**2, variance, out=np.zeros_like(mean), where=variance > 0)
+        mean, true_mean, square, true_square, product = moments
+        variance = square - mean**2
+        true_variance = true_square - true_mean**2
+        covariance = product - mean * true_mean
+        explained = np.nan_to_num(ratio(covariance**2, variance))
         return np.maximum(true_variance - explained, 0)
 
 

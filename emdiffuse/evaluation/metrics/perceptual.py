@@ -50,7 +50,7 @@ class Lpips:
             # weights_only: unpickling, as torchvision does, could run code
             weights = torch.load(backbone, map_location="cpu", weights_only=True)
             with torch.device("meta"):
-                alexnet().load_state_dict(weights)  # checks names and shapes
+                alexnet().load_state_dict(weights, assign=True)  # checks names and shapes
         except Exception:
             raise ConfigError(
                 f"{backbone}: not torchvision's AlexNet weights, or truncated; download {ALEXNET}"
@@ -104,8 +104,7 @@ class Perceptual(Metric):
     def __init__(self, setting: Setting) -> None:
         super().__init__(setting)
         self.network = _lpips(setting.lpips) if setting.lpips else None
-        if setting.lpips:
-            self.per_plane("distance", "voxels")
+        self.per_plane("lpips", entries=(2,))
 
     def add(self, ours: Piece, truth: Piece, block: EvaluationBlock) -> None:
         """Add the distance of every tile, weighted by its size."""
@@ -115,13 +114,11 @@ class Perceptual(Metric):
         for row in block.costly:
             index = block.places[0][row]
             size = ours.planes[row].size
-            self.sums["distance"][index] += (
-                self.network.distance(ours.plane(row), truth.plane(row), *scale) * size
-            )
-            self.sums["voxels"][index] += size
+            distance = self.network.distance(ours.plane(row), truth.plane(row), *scale)
+            self.sums["lpips"][index] += distance * size, size
 
     def score(self) -> Scores:
         """Return LPIPS in xy, if measured."""
         if self.setting.lpips is None:
             return {}
-        return {"xy": {"lpips": ratio(self.sums["distance"], self.sums["voxels"])}}
+        return {"xy": {"lpips": ratio(*self.sums["lpips"].T)}}

@@ -16,8 +16,9 @@ import cv2
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.evaluation.blocks import MARGIN, PLANES, EvaluationBlock, inside
+from emdiffuse.evaluation.blocks import MARGIN, EvaluationBlock, inside
 from emdiffuse.evaluation.metrics.base import Image, Measure, Metric, Piece, Scores, Setting, ratio
+from emdiffuse.imaging.warping import binned
 
 Map = NDArray[np.float32]
 Terms = tuple[Map, Map]
@@ -110,8 +111,13 @@ def ssim(image: Image, truth: Image, data_range: float) -> float:
     float
         Without unit; at most 1, for identical images.
     """
-    rows, columns = (inside(n) for n in truth.shape)
-    return float(ssim_map(image, truth, data_range)[rows, columns].mean(dtype=np.float64))
+    return _inner_mean(ssim_map(image, truth, data_range))
+
+
+def _inner_mean(plane: Map) -> float:
+    """Return the mean of the pixels whose window is within a plane."""
+    rows, columns = map(inside, plane.shape)
+    return float(plane[rows, columns].mean(dtype=np.float64))
 
 
 def ms_ssim(image: Image, truth: Image, data_range: float) -> float:
@@ -146,26 +152,21 @@ def _over_scales(a: Map, b: Map, finest: Terms, centre: float, data_range: float
     window = 2 * MARGIN + 1
     count = max(1, sum(min(a.shape) >> scale >= window for scale in range(len(SCALE_WEIGHTS))))
     factors = []
-    terms = finest
-    for scale in range(count):
-        if scale:
-            a, b = _halved(a), _halved(b)
-            terms = _plane_terms(a, b, centre, data_range)
-        values = terms[0] * terms[1] if scale == count - 1 else terms[1]
-        rows, columns = (inside(n) for n in a.shape)
-        factors.append(max(float(values[rows, columns].mean(dtype=np.float64)), 0.0))
+    luminance, contrast = finest
+    for _ in range(count - 1):
+        factors.append(contrast)
+        a, b = _halved(a), _halved(b)
+        luminance, contrast = _plane_terms(a, b, centre, data_range)
+    factors.append(luminance * contrast)
+    means = [max(_inner_mean(factor), 0.0) for factor in factors]
     total = sum(SCALE_WEIGHTS[:count])
-    return prod(value ** (weight / total) for value, weight in zip(factors, SCALE_WEIGHTS, strict=False))
+    return prod(value ** (weight / total) for value, weight in zip(means, SCALE_WEIGHTS, strict=False))
 
 
 def _halved(plane: Map) -> Map:
     """Bin 2 x 2 pixels; an odd last row or column is dropped."""
     rows, columns = (n // 2 * 2 for n in plane.shape)
-    half = plane[:rows:2, :columns:2] + plane[1:rows:2, :columns:2]
-    half += plane[:rows:2, 1:columns:2]
-    half += plane[1:rows:2, 1:columns:2]
-    half *= np.float32(0.25)
-    return half
+    return binned(plane[:rows, :columns], 2)
 
 
 class Similarity(Metric):
@@ -178,10 +179,9 @@ class Similarity(Metric):
 
     def __init__(self, setting: Setting) -> None:
         super().__init__(setting)
-        self.orientations = [name for name in PLANES if name in setting.lengths]
-        for name in self.orientations:
+        for name in setting.orientations:
             self.per_plane(f"similarity {name}", f"windows {name}", orientation=name)
-        self.per_plane("scales", "voxels")
+        self.per_plane("ms_ssim", entries=(2,))
 
     def add(self, ours: Piece, truth: Piece, block: EvaluationBlock) -> None:
         """Add the similarity at every voxel whose window is within its plane, and MS-SSIM of tiles."""
@@ -189,41 +189,36 @@ class Similarity(Metric):
         true_moments = truth.once(_windowed)
         products = _oriented(ours.centred * truth.centred, ours)
         scale = (self.setting.centre, self.setting.data_range)
-        for name in self.orientations:
-            axis = PLANES[name]
-            windows = prod(len(block.windows[other]) for other in range(3) if other != axis)
-            # along the axes of a plane only voxels with a whole window count, across it all planes
-            kept = [block.windows[other] if other != axis else block.counted[axis] for other in (1, 2)]
-            rows, columns = (slice(k[0], k[-1] + 1) if len(k) else slice(0, 0) for k in kept)
-            totals = np.zeros(len(block.counted[axis]))
-            for row, product in enumerate(products[name]):
-                terms = _terms(moments[name][row], true_moments[name][row], product, *scale)
-                similarity = (terms[0] * terms[1])[rows, columns]
-                if axis == 0:
-                    totals[row] = similarity.sum(dtype=np.float64)
-                    self._add_scales(ours.planes[row], truth.planes[row], terms, block, row)
-                else:
-                    totals += similarity.sum(axis=2 - axis, dtype=np.float64)
-            self.sums[f"similarity {name}"][block.places[axis]] += totals
-            self.sums[f"windows {name}"][block.places[axis]] += windows
-
-    def _add_scales(self, image: Map, truth: Map, terms: Terms, block: EvaluationBlock, row: int) -> None:
-        """Add MS-SSIM of a tile, reusing its SSIM as the finest scale."""
         _, y, x = block.own
-        finest = (terms[0][y, x], terms[1][y, x])
-        index = block.places[0][row]
-        size = image.size
-        value = _over_scales(image, truth, finest, self.setting.centre, self.setting.data_range)
-        self.sums["scales"][index] += value * size
-        self.sums["voxels"][index] += size
+        for name, axis in self.setting.orientations.items():
+            # Along the axes of a plane only voxels with a whole window count, and across it all planes.
+            kept = list(block.windows)
+            kept[axis] = block.counted[axis]
+            rows, columns = (slice(k[0], k[-1] + 1) if len(k) else slice(0, 0) for k in kept[1:])
+            places = block.places[axis]
+            totals = np.zeros(len(places))
+            for row, product in enumerate(products[name]):
+                luminance, contrast = _terms(moments[name][row], true_moments[name][row], product, *scale)
+                similarity = (luminance * contrast)[rows, columns]
+                if name != "xy":
+                    totals += similarity.sum(axis=2 - axis, dtype=np.float64)
+                    continue
+                totals[row] = similarity.sum(dtype=np.float64)
+
+                # The same terms are the finest scale of the tile's MS-SSIM.
+                tile = ours.planes[row]
+                value = _over_scales(tile, truth.planes[row], (luminance[y, x], contrast[y, x]), *scale)
+                self.sums["ms_ssim"][places[row]] += value * tile.size, tile.size
+            self.sums[f"similarity {name}"][places] += totals
+            self.sums[f"windows {name}"][places] += prod(map(len, kept)) / len(places)
 
     def score(self) -> Scores:
         """Return SSIM for all orientations, and MS-SSIM in xy."""
         scores = {
             name: {"ssim": ratio(self.sums[f"similarity {name}"], self.sums[f"windows {name}"])}
-            for name in self.orientations
+            for name in self.setting.orientations
         }
-        scores["xy"]["ms_ssim"] = ratio(self.sums["scales"], self.sums["voxels"])
+        scores["xy"]["ms_ssim"] = ratio(*self.sums["ms_ssim"].T)
         return scores
 
 

@@ -12,7 +12,8 @@ Conventions
 
 from __future__ import annotations
 
-from functools import lru_cache
+from collections.abc import Callable
+from functools import lru_cache, reduce
 from typing import Any
 
 import numpy as np
@@ -40,25 +41,22 @@ _FALL = 1e-3
 @lru_cache(maxsize=16)
 def _window(shape: tuple[int, ...]) -> NDArray[np.float32]:
     """Return the Hann window of a plane or box; axes of one voxel are not windowed."""
-    window = np.ones(shape, np.float32)
-    for axis, n in enumerate(shape):
-        window *= np.hanning(n + 2)[1:-1].reshape([-1 if a == axis else 1 for a in range(len(shape))])
-    return window
+    along_axes = (np.hanning(length + 2)[1:-1] for length in shape)
+    return reduce(np.multiply.outer, along_axes).astype(np.float32)
 
 
 @lru_cache(maxsize=16)
 def _radius(shape: tuple[int, ...]) -> NDArray[np.float32]:
     """Return the frequency of every Fourier coefficient of a real transform."""
     axes = [fft.fftfreq(n) for n in shape[:-1]] + [fft.rfftfreq(shape[-1])]
-    return np.sqrt(sum(f**2 for f in np.meshgrid(*axes, indexing="ij", sparse=True))).astype(np.float32)
+    return np.sqrt(sum(f**2 for f in np.ix_(*axes))).astype(np.float32)
 
 
 def _weight(shape: tuple[int, ...]) -> NDArray[np.float32]:
     """Return how often each coefficient of a flat real transform occurs in the full one: once or twice."""
-    weight = np.full(shape[-1] // 2 + 1, 2, np.float32)
-    weight[0] = 1
-    if shape[-1] % 2 == 0:
-        weight[-1] = 1
+    length = shape[-1]
+    columns = np.arange(length)
+    weight = np.bincount(np.minimum(columns, length - columns)).astype(np.float32)  # mirror images coincide
     return np.broadcast_to(weight, _radius(shape).shape).ravel()
 
 
@@ -87,7 +85,7 @@ def high_frequency_power(transform: Spectrum, shape: tuple[int, ...]) -> float:
     """
     above, weight, normalization = _fine(shape)
     fine = transform.ravel()[above]
-    return float(((fine.real**2 + fine.imag**2) * weight).sum(dtype=np.float64)) / normalization
+    return float((_power(fine) * weight).sum(dtype=np.float64)) / normalization
 
 
 @lru_cache(maxsize=16)
@@ -131,8 +129,17 @@ def ring_sums(transform: Spectrum, truth: Spectrum, shape: tuple[int, ...]) -> M
         the first, and the number of coefficients. The mean, and frequencies that the window mixes with it,
         are excluded.
     """
-    cross, power, amplitude = _image_sums(transform, truth, shape)
-    return np.stack([cross, power, _power_sums(truth, shape), amplitude, _counts(shape)])
+    inside, ring, weight = _rings(shape)
+    image = transform.take(inside)
+    reference = truth.take(inside)
+    cross = image.real * reference.real + image.imag * reference.imag
+    power = _power(image)
+    terms = cross, power, _power(reference), np.sqrt(power), 1
+    return np.array([np.bincount(ring, term * weight, RINGS) for term in terms], float)
+
+
+def _power(coefficients: Spectrum) -> NDArray[Any]:
+    return coefficients.real**2 + coefficients.imag**2
 
 
 @lru_cache(maxsize=16)
@@ -142,32 +149,6 @@ def _rings(shape: tuple[int, ...]) -> tuple[NDArray[np.int64], NDArray[np.int64]
     ring = (radius * (2 * RINGS)).astype(np.int64)
     inside = np.flatnonzero((ring < RINGS) & (radius >= 2 / max(shape)))
     return inside, ring.ravel()[inside], _weight(shape)[inside]
-
-
-def _sum(values: NDArray[np.float32], shape: tuple[int, ...]) -> Map:
-    """Sum values of the coefficients in rings, ring by ring."""
-    _, ring, weight = _rings(shape)
-    return np.asarray(np.bincount(ring, values * weight, RINGS), np.float64)
-
-
-@lru_cache(maxsize=16)
-def _counts(shape: tuple[int, ...]) -> Map:
-    return _sum(np.ones(1, np.float32), shape)
-
-
-def _image_sums(transform: Spectrum, truth: Spectrum, shape: tuple[int, ...]) -> tuple[Map, Map, Map]:
-    """Return the correlation of two transforms, and power and amplitudes of the first, ring by ring."""
-    inside = _rings(shape)[0]
-    image = transform.ravel()[inside]
-    reference = truth.ravel()[inside]
-    cross = image.real * reference.real + image.imag * reference.imag
-    power = image.real**2 + image.imag**2
-    return _sum(cross, shape), _sum(power, shape), _sum(np.sqrt(power), shape)
-
-
-def _power_sums(transform: Spectrum, shape: tuple[int, ...]) -> Map:
-    """Return the power of a transform, ring by ring."""
-    return _sum(np.abs(transform.ravel()[_rings(shape)[0]]) ** 2, shape)
 
 
 def correlation_resolution(sums: Map) -> float:
@@ -196,15 +177,14 @@ def correlation_resolution(sums: Map) -> float:
     product = np.sqrt(power[occupied] * true_power[occupied])
     if not product.any():
         return float("nan")
-    curve = np.divide(cross[occupied], product, out=np.zeros_like(product), where=product > 0)
+    curve = np.nan_to_num(ratio(cross[occupied], product))
     curve = np.concatenate([[1.0], curve])
     frequencies = np.concatenate([[0.0], _CENTRES[occupied]])
     below = np.flatnonzero(curve < THRESHOLD)
     if not len(below):
         return 2.0
-    i = below[0]
-    share = (curve[i - 1] - THRESHOLD) / (curve[i - 1] - curve[i])
-    return float(1 / (frequencies[i - 1] + share * (frequencies[i] - frequencies[i - 1])))
+    crossing = [below[0], below[0] - 1]
+    return float(1 / np.interp(THRESHOLD, curve[crossing], frequencies[crossing]))
 
 
 def decorrelation_resolution(sums: Map) -> float:
@@ -229,38 +209,24 @@ def decorrelation_resolution(sums: Map) -> float:
     ----------
     Descloux, Grussmayer and Radenovic 2019, doi 10.1038/s41592-019-0515-7.
     """
-    return float(_decorrelations(sums[None])[0])
+    _, power, _, amplitude, count = sums
+    # Each row is a Gaussian high-pass filter; the first passes everything.
+    widths = [np.inf, *np.geomspace(32, 0.5, 24)]
+    passed = 1 - np.exp(-2 * (np.pi * np.outer(widths, _CENTRES)) ** 2)
 
-
-def _decorrelations(sums: Map) -> Map:
-    """Return `decorrelation_resolution` for many planes (planes, 5, RINGS)."""
-    power, amplitude, count = (sums[:, None, row] for row in (1, 3, 4))
-    widths = np.array([np.inf, *np.geomspace(32, 0.5, 24)])[:, None]
-    passed = 1 - np.exp(-2 * (np.pi * widths * _CENTRES) ** 2)
-    total = np.sqrt((power * passed**2).sum(axis=2, keepdims=True))
-    within = np.sqrt(np.maximum(np.cumsum(count, axis=2), 1))
-    curves = np.cumsum(amplitude * passed, axis=2)
-    curves = np.divide(curves, total * within, out=np.zeros_like(curves), where=total > 0)
-    peaks = _peaks(curves.reshape(-1, RINGS)).reshape(curves.shape[:2])
-    best = np.where(peaks > 0, _CENTRES[peaks], 0).max(axis=1)
-    return np.divide(1, best, out=np.full(len(best), np.nan), where=best > 0)
+    # Correlate each filtered image with its phases, up to each ring.
+    norms = np.sqrt(np.outer(passed**2 @ power, count.cumsum()))
+    curves = np.nan_to_num(ratio(np.cumsum(amplitude * passed, axis=1), norms))
+    finest = _peaks(curves).max()
+    return float(1 / _CENTRES[finest]) if finest else np.nan
 
 
 def _peaks(curves: Map) -> NDArray[np.int64]:
-    """Return the highest local maximum of each curve, or 0 if there is none."""
-    rows = np.arange(len(curves))
-    indices = np.arange(curves.shape[1])
-    peaks = np.zeros(len(curves), np.int64)
-    end = np.full(len(curves), curves.shape[1])
-    while len(rows):
-        remaining = curves[rows]
-        within = indices < end[rows, None]
-        peak = np.where(within, remaining, -np.inf).argmax(axis=1)
-        lowest = np.where(within & (indices >= peak[:, None]), remaining, np.inf).min(axis=1)
-        falls = remaining[np.arange(len(rows)), peak] - lowest >= _FALL
-        peaks[rows[falls]] = peak[falls]
-        end[rows] = peak
-        rows = rows[~falls & (peak > 1)]
+    """Return the highest maximum of each curve after which it falls by `_FALL`, or 0 if there is none."""
+    highest_so_far = np.maximum.accumulate(curves, axis=1)
+    has_fallen = highest_so_far - curves >= _FALL
+    heights = (highest_so_far * has_fallen).max(axis=1, keepdims=True)
+    peaks: NDArray[np.int64] = (curves >= heights).argmax(axis=1)
     return peaks
 
 
@@ -300,51 +266,46 @@ class Resolution(Metric):
 
     def __init__(self, setting: Setting) -> None:
         super().__init__(setting)
-        self.per_plane("power", "true power")
+        self.per_plane("power", entries=(2,))
         self.per_plane("rings", entries=(5, RINGS))
         if not setting.images:
             self.per_plane("shells", orientation="xyz", entries=(5, RINGS))
 
     def add(self, ours: Piece, truth: Piece, block: EvaluationBlock) -> None:
         """Add the sums of each ring of every tile, and each shell of the block."""
-        planes = zip(block.places[0], ours.planes, truth.once(_reference), strict=True)
-        for index, plane, (spectrum_b, power_b, fine_b) in planes:
-            transform = spectrum(plane)
-            cross, power, amplitude = _image_sums(transform, spectrum_b, plane.shape)
-            self.sums["rings"][index] += (cross, power, power_b, amplitude, _counts(plane.shape))
-            self.sums["power"][index] += high_frequency_power(transform, plane.shape) * plane.size
-            self.sums["true power"][index] += fine_b * plane.size
+        planes = zip(block.places[0], ours.planes, truth.once(_plane_spectra), strict=True)
+        for index, plane, true_spectrum in planes:
+            spectra = spectrum(plane), true_spectrum
+            self.sums["rings"][index] += ring_sums(*spectra, plane.shape)
+            self.sums["power"][index] += [
+                high_frequency_power(each, plane.shape) * plane.size for each in spectra
+            ]
         if not self.setting.images:
             spectra = _block_spectrum(ours), truth.once(_block_spectrum)
             self.sums["shells"][block.index] += ring_sums(*spectra, ours.centred[block.own].shape)
 
     def score(self) -> Scores:
         """Return resolutions and fine detail in xy, and shell correlation of blocks."""
-        voxel = self.setting.voxel
+
+        def in_nanometres(resolution: Callable[[Map], float], sums: Map) -> Vector:
+            return self.setting.voxel * np.array(list(map(resolution, sums)))
+
         rings = self.sums["rings"]
         scores: Scores = {
             "xy": {
-                "frc_resolution": voxel * _resolutions(rings),
-                "decorrelation_resolution": voxel * _decorrelations(rings),
-                "high_frequency_ratio": ratio(self.sums["power"], self.sums["true power"]),
+                "frc_resolution": in_nanometres(correlation_resolution, rings),
+                "decorrelation_resolution": in_nanometres(decorrelation_resolution, rings),
+                "high_frequency_ratio": ratio(*self.sums["power"].T),
             }
         }
         if not self.setting.images:
-            scores["xyz"] = {"fsc_resolution": voxel * _resolutions(self.sums["shells"])}
+            scores["xyz"] = {"fsc_resolution": in_nanometres(correlation_resolution, self.sums["shells"])}
         return scores
 
 
-def _reference(truth: Piece) -> list[tuple[Spectrum, Map, float]]:
-    """Return the spectrum of each plane, its power ring by ring, and its power at high frequencies."""
-    shape = truth.planes.shape[1:]
-    spectra = map(spectrum, truth.planes)
-    return [(one, _power_sums(one, shape), high_frequency_power(one, shape)) for one in spectra]
+def _plane_spectra(piece: Piece) -> list[Spectrum]:
+    return list(map(spectrum, piece.planes))
 
 
 def _block_spectrum(piece: Piece) -> Spectrum:
     return spectrum(piece.centred[piece.block.own])
-
-
-def _resolutions(sums: Vector) -> Vector:
-    """Return the resolution of every plane or block."""
-    return np.array([correlation_resolution(rings) for rings in sums])

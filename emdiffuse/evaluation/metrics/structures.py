@@ -16,6 +16,7 @@ from typing import Any
 import cv2
 import numpy as np
 from numpy.typing import NDArray
+from scipy.ndimage import gaussian_filter
 
 from emdiffuse.evaluation.blocks import EvaluationBlock
 from emdiffuse.evaluation.metrics.base import Measure, Metric, Piece, Scores, Setting, ratio
@@ -57,8 +58,7 @@ def membrane_overlap(plane: NDArray[Any], reference: NDArray[Any]) -> float:
 
 def _ridges(values: NDArray[np.float32], sigma: float) -> NDArray[np.float32]:
     """Return the strength of dark ridges: the larger eigenvalue of the Hessian, where it is positive."""
-    smooth, slope, bend = (_gaussian(sigma, order) for order in (0, 1, 2))
-    yy, yx, xx = (_filtered(values, *pair) for pair in ((smooth, bend), (slope, slope), (bend, smooth)))
+    yy, yx, xx = (gaussian_filter(values, sigma, order) for order in ((2, 0), (1, 1), (0, 2)))
     return np.asarray(np.maximum((yy + xx) / 2 + np.sqrt((yy - xx) ** 2 / 4 + yx**2), 0))
 
 
@@ -75,27 +75,9 @@ def _membranes(values: NDArray[np.float32], voxel: float) -> Mask:
 def _dark(values: NDArray[np.float32], voxel: float) -> Mask:
     """Return dark regions, opened by a disk."""
     radius = REGION / voxel
-    smooth = _gaussian(radius / 3, 0)
-    dark = _above(-_filtered(values, smooth, smooth))
-    if dark.all() or not dark.any():
-        return np.zeros(dark.shape, bool)
+    dark = _above(-gaussian_filter(values, radius / 3))
     core = _distance(dark) > radius
     return _distance(~core) <= radius if core.any() else core
-
-
-def _gaussian(sigma: float, order: int) -> NDArray[np.float32]:
-    """Return a Gaussian, or its first or second derivative, sampled out to four times its width."""
-    reach = int(4 * sigma + 0.5)
-    x = np.arange(-reach, reach + 1)
-    kernel = np.exp(-(x**2) / (2 * sigma**2))
-    kernel /= kernel.sum()
-    factor = (1, x / sigma**2, (x**2 / sigma**2 - 1) / sigma**2)[order]
-    return np.asarray(kernel * factor, np.float32)
-
-
-def _filtered(plane: NDArray[Any], along_x: NDArray[Any], along_y: NDArray[Any]) -> NDArray[np.float32]:
-    filtered = cv2.sepFilter2D(plane, cv2.CV_32F, along_x, along_y, borderType=cv2.BORDER_REFLECT)
-    return np.asarray(filtered, np.float32)
 
 
 def _distance(mask: Mask) -> NDArray[np.float32]:
@@ -106,15 +88,10 @@ def _distance(mask: Mask) -> NDArray[np.float32]:
 
 def _above(values: NDArray[np.float32]) -> Mask:
     """Return the pixels above Otsu's threshold (256 bins); none in a constant image."""
-    low, high = float(values.min()), float(values.max())
-    if low == high:
-        return np.zeros(values.shape, bool)
     from skimage.filters import threshold_otsu
 
-    end = float(np.nextafter(np.float32(high), np.float32(np.inf)))  # include the maximum in the last bin
-    counts = cv2.calcHist([values], [0], None, [256], [low, end]).ravel()
-    edges = np.linspace(low, high, 257)
-    return np.asarray(values > threshold_otsu(hist=(counts, (edges[:-1] + edges[1:]) / 2)), bool)
+    above: Mask = values > threshold_otsu(values.astype(float))  # float32 may lack room for 256 bins
+    return above
 
 
 def overlap(mask: Mask, truth: Mask) -> tuple[int, int]:

@@ -49,7 +49,7 @@ def unversioned(weights: object) -> str:
     return str(weights).partition("@")[0]
 
 
-def nature(config: Config, datasets: Iterable[str], degraded: bool = False) -> str:
+def data_kind(config: Config, datasets: Iterable[str], degraded: bool = False) -> str:
     """Say whether the specimen and the degradation of datasets are real; they may be `degraded` later."""
     parts = [_simulated(config, name) | ({DEGRADATION} if degraded else set()) for name in datasets]
 

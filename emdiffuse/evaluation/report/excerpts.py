@@ -10,10 +10,8 @@ Conventions
 
 from __future__ import annotations
 
-import math
 import shutil
-from dataclasses import replace
-from functools import partial
+from itertools import starmap
 from pathlib import Path
 from typing import Any, cast
 
@@ -22,13 +20,13 @@ from numpy.typing import NDArray
 
 from emdiffuse.config import Config, Restoration, layout
 from emdiffuse.config.settings import Section
+from emdiffuse.core.boxes import Box, coarsened, expand, hull, intersect, relative_to, shape_of, slice_around
 from emdiffuse.core.slice_grid import SliceGrid
 from emdiffuse.evaluation.baselines import MARGIN, REACH
 from emdiffuse.evaluation.comparison import grid_of
 from emdiffuse.evaluation.provenance import excerpt_hash
 from emdiffuse.evaluation.report.pictures import View, open_results, smoothing_of
 from emdiffuse.evaluation.report.viewer import DEPTH
-from emdiffuse.evaluation.smoothing import TRUNCATE, Smoothing
 from emdiffuse.imaging.voxels import LazyVoxels
 from emdiffuse.runtime.errors import OutputError, StoreError
 from emdiffuse.runtime.files.atomic import replaced_file
@@ -60,7 +58,8 @@ class Header(Section):
 
 def keep_excerpt(config: Config, item: Restoration, results: Path, view: View) -> None:
     """Save the voxels of the input and the ground truth that a view can show."""
-    shown = (_shown_slices(view), *view.box[1:])
+    in_viewer = view.slices(DEPTH), *view.box[1:]
+    shown = in_viewer if view.images else hull([in_viewer, view.box])  # which the side views show
     regions = {"input": _input_region(view, shown)}
     if "truth" in view.volumes:
         regions["truth"] = shown
@@ -69,7 +68,7 @@ def keep_excerpt(config: Config, item: Restoration, results: Path, view: View) -
     parts = {}
     for name, region in regions.items():
         volume = view.volumes[name]
-        arrays[name] = volume.array[tuple(slice(side.start, side.stop) for side in region)]
+        arrays[name] = volume.array[region]
         parts[name] = Part(
             shape=volume.array.shape,
             corner=tuple(side.start for side in region),
@@ -93,16 +92,24 @@ def open_excerpt(config: Config, item: Restoration, results: Path, scores: dict[
         header = Header.model_validate_json(file["header"].item())
         volumes = {name: _volume(path, part, file[name]) for name, part in header.parts.items()}
         sample = file.get("sample")
-    view = View(
+
+    # This report may have less room than the one that kept the excerpt.
+    kept = tuple(starmap(slice, header.box))
+    box = tuple(
+        slice_around(middle, side, limits) for middle, limits in zip(header.middle, kept, strict=True)
+    )
+    if sample is not None:
+        _, y, x = relative_to(box, kept)
+        sample = sample[y, x]
+    return View(
         volumes=volumes | open_results(config, item, results),
         grid=grid_of(volumes["input"], config.models[item.model].task),
-        box=tuple(range(*limits) for limits in header.box),
+        box=box,
         middle=header.middle,
         contrast=header.contrast,
         smoothing=smoothing_of(scores),
         sample=sample,
     )
-    return _narrowed(view, side)
 
 
 def keep_metadata(config: Config, results: Path) -> None:
@@ -114,64 +121,28 @@ def keep_metadata(config: Config, results: Path) -> None:
                     shutil.copy2(store / "zarr.json", temporary)
 
 
-def _shown_slices(view: View) -> range:
-    """Return the slices of the result that the viewer or the side views can show."""
-    length = view.grid.length
-    first = max(min(view.middle[0] - DEPTH // 2, length - DEPTH), 0)
-    in_viewer = range(first, min(first + DEPTH, length))
-    if view.images:
-        return in_viewer
-    return range(min(in_viewer.start, view.box[0].start), max(in_viewer.stop, view.box[0].stop))
-
-
-def _input_region(view: View, shown: tuple[range, ...]) -> tuple[range, ...]:
+def _input_region(view: View, shown: Box) -> Box:
     """Return the region of the input from which the baselines compute a region of the result."""
-    smoothing = view.smoothing or Smoothing("input")
-    slices = shown[0]
-    if isinstance(view.grid, SliceGrid):
-        good = view.grid.good
-        first = max(view.grid.gap_of(slices[0]) - REACH, 0)
-        last = min(view.grid.gap_of(slices[-1]) + REACH, len(good) - 1)
-        slices = range(good[first], good[last] + 1)
-    window = [range(side.start // view.scale, math.ceil(side.stop / view.scale)) for side in shown[1:]]
-
-    along_z = math.ceil(TRUNCATE * smoothing.sigma_z)
-    in_plane = MARGIN + math.ceil(TRUNCATE * smoothing.sigma_xy)
-    axes = zip(
-        (slices, *window), (along_z, in_plane, in_plane), view.volumes["input"].array.shape, strict=True
-    )
-    return tuple(
-        range(max(side.start - margin, 0), min(side.stop + margin, length)) for side, margin, length in axes
-    )
+    slices, *window = shown
+    grid = view.grid
+    if isinstance(grid, SliceGrid):
+        first = max(grid.gap_of(slices.start) - REACH, 0)
+        last = min(grid.gap_of(slices.stop - 1) + REACH, grid.gaps)
+        slices = slice(grid.good[first], grid.good[last] + 1)
+    shape = view.input.array.shape
+    region = slices, *expand(coarsened(window, view.scale), MARGIN, shape[1:])
+    return view.smoothing.support(region, shape) if view.smoothing else region
 
 
 def _volume(path: Path, part: Part, values: NDArray[Any]) -> Volume:
     """Return a volume of the original shape, of which only the kept voxels can be read."""
-    kind = RestoredFacts if part.facts.get("stage") == "restored" else VolumeFacts
-    voxels = LazyVoxels(part.shape, values.dtype, partial(_read, path, part, values))
-    return Volume(path, cast(Array, voxels), part.voxel_size, parse_facts(kind, part.facts, path))
+    kept = tuple(map(slice, part.corner, np.add(part.corner, values.shape)))
 
-
-def _read(path: Path, part: Part, values: NDArray[Any], box: tuple[slice, ...]) -> NDArray[Any]:
-    inner = []
-    for side, length, corner, kept in zip(box, part.shape, part.corner, values.shape, strict=True):
-        start, stop, _ = side.indices(length)
-        if start < corner or stop > corner + kept:
+    def read(box: Box) -> NDArray[Any]:
+        if shape_of(intersect(box, kept)) != shape_of(box):
             raise StoreError(f"{path}: it lacks voxels that the report shows; delete it and start again")
-        inner.append(slice(start - corner, stop - corner))
-    return values[tuple(inner)]
+        return values[relative_to(box, kept)]
 
-
-def _narrowed(view: View, side: int) -> View:
-    """Return the part of a view around its middle that has at most `side` voxels a side."""
-    box = []
-    for extent, middle in zip(view.box, view.middle, strict=True):
-        length = min(side, len(extent))
-        start = min(max(middle - length // 2, extent.start), extent.stop - length)
-        box.append(range(start, start + length))
-    sample = view.sample
-    if sample is not None:
-        top = box[1].start - view.box[1].start
-        left = box[2].start - view.box[2].start
-        sample = sample[top : top + len(box[1]), left : left + len(box[2])]
-    return replace(view, box=tuple(box), sample=sample)
+    kind = RestoredFacts if part.facts.get("stage") == "restored" else VolumeFacts
+    voxels = LazyVoxels(part.shape, values.dtype, read)
+    return Volume(path, cast(Array, voxels), part.voxel_size, parse_facts(kind, part.facts, path))

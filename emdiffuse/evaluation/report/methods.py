@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Mapping
 from functools import partial
 from pathlib import Path
@@ -12,6 +13,7 @@ from emdiffuse.config import Config, Model, Restoration, layout
 from emdiffuse.config.instruments import Instrument
 from emdiffuse.evaluation.history import paragraph_of
 from emdiffuse.evaluation.procedure import Procedure, model_of
+from emdiffuse.evaluation.report.overview import Row
 from emdiffuse.evaluation.report.pictures import View
 from emdiffuse.evaluation.report.verdicts import gains_of
 from emdiffuse.evaluation.verdict import Gain
@@ -52,27 +54,28 @@ REFERENCES = {
 """Citations (text, doi, subject) by the metric, method, sampler or key that is based on them."""
 
 
-def methods(config: Config, results: Path, restorations: list[dict[str, Any]]) -> list[dict[str, str]]:
-    """Return the paragraph that each result carries, and its tests; those restored alike share an entry."""
-    groups: dict[str, list[dict[str, Any]]] = {}
-    for item, entry in zip(config.restorations, restorations, strict=True):
-        carried = paragraph_of(layout.restored(results, item.dataset, item.label))
-        groups.setdefault(carried or entry["procedure"].paragraph(), []).append(entry)
+def methods(results: Path, restorations: list[Row]) -> list[tuple[str, str]]:
+    """Return the names of the datasets that were restored alike, with their paragraph and their tests."""
+    groups = defaultdict(list)
+    for row in restorations:
+        carried = paragraph_of(layout.restored(results, row.name, row.item.label))
+        groups[carried or row.procedure.paragraph()].append(row)
     paragraphs = []
-    for paragraph, entries in groups.items():
-        names = list(dict.fromkeys(entry["name"] for entry in entries))
-        tests = [_validation(entry["result"]) for entry in entries] if len(entries) <= NAMED else []
-        paragraphs.append({"names": first_few(names), "text": " ".join(filter(None, [paragraph, *tests]))})
+    for paragraph, rows in groups.items():
+        names = list(dict.fromkeys(row.name for row in rows))
+        tests = [_validation(row.result) for row in rows] if len(rows) <= NAMED else []
+        text = " ".join(filter(None, [paragraph, *tests]))
+        paragraphs.append((first_few(names), text))
     return paragraphs
 
 
 def procedure_shown(config: Config, item: Restoration, view: View) -> Procedure:
     """Return how the result in a view was made."""
-    result = view.volumes["restored"]
+    result = view.restored
     model = model_of(result.path, view.facts)
     named = config.datasets[config.origin(item.dataset)].instrument
     instrument = Instrument(named) if named else None
-    return Procedure(view.facts, view.volumes["input"].facts, view.grid, result.voxel_size, model, instrument)
+    return Procedure(view.facts, view.input.facts, view.grid, result.voxel_size, model, instrument)
 
 
 def origin_of(name: str, model: Model, folder: Path, metrics: Mapping[str, Any]) -> str:
@@ -119,6 +122,7 @@ def references(config: Config, evaluations: list[dict[str, Any]]) -> list[tuple[
         used.update(evaluation, evaluation["methods"])
         for orientations in evaluation["methods"].values():
             used.update(*orientations.values())
-    pairs = any(dataset.pairs for dataset in config.datasets.values())
-    keys = ["emdiffuse", *samplers, *(key for key in REFERENCES if key in used), *["raft"] * pairs]
+    keys = ["emdiffuse", *samplers, *(key for key in REFERENCES if key in used)]
+    if any(dataset.pairs for dataset in config.datasets.values()):
+        keys.append("raft")
     return [REFERENCES[key] for key in dict.fromkeys([*keys, "ome", "zarr", "snakemake"])]

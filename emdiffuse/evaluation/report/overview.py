@@ -3,41 +3,30 @@
 from __future__ import annotations
 
 from collections import Counter
-from typing import Any, NamedTuple
+from collections.abc import Sequence
+from typing import Any
 
-from emdiffuse.config import Config, Restoration
+from emdiffuse.config import Config, Restoration, layout
 from emdiffuse.config.tasks import TASKS
-from emdiffuse.evaluation.report.captions import nature, restoration_name
+from emdiffuse.evaluation.procedure import Procedure
+from emdiffuse.evaluation.report.captions import data_kind, restoration_name
 from emdiffuse.evaluation.report.shipped import shipped_beside
 from emdiffuse.evaluation.report.verdicts import gains_of, verdict_of, warning_of
 from emdiffuse.evaluation.verdict import Gain, overall, percent
 from emdiffuse.runtime.wording import first_few, in_letters
 from emdiffuse.stores.findings import Finding
 
-
-class Predicate(NamedTuple):
-    """The predicate of a sentence on restorations: its verb in the singular and plural, and the rest."""
-
-    singular: str
-    plural: str
-    rest: str
-
-    def of(self, count: int) -> str:
-        """Return the predicate for a number of restorations."""
-        return f"{self.singular if count == 1 else self.plural} {self.rest}"
-
-
+PLURALS = {"is": "are", "has": "have"}
+"""The verbs of the predicates whose plural does not simply lack the final s."""
 AGAINST_TRUTH = {
-    "better": Predicate("is", "are", "better than the best classical method"),
-    "worse": Predicate("is", "are", "worse than the best classical method"),
-    "same": Predicate("is", "are", "not clearly different from the best classical method"),
-    "mixed": Predicate(
-        "is", "are", "better than the best classical method in one measure but worse in another"
-    ),
-    "equal": Predicate("equals", "equal", "the ground truth"),
-    "unknown": Predicate("has", "have", "too little data for a verdict"),
-    "warning": Predicate("erases", "erase", "detail that was measured"),
-    "unmeasured": Predicate("has", "have", "not been compared with a ground truth"),
+    "better": "is better than the best classical method",
+    "worse": "is worse than the best classical method",
+    "same": "is not clearly different from the best classical method",
+    "mixed": "is better than the best classical method in one measure but worse in another",
+    "equal": "equals the ground truth",
+    "unknown": "has too little data for a verdict",
+    "warning": "erases detail that was measured",
+    "unmeasured": "has not been compared with a ground truth",
 }
 ON_LEFT_OUT_SLICES = {
     "better": "better than interpolation",
@@ -46,44 +35,59 @@ ON_LEFT_OUT_SLICES = {
     "mixed": "better than interpolation in one measure but worse in another",
 }
 ON_REMOVED_NOISE = {
-    "better": Predicate("is", "are", "estimated to be better than a Gaussian filter"),
-    "worse": Predicate("is", "are", "estimated to be worse than a Gaussian filter"),
-    "same": Predicate("is", "are", "estimated to be about as good as a Gaussian filter"),
-    "mixed": Predicate("is", "are", "better than a Gaussian filter in one measure but worse in another"),
-    "warning": Predicate("has", "have", "a warning about the denoising"),
-    "unmeasured": Predicate("shows", "show", "no fault in a check of the removed noise"),
+    "better": "is estimated to be better than a Gaussian filter",
+    "worse": "is estimated to be worse than a Gaussian filter",
+    "same": "is estimated to be about as good as a Gaussian filter",
+    "mixed": "is better than a Gaussian filter in one measure but worse in another",
+    "warning": "has a warning about the denoising",
+    "unmeasured": "shows no fault in a check of the removed noise",
 }
 """The predicates by outcome: against a ground truth, and in the two checks without one."""
 
 
-def overview_row(
-    config: Config, item: Restoration, result: dict[str, Any], shipped: Gain | None = None
-) -> dict[str, Any]:
-    """Return a restoration's row. Its `result` is an evaluation, a check, or empty.
+class Row:
+    """A restoration (`item`) in the report. Its `result` is an evaluation, a check, or empty.
 
-    `shipped` is the gain of a trained model over the shipped one.
+    `shipped` is the gain of a trained model over the shipped one. `restorations.gather` adds what comes from
+    the voxels: the `procedure`, and for some rows `thumbnails` or a `section`.
     """
-    gains = gains_of(result)
-    outcome: str = overall(gains) if gains else "unmeasured"
-    if warning_of(result):
-        outcome = "warning"
-    return {
-        "name": item.dataset,
-        "model": restoration_name(config, item),
-        "nature": nature(config, [item.dataset]),
-        "done": _task_summary(config, item),
-        "result": result,
-        "gains": gains,
-        "verdict": verdict_of(result),
-        "outcome": outcome,
-        "shipped": shipped,
-        "repeats": bool(shipped and shipped.identical and shipped_beside(config, item)),
-        "warns": outcome in ("worse", "warning"),
-        "trust": _trust(item, result),
-    }
+
+    procedure: Procedure
+    thumbnails: dict[str, Any]
+
+    def __init__(
+        self,
+        config: Config,
+        item: Restoration,
+        result: dict[str, Any],
+        shipped: Gain | None = None,
+        findings: Sequence[Finding] = (),
+        number: int = 1,
+    ) -> None:
+        self.item = item
+        self.result = result
+        self.shipped = shipped
+        self.findings = list(findings)
+        self.number = number
+        self.section: dict[str, Any] = {}
+
+        self.name = item.dataset
+        self.model = restoration_name(config, item)
+        self.path = layout.restored(layout.RESULTS, item.dataset, item.label).as_posix()
+        self.data_kind = data_kind(config, [item.dataset])
+        self.done = _task_summary(config, item)
+        self.trust = _trust(item, result)
+
+        self.gains = gains = gains_of(result)
+        self.verdict = verdict_of(result)
+        outcome = overall(gains) if gains else "unmeasured"
+        self.outcome = "warning" if warning_of(result) else outcome
+        self.warns = self.outcome in ("worse", "warning")
+        self.is_open = any(finding.is_open for finding in findings)
+        self.repeats = bool(shipped and shipped.identical and shipped_beside(config, item))
 
 
-def summary(rows: list[dict[str, Any]]) -> str:
+def summary(rows: list[Row]) -> str:
     """Return one sentence that compares the restorations with the best classical methods."""
     if not rows:
         return "There are no restorations to report."
@@ -93,10 +97,11 @@ def summary(rows: list[dict[str, Any]]) -> str:
         (predicate,) = counts
         subjects = {1: "The restoration", 2: "Both restorations"}
         subject = subjects.get(len(rows), f"All {total} restorations")
-        sentence = f"{subject} {predicate.of(len(rows))}."
+        sentence = f"{subject} {_conjugated(predicate, len(rows))}."
     else:
         *others, last = [
-            f"{in_letters(count)} {predicate.of(count)}" for predicate, count in counts.most_common()
+            f"{in_letters(count)} {_conjugated(predicate, count)}"
+            for predicate, count in counts.most_common()
         ]
         sentence = f"Of the {total} restorations, {', '.join(others)}, and {last}."
     return " ".join([sentence, *_training_summary(rows)])
@@ -113,22 +118,29 @@ def soundness(findings: dict[str, list[Finding]]) -> str:
     return "No defect was found in the slices."
 
 
-def _predicate(row: dict[str, Any]) -> Predicate:
+def _predicate(row: Row) -> str:
     """Return what is known about a restoration. One that repeats the shipped model's is no new evidence."""
-    if row["repeats"]:
-        return Predicate("is", "are", "identical to that of the shipped model")
-    test = row["result"].get("kind")
-    outcome = row["outcome"]
+    if row.repeats:
+        return "is identical to that of the shipped model"
+    test = row.result.get("kind")
+    outcome = row.outcome
     if test == "left-out slices" and outcome in ON_LEFT_OUT_SLICES:
-        return Predicate("predicts", "predict", f"left-out slices {ON_LEFT_OUT_SLICES[outcome]}")
+        return f"predicts left-out slices {ON_LEFT_OUT_SLICES[outcome]}"
     if test == "removed noise" and outcome in ON_REMOVED_NOISE:
         return ON_REMOVED_NOISE[outcome]
     return AGAINST_TRUTH[outcome]
 
 
-def _training_summary(rows: list[dict[str, Any]]) -> list[str]:
+def _conjugated(predicate: str, count: int) -> str:
+    """Return a predicate for a number of restorations."""
+    verb, _, rest = predicate.partition(" ")
+    plural = PLURALS.get(verb, verb.removesuffix("s"))
+    return predicate if count == 1 else f"{plural} {rest}"
+
+
+def _training_summary(rows: list[Row]) -> list[str]:
     """Return a sentence on how often a trained model is better than the shipped one, if any was trained."""
-    outcomes = [row["shipped"].outcome for row in rows if row["shipped"]]
+    outcomes = [row.shipped.outcome for row in rows if row.shipped]
     compared = [outcome for outcome in outcomes if outcome in ("better", "worse", "same")]
     if not compared:
         return ["Whether training gained anything over the shipped model is unknown."] if outcomes else []
@@ -136,8 +148,8 @@ def _training_summary(rows: list[dict[str, Any]]) -> list[str]:
     count = len(compared)
     if not better:
         return ["Training did not improve on the shipped model."]
-    share = f" in {better} of {count} comparisons" if better < count else ""
-    return [f"Training improved on the shipped model{share}."]
+    portion = f" in {better} of {count} comparisons" if better < count else ""
+    return [f"Training improved on the shipped model{portion}."]
 
 
 def _task_summary(config: Config, item: Restoration) -> str:

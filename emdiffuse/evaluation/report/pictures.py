@@ -16,7 +16,6 @@ import base64
 import math
 from bisect import bisect_left
 from collections.abc import Sequence
-from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import cache
 from pathlib import Path
@@ -27,20 +26,19 @@ import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.config import Config, Restoration, layout
-from emdiffuse.core.boxes import central_slice
+from emdiffuse.core.boxes import Box, central_slice, coarsened, shape_of, slice_around
 from emdiffuse.core.slice_grid import ImageStack, SliceGrid
 from emdiffuse.evaluation.baselines import compute_baseline
-from emdiffuse.evaluation.comparison import grid_of
+from emdiffuse.evaluation.blocks import PLANES
+from emdiffuse.evaluation.comparison import grid_of, open_uncertainty
 from emdiffuse.evaluation.methods import beside
 from emdiffuse.evaluation.metrics.structures import segment
+from emdiffuse.evaluation.procedure import restoration_facts
 from emdiffuse.evaluation.smoothing import Smoothing
 from emdiffuse.evaluation.truth_alignment import view_of
 from emdiffuse.imaging import figures
 from emdiffuse.imaging.sampling import tissue_field
 from emdiffuse.imaging.warping import binned
-from emdiffuse.restoration.planning.plan import read_plan
-from emdiffuse.restoration.planning.planner import denoising_of
-from emdiffuse.runtime.errors import EmdiffuseError
 from emdiffuse.stores.facts import RestoredFacts
 from emdiffuse.stores.placement import known_size
 from emdiffuse.stores.volume import Volume, open_volume
@@ -53,8 +51,6 @@ BYTES_PER_PIXEL = 16
 """Bytes per pixel of the region that all images together may take, with few slices in the viewer."""
 SIDE = 320
 """Largest side of the region that is shown, in pixels."""
-COLUMNS = ("input", "smoothed", "linear", "restored", "truth")
-"""Volumes shown side by side, if they exist."""
 CARD_BYTES = 200_000
 """Budget of the pictures of a restoration on the first screen."""
 
@@ -70,11 +66,21 @@ class View:
 
     volumes: dict[str, Volume]
     grid: SliceGrid | ImageStack
-    box: tuple[range, ...]
+    box: Box
     middle: tuple[int, ...]
     contrast: tuple[float, float]
     smoothing: Smoothing | None = None
     sample: NDArray[np.float32] | None = None
+
+    @property
+    def input(self) -> Volume:
+        """The volume that was restored."""
+        return self.volumes["input"]
+
+    @property
+    def restored(self) -> Volume:
+        """The result."""
+        return self.volumes["restored"]
 
     @property
     def images(self) -> bool:
@@ -84,12 +90,12 @@ class View:
     @property
     def voxel(self) -> float:
         """Side of a restored pixel, in nm."""
-        return self.volumes["restored"].voxel_size[2]
+        return self.restored.voxel_size[2]
 
     @property
     def pixel_size(self) -> float | None:
         """The same, or None if the raw data did not state it."""
-        is_known = known_size(self.volumes["input"].voxel_size[2]) is not None
+        is_known = known_size(self.input.voxel_size[2]) is not None
         return self.voxel if is_known else None
 
     def position(self, axis: int, index: int) -> str:
@@ -98,7 +104,7 @@ class View:
             return f"image {index + 1} of {self.grid.length}"
         if self.pixel_size is None:
             return f"{'zyx'[axis]} = {index}"
-        return f"{'zyx'[axis]} = {index * self.volumes['restored'].voxel_size[axis]:.4g} nm"
+        return f"{'zyx'[axis]} = {index * self.restored.voxel_size[axis]:.4g} nm"
 
     @property
     def baseline(self) -> str:
@@ -112,29 +118,31 @@ class View:
     @property
     def facts(self) -> RestoredFacts:
         """Metadata of the restored volume."""
-        return self.volumes["restored"].restoration
+        return self.restored.restoration
 
     @property
     def scale(self) -> int:
         """Output pixels of one input pixel."""
-        return self.volumes["restored"].array.shape[1] // self.volumes["input"].array.shape[1]
+        return self.restored.array.shape[1] // self.input.array.shape[1]
 
     @property
     def cropped(self) -> bool:
         """Whether the region is only part of the slices."""
-        full_shape = self.volumes["restored"].array.shape[1:]
-        return any(len(side) < n for side, n in zip(self.box[1:], full_shape, strict=True))
+        return shape_of(self.box[1:]) != self.restored.array.shape[1:]
 
-    def read(self, name: str, box: tuple[range, ...]) -> NDArray[np.float32]:
+    def slices(self, count: int) -> slice:
+        """Return up to `count` slices of the result around the middle."""
+        return slice_around(self.middle[0], count, slice(0, self.grid.length))
+
+    def read(self, name: str, box: Box) -> NDArray[np.float32]:
         """Return a box of a volume, or of the interpolated input (nearest for `input`)."""
-        part = tuple(slice(r.start, r.stop) for r in box)
         if name == "smoothed" and self.smoothing:
-            values = self.smoothing.compute(self.volumes["input"].array, self.grid, part, self.scale)
+            values = self.smoothing.compute(self.input.array, self.grid, box, self.scale)
         elif name == "input" or name not in self.volumes:
             with np.errstate(invalid="ignore"):  # without ground truth, NaN voxels were never refused
-                values = compute_baseline(name, self.volumes["input"].array, self.grid, part, self.scale)
+                values = compute_baseline(name, self.input.array, self.grid, box, self.scale)
         else:
-            values = self.volumes[name].array[part]
+            values = self.volumes[name].array[box]
         return np.nan_to_num(values.astype(np.float32))
 
     def plane(self, name: str, axis: int) -> NDArray[np.float32]:
@@ -142,8 +150,9 @@ class View:
         if name == "sample" and self.sample is not None:
             return self.sample
         position = self.middle[axis]
-        box = tuple(range(position, position + 1) if a == axis else r for a, r in enumerate(self.box))
-        return self.read(name, box).squeeze(axis)
+        box = list(self.box)
+        box[axis] = slice(position, position + 1)
+        return self.read(name, tuple(box)).squeeze(axis)
 
 
 def affordable_side(budget: int) -> int:
@@ -168,10 +177,9 @@ def open_view(config: Config, item: Restoration, results: Path, scores: dict[str
     z = _middle_slice(grid)
     slices = central_slice(grid.length, side)
     if not slices.start <= z < slices.stop:  # the only gaps lie near one end
-        first = min(max(z - side // 2, 0), grid.length - side)
-        slices = slice(first, first + side)
+        slices = slice_around(z, side, slice(0, grid.length))
     window = tissue_field(volumes["restored"].array, side)
-    box = tuple(range(part.start, part.stop) for part in (slices, *window))
+    box = slices, *window
     middle = (z, *((part.start + part.stop) // 2 for part in window))
     return View(volumes, grid, box, middle, _contrast(volumes, window), smoothing_of(scores))
 
@@ -179,10 +187,10 @@ def open_view(config: Config, item: Restoration, results: Path, scores: dict[str
 def open_results(config: Config, item: Restoration, results: Path) -> dict[str, Volume]:
     """Open a restored volume, its uncertainty, and the other restorations that are shown beside it."""
     store = layout.restored(results, item.dataset, item.label)
-    restored = _with_denoising(open_volume(store), store.with_name("plan.json"))
-    volumes = {"restored": restored}
-    if (store / "uncertainty" / "zarr.json").exists():
-        volumes["uncertainty"] = open_volume(store / "uncertainty")
+    restored = open_volume(store)
+    volumes = {"restored": replace(restored, facts=restoration_facts(restored))}
+    if uncertainty := open_uncertainty(store):
+        volumes["uncertainty"] = uncertainty
     for other in config.beside(item):
         result = open_volume(layout.restored(results, other.dataset, other.label))
         if result.array.shape == restored.array.shape:  # models may enlarge by different factors
@@ -197,37 +205,36 @@ def smoothing_of(scores: dict[str, Any]) -> Smoothing | None:
 
 def _middle_slice(grid: SliceGrid | ImageStack) -> int:
     """Return the slice in the middle of the middle gap, or the middle slice if none is generated."""
-    filled = [gap for gap in range(grid.gaps) if grid.generated(gap)]
-    generated = grid.generated(filled[len(filled) // 2]) if filled else range(grid.length)
+    gaps = [slices for slices in map(grid.generated, range(grid.gaps)) if slices]
+    generated = gaps[len(gaps) // 2] if gaps else range(grid.length)
     return generated[len(generated) // 2]
 
 
 def _contrast(volumes: dict[str, Volume], window: Sequence[slice]) -> tuple[float, float]:
     """Return the intensities to show as black and white, from the ground truth or else the input."""
     reference = volumes.get("truth", volumes["input"]).array
-    scale = 1 if "truth" in volumes else volumes["restored"].array.shape[1] // reference.shape[1]
-    window = [slice(side.start // scale, math.ceil(side.stop / scale)) for side in window]
+    scale = volumes["restored"].array.shape[1] // reference.shape[1]
+    window = coarsened(window, scale)
     chosen = np.unique(np.linspace(0, reference.shape[0] - 1, 16).astype(int))
     sample = [reference[(slice(z, z + 1), *window)] for z in chosen.tolist()]
-    low, high = figures.display_range(np.concatenate(sample))
+    return contrast_of(np.concatenate(sample))
+
+
+def contrast_of(values: NDArray[Any]) -> tuple[float, float]:
+    """Return the intensities to show as black and white, which differ even for a blank image."""
+    low, high = figures.display_range(values)
     return low, high if high > low else low + 1
-
-
-def _with_denoising(restored: Volume, plan: Path) -> Volume:
-    """Return a result with the denoising that earlier versions recorded only in its plan."""
-    with suppress(EmdiffuseError):
-        step = restored.restoration.denoising or denoising_of(read_plan(plan))
-        return replace(restored, facts=restored.facts.but(denoising=step))
-    return restored
 
 
 def side_by_side(view: View, names: Sequence[str], budget: int) -> dict[str, Any]:
     """Return pictures of some methods, in the plane that changes most: xz if gaps were filled, else xy."""
-    axis = 0 if view.images else 1
+    plane = "xy" if view.images else "xz"
+    axis = PLANES[plane]
     planes = [to_gray(view.plane(name, axis), *view.contrast) for name in names]
-    bar = scale_bar(len(view.box[2]), view.pixel_size)
+    *_, width = shape_of(view.box)
+    bar = scale_bar(width, view.pixel_size)
     pictures = dict(zip(names, encode(planes, budget), strict=True))
-    return {"pictures": pictures, "plane": ("xy", "xz")[axis], "bar": bar}
+    return {"pictures": pictures, "plane": plane, "bar": bar}
 
 
 def card(view: View, evaluation: dict[str, Any] | None) -> dict[str, Any]:
@@ -242,34 +249,34 @@ def card(view: View, evaluation: dict[str, Any] | None) -> dict[str, Any]:
 
 def panels(
     view: View, names: list[str], budget: int, hatched: NDArray[np.float32] | None
-) -> tuple[list[dict[str, Any]], float]:
-    """Return rows of images, and the difference that is shown as white.
+) -> tuple[list[dict[str, Any]], float | None]:
+    """Return rows of images, and the difference from any ground truth that is shown as white.
 
     The rows are three planes; with ground truth, the differences and the structures in xy; and, if they
     exist, the restored xy plane with its empty regions `hatched`, and a sample of it.
     """
-    lateral = _row_of_plane(view, names, 0)
+    lateral = _row_of_plane(view, names, "xy")
     rows = [lateral]
     if hatched is not None:
         rows.append(lateral._replace(kind="empty", cells={"restored": hatched}))
     if view.sample is not None:
         beside = {name: lateral.cells[name] for name in names if name in ("restored", "truth")}
         rows.append(lateral._replace(kind="sample", cells={"sample": view.sample, **beside}))
-    top = 0.0
+    top = None
     if "truth" in lateral.cells:
         differences = _row_of_differences(view, lateral)
         _, top = differences.contrast
         structures = {name: _structures(values, view.voxel) for name, values in lateral.cells.items()}
         rows += [differences, _Row("structures", lateral.position, structures, (0, 255))]
     if not view.images:
-        rows += [_row_of_plane(view, names, axis) for axis in (1, 2)]
+        rows += [_row_of_plane(view, names, plane) for plane in ("xz", "yz")]
 
     pictures = [to_gray(values, *row.contrast) for row in rows for values in row.cells.values()]
     encoded = iter(encode(pictures, budget))
     shown = []
     for row in rows:
         height, width = next(iter(row.cells.values())).shape
-        cells = [{"name": name, "image": next(encoded)} for name in row.cells]
+        cells = {name: next(encoded) for name in row.cells}
         bar = scale_bar(width, view.pixel_size)
         shown.append(
             {"kind": row.kind, "at": row.position, "bar": bar, "wide": width >= 2 * height, "cells": cells}
@@ -286,10 +293,11 @@ class _Row(NamedTuple):
     contrast: tuple[float, float]
 
 
-def _row_of_plane(view: View, names: list[str], axis: int) -> _Row:
-    """Return the middle plane across an axis."""
+def _row_of_plane(view: View, names: list[str], plane: str) -> _Row:
+    """Return the middle plane of an orientation."""
+    axis = PLANES[plane]
     cells = {name: view.plane(name, axis) for name in names}
-    return _Row(("xy", "xz", "yz")[axis], view.position(axis, view.middle[axis]), cells, view.contrast)
+    return _Row(plane, view.position(axis, view.middle[axis]), cells, view.contrast)
 
 
 def _row_of_differences(view: View, lateral: _Row) -> _Row:
@@ -323,7 +331,7 @@ def encode(pictures: list[NDArray[np.uint8]], budget: int) -> list[str]:
     def encoded(level: int) -> list[bytes]:
         quality = QUALITIES[level]
         options = LOSSLESS if quality is None else {"lossless": False, "level": quality}
-        colors = (np.repeat(picture[..., None], 3, axis=2) for picture in pictures)
+        colors = (np.dstack([picture] * 3) for picture in pictures)
         return [bytes(imagecodecs.webp_encode(color, **options)) for color in colors]
 
     def fits(level: int) -> bool:

@@ -9,6 +9,7 @@
 from __future__ import annotations
 
 import csv
+import os
 import re
 from collections import defaultdict
 from collections.abc import Iterator
@@ -135,16 +136,12 @@ def stage_times(results: Path, names: set[str], training: dict[str, float]) -> l
 
 def _jobs(folder: Path, names: set[str]) -> Iterator[tuple[str, dict[str, str]]]:
     """Yield the subject and the figures of each job of a rule; for workers only those of the newest run."""
-    files: dict[tuple[str, int], list[Path]] = {}
-    for path in sorted(folder.glob("*.tsv")):
-        worker = re.fullmatch(r"(.+?)(?:-(\d+)-of-(\d+))?", path.stem)
-        assert worker is not None
-        if worker[1] in names:
-            files.setdefault((worker[1], int(worker[3] or 1)), []).append(path)
-    newest: dict[str, list[Path]] = {}
-    for name, workers in sorted(files, key=lambda key: max(path.stat().st_mtime for path in files[key])):
-        newest[name] = files[name, workers]
-    for name, paths in newest.items():
-        for path in paths:
+    newest_run: dict[str, str] = {}
+    for path in sorted(folder.glob("*.tsv"), key=os.path.getmtime, reverse=True):
+        worker = re.fullmatch(r"(.+)-\d+-of-(\d+)", path.stem)
+        name, workers = worker.groups() if worker else (path.stem, "1")
+        newest_run.setdefault(name, workers)
+        if name in names and workers == newest_run[name]:
             lines = path.read_text(encoding="utf-8").splitlines()
-            yield from ((name, job) for job in csv.DictReader(lines, delimiter="\t"))
+            for job in csv.DictReader(lines, delimiter="\t"):
+                yield name, job

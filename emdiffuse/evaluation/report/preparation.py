@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 from emdiffuse.config import Config, layout
 from emdiffuse.config.shipped import shipped_model_for
 from emdiffuse.config.tasks import TASKS
-from emdiffuse.evaluation.report.captions import nature
+from emdiffuse.evaluation.report.captions import data_kind
 from emdiffuse.evaluation.report.charts import chart
 from emdiffuse.evaluation.report.files import read_json
 from emdiffuse.evaluation.report.pictures import data_uri
@@ -21,6 +22,13 @@ from emdiffuse.runtime.progress import duration
 
 LISTED = 12
 """Maximum number of datasets whose alignment is shown."""
+FACTS: dict[str, Callable[[Any], str]] = {
+    "steps": "{} steps".format,
+    "seconds": duration,
+    "device": "on {}".format,
+    "learned": str,
+}
+"""How the line about a training run words each of these metrics."""
 
 
 def alignable(config: Config) -> list[str]:
@@ -36,7 +44,7 @@ def alignments(config: Config, results: Path) -> list[dict[str, Any]]:
     return [
         {
             "name": name,
-            "nature": nature(config, [name]),
+            "data_kind": data_kind(config, [name]),
             "conclusion": quality.get("conclusion"),
             "image": _embedded(layout.alignment_quality(results, name).with_suffix(".png")),
             "fields": field_rows(quality.get("fields", [])),
@@ -51,10 +59,7 @@ def training(
 ) -> dict[str, Any]:
     """Return how a model was trained: its gains on test data, a line of facts, curves, and a batch."""
     model = config.models[name]
-    facts = [f"{metrics['steps']} steps"] if "steps" in metrics else []
-    facts += [duration(metrics["seconds"])] if "seconds" in metrics else []
-    facts += [f"on {metrics['device']}"] if "device" in metrics else []
-    facts += [metrics["learned"]] if "learned" in metrics else []
+    facts = [wording(metrics[key]) for key, wording in FACTS.items() if key in metrics]
     history = [entry for entry in metrics.get("history", []) if "step" in entry]
     charts = [
         chart("Training loss", history, {"loss": "training"}),
@@ -74,7 +79,7 @@ def training(
         "outlook": metrics.get("outlook", {}).get("sentences", []),
         "charts": [curve for curve in charts if curve],
         "batch": _embedded(experiments / name / "best" / "batch.png"),
-        "nature": nature(config, model.datasets, degraded=TASKS[model.task].volumetric),
+        "data_kind": data_kind(config, model.datasets, degraded=TASKS[model.task].volumetric),
     }
 
 

@@ -14,6 +14,7 @@ from numpy.typing import NDArray
 
 from emdiffuse.config import Config, Model, Restoration, layout
 from emdiffuse.config.shipped import SHIPPED
+from emdiffuse.core.boxes import coarsened
 from emdiffuse.core.slice_grid import ImageStack
 from emdiffuse.decision.record import read_decision
 from emdiffuse.evaluation.history import cited_weights, shortened
@@ -24,7 +25,7 @@ from emdiffuse.evaluation.report.captions import model_name, unversioned
 from emdiffuse.evaluation.report.excerpts import NOT_WRITABLE, keep_excerpt, open_excerpt
 from emdiffuse.evaluation.report.files import read_evaluation, read_result
 from emdiffuse.evaluation.report.methods import procedure_shown
-from emdiffuse.evaluation.report.overview import overview_row
+from emdiffuse.evaluation.report.overview import Row
 from emdiffuse.evaluation.report.pictures import View, open_view, picture_bytes
 from emdiffuse.evaluation.report.reliability import trust_section
 from emdiffuse.evaluation.report.samples import diffusion_sample
@@ -34,7 +35,6 @@ from emdiffuse.evaluation.report.verdicts import check_section, surpassing, verd
 from emdiffuse.evaluation.report.viewer import viewer
 from emdiffuse.evaluation.verdict import Gain, capitalized, percent
 from emdiffuse.imaging import figures
-from emdiffuse.restoration.planning.planner import CUBIC, has_wide_gaps
 from emdiffuse.runtime.wording import distance, plural
 from emdiffuse.stores.facts import EMPTY_LAYER, RestoredFacts, VolumeFacts
 from emdiffuse.stores.findings import Finding
@@ -60,52 +60,48 @@ def gather(
     budget: int,
     tested: dict[str, dict[str, Gain]],
     findings: dict[str, list[Finding]],
-) -> list[dict[str, Any]]:
-    """Return the content for each restoration, with images of at most `budget` bytes in all.
+) -> list[Row]:
+    """Return a row for each restoration, with images of at most `budget` bytes in all.
 
     `tested` holds the `gains_on_test_data` of the trained models, and `findings` those of the stacks.
     """
-    items = config.restorations
-    entries = [_row(config, item, results, tested) | {"number": n} for n, item in enumerate(items, 1)]
-    for entry in entries:
-        entry["findings"] = findings.get(entry["name"], [])
-        entry["is_open"] = any(finding.is_open for finding in entry["findings"])
-    detailed = [entry["number"] - 1 for entry in urgent_first(entries)[:DETAILED]]
+    rows = []
+    for number, item in enumerate(config.restorations, 1):
+        result = _result(config, item, results) or {}
+        shipped = gain_of(config, item, tested[item.model], result) if item.model in tested else None
+        rows.append(Row(config, item, result, shipped, findings.get(item.dataset, ()), number))
     budget -= CARDS * pictures.CARD_BYTES
 
-    if len(items) > DETAILED:
-        step = math.ceil(len(items) * THUMBNAIL_BYTES / (budget // 2))
-        for index, entry in enumerate(entries):
-            view = _view(config, items[index], results, entry["result"], THUMBNAIL_SIDE)
-            entries[index]["procedure"] = procedure_shown(config, items[index], view)
+    # A long table has thumbnails, which take at most half of the budget.
+    if len(rows) > DETAILED:
+        step = math.ceil(len(rows) * THUMBNAIL_BYTES / (budget // 2))
+        for index, row in enumerate(rows):
+            view = _view(config, row, results, THUMBNAIL_SIDE)
+            row.procedure = procedure_shown(config, row.item, view)
             if index % step == 0:
-                entry["thumbnails"] = pictures.side_by_side(view, ("input", "restored"), THUMBNAIL_BYTES)
+                row.thumbnails = pictures.side_by_side(view, ("input", "restored"), THUMBNAIL_BYTES)
                 budget -= THUMBNAIL_BYTES
 
-    def voxels(index: int) -> int:
-        store = layout.restored(results, items[index].dataset, items[index].label)
-        return math.prod(open_volume(store).array.shape)
+    def voxels(row: Row) -> int:
+        return math.prod(open_volume(layout.restored(results, row.name, row.item.label)).array.shape)
 
-    for done, index in enumerate(sorted(detailed, key=voxels)):  # small ones leave budget for the rest
-        share = budget // (len(detailed) - done)
-        side = pictures.affordable_side(share)
-        view = _view(config, items[index], results, entries[index]["result"], side)
-        entries[index]["procedure"] = procedure_shown(config, items[index], view)
-        entries[index] |= _details(config, items[index], results, entries[index], view, share)
-        budget -= entries[index]["bytes"]
-    return entries
-
-
-def urgent_first(entries: list[dict[str, Any]]) -> list[dict[str, Any]]:
-    """Return the restorations with a warning, then those with open findings, and then the others."""
-    return sorted(entries, key=lambda entry: (not entry["warns"], not entry["is_open"]))
+    # Small volumes get their sections first, and leave budget for the others.
+    detailed = sorted(urgent_first(rows)[:DETAILED], key=voxels)
+    for done, row in enumerate(detailed):
+        allowance = budget // (len(detailed) - done)
+        view = _view(config, row, results, pictures.affordable_side(allowance))
+        row.procedure = procedure_shown(config, row.item, view)
+        row.section, used = _section(config, row, results, view, allowance)
+        budget -= used
+    return rows
 
 
-def _view(config: Config, item: Restoration, results: Path, scores: dict[str, Any], side: int) -> View:
+def _view(config: Config, row: Row, results: Path, side: int) -> View:
     """Return the view of a restoration, and keep it as the excerpt; a thumbnail needs no sample."""
+    item = row.item
     if needs_excerpt(config, item, results):
-        return open_excerpt(config, item, results, scores, side)
-    view = open_view(config, item, results, scores, side)
+        return open_excerpt(config, item, results, row.result, side)
+    view = open_view(config, item, results, row.result, side)
     if side > THUMBNAIL_SIDE:
         view = replace(view, sample=diffusion_sample(view))
     with suppress(*NOT_WRITABLE):
@@ -113,64 +109,70 @@ def _view(config: Config, item: Restoration, results: Path, scores: dict[str, An
     return view
 
 
-def _row(
-    config: Config, item: Restoration, results: Path, tested: dict[str, dict[str, Gain]]
-) -> dict[str, Any]:
-    """Read the evaluation or the check of a restoration, and return its row in the overview."""
-    result = None  # files from an earlier configuration may still exist
+def _result(config: Config, item: Restoration, results: Path) -> dict[str, Any] | None:
+    """Read the evaluation or the check of a restoration, but none that an earlier configuration has left."""
     if config.truth(item):
-        result = read_evaluation(results, item)
-    elif config.is_checked(item):
-        result = read_result(layout.check(results, item.dataset, item.label))
-    shipped = gain_of(config, item, tested[item.model], result or {}) if item.model in tested else None
-    return overview_row(config, item, result or {}, shipped)
+        return read_evaluation(results, item)
+    if config.is_checked(item):
+        return read_result(layout.check(results, item.dataset, item.label))
+    return None
 
 
-def _details(
-    config: Config, item: Restoration, results: Path, row: dict[str, Any], view: View, budget: int
-) -> dict[str, Any]:
-    """Return the section of one restoration, with images of at most `budget` bytes."""
-    result = row["result"]
+def urgent_first(rows: list[Row]) -> list[Row]:
+    """Return the restorations with a warning, then those with open findings, and then the others."""
+    return sorted(rows, key=lambda row: (not row.warns, not row.is_open))
+
+
+def _section(config: Config, row: Row, results: Path, view: View, budget: int) -> tuple[dict[str, Any], int]:
+    """Return the section of one restoration, and the bytes of its images, which stay within `budget`."""
+    item = row.item
+    result = row.result
     facts = view.facts
     used = 0
+
+    # The scores beside those of the other restorations, or else the check.
     section: dict[str, Any] = {}
+    evaluation = None
     if "best" in result:
         scores = [read_evaluation(results, other) for other in config.beside(item)]
         evaluation = with_others(result, list(filter(None, scores)))
-        section["evaluation"] = evaluation
-        section["conclusion"] = f"{verdict(evaluation)} {surpassing(evaluation)}"
-        section["table"] = metric_table(evaluation)
+        section = {
+            "conclusion": f"{verdict(evaluation)} {surpassing(evaluation)}",
+            "table": metric_table(evaluation),
+        }
     elif result:
         picture = layout.check(results, item.dataset, item.label).with_suffix(".png")
-        section["check"] = check_section(result, picture, row)
-        used = picture_bytes(section["check"]["image"])
-    computed = ("input",) if view.images else ("input", view.baseline)
-    names = [name for name in pictures.COLUMNS if name in computed or name in view.volumes]
+        section["check"] = check = check_section(
+            result, picture, row.name, row.model, is_trained=bool(row.shipped)
+        )
+        used = picture_bytes(check["image"])
+
+    # The panels take a quarter of the remaining bytes, and the viewer the rest.
+    baseline = [] if view.images else [view.baseline]
     others = [name for name in view.volumes if is_beside(name)][:MAX_BESIDE]
-    after = names.index("restored") + 1
-    names[after:after] = others
-    rows, white = pictures.panels(view, names, (budget - used) // 4, hatched(view))
-    used += sum(picture_bytes(cell["image"]) for panel in rows for cell in panel["cells"])
-    task = config.models[item.model].task
-    viewer_data = viewer(view, task, white if "truth" in view.volumes else None, budget - used)
+    truth = ["truth"] if "truth" in view.volumes else []
+    names = ["input", *baseline, "restored", *others, *truth]
+    panels, white = pictures.panels(view, names, (budget - used) // 4, hatched(view))
+    used += sum(picture_bytes(image) for panel in panels for image in panel["cells"].values())
+    viewer_data = viewer(view, config.models[item.model].task, white, budget - used)
     used += sum(picture_bytes(sheet["image"]) for sheet in viewer_data["sheets"].values())
-    weights = cited_weights(facts, row["procedure"].model)
+
+    weights = cited_weights(facts, row.procedure.model)
     unit = "image" if view.images else "slice"
-    return section | {
+    section |= {
         "view": view,
         "images": view.images,
-        "path": layout.restored(layout.RESULTS, item.dataset, item.label).as_posix(),
+        "evaluation": evaluation,
         "steps": _decided_steps(item, results),
-        "card": pictures.card(view, section.get("evaluation")),
-        "sentences": _sentences(config, item, view) + sentence(facts, view.images),
+        "card": pictures.card(view, evaluation),
+        "sentences": _sentences(config, row, view) + sentence(facts, view.images),
         "reliability": trust_section(result, facts.reliability, unit, facts.calibration),
         "provenance": shortened(facts.made, weights).describe() if facts.made else "",
-        "panels": rows,
+        "panels": panels,
         "percentiles": figures.PERCENTILES,
-        "white": white,
         "viewer": viewer_data,
-        "bytes": used,
     }
+    return section, used
 
 
 def _decided_steps(item: Restoration, results: Path) -> tuple[str, ...]:
@@ -182,11 +184,12 @@ def _decided_steps(item: Restoration, results: Path) -> tuple[str, ...]:
     return tuple(f"{capitalized(step)}." for step in steps)
 
 
-def _sentences(config: Config, item: Restoration, view: View) -> list[str]:
+def _sentences(config: Config, row: Row, view: View) -> list[str]:
     """Return a few sentences on what was done."""
+    item = row.item
     model = config.models[item.model]
     truth = config.truth(item)
-    source = view.volumes["input"]
+    source = view.input
     name = model_name(config, item.model) if model.weights else item.model
     means = f"the model {name}, {model_origin(model)}"
     (depth, _, lateral) = source.voxel_size
@@ -201,7 +204,7 @@ def _sentences(config: Config, item: Restoration, view: View) -> list[str]:
         new_spacing = f", {lateral:.4g} nm apart," if view.pixel_size else ""
         done = f"({view.grid.slices} slices, {spacing} apart) was restored to {view.grid.length} slices"
         done += new_spacing
-        if view.facts.estimator == CUBIC and not has_wide_gaps(view.grid):
+        if row.procedure.is_cubic:
             means = "cubic interpolation"
         compared = (
             f"Generated slices are compared with {truth}{unseen}, and so are interpolated slices, on the "
@@ -221,8 +224,8 @@ def _real_slices(item: Restoration, view: View) -> Iterator[str]:
             "the gaps were filled, and interpolated, between the restored slices."
         )
     if step := view.facts.denoising:
-        share = "all" if step.slices == view.grid.slices else step.slices
-        yield f"Before that, {step.model} denoised {share} of its slices."
+        portion = "all" if step.slices == view.grid.slices else step.slices
+        yield f"Before that, {step.model} denoised {portion} of its slices."
     were_replaced = step is not None and step.replaced
     if item.real_slices or were_replaced or view.grid.real(0) is None:
         return
@@ -264,7 +267,7 @@ def _unseen(item: Restoration, model: Model) -> str:
 
 
 def sentence(restored: RestoredFacts, images: bool) -> list[str]:
-    """Return a sentence on the share of empty regions, and what became of them."""
+    """Return a sentence on the portion of empty regions, and what became of them."""
     facts = restored.empty
     if facts is None or not facts.share:
         return []
@@ -273,9 +276,9 @@ def sentence(restored: RestoredFacts, images: bool) -> list[str]:
         treatment = f"Nothing was generated there; the input was {fallback}."
     else:
         treatment = "They were restored like the rest, so do not trust any detail there."
-    share = percent(facts.share, 1) if facts.share >= 0.001 else "less than 0.1 %"
+    portion = percent(facts.share, 1) if facts.share >= 0.001 else "less than 0.1 %"
     return [
-        f"Empty regions, such as resin, make up {share} of the result, and are marked in its layer "
+        f"Empty regions, such as resin, make up {portion} of the result, and are marked in its layer "
         f"'{EMPTY_LAYER}'. {treatment}"
     ]
 
@@ -285,16 +288,15 @@ def hatched(view: View) -> NDArray[np.float32] | None:
     facts = view.facts.empty
     if facts is None:
         return None
-    z = view.middle[0]
-    (_, rows, columns) = view.box
-    y, x = (np.array(side) // facts.block for side in (rows, columns))  # the block of each pixel
-    layer = open_volume(view.volumes["restored"].path / EMPTY_LAYER).array
-    blocks = layer[z : z + 1, int(y[0]) : int(y[-1]) + 1, int(x[0]) : int(x[-1]) + 1][0]
+    window = view.box[1:]
+    layer = open_volume(view.restored.path / EMPTY_LAYER).array
+    (blocks,) = layer[view.slices(1), *coarsened(window, facts.block)]
+    y, x = (np.r_[side] // facts.block for side in window)  # the block of each pixel
     empty = blocks[np.ix_(y - y[0], x - x[0])] > 127
     if not empty.any():
         return None
     values = view.plane("restored", 0)
-    lines = (np.add.outer(np.arange(len(rows)), np.arange(len(columns))) % PERIOD) < 2
+    lines = np.indices(values.shape).sum(0) % PERIOD < 2
     black, white = view.contrast
     # black on resin, which is bright, and white outside of the field, which is black
     ink = np.where(values > (black + white) / 2, black, white).astype(values.dtype)

@@ -22,7 +22,7 @@ def diffusion_sample(view: View) -> NDArray[np.float32] | None:
     from emdiffuse.restoration.running.in_memory import restore_box
 
     try:
-        plan = read_plan(view.volumes["restored"].path.with_name("plan.json"))
+        plan = read_plan(view.restored.path.with_name("plan.json"))
         model = RestorationModel.load(plan.model)
         volume = open_input(plan)
         sampler = model.description.resolve(asked.but(steps=None, texture=1.0))
@@ -30,6 +30,6 @@ def diffusion_sample(view: View) -> NDArray[np.float32] | None:
         return None
     facts = plan.facts.but(sampler=sampler)
     plan = plan.but(facts=facts, tiling=SMALL_TILES)
-    box = slice(view.middle[0], view.middle[0] + 1), *(slice(r.start, r.stop) for r in view.box[1:])
+    box = view.slices(1), *view.box[1:]
     restored, *_ = restore_box(plan, volume, model, box)
     return restored[0].astype(np.float32)

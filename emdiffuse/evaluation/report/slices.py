@@ -10,7 +10,6 @@ import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.evaluation.findings import file_name
-from emdiffuse.evaluation.report.tables import as_text
 from emdiffuse.evaluation.tables import as_csv
 from emdiffuse.imaging.cell_grid import CellGrid
 from emdiffuse.runtime.files.embedded import SLICES_HEADING
@@ -41,18 +40,18 @@ def measured_columns(curves: Columns, quality: Mapping[str, Any], placement: Pla
     return curves | {"match": match, "shift": shift, "move": move}
 
 
-def damaged_shares(findings: Sequence[Finding], shape: Sequence[int]) -> NDArray[Any]:
+def damaged_fractions(findings: Sequence[Finding], shape: Sequence[int]) -> NDArray[Any]:
     """Return the fraction of the cells in each slice that the damaged regions reach."""
     count, *sides = shape
     grid = CellGrid(tuple(slice(0, length) for length in sides))
-    shares = np.zeros(count)
+    fractions = np.zeros(count)
     for finding in findings:
         if finding.kind in ("damaged", "masked"):
             cells = np.zeros(grid.shape, np.bool_)
             for top, bottom, left, right in finding.regions:
                 cells[grid.cells((slice(top, bottom), slice(left, right)))] = True
-            shares[finding.slices] = cells.mean() if finding.regions else np.nan
-    return shares
+            fractions[finding.slices] = cells.mean() if finding.regions else np.nan
+    return fractions
 
 
 def slice_table(
@@ -67,11 +66,11 @@ def slice_table(
     for z, centre in enumerate(centres):
         row = {
             "slice": z,
-            "file": as_text(file_name(facts, z)),
+            "file": file_name(facts, z),
             "finding": "; ".join(finding.kind for finding in by_slice[z]),
             "action": "; ".join(finding.action for finding in by_slice[z]),
             "result_slice": round(centre),
         }
         row |= {name: f"{values[z]:.5g}" for name, values in columns.items() if np.isfinite(values[z])}
-        rows.append([row.get(name) for name in SLICES_HEADING.split(",")])
+        rows.append(row)
     return as_csv(SLICES_HEADING, rows)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -13,19 +13,17 @@ from numpy.typing import NDArray
 from emdiffuse.acquisition.defects.evidence import foremost, key_of
 from emdiffuse.acquisition.defects.findings import with_rest
 from emdiffuse.config import Config, layout
-from emdiffuse.config.tasks import TASKS
-from emdiffuse.core.slice_grid import ImageStack, SliceGrid
-from emdiffuse.evaluation.findings import acquisition_facts, findings_of, tally
-from emdiffuse.evaluation.report.captions import nature, restoration_name
+from emdiffuse.core.slice_grid import SliceGrid
+from emdiffuse.evaluation.findings import acquisition_facts, findings_of
 from emdiffuse.evaluation.report.charts import depth_bands, depth_profile, depth_ticks
 from emdiffuse.evaluation.report.excerpts import NOT_WRITABLE
 from emdiffuse.evaluation.report.files import read_json
-from emdiffuse.evaluation.report.pictures import encode_within, picture_bytes, to_gray
-from emdiffuse.evaluation.report.portraits import Portrait, portrait_of, stacks_of
+from emdiffuse.evaluation.report.overview import Row
+from emdiffuse.evaluation.report.pictures import contrast_of, encode_within, picture_bytes, to_gray
+from emdiffuse.evaluation.report.portraits import Portrait, PortraitHeader, portrait_of, stacks_of
 from emdiffuse.evaluation.report.side_views import fitted, restored_side_view, slice_centres
-from emdiffuse.evaluation.report.slices import damaged_shares, measured_columns, slice_table
+from emdiffuse.evaluation.report.slices import damaged_fractions, measured_columns, slice_table
 from emdiffuse.evaluation.verdict import capitalized
-from emdiffuse.imaging.figures import display_range
 from emdiffuse.runtime.files.atomic import write_atomically
 from emdiffuse.runtime.files.outputs import require_free
 from emdiffuse.stores.facts import VolumeFacts
@@ -71,42 +69,34 @@ def all_findings(config: Config, results: Path) -> Findings:
 
 
 def stack_sections(
-    config: Config, results: Path, findings: Findings, grids: Sequence[SliceGrid | ImageStack]
+    config: Config, results: Path, names: Collection[str], rows: list[Row]
 ) -> list[dict[str, Any]]:
     """Write the table of each stack, and return the sections of the first ones.
 
-    `grids` has an entry for each restoration.
+    A stack is shown with its first restoration that fills gaps, or else with its first.
     """
     sections: list[dict[str, Any]] = []
-    for name in findings:
-        stack = Stack(config, results, name, findings[name], grids)
+    for name in names:
+        restorations = (row for row in rows if row.name == name)
+        stack = Stack(
+            config, results, max(restorations, key=lambda row: isinstance(row.procedure.grid, SliceGrid))
+        )
         stack.write_table()
         if len(sections) < SHOWN:
-            sections.append(stack.section(min(BUDGET // min(len(findings), SHOWN), MOST_PER_STACK)))
+            sections.append(stack.section(min(BUDGET // min(len(names), SHOWN), MOST_PER_STACK)))
     return sections
 
 
 class Stack:
-    """A stack with one of its restorations: the first that fills gaps, or else the first."""
+    """A stack with one of its restorations."""
 
-    def __init__(
-        self,
-        config: Config,
-        results: Path,
-        name: str,
-        findings: list[Finding],
-        grids: Sequence[SliceGrid | ImageStack],
-    ) -> None:
-        item = max(
-            config.restorations_of(name), key=lambda it: TASKS[config.models[it.model].task].volumetric
-        )
-        self.name = name
-        self.findings = findings
-        self.model = restoration_name(config, item)
-        self.nature = nature(config, [name])
+    def __init__(self, config: Config, results: Path, row: Row) -> None:
+        name = row.name
+        self.row = row
+        self.findings = findings = row.findings
         self.is_derived = config.datasets[name].derived
-        self.grid = grids[config.restorations.index(item)]
-        self.result = open_volume(layout.restored(results, name, item.label))
+        self.grid = row.procedure.grid
+        self.result = open_volume(layout.restored(results, name, row.item.label))
         self.table = layout.slice_table(results, name)
         self.facts = acquisition_facts(results, name) or VolumeFacts()
         self.quality = read_json(layout.alignment_quality(results, name)) or {}
@@ -114,7 +104,7 @@ class Stack:
         self.columns = {}
         if self.portrait:
             self.columns = measured_columns(self.portrait.curves, self.quality, self.result.placement)
-            self.columns["damage"] = damaged_shares(findings, self.portrait.header.shape)
+            self.columns["damage"] = damaged_fractions(findings, self.portrait.header.shape)
 
     def write_table(self) -> None:
         """Write the table of slices, unless the results are read-only or a user's file has its name."""
@@ -125,39 +115,40 @@ class Stack:
 
     def section(self, budget: int) -> dict[str, Any]:
         """Return the values for the template, with pictures of at most `budget` bytes."""
+        facts = self.facts
         section: dict[str, Any] = {
-            "name": self.name,
-            "model": self.model,
-            "nature": self.nature,
-            "tally": tally(self.findings),
-            "is_open": any(finding.is_open for finding in self.findings),
-            "is_corrected": self.facts.corrected or self.facts.destriped or self.facts.evened,
-            "has_missing": bool(self.facts.missing),
-            "is_older": self.facts.findings is None and not self.is_derived,
+            "row": self.row,
+            "is_corrected": facts.corrected or facts.destriped or facts.evened,
+            "has_missing": bool(facts.missing),
+            "is_older": facts.findings is None and not self.is_derived,
             "alignment": self.quality.get("conclusion", "").replace("`", ""),
-            "table": layout.slice_table(layout.RESULTS, self.name).as_posix(),
-            "views": [],
+            "table": layout.slice_table(layout.RESULTS, self.row.name).as_posix(),
         }
-        if self.portrait:
-            section["header"] = self.portrait.header
-            section["views"] = encode_within(self._side_views(self.portrait), budget // 3)
-            section |= self._proportions(self.portrait)
-            section["ticks"] = depth_ticks(self.grid.slices, most=8 if section["aspect"] < 3 else 3)
-            section["bands"] = depth_bands(slices_of(self.findings), self.grid.slices)
-            section["curves"] = {
+        if portrait := self.portrait:
+            views = encode_within(self._side_views(portrait), budget // 3)
+            budget -= sum(map(picture_bytes, views))
+            true_aspect = self._true_aspect(portrait.header)
+            aspect = np.clip(true_aspect, *ASPECTS)
+            curves = {
                 title: depth_profile([self.columns[key] for key in keys]) for title, keys in CURVES.items()
             }
-        section["findings"] = self._cards(budget - sum(map(picture_bytes, section["views"])))
-        section["unlisted"] = len(self.findings) - len(section["findings"])
-        return section
+            section |= {
+                "header": portrait.header,
+                "views": views,
+                "aspect": aspect,
+                "stretch": true_aspect / aspect,
+                "ticks": depth_ticks(self.grid.slices, most=8 if aspect < 3 else 3),
+                "bands": depth_bands(slices_of(self.findings), self.grid.slices),
+                "curves": curves,
+            }
+        cards = self._cards(budget)
+        return section | {"findings": cards, "unlisted": len(self.findings) - len(cards)}
 
-    def _proportions(self, portrait: Portrait) -> dict[str, float]:
-        """Return the aspect ratio of the side views, and how much that stretches them along z."""
-        first, last = portrait.header.columns
+    def _true_aspect(self, header: PortraitHeader) -> float:
+        """Return the ratio of width to depth of the tissue in the side views."""
+        first, last = header.columns
         depth, _, width = np.multiply(self.result.array.shape, self.result.voxel_size)
-        true_aspect = width / depth * (last - first) / portrait.header.shape[2]
-        aspect = np.clip(true_aspect, *ASPECTS)
-        return {"aspect": aspect, "stretch": true_aspect / aspect}
+        return float(width / depth * (last - first) / header.shape[2])
 
     def _side_views(self, portrait: Portrait) -> list[NDArray[np.uint8]]:
         """Return the stack as acquired and as restored, with the same contrast."""
@@ -165,9 +156,7 @@ class Stack:
         _, height, width = header.shape
         xs = [column / width for column in header.columns]
         restored = restored_side_view(self.result, self.grid, (header.row + 0.5) / height, xs)
-        black, white = display_range(portrait.side)
-        if white <= black:
-            white = black + 1
+        black, white = contrast_of(portrait.side)
         acquired = fitted(np.nan_to_num(portrait.side, nan=black))
         return [to_gray(plane, black, white) for plane in (acquired, restored)]
 

@@ -8,12 +8,13 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterator
+from dataclasses import asdict
 from typing import Any
 
-from emdiffuse.config import Config, layout
 from emdiffuse.evaluation.methods import beside
 from emdiffuse.evaluation.metrics import MEASURES
 from emdiffuse.evaluation.report.files import label_of
+from emdiffuse.evaluation.report.overview import Row
 from emdiffuse.evaluation.tables import as_csv, csv_rows
 from emdiffuse.evaluation.verdict import FORMATS, POINTS
 from emdiffuse.runtime.files.embedded import REPORT_HEADING
@@ -76,63 +77,53 @@ def _column(evaluation: dict[str, Any], plane: str, measure: str) -> dict[str, C
     ranks: dict[str, float] = {}
     for name, method in evaluation["methods"].items():
         value = method.get(plane, {}).get(measure, {})
-        cell = cells[name] = {"mean": "\u2013", "interval": "", "best": False}
-        mean = value.get("mean")
-        if mean is None and value.get("identical"):
-            cell["mean"] = "identical"
+        mean, low, high = map(value.get, ("mean", "low", "high"))
+        text = "\u2013"
+        if mean is not None:
+            text = f"{mean:.{digits}f}"
+            ranks[name] = direction * float(text)
+        elif value.get("identical"):
+            text = "identical"
             ranks[name] = math.inf
-        elif mean is not None:
-            cell["mean"] = f"{mean:.{digits}f}"
-            ranks[name] = direction * float(f"{mean:.{digits}f}")
-        if value.get("low") is not None:
-            cell["interval"] = f"{value['low']:.{digits}f} to {value['high']:.{digits}f}"
+        interval = "" if low is None else f"{low:.{digits}f} to {high:.{digits}f}"
+        cells[name] = {"mean": text, "interval": interval, "best": False}
     for name, rank in ranks.items():
         cells[name]["best"] = bool(direction) and len(ranks) > 1 and rank == max(ranks.values())
     return cells
 
 
-def report_table(config: Config, entries: list[dict[str, Any]]) -> str:
+def report_table(restorations: list[Row]) -> str:
     """Return ``report.csv``: a row for each restoration, and then all scores against a ground truth."""
-    names = REPORT_HEADING.split(",")
-    rows: list[list[object]] = []
-    for item, entry in zip(config.restorations, entries, strict=True):
-        row = {
-            "dataset": item.dataset,
-            "model": item.label,
-            "truth": entry["result"].get("truth"),
-            "verdict": entry["verdict"],
-            "findings": len(entry["findings"]),
-            "open_findings": sum(finding.is_open for finding in entry["findings"]),
-            "result": layout.restored(layout.RESULTS, item.dataset, item.label).as_posix(),
+    overview = []
+    scores = []
+    for row in restorations:
+        names = {"dataset": row.name, "model": row.item.label, "truth": row.result.get("truth")}
+        cells = names | {
+            "verdict": row.verdict,
+            "findings": len(row.findings),
+            "open_findings": sum(finding.is_open for finding in row.findings),
+            "result": row.path,
         }
-        for gain in entry["gains"][:1]:
+        for gain in row.gains[:1]:
             _, unit = FORMATS.get(gain.measure, POINTS)
-            row |= {"measure": f"gain in {gain.measure}", "unit": unit.strip(), "method": "restored"}
-            row |= {"mean": gain.mean, "low": gain.low, "high": gain.high, "identical": 0}
-        rows.append([as_text(row.get(name)) for name in names])
-    for scores in report_rows([entry["result"] for entry in entries if "best" in entry["result"]]):
-        rows.append(scores + [None] * (len(names) - len(scores)))
-    return as_csv(REPORT_HEADING, rows)
+            cells |= asdict(gain) | _labels(f"gain in {gain.measure}", unit.strip())
+        overview.append(cells)
+        if "best" in row.result:
+            scores += [names | score for score in _scores(row.result)]
+    return as_csv(REPORT_HEADING, overview + scores)
 
 
-def report_rows(evaluations: list[dict[str, Any]]) -> Iterator[list[object]]:
-    """Yield the `csv_rows` of all restorations after their names, and rows on their uncertainty."""
-    for evaluation in evaluations:
-        names = [
-            as_text(name)
-            for name in (evaluation.get("dataset"), label_of(evaluation), evaluation.get("truth"))
-        ]
-        yield from ([*names, *row] for row in csv_rows(evaluation))
-        if trust := evaluation.get("trust"):
-            for row in trust.get("coverage", []):
-                numbers = [row[key] for key in ("mean", "low", "high")]
-                yield [*names, "", "coverage", "share of true values inside", row["group"], *numbers, 0]
-            yield [*names, "", "ause", "share of the error", "restored", trust["ause"], None, None, 0]
+def _scores(evaluation: dict[str, Any]) -> Iterator[dict[str, Any]]:
+    """Yield the `csv_rows` of an evaluation, and rows on its uncertainty."""
+    yield from csv_rows(evaluation)
+    if trust := evaluation.get("trust"):
+        for coverage in trust.get("coverage", []):
+            yield coverage | _labels("coverage", "share of true values inside", coverage["group"])
+        yield {"mean": trust["ause"]} | _labels("ause", "share of the error")
 
 
-def as_text(value: object) -> object:
-    """Escape a CSV cell that a spreadsheet would take for a formula, such as ``-5deg``."""
-    return f"'{value}" if isinstance(value, str) and value.startswith(("=", "+", "-", "@", "\t")) else value
+def _labels(measure: str, unit: str, method: str = "restored") -> dict[str, Any]:
+    return {"measure": measure, "unit": unit, "method": method, "identical": 0}
 
 
 def field_rows(fields: list[dict[str, Any]]) -> list[list[str]]:

@@ -81,25 +81,29 @@ def surpassing(evaluation: dict[str, Any]) -> str:
         better = []
         for measure, name in MEASURES.items():
             digits, _ = FORMATS[name]
-            restored, rival = (methods[m]["xy"][measure]["mean"] for m in ("restored", method))
-            if restored is not None and (rival is None or round(rival, digits) > round(restored, digits)):
+            restored, baseline = (methods[m]["xy"][measure]["mean"] for m in ("restored", method))
+            if restored is not None and (
+                baseline is None or round(baseline, digits) > round(restored, digits)
+            ):
                 better.append(name)
         if better:
             winners.append(f"{label(method)} ({' and '.join(better)})")
     return f"Higher on average than the restoration: {', '.join(winners)}." if winners else ""
 
 
-def check_section(check: dict[str, Any], picture: Path, row: dict[str, Any]) -> dict[str, Any]:
-    """Return the sentences and the figure of a check, for the restoration with this `overview_row`."""
+def check_section(
+    check: dict[str, Any], picture: Path, dataset: str, model: str, is_trained: bool
+) -> dict[str, Any]:
+    """Return the sentences and the figure of the check of a model on a dataset."""
     gains = gains_of(check)
     first = check.get("conclusion")
     if gains and first is None:
-        first = conclusion(row["model"], f"the best interpolation of {row['name']}", gains)
+        first = conclusion(model, f"the best interpolation of {dataset}", gains)
     pictured = check.get("outcome_in_picture")
     contradicts = pictured is not None and pictured != overall(gains)
     sentences = [first, *map(str, gains), check["sentence"], *check["remarks"]]
     advice = check.get("advice", "")
-    if not row["shipped"] and advice != RESTORE_AS_CHECKED:  # the workflow has already done that
+    if not is_trained and advice != RESTORE_AS_CHECKED:  # the workflow has already done that
         sentences.append(respell(advice, _as_key))
     return {
         "sentences": [sentence.replace("`", "") for sentence in sentences if sentence],

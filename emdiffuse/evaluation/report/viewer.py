@@ -23,6 +23,7 @@ import imagecodecs
 import numpy as np
 from numpy.typing import NDArray
 
+from emdiffuse.core.boxes import Box, shape_of
 from emdiffuse.core.slice_grid import SliceGrid
 from emdiffuse.evaluation.baselines import weights_of
 from emdiffuse.evaluation.methods import baselines_of, is_beside
@@ -47,6 +48,8 @@ def viewer(view: View, task: str, white: float | None, budget: int) -> dict[str,
     names = ["input", *baselines, *filter(is_beside, view.volumes), *stored]
     embedded = [name for name in names if view.images or name not in INTERPOLATED]
     region = _region(view, embedded, budget)
+    slices = range(view.grid.length)[region[0]]
+    origin = [side.start for side in region]
     low, high = _span(view)
     stacks: dict[str, NDArray[np.uint8]] = {}
     spans = dict.fromkeys([*embedded, "real"], (low, high))
@@ -57,7 +60,7 @@ def viewer(view: View, task: str, white: float | None, budget: int) -> dict[str,
         stacks[name] = to_gray(values, *spans[name])
     weights: dict[str, Any] = {}
     if isinstance(view.grid, SliceGrid):
-        weights, real = _interpolations(view, view.grid, region)
+        weights, real = _interpolations(view, view.grid, slices)
         stacks["real"] = to_gray(np.nan_to_num(real), low, high)
     sheets, error = _encode_stacks(stacks, spans, budget)
     if white is None and "uncertainty" in names:
@@ -67,22 +70,22 @@ def viewer(view: View, task: str, white: float | None, budget: int) -> dict[str,
         "overlays": [name for name in ("truth", "uncertainty") if name in names],
         "sheets": sheets,
         "weights": weights,
-        "integer": view.volumes["restored"].array.dtype.kind != "f",
-        "shape": [len(extent) for extent in region],
-        "start": [position - extent.start for position, extent in zip(view.middle, region, strict=True)],
-        "origin": [extent.start for extent in region],
+        "integer": view.restored.array.dtype.kind != "f",
+        "shape": shape_of(region),
+        "start": np.subtract(view.middle, origin).tolist(),
+        "origin": origin,
         "voxel": view.pixel_size,
         "contrast": view.contrast,
         "white": white,
         "error": error,
         "step": (high - low) / 255,
-        "slices": _titles(view, region[0]),
+        "slices": [_title(view, z) for z in slices],
         "volume": not view.images,
-        "left": _first_rival(view),
+        "left": _first_baseline(view),
     }
 
 
-def _first_rival(view: View) -> str:
+def _first_baseline(view: View) -> str:
     """Return what the viewer first shows beside the result: without ground truth, another restoration."""
     others = list(filter(is_beside, view.volumes))
     if others and "truth" not in view.volumes:
@@ -90,16 +93,13 @@ def _first_rival(view: View) -> str:
     return "input" if view.images else view.baseline
 
 
-def _interpolations(
-    view: View, grid: SliceGrid, region: tuple[range, ...]
-) -> tuple[dict[str, Any], NDArray[Any]]:
+def _interpolations(view: View, grid: SliceGrid, slices: range) -> tuple[dict[str, Any], NDArray[Any]]:
     """Return the sparse weights with which the browser interpolates, and the real slices that they mix."""
     weights = {}
     for name in INTERPOLATED:
-        first, matrix = weights_of(grid, region[0], name)
+        first, matrix = weights_of(grid, slices, name)
         weights[name] = [[[int(i), round(float(row[i]), 6)] for i in np.flatnonzero(row)] for row in matrix]
-    window = (slice(side.start, side.stop) for side in region[1:])
-    return weights, view.volumes["input"].array[(slice(first, first + matrix.shape[1]), *window)]
+    return weights, view.input.array[(slice(first, first + matrix.shape[1]), *view.box[1:])]
 
 
 def _encode_stacks(
@@ -117,18 +117,17 @@ def _encode_stacks(
     return encoded, max(errors)
 
 
-def _region(view: View, names: list[str], budget: int) -> tuple[range, ...]:
+def _region(view: View, names: list[str], budget: int) -> Box:
     """Choose as many slices around the middle as fit into the budget at the lowest quality."""
     probe = to_gray(view.plane(names[-1], 0), *view.contrast)
     smallest = picture_bytes(encode([probe], 0)[0]) * len(names)
-    count = max(min(DEPTH, budget // smallest, view.grid.length), 1)
-    first = min(max(view.middle[0] - count // 2, 0), view.grid.length - count)
-    return range(first, first + count), *view.box[1:]
+    count = max(min(DEPTH, budget // smallest), 1)
+    return view.slices(count), *view.box[1:]
 
 
 def _span(view: View) -> tuple[float, float]:
     """Return the intensities of the grey values 0 and 255."""
-    if view.volumes["restored"].array.dtype == np.uint8:
+    if view.restored.array.dtype == np.uint8:
         return 0.0, 255.0
     black, white = view.contrast
     margin = (white - black) / 4
@@ -158,9 +157,7 @@ def _error(picture: str, original: NDArray[np.uint8]) -> float:
     return float(np.sqrt(np.mean((decoded[..., 0].astype(np.float32) - original) ** 2)))
 
 
-def _titles(view: View, slices: range) -> list[str]:
-    """Return a title for each slice."""
-    if view.images:
-        return [view.position(0, z) for z in slices]
-    kinds = ["generated" if view.grid.real(z) is None else "real" for z in slices]
-    return [f"{view.position(0, z)}, {kind} slice" for z, kind in zip(slices, kinds, strict=True)]
+def _title(view: View, z: int) -> str:
+    position = view.position(0, z)
+    kind = "generated" if view.grid.real(z) is None else "real"
+    return position if view.images else f"{position}, {kind} slice"

@@ -27,7 +27,7 @@ from emdiffuse.evaluation.report.captions import caveats, faulty_versions
 from emdiffuse.evaluation.report.excerpts import NOT_WRITABLE, keep_metadata
 from emdiffuse.evaluation.report.files import read_json
 from emdiffuse.evaluation.report.methods import methods, origin_of, references
-from emdiffuse.evaluation.report.overview import soundness, summary
+from emdiffuse.evaluation.report.overview import Row, soundness, summary
 from emdiffuse.evaluation.report.pipeline import pipeline, stage_times
 from emdiffuse.evaluation.report.preparation import LISTED, alignable, alignments, training
 from emdiffuse.evaluation.report.restorations import CARDS, gather, urgent_first
@@ -72,9 +72,9 @@ def write_report(
     budget = _bytes_left(sum(map(len, filter(None, figures))) + reserved_characters(len(findings)))
     origins = [origin_of(name, config.models[name], experiments / name / "best", runs[name]) for name in runs]
     restorations = gather(config, results, budget, tested, findings)
-    stacks = stack_sections(config, results, findings, [item["procedure"].grid for item in restorations])
-    evaluations = [item["result"] for item in restorations if "best" in item["result"]]
-    checks = [item["result"] for item in restorations if "kind" in item["result"]]
+    stacks = stack_sections(config, results, findings, restorations)
+    evaluations = [row.result for row in restorations if "best" in row.result]
+    checks = [row.result for row in restorations if "kind" in row.result]
     seconds = {name: entry["seconds"] for name, entry in runs.items() if "seconds" in entry}
     times = stage_times(results, subjects_of(config), seconds)
     numbers = {
@@ -86,16 +86,16 @@ def write_report(
         "evaluations": evaluations,
         **({"checks": checks} if checks else {}),
         "against_shipped": [
-            {"dataset": item.dataset, "model": item.label, **asdict(entry["shipped"])}
-            for item, entry in zip(config.restorations, restorations, strict=True)
-            if entry["shipped"]
+            {"dataset": row.name, "model": row.item.label, **asdict(row.shipped)}
+            for row in restorations
+            if row.shipped
         ],
         "trainings": runs,
         "times": times,
         "versions": versions(),
     }
-    detailed = [item for item in urgent_first(restorations) if "card" in item]
-    used_models = [(item["name"], item["procedure"].model.name) for item in restorations]
+    detailed = [row for row in urgent_first(restorations) if row.section]
+    used_models = [(row.name, row.procedure.model.name) for row in restorations]
     table_first = len({item.dataset for item in config.restorations}) > 1
     page = _template().render(
         title=config.title,
@@ -107,7 +107,7 @@ def write_report(
         soundness=soundness(findings),
         summary=summary(restorations),
         caveats=faulty_versions(used_models) + caveats(config),
-        warnings=[row for row in restorations if row["warns"]],
+        warnings=[row for row in restorations if row.warns],
         table_first=table_first,
         cards=_cards(detailed, findings) or (detailed[:1] if table_first else []),
         restorations=detailed,
@@ -115,14 +115,14 @@ def write_report(
         more_alignments=len(alignable(config)) > LISTED,
         training_runs=trained,
         pipeline=pipeline(config, results, times),
-        parameters=parameters(config, [config.restorations[item["number"] - 1] for item in detailed]),
-        methods=methods(config, results, restorations),
+        parameters=parameters(config, [row.item for row in detailed]),
+        methods=methods(results, restorations),
         origins=origins,
         versions=numbers["versions"],
         references=references(config, evaluations),
     )
     write_json(out.with_suffix(".json"), numbers)
-    write_atomically(out.with_suffix(".csv"), report_table(config, restorations))
+    write_atomically(out.with_suffix(".csv"), report_table(restorations))
     write_atomically(out, page)
 
 
@@ -140,13 +140,13 @@ def _training_runs(config: Config, experiments: Path) -> dict[str, Any]:
     return {name: history for name, history in histories.items() if history}
 
 
-def _cards(restorations: list[dict[str, Any]], stacks: Collection[str]) -> list[dict[str, Any]]:
+def _cards(restorations: list[Row], stacks: Collection[str]) -> list[Row]:
     """Return the restorations to picture at the top. A stack has its side views, unless it has a truth."""
-    cards: dict[str, dict[str, Any]] = {}
-    for item in restorations:
-        if item["name"] not in stacks or "truth" in item["card"]["pictures"]:
-            cards.setdefault(item["name"], item)
-    return sorted(cards.values(), key=lambda item: item["number"])[:CARDS]
+    cards: dict[str, Row] = {}
+    for row in restorations:
+        if row.name not in stacks or "truth" in row.section["card"]["pictures"]:
+            cards.setdefault(row.name, row)
+    return sorted(cards.values(), key=lambda row: row.number)[:CARDS]
 
 
 def _bytes_left(used: int) -> int:

@@ -14,7 +14,7 @@ from emdiffuse.acquisition.defects import damage_mask, local_repair
 from emdiffuse.acquisition.defects.screening import classify, screened
 from emdiffuse.acquisition.frames.sources import open_combined
 from emdiffuse.config.reading import Crop, Reading
-from emdiffuse.evaluation.report.slices import damaged_shares
+from emdiffuse.evaluation.report.slices import damaged_fractions
 from emdiffuse.readers.arrays import ArraySource
 from emdiffuse.readers.labels import as_setting
 from emdiffuse.registration.align_stack import aligned
@@ -147,7 +147,7 @@ def test_each_damaged_place_of_a_wide_slice_is_named_once(wide):
     (finding,) = screened(open_combined(wide, Reading(), True)).findings
     assert [left for _, _, left, _ in finding.regions] == pytest.approx([1350, 1850, 7150], abs=10)
     assert finding.statement.count("around x") == 3
-    assert damaged_shares([finding], wide.shape).tolist() == [0, 4 / 32, 0]
+    assert damaged_fractions([finding], wide.shape).tolist() == [0, 4 / 32, 0]
 
 
 @pytest.mark.slow

@@ -34,17 +34,18 @@ from emdiffuse.config import Config, Model, Restoration, layout
 from emdiffuse.config.settings import parse
 from emdiffuse.config.shipped import newest
 from emdiffuse.evaluation.evaluate import evaluate
-from emdiffuse.evaluation.report.captions import ISLET, SIMULATED, caveats, faulty_versions, nature
+from emdiffuse.evaluation.report.captions import ISLET, SIMULATED, caveats, data_kind, faulty_versions
 from emdiffuse.evaluation.report.charts import chart
-from emdiffuse.evaluation.report.overview import overview_row, summary
+from emdiffuse.evaluation.report.overview import Row, summary
 from emdiffuse.evaluation.report.pictures import encode, scale_bar, to_gray
 from emdiffuse.evaluation.report.pipeline import stage_times
 from emdiffuse.evaluation.report.restorations import model_origin
 from emdiffuse.evaluation.report.settings import flatten, parameters
 from emdiffuse.evaluation.report.shipped import gain_of, gains_on_test_data
-from emdiffuse.evaluation.report.tables import heading, metric_table, report_rows
+from emdiffuse.evaluation.report.tables import heading, metric_table
 from emdiffuse.evaluation.report.verdicts import gains_of, surpassing, verdict
 from emdiffuse.evaluation.report.viewer import SIDE, sheet
+from emdiffuse.evaluation.tables import as_csv
 from emdiffuse.evaluation.verdict import Gain, short_verdict
 from emdiffuse.readers.simulation import COPYRIGHT, ISLET_CREDIT, SPECIMEN, simulation_tag
 from emdiffuse.runtime.errors import ConfigError, StoreError
@@ -366,8 +367,10 @@ def test_table_lists_every_metric_and_method():
     assert [(cell["mean"], cell["best"]) for cell in nrmse] == [("0.200", False), ("0.100", True)]
     assert [cell["mean"] for cell in psnr] == ["\u2013", "30.00"]
     assert not any(cell["best"] for cell in unknown), "what is unknown is not ranked"
-    rows = list(report_rows([{"methods": methods, "dataset": "-5deg", "model": "+A1"}]))
-    assert [row[:2] for row in rows] == [["'-5deg", "'+A1"]] * 5
+
+
+def test_names_are_no_formulas_in_a_spreadsheet():
+    assert as_csv("a,b,c", [{"a": "-5deg", "b": "+A1", "c": -0.5}]) == "a,b,c\n'-5deg,'+A1,-0.5\n"
 
 
 def test_times_add_up_over_the_jobs_of_this_run(tmp_path):
@@ -464,12 +467,12 @@ def test_first_screen_has_a_row_for_every_restoration(tmp_path):
     better = compared(psnr=(0.5, 0.4, 0.6), ssim=(0.1, 0.05, 0.2))
     held = {"mean": 0.8, "low": 0.7, "high": 0.85}
     rows = [
-        overview_row(config, items[0], {}),
-        overview_row(config, items[1], better | {"trust": {"coverage": [held]}}),
+        Row(config, items[0], {}),
+        Row(config, items[1], better | {"trust": {"coverage": [held]}}),
     ]
-    assert rows[0]["verdict"] == "Not measured: no ground truth" and rows[0]["trust"] == ""
-    assert rows[1]["outcome"] == "better" and rows[1]["done"] == "gaps between slices filled"
-    assert rows[1]["trust"] == "Calibrated 90 % intervals, which contain only 80.0 % of the true values"
+    assert rows[0].verdict == "Not measured: no ground truth" and rows[0].trust == ""
+    assert rows[1].outcome == "better" and rows[1].done == "gaps between slices filled"
+    assert rows[1].trust == "Calibrated 90 % intervals, which contain only 80.0 % of the true values"
     assert summary(rows) == (
         "Of the two restorations, one has not been compared with a ground truth, and one is better "
         "than the best classical method."
@@ -479,13 +482,13 @@ def test_first_screen_has_a_row_for_every_restoration(tmp_path):
         {"kind": "removed noise", "weakening": 0.08},
         {"kind": "none"},
     ]
-    rows = [overview_row(config, items[0], current_check(test)) for test in tests]
-    assert [row["verdict"] for row in rows] == [
+    rows = [Row(config, items[0], current_check(test)) for test in tests]
+    assert [row.verdict for row in rows] == [
         "Worse (on left-out slices)",
         "Fine structure keeps 92 % of its contrast",
         "Not measured: too little to test on",
     ]
-    assert rows[0]["gains"][0].amount == "-0.42 dB" and rows[0]["gains"][0].interval == "-0.60 to -0.20"
+    assert rows[0].gains[0].amount == "-0.42 dB" and rows[0].gains[0].interval == "-0.60 to -0.20"
     assert summary(rows[:1]) == "The restoration predicts left-out slices worse than interpolation."
     assert summary(rows[1:2] * 3) == "All three restorations show no fault in a check of the removed noise."
 
@@ -497,7 +500,7 @@ def test_headline_counts_an_unchanged_model_once(gain, listed, successes):
     config = parse(Config, CONFIG | {"models": models, "restorations": restorations})
     better = compared(psnr=(0.5, 0.4, 0.6), ssim=(0.1, 0.05, 0.2))
     over_shipped = {"net": Gain("PSNR", "the shipped model", gain, gain, gain)}
-    rows = [overview_row(config, item, better, over_shipped.get(item.model)) for item in config.restorations]
+    rows = [Row(config, item, better, over_shipped.get(item.model)) for item in config.restorations]
     assert summary(rows).startswith("Both restorations are better") == (successes == 2)
     assert ("one is identical" in summary(rows)) == (successes < listed)
 
@@ -506,10 +509,10 @@ def test_pictures_say_what_is_simulated(tmp_path):
     tifffile.imwrite(tmp_path / "a.tif", np.zeros((8, 8), np.uint8), extratags=[simulation_tag([SPECIMEN])])
     sample = CONFIG["datasets"]["train"] | {"source": str(tmp_path / "a.tif")}
     config = parse(Config, CONFIG | {"datasets": CONFIG["datasets"] | {"train": sample}})
-    assert nature(config, ["whole"]) == "Real specimen, as acquired"
-    assert nature(config, ["thin"]) == "Real specimen, simulated degradation"
-    assert nature(config, ["train"]) == "Simulated specimen, as acquired"
-    assert nature(config, ["train", "whole"], True) == "Real and simulated specimen, simulated degradation"
+    assert data_kind(config, ["whole"]) == "Real specimen, as acquired"
+    assert data_kind(config, ["thin"]) == "Real specimen, simulated degradation"
+    assert data_kind(config, ["train"]) == "Simulated specimen, as acquired"
+    assert data_kind(config, ["train", "whole"], True) == "Real and simulated specimen, simulated degradation"
 
 
 def test_gaps_are_shown_beside_smoothed_interpolation(made):

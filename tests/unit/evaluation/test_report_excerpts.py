@@ -9,6 +9,7 @@ from reporting import CONFIG, measure, report, restored_of, run, write
 
 from emdiffuse.config import Config, layout
 from emdiffuse.config.settings import parse
+from emdiffuse.evaluation import blocks
 from emdiffuse.evaluation.provenance import needs_excerpt
 from emdiffuse.evaluation.report import excerpts, pictures, viewer
 
@@ -29,7 +30,9 @@ def folder(tmp_path, monkeypatch):
     return tmp_path
 
 
-def test_report_is_the_same_without_the_stores(folder):
+def test_report_is_the_same_without_the_stores(folder, monkeypatch):
+    monkeypatch.setattr(blocks, "DEPTH", 4)  # any scores will do, so two gaps are measured
+    monkeypatch.setattr(blocks, "BLOCKS", 2)
     measure(folder)
     before = report(folder)
     with np.load(layout.excerpt(folder / "results", "thin", "net")) as excerpt:

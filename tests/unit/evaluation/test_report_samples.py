@@ -24,7 +24,7 @@ def view_of(folder, name, model=None, **sampler):
     source = write_volume(folder / "a.ome.zarr", scan, (10 * factor, 10, 10), **facts)
     plan = run(source, model or model_folder(name), folder, **DEFAULTS | sampler)
     volumes = {"input": open_volume(source), "restored": open_volume(plan.restored)}
-    return View(volumes, plan.grid.z, (range(3), range(4, 44), range(8, 48)), (factor, 20, 20), (0.0, 255.0))
+    return View(volumes, plan.grid.z, np.s_[0:3, 4:44, 8:48], (factor, 20, 20), (0.0, 255.0))
 
 
 @pytest.mark.slow
@@ -36,7 +36,7 @@ def test_sample_is_that_of_the_restoration(tmp_path, name):
     assert np.abs(sample - mean.plane("restored", 0)).mean() > 1
     assert diffusion_sample(drawn) is None
     rows, _ = panels(replace(mean, sample=sample), ["restored"], 10**6, None)
-    assert [cell["name"] for cell in rows[1]["cells"]] == ["sample", "restored"]
+    assert list(rows[1]["cells"]) == ["sample", "restored"]
 
 
 @pytest.mark.slow

@@ -179,7 +179,7 @@ def test_report_shows_empty_regions(gap):
     facts = {key: open_volume(plan.restored) for key, plan in plans.items()}
     grid = plans["plain"].grid.z
     shape = facts["plain"].array.shape
-    box = (range(5), range(3, shape[1]), range(6, shape[2] - 5))
+    box = (slice(0, 5), slice(3, shape[1]), slice(6, shape[2] - 5))
     for key, restored in facts.items():
         view = View({"input": volume, "restored": restored}, grid, box, (2, 60, 100), (100.0, 250.0))
         message, shown = empty_regions.sentence(restored.restoration, False), empty_regions.hatched(view)

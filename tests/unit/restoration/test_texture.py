@@ -114,7 +114,8 @@ def test_noise_of_an_enlarged_image_is_not_put_back(factor, order):
 def test_check_names_and_shows_texture_that_was_erased(tmp_path):
     (scan,), _ = specimen()
     erased, saved = (emdiffuse.check(scan[:, ::-1], model) for model in (OLD, NEW))
-    row, column = erased.lost_texture.place
+    _, y, x = erased.lost_texture.window
+    row, column = np.add((y.start, x.start), erased.lost_texture.centre)
     assert erased.verdict == "smooths" and column >= 160
     assert f"around row {row}, column {column}" in str(erased)
     assert saved.verdict != "smooths" and saved.as_json()["lost_texture"] is None
