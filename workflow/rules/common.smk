@@ -19,6 +19,7 @@ from emdiffuse.config.registry import announce_plugins
 from emdiffuse.config.shipped import model_file, model_folder
 from emdiffuse.project.running.cluster.containers import configure_apptainer
 from emdiffuse.project.running.events import scheduled_run
+from emdiffuse.project.running.invocation import SCATTER
 from emdiffuse.project.running.run import add_command_to_path
 from emdiffuse.project.running.data.snapshot import as_argument
 
@@ -58,6 +59,14 @@ DEGRADED = [name for name, dataset in CONFIG.datasets.items() if dataset.degrade
 RAW = [name for name, dataset in CONFIG.datasets.items() if not dataset.derived]
 IMPORTED = [name for name, model in CONFIG.models.items() if model.weights]
 TRAINED = [name for name in CONFIG.models if name not in IMPORTED]
+
+# Numbers of workers, which profiles override with `set-scatter`. For `restore` and `stitch` this is the largest number.
+# For `convert` and `align` it is the exact one, and 1 leaves the choice to the size of each dataset.
+WORKERS = dict(convert=1, align=1, restore=2, stitch=2)
+
+
+scattergather:
+    **(WORKERS | RUN.invocation.declared(SCATTER)),
 
 
 def one_of(names):
@@ -134,7 +143,7 @@ def threads_of(rule):
     def threads(wildcards):
         return SCHEDULING.workload.threads(rule, dict(wildcards.items()))
 
-    return threads
+    return SCHEDULING.threads(renamed(rule), threads)
 
 
 def markers(rule, pattern):

@@ -80,6 +80,7 @@ def scheduled_run(workflow: Any, folder: Path) -> tuple[Run, Scheduling]:
     run = Run(workflow, folder)
     scheduling = Scheduling(run)
     if run.invocation.is_main:
+        run.invocation.keep_limits()
         listener = MainProcess(run, scheduling)
         logger.addHandler(listener)
         logger.addFilter(listener.reword_missing_input)

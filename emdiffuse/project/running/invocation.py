@@ -1,8 +1,8 @@
 """What Snakemake was asked to do, and the jobs that it plans.
 
-Apart from the patch in `reruns`, only this module touches Snakemake's objects, and it only reads them. The
-options come from the settings classes of Snakemake's API, and the jobs from the interfaces that it publishes
-for scheduler and executor plug-ins.
+Apart from the patch in `reruns`, only this module touches Snakemake's objects, and it changes nothing but
+the limits that an option has dropped. The options come from the settings classes of Snakemake's API, and the
+jobs from the interfaces that it publishes for scheduler and executor plug-ins.
 """
 
 from __future__ import annotations
@@ -29,8 +29,10 @@ from emdiffuse.runtime.paths import absolute
 Made = TypeVar("Made")
 LOCAL_EXECUTORS = (None, "local", "dryrun", "touch")
 SITE_RESOURCES = ("slurm_account", "qos", "constraint", "clusters", "slurm_extra")
-DEFAULTS, THREADS = "default-resources", "set-threads"
-"""Two sections of a profile, under names that no rule can have."""
+DEFAULTS, THREADS, SCATTER, LIMITS = "--default-resources", "--set-threads", "--set-scatter", "--resources"
+"""Sections of a profile, under names that no rule can have."""
+SOURCES = ("--prof", "--workflow-p", "--set-", "--default-r", "--res")
+"""How the options begin that give resources; Snakemake accepts abbreviations."""
 
 
 class PlannedJob(NamedTuple):
@@ -53,6 +55,7 @@ class Invocation:
 
     def __init__(self, workflow: Any) -> None:
         self._workflow = workflow
+        self._settings = workflow.resource_settings
         mode = workflow.workflow_settings.exec_mode
         self.is_main = mode == ExecMode.DEFAULT
         self.is_cluster_job = mode == ExecMode.REMOTE
@@ -121,7 +124,7 @@ class Invocation:
     @property
     def may_submit(self) -> bool:
         """Whether this may be a run that `submits`, which is not known while the Snakefile is read."""
-        return self.is_main and self._workflow.resource_settings.nodes is not None
+        return self.is_main and self._settings.nodes is not None
 
     @property
     def submits(self) -> bool:
@@ -169,7 +172,7 @@ class Invocation:
 
     @cached_property
     def _of_profiles(self) -> dict[str, dict[str, Any]]:
-        """The resources of the profiles by rule, with their `DEFAULTS` and `THREADS`, if any may be lost.
+        """The resources of the profiles by rule, with their other sections, if any may be lost.
 
         An option such as ``--set-resources`` replaces the whole section of a profile, and not just the values
         that it names. The rules therefore declare these values themselves, which the option overrides.
@@ -203,19 +206,25 @@ class Invocation:
     @cached_property
     def limits(self) -> dict[str, str]:
         """The values of ``--resources``."""
-        return _as_text(self._workflow.resource_settings.resources)
+        return self._with_profiles(LIMITS, self._settings.resources)
+
+    def keep_limits(self) -> None:
+        """Give Snakemake those limits of the profiles that ``--resources`` has dropped, such as the GPUs."""
+        for name, value in self._of_profiles.get(LIMITS, {}).items():
+            if name not in self._settings.resources:
+                self._workflow.register_resource(name, value)
 
     @cached_property
     def set_resources(self) -> dict[str, dict[str, str]]:
         """The values of ``--set-resources``, by rule."""
-        kept = self._workflow.resource_settings.overwrite_resources
-        rules = {*kept, *self._of_profiles} - {DEFAULTS, THREADS}
+        kept = self._settings.overwrite_resources
+        rules = {*kept, *self._of_profiles} - {DEFAULTS, THREADS, SCATTER, LIMITS}
         return {rule: self._with_profiles(rule, kept.get(rule, {})) for rule in rules}
 
     @cached_property
     def set_threads(self) -> dict[str, str]:
         """The values of ``--set-threads``, by rule."""
-        return self._with_profiles(THREADS, self._workflow.resource_settings.overwrite_threads)
+        return self._with_profiles(THREADS, self._settings.overwrite_threads)
 
     def resources(self, rule: str) -> dict[str, str]:
         """Return the resources that the profile gives to a rule, including the defaults."""
@@ -279,9 +288,7 @@ class Invocation:
     @cached_property
     def _has_overrides(self) -> bool:
         """Whether there may be several sources of resources; parsing the options again takes time."""
-        sources = sum(
-            word.startswith(("--prof", "--workflow-p", "--set-", "--default-r")) for word in sys.argv
-        )
+        sources = sum(word.startswith(SOURCES) for word in sys.argv)
         sources += ("SNAKEMAKE_PROFILE" in os.environ) + Path("profiles/default").exists()
         return self.is_main and sources > 1
 
@@ -291,7 +298,7 @@ class Invocation:
     @cached_property
     def default_resources(self) -> dict[str, str]:
         """The values of ``--default-resources``."""
-        return self._with_profiles(DEFAULTS, self._workflow.resource_settings.default_resources or {})
+        return self._with_profiles(DEFAULTS, self._settings.default_resources or {})
 
     def _executor_has(self, setting: str) -> bool:
         plugin = self._workflow.executor_plugin  # None for options such as --dag
@@ -313,8 +320,8 @@ def _options(*arguments: str) -> dict[str, Any]:
 
 
 def _by_rule(options: Mapping[str, Any]) -> dict[str, dict[str, Any]]:
-    """Return the resources in Snakemake's options by rule, with the `DEFAULTS` and the `THREADS`."""
-    sections = {DEFAULTS: options.get("default_resources"), THREADS: options.get("set_threads")}
+    """Return the resources in Snakemake's options by rule, with the other sections."""
+    sections = {DEFAULTS: options.get("default_resources"), THREADS: options.get("set_threads"), SCATTER: options.get("set_scatter"), LIMITS: options.get("resources")}
     sections |= options.get("set_resources") or {}
     return {name: _as_written(resources or {}) for name, resources in sections.items()}
 

@@ -106,7 +106,7 @@ class Scheduling:
         processes = min(cores, WORKERS_PER_GPU) if cores and planned else 1  # fewer run if memory is short
         return max(needed + driver, min(processes * (needed * attempt + driver), largest or sys.maxsize))
 
-    def threads(self, name: str, default: int) -> Any:
+    def threads(self, name: str, default: int | Callable[..., int]) -> Any:
         """Return the threads that a rule declares: those of the profile, if Snakemake has dropped them."""
         return self.invocation.declared(THREADS).get(name, default)
 
