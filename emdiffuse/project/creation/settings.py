@@ -34,6 +34,7 @@ def with_recipe(proposal: Proposal, wish: Wish, device: Device) -> Proposal:
         keys = _without_clean_images(start if wish.start or wish.recipe else None)
     else:
         keys = fine_tuned(proposal, model, start, device)
+    keys["patches"].setdefault("limit", Patches().limit)  # written out, as it sets the budget
     if wish.start:
         keys["training"]["init_from"] = wish.start.weights
     settings = {key: value for key, value in keys.items() if value}
