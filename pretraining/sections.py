@@ -34,11 +34,12 @@ from emdiffuse.core.batch import Batch
 from emdiffuse.core.flow import NativeProcess
 from emdiffuse.core.networks.native import NativeNetwork
 from emdiffuse.core.process import Draws
+from emdiffuse.models.filters import gaussian
 from emdiffuse.models.microscope import disturbed_gaps
 from emdiffuse.models.networks.build import load_network
 from emdiffuse.patches.cut import PatchStore
 from emdiffuse.runtime.progress import progress, setup
-from emdiffuse.training.augmentation import behind_denoiser, gaussian_blur
+from emdiffuse.training.augmentation import behind_denoiser
 from emdiffuse.training.feed import draw_batch
 from emdiffuse.training.optimizers import Muon
 
@@ -152,8 +153,8 @@ class Examples:
             return behind_denoiser(disturbed, slices, self.denoiser, draws), truth
         if random.random() < SOFT:
             sigma = random.uniform(0.7, 1.5)
-            slices, truth = gaussian_blur(slices, sigma), gaussian_blur(truth, sigma)
-        grain = gaussian_blur(draws.normal(*slices.shape[1:]), random.uniform(0.7, 1.3))
+            slices, truth = gaussian(slices, sigma), gaussian(truth, sigma)
+        grain = gaussian(draws.normal(*slices.shape[1:]), random.uniform(0.7, 1.3))
         disturbed = slices + random.uniform(0.06, 0.17) * grain / grain.std()
         return behind_denoiser(disturbed, slices, self.denoiser, draws), truth
 
@@ -188,7 +189,7 @@ def real_loss(network: nn.Module, process: NativeProcess, example: Example, merg
     half = batch.positions.shape[1] // 2
     within = result[half:-half] if merged == 1 else result
     errors = within.unflatten(0, (1, merged, -1)).mean(2) - sections
-    errors = errors - gaussian_blur(errors, FLICKER)
+    errors = errors - gaussian(errors, FLICKER)
     loss = errors.square().mean()
     if len(result) > 2:
         curvature = (result - at_start).diff(2, 0) * (half / 3) ** 2

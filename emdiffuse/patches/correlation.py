@@ -44,8 +44,8 @@ def noise_correlation(images: Iterable[NDArray[np.float32]]) -> NoiseCorrelation
         for axis, blocks in enumerate((flat.transpose(0, 2, 1), flat)):
             sums[axis] += _autocovariance(np.diff(blocks, 2, axis=1))
     variance = np.where(sums[:, :1] > 0, sums[:, :1], 1)
-    along_y, along_x = (tuple(float(round(value, 4)) for value in row) for row in (sums / variance)[:, 1:])
-    return NoiseCorrelation(y=along_y, x=along_x)
+    along_y, along_x = (sums / variance)[:, 1:].round(4).tolist()
+    return NoiseCorrelation(y=tuple(along_y), x=tuple(along_x))
 
 
 def reach(correlation: tuple[float, ...]) -> int:

@@ -121,28 +121,20 @@ def cut_patches(
 
 def _write_patches(store: Path, sources: list[PatchSource], chosen: list[Origin]) -> None:
     """Cut the chosen patches, and write their arrays shard by shard."""
-    first = sources[chosen[0].dataset].cut(chosen[0])
-    arrays = {
-        name: create_array(
-            store / name,
-            (len(chosen), *values.shape),
-            np.float16,
-            chunk=(1, *values.shape),
-            shard=(PATCHES_PER_SHARD, *values.shape),
-        )
-        for name, values in zip(("condition", "target"), first[:2], strict=True)
-    }
-    positions = np.empty((len(chosen), len(first.positions)), np.float32)
+    arrays: dict[str, Array] = {}
+    positions: list[NDArray[np.float32]] = []
     starts = range(0, len(chosen), PATCHES_PER_SHARD)
     for start in progress(starts, len(starts), "patches", "shard"):
-        part = chosen[start : start + PATCHES_PER_SHARD]
-        cut = [sources[o.dataset].cut(o) for o in part]
-        rows = slice(start, start + len(part))
-        arrays["condition"][rows, :, :, :] = np.stack([c.condition for c in cut]).astype(np.float16)
-        arrays["target"][rows, :, :, :] = np.stack([c.target for c in cut]).astype(np.float16)
-        positions[rows] = [c.positions for c in cut]
+        cuts = [sources[origin.dataset].cut(origin) for origin in chosen[start : start + PATCHES_PER_SHARD]]
+        conditions, targets, their_positions = zip(*cuts, strict=True)
+        positions += their_positions
+        for name, images in (("condition", conditions), ("target", targets)):
+            if name not in arrays:
+                shape, chunk, shard = ((n, *images[0].shape) for n in (len(chosen), 1, PATCHES_PER_SHARD))
+                arrays[name] = create_array(store / name, shape, np.float16, chunk=chunk, shard=shard)
+            arrays[name][start : len(positions), :, :, :] = np.array(images, np.float16)
     table: NDArray[Any]
-    for name, table in (("origin", np.array(chosen, np.int64)), ("positions", positions)):
+    for name, table in (("origin", np.array(chosen, np.int64)), ("positions", np.array(positions))):
         create_array(store / name, table.shape, table.dtype, chunk=table.shape)[:, :] = table
 
 

@@ -27,7 +27,7 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import Iterator, Sequence
-from math import ceil, floor
+from math import ceil, floor, prod
 from pathlib import Path
 from typing import Any
 
@@ -70,9 +70,7 @@ class GapSource(VolumeSource):
     def __init__(self, path: Path, model: Model, validated: bool = True, tissue_mask: Any = None) -> None:
         super().__init__(path, model, validated, tissue_mask)
         depth = self.volume.array.shape[0]
-        missing = np.isin(np.arange(depth), self.facts.missing)
-        # number of missing slices before each slice
-        self._missing_before = np.concatenate([[0], np.cumsum(missing)])
+        self._missing = np.isin(np.arange(depth), self.facts.missing)
         z, y, x = self.volume.voxel_size
         if model.task == "vemdiffuse-a":
             self.stretch = float(anisotropy_factor(self.volume.voxel_size, str(path)))
@@ -87,7 +85,7 @@ class GapSource(VolumeSource):
         doubled = left_out_factor(self.stretch)
         self.left_out = doubled if model.patches.left_out_slices and thin and depth >= 3 else None
 
-    def extent(self, origin: Origin) -> tuple[int, int, int]:
+    def extent(self, origin: Origin) -> Sequence[int]:
         """Return the extent (z, y, x) of a patch in voxels; a left-out slice includes its two neighbours."""
         size = self.model.patches.size
         if self._leaves_out(origin):
@@ -95,7 +93,7 @@ class GapSource(VolumeSource):
         sides = [self.length(origin.factor) if i == origin.axis else size for i in range(3)]
         if self.stretch > 1:
             sides[0] = ceil((size - 1) / self.stretch) + 1
-        return sides[0], sides[1], sides[2]
+        return sides
 
     def box(self, origin: Origin) -> Box:
         """Return the box (z, y, x) of a patch, which may extend beyond the last slice of a short volume."""
@@ -120,7 +118,7 @@ class GapSource(VolumeSource):
                 yield from self._grid(number, self.left_out, split, left_out=True)
             if not complete:
                 shape = " x ".join(map(str, self.volume.array.shape))
-                missing = self._missing_before[-1]
+                missing = self._missing.sum()
                 note = f" ({missing} of its slices are missing)" if missing else ""
                 if self.volume.tissue_mask:
                     note += ", as far as the tissue mask marks them,"
@@ -232,8 +230,7 @@ class GapSource(VolumeSource):
                 yield Origin(number, axis, z, y, x, factor, split)
 
     def _overlaps_missing(self, start: int, stop: int) -> bool:
-        before = self._missing_before
-        return bool(before[min(stop, len(before) - 1)] > before[start])
+        return bool(self._missing[start:stop].any())
 
     def stack(self, origin: Origin) -> NDArray[np.float32]:
         """Return the slices of a gap, (depth, H, W), float32 in [-1, 1], with the gap's axis as depth.
@@ -251,18 +248,15 @@ class GapSource(VolumeSource):
         return np.moveaxis(values, origin.axis, 0)
 
     def _neighbourhood(self, origin: Origin) -> NDArray[np.float32]:
-        middle = origin.z + 1
-        first, last = max(middle - 3, 0), min(middle + 4, self.volume.array.shape[0])
-        if self._overlaps_missing(first, origin.z):
-            first = origin.z
-        if self._overlaps_missing(middle + 2, last):
-            last = middle + 2
-        values = self._read((slice(first, last), *self.box(origin)[1:]))
-        indices = np.arange(middle - 3, middle + 4)
-        # an absent outer neighbour is replaced by the inner one, as at the ends of a volume
-        indices[0] = indices[0] if indices[0] >= first else middle - 1
-        indices[-1] = indices[-1] if indices[-1] < last else middle + 1
-        return values[np.clip(indices - first, 0, last - first - 1)]
+        # An absent or missing outer neighbour is replaced by the inner one, as at the ends of a volume.
+        before, after = origin.z, origin.z + 2
+        first, last = before - 2, after + 2
+        if first < 0 or self._overlaps_missing(first, before):
+            first = before
+        if last >= self.volume.array.shape[0] or self._overlaps_missing(after + 1, last + 1):
+            last = after
+        values = self._read((slice(first, last + 1), *self.box(origin)[1:]))
+        return values[np.arange(before - 2, after + 3).clip(first, last) - first]
 
     def usable(self, origin: Origin) -> bool:
         """Return whether a gap lies in the tissue and has contrast."""
@@ -306,7 +300,7 @@ def cut_gap(stack: NDArray[np.float32], factor: int, window: float, end: bool, d
     if end:
         condition[0] = condition[1]
     target = np.full((depth, *stack.shape[1:]), np.nan, np.float32)
-    target[: len(indices)] = stack[indices.start : indices.stop]
+    target[: len(indices)] = stack[indices]
     positions = np.full(depth, np.nan, np.float32)
     positions[: len(indices)] = (np.array(indices) - factor - (window - 1) / 2) / factor
     return Cut(condition, target, positions)
@@ -316,13 +310,13 @@ def _sample_grid(
     zs: Sequence[int], ys: Sequence[int], xs: Sequence[int], seed: list[int]
 ) -> Iterator[tuple[int, int, int]]:
     """Yield the positions of a grid in order, or about `MAX_POSITIONS` of them drawn at random."""
-    total = len(zs) * len(ys) * len(xs)
+    shape = (len(zs), len(ys), len(xs))
+    total = prod(shape)
     if total <= MAX_POSITIONS:
         yield from itertools.product(zs, ys, xs)
         return
     drawn = np.unique(np.random.default_rng(seed).integers(total, size=MAX_POSITIONS))
-    origins = np.stack(np.unravel_index(drawn, (len(zs), len(ys), len(xs))), 1)
-    for z, y, x in origins.tolist():
+    for z, y, x in zip(*np.unravel_index(drawn, shape), strict=True):
         yield zs[z], ys[y], xs[x]
 
 

@@ -22,7 +22,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.core.boxes import Box, hull, intersect, overlaps
+from emdiffuse.core.boxes import Box, expand, hull, overlaps
 from emdiffuse.patches.gaps import GapSource
 from emdiffuse.patches.images import PairSource
 from emdiffuse.patches.lateral import Images, RestoredSource
@@ -114,8 +114,7 @@ def _validation_boxes(
         if isinstance(source, PairSource) and not source.model.patches.context:
             boxes[origin.dataset, origin.axis].append((slice(0, 1), *source.box(origin, source.scale)))
         elif isinstance(source, GapSource):
-            whole = tuple(slice(0, length) for length in source.volume.array.shape)
-            boxes[origin.dataset, 0].append(intersect(source.box(origin), whole))
+            boxes[origin.dataset, 0].append(expand(source.box(origin), 0, source.volume.array.shape))
     return boxes
 
 

@@ -38,7 +38,6 @@ FEW_COUNTS = 0.05
 MAX_POSITIONS = 200_000
 """Number of candidate positions that are drawn from a larger grid: a terabyte has a billion, most of which
 would never be seen."""
-ORIGIN_COLUMNS = ("dataset", "axis", "z", "y", "x", "factor", "split", "permille", "end")
 
 
 class Cut(NamedTuple):
@@ -65,6 +64,9 @@ class Origin(NamedTuple):
     split: int
     permille: int = 0
     end: int = 0
+
+
+ORIGIN_COLUMNS = Origin._fields
 
 
 class PatchSource(ABC):
@@ -122,7 +124,8 @@ def padding(volume: Volume, box: Box) -> NDArray[np.bool_]:
     with np.errstate(over="ignore", invalid="ignore"):
         unit = to_unit(values, volume.intensity.at(range(around[0].start, around[0].stop)))
     filled = np.stack([fill(plane) for plane in values])
-    black = (values == 0) & (np.mean((values == 0) & ~filled) < FEW_COUNTS)
+    zeros = values == 0
+    black = zeros & (np.mean(zeros & ~filled) < FEW_COUNTS)
     return np.asarray(np.isnan(unit) | (filled & (black | (np.abs(unit) > 1))))[relative_to(box, around)]
 
 

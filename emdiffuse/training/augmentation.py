@@ -17,12 +17,10 @@ Scan noise
 
 from __future__ import annotations
 
-import functools
 from collections.abc import Callable
 from enum import IntEnum, auto
 
 import torch
-import torch.nn.functional as F
 from torch import Tensor
 
 from emdiffuse.config import Augmentation
@@ -31,6 +29,7 @@ from emdiffuse.config.shipped import model_folder
 from emdiffuse.core.devices import to_device
 from emdiffuse.core.process import Draws
 from emdiffuse.core.slice_grid import CONDITION_OFFSETS
+from emdiffuse.models.filters import gaussian
 from emdiffuse.models.inference import shared_model
 from emdiffuse.restoration.corrections.denoising import fuse_tensors
 
@@ -87,14 +86,22 @@ def augment(
     standard normal noise like the condition, and is called only if needed.
     """
     gap = condition.shape[1] == len(CONDITION_OFFSETS)
-    if condition.shape[1] > 1:  # a gap, or a slice with its neighbours
-        flip = to_device(choices[:, Choice.FLIP_Z] < 0.5, condition.device)[:, None]
-        condition = torch.where(flip[:, :, None, None], condition.flip(1), condition)
-        if gap:
-            target, positions = _flip_z(target, positions, flip)
-    condition, target = _flip_in_plane(condition, target, settings, choices)
-    condition = _degrade(condition, gap, settings, choices, noise)
-    return *_adjust_tone(condition, target, settings, choices), positions
+    blurred = (choices[:, Choice.BLUR] < settings.blur).nonzero().flatten()  # a GPU would wait for this
+    columns = to_device(choices, condition.device).T[:, :, None, None, None]
+    heads = columns < 0.5
+
+    # Flips and the transposition, which together include all 90-degree rotations.
+    condition = torch.where(heads[Choice.FLIP_Z], condition.flip(1), condition)
+    if gap:
+        target, positions = _flip_z(target, positions, heads[Choice.FLIP_Z].flatten(1))
+    condition, target = (_flip_in_plane(images, settings, heads) for images in (condition, target))
+
+    # Degradations of the condition.
+    if len(blurred):
+        blurred = to_device(blurred, condition.device)
+        condition = condition.index_copy(0, blurred, gaussian(condition[blurred], BLUR))
+    condition = _degrade(condition, gap, settings, columns, noise)
+    return *_adjust_tone(condition, target, settings, columns), positions
 
 
 def _flip_z(target: Tensor, positions: Tensor, flip: Tensor) -> tuple[Tensor, Tensor]:
@@ -107,91 +114,48 @@ def _flip_z(target: Tensor, positions: Tensor, flip: Tensor) -> tuple[Tensor, Te
     return target, torch.where(flip, 1 - reordered, reordered)
 
 
-@functools.cache
-def _symmetries(side: int, device: torch.device) -> Tensor:
-    """Return the source of each pixel, (8, side * side), for every flip and transposition."""
-    tables = []
-    for code in range(8):
-        image = torch.arange(side * side).view(side, side)
-        axes = [axis for axis in (0, 1) if code >> axis & 1]
-        image = image.flip(axes)
-        tables.append((image.T if code >> 2 & 1 else image).flatten())
-    return torch.stack(tables).to(device)
-
-
-def _flip_in_plane(
-    condition: Tensor, target: Tensor, settings: Augmentation, choices: Tensor
-) -> tuple[Tensor, Tensor]:
-    """Flip along y and x, and transpose; together these include all 90-degree rotations."""
-    flip_y, flip_x, transpose = (choices[:, [Choice.FLIP_Y, Choice.FLIP_X, Choice.TRANSPOSE]] < 0.5).T
-    code = flip_y.long() + 2 * flip_x + 4 * (transpose & settings.transposition)
-    if not code.any():
-        return condition, target
-    source = _symmetries(condition.shape[-1], condition.device)[to_device(code, condition.device)]
-
-    def permute(images: Tensor) -> Tensor:
-        flat = images.flatten(2)
-        return flat.gather(2, source[:, None].expand_as(flat)).view_as(images)
-
-    return permute(condition), permute(target)
+def _flip_in_plane(images: Tensor, settings: Augmentation, heads: Tensor) -> Tensor:
+    """Flip along y and x, and transpose, wherever the coin of that choice shows `heads`."""
+    images = torch.where(heads[Choice.FLIP_Y], images.flip(2), images)
+    images = torch.where(heads[Choice.FLIP_X], images.flip(3), images)
+    if settings.transposition:
+        images = torch.where(heads[Choice.TRANSPOSE], images.mT, images)
+    return images.contiguous()
 
 
 def _degrade(
-    condition: Tensor, gap: bool, settings: Augmentation, choices: Tensor, noise: Callable[[], Tensor]
+    condition: Tensor, gap: bool, settings: Augmentation, columns: Tensor, noise: Callable[[], Tensor]
 ) -> Tensor:
-    """Blur, change contrast and add noise; in gaps also brighten one real slice and drop outer ones."""
-
-    def column(choice: Choice) -> Tensor:
-        return to_device(choices[:, choice, None, None, None], condition.device)
-
-    blurred = to_device((choices[:, Choice.BLUR] < settings.blur).nonzero().flatten(), condition.device)
-    out = condition
-    if len(blurred):
-        out = out.index_copy(0, blurred, gaussian_blur(out[blurred], BLUR))
-    if settings.contrast:
-        slope, offset = (2 * column(choice) - 1 for choice in (Choice.SLOPE, Choice.OFFSET))
-        out = out * (1 + settings.contrast * slope) + settings.contrast * offset
+    """Change contrast and add noise; in gaps also brighten one real slice and drop outer ones."""
+    signed = 2 * columns - 1
+    if contrast := settings.contrast:
+        condition = condition * (1 + contrast * signed[Choice.SLOPE]) + contrast * signed[Choice.OFFSET]
     if settings.noise:
-        out = out + settings.noise * column(Choice.NOISE) * noise()
+        condition = condition + settings.noise * columns[Choice.NOISE] * noise()
     if not gap:
-        return out
+        return condition
     if settings.brightness_jump:
-        slices = torch.arange(out.shape[1], device=out.device)[None, :, None, None]
-        jumping = (len(CONDITION_OFFSETS) * column(Choice.JUMPING)).long() == slices
-        out = out + settings.brightness_jump * (2 * column(Choice.JUMP) - 1) * jumping
-    first, last = (column(choice) < MISSING for choice in (Choice.NO_FIRST, Choice.NO_LAST))
-    parts = out.split(1, 1)
-    outer = torch.where(first, parts[1], parts[0]), torch.where(last, parts[2], parts[3])
-    return torch.cat([outer[0], parts[1], parts[2], outer[1]], 1)
+        count = len(CONDITION_OFFSETS)
+        slices = torch.arange(count, device=condition.device)[:, None, None]
+        jumping = (count * columns[Choice.JUMPING]).long() == slices
+        condition = condition + settings.brightness_jump * signed[Choice.JUMP] * jumping
+    first, before, after, last = condition.split(1, 1)
+    first = torch.where(columns[Choice.NO_FIRST] < MISSING, before, first)
+    last = torch.where(columns[Choice.NO_LAST] < MISSING, after, last)
+    return torch.cat([first, before, after, last], 1)
 
 
 def _adjust_tone(
-    condition: Tensor, target: Tensor, settings: Augmentation, choices: Tensor
+    condition: Tensor, target: Tensor, settings: Augmentation, columns: Tensor
 ) -> tuple[Tensor, Tensor]:
     """Change gain and offset of both condition and target, and optionally invert their contrast."""
     if not (settings.gain or settings.inversion):
         return condition, target
-    gain, shift, inverted = (choices[:, c] for c in (Choice.GAIN, Choice.SHIFT, Choice.INVERT))
-    sign = torch.where(inverted < settings.inversion, -1.0, 1.0)
-    slope = sign * (1 + settings.gain * (2 * gain - 1))
-    offset = settings.gain * (2 * shift - 1) / 2
-    slope, offset = (to_device(values, condition.device)[:, None, None, None] for values in (slope, offset))
+    changes = settings.gain * (2 * columns - 1)
+    sign = torch.where(columns[Choice.INVERT] < settings.inversion, -1.0, 1.0)
+    slope = sign * (1 + changes[Choice.GAIN])
+    offset = changes[Choice.SHIFT] / 2
     return slope * condition + offset, slope * target + offset
-
-
-def gaussian_blur(images: Tensor, sigma: float) -> Tensor:
-    """Blur images (N, C, H, W) with a Gaussian truncated at four standard deviations, mirroring the edges."""
-    radius = round(4 * sigma)
-    distance = torch.arange(-radius, radius + 1, device=images.device, dtype=images.dtype)
-    kernel = torch.exp(-0.5 * (distance / sigma) ** 2)
-    kernel = kernel / kernel.sum()
-    flat = images.flatten(0, 1)[:, None]
-    for _ in range(2):  # along y, then along x
-        flat = flat.transpose(2, 3)
-        side = flat.shape[-1]
-        index = torch.arange(-radius, side + radius, device=images.device) % (2 * side)
-        flat = F.conv2d(flat[..., torch.minimum(index, 2 * side - 1 - index)], kernel.view(1, 1, 1, -1))
-    return flat.view_as(images)
 
 
 def add_scan_noise(condition: Tensor, settings: ScanNoise, draws: Draws) -> Tensor:

@@ -82,44 +82,50 @@ def hide(
     Only the middle channel of the condition (N, C, H, W) changes. ``uniform(*shape)`` returns numbers in [0,
     1) of shape (N, *shape).
     """
-    count, channels, height, width = condition.shape
+    _, channels, height, width = condition.shape
     device = condition.device
     middle = channels // 2
+    cell = [CELL_RATIO * (2 * r + 1) for r in spot]
+    sides, cells, reaches = to_device(torch.tensor([(height, width), cell, spot]), device)
+
+    # Choose a centre in each cell. Positions are (N, cell, pixel of its blind spot, 2), with y first.
+    rows, columns = ceil(height / cell[0]), ceil(width / cell[1])
+    corners = cells * to_device(torch.ones(rows, columns).nonzero(), device)
+    jitter = uniform(2, rows, columns).flatten(2).mT * (cells - 2 * reaches)
+    centres = (corners + jitter.long())[:, :, None]
+    inside = (centres < sides).all(-1)
+
+    # Find the pixels of each blind spot, and the source of their new values.
     arms = to_device(_offsets(cross(spot, max(spot))), device)
-    sides = (height, width)
-    cells = [CELL_RATIO * (2 * r + 1) for r in spot]
-    rows, columns = (ceil(side / cell) for side, cell in zip(sides, cells, strict=True))
-    corners = torch.meshgrid(*(torch.arange(n, device=device) for n in (rows, columns)), indexing="ij")
-    jitter = uniform(2, rows, columns)
-    centre = [
-        (corner * cells[axis] + (jitter[:, axis] * (cells[axis] - 2 * spot[axis])).long()).flatten(1)
-        for axis, corner in enumerate(corners)
-    ]
-    inside = (centre[0] < height) & (centre[1] < width)
-    # position of each pixel of a blind spot, and of the source of its new value
-    radius = min(max(MIN_RADIUS, 2 * max(spot)), (min(sides) - 1) // 2)
+    hidden = centres + arms
+    valid = inside & ((hidden >= 0) & (hidden < sides)).all(-1)
+    radius = min(max(MIN_RADIUS, 2 * max(spot)), (min(height, width) - 1) // 2)
     donors = to_device(_offsets(~cross(spot, radius)), device)
-    choice = donors[(uniform(rows * columns, len(arms)) * len(donors)).long()]
-    old = [(c[:, :, None] + arms[:, axis]) for axis, c in enumerate(centre)]
-    new = [(c[:, :, None] + choice[..., axis]) % sides[axis] for axis, c in enumerate(centre)]
-    valid = inside[:, :, None] & (old[0] >= 0) & (old[0] < height) & (old[1] >= 0) & (old[1] < width)
-    image = condition[:, middle].flatten(1)
-    values = image.gather(1, (new[0] * width + new[1]).flatten(1))
-    masked = _put(image, (old[0] * width + old[1]).flatten(1), values, valid.flatten(1))
-    centres = torch.where(inside, centre[0] * width + centre[1], 0)
-    answers = target[:, 0].flatten(1).gather(1, centres)
-    targets = _put(torch.full_like(image, torch.nan), centres, answers, inside)
-    parts = [condition[:, :middle], masked.view(count, 1, height, width), condition[:, middle + 1 :]]
-    return torch.cat(parts, 1), targets.view(count, 1, height, width)
+    sources = centres + donors[(uniform(rows * columns, len(arms)) * len(donors)).long()]
+
+    # Replace these pixels in the condition, and keep only the centres of the target.
+    image = condition[:, middle]
+    masked = condition.clone()
+    masked[:, middle] = _copy_pixels(image, sources % sides, image, hidden, valid)
+    unknown = torch.full_like(target, torch.nan)
+    return masked, _copy_pixels(target, centres % sides, unknown, centres, inside)
 
 
-def _put(pixels: Tensor, positions: Tensor, values: Tensor, valid: Tensor) -> Tensor:
-    """Return pixels (N, P) with values (N, M) at their positions, where these are valid.
+def _copy_pixels(source: Tensor, origins: Tensor, images: Tensor, positions: Tensor, valid: Tensor) -> Tensor:
+    """Return N `images` whose `valid` positions (N, ..., 2) have the values of `source` at the `origins`.
 
     The others go to a spare pixel, because selecting by a mask would wait for a GPU.
     """
+
+    def indices(points: Tensor) -> Tensor:
+        y, x = points.unbind(-1)
+        return (y * images.shape[-1] + x).flatten(1)
+
+    pixels = images.flatten(1)
     spare = pixels.shape[1]
-    return F.pad(pixels, (0, 1)).scatter(1, torch.where(valid, positions, spare), values)[:, :spare]
+    values = source.flatten(1).gather(1, indices(origins))
+    destinations = torch.where(valid.flatten(1), indices(positions), spare)
+    return F.pad(pixels, (0, 1)).scatter(1, destinations, values)[:, :spare].view_as(images)
 
 
 def _offsets(mask: Tensor) -> Tensor:

@@ -50,16 +50,21 @@ def read(path: Path, identity: str) -> dict[str, Any] | None:
     return saved
 
 
-def identity_of(path: Path) -> str | None:
-    """Return the identity of a checkpoint, without reading its tensors; None if there is no readable one."""
+def peek(path: Path) -> dict[str, Any]:
+    """Return a checkpoint without reading its tensors; it is empty if there is no readable one."""
     if not path.exists():
-        return None
+        return {}
     import torch
 
     try:
-        return str(torch.load(path, map_location="cpu", weights_only=True, mmap=True)["identity"])
+        return dict(torch.load(path, map_location="cpu", weights_only=True, mmap=True))
     except Exception:  # `read` reports the reason
-        return None
+        return {}
+
+
+def identity_of(folder: Path) -> str | None:
+    """Return the identity of the state that is saved in a folder, if there is a readable one."""
+    return peek(folder / "state.pt").get("identity")
 
 
 @contextmanager

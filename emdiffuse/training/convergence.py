@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import math
 import time
+from dataclasses import dataclass
 from typing import Any, Literal, NamedTuple
 
 import numpy as np
@@ -129,11 +130,12 @@ def assess(history: History, ended: str, choice: Choice | None = None) -> Conver
         return Convergence(**fields)
     rise, error = trend
     verdict: Verdict = "unclear"
-    if rise < -SIGNIFICANCE * error:
+    significant = SIGNIFICANCE * error
+    if rise < -significant:
         verdict = "enough"
-    elif rise > SIGNIFICANCE * error and best["step"] < history[-1]["step"] * (1 - TAIL_FRACTION):
+    elif rise > significant and best["step"] < history[-1]["step"] * (1 - TAIL_FRACTION):
         verdict = "past"
-    elif rise > SIGNIFICANCE * error:
+    elif rise > significant:
         # against noisy pixels, whose noise remains, even a small rise can be a large gain
         verdict = "little" if "validation_psnr" in best and rise < WORTHWHILE else "more"
     return Convergence(**fields, rise=rise, error=error, verdict=verdict)
@@ -156,13 +158,12 @@ def slope(history: History) -> tuple[float, float] | None:
     values = np.array(list(map(score, history)))
     tail = np.searchsorted(steps, math.floor(steps[-1] * (1 - TAIL_FRACTION)))
     first = min(tail, len(steps) - MIN_VALIDATIONS)
-    x, y = steps[first:], values[first:]
-    x = (x - x.mean()) / (x[-1] - x[0])
-    rise = float(x @ y / (x @ x))
-    residuals = y - y.mean() - rise * x
-    return rise, float(math.sqrt(residuals @ residuals / (len(x) - 2) / (x @ x)))
+    x = steps[first:] / np.ptp(steps[first:])
+    (rise, _), covariance = np.polyfit(x, values[first:] - values[first], 1, cov=True)
+    return float(rise), math.sqrt(covariance[0, 0])
 
 
+@dataclass
 class Timing:
     """Estimate of a training's duration, reported once, when its first steps have been timed.
 
@@ -170,12 +171,11 @@ class Timing:
     step is not timed, because it loads libraries and connects the processes.
     """
 
-    def __init__(self, training: Training, limit: int, seconds: float) -> None:
-        self.training = training
-        self.limit = limit
-        self.before = seconds
-        self.first: tuple[int, float] | None = None
-        self.reported = False
+    training: Training
+    limit: int
+    seconds: float
+    first: tuple[int, float] | None = None
+    reported: bool = False
 
     def after(self, step: int) -> str | None:
         """Return the sentence once, when enough steps have been timed; otherwise None."""
@@ -185,7 +185,7 @@ class Timing:
         if self.reported or taken < 2 or elapsed < TIMED_SECONDS:
             return None
         self.reported = True
-        return expected(self.training, self.limit, first, self.before, taken / elapsed)
+        return expected(self.training, self.limit, first, self.seconds, taken / elapsed)
 
 
 def expected(training: Training, limit: int, step: int, seconds: float, rate: float) -> str:

@@ -57,12 +57,9 @@ def seed_of(seed: int, step: int, stream: int) -> int:
 def batch_rows(patches: PatchStore, training: Training, step: int) -> NDArray[np.int64]:
     """Return the patches of a step; each epoch is a new permutation."""
     size = len(patches.training)
-    numbers = step * training.batch + np.arange(training.batch)
-    orders = {
-        e: np.random.default_rng([training.seed, int(e)]).permutation(size)
-        for e in np.unique(numbers // size)
-    }
-    rows = [orders[p // size][p % size] for p in numbers]
+    epochs, places = divmod(step * training.batch + np.arange(training.batch), size)
+    orders = {epoch: np.random.default_rng([training.seed, epoch]).permutation(size) for epoch in set(epochs)}
+    rows = [orders[epoch][place] for epoch, place in zip(epochs, places, strict=True)]
     return patches.training[rows]
 
 

@@ -82,7 +82,7 @@ def round_links(model: Model, name: str, patches: Link, experiment: Path) -> lis
     run = experiment / "run"
     if earlier == current or (run / SETTINGS_FILE).exists():
         return current
-    if checkpoints.identity_of(run / "state.pt") in _hashes(earlier):
+    if checkpoints.identity_of(run) in _hashes(earlier):
         return earlier
     return current
 
@@ -112,7 +112,7 @@ def recorded_start(model: Model, name: str, patches: Link, experiment: Path) -> 
             return version
     if (run / SETTINGS_FILE).exists():
         return None
-    return start_of_checkpoint(initial, checkpoints.identity_of(run / "state.pt"), identities)
+    return start_of_checkpoint(initial, checkpoints.identity_of(run), identities)
 
 
 def starting_from(model: Model, start: Path | str) -> Model:

@@ -29,7 +29,7 @@ from numpy.typing import NDArray
 from safetensors.torch import save_file
 from torch import Tensor
 
-from emdiffuse.imaging.warping import MAX_REMAP_SIDE, normalised
+from emdiffuse.imaging.warping import MAX_REMAP_SIDE, normalised, smoothed
 from emdiffuse.readers import open_source
 from emdiffuse.registration.pairs.raft import UPDATES, as_input, build
 from emdiffuse.runtime.errors import ConfigError, DataError
@@ -78,10 +78,11 @@ class Micrographs:
 
     def split(self) -> tuple[Micrographs, Micrographs]:
         """Return the training and the validation part."""
-        axis = 0 if self.images[0].ndim == 2 or len(self.images[0]) >= THICK else 1
-        cut = self.images[0].shape[axis] * 7 // 8
-        parts = [np.split(image, [cut], axis) for image in self.images]
-        return Micrographs(tuple(part[0] for part in parts)), Micrographs(tuple(part[1] for part in parts))
+        first = self.images[0]
+        axis = 0 if first.ndim == 2 or len(first) >= THICK else 1
+        parts = [np.split(image, [first.shape[axis] * 7 // 8], axis) for image in self.images]
+        training, validation = zip(*parts, strict=True)
+        return Micrographs(training), Micrographs(validation)
 
     def draw(self, rng: np.random.Generator) -> list[Image]:
         """Return moving and fixed image before deformation: one plane twice, or the pair in either order."""
@@ -102,7 +103,7 @@ def smooth_flow(rng: np.random.Generator, size: int, amplitude: float, wavelengt
         cv2.resize(rng.standard_normal((knots, knots)), (enlarged, enlarged), interpolation=cv2.INTER_CUBIC)
         for _ in range(2)
     ]
-    flow = np.stack([np.asarray(part)[y : y + size, x : x + size] for part in parts])
+    flow = np.stack(parts)[:, y : y + size, x : x + size]
     return np.asarray(flow * amplitude / np.abs(flow).max(), np.float32)
 
 
@@ -121,7 +122,7 @@ def sample(
     scale = np.exp(rng.uniform(np.log(0.5), np.log(1.2)))
     rotation = scale * np.array([[np.cos(angle), -np.sin(angle)], [np.sin(angle), np.cos(angle)]])
     rotation[0] *= rng.choice([-1, 1])
-    grid = np.stack(np.meshgrid(*[np.arange(size) - (size - 1) / 2] * 2, indexing="ij"))
+    grid = np.indices((size, size)) - (size - 1) / 2
     flow = _flow(rng, grid, strength)
     extent = scale * size / 2
     centre = np.array([rng.uniform(min(extent, n / 2), max(n - extent, n / 2)) for n in planes[0].shape])
@@ -151,21 +152,17 @@ def degraded(rng: np.random.Generator, image: Image, level: float) -> Image:
     """Simulate a second scan, with blur, other contrast, and noise of `level` image standard deviations."""
     image = (image - image.mean()) / max(float(image.std()), 1e-3)
     if rng.random() < 0.5:
-        image = _blurred(image, rng.uniform(0.3, 1.3))
+        image = smoothed(image, rng.uniform(0.3, 1.3))
     if rng.random() < 0.3:
         bend = rng.uniform(0.05, 0.5)
         image = np.sinh(image * bend) / bend
     noise = rng.standard_normal(image.shape).astype(np.float32)
     if rng.random() < 0.5:
-        noise = _blurred(noise, rng.uniform(0.4, 0.9))
+        noise = smoothed(noise, rng.uniform(0.4, 0.9))
         noise /= noise.std()
     if rng.random() < 0.5:
         noise = noise * np.sqrt(np.clip(1 + 0.4 * image, 0.1, None))
     return np.asarray(image + level * noise, np.float32)
-
-
-def _blurred(image: Image, sigma: float) -> Image:
-    return np.asarray(cv2.GaussianBlur(image, (0, 0), sigma), np.float32)
 
 
 def sequence_loss(flows: Sequence[Tensor], truth: Tensor, gamma: float) -> Tensor:
@@ -270,7 +267,7 @@ def validate(network: torch.nn.Module, sources: Sequence[Micrographs], recipe: R
     rng = np.random.default_rng((recipe.seed, 2))
     errors = []
     with torch.inference_mode():
-        for _ in range(-(-VALIDATION_SAMPLES // recipe.batch)):
+        for _ in range(0, VALIDATION_SAMPLES, recipe.batch):
             moving, fixed, truth = _batch(rng, sources, recipe, 1.0)
             flow = network(fixed, moving, num_flow_updates=UPDATES)[-1]
             errors.append([(flow - truth).norm(dim=1).mean().item(), truth.norm(dim=1).mean().item()])
@@ -291,4 +288,4 @@ def read_sources(stacks: Sequence[Path], pairs: Sequence[tuple[Path, Path]]) -> 
 
 def _read_stack(path: Path) -> NDArray[Any]:
     slices = open_source(str(path))
-    return np.concatenate([slices.read(z, z + 1) for z in range(slices.shape[0])])
+    return slices.read(0, slices.shape[0])

@@ -32,10 +32,10 @@ def keep_round(run: Path, number: int) -> None:
 
 def latest_round(run: Path, identities: Sequence[str]) -> int:
     """Return the last round whose state is saved, and make that state the current one; 0 if there is none."""
-    current = checkpoints.identity_of(run / "state.pt") if len(identities) > 1 else None
+    current = checkpoints.identity_of(run) if len(identities) > 1 else None
     for number in reversed(range(len(identities))):
         kept = run / f"round-{number}"
-        if number < len(identities) - 1 and checkpoints.identity_of(kept / "state.pt") == identities[number]:
+        if number < len(identities) - 1 and checkpoints.identity_of(kept) == identities[number]:
             link_files(kept, run, FILES)
             return number
         if current == identities[number]:

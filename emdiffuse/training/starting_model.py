@@ -41,12 +41,9 @@ def require_same_width(model: Model, name: str) -> None:
     spec = read_description(model_folder(start)).network
     if not isinstance(spec, NativeSpec | UnetSpec | Unet3dSpec):
         return
-    widths = {
-        "channels": spec.channels if isinstance(spec, NativeSpec) else spec.base_channels,
-        "multipliers": spec.multipliers,
-    }
-    for key, width in widths.items():
-        if getattr(model.network, key) not in (width, getattr(Network(), key)):
+    inherited = Network(**network_like(start))
+    for key in ("channels", "multipliers"):
+        if getattr(model.network, key) not in (getattr(inherited, key), getattr(Network(), key)):
             raise ConfigError(
                 f"models.{name}.network.{key}: fine-tuning keeps the width of '{start}'; remove `{key}`, or "
                 "remove `training.init_from` to train a network of this width from scratch"

@@ -115,14 +115,17 @@ def new_state(
         raise DataError(f"{patches.path}: every target equals its plain estimate; there is nothing to learn")
     for message in self_supervision_summary(patches, training).values():
         logger.info("%s", message)
-    if patches.facts.noisy and "training.blind_spot" not in model.network.kind.keys:
-        raise ConfigError("network.architecture: learning from noisy images alone needs the native network")
-    if patches.facts.noisy and training.uncertainty_share:
-        raise ConfigError(
-            "training.uncertainty_share: errors cannot be learned without clean images; remove it"
-        )
-    if patches.facts.noisy and model.network.reverse_process:
-        raise ConfigError("network.reverse_process: it cannot be learned without clean images; remove it")
+    if patches.facts.noisy:
+        if "training.blind_spot" not in model.network.kind.keys:
+            raise ConfigError(
+                "network.architecture: learning from noisy images alone needs the native network"
+            )
+        if training.uncertainty_share:
+            raise ConfigError(
+                "training.uncertainty_share: errors cannot be learned without clean images; remove it"
+            )
+        if model.network.reverse_process:
+            raise ConfigError("network.reverse_process: it cannot be learned without clean images; remove it")
     spec = _as_begun(network_spec(model, scale, initial, spot), model, saved_weights)
     network, average = (build_network(spec, model.network.checkpointing) for _ in range(2))
     if start:
@@ -343,10 +346,9 @@ def save(run: Path, identity: str, state: TrainingState) -> None:
 
 def saved_weight_names(run: Path, identities: Sequence[str]) -> Collection[str]:
     """Return the names of the weights of a saved training, if it has one of the `identities`."""
-    for path in (run / "state.pt", run / "round-0" / "state.pt"):
-        identity = checkpoints.identity_of(path)
-        if identity is not None and identity in identities:
-            saved = checkpoints.read(path, identity) or {}
+    for folder in (run, run / "round-0"):
+        saved = checkpoints.peek(folder / "state.pt")
+        if saved.get("identity") in identities:
             weights = saved.get("network")
             return set(weights) if isinstance(weights, dict) else ()
     return ()

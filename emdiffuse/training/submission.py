@@ -17,7 +17,7 @@ import json
 import os
 import signal
 import time
-from dataclasses import replace
+from dataclasses import dataclass, field, replace
 from typing import Any, NoReturn
 
 from pydantic import Field
@@ -218,16 +218,16 @@ def _submit(work: TrainingJob, resources: Resources) -> str:
             raise LaunchError(f"{work.job_name}: sbatch refused the job: {reason}") from None
 
 
+@dataclass
 class _Follower:
     """What is known of a job between two queries; `poll` raises an error once it has no future."""
 
-    def __init__(self, job: str, label: str, log: Log, stuck_minutes: int) -> None:
-        self.job = job
-        self.label = label
-        self.log = log
-        self.stuck_minutes = stuck_minutes
-        self._watch = Watch(logger.warning)
-        self._running: JobState | None = None  # the last state in which it had nodes
+    job: str
+    label: str
+    log: Log
+    stuck_minutes: int
+    _watch: Watch = field(default_factory=lambda: Watch(logger.warning))
+    _running: JobState | None = None  # the last state in which it had nodes
 
     def poll(self, now: float) -> None:
         """Ask SLURM for the state of the job, at a time of the monotonic clock."""

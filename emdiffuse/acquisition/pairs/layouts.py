@@ -80,10 +80,11 @@ class DetectorsError(DataError):
 def detectors_message(folder: Path, listing: PairListing, roles: Sequence[str]) -> str:
     """Say that a listing may come from two detectors, and how to select one."""
     first = listing.pairs[0]
-    if first.moving.parent != first.fixed.parent and len({pair.fixed.parent for pair in listing.pairs}) == 1:
-        choices = f"{first.moving.parent} or {first.fixed.parent}"
+    one, other = first.moving.parent, first.fixed.parent
+    if one != other and len({pair.fixed.parent for pair in listing.pairs}) == 1:
+        choices = f"{one} or {other}"
     else:
-        choices = f"by a pattern such as '{first.fixed.parent / f'*{roles[1]}*'}'"
+        choices = f"by a pattern such as '{other / f'*{roles[1]}*'}'"
     return (
         f"{folder}: '{roles[0]}' and '{roles[1]}' look like two detectors, which are no training pairs; "
         f"select the images of one ({choices}), or if they are pairs, name the input and the target, as in "
@@ -227,7 +228,7 @@ def find_pairs(
     if scans is not None:
         listing = _repeated(folder, files, pattern, scans)
     elif pattern is not None:
-        words = ((roles[0].lower(),), (roles[1].lower(),)) if roles else (MOVING, FIXED)
+        words = _as_words(roles) if roles else (MOVING, FIXED)
         listing = _by_pattern(folder, files, pattern, words)
         if not listing.pairs:
             raise DataError(
@@ -423,8 +424,7 @@ def _repeated(folder: Path, files: list[str], pattern: str | None, scans: Sequen
     patterns = PATTERNS if pattern is None else (pattern,)
     steps = list(pairwise(scans))
     candidates = [
-        [_by_pattern(folder, files, each, ((first.lower(),), (second.lower(),))) for first, second in steps]
-        for each in patterns
+        [_by_pattern(folder, files, each, _as_words(roles)) for roles in steps] for each in patterns
     ]
     best = max(candidates, key=lambda parts: sum(len(part.pairs) for part in parts))
     if pattern is None and not any(part.pairs for part in best):
@@ -441,19 +441,24 @@ def _repeated(folder: Path, files: list[str], pattern: str | None, scans: Sequen
     return PairListing(tuple(pairs), tuple(alone), scans=tuple(scans))
 
 
+def _as_words(roles: Roles) -> Sequence[Sequence[str]]:
+    """Return the words that may stand for each role in a pattern."""
+    return [(role.lower(),) for role in roles]
+
+
 class _Place(NamedTuple):
     """What a pattern says about a file, apart from its role."""
 
-    specimen: str
-    level: str
-    field: str
+    specimen: str = ""
+    level: str = ""
+    field: str = ""
 
 
 def _by_pattern(
     folder: Path,
     files: list[str],
     pattern: str,
-    roles: tuple[Sequence[str], Sequence[str]] = (MOVING, FIXED),
+    roles: Sequence[Sequence[str]] = (MOVING, FIXED),
 ) -> PairListing:
     """Match files against a pattern, and pair the two roles of each field."""
     expression = _expression(pattern)
@@ -465,8 +470,8 @@ def _by_pattern(
         if match is None:
             continue
         parts = match.groupdict()
-        place = _Place(parts.get("specimen", ""), parts.get("level", ""), parts["field"])
-        role = parts["role"].lower()
+        role = parts.pop("role").lower()
+        place = _Place(**parts)
         if role in fixed_words:
             fixed[place] = file
         elif role in moving_words:

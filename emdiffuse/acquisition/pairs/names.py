@@ -108,7 +108,8 @@ def _by_number(folders: Sequence[Sequence[str]]) -> list[FilesByField] | None:
 
 def _in_order(folders: Sequence[Sequence[str]]) -> list[FilesByField] | None:
     """Pair the sorted files of two folders in order; None if their counts differ."""
-    if len(folders[0]) != len(folders[1]):
+    first, second = folders
+    if len(first) != len(second):
         return None
     # the fields get the same names, whichever folder holds the inputs
     fields = [splitext(file)[0] for file in min(map(list, folders))]

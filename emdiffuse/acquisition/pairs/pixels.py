@@ -18,7 +18,7 @@ from numpy.typing import NDArray
 from emdiffuse.acquisition.frames.sources import open_side
 from emdiffuse.acquisition.pairs.names import Side
 from emdiffuse.config.reading import Crop, Reading
-from emdiffuse.core.boxes import central_slice
+from emdiffuse.core.boxes import central_box, central_slice
 from emdiffuse.imaging.matching import Match, match_field, resized
 from emdiffuse.imaging.noise import row_difference_noise_ratio
 from emdiffuse.imaging.sampling import tissue_windows
@@ -81,8 +81,7 @@ def compare_files(paths: Sequence[Path], reading: Reading) -> Likeness:
 
 def read_middle(source: Source, page: int, side: int) -> NDArray[Any]:
     """Read the centre (y, x) of a page, at most `side` pixels wide."""
-    rows, columns = (central_slice(length, min(length, side)) for length in source.shape[1:])
-    image: NDArray[Any] = source.read(page, page + 1, rows, columns)[0]
+    image: NDArray[Any] = source.read(page, page + 1, *central_box(source.shape[1:], side))[0]
     return image
 
 
@@ -107,8 +106,8 @@ def _compare_noise(first: NDArray[Any], second: NDArray[Any], corner: NDArray[An
     # Noise in the second image leaves these gains equal, whereas detail that the first lacks raises one.
     fine_gain = _gain(_band(first, 1, 2), _band(second, 1, 2))
     coarse_gain = _gain(_band(first, 4, 8), _band(second, 4, 8))
-    grain = [np.diff(image, 2, axis=0) for image in (first, second)]
-    shared_grain = _gain(grain[0], grain[1]) * _gain(grain[1], grain[0])  # their correlation, squared
+    one, other = np.diff([first, second], 2, axis=1)
+    shared_grain = _gain(one, other) * _gain(other, one)  # their correlation, squared
     return Likeness(
         side,
         noise_ratio=second_noise / max(first_noise, TINY),

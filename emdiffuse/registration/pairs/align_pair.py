@@ -52,15 +52,16 @@ def align(
     """
     if out.suffix.lower() not in (".tif", ".tiff"):
         raise ConfigError(f"{out}: the aligned image is written as TIFF; choose a name that ends in .tif")
-    stem = out.name[: -len(out.suffix)]
+    sidecars = [f"{out.stem}.{ending}" for ending in SIDECARS]
+    flow_name, mask_name, report_name, figure_name = sidecars
     input_stamp = stamp(moving, out, kind="alignment")
-    for file in (out, *(out.with_name(f"{stem}.{ending}") for ending in SIDECARS)):
+    for file in (out, *map(out.with_name, sidecars)):
         require_free(file, [moving, fixed], overwrite)
         if names_its_input(file):
             require_replaceable(file, input_stamp, overwrite)
-    source = _read_image(moving)[0]
-    reference = _read_image(fixed)
-    target = averaged(reference[0], scale)
+    source, _ = _read_image(moving)
+    reference, reference_size = _read_image(fixed)
+    target = averaged(reference, scale)
     try:
         result = register_pair(target, source, Flow(weights))
     except NotRegistered as error:
@@ -72,11 +73,11 @@ def align(
             "compression": "zlib",
             "software": PROGRAM,
             "extratags": [(IMAGE_HISTORY, 2, None, UNSEALED, True)],
-            **(_resolution(voxel_size, 1) if voxel_size else _resolution(reference[1], scale)),
+            **(_resolution(voxel_size, 1) if voxel_size else _resolution(reference_size, scale)),
         }
         tifffile.imwrite(folder / out.name, result.moving, **tiff_options)
-        tifffile.imwrite(folder / f"{stem}.flow.tif", result.displacement, **tiff_options)
-        tifffile.imwrite(folder / f"{stem}.mask.tif", result.mask.astype(np.uint8) * 255, **tiff_options)
+        tifffile.imwrite(folder / flow_name, result.displacement, **tiff_options)
+        tifffile.imwrite(folder / mask_name, result.mask.astype(np.uint8) * 255, **tiff_options)
         for file in folder.iterdir():
             seal(file)
         report = {
@@ -87,10 +88,10 @@ def align(
             "weights": weights,
             **result.quality,
         }
-        write_json(folder / f"{stem}.json", report)
+        write_json(folder / report_name, report)
         before, after = (overlay(normalised(image), normalised(target)) for image in (source, result.moving))
-        draw_field(moving.name, ncc, before, after, result.displacement, folder / f"{stem}.png")
-        figure = out.with_name(f"{stem}.png")
+        draw_field(moving.name, ncc, before, after, result.displacement, folder / figure_name)
+        figure = out.with_name(figure_name)
         if figure.exists() and not (overwrite or figure.with_suffix(".json").exists()):
             set_aside(figure)
         for path in sorted(folder.iterdir(), key=lambda path: path.name == out.name):  # image last
@@ -103,7 +104,7 @@ def align(
         ncc["before"],
         ncc["after"],
     )
-    logger.info("written beside it: %s", ", ".join(f"{stem}.{ending}" for ending in SIDECARS))
+    logger.info("written beside it: %s", ", ".join(sidecars))
 
 
 def _resolution(size: Size | None, scale: int) -> dict[str, Any]:

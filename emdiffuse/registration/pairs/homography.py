@@ -65,11 +65,12 @@ def homography_of(
     for image in (fixed, moving):
         grey = np.clip(128 + 127 * normalised(smoothed(image, SMOOTHING)), 0, 255).astype(np.uint8)
         features.append(orb.detectAndCompute(grey, None))
-    if any(descriptors is None or len(descriptors) < MIN_INLIERS for _, descriptors in features):
+    if any(len(points) < MIN_INLIERS for points, _ in features):
         return None
-    matches = cv2.BFMatcher(cv2.NORM_HAMMING, crossCheck=True).match(features[0][1], features[1][1])
-    source = np.array([features[0][0][m.queryIdx].pt for m in matches]).reshape(-1, 2)
-    target = np.array([features[1][0][m.trainIdx].pt for m in matches]).reshape(-1, 2)
+    (in_fixed, in_moving), descriptors = zip(*features, strict=True)
+    matches = cv2.BFMatcher(cv2.NORM_HAMMING, crossCheck=True).match(*descriptors)
+    source = np.array([in_fixed[match.queryIdx].pt for match in matches])
+    target = np.array([in_moving[match.trainIdx].pt for match in matches])
     if around is not None and len(source):
         expected = mapped(around, source[:, ::-1].T)[::-1].T
         near = np.hypot(*(target - expected).T) <= reach
@@ -98,7 +99,9 @@ def _plausible(matrix: NDArray[Any], shape: tuple[int, ...]) -> bool:
     """Return whether a homography keeps a rectangle nearly rectangular, by its angles and sides."""
     corners = mapped(matrix, _corners(shape)).astype(np.float64)
     sides = np.roll(corners, -1, axis=1) - corners
-    lengths = np.hypot(*sides) / np.array([shape[1], shape[0]] * 2)
-    cross_products = sides[1] * np.roll(sides[0], -1) - sides[0] * np.roll(sides[1], -1)
-    sines = cross_products / np.maximum(np.hypot(*sides) * np.roll(np.hypot(*sides), -1), 1e-9)
-    return bool(sines.min() > 0.95 and lengths.max() < MAX_STRETCH * lengths.min())
+    lengths = np.hypot(*sides)
+    stretches = lengths / np.tile(shape[::-1], 2)
+    # The cross product of two successive directions is the sine of their angle.
+    y, x = sides / np.maximum(lengths, 1e-9)
+    sines = x * np.roll(y, -1) - y * np.roll(x, -1)
+    return bool(sines.min() > 0.95 and stretches.max() < MAX_STRETCH * stretches.min())

@@ -26,6 +26,7 @@ from numpy.typing import NDArray
 
 from emdiffuse.imaging.phase_correlation import correlate_patches, patch_spectra, peak
 from emdiffuse.imaging.refinement import refined
+from emdiffuse.imaging.resampling import enlarge
 from emdiffuse.imaging.sampling import tissue_mask
 from emdiffuse.imaging.warping import (
     Image,
@@ -106,6 +107,15 @@ class Registered:
     displacement: Map
     quality: dict[str, Any]
 
+    def positions(self, scale: int) -> Map:
+        """Return the map for images with `scale` times as many pixels a side."""
+        displacement = scale * enlarge(self.displacement, scale)
+        return identity(displacement.shape[1:]) + displacement
+
+    def likeness_to(self, fixed: NDArray[Any]) -> tuple[float, float]:
+        """Return the gain and the offset that match the warped image to the fixed one."""
+        return fit_intensity(self.moving, fixed[*map(slice, self.mask.shape)], self.mask)
+
 
 def register_pair(
     fixed: NDArray[Any], moving: NDArray[Any], flow: Flow, limits: Limits = Limits()
@@ -116,61 +126,62 @@ def register_pair(
     """
     target, source = _checked(fixed), _checked(moving)
     positions = identity(target.shape)
-    ncc = {"before": _correlation(target, source, positions)}
+    everywhere = np.ones(target.shape, np.bool_)
+    before = _correlation(target, source, positions)
+
+    # Fit one homography, which tells whether the images show the same field.
     coarse = coarse_homography(target, source)
+    coarse_map = mapped(coarse.matrix, positions)
     magnification = coarse.magnification(target.shape)
-    ncc["homography"] = _correlation(target, source, mapped(coarse.matrix, positions))
-    if coarse.inliers and not 1 / MAGNIFICATION <= magnification <= MAGNIFICATION:
-        raise NotRegistered(
-            f"the images differ in magnification by a factor of {max(magnification, 1 / magnification):.2f}"
-        )
-    if ncc["homography"] < limits.correlation:
-        raise NotRegistered(
-            f"the images do not show the same field (correlation at most {ncc['homography']:.2f})"
-        )
-    tissue = tissue_mask(target) & tissue_mask(warp(source, mapped(coarse.matrix, positions)))
+    after_coarse = _correlation(target, source, coarse_map)
+    factor = max(magnification, 1 / magnification)
+    if coarse.inliers and factor > MAGNIFICATION:
+        raise NotRegistered(f"the images differ in magnification by a factor of {factor:.2f}")
+    if after_coarse < limits.correlation:
+        raise NotRegistered(f"the images do not show the same field (correlation at most {after_coarse:.2f})")
+
+    # Refine it by the flow in the tissue, unless that makes the images less alike.
+    tissue = tissue_mask(target) & tissue_mask(warp(source, coarse_map))
     tissue |= not tissue.any()
     final, covered, quality = _by_tiles(target, source, tissue, coarse, flow)
+    reasons = _reasons(quality["tiles"])
     if not covered[tissue].any():
-        raise NotRegistered(f"no part can be registered ({_reasons(quality['tiles'])})")
-    ncc["after"] = _correlation(target, source, final, covered)
-    if ncc["after"] < ncc["homography"]:
-        final = mapped(coarse.matrix, positions)
-        covered = np.ones(target.shape, np.bool_)
-        ncc["after"] = ncc["homography"]
+        raise NotRegistered(f"no part can be registered ({reasons})")
+    after = _correlation(target, source, final, covered)
+    if after < after_coarse:
+        final, covered, after = coarse_map, everywhere, after_coarse
     mask = covered & inside(final, source.shape)
+    ncc = {"before": before, "homography": after_coarse, "after": after}
     quality |= {
         "ncc": ncc,
         **_extent(final - positions, mask, tissue),
         "inliers": coarse.inliers,
         "magnification": magnification,
     }
+
+    # Of displacements that noise could explain, correct at most the mean.
     measurable = max(MIN_DISPLACEMENT, ACCURACY * (quality["forward_backward"] or 0))
-    negligible = quality["displacement"]["percentile_95"] < measurable or ncc["after"] < ncc["before"] + GAIN
+    negligible = quality["displacement"]["percentile_95"] < measurable or after < before + GAIN
     if negligible and target.shape == source.shape:
         shift = (final - positions)[:, mask].mean(1) if mask.any() else np.zeros(2)
         final = positions + shift.astype(np.float32)[:, None, None]
-        ncc["after"] = _correlation(target, source, final)
-        if np.hypot(*shift) < MIN_SHIFT or ncc["after"] < ncc["before"]:
-            quality |= {"changed": False, "rejected": 0.0, "ncc": {**ncc, "after": ncc["before"]}}
-            return Registered(
-                moving.copy(), np.ones(target.shape, np.bool_), np.zeros_like(positions), quality
-            )
+        ncc["after"] = after = _correlation(target, source, final)
+        if np.hypot(*shift) < MIN_SHIFT or after < before:
+            ncc["after"] = before
+            quality |= {"changed": False, "rejected": 0.0}
+            return Registered(moving.copy(), everywhere, np.zeros_like(positions), quality)
         mask = inside(final, source.shape)
         quality |= _extent(final - positions, mask, tissue)
     if quality["rejected"] > limits.rejected:
-        raise NotRegistered(
-            f"{quality['rejected']:.0%} of the pixels cannot be registered ({_reasons(quality['tiles'])})"
-        )
-    return Registered(
-        cast_to(warp(source, final), moving.dtype), mask, final - positions, {**quality, "changed": True}
-    )
+        raise NotRegistered(f"{quality['rejected']:.0%} of the pixels cannot be registered ({reasons})")
+    warped = cast_to(warp(source, final), moving.dtype)
+    return Registered(warped, mask, final - positions, {**quality, "changed": True})
 
 
 def _extent(displacement: Map, mask: NDArray[np.bool_], tissue: NDArray[np.bool_]) -> dict[str, Any]:
     """Return how far a map moves pixels, and the fraction of the tissue that is masked."""
     sizes = np.hypot(*displacement)[mask] if mask.any() else np.zeros(1)
-    median, percentile_95 = (float(np.percentile(sizes, share)) for share in (50, 95))
+    median, percentile_95 = np.percentile(sizes, (50, 95)).tolist()
     return {
         "displacement": {"median": median, "percentile_95": percentile_95},
         "rejected": float(1 - mask[tissue].mean()),
@@ -181,7 +192,7 @@ def check_pair(
     fixed: NDArray[Any], moving: NDArray[Any], tolerance: float, least_correlation: float
 ) -> Registered:
     """Measure a pair without warping it; raise `NotRegistered` if it is shifted or uncorrelated."""
-    box = tuple(slice(0, min(a, b)) for a, b in zip(fixed.shape, moving.shape, strict=True))
+    box = tuple(map(slice, np.minimum(fixed.shape, moving.shape)))
     target = _checked(fixed[box])
     source = _checked(moving[box])
     positions = identity(target.shape)

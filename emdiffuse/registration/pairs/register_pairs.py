@@ -18,15 +18,14 @@ import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.config import Alignment
-from emdiffuse.imaging.resampling import block_means, enlarge
-from emdiffuse.imaging.warping import Map, identity, warp
+from emdiffuse.imaging.resampling import block_means
+from emdiffuse.imaging.warping import warp
 from emdiffuse.registration.figures import Colors, draw_field, draw_gallery, overlay
 from emdiffuse.registration.pairs.pair import (
     Limits,
     NotRegistered,
     Registered,
     check_pair,
-    fit_intensity,
     register_pair,
 )
 from emdiffuse.registration.provenance import link_of_weights
@@ -69,8 +68,7 @@ def register_pairs(store: Path, alignment: Alignment, out: Path, quality: Path, 
                 result = register(scan, target)
                 entry = field.but(quality=result.quality)
                 if alignment.equal_brightness:
-                    fitted = fit_intensity(result.moving, scan[*map(slice, result.mask.shape)], result.mask)
-                    entry = entry.but(likeness=fitted)
+                    entry = entry.but(likeness=result.likeness_to(scan))
             except NotRegistered as error:
                 entry = field.but(excluded=str(error))
                 logger.warning("%s: %s: %s; excluded from training", store, field.name, error)
@@ -138,7 +136,8 @@ def _write(group: Path, pairs: PairStore, field: PairField, result: Registered |
     for role in ("moving", "fixed"):
         image = pairs.image(field, role)
         if moved and role == "fixed":
-            write_plane(group / role / "0", _warped(image.array[:, :, :][0], moved.displacement, pairs.scale))
+            clean = image.array[:, :, :][0]
+            write_plane(group / role / "0", cast_to(warp(clean, moved.positions(pairs.scale)), clean.dtype))
         else:
             link(image.array.path, group / role / "0")
         facts = image.facts.but(stage="register")
@@ -149,12 +148,6 @@ def _write(group: Path, pairs: PairStore, field: PairField, result: Registered |
         write_plane(group / "mask" / "0", mask)
         facts = VolumeFacts(stage="register", kind="images", dataset=pairs.facts.dataset)
         write_image(group / "mask", field.name, fixed.voxel_size, facts, fixed.translation)
-
-
-def _warped(clean: NDArray[Any], displacement: Map, scale: int) -> NDArray[Any]:
-    """Warp a clean image by a displacement (2, y, x) that is given on pixels `scale` times as large."""
-    fine = scale * enlarge(displacement, scale)
-    return cast_to(warp(clean, identity(fine.shape[1:]) + fine), clean.dtype)
 
 
 def _draw(

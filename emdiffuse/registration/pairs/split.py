@@ -1,6 +1,6 @@
 """Split held-out image pairs into a stack of inputs to restore and a stack of ground truths.
 
-* The clean image is registered onto the other one, the reverse of training, so that the input keeps its
+* The clean image is registered onto the other one, as for training, so that the input keeps its
   pixels and its noise.
 * A stack has one size, so larger images are cut to the size of the smallest.
 * The truth records its `overlap`: the rectangle in which it covers the input in every pair.
@@ -14,15 +14,14 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
 
-import cv2
 import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.acquisition.intensities.statistics import Statistics
 from emdiffuse.config import Alignment
 from emdiffuse.imaging.fill import inner_rectangle
-from emdiffuse.imaging.warping import identity, inside, resample
-from emdiffuse.registration.pairs.pair import NotRegistered, Registered, fit_intensity
+from emdiffuse.imaging.warping import inside, resample
+from emdiffuse.registration.pairs.pair import NotRegistered
 from emdiffuse.registration.pairs.register_pairs import averaged, registration_method
 from emdiffuse.registration.provenance import split_links
 from emdiffuse.runtime.errors import DataError
@@ -52,14 +51,15 @@ def split_pairs(store: Path, alignment: Alignment, inputs: Path, truths: Path) -
         distances = []
         covered = np.ones((1, 1), np.bool_)
         for number, (field, image, truth, mask, distance) in enumerate(_registered_pairs(pairs, alignment)):
-            np.save(Path(scratch, f"input{number}.npy"), image)
-            np.save(Path(scratch, f"truth{number}.npy"), truth)
+            np.save(Path(scratch, f"moving{number}.npy"), image)
+            np.save(Path(scratch, f"fixed{number}.npy"), truth)
             names.append(field)
             distances.append(distance)
             covered = covered & mask
-        rows, columns = inner_rectangle(covered, 0, max(pairs.scale, 2))  # in whole pixels of a coarser input
-        overlap = (*rows, *columns)
-        if not names or rows[0] == rows[1] or columns[0] == columns[1]:
+        # The overlap consists of whole pixels of a coarser input.
+        (top, bottom), (left, right) = inner_rectangle(covered, 0, max(pairs.scale, 2))
+        overlap = (top, bottom, left, right)
+        if not names or top == bottom or left == right:
             raise DataError(
                 f"{store}: these pairs cannot be registered, or have no region in common; check that the two "
                 "images of each pair show the same field"
@@ -68,12 +68,12 @@ def split_pairs(store: Path, alignment: Alignment, inputs: Path, truths: Path) -
         logger.info("%s: %s", name, conclusion)
         shared: dict[str, Any] = {"stage": "register", "kind": "images", "dataset": name}
         shared |= {"sources": pairs.facts.sources, "alignment": {"conclusion": conclusion, "pairs": names}}
-        for role, original, out, facts in (
-            ("input", "moving", new_inputs, VolumeFacts(**shared, made=input_link)),
-            ("truth", "fixed", new_truths, VolumeFacts(**shared, made=truth_link, overlap=overlap)),
+        for role, out, facts in (
+            ("moving", new_inputs, VolumeFacts(**shared, made=input_link)),
+            ("fixed", new_truths, VolumeFacts(**shared, made=truth_link, overlap=overlap)),
         ):
             files = [Path(scratch, f"{role}{number}.npy") for number in range(len(names))]
-            _write_stack(out, files, pairs.image(pairs.fields[0], original), facts)
+            _write_stack(out, files, pairs.image(pairs.fields[0], role), facts)
 
 
 def _registered_pairs(
@@ -90,24 +90,14 @@ def _registered_pairs(
         except NotRegistered as error:
             logger.warning("%s: %s: %s; it is neither restored nor scored", pairs.path, field.name, error)
             continue
-        positions = _enlarged_map(result, scale)[:, : height * scale, : width * scale]
+        positions = result.positions(scale)[:, : height * scale, : width * scale]
         truth = resample(clean, positions)
         if alignment.equal_brightness:
-            common = tuple(slice(0, min(a, b)) for a, b in zip(image.shape, result.moving.shape, strict=True))
-            gain, offset = fit_intensity(result.moving[common], image[common], result.mask[common])
+            gain, offset = result.likeness_to(image)
             truth = gain * truth + np.float32(offset)
         distance = float(np.median(np.hypot(*result.displacement))) * scale
         mask = inside(positions, clean.shape)
         yield field.name, image[:height, :width], cast_to(truth, clean.dtype), mask, distance
-
-
-def _enlarged_map(result: Registered, scale: int) -> NDArray[np.float32]:
-    """Return the map of a registration for images with `scale` times as many pixels a side."""
-    parts = [
-        cv2.resize(part, None, fx=scale, fy=scale, interpolation=cv2.INTER_LINEAR)
-        for part in result.displacement
-    ]
-    return np.asarray(identity(parts[0].shape) + scale * np.stack(parts), np.float32)
 
 
 def _conclusion(

@@ -6,7 +6,8 @@ import torch
 from scipy.ndimage import gaussian_filter
 
 from emdiffuse.config import Augmentation
-from emdiffuse.training.augmentation import CHOICES, MISSING, Choice, augment, gaussian_blur
+from emdiffuse.models.filters import gaussian
+from emdiffuse.training.augmentation import CHOICES, MISSING, Choice, augment
 
 ROWS = np.arange(8, dtype=np.float32)
 
@@ -77,7 +78,7 @@ def test_blur_applies_the_published_gaussian_to_a_fraction_of_examples():
 def test_blur_agrees_with_scipy(shape):
     images = np.random.default_rng(3).random(shape, np.float32)
     expected = gaussian_filter(images, (0, 0, 1.5, 1.5))
-    np.testing.assert_allclose(gaussian_blur(torch.from_numpy(images), 1.5), expected, atol=1e-5)
+    np.testing.assert_allclose(gaussian(torch.from_numpy(images), 1.5), expected, atol=1e-5)
 
 
 def test_noise_stays_within_its_configured_strength():
