@@ -201,6 +201,16 @@ def test_trials_run_existing_and_untrained_models(config, monkeypatch):
     assert trials.slowness > 0 and not trials.gpu_cores
 
 
+def test_trials_count_the_arithmetic_of_a_reverse_process(config, monkeypatch):
+    monkeypatch.setattr(speed, "SECONDS", 1e-9)
+    values = yaml.safe_load(config.read_text())
+    values["models"] = {"there": {"task": "emdiffuse-n", "weights": "emdiffuse-n"}}
+    del values["restorations"][1]
+    config.write_text(yaml.safe_dump(values))
+    (cost,) = estimate(read_config(config)).restorations
+    assert Trials("cpu").restoration(cost).modelled > 0
+
+
 def test_requests_and_estimate_have_the_same_costs(config):
     values = yaml.safe_load(config.read_text())
     values["datasets"]["thick"]["alignment"] = {"method": "elastic"}

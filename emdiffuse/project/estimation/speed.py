@@ -132,6 +132,7 @@ class Trials:
     ) -> Speed:
         """Time a tile with few steps and samples, and scale the result to all evaluations."""
         network = build_network(description.network).to(self._device).eval()
+        network.requires_grad_(False)  # or counting the arithmetic of a reverse process fails
         uncertainty = getattr(network, "uncertainty", None)
         model = RestorationModel(
             network, process_of(description), description, self._device, uncertainty=uncertainty
