@@ -35,6 +35,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.config import MAXIMUM_FACTOR, Model, anisotropy_factor
+from emdiffuse.config.instruments import ISOTROPIC
 from emdiffuse.core.boxes import Box, expand, shape_of
 from emdiffuse.imaging.fill import inner_rectangle
 from emdiffuse.imaging.slabs import slab_weights, window
@@ -54,8 +55,6 @@ from emdiffuse.patches.origins import (
 )
 from emdiffuse.runtime.errors import DataError
 
-ISOTROPIC = 1.05
-"""Largest ratio of the sides of a voxel that counts as isotropic."""
 END_FRACTION = 0.15
 """Fraction of the gaps of thick slices that represent the first of a volume."""
 BLOCK_SIDE, MAX_BLOCKS = 256, 8

@@ -37,6 +37,7 @@ SHOWN = {
     "pip",
     "python3",
     "sbatch",
+    "sed",
     "snakemake",
     "source",
     "squeue",

@@ -73,9 +73,9 @@ CASES = {
     "numbered slices": (("slices",), (THICK,), "vemdiffuse-a", ["slices"], ["slices"]),
     "with an isotropic one": (("thick.tif", "cubes.tif"), (THICK, CUBE), "vemdiffuse-i", ["cubes"], ["thick"]),
     "two isotropic ones": (("cubes.tif", "more_cubes.tif"), (CUBE,), "vemdiffuse-i", ["cubes"], ["more_cubes_thin"]),
-    "an isotropic volume alone": (("deep.tif",), (CUBE,), "vemdiffuse-i", ["deep"], ["deep_test_thin"]),
+    "an isotropic volume alone": (("deep.tif",), (CUBE,), "vemdiffuse-i", ["deep"], ["deep_held_out_thin"]),
     "noisy isotropic ones": (("grainy.tif", "cubes.tif"), (CUBE,), "emdiffuse-n", ["grainy", "cubes"], ["grainy", "cubes"]),
-    "clean images": (("clean.tif",), (CUBE,), "emdiffuse-n", ["clean_pairs"], ["clean_test_degraded"]),
+    "clean images": (("clean.tif",), (CUBE,), "emdiffuse-n", ["clean_pairs"], ["clean_held_out_degraded"]),
     "pairs and images": (("pairs", "scans"), (CUBE,), "emdiffuse-n", ["pairs"], ["cell_a", "cell_b", "cell_c", "pairs_test"]),
     "pairs alone": (("pairs",), (CUBE,), "emdiffuse-n", ["pairs"], ["pairs_test"]),
     "pairs and a volume": (("pairs", "thick.tif"), (CUBE, THICK), "emdiffuse-n", ["pairs"], ["thick", "pairs_test"]),
@@ -124,6 +124,35 @@ def test_named_task_is_trained_and_compared_with_the_shipped_model(
     assert baseline.dataset not in model.datasets
     assert bool(config.truth(baseline)) == (task != "vemdiffuse-a")  # which `check` tests
     assert len({item.sampler for item in ours}) == 2  # the mean and a sample
+
+
+@pytest.mark.parametrize(
+    ("task", "names", "size", "message"),
+    [
+        ("vemdiffuse-a", ["thick.tif"], (65, 10, 10), "whole anisotropy factor"),
+        ("vemdiffuse-i", ["cubes.tif", "deep.tif"], CUBE, "16 slices are too few"),
+    ],
+)
+def test_init_refuses_a_training_that_would_fail_later(task, names, size, message, raw, tmp_path):
+    with pytest.raises(ConfigError, match=message):
+        written(tmp_path / "run", raw, *names, sizes=(size,), task=task, recipe="published")
+
+
+@pytest.mark.parametrize("size", [CUBE, THICK])
+def test_published_denoiser_restores_the_slices_of_a_volume_alone(size, raw, tmp_path):
+    config = written(tmp_path / "run", raw, "pairs", "cubes.tif", sizes=(CUBE, size), recipe="published")
+    (item,) = config.restorations_of("cubes")
+    assert item.model == "denoise" and not item.denoiser and not item.sampler.neighbours
+
+
+def test_held_out_part_of_a_narrow_volume_leaves_room_for_patches_and_names(raw, tmp_path):
+    volume = tifffile.imread(raw / "deep.tif")[:, :40]
+    tifffile.imwrite(tmp_path / "liver.tif", volume)
+    tifffile.imwrite(tmp_path / "liver_test.tif", volume[::6])
+    names = ("liver.tif", "liver_test.tif")
+    config = written(tmp_path / "run", tmp_path, *names, sizes=(CUBE, THICK), task="vemdiffuse-i")
+    assert config.models["gaps"].patches.size <= 40
+    assert {item.dataset for item in config.restorations} == {"liver_test", "liver_held_out_thin"}
 
 
 def test_pairs_and_both_kinds_of_volumes_train_a_denoiser_and_a_model_of_gaps(raw, tmp_path):
@@ -220,7 +249,7 @@ def test_commented_alternative_is_a_valid_configuration(raw, tmp_path):
 
 @pytest.mark.parametrize("sheet", [True, False])
 def test_pixel_shape_and_slice_thickness_reach_the_dataset(sheet, raw, tmp_path):
-    config = written(tmp_path / "run", raw, "thick.tif", sizes=((60, 12, 10),), sheet=sheet, thickness=1)
+    config = written(tmp_path / "run", raw, "thick.tif", sizes=((60, 12, 10),), sheet=sheet, thickness=(1,))
     dataset = config.datasets["thick"]
     assert dataset.voxel_size.nanometers == (60, 12, 10) and config.voxel_size("thick") == (60, 10, 10)
     assert dataset.slice_thickness == 1

@@ -108,7 +108,7 @@ def test_init_project_for_noisy_thick_slices_is_checked_and_survives_a_copy(tmp_
     thick = specimen[:16, :64, :64].reshape(4, 4, 64, 64).mean(1)
     noisy = np.clip(np.random.default_rng(0).normal(thick, 25), 0, 255).astype(np.uint8)
     tifffile.imwrite(tmp_path / "scan.tif", noisy, photometric="minisblack")
-    initialise(tmp_path, InitOptions((str(tmp_path / "scan.tif"),), ((40, 10, 10),), thickness=1))
+    initialise(tmp_path, InitOptions((str(tmp_path / "scan.tif"),), ((40, 10, 10),), thickness=(1,)))
     project = Project.existing(tmp_path, yaml.safe_load((tmp_path / "config.yaml").read_text()), commands)
     project.run()
     page, numbers = (tmp_path / f"results/report.{suffix}" for suffix in ("html", "json"))

@@ -118,6 +118,17 @@ def test_option_changes_only_the_resources_that_it_names(tmp_path, specimen, com
     assert [rule for rule, item in after if item == "mem_mb=32000"] == ["restore"]
 
 
+def test_option_keeps_the_other_limits_and_workers_of_a_profile(tmp_path, specimen, commands):
+    project = Project(tmp_path / "run", specimen, commands)
+    profile = {"cores": 2, "resources": {"mem_mb": 123, "runtime": 9}, "set-scatter": ["convert=3"]}
+    (tmp_path / "site").mkdir()
+    (tmp_path / "site/profile.yaml").write_text(yaml.safe_dump(profile))
+    options = ("--dry-run", "--resources", "runtime=7", "--set-scatter", "restore=1")
+    done = project.run(*options, profile=tmp_path / "site")
+    for expected in ("3-of-3", "mem_mb=123,", "runtime=7"):
+        assert expected in done.stdout + done.stderr
+
+
 def test_run_without_slurm_stops_and_names_the_local_profile(monkeypatch):
     monkeypatch.setenv("PATH", "")
     with pytest.raises(ConfigError, match=r"sbatch.*profiles/local"):

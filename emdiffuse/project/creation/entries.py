@@ -38,7 +38,8 @@ def entry_for(data: RawData, proposal: Proposal, denoiser: GivenModel | None) ->
     if isinstance(model, GivenModel):
         return replace(entry, model=proposal.model_name) if model.named else entry
 
-    denoises_slices = model.task == "emdiffuse-n" and not model.noisy and data.kind == "volume"
+    suits_chain = not (model.noisy or model.is_published)  # these work without neighbours or further steps
+    denoises_slices = model.task == "emdiffuse-n" and suits_chain and data.kind == "volume"
     for part in proposal.further:
         if data in part.restored:  # its gaps are filled by a model of their own
             own_denoiser = model.name if denoises_slices else None

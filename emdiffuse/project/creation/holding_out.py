@@ -57,18 +57,25 @@ def fewest_slices(factor: int, thickness: float = 0) -> int:
     return 2 * gap_length(factor, thickness) + factor
 
 
+def require_depth(volume: RawData, factor: int, thickness: float) -> int:
+    """Return the `fewest_slices`, and refuse a volume that does not have them."""
+    depth = volume.shape[0]
+    needed = fewest_slices(factor, thickness)
+    if depth < needed:
+        raise ConfigError(
+            f"{volume.typed_path}: {depth} slices are too few to learn gaps with a factor of {factor}; give "
+            f"a volume of at least {needed}"
+        )
+    return needed
+
+
 def divide_volumes(volumes: Sequence[RawData], factor: int, thickness: float) -> Divided:
     """Return isotropic volumes to train on, and one to test on: the last, or the end of a single one."""
     *others, last = volumes
     if others:
         return tuple(others), last
     depth, height, _ = last.shape
-    needed = fewest_slices(factor, thickness)
-    if depth < needed:
-        raise ConfigError(
-            f"{last.typed_path}: {depth} slices are too few to learn gaps with a factor of {factor}; give a "
-            f"volume of at least {needed}"
-        )
+    needed = require_depth(last, factor, thickness)
     fewest, most = TEST_GAPS
     length = factor * min(max(round(depth * HELD_OUT_FRACTION / factor), fewest), most) + 1
     return _split(last, 0, length) if depth - length >= needed else _split(last, 1, height // 4)
@@ -95,7 +102,7 @@ def far_end(volume: RawData) -> RawData:
 def _split(data: RawData, axis: int, length: int) -> Divided:
     """Divide data along an axis, so that the second part has some `length`."""
     border = data.shape[axis] - length
-    test = replace(_part(data, axis, border, data.shape[axis]), name=f"{data.name}_test")
+    test = replace(_part(data, axis, border, data.shape[axis]), name=f"{data.name}_held_out")
     return (_part(data, axis, 0, border),), test
 
 
@@ -107,9 +114,10 @@ def _part(data: RawData, axis: int, start: int, stop: int) -> RawData:
     crop = crop.but(**{key: (offset + start, offset + stop)})
     shape = list(data.shape)
     shape[axis] = stop - start
+    depth, height, width = shape
     keys = data.further_keys | {"crop": crop.model_dump(mode="json", exclude_none=True)}
     opening = replace(data.opening, reading=data.opening.reading.but(crop=crop))
-    return replace(data, shape=(shape[0], shape[1], shape[2]), opening=opening, further_keys=keys)
+    return replace(data, shape=(depth, height, width), opening=opening, further_keys=keys)
 
 
 def thinned(volume: RawData, factor: int, thickness: float) -> Derived:

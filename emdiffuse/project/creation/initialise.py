@@ -77,8 +77,8 @@ class InitOptions:
     train: bool = False
     sheet: bool = False
     cluster: Cluster = field(default_factory=Cluster)
-    thickness: tuple[float, ...] | float | None = None
-    instrument: tuple[Instrument, ...] | Instrument | None = None
+    thickness: tuple[float, ...] = ()
+    instrument: tuple[Instrument, ...] = ()
     denoiser: GivenModel | None = None
     roles: tuple[str, str] | None = None
     opening: Opening = PLAINLY
@@ -209,7 +209,7 @@ def _warn_of_ignored(options: InitOptions, datasets: Sequence[RawData]) -> None:
         logger.warning("image pairs are read without %s", ", ".join(f"`{key}`" for key in keys))
     if options.instrument and not any(data.instrument for data in datasets):
         warn_no_effect(["instrument"], "there is no volume in these data")
-    if any(_as_tuple(options.thickness)) and not any(data.thickness for data in datasets):
+    if any(options.thickness) and not any(data.thickness for data in datasets):
         warn_no_effect(["thickness"], "no gaps between slices are filled in these data")
 
 
@@ -219,7 +219,7 @@ def _inspect(folder: Path, options: InitOptions) -> list[RawData]:
     instruments = _for_each_source("--instrument", options.instrument, options.raw)
     thicknesses = _for_each_source("--thickness", options.thickness, options.raw)
     # beside other data, a single instrument may be meant for those
-    expects_volume = len(_as_tuple(options.instrument)) == len(options.raw)
+    expects_volume = len(options.instrument) == len(options.raw)
     datasets = []
     for path, size, instrument, thickness in zip(options.raw, sizes, instruments, thicknesses, strict=True):
         inspected = survey(
@@ -237,9 +237,9 @@ def _inspect(folder: Path, options: InitOptions) -> list[RawData]:
     return with_unique_names(datasets)
 
 
-def _for_each_source(option: str, given: object, sources: Sequence[str]) -> tuple[Any, ...]:
+def _for_each_source(option: str, given: tuple[Any, ...], sources: Sequence[str]) -> tuple[Any, ...]:
     """Return the value of an option for each source; it is None if the option is not given."""
-    values = _as_tuple(given) or (None,)
+    values = given or (None,)
     if len(values) == 1:
         return values * len(sources)
     if len(values) != len(sources):
@@ -250,17 +250,11 @@ def _for_each_source(option: str, given: object, sources: Sequence[str]) -> tupl
     return values
 
 
-def _as_tuple(given: object) -> tuple[Any, ...]:
-    if given is None:
-        return ()
-    return given if isinstance(given, tuple) else (given,)
-
-
 def _may_be_separate(options: InitOptions, size: Size | None) -> bool | None:
     """Return whether the numbered files of a folder are separate datasets; None if it is unknown."""
     if options.images:
         return options.sheet
-    one_volume = options.fills_gaps or options.instrument or _as_tuple(options.thickness)
+    one_volume = options.fills_gaps or options.instrument or options.thickness
     has_spacing = size is not None and size[0] not in (None, size[1])
     return False if one_volume or has_spacing or options.opening.needs_volume else None
 

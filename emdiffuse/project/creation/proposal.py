@@ -114,6 +114,11 @@ class ModelToTrain:
     noisy: bool = False
     settings: dict[str, Any] = field(default_factory=dict)
 
+    @property
+    def is_published(self) -> bool:
+        """Whether it has the recipe of the paper."""
+        return "recipe" in self.settings
+
 
 @dataclass(frozen=True)
 class Proposal:
@@ -409,6 +414,9 @@ def _for_gaps(
     factor = factors[-1]
     thickness = max((data.slice_thickness for data in anisotropic), default=0)
     training, test = holding_out.divide_volumes(training, factor, thickness)
+    if wish.task:
+        for volume in training:
+            holding_out.require_depth(volume, factor, thickness)
     thinned = holding_out.thinned(test, factor, thickness)
     reason += f"; {test.name} is thinned by a factor of {factor}, restored, and compared with itself"
     return Proposal(

@@ -20,7 +20,7 @@ from emdiffuse.training.starting_model import network_like
 SIDES = (128, 64, 48, 32, 16)
 """Sides of the patches that are tried on a small volume, in pixels."""
 SMALLEST_PATCH = 32
-"""Side of the smallest patch of the published recipe, in pixels."""
+"""Side of the patches of the narrowest data, in pixels."""
 
 
 def with_recipe(proposal: Proposal, wish: Wish, device: Device) -> Proposal:
@@ -45,16 +45,18 @@ def with_recipe(proposal: Proposal, wish: Wish, device: Device) -> Proposal:
 def fine_tuned(proposal: Proposal, model: ModelToTrain, start: str, device: Device) -> dict[str, Any]:
     """Return the recipe that fine-tunes a model; gaps are trained like those that will be filled."""
     shape = smallest_shape(proposal)
-    keys: dict[str, Any] = fine_tuning(model.task, start, device, min(shape[1:]))
+    side = min(shape[1:])
+    keys: dict[str, Any] = fine_tuning(model.task, start, device, side)
+    patches = keys["patches"]
+    if model.task == "vemdiffuse-i" and side < patches["size"]:
+        patches["size"] = SMALLEST_PATCH
     if not (model.factors and proposal.restored):
         return keys
     thicknesses = [data.slice_thickness for data in proposal.restored]
     thin, thick = min(thicknesses), max(thicknesses)
     if model.task == "vemdiffuse-a":
         factor = max(model.factors)
-        keys["patches"]["size"] = fitting_size(
-            Patches(**keys["patches"]), shape, factor, gap_length(factor, thick)
-        )
+        patches["size"] = fitting_size(Patches(**patches), shape, factor, gap_length(factor, thick))
     volume, *isotropic = (
         data.open_source().voxels for data in (proposal.restored[0], *proposal.training[:1])
     )
@@ -94,6 +96,12 @@ def _published(proposal: Proposal, model: ModelToTrain, wish: Wish) -> dict[str,
             "--recipe published: it needs pairs or clean images, but these are all noisy; add some, or use "
             "`--recipe fine-tune`"
         )
+    for data in proposal.restored:
+        if model.factors and data.ratio % 1:
+            raise ConfigError(
+                f"{data.typed_path}: the published network needs a whole anisotropy factor, not "
+                f"{data.ratio:.4g}; round the slice spacing in `--voxel-size`, or use `--recipe fine-tune`"
+            )
     training = {key: PUBLISHED["training"][key] for key in ("steps", "batch", "validate_every")}
     keys: dict[str, Any] = {"recipe": "published", "patches": {"size": _published_size(proposal, model)}}
     if wish.start:

@@ -321,7 +321,12 @@ def _options(*arguments: str) -> dict[str, Any]:
 
 def _by_rule(options: Mapping[str, Any]) -> dict[str, dict[str, Any]]:
     """Return the resources in Snakemake's options by rule, with the other sections."""
-    sections = {DEFAULTS: options.get("default_resources"), THREADS: options.get("set_threads"), SCATTER: options.get("set_scatter"), LIMITS: options.get("resources")}
+    sections = {
+        DEFAULTS: options.get("default_resources"),
+        THREADS: options.get("set_threads"),
+        SCATTER: options.get("set_scatter"),
+        LIMITS: options.get("resources"),
+    }
     sections |= options.get("set_resources") or {}
     return {name: _as_written(resources or {}) for name, resources in sections.items()}
 

@@ -69,7 +69,7 @@ def files_of(config, *datasets):
 def test_two_detectors_are_pairs_only_on_request(form, names, noises):
     save_detectors(form, names, noises)
     with pytest.raises(DataError, match="two detectors"):
-        project("run", instrument=Instrument("fib-sem"))
+        project("run", instrument=(Instrument("fib-sem"),))
     assert project("run", roles=names).datasets["run"].pairs.roles == names
 
 
