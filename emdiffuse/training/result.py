@@ -115,8 +115,10 @@ def _write_model(run: Run, best: Path) -> None:
     description = _description(run)
     choice = None
     sources = description.sources  # a description that is read back lacks a long list of them
-    if start := state.start:
-        logger.info("%s: comparing it with the starting model on the held-out data", name)
+    start = state.start
+    logger.info(
+        "%s: comparing it with the %s model on the held-out data", name, "starting" if start else "shipped"
+    )
     work = run.folder / "comparison"
     shipped = model_folder(shipped_model_for(model.task))
     deficit = None
@@ -266,7 +268,7 @@ class _Comparison:
         )
         if self.published and isinstance(self.start.process, PublishedProcess):  # both only draw samples
             return Scores(np.square([example.crps for example in examples]))
-        return Scores(np.array([example.error(example.restored) for example in examples]))
+        return Scores(np.array([example.error_of_mean for example in examples]))
 
     def _gain_of_samples(self, trained: RestorationModel) -> Improvement:
         """Return by how much the samples of a model are better; 0 if they cannot be compared."""

@@ -61,20 +61,24 @@ Images = NDArray[np.float32]
 class Restored(NamedTuple):
     """A validation patch: the input (H, W), and its estimates and target (D, H, W), NaN where it has none.
 
-    If `restored` is a sample, `second` is another one.
+    If `restored` is a sample, `second` is another one, and otherwise the same array.
     """
 
     source: Images
     plain: Images
     restored: Images
     target: Images
-    second: Images | None = None
+    second: Images
 
     @property
     def crps(self) -> float:
         """The score of the two samples; for a single estimate, this is its mean absolute error."""
-        second = self.restored if self.second is None else self.second
-        return float(np.nanmean(crps(self.restored, second, self.target)))
+        return float(np.nanmean(crps(self.restored, self.second, self.target)))
+
+    @property
+    def error_of_mean(self) -> float:
+        """The squared error of the posterior mean; the spread of two samples drops out of their product."""
+        return float(np.nanmean((self.restored - self.target) * (self.second - self.target)))
 
     def error(self, estimate: Images) -> float:
         """Return the mean squared error of one of the estimates."""
@@ -150,9 +154,9 @@ def restored_patches(
         estimates = [plain, *(sample.float().cpu() for sample in samples)]
         if axis := slice_axis(patches):
             estimates = [axis.as_measured(estimate, target) for estimate in estimates]
-        baseline, restored, *second = (image[0, present].numpy() for image in estimates)
+        baseline, *restored = (image[0, present].numpy() for image in estimates)
         source = batch.condition[0, min(batch.condition.shape[1] // 2, 2)].numpy()
-        yield Restored(source, baseline, restored, target[0, present].numpy(), *second)
+        yield Restored(source, baseline, restored[0], target[0, present].numpy(), restored[-1])
 
 
 def validation_rows(patches: PatchStore, count: int = PATCHES) -> list[int]:
@@ -169,7 +173,7 @@ def _scores(examples: Sequence[Restored], measured: bool) -> dict[str, float]:
     """Return PSNR and SSIM of both estimates if the targets are `measured`, and else their squared errors."""
     scores: dict[str, list[float]] = defaultdict(list)
     for example in examples:
-        if example.second is not None:
+        if example.second is not example.restored:
             scores["validation_crps"].append(example.crps)
         for name, image in (("validation", example.restored), ("plain", example.plain)):
             if measured:

@@ -68,6 +68,12 @@ def test_state_with_true_samples_beats_one_with_blurred_samples_of_higher_psnr()
     assert score(sharp) > score(blurred)
 
 
+def test_spread_of_samples_does_not_count_against_their_mean():
+    truth, first, second = np.random.default_rng(0).normal(0, 0.1, (3, 1, 256, 256))
+    samples = Restored(truth[0], truth, first, truth, second)
+    assert samples.error_of_mean == pytest.approx(samples.error(np.zeros_like(truth)), rel=0.03)
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("task", "thickness"), [("vemdiffuse-i", 0), ("vemdiffuse-i", 1), ("vemdiffuse-a", 1)]
