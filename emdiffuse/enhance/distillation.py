@@ -68,8 +68,9 @@ def write_pairs(volume: Volume, start: RestorationModel, out: Path) -> Path:
     with replaced(out, [volume.path]) as store:
         for field, images in zip(fields, pairs, strict=True):
             for role, image in zip(("moving", "fixed"), images, strict=True):
-                write_plane(store / field.group / role / "0", image.astype(np.float32))
-                write_image(store / field.group / role, role, volume.voxel_size, in_units)
+                group = store / field.group / role
+                write_plane(group / "0", image.astype(np.float32))
+                write_image(group, role, volume.voxel_size, in_units)
         facts = PairsFacts(
             stage="acquire", dataset="volume", made=link, scale=1, sources=volume.facts.sources, fields=fields
         )
@@ -89,12 +90,13 @@ def keep_better(volumes: Sequence[Volume], start: RestorationModel, folder: Path
         estimators.append(error_estimator(stack, WienerFilter(stack, denoised)))
     before, after = np.maximum([model_errors(estimators, model) for model in (start, trained)], TINY)
     as_volume, alone = 10 * np.log10(before / after)
-    sentence = "judged by the neighbours of held-out slices, " + (
-        f"training gained about {as_volume:.2f} dB on the volume, and {alone:.2f} dB on single slices"
-        if as_volume > CLEAR_GAIN
-        else "training gained little or nothing on the volume, so the starting weights are kept"
-    )
-    better = trained if as_volume > CLEAR_GAIN else start
+    if as_volume > CLEAR_GAIN:
+        better = trained
+        gain = f"about {as_volume:.2f} dB on the volume, and {alone:.2f} dB on single slices"
+    else:
+        better = start
+        gain = "little or nothing on the volume, so the starting weights are kept"
+    sentence = f"judged by the neighbours of held-out slices, training gained {gain}"
     keys = {
         key: getattr(better.description, key)
         for key in ("network", "student", "pixels", "input_noise", "shortfall")

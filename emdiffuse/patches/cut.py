@@ -162,7 +162,8 @@ def _source(path: Path, model: Model, validated: bool, tissue_mask: Any) -> Patc
 
 def _self_supervision(sources: list[PatchSource]) -> Noisy | None:
     """Return how to learn from data without ground truth, if any; pairs then only evaluate."""
-    scans = [s for s in sources if isinstance(s, PairSource) and s.facts.scans]
+    pairs = [s for s in sources if isinstance(s, PairSource)]
+    scans = [s for s in pairs if s.facts.scans]
     single = [s for s in sources if isinstance(s, NoisySource)]
     if scans and single:
         raise DataError(
@@ -171,7 +172,7 @@ def _self_supervision(sources: list[PatchSource]) -> Noisy | None:
         )
     if not scans and not single:
         return None
-    clean = [s for s in sources if isinstance(s, PairSource) and not s.facts.scans]
+    clean = [s for s in pairs if s not in scans]
     for source in clean:
         source.validation_only = True
     if clean:

@@ -68,7 +68,7 @@ class GapSource(VolumeSource):
 
     def __init__(self, path: Path, model: Model, validated: bool = True, tissue_mask: Any = None) -> None:
         super().__init__(path, model, validated, tissue_mask)
-        depth = self.volume.array.shape[0]
+        depth = self.shape[0]
         self._missing = np.isin(np.arange(depth), self.facts.missing)
         z, y, x = self.volume.voxel_size
         if model.task == "vemdiffuse-a":
@@ -86,7 +86,7 @@ class GapSource(VolumeSource):
 
     def extent(self, origin: Origin) -> Sequence[int]:
         """Return the extent (z, y, x) of a patch in voxels; a left-out slice includes its two neighbours."""
-        size = self.model.patches.size
+        size = self.size
         if self._leaves_out(origin):
             return 3, size, size
         sides = [self.length(origin.factor) if i == origin.axis else size for i in range(3)]
@@ -116,15 +116,15 @@ class GapSource(VolumeSource):
             if complete and self.left_out is not None:
                 yield from self._grid(number, self.left_out, split, left_out=True)
             if not complete:
-                shape = " x ".join(map(str, self.volume.array.shape))
+                shape = " x ".join(map(str, self.shape))
                 missing = self._missing.sum()
                 note = f" ({missing} of its slices are missing)" if missing else ""
                 if self.volume.tissue_mask:
                     note += ", as far as the tissue mask marks them,"
                 raise DataError(
                     f"{self.path}: {shape} voxels{note} are too few for gaps of "
-                    f"{self.length(min(self.model.factors))} slices of {self.model.patches.size} x "
-                    f"{self.model.patches.size} pixels in both training and validation; use a larger volume, "
+                    f"{self.length(min(self.model.factors))} slices of {self.size} x "
+                    f"{self.size} pixels in both training and validation; use a larger volume, "
                     "or a smaller `patches.size` or `factor`"
                 )
 
@@ -152,7 +152,7 @@ class GapSource(VolumeSource):
         """Return a box without the padding along its sides, unless that leaves no room for a patch."""
         ends = zip(box[1:], inner_rectangle(padding(self.volume, box).sum(0) == 0), strict=True)
         sides = [slice(side.start + first, side.start + last) for side, (first, last) in ends]
-        return (box[0], *sides) if min(shape_of(tuple(sides))) >= self.model.patches.size else box
+        return (box[0], *sides) if min(shape_of(tuple(sides))) >= self.size else box
 
     def _divided(self, split: int, longest: Sequence[int]) -> Iterator[Box]:
         """Divide the region of a split into equal boxes, and yield them in random order."""
@@ -239,11 +239,11 @@ class GapSource(VolumeSource):
         """
         if self._leaves_out(origin):
             return self._neighbourhood(origin)
-        values = self._read(expand(self.box(origin), 0, self.volume.array.shape))
+        values = self._read(expand(self.box(origin), 0, self.shape))
         if self.stretch > 1:
             missing = self.extent(origin)[0] - len(values)
             values = np.pad(values, [(0, missing), (0, 0), (0, 0)], mode="symmetric")
-            values = stretched(values, self.stretch, self.model.patches.size)
+            values = stretched(values, self.stretch, self.size)
         return np.moveaxis(values, origin.axis, 0)
 
     def _neighbourhood(self, origin: Origin) -> NDArray[np.float32]:
@@ -252,7 +252,7 @@ class GapSource(VolumeSource):
         first, last = before - 2, after + 2
         if first < 0 or self._overlaps_missing(first, before):
             first = before
-        if last >= self.volume.array.shape[0] or self._overlaps_missing(after + 1, last + 1):
+        if last >= self.shape[0] or self._overlaps_missing(after + 1, last + 1):
             last = after
         values = self._read((slice(first, last + 1), *self.box(origin)[1:]))
         return values[np.arange(before - 2, after + 3).clip(first, last) - first]

@@ -112,9 +112,9 @@ def _validation_boxes(
             continue
         source = sources[origin.dataset]
         if isinstance(source, PairSource) and not source.model.patches.context:
-            boxes[origin.dataset, origin.axis].append((slice(0, 1), *source.box(origin, source.scale)))
+            boxes[origin.dataset, origin.axis].append(source.box(origin, source.scale))
         elif isinstance(source, GapSource):
-            boxes[origin.dataset, 0].append(expand(source.box(origin), 0, source.volume.array.shape))
+            boxes[origin.dataset, 0].append(expand(source.box(origin), 0, source.shape))
     return boxes
 
 
@@ -152,9 +152,10 @@ def _write_pair(source: PairSource, field: int, box: Box, group: Path) -> None:
     scan = source.image(field, "moving")
     clean = source.image(field, "fixed")
     fine = (box[0], *(slice(side.start * source.scale, side.stop * source.scale) for side in box[1:]))
-    contrast, brightness = source.fields[field].likeness or (1.0, 0.0)
+    entry = source.fields[field]
+    contrast, brightness = entry.likeness or (1.0, 0.0)
     truth = contrast * clean.array[fine].astype(np.float32) + brightness
-    if source.pairs.has_mask(source.fields[field]):
+    if source.pairs.has_mask(entry):
         truth[source.image(field, "mask").array[fine] == 0] = np.nan
     _write(group / "input", scan.array[box], scan, 0)
     _write(group / "truth", truth, clean, 0)

@@ -31,7 +31,7 @@ from numpy.typing import NDArray
 
 from emdiffuse.config import Model
 from emdiffuse.config.tasks import TASKS
-from emdiffuse.core.boxes import ceil_to
+from emdiffuse.core.boxes import Box, ceil_to
 from emdiffuse.imaging.fill import inner_rectangle
 from emdiffuse.imaging.resampling import enlarge
 from emdiffuse.imaging.sampling import central_windows
@@ -116,7 +116,7 @@ class FieldSource(PatchSource):
     def _grids(self) -> Iterator[Grid]:
         """Yield regular grids in the fields, or the region, of each split."""
         settings = self.model.patches
-        size = settings.size
+        size = self.size
         fraction = settings.validation
         margin = 2 * settings.context
         sites = self.sites()
@@ -148,11 +148,11 @@ class FieldSource(PatchSource):
         """Return which images of a field serve as the condition: 0 the moving, 1 the fixed one."""
         return (0,)
 
-    def box(self, origin: Origin, scale: int = 1) -> tuple[slice, slice]:
-        """Return the box (y, x) of a patch, in pixels `scale` times as large as those of the target."""
-        size = -(-self.model.patches.size // scale)
+    def box(self, origin: Origin, scale: int = 1, z: int = 0) -> Box:
+        """Return the box of a patch in a slice, in pixels `scale` times as large as those of the target."""
+        size = -(-self.size // scale)
         y, x = origin.y // scale, origin.x // scale
-        return slice(y, y + size), slice(x, x + size)
+        return slice(z, z + 1), slice(y, y + size), slice(x, x + size)
 
 
 class PairSource(FieldSource):
@@ -208,34 +208,32 @@ class PairSource(FieldSource):
 
     def usable(self, origin: Origin) -> bool:
         """Return whether a patch has contrast and is inside the mask."""
-        if self.pairs.has_mask(self.fields[origin.axis]):
-            mask = self.image(origin.axis, "mask").array[slice(0, 1), *self.box(origin)]
-            if not mask.all():
-                return False
-        imaged = all(
-            is_imaged(self.image(origin.axis, role), (slice(0, 1), *self.box(origin, scale)))
-            for role, scale in (("moving", self.scale), ("fixed", 1))
-        )
+        field = origin.axis
+        box = self.box(origin)
+        if self.pairs.has_mask(self.fields[field]) and not self.image(field, "mask").array[box].all():
+            return False
+        boxes = {"moving": self.box(origin, self.scale), "fixed": box}
+        imaged = all(is_imaged(self.image(field, role), boxes[role]) for role in boxes)
         return imaged and bool(self.cut(origin).target.std() >= BLANK)
 
     def cut(self, origin: Origin) -> Cut:
         """Return the condition (C, H, W), the target (1, H, W), and the position of an image, 1/2."""
         condition_name, target_name = ("fixed", "moving") if origin.end else ("moving", "fixed")
         scaling = self.image(origin.axis, condition_name).intensity.at([0])
-        size = self.model.patches.size
+        size = self.size
         context = self.model.patches.context
         fields = context_slices(origin.axis, self.count) if context else (origin.axis,)
         parts = []
         for field in fields:
             image = self.image(field, condition_name)
-            values = image.array[slice(0, 1), *self.box(origin, self.scale)]
+            values = image.array[self.box(origin, self.scale)]
             parts.append(enlarge(network_input(values, image.intensity.at([0])), self.scale))
-        target = self.image(origin.axis, target_name).array[slice(0, 1), *self.box(origin)]
+        target = self.image(origin.axis, target_name).array[self.box(origin)]
         if likeness := self.fields[origin.axis].likeness:
             contrast, brightness = likeness
             target = (target - brightness) / contrast if origin.end else contrast * target + brightness
         target = network_input(target, scaling)
-        return Cut(np.concatenate(parts)[:, :size, :size], target, np.array([0.5], np.float32))
+        return Cut(np.concatenate(parts)[:, :size, :size], target)
 
 
 class NoisySource(FieldSource, VolumeSource):
@@ -248,7 +246,7 @@ class NoisySource(FieldSource, VolumeSource):
         if model.patches.context:
             require_neighbours(self.volume)
         missing = frozenset(self.facts.missing)
-        self.slices = [z for z in range(self.volume.array.shape[0]) if z not in missing]
+        self.slices = [z for z in range(self.shape[0]) if z not in missing]
         if tissue := self.volume.tissue_mask:  # the last slices validate, so they must hold whole patches
             areas = tissue.profile(0) * tissue.cell[1] ** 2
             smallest = min(areas.max() / 2, (3 * model.patches.size) ** 2)
@@ -268,14 +266,14 @@ class NoisySource(FieldSource, VolumeSource):
     def usable(self, origin: Origin) -> bool:
         """Return whether a patch lies in the tissue and has contrast."""
         z = self.slices[origin.axis]
-        imaged = is_imaged(self.volume, (slice(z, z + 1), *self.box(origin)))
+        imaged = is_imaged(self.volume, self.box(origin, z=z))
         return imaged and bool(self.cut(origin).target.std() >= BLANK)
 
     def cut(self, origin: Origin) -> Cut:
         """Return the noisy image with its neighbours (C, H, W), and the image itself as target (1, H, W)."""
         z = self.slices[origin.axis]
         context = self.model.patches.context
-        slices = context_slices(z, self.volume.array.shape[0], self.facts.missing) if context else (z,)
-        condition = np.concatenate([self._read((slice(s, s + 1), *self.box(origin))) for s in slices])
+        slices = context_slices(z, self.shape[0], self.facts.missing) if context else (z,)
+        condition = np.concatenate([self._read(self.box(origin, z=each)) for each in slices])
         middle = len(slices) // 2
-        return Cut(condition, condition[middle : middle + 1], np.array([0.5], np.float32))
+        return Cut(condition, condition[middle : middle + 1])

@@ -97,7 +97,7 @@ class RestoredSource(GapSource):
 
     def stack(self, origin: Origin) -> Images:
         """Return the planes of a gap, (depth, z, x or y)."""
-        size = self.model.patches.size
+        size = self.size
         patch = self.box(origin)
         corner = tuple(slice(side.start, side.start + 1) for side in patch)
         box, path = next(pair for pair in self._restored if overlaps(pair[0], corner))
@@ -110,7 +110,7 @@ class RestoredSource(GapSource):
         return self._blocks[split]
 
     def _with_tissue(self, split: int) -> Iterator[Box]:
-        side = max(BLOCK_SIDE, 5 * self.model.patches.size // 2)  # a block may be half as large
+        side = max(BLOCK_SIDE, 5 * self.size // 2)  # a block may be half as large
         mask = self.volume.tissue_mask
         for box in self._divided(split, (ceil(side / self.stretch), side, side)):
             marked = mask is None or mask.cells[mask.in_cells(box)].any()

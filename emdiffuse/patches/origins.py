@@ -45,7 +45,7 @@ class Cut(NamedTuple):
 
     condition: NDArray[np.float32]
     target: NDArray[np.float32]
-    positions: NDArray[np.float32]
+    positions: NDArray[np.float32] = np.array([0.5], np.float32)  # that of an image
 
 
 class Origin(NamedTuple):
@@ -85,6 +85,7 @@ class PatchSource(ABC):
         self.path = path
         self.model = model
         self.validated = validated
+        self.size = model.patches.size
 
     @abstractmethod
     def origins(self, number: int) -> Iterator[Origin]:
@@ -108,6 +109,7 @@ class VolumeSource(PatchSource):
         super().__init__(path, model, validated)
         self.volume = volume = masked(open_volume(path), tissue_mask)
         self.facts = volume.facts
+        self.shape = volume.array.shape
         self.pixel = volume.voxel_size[2]
         self.made = masked_link(volume.made, volume.tissue_link)
 

@@ -63,8 +63,6 @@ CONFIDENCE = 0.95
 """Level of the two-sided interval around a gain."""
 SMALLEST_GAIN = 0.05
 """Gain in dB below which a model is not replaced: gains differ by as much between parts of one volume."""
-SAMPLED_REGIONS = 1
-"""Number of regions in which samples are drawn, which takes 16 times as long as the mean."""
 MOST_NOISE = 0.9
 """Largest part of an error against noisy pixels that is put down to their noise, whose level is uncertain."""
 
@@ -233,12 +231,15 @@ def denoising_scores(model: RestorationModel, patches: PatchStore, augmentation:
         batch, target = read_batch(patches, row, augmentation if patches.facts.measured else None)
         stack = batch.condition[0]
         denoised = _denoised(model, stack)
-        errors.append(float((denoised - target[0, 0]).square().mean()))
+        truth = target[0, 0]
+        squared_error = float((denoised - truth).square().mean())
         if patches.facts.noise and not patches.facts.measured:
-            noise = torch.from_numpy(noise_like(target[0, 0].numpy(), patches.facts.noise, row))
+            # Add twice the part of the noise that the model keeps, which a small probe reveals.
+            noise = torch.from_numpy(noise_like(truth.numpy(), patches.facts.noise, row))
             stack[len(stack) // 2] += PROBE * noise
-            errors[-1] += 2 * float((noise * (_denoised(model, stack) - denoised)).mean()) / PROBE
+            squared_error += 2 * float((noise * (_denoised(model, stack) - denoised)).mean()) / PROBE
             variances.append(float(noise.square().mean()))
+        errors.append(squared_error)
     error = np.mean(errors, keepdims=True)
     return Scores(error, np.minimum(np.mean(variances or [0]), MOST_NOISE * error))
 
@@ -262,12 +263,10 @@ def sample_errors(model: RestorationModel, trials: Sequence[Trial]) -> Errors:
 
     The samples are given the noise of the truth, which would otherwise reward too much spread.
     """
-    scores = []
-    for trial in trials[:SAMPLED_REGIONS]:
-        samples = [trial.restore(model, Sampler(texture=1, seed=seed)) for seed in (0, 1)]
-        first, second = np.random.default_rng(0).normal(samples, sqrt(trial.noise))
-        scores.append(trial.in_blocks(crps(first, second, trial.truth), power=1))
-    return np.square(np.concatenate(scores))
+    trial = trials[0]  # only one, as samples take 16 times as long as the mean
+    samples = [trial.restore(model, Sampler(texture=1, seed=seed)) for seed in (0, 1)]
+    first, second = np.random.default_rng(0).normal(samples, sqrt(trial.noise))
+    return np.square(trial.in_blocks(crps(first, second, trial.truth), power=1))
 
 
 def _thinned(volume: Volume, path: Path, model: Model, factor: int, number: int) -> Trial:
@@ -299,7 +298,8 @@ def _leaving_out(volume: Volume, path: Path) -> Trial:
 
 def _against_slices(trial: Trial, slices: Volume) -> Trial:
     """Return a trial of lateral planes in which the truth of each row is the nearest measured slice."""
-    geometry = (slices.voxel_size[1] / slices.voxel_size[2], slices.facts.thickness)
+    _, height, width = slices.voxel_size
+    geometry = (height / width, slices.facts.thickness)
     spacing, thickness = (Fraction(value).limit_denominator(1000) for value in geometry)
     grid = SliceGrid(slices.array.shape[1], spacing, thickness=thickness)
     nearest = [grid.nearest(z) for z in range(grid.length)]

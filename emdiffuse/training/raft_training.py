@@ -115,12 +115,15 @@ def sample(
     At `strength` 1, displacements are mostly below 8 pixels, occasionally up to 15.
     """
     planes = source.draw(rng)
-    if max(planes[0].shape) > MAX_REMAP_SIDE:
-        top, left = (rng.integers(max(n - MAX_REMAP_SIDE, 0) + 1) for n in planes[0].shape)
+    sides = planes[0].shape
+    if max(sides) > MAX_REMAP_SIDE:
+        top, left = (rng.integers(max(n - MAX_REMAP_SIDE, 0) + 1) for n in sides)
         planes = [plane[top : top + MAX_REMAP_SIDE, left : left + MAX_REMAP_SIDE] for plane in planes]
+
     angle = rng.uniform(0, 2 * np.pi)
     scale = np.exp(rng.uniform(np.log(0.5), np.log(1.2)))
-    rotation = scale * np.array([[np.cos(angle), -np.sin(angle)], [np.sin(angle), np.cos(angle)]])
+    cos, sin = np.cos(angle), np.sin(angle)
+    rotation = scale * np.array([[cos, -sin], [sin, cos]])
     rotation[0] *= rng.choice([-1, 1])
     grid = np.indices((size, size)) - (size - 1) / 2
     flow = _flow(rng, grid, strength)
@@ -279,10 +282,10 @@ def read_sources(stacks: Sequence[Path], pairs: Sequence[tuple[Path, Path]]) -> 
     """Read stacks, and pairs of images of one field."""
     sources = [Micrographs((_read_stack(path),)) for path in stacks]
     for moving, fixed in pairs:
-        images = _read_stack(moving)[0], _read_stack(fixed)[0]
-        if images[0].shape != images[1].shape:
+        first, second = (_read_stack(path)[0] for path in (moving, fixed))
+        if first.shape != second.shape:
             raise DataError(f"{moving}: its size differs from that of {fixed}; give registered pairs")
-        sources.append(Micrographs(images))
+        sources.append(Micrographs((first, second)))
     return sources
 
 

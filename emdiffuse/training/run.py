@@ -164,7 +164,7 @@ class Run:
         """Record a finished step."""
         state = self.state
         state.losses.append(loss)
-        state.step = state.step + 1
+        state.step += 1
         state.seconds = self._seconds
         if self.board and (state.step % LOSS_EVERY == 0 or state.step in (1, self._last_step)):
             self.board.add_scalar("loss", np.mean(state.losses[-LOSS_EVERY:]), state.step)
@@ -287,13 +287,14 @@ def _open_board(run: Path, state: TrainingState) -> Iterator[SummaryWriter]:
     require("tensorboard", "workflow", "Training")
     from torch.utils.tensorboard import SummaryWriter
 
-    logger.info("to watch the curves, run: tensorboard --logdir %s", shlex.quote(str(run / "tensorboard")))
+    folder = str(run / "tensorboard")
+    logger.info("to watch the curves, run: tensorboard --logdir %s", shlex.quote(folder))
     if not state.history:
         (run / STATS_FILE).unlink(missing_ok=True)  # of a training with other settings
     undone = state.step + 1 if state.step else 0
     try:
-        with SummaryWriter(str(run / "tensorboard"), purge_step=undone, flush_secs=10) as board:
+        with SummaryWriter(folder, purge_step=undone, flush_secs=10) as board:
             yield board
     except OSError as error:
-        error.filename = error.filename or str(run / "tensorboard")  # its writer does not name the file
+        error.filename = error.filename or folder  # its writer does not name the file
         raise

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import re
 import shlex
 import time
 from collections.abc import Collection, Iterator
@@ -60,15 +59,14 @@ def failure(state: JobState | None) -> str | None:
     """Return why a job without a result has ended, or else None."""
     if state is None:
         return "SLURM no longer lists it, and it left no result"
-    if state.state in FAILED:
-        code, number = map(int, re.findall(r"\d+", state.exit_code)[:2] or ("0", "0"))  # "CODE:SIGNAL"
-        if code > 128:  # by which srun reports a signal
-            number = code - 128
-            code = 0
-        if state.state == "FAILED" and number:
-            return f"it was killed by signal {number}" + (", perhaps out of memory" if number == 9 else "")
-        return FAILED[state.state].format(code=code)
-    return None
+    if state.state not in FAILED:
+        return None
+    code, number = map(int, (state.exit_code or "0:0").split(":"))  # the second is a signal
+    if code > 128:  # by which srun reports one
+        number = code - 128
+    if state.state == "FAILED" and number:
+        return f"it was killed by signal {number}" + (", perhaps out of memory" if number == 9 else "")
+    return FAILED[state.state].format(code=code)
 
 
 def require_plain_folder(folder: Path) -> None:

@@ -76,14 +76,16 @@ def train(
     EmdiffuseError
         If the loss becomes NaN, naming the step; or if the starting model has another network.
     """
-    with open_run(local_path(store), model, name, local_path(experiment), device, stop or Stop()) as run:
+    experiment = local_path(experiment)
+    best = experiment / "best"
+    with open_run(local_path(store), model, name, experiment, device, stop or Stop()) as run:
         _take_steps(run)
         if model.training.uncertainty_share:
             last_round = UncertaintyRound.after(run)
             _take_steps(last_round)
-            last_round.finish(local_path(experiment) / "best")
+            last_round.finish(best)
         else:
-            finish(run, local_path(experiment) / "best")
+            finish(run, best)
 
 
 def _take_steps(run: Run) -> None:

@@ -64,11 +64,12 @@ class UncertaintyRound(Run):
     @classmethod
     def after(cls, run: Run) -> UncertaintyRound:
         """Settle the mean of a run whose steps are done, and begin or resume the round that follows."""
-        finish(run, run.folder / "mean")
-        mean = RestorationModel.load(run.folder / "mean", str(run.ranks.device))
+        settled = run.folder / "mean"
+        device = run.ranks.device
+        finish(run, settled)
+        mean = RestorationModel.load(settled, str(device))
         assert isinstance(mean.process, NativeProcess)
         asked = run.model.training
-        device = run.ranks.device
         training = asked.part(asked.uncertainty_share).but(**SETTINGS)
         training = training.but(extra_steps=(), patience=None, mean_share=NO_EXAMPLES, seed=asked.seed + 1)
         torch.manual_seed(training.seed)
@@ -111,8 +112,9 @@ class UncertaintyRound(Run):
             spec = mean.description.network.but(uncertainty=True)
             sources = training_sources(mean.directory)
             description = mean.description.but(network=spec, sources=sources)
-            save_model(self.folder / "model", mean.network, description)
-            network.get_buffer("gain").mul_(self._scaling(self.folder / "model"))
+            unscaled = self.folder / "model"
+            save_model(unscaled, mean.network, description)
+            network.get_buffer("gain").mul_(self._scaling(unscaled))
             for name in ("batch.png", "metrics.json"):
                 with replaced_file(out / name) as copy:
                     copy.write_bytes((mean.directory / name).read_bytes())

@@ -48,12 +48,13 @@ def _render(template: str, **values: object) -> str:
         keep_trailing_newline=True,
         undefined=jinja2.StrictUndefined,
     )
-    environment.filters["number"] = lambda value: f"{value:.15g}"
-    environment.filters["name"] = _yaml_line
-    environment.filters["quoted"] = _yaml_string
-    environment.filters["flow"] = _yaml_line
-    environment.filters["held_out"] = held_out
-    environment.filters["resource"] = _resource_value
+    environment.filters.update(
+        number=lambda value: f"{value:.15g}",
+        quoted=_yaml_string,
+        flow=_yaml_line,
+        held_out=held_out,
+        resource=_resource_value,
+    )
     return environment.get_template(template).render(values)
 
 
@@ -84,7 +85,6 @@ def config_text(
         parts=() if is_decided else proposal.parts,
         baselines=_baselines(proposal, thorough),
         shipped_tasks=SHIPPED,
-        model_name=proposal.model_name,
         tasks=TASKS,
         entries=entries,
         others={GIVEN_DENOISER: denoiser} if denoiser else {},

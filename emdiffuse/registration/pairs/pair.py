@@ -19,6 +19,7 @@ from __future__ import annotations
 from collections import Counter
 from dataclasses import dataclass
 from itertools import product
+from math import ceil
 from typing import TYPE_CHECKING, Any
 
 import numpy as np
@@ -280,14 +281,15 @@ def _by_tiles(
 
 def _tile_ranges(length: int) -> list[slice]:
     """Return evenly spaced ranges that cover an axis."""
-    count = max(-(-(length - OVERLAP) // (TILE - OVERLAP)), 1)
+    count = max(ceil((length - OVERLAP) / (TILE - OVERLAP)), 1)
     starts = np.linspace(0, max(length - TILE, 0), count).round().astype(int).tolist()
     return [slice(start, min(start + TILE, length)) for start in starts]
 
 
 def _weight(shape: tuple[int, ...]) -> NDArray[np.float64]:
     """Return weights that rise from the edges of a tile over half of the overlap."""
-    ramps = [np.minimum(np.minimum(np.arange(n), np.arange(n)[::-1]) + 1.0, OVERLAP / 2) for n in shape]
+    distances = (np.arange(length) + 1.0 for length in shape)
+    ramps = [np.minimum(each, each[::-1]).clip(max=OVERLAP / 2) for each in distances]
     return np.outer(*ramps)
 
 

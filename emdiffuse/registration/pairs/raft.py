@@ -20,6 +20,7 @@ from numpy.typing import NDArray
 from safetensors.torch import load_file
 from torch import Tensor
 
+from emdiffuse.core.boxes import ceil_to
 from emdiffuse.imaging.warping import normalised
 from emdiffuse.models.devices import resolve_device
 from emdiffuse.registration.provenance import file_of_weights
@@ -45,8 +46,8 @@ class Flow:
         """Return the flow (2, y, x) from one image (y, x) to another of the same shape."""
         height, width = fixed.shape
         pair = as_input(np.stack([normalised(image) for image in (fixed, moving)])).to(self.device)
-        missing = [max(SMALLEST, -(-n // 8) * 8) - n for n in fixed.shape]
-        pair = torch.nn.functional.pad(pair, (0, missing[1], 0, missing[0]), mode="replicate")
+        below, right = (max(SMALLEST, ceil_to(n, 8)) - n for n in fixed.shape)
+        pair = torch.nn.functional.pad(pair, (0, right, 0, below), mode="replicate")
         with torch.inference_mode():
             flow = self.network(pair[:1], pair[1:], num_flow_updates=UPDATES)[-1]
         return np.ascontiguousarray(flow[0, :, :height, :width].flip(0).cpu().numpy())

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import os
 import re
+from collections import defaultdict
 from typing import NamedTuple
 
 from emdiffuse.runtime.errors import LaunchError
@@ -50,18 +51,18 @@ class Queued(NamedTuple):
 
 def parse_job(text: str) -> JobState:
     """Parse a line of ``scontrol --oneliner show job``."""
-    record = commands.parse_record(text)
+    record = defaultdict(str, commands.parse_record(text))
     return JobState(
-        name=record.get("JobName", ""),
-        state=record.get("JobState", ""),
-        reason=record.get("Reason", ""),
-        nodes=record.get("NodeList", "").replace("(null)", ""),
-        exit_code=record.get("ExitCode", ""),
+        name=record["JobName"],
+        state=record["JobState"],
+        reason=record["Reason"],
+        nodes=record["NodeList"].replace("(null)", ""),
+        exit_code=record["ExitCode"],
         restarts=int(record.get("Restarts", 0)),
-        preempted=record.get("PreemptTime", "")[:1].isdecimal(),
-        partition=record.get("Partition", ""),
-        time_limit=commands.parse_seconds(record.get("TimeLimit", "")),
-        run_time=commands.parse_seconds(record.get("RunTime", "")),
+        preempted=record["PreemptTime"][:1].isdecimal(),
+        partition=record["Partition"],
+        time_limit=commands.parse_seconds(record["TimeLimit"]),
+        run_time=commands.parse_seconds(record["RunTime"]),
     )
 
 

@@ -150,14 +150,14 @@ def _misfits(request: Request, access: Access) -> Iterator[Obstacle]:
         reason = f"{where} offers you no GPU of the type {request.gpu_model}"
         yield Obstacle("gpu_model", reason, either(models))
 
-    if access.most_nodes is not None and request.nodes > access.most_nodes:
-        yield Obstacle(
-            "nodes", f"{where} allows you {plural(access.most_nodes, 'node')}", f"at most {access.most_nodes}"
-        )
-    if access.minutes and request.minutes > access.minutes:
-        yield Obstacle(
-            "minutes", f"{where} allows you {plural(access.minutes, 'minute')}", f"at most {access.minutes}"
-        )
+    totals: list[tuple[Key, int | None, str]] = [
+        ("nodes", access.most_nodes, "node"),
+        ("minutes", access.minutes or None, "minute"),
+    ]
+    for key, most, unit in totals:
+        if most is not None and getattr(request, key) > most:
+            yield Obstacle(key, f"{where} allows you {plural(most, unit)}", f"at most {most}")
+
     sizes: list[tuple[Key, str, str]] = [
         ("gpus", GPU, "GPU"),
         ("cores", "cpu", "core"),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from functools import cache
 from typing import Literal, NamedTuple
 
 from emdiffuse.runtime.slurm import commands
@@ -35,16 +36,11 @@ class Trials:
     """Tries each request once, and none after SLURM has been silent."""
 
     def __init__(self) -> None:
-        self._verdicts: dict[Request, Verdict] = {}
+        self.verdict = cache(self._ask)
         self._is_silent = False
 
-    def verdict(self, request: Request) -> Verdict:
-        """Return what ``sbatch --test-only`` says about a request."""
-        if request not in self._verdicts:
-            self._verdicts[request] = self._ask(request)
-        return self._verdicts[request]
-
     def _ask(self, request: Request) -> Verdict:
+        """Return what ``sbatch --test-only`` says about a request."""
         if self._is_silent:
             return Verdict("unknown")
         # The trial has all that a real job has, as a site's script may require any of it.

@@ -109,7 +109,7 @@ def _by_number(model: Model, shares: Mapping[str, float]) -> dict[int, float]:
 
 
 def _of_image(scan: NDArray[np.float32], target: NDArray[np.float32]) -> Example:
-    return Cut(scan[None], target[None], np.array([0.5], np.float32)), 1, 0
+    return Cut(scan[None], target[None]), 1, 0
 
 
 def _stored(patches: PatchStore, shares: Mapping[int, float], random: np.random.Generator) -> Example:
