@@ -58,7 +58,9 @@ def batch_rows(patches: PatchStore, training: Training, step: int) -> NDArray[np
     """Return the patches of a step; each epoch is a new permutation."""
     size = len(patches.training)
     epochs, places = divmod(step * training.batch + np.arange(training.batch), size)
-    orders = {epoch: np.random.default_rng([training.seed, epoch]).permutation(size) for epoch in set(epochs)}
+    orders = {
+        epoch: np.random.default_rng([training.seed, int(epoch)]).permutation(size) for epoch in set(epochs)
+    }
     rows = [orders[epoch][place] for epoch, place in zip(epochs, places, strict=True)]
     return patches.training[rows]
 

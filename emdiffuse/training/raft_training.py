@@ -141,7 +141,7 @@ def sample(
     return crops[0], crops[1], flow
 
 
-def _flow(rng: np.random.Generator, grid: NDArray[np.float64], strength: float) -> Image:
+def _flow(rng: np.random.Generator, grid: NDArray[np.floating], strength: float) -> Image:
     """Return a random flow, the sum of a smooth and a small affine one."""
     wavelength = rng.uniform(24, 90)
     largest = rng.uniform(0, 8) if rng.random() < 0.85 else rng.uniform(8, 15)
