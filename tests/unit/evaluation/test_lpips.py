@@ -6,6 +6,7 @@ import importlib.util
 import json
 import re
 import shutil
+from functools import cache
 from pathlib import Path
 from urllib.error import URLError
 
@@ -124,7 +125,7 @@ def test_torchvision_fetches_the_weights_or_only_lpips_is_left_out(tmp_path, bac
     monkeypatch.setattr(torch.hub, "get_dir", lambda: str(tmp_path / "hub"))
     monkeypatch.setattr(AlexNet_Weights, "get_state_dict", download)
     monkeypatch.setattr(torch.hub, "set_dir", lambda folder: None)
-    monkeypatch.setattr(perceptual, "_lpips", perceptual._lpips.__wrapped__)
+    monkeypatch.setattr(perceptual, "_lpips", cache(perceptual._lpips.__wrapped__))
     case = Case(tmp_path, tissue((5, 40, 40)))
     case.put("restored", case.linear())
     paths = [str(tmp_path / f"{name}.ome.zarr") for name in ("restored", "thin", "truth")]
