@@ -238,7 +238,7 @@ def _pixel_beside_positions(source: Source, settings: Enhancement) -> tuple[floa
     """Return the pixel size (y, x) of a stack whose spacing follows from the positions of its slices."""
     if settings.factor is not None:
         raise ConfigError("give either `--factor` or `--positions`, not both")
-    in_file = source.voxel_size or (None, None, None)
+    in_file = source.stated_size
     _, y, x = with_sides_of_file(settings.voxel_size, in_file)
     if y is None or x is None:
         raise DataError(f"{source.name}: slice positions need the pixel size; add `--voxel-size`")

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any
 
 from emdiffuse.acquisition.defects.repair import is_screened_in_parts
 from emdiffuse.config.sources import source_text
+from emdiffuse.config.voxel_sizes import UNKNOWN_SIZE
 from emdiffuse.enhance.command import command_line
 from emdiffuse.enhance.forecast import Forecast, describe_shape, require_creatable
 from emdiffuse.enhance.hints import log_hint, log_steps
@@ -254,7 +255,7 @@ def _picture(plan: Plan, data: OpenedInput, input_stamp: Stamp) -> OutputImage:
     _, height, _ = open_volume(plan.input).voxel_size
     return OutputImage(
         Array(plan.restored / "restored" / "0"),
-        (spacing, y, x) if pixel_known else (None, None, None),
+        (spacing, y, x) if pixel_known else UNKNOWN_SIZE,
         restored_origin(plan) if pixel_known else ORIGIN,
         volume=plan.facts.kind == "volume" or (spacing_known and plan.shape[0] > 1),
         display=plan.facts.display,

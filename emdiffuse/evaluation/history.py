@@ -20,7 +20,7 @@ from emdiffuse.restoration.planning.plan import Plan
 from emdiffuse.runtime.errors import EmdiffuseError
 from emdiffuse.runtime.files.manifest import Manifest
 from emdiffuse.stores.facts import RestoredFacts
-from emdiffuse.stores.provenance import Link, file_or_copy, read_link
+from emdiffuse.stores.provenance import Link, metadata_file, read_link
 from emdiffuse.stores.volume import open_volume
 from emdiffuse.version import __version__
 from emdiffuse.writers.stamps import methods_entry, split_methods
@@ -46,7 +46,7 @@ def description_of(plan: Plan) -> str:
 
 def _earlier_paragraph(plan: Plan) -> str | None:
     """Return the paragraph, perhaps empty, with which an earlier version finished this very result."""
-    metadata = file_or_copy(plan.restored / "zarr.json")
+    metadata = metadata_file(plan.restored)
     with suppress(EmdiffuseError, OSError, ValueError):
         is_same = plan.facts.made is not None and read_link(metadata).hash == plan.facts.made.hash
         _, paragraph = split_methods(metadata.read_text(encoding="utf-8"))

@@ -13,6 +13,7 @@ import numpy as np
 from emdiffuse.config import Calibration, Config, Restoration, layout
 from emdiffuse.config.paths import ALEXNET, FETCHED
 from emdiffuse.runtime.errors import StoreError
+from emdiffuse.stores.metadata import is_finished
 from emdiffuse.stores.provenance import Link, digest, made_by, read_link
 
 
@@ -69,7 +70,7 @@ def has_excerpt(config: Config, item: Restoration, results: Path) -> bool:
 def has_stores(config: Config, item: Restoration, results: Path) -> bool:
     """Return whether the stores of a restoration's input and ground truth exist."""
     stores = [layout.registered(results, name) for name in config.shown_stores(item)]
-    return all((store / "zarr.json").exists() for store in stores)
+    return all(is_finished(store) for store in stores)
 
 
 def needs_excerpt(config: Config, item: Restoration, results: Path) -> bool:

@@ -20,6 +20,7 @@ from emdiffuse.enhance.lazy import Restored
 from emdiffuse.napari.inputs import regrid, spacing_of
 from emdiffuse.restoration.planning.plan import REMOVED, is_denoising, restored_origin, restored_voxel_size
 from emdiffuse.stores.array import Box
+from emdiffuse.stores.grids import whole_box
 from emdiffuse.viewing.live import REMOVED_CONTRAST, LiveView
 
 MIN_DOWNSAMPLING = 4
@@ -50,7 +51,7 @@ class LiveArray(LazyArray):
         return super().__getitem__(key)
 
     def __array__(self, dtype: DTypeLike | None = None, copy: bool | None = None) -> NDArray[Any]:
-        values = self.restored.volume.read(self.live.output, tuple(slice(0, n) for n in self.live.shape))
+        values = self.restored.volume.read(self.live.output, whole_box(self.live.shape))
         return np.asarray(values.reshape(self.shape), dtype)
 
     def _read(self, box: Box) -> NDArray[Any]:

@@ -17,6 +17,7 @@ from emdiffuse.runtime.files.atomic import replaced_file
 from emdiffuse.runtime.files.manifest import Manifest
 from emdiffuse.runtime.files.outputs import require_free
 from emdiffuse.runtime.progress import logger
+from emdiffuse.stores.metadata import is_finished
 from emdiffuse.stores.provenance import (
     Link,
     kept_copy,
@@ -76,7 +77,7 @@ def move_slices(
         )
     quality = out.with_name(f"{out.name.removesuffix('.ome.zarr')}.quality.json")  # as in a project
     job = AlignmentJob(store, alignment, _work_folder(out), to_build_on(out), quality)
-    is_complete = (out / "zarr.json").exists() and not Manifest(out).missing()
+    is_complete = is_finished(out) and not Manifest(out).missing()
     if is_complete and read_link(out).hash in (job.result.hash, job.provenance.hash):
         logger.info("%s: the slices are aligned already; nothing to do", out)
     elif measure:

@@ -43,7 +43,7 @@ from emdiffuse.runtime.progress import logger
 from emdiffuse.runtime.threads import Memo, require_threads, thread_count
 from emdiffuse.stores.damage import MISSING, damage_of, first_line, is_usage_error, os_error
 from emdiffuse.stores.grids import bounded, grid_shape
-from emdiffuse.stores.metadata import is_finished, read_attributes, read_metadata
+from emdiffuse.stores.metadata import read_attributes, read_metadata
 from emdiffuse.stores.provenance import file_sha256
 
 CHUNK = (32, 64, 64)
@@ -335,7 +335,7 @@ def require_hash(path: Path, expected: str | None) -> None:
 
 def store_of(path: Path) -> Path:
     """Return the store of an array: the outermost group around it, or the array itself."""
-    while is_finished(path.parent):
+    while (path.parent / "zarr.json").exists():
         path = path.parent
     return path
 

@@ -10,6 +10,7 @@ import numpy as np
 from emdiffuse.core.boxes import Box, cells_in, shape_of
 from emdiffuse.imaging.warping import Image, binned
 from emdiffuse.readers.base import Source
+from emdiffuse.stores.grids import whole_box
 
 THUMBNAIL = 256
 """Maximum side of a square thumbnail, in pixels; other shapes have at most the same area."""
@@ -48,7 +49,7 @@ class Area(NamedTuple):
         images = np.empty((len(zs), *self.shape), np.float32)
         depth = min(source.block[0], READ_DEPTH)
         sides = [ceil(max(side, READ_SIDE) / self.binning) for side in source.block[1:]]
-        whole = (slice(zs.start, zs.stop), *(slice(0, length) for length in self.shape))
+        whole = (slice(zs.start, zs.stop), *whole_box(self.shape))
         for _, piece in cells_in(whole, (depth, *sides), (zs.stop, *self.shape)):
             first = max(piece[0].start, zs.start)
             pixels = source.read(first, piece[0].stop, *self.part(piece[1:]).box)

@@ -23,6 +23,7 @@ from emdiffuse.imaging.sampling import MOSTLY, Survey
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.corrected import SourceView
 from emdiffuse.runtime.journal import NO_JOURNAL, Journal
+from emdiffuse.stores.grids import whole_box
 from emdiffuse.stores.intensity import cast_to, firm_threshold
 
 MAX_CELLS = 16
@@ -72,7 +73,7 @@ class Evened(SourceView):
     def _read_with_fill(self, z: int, box: Box) -> tuple[NDArray[Any], NDArray[np.bool_]]:
         """Return a box (y, x) of a slice, and the mask of its padding and its data bar."""
         around = tuple(slice(max(side.start - RUN, 0), side.stop + RUN) for side in box)
-        values = self._source.read(z, z + 1, *around)[0]
+        values = self._source.plane(z, *around)
         unchanged = np.ones(values.shape, np.bool_)
         rows = max(self.valid[0].stop - around[0].start, 0)
         unchanged[:rows] = fill(values[:rows])
@@ -89,7 +90,7 @@ class Evened(SourceView):
             values, padding = (part[::down, ::across] for part in parts)
             samples.append(np.where(padding, np.nan, values))
         grid = np.concatenate(samples)
-        survey = Survey.of(grid[None], 0, tuple(slice(0, side) for side in grid.shape))
+        survey = Survey.of(grid[None], 0, whole_box(grid.shape))
         measured = levels(grid, (height, width))
         tissue = survey.tissue(survey.highest)
         if tissue.any() and (

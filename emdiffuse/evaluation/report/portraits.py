@@ -26,6 +26,7 @@ from emdiffuse.imaging.sampling import tissue_field
 from emdiffuse.registration.stacks.alignment_check import CachedVolume
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.stores.findings import CHANGES, Finding, slices_of
+from emdiffuse.stores.metadata import is_finished
 from emdiffuse.stores.provenance import digest
 from emdiffuse.stores.record import record_of
 from emdiffuse.stores.volume import Volume, open_volume
@@ -73,7 +74,7 @@ def portrait_of(results: Path, dataset: str) -> Portrait | None:
     kept = _unpacked(evidence.load_arrays(path))
     if kept and kept.header.made == made:
         return kept
-    volumes = [open_volume(store) for store in stores if (store / "zarr.json").exists()]
+    volumes = [open_volume(store) for store in stores if is_finished(store)]
     if not volumes:
         return None
     portrait = _take(volumes[0], volumes[-1], findings_of(results, dataset), made)

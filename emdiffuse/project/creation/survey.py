@@ -178,7 +178,7 @@ def survey(
         elif not opening.images and _are_one_stack(files, opening, expects_volume, separate):
             raise
         return list(map(inspect, parts))
-    spacing, pixel, _ = stack.voxel_size or UNKNOWN
+    spacing, pixel, _ = stack.stated_size
     undecided = separate is None and len(parts) > 1 and spacing in (None, pixel)
     if undecided and are_unrelated(stack):
         separate = True

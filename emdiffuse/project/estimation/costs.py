@@ -14,7 +14,6 @@ from math import ceil, inf
 from typing import NamedTuple
 
 from emdiffuse.config import Dataset, Model
-from emdiffuse.config.tasks import TASKS
 
 SAMPLED_VOXELS = 64 * 32 * 256**2
 """Most voxels that an evaluation measures; see `evaluation.blocks`, which is slow to import."""
@@ -137,7 +136,7 @@ def alignment(dataset: Dataset) -> tuple[str, ...]:
 def size_of_patches(model: Model, voxels: float) -> Size:
     """Return the size of cutting patches from so many voxels, and of restoring the blocks that need it."""
     settings = model.patches
-    orientations = len(settings.axes) if TASKS[model.task].volumetric else 1
+    orientations = len(settings.axes) if model.volumetric else 1
     step = max(settings.size * (1 - settings.overlap), 1)
     patches = min(ceil(orientations * voxels / step**2), settings.limit)
     if not settings.restored_planes:

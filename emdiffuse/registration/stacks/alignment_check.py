@@ -52,7 +52,7 @@ class CachedVolume(SourceView):
 
     def __init__(self, volume: Volume) -> None:
         volume.array.require_whole()  # the reader would advise filling a lost shard instead of repairing it
-        self.wrap(open_source(str(volume.path)))
+        self.wrap(open_source(volume.path))
         self.odd_slices = "keep"  # acquisition has screened them
         self.missing = volume.facts.missing
         self.findings = volume.facts.findings or ()

@@ -24,7 +24,7 @@ MIN_ESTIMATE = 3
 
 def spacing_of(source: Source) -> float:
     """Return the slice spacing in pixels, from the file's metadata or else from its images."""
-    z, _, x = source.voxel_size or (None, None, None)
+    z, _, x = source.stated_size
     if z and x:
         return z / x
     depth, *sides = source.shape

@@ -44,7 +44,7 @@ def draw_paths(before: Source, after: Aligned, title: str, path: Path) -> None:
         top, bottom = halves
         _plot_transforms(top, after.transforms, worst)
         for axis, z in zip(np.atleast_1d(bottom.subplots(1, max(len(worst), 1))), worst, strict=False):
-            pair = (stack.read(at, at + 1, *field)[0].astype(np.float32) for at in (z, z - 1 if z else 1))
+            pair = (stack.plane(at, *field).astype(np.float32) for at in (z, z - 1 if z else 1))
             image, neighbour = (normalised(np.nan_to_num(plane)) for plane in pair)
             draw_panel(axis, overlay(image, neighbour), f"slice {z} on its neighbour: {name}")
         figure.suptitle(title, fontsize="medium", wrap=True)

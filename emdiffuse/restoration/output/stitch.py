@@ -43,7 +43,8 @@ from emdiffuse.runtime.files.moving import discard, remove
 from emdiffuse.runtime.progress import progress
 from emdiffuse.stores.array import SHARD, Array, create_image_array
 from emdiffuse.stores.facts import EMPTY_LAYER, EmptyFacts, Reliability, RestoredFacts
-from emdiffuse.stores.metadata import read_metadata
+from emdiffuse.stores.grids import whole_box
+from emdiffuse.stores.metadata import is_finished, read_metadata
 from emdiffuse.stores.provenance import kept_copy
 from emdiffuse.stores.pyramid import Index, Pyramid
 from emdiffuse.stores.volume import Volume, as_frames, multiscale, omero, write_group
@@ -79,7 +80,7 @@ def stitch(plan: Plan, worker: int, workers: int, done: Path | None = None) -> N
             lost.append(error)
     if lost:
         raise _lost_shards(plan, lost)
-    if not (has_tile_store(plan) or (plan.restored / "zarr.json").exists()):  # else level 0 may be unfinished
+    if not (has_tile_store(plan) or is_finished(plan.restored)):  # else level 0 may be unfinished
         summaries = Summaries(plan, volume)
         parts = _share(list(summaries.parts), worker, workers)
         try:
@@ -215,7 +216,7 @@ class Summaries:
         self.marks_empty = plan.sampler.empty != "restore"
         self.has_scores = "uncertainty" in plan.outputs
         part = (SHARD[0], SHARD[1] * self.block, SHARD[2] * self.block)
-        whole = tuple(slice(0, n) for n in plan.shape)
+        whole = whole_box(plan.shape)
         self.parts = dict(cells_in(whole, part, plan.shape)) if self.marks_empty or self.has_scores else {}
 
     @cached_property
@@ -226,7 +227,7 @@ class Summaries:
             layer = Array(path)
             self.plan.require_current()  # otherwise this is the layer of another plan
             return layer
-        shape = shape_of(self._in_blocks(tuple(slice(0, n) for n in self.plan.shape)))
+        shape = shape_of(self._in_blocks(whole_box(self.plan.shape)))
         axes = "tyx" if self.plan.facts.display.frames else "zyx"
         attributes = {"hash": self.plan.hash}
         check = self.plan.require_current

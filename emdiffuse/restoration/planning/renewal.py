@@ -42,7 +42,7 @@ from emdiffuse.stores.array import Array, slab_depth
 from emdiffuse.stores.digests import UNKNOWN, Digests, read_digests, write_digests
 from emdiffuse.stores.facts import EMPTY_LAYER
 from emdiffuse.stores.metadata import read_metadata
-from emdiffuse.stores.provenance import discard_record, file_or_copy, kept_copy, read_link
+from emdiffuse.stores.provenance import discard_record, kept_copy, metadata_file, read_link
 from emdiffuse.stores.pyramid import level_scales
 from emdiffuse.stores.volume import Volume
 from emdiffuse.writers.footprints import Footprint, require_labels_in_place
@@ -97,7 +97,7 @@ def renew_store(plan: Plan, volume: Volume) -> None:
 def _mend(plan: Plan, volume: Volume) -> None:
     """Write again what a purge takes first from a finished result: its manifest and level 0's metadata."""
     try:
-        made = read_link(file_or_copy(plan.restored / "zarr.json"))
+        made = read_link(metadata_file(plan.restored))
     except StoreError:
         return
     if made.hash != plan.hash:
