@@ -29,7 +29,7 @@ import tensorstore as ts
 from numpy.typing import DTypeLike, NDArray
 
 from emdiffuse.core.boxes import Box as Box
-from emdiffuse.core.boxes import ceil_to, cells_in, shape_of
+from emdiffuse.core.boxes import ceil_to, cells_in, shape_of, with_bounds
 from emdiffuse.imaging.uniform import uniform_value
 from emdiffuse.runtime.errors import AccessError, DamagedError, ReplacedError, StoreError
 from emdiffuse.runtime.files.atomic import Check, replaced_file, write_bytes, write_json
@@ -42,7 +42,7 @@ from emdiffuse.runtime.paths import absolute, files_below
 from emdiffuse.runtime.progress import logger
 from emdiffuse.runtime.threads import Memo, require_threads, thread_count
 from emdiffuse.stores.damage import MISSING, damage_of, first_line, is_usage_error, os_error
-from emdiffuse.stores.grids import bounded, grid_shape
+from emdiffuse.stores.grids import grid_shape, whole_box
 from emdiffuse.stores.metadata import read_attributes, read_metadata
 from emdiffuse.stores.provenance import file_sha256
 
@@ -130,7 +130,8 @@ class Array:
         if is_usage_error(error):
             return error
         self.require_current()
-        for index, _ in cells_in(bounded(box, self.shape), self.chunk, self.shape):
+        omitted = whole_box(self.shape[len(box) :])
+        for index, _ in cells_in(with_bounds((*box, *omitted), self.shape), self.chunk, self.shape):
             if problem := self.loss(index):
                 return DamagedError(self.path, self.chunk_path(index), problem, store_of(self.path))
         return AccessError(describe_failure(self.path, "read", os_error(error), first_line(error)))

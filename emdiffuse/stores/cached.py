@@ -10,12 +10,11 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.core.boxes import Box, cells_in, intersect, relative_to, shape_of
+from emdiffuse.core.boxes import Box, cells_in, intersect, relative_to, shape_of, with_bounds
 from emdiffuse.imaging.voxels import Voxels
 from emdiffuse.runtime.errors import ReplacedError
 from emdiffuse.runtime.threads import Memo
 from emdiffuse.stores.array import Array
-from emdiffuse.stores.grids import bounded
 
 CACHE_BYTES = 2**28
 """Memory for the decoded cells of one array."""
@@ -57,7 +56,7 @@ class CachedArray:
 
     def __getitem__(self, box: Box) -> NDArray[Any]:
         """Return a box, which must not be changed: within one cell it is a view."""
-        box = bounded(box, self.shape)
+        box = with_bounds(box, self.shape)
         cells = list(cells_in(box, self.cell, self.shape))
         if len(cells) == 1:
             ((index, cell),) = cells

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from itertools import zip_longest
 
 from emdiffuse.core.boxes import Box, cells_in
 
@@ -11,12 +10,6 @@ from emdiffuse.core.boxes import Box, cells_in
 def whole_box(shape: Sequence[int]) -> Box:
     """Return the box that covers an array."""
     return tuple(slice(0, length) for length in shape)
-
-
-def bounded(box: Box, shape: Sequence[int]) -> Box:
-    """Return a box with explicit bounds within an array; an axis that it omits is taken whole."""
-    sides = zip_longest(box, shape)
-    return tuple(slice(*(side or slice(None)).indices(length)[:2]) for side, length in sides)
 
 
 def covering_cells(box: Box, cell: Sequence[int]) -> Box:

@@ -17,13 +17,13 @@ import numpy as np
 from numpy.typing import DTypeLike, NDArray
 
 from emdiffuse.config.reading import Reading
+from emdiffuse.core.boxes import with_bounds
 from emdiffuse.imaging.resampling import weighted_sum
 from emdiffuse.imaging.voxels import LazyVoxels, Voxels
 from emdiffuse.readers.contents import box_around
 from emdiffuse.readers.labels import Nearest, open_labels
 from emdiffuse.readers.resampled import cubic_kernel
 from emdiffuse.stores.array import Box
-from emdiffuse.stores.grids import bounded
 from emdiffuse.stores.intensity import cast_to
 
 STRIP_VOXELS = 2**25
@@ -46,7 +46,7 @@ def resample_voxels(voxels: Voxels, steps: Sequence[float]) -> LazyVoxels:
     shape = tuple(max(1, round(n / step)) for n, step in zip(voxels.shape, steps, strict=True))
 
     def read(box: Box) -> NDArray[Any]:
-        z, y, x = bounded(box, shape)
+        z, y, x = with_bounds(box, shape)
         voxels_per_row = (z.stop - z.start) * (x.stop - x.start) * prod(steps)
         rows = max(1, int(STRIP_VOXELS / max(voxels_per_row, 1)))
         strips = [slice(top, min(top + rows, y.stop)) for top in range(y.start, y.stop, rows)]

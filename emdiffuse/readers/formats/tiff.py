@@ -58,7 +58,7 @@ from emdiffuse.readers.formats.tiff_transform import (
 )
 from emdiffuse.readers.formats.vendors import vendor_metadata
 from emdiffuse.readers.reasons import Reason, read_errors, warn_once
-from emdiffuse.stores.grids import bounded
+from emdiffuse.stores.grids import whole_box
 from emdiffuse.stores.placement import TIFF_TAG
 
 SAME_ASPECT = 0.02
@@ -361,7 +361,7 @@ def read_window(frame: Any, rows: slice, columns: slice, orientation: int) -> ND
         return _decode(frame, file, rows, columns)
     stored = page.dtype.newbyteorder(page.parent.byteorder)
     pixels = MappedArray(file, page.shape, stored, frame.dataoffsets[0])
-    return pixels[bounded((rows, columns), page.shape)]
+    return pixels[rows, columns, *whole_box(page.shape[2:])]
 
 
 def _decode(frame: Any, file: Path, rows: slice, columns: slice) -> NDArray[Any]:
