@@ -10,7 +10,6 @@ from emdiffuse.cli.groups import warn_if_given, with_options
 from emdiffuse.cli.options import READING_KEYS, VoxelSize, reading_options
 from emdiffuse.config.reading import Reading
 from emdiffuse.config.voxel_sizes import parse_voxel_size
-from emdiffuse.runtime.allocator import keep_freed_memory
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.paths import local_path
 
@@ -107,7 +106,6 @@ def train_raft(
     from emdiffuse.training.raft_training import Recipe, read_sources
     from emdiffuse.training.raft_training import train_raft as run
 
-    keep_freed_memory()
     pairs = []
     for text in pair or []:
         noisy, _, clean = text.partition(",")

@@ -25,6 +25,7 @@ from emdiffuse.config.sources import ENDINGS, source_text
 from emdiffuse.config.tables import without_digit_groups
 from emdiffuse.config.text import read_file
 from emdiffuse.runtime import system
+from emdiffuse.runtime.allocator import keep_freed_memory
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.files.disks import as_user_error
 from emdiffuse.runtime.interruption import accept_sigterm, exit_on_sigterm
@@ -235,6 +236,7 @@ def common(
     To try it: emdiffuse samples, then emdiffuse enhance samples/sbf.tif --instrument sbf-sem
     """
     setup(local_path(log) if log else None)
+    keep_freed_memory()
     # spinning threads slow each other down severely when cores are shared
     os.environ.setdefault("OMP_WAIT_POLICY", "PASSIVE")
     if threads is not None:

@@ -9,7 +9,6 @@ from emdiffuse.cli.app import START, TOOLS, Overwrite, app, source_argument, sou
 from emdiffuse.cli.groups import with_options
 from emdiffuse.cli.options import RESTORING, PairRoles, enhancement_options, viewing_options, volume_options
 from emdiffuse.cli.values import as_option, parse_roles
-from emdiffuse.runtime.allocator import keep_freed_memory
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.mentions import respell, warn_no_effect
 from emdiffuse.runtime.progress import logger
@@ -80,7 +79,6 @@ def enhance(
     from emdiffuse.enhance.one_file import enhance as run
     from emdiffuse.runtime.files.manifest import Manifest
 
-    keep_freed_memory()
     if format and not (output or out):
         raise ConfigError("--format: also name the output")
     paths = [source, *([output] if output else []), *(more or [])]
@@ -132,7 +130,6 @@ def watch(
     """Restore each image that arrives in a folder, until Ctrl-C."""
     from emdiffuse.enhance.watch import watch as run
 
-    keep_freed_memory()
     run(folder, out, settings, once, settle, patience)
 
 
@@ -166,7 +163,6 @@ def check(
     def report(answer: str) -> None:
         print(respell(answer, lambda mention: as_option(mention, {"strength"})))
 
-    keep_freed_memory()
     check_files([source, *(more or [])], settings, report, out, json, overwrite, second_scan)
 
 
@@ -182,7 +178,6 @@ def view(
     """Show a volume in the browser or in napari; with --instrument or --model, restore it too."""
     from emdiffuse import viewing
 
-    keep_freed_memory()
     if napari:
         if host != LOOPBACK:
             warn_no_effect(["host"], "napari needs no server")
@@ -218,5 +213,4 @@ def adapt(
     """
     from emdiffuse.enhance.adapt import adapt as run
 
-    keep_freed_memory()
     run(volume, out, settings, minutes, seed, overwrite, parse_roles(roles))

@@ -19,7 +19,6 @@ from emdiffuse.config.settings import parse
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.config.sources import parse_source, source_text
 from emdiffuse.config.tasks import TASKS
-from emdiffuse.runtime.allocator import keep_freed_memory
 from emdiffuse.runtime.errors import ConfigError, DataError
 from emdiffuse.runtime.files.atomic import write_atomically
 from emdiffuse.runtime.files.work_folders import work_folder
@@ -358,7 +357,6 @@ def restore(
     from emdiffuse.runtime.machine import cores
     from emdiffuse.runtime.threads import thread_count
 
-    keep_freed_memory()
     (number, workers) = parse_share(worker)
     tiles = parse_batch(batch)
     with claimed_devices(device, 1, number) as (chosen,):
@@ -381,7 +379,6 @@ def stitch(plan: Path, worker: Share = "1-of-1", done: Done = None) -> None:
     from emdiffuse.restoration.output.stitch import stitch as run
     from emdiffuse.restoration.planning.plan import read_plan
 
-    keep_freed_memory()
     number, workers = parse_share(worker)
     run(read_plan(plan), number, workers, done)
 
@@ -393,7 +390,6 @@ def pyramid(plan: Path) -> None:
     from emdiffuse.restoration.output.stitch import pyramid as run
     from emdiffuse.restoration.planning.plan import read_plan
 
-    keep_freed_memory()
     planned = read_plan(plan)
     run(planned, description_of(planned))
 
@@ -470,7 +466,6 @@ def check_dataset(
     """Test a model on a dataset that it restores without ground truth."""
     from emdiffuse.enhance.check_files import check_dataset as run
 
-    keep_freed_memory()
     restoration = parse(Restoration, settings)
     denoiser_folder = denoiser.folder if denoiser else None
     if decision is not None:

@@ -27,8 +27,8 @@ from emdiffuse.stores.intensity import cast_to
 from emdiffuse.stores.placement import Step
 from emdiffuse.stores.transforms import Transforms
 
-TILE = 2048
-"""Maximum side of a tile that is interpolated at once, in pixels."""
+TILE = 1024
+"""Maximum side of a tile that is interpolated at once, in pixels; larger ones leave the cache."""
 NEIGHBOURS = np.ones((3, 3), np.uint8)
 LOWEST = np.finfo(np.float32).min
 Sampler = Callable[[NDArray[Any]], Image]
