@@ -85,7 +85,7 @@ def main(
         "vemdiffuse@7",
         "vemdiffuse",
     ),
-    picture: Annotated[Path | None, "where to draw what was removed"] = None,
+    picture: Annotated[Path | None, "where to draw the three planes, and what was removed"] = None,
 ) -> None:
     stacks = {name: aligned(data, field) for name, field in FIELDS.items()}
     table = Table("stack", "method", "lumen", "wall", "double membranes", "particles", "grain", "bands")
@@ -93,13 +93,14 @@ def main(
     sites = find_sites(first.astype(np.float32), FIELDS["SEM sections"].radius)
     second = second * first.std() / second.std()
     table.row("a section scanned twice", "the other scan", *percent(kept(sites, first, second)))
-    averages = {}
+    volumes = {}
     for name, sections in stacks.items():
         field = FIELDS[name]
         sites = find_sites(sections, field.radius)
         table.row(name, "number found", *(len(each.centres) for each in sites.values()))
         for method, volume in restorations(sections, field.factor, models):
-            average = averages[name, method] = section_averages(volume, len(sections))
+            volumes[name, method] = volume
+            average = section_averages(volume, len(sections))
             shares = [*kept(sites, sections, average), grain_left(volume, sections)]
             table.row(name, method, *percent(shares), bands(volume, field.factor))
 
@@ -114,7 +115,7 @@ def main(
     for name, slices in without_rings(stacks["SEM sections"]):
         table.row(name, *(count_rings(volume, slices.std()) for _, volume in restorations(slices, 5, models)))
     if picture:
-        draw(stacks, averages, models, picture)
+        draw(stacks, volumes, models, picture)
 
 
 def aligned(data: Path, field: Field) -> Images:
@@ -262,19 +263,29 @@ def count_rings(volume: Images, contrast: float) -> int:
 
 
 def draw(
-    stacks: dict[str, Images], averages: dict[tuple[str, str], Images], models: Sequence[str], file: Path
+    stacks: dict[str, Images], volumes: dict[tuple[str, str], Images], models: Sequence[str], file: Path
 ) -> None:
-    figure = Figure(figsize=(3.2 * (1 + 2 * len(models)), 3.4 * len(stacks)), layout="constrained")
-    for row, (name, sections) in zip(
-        figure.subplots(len(stacks), 1 + 2 * len(models)), stacks.items(), strict=True
-    ):
-        shown = np.s_[len(sections) // 2, :160, :160]
+    """Draw a section and both side views of each stack: as measured, restored, and their difference."""
+    columns = 1 + 2 * len(models)
+    figure = Figure(figsize=(3.2 * columns, 6 * len(stacks)), layout="constrained")
+    for row, (name, sections) in zip(figure.subplots(len(stacks), columns), stacks.items(), strict=True):
+        factor = FIELDS[name].factor
         low, high = np.percentile(sections, (0.5, 99.5))
-        panels = {name: sections[shown]}
+        panels = {name: sections.repeat(factor, 0)}
         for model in models:
-            panels[model] = averages[name, model][shown]
-            panels[f"removed by {model}, doubled"] = 2 * (sections[shown] - panels[model]) + (low + high) / 2
-        for axes, (title, image) in zip(row, panels.items(), strict=True):
-            axes.imshow(image, cmap="gray", vmin=low, vmax=high, interpolation="nearest")
-            axes.set(title=title, xticks=[], yticks=[])
+            panels[model] = volumes[name, model]
+            removed = sections - section_averages(panels[model], len(sections))
+            panels[f"removed by {model}, doubled"] = 2 * removed.repeat(factor, 0) + (low + high) / 2
+        for axes, (title, volume) in zip(row, panels.items(), strict=True):
+            planes = three_planes(volume[:, :160, :160], len(sections))
+            axes.imshow(planes, cmap="gray", vmin=low, vmax=high, interpolation="nearest")
+            axes.set(title=title, ylabel="yz, xz and xy", xticks=[], yticks=[])
     figure.savefig(file)
+
+
+def three_planes(volume: Images, count: int) -> Images:
+    """Return the middle one of `count` sections of a square field, above its views in xz and yz."""
+    side = volume.shape[1]
+    section = section_averages(volume, count)[count // 2]
+    gap = np.full((3, side), np.nan)
+    return np.concatenate([section, gap, volume[:, side // 2], gap, volume[:, :, side // 2]])
