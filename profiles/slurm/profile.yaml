@@ -38,7 +38,7 @@ default-resources:
 
 set-threads:
   train: 2  # EDIT: cores per GPU
-  restore: 2  # EDIT: as above; set 8 if your nodes have them, or a fast GPU waits for data
+  # restore: 8  # by default, the cores that your nodes have per GPU, up to 8; with fewer, a fast GPU waits for data
 
 set-resources:
   train:

@@ -68,7 +68,7 @@ rule restore:
     localrule: IN_CLUSTER_JOB
     conda:
         "../envs/emdiffuse.yaml"
-    threads: SCHEDULING.threads(renamed("restore"), 1)
+    threads: threads_of("restore")
     resources:
         **requests("restore", gpu=gpus("restore")),
     params:

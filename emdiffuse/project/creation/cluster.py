@@ -11,7 +11,13 @@ import yaml
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.progress import logger
 from emdiffuse.runtime.slurm.choice import completed, describe_choice
-from emdiffuse.runtime.slurm.obstacles import either, find_obstacle, granted, suitable_partitions
+from emdiffuse.runtime.slurm.obstacles import (
+    cores_per_gpu,
+    either,
+    find_obstacle,
+    granted,
+    suitable_partitions,
+)
 from emdiffuse.runtime.slurm.requests import Request
 from emdiffuse.runtime.slurm.site import Site, ask_site, most_minutes
 from emdiffuse.runtime.slurm.trials import Trials
@@ -63,16 +69,12 @@ def complete_cluster(given: Cluster, ask: Callable[[str, str], str] | None) -> C
         if any(partition.gpu_models for partition in site.partitions.values()):
             logger.warning("on SLURM, no partition with GPUs is open to this account; see `emdiffuse doctor`")
         return cluster
-    accesses = granted(site, with_gpu)
-    cores = [access.most("cpu") for access in accesses]
-    if first := site.partitions.get(with_gpu.partition.split(",")[0]):
-        cores.append(first.cores_per_gpu)
     return replace(
         cluster,
         gpu_partition=with_gpu.named_partition,
         gpu=True,
-        gpu_minutes=most_minutes(accesses),
-        cores_per_gpu=min(filter(None, cores), default=None),
+        gpu_minutes=most_minutes(granted(site, with_gpu)),
+        cores_per_gpu=cores_per_gpu(site, with_gpu),
     )
 
 

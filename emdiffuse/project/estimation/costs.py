@@ -76,6 +76,8 @@ GPU_FLOPS, STEP_SECONDS = 18e12, 0.018
 """FLOP/s that the networks reach on a modelled A100, and the time to launch a step of training."""
 MAX_GPU_THREADS = 8
 """Most cores that a job uses to keep a GPU busy."""
+USUAL_CORES = 2
+"""Cores that every node has. SLURM never starts a job that requests more than its nodes have."""
 
 CHECKED_PIXELS, CHECK_SECONDS = 24 * 256**2, 600
 """Pixels that the check of a model restores, and the longest that it spends in the network."""

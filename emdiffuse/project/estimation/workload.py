@@ -74,11 +74,10 @@ class Workload:
         return RULES[rule].start + self._total_seconds(rule, wildcards, skipped) / workers
 
     def threads(self, rule: str, wildcards: Mapping[str, str]) -> int:
-        """Return one thread for a short job, most of which is start-up, and two for a longer one.
-
-        Two is the most that every node has; SLURM never starts a job that requests more than that.
-        """
-        return 1 if self._total_seconds(rule, wildcards) < LOCAL_WORKER_SECONDS else 2
+        """Return the threads of a job; a short one, most of which is start-up, gets only one."""
+        if rule == "restore":  # on one machine, each core has a worker of its own
+            return self.gpu_cores or (costs.USUAL_CORES if self.on_cluster else 1)
+        return 1 if self._total_seconds(rule, wildcards) < LOCAL_WORKER_SECONDS else costs.USUAL_CORES
 
     def workers(self, rule: str, wildcards: Mapping[str, str]) -> int:
         """Return how many workers share the restoration or the stitching of a volume."""

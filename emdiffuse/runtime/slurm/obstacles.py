@@ -64,6 +64,14 @@ def granted(site: Site, request: Request) -> list[Access]:
     return found
 
 
+def cores_per_gpu(site: Site, request: Request) -> int | None:
+    """Return the cores that a job may have beside one GPU, if that is known."""
+    cores = [access.most("cpu") for access in granted(site, request)]
+    if first := site.partitions.get(request.partition.split(",")[0]):
+        cores.append(first.cores_per_gpu)
+    return min(filter(None, cores), default=None)
+
+
 def find_obstacle(site: Site, request: Request) -> Obstacle | None:
     """Return why a job may never start, if the site shows a reason."""
     if not site.partitions:

@@ -46,10 +46,10 @@ def without_routing(line):
 def site(monkeypatch):
     """A function that returns the destinations at a site with a submit script, and the commands called."""
 
-    def make(sbatch, filtered="", limits=None, given=None, **settings):
+    def make(sbatch, filtered="", limits=None, given=None, listed=PARTITIONS, **settings):
         answers = {
             "sbatch": sbatch,
-            "sinfo --all": PARTITIONS,
+            "sinfo --all": listed,
             "sinfo": filtered,
             "show config": "JobSubmitPlugins = lua",
             "show reservation": "ReservationName=em PartitionName=spare\nReservationName=any",
@@ -119,6 +119,12 @@ def test_our_doubt_alone_is_a_warning(site, outcome, resources):
     destinations, _ = site(lambda line: outcome)
     (warning,) = destinations.check({"plan": resources})
     assert warning.startswith("The rule plan may never start")
+
+
+@pytest.mark.parametrize(("nodes", "cores"), [("gpu:2|8", 4), ("gpu:4|128", 8), ("gpu:4|2", 1)])
+def test_restore_gets_its_share_of_the_cores(site, nodes, cores):
+    destinations, _ = site(without_routing, listed=PARTITIONS.replace("gpu:2|8", nodes))
+    assert destinations.cores_per_gpu("restore") == cores
 
 
 def test_drained_nodes_refuse_only_what_would_never_fit(site):

@@ -10,6 +10,7 @@ from dataclasses import replace
 from functools import cache, partial
 from typing import Any
 
+from emdiffuse.project.estimation.costs import MAX_GPU_THREADS, USUAL_CORES
 from emdiffuse.project.running.cluster import sbatch
 from emdiffuse.project.running.invocation import minutes_of
 from emdiffuse.project.running.run import Run
@@ -18,6 +19,7 @@ from emdiffuse.runtime.slurm.choice import completed, describe_choice
 from emdiffuse.runtime.slurm.obstacles import (
     Key,
     Obstacle,
+    cores_per_gpu,
     either,
     find_obstacle,
     granted,
@@ -115,6 +117,11 @@ class Destinations:
     def most_megabytes(self, rule: str) -> int | None:
         """Return the most memory that a job of a rule can get, if that is known."""
         return max((access.most("mem") or 0 for access in self._granted(rule)), default=None)
+
+    def cores_per_gpu(self, rule: str) -> int:
+        """Return the cores that the nodes of a rule have for each GPU, up to the number that is of use."""
+        request = self._request(rule)
+        return min(cores_per_gpu(self._site(request.cluster), request) or USUAL_CORES, MAX_GPU_THREADS)
 
     def limits_the_queue(self) -> bool:
         """Return whether the site is known to limit the number of queued jobs of any rule."""

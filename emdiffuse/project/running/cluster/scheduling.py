@@ -70,7 +70,8 @@ class Scheduling:
             fields = workload.measure(run.config, run.folder, lambda name: run.raw(name).paths)
             has_gpu = self.destinations.stated("restore", submits * self.gpus["restore"]).gpus
             threads = self.invocation.set_threads.get(run.name_of("restore"), "")
-            cores = int(threads) if threads.isdecimal() else 1
+            offered = self.destinations.cores_per_gpu("restore") if submits else 1
+            cores = int(threads) if threads.isdecimal() else offered
             return {**fields, "gpu_cores": cores if has_gpu else 0, "on_cluster": submits}
 
         return workload.Workload(run.config.datasets, limits=self.limits, **self._frozen("workload", measure))
