@@ -6,7 +6,7 @@ SPACING is the distance between the slices in pixels, and STEP takes every STEP-
 volume. `FOLD.tif` has three pages: an intact section, its folded neighbour, and the mask of the fold.
 Stacks keep their own contrast. Every second defect lies among sections that are shifted and rotated. It is a
 hit if its slice alone gets an open finding. A jump at lost sections is a hit if at most 20 pixels of it
-remain, or if a finding names the gap. Misses and false alarms are listed below the table.
+remain, or if a finding names the gap. Intact stacks are aligned too.
 """
 
 from __future__ import annotations
@@ -111,6 +111,13 @@ def open_slices(stack: Pixels) -> set[int]:
     return slices_of(each for each in screened(ArraySource(to_uint8(stack))).findings if each.is_open)
 
 
+def is_called_sound(stack: Pixels, spacing: float) -> bool:
+    """Return whether neither the screening nor the alignment of a stack leaves an open finding."""
+    source = screened(ArraySource(to_uint8(stack)))
+    quality = aligned(source, spacing)[1].quality or {}
+    return quality["aligned"] and not (quality["unrelated"] or any(each.is_open for each in source.findings))
+
+
 def across_gap(stack: Pixels, spacing: float, lost: int, random: Random) -> tuple[float, bool]:
     """Return what remains of a jump at some lost sections, and whether a finding names the gap."""
     first = random.integers(len(stack) - lost - 7)
@@ -139,10 +146,27 @@ def defects_with(pages: Pixels) -> dict[str, Defect]:
     return {
         "a real fold, laid on the tissue": partial(real_fold, pages),
         "a fold that swallows 30 to 80 pixels": fold,
+        "the same with a band of only 6 pixels": partial(fold, width=3),
         "the same without a dark band": partial(fold, width=0),
         "a tear of 20 to 50 pixels": tear,
         "black debris of 40 to 120 pixels": debris,
     }
+
+
+def trials_in(
+    stack: Pixels, spacing: float, defects: dict[str, Defect], trials: int, random: Random
+) -> Iterator[tuple[str, list[bool]]]:
+    """Yield each case, and which of its trials came out right."""
+    for kind, defect in defects.items():
+        yield kind, [open_slices(each) == {AROUND} for each in damaged_stacks(stack, defect, trials, random)]
+    jumps = [across_gap(stack, spacing, lost, random) for lost in (1, 2, 3)]
+    yield (
+        "a jump at lost sections: removed or named",
+        [left <= MAX_REMAINING or named for left, named in jumps],
+    )
+    yield "the same: removed", [left <= MAX_REMAINING for left, _ in jumps]
+    for kind, intact in intact_stacks(stack, random):
+        yield f"intact, {kind}: no open finding", [is_called_sound(intact, spacing)]
 
 
 def main(
@@ -155,26 +179,11 @@ def main(
     logging.getLogger("emdiffuse").setLevel(logging.ERROR)
     random = np.random.default_rng(seed)
     pages = tifffile.imread(fold)
-    outcomes: dict[str, list[tuple[str, bool]]] = defaultdict(list)
-    outcomes["the really folded section"].append((fold.stem, open_slices(pages[[0, 1, 0]]) == {1}))
+    print(f"The really folded section is {'found' if open_slices(pages[[0, 1, 0]]) == {1} else 'missed'}.\n")
+    rows: dict[str, list[str]] = defaultdict(list)
     for text in stacks:
-        stack, spacing = load(text)
-        name = Path(text).name
-        for kind, defect in defects_with(pages).items():
-            for damaged in damaged_stacks(stack, defect, trials, random):
-                outcomes[kind].append((name, open_slices(damaged) == {AROUND}))
-        for lost in (1, 2, 3):
-            remaining, is_named = across_gap(stack, spacing, lost, random)
-            is_removed = remaining <= MAX_REMAINING
-            outcomes["a jump at lost sections: removed or named"].append((name, is_removed or is_named))
-            outcomes["the same: removed"].append((name, is_removed))
-        for kind, intact in intact_stacks(stack, random):
-            outcomes[f"intact, {kind}: no open finding"].append((name, not open_slices(intact)))
-
-    table = Table("case", "right", "trials")
-    for kind, trial in outcomes.items():
-        table.row(kind, sum(is_right for _, is_right in trial), len(trial))
-    print()
-    for kind, trial in outcomes.items():
-        if wrong := [name for name, is_right in trial if not is_right]:
-            print(f"{kind}: wrong in {', '.join(wrong)}")
+        for case, outcomes in trials_in(*load(text), defects_with(pages), trials, random):
+            rows[case].append(f"{sum(outcomes)} of {len(outcomes)}")
+    table = Table("right", *(Path(text).stem for text in stacks))
+    for case, cells in rows.items():
+        table.row(case, *cells)

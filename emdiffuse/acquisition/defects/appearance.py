@@ -21,6 +21,9 @@ WIDEST_TEAR, PADDING_EDGE, RESIN_EDGE = 20, 2, 10
 """Half the width up to which a gap belongs to the specimen, and the widths of its edges, in pixels."""
 SMOOTH, MIN_GROUND = 0.35, 0.02
 """A ground has at most this fraction of the usual gradient, and covers at least this fraction of a slice."""
+SPARSE = np.s_[::4, ::4]
+"""The pixels from which percentiles are computed."""
+CORNERS = np.ix_((0, -1), (0, -1))
 
 
 class Appearance(NamedTuple):
@@ -47,11 +50,13 @@ def _ground(thumbnail: Image) -> Mask:
     """Return a dark or bright margin that has noise, such as the bare support beside a section."""
     image = smoothed(thumbnail, SIGMA)
     gradient = cv2.blur(gradient_of(image), (5, 5))
-    distance = np.abs(image - np.median(image[::2, ::2]))
-    plain = gradient < SMOOTH * np.median(gradient[::2, ::2])
-    distinct = distance > np.median(distance[::2, ::2])
+    distance = np.abs(image - np.median(image[SPARSE]))
+    plain = gradient < SMOOTH * np.median(gradient[SPARSE])
+    distinct = distance > np.median(distance[SPARSE])
     ground = _outside(plain & distinct)
-    return dilate(ground, RESIN_EDGE) if coverage(ground) >= MIN_GROUND else np.zeros_like(ground)
+    margin = dilate(ground, RESIN_EDGE)
+    # The outline of a section cuts off a corner of the field, unlike most debris and tears at its edge.
+    return margin & (coverage(ground) >= MIN_GROUND and margin[CORNERS].any())
 
 
 def _outside(empty: Mask) -> Mask:
@@ -66,7 +71,7 @@ def _outside(empty: Mask) -> Mask:
 
 def common_tissue(slices: Sequence[Appearance]) -> tuple[Mask, list[Mask]]:
     """Return where the neighbours of a slice both show tissue, and what is outside each of the three."""
-    limit = PLAIN * np.median([np.percentile(each.texture[::2, ::2], 99) for each in slices])
+    limit = PLAIN * np.median([np.percentile(each.texture[SPARSE], 99) for each in slices])
     resin = [each.texture <= limit for each in slices]
     content = ~np.any([each.margin for each in slices], axis=0)
     tissue = content & ~resin[0] & ~resin[2]
@@ -78,7 +83,7 @@ def common_tissue(slices: Sequence[Appearance]) -> tuple[Mask, list[Mask]]:
 
 def _without_spikes(image: Image) -> Image:
     """Replace hot pixels and X-ray hits, which are no debris, by the median around them."""
-    low, high = np.percentile(image[::2, ::2], (1, 99)).tolist()
+    low, high = np.percentile(image[SPARSE], (1, 99)).tolist()
     bounded = np.clip(image, low - 100 * (high - low), high + 100 * (high - low))  # squares must not overflow
     median = cv2.medianBlur(bounded, 3)
     return np.where(np.abs(bounded - median) > high - low, median, bounded)

@@ -1,6 +1,6 @@
 """Find damage that affects only one slice of a stack: folds, tears and debris.
 
-Both neighbours are laid on the slice, by the patches that also align a stack. Damage is of three kinds:
+Both neighbours are laid on the slice, by the patches that also align a stack. Damage is of four kinds:
 
 * An *unmatched* region matches neither neighbour, although these match each other there. A fold or a
   tear draws the tissue aside. Intact tissue is more like each neighbour than these are like each other.
@@ -9,6 +9,7 @@ Both neighbours are laid on the slice, by the patches that also align a stack. D
   only one slice is smaller and has detail, and a brighter tile still matches.
 * A *void* has no detail at all, and another brightness than the neighbours. This finds a tear or a dark fold
   even in tissue that has the same extremes, or that is too unlike its neighbours to be matched.
+* A *crease* is a long, nearly straight line that neither neighbour has: a narrow fold or tear.
 
 The first and the last slice are compared with the next two. These lie closer to each other than to that
 slice, so more evidence is needed.
@@ -20,6 +21,7 @@ the specimen in all three slices is compared.
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from math import dist
 from typing import NamedTuple
 
 import cv2
@@ -52,15 +54,17 @@ MIN_AREA = 8000
 MIN_LEAD, BESIDE_COVER = 20.0, 4.0
 """Lead of the neighbours' correlation over that of the slice, times the root of the area, that confirms an
 unmatched region; and that which does so beside a covered one."""
+FIRM, FITTED = 6.0, 0.08
+"""Significance from which such a region is matched alone, and the correlation that this gives any tissue."""
 EXTREME = 95
 """Percentile of the tissue's intensities beyond which a region may be covered."""
 MOTION = 1
 """Distance that tissue may move between slices."""
 OUTLINE, FAINT = 1.0, 0.4
 """Difference from the neighbours at the outline of a covered region, and within one that is extreme."""
-MIN_EVIDENCE, LEAST_DETAIL = 800.0, 0.15
-"""Smallest sum of a covered region's differences, divided by its relative detail; the floor of that detail.
-Organelles reach 600."""
+DETAIL, MIN_EVIDENCE = (0.15, 0.5), (120.0, 900.0)
+"""Detail of a covered region relative to the tissue's, and the smallest sum of its differences at each.
+Organelles reach 800."""
 SPECK = 1000
 """Area in unbinned pixels below which a region needs twice the evidence, as real sections have specks."""
 FLAT, MIN_VOID = 0.4, 400.0
@@ -68,12 +72,21 @@ FLAT, MIN_VOID = 0.4, 400.0
 beyond `OUTLINE`. Intact tissue reaches 280."""
 FLAT_SIGMA = 2.0
 """Smoothing of that gradient."""
+CHANGE_WINDOW, USUAL_CHANGE = (31, 31), 0.8
+"""Window in which brightness is compared, and the change beyond which it does not count for the scale."""
+CREASE, CREASE_SIGMA, MIN_LENGTH = 85, 0.7, 50
+"""Percentile of the intensities that a crease exceeds, their smoothing, and its shortest straight part."""
+PARALLELS, FLANKS = np.arange(-12, 13), [0, -1]
+"""Distances from a line at which the neighbours may show the same membrane, and the outermost of them."""
+MIN_CREASE, LONGEST = 80.0, 160
+"""Smallest sum along a crease of its difference from these, beyond `FAINT`. Membranes reach 65. The sum ends
+at a length, so that a faint line never suffices."""
 AT_END = 4.0
 """Factor on the evidence for an unmatched or covered region in the first or the last slice."""
 OFFSET_SIGMA = 3.0
 """Smoothing of the difference from the neighbours, by which a region with texture holds together."""
-TILE_RADIUS = 10
-"""Half the width from which an area may be a stitched tile of another brightness."""
+TILE_RADIUS, TILE_GAIN = 10, 1.5
+"""Half the width from which an area may be a stitched tile of another brightness, and its most contrast."""
 MARGIN, CRACK = 1, 3
 """Distance by which a damaged region is widened, and half the width of the gaps in it that are closed."""
 
@@ -93,7 +106,7 @@ class Layer(NamedTuple):
     @classmethod
     def of(cls, image: Image, tissue: Mask, outside: Mask) -> Layer:
         """Scale a smoothed thumbnail by its `tissue`, and set what is `outside` the specimen to 0."""
-        first, median, third = np.percentile(_sample(image, tissue), (25, 50, 75)).tolist()
+        first, median, third = (_percentile(image, tissue, q) for q in (25, 50, 75))
         contrast = (third - first) / 1.35 or np.inf
         scaled = np.where(outside, 0, (image - median) / contrast).astype(np.float32)
         texture = scaled - cv2.blur(scaled, (2 * BROAD + 1,) * 2)
@@ -102,9 +115,8 @@ class Layer(NamedTuple):
     def moved(self, matches: Matches | None) -> Layer:
         """Lay it on the slice whose `matches` in it are given."""
         positions = positions_of(matches, self.image.shape)
-        maps = (self.image, self.texture, (~self.shown).astype(np.float32))
-        image, texture, hidden = (warp(each, positions, cubic=False) for each in maps)
-        shown = inside(positions, image.shape) & (hidden == 0)
+        image, texture, known = (warp(each, positions, cubic=False) for each in self[:3])
+        shown = inside(positions, image.shape) & (known == 1)
         return self._replace(image=image, texture=texture, shown=shown)
 
     def as_measured(self, other: Layer) -> Image:
@@ -122,14 +134,13 @@ def damaged_region(slices: Sequence[Appearance], binning: int, core: Box = (), i
     if min(tissue.shape) < MIN_SIDE or tissue[::SAMPLE, ::SAMPLE].sum() < (MIN_SIDE / SAMPLE) ** 2:
         return None
 
-    # The slices are scaled without the flat regions, so that a large void does not upset the comparison.
-    gradient = smoothed(gradient_of(slices[1].sharp), FLAT_SIGMA)
-    flat = gradient < FLAT * np.percentile(_sample(gradient, tissue), 60)
-    layers = [Layer.of(each.image, tissue & ~flat, out) for each, out in zip(slices, outside, strict=True)]
+    usual = _usual_part(slices, tissue)
+    layers = [Layer.of(each.image, usual, out) for each, out in zip(slices, outside, strict=True)]
+    sharp = slices[1].sharp
     own = layers[1]
 
     # The neighbour with the firmer match shows where the slice may be damaged.
-    matches = {n: match_thumbnails(slices[1].sharp, slices[n].sharp, any_angle=not core) for n in (0, 2)}
+    matches = {n: match_thumbnails(sharp, slices[n].sharp, any_angle=not core) for n in (0, 2)}
     weaker, firmer = sorted(matches, key=lambda n: significance_of(matches[n]))
     first = layers[firmer].moved(matches[firmer])
     suspects = list(_unmatched(own, first, tissue)) if matches[firmer] else []
@@ -143,15 +154,34 @@ def damaged_region(slices: Sequence[Appearance], binning: int, core: Box = (), i
     if not triple.tissue[::SAMPLE, ::SAMPLE].any():
         return None
 
-    regions = [region for sign in (1, -1) for region in triple.covered(sign, slices[1].sharp, flat, binning)]
+    # Some damage shows in the brightness.
+    gradient = smoothed(gradient_of(sharp), FLAT_SIGMA)
+    flat = gradient < FLAT * _percentile(gradient, tissue, 60)
+    regions: list[Mask] = []
+    for sign in (1, -1):
+        regions += triple.covered(sign, sharp, flat, binning)
+        regions += triple.creases(sign, sharp, np.any(regions, axis=0))
     covered = np.any(regions, axis=0)
+
+    # Thick sections hardly match across the slice, but what a fold has drawn aside matches them elsewhere.
+    is_firm = significance_of(matches[weaker]) > FIRM
     for region in suspects:
-        if triple.lead(region) > triple.caution * (BESIDE_COVER if (region & covered).any() else MIN_LEAD):
+        elsewhere = _match_elsewhere(own, layers[weaker], region) if is_firm else 0.0
+        needed = BESIDE_COVER if (region & covered).any() else MIN_LEAD
+        if triple.lead(region, elsewhere) > triple.caution * needed:
             regions.append(region)
     regions = [region for region in regions if region[core].any()]
     if not regions:
         return None
     return dilate(close(np.any(regions, axis=0), CRACK), MARGIN) & own.shown
+
+
+def _usual_part(slices: Sequence[Appearance], tissue: Mask) -> Mask:
+    """Return the tissue whose brightness changes as most does, so that large damage upsets no scale."""
+    before, own, after = (each.image for each in slices)
+    change = cv2.blur(own - (before + after) / 2, CHANGE_WINDOW)
+    usual = _percentile(change, tissue, 50)
+    return np.asarray(tissue & (np.abs(change - usual) <= USUAL_CHANGE * before[tissue].std()))
 
 
 def _unmatched(own: Layer, other: Layer, tissue: Mask) -> Iterator[Mask]:
@@ -177,6 +207,15 @@ def _unmatched(own: Layer, other: Layer, tissue: Mask) -> Iterator[Mask]:
             yield region
 
 
+def _match_elsewhere(own: Layer, other: Layer, region: Mask) -> float:
+    """Return the correlation that a region reaches if it is matched alone, beyond that of chance."""
+    matches = match_thumbnails(own.image * region, other.image)
+    if matches is None:
+        return 0.0
+    moved = other.moved(matches)
+    return correlation(own.texture, moved.texture, region & moved.shown) - FITTED
+
+
 class _Triple:
     """A slice with both neighbours laid on it. All three show what is `compared`.
 
@@ -190,14 +229,38 @@ class _Triple:
         self.compared = own.shown & first.shown & second.shown
         self.tissue = tissue & self.compared
 
-    def lead(self, region: Mask) -> float:
-        """Return how clearly the neighbours match each other in a region better than they match the slice."""
+    def lead(self, region: Mask, elsewhere: float) -> float:
+        """Return how clearly the neighbours match each other, or a region `elsewhere`, but not in place."""
         region = region & self.compared
         first, second = (each.texture for each in self.neighbours)
-        between = correlation(first, second, region)
+        between = max(correlation(first, second, region), elsewhere)
         # The region was chosen for its poor match, so a negative correlation is chance.
         best = max(0.0, *(correlation(self.own.texture, each, region) for each in (first, second)))
         return float((between - best) * np.sqrt(region.sum())) if best < MATCHED * between else 0.0
+
+    def creases(self, sign: int, sharp: Image, known: Mask) -> Iterator[Mask]:
+        """Yield bright lines outside the `known` damage, or for a negative `sign` the dark ones."""
+        image = sign * (smoothed(sharp, CREASE_SIGMA) - self.own.median) / self.own.contrast
+        neighbours = [sign * each.image for each in self.neighbours]
+        # Only what exceeds both neighbours takes part, since each pixel costs time in a Hough transform.
+        limit = _percentile(image, self.tissue, CREASE)
+        candidates = self.compared & (image > limit) & (image > np.maximum(*neighbours) + FAINT)
+        votes = (candidates & ~known).view(np.uint8)
+        lines = cv2.HoughLinesP(votes, 1, np.pi / 90, MIN_LENGTH, None, MIN_LENGTH, 2 * CRACK)
+        for start, stop in () if lines is None else lines.reshape(-1, 2, 2):
+            # The three slices are averaged along the line and along its parallels.
+            length = dist(start, stop)
+            line = np.linspace(start, stop, MIN_LENGTH).T[::-1, None]
+            normal = (stop - start) * (1, -1) / length
+            parallels = line + np.outer(normal, PARALLELS)[..., None]
+            own, *others = (warp(each, parallels).mean(1) for each in (image, *neighbours))
+
+            # A membrane has a parallel in a neighbour, and a tile of more contrast makes it stand out more.
+            nearby = np.maximum(*others)
+            in_tile = own[FLANKS].max() + TILE_GAIN * (nearby.max() - nearby[FLANKS].max())
+            excess = own.max() - max(nearby.max(), in_tile) - FAINT
+            if excess * min(length, LONGEST) > self.caution * MIN_CREASE:
+                yield cv2.line(np.zeros_like(image), start, stop, 1, 2 * CRACK) > 0
 
     def covered(self, sign: int, sharp: Image, flat: Mask, binning: int) -> Iterator[Mask]:
         """Yield the voids and covered regions that are bright, or for a negative `sign` the dark ones."""
@@ -218,7 +281,7 @@ class _Triple:
             yield dilate(labels == label, CRACK)
 
         # The evidence for a covered region lies in extreme pixels, unless a neighbour has some nearby.
-        limit = np.percentile([_sample(each, self.tissue) for each in scaled], EXTREME)
+        limit = _percentile(np.stack(scaled), self.tissue, EXTREME)
         is_extreme = (image > limit) & self.compared
         nearby = cv2.dilate(highest, np.ones((2 * MOTION + 1,) * 2, np.uint8))
         evidence = (image - allowed - nearby).clip(0) * (is_extreme & (nearby < limit))
@@ -228,12 +291,12 @@ class _Triple:
         differs = (excess > OUTLINE) | (is_extreme & (excess > FAINT))
         _, labels = cv2.connectedComponents((differs | (offset - allowed > OUTLINE)).view(np.uint8))
         sums = np.bincount(labels[differs], evidence[differs]) / self.caution
-        for label in np.flatnonzero(sums > MIN_EVIDENCE * LEAST_DETAIL):
+        for label in np.flatnonzero(sums > MIN_EVIDENCE[0]):
             region = labels == label
             extreme = region & is_extreme
             detail = np.abs(sharp - cv2.medianBlur(sharp, 5)) + TINY
-            relative_detail = np.median(detail[extreme]) / np.median(_sample(detail, self.tissue))
-            needed = MIN_EVIDENCE * np.clip(relative_detail, LEAST_DETAIL, 1)
+            relative_detail = np.median(detail[extreme]) / _percentile(detail, self.tissue, 50)
+            needed = np.interp(relative_detail, DETAIL, MIN_EVIDENCE)
             is_speck = extreme.sum() * binning**2 < SPECK
             if sums[label] > (2 * needed if is_speck else needed):
                 yield region
@@ -255,6 +318,7 @@ class _Triple:
         return float(self.own.texture[region] @ expected / (expected @ expected + TINY))
 
 
-def _sample(image: Image, region: Mask) -> Image:
-    """Return enough values of a region for their percentiles."""
-    return image[::SAMPLE, ::SAMPLE][region[::SAMPLE, ::SAMPLE]]
+def _percentile(images: Image, region: Mask, percent: int) -> float:
+    """Estimate a percentile of images (..., y, x) in a region; sorting is faster than `np.percentile`."""
+    values = np.sort(images[..., ::SAMPLE, ::SAMPLE][..., region[::SAMPLE, ::SAMPLE]], None)
+    return float(values[len(values) * percent // 100])

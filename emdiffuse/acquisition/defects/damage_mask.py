@@ -15,7 +15,7 @@ from emdiffuse.acquisition.defects.local_repair import REACH
 from emdiffuse.acquisition.defects.thumbnails import READ_DEPTH, Area
 from emdiffuse.core.boxes import ceil_to, shape_of
 from emdiffuse.readers.base import Source
-from emdiffuse.readers.labels import random_cells, stretched
+from emdiffuse.readers.labels import random_cells
 from emdiffuse.readers.reasons import warn_once
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.journal import NO_JOURNAL, Journal
@@ -61,11 +61,6 @@ def check_damage_mask(source: Source, mask: Source, journal: Journal = NO_JOURNA
 
 def _are_marked(mask: Source, zs: range) -> list[bool]:
     return [bool(image.any()) for image in Area.of(mask.valid).read(mask, zs)]
-
-
-def marked_share(mask: Source, z: int) -> float:
-    """Estimate the fraction of a slice that a mask marks."""
-    return float(stretched(mask, (mask.shape[0], SIDE, SIDE)).read(z, z + 1).mean())
 
 
 def _coverage(mask: Source) -> tuple[float, float, bool, list[int]]:

@@ -8,15 +8,15 @@ lies in slices that are displaced by much of one.
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections import defaultdict, deque
+from collections import deque
 from collections.abc import Collection, Iterable, Iterator, Sequence
-from functools import partial
 from itertools import product, starmap
 from math import ceil, prod
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import cv2
 import numpy as np
+from numpy.typing import NDArray
 
 from emdiffuse.acquisition.defects.appearance import Appearance, appearance_of
 from emdiffuse.acquisition.defects.damage import damaged_region
@@ -26,8 +26,7 @@ from emdiffuse.imaging.morphology import Mask
 from emdiffuse.imaging.warping import Image
 from emdiffuse.readers.base import Source
 from emdiffuse.runtime.journal import NO_JOURNAL, Journal
-from emdiffuse.runtime.threads import Memo
-from emdiffuse.stores.findings import Action, Finding, findings_for
+from emdiffuse.stores.findings import Action, Finding
 
 BLOCK = 1024
 """Largest side of a block without its overlap, in pixels."""
@@ -37,42 +36,48 @@ DEPTHS = (8, 64)
 """Fewest and most slices of a task, which otherwise takes those that the source decodes at once."""
 BINS_AT_ONCE = 2**25
 """Most bins of a task, which takes fewer slices if they are very wide."""
-Bounds = tuple[int, int, int, int]
-"""Top, bottom, left and right."""
-Pieces = dict[int, list[Bounds]]
-"""The bounds of the separate pieces of damage in each slice that has any."""
+Outline = NDArray[Any]
+"""The corners (n, 1, 2) of a piece of damage as (x, y), in the bins of a thumbnail."""
+Pieces = list[tuple[int, Outline]]
+"""The separate pieces of damage, each with the number of its slice."""
 
 
 class Damage(NamedTuple):
-    """Damage of slice `z` that an `area` shows; its `pieces` are given in the bins of that area.
+    """A piece of damage that an `area` shows in slice `z`."""
 
-    The `core` of a block has its bins without the overlap.
-    """
-
-    z: int
     area: Area
-    pieces: list[Bounds]
-    core: Box = ()
+    z: int
+    outline: Outline
 
     @property
-    def boxes(self) -> list[Box]:
-        """The pixels around each piece."""
-        return [self.area.part((slice(*piece[:2]), slice(*piece[2:]))).box for piece in self.pieces]
+    def box(self) -> Box:
+        """The pixels around it."""
+        x, y, width, height = cv2.boundingRect(self.outline)
+        return self.area.part((slice(y, y + height), slice(x, x + width))).box
+
+    def mark(self, mask: Mask, box: Box) -> None:
+        """Set its pixels in the mask of a box (y, x)."""
+        area = self.area
+        if overlaps(box, area.box):
+            bins = cv2.fillPoly(np.zeros(area.shape, np.uint8), [self.outline], 1) > 0
+            part = intersect(box, area.box)
+            rows, columns = (np.r_[side] // area.binning for side in relative_to(part, area.box))
+            mask[relative_to(part, box)] |= bins.take(rows, 0, mode="clip").take(columns, 1, mode="clip")
 
 
 def findings_of_damage(damage: Iterable[Damage], action: Action = "kept") -> list[Finding]:
     """Return one finding for each damaged slice; a place that several areas show counts once."""
-    pieces = [(each.z, box) for each in damage for box in each.boxes]
     places: dict[int, list[Box]] = {}
-    for z, box in sorted(pieces, key=lambda piece: -prod(shape_of(piece[1]))):
-        boxes = places.setdefault(z, [])
-        if not any(overlaps(box, larger) for larger in boxes):
-            boxes.append(box)
+    for piece in sorted(damage, key=lambda piece: -prod(shape_of(piece.box))):
+        boxes = places.setdefault(piece.z, [])
+        if not any(overlaps(piece.box, larger) for larger in boxes):
+            boxes.append(piece.box)
     findings = []
     for z, boxes in sorted(places.items()):
-        (finding,) = findings_for("damaged", [z], action)
         largest, *others = ((y.start, y.stop, x.start, x.stop) for y, x in boxes)
-        findings.append(finding.but(region=largest, elsewhere=tuple(others)))
+        findings.append(
+            Finding(kind="damaged", first=z, last=z, action=action, region=largest, elsewhere=others)
+        )
     return findings
 
 
@@ -81,22 +86,26 @@ def damaged_thumbnails(
 ) -> Pieces:
     """Return the damage in a series of numbered thumbnails; the outer ones count if they are the `ends`."""
     recent: deque[tuple[int, Appearance]] = deque(maxlen=3)
-    damaged = {}
+    damaged = []
     for last, thumbnail in thumbnails:
+        if not np.ptp(thumbnail):  # the slices beside a blank one are compared across it
+            continue
         recent.append((last, appearance_of(thumbnail)))
         numbers, appearances = zip(*recent, strict=True)
         for index, z in enumerate(numbers if len(recent) == 3 else ()):
             mask = damaged_region(appearances, binning, core, index) if index == 1 or z in ends else None
             if mask is not None:
-                pieces = cv2.connectedComponentsWithStats(mask.view(np.uint8))[2][1:]
-                damaged[z] = [(y, y + height, x, x + width) for x, y, width, height, _ in pieces.tolist()]
+                outlines, _ = cv2.findContours(
+                    mask.view(np.uint8), cv2.RETR_EXTERNAL, cv2.CHAIN_APPROX_SIMPLE
+                )
+                damaged += [(z, outline) for outline in outlines]
     return damaged
 
 
 def ends_among(source: Source, zs: Iterable[int]) -> list[int]:
     """Return those of some slices that are the first or the last one of a stack, without missing ones."""
-    first, *_, last = _present(source)
-    return [z for z in zs if z in (first, last)]
+    present = _present(source)
+    return [z for z in zs if z in (present[0], present[-1])]
 
 
 def search_blocks(source: Source, tissue: Box, zs: range, journal: Journal | None) -> list[Damage]:
@@ -119,14 +128,12 @@ def search_blocks(source: Source, tissue: Box, zs: range, journal: Journal | Non
         results = list(search(range(len(tasks))))
     else:
         label = f"searching {source.name} for damage"
-        results = journal.map("damaged pieces", search, len(tasks), label, "block")
+        results = journal.map("damaged outlines", search, len(tasks), label, "block")
     damage = []
     for (blocks, _), result in zip(tasks, results, strict=True):
-        for bins, by_slice in zip(blocks, result, strict=True):
-            seen = expand(bins, OVERLAP, field.shape)
-            damage += [
-                Damage(z, field.part(seen), pieces, relative_to(bins, seen)) for z, pieces in by_slice.items()
-            ]
+        for bins, pieces in zip(blocks, result, strict=True):
+            area = field.part(expand(bins, OVERLAP, field.shape))
+            damage += [Damage(area, *piece) for piece in pieces]
     return damage
 
 
@@ -162,37 +169,3 @@ def _search(source: Source, field: Area, blocks: Sequence[Box], zs: range, journ
 
 def _present(source: Source) -> list[int]:
     return sorted(set(range(source.shape[0])) - set(source.missing))
-
-
-def mask_of(source: Source, damage: Damage) -> Mask | None:
-    """Return the damaged bins of an area, if the source shows any."""
-    present = _present(source)
-    numbers = present[: max(present.index(damage.z) + 2, 3)][-3:]
-    slices = [appearance_of(damage.area.of_slice(source, z)) for z in numbers]
-    return damaged_region(slices, damage.area.binning, damage.core, numbers.index(damage.z))
-
-
-class DetectedDamage:
-    """The masks of the damage that was found in a source, which are computed when they are needed."""
-
-    def __init__(self, source: Source, damage: Iterable[Damage] = ()) -> None:
-        self._source = source
-        self._by_slice: dict[int, list[Damage]] = defaultdict(list)
-        for each in damage:
-            self._by_slice[each.z].append(each)
-        self._masks: Memo[Mask | None] = Memo(256)
-
-    def pixels(self, z: int, box: Box) -> Mask:
-        """Return the damaged pixels in a box (y, x) of a slice."""
-        damaged = np.zeros(shape_of(box), np.bool_)
-        for number, damage in enumerate(self._by_slice[z]):
-            area = damage.area
-            if not overlaps(box, area.box):
-                continue
-            bins = self._masks.get((z, number), partial(mask_of, self._source, damage))
-            if bins is not None:
-                part = intersect(box, area.box)
-                rows, columns = (np.r_[side] // area.binning for side in relative_to(part, area.box))
-                enlarged = bins.take(rows, 0, mode="clip").take(columns, 1, mode="clip")
-                damaged[relative_to(part, box)] |= enlarged
-        return damaged

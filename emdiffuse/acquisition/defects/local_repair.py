@@ -5,7 +5,7 @@ Slices are repaired in the tiles of a fixed grid, so that any region equals the 
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from functools import partial
 from itertools import islice
 from typing import Any, NamedTuple
@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.acquisition.defects.damage_search import Damage, DetectedDamage
+from emdiffuse.acquisition.defects.damage_search import Damage
 from emdiffuse.acquisition.defects.thumbnails import Area
 from emdiffuse.core.boxes import Box, cells_in, expand, intersect, relative_to, shape_of
 from emdiffuse.imaging.morphology import Mask, coverage
@@ -40,10 +40,10 @@ SIGMAS = (32.0, 4.0, 1.5)
 class _Blanked(Corrected):
     """A corrected stack in which the regions of the user's mask and the detected ones are 0."""
 
-    def __init__(self, source: Source, corrections: Corrections, detected: Iterable[Damage]) -> None:
+    def __init__(self, source: Source, corrections: Corrections, detected: Sequence[Damage]) -> None:
         super().__init__(source, corrections)
         self._mask = source.damage
-        self._detected = DetectedDamage(source, detected)
+        self._detected = detected
 
     def _read(self, z0: int, z1: int, y: slice, x: slice) -> NDArray[Any]:
         values = super()._read(z0, z1, y, x)
@@ -53,7 +53,10 @@ class _Blanked(Corrected):
 
     def damaged(self, z: int, box: Box) -> Mask:
         """Return the mask of the damaged pixels in a box (y, x) of a slice; a data bar has none."""
-        damaged = self._detected.pixels(z, box)
+        damaged = np.zeros(shape_of(box), np.bool_)
+        for piece in self._detected:
+            if piece.z == z:
+                piece.mark(damaged, box)
         if self._mask is not None:
             damaged |= self._mask.read(z, z + 1, *box)[0]
         damaged[max(self.valid[0].stop - box[0].start, 0) :] = False
@@ -77,7 +80,7 @@ class _Blanked(Corrected):
 class Repaired(Corrected):
     """A corrected stack in which the regions of the user's mask and the detected ones are filled in."""
 
-    def __init__(self, source: Source, corrections: Corrections, detected: Iterable[Damage] = ()) -> None:
+    def __init__(self, source: Source, corrections: Corrections, detected: Sequence[Damage] = ()) -> None:
         super().__init__(source, corrections)
         self._blanked = _Blanked(source, corrections, detected)
         self._tiles: Memo[NDArray[Any]] = Memo(64)

@@ -132,6 +132,12 @@ def find_odd_slices(
     return OddSlices(inverted, {kind: zs for kind, zs in unusable.items() if zs}, unmatched, thin=thin)
 
 
+def matching_slices(slices: Mapping[int, Comparison]) -> set[int]:
+    """Return the slices that show the same tissue as another one."""
+    heights = (item for each in slices.values() for item in each.heights.items())
+    return {z for pair, peaks in heights if max(peaks) > SIGNIFICANCE for z in pair}
+
+
 def _judge_part(
     slices: Mapping[int, Comparison], reread: Reread, cuts: Collection[int]
 ) -> tuple[OddSlices, Heights]:
@@ -139,7 +145,7 @@ def _judge_part(
     contrasts = {z: compared.contrast for z, compared in slices.items()}
     heights: Heights = {pair: peaks for each in slices.values() for pair, peaks in each.heights.items()}
     differences = {pair: value for each in slices.values() for pair, value in each.differences.items()}
-    matching = {z for pair, peaks in heights.items() if max(peaks) > SIGNIFICANCE for z in pair}
+    matching = matching_slices(slices)
     moving = float(np.median([compared.margin_change for compared in slices.values()]))
     unusable = _empty(contrasts, matching, min(PARTLY_EMPTY + MOVING_MARGIN * moving, MAX_PARTLY_EMPTY))
     zs = [z for z in contrasts if z not in unusable["blank"] + unusable["partly empty"]]

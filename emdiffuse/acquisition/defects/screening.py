@@ -15,19 +15,18 @@ from itertools import chain, groupby, islice, pairwise, starmap
 
 import numpy as np
 
-from emdiffuse.acquisition.defects.damage_mask import check_damage_mask, marked_share
+from emdiffuse.acquisition.defects.damage_mask import check_damage_mask
 from emdiffuse.acquisition.defects.damage_search import (
     Damage,
     Pieces,
     damaged_thumbnails,
     ends_among,
     findings_of_damage,
-    mask_of,
     search_blocks,
 )
 from emdiffuse.acquisition.defects.findings import warn_of
-from emdiffuse.acquisition.defects.local_repair import REACH, Repaired
-from emdiffuse.acquisition.defects.odd_slices import OddSlices, find_odd_slices
+from emdiffuse.acquisition.defects.local_repair import Repaired
+from emdiffuse.acquisition.defects.odd_slices import OddSlices, find_odd_slices, matching_slices
 from emdiffuse.acquisition.defects.slice_comparison import (
     MAX_LAG,
     Comparer,
@@ -36,7 +35,6 @@ from emdiffuse.acquisition.defects.slice_comparison import (
     features_of,
 )
 from emdiffuse.acquisition.defects.thumbnails import READ_DEPTH, Area
-from emdiffuse.config.reading import Crop
 from emdiffuse.core.boxes import shape_of
 from emdiffuse.imaging.fill import fill
 from emdiffuse.imaging.same_tissue import Cells, change_between, measure_cells
@@ -45,8 +43,9 @@ from emdiffuse.imaging.warping import Image
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.corrected import Corrected, Corrections
 from emdiffuse.runtime.journal import NO_JOURNAL, Journal, slices_per_task
+from emdiffuse.runtime.progress import logger
 from emdiffuse.runtime.threads import in_order, thread_count
-from emdiffuse.stores.findings import findings_for
+from emdiffuse.stores.findings import findings_for, slices_of
 
 MARGIN, FIELD = 12, 2048
 """Slices on each side of a part of a stack that are screened with it, and the most pixels along y and x."""
@@ -58,8 +57,9 @@ NEARLY_FULL_SCALE = (0.08, 0.25)
 """Limits of the difference from a full scale that is taken for flicker, relative to the contrast."""
 FLICKER_MULTIPLE, FLICKER_REACH = 2, 8
 """Within these limits, it is this multiple of the flicker of so many slices on each side."""
-EXPLAINED = 0.2
-"""Fraction of a slice that a mask must mark to explain why it is unlike its neighbours."""
+NOT_JUDGED = (
+    "the slices are too few, too small or too unlike each other to judge, so defects can go unnoticed"
+)
 Compared = tuple[float, Comparison, Pieces]
 """The median of a slice, its comparison with the preceding ones, and, once in a stretch, its damage."""
 
@@ -80,10 +80,12 @@ def screened(
     """
     marked = [] if source.damage is None or among else check_damage_mask(source, source.damage, journal)
     masked = tuple(findings_for("masked", marked, "filled in"))
+    # Only what is still odd once the user's mask is filled in needs another finding.
+    filled = source if source.damage is None else Repaired(source, Corrections(findings=masked))
     if source.odd_slices == "keep":
-        return source if source.damage is None else Repaired(source, Corrections(findings=masked))
+        return filled
     region = _region_of(source, bounded=among is not None)
-    odd, medians = classify(source, journal, region, among)
+    odd, medians = classify(filled, journal, region, among)
     corrections = _decide(source, region, aligning, odd, medians)
     corrections = replace(corrections, findings=masked + corrections.findings)
     if corrections.repaired or source.damage is not None:
@@ -91,61 +93,27 @@ def screened(
     return Corrected(source, corrections)
 
 
-def _filled(source: Source) -> Source:
-    """Return a stack in which only the regions of the user's mask are changed."""
-    return Repaired(source, Corrections())
-
-
 def _decide(
     source: Source, region: Area, aligning: bool, odd: OddSlices, medians: Mapping[int, float]
 ) -> Corrections:
     """Return the corrections of a stack, and warn about them and about what is left as it is."""
-    remaining = odd if source.damage is None else _not_masked(source, source.damage, odd)
-    findings = findings_of_damage(remaining.damage, "filled in" if source.repair else "kept")
-    findings += findings_for("thin cut", remaining.thin)
-    findings += findings_for("unmatched", () if aligning else remaining.unmatched)
+    findings = findings_of_damage(odd.damage, "filled in" if source.repair else "kept")
+    findings += findings_for("thin cut", odd.thin)
+    findings += findings_for("unmatched", () if aligning else odd.unmatched)
     repaired = odd.damaged if source.repair else ()
-    missing = tuple(sorted(set(chain(*remaining.unusable.values()))))
+    missing = tuple(sorted(set(chain(*odd.unusable.values()))))
     usable = {z: median for z, median in medians.items() if z not in missing}
     inverted = tuple(z for z in odd.inverted if z in usable)
     if len(usable) < 2:
         missing = inverted = ()
     findings += findings_for("inverted", inverted, "inverted back")
-    for kind, zs in remaining.unusable.items():
+    for kind, zs in odd.unusable.items():
         findings += findings_for(kind, zs, "left out" if missing else "kept")
     warn_of(source, findings)
     levels: list[float] = []
     for run, neighbours in _inverted_runs(list(usable), inverted):
         levels += [_inversion_level(source, region, run, neighbours, usable)] * len(run)
     return Corrections(missing, inverted, tuple(levels), repaired, tuple(findings))
-
-
-def _not_masked(source: Source, mask: Source, odd: OddSlices) -> OddSlices:
-    """Return the odd slices without the defects that the user's mask has dealt with."""
-    filled = _filled(source)
-    unmatched = tuple(z for z in odd.unmatched if marked_share(mask, z) < EXPLAINED)
-    damage = [each for each in odd.damage if mask_of(filled, each) is not None]
-    torn = odd.unusable.get("partly empty", ())
-    kinds = odd.unusable | {"partly empty": tuple(z for z in torn if not _is_mended(source, mask, z))}
-    unusable = {kind: zs for kind, zs in kinds.items() if zs}
-    return _with_damage(replace(odd, unusable=unusable, unmatched=unmatched), damage)
-
-
-def _with_damage(odd: OddSlices, damage: Sequence[Damage]) -> OddSlices:
-    damaged = tuple(sorted({each.z for each in damage}))
-    # Beside a fold, which differs so much from its neighbours, ordinary slices look alike.
-    thin = tuple(z for z in odd.thin if all(abs(z - other) > MAX_LAG for other in damaged))
-    return replace(odd, damaged=damaged, damage=tuple(damage), thin=thin)
-
-
-def _is_mended(source: Source, mask: Source, z: int) -> bool:
-    """Return whether a partly empty slice is usable once the user's mask is filled in."""
-    if not marked_share(mask, z):
-        return False
-    around = _filled(source)
-    first = max(z - REACH, 0)
-    around.crop(Crop(z=(first, min(z + REACH + 1, source.shape[0]))))
-    return z - first not in chain(*classify(around)[0].unusable.values())
 
 
 def classify(
@@ -164,7 +132,7 @@ def classify(
         rows = list(compare(zs))
     else:
         size = slices_per_task(source.shape)
-        rows = journal.map("compared slices", compare, count, label, "slice", size=size)
+        rows = journal.map("screened slices", compare, count, label, "slice", size=size)
     medians = {z: row[0] for z, row in zip(zs, rows, strict=True) if row}
     compared = {z: Comparison(*row[1]) for z, row in zip(zs, rows, strict=True) if row}
 
@@ -176,13 +144,24 @@ def classify(
     odd = find_odd_slices(compared, reread, cuts)
     if not source.evenly_spaced:  # close slices would look repeated, and distant ones unmatched
         odd = OddSlices(odd.inverted, {kind: zs for kind, zs in odd.unusable.items() if kind != "repeated"})
+    if len(matching_slices(compared)) <= max(len(compared) / 2, 2) and not among:
+        logger.info("%s: %s", source.name, NOT_JUDGED)
+
+    # The blocks of a wide slice are compared with the nearest usable slices.
     explained = {*odd.inverted, *chain(*odd.unusable.values())}
-    damage = [Damage(z, region, pieces) for row in rows if row for z, pieces in row[2].items()]
+    usable = Corrected(source, Corrections(missing=tuple(explained)))
+    pieces = [piece for row in rows if row for piece in row[2]]
+    damage = [Damage(region, z, outline) for z, outline in pieces if z not in explained]
     if among:  # only a repair is worth reading whole slices for a region
-        damage += search_blocks(source, source.valid if source.repair else region.box, zs, None)
+        damage += search_blocks(usable, source.valid if source.repair else region.box, zs, None)
     else:
-        damage += search_blocks(source, region.box, zs, journal)
-    return _with_damage(odd, [each for each in damage if each.z not in explained]), medians
+        damage += search_blocks(usable, region.box, zs, journal)
+
+    # Beside a fold, ordinary slices look alike, and so does what was filled in.
+    damaged = {each.z for each in damage}
+    disturbed = damaged | slices_of(each for each in source.findings if each.kind == "masked")
+    thin = tuple(z for z in odd.thin if all(abs(z - other) > MAX_LAG for other in disturbed))
+    return replace(odd, damaged=tuple(sorted(damaged)), damage=tuple(damage), thin=thin), medians
 
 
 def _inverted_runs(usable: Sequence[int], inverted: Sequence[int]) -> Iterator[tuple[list[int], list[int]]]:
@@ -283,7 +262,7 @@ def _compare_previews(
     rows = []
     for z, thumbnail in (*preceding, *previews):
         compared = comparer.compare(z, features_of(thumbnail))
-        rows.append((float(np.median(thumbnail)), compared, damaged if z == last else {}))
+        rows.append((float(np.median(thumbnail)), compared, damaged if z == last else []))
     return rows[len(preceding) :]
 
 

@@ -77,6 +77,7 @@ def find_artefacts(source: Source) -> tuple[Artefact, ...]:
     images = enumerate(map(read, windows))
     samples = {n: image[::4, ::4].ravel() for n, image in images if min(image.shape) >= SMALLEST}
     if not samples:
+        logger.info("%s: the images are too small to look for stripes", source.name)
         return ()
     low, high = _bounds(np.concatenate(list(samples.values())))
     clipped = (np.clip(read(windows[n]), low, high) for n in samples)

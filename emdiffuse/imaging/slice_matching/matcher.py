@@ -24,6 +24,9 @@ CONTROL_GAIN = 1.35
 """Factor by which a weak match must exceed its control. Neighbours at a factor of 10 reach about 1.9."""
 ROUNDS = 3
 """Most searches at one level. Each extends the match from the part of the field that was within reach."""
+LOST_SIDE = 0.92
+"""Fraction of the similarity below which a further search is discarded. One that is centred on one side of a
+fold agrees better with an affine map, but loses the other side, which a mesh could move back."""
 STRUCTURE = 0.65
 """Correlation between adjacent pixels of a texture that noise stays below; tissue has about 0.8."""
 CACHED = 5
@@ -45,6 +48,11 @@ class Matcher:
         self.finest = finest or levels[-1].binning
         self.size = levels[-1].size
         self._textures: Memo[Image] = Memo(CACHED * len(levels))
+
+    @staticmethod
+    def of_pair(images: Sequence[Image], ratio: int, grid: PatchGrid) -> Matcher:
+        """Return the matcher of two images, numbered 0 and 1, that sees them only binned by a `ratio`."""
+        return Matcher({n: binned(image, ratio) for n, image in enumerate(images)}, grid.binning, [grid])
 
     def _whole(self, binning: int) -> Box:
         return tuple(slice(0, n // binning) for n in self.size)
@@ -83,7 +91,8 @@ class Matcher:
             posed = self._descend(first, second, pose) if pose else best
             # A large shift leaves fewer patches to agree, so clearly better correlations count too.
             margin = 0 if posed.similarity > CONTROL_GAIN * best.similarity else 1
-            if posed.is_broad and posed.significance > max(best.significance + margin, SIGNIFICANCE / 2):
+            is_whole = posed.is_broad and posed.similarity > LOST_SIDE * best.similarity
+            if is_whole and posed.significance > max(best.significance + margin, SIGNIFICANCE / 2):
                 best = posed
             if best.significance > SIGNIFICANCE and self._beats_chance(first, second, best):
                 return best
@@ -112,6 +121,8 @@ class Matcher:
                 search = Search(grid, guess)
                 self.run(search, first, second)
                 found = search.result()
+                if guess is not matches and found.similarity < LOST_SIDE * guess.similarity:
+                    found = guess
                 change = np.abs(found.affine(grid.centres) - guess.affine(grid.centres)).max()
                 # Widely scattered patches reach the border of the search, which must then be well centred.
                 slack = RADIUS * grid.binning * found.agreement / 2

@@ -23,7 +23,7 @@ def match_thumbnails(image: Image, other: Image, any_angle: bool = False) -> Mat
     if min(height, width) < SIDE + RADIUS:
         return None
     binning = BINNING if min(height, width) >= 2 * BINNING * SIDE else 1
-    matcher = Matcher({0: image, 1: other}, 1, [PatchGrid((height, width), binning)])
+    matcher = Matcher.of_pair((image, other), binning, PatchGrid((height, width), binning))
     matches = matcher.match(0, 1)
     if any_angle and not matches and min(height, width) >= SEARCHED_SIDE and matcher.has_tissue(0):
         return matcher.match(0, 1, any_angle=True)

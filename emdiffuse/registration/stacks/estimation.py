@@ -119,12 +119,12 @@ def estimate(
         transforms = transforms.extended((y.start, x.start), source.shape[1:])
     notes = []
     if transforms.moved:
-        notes = _notes(transforms, links)
+        notes = _notes(transforms, quality["bridged"])
     elif np.prod(links.size) < smallest_field(spacing) ** 2:
         notes = [TOO_SMALL]
     elif not quality["aligned"]:
         notes = ["no transform explains their displacements"]
-    elif quality["unrelated"] or quality["damaged"] or not quality["pairs"]:
+    elif quality["unrelated"] or quality["damaged"] or quality["bridged"] or not quality["pairs"]:
         notes = ["not all of them could be matched"]
     pixel = source.voxel_size[2] if source.voxel_size else None
     remaining = describe_drift(quality, pixel and known_size(pixel)) if drift == "keep" else ""
@@ -147,10 +147,9 @@ def measure_and_solve(
     return links, solve(links, settings, journal)
 
 
-def _notes(transforms: Transforms, links: Measurements) -> list[str]:
+def _notes(transforms: Transforms, bridged: list[int]) -> list[str]:
     """Describe the slices that were rotated, mirrored, swapped or bridged."""
     notes = []
-    bridged = {z for link in links for z in range(link.earlier + 1, link.z) if not links[z].matches}
     for z, (matrix, stored) in enumerate(zip(transforms.matrices, transforms.order, strict=True)):
         mirrored = np.linalg.det(matrix[:2, :2]) < 0
         angle = float(np.degrees(np.arctan2(matrix[1, 0], -matrix[0, 0] if mirrored else matrix[0, 0])))
@@ -160,6 +159,6 @@ def _notes(transforms: Transforms, links: Measurements) -> list[str]:
             notes.append(f"slice {stored} was {' and '.join(changes)}")
         if stored == z + 1:
             notes.append(f"slices {z} and {z + 1} were in the wrong order")
-        if stored in bridged and stored not in links.source.missing:
+        if stored in bridged:
             notes.append(f"slice {stored} matches none of its neighbours and was bridged")
     return notes

@@ -5,7 +5,7 @@
 * Tissue bends more between slices that are farther apart, so the limit is the tolerance times the square root
   of the slice spacing in pixels. Oblique tissue may drift by the tolerance times the spacing.
 * Two slices are *unrelated* if both show tissue, but do not match. Sections were lost or misplaced.
-* A stack is called aligned only if no slice is unrelated, or has damage that the conversion has kept.
+* A stack is called aligned only if no slice is unrelated or bridged, or has damage that was kept.
 """
 
 from __future__ import annotations
@@ -69,6 +69,7 @@ def judge(
         "blank": [link.z for link in links if link.is_blank],
         "unrelated": sorted(unrelated),
         "damaged": [each.first for each in links.source.findings if each.kind == "damaged" and each.is_open],
+        "bridged": [z for link in links for z in range(link.earlier + 1, link.z) if links[z].is_unmatched],
         "pairs": pairs,
         "slices": _slices(pairs),
         "regions": {
@@ -117,7 +118,7 @@ def _verdict(quality: Quality, reason: str) -> str:
         return "assumed to be aligned: they have too little structure in common to judge"
     if reason:
         return f"not aligned: {reason}"
-    if unmatched := sorted({*quality["unrelated"], *quality["damaged"]}):
+    if unmatched := sorted({*quality["unrelated"], *quality["damaged"], *quality["bridged"]}):
         return f"in place where they match, but some tissue of {in_words(unmatched)} could not be matched"
     limit = quality["limits"]["jitter"]
     return f"aligned: no matched region is more than {limit:.1f} pixels off its neighbours"

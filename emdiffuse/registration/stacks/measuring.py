@@ -81,6 +81,11 @@ class Link:
         """That of its matches, or 0 without any."""
         return significance_of(self.matches)
 
+    @property
+    def is_unmatched(self) -> bool:
+        """Whether its slice has an image that matches no earlier one."""
+        return not (self.matches or self.is_blank)
+
     def packed(self) -> dict[str, Any]:
         """Return the link as a record for a journal."""
         if self.matches is None:
@@ -223,8 +228,9 @@ class _Stretch(Matcher):
         for binning in ACROSS_GAPS:
             fits = self.binning <= binning <= min(self.size) / (SIDE + RADIUS)
             if fits and significance_of(matches) < SIGNIFICANCE:
-                matcher = Matcher(self.overviews, self.binning, [PatchGrid(self.size, binning)])
-                matches = max(matches, matcher.match(first, second), key=significance_of)
+                pair = self.overviews[first], self.overviews[second]
+                matcher = Matcher.of_pair(pair, binning // self.binning, PatchGrid(self.size, binning))
+                matches = max(matches, matcher.match(0, 1), key=significance_of)
         return matches
 
     def _is_swapped(self, z: int, links: dict[int, Link]) -> bool:

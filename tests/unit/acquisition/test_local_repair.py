@@ -112,15 +112,40 @@ def test_tear_as_bright_as_the_tissue_is_found_in_any_slice(intact, z):
 
 
 @pytest.mark.slow
-def test_wide_section_is_not_called_aligned_while_tissue_lies_beside_its_place(real_data):
+def test_both_sides_of_a_fold_return_to_their_places_in_a_wide_section(real_data):
     files = [real_data / f"more/mouse_cortex_atum_{corner}_63x480.tif" for corner in ("nw", "ne", "sw", "se")]
     parts = [tifffile.imread(file, key=range(z, z + 5)) for z in (44, 23, 33, 53) for file in files]
     sections = np.concatenate(parts, 2)
     stack = sections[..., 32:-32].copy()
     stack[2] = np.delete(sections[2, :, 2:-2], np.s_[3300:3360], 1)
     stack[2, :, 3285:3315] //= 4
-    _, alignment = aligned(open_combined(stack, Reading(), True), 5)
-    assert alignment.unrelated == [2] and "are aligned" not in alignment.quality["conclusion"]
+    result, alignment = aligned(open_combined(stack, Reading(), True), 5)
+    assert [each.first for each in result.findings] == [2] and not alignment.unrelated
+    for x, move in ((1000, 30), (6000, -30)):
+        before, folded = (result.transforms.origins(z, slice(240, 241), slice(x, x + 1)) for z in (1, 2))
+        assert (folded - before)[1].item() == pytest.approx(move, abs=6)
+
+
+@pytest.mark.parametrize("sign", [1, -1], ids=["fold", "tear"])
+def test_narrow_line_is_found_among_membranes(real_data, sign):
+    stack = tifffile.imread(real_data / "more/mouse_cortex_atum_nw_63x480.tif", key=range(30, 33))
+    y, x = np.indices(stack.shape[1:])
+    stack[1, np.abs(0.6 * y + 0.8 * x - 300) < 3] //= 4
+    assert classify(ArraySource(stack * np.float32(sign)))[0].damaged == (1,)
+
+
+def test_debris_at_the_edge_is_found_beside_a_blank_slice(specimen):
+    stack = specimen[:10:2].astype(np.float32)
+    stack[2, :50, 60:120] /= 10
+    stack[3] = 0
+    assert classify(ArraySource(stack))[0].damaged == (2,)
+
+
+@pytest.mark.parametrize("part", [np.s_[:2], np.s_[:, :40, :40]], ids=["few", "small"])
+def test_search_that_gives_up_says_so(intact, caplog, part):
+    caplog.set_level("INFO")
+    classify(ArraySource(intact[part]))
+    assert "can go unnoticed" in caplog.text
 
 
 @pytest.fixture

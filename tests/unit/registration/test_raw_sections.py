@@ -12,6 +12,7 @@ from emdiffuse.project.creation.survey import survey
 from emdiffuse.readers import open_source
 from emdiffuse.readers.arrays import ArraySource
 from emdiffuse.registration.align_stack import StackOptions, align_stack, aligned
+from emdiffuse.registration.stacks.alignment_check import check_stack
 from emdiffuse.runtime.errors import DataError
 
 CUTS = [
@@ -132,6 +133,13 @@ def test_small_field_is_not_called_sound(specimen):
     _, alignment = aligned(ArraySource(stack), 4)
     assert not alignment.quality["conclusive"] and alignment.unrelated == [2]
     assert "can go unnoticed" in alignment.sentence
+
+
+@pytest.mark.slow
+def test_stack_with_a_slice_of_noise_is_not_called_aligned(specimen):
+    stack = specimen[:5].copy()
+    stack[2] = np.random.default_rng(0).integers(0, 255, stack[2].shape)
+    assert "slice 2 could not be matched" in check_stack(ArraySource(stack), 1)["conclusion"]
 
 
 @pytest.mark.slow
