@@ -299,7 +299,8 @@ class _Triple:
             needed = np.interp(relative_detail, DETAIL, MIN_EVIDENCE)
             is_speck = extreme.sum() * binning**2 < SPECK
             if sums[label] > (2 * needed if is_speck else needed):
-                yield region
+                # It ends at half of its depth, or it would run along the membranes that touch it.
+                yield region & dilate(offset > np.median(offset[region]) / 2, MARGIN)
 
     def _offset_of_tiles(self, offset: Image) -> Image:
         """Return the offset that is harmless, because a wide area has it and still matches."""
