@@ -25,6 +25,7 @@ AGAINST_TRUTH = {
     "mixed": "is better than the best classical method in one measure but worse in another",
     "equal": "equals the ground truth",
     "unknown": "has too little data for a verdict",
+    "sample": "is a diffusion sample beside the mean",
     "warning": "erases detail that was measured",
     "unmeasured": "has not been compared with a ground truth",
 }
@@ -82,9 +83,22 @@ class Row:
         self.verdict = verdict_of(result)
         outcome = overall(gains) if gains else "unmeasured"
         self.outcome = "warning" if warning_of(result) else outcome
+        if _is_sample_beside_mean(config, item):  # the model is judged by that mean
+            self.shipped = shipped = None
+            if self.outcome == "worse":
+                self.outcome = "sample"
+                self.verdict = "A sample, which trades PSNR for texture"
         self.warns = self.outcome in ("worse", "warning")
         self.is_open = any(finding.is_open for finding in findings)
         self.repeats = bool(shipped and shipped.identical and shipped_beside(config, item))
+
+
+def _is_sample_beside_mean(config: Config, item: Restoration) -> bool:
+    def is_sample(each: Restoration) -> bool:
+        return each.sampler.draws and each.sampler.samples == 1
+
+    others = (other for other in config.beside(item) if other.model == item.model)
+    return is_sample(item) and not all(map(is_sample, others))
 
 
 def summary(rows: list[Row]) -> str:

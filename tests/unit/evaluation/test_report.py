@@ -505,6 +505,17 @@ def test_headline_counts_an_unchanged_model_once(gain, listed, successes):
     assert ("one is identical" in summary(rows)) == (successes < listed)
 
 
+@pytest.mark.parametrize("has_mean", [True, False])
+def test_sample_beside_its_mean_raises_no_alarm(has_mean):
+    mean = {"dataset": "thin", "model": "net"}
+    sample = mean | {"name": "sample", "sampler": {"texture": 1}}
+    config = parse(Config, CONFIG | {"restorations": [sample, mean] if has_mean else [sample]})
+    worse = compared(psnr=(-2, -2.1, -1.9), ssim=(-0.1, -0.2, -0.05))
+    row = Row(config, config.restorations[0], worse, Gain("PSNR", "the shipped model", 0, 0, 0))
+    assert row.warns == bool(row.shipped) == (not has_mean)
+    assert ("diffusion sample" in summary([row])) == has_mean
+
+
 def test_pictures_say_what_is_simulated(tmp_path):
     tifffile.imwrite(tmp_path / "a.tif", np.zeros((8, 8), np.uint8), extratags=[simulation_tag([SPECIMEN])])
     sample = CONFIG["datasets"]["train"] | {"source": str(tmp_path / "a.tif")}
