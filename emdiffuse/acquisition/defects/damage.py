@@ -55,16 +55,16 @@ MIN_LEAD, BESIDE_COVER = 20.0, 4.0
 """Lead of the neighbours' correlation over that of the slice, times the root of the area, that confirms an
 unmatched region; and that which does so beside a covered one."""
 FIRM, FITTED = 6.0, 0.08
-"""Significance from which such a region is matched alone, and the correlation that this gives any tissue."""
+"""Significance of a firm match, and the correlation that any region reaches if it is matched alone."""
 EXTREME = 95
 """Percentile of the tissue's intensities beyond which a region may be covered."""
 MOTION = 1
 """Distance that tissue may move between slices."""
 OUTLINE, FAINT = 1.0, 0.4
 """Difference from the neighbours at the outline of a covered region, and within one that is extreme."""
-DETAIL, MIN_EVIDENCE = (0.15, 0.5), (120.0, 900.0)
+DETAIL, MIN_EVIDENCE = (0.15, 0.7), (120.0, 1350.0)
 """Detail of a covered region relative to the tissue's, and the smallest sum of its differences at each.
-Organelles reach 800."""
+Neurites that lie in one thick section reach 950."""
 SPECK = 1000
 """Area in unbinned pixels below which a region needs twice the evidence, as real sections have specks."""
 FLAT, MIN_VOID = 0.4, 400.0
@@ -162,6 +162,10 @@ def damaged_region(slices: Sequence[Appearance], binning: int, core: Box = (), i
         regions += triple.covered(sign, sharp, flat, binning)
         regions += triple.creases(sign, sharp, np.any(regions, axis=0))
     covered = np.any(regions, axis=0)
+
+    # Without a firm match, the neighbours may just lie wrongly, so an unmatched region alone says nothing.
+    if max(map(significance_of, matches.values())) < FIRM:
+        suspects = [region for region in suspects if (region & covered).any()]
 
     # Thick sections hardly match across the slice, but what a fold has drawn aside matches them elsewhere.
     is_firm = significance_of(matches[weaker]) > FIRM

@@ -49,11 +49,6 @@ class Matcher:
         self.size = levels[-1].size
         self._textures: Memo[Image] = Memo(CACHED * len(levels))
 
-    @staticmethod
-    def of_pair(images: Sequence[Image], ratio: int, grid: PatchGrid) -> Matcher:
-        """Return the matcher of two images, numbered 0 and 1, that sees them only binned by a `ratio`."""
-        return Matcher({n: binned(image, ratio) for n, image in enumerate(images)}, grid.binning, [grid])
-
     def _whole(self, binning: int) -> Box:
         return tuple(slice(0, n // binning) for n in self.size)
 

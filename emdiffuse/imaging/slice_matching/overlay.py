@@ -7,7 +7,7 @@ import numpy as np
 
 from emdiffuse.imaging.slice_matching.matcher import Matcher
 from emdiffuse.imaging.slice_matching.patches import RADIUS, SIDE, Matches, PatchGrid
-from emdiffuse.imaging.warping import Image, Map, identity, inside, warp
+from emdiffuse.imaging.warping import Image, Map, binned, identity, inside, warp
 
 BINNING = 2
 """Binning at which thumbnails are matched, unless they are too narrow for it."""
@@ -23,7 +23,8 @@ def match_thumbnails(image: Image, other: Image, any_angle: bool = False) -> Mat
     if min(height, width) < SIDE + RADIUS:
         return None
     binning = BINNING if min(height, width) >= 2 * BINNING * SIDE else 1
-    matcher = Matcher.of_pair((image, other), binning, PatchGrid((height, width), binning))
+    overviews = {0: binned(image, binning), 1: binned(other, binning)}
+    matcher = Matcher(overviews, binning, [PatchGrid((height, width), binning)])
     matches = matcher.match(0, 1)
     if any_angle and not matches and min(height, width) >= SEARCHED_SIDE and matcher.has_tissue(0):
         return matcher.match(0, 1, any_angle=True)

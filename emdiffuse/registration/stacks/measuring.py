@@ -212,13 +212,16 @@ class _Stretch(Matcher):
         """Link a slice to the first of the candidates that it matches, given their own `links`.
 
         A weak match beyond a slice that is better linked is chance, because that slice is intact and nearer.
+        Across lost sections, so is any match beyond a linked slice.
         """
         has_tissue = self.has_tissue(z)
         for number, earlier in enumerate(candidates if is_hopeful else candidates[:1]):
+            skipped = max((links[n].significance for n in candidates[:number] if n in links), default=0)
+            if skipped and z - candidates[0] > 1:
+                break
             matches = self.match(earlier, z, any_angle=has_tissue and is_hopeful and number < 2)
             if z - earlier > 1 and not number:
                 matches = self._across_gap(earlier, z, matches)
-            skipped = max((links[n].significance for n in candidates[:number] if n in links), default=0)
             if matches and matches.significance > min(skipped, SIGNIFICANCE):
                 return Link(z, earlier, matches)
         return Link(z, z - 1, has_tissue=has_tissue)
@@ -228,9 +231,8 @@ class _Stretch(Matcher):
         for binning in ACROSS_GAPS:
             fits = self.binning <= binning <= min(self.size) / (SIDE + RADIUS)
             if fits and significance_of(matches) < SIGNIFICANCE:
-                pair = self.overviews[first], self.overviews[second]
-                matcher = Matcher.of_pair(pair, binning // self.binning, PatchGrid(self.size, binning))
-                matches = max(matches, matcher.match(0, 1), key=significance_of)
+                matcher = Matcher(self.overviews, self.binning, [PatchGrid(self.size, binning)])
+                matches = max(matches, matcher.match(first, second), key=significance_of)
         return matches
 
     def _is_swapped(self, z: int, links: dict[int, Link]) -> bool:

@@ -7,7 +7,7 @@ import pytest
 import tifffile
 
 import emdiffuse
-from benchmarks.registration.damage import across_gap
+from benchmarks.registration.damage import across_gap, intact_stacks, open_slices
 from emdiffuse.project.creation.survey import survey
 from emdiffuse.readers import open_source
 from emdiffuse.readers.arrays import ArraySource
@@ -123,6 +123,21 @@ def test_jump_at_lost_sections_is_removed(real_data, lost):
     sections = tifffile.imread(real_data / "more/vnc_sections_13x512.tif")
     remaining, is_named = across_gap(sections, 10, lost, np.random.default_rng(0))
     assert remaining < 20 and not is_named
+
+
+@pytest.mark.slow
+def test_chance_match_with_a_farther_slice_hides_no_jump(real_data):
+    sections = tifffile.imread(real_data / "more/vnc_sections_20x96x256.tif")[:12]
+    random = np.random.default_rng(1)
+    assert all(across_gap(sections, 10, lost, random)[1] for lost in (1, 2, 3, 1, 2, 3, 1))
+
+
+@pytest.mark.slow
+def test_weakly_matched_thick_sections_are_not_damaged(real_data):
+    sections = tifffile.imread(real_data / "more/vnc_sections_20x96x256.tif")[7:12].astype(np.float32)
+    random = np.random.default_rng(1)
+    for _ in range(3):
+        assert not [kind for kind, stack in intact_stacks(sections, random) if open_slices(stack)]
 
 
 @pytest.mark.slow
