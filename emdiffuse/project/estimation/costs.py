@@ -49,7 +49,7 @@ RATES = {
     "motion": Rate(70, item=0.05),
     "align": Rate(240, item=0.02),
     "restore": Rate(120, 25),
-    "stitch": Rate(12, 7),
+    "stitch": Rate(35, 9),
     "export_result": Rate(restored=6),
     # Rough figures, from single runs.
     "tiles": Rate(restored=20),  # what a GPU would do besides the networks, if there is none
