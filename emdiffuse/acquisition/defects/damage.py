@@ -115,7 +115,8 @@ class Layer(NamedTuple):
     def moved(self, matches: Matches | None) -> Layer:
         """Lay it on the slice whose `matches` in it are given."""
         positions = positions_of(matches, self.image.shape)
-        image, texture, known = (warp(each, positions, cubic=False) for each in self[:3])
+        planes = (self.image, self.texture, self.shown.astype(np.float32))
+        image, texture, known = (warp(each, positions, cubic=False) for each in planes)
         shown = inside(positions, image.shape) & (known == 1)
         return self._replace(image=image, texture=texture, shown=shown)
 
@@ -183,7 +184,7 @@ def damaged_region(slices: Sequence[Appearance], binning: int, core: Box = (), i
 def _usual_part(slices: Sequence[Appearance], tissue: Mask) -> Mask:
     """Return the tissue whose brightness changes as most does, so that large damage upsets no scale."""
     before, own, after = (each.image for each in slices)
-    change = cv2.blur(own - (before + after) / 2, CHANGE_WINDOW)
+    change = np.asarray(cv2.blur(own - (before + after) / 2, CHANGE_WINDOW), np.float32)
     usual = _percentile(change, tissue, 50)
     return np.asarray(tissue & (np.abs(change - usual) <= USUAL_CHANGE * before[tissue].std()))
 

@@ -82,7 +82,7 @@ class Row:
         self.gains = gains = gains_of(result)
         self.verdict = verdict_of(result)
         outcome = overall(gains) if gains else "unmeasured"
-        self.outcome = "warning" if warning_of(result) else outcome
+        self.outcome: str = "warning" if warning_of(result) else outcome
         if _is_sample_beside_mean(config, item):  # the model is judged by that mean
             self.shipped = shipped = None
             if self.outcome == "worse":
