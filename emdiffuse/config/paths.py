@@ -24,7 +24,6 @@ from emdiffuse.config.sources import SCHEMES, parse_source, source_text
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.extras import install_advice
 from emdiffuse.runtime.paths import absolute
-from emdiffuse.stores.metadata import is_finished
 
 Folders = Sequence[Path]
 NAMED_WEIGHTS = (("weights", "shipped"), ("weights", "torchvision"))
@@ -37,7 +36,7 @@ FETCHED = Path("torchvision")
 def converted(name: str, folders: Folders) -> Path | None:
     """Return the finished store that a raw dataset was converted to in a run's folder, if there is one."""
     stores = (layout.acquired(folder / layout.RESULTS, name) for folder in (Path(), *folders))
-    return next((store for store in stores if is_finished(store)), None)
+    return next((store for store in stores if (store / "zarr.json").is_file()), None)
 
 
 def with_existing_paths(

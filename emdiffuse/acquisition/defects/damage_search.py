@@ -88,7 +88,7 @@ def damaged_thumbnails(
     recent: deque[tuple[int, Appearance]] = deque(maxlen=3)
     damaged = []
     for last, thumbnail in thumbnails:
-        if not np.ptp(thumbnail):  # the slices beside a blank one are compared across it
+        if thumbnail.min() == thumbnail.max():  # the slices beside a blank one are compared across it
             continue
         recent.append((last, appearance_of(thumbnail)))
         numbers, appearances = zip(*recent, strict=True)
