@@ -128,7 +128,7 @@ def with_user_paths(names: Mapping[Path, Path | str], quiet: bool = False) -> Ab
 
 
 def announce(message: str, *values: object) -> None:
-    """Log an automatic decision that changes the result, even where routine messages are hidden."""
+    """Log a decision or a doubt that bears on the result, even where routine messages are hidden."""
     logger.info(message, *values, extra={"announcement": True})
 
 

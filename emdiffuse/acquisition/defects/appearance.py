@@ -77,6 +77,11 @@ def common_tissue(slices: Sequence[Appearance]) -> tuple[Mask, list[Mask]]:
     tissue = content & ~resin[0] & ~resin[2]
     if content.all() and coverage(tissue) >= NEARLY_ALL:
         return content, [each.margin for each in slices]
+
+    # A wide fold is as plain as resin, but has another brightness than the resin of the slice before.
+    before, own, _ = (each.image for each in slices)
+    if tissue.any() and resin[0].any():
+        resin[1] &= np.abs(own - np.median(before[resin[0]])) < 2 * before[tissue].std()
     sides = zip(slices, resin, strict=True)
     return tissue, [each.margin | dilate(_outside(plain) & ~each.margin, RESIN_EDGE) for each, plain in sides]
 

@@ -185,7 +185,8 @@ def _usual_part(slices: Sequence[Appearance], tissue: Mask) -> Mask:
     """Return the tissue whose brightness changes as most does, so that large damage upsets no scale."""
     before, own, after = (each.image for each in slices)
     change = np.asarray(cv2.blur(own - (before + after) / 2, CHANGE_WINDOW), np.float32)
-    usual = _percentile(change, tissue, 50)
+    # Damage may cover half of the field, so of the common changes, the smallest is the usual one.
+    usual = np.clip(0, _percentile(change, tissue, 25), _percentile(change, tissue, 75))
     return np.asarray(tissue & (np.abs(change - usual) <= USUAL_CHANGE * before[tissue].std()))
 
 
@@ -276,7 +277,7 @@ class _Triple:
         highest = np.maximum(np.maximum(*scaled), np.maximum(*measured))
         between = np.maximum(np.add(*scaled), np.add(*measured)) / 2
         offset = smoothed((image - between) * self.own.shown, OFFSET_SIGMA)
-        allowed = self._offset_of_tiles(offset)
+        allowed = self._offset_of_tiles(offset, flat)
 
         # A void is a connected flat region that differs from the mean of the neighbours.
         flat = flat & self.compared
@@ -307,21 +308,22 @@ class _Triple:
                 # It ends at half of its depth, or it would run along the membranes that touch it.
                 yield region & dilate(offset > np.median(offset[region]) / 2, MARGIN)
 
-    def _offset_of_tiles(self, offset: Image) -> Image:
-        """Return the offset that is harmless, because a wide area has it and still matches."""
+    def _offset_of_tiles(self, offset: Image, flat: Mask) -> Image:
+        """Return the offset that is harmless, because a wide area has it, and its detail still matches."""
         allowed = np.zeros_like(offset)
         interiors = ~dilate(~close(offset > FAINT, CRACK), TILE_RADIUS)
         _, labels = cv2.connectedComponents(interiors.view(np.uint8))
         for label in np.flatnonzero(np.bincount(labels[interiors]) > (2 * TILE_RADIUS) ** 2):
             interior = labels == label
-            if self._match_in(interior) > MATCHED * self._match_in(self.tissue):
+            if self._match_in(interior, flat) > max(MATCHED * self._match_in(self.tissue, flat), USUAL[0]):
                 allowed[dilate(interior, 2 * TILE_RADIUS)] = np.percentile(offset[interior], 75)
         return allowed
 
-    def _match_in(self, region: Mask) -> float:
-        """Return how much of the neighbours' texture the slice has in a region."""
+    def _match_in(self, region: Mask, flat: Mask) -> float:
+        """Return how much of the neighbours' texture the slice has in a region; what is flat has none."""
+        own = self.own.texture * ~flat
         expected = np.mean([each.texture[region] for each in self.neighbours], axis=0)
-        return float(self.own.texture[region] @ expected / (expected @ expected + TINY))
+        return float(own[region] @ expected / (expected @ expected + TINY))
 
 
 def _percentile(images: Image, region: Mask, percent: int) -> float:

@@ -43,7 +43,7 @@ from emdiffuse.imaging.warping import Image
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.corrected import Corrected, Corrections
 from emdiffuse.runtime.journal import NO_JOURNAL, Journal, slices_per_task
-from emdiffuse.runtime.progress import logger
+from emdiffuse.runtime.mentions import announce
 from emdiffuse.runtime.threads import in_order, thread_count
 from emdiffuse.stores.findings import findings_for, slices_of
 
@@ -145,7 +145,7 @@ def classify(
     if not source.evenly_spaced:  # close slices would look repeated, and distant ones unmatched
         odd = OddSlices(odd.inverted, {kind: zs for kind, zs in odd.unusable.items() if kind != "repeated"})
     if len(matching_slices(compared)) <= max(len(compared) / 2, 2) and not among:
-        logger.info("%s: %s", source.name, NOT_JUDGED)
+        announce("%s: %s", source.name, NOT_JUDGED)
 
     # The blocks of a wide slice are compared with the nearest usable slices.
     explained = {*odd.inverted, *chain(*odd.unusable.values())}

@@ -20,6 +20,7 @@ from emdiffuse.readers.labels import as_setting
 from emdiffuse.registration.align_stack import aligned
 from emdiffuse.runtime.errors import EmdiffuseError
 from emdiffuse.runtime.journal import Journal
+from emdiffuse.runtime.mentions import forwarded
 from emdiffuse.stores.volume import open_volume
 
 FOLD = np.s_[2, 80:96]
@@ -142,10 +143,20 @@ def test_debris_at_the_edge_is_found_beside_a_blank_slice(specimen):
 
 
 @pytest.mark.parametrize("part", [np.s_[:2], np.s_[:, :40, :40]], ids=["few", "small"])
-def test_search_that_gives_up_says_so(intact, caplog, part):
-    caplog.set_level("INFO")
-    classify(ArraySource(intact[part]))
-    assert "can go unnoticed" in caplog.text
+def test_search_that_gives_up_says_so(intact, part):
+    shown = []
+    with forwarded(shown.append):
+        classify(ArraySource(intact[part]))
+    assert "can go unnoticed" in shown[0]
+
+
+@pytest.mark.parametrize("box", [np.s_[:, 80:200], np.s_[30:85, 90:150]], ids=["half", "debris"])
+def test_large_damage_in_a_small_field_is_not_taken_for_resin_or_a_tile(real_data, box):
+    sections = tifffile.imread(real_data / "more/vnc_sections_20x96x256.tif")
+    for z in range(0, 6, 2):
+        stack = sections[z : z + 3].copy()
+        stack[1][box] //= 10
+        assert classify(ArraySource(stack))[0].damaged == (1,)
 
 
 @pytest.fixture
