@@ -94,14 +94,18 @@ class Matcher:
         return best if self._beats_chance(first, second, best) else None
 
     def _beats_chance(self, first: int, second: int, matches: Matches) -> bool:
-        """Return whether patches match clearly better than in the same slice upside down.
-
-        Between thick sections the patches move in all directions, so their agreement alone says little.
-        """
+        """Judge a match by the agreement of its patches, or if that leaves a doubt, by a control."""
         if matches.is_convincing:
             return True
         if not SIGNIFICANCE / 4 < matches.significance < 2 * SIGNIFICANCE:
             return matches.significance > SIGNIFICANCE
+        return self.beats_control(first, second, matches)
+
+    def beats_control(self, first: int, second: int, matches: Matches) -> bool:
+        """Return whether patches match clearly better than in the same slice upside down.
+
+        Between thick sections the patches move in all directions, so their agreement alone says little.
+        """
         control = Search(matches.grid, Matches.assumed(matches.grid, -matches.linear, matches.shift))
         self.run(control, first, second)
         return matches.similarity > CONTROL_GAIN * control.result().similarity

@@ -232,7 +232,10 @@ class _Stretch(Matcher):
             fits = self.binning <= binning <= min(self.size) / (SIDE + RADIUS)
             if fits and significance_of(matches) < SIGNIFICANCE:
                 matcher = Matcher(self.overviews, self.binning, [PatchGrid(self.size, binning)])
-                matches = max(matches, matcher.match(first, second), key=significance_of)
+                coarse = matcher.match(first, second)
+                # Few and overlapping patches also agree by chance.
+                if coarse and matcher.beats_control(first, second, coarse):
+                    matches = max(matches, coarse, key=significance_of)
         return matches
 
     def _is_swapped(self, z: int, links: dict[int, Link]) -> bool:

@@ -132,6 +132,16 @@ def test_chance_match_with_a_farther_slice_hides_no_jump(real_data):
     assert all(across_gap(sections, 10, lost, random)[1] for lost in (1, 2, 3, 1, 2, 3, 1))
 
 
+@pytest.mark.parametrize("first", [0, 8, 16, 24])
+def test_chance_agreement_of_coarse_patches_hides_no_jump(real_data, first):
+    volume = tifffile.imread(real_data / "medulla_training2_250.tif")
+    stack = np.zeros((3, 209, 220), np.uint8)
+    stack[0] = volume[first, :209, :220]
+    stack[2] = volume[first + 12, 41:, 30:]
+    _, alignment = aligned(ArraySource(stack), 6)
+    assert alignment.unrelated or alignment.transforms.moved
+
+
 @pytest.mark.slow
 def test_weakly_matched_thick_sections_are_not_damaged(real_data):
     sections = tifffile.imread(real_data / "more/vnc_sections_20x96x256.tif")[7:12].astype(np.float32)
