@@ -155,6 +155,13 @@ def test_held_out_part_of_a_narrow_volume_leaves_room_for_patches_and_names(raw,
     assert {item.dataset for item in config.restorations} == {"liver_test", "liver_held_out_thin"}
 
 
+def test_denoiser_of_noisy_images_meets_the_shipped_one_on_the_last_image(raw, tmp_path):
+    config = written(tmp_path / "run", raw, "grainy.tif", sizes=(CUBE,), task="emdiffuse-n")
+    depth = len(tifffile.imread(raw / "grainy.tif"))
+    assert config.datasets["grainy_held_out"].crop.z == (depth - 1, depth)
+    assert [item.model for item in config.restorations_of("grainy_held_out")] == ["denoise", "shipped"]
+
+
 def test_pairs_and_both_kinds_of_volumes_train_a_denoiser_and_a_model_of_gaps(raw, tmp_path):
     config = written(tmp_path / "run", raw, "pairs", "cubes.tif", "thick.tif", sizes=(CUBE, CUBE, THICK))
     (item,) = config.restorations_of("thick")

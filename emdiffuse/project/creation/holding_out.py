@@ -99,6 +99,12 @@ def far_end(volume: RawData) -> RawData:
     return _part(strip, 0, 0, min(depth, TEST_GAPS[1] + 1))
 
 
+def last_image(images: RawData, patch: int) -> RawData:
+    """Return the last of some noisy images, or the last rows of one, which a training only validates on."""
+    _, test = _split(images, 0, 1) if images.shape[0] > 1 else _split(images, 1, patch)
+    return test
+
+
 def _split(data: RawData, axis: int, length: int) -> Divided:
     """Divide data along an axis, so that the second part has some `length`."""
     border = data.shape[axis] - length

@@ -125,7 +125,7 @@ class Proposal:
     """A proposed configuration.
 
     `training` data are not restored. `reason` explains the choice in one sentence. `tests` only evaluate the
-    model: they are pairs, a part of an anisotropic volume, or the truth of the last of the `derived`
+    model: they are pairs, a part of what is restored, or the truth of the last of the `derived`
     datasets. `further` holds a proposal for each other model.
     """
 
@@ -247,7 +247,7 @@ def propose(datasets: Sequence[RawData], wish: Wish) -> Proposal:
         return _from_pairs(training, _without_pairs(datasets))
     uses_neighbours = not wish.for_project and all(data.kind == "volume" for data in training)
     if task == "emdiffuse-n" and (uses_neighbours or _are_noisy(training)):
-        return _from_noisy(training)
+        return _from_noisy(training, wish)
     return _from_clean(task, training, wish)
 
 
@@ -312,12 +312,14 @@ def _trainable(stacks: Sequence[RawData]) -> tuple[RawData, ...]:
     return large
 
 
-def _from_noisy(images: tuple[RawData, ...]) -> Proposal:
+def _from_noisy(images: tuple[RawData, ...], wish: Wish) -> Proposal:
     """Propose a denoiser that learns from noisy images alone."""
-    model = ModelToTrain("denoise", "emdiffuse-n", _names(_trainable(images)), noisy=True)
-    return Proposal(
-        model, images, reason="there are no pairs, so a denoiser learns from the noisy images alone"
-    )
+    training = _trainable(images)
+    model = ModelToTrain("denoise", "emdiffuse-n", _names(training), noisy=True)
+    last = _as_images(training[-1])
+    tests = (holding_out.last_image(last, PATCH),) if wish.is_stated and last.kind == "images" else ()
+    reason = "there are no pairs, so a denoiser learns from the noisy images alone"
+    return Proposal(model, images, reason=reason, tests=tests)
 
 
 def _from_clean(task: str, images: tuple[RawData, ...], wish: Wish) -> Proposal:
