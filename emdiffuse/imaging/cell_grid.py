@@ -72,7 +72,9 @@ class CellGrid:
             position = np.interp(positions[axis], centres, np.arange(len(centres)))
             index = position.astype(np.intp) - cells[axis].start
             first = values.take(index, axis, mode="clip")
-            second = values.take(index + 1, axis, mode="clip")
-            fraction = np.expand_dims(position % 1, 1 - axis).astype(np.float32)
-            values = first + (second - first) * fraction
+            values = values.take(index + 1, axis, mode="clip")
+            # In place, since a tile does not fit into the cache five times.
+            values -= first
+            values *= np.expand_dims(position % 1, 1 - axis).astype(np.float32)
+            values += first
         return values
