@@ -29,11 +29,12 @@ import psutil
 import tifffile
 import torch
 from torch import Tensor
+from torch.overrides import TorchFunctionMode
 from torch.utils._pytree import tree_leaves, tree_map_only
 
 from benchmarks.support.simulated_gpus import simulated
 from benchmarks.support.simulated_gpus.cards import A100
-from benchmarks.support.simulated_gpus.nvidia import Kernels
+from benchmarks.support.simulated_gpus.nvidia import CudaTensor, Kernels
 from benchmarks.support.simulated_gpus.usage import LAUNCH, Usage
 from benchmarks.support.timing import cpu_seconds, timed
 
@@ -94,6 +95,23 @@ def instant_card() -> Iterator[Usage]:
         yield usage
 
 
+class CardCalls(TorchFunctionMode):
+    """Counts the whole of each call on the card's tensors as simulation.
+
+    Reaching the simulated kernel alone takes 30 to 120 microseconds, where a real call takes 6.
+    """
+
+    def __init__(self, usage: Usage) -> None:
+        super().__init__()
+        self.usage = usage
+
+    def __torch_function__(self, func: Any, types: Any, args: Any = (), kwargs: Any = None) -> Any:
+        with self.usage.simulating():
+            if any(isinstance(leaf, CudaTensor) for leaf in tree_leaves(args)):
+                return func(*args, **kwargs or {})
+        return func(*args, **kwargs or {})
+
+
 def run_job(job: Job, project: Path) -> None:
     """Run a job in the folder of its project."""
     with chdir(project), redirect_stderr(io.StringIO()):
@@ -105,7 +123,9 @@ def time_job(job: Job, project: Path) -> Seconds:
     if job[0] != "restore":
         return {job[0]: cpu_seconds(lambda: run_job(job, project))}
 
-    with instant_card() as usage, timed() as elapsed:
+    # A helper process would take over shards, and neither its time nor its launches would be counted.
+    alone = patch("emdiffuse.restoration.planning.footprint.WORKERS_PER_GPU", 1, create=True)
+    with alone, instant_card() as usage, CardCalls(usage), timed() as elapsed:
         start = time.thread_time()
         run_job(job, project)
         feeding = time.thread_time() - start
