@@ -24,9 +24,10 @@ from forking import forked_commands
 
 HELPERS = ("run.py", "common.py", "closeness.py")
 NEEDS_PROCESSES = re.compile(
-    r"SIG[A-Z]{3}|killpg|\.kill\(|terminate\(|rusage|maxrss|VmHWM|psutil|setrlimit|sitecustomize|PYTHONPATH"
+    r"SIG[A-Z]{3}|killpg|\.kill\(|terminate\(|rusage|maxrss|VmHWM|psutil"
+    r"|setrlimit|unshare|sitecustomize|PYTHONPATH"
 )
-"""Signs that a script sends signals, measures memory or changes how Python starts, which forks would hide."""
+"""Signs that a script sends signals, measures memory or changes how a process starts, which forks would hide."""
 TIMEOUT = 1800
 
 
