@@ -27,7 +27,7 @@ NEEDS_PROCESSES = re.compile(
     r"SIG[A-Z]{3}|killpg|\.kill\(|terminate\(|rusage|maxrss|VmHWM|psutil"
     r"|setrlimit|unshare|sitecustomize|PYTHONPATH"
 )
-"""Signs that a script sends signals, measures memory or changes how a process starts, which forks would hide."""
+"""Signs of what forks would hide: signals, measured memory, or changes to how a process starts."""
 TIMEOUT = 1800
 
 
