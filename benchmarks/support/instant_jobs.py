@@ -106,10 +106,11 @@ class CardCalls(TorchFunctionMode):
         self.usage = usage
 
     def __torch_function__(self, func: Any, types: Any, args: Any = (), kwargs: Any = None) -> Any:
+        kwargs = kwargs or {}
         with self.usage.simulating():
             if any(isinstance(leaf, CudaTensor) for leaf in tree_leaves(args)):
-                return func(*args, **kwargs or {})
-        return func(*args, **kwargs or {})
+                return func(*args, **kwargs)
+        return func(*args, **kwargs)
 
 
 def run_job(job: Job, project: Path) -> None:

@@ -30,6 +30,9 @@ NAMES = {
     "smoothed": ("Tuned smoothing", "tuned smoothing"),
     "restored": ("Restored", "the restoration"),
     "sample": ("Diffusion sample", "a diffusion sample"),
+    "measured": ("Measured", "the measured slice"),
+    "averaged": ("Restored, averaged over its thickness", "the result at that slice"),
+    "removed": ("Removed (mid-grey is 0)", "their difference"),
     "truth": ("Ground truth", "the ground truth"),
     "uncertainty": ("Uncertainty", "the predicted error, or the spread of the samples"),
 }

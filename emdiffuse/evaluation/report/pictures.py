@@ -252,8 +252,8 @@ def panels(
 ) -> tuple[list[dict[str, Any]], float | None]:
     """Return rows of images, and the difference from any ground truth that is shown as white.
 
-    The rows are three planes; with ground truth, the differences and the structures in xy; and, if they
-    exist, the restored xy plane with its empty regions `hatched`, and a sample of it.
+    The rows are three planes; with ground truth, the differences and the structures in xy, or else a
+    measured slice; and, if they exist, the restored xy plane with its empty regions `hatched`, and a sample.
     """
     lateral = _row_of_plane(view, names, "xy")
     rows = [lateral]
@@ -268,6 +268,8 @@ def panels(
         _, top = differences.contrast
         structures = {name: _structures(values, view.voxel) for name, values in lateral.cells.items()}
         rows += [differences, _Row("structures", lateral.position, structures, (0, 255))]
+    elif isinstance(view.grid, SliceGrid):
+        rows.append(_row_of_section(view, view.grid))
     if not view.images:
         rows += [_row_of_plane(view, names, plane) for plane in ("xz", "yz")]
 
@@ -298,6 +300,18 @@ def _row_of_plane(view: View, names: list[str], plane: str) -> _Row:
     axis = PLANES[plane]
     cells = {name: view.plane(name, axis) for name in names}
     return _Row(plane, view.position(axis, view.middle[axis]), cells, view.contrast)
+
+
+def _row_of_section(view: View, grid: SliceGrid) -> _Row:
+    """Return a measured slice, the result averaged over its thickness, and their difference on mid-grey."""
+    z, _ = grid.beside(view.middle[0])
+    window = view.box[1:]
+    first, weights = grid.integrated(z)
+    (measured,) = np.nan_to_num(view.input.array[slice(z, z + 1), *window].astype(np.float32))
+    averaged = np.tensordot(weights, view.read("restored", (slice(first, first + len(weights)), *window)), 1)
+    removed = measured - averaged + np.mean(view.contrast)
+    cells = {"measured": measured, "averaged": averaged, "removed": removed}
+    return _Row("section", f"slice {z}", cells, view.contrast)
 
 
 def _row_of_differences(view: View, lateral: _Row) -> _Row:

@@ -247,6 +247,17 @@ def test_report_is_one_self_contained_file_of_bounded_size(made):
     assert all(alt for alt in re.findall(r'<img[^>]+alt="([^"]*)"', text))
 
 
+def test_report_without_truth_shows_what_a_measured_slice_has_lost(tmp_path):
+    restored = np.random.default_rng(0).integers(50, 200, (9, 16, 16), np.uint8)
+    measured = restored.copy()
+    measured[4, 3, 5] -= 40
+    run(tmp_path, restored, measured)
+    thin = {"source": "c.tif", "voxel_size": {"z": 40, "y": 10, "x": 10}}
+    panels = dict(pictures(report(tmp_path, CONFIG | {"datasets": CONFIG["datasets"] | {"thin": thin}})))
+    removed = panels["Removed (mid-grey is 0), xy plane at slice 1"]
+    assert np.argwhere(np.abs(removed - 127.5) > 1).tolist() == [[3, 5]]
+
+
 def test_run_without_truth_training_or_alignment_has_a_report(tmp_path):
     volume = np.random.default_rng(0).integers(0, 256, (9, 16, 16), np.uint8)
     run(tmp_path, volume, volume)
@@ -262,6 +273,8 @@ def test_run_without_truth_training_or_alignment_has_a_report(tmp_path):
     assert (row["dataset"], row["verdict"], row["findings"]) == ("thin", "Not measured: no ground truth", "0")
     assert "of the input" in text
     assert {alt.split(",")[0] for alt, _ in pictures(text)} == {
+        "Measured",
+        "Removed (mid-grey is 0)",
         "Input (nearest real slice)",
         "Linear interpolation",
         "Restored",
