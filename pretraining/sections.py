@@ -135,7 +135,8 @@ class Examples:
         """Return a number of sections (2, number, SIDE, SIDE), as they were measured and denoised."""
         random = self.random
         stack = self.stacks[random.integers(len(self.stacks))]
-        depth, side = number * step, round(SIDE / zoom)
+        depth = number * step
+        side = round(SIDE / zoom)
         z, y, x = random.integers(np.subtract(stack.shape[1:], (depth, side, side)) + 1)
         block = stack[:, z : z + depth : step, y : y + side, x : x + side]
         method = cv2.INTER_AREA if zoom < 0.7 else cv2.INTER_LANCZOS4

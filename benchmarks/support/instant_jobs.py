@@ -77,7 +77,8 @@ def instant_card() -> Iterator[Usage]:
             key = (method, self.directory.name, *shapes)
             if key not in ANSWERS:
                 count = shapes[0][0]  # one tile stands for all of a batch
-                with usage.simulating(), Kernels(A100, cost := Usage(), dry=True):
+                cost = Usage()
+                with usage.simulating(), Kernels(A100, cost, dry=True):
                     result = method(self, *tree_map_only(Tensor, lambda t: t[:1], arguments))
                     ANSWERS[key] = tree_map_only(Tensor, lambda t: torch.cat([t] * count), result), cost
                 cost.seconds *= count

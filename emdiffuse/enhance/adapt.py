@@ -164,7 +164,8 @@ def _survey(source: Path | str, settings: Enhancement) -> list[RawData]:
         pixel = min(opened.size[1:])
         factor = opened.survey.factor
         # Slices whose spacing is unknown, or below their pixel size, teach nothing about gaps.
-        is_sized = data.kind != "volume" or factor > 1 or (factor == 1 and all(opened.known))
+        is_isotropic = factor == 1 and all(opened.known)
+        is_sized = data.kind != "volume" or factor > 1 or is_isotropic
         data = replace(data, size=(max(factor, 1) * pixel, pixel, pixel), sized=is_sized)
         datasets.append(replace(data, instrument=settings.instrument, thickness=settings.thickness))
     return with_unique_names(datasets)

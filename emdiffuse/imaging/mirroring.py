@@ -142,7 +142,8 @@ def _placed(box: Box, outer: Box) -> Box:
 
 def _frame(read: Callable[[Box], NDArray[Any]], inside: Box, whole: Box) -> Iterator[Patch]:
     """Yield the strips of a slice that surround a box, with the mirror image of its pixels."""
-    (rows, columns), (height, width) = inside, shape_of(whole)
+    rows, columns = inside
+    height, width = shape_of(whole)
     sources = [
         np.pad(np.r_[side], (side.start, length - side.stop), "symmetric")
         for side, length in ((rows, height), (columns, width))

@@ -248,7 +248,8 @@ class GapSource(VolumeSource):
 
     def _neighbourhood(self, origin: Origin) -> NDArray[np.float32]:
         # An absent or missing outer neighbour is replaced by the inner one, as at the ends of a volume.
-        before, after = origin.z, origin.z + 2
+        before = origin.z
+        after = before + 2
         first, last = before - 2, after + 2
         if first < 0 or self._overlaps_missing(first, before):
             first = before

@@ -236,7 +236,8 @@ class _Follower:
         except LaunchError as error:
             logger.warning("%s", error)
             return
-        seconds = self._watch.lasted(self.job, state and (state.state, state.reason), now)
+        condition = (state.state, state.reason) if state else None
+        seconds = self._watch.lasted(self.job, condition, now)
         if state:
             if not seconds:
                 _log_state(self.label, state)

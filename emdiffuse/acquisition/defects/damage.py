@@ -72,12 +72,16 @@ FLAT, MIN_VOID = 0.4, 400.0
 beyond `OUTLINE`. Intact tissue reaches 280."""
 FLAT_SIGMA = 2.0
 """Smoothing of that gradient."""
-CHANGE_WINDOW, USUAL_CHANGE = (31, 31), 0.8
-"""Window in which brightness is compared, and the change beyond which it does not count for the scale."""
+CHANGE_WINDOW = (31, 31)
+"""Window in which brightness is compared."""
+USUAL_CHANGE = 0.8
+"""Change of brightness beyond which a window does not count for the scale."""
 CREASE, CREASE_SIGMA, MIN_LENGTH = 85, 0.7, 50
 """Percentile of the intensities that a crease exceeds, their smoothing, and its shortest straight part."""
-PARALLELS, FLANKS = np.arange(-12, 13), [0, -1]
-"""Distances from a line at which the neighbours may show the same membrane, and the outermost of them."""
+PARALLELS = np.arange(-12, 13)
+"""Distances from a line at which the neighbours may show the same membrane."""
+FLANKS = [0, -1]
+"""Indices of the outermost parallels."""
 MIN_CREASE, LONGEST = 80.0, 160
 """Smallest sum along a crease of its difference from these, beyond `FAINT`. Membranes reach 65. The sum ends
 at a length, so that a faint line never suffices."""
