@@ -299,7 +299,9 @@ class _Triple:
         # It is summed over each connected region that differs from both neighbours.
         excess = (image - allowed - highest) * self.own.shown
         differs = (excess > OUTLINE) | (is_extreme & (excess > FAINT))
-        _, labels = cv2.connectedComponents((differs | (offset - allowed > OUTLINE)).view(np.uint8))
+        # Where a specimen begins, a slice differs from the mean of its neighbours, but not from both.
+        differs_on_average = (offset - allowed > OUTLINE) & (smoothed(excess, OFFSET_SIGMA) > FAINT)
+        _, labels = cv2.connectedComponents((differs | differs_on_average).view(np.uint8))
         sums = np.bincount(labels[differs], evidence[differs]) / self.caution
         for label in np.flatnonzero(sums > MIN_EVIDENCE[0]):
             region = labels == label

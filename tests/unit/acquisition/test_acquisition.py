@@ -12,7 +12,9 @@ import tifffile
 from emdiffuse.acquisition import acquire as acquisition
 from emdiffuse.acquisition.acquire import acquire, keep_every
 from emdiffuse.acquisition.conversion import streaming
+from emdiffuse.acquisition.defects.screening import screened
 from emdiffuse.config.reading import Reading
+from emdiffuse.readers.arrays import ArraySource
 from emdiffuse.runtime.errors import AccessError, DataError, StoreError
 from emdiffuse.stores.volume import open_volume
 
@@ -66,6 +68,7 @@ def test_oversized_slab_uses_a_scratch_file(tmp_path, monkeypatch):
     values = random_volume("uint16", (66, 64, 2100))  # a slab of 17 MB, five shards wide
     tifffile.imwrite(tmp_path / "raw.tif", values, photometric="minisblack")
     monkeypatch.setattr(streaming, "SLAB_MEMORY", 2**20)
+    screened(ArraySource(values[:3]))  # so that imports do not count
     tracemalloc.start()
     acquire(str(tmp_path / "raw.tif"), SIZE, tmp_path / "a.ome.zarr", "a", workers=1)
     peak = tracemalloc.get_traced_memory()[1]

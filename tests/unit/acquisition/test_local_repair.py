@@ -135,6 +135,14 @@ def test_narrow_line_is_found_among_membranes(real_data, sign):
     assert classify(ArraySource(stack * np.float32(sign)))[0].damaged == (1,)
 
 
+@pytest.mark.parametrize("width", [40, 80, 120, 256])
+def test_last_slice_of_resin_before_a_specimen_is_not_damaged(real_data, width):
+    stack = tifffile.imread(real_data / "more/mouse_cortex_atum_sw_63x480.tif", key=range(6))[:, :256, :256]
+    stack[:3] = stack[3:5, :, width:] = 200
+    noisy = np.random.default_rng(0).normal(stack, 8).astype(np.float32)
+    assert not classify(ArraySource(noisy))[0].damaged
+
+
 def test_debris_at_the_edge_is_found_beside_a_blank_slice(specimen):
     stack = specimen[:10:2].astype(np.float32)
     stack[2, :50, 60:120] /= 10
