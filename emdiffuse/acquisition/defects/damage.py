@@ -87,6 +87,9 @@ MIN_CREASE, LONGEST = 80.0, 160
 at a length, so that a faint line never suffices."""
 AT_END = 4.0
 """Factor on the evidence for an unmatched or covered region in the first or the last slice."""
+UNBINNED = 2.0
+"""The same factor in a field that is too small to be binned, where an organelle has as many pixels as damage
+has elsewhere. Without it, 16 of 976 sections of cortex had a false alarm."""
 OFFSET_SIGMA = 3.0
 """Smoothing of the difference from the neighbours, by which a region with texture holds together."""
 TILE_RADIUS, TILE_GAIN = 10, 1.5
@@ -155,7 +158,8 @@ def damaged_region(slices: Sequence[Appearance], binning: int, core: Box = (), i
         mended = np.where(np.any(suspects, axis=0), first.image, own.image)
         matches[weaker] = match_thumbnails(mended, layers[weaker].image) or matches[weaker]
     second = layers[weaker].moved(matches[weaker])
-    triple = _Triple(own, first, second, tissue, 1.0 if index == 1 else AT_END)
+    caution = UNBINNED if binning == 1 else 1.0
+    triple = _Triple(own, first, second, tissue, caution if index == 1 else AT_END)
     if not triple.tissue[::SAMPLE, ::SAMPLE].any():
         return None
 

@@ -143,6 +143,12 @@ def test_last_slice_of_resin_before_a_specimen_is_not_damaged(real_data, width):
     assert not classify(ArraySource(noisy))[0].damaged
 
 
+@pytest.mark.parametrize(("corner", "z", "x"), [("sw", 6, 0), ("sw", 20, 224), ("ne", 48, 224)])
+def test_dark_organelle_in_one_section_of_a_small_field_is_not_damage(real_data, corner, z, x):
+    sections = tifffile.imread(real_data / f"more/mouse_cortex_atum_{corner}_63x480.tif")
+    assert not classify(ArraySource(sections[z - 1 : z + 2, :256, x : x + 256]))[0].damaged
+
+
 def test_debris_at_the_edge_is_found_beside_a_blank_slice(specimen):
     stack = specimen[:10:2].astype(np.float32)
     stack[2, :50, 60:120] /= 10
