@@ -10,7 +10,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from dataclasses import replace
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
@@ -32,7 +31,6 @@ from emdiffuse.stores.array import create_image_array
 from emdiffuse.stores.facts import VolumeFacts, require_made
 from emdiffuse.stores.intensity import cast_to
 from emdiffuse.stores.pairs import PairStore, open_pairs
-from emdiffuse.stores.placement import known_size
 from emdiffuse.stores.provenance import reuse
 from emdiffuse.stores.volume import Volume, write_image
 
@@ -75,17 +73,7 @@ def split_pairs(store: Path, alignment: Alignment, inputs: Path, truths: Path) -
             ("fixed", new_truths, VolumeFacts(**shared, made=truth_link, overlap=overlap)),
         ):
             files = [Path(scratch, f"{role}{number}.npy") for number in range(len(names))]
-            _write_stack(out, files, _first_image(pairs, role), facts)
-
-
-def _first_image(pairs: PairStore, role: str) -> Volume:
-    """Return the first image of a role. If the truth has no pixel size, neither has the input."""
-    field = pairs.fields[0]
-    image = pairs.image(field, role)
-    if known_size(pairs.image(field, "fixed").voxel_size[2]):
-        return image
-    z, y, x = image.voxel_size
-    return replace(image, voxel_size=(z, y / pairs.scale, x / pairs.scale))
+            _write_stack(out, files, pairs.image(pairs.fields[0], role), facts)
 
 
 def _registered_pairs(

@@ -11,15 +11,12 @@ from emdiffuse.config import Alignment, Config
 from emdiffuse.config.settings import parse
 from emdiffuse.registration.pairs.split import split_pairs
 from emdiffuse.runtime.errors import ConfigError, DataError
-from emdiffuse.stores.placement import UNKNOWN_PIXEL
 from emdiffuse.stores.volume import open_volume
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    ("scale", "pixel", "input_pixel"), [(1, 5, 5), (2, 5, 10), (2, UNKNOWN_PIXEL, UNKNOWN_PIXEL)]
-)
-def test_truth_is_registered_onto_an_untouched_input(specimen, tmp_path, scale, pixel, input_pixel):
+@pytest.mark.parametrize("scale", [1, 2])
+def test_truth_is_registered_onto_an_untouched_input(specimen, tmp_path, scale):
     tissue = ndimage.zoom(ndimage.gaussian_filter(specimen[0], 1), scale, order=3)
     field, side = np.s_[20 * scale : 148 * scale, 20 * scale : 148 * scale], 128
     coarse = tissue[field].reshape(side, scale, side, scale).mean((1, 3))
@@ -31,12 +28,11 @@ def test_truth_is_registered_onto_an_untouched_input(specimen, tmp_path, scale, 
         tifffile.imwrite(scans / f"noisy_{name}.tif", noisy)
         tifffile.imwrite(scans / f"clean_{name}.tif", clean[field])
     store, *outputs = (tmp_path / f"{name}.ome.zarr" for name in ("pairs", "input", "truth"))
-    acquire_pairs(str(scans), (pixel,) * 3, store, "p")
+    acquire_pairs(str(scans), (5, 5, 5), store, "p")
     split_pairs(store, Alignment(equal_brightness=True), *outputs)
     inputs, truth = map(open_volume, outputs)
     np.testing.assert_array_equal(inputs.array[:, :, :], noisy[None])
-    assert truth.facts.alignment["pairs"] == ["b"]
-    assert input_pixel == inputs.voxel_size[2] == scale * truth.voxel_size[2]
+    assert truth.facts.alignment["pairs"] == ["b"] and inputs.voxel_size[2] == scale * truth.voxel_size[2]
     top, bottom, left, right = truth.facts.overlap
     assert 0.8 < (bottom - top) * (right - left) / (side * scale) ** 2 < 0.97
     error = (truth.array[:, :, :][0].astype(float) - tissue[field])[top:bottom, left:right]
