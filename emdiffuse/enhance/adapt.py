@@ -49,7 +49,7 @@ from emdiffuse.models.card import CARD_FILE
 from emdiffuse.models.description import DESCRIPTION_FILE, model_link, read_description
 from emdiffuse.models.devices import resolve_device
 from emdiffuse.models.inference import RestorationModel
-from emdiffuse.models.networks.weights import require_model_folder
+from emdiffuse.models.saving import require_model_folder
 from emdiffuse.patches.cut import cut_patches
 from emdiffuse.project.creation.opening import Opening
 from emdiffuse.project.creation.proposal import GivenModel, ModelToTrain, Proposal, Wish, propose

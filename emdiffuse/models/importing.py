@@ -9,6 +9,7 @@ from pathlib import Path
 
 import numpy as np
 from safetensors import SafetensorError, safe_open
+from safetensors.numpy import load_file, save_file
 
 from emdiffuse.compat.model_versions import continued_model, version_used
 from emdiffuse.config.shipped import (
@@ -29,6 +30,7 @@ from emdiffuse.models.description import (
     training_sources,
     weights_hash,
 )
+from emdiffuse.models.saving import require_model_folder, write_model
 from emdiffuse.models.specs import LinearSpec
 from emdiffuse.runtime.errors import ModelError
 from emdiffuse.runtime.files.atomic import write_atomically
@@ -44,10 +46,6 @@ def import_model(model: PathLike, task: str, out: Path, overwrite: bool = False)
     A folder that holds an earlier version of a shipped model keeps this version, unless another is given by
     its number.
     """
-    # the workflow reads this module, and must not wait for PyTorch
-    from emdiffuse.models.networks.build import load_network
-    from emdiffuse.models.networks.weights import import_published, require_model_folder, save_model
-
     given = continued_model(model_ref(model), partial(_holds, out), out, "give `{}`")
     source = given.folder
     if given.is_shipped:
@@ -59,6 +57,9 @@ def import_model(model: PathLike, task: str, out: Path, overwrite: bool = False)
         logger.info("%s: already imported from the same weights; nothing to do", out)
         return
     if not source.is_dir():
+        # the workflow reads this module, and must not wait for PyTorch
+        from emdiffuse.models.networks.weights import import_published, save_model
+
         published, description = import_published(source, task)
         require_model_folder(out, [source], overwrite)
         provenance = import_link(description.name or task, task, raw(description.sources))
@@ -70,16 +71,31 @@ def import_model(model: PathLike, task: str, out: Path, overwrite: bool = False)
     if description.task != task:
         raise ModelError(f"{source}: its task is {description.task}, not {task}; correct `task`", source)
     description = description.but(sources=training_sources(source))
-    network = load_network(source)
+    save = _shipped_saver(source) if given.is_shipped else _checked_saver(source)
     require_model_folder(out, [source, *source.iterdir()], overwrite)
     _keep_other_model(out, lambda: overwrite or is_copy(out, source))
-    save_model(out, network, description)
+    save(out, description=description)
     card = model_file(source, CARD_FILE)
     if card.exists():
         write_atomically(out / CARD_FILE, card.read_text(encoding="utf-8"))
     else:
         write_card(out)
     keep_model(out)
+
+
+def _checked_saver(source: Path) -> Callable[..., None]:
+    """Return what saves a copy of a model, once its weights are known to fit its network."""
+    from emdiffuse.models.networks.build import load_network
+    from emdiffuse.models.networks.weights import save_model
+
+    return partial(save_model, network=load_network(source))
+
+
+def _shipped_saver(source: Path) -> Callable[..., None]:
+    """Return the same for a shipped model, whose checksum spares the seconds of importing PyTorch."""
+    stored = load_file(model_file(source, WEIGHTS_FILE))
+    weights = {name: values.astype(np.float32) for name, values in stored.items()}
+    return partial(write_model, save_weights=partial(save_file, weights))
 
 
 def _keep_other_model(out: Path, replaceable: Callable[[], bool]) -> None:

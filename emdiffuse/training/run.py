@@ -21,7 +21,7 @@ from emdiffuse.config.shipped import model_folder
 from emdiffuse.core.batch import Batch
 from emdiffuse.models.backups import kept_model
 from emdiffuse.models.devices import device_errors
-from emdiffuse.models.networks.weights import require_model_folder
+from emdiffuse.models.saving import require_model_folder
 from emdiffuse.patches.cut import PatchStore
 from emdiffuse.patches.origins import ORIGIN_COLUMNS
 from emdiffuse.runtime.errors import DataError, EmdiffuseError, StoreError

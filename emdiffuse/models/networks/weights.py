@@ -6,8 +6,7 @@ Nothing that is read is executed: weights are safetensors, and checkpoints are r
 
 from __future__ import annotations
 
-import json
-from collections.abc import Iterable
+from functools import partial
 from pathlib import Path
 
 import torch
@@ -18,22 +17,16 @@ from torch import Tensor, nn
 from emdiffuse.config.shipped import model_file
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.core.networks.unet import UNet
-from emdiffuse.models.card import CARD_FILE
 from emdiffuse.models.description import (
-    DESCRIPTION_FILE,
-    MAX_INLINE_SOURCES,
     PUBLISHED_SCHEDULE,
-    SOURCES_FILE,
     WEIGHTS_FILE,
     Description,
     Objective,
 )
 from emdiffuse.models.finite_weights import invalid_weight, read_errors, require_finite_weights
+from emdiffuse.models.saving import write_model
 from emdiffuse.models.specs import UnetSpec
 from emdiffuse.runtime.errors import ModelError
-from emdiffuse.runtime.files.atomic import replaced_file, write_atomically
-from emdiffuse.runtime.files.embedded import PROGRAM
-from emdiffuse.runtime.files.outputs import is_own, require_free
 from emdiffuse.stores.provenance import SourceFile, file_sha256
 
 SCHEDULE_BUFFERS = (
@@ -48,34 +41,12 @@ SCHEDULE_BUFFERS = (
 
 
 def save_model(directory: Path | str, network: nn.Module, description: Description) -> None:
-    """Write a model atomically, the description last, so that a folder with a description is complete."""
-    directory = Path(directory)
-    directory.mkdir(parents=True, exist_ok=True)
+    """Write a network and its description as a model folder."""
     # cloned, because safetensors refuses tied weights
     weights = {
         name: tensor.detach().cpu().contiguous().clone() for name, tensor in network.state_dict().items()
     }
-    separate_sources = len(description.sources) > MAX_INLINE_SOURCES
-    if separate_sources:
-        sources = ",\n".join(json.dumps(source.as_json()) for source in description.sources)
-        write_atomically(directory / SOURCES_FILE, f"[\n{sources}\n]\n")
-        description = description.but(sources=())
-    keys = (f"  {json.dumps(key)}: {json.dumps(value)}" for key, value in description.as_json().items())
-    text = "{\n" + ",\n".join(keys) + "\n}\n"
-    with replaced_file(directory / DESCRIPTION_FILE) as new_text:  # renamed last
-        new_text.write_text(text, encoding="utf-8")
-        with replaced_file(directory / WEIGHTS_FILE) as new_weights:
-            save_file(weights, new_weights, metadata={"program": PROGRAM})
-    if not separate_sources:
-        (directory / SOURCES_FILE).unlink(missing_ok=True)
-
-
-def require_model_folder(directory: Path, inputs: Iterable[Path] = (), overwrite: bool = False) -> None:
-    """Refuse a folder in which a model's files would replace an input or foreign files."""
-    inputs = list(inputs)
-    replaceable = is_own(directory / DESCRIPTION_FILE)  # the files beside it are then ours too
-    for name in (WEIGHTS_FILE, DESCRIPTION_FILE, CARD_FILE):
-        require_free(directory / name, inputs, overwrite or replaceable)
+    write_model(Path(directory), partial(save_file, weights), description)
 
 
 def load_weights(directory: Path | str, network: nn.Module, skip_prefix: tuple[str, ...] = ()) -> None:

@@ -12,6 +12,7 @@ from restoring import settings
 from safetensors.torch import load_file, save_file
 
 from benchmarks.support.plain_unet import PlainUNet, random_weights
+from emdiffuse.config.shipped import SHIPPED, model_folder, versions
 from emdiffuse.models.description import Description, read_description
 from emdiffuse.models.importing import import_model
 from emdiffuse.models.networks.build import UNet, build_network, load_network
@@ -279,3 +280,14 @@ def test_non_finite_output_names_the_model(small_model, dataset, tmp_path, monke
     with pytest.raises(ModelError, match=f"^{small_model}: .*NaN"):
         restore(read_plan(tmp_path / "plan.json"), 1, 1, "cpu")
     assert not list(tmp_path.rglob("c/*")), "a shard of these would count as done"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", [version for model in SHIPPED for version in versions(model)])
+def test_import_of_a_shipped_model_has_the_bytes_that_its_network_saves(name, tmp_path):
+    """The provenance of a project's results holds the checksum of this file."""
+    description = read_description(model_folder(name))
+    import_model(name, description.task, tmp_path / "imported")
+    save_model(tmp_path / "saved", load_network(model_folder(name)), description)
+    imported, saved = ((tmp_path / each / "model.safetensors").read_bytes() for each in ("imported", "saved"))
+    assert hashlib.sha256(imported).digest() == hashlib.sha256(saved).digest()

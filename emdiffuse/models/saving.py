@@ -1,0 +1,48 @@
+"""Write the folder of a model. See `description` for its files."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Iterable
+from pathlib import Path
+
+from emdiffuse.models.card import CARD_FILE
+from emdiffuse.models.description import (
+    DESCRIPTION_FILE,
+    MAX_INLINE_SOURCES,
+    SOURCES_FILE,
+    WEIGHTS_FILE,
+    Description,
+)
+from emdiffuse.runtime.files.atomic import replaced_file, write_atomically
+from emdiffuse.runtime.files.embedded import PROGRAM
+from emdiffuse.runtime.files.outputs import is_own, require_free
+
+
+def write_model(directory: Path, save_weights: Callable[..., None], description: Description) -> None:
+    """Write a model atomically, the description last, so that a folder with a description is complete.
+
+    `save_weights` takes the path and the `metadata` of a safetensors file.
+    """
+    directory.mkdir(parents=True, exist_ok=True)
+    separate_sources = len(description.sources) > MAX_INLINE_SOURCES
+    if separate_sources:
+        sources = ",\n".join(json.dumps(source.as_json()) for source in description.sources)
+        write_atomically(directory / SOURCES_FILE, f"[\n{sources}\n]\n")
+        description = description.but(sources=())
+    keys = (f"  {json.dumps(key)}: {json.dumps(value)}" for key, value in description.as_json().items())
+    text = "{\n" + ",\n".join(keys) + "\n}\n"
+    with replaced_file(directory / DESCRIPTION_FILE) as new_text:  # renamed last
+        new_text.write_text(text, encoding="utf-8")
+        with replaced_file(directory / WEIGHTS_FILE) as new_weights:
+            save_weights(new_weights, metadata={"program": PROGRAM})
+    if not separate_sources:
+        (directory / SOURCES_FILE).unlink(missing_ok=True)
+
+
+def require_model_folder(directory: Path, inputs: Iterable[Path] = (), overwrite: bool = False) -> None:
+    """Refuse a folder in which a model's files would replace an input or foreign files."""
+    inputs = list(inputs)
+    replaceable = is_own(directory / DESCRIPTION_FILE)  # the files beside it are then ours too
+    for name in (WEIGHTS_FILE, DESCRIPTION_FILE, CARD_FILE):
+        require_free(directory / name, inputs, overwrite or replaceable)
