@@ -62,7 +62,7 @@ class CellGrid:
         return expand(tuple(cells), margin, self.shape)
 
     def between_centres(self, values: Values, cells: Box, *positions: NDArray[Any]) -> Values:
-        """Interpolate the values of some cells linearly at rows and columns of pixels.
+        """Interpolate the values of some cells linearly at ascending rows and columns of pixels.
 
         A pixel gets the same bits whichever cells around it are given.
         """
@@ -70,11 +70,19 @@ class CellGrid:
             edges = self.edges[axis]
             centres = (edges[:-1] + edges[1:] - 1) / 2
             position = np.interp(positions[axis], centres, np.arange(len(centres)))
-            index = position.astype(np.intp) - cells[axis].start
-            first = values.take(index, axis, mode="clip")
-            values = values.take(index + 1, axis, mode="clip")
-            # In place, since a tile does not fit into the cache five times.
-            values -= first
-            values *= np.expand_dims(position % 1, 1 - axis).astype(np.float32)
-            values += first
+            values = _between_rows(values.T, position - cells[axis].start)
         return values
+
+
+def _between_rows(rows: Values, positions: NDArray[np.float64]) -> Values:
+    """Interpolate rows linearly at ascending positions; the outer rows continue."""
+    index, fractions = np.divmod(positions.clip(0, len(rows) - 1), 1)
+    weights = fractions.astype(np.float32)[:, None]
+    steps = np.diff(rows, axis=0, append=rows[-1:])
+    result = np.empty((len(positions), rows.shape[1]), np.float32)
+    # Each band is written in place, while it is in the cache.
+    for n, (row, step) in enumerate(zip(rows.copy(), steps.copy(), strict=True)):
+        band = slice(*np.searchsorted(index, (n, n + 1)))
+        np.multiply(weights[band], step, out=result[band])
+        result[band] += row
+    return result

@@ -91,9 +91,9 @@ def is_scanned_along_columns(image: NDArray[np.float32]) -> bool:
     """Return whether the finest detail of an image (y, x), mostly noise, is clearly smoother along y."""
     if min(image.shape) <= ORDER:
         return False
-    # every fourth line is enough
-    along_y = np.abs(np.diff(image[:, ::4], ORDER, axis=0)).mean()
-    along_x = np.abs(np.diff(image[::4], ORDER, axis=1)).mean()
+    step = max(min(image.shape) // PART, 4)  # some of the lines are enough
+    along_y = np.abs(np.diff(image[:, ::step], ORDER, axis=0)).mean()
+    along_x = np.abs(np.diff(image[::step], ORDER, axis=1)).mean()
     return bool(along_x > ACROSS_SCAN * along_y)
 
 

@@ -50,7 +50,9 @@ class LocalFlicker(NamedTuple):
     def correction(self, values: NDArray[Any], rows: NDArray[Any], columns: NDArray[Any]) -> NDArray[Any]:
         """Return what must be added to the values at some rows and columns of the slice."""
         excess, offset = self._at(rows, columns)
-        return np.asarray(excess * values + offset)
+        excess *= values
+        excess += offset
+        return excess
 
     def inverse(self, rows: NDArray[Any], columns: NDArray[Any]) -> NDArray[np.float32]:
         """Return a factor and an offset (2, y, x) that give what must be added to undo the correction."""

@@ -57,8 +57,8 @@ def _margin(transforms: Transforms, z: int, rows: NDArray[np.intp], columns: NDA
         return (positions < -TOLERATED) | (positions > transforms.size[axis] - 1 + TOLERATED)
 
     # Apart from the bends, the corners move furthest. That tells which lines may cross an edge.
-    corners = rows[[0, -1]], columns[[0, -1]]
-    moves = transforms.origins(z, *corners) - np.meshgrid(*corners, indexing="ij")
+    corners = np.array([columns[[0, -1, 0, -1]], rows[[0, 0, -1, -1]], np.ones(4)])
+    moves = (transforms.matrices[z] @ corners - corners)[1::-1]  # as (y, x)
     slack = 1 + 4 * abs(transforms.bends[z]).max()
     near_rows, near_columns = (
         is_outside(lines + moves[axis].min() - slack, axis)
@@ -81,6 +81,8 @@ def stand_ins(slices: Sequence[int], masks: Sequence[Mask]) -> list[NDArray[np.g
     and the weights (to, from, pattern). It is empty if all slices lack the same pixels. Those pass through
     from the input, so that the tissue which is mirrored into them reaches no result.
     """
+    if not any(map(np.any, masks)):
+        return []
     count = len(slices)
     patterns = np.ravel(sum(mask * np.uint8(2**n) for n, mask in enumerate(masks)))
     pixels = np.flatnonzero((patterns > 0) & (patterns < 2**count - 1))

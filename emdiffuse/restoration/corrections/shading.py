@@ -16,6 +16,7 @@ from numpy.lib.stride_tricks import sliding_window_view
 from numpy.typing import NDArray
 
 from emdiffuse.core.boxes import Box
+from emdiffuse.imaging.medians import median
 from emdiffuse.restoration.corrections.flicker import REACH
 from emdiffuse.restoration.corrections.local_flicker import LocalFlicker
 from emdiffuse.stores.intensity import firm_threshold, to_unit
@@ -67,8 +68,9 @@ def shading(volume: Volume, means: Sequence[Cells]) -> Cells:
 
     The result has the cells of the tile, and one more on each side.
     """
-    excess = means[REACH] - np.median(means, 0)
-    smooth = np.median(sliding_window_view(excess, (2 * REACH + 1,) * 2), (2, 3))
+    excess = means[REACH] - median(np.stack(means))
+    windows = sliding_window_view(excess, (2 * REACH + 1,) * 2)
+    smooth = median(windows.reshape(*windows.shape[:2], -1).T).T
     weights = np.exp(-((np.arange(-RADIUS, RADIUS + 1) / SIGMA) ** 2) / 2)
     for _ in range(2):  # along y, and along y of the transposed result
         length = len(smooth) - 2 * RADIUS

@@ -168,7 +168,7 @@ class SliceSource:
         (pixels,) = read_image(self._scaled, z, origin, self.shape, self.plan.scale)
         if local := self.flicker_of(z, origin):
             rows, columns = self._sides(origin)
-            pixels = pixels + local.correction(pixels, np.r_[rows], np.r_[columns])
+            pixels += local.correction(pixels, np.r_[rows], np.r_[columns])
         image = self.upload(pixels)
         if self.verdicts(z, origin).corrects:
             image = self._without_shading(image, z, origin)
