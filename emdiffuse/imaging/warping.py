@@ -44,7 +44,7 @@ def normalised(image: NDArray[np.floating]) -> NDArray[np.float32]:
 
 def identity(shape: tuple[int, ...]) -> Map:
     """Return the identity map of an image of a shape (y, x)."""
-    return np.stack(np.meshgrid(*(np.arange(n, dtype=np.float32) for n in shape), indexing="ij"))
+    return np.indices(shape, np.float32)
 
 
 def mapped(matrix: Matrix, positions: Map) -> Map:

@@ -36,11 +36,14 @@ def positions_of(matches: Matches | None, shape: tuple[int, ...]) -> Map:
     pixels = identity(shape)
     if matches is None:
         return pixels
-    centred = pixels - (np.array(shape, np.float32)[:, None, None] - 1) / 2
-    nodes = np.moveaxis(centred[:, NODES // 2 :: NODES, NODES // 2 :: NODES], 0, -1)
-    shifts = cv2.resize(matches.warps(nodes, WARP_SIGMA) + np.float32(matches.shift), shape[::-1])
-    strain = np.float32(matches.linear - np.eye(2))
-    return np.asarray(pixels + np.tensordot(strain, centred, 1) + np.moveaxis(shifts, -1, 0), np.float32)
+    y, x = (np.arange(side, dtype=np.float32) - (side - 1) / 2 for side in shape)
+    nodes = np.dstack(np.meshgrid(y[NODES // 2 :: NODES], x[NODES // 2 :: NODES], indexing="ij"))
+    shifts = cv2.split(matches.warps(nodes, WARP_SIGMA) + np.float32(matches.shift))
+    strain = (matches.linear - np.eye(2)).tolist()
+    for along_axis, shift, (per_y, per_x) in zip(pixels, shifts, strain, strict=True):
+        along_axis += per_y * y[:, None] + per_x * x
+        along_axis += cv2.resize(shift, shape[::-1])
+    return pixels
 
 
 def common_change(image: Image, other: Image) -> float:
