@@ -12,13 +12,13 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import astuple
+from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
 import numpy as np
 from numpy.typing import NDArray
 from scipy.ndimage import gaussian_filter
-from scipy.signal import lfilter
 
 from emdiffuse.acquisition.conversion.provenance import degradation_link
 from emdiffuse.acquisition.conversion.streaming import default_workers, shared_array, stream
@@ -90,9 +90,9 @@ def _noise(signal: NDArray[np.float64], settings: Noise, random: np.random.Gener
     noise += _drawn(settings.gaussian, random) * random.standard_normal(signal.shape)
     if rho := _drawn(settings.correlation, random):
         # the first column keeps unit variance, so that the process is stationary from the start
-        innovations = np.sqrt(1 - rho**2) * noise
-        innovations[:, 0] = noise[:, 0]
-        noise = lfilter([1], [1, -rho], innovations, axis=1)
+        noise[:, 1:] *= np.sqrt(1 - rho**2)
+        for previous, column in pairwise(noise.T):
+            column += rho * previous
     return noise + _drawn(settings.lines, random) * random.standard_normal((len(signal), 1))
 
 

@@ -36,20 +36,24 @@ def draw_paths(before: Source, after: Aligned, title: str, path: Path) -> None:
 
     moved = np.stack([after.transforms.displacement(z) for z in range(before.shape[0])])
     worst = _most_moved(moved, set(before.missing))
-    frames = []
+    figure = Figure(figsize=(11, 7.4), dpi=90, layout="constrained")
+    figure.suptitle(title, fontsize="medium", wrap=True)
+    halves: Any = figure.subfigures(2, 1, height_ratios=(1, 1.5))
+    top, bottom = halves
+    _plot_transforms(top, after.transforms, worst)
+    panels = np.atleast_1d(bottom.subplots(1, max(len(worst), 1)))
+
+    # The second frame covers the pictures of the first, and keeps its layout.
+    canvas = FigureCanvasAgg(figure)
     field = tissue_field(before.voxels, SIDE)
+    frames = []
     for name, stack in (("before", before), ("after", after)):
-        figure = Figure(figsize=(11, 7.4), dpi=90, layout="constrained")
-        halves: Any = figure.subfigures(2, 1, height_ratios=(1, 1.5))
-        top, bottom = halves
-        _plot_transforms(top, after.transforms, worst)
-        for axis, z in zip(np.atleast_1d(bottom.subplots(1, max(len(worst), 1))), worst, strict=False):
+        for axis, z in zip(panels, worst, strict=False):
             pair = (stack.plane(at, *field).astype(np.float32) for at in (z, z - 1 if z else 1))
             image, neighbour = (normalised(np.nan_to_num(plane)) for plane in pair)
             draw_panel(axis, overlay(image, neighbour), f"slice {z} on its neighbour: {name}")
-        figure.suptitle(title, fontsize="medium", wrap=True)
-        canvas = FigureCanvasAgg(figure)
         canvas.draw()
+        figure.set_layout_engine("none")
         frames.append(Image.fromarray(np.asarray(canvas.buffer_rgba())).convert("RGB"))
     info = PngImagePlugin.PngInfo()
     info.add_text("Software", PROGRAM)  # marks the file as ours
