@@ -47,7 +47,7 @@ METRICS: tuple[type[Metric], ...] = (
 RELATIVE = Measure(
     "frc_ratio",
     "Ring correlation (input = 1)",
-    "fraction of the frc_resolution of the plain input (of volumes: its nearest slice)",
+    "the resolution by ring correlation, relative to that of the input, or of its nearest slice",
     2,
     -1,
 )

@@ -105,7 +105,7 @@ def _diagram(rows: list[dict[str, float]]) -> dict[str, Any]:
         name: [(100 * row["nominal"], 100 * row[key]) for row in rows if key in row]
         for key, name in (("calibrated", "calibrated"), ("gaussian", "Gaussian"), ("nominal", "promised"))
     }
-    return plot("True values inside (%), by promised share", lines, "{:.0f} % promised")
+    return plot("True values within the intervals (%)", lines, "{:.0f} % promised")
 
 
 def _sparsification(rows: list[dict[str, float]]) -> dict[str, Any]:

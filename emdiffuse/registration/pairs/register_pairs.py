@@ -183,8 +183,8 @@ def _conclusion(fields: list[PairField], used: list[PairField]) -> str:
         before, after = (np.median([quality["ncc"][key] for quality in moved]) for key in ("before", "after"))
         distance = np.median([quality["displacement"]["median"] for quality in moved])
         text += (
-            f", {len(moved)} of them after registration (displaced by {distance:.2f} pixels; correlation "
-            f"{before:.3f} before and {after:.3f} after; medians)"
+            f", {len(moved)} of them after registration. The median displacement was {distance:.2f} pixels, "
+            f"and the median correlation went from {before:.3f} to {after:.3f}"
         )
     excluded = [f"{entry.name}: {entry.excluded}" for entry in fields if entry.excluded]
     return text + (f". Excluded from training: {'; '.join(excluded)}" if excluded else "") + "."

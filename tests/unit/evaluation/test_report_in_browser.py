@@ -302,7 +302,7 @@ def test_curves_and_table_are_drawn_and_fit_a_phone(trust_page):
     assert table.locator("tbody tr").first.inner_text().split()[-1] == "no"
     assert table.locator("tbody tr").count() > 8
     assert trust_page.locator("#restoration-2 table.coverage").count() == 0
-    structures = first.locator("img[alt*='Structures of: Ground truth']")
+    structures = first.locator("img[alt*='Ground truth, segmented']")
     assert structures.evaluate("image => image.naturalWidth") == 128
     assert trust_page.evaluate("document.documentElement.scrollWidth") == 390
     assert trust_page.messages == []

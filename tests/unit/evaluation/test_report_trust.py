@@ -31,7 +31,7 @@ def test_report_states_reliability_and_coverage(made):
     assert "The intervals are not calibrated" in text, "of the second restoration"
     assert "10.1145/3478535" in text
     assert "Membranes (white) and large dark regions (grey)" in text
-    assert "Structures of: Restored" in text
+    assert "Restored, segmented" in text
 
 
 def test_coverage_is_written_to_the_tables(made):
