@@ -68,7 +68,7 @@ define run_demo
 	@echo "To use emdiffuse in this shell: source $(BIN)/activate"
 endef
 
-demo: $(SAMPLES)  ## Two simulated stacks, and a short training on a real image, offline.
+demo: $(SAMPLES)  ## A simulated stack, and a short training on a real image, offline.
 	$(call run_demo)
 
 demo-real: $(REAL)  ## Four tasks on real data, from EMDIFFUSE_DATA or else downloaded.

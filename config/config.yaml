@@ -1,18 +1,16 @@
 # The demo, on the files that `emdiffuse samples` writes; `make demo` runs both.
 # For your own data, start from config/volumes.yaml or config/pairs.yaml.
-title: Diffusion models on a real islet and two simulated stacks
+title: Diffusion models on a real islet and a simulated stack
 decide: true
-check: true  # test on the data themselves where there is no ground truth
 export: tiff
 
 datasets:
-  # A volume needs only its files and its instrument. One slice of the block is out of focus, which the report shows, and
-  # the sections have to be aligned.
+  # A volume needs only its files and its instrument. Three slices of this one have to be aligned, and one is out of
+  # focus, which the report shows.
   block: {source: samples/block, instrument: sbf-sem, voxel_size: {z: 40, y: 10, x: 10}}
-  sections: {source: samples/stack.tif, instrument: serial-sections}
 
   # The rest is optional. The block was cut from this isotropic volume, against which its result is scored.
-  block_truth: {source: samples/fib_other.tif}
+  block_truth: {source: samples/fib_other.tif, odd_slices: keep}
 
   # This detector leaves streaky noise, which the shipped denoiser does not know. RAFT registers one pair of a fast and a
   # slow scan to train on. Other fields of the islet get the same noise, or half the resolution, to test on.

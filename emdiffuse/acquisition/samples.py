@@ -41,6 +41,8 @@ FACTOR = 6
 """Anisotropy factor of the thick slices."""
 BLOCK_FACTOR, BLURRED_SLICE, DEFOCUS = 4, 9, 3.0
 """Anisotropy factor of the folder of slices, the one that is out of focus, and its blur in pixels."""
+JOLTS = {3: (2, -9), 6: (-4, 8), 12: (3, 7)}
+"""The slices of that folder that are displaced, and by how many pixels (y, x)."""
 ISLET_PACKAGE, ISLET_FILE = "napari-quantem", "napari_quantem/resources/islet_mito_5nm.png"
 ISLET_PIXEL = 5.0
 """Pixel size of the real sample, in nanometers."""
@@ -118,7 +120,8 @@ def _volumes() -> Iterator[tuple[str, Sample]]:
     yield "stack.tif", Sample(np.stack(shifted), spacing=sections.spacing)
     block = _sectioned(other.values, BLOCK_FACTOR, BLOCK_FACE, blurred=BLURRED_SLICE)
     for z, image in enumerate(block.values):
-        yield f"block/{z:02}.tif", Sample(image)
+        displaced = ndimage.shift(image, JOLTS.get(z, 0), order=0, mode="mirror")
+        yield f"block/{z:02}.tif", Sample(displaced)
 
 
 def _islet() -> Iterator[tuple[str, Sample]]:

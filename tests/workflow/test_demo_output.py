@@ -1,6 +1,7 @@
 """What `make demo` shows of a run, and that the configurations for the sample files keep their word."""
 
 import csv
+import json
 import re
 import subprocess
 import sys
@@ -38,14 +39,16 @@ def psnr_by_method(table):
 def test_demo_finds_the_blurred_slice_and_shows_each_task_with_its_gain(tmp_path, samples, commands):
     with_figures = {name: value for name, value in commands.items() if name != BLANK}
     output = run_on_samples("config.yaml", tmp_path, samples, with_figures)
-    (finding,) = re.findall(r"(?m)^  (?:block|sections): .*", output)
+    (finding,) = re.findall(r"(?m)^  block: .*", output)
     assert "09.tif" in finding and "out of focus" in finding
     tuned = psnr_by_method(tmp_path / "results/evaluation/islet_noisy/streak_denoiser.csv")
     shipped = psnr_by_method(tmp_path / "results/evaluation/islet_noisy/emdiffuse-n.csv")
     assert tuned["restored"] > max(shipped.values()) + 0.3
     assert (tmp_path / "results/exported/block.tif").is_file()
+    alignment = json.loads((tmp_path / "results/registered/block.quality.json").read_text(encoding="utf-8"))
+    assert alignment["aligned"] and "slices were moved" in alignment["conclusion"]
     rows = csv.DictReader((tmp_path / "results/report.csv").read_text(encoding="utf-8").splitlines())
-    assert [row["verdict"].split()[0] for row in rows if row["verdict"]] == 5 * ["Better"]
+    assert [row["verdict"].split()[0] for row in rows if row["verdict"]] == 4 * ["Better"]
     with browsed(tmp_path / "results/report.html", 1280) as page:
         assert page.get_by_alt_text("islet_noisy: Diffusion sample").bounding_box()["y"] < 500
         side_view = page.locator("#stack-1 .whole-stack").last.bounding_box()

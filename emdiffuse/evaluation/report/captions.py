@@ -13,7 +13,7 @@ from emdiffuse.config.shipped import SHIPPED, versions
 from emdiffuse.readers.simulation import DEGRADATION, SPECIMEN, shows_islet, simulated_parts
 from emdiffuse.runtime.wording import first_few
 
-SIMULATED = "Gains on the simulated specimen are several times those on real tissue."
+SIMULATED = "Gains on the simulated specimen can be several times those on real tissue."
 ISLET = (
     "The shipped models were trained on parts of the islet image, although not on its fields for testing and "
     "calibration, so they may do less well on your images."
