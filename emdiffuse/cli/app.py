@@ -38,7 +38,6 @@ Function = TypeVar("Function", bound=Callable[..., Any])
 START, PROJECTS, TOOLS = "Start here", "Large projects", "More tools"
 STAGES = "Stages that the workflow runs"
 ALL_HELP = "--help-all"
-THREAD_VARIABLES = ("OMP_NUM_THREADS", "MKL_NUM_THREADS", "OPENBLAS_NUM_THREADS", "OPENCV_FOR_THREADS_NUM")
 FIRST = ("samples", "enhance", "check", "view", "init", "estimate", "progress", "doctor", "models", "adapt")
 """Commands at the beginning of the list, in the order in which people need them."""
 SYNONYMS = {
@@ -240,8 +239,10 @@ def common(
     keep_freed_memory()
     # spinning threads slow each other down severely when cores are shared
     os.environ.setdefault("OMP_WAIT_POLICY", "PASSIVE")
+    # Our own pools share the work. OpenCV's would ignore `threads`, and mostly spin between small images.
+    os.environ.setdefault("OPENCV_FOR_THREADS_NUM", "1")
     if threads is not None:
-        for variable in THREAD_VARIABLES:
+        for variable in ("OMP_NUM_THREADS", "MKL_NUM_THREADS", "OPENBLAS_NUM_THREADS"):
             os.environ[variable] = str(threads)
 
 

@@ -15,7 +15,7 @@ from learning import model_settings
 from restoring import image_model, run, settings
 
 import emdiffuse.cli  # noqa: F401  (registers the commands)
-from emdiffuse.cli.app import THREAD_VARIABLES, app
+from emdiffuse.cli.app import app
 from emdiffuse.cli.options import input_options, sampler_options, selection_options
 from emdiffuse.cli.values import option_name
 from emdiffuse.runtime.errors import ConfigError
@@ -176,7 +176,7 @@ def call(samples, tmp_path, monkeypatch):
     monkeypatch.setattr("emdiffuse.viewing.browser.wait", lambda: None)  # for Ctrl-C
     monkeypatch.setattr("emdiffuse.acquisition.samples._images", tuple)  # simulating these takes seconds
     monkeypatch.setattr("emdiffuse.acquisition.samples._volumes", tuple)
-    for variable in THREAD_VARIABLES:
+    for variable in ("OMP_NUM_THREADS", "MKL_NUM_THREADS", "OPENBLAS_NUM_THREADS"):
         monkeypatch.setenv(variable, "1")
 
     def call(arguments):
