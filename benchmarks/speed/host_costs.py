@@ -9,13 +9,17 @@ answer at once; the time of the simulation is replaced by 10 microseconds for ea
 
 Times are CPU nanoseconds per input voxel, and multiples of a plain copy of the input. What a job needs for
 tiny slices is subtracted, and so are the imports. The card's time is a roofline model, not a measurement.
+Two checkouts run each job at the same time on one core, as the speed of a shared machine varies by a half.
 
 `--scaling` needs a quiet machine. It measures the wall time of `restore` on one core and on two, from 30 to
 70 % of a narrow stack. That time includes the simulation, which runs in the processes of the job.
 """
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from multiprocessing import get_context
 from pathlib import Path
+from threading import Barrier
 from typing import Annotated, Any, NamedTuple
 
 import numpy as np
@@ -31,6 +35,8 @@ from emdiffuse.restoration.planning.footprint import WORKERS_PER_GPU
 CHECKOUT = Path(__file__).parents[2]
 SIGMA, TINY = 14, 128
 CORES = (2, 8)
+PATIENCE = 900
+"""Seconds after which one checkout no longer waits for another, which may have failed."""
 
 
 class Case(NamedTuple):
@@ -78,13 +84,20 @@ def write_project(folder: Path, case: Case, values: Images) -> Path:
     return folder
 
 
-def measure(checkout: Path, case: Case, values: Images) -> Seconds:
+def measure_together(checkouts: Collection[Path], case: Case, values: Images) -> list[Seconds]:
+    """Measure some checkouts at the same time."""
+    with get_context("spawn").Manager() as manager, ThreadPoolExecutor() as pool:
+        barrier = manager.Barrier(len(checkouts), timeout=PATIENCE)
+        return list(pool.map(lambda checkout: measure(checkout, case, values, barrier), checkouts))
+
+
+def measure(checkout: Path, case: Case, values: Images, barrier: Barrier) -> Seconds:
     """Return the nanoseconds per input voxel of each job."""
     tiny = values[:, :TINY, :TINY]
     with temporary_folder() as folder:
         inputs = {"imports": tiny, "tiny": tiny, "whole": values}
         projects = [write_project(folder / name, case, each) for name, each in inputs.items()]
-        _, fixed, whole = in_new_process(time_projects, checkout.resolve(), projects)
+        _, fixed, whole = in_new_process(time_projects, checkout.resolve(), projects, barrier)
     rates = {name: 1e9 * max(whole[name] - fixed[name], 0) / (values.size - tiny.size) for name in whole}
     parts = ("restore", "feeding thread", "card", "plain copy")
     return rates | {"all other jobs": sum(rate for name, rate in rates.items() if name not in parts)}
@@ -123,7 +136,7 @@ def main(
     checkouts = {"this": CHECKOUT} | ({"other": beside} if beside else {})
     for name in cases:
         values = acquisition(CASES[name], slices, side)
-        results = [measure(checkout, CASES[name], values) for checkout in checkouts.values()]
+        results = measure_together(checkouts.values(), CASES[name], values)
         table = Table(name, *(f"{label} (ns; copies)" for label in checkouts))
         for job in results[0]:
             table.row(job, *(f"{r.get(job, 0):.1f}; {r.get(job, 0) / r['plain copy']:.1f}" for r in results))

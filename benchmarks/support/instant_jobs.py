@@ -42,6 +42,7 @@ SNAKEFILE = Path("workflow", "Snakefile")
 Seconds = dict[str, float]
 Job = list[str]
 """A command of the workflow, without the program and its global options."""
+LONG_JOBS = ("acquire", "register", "restore", "stitch", "export-result")
 UNTIL_EXIT = ExitStack()
 ANSWERS: dict[object, tuple[Any, Usage]] = {}
 """The result and the cost of each network for each shape of its input."""
@@ -155,18 +156,32 @@ def time_copy(project: Path) -> float:
     return cpu_seconds(copy, repeats=3) * values.size / prod(arrays.SHARD)
 
 
-def time_projects(checkout: Path, projects: list[Path]) -> list[Seconds]:
-    """Return the times of the jobs of some projects, which all have the configuration of the last."""
+def time_projects(checkout: Path, projects: list[Path], barrier: threading.Barrier) -> list[Seconds]:
+    """Return the times of the jobs of some projects, which all have the configuration of the last.
+
+    The processes at the `barrier` share a core and keep in step, so that its changing speed affects all.
+    """
+    use_cores(1)
     use_checkout(checkout)
     jobs = planned_jobs(checkout, projects[-1])
     results = []
     for project in projects:
         seconds: Seconds = {}
         for job in jobs:
+            if job[0] in LONG_JOBS:
+                barrier.wait()
             for name, value in time_job(job, project).items():
                 seconds[name] = seconds.get(name, 0) + value
+        barrier.wait()
         results.append(seconds | {"plain copy": time_copy(project)})
     return results
+
+
+def use_cores(count: int) -> None:
+    """Confine all threads of this process to the first cores that its parent may use."""
+    usable = sorted(os.sched_getaffinity(os.getppid()))[:count]
+    for thread in psutil.Process().threads():
+        os.sched_setaffinity(thread.id, usable)
 
 
 def load_model(folder: Path, *options: object) -> Any:
@@ -178,9 +193,7 @@ def load_model(folder: Path, *options: object) -> Any:
 
 def restoring_speed(plan: Path, project: Path, cores: int) -> float:
     """Return the share of a plan that its job restores per second on some cores, after its start."""
-    usable = sorted(os.sched_getaffinity(os.getppid()))[:cores]
-    for thread in psutil.Process().threads():
-        os.sched_setaffinity(thread.id, usable)
+    use_cores(cores)
     shutil.rmtree(project / plan.parent / "restored.ome.zarr/restored/0/c", ignore_errors=True)
     reports: list[tuple[float, float]] = []
     with (
