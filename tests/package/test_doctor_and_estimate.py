@@ -313,6 +313,8 @@ def test_without_a_gpu_its_hours_are_modelled(config):
     stages = with_speed(counted, 1.0, 0, 1)
     assert stages["train"].modelled == pytest.approx(50 * 4 * 64 * 64 / 100, rel=0.01)
     assert "modelled GPU hours are 2.28 for train and " in summary.text(counted, stages, 1)
+    long_training = {"train": stages["train"]._replace(cpu=31_712 * 3600)}
+    assert "31700 CPU hours" in summary.text(counted, long_training, 1)
 
 
 @pytest.mark.parametrize(("native", "on_gpu"), [(True, False), (False, False), (True, True)])

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from math import ceil
 
+import numpy as np
 from tqdm import tqdm
 
 from emdiffuse.config import Model
@@ -35,8 +36,9 @@ def text(
     lines += map(_describe_restoration, estimate.restorations)
     lines += ["", *(f"{name:<15}" + "".join(f"{cell:>11}" for cell in cells) for name, *cells in rows), ""]
     lines += [
-        f"The run needs about {total.cpu / 3600:.3g} CPU hours, {total.gpu / 3600:.3g} GPU hours and "
-        f"{tqdm.format_sizeof(total.bytes, 'B')} of disk space at its peak.",
+        f"On machines like this one, the run needs about {_hours(total.cpu)} CPU hours, "
+        f"{_hours(total.gpu)} GPU hours and {tqdm.format_sizeof(total.bytes, 'B')} of disk space "
+        "at its peak.",
         f"With {plural(workers, 'worker')} (`set-scatter`), it takes about {duration(total.wall)} "
         "plus queueing.",
     ]
@@ -60,6 +62,11 @@ def text(
         f"{card}: unknown; run this command on a machine with this card to measure it" for card in cards
     ]
     return "\n".join(lines)
+
+
+def _hours(seconds: float) -> str:
+    """Return a time in hours, to three digits and without an exponent."""
+    return np.format_float_positional(seconds / 3600, 3, fractional=False, trim="-")
 
 
 def _describe_training(name: str, model: Model) -> str:
