@@ -159,7 +159,7 @@ def correlation(
 def binned(image: NDArray[np.generic], binning: int) -> NDArray[np.float32]:
     """Bin an image (y, x) by averaging; NaN counts as 0."""
     values = image.astype(np.float32)
-    if image.dtype.kind == "f":
+    if image.dtype.kind == "f" and not np.isfinite(values).all():
         np.nan_to_num(values, copy=False)
     size = (image.shape[1] // binning, image.shape[0] // binning)
     if binning == 1:

@@ -299,6 +299,8 @@ class _Triple:
         is_extreme = (image > limit) & self.compared
         nearby = cv2.dilate(highest, np.ones((2 * MOTION + 1,) * 2, np.uint8))
         evidence = (image - allowed - nearby).clip(0) * (is_extreme & (nearby < limit))
+        if evidence.sum() <= self.caution * MIN_EVIDENCE[0]:
+            return
 
         # It is summed over each connected region that differs from both neighbours.
         excess = (image - allowed - highest) * self.own.shown
@@ -338,5 +340,7 @@ class _Triple:
 
 def _percentile(images: Image, region: Mask, percent: int) -> float:
     """Estimate a percentile of images (..., y, x) in a region; sorting is faster than `np.percentile`."""
-    values = np.sort(images[..., ::SAMPLE, ::SAMPLE][..., region[::SAMPLE, ::SAMPLE]], None)
+    chosen = region[::SAMPLE, ::SAMPLE].ravel()
+    samples = images[..., ::SAMPLE, ::SAMPLE].reshape(-1, len(chosen))
+    values = np.sort(samples.compress(chosen, 1), None)
     return float(values[len(values) * percent // 100])

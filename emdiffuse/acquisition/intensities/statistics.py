@@ -13,7 +13,6 @@
 
 from __future__ import annotations
 
-import hashlib
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field
 from functools import reduce
@@ -22,6 +21,7 @@ from operator import xor
 from typing import Any, NamedTuple
 
 import numpy as np
+import xxhash
 from numpy.typing import NDArray
 
 from emdiffuse.acquisition.intensities.matched_ranges import matched_ranges, usable_slices
@@ -119,7 +119,7 @@ def extremes_of(plane: NDArray[Any]) -> tuple[float, float]:
 def _sample(plane: NDArray[Any], corner: tuple[int, int], size: Sequence[int], valid: Box) -> _Sample:
     """Sample the part of a slice of a `size` (y, x) that begins at a `corner`."""
     step = ceil(sqrt(prod(map(min, size, (PARTS * side for side in SHARD[1:]))) / SAMPLES))
-    digest = hashlib.sha1(repr(list(corner)).encode(), usedforsecurity=False)
+    digest = xxhash.xxh3_128(repr(list(corner)).encode())
     digest.update(np.ascontiguousarray(plane).data)
     rows, columns = (max(side.stop - start, 0) for side, start in zip(valid, corner, strict=True))
     plane = plane[:rows, :columns]  # the data bar follows the image
@@ -133,7 +133,7 @@ def _sample(plane: NDArray[Any], corner: tuple[int, int], size: Sequence[int], v
         edge=near_fill[grid][finite],
         structure=_structure(plane, step),
         cells=measure_cells(plane, near_fill, step),
-        digest=int.from_bytes(digest.digest(), "big"),
+        digest=digest.intdigest(),
     )
 
 
