@@ -172,8 +172,8 @@ def noise_power(
     for other in neighbours:
         both = blocks & other.imaged
         if both.any():
-            powers = (own.powers, other.powers, _band_powers(own.values - other.values))
-            first, second, difference = (median(each[both]) for each in powers)
+            powers = np.stack([own.powers, other.powers, _band_powers(own.values - other.values)], 2)
+            first, second, difference = median(powers[both])
             covariances.append((first + second - difference) / 2)
     shared = np.min(covariances, 0) if covariances else 0.0
     power = median(own.powers[blocks])

@@ -87,6 +87,7 @@ class Source(ABC):
     * upright: whether row 0 is the top of the picture; in MRC files it is the bottom.
     * series: the number of the image in its file.
     * shown: for a TIFF, how its stored pixels were converted to those that are read.
+    * stored_digests: the digest of each whole slice before any correction, if its store records them.
     * altered: fingerprint of the corrections applied to the stored slices, such as an alignment.
     * recorded: the placement that an output of emdiffuse records, as JSON; see `placement`.
     * identify: computes `metadata`.
@@ -131,6 +132,7 @@ class Source(ABC):
     identify: Callable[[], bytes] = bytes
     checksums: dict[Path, tuple[int, str]] = field(default_factory=dict)
     archived: dict[int, SourceFile] = field(default_factory=dict)
+    stored_digests: Sequence[str] = ()
     altered: str = ""
     corrected: dict[str, int] = field(default_factory=dict)
     findings: tuple[Finding, ...] = ()

@@ -10,7 +10,7 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping
 from pathlib import Path
 
 import numpy as np
@@ -18,11 +18,10 @@ from pydantic import Field, ValidationError
 
 from emdiffuse.config.settings import Record, added_field
 from emdiffuse.core.boxes import cells_in
-from emdiffuse.imaging.voxels import Voxels
 from emdiffuse.runtime.errors import StoreError
 from emdiffuse.runtime.files.atomic import Check, write_json
 from emdiffuse.runtime.journal import Journal
-from emdiffuse.stores.array import SHARD, Array
+from emdiffuse.stores.array import Array
 from emdiffuse.stores.metadata import read_attributes, read_metadata
 from emdiffuse.stores.volume import Volume
 
@@ -78,26 +77,19 @@ def slice_digests(volume: Volume) -> list[str]:
     return [digests.of_slice(z) or volume.made.hash for z in range(volume.array.shape[0])]
 
 
-def pixel_digests(
-    voxels: Voxels, step: str, label: str, journal: Journal, threads: int, block: Sequence[int] = SHARD
-) -> list[str]:
-    """Return a digest of the pixels of each slice; workers may share the reading of the blocks."""
-    slices, height, width = voxels.shape
+def record_pixel_digests(array: Array, label: str, journal: Journal, threads: int) -> list[str]:
+    """Record a digest of the pixels of each slice in an array, and return them; workers may share this."""
+    slices, height, width = array.shape
 
     def digest_slab(zs: range) -> Iterator[str]:
         checksums = [hashlib.sha256() for _ in zs]
         slab = (slice(zs.start, zs.stop), slice(0, height), slice(0, width))
-        for _, shard in cells_in(slab, block, voxels.shape):
-            for checksum, plane in zip(checksums, voxels[shard], strict=True):
+        for _, shard in cells_in(slab, array.chunk, array.shape):
+            for checksum, plane in zip(checksums, array[shard], strict=True):
                 checksum.update(np.ascontiguousarray(plane).data)
         return (checksum.hexdigest()[:LENGTH] for checksum in checksums)
 
-    return journal.map(step, digest_slab, slices, label, "slice", size=block[0], threads=threads)
-
-
-def record_pixel_digests(array: Array, label: str, journal: Journal, threads: int) -> list[str]:
-    """Record the `pixel_digests` of an array in it, and return them."""
-    values = pixel_digests(array, "digests", label, journal, threads, array.chunk)
+    values = journal.map("digests", digest_slab, slices, label, "slice", size=array.chunk[0], threads=threads)
     if journal.share is None:
         write_digests(array.path, Digests(depth=1, values=tuple(values)), journal.require_current)
     return values

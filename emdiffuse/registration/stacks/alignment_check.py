@@ -34,6 +34,7 @@ from emdiffuse.runtime.files.embedded import PROGRAM
 from emdiffuse.runtime.memory import Memory
 from emdiffuse.runtime.progress import logger
 from emdiffuse.stores.array import Array, link
+from emdiffuse.stores.digests import slice_digests
 from emdiffuse.stores.placement import known_size
 from emdiffuse.stores.provenance import Link, made_by
 from emdiffuse.stores.volume import Volume, open_volume, write_image
@@ -58,6 +59,7 @@ class CachedVolume(SourceView):
         self.findings = volume.facts.findings or ()
         self.bar = self.shape[1] - volume.valid[0].stop
         self.evenly_spaced = not volume.facts.positions
+        self.stored_digests = slice_digests(volume)
         self._cached = Array(volume.array.path, CACHE_BYTES)
 
     def _read(self, z0: int, z1: int, y: slice, x: slice) -> NDArray[Any]:

@@ -143,7 +143,8 @@ def measure_and_solve(
         folder = journal.folder / fingerprint([this_build(), source.altered, str(settings)])[:8]
         folder.mkdir(exist_ok=True)
         journal = replace(journal, folder=folder)
-    links = Measurements(part, journal)
+    digests = [fingerprint([digest, source.altered, box]) for digest in source.stored_digests]
+    links = Measurements(part, journal, digests)
     return links, solve(links, settings, journal)
 
 

@@ -38,7 +38,7 @@ from emdiffuse.readers.base import Source
 from emdiffuse.registration.stacks.fine_shift import detail_of, refinement
 from emdiffuse.runtime.journal import Journal
 from emdiffuse.runtime.threads import thread_count
-from emdiffuse.stores.digests import UNKNOWN, pixel_digests
+from emdiffuse.stores.digests import UNKNOWN
 
 STRETCH = 32
 """Number of slices that are measured together."""
@@ -114,19 +114,19 @@ def levels(size: tuple[int, int]) -> list[PatchGrid]:
 
 
 class Measurements:
-    """The links of a stack, which a `journal` keeps on disk instead of in memory."""
+    """The links of a stack, which a `journal` keeps on disk instead of in memory.
 
-    def __init__(self, source: Source, journal: Journal) -> None:
+    The links of an earlier run are recalled where the `digests` of the slices show no change.
+    """
+
+    def __init__(self, source: Source, journal: Journal, digests: Sequence[str] = ()) -> None:
         self.source = source
         self.depth = source.shape[0]
         self.size = source.shape[1:]
-        self._journal = journal
+        self._journal = journal if digests else replace(journal, memory=None)
         self._grids = cache(partial(PatchGrid, self.size))
         self._stretch = lru_cache(3 if journal.folder else None)(self._recorded)
-        self._digests = [UNKNOWN] * self.depth
-        if journal.memory is not None:
-            label = "digests of the slices"
-            self._digests = pixel_digests(source.voxels, "unaligned", label, journal, thread_count(4))
+        self._digests = digests or [UNKNOWN] * self.depth
         journal.map("measured", self._measure, self.depth, "measuring shifts", "slice", size=STRETCH)
 
     def __getitem__(self, z: int) -> Link:

@@ -8,7 +8,7 @@ interruption (`runtime.journal`). The transforms end up beside the quality file,
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -42,7 +42,6 @@ from emdiffuse.runtime.memory import Memory, this_build
 from emdiffuse.runtime.progress import logger
 from emdiffuse.runtime.threads import thread_count
 from emdiffuse.stores.array import Array, Box, create_image_array
-from emdiffuse.stores.digests import slice_digests
 from emdiffuse.stores.placement import Step
 from emdiffuse.stores.provenance import digest, made_by
 from emdiffuse.stores.record import StoredRecord
@@ -63,7 +62,7 @@ def align_volume(job: AlignmentJob, out: Path, quality: Path, figure: Path) -> N
     link_registered(result, report, out, None if result is job.volume else job.result, job.memory)
 
 
-def write_shards(array: Array, stack: Aligned, digests: list[str], journal: Journal) -> None:
+def write_shards(array: Array, stack: Aligned, digests: Sequence[str], journal: Journal) -> None:
     """Write the shards of an aligned stack that are still missing, given the digests of its stored slices.
 
     A shard with the same pixels and transforms is taken over from the array that this one replaces.
@@ -208,7 +207,7 @@ class AlignmentJob:
         journal = self._journal(share)
         label = "measure aligned slices"
         slices: list[SliceStatistics] = []
-        digests = slice_digests(self.volume)
+        digests = self.source.stored_digests
         if moves:
             if array.attributes.get("hash") not in (self.provenance.hash, None):  # earlier versions had none
                 raise ReplacedError(self.path)
