@@ -45,14 +45,13 @@ class Rate(NamedTuple):
 
 RATES = {
     # The jobs of the benchmarks, whose `register` is `motion` and `align` together.
-    "acquire": Rate(210, item=0.05),
-    "motion": Rate(70, item=0.05),
+    "acquire": Rate(130, item=0.05),
+    "motion": Rate(50, item=0.05),
     "align": Rate(240, item=0.02),
-    "restore": Rate(120, 25),
-    "stitch": Rate(35, 9),
+    "restore": Rate(120, 33),
+    "stitch": Rate(30, 6),
     "export_result": Rate(restored=6),
     # Rough figures, from single runs.
-    "tiles": Rate(restored=20),  # what a GPU would do besides the networks, if there is none
     "network": Rate(4000),  # one evaluation of a shipped network, per pixel of its input
     "keep_every": Rate(100),
     "degrade": Rate(400, item=0.03),
@@ -70,7 +69,7 @@ RATES = {
     "report": Rate(restored=0.3, item=20),
 }
 """The rates of the kinds of work, most of which are named after their rule."""
-PROBE_SECONDS = 0.0106
+PROBE_SECONDS = 0.0085
 """Time of the probe of `Trials.slowness` on the reference machine."""
 GPU_FLOPS, STEP_SECONDS = 18e12, 0.018
 """FLOP/s that the networks reach on a modelled A100, and the time to launch a step of training."""
@@ -106,7 +105,7 @@ def restoring_seconds(size: Size, gpu_cores: int = 0, slowness: float = 1) -> fl
     host = slowness * seconds_of("restore", size)
     if gpu_cores:
         return max(size.network, host / gpu_cores)
-    return size.network + host + slowness * seconds_of("tiles", size)
+    return size.network + host
 
 
 def cores_per_gpu(cores: int, gpus: int) -> int:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import tempfile
 import time
+import timeit
 from collections.abc import Callable, Hashable
 from contextlib import nullcontext
 from functools import cached_property
@@ -38,6 +39,8 @@ from emdiffuse.stores.array import create_image_array
 
 SECONDS = 0.5
 """Least duration of a trial, after a first run that selects algorithms and grows the heap."""
+PROBES = 100
+"""Number of times that the speed of a core is probed, which together take up to a second."""
 SAMPLE = (7, 512, 512)
 """Shape of the part of a dataset that is compressed."""
 MAX_SAMPLES = 8
@@ -78,8 +81,8 @@ class Trials:
         def probe() -> None:
             np.fft.irfft2(np.fft.rfft2(np.exp(image).cumsum(1)))
 
-        probe()
-        return _seconds(probe, time.thread_time) / costs.PROBE_SECONDS
+        # The fastest one counts, since other work can slow a login node by a half for a moment.
+        return min(timeit.repeat(probe, number=1, repeat=PROBES)) / costs.PROBE_SECONDS
 
     def restoration(self, cost: RestorationCost) -> Speed:
         """Return the speed of the networks of a restoration, with its denoiser."""
