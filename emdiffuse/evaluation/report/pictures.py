@@ -45,8 +45,8 @@ from emdiffuse.stores.volume import Volume, open_volume
 
 QUALITIES = (None, 98, 96, 94, 92, 90, 87, 84, 80, 75, 68, 60)
 """WebP qualities, best first; None is lossless."""
-LOSSLESS_LEVEL, METHOD = 25, 2
-"""Low encoder effort: the default takes over twice as long, and saves 7 % of a lossy EM image."""
+LOSSLESS: dict[str, Any] = {"lossless": True, "level": 25, "method": 2}
+"""Low encoder effort: on EM images the default takes three times as long and saves 0.3 %."""
 BYTES_PER_PIXEL = 16
 """Bytes per pixel of the region that all images together may take, with few slices in the viewer."""
 SIDE = 320
@@ -344,9 +344,9 @@ def encode(pictures: list[NDArray[np.uint8]], budget: int) -> list[str]:
     @cache
     def encoded(level: int) -> list[bytes]:
         quality = QUALITIES[level]
-        options: dict[str, Any] = {"lossless": quality is None, "level": quality or LOSSLESS_LEVEL}
+        options = LOSSLESS if quality is None else {"lossless": False, "level": quality}
         colors = (np.dstack([picture] * 3) for picture in pictures)
-        return [bytes(imagecodecs.webp_encode(color, method=METHOD, **options)) for color in colors]
+        return [bytes(imagecodecs.webp_encode(color, **options)) for color in colors]
 
     def fits(level: int) -> bool:
         return sum(map(len, encoded(level))) <= budget
