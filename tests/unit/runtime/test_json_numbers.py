@@ -1,6 +1,5 @@
 """The program writes no NaN or infinity in JSON, which has no such numbers."""
 
-import ast
 import json
 import math
 
@@ -13,7 +12,7 @@ from emdiffuse.runtime.files.atomic import as_json, as_json_line, write_json
 NOT_WRITTEN = {
     "cli/project.py": "printed",
     "config/settings.py": "hashed, or handed to a command",
-    "models/networks/weights.py": "text of another format's metadata",
+    "models/saving.py": "a model's description, with one line for each key",
     "runtime/files/additions.py": "attributes of users, which are copied unchanged, NaN included",
     "runtime/journal.py": "temporary results, which must come back exactly, NaN included",
     "registration/stacks/estimation.py": "a temporary estimate, which must come back exactly",
@@ -36,13 +35,10 @@ def refuse(name):
     raise ValueError(f"{name} is no JSON")
 
 
-@pytest.mark.slow
 def test_all_json_goes_through_one_writer():
-    makers = set()
-    for path in (ROOT / "emdiffuse").rglob("*.py"):
-        for node in ast.walk(ast.parse(path.read_text())):
-            if isinstance(node, ast.Attribute) and ast.unparse(node) in ("json.dump", "json.dumps"):
-                makers.add(path.relative_to(ROOT / "emdiffuse").as_posix())
+    package = ROOT / "emdiffuse"
+    sources = {path.relative_to(package).as_posix(): path.read_text() for path in package.rglob("*.py")}
+    makers = {name for name, source in sources.items() if "json.dump" in source}
     assert makers - {"runtime/files/atomic.py"} == NOT_WRITTEN.keys(), "write files by `write_json`"
 
 
