@@ -192,7 +192,7 @@ def test_boundary_moves_by_keyboard_and_by_pointer(page):
 
 
 def test_scrubber_changes_the_slice(page):
-    choose(page, overlay="", z=5)
+    choose(page, right="restored", overlay="", cut=0, z=5)
     before, text = screenshot(page), page.locator("output").inner_text()
     page.locator(".controls .z").focus()
     page.keyboard.press("ArrowRight")
