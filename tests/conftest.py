@@ -1,5 +1,6 @@
 """Fixtures shared by tests: small simulated volumes, and a small model with fixed random weights."""
 
+import functools
 import gc
 import os
 import signal
@@ -22,6 +23,7 @@ import pytest
 import simulated
 import tifffile
 import torch
+import typer.main
 from blank_figures import BLANK, render_only_if_wanted
 from forking import forked_commands
 from helpers import made_once, raw_file, write_volume
@@ -36,6 +38,8 @@ from emdiffuse.patches.cut import cut_patches
 
 os.environ[BLANK] = "1"
 render_only_if_wanted()
+# Build the command line once, and not for each command that a test runs.
+typer.main.get_command = functools.cache(typer.main.get_command)
 hypothesis.settings.register_profile("seeded", derandomize=True, deadline=None, database=None)
 hypothesis.settings.load_profile("seeded")
 
