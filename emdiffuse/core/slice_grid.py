@@ -60,11 +60,6 @@ class SliceGrid:
         """Whether real slices integrate over more than one output slice."""
         return self.window > 1
 
-    @property
-    def widest_window(self) -> Fraction:
-        """Largest number of output slices that any real slice integrates over."""
-        return self.window_of(int(np.diff(self.offsets).argmax())) if self.offsets else self.window
-
     def start(self, real: int) -> Fraction:
         """Return where a real slice begins, in output slices."""
         return Fraction(self.offsets[real]).limit_denominator(1000) if self.offsets else real * self.factor

@@ -31,8 +31,9 @@ def _without_denoising_step(chain: Chain, sampler: Sampler) -> Sampler:
         sampler = sampler.but(neighbours=None)
     if not chain.fills_gaps:
         return sampler
-    is_allowed = sampler.denoise_first is not False and sampler.strength > 0
-    return sampler.but(denoise_first=is_allowed, strength=1.0)
+    if sampler.strength == 0:  # which also forbids the network to smooth thick slices
+        return sampler.but(denoise_first=False)
+    return sampler.but(denoise_first=sampler.denoise_first is not False, strength=1.0)
 
 
 def denoising_in_keys(sampler: Sampler, fills_gaps: bool, has_denoiser: bool) -> DenoisingStep:

@@ -62,7 +62,7 @@ def _of_denoising(decision: Decision[Asked]) -> Unused:
     if switched_off or not denoises:
         yield from _given("no step denoises", denoiser=request.denoiser, neighbours=sampler.neighbours)
     if switched_off:
-        yield from _given("no step denoises", strength=sampler.strength < 1)
+        yield from _given("no step denoises", strength=0 < sampler.strength < 1)
     if is_only_step:
         yield from _given(f"{decision.model.label} is the only step", no_denoise_first=forbidden)
     if request.named_model and request.named_model.folder != decision.model.folder:

@@ -5,17 +5,15 @@ Three settings of the sampler reach beyond the box itself:
 * `even` replaces each real slice by the mean of the generated slices on either side of it, or extrapolates it
   at the ends of the volume. Real slices keep the noise of the microscope, which would otherwise show as rows
   of dots in planes along z.
-* `consistent`, in full or in part, corrects all the output slices that a thick real slice integrates over.
+* `consistent`, in full or in part, corrects the output slices of a thick real slice and of the two beside it.
 * `smooth_uncertainty` filters the uncertainty within each slice.
 """
 
 from __future__ import annotations
 
-import numpy as np
-from numpy.typing import NDArray
-
 from emdiffuse.core.boxes import Box, expand
 from emdiffuse.core.slice_grid import ImageStack, SliceGrid
+from emdiffuse.restoration.corrections.consistency import reached_slices
 from emdiffuse.restoration.planning.plan import Plan
 
 EVEN_REACH = 2
@@ -56,21 +54,18 @@ def with_even_neighbours(grid: SliceGrid | ImageStack, zs: slice) -> slice:
     return slice(min(needed), max(needed) + 1)
 
 
-def thick_slices(grid: SliceGrid | ImageStack, zs: slice) -> dict[int, tuple[int, NDArray[np.float64]]]:
-    """Return `SliceGrid.integrated` of each trusted real slice that overlaps a range of output slices."""
-    assert isinstance(grid, SliceGrid)
-    candidates = range(max(grid.preceding(zs.start) - 1, 0), grid.preceding(zs.stop) + 1)
-    windows = {z: grid.integrated(z) for z in candidates if z not in grid.missing}
-    return {
-        z: (first, weights)
-        for z, (first, weights) in windows.items()
-        if first < zs.stop and zs.start < first + len(weights)
-    }
+def thick_slices(grid: SliceGrid, zs: slice) -> list[int]:
+    """Return the trusted real slices whose residual reaches a range of output slices."""
+    candidates = range(
+        max(grid.preceding(zs.start - 1) - 1, 0), min(grid.preceding(zs.stop) + 2, grid.slices)
+    )
+    reached = {z: reached_slices(grid, z) for z in candidates if z not in grid.missing}
+    return [z for z, span in reached.items() if span.start < zs.stop and zs.start < span.stop]
 
 
 def with_thick_slices(grid: SliceGrid | ImageStack, zs: slice) -> slice:
-    """Extend a range of output slices to the whole thickness of the real slices that overlap it."""
-    ends = [
-        end for first, weights in thick_slices(grid, zs).values() for end in (first, first + len(weights))
-    ]
+    """Extend a range of output slices to the whole thickness of its `thick_slices`."""
+    assert isinstance(grid, SliceGrid)
+    windows = map(grid.integrated, thick_slices(grid, zs))
+    ends = [end for first, weights in windows for end in (first, first + len(weights))]
     return slice(min([zs.start, *ends]), max([zs.stop, *ends]))

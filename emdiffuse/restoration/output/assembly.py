@@ -4,7 +4,7 @@
   fill and annotations are copied from the input (`passthrough`). The `margins` that all nearby slices share
   are 0.
 * Thick slices are generated over their whole thickness. The result is corrected towards one that averages to
-  the measured slices (`Plan.consistency`); this happens after blending, so tile borders do not show.
+  the measured slices (`consistency`); this happens after blending, so tile borders do not show.
 * Outside a tissue mask, the result fades to a cheap estimate, and the uncertainty to 0 (`tissue_border`).
 * The uncertainty is float32. In real slices it is 0, unless another model restored them or damage was filled
   in. The interval of a real slice is the slice itself.
@@ -24,10 +24,11 @@ from numpy.typing import NDArray
 from torch import Tensor
 
 from emdiffuse.core.boxes import Box, expand, hull, intersect, overlaps, relative_to, shape_of
-from emdiffuse.core.slice_grid import ImageStack
+from emdiffuse.core.slice_grid import ImageStack, SliceGrid
 from emdiffuse.core.tiles import BlockGrid, Tile
 from emdiffuse.models.devices import device_errors, upload
 from emdiffuse.models.filters import gaussian, upsample
+from emdiffuse.restoration.corrections.consistency import flat_profile, smooth_profile
 from emdiffuse.restoration.corrections.fades import Fade, Fades, pixel_weights
 from emdiffuse.restoration.corrections.flicker import without_flicker
 from emdiffuse.restoration.corrections.margins import in_margins, lacking
@@ -212,29 +213,37 @@ class _Assembly:
         return to_intensities(values, self.plan.intensity.at(_indices(zs)))
 
     def _consistent_estimate(self, zs: slice) -> Tensor:
-        """Return the estimate, corrected by `Plan.consistency` of what makes it average to thick slices.
-
-        The residual of each real slice is distributed over the output slices that it integrates, in
-        proportion to their weights: the least-squares correction.
-        """
-        padded = with_thick_slices(self.grid, zs)
+        """Return the estimate, corrected by `Plan.consistency` of what makes it average to thick slices."""
+        grid = self.grid
+        assert isinstance(grid, SliceGrid)
+        profile = smooth_profile if self.plan.smooth_consistency else flat_profile
+        padded = with_thick_slices(grid, zs)
         values = self._estimate(padded)
-        correction = torch.zeros_like(values)
-        for z, (first, weights) in thick_slices(self.grid, zs).items():
-            consistency = self._verdicts(z).consistency()
-            if not consistency.any():
+        estimate = values[relative_to((zs,), (padded,))]
+        correction = torch.zeros_like(estimate)
+        for z in thick_slices(grid, zs):
+            first, weights = grid.integrated(z)
+            residual = self._residual(z, values[first - padded.start :][: len(weights)], weights)
+            if residual is None:
                 continue
-            window = slice(first - padded.start, first - padded.start + len(weights))
-            average = sum(w * image for w, image in zip(weights.tolist(), values[window], strict=True))
-            measured = without_flicker(self.plan, self.volume, z, self.sides)
-            residual = _like(values, measured) - average
-            hidden = lacking(self.plan, self.volume, z, self.sides) | (consistency == 0)
-            if hidden.any():  # nothing was measured there
-                residual.masked_fill_(upload(hidden, values.device), 0)
-            residual *= _like(values, consistency)
-            shares = weights / np.sum(weights**2)
-            correction[window].add_(_like(values, shares)[:, None, None] * residual)
-        return values.add_(correction)[relative_to((zs,), (padded,))]
+            start, shares = profile(grid, z)
+            for output, share in enumerate(shares.tolist(), start):
+                if zs.start <= output < zs.stop:
+                    correction[output - zs.start].add_(share * residual)
+        return correction.add_(estimate)
+
+    def _residual(self, z: int, section: Tensor, weights: NDArray[np.float64]) -> Tensor | None:
+        """Return the trusted part of what a thick slice has beyond the average of its `section`, if any."""
+        consistency = self._verdicts(z).consistency()
+        if not consistency.any():
+            return None
+        average = sum(w * image for w, image in zip(weights.tolist(), section, strict=True))
+        measured = without_flicker(self.plan, self.volume, z, self.sides)
+        residual = _like(section, measured) - average
+        hidden = lacking(self.plan, self.volume, z, self.sides) | (consistency == 0)
+        if hidden.any():  # nothing was measured there
+            residual.masked_fill_(upload(hidden, section.device), 0)
+        return residual.mul_(_like(section, consistency))
 
     def _faded_gaps(
         self, fade: Fade | None, like: Tensor, zs: slice

@@ -19,7 +19,11 @@ from emdiffuse.runtime.errors import StoreError
 from emdiffuse.stores.array import Array
 from emdiffuse.stores.provenance import file_or_copy
 
-CHOICES = (*VERDICTS, "by_cell", "denoising", "weakened_by_trust", "matched_ranges", "cubic", "blended")
+CHOICES = (
+    *VERDICTS,
+    *("by_cell", "denoising", "weakened_by_trust", "smooth_consistency"),
+    *("matched_ranges", "cubic", "blended"),
+)
 """Fields of a plan that change voxels, but that its hash does not cover."""
 
 

@@ -64,7 +64,8 @@ def held_voxels(grid: BlockGrid) -> int:
         _extent(axis, n * side) for axis, n, side in zip((grid.y, grid.x), REGION[1:], SHARD[1:], strict=True)
     ]
     area = min(prod(shard) + grid.y.tile * region[1], prod(region))
-    return min(SHARD[0] + 2 * depth, length) * area + (depth > 1) * depth * prod(region)
+    reach = grid.z.thick * 2 * depth  # thick slices are corrected with the section on either side
+    return min(SHARD[0] + 2 * depth + reach, length) * area + (depth > 1) * (depth + reach) * prod(region)
 
 
 def tiles_per_region(grid: BlockGrid) -> int:

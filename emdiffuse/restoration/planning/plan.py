@@ -88,6 +88,7 @@ class Plan(Record):
     * denoising: which slices are denoised, and how; `read_plan` adds it to the plans of earlier versions.
     * denoised: if there is a denoiser, the share of its result in what the network sees.
     * trust: for thick slices that the model corrects, how far they are trusted; see `corrections.trust`.
+    * smooth_consistency: whether that correction is spread without steps, as in every new plan.
     * weakened_by_trust: whether the trust alone applies `sampler.strength`, and not the denoiser as well.
     * matched_ranges: whether slices are scaled by `Intensity.matched`, if the input has these ranges. Every
       new plan says so; a stored one may not, and its remaining shards must have the same brightness.
@@ -121,6 +122,7 @@ class Plan(Record):
     denoised: PerSlice = added_field(1.0)
     replaced: PerSlice = added_field(0.0)
     trust: PerSlice | None = added_field(None)
+    smooth_consistency: bool = added_field(False)
     weakened_by_trust: bool = added_field(False)
     inverted: PerSlice = added_field(0.0)
     by_cell: bool = added_field(False)

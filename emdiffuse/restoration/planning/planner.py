@@ -204,6 +204,7 @@ def prepare(
         denoiser=denoiser,
         denoising=chain.denoising,
         trust=trust,
+        smooth_consistency=grid.thick,
         cubic=chain.narrow_gaps,
         matched_ranges=True,
         blended=chain.narrow_gaps and description.helps_in_narrow_gaps,
@@ -380,7 +381,7 @@ def _check_sampler(sampler: Sampler, chain: Chain, volume: Volume, grid: SliceGr
         raise ConfigError(
             f"sampler.neighbours: this is for denoisers like emdiffuse-n, which {model.name} is not; omit it"
         )
-    if sampler.strength != 1 and description.fills_gaps and not chain.denoiser:
+    if 0 < sampler.strength < 1 and description.fills_gaps and not chain.denoiser:
         raise ConfigError("sampler.strength: this weakens the denoising; name a `denoiser`, or remove it")
     if sampler.denoise_first and isinstance(grid, ImageStack):
         raise ConfigError(f"sampler.denoise_first: {model.name} fills no gaps between slices; omit it")

@@ -12,7 +12,7 @@ from contextlib import closing, contextmanager
 from dataclasses import replace
 from functools import lru_cache, partial
 from itertools import starmap
-from math import ceil, prod
+from math import prod
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
 
@@ -30,7 +30,12 @@ from emdiffuse.models.description import read_description
 from emdiffuse.readers.tissue import masked
 from emdiffuse.restoration.corrections import local_flicker
 from emdiffuse.restoration.corrections.flicker import reference_slices
-from emdiffuse.restoration.corrections.reach import EVEN_REACH, UNCERTAINTY_RADIUS, required_box
+from emdiffuse.restoration.corrections.reach import (
+    EVEN_REACH,
+    UNCERTAINTY_RADIUS,
+    required_box,
+    with_thick_slices,
+)
 from emdiffuse.restoration.corrections.trust import with_verdicts
 from emdiffuse.restoration.planning.plan import REMOVED, Plan, is_denoising
 from emdiffuse.restoration.planning.planner import prepare, with_facts
@@ -257,8 +262,10 @@ def _slices_for(plan: Plan, volume: Volume, begin: int, end: int) -> list[int]:
     if isinstance(grid, ImageStack):
         slices = [*trusted_around(volume, begin), *trusted_around(volume, end - 1), begin, end - 1]
     else:  # `sampler.consistent` and `sampler.even` also read the adjacent output slices
-        reach = 2 * ceil(grid.widest_window) if grid.thick else EVEN_REACH * plan.sampler.even
-        ends = (max(begin - reach, 0), min(end - 1 + reach, grid.length - 1))
+        (zs,) = expand((slice(begin, end),), EVEN_REACH * plan.sampler.even, (grid.length,))
+        if grid.thick:  # whether their tiles are skipped depends on as many slices again
+            zs = with_thick_slices(grid, with_thick_slices(grid, zs))
+        ends = (zs.start, zs.stop - 1)
         slices = [z for index in ends for z in (grid.preceding(index), *grid.around(grid.gap_of(index)))]
     if plan.denoising.neighbours:
         slices = [n for z in slices for n in neighbourhood(z, plan.slices)]

@@ -72,6 +72,7 @@ def test_strength_weakens_the_denoising_of_thick_slices_only_once():
         return np.mean((slices - clean) * noise) / noise.var()
 
     assert kept(0.5) == pytest.approx((1 + kept(1)) / 2, abs=0.02)
+    assert kept(0) == pytest.approx(1, abs=0.001)
 
 
 def test_detail_that_slices_share_counts_less_than_noise():

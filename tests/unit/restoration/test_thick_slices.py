@@ -1,5 +1,6 @@
 """Slices that integrate over several output slices: kept, placed, and reproduced by the restoration."""
 
+from fractions import Fraction
 from functools import partial
 
 import numpy as np
@@ -9,11 +10,16 @@ from helpers import write_volume
 from restoring import content, image_model, run, settings
 
 from emdiffuse.acquisition.acquire import keep_every
+from emdiffuse.core.slice_grid import SliceGrid
 from emdiffuse.core.tiles import tiles_in
 from emdiffuse.models.inference import RestorationModel
+from emdiffuse.restoration.corrections.consistency import smooth_profile
+from emdiffuse.restoration.corrections.reach import thick_slices
 from emdiffuse.restoration.output.assembly import assemble, blend
+from emdiffuse.restoration.planning.plan import write_plan
 from emdiffuse.restoration.planning.planner import make_plan
 from emdiffuse.restoration.running.engine import Engine
+from emdiffuse.restoration.running.worker import restore
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.stores.array import Array
 from emdiffuse.stores.volume import open_volume
@@ -80,8 +86,44 @@ def test_network_output_is_kept_without_consistency(thick, small_model, referenc
     assert np.abs(averages(free)[:5] - averages(held)[:5]).max() > 2
     changes = (held - free)[:20].reshape(5, FACTOR, 70, 64)
     inside = ((held > 0) & (held < 255) & (free > 0) & (free < 255))[:20].reshape(changes.shape).all(1)
-    spread = (changes.max(1) - changes.min(1))[inside]
-    assert spread.max() <= 2  # the smallest change that does it is the same in all four
+    across = (changes[1:, 0] - changes[:-1, -1])[inside[1:] & inside[:-1]]
+    within = (changes[:, 1] - changes[:, 0])[inside]
+    assert across.std() < 1.5 * within.std(), "the correction has no step at the border of a section"
+
+
+GRIDS = {
+    "whole factor": SliceGrid(9, Fraction(8), thickness=Fraction(1)),
+    "fractional factor": SliceGrid(9, Fraction(23, 5), thickness=Fraction(1)),
+    "space between the slices": SliceGrid(9, Fraction(15, 2), thickness=Fraction(3, 5)),
+    "uneven positions": SliceGrid(
+        9, Fraction(6), thickness=Fraction(1), offsets=(0, 4.3, 11, 16.5, 25, 29.8, 36, 43.1, 48)
+    ),
+}
+
+
+@pytest.mark.parametrize("grid", GRIDS.values(), ids=GRIDS)
+def test_correction_keeps_the_averages_without_steps(grid):
+    shares = np.zeros((grid.slices, grid.length))
+    for z, row in enumerate(shares):
+        first, profile = smooth_profile(grid, z)
+        row[first : first + len(profile)] = profile
+    for z in range(grid.slices):
+        first, weights = grid.integrated(z)
+        np.testing.assert_allclose(shares[:, first:][:, : len(weights)] @ weights, np.eye(9)[z], atol=0.01)
+    assert np.abs(np.diff(shares)).max() < 3 / grid.window
+    np.testing.assert_allclose(shares.sum(0), 1, err_msg="an offset of all slices is added evenly")
+    for z in range(grid.length):
+        assert set(np.flatnonzero(shares[:, z])) <= set(thick_slices(grid, slice(z, z + 1)))
+
+
+def test_stopped_run_keeps_the_correction_that_it_began_with(thick, small_model, reference, tmp_path):
+    assert reference.smooth_consistency
+    begun = make_plan(thick, small_model, settings(), tmp_path / "plan.json").but(smooth_consistency=False)
+    write_plan(begun, tmp_path / "plan.json")
+    restore(begun, 1, 1, "cpu")
+    assert (restored(begun) != restored(reference)).mean() > 0.1
+    resumed = make_plan(thick, small_model, settings(), tmp_path / "plan.json")
+    assert resumed.hash == begun.hash and not resumed.smooth_consistency
 
 
 @pytest.mark.slow
