@@ -266,6 +266,7 @@ def _picture(plan: Plan, data: OpenedInput, input_stamp: Stamp) -> OutputImage:
         tiff_metadata=facts if same_pixels else facts.on_new_pixels(),
         bottom=None if source.upright else source.translation_at((z, height, height))[1] - (height - y) / 2,
         placement=plan.facts.placement,
+        parallel=True,
     )
 
 

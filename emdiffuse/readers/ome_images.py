@@ -29,6 +29,7 @@ class StoredImage:
     * factors: number of the finest voxels that a voxel of each level stands for, along each axis.
     * contrast: intensities shown as black and white, if the store states them.
     * facts: attributes of its group.
+    * axes: names of its axes, in lower case.
     """
 
     group: str
@@ -40,6 +41,7 @@ class StoredImage:
     factors: tuple[tuple[int, ...], ...]
     contrast: tuple[float, float] | None
     facts: dict[str, Any]
+    axes: tuple[str, ...] = ()
 
     @property
     def place(self) -> str:
@@ -103,4 +105,5 @@ def _image(store: Path, group: Path, attributes: dict[str, Any]) -> Iterator[Sto
         tuple(tuple(max(1, round(axis.factor)) for axis in level) for level in image.axes),
         (float(intensity["low"]), float(intensity["high"])) if has_contrast else None,
         attributes,
+        tuple(str(axis.name).lower() for axis, _ in axes),
     )

@@ -25,7 +25,7 @@ from emdiffuse.readers import web
 from emdiffuse.readers.reasons import Reason, shorten_message
 from emdiffuse.runtime.errors import EmdiffuseError
 from emdiffuse.runtime.paths import absolute
-from emdiffuse.runtime.threads import require_threads
+from emdiffuse.runtime.threads import require_threads, thread_count
 from emdiffuse.stores.array import local_store
 
 RETRIES = 2
@@ -37,7 +37,7 @@ for _limit in ("CONNECT_TIMEOUT", "LOW_SPEED_TIME"):
     os.environ.setdefault(f"TENSORSTORE_CURL_{_limit}_SECONDS", str(int(web.TIMEOUT / (RETRIES + 2))))
 os.environ.setdefault("TENSORSTORE_CURL_LOW_SPEED_LIMIT_BYTES", "1")
 _SERVERS = {f"{store}_request_retries": _RETRIES for store in ("http", "gcs", "s3")}
-CONTEXT = ts.Context({"data_copy_concurrency": {"limit": 1}, **_SERVERS})
+CONTEXT = ts.Context({"data_copy_concurrency": {"limit": thread_count(16)}, **_SERVERS})
 FORBIDDEN = ("PERMISSION_DENIED", "HTTP Error 401", "HTTP Error 403")
 REDIRECTED = re.compile(r"(?:HTTP code |http_response_code=')30[12378]")
 STALLED = re.compile("Operation too slow|timed out")

@@ -220,23 +220,38 @@ class PartialStore:
             raise
 
 
+def record_folders(out: Path, activity: str) -> list[Path]:
+    """Return the folders with the records of the `partial_store` that will replace `out`."""
+    return list(work_folder(_sibling(out.resolve()), activity).glob("*/steps"))
+
+
+def _sibling(out: Path) -> Path:
+    return out.with_name(short(out.name)) if out.name else out
+
+
 @contextmanager
 def partial_store(
-    out: Path, activity: str, key: str, share: Share | None = None, builds_on: Path | None = None
+    out: Path,
+    activity: str,
+    key: str,
+    share: Share | None = None,
+    builds_on: Path | None = None,
+    outlasts: Callable[[Exception], bool] = lambda error: False,
 ) -> Iterator[PartialStore]:
     """Yield the store that will replace `out`: a new one, or what processes with the same `key` have built.
 
     It lies in a hidden work folder, which the finishing process removes. The folder is kept after an
-    interruption, and after an error if workers have contributed to it. Workers leave the stores of other keys
-    alone, since they may themselves be late jobs of an earlier run. `builds_on` is the store whose `Memory`
-    may be used.
+    interruption, after the errors that it `outlasts`, and after any error if workers have contributed to it.
+    Workers leave the stores of other keys alone, since they may themselves be late jobs of an earlier run.
+    `builds_on` is the store whose `Memory` may be used.
     """
     out = out.resolve()
     key = key[:12]  # paths are short on Windows
-    sibling = out.with_name(short(out.name)) if out.name else out
+    sibling = _sibling(out)
 
     def is_resumable(work: Path) -> bool:
-        failed = isinstance(sys.exception(), Exception)
+        error = sys.exception()
+        failed = isinstance(error, Exception) and not outlasts(error)
         if not failed:
             time.sleep(GRACE_SECONDS)  # a library thread may still be writing a file
         progressed = any(work.glob(f"{key}/steps/*/*.json"))

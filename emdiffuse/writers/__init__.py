@@ -23,7 +23,8 @@ from emdiffuse.runtime.errors import ConfigError, DataError, InUseError
 from emdiffuse.runtime.extras import require
 from emdiffuse.runtime.files.additions import Grid
 from emdiffuse.runtime.files.atomic import NESTED, scratch, swap_in
-from emdiffuse.runtime.files.embedded import HDF5, MRC, TIFF
+from emdiffuse.runtime.files.disks import is_io_error
+from emdiffuse.runtime.files.embedded import HDF5, MRC, TIFF, true_suffix
 from emdiffuse.runtime.files.manifest import mark, seal
 from emdiffuse.runtime.files.moving import move, unused_name
 from emdiffuse.runtime.files.outputs import is_own, require_free, require_own_folder, require_unchanged
@@ -70,6 +71,8 @@ _WRITERS = {
     VolumeFormat.precomputed: ("precomputed", "write_precomputed"),
     VolumeFormat.png: ("png", "write_png"),
 }
+ACTIVITY = "writing"
+"""What the work folder of an output is called after."""
 _LIBRARIES = {VolumeFormat.mrc: "mrcfile", VolumeFormat.hdf5: "h5py"}
 
 
@@ -116,10 +119,10 @@ def require_fitting(
     require_library(format, path)
     if format.folder:
         require_own_folder(path, grid=Grid(tuple(shape)), overwrite=overwrite)
-    elif format is VolumeFormat.hdf5 and not overwrite and is_own(path):
+    elif not overwrite and _is_own_hdf5(path):
         from emdiffuse.writers import hdf5
 
-        hdf5.require_fitting(path, tuple(shape))
+        hdf5.require_fitting(path, tuple(shape) if format is VolumeFormat.hdf5 else None)
     elif format is VolumeFormat.png and shape[0] != 1:
         raise DataError(f"{path}: a PNG holds one image, but there are {shape[0]}; write .tif or .ome.zarr")
 
@@ -137,8 +140,8 @@ def write(
     The format defaults to that of the extension. Whatever users added to an earlier output, such as labels,
     is kept unless `overwrite` is set. Call `require_writable` before computing the image. If the earlier
     output is open in another program, `keep` saves the new one beside it, for callers that cannot resume.
-    An interrupted call for a large TIFF or MRC resumes if it has the same `identity`, which must change
-    whenever the image may.
+    An interrupted call for a large TIFF, MRC or HDF5 file resumes if it has the same `identity`, which must
+    change whenever the image may.
     """
     format = format or format_of(path)
     module, name = _WRITERS[format]
@@ -147,7 +150,7 @@ def write(
     status = outcome(path)
     writer = getattr(importlib.import_module(f"emdiffuse.writers.{module}"), name)
     target = path.resolve() if format.folder else path
-    is_resumable = format in (VolumeFormat.tiff, VolumeFormat.mrc)
+    is_resumable = format in (VolumeFormat.tiff, VolumeFormat.mrc, VolumeFormat.hdf5)
     with _workplace(target, image, identity if is_resumable else "") as (work, journal):
         result = work if format.folder else work / f"output{path.suffix}"
         if format.folder:
@@ -166,7 +169,7 @@ def write(
 
 @contextmanager
 def _workplace(path: Path, image: OutputImage, identity: str) -> Iterator[tuple[Path, Journal]]:
-    """Yield a hidden folder beside an output, and a journal; both outlast a kill if that is worthwhile."""
+    """Yield a hidden folder beside an output, and a journal; both outlast a kill or an I/O error."""
     from emdiffuse.runtime.journal import NO_JOURNAL, partial_store
     from emdiffuse.runtime.memory import this_build
     from emdiffuse.stores.provenance import digest
@@ -174,7 +177,7 @@ def _workplace(path: Path, image: OutputImage, identity: str) -> Iterator[tuple[
 
     has_room = not (path.is_symlink() or system.is_too_long(path, 2 * NESTED))  # for a lasting folder
     if identity and is_large(image) and has_room:
-        with partial_store(path, "writing", digest(this_build(), identity)) as store:
+        with partial_store(path, ACTIVITY, digest(this_build(), identity), outlasts=is_io_error) as store:
             yield store.path, store.journal
     else:
         with scratch(path) as work:
@@ -202,11 +205,15 @@ def _publish(result: Path, path: Path, format: VolumeFormat, overwrite: bool | N
         return
     seal(result)
     require_unchanged(path, overwrite)  # the user may have edited it meanwhile
-    if format is VolumeFormat.hdf5 and not overwrite and is_own(path):
+    if format is VolumeFormat.hdf5 and not overwrite and _is_own_hdf5(path):
         from emdiffuse.writers import hdf5
 
         hdf5.carry_over(path, result)
     move(result, path)
+
+
+def _is_own_hdf5(path: Path) -> bool:
+    return is_own(path) and path.is_file() and true_suffix(path) in HDF5
 
 
 def outcome(path: Path) -> str:

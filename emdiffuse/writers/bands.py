@@ -1,8 +1,8 @@
 """Copy an image into uncompressed files, band by band.
 
 A band is some rows of some slices, in their whole width. It consists of whole blocks of the source, so that
-each block is decoded once, and it is written straight to its places in the files. With a journal, the bands
-that an interrupted call has written are kept.
+each block is decoded once, and it is written straight to its places in the files. Bands are independent
+of each other, so threads share them. With a journal, the bands that an interrupted call has written are kept.
 """
 
 from __future__ import annotations
@@ -12,15 +12,16 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from math import prod
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import IO, Any, NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.core.boxes import Box
+from emdiffuse.core.boxes import Box, shape_of
 from emdiffuse.runtime.files.atomic import replaced_file
 from emdiffuse.runtime.files.moving import remove
 from emdiffuse.runtime.journal import Journal
+from emdiffuse.runtime.threads import thread_count
 from emdiffuse.stores.grids import grid_boxes
 from emdiffuse.writers.output_image import OutputImage
 
@@ -28,6 +29,8 @@ BAND_VOXELS = 2**24
 """Voxels of a band, unless a single row of blocks has more."""
 MAX_BYTES = 2**28
 """Bytes of a band, unless a single slice of it has more."""
+MAX_CORES = 8
+"""Cores that copy bands; more would wait for the disk."""
 
 
 class Place(NamedTuple):
@@ -76,6 +79,29 @@ def begin_file(path: Path, create: Callable[[Path], object], journal: Journal) -
             create(temporary)
 
 
+def copy_bands(
+    image: OutputImage, write: Callable[[Box, NDArray[Any]], Any], destination: Path, journal: Journal
+) -> list[Any]:
+    """Read each band of an image, and return what `write` returns for its box and its values."""
+    bands = bands_of(image)
+
+    def copy_some(numbers: range) -> Iterator[Any]:
+        for number in numbers:
+            yield write(bands[number], np.asarray(image.voxels[bands[number]]))
+
+    threads = _threads_for(image, bands[0])
+    return journal.map("bands", copy_some, len(bands), f"writing {destination}", "part", threads=threads)
+
+
+def _threads_for(image: OutputImage, band: Box) -> int:
+    """Return how many bands of an image are copied at once."""
+    cores = thread_count(MAX_CORES) if image.parallel else 1
+    if cores == 1:
+        return 1
+    fitting = MAX_BYTES // (prod(shape_of(band)) * image.voxels.dtype.itemsize)
+    return min(cores + 1, max(fitting, 2))  # one thread is usually waiting for the disk
+
+
 def write_bands(
     image: OutputImage,
     places: Sequence[Place],
@@ -89,17 +115,15 @@ def write_bands(
 
     `as_stored` converts a band to the form of the file. Unless that is `upright`, the last row comes first.
     """
-    bands = bands_of(image)
     height = image.voxels.shape[1]
 
-    def write_some(numbers: range) -> Iterator[Any]:
-        for slices, rows, columns in (bands[number] for number in numbers):
-            values = np.asarray(image.voxels[slices, rows, columns])
-            first_row = rows.start if upright else height - rows.stop
-            _put(as_stored(values), places[slices], first_row, durable=journal.folder is not None)
-            yield summarise(values)
+    def write(box: Box, values: NDArray[Any]) -> Any:
+        slices, rows, _ = box
+        first_row = rows.start if upright else height - rows.stop
+        _put(as_stored(values), places[slices], first_row, durable=journal.folder is not None)
+        return summarise(values)
 
-    return journal.map("bands", write_some, len(bands), f"writing {destination}", "part")
+    return copy_bands(image, write, destination, journal)
 
 
 def _put(band: NDArray[Any], places: Sequence[Place], first_row: int, durable: bool) -> None:
@@ -109,5 +133,10 @@ def _put(band: NDArray[Any], places: Sequence[Place], first_row: int, durable: b
             file.seek(place.offset + first_row * rows[0].nbytes)
             file.write(np.ascontiguousarray(rows).data)
             if durable and place == places[-1]:
-                file.flush()
-                os.fsync(file.fileno())
+                flush_to_disk(file)
+
+
+def flush_to_disk(file: IO[bytes]) -> None:
+    """Wait until what was written to a file has reached the disk."""
+    file.flush()
+    os.fsync(file.fileno())

@@ -1,6 +1,7 @@
 """Export a volume, an image or a movie of any readable format for other programs.
 
-Coarser levels of an OME-Zarr are copied, unless voxels are resampled. Intensities are changed only by `bits`.
+Coarser levels of an OME-Zarr are copied, unless voxels are resampled or axes are rearranged. Intensities are
+changed only by `bits`.
 """
 
 from __future__ import annotations
@@ -23,6 +24,7 @@ from emdiffuse.readers import open_source, open_stack
 from emdiffuse.readers.base import DTYPES
 from emdiffuse.readers.continuity import are_separate_images
 from emdiffuse.readers.corrected import upright
+from emdiffuse.readers.formats.zarr import node_at
 from emdiffuse.readers.labels import open_labels, open_segmentation, placed
 from emdiffuse.readers.ome_images import StoredImage, declares_image, find_images
 from emdiffuse.readers.placing import require_overlap
@@ -106,7 +108,7 @@ def export_volume(
     if bits is not None:
         keeps_values = image.objects and not span
         image = _narrowed(image, bits, source) if keeps_values else with_bits(image, bits, span)
-    image = replace(image, history=f"{input_stamp}; {image.history}")
+    image = replace(image, history=f"{input_stamp}; {image.history}", parallel=True)
     request = repr((format, bits, span, voxel_size, reading, labels, like, drawn_on, image.history))
     identity = state_of_files(image.files) + request if image.files else ""  # data at a URL may have changed
     outcome = write(out, image, format, overwrite, keep=True, identity=identity)
@@ -129,10 +131,13 @@ def _image_of(source: Path | str, reading: Reading, labels: bool | None) -> Outp
         return image_of_source(segmentation, path, reading)
     try:
         images = find_images(path) if path.is_dir() and reading == Reading() else []
-    except StoreError:  # a folder of another format
+    except EmdiffuseError:  # a folder of another format, or a store that only the readers understand
         images = []
     if images:
-        return _image_of_store(path, images)
+        image = _main_image(path, images)
+        if "".join(image.axes) in ("zyx", "tyx"):
+            return _image_of_store(path, image)
+        return image_of_source(open_source(path / image.group), path, reading)
     opened = open_source(source, reading=reading)
     if opened.separate and are_separate_images(opened.files):
         logger.warning(
@@ -196,13 +201,10 @@ def _narrowed(labels: OutputImage, bits: int, source: Path | str) -> OutputImage
     return replace(labels, voxels=voxels, coarser=(), tiff_metadata=None)
 
 
-def _image_of_store(path: Path, images: Sequence[StoredImage]) -> OutputImage:
-    """Return the main image of an OME-Zarr store, with all levels."""
-    image = _main_image(path, images)
+def _image_of_store(path: Path, image: StoredImage) -> OutputImage:
+    """Return an image of an OME-Zarr store whose axes are in our order, with all levels."""
     group = path / image.group
     finest, *coarser = (_level(group, image, number) for number in range(len(image.levels)))
-    if len(finest.shape) != 3:
-        raise DataError(f"{path}: expected three axes (z, y, x); export one channel")
     display = Display()
     placement = None
     block = CHUNK
@@ -264,11 +266,14 @@ def _main_image(path: Path, images: Sequence[StoredImage]) -> StoredImage:
 
 def _level(group: Path, image: StoredImage, number: int) -> Voxels:
     """Return a level of an image: through our readers, which detect damage, unless it holds labels."""
-    import zarr
+    path = group / image.levels[number]
+    _, metadata = node_at(str(path), required=False)
+    if metadata and metadata.get("data_type") not in DTYPES:  # Zarr 2 names its types differently
+        import zarr  # which takes long
 
-    array = zarr.open_array(group / image.levels[number], mode="r")
-    if array.ndim != 3 or array.dtype.name not in DTYPES:
-        return array
+        array = zarr.open_array(path, mode="r")
+        if array.dtype.name not in DTYPES:
+            return array
     return open_source(group, reading=Reading(level=number)).voxels
 
 

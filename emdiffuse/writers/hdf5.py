@@ -7,21 +7,32 @@ Conventions
   ``axistags`` (ilastik) and by HDF5's dimension labels.
 * ``offset`` is the centre of the first voxel, as in CREMI's own library. gunpowder takes it for the corner,
   and rounds both down to whole nanometers.
+* Labels and small images are compressed. Large ones are not, so all their chunks get their places when the
+  file is created. Bands are then written to these places without the library, which is neither parallel nor
+  safe against a kill.
 """
 
 from __future__ import annotations
 
 import json
+from dataclasses import replace
+from functools import partial
+from math import ceil
 from pathlib import Path
 from typing import Any
 
 import h5py
 import numpy as np
+from numpy.typing import NDArray
 
+from emdiffuse.core.boxes import Box, ceil_to
 from emdiffuse.runtime.files.additions import Grid, refusal
 from emdiffuse.runtime.files.embedded import PROGRAM
+from emdiffuse.runtime.journal import NO_JOURNAL, Journal
 from emdiffuse.stores.array import CHUNK
+from emdiffuse.stores.grids import grid_shape
 from emdiffuse.stores.placement import RECORD
+from emdiffuse.writers.bands import begin_file, copy_bands, flush_to_disk, is_large
 from emdiffuse.writers.footprints import Footprint
 from emdiffuse.writers.levels import read_shards
 from emdiffuse.writers.output_image import OutputImage
@@ -45,8 +56,8 @@ def additions(file: Any) -> list[str]:
     ]
 
 
-def require_fitting(path: Path, shape: tuple[int, ...]) -> None:
-    """Refuse to replace a file of emdiffuse by an image of another shape, if users added anything."""
+def require_fitting(path: Path, shape: tuple[int, ...] | None) -> None:
+    """Refuse to replace a file that users added to by another `shape`, or by another format (None)."""
     with h5py.File(path) as file:
         added = additions(file)
         if added and (DATASET not in file or file[DATASET].shape != shape):
@@ -83,37 +94,127 @@ def _grid(file: Any) -> Grid:
     return Grid(data.shape, data.attrs.get("resolution", (1, 1, 1)), data.attrs.get("offset", (0, 0, 0)))
 
 
-def write_hdf5(path: Path, image: OutputImage, destination: Path) -> None:
+def write_hdf5(path: Path, image: OutputImage, destination: Path, journal: Journal = NO_JOURNAL) -> None:
     """Write an image as HDF5; see `tiff.write_tiff`."""
+    if image.objects or not is_large(image):
+        _write_compressed(path, image, destination)
+        return
+    if path.exists() and not _is_resumable(path):
+        path.unlink()
+    begin_file(path, partial(_create_uncompressed, image=image), journal)
+    chunks = _Chunks(path, durable=journal.folder is not None)
+    # A band has whole rows of chunks, and their whole depth if memory allows.
+    block = tuple(map(ceil_to, image.block, CHUNK))
+    copy_bands(replace(image, block=block), chunks.write, destination, journal)
+
+
+def _write_compressed(path: Path, image: OutputImage, destination: Path) -> None:
     voxels = image.voxels
     with h5py.File(path, "w") as file:
-        file.attrs["program"] = PROGRAM
-        chunks = tuple(map(min, CHUNK, voxels.shape))
         data = file.create_dataset(
             DATASET,
             voxels.shape,
             voxels.dtype,
-            chunks=chunks,
+            chunks=tuple(map(min, CHUNK, voxels.shape)),
             compression="gzip",
             compression_opts=1,
             shuffle=True,
         )
         for box, values in read_shards(voxels, f"writing {destination}"):
             data[box] = values
-        for dimension, axis in zip(data.dims, image.axes, strict=True):
-            dimension.label = axis
-        axes = [{"key": a, "typeFlags": KINDS[a], "resolution": 0, "description": ""} for a in image.axes]
-        data.attrs["axistags"] = json.dumps({"axes": axes})
-        if image.history:
-            data.attrs["description"] = image.history
-        if image.record:
-            data.attrs[RECORD] = image.record
-        *_, pixel = image.voxel_size
-        if pixel is not None:
-            # 0.057 micrometers times 1000 is a little less than 57
-            size = [float(f"{side or pixel:.6g}") for side in image.voxel_size]
-            data.attrs["element_size_um"] = np.array(size) / 1000
-            data.attrs["resolution"] = size
-            data.attrs["offset"] = np.round(image.origin, 3)
-        if image.display.window is not None:
-            data.attrs["display_range"] = image.display.window
+        _describe(file, image)
+
+
+def _create_uncompressed(path: Path, image: OutputImage) -> None:
+    """Write the metadata, and leave room for all chunks."""
+    shape = image.voxels.shape
+    _, rows, columns = map(min, CHUNK, shape)
+    layers = ceil(shape[0] / CHUNK[0])
+    depth = ceil(shape[0] / layers)  # the last chunks take their whole room, so they should be nearly full
+    settings = h5py.h5p.create(h5py.h5p.DATASET_CREATE)
+    settings.set_chunk((depth, rows, columns))
+    settings.set_alloc_time(h5py.h5d.ALLOC_TIME_EARLY)
+    settings.set_fill_time(h5py.h5d.FILL_TIME_NEVER)
+    settings.set_obj_track_times(False)
+    with h5py.File(path, "w") as file:
+        kind = h5py.h5t.py_create(image.voxels.dtype)
+        h5py.h5d.create(file.id, DATASET.encode(), kind, h5py.h5s.create_simple(shape), settings)
+        _describe(file, image)
+
+
+def _is_resumable(path: Path) -> bool:
+    """Return whether a begun file is sound; it may not be if the library was stopped while adding to it."""
+    try:
+        with h5py.File(path) as file:
+            return not additions(file)
+    except (OSError, KeyError, RuntimeError) as error:
+        if getattr(error, "errno", None):  # the disk has failed, which says nothing about the file
+            raise
+        return False
+
+
+class _Chunks:
+    """The uncompressed chunks of the file at a `path`. If they are `durable`, a write waits for the disk."""
+
+    def __init__(self, path: Path, durable: bool) -> None:
+        self.path = path
+        self.durable = durable
+        with h5py.File(path) as file:
+            data = file[DATASET]
+            self.shape = data.chunks
+            self.dtype = data.dtype
+            self.offsets = np.zeros(grid_shape(data.shape, self.shape), np.int64)
+            data.id.chunk_iter(self._note_offset)
+
+    def _note_offset(self, chunk: Any) -> None:
+        z, y, x = chunk.chunk_offset
+        depth, rows, columns = self.shape
+        self.offsets[z // depth, y // rows, x // columns] = chunk.byte_offset
+
+    def write(self, box: Box, band: NDArray[Any]) -> None:
+        """Write a band that consists of whole rows of chunks; it may have only some of their slices."""
+        slices, band_rows, _ = box
+        depth, rows, columns = self.shape
+        with self.path.open("r+b") as file:
+            for layer in range(slices.start // depth, ceil(slices.stop / depth)):
+                first = max(layer * depth, slices.start)
+                slab = band[first - slices.start : (layer + 1) * depth - slices.start]
+                skipped_bytes = (first - layer * depth) * rows * columns * self.dtype.itemsize
+                for top in range(0, slab.shape[1], rows):
+                    offsets = self.offsets[layer, (band_rows.start + top) // rows] + skipped_bytes
+                    for offset, chunk in zip(offsets, self._cut(slab[:, top : top + rows]), strict=True):
+                        file.seek(offset)
+                        file.write(chunk.data)
+            if self.durable:
+                flush_to_disk(file)
+
+    def _cut(self, strip: NDArray[Any]) -> NDArray[Any]:
+        """Cut a row of chunks (z, y, x) into contiguous ones (chunk, z, y, x), padded with zeros."""
+        _, rows, columns = self.shape
+        depth, height, width = strip.shape
+        if height < rows or width % columns:
+            strip = np.pad(strip, [(0, 0), (0, rows - height), (0, -width % columns)])
+        return np.ascontiguousarray(strip.reshape(depth, rows, -1, columns).transpose(2, 0, 1, 3), self.dtype)
+
+
+def _describe(file: Any, image: OutputImage) -> None:
+    """Write the attributes of a file and of its dataset."""
+    file.attrs["program"] = PROGRAM
+    data = file[DATASET]
+    for dimension, axis in zip(data.dims, image.axes, strict=True):
+        dimension.label = axis
+    axes = [{"key": a, "typeFlags": KINDS[a], "resolution": 0, "description": ""} for a in image.axes]
+    data.attrs["axistags"] = json.dumps({"axes": axes})
+    if image.history:
+        data.attrs["description"] = image.history
+    if image.record:
+        data.attrs[RECORD] = image.record
+    *_, pixel = image.voxel_size
+    if pixel is not None:
+        # 0.057 micrometers times 1000 is a little less than 57
+        size = [float(f"{side or pixel:.6g}") for side in image.voxel_size]
+        data.attrs["element_size_um"] = np.array(size) / 1000
+        data.attrs["resolution"] = size
+        data.attrs["offset"] = np.round(image.origin, 3)
+    if image.display.window is not None:
+        data.attrs["display_range"] = image.display.window

@@ -39,6 +39,7 @@ class OutputImage:
     * placement: where the voxels lie in their raw data.
     * block: the shape that the source decodes at once.
     * files: the files and folders that the voxels are read from.
+    * parallel: whether threads may share the reading, which suits stored voxels, but not computed ones.
     """
 
     voxels: Voxels
@@ -58,6 +59,7 @@ class OutputImage:
     placement: Placement | None = None
     block: tuple[int, ...] = CHUNK
     files: Sequence[Path] = ()
+    parallel: bool = False
 
     def __post_init__(self) -> None:
         line = " ".join(self.history.split()).encode("ascii", "backslashreplace").decode()

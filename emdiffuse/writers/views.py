@@ -35,8 +35,12 @@ def rescale_intensity(voxels: Voxels, low: float, high: float, dtype: DTypeLike)
     target = np.dtype(dtype)
 
     def read(box: Box) -> NDArray[Any]:
-        values = np.nan_to_num(np.asarray(voxels[box], np.float64), nan=low)
-        return cast_to((values - low) / (high - low) * np.iinfo(target).max, target)
+        values = np.asarray(voxels[box])
+        rescaled = np.empty(values.shape, target)
+        for z, plane in enumerate(values):  # a whole box in float64 would take much memory
+            plane = np.nan_to_num(plane.astype(np.float64), nan=low)
+            rescaled[z] = cast_to((plane - low) / (high - low) * np.iinfo(target).max, target)
+        return rescaled
 
     return LazyVoxels(voxels.shape, target, read)
 

@@ -80,6 +80,20 @@ def as_user_error(error: BaseException) -> EmdiffuseError | None:
     return None
 
 
+def is_io_error(error: BaseException | None) -> bool:
+    """Return whether an error comes from a disk or a network, and not from the data."""
+    if error is None:
+        return False
+    is_from_system = isinstance(error, OSError) and error.errno is not None
+    is_from_tensorstore = "os_error_code" in str(error)
+    return (
+        is_from_system
+        or is_from_tensorstore
+        or isinstance(error, AccessError)
+        or is_io_error(error.__context__)
+    )
+
+
 def full_disk(path: Path, error: BaseException) -> AccessError | None:
     """Return an `AccessError` if a full disk caused the error, however the library reported it."""
     match = re.search(r"os error (\d+)", str(error))

@@ -21,6 +21,12 @@ METHODS = re.compile(r'; methods: ([^;"]*)')
 """The entry of a history that holds a paragraph for a methods section."""
 MRC_LABELS = slice(224, 1024)
 """The bytes of text in the header of an MRC file."""
+SIGNATURES = {
+    ".h5": re.compile("\x89HDF\r\n"),
+    ".tif": re.compile("II[*+]\0|MM\0[*+]"),
+    ".mrc": re.compile(".{208}MAP [\x11D]", re.DOTALL),
+}
+"""The first bytes of the formats that `export --format` writes under any name."""
 _MEASURES = "plane,measure,unit,method,mean,low,high,identical"
 _SCORES = f"dataset,model,truth,{_MEASURES}"
 REPORT_HEADING = f"{_SCORES},verdict,findings,open_findings,result"
@@ -35,9 +41,16 @@ HEADINGS = (_MEASURES, _SCORES, REPORT_HEADING, SLICES_HEADING, SLICES_HEADING.r
 def embedded_text(file: Path) -> str | None:
     """Return what emdiffuse recorded in a file, which may be nothing; None if another program wrote it."""
     try:
-        return _READERS[file.suffix.lower()](file) if file.is_file() else None
+        return _READERS[true_suffix(file)](file) if file.is_file() else None
     except Exception:  # a file that no reader can parse is not ours
         return None
+
+
+def true_suffix(file: Path) -> str:
+    """Return the usual suffix of a file's format if its first bytes tell, or else its own in lower case."""
+    beginning = _beginning(file)
+    matching = (suffix for suffix, signature in SIGNATURES.items() if signature.match(beginning))
+    return next(matching, file.suffix.lower())
 
 
 def _tiff(file: Path) -> str | None:

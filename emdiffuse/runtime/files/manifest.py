@@ -21,8 +21,10 @@ import os
 import re
 import zlib
 from collections.abc import Collection, Iterable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import cached_property, lru_cache
+from itertools import product
 from pathlib import Path
 from typing import TypeVar
 
@@ -37,10 +39,11 @@ from emdiffuse.runtime.files.additions import (
     image_metadata,
     nodes,
 )
-from emdiffuse.runtime.files.embedded import HDF5, METHODS, embedded_text
+from emdiffuse.runtime.files.embedded import HDF5, METHODS, embedded_text, true_suffix
 from emdiffuse.runtime.files.shards import METADATA, first_missing
 from emdiffuse.runtime.paths import absolute
 from emdiffuse.runtime.progress import progress
+from emdiffuse.runtime.threads import in_order, thread_count
 
 HEADING = (
     "This folder was made by emdiffuse. When it is made again, the following is replaced; what you added "
@@ -53,6 +56,8 @@ CRC_BYTES = 4
 """Length of the CRC that follows the checksum in a PNG, and depends on it."""
 BLOCK = 2**24
 """Bytes that are read at once."""
+MAX_READERS = 4
+"""Threads that read a file for its checksum; one thread can hash what they read."""
 FEW = 64
 """Number of blocks or files up to which no progress is shown."""
 Part = TypeVar("Part")
@@ -157,7 +162,7 @@ def seal(path: Path) -> None:
         return
     earlier = Manifest(path)._checksum  # an interrupted call may have sealed it
     field = f"checksum:{_checksum_of(path, earlier)}; "
-    if path.suffix.lower() in HDF5:
+    if true_suffix(path) in HDF5:
         import h5py
 
         with h5py.File(path, "r+") as hdf5:
@@ -167,7 +172,7 @@ def seal(path: Path) -> None:
     with path.open("r+b") as file:
         file.seek(start)
         file.write(field.encode())
-        if path.suffix.lower() == ".png":
+        if true_suffix(path) == ".png":
             file.write(zlib.crc32(f"tEXtComment\0{field}".encode()).to_bytes(CRC_BYTES))
 
 
@@ -196,19 +201,29 @@ def _checksum_of(file: Path, recorded: str | None = None) -> str:
 def _compute_checksum(file: Path, recorded: str | None, state: object) -> str:
     """Read a file once for each `state`, as it is checked both before and after the work on its successor."""
     checksum = xxhash.xxh3_64()
-    for block in _dataset_blocks(file) if file.suffix.lower() in HDF5 else _file_blocks(file, recorded):
+    is_hdf5 = recorded is not None and true_suffix(file) in HDF5
+    for block in _dataset_blocks(file) if is_hdf5 else _file_blocks(file, recorded):
         checksum.update(block)
     return checksum.hexdigest()
 
 
 def _file_blocks(path: Path, recorded: str | None) -> Iterator[bytes]:
-    start = _position_of(path, recorded) if recorded else -1
-    with path.open("rb") as file:
-        if start >= 0:
-            yield file.read(start)
-            file.seek(len(UNSEALED) + CRC_BYTES, os.SEEK_CUR)
-        for _ in _with_progress(range(file.tell(), path.stat().st_size, BLOCK), path):
-            yield file.read(BLOCK)
+    """Yield the content of a file without the `recorded` checksum; threads read a large file ahead."""
+
+    def read(offset: int, size: int = BLOCK) -> bytes:
+        with path.open("rb") as file:
+            file.seek(offset)
+            return file.read(size)
+
+    start = 0
+    if recorded and (position := _position_of(path, recorded)) >= 0:
+        yield read(0, position)
+        start = position + len(UNSEALED) + CRC_BYTES
+    offsets = range(start, path.stat().st_size, BLOCK)
+    threads = thread_count(MAX_READERS)
+    with ThreadPoolExecutor(threads) as pool:
+        parts = _with_progress(offsets, path)
+        yield from in_order(pool, read, parts, threads) if len(offsets) > 1 else map(read, parts)
 
 
 def _dataset_blocks(path: Path) -> Iterator[bytes]:
@@ -218,8 +233,14 @@ def _dataset_blocks(path: Path) -> Iterator[bytes]:
     with h5py.File(path) as file, suppress(KeyError, TypeError, RuntimeError):  # the user has replaced it
         data = file["raw"]
         yield from (bytes(data.attrs.get(key, b"")) for key in ("element_size_um", "resolution", "offset"))
-        for box in _with_progress(list(data.iter_chunks()), path):
-            yield data.id.read_direct_chunk([side.start for side in box])[1]
+        if data.chunks is None:
+            return
+        layers, *others = (
+            range(0, length, side) for length, side in zip(data.shape, data.chunks, strict=True)
+        )
+        read_chunk = data.id.read_direct_chunk
+        for z in _with_progress(layers, path):
+            yield from (read_chunk((z, *corner))[1] for corner in product(*others))
 
 
 def _position_of(path: Path, recorded: str) -> int:

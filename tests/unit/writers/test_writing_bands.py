@@ -1,7 +1,11 @@
 """Wide stacks are written in bands: each block is read once, and an interrupted export resumes."""
 
+import errno
+import threading
 from dataclasses import replace
+from unittest.mock import patch
 
+import h5py
 import mrcfile
 import numpy as np
 import pytest
@@ -10,9 +14,11 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 import emdiffuse
+from emdiffuse.readers.chunked import StoredArray
 from emdiffuse.readers.formats.tiff_transform import PixelTransform
+from emdiffuse.runtime.errors import DataError, EmdiffuseError
 from emdiffuse.runtime.files.manifest import Manifest
-from emdiffuse.writers import bands, write
+from emdiffuse.writers import bands, hdf5, write
 from emdiffuse.writers.export import export_volume
 from emdiffuse.writers.output_image import OutputImage
 from emdiffuse.writers.tiff_facts import TiffFacts
@@ -20,6 +26,14 @@ from emdiffuse.writers.tiff_facts import TiffFacts
 VALUES = np.random.default_rng(0).integers(1, 250, (40, 150, 70), np.uint8)
 IMAGE = OutputImage(VALUES, (8.0, 8.0, 8.0))
 BANDS = 6
+FILES = ["a.tif", "a.mrc", "a.h5"]
+
+
+def read(path):
+    if path.suffix == ".h5":
+        with h5py.File(path) as file:
+            return file["raw"][:]
+    return mrcfile.read(path)[:, ::-1] if path.suffix == ".mrc" else tifffile.imread(path)
 
 
 @pytest.fixture(autouse=True)
@@ -29,17 +43,18 @@ def small_bands(monkeypatch):
 
 @pytest.fixture
 def written(monkeypatch):
-    """Return the list of the bands that are written; if it begins with None, the fourth is interrupted."""
-    log, put = [], bands._put
+    """Return the list of the bands that reach the disk; if it begins with an error, the fourth raises it."""
+    log = []
 
-    def put_or_stop(band, *more, **options):
-        if len(log) == 4 and log[0] is None:
+    def flush_or_stop(file):
+        if len(log) == 4 and isinstance(error := log[0], BaseException):
             log.clear()
-            raise KeyboardInterrupt
-        log.append(band.shape)
-        put(band, *more, **options)
+            raise error
+        log.append(file.name)
 
-    monkeypatch.setattr(bands, "_put", put_or_stop)
+    monkeypatch.setattr(bands, "flush_to_disk", flush_or_stop)
+    monkeypatch.setattr(hdf5, "flush_to_disk", flush_or_stop)
+    monkeypatch.setenv("OMP_NUM_THREADS", "1")
     monkeypatch.setattr("emdiffuse.runtime.journal.GRACE_SECONDS", 0)
     return log
 
@@ -62,12 +77,12 @@ def test_turned_and_inverted_tiff_has_the_voxels(tmp_path, name, orientation):
     np.testing.assert_array_equal(emdiffuse.open(tmp_path / name, odd_slices="keep")[:], VALUES[:3])
 
 
-@pytest.mark.parametrize("name", ["a.tif", "a.ome.tif", "a.mrc"])
+@pytest.mark.parametrize("name", [*FILES, "a.ome.tif"])
 @pytest.mark.parametrize("meanwhile", ["nothing", "source", "option", "purge"])
 def test_interrupted_export_resumes_unless_something_has_changed(tmp_path, written, name, meanwhile):
     source, out = tmp_path / "a.ome.zarr", tmp_path / name
     write(source, IMAGE)
-    written.append(None)
+    written.append(KeyboardInterrupt())
     with pytest.raises(KeyboardInterrupt):
         export_volume(source, out, labels=False)
     assert not out.exists()
@@ -79,21 +94,110 @@ def test_interrupted_export_resumes_unless_something_has_changed(tmp_path, writt
     options = {"bits": 8, "span": (0, 510)} if meanwhile == "option" else {}
     export_volume(source, out, labels=False, **options)
     assert len(written) == (BANDS - 3 if meanwhile == "nothing" else BANDS)
-    values = mrcfile.read(out)[:, ::-1] if name == "a.mrc" else tifffile.imread(out)
-    np.testing.assert_allclose(values, VALUES / 2 if options else expected, atol=0.5)
+    np.testing.assert_allclose(read(out), VALUES / 2 if options else expected, atol=0.5)
     assert name != "a.mrc" or mrcfile.validate(out)  # which compares the statistics in the header
     assert Manifest(out).changed() is None and {*tmp_path.iterdir()} == {source, out}
 
 
-def test_export_that_is_stopped_after_its_checksum_writes_no_band_again(tmp_path, written, monkeypatch):
+@pytest.mark.parametrize("name", FILES)
+def test_export_that_is_stopped_after_its_checksum_writes_no_band_again(tmp_path, written, monkeypatch, name):
     def stop(*_):
         raise KeyboardInterrupt
 
-    source, out = tmp_path / "a.ome.zarr", tmp_path / "a.tif"
+    source, out = tmp_path / "a.ome.zarr", tmp_path / name
     write(source, IMAGE)
-    with monkeypatch.context() as patch, pytest.raises(KeyboardInterrupt):
-        patch.setattr("emdiffuse.writers.move", stop)
+    with monkeypatch.context() as patched, pytest.raises(KeyboardInterrupt):
+        patched.setattr("emdiffuse.writers.move", stop)
         export_volume(source, out, labels=False)
     export_volume(source, out, labels=False)
     assert len(written) == BANDS and Manifest(out).changed() is None
-    np.testing.assert_array_equal(tifffile.imread(out), VALUES)
+    np.testing.assert_array_equal(read(out), VALUES)
+
+
+@pytest.mark.parametrize("name", FILES)
+@pytest.mark.parametrize(
+    ("error", "kept"),
+    [(OSError(errno.EIO, "I/O error"), 3), (OSError(errno.EDQUOT, "no quota"), 3), (DataError("NaN"), 0)],
+)
+def test_bands_are_kept_after_an_error_of_the_disk_but_not_of_the_data(tmp_path, written, name, error, kept):
+    source, out = tmp_path / "a.ome.zarr", tmp_path / name
+    write(source, IMAGE)
+    written.append(error)
+    with pytest.raises((OSError, EmdiffuseError)):
+        export_volume(source, out, labels=False)
+    assert any(tmp_path.glob(".*")) == bool(kept)
+    export_volume(source, out, labels=False)
+    assert len(written) == BANDS - kept
+    np.testing.assert_array_equal(read(out), VALUES)
+
+
+def test_bands_are_kept_if_the_source_cannot_be_read_for_a_while(tmp_path, written, monkeypatch):
+    def fail_after_two(array, store, index, read=StoredArray._read):
+        if len(written) == 2:
+            raise ValueError("UNKNOWN: Error reading local file [os_error_code='5']")  # as tensorstore does
+        return read(array, store, index)
+
+    source, out = tmp_path / "a.ome.zarr", tmp_path / "a.tif"
+    write(source, IMAGE)
+    with monkeypatch.context() as patched, pytest.raises(DataError):
+        patched.setattr(StoredArray, "_read", fail_after_two)
+        export_volume(source, out, labels=False)
+    export_volume(source, out, labels=False)
+    assert len(written) == BANDS
+
+
+@pytest.mark.parametrize("harm", ["labels", "garbage"])
+def test_hdf5_starts_over_if_it_was_stopped_while_the_library_added_to_it(tmp_path, written, harm):
+    source, out = tmp_path / "a.ome.zarr", tmp_path / "a.h5"
+    write(source, IMAGE)
+    written.append(KeyboardInterrupt())
+    with pytest.raises(KeyboardInterrupt):
+        export_volume(source, out, labels=False)
+    (begun,) = tmp_path.glob(".*/*/store/output.h5")
+    if harm == "garbage":
+        begun.write_bytes(b"garbage")
+    else:
+        with h5py.File(begun, "r+") as file:
+            file["labels"] = [1]
+    export_volume(source, out, labels=False)
+    with h5py.File(out) as file:
+        assert list(file) == ["raw"]
+    np.testing.assert_array_equal(read(out), VALUES)
+
+
+@pytest.mark.parametrize("name", FILES)
+def test_two_threads_write_bands_at_the_same_time(tmp_path, monkeypatch, name):
+    source, meeting = tmp_path / "a.ome.zarr", threading.Barrier(2, timeout=60)
+    write(source, IMAGE)
+    monkeypatch.setenv("OMP_NUM_THREADS", "2")
+    for module in (bands, hdf5):
+        monkeypatch.setattr(module, "flush_to_disk", lambda file: meeting.wait())
+    monkeypatch.setattr(bands, "BAND_VOXELS", 32 * 150 * 70)  # two bands
+    export_volume(source, tmp_path / name, labels=False)
+    np.testing.assert_array_equal(read(tmp_path / name), VALUES)
+    assert Manifest(tmp_path / name).changed() is None
+
+
+@settings(max_examples=25, derandomize=True, deadline=None)
+@given(
+    shape=st.tuples(st.integers(1, 70), st.integers(40, 140), st.integers(40, 140)),
+    block=st.tuples(*[st.integers(1, 100)] * 3),
+    dtype=st.sampled_from(["u1", "<u2", ">i2", "f4"]),
+    max_bytes=st.integers(1, 500_000),
+)
+def test_library_reads_the_chunks_that_were_written_without_it(
+    tmp_path_factory, shape, block, dtype, max_bytes
+):
+    values = np.random.default_rng(0).integers(1, 250, shape).astype(dtype)
+    path = tmp_path_factory.mktemp("chunks") / "a.h5"
+    with patch.object(bands, "MAX_BYTES", max_bytes):
+        write(path, OutputImage(values, block=block))
+    np.testing.assert_array_equal(read(path), values)
+
+
+def test_edit_of_an_uncompressed_hdf5_file_is_noticed(tmp_path):
+    write(tmp_path / "a.h5", IMAGE)
+    with h5py.File(tmp_path / "a.h5", "r+") as file:
+        assert file["raw"].compression is None
+        file["raw"][-1, -1, -1] = 255
+    assert Manifest(tmp_path / "a.h5").changed()
