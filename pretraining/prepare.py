@@ -35,6 +35,7 @@ import emdiffuse
 from emdiffuse.registration.align_stack import StackOptions, align_stack
 from emdiffuse.registration.pairs.pair import match_intensity, register_pair
 from emdiffuse.registration.pairs.raft import Flow
+from emdiffuse.runtime.files.replacing import overwriting
 
 MARGIN = 8
 """Pixels cut from the edges of a registered pair, where only one image has data."""
@@ -140,7 +141,8 @@ def write_serial_sections(data: Path, raw: Path) -> None:
         file = raw / "serial" / f"{corner}.tif"
         write(file, tifffile.imread(data / "more" / f"mouse_cortex_atum_{corner}_63x480.tif")[:, :320])
         aligned = file.with_stem(f"{corner}_aligned")
-        align_stack(str(file), aligned, StackOptions(voxel_size=(30, 6, 6)), overwrite=True)
+        with overwriting(is_allowed=True):
+            align_stack(str(file), aligned, StackOptions(voxel_size=(30, 6, 6)))
         sections = tifffile.imread(aligned)[:, 2 * MARGIN : -2 * MARGIN, 2 * MARGIN : -2 * MARGIN]
         write(file, sections)
         write(file.with_stem(f"{corner}_denoised"), emdiffuse.restore(sections, neighbours=False)[:])

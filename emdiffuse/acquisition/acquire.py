@@ -49,7 +49,8 @@ from emdiffuse.readers.base import Source
 from emdiffuse.readers.corrected import upright
 from emdiffuse.readers.resampled import SquarePixels
 from emdiffuse.runtime.errors import ConfigError, DataError
-from emdiffuse.runtime.files.outputs import require_apart, require_own_folder
+from emdiffuse.runtime.files.inputs import require_apart
+from emdiffuse.runtime.files.outputs import require_own_folder
 from emdiffuse.runtime.journal import Journal, Share, partial_store
 from emdiffuse.runtime.memory import this_build
 from emdiffuse.runtime.mentions import announce

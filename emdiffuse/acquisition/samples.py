@@ -65,7 +65,7 @@ def write_samples(folder: Path) -> list[Path]:
     """Write all samples into a folder and return their paths. Files of other programs are not replaced."""
     samples = {folder / name: sample for name, sample in (*_images(), *_volumes(), *_islet())}
     for path in samples:
-        require_free(path, overwrite=None)
+        require_free(path)
     for path, sample in samples.items():
         _write(path, sample)
     return list(samples)

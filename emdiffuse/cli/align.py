@@ -74,7 +74,7 @@ def align(
 
         of_stacks = ["method", "drift", "transforms", *(key.name for key in READING_KEYS)]
         warn_if_given(context, of_stacks, "two images are aligned, not a stack")
-        run(Path(moving), fixed, out, scale, weights, overwrite, size)
+        run(Path(moving), fixed, out, scale, weights, size)
         return
     from emdiffuse.registration.align_stack import StackOptions, align_stack
 
@@ -82,7 +82,7 @@ def align(
     if transforms:
         warn_if_given(context, ["method", "drift"], "the transforms are given")
     options = StackOptions(method, transforms=transforms, reading=reading, voxel_size=size, drift=drift)
-    align_stack(moving, fixed, options, overwrite)
+    align_stack(moving, fixed, options)
 
 
 @app.command(rich_help_panel=TOOLS)
@@ -114,4 +114,4 @@ def train_raft(
         pairs.append((local_path(noisy), local_path(clean)))
     inputs = [*(stack or []), *(path for both in pairs for path in both)]
     recipe = Recipe(minutes=minutes, batch=batch, seed=seed)
-    run(read_sources(stack or [], pairs), out, recipe, inputs, overwrite)
+    run(read_sources(stack or [], pairs), out, recipe, inputs)

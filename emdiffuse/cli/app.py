@@ -26,7 +26,7 @@ from emdiffuse.config.tables import without_digit_groups
 from emdiffuse.config.text import read_file
 from emdiffuse.runtime import system
 from emdiffuse.runtime.allocator import keep_freed_memory
-from emdiffuse.runtime.errors import ConfigError
+from emdiffuse.runtime.errors import ConfigError, LostPartsError
 from emdiffuse.runtime.files.disks import as_user_error
 from emdiffuse.runtime.interruption import accept_sigterm, exit_on_sigterm
 from emdiffuse.runtime.paths import local_path
@@ -202,12 +202,24 @@ def source_option(metavar: str, help: str, **options: Any) -> Any:
 
 DEVICES = "auto, cpu, a CUDA device such as cuda:0, or mps (Apple)."
 Device = Annotated[str, typer.Option(help=DEVICES)]
+
+
+def _pass_on_consent(context: typer.Context, overwrite: bool) -> bool:
+    from emdiffuse.runtime.files.replacing import overwriting
+
+    context.find_root().with_resource(overwriting(overwrite))
+    return overwrite
+
+
 Overwrite = Annotated[
     bool,
     typer.Option(
-        "--overwrite", help="Replace a file that is not an earlier result of the same input and task."
+        "--overwrite",
+        callback=_pass_on_consent,
+        help="Replace an output even if it is not an earlier result of the same input, task and region.",
     ),
 ]
+"""A command only declares this option, which then holds for all that it writes."""
 
 
 def _print_version(requested: bool) -> None:
@@ -274,6 +286,10 @@ def main() -> None:
         mistake = as_user_error(error)
         if mistake is None:
             raise
+        if isinstance(mistake, LostPartsError):
+            from emdiffuse.project.running.data.remaking import with_possible_remedy
+
+            mistake = with_possible_remedy(mistake)
         fail(mistake)
         sys.exit(mistake.exit_code)
     finally:

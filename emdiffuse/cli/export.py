@@ -40,7 +40,7 @@ def import_weights(
     """Read a published EMDiffuse checkpoint, or a model trained elsewhere, into a model folder."""
     from emdiffuse.models.importing import import_model
 
-    import_model(source, task, out, overwrite)
+    import_model(source, task, out)
 
 
 def _source(text: str) -> Path | str:
@@ -128,9 +128,9 @@ def export(
         unused = ["bits", "span", "voxel_size", "side" if format == "bioimageio" else "license"]
         warn_if_given(context, unused, f"a model is exported in the format {format}")
         if format == "bioimageio":
-            sharing.export_bioimageio(Path(source), out, factor, license, overwrite)
+            sharing.export_bioimageio(Path(source), out, factor, license)
         else:
-            sharing.export_torch(Path(source), out, factor, side, overwrite)
+            sharing.export_torch(Path(source), out, factor, side)
         return
     from emdiffuse.evaluation.history import completed_description
     from emdiffuse.writers.export import export_volume
@@ -151,7 +151,6 @@ def export(
         bits,
         limits,
         size,
-        overwrite,
         reading,
         labels,
         like,

@@ -85,11 +85,9 @@ def enhance(
     if job := assign_paths(paths, out, settings.reading):
         given, result = job
         if isinstance(given, str) and keeps_names(given, result, settings, plain=not (uncertainty or format)):
-            _log_time(enhance_several([given], result, settings, overwrite, dry_run))
+            _log_time(enhance_several([given], result, settings, dry_run))
             return
-        forecast = run(
-            given, result, settings, uncertainty, overwrite=overwrite, format=format, dry_run=dry_run
-        )
+        forecast = run(given, result, settings, uncertainty, format=format, dry_run=dry_run)
         if forecast:
             _log_time([forecast])
         elif Manifest(result).methods:
@@ -98,7 +96,7 @@ def enhance(
     elif uncertainty or format:
         raise ConfigError("--out: several files take neither --uncertainty nor --format; omit them")
     elif out:
-        _log_time(enhance_several(paths, out, settings, overwrite, dry_run))
+        _log_time(enhance_several(paths, out, settings, dry_run))
 
 
 def _log_time(forecasts: "list[Forecast]") -> None:
@@ -163,7 +161,7 @@ def check(
     def report(answer: str) -> None:
         print(respell(answer, lambda mention: as_option(mention, {"strength"})))
 
-    check_files([source, *(more or [])], settings, report, out, json, overwrite, second_scan)
+    check_files([source, *(more or [])], settings, report, out, json, second_scan)
 
 
 @app.command(rich_help_panel=START)
@@ -213,4 +211,4 @@ def adapt(
     """
     from emdiffuse.enhance.adapt import adapt as run
 
-    run(volume, out, settings, minutes, seed, overwrite, parse_roles(roles))
+    run(volume, out, settings, minutes, seed, parse_roles(roles))

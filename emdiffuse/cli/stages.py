@@ -85,7 +85,8 @@ def _acquire(dataset: Dataset, name: str, out: Path, share: tuple[int, int] | No
     from emdiffuse.acquisition.conversion.surveying import inspect_dataset
     from emdiffuse.acquisition.image_pairs import acquire_pairs
     from emdiffuse.project.running.data.raw_inputs import RawInput
-    from emdiffuse.runtime.files.outputs import require_apart
+    from emdiffuse.runtime.files.inputs import require_apart
+    from emdiffuse.runtime.files.replacing import Successor, require_replaceable
 
     if dataset.derived is not None:
         raise ConfigError(f"datasets.{name}: only raw data can be acquired; see `keep-every` and `degrade`")
@@ -93,8 +94,9 @@ def _acquire(dataset: Dataset, name: str, out: Path, share: tuple[int, int] | No
     if pairs is not None and share is not None:
         raise ConfigError(f"datasets.{name}: image pairs are converted by one job; remove `--worker`")
     raw = RawInput(dataset, name, out)
-    if raw.refusal:
-        raise DataError(raw.refusal)
+    require_replaceable(out, Successor(is_folder=True, loss=DataError(raw.refusal) if raw.refusal else None))
+    if share is None:
+        raw.spare_last_exports()
     if pairs is not None and dataset.whole_voxel_size is not None:
         acquire_pairs(
             pairs.folder,
@@ -422,13 +424,11 @@ def verify(
     """
     from emdiffuse.project.running.data.remaking import obstacle_to_repair
     from emdiffuse.restoration.output.verify import plan_of, verify_restoration
-    from emdiffuse.runtime.progress import logger
     from emdiffuse.stores.verification import verify_store
 
     plan = plan_of(store)
-    if repair and (obstacle := obstacle_to_repair(plan.with_name("restored.ome.zarr") if plan else store)):
-        logger.warning("%s: only checked, because %s; bring the raw data back to repair it", store, obstacle)
-        repair = False
+    if repair and obstacle_to_repair(plan.with_name("restored.ome.zarr") if plan else store):
+        repair = False  # the error for a lost part then says why
     if plan is not None:
         verify_restoration(plan, repair, parse_share(worker))
     else:

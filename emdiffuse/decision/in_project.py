@@ -94,7 +94,7 @@ def decision_link(name: str, request: ProjectRequest, source: Link, models: list
 
 def decide_restoration(source: Path, request: ProjectRequest, run: Path, out: Path) -> None:
     """Decide how a registered volume is restored by the models of a `run`, and write ``steps.json``."""
-    require_free(out, [source], overwrite=None)
+    require_free(out, [source])
     volume = open_volume(source)
     name = volume.facts.dataset or source.name
     folders = {entry: layout.model(run, entry) for entry in request.models}

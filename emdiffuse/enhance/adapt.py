@@ -59,8 +59,9 @@ from emdiffuse.registration.register import register
 from emdiffuse.runtime.errors import DataError, OutputError, StoreError
 from emdiffuse.runtime.extras import require, require_torchvision
 from emdiffuse.runtime.files.atomic import write_json
-from emdiffuse.runtime.files.moving import move, remove, set_aside
+from emdiffuse.runtime.files.moving import move, remove
 from emdiffuse.runtime.files.outputs import is_own
+from emdiffuse.runtime.files.replacing import may_overwrite, set_aside
 from emdiffuse.runtime.files.work_folders import require_short_path, resumed, work_folder
 from emdiffuse.runtime.mentions import warn_no_effect, with_user_paths
 from emdiffuse.runtime.progress import logger
@@ -85,7 +86,6 @@ def adapt(
     settings: Enhancement,
     minutes: float = 10,
     seed: int = 0,
-    overwrite: bool = False,
     roles: tuple[str, str] | None = None,
 ) -> None:
     """Fine-tune a model on image pairs, on clean images, or on volumes without ground truth.
@@ -122,12 +122,12 @@ def adapt(
     }
 
     inputs = [] if pairs else [_opened(data, settings, proposal) for data in proposal.sources]
-    _require_free(out, [Path(source), *(path for data in inputs for path in data.inputs)], overwrite)
+    _require_free(out, [Path(source), *(path for data in inputs for path in data.inputs)])
     if recorded is not None:
         state["pairs"] = recorded.get("pairs")  # earlier versions took all
     elif pairs:
         state["pairs"] = usable_pairs(minutes, prod(datasets[0].shape[1:]), settings)
-    with _adapting(out, state, overwrite) as work:
+    with _adapting(out, state) as work:
         job = TrainingJob(
             work / "patches.zarr", model, plain_name(out.name, "adapted"), work / "model", settings.device
         )
@@ -270,13 +270,13 @@ def _train(job: TrainingJob, stores: Sequence[Path], tissue_mask: str | None = N
 
 
 @contextmanager
-def _adapting(out: Path, state: dict[str, Any], overwrite: bool) -> Iterator[Path]:
+def _adapting(out: Path, state: dict[str, Any]) -> Iterator[Path]:
     """Yield the work folder, with its `state` recorded, and afterwards move its model into place."""
     with resumed(out, "adapting") as work:
         write_json(work / STATE, numbered("adaptation", state))
         yield work
         best = work / "model" / "best"
-        if not overwrite and (out / DESCRIPTION_FILE).exists() and _data_of(out) != _data_of(best):
+        if (out / DESCRIPTION_FILE).exists() and _data_of(out) != _data_of(best):
             set_aside(out)
         if out.exists():
             remove(work / "earlier")  # of a run killed below
@@ -330,12 +330,12 @@ def resumed_adaptation(settings: Enhancement, out: Path) -> Enhancement:
     return replace(settings, model=model_with_hash(settings.given_model, model, out))
 
 
-def _require_free(out: Path, inputs: list[Path], overwrite: bool) -> None:
+def _require_free(out: Path, inputs: list[Path]) -> None:
     """Refuse a folder with anything but an earlier emdiffuse model, since it is replaced as a whole."""
-    require_model_folder(out, inputs, overwrite)
+    require_model_folder(out, inputs)
     if out.exists() and not out.is_dir():
         raise OutputError(f"{out}: a file is in the way; move it, or choose another output")
-    replaceable = overwrite or is_own(out / DESCRIPTION_FILE)
+    replaceable = may_overwrite() or is_own(out / DESCRIPTION_FILE)
     for file in sorted(out.iterdir()) if out.exists() else []:
         if not (replaceable and file.name in (*MODEL_FILES, CARD_FILE)):
             raise OutputError(

@@ -27,15 +27,15 @@ from emdiffuse.runtime.errors import ConfigError, DataError
 from emdiffuse.runtime.files.atomic import write_json
 from emdiffuse.runtime.files.embedded import PROGRAM
 from emdiffuse.runtime.files.manifest import UNSEALED, seal
-from emdiffuse.runtime.files.moving import set_aside
 from emdiffuse.runtime.files.outputs import require_free
+from emdiffuse.runtime.files.replacing import set_aside
 from emdiffuse.runtime.progress import logger
 from emdiffuse.runtime.system import expand_wildcards
 from emdiffuse.stores.placement import known_size
 from emdiffuse.stores.provenance import restore_from_copy, write_and_keep
 from emdiffuse.stores.tissue import masked_link
 from emdiffuse.stores.volume import open_volume
-from emdiffuse.writers.stamps import names_its_input, require_replaceable, stamp
+from emdiffuse.writers.stamps import if_stamped, names_its_input, stamp
 
 
 class _Outputs(NamedTuple):
@@ -49,7 +49,6 @@ def check_files(
     report: Callable[[str], None],
     out: Path | None = None,
     figures: Path | None = None,
-    overwrite: bool = False,
     second_scan: str | None = None,
 ) -> None:
     """Check a model on each file, and `report` each answer; with `frames`, the files are those of one field.
@@ -67,7 +66,7 @@ def check_files(
     # Frames are checked together, under the name of the first.
     checked = files if several else files[:1]
     outputs = {file: _outputs_of(file, out, figures, several) for file in checked}
-    _require_free(outputs, inputs, overwrite)
+    _require_free(outputs, inputs)
 
     def check_one(file: str) -> None:
         picture, json = outputs[file]
@@ -75,7 +74,7 @@ def check_files(
         source = tuple(files) if are_frames else file
         restored = Restored(source, settings)
         result = check(restored, second_scan or None)
-        if picture.exists() and not (overwrite or names_its_input(picture)):
+        if picture.exists() and not names_its_input(picture):
             set_aside(picture)
         result.save(picture)
         stamp_picture(picture, stamp(file, picture))
@@ -103,16 +102,14 @@ def _outputs_of(source: str, out: Path | None, figures: Path | None, several: bo
     return _Outputs(picture, _output(source, figures, ".json", several))
 
 
-def _require_free(outputs: Mapping[str, _Outputs], inputs: Sequence[str], overwrite: bool) -> None:
+def _require_free(outputs: Mapping[str, _Outputs], inputs: Sequence[str]) -> None:
     """Refuse outputs that would replace an input, each other, or the result of another file."""
     owned = [(source, path) for source, paths in outputs.items() for path in paths if path is not None]
     uses = Counter(path for _, path in owned)
     for source, path in owned:
         if uses[path] > 1:
             raise ConfigError(f"{path}: two of the files would have this output; check them one by one")
-        require_free(path, inputs, overwrite)
-        if names_its_input(path):
-            require_replaceable(path, stamp(source, path), overwrite)
+        require_free(path, inputs, if_stamped(path, stamp(source, path)))
 
 
 def _output(source: str, target: Path, suffix: str, several: bool) -> Path:
@@ -147,9 +144,9 @@ def check_dataset(
 
     Too little data gives a "not tested" result rather than an error, because it can still be restored.
     """
-    require_free(out, [dataset, model], overwrite=None)
+    require_free(out, [dataset, model])
     picture = out.with_suffix(".png")
-    require_free(picture, [dataset, model], overwrite=None)
+    require_free(picture, [dataset, model])
     volume = masked(open_volume(dataset), tissue_mask)
     names = {"dataset": restoration.dataset, "model": restoration.model}
     models = map(model_link, filter(None, (model, denoiser)))

@@ -45,7 +45,7 @@ from emdiffuse.runtime.mentions import announce
 from emdiffuse.stores.context import require_several
 from emdiffuse.stores.provenance import digest
 from emdiffuse.writers import VolumeFormat, require_writable
-from emdiffuse.writers.stamps import Stamp, require_replaceable, stamp
+from emdiffuse.writers.stamps import Stamp, stamp
 
 
 class OpenedInput:
@@ -164,16 +164,13 @@ class OpenedInput:
         """Return the stamp by which an output names this input."""
         return stamp(self.given, output, self.settings.reading)
 
-    def require_output(self, output: Path, overwrite: bool, format: VolumeFormat | None = None) -> None:
+    def require_output(self, output: Path, format: VolumeFormat | None = None) -> None:
         """Refuse an output that cannot be written, or holds the result of another input or task."""
-        require_writable(output, self.inputs, overwrite, format)
-        require_replaceable(
-            output,
-            self.stamp_for(output),
-            overwrite,
-            read_description(self.decision.model).task,
-            lambda: (file.sha256 for file in checksums(self.raw, self.name)),
+        origin = self.stamp_for(output)._replace(
+            task=read_description(self.decision.model).task,
+            evidence=lambda: (file.sha256 for file in checksums(self.raw, self.name)),
         )
+        require_writable(output, self.inputs, format, origin)
 
     def acquire(self, volume: Path) -> None:
         """Write the data as the pipeline's first stage does."""

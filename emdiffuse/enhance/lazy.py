@@ -49,6 +49,7 @@ from emdiffuse.restoration.planning.plan import restored_origin, restored_voxel_
 from emdiffuse.restoration.running.on_demand import RestoredVolume
 from emdiffuse.runtime.errors import ConfigError, DataError
 from emdiffuse.runtime.files.manifest import Manifest
+from emdiffuse.runtime.files.replacing import overwriting
 from emdiffuse.runtime.mentions import filtered, python_wording, warn_no_effect
 from emdiffuse.runtime.paths import local_path
 from emdiffuse.stores.array import Box
@@ -307,12 +308,12 @@ class Restored(_Opened):
         earlier result of the same input and task raises an `OutputError`, unless `overwrite` is set. An
         input is never replaced.
         """
-        with python_wording():
+        with python_wording(), overwriting(overwrite):
             path = local_path(path)
             if self.output == "restored":
-                enhance(self.given, path, self.settings, overwrite=overwrite, computed=self.volume)
+                enhance(self.given, path, self.settings, computed=self.volume)
                 return
-            self._data.require_output(path, overwrite)
+            self._data.require_output(path)
             size = self.voxel_size or (None,) * self.ndim
             z, y, x = size if self.ndim == 3 else (None, *size)
             voxels = self if self.ndim == 3 else np.asarray(self)[None]
@@ -320,7 +321,7 @@ class Restored(_Opened):
             history = history_of_result(plan, self.output, self._data.stamp_for(path))
             origin = restored_origin(plan, self.volume.source.header) if x else ORIGIN
             image = OutputImage(voxels, (z, y, x), origin, name=self.output, history=history)
-            write(path, replace(image, placement=plan.facts.placement), overwrite=overwrite)
+            write(path, replace(image, placement=plan.facts.placement))
 
     def __dask_tokenize__(self) -> Any:
         return self._token(self._data.source), self.output

@@ -103,7 +103,7 @@ def _is_single_image(source: str, reading: Reading) -> bool:
 
 
 def enhance_several(
-    sources: Sequence[str], out: Path, settings: Enhancement, overwrite: bool = False, dry_run: bool = False
+    sources: Sequence[str], out: Path, settings: Enhancement, dry_run: bool = False
 ) -> list[Forecast]:
     """Restore files, or the images of folders, into a folder; one that fails does not stop the others.
 
@@ -124,7 +124,7 @@ def enhance_several(
 
     def restore(file: str) -> None:
         output = out / output_name(file)
-        if forecast := enhance(file, output, settings, model=model, overwrite=overwrite, dry_run=dry_run):
+        if forecast := enhance(file, output, settings, model=model, dry_run=dry_run):
             forecasts.append(forecast)
 
     for_each_file(list(outputs.values()), restore, "restored")

@@ -37,6 +37,7 @@ from emdiffuse.restoration.planning.planner import plan_chain
 from emdiffuse.restoration.running.shards import Shards
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.files.atomic import swap_in, write_json
+from emdiffuse.runtime.files.replacing import overwriting
 from emdiffuse.runtime.files.work_folders import resumed
 from emdiffuse.runtime.mentions import filtered, with_user_paths
 from emdiffuse.runtime.paths import local_path
@@ -44,7 +45,7 @@ from emdiffuse.runtime.progress import duration, logger
 from emdiffuse.stores.array import Array
 from emdiffuse.stores.volume import ORIGIN, open_volume
 from emdiffuse.writers import VolumeFormat, format_of, outcome, require_fitting, warn_of_lost_metadata, write
-from emdiffuse.writers.footprints import require_same_tissue
+from emdiffuse.writers.footprints import Footprint
 from emdiffuse.writers.mrc_metadata import mrc_metadata_of
 from emdiffuse.writers.output_image import OutputImage
 from emdiffuse.writers.stamps import Stamp, methods_entry
@@ -79,6 +80,20 @@ def enhance(
     for earlier programs, and has no effect. A `dry_run` writes nothing: it lists the steps, refuses what
     the run would refuse, describes the result, and returns its forecast.
     """
+    with overwriting(overwrite):
+        return _enhance(source, output, how, uncertainty, model, computed, format, dry_run)
+
+
+def _enhance(
+    source: Any,
+    output: Path,
+    how: Enhancement,
+    uncertainty: Path | None,
+    model: RestorationModel | None,
+    computed: RestoredVolume | None,
+    format: VolumeFormat | None,
+    dry_run: bool,
+) -> Forecast | None:
     start = time.monotonic()
     source = source_text(source) if isinstance(source, str | Path) else source
     output = local_path(output)
@@ -89,7 +104,7 @@ def enhance(
     earlier = resumed_decision(data, output)
     data.decision = earlier or data.decision
     for path, kind in outputs.values():  # fail before the computation
-        data.require_output(path, overwrite, kind)
+        data.require_output(path, kind)
     outcomes = {name: f"{path}: {outcome(path)}" for name, (path, _) in outputs.items()}
     paths = [source, _beside_isotropic(output)]
     more = ("--format", format) if format else ()
@@ -99,16 +114,16 @@ def enhance(
     if displaced or computed is None:  # `restore` has given the other hints
         log_hint(data, lambda settings: command_line("enhance", paths, settings, *more), displaced)
     if dry_run:
-        return _rehearse(data, outputs, overwrite)
+        return _rehearse(data, outputs)
     with filtered(lambda record: False):  # planning will give its warnings
-        _require_outputs(Forecast(data).plan, outputs, overwrite)
+        _require_outputs(Forecast(data).plan, outputs)
     with resumed(output, "restoring", _has_results) as work:
         data.work = work
         with with_user_paths({work / "input.ome.zarr": data.source.name, work: output}, quiet=True):
-            plan = _plan(data, work, outputs, overwrite)
+            plan = _plan(data, work, outputs)
             _compute(plan, how, model, None if earlier or is_screened_in_parts(data.raw) else computed)
             methods = methods_paragraph(plan, data.settings.instrument)
-            _write(plan, data, outputs, methods_entry(methods), overwrite)
+            _write(plan, data, outputs, methods_entry(methods))
     if outputs["restored"][1] is VolumeFormat.mrc:  # of which other programs show only the titles
         logger.info("for a methods section: %s", methods)
     elapsed = duration(time.monotonic() - start)
@@ -118,13 +133,13 @@ def enhance(
     return None
 
 
-def _rehearse(data: OpenedInput, outputs: Outputs, overwrite: bool) -> Forecast:
+def _rehearse(data: OpenedInput, outputs: Outputs) -> Forecast:
     """Refuse what the run would refuse, and say what it would write."""
     for path, _ in outputs.values():
         require_creatable(path)
     with with_user_paths({}, quiet=True):
         forecast = Forecast(data)
-        _require_outputs(forecast.plan, outputs, overwrite)
+        _require_outputs(forecast.plan, outputs)
         forecast.check_voxels()
     for quantity, (path, _) in outputs.items():
         forecast.log_output(quantity, path)
@@ -159,7 +174,7 @@ def _outputs(
     return outputs
 
 
-def _plan(data: OpenedInput, work: Path, outputs: Outputs, overwrite: bool) -> Plan:
+def _plan(data: OpenedInput, work: Path, outputs: Outputs) -> Plan:
     """Convert the data into the work folder, and plan their restoration, or the rest of it."""
     volume = work / "input.ome.zarr"
     path = work / "plan.json"
@@ -170,11 +185,11 @@ def _plan(data: OpenedInput, work: Path, outputs: Outputs, overwrite: bool) -> P
     converted = masked(open_volume(volume), data.settings.tissue_mask)
     plan = plan_chain(converted, decision, settings, path, temporary=temporary)
     record_request(data.settings, plan)
-    _require_outputs(plan, outputs, overwrite)
+    _require_outputs(plan, outputs)
     return plan
 
 
-def _require_outputs(plan: Plan, outputs: Outputs, overwrite: bool) -> None:
+def _require_outputs(plan: Plan, outputs: Outputs) -> None:
     """Refuse outputs that a plan does not make, or whose format cannot hold its result."""
     if "uncertainty" in outputs and "uncertainty" not in plan.quantities:
         raise ConfigError(
@@ -182,7 +197,7 @@ def _require_outputs(plan: Plan, outputs: Outputs, overwrite: bool) -> None:
             "`--samples`"
         )
     for output, kind in outputs.values():
-        require_fitting(output, plan.shape, overwrite, kind)
+        require_fitting(output, plan.shape, kind)
 
 
 def _compute(
@@ -200,16 +215,16 @@ def _compute(
     restore(plan, 1, 1, model=model, reuse=reuse)
 
 
-def _write(plan: Plan, data: OpenedInput, outputs: Outputs, methods: str, overwrite: bool) -> None:
+def _write(plan: Plan, data: OpenedInput, outputs: Outputs, methods: str) -> None:
     """Write the stitched volume in the formats of the outputs; `methods` ends its history."""
     input_stamp = data.stamp_for(outputs["restored"][0])
     picture = _picture(plan, data, input_stamp)
     if "uncertainty" in outputs:
         path, kind = outputs["uncertainty"]
-        write(path, _uncertainty(plan, picture, data.stamp_for(path)), kind, overwrite, identity=plan.hash)
+        write(path, _uncertainty(plan, picture, data.stamp_for(path)), kind, identity=plan.hash)
     path, kind = outputs["restored"]
     if kind is not VolumeFormat.ome_zarr:
-        write(path, replace(picture, history=picture.history + methods), kind, overwrite, identity=plan.hash)
+        write(path, replace(picture, history=picture.history + methods), kind, identity=plan.hash)
         return
     stitch(plan, 1, 1)
     pyramid(plan, cited_origin(plan))
@@ -217,8 +232,7 @@ def _write(plan: Plan, data: OpenedInput, outputs: Outputs, methods: str, overwr
         _forget_unit(plan.restored)
     stamp_store(plan.restored, input_stamp, methods)
     warn_of_lost_metadata(path, picture, kind)
-    require_same_tissue(path, plan.restored, overwrite)
-    swap_in(plan.restored, path, overwrite, sealed=True)
+    swap_in(plan.restored, path, sealed=True, tissue=Footprint.of_folder(plan.restored))
 
 
 def _has_results(work: Path) -> bool:

@@ -44,7 +44,7 @@ from emdiffuse.runtime.files.own_files import without_own_files
 from emdiffuse.runtime.interruption import accept_sigterm
 from emdiffuse.runtime.mentions import with_user_paths
 from emdiffuse.runtime.progress import logger
-from emdiffuse.writers.stamps import names_its_input, require_replaceable, stamp
+from emdiffuse.writers.stamps import if_stamped, stamp
 
 MARK = ".emdiffuse-watch"
 """File in the output folder with the settings in one line, and the version of its format."""
@@ -287,16 +287,12 @@ class _Watcher:
         if self.settings.sampler.has_map:  # moved first, since the restored image marks completion
             targets[f"result.uncertainty{restored.suffix}"] = self.out / "uncertainty" / restored.name
         targets[f"result{restored.suffix}"] = restored
+        origin = stamp(path, restored, self.settings.reading)._replace(
+            task=read_description(self.settings.given_model).task,
+            evidence=lambda: [file_checksums([path], path.name)[0].sha256],
+        )
         for target in targets.values():
-            require_free(target, [path], overwrite=None)
-        if names_its_input(restored):
-            require_replaceable(
-                restored,
-                stamp(path, restored, self.settings.reading),
-                overwrite=None,
-                task=read_description(self.settings.given_model).task,
-                evidence=lambda: [file_checksums([path], path.name)[0].sha256],
-            )
+            require_free(target, [path], if_stamped(target, origin) if target == restored else None)
         if not self._is_finished(restored, image):
             with scratch(restored) as work:
                 with with_user_paths({work / name: target for name, target in targets.items()}):

@@ -95,7 +95,7 @@ def calibrate(
     Writes the result to `out` as JSON. With `second_scan`, `truth` is a second noisy scan of the same fields;
     `evaluation.second_scan` states the assumptions.
     """
-    require_free(out, [restored, dataset, truth], overwrite=None)
+    require_free(out, [restored, dataset, truth])
     comparison = compare(restored, dataset, truth, move=not second_scan)  # resampling would change its noise
     if comparison.uncertainty is None:
         raise DataError(f"{restored}: no uncertainty to calibrate; restore with `samples` or `uncertainty`")

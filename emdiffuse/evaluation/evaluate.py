@@ -85,7 +85,7 @@ def measure_baselines(dataset: Path, truth: Path, task: str, out: Path, lpips: P
 
     `lpips` is the path of torchvision's AlexNet weights.
     """
-    require_free(out, [dataset, truth], overwrite=None)
+    require_free(out, [dataset, truth])
     data = open_evaluation_data(dataset, truth, task)
     names = {"dataset": name_of(data.input), "truth": name_of(data.truth)}
     link = _baselines_link(data, lpips)
@@ -138,8 +138,8 @@ def evaluate(
     measured on the same voxels), ``parts`` (see `_parts`) and, given an uncertainty, ``trust``.
     """
     inputs = [path for path in (restored, dataset, truth, baselines) if path is not None]
-    require_free(out, inputs, overwrite=None)
-    require_free(out.with_suffix(".csv"), inputs, overwrite=None)
+    require_free(out, inputs)
+    require_free(out.with_suffix(".csv"), inputs)
     comparison = compare(restored, dataset, truth)
     link = _baselines_link(comparison, lpips)
     provenance = _evaluation_link(comparison, link)

@@ -34,13 +34,13 @@ from emdiffuse.models.saving import require_model_folder, write_model
 from emdiffuse.models.specs import LinearSpec
 from emdiffuse.runtime.errors import ModelError
 from emdiffuse.runtime.files.atomic import write_atomically
-from emdiffuse.runtime.files.moving import set_aside
+from emdiffuse.runtime.files.replacing import set_aside
 from emdiffuse.runtime.paths import PathLike
 from emdiffuse.runtime.progress import logger
 from emdiffuse.stores.provenance import Link, made_by, raw
 
 
-def import_model(model: PathLike, task: str, out: Path, overwrite: bool = False) -> None:
+def import_model(model: PathLike, task: str, out: Path) -> None:
     """Import a ``.pth`` checkpoint or a model folder, writing its weights, description and card.
 
     A folder that holds an earlier version of a shipped model keeps this version, unless another is given by
@@ -61,9 +61,9 @@ def import_model(model: PathLike, task: str, out: Path, overwrite: bool = False)
         from emdiffuse.models.networks.weights import import_published, save_model
 
         published, description = import_published(source, task)
-        require_model_folder(out, [source], overwrite)
+        require_model_folder(out, [source])
         provenance = import_link(description.name or task, task, raw(description.sources))
-        _keep_other_model(out, lambda: overwrite or read_description(out).sources == description.sources)
+        _keep_other_model(out, lambda: read_description(out).sources == description.sources)
         save_model(out, published, description.but(made=provenance))
         write_card(out)
         return
@@ -72,8 +72,8 @@ def import_model(model: PathLike, task: str, out: Path, overwrite: bool = False)
         raise ModelError(f"{source}: its task is {description.task}, not {task}; correct `task`", source)
     description = description.but(sources=training_sources(source))
     save = _shipped_saver(source) if given.is_shipped else _checked_saver(source)
-    require_model_folder(out, [source, *source.iterdir()], overwrite)
-    _keep_other_model(out, lambda: overwrite or is_copy(out, source))
+    require_model_folder(out, [source, *source.iterdir()])
+    _keep_other_model(out, lambda: is_copy(out, source))
     save(out, description=description)
     card = model_file(source, CARD_FILE)
     if card.exists():

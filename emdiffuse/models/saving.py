@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Iterable
+from contextlib import nullcontext
 from pathlib import Path
 
 from emdiffuse.models.card import CARD_FILE
@@ -17,6 +18,7 @@ from emdiffuse.models.description import (
 from emdiffuse.runtime.files.atomic import replaced_file, write_atomically
 from emdiffuse.runtime.files.embedded import PROGRAM
 from emdiffuse.runtime.files.outputs import is_own, require_free
+from emdiffuse.runtime.files.replacing import overwriting
 
 
 def write_model(directory: Path, save_weights: Callable[..., None], description: Description) -> None:
@@ -40,9 +42,10 @@ def write_model(directory: Path, save_weights: Callable[..., None], description:
         (directory / SOURCES_FILE).unlink(missing_ok=True)
 
 
-def require_model_folder(directory: Path, inputs: Iterable[Path] = (), overwrite: bool = False) -> None:
+def require_model_folder(directory: Path, inputs: Iterable[Path] = ()) -> None:
     """Refuse a folder in which a model's files would replace an input or foreign files."""
     inputs = list(inputs)
-    replaceable = is_own(directory / DESCRIPTION_FILE)  # the files beside it are then ours too
-    for name in (WEIGHTS_FILE, DESCRIPTION_FILE, CARD_FILE):
-        require_free(directory / name, inputs, overwrite or replaceable)
+    is_ours = is_own(directory / DESCRIPTION_FILE)  # the files beside it are then ours too
+    with overwriting(is_allowed=True) if is_ours else nullcontext():
+        for name in (WEIGHTS_FILE, DESCRIPTION_FILE, CARD_FILE):
+            require_free(directory / name, inputs)

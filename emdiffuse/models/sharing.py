@@ -40,8 +40,8 @@ from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.extras import install_advice
 from emdiffuse.runtime.files.atomic import replaced_file, scratch
 from emdiffuse.runtime.files.embedded import PROGRAM
-from emdiffuse.runtime.files.moving import set_aside
 from emdiffuse.runtime.files.outputs import require_free
+from emdiffuse.runtime.files.replacing import may_overwrite, overwriting, set_aside
 
 HALO = 48
 """Input pixels at each side of a tile that a package tells other programs to discard."""
@@ -141,11 +141,9 @@ def load_mean(model: Path, factor: int | None = None) -> PosteriorMean:
     return PosteriorMean(network, factor).eval()
 
 
-def export_torch(
-    model: Path, out: Path, factor: int | None = None, side: int = 256, overwrite: bool = False
-) -> None:
+def export_torch(model: Path, out: Path, factor: int | None = None, side: int = 256) -> None:
     """Write the one-evaluation mean as a `torch.export` graph (.pt2), for a fixed image size."""
-    require_free(out, [model], overwrite)
+    require_free(out, [model])
     mean = load_mean(model, factor)
     if not 1 <= side <= LARGEST_SIDE or side % mean.multiple:
         raise ConfigError(f"--side: {side} is not a multiple of {mean.multiple} up to {LARGEST_SIDE}")
@@ -153,14 +151,14 @@ def export_torch(
         graph = torch.export.export(mean, (example(mean, side),))
     with replaced_file(out) as partial:
         partial.write_bytes(_serialize(torch.export.save, graph))
-        _sign(partial, model, out, overwrite)
+        _sign(partial, model, out)
 
 
-def _sign(new: Path, model: Path, out: Path, overwrite: bool) -> None:
+def _sign(new: Path, model: Path, out: Path) -> None:
     """Record the model in a new ZIP file, and set aside an export of another model that it would replace."""
     with ZipFile(new, "a") as archive:
         archive.comment = signature = f"{PROGRAM} {model_link(model).hash}".encode()
-    if out.exists() and not overwrite:
+    if out.exists() and not may_overwrite():
         with ZipFile(out) as archive:
             earlier = archive.comment
         if earlier != signature:
@@ -185,7 +183,12 @@ def export_bioimageio(
     model: Path, out: Path, factor: int | None = None, license_id: str = "MIT", overwrite: bool = False
 ) -> None:
     """Write the one-evaluation mean as a BioImage Model Zoo package (a ZIP with TorchScript weights)."""
-    require_free(out, [model], overwrite)
+    with overwriting(overwrite):
+        _write_package(model, out, factor, license_id)
+
+
+def _write_package(model: Path, out: Path, factor: int | None, license_id: str) -> None:
+    require_free(out, [model])
     if find_spec("bioimageio") is None or find_spec("bioimageio.spec") is None:
         raise ConfigError(f"--format bioimageio needs bioimageio.spec; {install_advice('bioimageio')}")
     from bioimageio.spec import save_bioimageio_package
@@ -222,7 +225,7 @@ def export_bioimageio(
             ) from None
         with replaced_file(out) as partial:
             save_bioimageio_package(package, output_path=partial)
-            _sign(partial, model, out, overwrite)
+            _sign(partial, model, out)
 
 
 def _describe(model: Path, mean: PosteriorMean, folder: Path, license_id: str) -> Any:

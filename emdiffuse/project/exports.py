@@ -5,36 +5,67 @@ The marker of an export has three lines: the hash of the result, the format, and
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from glob import escape
 from pathlib import Path
+from typing import TYPE_CHECKING
 
+from emdiffuse.config import layout
+from emdiffuse.config.restorations import DEFAULT_LABEL
 from emdiffuse.runtime.files.atomic import write_atomically
-from emdiffuse.runtime.files.manifest import Manifest
-from emdiffuse.runtime.files.moving import set_aside
-from emdiffuse.stores.provenance import digest, read_link
+from emdiffuse.runtime.files.manifest import Manifest, describe_loss
+from emdiffuse.runtime.files.replacing import Successor, make_way, set_aside
+from emdiffuse.stores.provenance import digest, read_link, recorded_sources
 from emdiffuse.writers import VolumeFormat
+
+if TYPE_CHECKING:
+    from emdiffuse.writers.stamps import Stamp
 
 
 def export_result(restored: Path, out: Path, format: str, marker: Path) -> None:
     """Write a result in a format. A file that another program has written or changed is refused."""
     from emdiffuse.evaluation.history import completed_description
     from emdiffuse.writers.export import export_volume  # the workflow need not import the readers
-    from emdiffuse.writers.stamps import Stamp
 
     result = read_link(restored).hash
-    stamp = Stamp("export", digest(restored.parts[-3:])[:12])  # which stays the same if the project moves
+    stamp = export_stamp(restored, [Path(source.path) for source in recorded_sources(restored)])
     manifest = Manifest(out)
-    if str(stamp) in manifest.history and not manifest.is_ours:  # a folder that has lost its checksums
+    if out.is_file() and manifest.missing():
+        set_aside(out, why="is cut short")
+    elif stamp.place in manifest.history and not manifest.is_ours:  # a folder that has lost its checksums
         set_aside(out, why="cannot be checked for changes")
+    make_way(out, Successor(VolumeFormat(format).folder, [restored], origin=stamp))
     export_volume(
         restored,
         out,
         VolumeFormat(format),
-        overwrite=None,
         labels=False,
         input_stamp=stamp,
         description=completed_description(restored),
     )
     write_atomically(marker, f"{result}\n{format}\n{out}\n")
+
+
+def export_stamp(restored: Path, raw_files: Sequence[Path]) -> Stamp:
+    """Return the stamp of the export of a result, which stays the same if the project moves."""
+    from emdiffuse.writers.stamps import Stamp
+
+    kinds = [(file.parent, file.suffix) for file in raw_files]
+    slices = [file for file, kind in zip(raw_files, kinds, strict=True) if kind == kinds[0]]  # and no mask
+    return Stamp("export", digest(restored.parts[-3:])[:12]).with_files(slices)
+
+
+def exports_of(results: Path, dataset: str) -> dict[Path, Path]:
+    """Return the existing exports of a dataset in any format, each with the path of its result."""
+    found = {}
+    for format, ending in layout.EXPORT_ENDINGS.items():
+        pattern = layout.exported(results, f"{escape(dataset)}*", format)
+        for out in pattern.parent.glob(pattern.name):
+            label = out.name.removesuffix(ending).removeprefix(dataset)[1:] or DEFAULT_LABEL
+            restored = layout.restored(results, dataset, label)
+            if export_stamp(restored, []).place in Manifest(out).history:
+                found[out] = restored
+    return found
 
 
 def exported_file(marker: Path) -> Path:
@@ -51,4 +82,4 @@ def reason_to_export(restored: Path, out: Path, format: str, marker: Path) -> st
         return "its result changed"
     manifest = Manifest(out)
     lost = manifest.missing() if out.is_file() or manifest.is_ours else out
-    return f"{lost} was deleted" if lost else None
+    return describe_loss(lost) if lost else None

@@ -25,14 +25,16 @@ from emdiffuse.registration.stacks.spacing import spacing_of
 from emdiffuse.registration.stacks.stack_figure import draw_paths
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.files.manifest import UNSEALED, seal
-from emdiffuse.runtime.files.moving import set_aside
 from emdiffuse.runtime.files.outputs import require_free
+from emdiffuse.runtime.files.replacing import Successor, make_way, set_aside
 from emdiffuse.runtime.journal import NO_JOURNAL, Journal
 from emdiffuse.runtime.progress import logger
+from emdiffuse.stores.placement import Placement, VoxelGrid
 from emdiffuse.stores.provenance import digest
 from emdiffuse.writers import outcome, require_writable, write
+from emdiffuse.writers.footprints import Footprint
 from emdiffuse.writers.from_source import image_of_source
-from emdiffuse.writers.stamps import names_its_input, require_replaceable, stamp
+from emdiffuse.writers.stamps import if_stamped, stamp
 
 
 @dataclass(frozen=True)
@@ -51,9 +53,7 @@ class StackOptions:
     drift: str = "keep"
 
 
-def align_stack(
-    path: str, out: Path, options: StackOptions = StackOptions(), overwrite: bool = False
-) -> None:
+def align_stack(path: str, out: Path, options: StackOptions = StackOptions()) -> None:
     """Align a stack and write it in the format of `out`; an aligned stack is copied unchanged."""
     if options.transforms:
         require_finest_level(options.transforms, options.reading.level)
@@ -69,24 +69,22 @@ def align_stack(
     inputs += [options.transforms] if options.transforms else []
     input_stamp = stamp(path, out, kind="alignment")
     if not transforms_only:
-        require_writable(out, inputs, overwrite)
-        require_replaceable(out, input_stamp, overwrite)
+        require_writable(out, inputs, origin=input_stamp)
     for written in (transforms_file, figure):
-        require_free(written, inputs, overwrite)
-        if names_its_input(written):
-            require_replaceable(written, input_stamp, overwrite)
+        require_free(written, inputs, if_stamped(written, input_stamp))
     spacing = options.spacing or (1.0 if options.transforms else spacing_of(source))
     stack, alignment = aligned(
         source, spacing, options.method, options.tolerance, options.transforms, drift=options.drift
     )
-    if figure.exists() and not (overwrite or transforms_file.exists()):  # which would name its input
+    if figure.exists() and not transforms_file.exists():  # which would name its input
         set_aside(figure)
     outcomes = {file: outcome(file) for file in (out, transforms_file, figure)}
     if not transforms_only:
         image = image_of_source(stack, Path(path), options.reading)
         header = image.mrc_metadata.of_slices(alignment.transforms.order)
         image = replace(image, mrc_metadata=header, history=f"{input_stamp}; {image.history}")
-        write(out, image, overwrite=overwrite, keep=True)
+        write(out, image, keep=True)
+    make_way(transforms_file, Successor(tissue=Footprint(Placement(raw=VoxelGrid(shape=stack.shape)))))
     alignment.transforms.write(
         transforms_file,
         stamp=f"{UNSEALED}{input_stamp}",

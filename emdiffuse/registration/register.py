@@ -32,7 +32,7 @@ from emdiffuse.stores.volume import kind_of
 def register(store: Path, alignment: Alignment, out: Path, quality: Path, figure: Path) -> None:
     """Align an acquired store, or check its alignment, and write the registered store."""
     for path in (quality, figure):
-        require_free(path, [store], overwrite=None)
+        require_free(path, [store])
     kind = kind_of(store)
     provenance = registration_link(kind, store, alignment)
     if _up_to_date(provenance, out, quality, figure):

@@ -44,15 +44,23 @@ class ReplacedError(StoreError):
         )
 
 
-class DamagedError(StoreError):
+class LostPartsError(StoreError):
+    """A `store` of which some files are missing or corrupt, as a `finding` says."""
+
+    def __init__(self, finding: str, store: Path, path: Path | None = None) -> None:
+        super().__init__(
+            f"{finding}; run `emdiffuse verify {shlex.quote(str(store))} --repair` and start again to "
+            "recompute the lost parts",
+            path,
+        )
+        self.finding, self.store = finding, store
+
+
+class DamagedError(LostPartsError):
     """A missing or corrupt `chunk` file of the array at `path`; `damage` describes what is wrong."""
 
     def __init__(self, path: Path, chunk: Path, damage: str, store: Path) -> None:
-        super().__init__(
-            f"{chunk}: this part of {store} is {damage}; run `emdiffuse verify {shlex.quote(str(store))} "
-            "--repair` and start again to recompute the lost parts",
-            path,
-        )
+        super().__init__(f"{chunk}: this part of {store} is {damage}", store, path)
         self.chunk, self.damage = chunk, damage
 
 

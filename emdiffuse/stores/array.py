@@ -32,6 +32,7 @@ from emdiffuse.core.boxes import Box as Box
 from emdiffuse.core.boxes import ceil_to, cells_in, shape_of, with_bounds
 from emdiffuse.imaging.uniform import uniform_value
 from emdiffuse.runtime.errors import AccessError, DamagedError, ReplacedError, StoreError
+from emdiffuse.runtime.files.additions import KEPT
 from emdiffuse.runtime.files.atomic import Check, replaced_file, write_bytes, write_json
 from emdiffuse.runtime.files.disks import describe_failure
 from emdiffuse.runtime.files.leftovers import TEMPORARY
@@ -275,10 +276,12 @@ class Array:
         return True
 
     def require_whole(self) -> None:
-        """Raise `DamagedError` for the first missing chunk (or shard)."""
+        """Raise `DamagedError` for the first chunk (or shard) that is missing or cut short."""
         if lost := first_missing(self.path):
             self.require_current()
-            raise DamagedError(self.path, lost, MISSING, store_of(self.path))
+            raise DamagedError(
+                self.path, lost, "cut short" if lost.exists() else MISSING, store_of(self.path)
+            )
 
     def written(self) -> dict[tuple[int, ...], float]:
         """Return the grid positions of written chunks (or shards), and their times (epoch seconds)."""
@@ -336,7 +339,7 @@ def require_hash(path: Path, expected: str | None) -> None:
 
 def store_of(path: Path) -> Path:
     """Return the store of an array: the outermost group around it, or the array itself."""
-    while (path.parent / "zarr.json").exists():
+    while any((path.parent / name).exists() for name in ("zarr.json", KEPT)):
         path = path.parent
     return path
 

@@ -11,7 +11,6 @@
 from __future__ import annotations
 
 import json
-import shlex
 from collections.abc import Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
@@ -20,7 +19,7 @@ from typing import Any
 
 import numpy as np
 
-from emdiffuse.runtime.errors import DamagedError, StoreError
+from emdiffuse.runtime.errors import DamagedError, LostPartsError, StoreError
 from emdiffuse.runtime.files.shards import METADATA, members_of
 from emdiffuse.runtime.progress import logger, progress
 from emdiffuse.runtime.threads import in_order, thread_count
@@ -77,10 +76,7 @@ def report_losses(store: Path, lost: list[Loss], total: int, repair: bool) -> No
     elif not repair:
         first, *others = lost
         suffix = f", and {plural(len(others), 'other')}" if others else ""
-        raise StoreError(
-            f"{first}{suffix} of the {total} chunks and metadata files of {store}; run `emdiffuse verify "
-            f"{shlex.quote(str(store))} --repair`, then run the workflow again to recompute the lost parts"
-        )
+        raise LostPartsError(f"{first}{suffix} of the {total} chunks and metadata files of {store}", store)
 
 
 def _linked_stores(store: Path, lost: Sequence[Loss]) -> list[Path]:
@@ -124,6 +120,18 @@ def losses(
         checked = in_order(pool, lambda chunk: _loss_of(*chunk), chunks, threads)
         lost += filter(None, progress(checked, len(chunks), f"verifying {store}", "chunk"))
     return lost, len(nodes) + len(chunks)
+
+
+def first_loss(array: Array, decode: bool) -> DamagedError | None:
+    """Return the error for a shard that is gone or cut short, or else one that fails if it is decoded."""
+    try:
+        array.require_whole()
+        boxes = list(array.boxes()) if decode else []
+        for box in progress(boxes, len(boxes), f"verifying {array.path.parent}", "chunk") if boxes else ():
+            array[box]
+    except DamagedError as error:
+        return error
+    return None
 
 
 def _loss_of(array: Array, index: Index) -> Loss | None:

@@ -179,7 +179,6 @@ def train_raft(
     out: Path,
     recipe: Recipe,
     inputs: Iterable[Path] = (),
-    overwrite: bool = False,
 ) -> None:
     """Train `raft_small` from scratch, or resume, and write float16 safetensors.
 
@@ -193,7 +192,7 @@ def train_raft(
         )
     if not 0 < recipe.minutes < math.inf:
         raise ConfigError(f"--minutes: {recipe.minutes:g} is not a duration; give more than 0 minutes")
-    require_free(out, inputs, overwrite)
+    require_free(out, inputs)
     checkpoint = out.with_name(f".{out.name}.training")
     out.parent.mkdir(parents=True, exist_ok=True)
     weights = _train(sources, recipe, checkpoint).state_dict()

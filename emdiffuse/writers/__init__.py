@@ -5,8 +5,7 @@ Conventions
 * See `output_image` for what is written. Each format imports its library only when it writes, and
   this module none, since the command line loads it before `--threads` takes effect.
 * Voxels are read box by box and written at once: memory does not grow with the volume.
-* An output appears complete, or not at all; only unchanged outputs of emdiffuse are replaced, unless the user
-  allows it.
+* An output appears complete, or not at all; `runtime.files.replacing` says what it may replace.
 """
 
 from __future__ import annotations
@@ -21,13 +20,15 @@ from typing import TYPE_CHECKING
 from emdiffuse.runtime import system
 from emdiffuse.runtime.errors import ConfigError, DataError, InUseError
 from emdiffuse.runtime.extras import require
-from emdiffuse.runtime.files.additions import Grid
+from emdiffuse.runtime.files import hdf5_additions
+from emdiffuse.runtime.files.additions import NO_GRID, Grid
 from emdiffuse.runtime.files.atomic import NESTED, scratch, swap_in
 from emdiffuse.runtime.files.disks import is_io_error
-from emdiffuse.runtime.files.embedded import HDF5, MRC, TIFF, true_suffix
+from emdiffuse.runtime.files.embedded import HDF5, MRC, TIFF
+from emdiffuse.runtime.files.embedded import true_suffix as true_suffix
 from emdiffuse.runtime.files.manifest import mark, seal
 from emdiffuse.runtime.files.moving import move, unused_name
-from emdiffuse.runtime.files.outputs import is_own, require_free, require_own_folder, require_unchanged
+from emdiffuse.runtime.files.replacing import Origin, Successor, make_way, may_overwrite, require_replaceable
 from emdiffuse.runtime.progress import logger
 
 if TYPE_CHECKING:
@@ -98,32 +99,24 @@ def require_library(format: VolumeFormat, subject: Path | str) -> None:
 def require_writable(
     path: Path,
     inputs: Iterable[Path | str],
-    overwrite: bool | None = False,
     format: VolumeFormat | None = None,
+    origin: Origin | None = None,
 ) -> None:
-    """Refuse an output that lacks its library, is an input, or would replace what belongs to the user."""
+    """Refuse an output that lacks its library, or may not be replaced by one of this `origin`."""
     format = format or format_of(path)
     require_library(format, path)
-    if format.folder:
-        require_own_folder(path, inputs, overwrite=overwrite)
-        require_unchanged(path, overwrite)
-    else:
-        require_free(path, inputs, overwrite)
+    require_replaceable(path, Successor(format.folder, inputs, origin=origin))
 
 
-def require_fitting(
-    path: Path, shape: Sequence[int], overwrite: bool | None = False, format: VolumeFormat | None = None
-) -> None:
+def require_fitting(path: Path, shape: Sequence[int], format: VolumeFormat | None = None) -> None:
     """Refuse a shape (z, y, x) that the format, or users' additions to an earlier output, cannot take."""
     format = format or format_of(path)
     require_library(format, path)
-    if format.folder:
-        require_own_folder(path, grid=Grid(tuple(shape)), overwrite=overwrite)
-    elif not overwrite and _is_own_hdf5(path):
-        from emdiffuse.writers import hdf5
-
-        hdf5.require_fitting(path, tuple(shape) if format is VolumeFormat.hdf5 else None)
-    elif format is VolumeFormat.png and shape[0] != 1:
+    holds_additions = format.folder or format is VolumeFormat.hdf5
+    require_replaceable(
+        path, Successor(format.folder, grid=Grid(tuple(shape)) if holds_additions else NO_GRID)
+    )
+    if format is VolumeFormat.png and shape[0] != 1:
         raise DataError(f"{path}: a PNG holds one image, but there are {shape[0]}; write .tif or .ome.zarr")
 
 
@@ -131,21 +124,20 @@ def write(
     path: Path,
     image: OutputImage,
     format: VolumeFormat | None = None,
-    overwrite: bool | None = False,
     keep: bool = False,
     identity: str = "",
 ) -> str:
     """Write an image atomically, and return "written" or "replaced".
 
     The format defaults to that of the extension. Whatever users added to an earlier output, such as labels,
-    is kept unless `overwrite` is set. Call `require_writable` before computing the image. If the earlier
+    is kept unless they give it up. Call `require_writable` before computing the image. If the earlier
     output is open in another program, `keep` saves the new one beside it, for callers that cannot resume.
     An interrupted call for a large TIFF, MRC or HDF5 file resumes if it has the same `identity`, which must
     change whenever the image may.
     """
     format = format or format_of(path)
     module, name = _WRITERS[format]
-    require_fitting(path, image.voxels.shape, overwrite, format)
+    require_fitting(path, image.voxels.shape, format)
     warn_of_lost_metadata(path, image, format)
     status = outcome(path)
     writer = getattr(importlib.import_module(f"emdiffuse.writers.{module}"), name)
@@ -157,7 +149,7 @@ def write(
             mark(work)
         writer(result, image, path, *([journal] if is_resumable else []))
         try:
-            _publish(result, target, format, overwrite)
+            _publish(result, target, image)
         except InUseError:
             if not keep:
                 raise
@@ -195,25 +187,19 @@ def warn_of_lost_metadata(path: Path, image: OutputImage, format: VolumeFormat) 
         )
 
 
-def _publish(result: Path, path: Path, format: VolumeFormat, overwrite: bool | None) -> None:
+def _publish(result: Path, path: Path, image: OutputImage) -> None:
     """Seal a finished output and move it to its path, with what users added to the earlier one."""
-    if format.folder:
-        from emdiffuse.writers.footprints import require_same_tissue
+    from emdiffuse.writers.footprints import Footprint
 
-        require_same_tissue(path, result, overwrite)
-        swap_in(result, path, overwrite, sealed=True)
+    tissue = Footprint(image.placement)
+    if result.is_dir():
+        swap_in(result, path, sealed=True, tissue=tissue)
         return
     seal(result)
-    require_unchanged(path, overwrite)  # the user may have edited it meanwhile
-    if format is VolumeFormat.hdf5 and not overwrite and _is_own_hdf5(path):
-        from emdiffuse.writers import hdf5
-
-        hdf5.carry_over(path, result)
+    make_way(path, Successor(tissue=tissue, finished=result))
+    if not may_overwrite() and hdf5_additions.is_hdf5(path):
+        hdf5_additions.carry_over(path, result)
     move(result, path)
-
-
-def _is_own_hdf5(path: Path) -> bool:
-    return is_own(path) and path.is_file() and true_suffix(path) in HDF5
 
 
 def outcome(path: Path) -> str:

@@ -45,7 +45,6 @@ from emdiffuse.writers.output_image import OutputImage
 from emdiffuse.writers.stamps import (
     Stamp,
     methods_entry,
-    require_replaceable,
     split_methods,
     stamp,
     unstamped_conversion,
@@ -70,7 +69,6 @@ def export_volume(
     bits: int | None = None,
     span: tuple[float, float] | None = None,
     voxel_size: Sequence[float | None] | None = None,
-    overwrite: bool | None = False,
     reading: Reading | None = None,
     labels: bool | None = None,
     like: Path | str | None = None,
@@ -84,14 +82,14 @@ def export_volume(
     `voxel_size` (z, y, x) resamples to that size in nanometers. `labels` keep their values; by default they
     are recognised. `like` is a volume onto whose grid they are resampled; `voxel_size` is then that of the
     measured slices, and `drawn_on` the volume whose grid they have. An `input_stamp` identifies the source
-    in place of its path. `overwrite` is None if the caller has no such option.
-    A `description` replaces that of the source.
+    in place of its path. A `description` replaces that of the source.
     """
     inputs = [parse_source(str(path)).path for path in (source, like, drawn_on) if path is not None]
-    require_writable(out, inputs, overwrite, format)
     reading = reading or Reading()
     input_stamp = input_stamp or stamp(source, out, reading, "export")
-    require_replaceable(out, input_stamp, overwrite, evidence=lambda: unstamped_conversion(source, out))
+    require_writable(
+        out, inputs, format, input_stamp._replace(evidence=lambda: unstamped_conversion(source, out))
+    )
     if like is not None:
         if labels is False:
             raise ConfigError("--like: this resamples labels; omit it, or omit `--no-labels`")
@@ -111,7 +109,7 @@ def export_volume(
     image = replace(image, history=f"{input_stamp}; {image.history}", parallel=True)
     request = repr((format, bits, span, voxel_size, reading, labels, like, drawn_on, image.history))
     identity = state_of_files(image.files) + request if image.files else ""  # data at a URL may have changed
-    outcome = write(out, image, format, overwrite, keep=True, identity=identity)
+    outcome = write(out, image, format, keep=True, identity=identity)
     logger.info("%s: %s", out, outcome)
 
 

@@ -18,13 +18,17 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
+from emdiffuse.config.reading import Reading
+from emdiffuse.readers import open_stack
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.labels import open_labels
-from emdiffuse.runtime.errors import DataError, StoreError
-from emdiffuse.runtime.files.additions import image_metadata, refusal
-from emdiffuse.runtime.files.manifest import Manifest
+from emdiffuse.runtime.errors import DataError, EmdiffuseError, StoreError
+from emdiffuse.runtime.files.additions import image_metadata, json_or_empty
+from emdiffuse.runtime.files.hdf5_additions import DATASET, is_hdf5
+from emdiffuse.runtime.files.replacing import Successor, require_replaceable
+from emdiffuse.runtime.progress import silenced
 from emdiffuse.stores.digests import read_digests
-from emdiffuse.stores.placement import RECORD, TOLERANCE, Placement, nearest
+from emdiffuse.stores.placement import RECORD, TOLERANCE, Placement, VoxelGrid, nearest
 from emdiffuse.stores.placement import Mapping as Moves
 from emdiffuse.stores.provenance import digest, metadata_file, read_record
 
@@ -69,6 +73,25 @@ class Footprint:
                 digests = read_digests(folder / "restored" / "0") or read_digests(folder / "0")
                 return cls.of_facts(facts, digests.of_inputs if digests else ())
         return cls.of_facts({RECORD: image_metadata(folder).get(RECORD)})
+
+    def movement_in(self, output: Path, added: Sequence[Path]) -> str | None:
+        """Return how the tissue under what was `added` to an output moves if this image replaces it."""
+        if output.is_dir():
+            return Footprint.of_folder(output).movement(self, added)
+        has_datasets = any("@" not in addition.name for addition in added)
+        return Footprint(_placement_in(output)).movement(self) if has_datasets else None
+
+    def covers(self, output: Path) -> bool:
+        """Return whether this image shows the whole region that an output shows, as far as that is known."""
+        earlier = _placement_in(output)
+        if earlier is None or self.placement is None:
+            return True
+        start, stop, voxel = _region(self.placement)
+        if not earlier.all_steps and np.less_equal(earlier.shape, self.placement.shape).all():
+            return True  # early versions recorded no steps
+        earlier_start, earlier_stop, earlier_voxel = _region(earlier)
+        rounding = np.maximum(1, np.maximum(voxel, earlier_voxel)) / 2
+        return bool(((start <= earlier_start + rounding) & (stop >= earlier_stop - rounding)).all())
 
     def movement(self, new: Footprint, added: Sequence[Path] = ()) -> str | None:
         """Return how the tissue of this image, or that under what was `added`, moves in a new one."""
@@ -123,17 +146,39 @@ class Footprint:
         return replaced
 
 
-def require_same_tissue(old: Path, new: Path, overwrite: bool | None = None) -> None:
-    """Refuse a finished replacement for a folder if users' additions would lie on other tissue in it."""
-    if not overwrite:
-        require_labels_in_place(old, Footprint.of_folder(new), overwrite)
+def require_same_tissue(old: Path, new: Path) -> None:
+    """Refuse a finished replacement for a store if users' additions would lie on other tissue in it."""
+    require_replaceable(old, Successor(is_folder=True, tissue=Footprint.of_folder(new), finished=new))
 
 
-def require_labels_in_place(folder: Path, new: Footprint, overwrite: bool | None = None) -> None:
-    """Refuse a `new` image for a folder if users' additions would lie on other tissue in it."""
-    added = Manifest(folder).additions
-    if added and (movement := Footprint.of_folder(folder).movement(new, added)):
-        raise refusal(added[0], folder, overwrite, movement)
+def _placement_in(output: Path) -> Placement | None:
+    """Return what an output records of its place in the raw data, or else its shape; None if unreadable."""
+    if output.suffix == ".json":  # the transforms of a stack
+        content = json_or_empty(output)
+        shape = (len(content.get("slices", ())), content.get("height"), content.get("width"))
+        return Placement(raw=VoxelGrid(shape=shape)) if all(shape) else None
+    if output.is_dir() and (placement := Footprint.of_folder(output).placement):
+        return placement
+    if is_hdf5(output):
+        import h5py
+
+        with h5py.File(output) as file:
+            record = file[DATASET].attrs.get(RECORD)
+            if record:
+                return Placement.model_validate_json(record)
+            return Placement(raw=VoxelGrid(shape=file[DATASET].shape))
+    for open_file in (open_stack, open_labels):
+        with suppress(EmdiffuseError), silenced():
+            return open_file(output, Reading()).placement.of_copy()
+    return None
+
+
+def _region(placement: Placement) -> tuple[NDArray[Any], NDArray[Any], NDArray[Any]]:
+    """Return the two corners of an image in its raw data, and the size of its voxels there."""
+    straight = Moves.backwards([step for step in placement.all_steps if not step.alignment])
+    corners = straight(*(np.array([-0.5, side - 0.5]) for side in placement.shape))
+    start, stop = np.array(corners).T
+    return start, stop, (stop - start) / placement.shape
 
 
 def _label_arrays(added: Sequence[Path], image: Placement) -> list[Source]:

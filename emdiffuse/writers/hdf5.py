@@ -26,72 +26,18 @@ import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.core.boxes import Box, ceil_to
-from emdiffuse.runtime.files.additions import Grid, refusal
 from emdiffuse.runtime.files.embedded import PROGRAM
+from emdiffuse.runtime.files.hdf5_additions import DATASET, added_names
 from emdiffuse.runtime.journal import NO_JOURNAL, Journal
 from emdiffuse.stores.array import CHUNK
 from emdiffuse.stores.grids import grid_shape
 from emdiffuse.stores.placement import RECORD
 from emdiffuse.writers.bands import begin_file, copy_bands, flush_to_disk, is_large
-from emdiffuse.writers.footprints import Footprint
 from emdiffuse.writers.levels import read_shards
 from emdiffuse.writers.output_image import OutputImage
 
-DATASET = "raw"
-ATTRIBUTES = {"axistags", "description", "element_size_um", "resolution", "offset", "display_range"}
-ATTRIBUTES |= {"DIMENSION_LABELS", "DIMENSION_LIST", RECORD}
-"""Attributes of the dataset that are written here, or by HDF5."""
-FILE_ATTRIBUTES = {"program", "manifest"}
 KINDS = {"t": 8, "z": 2, "y": 2, "x": 2}
 """Types of axes in ``axistags``: time, space."""
-
-
-def additions(file: Any) -> list[str]:
-    """Return the names of the data sets, groups and attributes (``@``) that users added to a file."""
-    attributes = file[DATASET].attrs if DATASET in file else ()
-    return [
-        *(name for name in file if name != DATASET),
-        *(f"@{key}" for key in file.attrs if key not in FILE_ATTRIBUTES),
-        *(f"{DATASET}@{key}" for key in attributes if key not in ATTRIBUTES),
-    ]
-
-
-def require_fitting(path: Path, shape: tuple[int, ...] | None) -> None:
-    """Refuse to replace a file that users added to by another `shape`, or by another format (None)."""
-    with h5py.File(path) as file:
-        added = additions(file)
-        if added and (DATASET not in file or file[DATASET].shape != shape):
-            raise refusal(path / added[0], path, overwrite=False)
-
-
-def carry_over(old: Path, new: Path) -> None:
-    """Copy users' additions into the replacement file; refuse if its voxel grid differs."""
-    with h5py.File(old) as before, h5py.File(new, "a") as after:
-        added = additions(before)
-        if added and not _grid(before).same(_grid(after)):
-            raise refusal(old / added[0], old, overwrite=False)
-        members = set(before) - {DATASET}
-        if members and (movement := _footprint(before).movement(_footprint(after))):
-            raise refusal(old / added[0], old, False, movement)
-        for name in members:
-            link = before.get(name, getlink=True)
-            if isinstance(link, h5py.HardLink):
-                before.copy(name, after)
-            else:
-                after[name] = link
-        for node, reserved in (("/", FILE_ATTRIBUTES), (DATASET, ATTRIBUTES)):
-            if node in before:
-                for key in set(before[node].attrs) - reserved:
-                    after[node].attrs[key] = before[node].attrs[key]
-
-
-def _footprint(file: Any) -> Footprint:
-    return Footprint.of_facts({RECORD: json.loads(file[DATASET].attrs.get(RECORD, "null"))})
-
-
-def _grid(file: Any) -> Grid:
-    data = file[DATASET]
-    return Grid(data.shape, data.attrs.get("resolution", (1, 1, 1)), data.attrs.get("offset", (0, 0, 0)))
 
 
 def write_hdf5(path: Path, image: OutputImage, destination: Path, journal: Journal = NO_JOURNAL) -> None:
@@ -146,7 +92,7 @@ def _is_resumable(path: Path) -> bool:
     """Return whether a begun file is sound; it may not be if the library was stopped while adding to it."""
     try:
         with h5py.File(path) as file:
-            return not additions(file)
+            return not added_names(file)
     except (OSError, KeyError, RuntimeError) as error:
         if getattr(error, "errno", None):  # the disk has failed, which says nothing about the file
             raise

@@ -3,8 +3,8 @@
 The history in an output's manifest has a *stamp*, such as ``result-of:0123456789ab``: its kind, and a digest
 of its input's path, which does not reveal that path. For an input in the output's own folder only the name
 counts, so that the folder can be moved. A second digest follows if the input is one of several images in a
-file. For a series of files, their number and a digest of the first name follow, which show later whether some
-were lost.
+file. For a series of files, their number and digests of the first and the last name follow, which show later
+whether some were lost.
 """
 
 from __future__ import annotations
@@ -20,14 +20,13 @@ from emdiffuse.compat.unrecorded import CONVERTED_PHRASE, unstamped_kind
 from emdiffuse.config.reading import Reading
 from emdiffuse.config.sources import SourceName, image_files, parse_source
 from emdiffuse.config.tasks import TASKS
-from emdiffuse.runtime.errors import DataError, OutputError
+from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.files.embedded import METHODS
 from emdiffuse.runtime.files.manifest import Manifest
-from emdiffuse.runtime.files.outputs import remedy
 from emdiffuse.stores.provenance import digest
 
 _STAMP = re.compile(
-    r"(result|export|alignment)-of:([0-9a-f]{12})(?:/([0-9a-f]{6}))?(?:\+(\d+)-([0-9a-f]{6}))?"
+    r"(result|export|alignment)-of:([0-9a-f]{12})(?:/([0-9a-f]{6}))?(?:\+(\d+)((?:-[0-9a-f]{6})+))?"
 )
 _TASK = re.compile(rf"' \(({'|'.join(TASKS)}), ")
 _SAME: dict[str | None, str] = {"vemdiffuse-a": "vemdiffuse-i"}
@@ -39,7 +38,9 @@ _NOWHERE = digest("")[:12]
 class Stamp(NamedTuple):
     """The kind of an output, and the digests of its input's path and of the image that was selected in it.
 
-    The input has a number of `files` that are not empty. Of the digests of their `names`, the first is saved.
+    The input has a number of `files` that are not empty. Of the digests of their sorted `names`, the first
+    and the last are saved. `task` is that of the model. An input that was moved, or has no path, is
+    recognised if the earlier output mentions all of the `evidence`, such as the checksums of its files.
     """
 
     kind: str
@@ -47,13 +48,41 @@ class Stamp(NamedTuple):
     part: str = ""
     files: int = 0
     names: tuple[str, ...] = ()
+    task: str | None = None
+    evidence: Callable[[], Iterable[str]] = tuple
 
-    def lacks_files_of(self, earlier: Stamp) -> bool:
-        """Return whether the input has fewer files than it had, or no longer has its first one."""
-        return bool(self.names) and (self.files < earlier.files or not set(earlier.names) <= set(self.names))
+    def mismatch(self, history: str) -> str | None:
+        """Return why the output with this history was not made from the same input for the same purpose."""
+        old = _stamp_in(history)
+        old_task = next(iter(_TASK.findall(history)), None)
+        if old.kind != self.kind:
+            return f"this is not an earlier {self.kind} of the same input"
+        is_in_place = old.place == self.place != _NOWHERE
+        if old.part != self.part or not (is_in_place or _mentions(history, self.evidence())):
+            return f"this is the {old.kind} of another file"
+        if self.kind == "result" and _SAME.get(old_task, old_task) != _SAME.get(self.task, self.task):
+            return f"this is the result of another task ({old_task or 'check'})"
+        return None
+
+    def lost_files(self, history: str) -> str | None:
+        """Return, as a clause, that the input has lost some files of the output with this history."""
+        old = _stamp_in(history)
+        if old.place != self.place or not (self.names and old.names):
+            return None
+        positions = [number for number, name in enumerate(self.names) if name in old.names]
+        if set(old.names) <= set(self.names):
+            stop = max(positions) + 1 if old.names[1:] else self.files  # version 0.4.0 saved no last name
+            if stop - min(positions) >= old.files:
+                return None
+        return f"some of the {old.files} files that this was made from are gone"
+
+    def with_files(self, files: Iterable[Path]) -> Stamp:
+        """Return the stamp for an input that consists of these files."""
+        names = tuple(digest(file.name)[:6] for file in sorted(files))
+        return self._replace(files=len(names), names=names)
 
     def __str__(self) -> str:
-        series = f"+{self.files}-{self.names[0]}" if self.files > 1 else ""
+        series = f"+{self.files}-{self.names[0]}-{self.names[-1]}" if self.files > 1 else ""
         return f"{self.kind}-of:{self.place}{self.part and '/'}{self.part}{series}"
 
 
@@ -67,13 +96,13 @@ def stamp(
     first = source[0] if isinstance(source, list | tuple) else source
     location = ""
     inside = ""
-    names: tuple[str, ...] = ()
+    files: list[Path] = []
     reading = reading or Reading()
     if isinstance(first, str | Path):
         name = parse_source(str(first))
         path = Path(os.path.realpath(name.path))
         inside = name.inside
-        names = _names_of_series(name, reading)
+        files = _files_of_series(name, reading)
         if name.remote:
             location = name.path.partition("?")[0]
         elif path.parent == output.parent.resolve():  # so that both can be moved together
@@ -82,61 +111,26 @@ def stamp(
             location = str(path)
     selection = [inside or None, reading.series, reading.channel, reading.timepoint]
     selected = any(choice is not None for choice in selection)
-    return Stamp(kind, digest(location)[:12], digest(selection)[:6] if selected else "", len(names), names)
+    return Stamp(kind, digest(location)[:12], digest(selection)[:6] if selected else "").with_files(files)
 
 
-def _names_of_series(source: SourceName, reading: Reading) -> tuple[str, ...]:
-    """Return a digest of the name of each file of a source whose absence its reader would accept."""
+def _files_of_series(source: SourceName, reading: Reading) -> list[Path]:
+    """Return those files of a source whose absence its reader would accept."""
     with suppress(DataError, OSError):  # the reader says what is wrong
-        files: list[Path] = []
+        files: Iterable[Path] = []
         if source.kind == "image":
             files = image_files(source.path)
         elif reading.missing_chunks == "fill":
-            files = sorted(filter(Path.is_file, Path(source.path).rglob("*")))
-        return tuple(digest(file.name)[:6] for file in files if file.stat().st_size)
-    return ()
-
-
-def require_replaceable(
-    output: Path,
-    new: Stamp,
-    overwrite: bool | None,
-    task: str | None = None,
-    evidence: Callable[[], Iterable[str]] = tuple,
-) -> None:
-    """Refuse to replace an output of emdiffuse, unless it was made from the same input for the same purpose.
-
-    `task` is that of the model. An input that was moved, or has no path, is recognised if the earlier output
-    mentions all of the `evidence`, such as the checksums of its files. For `overwrite` see `require_free`.
-    """
-    manifest = Manifest(output)
-    history = manifest.history
-    is_unfinished = output.is_dir() and not history
-    if overwrite or not manifest.is_ours or is_unfinished:
-        return
-    old = _stamp_in(history)
-    old_task = next(iter(_TASK.findall(history)), None)
-    if old.kind != new.kind:
-        problem = f"this is not an earlier {new.kind} of the same input"
-    elif old.part != new.part or not (old.place == new.place != _NOWHERE or _mentions(history, evidence())):
-        problem = f"this is the {old.kind} of another file"
-    elif new.kind == "result" and _SAME.get(old_task, old_task) != _SAME.get(task, task):
-        problem = f"this is the result of another task ({old_task or 'check'})"
-    elif old.place == new.place and new.lacks_files_of(old):
-        raise OutputError(  # the output may be their only copy
-            f"{output}: some of the {old.files} files that this was made from are gone, so it cannot be made "
-            "again; bring them back, or choose another output"
-        )
-    else:
-        return
-    raise OutputError(f"{output}: {problem}; {remedy(overwrite)}")
+            files = filter(Path.is_file, Path(source.path).rglob("*"))
+        return [file for file in files if file.stat().st_size]
+    return []
 
 
 def _stamp_in(history: str) -> Stamp:
     """Return the stamp of an output, or only its kind if it has none."""
     if match := _STAMP.search(history):
-        kind, place, part, files, first = match.groups("")
-        return Stamp(kind, place, part, int(files or 0), (first,) if first else ())
+        kind, place, part, files, names = match.groups("")
+        return Stamp(kind, place, part, int(files or 0), tuple(names.split("-")[1:]))
     return Stamp(unstamped_kind(history), "")
 
 
@@ -148,6 +142,11 @@ def _mentions(history: str, evidence: Iterable[str]) -> bool:
 def unstamped_conversion(source: Path | str, output: Path) -> list[str]:
     """Return the evidence that an earlier version, which recorded only a name, converted a source."""
     return [] if _STAMP.search(Manifest(output).history) else [f"{CONVERTED_PHRASE}{Path(source).name}"]
+
+
+def if_stamped(path: Path, new: Stamp) -> Stamp | None:
+    """Return the stamp by which to judge a file, unless that file does not say what it was made from."""
+    return new if names_its_input(path) else None
 
 
 def names_its_input(path: Path) -> bool:

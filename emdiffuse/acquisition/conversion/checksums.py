@@ -10,7 +10,7 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
@@ -139,6 +139,11 @@ def require_state(paths: Sequence[Path], state: str, name: str) -> None:
         raise DataError(f"{name}: modified during its conversion; start again when nothing writes to it")
 
 
+def has_lost_sources(sources: Iterable[SourceFile]) -> bool:
+    """Return whether any raw file is no longer where it was, or has shrunk."""
+    return any(map(_may_be_lost, sources))
+
+
 def _may_be_lost(source: SourceFile) -> bool:
     path = Path(source.path)
     return not path.exists() or bytes_in(path) < (source.bytes or 0)
@@ -152,7 +157,7 @@ def require_unchanged(store: Path) -> None:
     """
     since = (store / "zarr.json").stat().st_mtime
     facts = open_pairs(store).facts if holds_pairs(store) else open_volume(store).facts
-    if any(map(_may_be_lost, facts.sources)):
+    if has_lost_sources(facts.sources):
         return
     for source in facts.sources:
         path = Path(source.path)

@@ -110,7 +110,7 @@ class Stack:
         """Write the table of slices, unless the results are read-only or a user's file has its name."""
         text = slice_table(self.facts, self.columns, self.findings, slice_centres(self.grid))
         with suppress(*NOT_WRITABLE):
-            require_free(self.table, overwrite=None)
+            require_free(self.table)
             write_atomically(self.table, text)
 
     def section(self, budget: int) -> dict[str, Any]:

@@ -58,9 +58,9 @@ def write_report(
     `failures` are the jobs that failed in a run, each with ``name``, ``stage``, ``reason`` and ``log``.
     `left_out` has the raw files of each dataset that the run did not take.
     """
-    require_free(out, overwrite=None)
+    require_free(out)
     for suffix in (".html", ".csv", ".json"):
-        require_free(out.with_suffix(suffix), overwrite=None)
+        require_free(out.with_suffix(suffix))
     with suppress(*NOT_WRITABLE):
         keep_metadata(config, results)
     aligned = alignments(config, results)

@@ -33,7 +33,7 @@ from emdiffuse.project.running.configuration import stop
 from emdiffuse.project.running.data.keeping import CONVERSIONS, jobs_behind, refused_conversions
 from emdiffuse.project.running.data.raw_inputs import RawFiles, RawInput
 from emdiffuse.project.running.data.snapshot import as_argument
-from emdiffuse.project.running.folder import back_up_records, hold_lock
+from emdiffuse.project.running.folder import back_up_records, hold_lock, put_back_plan
 from emdiffuse.project.running.invocation import PlannedJob, once_per_workflow
 from emdiffuse.project.running.run import Run
 from emdiffuse.project.running.status.ending import print_findings, print_results
@@ -260,6 +260,8 @@ class MainProcess(Listener):
         for job in jobs:
             if job.rule == "acquire" and job.state == "failed":
                 self.run.raw(job.name).put_back()
+            elif job.rule == "plan" and job.state == "failed":
+                put_back_plan(self.run.results, **job.wildcards)
         print_results(jobs, self._submitted)
         print_findings(self.run.results, self.run.config.datasets)
         # A job that failed in the same way in several attempts is listed once.
@@ -309,7 +311,7 @@ class MainProcess(Listener):
 
     def _force(self, jobs: dict[int, Job]) -> None:
         """Discard the work of the forced jobs, except for those that could not do it again."""
-        from emdiffuse.project.running.forcing import discard_forced  # jobs need not import the models
+        from emdiffuse.project.running.forcing import discard_forced, require_remakable  # slow to import
 
         run = self.run
         blocked = jobs_behind(run, set(self._refusals))
@@ -321,6 +323,8 @@ class MainProcess(Listener):
                 forced.append(job)
             elif run.confirms_loss(job.name):  # the store stays whole until its replacement is finished
                 run.raw(job.name).confirm_loss()
+        if forced and not any(map(run.confirms_loss, run.raw_names)):
+            require_remakable(forced, run.config, run.folder)
         for notice in discard_forced(forced, run.config, run.folder):
             logger.warning(notice)
 

@@ -5,18 +5,19 @@ from __future__ import annotations
 import os
 import shutil
 from collections.abc import Iterator
-from contextlib import chdir, contextmanager
+from contextlib import chdir, contextmanager, suppress
 from functools import cache
 from pathlib import Path
 from typing import IO
 
-from emdiffuse.config import Config
+from emdiffuse.config import Config, layout
 from emdiffuse.project.running.status.jobs import JobRecord
-from emdiffuse.runtime.errors import ConfigError
+from emdiffuse.runtime.errors import ConfigError, StoreError
 from emdiffuse.runtime.files.additions import added_attributes
+from emdiffuse.runtime.files.links import link_file
 from emdiffuse.runtime.files.locks import lock
 from emdiffuse.runtime.system import lock_descriptor
-from emdiffuse.stores.provenance import kept_copy
+from emdiffuse.stores.provenance import kept_copy, read_link
 
 LOCK = Path(".snakemake/emdiffuse.lock")
 
@@ -59,6 +60,17 @@ def is_running(folder: Path) -> bool:
     except OSError as error:
         return isinstance(error, BlockingIOError)
     return False
+
+
+def put_back_plan(results: Path, dataset: str, model: str) -> None:
+    """Restore the plan that Snakemake removed for a job that then left the finished result alone."""
+    from emdiffuse.restoration.planning.plan import read_plan
+
+    plan = layout.plan(results, dataset, model)
+    with suppress(StoreError, OSError):
+        result = read_link(layout.restored(results, dataset, model) / "zarr.json")
+        if not plan.exists() and read_plan(kept_copy(plan)).hash == result.hash:
+            link_file(kept_copy(plan), plan)
 
 
 def back_up_records(run: Path) -> None:

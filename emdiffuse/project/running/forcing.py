@@ -17,15 +17,24 @@ from emdiffuse.config.sources import parse_source
 from emdiffuse.models.backups import discard_training, kept_model
 from emdiffuse.models.description import WEIGHTS_FILE
 from emdiffuse.project.rules import PARTS
+from emdiffuse.project.running.data.remaking import Remaking
 from emdiffuse.project.running.status.jobs import Job, plan_of
 from emdiffuse.restoration.output.written import discard_chunks
 from emdiffuse.restoration.planning.plan import read_plan
 from emdiffuse.runtime.errors import EmdiffuseError
 from emdiffuse.runtime.files.manifest import Manifest
+from emdiffuse.runtime.files.replacing import require_replaceable
 from emdiffuse.stores.provenance import discard_record, file_or_copy, metadata_file, read_link
 
 ALWAYS_RECOMPUTED = ("decide", "plan", "export_result", "report")
 """Rules that keep no work."""
+STORES = {
+    "keep_every": layout.acquired,
+    "degrade": layout.acquired,
+    "register": layout.registered,
+    "patches": layout.patches,
+}
+"""The stores that rules make from other stores."""
 QUALITY = ".quality.json"
 OF_RESTORATIONS = (layout.plan, layout.calibration, layout.baselines, layout.evaluation, layout.check)
 RECORDS = (
@@ -69,6 +78,24 @@ def discard_forced(jobs: list[Job], config: Config, folder: Path) -> list[str]:
         elif notice := _discard_alignment(record, config, results):
             notices.append(notice)
     return notices
+
+
+def require_remakable(jobs: list[Job], config: Config, folder: Path) -> None:
+    """Refuse to force jobs whose inputs are not whole, and cannot become so."""
+    results = folder / layout.RESULTS
+    remaking = Remaking(config, folder, exactly=False)
+    for job in jobs:
+        stage = PARTS.get(job.rule, job.rule)
+        if stage in ("restore", "stitch", "pyramid"):
+            output = layout.restored(results, job.wildcards["dataset"], job.wildcards["model"])
+        elif stage == "train":
+            output = layout.model(folder, job.name)
+        elif stage in STORES:
+            output = STORES[stage](results, job.name)
+        else:
+            continue
+        if remaking.obstacle(output):
+            require_replaceable(output, remaking.successor(output))
 
 
 def _discard_alignment(quality: Path, config: Config, results: Path) -> str | None:

@@ -46,7 +46,7 @@ from emdiffuse.restoration.planning.begun import settings_as_begun
 from emdiffuse.restoration.planning.plan import Plan, read_plan
 from emdiffuse.restoration.planning.provenance import intervals_link, restoration_link
 from emdiffuse.runtime.errors import EmdiffuseError
-from emdiffuse.runtime.files.manifest import Manifest
+from emdiffuse.runtime.files.manifest import Manifest, describe_loss
 from emdiffuse.stores.metadata import is_finished
 from emdiffuse.stores.provenance import Link, raw_file, read_link, read_record
 from emdiffuse.stores.tissue import masked_link
@@ -126,7 +126,7 @@ class Staleness:
             stores = [layout.patches(self.results, names["model"])]
         for store in stores:
             if (lost := self._lost_file(store)) and not self._remaking.obstacle(store):
-                return Incomplete(f"{lost} was deleted")
+                return Incomplete(describe_loss(lost))
         return None
 
     def _has_lost_an_input(self, wildcards: Mapping[str, str]) -> bool:
@@ -263,7 +263,7 @@ class Staleness:
             return "reliable changed"
         if (plan.facts.dataset, plan.facts.model) != (dataset, item.model):
             return "it was renamed"
-        return f"{lost} was deleted" if lost else None
+        return describe_loss(lost) if lost else None
 
     def pyramid(self, dataset: str, model: str) -> str | None:
         """Judge a restored volume."""

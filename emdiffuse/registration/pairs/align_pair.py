@@ -27,10 +27,11 @@ from emdiffuse.runtime.errors import ConfigError, DataError
 from emdiffuse.runtime.files.atomic import scratch, write_json
 from emdiffuse.runtime.files.embedded import IMAGE_HISTORY, PROGRAM
 from emdiffuse.runtime.files.manifest import UNSEALED, seal
-from emdiffuse.runtime.files.moving import move, set_aside
+from emdiffuse.runtime.files.moving import move
 from emdiffuse.runtime.files.outputs import require_free
+from emdiffuse.runtime.files.replacing import set_aside
 from emdiffuse.runtime.progress import logger
-from emdiffuse.writers.stamps import names_its_input, require_replaceable, stamp
+from emdiffuse.writers.stamps import if_stamped, stamp
 
 SIDECARS = ("flow.tif", "mask.tif", "json", "png")
 """Suffixes of the files written beside the warped image."""
@@ -42,7 +43,6 @@ def align(
     out: Path,
     scale: int = 1,
     weights: str = "shipped",
-    overwrite: bool = False,
     voxel_size: Size | None = None,
 ) -> None:
     """Register one image to another, and write the warped TIFF and its sidecar files.
@@ -56,9 +56,7 @@ def align(
     flow_name, mask_name, report_name, figure_name = sidecars
     input_stamp = stamp(moving, out, kind="alignment")
     for file in (out, *map(out.with_name, sidecars)):
-        require_free(file, [moving, fixed], overwrite)
-        if names_its_input(file):
-            require_replaceable(file, input_stamp, overwrite)
+        require_free(file, [moving, fixed], if_stamped(file, input_stamp))
     source, _ = _read_image(moving)
     reference, reference_size = _read_image(fixed)
     target = averaged(reference, scale)
@@ -92,7 +90,7 @@ def align(
         before, after = (overlay(normalised(image), normalised(target)) for image in (source, result.moving))
         draw_field(moving.name, ncc, before, after, result.displacement, folder / figure_name)
         figure = out.with_name(figure_name)
-        if figure.exists() and not (overwrite or figure.with_suffix(".json").exists()):
+        if figure.exists() and not figure.with_suffix(".json").exists():
             set_aside(figure)
         for path in sorted(folder.iterdir(), key=lambda path: path.name == out.name):  # image last
             move(path, out.with_name(path.name))

@@ -56,7 +56,7 @@ def register_pairs(store: Path, alignment: Alignment, out: Path, quality: Path, 
     provenance = _provenance(pairs, alignment)
     figures = {field.group: figure.with_suffix("") / f"{field.group}.png" for field in pairs.fields}
     for path in figures.values():
-        require_free(path, overwrite=None)
+        require_free(path)
     fields: list[PairField] = []
     previews: list[tuple[float, list[tuple[str, Colors]]]] = []
     with replaced(out, [store]) as partial:

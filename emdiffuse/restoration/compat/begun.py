@@ -9,8 +9,9 @@ from emdiffuse.config import Restoration, Sampler, Tiling
 from emdiffuse.models.description import Description
 from emdiffuse.restoration.planning.plan import Plan, matches_plan
 from emdiffuse.restoration.planning.tile_size import fit_tiling
+from emdiffuse.runtime.files.inputs import require_apart
 from emdiffuse.runtime.files.moving import move, remove
-from emdiffuse.runtime.files.outputs import prepare_output_folder, require_apart
+from emdiffuse.runtime.files.outputs import prepare_output_folder
 from emdiffuse.stores.array import Array
 
 EARLIER_TILE_MEMORY = 6e8

@@ -47,7 +47,8 @@ from emdiffuse.restoration.planning.tile_size import fit_tiling
 from emdiffuse.restoration.planning.untrained_gaps import describe_untrained_gaps
 from emdiffuse.restoration.running.skipping import estimate_tiles, keep_expected
 from emdiffuse.runtime.errors import ConfigError, DataError
-from emdiffuse.runtime.files.outputs import require_apart, require_free
+from emdiffuse.runtime.files.inputs import require_apart
+from emdiffuse.runtime.files.outputs import require_free
 from emdiffuse.runtime.mentions import announce
 from emdiffuse.runtime.progress import logger
 from emdiffuse.runtime.status import require_latest_run
@@ -81,7 +82,7 @@ def make_plan(
 
     `model` and `denoiser` are the folders of the models that the settings name. See `plan_chain`.
     """
-    require_free(out, list(filter(None, (dataset, model, calibration, denoiser))), overwrite=None)
+    require_free(out, list(filter(None, (dataset, model, calibration, denoiser))))
     volume = masked(open_volume(dataset), tissue_mask)
     chain = chain_of_entry(volume, model, settings, denoiser, denoising)
     return plan_chain(volume, chain, settings, out, calibration, temporary)

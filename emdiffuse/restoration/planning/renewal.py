@@ -18,6 +18,7 @@ from contextlib import suppress
 from math import ceil
 from pathlib import Path
 
+from emdiffuse.acquisition.conversion.checksums import has_lost_sources
 from emdiffuse.restoration.planning.dependencies import slab_digests
 from emdiffuse.restoration.planning.plan import (
     MARKS,
@@ -35,7 +36,9 @@ from emdiffuse.runtime.files.additions import MANIFEST, Grid, grid_of
 from emdiffuse.runtime.files.atomic import write_json
 from emdiffuse.runtime.files.manifest import mark
 from emdiffuse.runtime.files.moving import move
-from emdiffuse.runtime.files.outputs import prepare_output_folder, require_own_folder
+from emdiffuse.runtime.files.outputs import prepare_output_folder
+from emdiffuse.runtime.files.replacing import Successor, require_replaceable
+from emdiffuse.runtime.files.shards import lost_files
 from emdiffuse.runtime.progress import logger
 from emdiffuse.runtime.wording import plural
 from emdiffuse.stores.array import Array, slab_depth
@@ -44,8 +47,9 @@ from emdiffuse.stores.facts import EMPTY_LAYER
 from emdiffuse.stores.metadata import read_metadata
 from emdiffuse.stores.provenance import discard_record, kept_copy, metadata_file, read_link
 from emdiffuse.stores.pyramid import level_scales
+from emdiffuse.stores.verification import first_loss
 from emdiffuse.stores.volume import Volume
-from emdiffuse.writers.footprints import Footprint, require_labels_in_place
+from emdiffuse.writers.footprints import Footprint
 
 
 def renew_store(plan: Plan, volume: Volume) -> None:
@@ -62,6 +66,7 @@ def renew_store(plan: Plan, volume: Volume) -> None:
     has_other_pixels = earlier is None or earlier.inputs != pixels
     may_have_moved = has_other_pixels and volume.facts.slices_moved and before.placement
     if has_hash and not (may_have_moved and before.displacement(after)):
+        volume.array.require_whole()  # or later jobs would unfinish the result, and then fail
         _revise_digests(plan, earlier, digests)
         return
     inputs = (plan.input, plan.model)
@@ -69,10 +74,14 @@ def renew_store(plan: Plan, volume: Volume) -> None:
     earlier_grid = grid_of(plan.restored)
     if earlier_grid is not None and grid.continues(earlier_grid):
         grid = earlier_grid  # what users have added still lies on the same voxels
-    require_own_folder(plan.restored, inputs, grid)
-    require_labels_in_place(plan.restored, after)
-
     unchanged = _unchanged_slabs(earlier, digests)
+    # The result is cleared before its successor exists, and may be the last copy of its slices.
+    is_at_stake = not unchanged and plan.finest_level.exists() and has_lost_sources(volume.facts.sources)
+    loss = first_loss(volume.array, decode=is_at_stake)
+    require_replaceable(
+        plan.restored, Successor(is_folder=True, inputs=inputs, loss=loss, grid=grid, tissue=after)
+    )
+
     earlier_hash = _hash_of(plan.finest_level)
     _remove_hash(plan.finest_level)
     kept = _withdraw(plan, unchanged, digests.depth) if unchanged else []
@@ -95,7 +104,7 @@ def renew_store(plan: Plan, volume: Volume) -> None:
 
 
 def _mend(plan: Plan, volume: Volume) -> None:
-    """Write again what a purge takes first from a finished result: its manifest and level 0's metadata."""
+    """Write again the manifest and level 0's metadata of a finished result, and drop truncated files."""
     try:
         made = read_link(metadata_file(plan.restored))
     except StoreError:
@@ -104,6 +113,8 @@ def _mend(plan: Plan, volume: Volume) -> None:
         return
     if not (plan.restored / MANIFEST).exists():
         mark(plan.restored)
+    for file in list(lost_files(plan.restored)):
+        file.unlink(missing_ok=True)
     for name in plan.outputs:
         if not (plan.restored / name / "0" / "zarr.json").exists():
             create_output(plan, name, volume.array.dtype)

@@ -6,7 +6,7 @@ array, file or attribute is an addition.
 
 Additions refer to voxels, so they are kept only if the new images have the same shape, voxel size and
 position, or if a restored volume only gains slices at its end, and if these voxels show the same tissue
-(`writers.footprints`). Otherwise the result is not replaced, unless the user passes `overwrite`.
+(`writers.footprints`). Otherwise `replacing` refuses to replace the result.
 """
 
 from __future__ import annotations
@@ -19,7 +19,6 @@ from collections.abc import Collection, Iterator
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from emdiffuse.runtime.errors import OutputError
 from emdiffuse.runtime.files.links import link_tree
 
 MANIFEST = ".emdiffuse"
@@ -188,32 +187,37 @@ def grid_of(folder: Path) -> Grid | None:
     return None
 
 
-def carry_over(old: Path, new: Path, written: Collection[str], overwrite: bool | None) -> None:
-    """Hard-link the additions of the result `old` into its finished replacement `new`.
-
-    Raises `OutputError` if the grids differ. `overwrite` drops the additions; None means that the caller has
-    no such option.
-    """
-    if overwrite:
-        return
+def first_homeless(old: Path, new: Path, written: Collection[str]) -> Path | None:
+    """Return an addition to the result `old` for which its finished replacement `new` has no image."""
     added = list(additions(old, written))
-    attributes = {
-        node: values
-        for node in ("", *(written or nodes(old)))
-        if (values := added_attributes(old / node)) and not _is_below(old / node, added)
-    }
+    attributes = _attributes_by_node(old, written, added)
     grid = grid_of(old)
     same_grid = grid is not None and grid.same(grid_of(new))
     for path in (*added, *(old / node / next(iter(values)) for node, values in attributes.items())):
         image = next(parent for parent in path.parents if parent == old or _is_node(parent))
         if not (same_grid and (new / image.relative_to(old)).is_dir()):
-            raise refusal(path, old, overwrite)
+            return path
+    return None
+
+
+def carry_over(old: Path, new: Path, written: Collection[str]) -> None:
+    """Hard-link the additions of the result `old` into its finished replacement `new`."""
+    added = list(additions(old, written))
     for path in added:
         target = new / path.relative_to(old)
         target.parent.mkdir(parents=True, exist_ok=True)
         link_tree(path, target)
-    for node, values in attributes.items():
+    for node, values in _attributes_by_node(old, written, added).items():
         _add_attributes(new / node, values)
+
+
+def _attributes_by_node(folder: Path, written: Collection[str], added: Collection[Path]) -> dict[str, Any]:
+    """Return the attributes that users added to our own groups and arrays."""
+    return {
+        node: values
+        for node in ("", *(written or nodes(folder)))
+        if (values := added_attributes(folder / node)) and not _is_below(folder / node, added)
+    }
 
 
 def _is_below(path: Path, folders: Collection[Path]) -> bool:
@@ -243,16 +247,6 @@ def remove_ours(folder: Path, written: Collection[str], kept: Collection[Path] =
     for node, values in attributes.items():
         if values and (folder / node).is_dir() and not _is_below(folder / node, added):
             (folder / node / ADDED).write_text(json.dumps({"attributes": values}), encoding="utf-8")
-
-
-def refusal(addition: Path, folder: Path, overwrite: bool | None, cause: str = "") -> OutputError:
-    """Return the error for an addition that would be lost, or would leave its tissue for some `cause`."""
-    because = f", because {cause}" if cause else ""
-    remedy = "move it elsewhere" if overwrite is None else "move it elsewhere, or add `--overwrite`"
-    return OutputError(
-        f"{addition}: emdiffuse did not write this, and it does not match the volume that would replace "
-        f"{folder}{because}; {remedy}"
-    )
 
 
 def _add_attributes(node: Path, values: dict[str, Any]) -> None:

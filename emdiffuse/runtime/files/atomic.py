@@ -4,7 +4,7 @@ Conventions
 -----------
 * Everything is built beside its final path and renamed; a reader sees the old or the new version, never a
   part.
-* Only files made by this program are replaced, and never an input (see `outputs`).
+* Only files made by this program are replaced, and never an input (see `replacing`).
 * Files and folders have the permissions given by the user's umask.
 * Temporary files have names of their own (`leftovers`), so writers need no locks.
 * A `check` is called between writing and renaming, and raises if the file is no longer wanted. A process
@@ -34,7 +34,8 @@ from emdiffuse.runtime.files.leftovers import remove_leftovers, temporary_name
 from emdiffuse.runtime.files.locks import lock_file
 from emdiffuse.runtime.files.manifest import Manifest, mark, seal
 from emdiffuse.runtime.files.moving import move, remove
-from emdiffuse.runtime.files.outputs import require_own_folder, require_unchanged
+from emdiffuse.runtime.files.outputs import require_own_folder
+from emdiffuse.runtime.files.replacing import Successor, Tissue, make_way, may_overwrite, overwriting
 from emdiffuse.runtime.status import require_latest_run
 
 GRACE_SECONDS = 0.5
@@ -146,8 +147,7 @@ def hidden_name(path: Path) -> str:
 def replaced(path: Path, inputs: Iterable[Path | str] = ()) -> Iterator[Path]:
     """Yield a temporary folder in which to build a store; it replaces `path` if the block succeeds.
 
-    A symbolic link is followed. Raises `OutputError`, leaving `path` unchanged, if
-    `outputs.require_own_folder` refuses it or if user additions would be lost.
+    A symbolic link is followed. Raises `OutputError`, leaving `path` unchanged, if it may not be replaced.
     """
     require_own_folder(path, inputs)
     path = path.resolve()
@@ -157,12 +157,12 @@ def replaced(path: Path, inputs: Iterable[Path | str] = ()) -> Iterator[Path]:
         swap_in(partial, path)
 
 
-def swap_in(partial: Path, path: Path, overwrite: bool | None = None, sealed: bool = False) -> None:
+def swap_in(partial: Path, path: Path, sealed: bool = False, tissue: Tissue | None = None) -> None:
     """Move a folder to `path` atomically, even while other processes do the same.
 
     The old folder ends up at `partial`, for the caller to remove. User additions are carried over. A folder
-    that emdiffuse did not write, or that was edited, raises `OutputError`. A folder for the user is
-    `sealed`: its manifest has a checksum of each file.
+    that may not be replaced raises `OutputError`. A folder for the user is `sealed`: its manifest has a
+    checksum of each file. `tissue` says where the new voxels lie.
     """
     if sealed:
         seal(partial)
@@ -174,11 +174,13 @@ def swap_in(partial: Path, path: Path, overwrite: bool | None = None, sealed: bo
     with lock_file(path.with_name(f".{name}.lock-00000000"), "writing", wait=True):
         require_latest_run()
         if previous.exists():  # of a process that was killed during the exchange
-            require_own_folder(previous, overwrite=True)
+            with overwriting(is_allowed=True):
+                require_own_folder(previous)
             if not path.exists():
                 move(previous, path)
             remove(previous)
-        require_own_folder(path, overwrite=overwrite)
+        successor = Successor(is_folder=True, tissue=tissue, finished=partial)
+        make_way(path, successor)
         if not path.exists():
             try:
                 move(partial, path)
@@ -186,8 +188,9 @@ def swap_in(partial: Path, path: Path, overwrite: bool | None = None, sealed: bo
             except OSError as error:  # without locks, another process may be faster
                 if error.errno not in (errno.ENOTEMPTY, errno.EEXIST):
                     raise
-        require_unchanged(path, overwrite)
-        carry_over(path, partial, Manifest(path).nodes, overwrite)
+            make_way(path, successor)
+        if not may_overwrite():
+            carry_over(path, partial, Manifest(path).nodes)
         if not system.exchange(partial, path):
             _exchange_in_steps(partial, path, previous)
 

@@ -37,10 +37,12 @@ from emdiffuse.runtime.files.additions import (
     additions,
     attributes_of,
     image_metadata,
+    json_or_empty,
     nodes,
 )
 from emdiffuse.runtime.files.embedded import HDF5, METHODS, embedded_text, true_suffix
-from emdiffuse.runtime.files.shards import METADATA, first_missing
+from emdiffuse.runtime.files.shards import METADATA, first_missing, lost_files
+from emdiffuse.runtime.files.truncation import is_cut_short
 from emdiffuse.runtime.paths import absolute
 from emdiffuse.runtime.progress import progress
 from emdiffuse.runtime.threads import in_order, thread_count
@@ -60,6 +62,7 @@ MAX_READERS = 4
 """Threads that read a file for its checksum; one thread can hash what they read."""
 FEW = 64
 """Number of blocks or files up to which no progress is shown."""
+JSON_FILES = (METADATA, ".zattrs", ".zarray", ".zgroup", "info")
 Part = TypeVar("Part")
 
 
@@ -117,14 +120,28 @@ class Manifest:
             return None if _checksum_of(self.path, self._checksum) == self._checksum else self.path
         files = {self.path / name: checksum for name, checksum in self._pieces.items() if checksum}
         existing = (file for file in _with_progress(files, self.path) if file.exists())
-        return next((file for file in existing if _checksum_of(file) != files[file]), None)
+        differing = (file for file in existing if _checksum_of(file) != files[file])
+        return next((file for file in differing if not self._is_cut_short(file)), None)
 
     def missing(self) -> Path | None:
-        """Return a part of a folder that is gone, if there is any. This reads no voxels."""
+        """Return a file, or a part of a folder, that is gone or cut short, if any. This reads no voxels."""
+        if self.path.is_file():
+            return self.path if is_cut_short(self.path) else None
         if not self._pieces and any((self.path / name).exists() for name in (METADATA, KEPT)):
             return first_missing(self.path)
-        unseen = (self._pieces.keys() or self.nodes) - set(_files_in(self.path))
-        return next((self.path / name for name in sorted(unseen) if not (self.path / name).exists()), None)
+        parts = (self.path / name for name in sorted(self._pieces.keys() or self.nodes))
+        return next((part for part in parts if not part.exists() or self._is_cut_short(part)), None)
+
+    def _is_cut_short(self, part: Path) -> bool:
+        if not part.is_file():
+            return False
+        if part.name in JSON_FILES:
+            return not json_or_empty(part)
+        return part in self._lost_shards if (self.path / METADATA).exists() else is_cut_short(part)
+
+    @cached_property
+    def _lost_shards(self) -> set[Path]:
+        return set(lost_files(self.path))
 
     @cached_property
     def _text(self) -> str | None:
@@ -142,6 +159,11 @@ class Manifest:
     @cached_property
     def _pieces(self) -> dict[str, str]:
         return dict(line.split("\t") for line in self._lines if "\t" in line)
+
+
+def describe_loss(file: Path) -> str:
+    """Return what has happened to a file that `Manifest.missing` names."""
+    return f"{file} is cut short" if file.is_file() else f"{file} was deleted"
 
 
 def is_marked(folder: Path) -> bool:
@@ -197,7 +219,7 @@ def _checksum_of(file: Path, recorded: str | None = None) -> str:
     return _compute_checksum(file, recorded, (status.st_ino, status.st_size, status.st_mtime_ns))
 
 
-@lru_cache(4096)
+@lru_cache(2**18)
 def _compute_checksum(file: Path, recorded: str | None, state: object) -> str:
     """Read a file once for each `state`, as it is checked both before and after the work on its successor."""
     checksum = xxhash.xxh3_64()

@@ -18,7 +18,6 @@ from pathlib import Path
 from typing import TypeVar
 
 from emdiffuse.runtime.errors import InUseError
-from emdiffuse.runtime.mentions import announce
 
 PAUSES = (0.01, 0.05, 0.2, 0.5, 1.0, 2.0)
 """Seconds before each retry."""
@@ -77,12 +76,3 @@ def unused_name(path: Path, tag: str = "", first: int = 2) -> Path:
     extension = "".join(path.suffixes[-2:] if path.stem.endswith(".ome") else path.suffixes[-1:])
     paths = (path.with_name(f"{path.name.removesuffix(extension)}{tag}-{n}{extension}") for n in count(first))
     return next(candidate for candidate in paths if not candidate.exists())
-
-
-def set_aside(
-    path: Path, how: Callable[[Path, Path], None] = move, why: str = "was made from something else"
-) -> None:
-    """Keep an earlier output under an unused name, and say where."""
-    aside = unused_name(path if path.name else path.resolve(), "-earlier", 1)
-    how(path, aside)
-    announce("%s: the earlier one %s, and is kept as %s", path, why, aside)

@@ -1,19 +1,20 @@
 """The files that the metadata of a store call for, which a purge of a scratch file system may take.
 
 The metadata stand in for a list in the `manifest`: they name the images and levels, and the shape of each
-level gives its shards. Each row of shards is listed once, and what users added is ignored.
+level gives its shards. Only the index at the end of each shard is read, and what users added is ignored.
 """
 
 from __future__ import annotations
 
 import json
-import os
+from collections.abc import Iterator
 from itertools import product
-from math import ceil
+from math import ceil, prod
 from pathlib import Path
 from typing import Any
 
 from emdiffuse.runtime.files.additions import KEPT
+from emdiffuse.runtime.files.truncation import is_shard_cut_short
 
 METADATA = "zarr.json"
 PATCH_ARRAYS = ("condition", "target", "origin")
@@ -21,32 +22,40 @@ PATCH_ARRAYS = ("condition", "target", "origin")
 
 def first_missing(node: Path) -> Path | None:
     """Return a shard or a file of metadata that a group or an array lacks; None if it is complete."""
+    return next(lost_files(node), None)
+
+
+def lost_files(node: Path) -> Iterator[Path]:
+    """Yield the shards and the files of metadata of a group or an array that are gone or cut short."""
     file = node / METADATA
     try:
         # Snakemake removes the metadata of a store before its job, but not their copy.
         metadata = json.loads((file if file.exists() else node / KEPT).read_bytes())
     except (FileNotFoundError, ValueError):
-        return file
+        yield file
+        return
     if metadata["node_type"] == "array":
-        return _missing_shard(node, metadata)
+        yield from _lost_shards(node, metadata)
     for member in sorted(members_of(metadata)):
-        for part in (Path(member), *Path(member).parents[:-1]):
-            if not (node / part / METADATA).exists():
-                return node / part / METADATA
-        if lost := first_missing(node / member):
-            return lost
-    return None
+        files = (node / part / METADATA for part in (Path(member), *Path(member).parents[:-1]))
+        yield from (file for file in files if not file.exists())
+        yield from lost_files(node / member)
 
 
-def _missing_shard(array: Path, metadata: dict[str, Any]) -> Path | None:
-    sides = zip(metadata["shape"], metadata["chunk_grid"]["configuration"]["chunk_shape"], strict=True)
-    *rows, names = ([str(n) for n in range(ceil(length / side))] for length, side in sides)
-    for row in product(*rows):
-        folder = array.joinpath("c", *row)
-        present = os.listdir(folder) if folder.is_dir() else ()  # noqa: PTH208 (paths would be slower)
-        if lost := set(names).difference(present):
-            return folder / min(lost)
-    return None
+def _lost_shards(array: Path, metadata: dict[str, Any]) -> Iterator[Path]:
+    shard_shape = metadata["chunk_grid"]["configuration"]["chunk_shape"]
+    sharding = metadata["codecs"][0].get("configuration", {})
+    is_indexed = sharding.get("index_location") == "end"
+    chunks = prod(shard_shape) // prod(sharding["chunk_shape"]) if is_indexed else 0
+    counts = (ceil(length / side) for length, side in zip(metadata["shape"], shard_shape, strict=True))
+    for index in product(*map(range, counts)):
+        shard = array.joinpath("c", *map(str, index))
+        try:
+            is_lost = is_shard_cut_short(shard, chunks)
+        except (FileNotFoundError, NotADirectoryError):
+            is_lost = True
+        if is_lost:
+            yield shard
 
 
 def members_of(metadata: dict[str, Any]) -> set[str]:

@@ -12,6 +12,7 @@ from restoring import run
 from emdiffuse.runtime.errors import OutputError
 from emdiffuse.runtime.files.additions import MANIFEST, grid_of, nodes
 from emdiffuse.runtime.files.outputs import prepare_output_folder
+from emdiffuse.runtime.files.replacing import overwriting
 from emdiffuse.writers import VolumeFormat, write
 from emdiffuse.writers.output_image import OutputImage
 
@@ -78,10 +79,14 @@ def test_user_additions_are_kept_or_replacement_is_refused(tmp_path, name):
     for value in (2, 3):
         write(path, picture(value), format)
         assert added(path) == something != nothing
-    with pytest.raises(OutputError, match=r"a.*(labels|mesh|label|tables)\S*: .*--overwrite"):
+    with (
+        pytest.raises(OutputError, match=r"a.*(labels|mesh|label|tables)\S*: .*--overwrite"),
+        overwriting(False),
+    ):
         write(path, picture(4, (4, 30, 30)), format)
     assert added(path) == something
-    write(path, picture(5, (4, 30, 30)), format, overwrite=True)
+    with overwriting(True):
+        write(path, picture(5, (4, 30, 30)), format)
     assert added(path) == nothing
 
 

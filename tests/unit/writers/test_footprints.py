@@ -6,6 +6,7 @@ import pytest
 import zarr
 
 from emdiffuse.runtime.errors import OutputError
+from emdiffuse.runtime.files.replacing import overwriting
 from emdiffuse.stores.placement import Placement, Step, VoxelGrid
 from emdiffuse.stores.transforms import Transforms
 from emdiffuse.writers import VolumeFormat, write
@@ -88,7 +89,8 @@ def test_labels_stop_an_export_with_another_alignment(tmp_path, name):
 
     def export(placement, overwrite=False):
         image = OutputImage(np.ones(SHAPE, np.uint8), (10, 10, 10), placement=placement)
-        write(path, image, VolumeFormat[name], overwrite)
+        with overwriting(overwrite):
+            write(path, image, VolumeFormat[name])
 
     export(None)
     if name == "hdf5":

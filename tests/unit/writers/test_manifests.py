@@ -15,6 +15,7 @@ from PIL import Image, PngImagePlugin
 
 from emdiffuse.runtime.errors import OutputError
 from emdiffuse.runtime.files.manifest import Manifest
+from emdiffuse.runtime.files.replacing import overwriting
 from emdiffuse.writers import VolumeFormat, write
 from emdiffuse.writers.export import export_volume
 from emdiffuse.writers.output_image import OutputImage
@@ -74,11 +75,12 @@ EDITS = [
 ]
 
 
-def export(out: Path, **options):
+def export(out: Path, overwrite=False):
     source = out.parent / "raw.tif"
     if not source.exists():
         write(source, OutputImage(VALUES[:1] if out.suffix == ".png" else VALUES, (8.0, 8.0, 8.0)))
-    export_volume(source, out, VolumeFormat.ome_zarr_old if out.name == "old.zarr" else None, **options)
+    with overwriting(overwrite):
+        export_volume(source, out, VolumeFormat.ome_zarr_old if out.name == "old.zarr" else None)
 
 
 @pytest.mark.parametrize(("name", "edit"), EDITS)

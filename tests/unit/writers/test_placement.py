@@ -21,6 +21,7 @@ from emdiffuse.readers.labels import open_labels
 from emdiffuse.registration import align_stack
 from emdiffuse.registration.stacks.estimation import StackAlignment
 from emdiffuse.runtime.errors import DataError
+from emdiffuse.runtime.files.replacing import overwriting
 from emdiffuse.stores.transforms import Transforms, matrix_of
 from emdiffuse.writers import write
 from emdiffuse.writers.export import export_volume
@@ -170,7 +171,8 @@ def test_labels_follow_a_result_of_a_converted_crop_and_its_copy(tmp_path):
     export_volume(tmp_path / "a.ome.zarr", tmp_path / "copy.mrc")
     cropped = LABELS[2:8, 8:60, 20:76]
     for source in (labels, saved(tmp_path / "cropped.tif", cropped)):
-        export_volume(source, tmp_path / "out.tif", like=tmp_path / "copy.mrc", overwrite=True)
+        with overwriting(True):
+            export_volume(source, tmp_path / "out.tif", like=tmp_path / "copy.mrc")
         np.testing.assert_array_equal(values_of(tmp_path / "out.tif"), cropped.repeat(4, 0))
 
 

@@ -10,7 +10,7 @@ import shutil
 import uuid
 from collections import Counter
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 from tqdm import tqdm
@@ -25,9 +25,10 @@ from emdiffuse.evaluation.report.write import keep_excerpts
 from emdiffuse.project.running.data.raw_inputs import RawInput
 from emdiffuse.project.running.data.remaking import Remaking
 from emdiffuse.project.running.staleness import Staleness
-from emdiffuse.runtime.errors import StoreError
-from emdiffuse.runtime.files.additions import added_attributes
+from emdiffuse.runtime.errors import OutputError, StoreError
+from emdiffuse.runtime.files.additions import NO_GRID, added_attributes
 from emdiffuse.runtime.files.manifest import Manifest
+from emdiffuse.runtime.files.replacing import require_replaceable
 from emdiffuse.runtime.paths import files_below
 from emdiffuse.runtime.progress import progress
 
@@ -83,8 +84,8 @@ class Cleaning:
             portrait_of(self.results, name)
         remaking = Remaking(self.config, self.folder)  # the user may have taken long to agree
         for store in stores:
-            if reason := remaking.obstacle(store):
-                raise StoreError(f"{store}: nothing was deleted, because now {reason}; run this again")
+            if not store.name.startswith(TRASH):
+                _require_deletable(store, remaking)
         for store in progress(stores, len(stores), "deleting", "store"):
             self._forget_workers(store)
             trash = store.rename(store.with_name(f"{TRASH}{uuid.uuid4().hex}"))
@@ -165,10 +166,19 @@ class Cleaning:
                 marker.unlink()
 
 
+def _require_deletable(store: Path, remaking: Remaking) -> None:
+    try:
+        require_replaceable(store, replace(remaking.successor(store), grid=NO_GRID))
+    except (StoreError, OutputError) as error:
+        raise StoreError(f"nothing was deleted, because of a change meanwhile: {error}", store) from None
+
+
 def _irreplaceable_content(store: Path) -> str | None:
     """Return why a store holds more than the workflow could make again, if it does."""
     if store.is_symlink():
         return "it is a link"
+    if not Manifest(store).is_ours and any(files_below(store)):
+        return "it is not marked as made by emdiffuse"
     if added := Manifest(store).additions:
         return f"emdiffuse did not write {added[0].relative_to(store)}"
     if attribute := next(iter(added_attributes(store)), None):

@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from emdiffuse.acquisition.conversion.provenance import Conversion, conversion_link, selection
 from emdiffuse.config import Config, Dataset, layout
 from emdiffuse.config.sources import MARKS, is_pattern, parse_source, source_files
+from emdiffuse.project.exports import export_stamp, exports_of
 from emdiffuse.project.running.data.losses import MAX_HASHED_BYTES, lost_files, sha256_of
 from emdiffuse.readers.arrivals import arrived_files, ending_at, in_order, recent_gaps, waiting_files
 from emdiffuse.readers.names import sort_slices
@@ -27,6 +28,8 @@ from emdiffuse.readers.state import files_in
 from emdiffuse.runtime.errors import DataError, EmdiffuseError
 from emdiffuse.runtime.files.additions import json_or_empty
 from emdiffuse.runtime.files.atomic import replaced_file, write_atomically, write_json
+from emdiffuse.runtime.files.manifest import Manifest
+from emdiffuse.runtime.files.replacing import set_aside
 from emdiffuse.runtime.progress import silenced
 from emdiffuse.stores.provenance import (
     Link,
@@ -154,6 +157,16 @@ class RawInput:
         slices = placement["raw"]["shape"][0] if placement else 1
         return lost_files(self.dataset, self._sources, self.paths, slices)
 
+    @cached_property
+    def _last_exports(self) -> dict[Path, Path]:
+        """The exports, with the paths of their results, if no other record of the raw files is left."""
+        return exports_of(self._results, self.name) if self._is_in_project and not self.record else {}
+
+    def spare_last_exports(self) -> None:
+        """Set aside the exports of which nobody can tell whether the present files still cover them."""
+        for out in self._last_exports:
+            set_aside(out, why="may have been made from other raw files")
+
     @property
     def archived(self) -> list[Path]:
         """The lost files, if new ones have arrived and the conversion takes their slices from its store."""
@@ -163,7 +176,7 @@ class RawInput:
         if is_filtered or dataset.combines or dataset.aligned_by or dataset.pairs:
             return []
         can_append = self._lost and self.new_files and self.can_continue()
-        if not can_append or self._is_confirmed():
+        if not can_append or self._is_confirmed() or Manifest(self.store).missing():
             return []
         lost = list(map(Path, self._lost))
         with suppress(DataError), silenced():  # unless their names continue the stack
@@ -176,6 +189,9 @@ class RawInput:
         """What is lost of the raw data of the last conversion, as a clause; None if nothing is."""
         if self.missing and self.record:
             return "its raw data are missing"
+        for out, restored in self._last_exports.items():
+            if export_stamp(restored, self.paths).lost_files(Manifest(out).history):
+                return f"some of the raw files of its export {out} are gone"
         lost = self._lost
         if not lost:
             return None

@@ -1,7 +1,7 @@
 """Answer whether a store of a project can be made again from what exists now.
 
-Whatever deletes a store, or marks it as unfinished, asks `Remaking.obstacle` first. Its answers rest on
-`RawInput.loss`, which also keeps the workflow from replacing a converted store.
+A store that is deleted, or marked as unfinished, has a successor only in the future. `Remaking.successor`
+describes that to the rule in `runtime.files.replacing`. Its answers rest on `RawInput.loss`.
 """
 
 from __future__ import annotations
@@ -14,8 +14,9 @@ from emdiffuse.config import Config, layout
 from emdiffuse.config.sources import parse_source
 from emdiffuse.project.running.data.raw_inputs import RawInput
 from emdiffuse.project.running.folder import entered
-from emdiffuse.runtime.errors import ConfigError, EmdiffuseError, StoreError
+from emdiffuse.runtime.errors import ConfigError, EmdiffuseError, LostPartsError, StoreError
 from emdiffuse.runtime.files.manifest import Manifest
+from emdiffuse.runtime.files.replacing import Successor
 from emdiffuse.runtime.paths import absolute
 from emdiffuse.stores.array import Array
 from emdiffuse.stores.metadata import is_finished
@@ -25,9 +26,13 @@ NO_TRANSFORMS = "the transforms of its alignment are not saved anywhere else"
 
 
 class Remaking:
-    """The stores of the run in a `folder`, and what each is made from."""
+    """The stores of the run in a `folder`, and what each is made from.
 
-    def __init__(self, config: Config, folder: Path) -> None:
+    Unless they must come out `exactly` as they are, changed raw files and a new alignment are acceptable.
+    """
+
+    def __init__(self, config: Config, folder: Path, exactly: bool = True) -> None:
+        self._exactly = exactly
         results = folder / layout.RESULTS
         self._raw = cache(lambda name: RawInput.of(config, folder, name))
         self._converted: dict[Path, str] = {}
@@ -49,13 +54,20 @@ class Remaking:
             volumes = [layout.registered(results, dataset) for dataset in model.datasets]
             self._inputs[layout.patches(results, name)] = volumes
             self._files[layout.patches(results, name)] = list(map(config.tissue_mask, model.datasets))
+            self._inputs[layout.model(folder, name)] = [layout.patches(results, name)] if volumes else []
         for item in config.restorations:
             source = layout.registered(results, config.input_store(item))
             self._inputs[layout.restored(results, item.dataset, item.label)] = [source]
         self._obstacles: dict[Path, str | None] = {}
 
+    def successor(self, store: Path) -> Successor:
+        """Return what a later run would put in the place of a store."""
+        obstacle = self.obstacle(store)
+        loss = StoreError(f"{store}: {_irreplaceable(obstacle)}", store) if obstacle else None
+        return Successor(is_folder=True, loss=loss)
+
     def obstacle(self, store: Path) -> str | None:
-        """Return why a store could not be made again as it is, or None if it could.
+        """Return why a store could not be made again, or None if it could.
 
         All stores without an obstacle can be deleted together, since each then follows from those with one.
         """
@@ -66,7 +78,7 @@ class Remaking:
     def _missing_input(self, store: Path) -> str | None:
         if store in self._converted:
             raw = self._raw(self._converted[store])
-            return raw.loss or raw.difference()
+            return raw.loss or (raw.difference() if self._exactly else None)
         for file in filter(None, self._files.get(store, ())):
             if not parse_source(file).exists:
                 return f"{file} is gone"
@@ -76,6 +88,8 @@ class Remaking:
         return None
 
     def _unsaved_alignment(self, store: Path) -> str | None:
+        if not self._exactly:
+            return None
         try:
             facts = read_record(metadata_file(store))
         except StoreError:
@@ -95,14 +109,22 @@ def obstacle_to_repair(store: Path) -> str | None:
     if folder is None:
         return None
     with suppress(ConfigError), entered(folder) as (config, run):
-        remaking = Remaking(config, run)
         path = run / path.relative_to(folder)
         converted = path.parents[1] / "acquired" / path.name
         if _shares_shards(path, converted):  # and so its damage
             path = converted
-        if remaking.obstacle(path) != NO_TRANSFORMS:  # a new alignment is better than an unreadable store
-            return remaking.obstacle(path)
+        return Remaking(config, run, exactly=False).obstacle(path)
     return None
+
+
+def with_possible_remedy(error: LostPartsError) -> StoreError:
+    """Return the error for lost parts of a store, with other advice if no run could recompute them."""
+    obstacle = obstacle_to_repair(error.store)
+    return StoreError(f"{error.finding}, and {_irreplaceable(obstacle)}", error.path) if obstacle else error
+
+
+def _irreplaceable(obstacle: str) -> str:
+    return f"it cannot be made again, because {obstacle}; bring back these files, and start again"
 
 
 def _shares_shards(store: Path, other: Path) -> bool:

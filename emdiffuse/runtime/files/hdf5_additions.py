@@ -1,0 +1,82 @@
+"""What users add to an HDF5 file of emdiffuse, such as labels; `additions` does the same for folders."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+from emdiffuse.runtime.files.additions import Grid
+from emdiffuse.runtime.files.embedded import HDF5, true_suffix
+
+DATASET = "raw"
+ATTRIBUTES = {"axistags", "description", "element_size_um", "resolution", "offset", "display_range"}
+ATTRIBUTES |= {"DIMENSION_LABELS", "DIMENSION_LIST", "placement"}
+"""Attributes of the dataset that emdiffuse or HDF5 writes."""
+FILE_ATTRIBUTES = {"program", "manifest"}
+
+
+def is_hdf5(path: Path) -> bool:
+    """Return whether a path is an HDF5 file, whatever its name."""
+    return path.is_file() and true_suffix(path) in HDF5
+
+
+def is_being_written(path: Path) -> bool:
+    """Return whether a path is an HDF5 file that a program, or this one, has opened for writing."""
+    if not is_hdf5(path):
+        return False
+    try:
+        import h5py
+
+        with h5py.File(path) as file:
+            return bool(file.mode != "r")  # the handles of one process share their mode
+    except (ImportError, OSError) as error:
+        return "unable to lock" in str(error) or "already open" in str(error)
+
+
+def added_names(file: Any) -> list[str]:
+    """Return the names of the data sets, groups and attributes (``@``) that users added to an open file."""
+    attributes = file[DATASET].attrs if DATASET in file else ()
+    return [
+        *(name for name in file if name != DATASET),
+        *(f"@{key}" for key in file.attrs if key not in FILE_ATTRIBUTES),
+        *(f"{DATASET}@{key}" for key in attributes if key not in ATTRIBUTES),
+    ]
+
+
+def additions_of(path: Path) -> list[Path]:
+    """Return what users added to a file, as paths below it."""
+    import h5py
+
+    with h5py.File(path) as file:
+        return [path / name for name in added_names(file)]
+
+
+def grid_of(path: Path) -> Grid | None:
+    """Return the grid of the image in a file; None if it has none, or has another format."""
+    import h5py
+
+    if not is_hdf5(path):
+        return None
+    with h5py.File(path) as file:
+        data = file.get(DATASET)
+        if not isinstance(data, h5py.Dataset):
+            return None
+        return Grid(data.shape, data.attrs.get("resolution", (1, 1, 1)), data.attrs.get("offset", (0, 0, 0)))
+
+
+def carry_over(old: Path, new: Path) -> None:
+    """Copy users' additions into the file that replaces theirs."""
+    import h5py
+
+    if not additions_of(old):
+        return
+    with h5py.File(old) as before, h5py.File(new, "a") as after:
+        for name in set(before) - {DATASET}:
+            link = before.get(name, getlink=True)
+            if isinstance(link, h5py.HardLink):
+                before.copy(name, after)
+            else:
+                after[name] = link
+        for node, reserved in (("/", FILE_ATTRIBUTES), (DATASET, ATTRIBUTES)):
+            for key in set(before[node].attrs) - reserved:
+                after[node].attrs[key] = before[node].attrs[key]

@@ -1,0 +1,45 @@
+"""An output is never an input, contains one, or is inside one.
+
+Paths are compared by device and inode, so that neither links nor mounts hide that two are the same.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Hashable, Iterable, Iterator
+from functools import cache
+from pathlib import Path
+
+from emdiffuse.runtime.errors import OutputError
+from emdiffuse.runtime.paths import absolute
+
+
+def require_apart(output: Path, inputs: Iterable[Path | str]) -> None:
+    """Raise `OutputError` if the output is an input, contains one, or lies inside one. URLs are ignored."""
+    file_id = cache(_file_id)  # thousands of inputs may share their folders
+    output_id = file_id(output)
+    ancestor_ids = set(map(file_id, _parents(output)))
+    for path in map(Path, inputs):
+        input_id = file_id(path)
+        if input_id is None:
+            continue
+        if input_id == output_id:
+            raise OutputError(f"{output}: this is the input {path}; choose another output")
+        if input_id in ancestor_ids:
+            raise OutputError(f"{output}: this is inside the input {path}; choose an output outside it")
+        if output_id and output_id in map(file_id, _parents(path)):
+            raise OutputError(f"{output}: this folder contains the input {path}; choose another output")
+
+
+def _file_id(path: Path) -> Hashable:
+    """Return what identifies a file under all its names; None if it does not exist."""
+    try:
+        status = path.stat()
+    except (OSError, ValueError):
+        return None
+    return (status.st_dev, status.st_ino) if status.st_ino else path.resolve()  # some shares have no inodes
+
+
+def _parents(path: Path) -> Iterator[Path]:
+    """Yield the parent folders of a path, both as written and with links resolved."""
+    yield from absolute(path).parents
+    yield from path.resolve().parents

@@ -1,0 +1,206 @@
+"""The one rule for clearing or replacing a store or a file.
+
+An output gives way only to a successor whose inputs are whole and cover what it covered, or if the user says
+so. `require_replaceable` decides this. Callers describe the `Successor` as far as they know it. They ask
+before the work, to fail early, and again before the exchange, since the user may have been busy meanwhile.
+
+The user speaks through `overwriting`. Outside such a block there is no ``--overwrite`` to advise, and a
+configuration states what is wanted, which may deliberately be a smaller region.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager
+from contextvars import ContextVar
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Protocol
+
+from emdiffuse.runtime.errors import EmdiffuseError, InUseError, OutputError
+from emdiffuse.runtime.files import hdf5_additions
+from emdiffuse.runtime.files.additions import NO_GRID, Grid, first_homeless, grid_of
+from emdiffuse.runtime.files.inputs import require_apart
+from emdiffuse.runtime.files.manifest import Manifest, is_marked
+from emdiffuse.runtime.files.moving import move, unused_name
+from emdiffuse.runtime.mentions import announce
+
+_overwrite: ContextVar[bool | None] = ContextVar("overwrite", default=None)
+
+
+class Origin(Protocol):
+    """What a successor is made from; see `writers.stamps`."""
+
+    def mismatch(self, history: str) -> str | None:
+        """Return why the output with this history is not an earlier version of the successor."""
+
+    def lost_files(self, history: str) -> str | None:
+        """Return, as a clause, that the input has lost some files of the output with this history."""
+
+
+class Tissue(Protocol):
+    """Where the voxels of a successor lie in its raw data; see `writers.footprints`."""
+
+    def movement_in(self, output: Path, added: Sequence[Path]) -> str | None:
+        """Return how the tissue under what was added to an output would move."""
+
+    def covers(self, output: Path) -> bool:
+        """Return whether the successor shows the whole region that an output shows."""
+
+
+@dataclass(frozen=True)
+class Successor:
+    """What is known of the file or folder that is to take the place of an output.
+
+    * inputs: what it is read from, which it must not replace.
+    * loss: the error that says why its inputs are not whole, if they are not.
+    * grid: that of its images; `NO_GRID` if it has none, or if the output is only deleted.
+    * finished: where it waits, once it is complete.
+    """
+
+    is_folder: bool = False
+    inputs: Iterable[Path | str] = ()
+    loss: EmdiffuseError | None = None
+    origin: Origin | None = None
+    grid: Grid | None = None
+    tissue: Tissue | None = None
+    finished: Path | None = None
+
+
+@contextmanager
+def overwriting(is_allowed: bool) -> Iterator[None]:
+    """Run a command that has the option ``--overwrite``. If that was given, it also holds in inner blocks."""
+    token = _overwrite.set(is_allowed or may_overwrite())
+    try:
+        yield
+    finally:
+        _overwrite.reset(token)
+
+
+def may_overwrite() -> bool:
+    """Return whether the user gives up earlier outputs, with all that was added to them."""
+    return bool(_overwrite.get())
+
+
+def require_replaceable(output: Path, successor: Successor) -> str | None:
+    """Raise an error with a remedy unless an output may give way to a successor.
+
+    If the output must then be kept under another name, as `make_way` does, return the reason.
+    """
+    require_apart(output, successor.inputs)
+    if successor.loss and not may_overwrite():
+        raise successor.loss
+    is_taken = _is_folder_taken(output) if successor.is_folder else _is_file_taken(output)
+    if not is_taken or may_overwrite():
+        return None
+
+    # Others' work must survive.
+    manifest = Manifest(output)
+    if not successor.is_folder:
+        _require_closed(output)
+        if not manifest.is_ours:
+            raise _refusal(output, "this file was not written by emdiffuse")
+    _require_room_for_additions(output, successor)
+    if file := manifest.changed():
+        raise _refusal(file, "this was changed after emdiffuse wrote it")
+
+    # The successor must cover what the output covered.
+    is_configured = _overwrite.get() is None
+    is_unfinished = successor.is_folder and not (successor.origin and manifest.history)
+    if successor.origin and not is_unfinished:
+        if mismatch := successor.origin.mismatch(manifest.history):
+            raise _refusal(output, mismatch)
+        if lost := successor.origin.lost_files(manifest.history):
+            if is_configured:  # the project has asked about this when it converted the files
+                return "was made from other raw files"
+            raise OutputError(
+                f"{output}: {lost}, so it cannot be made again; bring them back, or choose another output"
+            )
+    if successor.tissue and not is_configured and not successor.tissue.covers(output):
+        return "shows a region that the new one lacks"
+    return None
+
+
+def make_way(output: Path, successor: Successor) -> None:
+    """Refuse a successor that is about to replace an output, or set the output aside, as the rule demands."""
+    if reason := require_replaceable(output, successor):
+        set_aside(output, why=reason)
+
+
+def set_aside(
+    path: Path, how: Callable[[Path, Path], None] = move, why: str = "was made from something else"
+) -> None:
+    """Keep an earlier output under an unused name, and say where, unless the user gives it up."""
+    if may_overwrite():
+        return
+    aside = unused_name(path if path.name else path.resolve(), "-earlier", 1)
+    how(path, aside)
+    announce("%s: the earlier one %s, and is kept as %s", path, why, aside)
+
+
+def _is_file_taken(file: Path) -> bool:
+    if file.is_dir() or not file.name:
+        raise OutputError(f"{file}: a folder is in the way; choose another output")
+    return os.path.lexists(file)
+
+
+def _is_folder_taken(folder: Path) -> bool:
+    """Return whether a folder of ours holds any file; refuse anything else that is in its place."""
+    if not os.path.lexists(folder):
+        return False
+    if not folder.is_dir():
+        raise OutputError(f"{folder}: a file is in the way; move it, or choose another output")
+    if all(path.is_dir() and not path.is_symlink() for path in folder.rglob("*")):  # as a purge leaves it
+        return False
+    if not is_marked(folder):
+        raise OutputError(
+            f"{folder}: this folder was not made by emdiffuse and will not be replaced; move it, or choose "
+            "another output"
+        )
+    return True
+
+
+def _require_closed(file: Path) -> None:
+    """Refuse a file that another program holds, since nobody can tell whose it is and what it contains."""
+    try:
+        if file.is_file():
+            file.open("rb").close()
+    except PermissionError:
+        raise InUseError(file) from None
+    if hdf5_additions.is_being_written(file):
+        raise InUseError(file)
+
+
+def _require_room_for_additions(output: Path, successor: Successor) -> None:
+    """Refuse a successor in which users' additions would be lost, or would lie on other tissue."""
+    if successor.is_folder:
+        find_additions, find_grid = (lambda folder: Manifest(folder).additions), grid_of
+    elif hdf5_additions.is_hdf5(output):
+        find_additions, find_grid = hdf5_additions.additions_of, hdf5_additions.grid_of
+    else:
+        return
+    old = find_grid(output)
+    new = (find_grid(successor.finished) or NO_GRID) if successor.finished else successor.grid
+    keeps_grid = old is not None and (new is None or old.same(new))
+    if (successor.tissue or not keeps_grid) and (added := find_additions(output)):  # this walks a folder
+        if not keeps_grid:
+            raise _misfit(added[0], output)
+        if successor.tissue and (movement := successor.tissue.movement_in(output, added)):
+            raise _misfit(added[0], output, f", because {movement}")
+    finished = successor.finished if successor.is_folder else None
+    if finished and (homeless := first_homeless(output, finished, Manifest(output).nodes)):
+        raise _misfit(homeless, output)
+
+
+def _refusal(path: Path, problem: str) -> OutputError:
+    remedy = "move it" if _overwrite.get() is None else "add `--overwrite` to replace it"
+    return OutputError(f"{path}: {problem}; {remedy}, or choose another output")
+
+
+def _misfit(addition: Path, output: Path, because: str = "") -> OutputError:
+    remedy = "move it elsewhere" if _overwrite.get() is None else "move it elsewhere, or add `--overwrite`"
+    return OutputError(
+        f"{addition}: emdiffuse did not write this, and it does not match the volume that would replace "
+        f"{output}{because}; {remedy}"
+    )

@@ -1,0 +1,94 @@
+"""Recognise a file that was cut short, as by a copy to a full disk, without reading its voxels.
+
+The structure of each format says where its file must end. So an edited file is whole, whatever its size.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import struct
+from contextlib import suppress
+from math import prod
+from pathlib import Path
+
+from emdiffuse.runtime.files.hdf5_additions import is_hdf5
+from emdiffuse.runtime.progress import silenced
+
+INDEX_ENTRY = struct.Struct("<QQ")
+"""The offset and the length of a chunk in the index of a shard."""
+ABSENT_CHUNK = 2**64 - 1
+CRC_BYTES = 4
+BLOSC_LENGTH = slice(12, 16)
+"""The bytes in the header of a Blosc frame that state its length."""
+MRC_HEADER_BYTES = 1024
+MRC_MODE_BYTES = {0: 1, 1: 2, 2: 4, 6: 2, 12: 2}
+_PRECOMPUTED_CHUNK = re.compile(r"(\d+)-(\d+)_(\d+)-(\d+)_(\d+)-(\d+)")
+
+
+def is_cut_short(file: Path) -> bool:
+    """Return whether a TIFF, MRC or HDF5 file, or a chunk of Zarr 2 or precomputed, lacks its end."""
+    size = file.stat().st_size
+    with file.open("rb") as binary:
+        header = binary.read(MRC_HEADER_BYTES)
+    if not header:
+        return True
+    if box := _PRECOMPUTED_CHUNK.fullmatch(file.name):
+        x0, x1, y0, y1, z0, z1 = map(int, box.groups())
+        return size % prod((x1 - x0, y1 - y0, z1 - z0)) != 0
+    if file.name.isdigit():
+        return size < int.from_bytes(header[BLOSC_LENGTH], "little")
+    if is_hdf5(file):
+        return _is_hdf5_cut_short(file)
+    if file.suffix == ".mrc":
+        return size < _mrc_bytes(header)
+    return file.suffix == ".tif" and _is_tiff_cut_short(file, size)
+
+
+def is_shard_cut_short(shard: Path, chunks: int) -> bool:
+    """Return whether a shard of Zarr 3 lacks the index of its `chunks`, with which it ends."""
+    index_bytes = chunks * INDEX_ENTRY.size
+    with shard.open("rb", buffering=0) as file:
+        start = file.seek(0, os.SEEK_END) - index_bytes - CRC_BYTES
+        if start < 0:
+            return True
+        file.seek(start)
+        entries = INDEX_ENTRY.iter_unpack(file.read(index_bytes))
+    return not all(offset < offset + length <= start for offset, length in entries if offset != ABSENT_CHUNK)
+
+
+def _is_hdf5_cut_short(file: Path) -> bool:
+    import h5py
+
+    try:
+        h5py.File(file).close()
+    except OSError as error:
+        return "truncated file" in str(error)
+    return False
+
+
+def _mrc_bytes(header: bytes) -> int:
+    """Return the size that the header of an MRC file calls for."""
+    if len(header) < MRC_HEADER_BYTES:
+        return MRC_HEADER_BYTES
+    *shape, mode = struct.unpack_from("<4i", header)
+    (extended,) = struct.unpack_from("<i", header, 92)
+    return int(MRC_HEADER_BYTES + extended + prod(shape) * MRC_MODE_BYTES.get(mode, 0))
+
+
+def _is_tiff_cut_short(file: Path, size: int) -> bool:
+    import tifffile
+
+    with (
+        suppress(tifffile.TiffFileError, struct.error, IndexError),
+        silenced(),
+        tifffile.TiffFile(file) as tif,
+    ):
+        last = tif.pages[-1]
+        end = max(map(sum, zip(last.dataoffsets, last.databytecounts, strict=False)), default=size + 1)
+        if len(tif.pages) == 1 and tif.imagej_metadata:  # a large stack of ImageJ has only its first page
+            end += (tif.imagej_metadata.get("images", 1) - 1) * last.nbytes
+        tif.filehandle.seek(tif.pages.next_page_offset or 0)
+        ends_chain = tif.filehandle.read(tif.tiff.offsetsize) == bytes(tif.tiff.offsetsize)
+        return bool(end > size or not ends_chain)
+    return True
