@@ -158,6 +158,19 @@ class RawInput:
         return lost_files(self.dataset, self._sources, self.paths, slices)
 
     @cached_property
+    def _loss_after_a_purge(self) -> str | None:
+        """The loss that an export or the receipt shows, if no store records the raw files any more."""
+        for out, restored in self._last_exports.items():
+            if export_stamp(restored, self.paths).lost_files(Manifest(out).history):
+                return f"some of the raw files of its export {out} are gone"
+        # A purge leaves the folders, unlike a user who starts afresh.
+        was_restored = layout.restored(self._results, self.name, "*").parents[1].exists()
+        seen = json_or_empty(self._receipt).get("entries", {}) if was_restored and self.paths else {}
+        present = set(map(self._name_of, self.paths))
+        gone = [path for path in seen if self._name_of(Path(path)) not in present and not Path(path).exists()]
+        return f"its raw file {min(gone)} is gone" if gone else None
+
+    @cached_property
     def _last_exports(self) -> dict[Path, Path]:
         """The exports, with the paths of their results, if no other record of the raw files is left."""
         return exports_of(self._results, self.name) if self._is_in_project and not self.record else {}
@@ -189,9 +202,8 @@ class RawInput:
         """What is lost of the raw data of the last conversion, as a clause; None if nothing is."""
         if self.missing and self.record:
             return "its raw data are missing"
-        for out, restored in self._last_exports.items():
-            if export_stamp(restored, self.paths).lost_files(Manifest(out).history):
-                return f"some of the raw files of its export {out} are gone"
+        if self.record is None and self._is_in_project:
+            return self._loss_after_a_purge
         lost = self._lost
         if not lost:
             return None
