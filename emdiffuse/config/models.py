@@ -64,6 +64,17 @@ class Patches(Section):
         description="For `restored_planes`: the version of the shipped model that restores the blocks, of "
         "which there is then one for every 750 patches of `limit`. By default, version 4 restores eight.",
     )
+    measured_planes: bool | None = added_field(
+        None,
+        description="For vemdiffuse-a with the published U-Net: take the lateral planes with one row for "
+        "each slice, instead of interpolating them. This is the default with `recipe: published`.",
+    )
+    published_range: bool | None = added_field(
+        None,
+        description="For the published U-Net: map the grey values 0 and 255 to -1 and 1, instead of the "
+        "measured range. By default, fine-tuning keeps the range of the starting model, and `recipe: "
+        "published` has this one.",
+    )
     validation: float = Field(
         0.125, gt=0, lt=1, description="Fraction of the volume, at its far end in z, held out for validation."
     )
@@ -417,6 +428,8 @@ class Model(Section):
         learns_from_planes = self.task == "vemdiffuse-a" and not patches.left_out_slices
         if patches.restored_planes and not learns_from_planes:
             raise ValueError("`patches.restored_planes` is for vemdiffuse-a without `left_out_slices`")
+        if patches.measured_planes and self.task != "vemdiffuse-a":
+            raise ValueError("`patches.measured_planes` is for vemdiffuse-a; remove it")
         if patches.restorer and not patches.restored_planes:
             raise ValueError("`patches.restorer` is for `restored_planes`; remove it")
         if patches.context and self.task != "emdiffuse-n":

@@ -1,7 +1,8 @@
 """The recipe of the paper (Lu et al. 2024, doi 10.1038/s41467-024-49125-z), for `recipe: published`.
 
 The values are those of the authors' code, github.com/Luchixiang/EMDiffuse; their batch is 16 on each of four
-GPUs. ``docs/explanation/coming-from-emdiffuse.md`` lists what still differs.
+GPUs. `patches.published` adds their intensity range and their lateral planes, and
+``docs/explanation/coming-from-emdiffuse.md`` lists what still differs.
 """
 
 from __future__ import annotations
@@ -25,8 +26,8 @@ PUBLISHED: dict[str, dict[str, Any]] = {
 
 
 def with_published_defaults(model: dict[str, Any]) -> dict[str, Any]:
-    """Fill in what the entry of a model leaves open; it then has the hash of one that spells it all out."""
-    completed = {key: value for key, value in model.items() if key != "recipe"}
+    """Fill in what the entry of a model leaves open."""
+    completed = dict(model)
     for section, defaults in PUBLISHED.items():
         given = model.get(section, {})
         if isinstance(given, dict):

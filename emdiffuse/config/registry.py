@@ -56,7 +56,7 @@ ARCHITECTURES = {
         | {"training.blind_spot", "training.uncertainty_share"},
         ("mse", "even"),
     ),
-    "unet": _UNET,
+    "unet": replace(_UNET, keys=_UNET.keys | {"patches.published_range", "patches.measured_planes"}),
     "unet3d": replace(_UNET, whole_gaps=True),
 }
 PLUGIN = Architecture(frozenset({"network.options"}))

@@ -207,6 +207,10 @@ class ImageStack:
         """Number of slices."""
         return self.slices
 
+    def centre(self, real: int) -> Fraction:
+        """Return the position of a slice in output slices."""
+        return Fraction(real)
+
     @property
     def length(self) -> int:
         """Number of slices."""

@@ -93,7 +93,7 @@ class Description(Record):
 
     * factors: anisotropy factors of the training; empty if unknown.
     * learned_from: set for self-supervised models, which give the mean and draw no samples.
-    * objective, training, augmentation, emdiffuse: for information only.
+    * objective, training, augmentation, emdiffuse: for information.
     * pixels: smallest and largest pixel size of the training images, in nanometers.
     * noise: noise of the training slices relative to their contrast; volume models only.
     * input_noise: for a model of one kind of scan, the range of its noise along y, and that along x.
@@ -106,6 +106,7 @@ class Description(Record):
     * neighbours: whether stacks are denoised with their neighbouring slices by default.
     * student: whether `neighbours.student` does that, instead of this network and `neighbours.fusion`.
     * untrained_sampler: whether the native network learned only the mean, and draws no samples itself.
+    * published_range: whether it sees intensities as the authors scale them; see `needs_published_range`.
     * zoom: the magnification of a super-resolution model, unless it is 2.
     * revision: part of the hash by which results know a model; it has no effect on voxels.
     * sources: raw training files; empty if they are listed separately (`training_sources`).
@@ -140,6 +141,7 @@ class Description(Record):
     untrained_sampler: bool = added_field(False)
     revision: int = added_field(0, ge=0, le=REVISION)
     zoom: Literal[3, 4] | None = added_field(None)
+    published_range: bool = added_field(False)
 
     @model_validator(mode="after")
     def _network_of_the_task(self) -> Description:
@@ -147,6 +149,8 @@ class Description(Record):
             raise ValueError(f"`network` does not match the images of {self.task}")
         if self.zoom and self.task != "emdiffuse-r":
             raise ValueError("`zoom` is for emdiffuse-r")
+        if self.published_range and self.native:
+            raise ValueError("`published_range` is for the published network")
         if self.keeps_texture and not self.denoises_images:
             raise ValueError("`keeps_texture` is for native networks of emdiffuse-n that see one image")
         if self.learned_from and not (self.native and self.task == "emdiffuse-n"):
@@ -171,6 +175,15 @@ class Description(Record):
     def native(self) -> bool:
         """Whether the network gives the posterior mean in one evaluation."""
         return has_direct_mean(self.network)
+
+    @property
+    def needs_published_range(self) -> bool:
+        """Whether the network was trained in the authors' range (`stores.intensity.to_published_range`).
+
+        Checkpoints that were imported before version 0.5.0 lack the key, but only they state a schedule.
+        """
+        is_imported = self.objective is not None and self.objective.schedule is not None
+        return self.published_range or is_imported
 
     @property
     def fills_gaps(self) -> bool:

@@ -3,7 +3,7 @@
 Conventions
 -----------
 * A row is one patch: its `condition` and its `target`, both float16, scaled to [-1, 1] by the range of their
-  slice or image (`stores.intensity`).
+  slice or image (`stores.intensity`), or by that of the authors (`published`).
 * For volumes a patch is a gap: the condition is the real slices at `tasks.CONDITION_OFFSETS`, the target the
   slices inside the gap with their `positions`. The target has the depth of the deepest gap; missing slices
   are NaN. See `patches.gaps`, and `patches.images` for patches of image pairs, with a single target image.
@@ -37,6 +37,7 @@ from emdiffuse.patches.images import NoisySource, PairSource
 from emdiffuse.patches.lateral import RestoredSource, keeping_blocks
 from emdiffuse.patches.origins import ORIGIN_COLUMNS, TRAINING, VALIDATION, Origin, PatchSource
 from emdiffuse.patches.provenance import datasets_with_blocks, patches_link, validated
+from emdiffuse.patches.published import settings_of_store
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.files.atomic import replaced
 from emdiffuse.runtime.paths import local_path
@@ -78,6 +79,7 @@ def cut_patches(
     """
     stores = list(map(local_path, stores))
     out = local_path(out)
+    model = settings_of_store(model, out)
     masks = [(tissue_masks or {}).get(name) for name in model.datasets]
     datasets = zip(stores, validated(model), masks, strict=True)
     sources = [_source(path, model, held_out, mask) for path, held_out, mask in datasets]
@@ -115,6 +117,7 @@ def cut_patches(
             pixels=_pixel_range(sources, model),
             lateral=lateral,
             zoom=zoom,
+            published_range=bool(model.patches.published_range),
         )
         write_group(partial, {"emdiffuse": facts.as_json()})
 

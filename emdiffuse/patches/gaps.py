@@ -11,8 +11,9 @@ Conventions
 * vemdiffuse-i takes z of an isotropic volume as depth, or the axes of `patches.axes`. vemdiffuse-a learns
   from an anisotropic volume alone: y or x is depth, and in the remaining plane (z by x, or z by y) the coarse
   z axis is first interpolated linearly to the pixel size of the other, so that structures have their true
-  shape, and mirrored if it is shorter than a patch (Lu et al., doi 10.1038/s41467-024-49125-z, train on the
-  same planes). For planes that are restored instead, see `patches.lateral`.
+  shape, and mirrored if it is shorter than a patch. For restored planes, see `patches.lateral`.
+* With `patches.measured_planes`, y is depth and each row of a plane is a slice, so structures are flattened
+  (Lu et al., doi 10.1038/s41467-024-49125-z).
 * With `patches.left_out_slices`, vemdiffuse-a also learns from gaps along z, of twice the volume's factor:
   every second slice is left out and is the target between its neighbours. These planes are as sharp as those
   that the model is applied to, whereas the lateral ones are partly interpolated; but they are fewer. Slices
@@ -20,13 +21,15 @@ Conventions
 * Training and validation are separated along z (vemdiffuse-i: the far end in z; vemdiffuse-a: the far end in
   y, since such a volume has few slices), by one gap. A volume contributes the factors that it is large enough
   for.
-* No gap overlaps a slice that is marked as missing, which is only a copy of another one.
+* No gap overlaps a slice that is marked as missing, which is only a copy of another one. Measured planes are
+  the exception: they span most of a volume, and a repeated row does them no harm.
 """
 
 from __future__ import annotations
 
 import itertools
 from collections.abc import Iterator, Sequence
+from functools import cached_property
 from math import ceil, floor, prod
 from pathlib import Path
 from typing import Any
@@ -91,8 +94,16 @@ class GapSource(VolumeSource):
             return 3, size, size
         sides = [self.length(origin.factor) if i == origin.axis else size for i in range(3)]
         if self.stretch > 1:
-            sides[0] = ceil((size - 1) / self.stretch) + 1
+            sides[0] = self._slices_in_plane
         return sides
+
+    @cached_property
+    def _slices_in_plane(self) -> int:
+        """The number of slices from which the rows of a lateral patch are made."""
+        if not self.model.patches.measured_planes:
+            return ceil((self.size - 1) / self.stretch) + 1
+        first, last = tissue_range(self.volume, 0)
+        return min(self.size, last - first)
 
     def box(self, origin: Origin) -> Box:
         """Return the box (z, y, x) of a patch, which may extend beyond the last slice of a short volume."""
@@ -195,7 +206,7 @@ class GapSource(VolumeSource):
         if left_out:
             return [0]
         if self.stretch > 1:  # only the lateral axes are sampled finely enough
-            return [1, 2]
+            return [1] if self.model.patches.measured_planes else [1, 2]
         if split == TRAINING:
             return ["zyx".index(axis) for axis in self.model.patches.axes]
         return [0]
@@ -223,7 +234,9 @@ class GapSource(VolumeSource):
                 range(side.start, stop - length + 1, step)
                 for side, stop, length, step in zip(part, stops, extent, steps, strict=True)
             ]
-            intact = [z for z in starts[0] if not self._overlaps_missing(z, z + extent[0])]
+            intact: Sequence[int] = starts[0]
+            if not (lateral and self.model.patches.measured_planes):
+                intact = [z for z in intact if not self._overlaps_missing(z, z + extent[0])]
             seed = [0, number, axis, factor, split]
             for z, y, x in _sample_grid(intact, starts[1], starts[2], seed):
                 yield Origin(number, axis, z, y, x, factor, split)
@@ -240,10 +253,10 @@ class GapSource(VolumeSource):
         if self._leaves_out(origin):
             return self._neighbourhood(origin)
         values = self._read(expand(self.box(origin), 0, self.shape))
-        if self.stretch > 1:
-            missing = self.extent(origin)[0] - len(values)
-            values = np.pad(values, [(0, missing), (0, 0), (0, 0)], mode="symmetric")
-            values = stretched(values, self.stretch, self.size)
+        if self.model.patches.measured_planes:
+            values = _mirrored(values, self.size)
+        elif self.stretch > 1:
+            values = stretched(_mirrored(values, self._slices_in_plane), self.stretch, self.size)
         return np.moveaxis(values, origin.axis, 0)
 
     def _neighbourhood(self, origin: Origin) -> NDArray[np.float32]:
@@ -339,6 +352,11 @@ def target_slices(factor: int, window: float, end: bool) -> range:
         return range(factor + 1, 2 * factor)
     half = (window - 1) / 2
     return range(factor if end else ceil(factor + half), floor(2 * factor + half) + 1)
+
+
+def _mirrored(values: NDArray[np.float32], length: int) -> NDArray[np.float32]:
+    """Extend slices (z, y, x) to a `length` by mirroring them."""
+    return np.pad(values, [(0, length - len(values)), (0, 0), (0, 0)], mode="symmetric")
 
 
 def stretched(values: NDArray[np.float32], factor: float, length: int) -> NDArray[np.float32]:

@@ -232,8 +232,10 @@ class PairSource(FieldSource):
         if likeness := self.fields[origin.axis].likeness:
             contrast, brightness = likeness
             target = (target - brightness) / contrast if origin.end else contrast * target + brightness
-        target = network_input(target, scaling)
-        return Cut(np.concatenate(parts)[:, :size, :size], target)
+        images = np.concatenate(parts)[:, :size, :size], network_input(target, scaling)
+        dtype = self.image(origin.axis, condition_name).array.dtype
+        condition, target = (self._in_range_of_model(each, scaling, dtype) for each in images)
+        return Cut(condition, target)
 
 
 class NoisySource(FieldSource, VolumeSource):

@@ -22,7 +22,7 @@ from emdiffuse.core.boxes import Box, expand, relative_to
 from emdiffuse.imaging.fill import RUN, fill
 from emdiffuse.readers.tissue import masked
 from emdiffuse.stores.facts import PairsFacts, VolumeFacts
-from emdiffuse.stores.intensity import network_input, to_unit
+from emdiffuse.stores.intensity import Scaling, network_input, to_published_range, to_unit
 from emdiffuse.stores.provenance import Link
 from emdiffuse.stores.tissue import masked_link
 from emdiffuse.stores.volume import Volume, open_volume
@@ -99,6 +99,15 @@ class PatchSource(ABC):
     def cut(self, origin: Origin) -> Cut:
         """Return condition, target and positions."""
 
+    def _in_range_of_model(
+        self, unit: NDArray[np.float32], scaling: Scaling, dtype: np.dtype[Any]
+    ) -> NDArray[np.float32]:
+        """Convert images (z, y, x) that were scaled by their measured range, if the model sees another."""
+        if not self.model.patches.published_range:
+            return unit
+        gain, offset = to_published_range(scaling, dtype)
+        return np.asarray(unit * gain + offset)
+
 
 class VolumeSource(PatchSource):
     """A source whose dataset is a volume or a stack of images."""
@@ -115,7 +124,8 @@ class VolumeSource(PatchSource):
 
     def _read(self, box: Box) -> NDArray[np.float32]:
         scaling = self.volume.intensity.at(range(box[0].start, box[0].stop))
-        return network_input(self.volume.array[box], scaling)
+        values = self.volume.array[box]
+        return self._in_range_of_model(network_input(values, scaling), scaling, values.dtype)
 
 
 def padding(volume: Volume, box: Box) -> NDArray[np.bool_]:

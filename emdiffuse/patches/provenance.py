@@ -7,6 +7,9 @@ from collections.abc import Sequence
 from emdiffuse.config import Model
 from emdiffuse.stores.provenance import Link, made_by
 
+SWITCHES = ("measured_planes", "published_range")
+"""Keys that are hashed only if they are on, so that switching one off gives the hash of earlier versions."""
+
 
 def validated(model: Model) -> list[bool]:
     """Return from which of a model's datasets a part is held out for validation."""
@@ -26,8 +29,14 @@ def patches_link(model: Model, datasets: Sequence[Link]) -> Link:
         "factors": list(model.factors),
         "thicknesses": list(model.thicknesses),
         "validated": validated(model),
-        **model.patches.model_dump(mode="json", exclude={"validation_datasets"}),
+        **model.patches.model_dump(mode="json", exclude={"validation_datasets", *SWITCHES}),
+        **{key: True for key in SWITCHES if getattr(model.patches, key)},
     }
     if blocks := datasets_with_blocks(model):
         settings["blocks"] = blocks
     return made_by("patches", " and ".join(model.datasets), settings, *datasets)
+
+
+def is_link_of(model: Model, patches: Link) -> bool:
+    """Return whether patches were cut with the settings of a model, from whatever data."""
+    return patches_link(model, patches.inputs).hash == patches.hash

@@ -290,6 +290,7 @@ class PatchFacts(Facts):
     noise: NoiseCorrelation | None = None
     pixels: tuple[float, float] | None = added_field(None)
     lateral: LateralPlanes | None = added_field(None)
+    published_range: bool = added_field(False)
     zoom: Literal[3, 4] | None = added_field(None)
 
 

@@ -8,6 +8,7 @@
   brightness; generated slices are mapped back to intensities by it. Beyond the ends it is that of the
   outermost slice.
 * Nothing is clipped, but outliers and padding are hidden from networks.
+* The authors' networks know another range. Only the network sees it; see `to_published_range`.
 """
 
 from __future__ import annotations
@@ -29,6 +30,8 @@ MEDIAN_RADIUS = 2
 """Half width in pixels of the neighbourhood whose median replaces a hidden pixel."""
 INPAINT_PASSES = 4
 """Number of median passes that fill a particle from the outside in."""
+PUBLISHED_WIDTH = 2.5
+"""Ratio of the whole range of 8 bits to the measured one in the authors' scans; it varies from 2.3 to 2.8."""
 Ranges = tuple[tuple[float, ...], tuple[float, ...]]
 """The low and the high end of the range of each slice."""
 
@@ -243,6 +246,24 @@ def from_unit(values: ArrayLike, scaling: Scaling) -> NDArray[np.float32]:
     """Map -1 to `low` and 1 to `high`: the inverse of `to_unit`, as float32, neither rounded nor clipped."""
     unit: NDArray[np.float32] = np.asarray(values, np.float32) + np.float32(scaling.sign)
     return unit * (scaling.sign * scaling.span / 2).astype(np.float32) + scaling.low.astype(np.float32)
+
+
+def to_published_range(scaling: Scaling, dtype: np.dtype[Any]) -> NDArray[np.float32]:
+    """Return the gain and the offset, (2, ...), that take values from a scaling to the authors' range.
+
+    They map the ends of 8 bits to -1 and 1. Other types have no natural ends, since a detector may fill any
+    part of them, so their measured range gets the contrast of the authors' scans.
+    """
+    middle = (scaling.low + scaling.high) / 2
+    if dtype.itemsize == 1:
+        limits = np.iinfo(dtype)
+        width = limits.max - limits.min
+        gain = scaling.span / width
+        offset = scaling.sign * (middle - (limits.min + limits.max) / 2) / (width / 2)
+    else:
+        gain = np.full_like(middle, 1 / PUBLISHED_WIDTH)
+        offset = np.zeros_like(middle)
+    return np.array([gain, offset], np.float32)
 
 
 def particles(plane: NDArray[Any], scaling: Scaling) -> NDArray[np.bool_]:

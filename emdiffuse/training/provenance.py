@@ -16,7 +16,8 @@ from emdiffuse.config.registry import LOSSES, NETWORKS
 from emdiffuse.config.shipped import model_folder, versions
 from emdiffuse.models.backups import kept_model
 from emdiffuse.models.description import model_link
-from emdiffuse.runtime.errors import StoreError
+from emdiffuse.patches.provenance import is_link_of
+from emdiffuse.runtime.errors import ModelError, StoreError
 from emdiffuse.runtime.files.atomic import write_json
 from emdiffuse.stores.provenance import Link, made_by, raw_file, read_link
 from emdiffuse.training import checkpoints
@@ -113,6 +114,17 @@ def recorded_start(model: Model, name: str, patches: Link, experiment: Path) -> 
     if (run / SETTINGS_FILE).exists():
         return None
     return start_of_checkpoint(initial, checkpoints.identity_of(run), identities)
+
+
+def has_begun(model: Model, name: str, experiment: Path) -> bool:
+    """Return whether a folder holds a finished or stopped training with these settings, on whatever data."""
+    for recorded in _recorded_links(experiment):
+        if recorded.stage != "train" or not is_link_of(model, patches := recorded.inputs[0]):
+            continue
+        with suppress(ModelError):  # the starting model is still to be made
+            if recorded.hash in _hashes(round_links(model, name, patches, experiment)):
+                return True
+    return False
 
 
 def starting_from(model: Model, start: Path | str) -> Model:

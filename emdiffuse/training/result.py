@@ -263,8 +263,9 @@ class _Comparison:
         """Return the squared errors of a model in blocks of the regions or, without any, in patches."""
         if self.trials:
             return scores_of(model, self.trials)
+        stretch = self.patches.facts.published_range and not model.description.needs_published_range
         examples = restored_patches(
-            model.network, model.process, self.patches, self.model.augmentation, self.published
+            model.network, model.process, self.patches, self.model.augmentation, self.published, stretch
         )
         if self.published and isinstance(self.start.process, PublishedProcess):  # both only draw samples
             return Scores(np.square([example.crps for example in examples]))
@@ -323,6 +324,7 @@ def _description(run: Run) -> Description:
         emdiffuse=__version__,
         pixels=_pixel_range(patches, model, start),
         zoom=zoom,
+        published_range=patches.facts.published_range,
         input_noise=_input_noise(patches) if _is_specialised(model) else None,
         revision=state.revision,
         prefers_dark_membranes=start is not None and _still_prefers_dark_membranes(patches, start),

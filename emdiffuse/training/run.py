@@ -270,6 +270,11 @@ def require_cut_for(patches: PatchStore, model: Model) -> None:
                 f"{patches.path}: cut for {key} {recorded[key]}, but the model needs {value}; "
                 "cut them again with `emdiffuse patches`"
             )
+    if patches.facts.published_range and model.network.architecture != "unet":
+        raise DataError(
+            f"{patches.path}: cut in the intensity range of the published network, which this model does not "
+            "have; cut them again with `emdiffuse patches`"
+        )
 
 
 def _stop_reason(state: TrainingState, training: Training, fraction: float) -> str | None:

@@ -26,6 +26,7 @@ import torch
 from numpy.typing import NDArray
 from torch import Tensor, nn
 
+from emdiffuse.acquisition.intensities.statistics import HIGH, LOW
 from emdiffuse.config import Augmentation, Sampler
 from emdiffuse.core.batch import Batch, plain_estimate
 from emdiffuse.core.flow import NativeProcess
@@ -34,6 +35,7 @@ from emdiffuse.core.published import PublishedProcess
 from emdiffuse.evaluation.metrics import psnr, ssim
 from emdiffuse.models.description import PUBLISHED_SAMPLER
 from emdiffuse.patches.cut import PatchStore
+from emdiffuse.patches.origins import BLANK
 from emdiffuse.runtime.files.atomic import as_json_line, write_atomically
 from emdiffuse.runtime.progress import clock, logger
 from emdiffuse.training import checkpoints
@@ -128,11 +130,17 @@ def validate(
 
 
 def restored_patches(
-    network: nn.Module, process: Process, patches: PatchStore, augmentation: Augmentation, few: bool = False
+    network: nn.Module,
+    process: Process,
+    patches: PatchStore,
+    augmentation: Augmentation,
+    few: bool = False,
+    stretch: bool = False,
 ) -> Iterator[Restored]:
     """Restore an even choice of the validation patches, with hidden pixels if there is no other truth.
 
-    With `few`, they are those that a published network has time for.
+    With `few`, they are those that a published network has time for. With `stretch`, the network sees each
+    patch in its measured range, although the store has that of the authors.
     """
     steps = PUBLISHED_SAMPLER.steps if isinstance(process, PublishedProcess) else 1
     sampler = Sampler(name=PUBLISHED_SAMPLER.name, steps=steps)
@@ -146,17 +154,25 @@ def restored_patches(
                 batch.condition, target, spot, Draws(seed_of(row, 0, MASKING), 1).uniform
             )
             batch = batch._replace(condition=condition)
+        middle, radius = _measured_range(batch.condition) if stretch else (0.0, 1.0)
+        shown = batch._replace(condition=(batch.condition - middle) / radius).to(device)
         with torch.inference_mode():
             noises = [partial(_noise, row, batch, device, draw * steps) for draw in range(min(steps, 2))]
-            samples = [process.sample(network, batch.to(device), sampler, noise) for noise in noises]
+            samples = [process.sample(network, shown, sampler, noise) for noise in noises]
         present = ~batch.positions[0].isnan()
         plain = plain_estimate(batch.condition, batch.positions, spot)
-        estimates = [plain, *(sample.float().cpu() for sample in samples)]
+        estimates = [plain, *(sample.float().cpu() * radius + middle for sample in samples)]
         if axis := slice_axis(patches):
             estimates = [axis.as_measured(estimate, target) for estimate in estimates]
         baseline, *restored = (image[0, present].numpy() for image in estimates)
         source = batch.condition[0, min(batch.condition.shape[1] // 2, 2)].numpy()
         yield Restored(source, baseline, restored[0], target[0, present].numpy(), restored[-1])
+
+
+def _measured_range(images: Tensor) -> tuple[float, float]:
+    """Return the middle of the intensity range of some images, and half its width."""
+    low, high = np.percentile(images.numpy(), (LOW, HIGH)).tolist()
+    return (low + high) / 2, max((high - low) / 2, BLANK)
 
 
 def validation_rows(patches: PatchStore, count: int = PATCHES) -> list[int]:

@@ -166,6 +166,7 @@ OF_PLANES: Values = {**MODEL, "task": "vemdiffuse-a", "datasets": ["coarse"]}
 OF_NOISE: Values = {**OF_IMAGES, "datasets": ["iso"]}
 OF_PAIRS: Values = {**OF_IMAGES, "datasets": ["pairs"]}
 OF_MEAN: Values = {**OF_PAIRS, "network": {**NETWORK, "mean": NETWORK}}
+OF_UNET: Values = {**MODEL, "network": {**NETWORK, "architecture": "unet", "channels": 32}}
 OF_TWO: Values = {**MODEL, "datasets": ["iso", "iso2"]}
 
 MODELS: dict[str, tuple[Values, Any]] = {
@@ -173,7 +174,7 @@ MODELS: dict[str, tuple[Values, Any]] = {
     "datasets": (MODEL, ["iso2"]),
     "weights": ({"task": "vemdiffuse-i", "weights": "given"}, "given2"),
     "plugins": (MODEL, ["plugin.py"]),
-    "recipe": ({**MODEL, "network": {**NETWORK, "architecture": "unet", "channels": 32}}, "published"),
+    "recipe": (OF_UNET, "published"),
     "factor": (MODEL, 2),
     "thickness": (MODEL, 0.5),
     "patches.size": (MODEL, 24),
@@ -185,6 +186,8 @@ MODELS: dict[str, tuple[Values, Any]] = {
     "patches.context": (OF_NOISE, 1),
     "patches.left_out_slices": (OF_PLANES, True),
     "patches.restored_planes": (OF_PLANES, True),
+    "patches.published_range": (OF_UNET, True),
+    "patches.measured_planes": ({**OF_PLANES, "network": OF_UNET["network"]}, True),
     "patches.restorer": (
         {**OF_PLANES, "patches": {**OF_PLANES["patches"], "restored_planes": True}},
         "vemdiffuse@5",

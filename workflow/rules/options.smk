@@ -2,6 +2,7 @@
 import json
 import shlex
 
+from emdiffuse.project.patch_settings import model_to_cut
 from emdiffuse.project.running.cluster.sbatch import gpu_count
 
 
@@ -76,9 +77,11 @@ def own_inputs(wildcards, input):
 
 
 def patch_settings(wildcards):
-    """Return the settings of the patch store, which depends on neither network nor training."""
-    model = CONFIG.models[wildcards.model]
+    """Return the settings of the patch store, which does not depend on the training."""
+    model = model_to_cut(CONFIG, wildcards.model, RUN_FOLDER)
     keys = {"task", "datasets", "factor", "thickness", "patches", "examples"}
+    if model.network.architecture == "unet":  # some keys of `patches` are only for it
+        keys.add("network")
     return as_argument(model.canonical(keys))
 
 

@@ -102,6 +102,7 @@ def import_published(path: Path | str, task: str) -> tuple[UNet, Description]:
         network=spec,
         objective=Objective(prediction="epsilon", schedule=PUBLISHED_SCHEDULE, clip=(-1.0, 1.0)),
         sources=(SourceFile(path=path.name, sha256=file_sha256(path)),),
+        published_range=True,
     )
     return network.eval(), description
 

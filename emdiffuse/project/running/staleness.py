@@ -37,12 +37,13 @@ from emdiffuse.models.importing import import_link, imported_version, is_copy
 from emdiffuse.patches.provenance import patches_link
 from emdiffuse.project.completion import complete
 from emdiffuse.project.exports import reason_to_export
+from emdiffuse.project.patch_settings import model_to_cut
 from emdiffuse.project.rules import PARTS, Incomplete
 from emdiffuse.project.running.data.raw_inputs import RawInput
 from emdiffuse.project.running.data.remaking import Remaking
 from emdiffuse.readers.tissue import is_placed, tissue_links
 from emdiffuse.registration.provenance import alignment_link, is_widely_spaced, split_links
-from emdiffuse.restoration.planning.begun import settings_as_begun
+from emdiffuse.restoration.planning.begun import range_warning, settings_as_begun
 from emdiffuse.restoration.planning.plan import Plan, read_plan
 from emdiffuse.restoration.planning.provenance import intervals_link, restoration_link
 from emdiffuse.runtime.errors import EmdiffuseError
@@ -196,7 +197,7 @@ class Staleness:
 
     def patches(self, model: str) -> str | None:
         """Judge the training patches of a model."""
-        settings = self.config.models[model]
+        settings = model_to_cut(self.config, model, self.folder)
         datasets = [self._masked(self._registered(name), name) for name in settings.datasets]
         expected = patches_link(settings, datasets)
         return difference(self._patches(model), expected, "patches.{}".format)
@@ -254,6 +255,8 @@ class Staleness:
         )
         if reason := difference(plan.restored_by, expected):
             return reason
+        if warning := range_warning(plan, description):
+            self._notify(f"'{dataset}' by '{model}': {warning}")
         if item.calibration:
             expected = intervals_link(expected, read_link(layout.calibration(self.results, dataset, model)))
         lost = self._lost_file(plan.restored) if plan.restored.exists() else plan.restored

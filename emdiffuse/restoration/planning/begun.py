@@ -22,7 +22,7 @@ from emdiffuse.stores.provenance import file_or_copy
 CHOICES = (
     *VERDICTS,
     *("by_cell", "denoising", "weakened_by_trust", "smooth_consistency"),
-    *("matched_ranges", "cubic", "blended"),
+    *("matched_ranges", "published_range", "cubic", "blended"),
 )
 """Fields of a plan that change voxels, but that its hash does not cover."""
 
@@ -56,6 +56,16 @@ def _sampler_as_begun(
     denoised = bool(settings.sampler.denoise_first and plan.denoiser)
     sampler = complete_sampler(settings, model, denoiser, denoised, plan.grid.z.thick)
     return with_earlier_defaults(sampler, settings, model, plan)
+
+
+def range_warning(plan: Plan, model: Description) -> str | None:
+    """Return a warning if a stored plan shows imported weights another range than they were trained in."""
+    if plan.published_range or not model.needs_published_range:
+        return None
+    return (
+        "an earlier version began this result with too much contrast for the imported weights; import the "
+        "checkpoint again to correct it (in a project, with `--forcerun import_weights`)"
+    )
 
 
 def with_choices_of(begun: Plan, plan: Plan) -> Plan:

@@ -92,6 +92,8 @@ class Plan(Record):
     * weakened_by_trust: whether the trust alone applies `sampler.strength`, and not the denoiser as well.
     * matched_ranges: whether slices are scaled by `Intensity.matched`, if the input has these ranges. Every
       new plan says so; a stored one may not, and its remaining shards must have the same brightness.
+    * published_range: whether the network sees the authors' range. A stored plan may lack it although its
+      model needs it, and then keeps its contrast for the same reason.
     * inverted: 1 for the slices with bright membranes, whose following gap the network sees inverted.
     * by_cell: whether these verdicts are the means of cells that each have their own; see `shares`.
     * cubic: whether gaps of less than two pixels get cubic interpolation.
@@ -128,6 +130,7 @@ class Plan(Record):
     by_cell: bool = added_field(False)
     cubic: bool = added_field(False)
     matched_ranges: bool = added_field(False)
+    published_range: bool = added_field(False)
     blended: bool = added_field(False)
     offsets: tuple[float, ...] = added_field(())
     skipped: float = added_field(0.0, ge=0, le=1)

@@ -36,7 +36,7 @@ from emdiffuse.restoration.compat.begun import remove_other_tile_store
 from emdiffuse.restoration.corrections.flicker import result_intensity
 from emdiffuse.restoration.corrections.trust import initial_trust, with_verdicts
 from emdiffuse.restoration.output.intervals import read_calibration
-from emdiffuse.restoration.planning.begun import begun_plan, settings_as_begun, with_choices_of
+from emdiffuse.restoration.planning.begun import begun_plan, range_warning, settings_as_begun, with_choices_of
 from emdiffuse.restoration.planning.clean_models import is_too_noisy_for
 from emdiffuse.restoration.planning.footprint import memory_mb
 from emdiffuse.restoration.planning.grids import output_intensity, restoration_step, slice_grid
@@ -128,6 +128,8 @@ def plan_chain(
         plan = _with_record_of_verdicts(with_choices_of(begun, plan), volume)
     else:
         plan = with_noise(plan, volume)
+    if warning := range_warning(plan, description):
+        logger.warning("%s", warning)
     if not temporary:
         files = (*training_sources(chain.model), *volume.restoration.training_sources)
         if chain.denoiser and plan.facts.denoising:
@@ -208,6 +210,7 @@ def prepare(
         smooth_consistency=grid.thick,
         cubic=chain.narrow_gaps,
         matched_ranges=True,
+        published_range=description.needs_published_range,
         blended=chain.narrow_gaps and description.helps_in_narrow_gaps,
         offsets=grid.offsets if isinstance(grid, SliceGrid) else (),
     )

@@ -6,7 +6,8 @@ depend on which others it is computed with.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
+from fractions import Fraction
 from typing import NamedTuple
 
 import numpy as np
@@ -19,6 +20,7 @@ from emdiffuse.restoration.corrections.denoising import means_with_texture
 from emdiffuse.restoration.running.noise import tile_noise
 from emdiffuse.restoration.running.prepared import Estimate, SliceSource, TileSlices
 from emdiffuse.restoration.running.views import View, restore_in_views
+from emdiffuse.stores.intensity import to_published_range
 
 
 class ModelInput(NamedTuple):
@@ -33,6 +35,8 @@ def predict(source: SliceSource, inputs: Sequence[ModelInput], batch_size: int) 
     """Return the model's estimate for each tile."""
     model = source.model
     sampler = source.plan.sampler
+    if source.plan.published_range:
+        inputs = list(map(_in_published_range, inputs))
     padded = [*inputs] + [inputs[-1]] * (batch_size - len(inputs))
     tiles = [each.slices for each in padded]
     batch = batch_of(source, padded)
@@ -48,7 +52,27 @@ def predict(source: SliceSource, inputs: Sequence[ModelInput], batch_size: int) 
         return model.restore(seen, sampler, noise, mean)
 
     values, deviations = restore_in_views(restore, batch, white, [each.view for each in padded])
-    return [Estimate(values[n], deviations[n]) for n in range(len(inputs))]
+    estimates = [Estimate(values[n], deviations[n]) for n in range(len(inputs))]
+    if source.plan.published_range:
+        return list(map(_in_range_of_result, estimates, tiles))
+    return estimates
+
+
+def _in_published_range(shown: ModelInput) -> ModelInput:
+    grid = shown.slices.source.grid.z
+    gain, offset = _to_published_range(shown.slices.source, map(grid.centre, shown.slices.numbers))
+    return shown._replace(condition=shown.condition * gain + offset)
+
+
+def _in_range_of_result(estimate: Estimate, slices: TileSlices) -> Estimate:
+    gain, offset = _to_published_range(slices.source, slices.source.grid.z.generated(slices.tile.gap))
+    return Estimate((estimate.values - offset) / gain, estimate.deviation / gain)
+
+
+def _to_published_range(source: SliceSource, positions: Iterable[Fraction | int]) -> Tensor:
+    """Return the gain and the offset, (2, N, 1, 1), at some positions along z in the result."""
+    scaling = source.plan.intensity.at(map(float, positions))
+    return source.upload(to_published_range(scaling, source.volume.array.dtype))
 
 
 def batch_of(source: SliceSource, inputs: Sequence[ModelInput]) -> Batch:

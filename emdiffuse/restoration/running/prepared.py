@@ -124,7 +124,7 @@ class SliceSource:
         fillers = [] if self.plan.images else self._stand_ins(numbers, origin)
         bounds = self._noise_bounds(to_denoise, sides)
         exposure = None
-        if self.plan.by_cell:
+        if self.plan.by_cell and not self.plan.published_range:
             exposure = local_exposure(self._scaled, numbers, sides, self.model.working_device)
         return TileSlices(self, tile, sides, numbers, images, along_columns, fillers, bounds, exposure)
 

@@ -1,0 +1,49 @@
+"""Which patches the published network gets if its settings leave that open.
+
+`recipe: published` follows the authors in their intensity range and in their lateral planes. Fine-tuning
+keeps the range of the starting model instead. Before version 0.5.0 there was only the measured range, and
+planes were interpolated; work that began so keeps both, and with them its hash.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from pathlib import Path
+
+from emdiffuse.config import Model
+from emdiffuse.config.shipped import model_folder
+from emdiffuse.models.description import DESCRIPTION_FILE, read_description
+from emdiffuse.patches.provenance import is_link_of
+from emdiffuse.runtime.errors import StoreError
+from emdiffuse.stores.provenance import metadata_file, read_link
+
+
+def with_published_patches(model: Model, start_has_range: bool) -> Model:
+    """Switch on the open keys that follow from the recipe, or from the range of any starting model."""
+    if model.network.architecture != "unet":
+        return model
+    patches = model.patches
+    has_recipe = model.recipe == "published"
+    needs_range = start_has_range if model.training.init_from else has_recipe
+    if patches.published_range is None and needs_range:
+        patches = patches.but(published_range=True)
+    if patches.measured_planes is None and has_recipe and model.task == "vemdiffuse-a":
+        patches = patches.but(measured_planes=True)
+    return model.but(patches=patches)
+
+
+def has_published_range(name: str | None) -> bool:
+    """Return whether a name or folder stands for a model that was trained in the authors' range."""
+    if name is None or not (model_folder(name) / DESCRIPTION_FILE).is_file():
+        return False
+    return read_description(model_folder(name)).needs_published_range
+
+
+def settings_of_store(model: Model, store: Path) -> Model:
+    """Return the settings with which a store is cut, or with which it was cut before."""
+    if model.network.architecture != "unet":
+        return model
+    with suppress(StoreError):
+        if is_link_of(model, read_link(metadata_file(store))):
+            return model
+    return with_published_patches(model, has_published_range(model.training.init_from))

@@ -1,0 +1,37 @@
+"""The settings with which a project cuts a model's patches; see `patches.published`.
+
+They are needed before the starting model exists, and after the patches have been deleted. So they follow from
+the configuration, and from the record of any training that has begun.
+"""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from emdiffuse.config import Config, Model, layout
+from emdiffuse.config.shipped import model_folder
+from emdiffuse.patches.published import has_published_range, with_published_patches
+from emdiffuse.training.provenance import has_begun
+
+
+def model_to_cut(config: Config, name: str, run: Path) -> Model:
+    """Return the settings of a model in the folder of a `run`, with the keys of its patches settled."""
+    stated = config.model_to_train(name, run)
+    if stated.network.architecture != "unet":
+        return stated
+    start = config.models[name].training.init_from
+    current = with_published_patches(stated, _has_published_range(config, start, run))
+    experiment = layout.model(run, name).parent
+    if has_begun(stated, name, experiment) and not has_begun(current, name, experiment):
+        return stated
+    return current
+
+
+def _has_published_range(config: Config, start: str | None, run: Path) -> bool:
+    if start is None or start not in config.models:
+        return has_published_range(start)
+    weights = config.models[start].weights
+    if weights is None:
+        return bool(model_to_cut(config, start, run).patches.published_range)
+    is_checkpoint = not model_folder(weights).is_dir()
+    return is_checkpoint or has_published_range(weights)
