@@ -50,7 +50,8 @@ class Entries(Section):
     lpips: PathText | None = Field(
         None,
         description="Measure LPIPS too, which needs the extra `lpips`. With `torchvision`, that package "
-        "fetches its AlexNet weights (244 MB) once. Without internet, give the path of "
+        "fetches its AlexNet weights (244 MB) once; if it cannot, the report says so and leaves LPIPS out. "
+        "Without internet, give the path of "
         "`alexnet-owt-7be5be79.pth` from download.pytorch.org/models.",
     )
     check: bool = added_field(

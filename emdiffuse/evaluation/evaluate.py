@@ -49,6 +49,7 @@ from emdiffuse.evaluation.comparison import (
 )
 from emdiffuse.evaluation.methods import absent_baselines, baselines_of, reference_of
 from emdiffuse.evaluation.metrics import MEASURES, METRICS, Metric, Piece, Scores, Setting, psnr
+from emdiffuse.evaluation.metrics.perceptual import lpips_note
 from emdiffuse.evaluation.provenance import baselines_link, evaluation_link, lpips_link
 from emdiffuse.evaluation.smoothing import Smoothing, tune_smoothing
 from emdiffuse.evaluation.tables import as_csv, csv_rows, map_scores, table
@@ -180,7 +181,7 @@ def _measurements(comparison: Comparison, classical: Baselines, lpips: Path | No
         "absent": absent_baselines(comparison.task),
         "smoothing": asdict(smoothing),
         "warning": comparison.alignment.warning,
-        "notes": [*filter(None, [comparison.alignment.correction]), smoothing.sentence],
+        "notes": [*filter(None, [comparison.alignment.correction, smoothing.sentence, lpips_note(lpips)])],
         "voxels": layout.voxels,
         "sample": layout.statement,
         "data_range": comparison.data_range,

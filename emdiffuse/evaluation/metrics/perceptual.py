@@ -3,15 +3,17 @@
 Conventions
 -----------
 * See `emdiffuse.evaluation.metrics`. Torchmetrics computes LPIPS, with AlexNet as backbone. Its weights are a
-  file of the user, or torchvision fetches them. If it cannot, LPIPS is NaN, and all else is measured.
+  file of the user, or torchvision fetches them. If it cannot, LPIPS is NaN, and the report says why.
 * The backbone learned from photographs: the distance compares methods, and guarantees nothing about tissue.
 * Torch is imported only if LPIPS is requested.
 """
 
 from __future__ import annotations
 
+import socket
 import tempfile
 from functools import lru_cache
+from http.client import HTTPException
 from pathlib import Path
 from threading import Lock
 from typing import Any
@@ -28,6 +30,16 @@ from emdiffuse.runtime.progress import logger
 
 SMALLEST = 31
 """Side in pixels of the smallest plane that has features at every stage of AlexNet."""
+TIMEOUT = 15
+"""Seconds without an answer after which the download is given up; a firewall may never refuse it."""
+LEFT_OUT = (
+    "LPIPS is left out, because its weights could not be downloaded. To measure it without internet access, "
+    f"copy {ALEXNET} to this machine, and give its path as `lpips`."
+)
+
+
+class DownloadError(Exception):
+    """The weights of the backbone cannot be fetched."""
 
 
 class Lpips:
@@ -41,11 +53,10 @@ class Lpips:
         require_torchvision("LPIPS")
         import torch
         from torchmetrics.image.lpip import LearnedPerceptualImagePatchSimilarity
-        from torchvision.models import AlexNet_Weights, alexnet
+        from torchvision.models import alexnet
 
         if backbone == FETCHED:
-            AlexNet_Weights.IMAGENET1K_V1.get_state_dict(progress=False, check_hash=True, weights_only=True)
-            backbone = Path(torch.hub.get_dir()) / "checkpoints" / Path(ALEXNET).name
+            backbone = _fetch_backbone()
         try:
             # weights_only: unpickling, as torchvision does, could run code
             weights = torch.load(backbone, map_location="cpu", weights_only=True)
@@ -82,14 +93,34 @@ class Lpips:
         return distance
 
 
+def _fetch_backbone() -> Path:
+    """Return the file of AlexNet's weights in PyTorch's cache, and download it unless it is there."""
+    import torch
+    from torchvision.models import AlexNet_Weights
+
+    timeout = socket.getdefaulttimeout()
+    socket.setdefaulttimeout(TIMEOUT)  # torchvision has no argument for it
+    try:
+        AlexNet_Weights.IMAGENET1K_V1.get_state_dict(progress=False, check_hash=True, weights_only=True)
+    except (OSError, HTTPException, RuntimeError) as error:  # the last if a proxy sends its own page instead
+        raise DownloadError(error) from error
+    finally:
+        socket.setdefaulttimeout(timeout)
+    return Path(torch.hub.get_dir()) / "checkpoints" / Path(ALEXNET).name
+
+
 @lru_cache(maxsize=1)
 def _lpips(backbone: Path) -> Lpips | None:
     try:
         return Lpips(backbone)
-    except OSError as error:
-        message = "LPIPS is left out, as its weights cannot be fetched (%s); download %s, and give its path"
-        logger.warning(message, error, ALEXNET)
+    except DownloadError as error:
+        logger.warning("%s The download failed with: %s", LEFT_OUT, error)
         return None
+
+
+def lpips_note(backbone: Path | None) -> str | None:
+    """Return a sentence for the report if LPIPS is requested, but cannot be measured."""
+    return LEFT_OUT if backbone and _lpips(backbone) is None else None
 
 
 class Perceptual(Metric):

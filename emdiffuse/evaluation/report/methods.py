@@ -121,7 +121,8 @@ def references(config: Config, evaluations: list[dict[str, Any]]) -> list[tuple[
     for evaluation in evaluations:
         used.update(evaluation, evaluation["methods"])
         for orientations in evaluation["methods"].values():
-            used.update(*orientations.values())
+            for measures in orientations.values():
+                used.update(name for name, value in measures.items() if value["mean"] is not None)
     keys = ["emdiffuse", *samplers, *(key for key in REFERENCES if key in used)]
     if any(dataset.pairs for dataset in config.datasets.values()):
         keys.append("raft")

@@ -6,7 +6,9 @@ import importlib.util
 import json
 import re
 import shutil
+import socket
 from functools import cache
+from http.client import IncompleteRead
 from pathlib import Path
 from urllib.error import URLError
 
@@ -18,10 +20,11 @@ from torchvision.models import AlexNet_Weights, alexnet
 from typer.testing import CliRunner
 
 from emdiffuse.cli import app
-from emdiffuse.config import validate
+from emdiffuse.config import Config, validate
 from emdiffuse.evaluation import blocks
 from emdiffuse.evaluation.metrics import perceptual
 from emdiffuse.evaluation.metrics.perceptual import Lpips
+from emdiffuse.evaluation.report.methods import REFERENCES, references
 from emdiffuse.runtime.errors import ConfigError
 
 
@@ -113,11 +116,16 @@ def test_evaluation_includes_lpips_on_request(tmp_path, backbone, lpips, monkeyp
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("online", [True, False])
-def test_torchvision_fetches_the_weights_or_only_lpips_is_left_out(tmp_path, backbone, monkeypatch, online):
+@pytest.mark.parametrize(
+    "failure", [None, URLError("no route"), TimeoutError(), IncompleteRead(b""), RuntimeError("invalid hash")]
+)
+def test_torchvision_fetches_the_weights_or_only_lpips_is_left_out(tmp_path, backbone, monkeypatch, failure):
+    timeouts = []
+
     def download(weights, **options):
-        if not online:
-            raise URLError("no route")
+        timeouts.append(socket.getdefaulttimeout())
+        if failure:
+            raise failure
         (tmp_path / "hub/checkpoints").mkdir(parents=True, exist_ok=True)
         shutil.copy(backbone, tmp_path / "hub/checkpoints" / Path(weights.url).name)
         return torch.load(backbone)
@@ -131,8 +139,14 @@ def test_torchvision_fetches_the_weights_or_only_lpips_is_left_out(tmp_path, bac
     paths = [str(tmp_path / f"{name}.ome.zarr") for name in ("restored", "thin", "truth")]
     ran = CliRunner().invoke(app, ["evaluate", *paths, str(tmp_path / "a.json"), "--lpips", "torchvision"])
     assert ran.exit_code == 0, ran.output
-    scores = json.loads((tmp_path / "a.json").read_text())["methods"]["restored"]["xy"]
+    evaluation = json.loads((tmp_path / "a.json").read_text())
+    scores = evaluation["methods"]["restored"]["xy"]
+    online = failure is None
     assert scores["psnr"]["mean"] and bool(scores["lpips"]["mean"]) == online
+    assert timeouts[0] == perceptual.TIMEOUT and socket.getdefaulttimeout() is None
+    assert any("LPIPS is left out" in note for note in evaluation["notes"]) != online
+    cited = references(Config.model_validate(SMALL), [evaluation])
+    assert (REFERENCES["lpips"] in cited) == online
 
 
 SMALL = {
