@@ -6,6 +6,7 @@ Conventions
   `adapt_settings`. The recipe is stored when the work begins, and an interrupted call resumes with it.
 * Only as many pairs are taken as the time can use, and none that their owner keeps for testing.
 * The starting model is kept unless the trained one is clearly better on held-out data (`training.result`).
+  A denoiser must not lose on stacks either (`adapt_stacks`).
 * The stages work in ``.NAME.adapting`` beside the model; see `runtime.files.work_folders`.
 * The model folder is moved into place by renaming: whenever the work is killed, `out` is the earlier model,
   missing, or the new one. An earlier model of other data is kept beside it.
@@ -39,6 +40,7 @@ from emdiffuse.config.settings import parse, parse_record
 from emdiffuse.config.shipped import model_ref, shipped_model_for
 from emdiffuse.decision.request import plain_name
 from emdiffuse.enhance.adapt_settings import proposed_model, usable_pairs, within_budget
+from emdiffuse.enhance.adapt_stacks import held_out_pages, prepare_for_stacks
 from emdiffuse.enhance.distillation import FEWEST_SLICES, keep_better, write_pairs
 from emdiffuse.enhance.hints import log_hint
 from emdiffuse.enhance.inputs import OpenedInput
@@ -65,6 +67,7 @@ from emdiffuse.runtime.files.replacing import may_overwrite, set_aside
 from emdiffuse.runtime.files.work_folders import require_short_path, resumed, work_folder
 from emdiffuse.runtime.mentions import warn_no_effect, with_user_paths
 from emdiffuse.runtime.progress import logger
+from emdiffuse.runtime.system import shell_command
 from emdiffuse.runtime.wording import first_few
 from emdiffuse.stores.placement import UNKNOWN_PIXEL
 from emdiffuse.stores.provenance import read_link
@@ -136,10 +139,19 @@ def adapt(
         }
         with with_user_paths(names):
             if pairs:
-                _train(job, [_registered(datasets[0], pairs, state["pairs"], job, settings)])
+                registered = _registered(datasets[0], pairs, state["pairs"], job, settings)
+                _train(job, [registered])
+                prepare_for_stacks(job, held_out_pages(job, registered, pairs.pairs, reading))
             else:
                 _train_without_pairs(inputs, proposal, job, settings)
-    logger.info("%s: use it with `--model %s`", out, out)
+    logger.info("%s: use it with `%s`", out, _option_for(out))
+
+
+def _option_for(model: Path) -> str:
+    """Return the option that replaces the shipped model of a task, and keeps all other steps."""
+    description = read_description(model)
+    is_step = description.denoises_images and not description.learned_from
+    return shell_command(["--denoiser" if is_step else "--model", str(model)])
 
 
 def _warn_of_volume_options(settings: Enhancement, stacks: bool) -> None:
@@ -254,6 +266,7 @@ def _train_without_pairs(
         for derived, clean, out in zip(proposal.derived, volumes, pairs, strict=True):
             degrade(clean, parse(Degrade, derived.keys["degrade"]), out, derived.name, images=False)
         _train(job, pairs)
+        prepare_for_stacks(job)
     elif _distils(proposal, settings):
         noisy = [masked(open_volume(volume), settings.tissue_mask) for volume in volumes]
         start = RestorationModel.load(settings.given_model.folder, resolve_device(settings.device))

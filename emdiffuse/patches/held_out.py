@@ -92,7 +92,7 @@ def _lateral_regions(sources: Sequence[RestoredSource]) -> Iterator[Writer]:
 
 def _candidates(sources: Sequence[PatchSource], patches: Sequence[Origin]) -> Iterator[Writer]:
     """Divide the validation part of each field or volume into boxes, and yield those that hold a patch."""
-    for (number, field), patch_boxes in _validation_boxes(sources, patches).items():
+    for (number, field), patch_boxes in validation_boxes(sources, patches).items():
         source = sources[number]
         assert isinstance(source, PairSource | GapSource)
         for box in _regions_around(patch_boxes, source):
@@ -102,7 +102,7 @@ def _candidates(sources: Sequence[PatchSource], patches: Sequence[Origin]) -> It
                 yield partial(_write_box, source.volume, box)
 
 
-def _validation_boxes(
+def validation_boxes(
     sources: Sequence[PatchSource], patches: Sequence[Origin]
 ) -> dict[tuple[int, int], list[Box]]:
     """Return the boxes of the validation patches by dataset and field; a volume is the field 0."""
@@ -151,14 +151,8 @@ def _write_pair(source: PairSource, field: int, box: Box, group: Path) -> None:
     """Write a box of the input of a field, and its target."""
     scan = source.image(field, "moving")
     clean = source.image(field, "fixed")
-    fine = (box[0], *(slice(side.start * source.scale, side.stop * source.scale) for side in box[1:]))
-    entry = source.fields[field]
-    contrast, brightness = entry.likeness or (1.0, 0.0)
-    truth = contrast * clean.array[fine].astype(np.float32) + brightness
-    if source.pairs.has_mask(entry):
-        truth[source.image(field, "mask").array[fine] == 0] = np.nan
     _write(group / "input", scan.array[box], scan, 0)
-    _write(group / "truth", truth, clean, 0)
+    _write(group / "truth", source.truth(field, box), clean, 0)
 
 
 def _write(path: Path, values: NDArray[Any], whole: Volume, z: int) -> None:

@@ -206,6 +206,17 @@ class PairSource(FieldSource):
             return (0, height), (0, width)
         return inner_rectangle(self.image(field, "mask").array[:, :, :][0] > 0)
 
+    def truth(self, field: int, box: Box) -> NDArray[np.float32]:
+        """Return the clean image in a box of the input, with its brightness; NaN outside the mask."""
+        fine = (box[0], *(slice(side.start * self.scale, side.stop * self.scale) for side in box[1:]))
+        entry = self.fields[field]
+        contrast, brightness = entry.likeness or (1.0, 0.0)
+        clean = self.image(field, "fixed").array[fine].astype(np.float32)
+        truth: NDArray[np.float32] = contrast * clean + brightness
+        if self.pairs.has_mask(entry):
+            truth[self.image(field, "mask").array[fine] == 0] = np.nan
+        return truth
+
     def usable(self, origin: Origin) -> bool:
         """Return whether a patch has contrast and is inside the mask."""
         field = origin.axis

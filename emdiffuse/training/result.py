@@ -128,7 +128,7 @@ def _write_model(run: Run, best: Path) -> None:
             description, choice = _Comparison(start, model, patches, work).choose(network, description)
             if not choice.trained:
                 network = start.network
-                description = _as_starting_model(description, start.description)
+                description = as_starting_model(description, start.description)
         same = start is not None and model_link(start.directory).hash == model_link(shipped).hash
         if not same or description.zoom:
             baseline = RestorationModel.load(shipped, str(run.ranks.device))
@@ -289,7 +289,7 @@ def _with_periodic_filter(trained: Description, start: Description) -> Descripti
     return trained.but(network=network)
 
 
-def _as_starting_model(trained: Description, start: Description) -> Description:
+def as_starting_model(trained: Description, start: Description) -> Description:
     """Return the description of the starting model, with the name and the history of a trained one."""
     own = ("name", "made", "task", "training", "augmentation", "emdiffuse")
     return start.but(**{key: getattr(trained, key) for key in own})
