@@ -1,4 +1,4 @@
-"""What each job of a project costs the host, and how busy that would keep a GPU.
+"""What each job of a project costs the host, and how busy that would keep a GPU at most.
 
     python -m benchmarks host_costs [--cases sbf-sem images] [--beside OTHER_CHECKOUT]
     python -m benchmarks host_costs --scaling
@@ -104,7 +104,7 @@ def measure(checkout: Path, case: Case, values: Images, barrier: Barrier) -> Sec
 
 
 def busy(rates: Seconds, cores: int, workers: int) -> float:
-    """Return the modelled fraction of the time in which the card works; a feeding thread waits for it."""
+    """Return an upper bound of the card's busy share; here, processes never queue for it."""
     card = rates["card"]
     return card / max(card, rates["restore"] / cores, (rates["feeding thread"] + card) / workers)
 
@@ -143,4 +143,4 @@ def main(
         for cores in CORES:
             workers = [min(cores, WORKERS_PER_GPU), 1]  # version 0.3.0 has one for each card
             shares = (busy(rates, cores, count) for rates, count in zip(results, workers, strict=False))
-            table.row(f"card busy with {cores} cores", *(f"{share:.0%}" for share in shares))
+            table.row(f"card busy with {cores} cores (upper bound)", *(f"{share:.0%}" for share in shares))

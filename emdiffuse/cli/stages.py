@@ -33,6 +33,13 @@ Settings = Annotated[
 Share = Annotated[
     str, typer.Option(metavar="I-of-N", help="This worker's number, and the number of workers, e.g. 1-of-4.")
 ]
+StopIfGpuUnusable = Annotated[
+    bool,
+    typer.Option(
+        "--stop-if-gpu-unusable",
+        help="Stop if the job holds a GPU that PyTorch cannot use, instead of using the CPU.",
+    ),
+]
 Done = Annotated[Path | None, typer.Option(help="File to write when this worker's share is done.")]
 Workers = Annotated[int | None, typer.Option(hidden=True)]
 """An option of earlier versions: the number of threads is now set by `--threads`."""
@@ -257,6 +264,7 @@ def train(
     resources: Annotated[
         str, typer.Option(help="Resources of the job, as JSON: partition, gpus, ...")
     ] = "{}",
+    stop_if_gpu_unusable: StopIfGpuUnusable = False,
 ) -> None:
     """Train a model from a patch store, or resume an interrupted training.
 
@@ -265,7 +273,10 @@ def train(
     """
     from emdiffuse.training import launch, submission
 
-    job = launch.TrainingJob(store, parse(Model, settings, f"models.{name}"), name, experiment, device)
+    model = parse(Model, settings, f"models.{name}")
+    job = launch.TrainingJob(
+        store, model, name, experiment, device, stop_if_gpu_unusable=stop_if_gpu_unusable
+    )
     if launcher == "local":
         launch.train_locally(job, processes)
     else:
@@ -346,12 +357,14 @@ def restore(
     precision: Annotated[
         Precision, typer.Option(help="Numerical precision of the network. auto: half precision on a GPU.")
     ] = Precision.auto,
+    stop_if_gpu_unusable: StopIfGpuUnusable = False,
 ) -> None:
     """Restore and write a worker's share of the volume; finished parts are skipped.
 
     Batch size and compilation change the volume only by rounding. On an NVIDIA GPU, one process for each
     thread shares the card, up to four and as far as the memory allows.
     """
+    from emdiffuse.models.devices import require_usable_gpu
     from emdiffuse.models.gpus import claimed_devices
     from emdiffuse.restoration.planning.footprint import WORKERS_PER_GPU
     from emdiffuse.restoration.planning.plan import read_plan
@@ -361,6 +374,8 @@ def restore(
 
     (number, workers) = parse_share(worker)
     tiles = parse_batch(batch)
+    if stop_if_gpu_unusable:
+        require_usable_gpu()
     with claimed_devices(device, 1, number) as (chosen,):
         run(
             read_plan(plan),

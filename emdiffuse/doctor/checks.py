@@ -169,6 +169,7 @@ def _gpus(driver_gpus: list[str]) -> Iterator[Check]:
     """Check the GPUs that PyTorch finds, or should find because the driver lists them."""
     import torch
 
+    from emdiffuse.models.cuda_builds import card_of_driver
     from emdiffuse.models.devices import unusable
 
     if torch.backends.mps.is_available():
@@ -177,10 +178,9 @@ def _gpus(driver_gpus: list[str]) -> Iterator[Check]:
     if not torch.cuda.is_available():
         cuda = torch.version.cuda
         advice = ""
-        if driver_gpus and not cuda:
-            advice = "this PyTorch has no CUDA support; install one for your driver, as pytorch.org describes"
-        elif driver_gpus:
-            advice = f"PyTorch cannot use it: the driver may be too old for CUDA {cuda}; update the driver"
+        if driver_gpus and (card := card_of_driver()):
+            problem = f"is built for CUDA {cuda}" if cuda else "has no CUDA support"
+            advice = f"this PyTorch {problem}, and cannot use the {card}; {card.remedy(cuda)}"
         yield Check("GPU", ", ".join(driver_gpus) or "none: networks run on the CPU", advice)
         return
     for number in range(torch.cuda.device_count()):

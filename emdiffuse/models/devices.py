@@ -24,8 +24,10 @@ from numpy.typing import NDArray
 from torch import Tensor
 
 from emdiffuse.core.devices import to_device
+from emdiffuse.models.cuda_builds import Card, card_of_driver, driver_version
 from emdiffuse.runtime.errors import AccessError, ConfigError
 from emdiffuse.runtime.progress import logger
+from emdiffuse.runtime.status import FOR_THE_RUN
 
 _OUT_OF_MEMORY = re.compile(r"out of memory|ALLOC_FAILED|INTERNAL_ERROR_DEVICE_ALLOCATION", re.IGNORECASE)
 """Messages with which the CUDA libraries and Metal report a failed allocation."""
@@ -77,18 +79,37 @@ def _first_gpu() -> str | None:
     reason = unusable(0) if _gpu_count() else _why_invisible()
     if reason is not None and reason not in _warned:
         _warned.add(reason)
-        logger.warning("running without a GPU: %s", reason)
+        logger.warning("running without a GPU: %s", reason, extra=FOR_THE_RUN if _holds_real_gpu() else None)
     return None
+
+
+def require_usable_gpu() -> None:
+    """Raise `AccessError` if this job holds an NVIDIA GPU that PyTorch cannot use."""
+    if not usable_gpus() and _holds_real_gpu():
+        reason = unusable(0) if _gpu_count() else _why_invisible()
+        raise AccessError(f"{reason}; to compute on the CPU instead, set the resource unusable_gpu to warn")
+
+
+def _was_given_a_gpu() -> bool:
+    return os.environ.get("CUDA_VISIBLE_DEVICES") != "" and any(map(os.environ.get, GPU_VARIABLES))
+
+
+def _holds_real_gpu() -> bool:
+    """Return whether the job was given a GPU that exists; SLURM also hands out some that are only names."""
+    return bool(_gpu_count()) or (_was_given_a_gpu() and card_of_driver() is not None)
 
 
 def _why_invisible() -> str | None:
     """Explain why PyTorch sees no GPU although the job was allocated one; otherwise return None."""
-    if os.environ.get("CUDA_VISIBLE_DEVICES") == "" or not any(map(os.environ.get, GPU_VARIABLES)):
+    if not _was_given_a_gpu():
         return None
-    prefix = "this job was given a GPU, but"
-    if torch.version.cuda is None:
-        return f"{prefix} the installed PyTorch is a build for processors; install one for CUDA"
-    return f"{prefix} PyTorch finds none; check `nvidia-smi` there, and start a container with `--nv`"
+    if card := card_of_driver():
+        return _cannot_use(card)
+    return "this job was given a GPU, but no driver of NVIDIA answers; check `nvidia-smi` there"
+
+
+def _cannot_use(card: Card) -> str:
+    return f"PyTorch {torch.__version__} cannot use the {card}; {card.remedy(torch.version.cuda)}"
 
 
 def unusable(number: int) -> str | None:
@@ -104,12 +125,7 @@ def unusable(number: int) -> str | None:
             return None
     if not any(architectures):  # another vendor's GPU
         return None
-    age = "older" if major < 9 else "newer"
-    return (
-        f"this PyTorch ({torch.__version__}) has no kernels for the {torch.cuda.get_device_name(number)}, of "
-        f"compute capability {major}.{minor}; install a build for an {age} CUDA version, as described on "
-        "pytorch.org"
-    )
+    return _cannot_use(Card(torch.cuda.get_device_name(number), (major, minor), driver_version()))
 
 
 def exclusive(device: torch.device) -> AbstractContextManager[object]:
@@ -160,9 +176,14 @@ def device_errors(remedy: str = "use smaller tiles") -> Iterator[None]:
     try:
         yield
     except RuntimeError as error:
-        if ran_out_of_memory(error) or _CUDNN.search(str(error)):
+        if may_be_full(error):
             raise DeviceError(error, remedy) from None
         raise
+
+
+def may_be_full(error: BaseException) -> bool:
+    """Return whether an error may mean that a device is full; cuDNN then only says that it has failed."""
+    return ran_out_of_memory(error) or _CUDNN.search(str(error)) is not None
 
 
 def ran_out_of_memory(error: BaseException) -> bool:

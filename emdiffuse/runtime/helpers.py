@@ -5,9 +5,11 @@ from __future__ import annotations
 import logging.handlers
 import multiprocessing
 import os
+import pickle
 import signal
 import sys
 import threading
+import time
 from collections.abc import Callable
 from contextlib import suppress
 from multiprocessing.connection import Connection
@@ -16,9 +18,14 @@ from typing import Any
 
 from emdiffuse.runtime.allocator import keep_freed_memory
 from emdiffuse.runtime.progress import logger
+from emdiffuse.runtime.status import FOR_THE_RUN
 
 PATIENCE = 20.0
 """Seconds that a helper has to save its work after SIGTERM."""
+MAX_SILENCE = 60.0
+"""Seconds without progress after which a job that waits for a helper takes over; on a GPU, a step takes less
+than one."""
+TAKEN_OVER = "an extra process %s, so the job does its work"
 Advance = Callable[[float], None]
 
 
@@ -30,43 +37,57 @@ class Helper:
 
     def __init__(self, work: Callable[[Advance], None], advance: Advance) -> None:
         self.reported = 0.0
+        self._last_report = time.monotonic()
+        self._is_closing = False
         context = multiprocessing.get_context("spawn")  # neither CUDA nor tensorstore survives a fork
-        receiver, sender = context.Pipe(duplex=False)
-        self._process = context.Process(target=_help, args=(work, sender))
-        with sender:
+        own_end, other_end = context.Pipe()
+        self._process = context.Process(target=_help, args=(other_end,))
+        with other_end:
             self._process.start()
-        self._listener = threading.Thread(target=self._listen, args=(receiver, advance))
+        arguments = (own_end, pickle.dumps(work), advance)
+        self._listener = threading.Thread(target=self._listen, args=arguments, daemon=True)
         self._listener.start()
 
     def wait(self) -> None:
-        """Wait until the process has finished or failed."""
-        self._listener.join()
+        """Wait until the process has finished or failed, and end it if it hangs."""
+        while self._listener.is_alive():
+            if time.monotonic() - self._last_report > MAX_SILENCE:
+                logger.warning(TAKEN_OVER, f"has not advanced for {MAX_SILENCE:g} s", extra=FOR_THE_RUN)
+                self.close()
+                return
+            self._listener.join(1)
 
     def close(self) -> None:
         """End the process, after giving it time to save its work."""
+        self._is_closing = True
         self._process.terminate()
         self._process.join(PATIENCE)
         self._process.kill()
-        self._process.join()
+        self._process.join(PATIENCE)
 
-    def _listen(self, receiver: Connection, advance: Advance) -> None:
-        with receiver, suppress(EOFError, OSError):
-            while True:
-                message = receiver.recv()
+    def _listen(self, connection: Connection, work: bytes, advance: Advance) -> None:
+        """Send the work, which blocks until the process reads it, and pass on its messages up to None."""
+        with connection, suppress(EOFError, OSError):
+            connection.send_bytes(work)
+            while (message := connection.recv()) is not None:
                 if isinstance(message, logging.LogRecord):
                     logger.handle(message)
                 else:
+                    self._last_report = time.monotonic()
                     self.reported += message
                     advance(message)
+            return
+        if not self._is_closing:
+            logger.warning(TAKEN_OVER, "was killed or has crashed", extra=FOR_THE_RUN)
 
 
-def _help(work: Callable[[Advance], None], sender: Connection) -> None:
+def _help(connection: Connection) -> None:
     """Do the work of a helper, in its own process."""
     lock = threading.Lock()
 
     def send(message: object) -> None:
         with lock:
-            sender.send(message)
+            connection.send(message)
 
     threading.Thread(target=_end_with_parent, daemon=True).start()
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # the parent answers Ctrl-C with SIGTERM
@@ -75,11 +96,11 @@ def _help(work: Callable[[Advance], None], sender: Connection) -> None:
     logger.addHandler(logging.handlers.QueueHandler(queue))
     keep_freed_memory()
     try:
+        work = pickle.loads(connection.recv_bytes())
         work(send)
     except Exception as error:
-        logger.warning(
-            "an extra process stopped, so the job does its work: %s", str(error).partition("\n")[0]
-        )
+        logger.warning(f"{TAKEN_OVER}: %s", "stopped", str(error).partition("\n")[0], extra=FOR_THE_RUN)
+    send(None)
 
 
 def _end_with_parent() -> None:

@@ -22,7 +22,7 @@ from typing import Any, TextIO, TypeVar
 from tqdm import tqdm
 
 from emdiffuse.runtime.errors import printable
-from emdiffuse.runtime.status import SNAPSHOT_VARIABLE, Status, earlier_log, status_file
+from emdiffuse.runtime.status import SNAPSHOT_VARIABLE, Status, earlier_log, status_file, warnings_file
 from emdiffuse.runtime.wording import plural
 from emdiffuse.version import __version__
 
@@ -50,6 +50,7 @@ class _LogFile(logging.FileHandler):
             earlier_log(log).replace(log)
         super().__init__(log, mode="a", encoding="utf-8", errors="backslashreplace")
         self._status = status_file(log) if SNAPSHOT_VARIABLE in os.environ else None
+        self._warnings = warnings_file(log)
         if self._status:
             Status().write(self._status)  # a requeued job has left one
 
@@ -59,6 +60,9 @@ class _LogFile(logging.FileHandler):
         status = Status(error=record.getMessage()) if failed else getattr(record, "status", None)
         if status and self._status:
             status.write(self._status)
+        if self._status and getattr(record, "for_the_run", False):
+            with suppress(OSError), self._warnings.open("a", encoding="utf-8", errors="replace") as file:
+                file.write(f"{record.getMessage()}\n")
 
 
 class _Bar:

@@ -15,6 +15,8 @@ SNAPSHOT_VARIABLE = "EMDIFFUSE_SNAPSHOT"
 SUPERSEDED = "the workflow was started again, so this job of an earlier run is no longer needed"
 TRAINING_STATUS = "progress.json"
 """Name of the status file in the folder of a training, which may run in a job of its own."""
+FOR_THE_RUN = {"for_the_run": True}
+"""The `extra` of a warning that the run repeats, as nobody reads the log of a cluster job that succeeds."""
 
 
 class Status(NamedTuple):
@@ -58,3 +60,8 @@ def earlier_log(log: Path) -> Path:
 def status_file(log: Path) -> Path:
     """Return the status file of the command that writes a log."""
     return log.with_name(f".{log.name}.status")
+
+
+def warnings_file(log: Path) -> Path:
+    """Return the file with the warnings `FOR_THE_RUN` of the command that writes a log, one in each line."""
+    return log.with_name(f".{log.name}.warnings")

@@ -77,3 +77,9 @@ def training_lock(path: Path) -> Iterator[None]:
             logger.warning("another process is training here (%s); waiting for it", path)
             lock(file, "training", wait=True)
         yield
+
+
+def saved_steps(folder: Path) -> dict[Path, tuple[object, object]]:
+    """Return the identity and the step of each readable state of a training, to tell whether it advances."""
+    states = {path: peek(path) for path in folder.rglob("state.pt")}
+    return {path: (state.get("identity"), state.get("step")) for path, state in states.items() if state}

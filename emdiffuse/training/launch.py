@@ -2,7 +2,8 @@
 
 Conventions
 -----------
-* Before a job's time limit, SLURM sends it SIGUSR2: it saves its state and requeues itself, up to a limit.
+* Before a job's time limit, SLURM sends it SIGUSR2: it saves its state and requeues itself, as long as
+  it advances, or else up to the user's limit.
 * SIGTERM comes from scancel, from scontrol requeue, and from a preemption with a grace time. After the first
   two it saves and exits: SLURM knows whether it runs again. In a grace time it requeues itself, because SLURM
   takes a job that ends by itself as failed.
@@ -39,6 +40,7 @@ from emdiffuse.runtime.status import SNAPSHOT_VARIABLE
 from emdiffuse.stores.facts import PatchFacts, parse_facts, require_made
 from emdiffuse.stores.provenance import read_link
 from emdiffuse.stores.volume import read_facts
+from emdiffuse.training.checkpoints import saved_steps
 from emdiffuse.training.provenance import pin_starting_model, round_links
 
 if TYPE_CHECKING:  # submitit is only installed for clusters
@@ -57,7 +59,8 @@ class TrainingJob:
     name: str
     experiment: Path
     device: str = "auto"
-    requeues: int = 0
+    requeues: int | None = None
+    stop_if_gpu_unusable: bool = False
 
     @property
     def run(self) -> Path:
@@ -106,18 +109,15 @@ class TrainingJob:
         _set_rank(environment.global_rank, environment.local_rank, environment.num_tasks, address, port)
         warning = signal.Signals[f"SIG{environment.USR_SIG}"]
         requeue = signal.getsignal(warning)  # submitit's handler
+        steps_at_start = saved_steps(self.run)
         try:
             train(self, signal.SIGTERM, signal.SIGINT, warning)
         except Interrupted as interrupted:
             logger.info("%s", interrupted)
             if interrupted.number != warning and not is_preempted(environment.raw_job_id):
                 sys.exit(interrupted.exit_code)  # without a result: SLURM decides whether it runs again
-            restarts = int(os.environ.get("SLURM_RESTART_COUNT", 0))
-            if restarts >= self.requeues:
-                return LaunchError(
-                    f"{self.run}: the training was requeued {restarts} times, which is its limit; the state "
-                    "is saved; start again to resume"
-                )
+            if obstacle := self._obstacle_to_requeue(steps_at_start):
+                return LaunchError(f"{self.run}: {obstacle}")
             signal.signal(signal.SIGTERM, signal.SIG_DFL)  # SLURM ends a requeued job by SIGTERM
             try:
                 assert callable(requeue)
@@ -137,6 +137,18 @@ class TrainingJob:
             return error
         return None
 
+    def _obstacle_to_requeue(self, steps_at_start: object) -> str:
+        """Return why the interrupted job should not run again, or else ""."""
+        restarts = int(os.environ.get("SLURM_RESTART_COUNT", 0))
+        if self.requeues is None and saved_steps(self.run) == steps_at_start:
+            return "the training has not advanced in this job, so it is not requeued; raise its `runtime`"
+        if self.requeues is not None and restarts >= self.requeues:
+            return (
+                f"the training was requeued {restarts} times, which is the limit that `requeues` sets; the "
+                "state is saved; start again to resume"
+            )
+        return ""
+
     def checkpoint(self) -> Any:
         """Return the work of a requeued job: the same, which resumes from its state."""
         import submitit
@@ -146,8 +158,11 @@ class TrainingJob:
 
 def train(work: TrainingJob, *signals: int) -> None:
     """Train in this process; save the state and stop when one of the signals arrives."""
+    from emdiffuse.models.devices import require_usable_gpu
     from emdiffuse.training.train import train as run
 
+    if work.stop_if_gpu_unusable:
+        require_usable_gpu()
     keep_freed_memory()
     try:
         with caught(*signals) as stop:
@@ -253,7 +268,7 @@ def _report_for_job(error: Exception, environment: submitit.JobEnvironment) -> N
     outcome = ("success", error) if isinstance(error, EmdiffuseError) else ("error", traceback.format_exc())
     logger.error("%s", outcome[1])
     result = JobPaths(environment.paths.folder, environment.job_id, 0).result_pickle
-    slurm_knows_better = isinstance(error, LostProcess) and environment.global_rank  # a lost node, perhaps
+    slurm_knows_better = isinstance(error, LostProcess)  # after a lost node, the job runs again
     if not result.exists() and not slurm_knows_better:
         with replaced_file(result) as partial:
             partial.write_bytes(pickle.dumps(outcome))

@@ -40,7 +40,7 @@ from emdiffuse.training.feed import batch_rows, batches
 from emdiffuse.training.parallel import Ranks, process_group
 from emdiffuse.training.provenance import pin_starting_model, record_settings, round_links
 from emdiffuse.training.rounds import keep_round, latest_round, warn_of_raised_steps
-from emdiffuse.training.starting_model import require_same_width
+from emdiffuse.training.starting_model import width_notices
 from emdiffuse.training.state import TrainingState, new_state, resume, save, saved_weight_names
 from emdiffuse.training.validation import validate
 
@@ -62,7 +62,8 @@ def open_run(
     require_cut_for(patches, model)
     patches_link = require_made(patches.facts, store)
     model = pin_starting_model(model, name, patches_link, experiment)
-    require_same_width(model, name)
+    for notice in width_notices(model, name):
+        logger.warning("%s", notice)
     initial = model.training.init_from
     folder = experiment / "run"
     require_model_folder(experiment / "best", [store, *([model_folder(initial)] if initial else [])])

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import Any
 
 from emdiffuse.config import Model, Network
@@ -33,8 +34,8 @@ def network_like(start: str) -> dict[str, Any]:
     }
 
 
-def require_same_width(model: Model, name: str) -> None:
-    """Refuse a width that fine-tuning cannot give, because the starting model has another."""
+def width_notices(model: Model, name: str) -> Iterator[str]:
+    """Yield a warning for each width that fine-tuning ignores, because the starting model has another."""
     start = model.training.init_from
     if not start or not (model_folder(start) / DESCRIPTION_FILE).is_file():  # it is still to be made
         return
@@ -44,7 +45,7 @@ def require_same_width(model: Model, name: str) -> None:
     inherited = Network(**network_like(start))
     for key in ("channels", "multipliers"):
         if getattr(model.network, key) not in (getattr(inherited, key), getattr(Network(), key)):
-            raise ConfigError(
-                f"models.{name}.network.{key}: fine-tuning keeps the width of '{start}'; remove `{key}`, or "
-                "remove `training.init_from` to train a network of this width from scratch"
+            yield (
+                f"models.{name}.network.{key} has no effect, as fine-tuning keeps the width of '{start}'; to "
+                "train a network of this width from scratch, remove `training.init_from`"
             )

@@ -16,6 +16,7 @@ from __future__ import annotations
 import json
 import os
 import signal
+import sys
 import time
 from dataclasses import dataclass, field, replace
 from typing import Any, NoReturn
@@ -32,7 +33,7 @@ from emdiffuse.runtime.slurm.jobs import FULL_QUEUE, JobState, query_job
 from emdiffuse.runtime.slurm.requests import Request
 from emdiffuse.runtime.slurm.watch import NOT_REQUEUED, STUCK_MINUTES, Watch
 from emdiffuse.training import slurm
-from emdiffuse.training.checkpoints import training_lock
+from emdiffuse.training.checkpoints import saved_steps, training_lock
 from emdiffuse.training.launch import TrainingJob
 from emdiffuse.training.slurm import Log
 
@@ -42,12 +43,19 @@ GRACE_SECONDS = 15.0
 """Time that a result may take to appear on a shared file system after its job has ended."""
 FULL_QUEUE_SECONDS = 30
 """Time between two attempts to submit to a full queue."""
+NODE_FAILURES = ("NODE_FAIL", "BOOT_FAIL")
+MAX_FRUITLESS_LOSSES = 3
+"""Jobs in a row that may lose a node without having saved a new state."""
 ALWAYS_SET = ("JOB_NAME", "TIMELIMIT", "MEM_PER", "OUTPUT", "ERROR", "OPEN_MODE", "SIGNAL", "NO_REQUEUE")
 """Options of sbatch that every training job sets, by the names of their environment variables."""
 
 
 class Preempted(LaunchError):
     """Raised if a job is preempted and SLURM does not requeue it."""
+
+
+class NodeLost(LaunchError):
+    """Raised if a job has lost a node and SLURM does not requeue it."""
 
 
 class QueueIsFull(LaunchError):
@@ -78,7 +86,11 @@ class Resources(Section):
     )
     minutes: int = Field(60, ge=1, description="Time limit, at which the job requeues itself.")
     requeue: bool = added_field(True, description="Whether SLURM may requeue the job.")
-    requeues: int = Field(20, ge=0, description="Maximum number of requeues.")
+    requeues: int | None = Field(
+        None,
+        ge=0,
+        description="Maximum number of requeues; by default any, as long as the training advances.",
+    )
     stuck_minutes: int = added_field(
         STUCK_MINUTES, ge=0, description="Time after which a job that cannot start is cancelled; 0 is never."
     )
@@ -103,6 +115,7 @@ def train_on_slurm(work: TrainingJob, resources: Resources) -> None:
         os.environ["SLURM_CLUSTERS"] = resources.cluster
     with caught(signal.SIGINT, signal.SIGTERM) as stop:
         attempts = 2  # resubmit once if the job ended while Snakemake removed its outputs
+        losses: list[object] = []  # the saved steps at each lost node
         while attempts:
             job, fresh = _wait_for_room(work, resources, stop)
             log = Log(JobPaths(work.run / "slurm", job, 0).stdout, fresh)
@@ -112,11 +125,24 @@ def train_on_slurm(work: TrainingJob, resources: Resources) -> None:
             except Preempted as preempted:
                 logger.warning("%s; submitting it again, to resume", preempted)
                 continue
+            except NodeLost as lost:
+                losses.append(saved_steps(work.run))
+                _require_hope(lost, losses, resources.requeues)
+                logger.warning("%s; submitting it again, to resume", lost)
+                continue
             finally:
                 log.drain()
             if work.is_finished():
                 return
     raise LaunchError(f"job {job} ({work.job_name}) completed but left no {work.experiment / 'best'}")
+
+
+def _require_hope(lost: NodeLost, losses: list[object], limit: int | None) -> None:
+    """Give up a training that loses more nodes than the user's `limit`, or keeps losing them at one step."""
+    if limit is not None and len(losses) > limit:
+        raise LaunchError(f"{lost}, and `requeues` allows no further job; start again to resume")
+    if losses.count(losses[-1]) > MAX_FRUITLESS_LOSSES:
+        raise LaunchError(f"{lost}, as were others before it advanced; check the nodes, and start again")
 
 
 def _wait_for_room(work: TrainingJob, resources: Resources, stop: Stop) -> tuple[str, bool]:
@@ -191,7 +217,7 @@ def _submit(work: TrainingJob, resources: Resources) -> str:
     if resources.gpus:
         overridden += ["GPUS", "GRES"]
     with slurm.submission_environment(overridden):
-        executor = submitit.SlurmExecutor(work.run / "slurm", max_num_timeout=resources.requeues + 1)
+        executor = submitit.SlurmExecutor(work.run / "slurm", max_num_timeout=sys.maxsize)  # the job decides
         executor.update_parameters(
             job_name=work.job_name,
             stderr_to_stdout=True,
@@ -250,20 +276,24 @@ class _Follower:
             return
         if state and _was_preempted(state):
             raise Preempted(f"{self.label}: it {NOT_REQUEUED}")
-        self._end_if_lost()  # its tasks may have been reported dead before the node was
+        # Its tasks may have been reported dead before the node was.
+        if loss := self._loss() or (state and state.state in NODE_FAILURES and reason):
+            raise NodeLost(f"{self.label}: {loss}")
         self._fail(f"{reason}; its log is {self.log.path}" if self.log.path.exists() else reason)
 
     def _follow_nodes(self, state: JobState) -> None:
-        """Remember where the job runs, and end it if it was requeued because one of those nodes was lost."""
+        """Remember where the job runs, and say if it was requeued because one of those nodes was lost."""
         if self._running and (state.state == "PENDING" or state.restarts > self._running.restarts):
-            self._end_if_lost()
+            if loss := self._loss():
+                logger.warning("%s: %s; it resumes from its last saved state", self.label, loss)
             self._running = None
         if state.nodes:
             self._running = state
 
-    def _end_if_lost(self) -> None:
-        if self._running and (lost := slurm.nodes_down(self._running.nodes)):
-            self._fail(f"its node {', '.join(lost)} was lost; start again to resume")
+    def _loss(self) -> str:
+        """Return which of the job's latest nodes are lost, or "" if none is."""
+        lost = slurm.nodes_down(self._running.nodes) if self._running else []
+        return f"its node {', '.join(lost)} was lost" if lost else ""
 
     def _fail(self, reason: str) -> NoReturn:
         slurm.cancel(self.job)

@@ -25,7 +25,7 @@ from emdiffuse.config import Model
 from emdiffuse.core.batch import Batch
 from emdiffuse.core.devices import to_device
 from emdiffuse.core.process import Draws
-from emdiffuse.models.devices import ran_out_of_memory
+from emdiffuse.models.devices import may_be_full
 from emdiffuse.models.networks.precision import arithmetic
 from emdiffuse.runtime.interruption import Stop
 from emdiffuse.runtime.paths import local_path
@@ -113,8 +113,9 @@ def _within_memory(backward: Callable[[int], Tensor], at_once: int) -> tuple[Ten
         try:
             return backward(at_once), at_once
         except RuntimeError as error:
-            if at_once == 1 or not ran_out_of_memory(error):
+            if at_once == 1 or not may_be_full(error):
                 raise
+        torch.cuda.empty_cache()  # cuDNN also needs memory outside PyTorch's cache
         at_once = ceil(at_once / 2)
         logger.info("the GPU's memory is full; accumulating the gradients of %d patches at a time", at_once)
 

@@ -53,6 +53,11 @@ class VolumeFormat(StrEnum):
         """Whether it is a folder."""
         return self not in (VolumeFormat.tiff, VolumeFormat.mrc, VolumeFormat.hdf5, VolumeFormat.png)
 
+    @property
+    def is_written_in_bands(self) -> bool:
+        """Whether threads share the writing of a large volume; see `bands`."""
+        return self in (VolumeFormat.tiff, VolumeFormat.tiff_slices, VolumeFormat.mrc, VolumeFormat.hdf5)
+
 
 ENDINGS = {
     VolumeFormat.tiff: TIFF,

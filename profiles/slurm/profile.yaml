@@ -19,7 +19,7 @@ latency-wait: 60
 # Largest number of workers per restoration; a small one gets fewer. Their number changes no voxel.
 set-scatter:
   - restore=8
-  - stitch=8
+  # - stitch=8  # by default, as many as its work calls for, up to 100
 # Short jobs are grouped into cluster jobs with about this many minutes of work; 0 submits each on its own.
 # resources:
 #   group_minutes: 60
@@ -35,6 +35,7 @@ default-resources:
   runtime: 60  # minutes
   # time_limit: 240  # EDIT: the most minutes that a job may request, to stay below your site's limit
   # stuck_minutes: 5  # a job whose reason for waiting suggests that it cannot start is cancelled after this time; 0 is never
+  unusable_gpu: stop  # a job whose GPU PyTorch cannot use stops; with warn, it computes on its cores
 
 set-threads:
   train: 2  # EDIT: cores per GPU
@@ -43,14 +44,14 @@ set-threads:
 set-resources:
   train:
     # Submitted and followed by emdiffuse, not by Snakemake, as emdiffuse-train-{model}. Before its time ends, the job
-    # saves its state and requeues itself, at most `requeues` times.
+    # saves its state and requeues itself.
     launcher: submitit
     # slurm_partition: gpu  # EDIT: your partition with GPUs
     nodes: 1  # EDIT: nodes, and GPUs per node, that share a training batch
     # gpu: 1
     # gpu_model: a100  # EDIT: GPU type, if it matters
     # slurm_extra: "'--mail-type=END --reservation=em'"  # more sbatch options, each as --name=value
-    requeues: 20
+    # requeues: 20  # a limit; without it, the training goes on as long as it advances
   restore:
     # slurm_partition: gpu  # EDIT: as above
     nodes: 1

@@ -177,18 +177,17 @@ def losses(experiment: Path) -> list[float]:
     return [entry["loss"] for entry in json.loads((experiment / "best/metrics.json").read_text())["history"]]
 
 
-def test_lost_node_is_noticed(cluster, store, tmp_path):
-    launcher = Launcher(store, tmp_path, {})
+@pytest.mark.parametrize("requeue", [True, pytest.param(False, marks=pytest.mark.exhaustive)])
+def test_training_goes_on_after_a_lost_node(cluster, store, tmp_path, requeue):
+    launcher = Launcher(store, tmp_path, {"minutes": 0.25, "checkpoint_minutes": 0.01}, requeue=requeue)
     node = launcher.wait_for(r"is running on (n\d)")[1]
-    launcher.wait_for("step 10 ")
+    wait_until((launcher.run / "state.pt").exists, 180, "the first saved state")
     try:
         run(cluster, "node", node, "stop")
-        code, (error,) = launcher.ended()
+        assert launcher.ended(400) == (0, [])
     finally:
         run(cluster, "node", node, "start")
-    assert code == 1 and f"node {node}" in error
-    # failed if its task was seen to die before the node
-    assert state(launcher.job) in ("CANCELLED", "FAILED")
+    assert re.search(r"(?s)was lost.*resumes from step [1-9]", launcher.log.read_text())
 
 
 def test_preempted_training_resumes(store, tmp_path):

@@ -27,7 +27,7 @@ from emdiffuse.project.creation.proposal import GivenModel
 from emdiffuse.project.creation.survey import survey, with_unique_names
 from emdiffuse.project.creation.write import slurm_profile
 from emdiffuse.runtime.errors import ConfigError, EmdiffuseError
-from emdiffuse.training.starting_model import require_same_width
+from emdiffuse.training.starting_model import width_notices
 
 
 @pytest.fixture(autouse=True)
@@ -175,9 +175,9 @@ def test_named_model_is_fine_tuned_at_its_own_width(raw, tmp_path, small_model):
     given = GivenModel(str(small_model), read_description(small_model).task)
     model = written(tmp_path / "run", raw, "thick.tif", sizes=(THICK,), model=given).models["gaps"]
     assert (model.task, model.training.init_from) == ("vemdiffuse-a", str(small_model))
-    require_same_width(model, "gaps")
-    with pytest.raises(ConfigError, match=r"models\.gaps\.network\.channels"):
-        require_same_width(model.but(network=model.network.but(channels=64)), "gaps")
+    assert not list(width_notices(model, "gaps"))
+    (notice,) = width_notices(model.but(network=model.network.but(channels=64)), "gaps")
+    assert notice.startswith("models.gaps.network.channels has no effect")
 
 
 @pytest.mark.parametrize(

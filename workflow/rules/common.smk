@@ -60,9 +60,9 @@ RAW = [name for name, dataset in CONFIG.datasets.items() if not dataset.derived]
 IMPORTED = [name for name, model in CONFIG.models.items() if model.weights]
 TRAINED = [name for name in CONFIG.models if name not in IMPORTED]
 
-# Numbers of workers, which profiles override with `set-scatter`. For `restore` and `stitch` this is the largest number.
-# For `convert` and `align` it is the exact one, and 1 leaves the choice to the size of each dataset.
-WORKERS = dict(convert=1, align=1, restore=2, stitch=2)
+# Numbers of workers, which profiles override with `set-scatter`. For `restore` and `stitch` this is the largest number,
+# and 0 leaves it to the size of the work. For `convert` and `align` it is the exact one, and 1 leaves it to the size.
+WORKERS = dict(convert=1, align=1, restore=2, stitch=0)
 
 
 scattergather:

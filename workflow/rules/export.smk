@@ -5,7 +5,8 @@ rule export_result:
     """Write a result in the format of the key `export`, under the name of its dataset.
 
     The file carries the voxel size and the methods paragraph. It is not a declared output, because Snakemake would
-    delete it together with what users have added.
+    delete it together with what users have added. The job's cores share a large TIFF, MRC or HDF5 file, and an
+    interrupted job resumes it.
 
     Output: a file in results/exported, and the marker results/restored/{dataset}/{model}/exported.done.
     """
@@ -23,7 +24,7 @@ rule export_result:
     localrule: IN_CLUSTER_JOB
     conda:
         "../envs/emdiffuse.yaml"
-    threads: 1
+    threads: threads_of("export_result")
     resources:
         **requests("export_result"),
     params:

@@ -100,9 +100,16 @@ def model_settings(wildcards):
 def launch_options(wildcards, resources, threads):
     """Return where a training runs; changing only resources or threads reruns nothing."""
     if resources.launcher == "local":
-        return f"--processes {max(gpu_count(resources), 1)}"
-    request = json.dumps(SCHEDULING.training_request(resources, threads))
-    return f"--launcher {resources.launcher} --resources {shlex.quote(request)}"
+        return f"--processes {max(gpu_count(resources), 1)}{gpu_option(resources)}"
+    request = shlex.quote(json.dumps(SCHEDULING.training_request(resources, threads)))
+    launcher = f"--launcher {resources.launcher} --resources {request}"
+    return launcher + gpu_option(resources)
+
+
+def gpu_option(resources):
+    """Return the option with which a job stops if it cannot use the GPU that it requests."""
+    stops = resources.get("unusable_gpu") == "stop" and gpu_count(resources)
+    return " --stop-if-gpu-unusable" if stops else ""
 
 
 def imported_source(wildcards):
@@ -156,7 +163,8 @@ def device_options(wildcards, resources):
     mode = resources.get("compile")
     compiled = f" --compile {mode}" if mode else ""
     precision = resources.get("precision", "auto")
-    return f"--batch {resources.get('batch', 'auto')} --precision {precision}{compiled}"
+    batch = resources.get("batch", "auto")
+    return f"--batch {batch} --precision {precision}{compiled}{gpu_option(resources)}"
 
 
 def calibration_settings(wildcards):

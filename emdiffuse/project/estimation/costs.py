@@ -75,13 +75,15 @@ GPU_FLOPS, STEP_SECONDS = 18e12, 0.018
 """FLOP/s that the networks reach on a modelled A100, and the time to launch a step of training."""
 MAX_GPU_THREADS = 8
 """Most cores that a job uses to keep a GPU busy."""
+MAX_EXPORT_THREADS = 8
+"""Most cores that an export uses; see `writers.bands`, which is slow to import."""
 USUAL_CORES = 2
 """Cores that every node has. SLURM never starts a job that requests more than its nodes have."""
 
 CHECKED_PIXELS, CHECK_SECONDS = 24 * 256**2, 600
 """Pixels that the check of a model restores, and the longest that it spends in the network."""
 WORKER_SECONDS, MAX_HELPERS = 600, 100
-"""Least work that is worth a job of its own, and the most jobs that convert or align a dataset by default."""
+"""Least work that is worth a job of its own, and the most jobs that convert, align or stitch by default."""
 NO_MOVES = ("auto", "check")
 """The methods of alignment that only check a volume."""
 

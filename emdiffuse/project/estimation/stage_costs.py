@@ -17,11 +17,13 @@ from emdiffuse.project.estimation import costs
 from emdiffuse.project.estimation.costs import Size, seconds_of
 from emdiffuse.project.estimation.estimate import Estimate, RestorationCost
 from emdiffuse.project.estimation.speed import Trials
+from emdiffuse.project.estimation.workload import LOCAL_WORKER_SECONDS
 from emdiffuse.project.rules import RULES
 from emdiffuse.restoration.planning.footprint import held_voxels
 from emdiffuse.restoration.running.regions import CHECKPOINT_SECONDS
 from emdiffuse.runtime.machine import cores
 from emdiffuse.stores.array import SHARD
+from emdiffuse.writers import VolumeFormat
 
 REPORT_BYTES = 12e6
 """Assumed size of the report."""
@@ -29,6 +31,8 @@ COMPARISON_SECONDS = 150
 """Time to compare a fine-tuned model with its start, on the reference machine."""
 TRAINING_THREADS = 8
 """Maximum number of threads that speed up a training."""
+THREADED = ("train", "export_result")
+"""The stages whose work is shared by the threads of one job."""
 SAVED_COPIES = 6
 """Copies of the weights on disk: the network, its average, two moments of Adam, the best state, the model."""
 FLOAT_COMPRESSION, STRIPS = 0.85, 0.1
@@ -77,7 +81,7 @@ def stage_costs(estimate: Estimate, trials: Trials, workers: int, gpus: int) -> 
         for work in works:
             shares = min(work.shares, available)
             busy = work.gpu or work.cpu
-            cpu += work.cpu + start * (1 if stage == "train" else shares)
+            cpu += work.cpu + start * (1 if stage in THREADED else shares)
             occupied += busy + start * shares
             longest = max(longest, busy / shares + start)
 
@@ -177,7 +181,9 @@ class _Run(NamedTuple):
             yield restoring._replace(cpu=seconds, modelled=modelled)
         yield self._work("stitch", size, levels, cost.shards)
         if config.export:
-            yield self._work("export_result", Size(restored=cost.voxels), cost.voxels * itemsize)
+            export = self._work("export_result", Size(restored=cost.voxels), cost.voxels * itemsize)
+            is_long = export.cpu > LOCAL_WORKER_SECONDS and VolumeFormat(config.export).is_written_in_bands
+            yield export._replace(shares=costs.MAX_EXPORT_THREADS if is_long else 1)
         if config.is_checked(cost.item):
             yield Work("check", seconds_of("check", size))
         for kind, runs in (("decide", cost.item.decide), ("calibrate", cost.item.calibration)):

@@ -56,9 +56,9 @@ class Workload:
     """The work of a run on some `datasets`.
 
     `sizes` has each dataset, each restoration under ``dataset/model``, a model's training data under
-    ``/model``, and all restorations under an empty name. `limits` has the most workers by rule.
-    `gpu_cores` are those of a job that restores on a GPU, or 0. The inputs of the `unmeasured` restorations
-    have no record.
+    ``/model``, and all restorations under an empty name. `limits` has the most workers by rule, or 0.
+    `gpu_cores` are those of a job that restores on a GPU, or 0, and `export_cores` those of a long export.
+    The inputs of the `unmeasured` restorations have no record.
     """
 
     datasets: Mapping[str, Dataset]
@@ -67,6 +67,7 @@ class Workload:
     gpu_cores: int = 0
     on_cluster: bool = True
     unmeasured: Collection[str] = ()
+    export_cores: int = costs.USUAL_CORES
 
     def seconds(self, rule: str, wildcards: Mapping[str, str], skipped: float = 0.0) -> float:
         """Return the estimated time of a job; a restoration's plan has `skipped` a share of its tiles."""
@@ -77,15 +78,18 @@ class Workload:
         """Return the threads of a job; a short one, most of which is start-up, gets only one."""
         if rule == "restore":  # on one machine, each core has a worker of its own
             return self.gpu_cores or (costs.USUAL_CORES if self.on_cluster else 1)
-        return 1 if self._total_seconds(rule, wildcards) < LOCAL_WORKER_SECONDS else costs.USUAL_CORES
+        seconds = self._total_seconds(rule, wildcards)
+        if rule == "export_result" and seconds > self._worker_seconds:
+            return self.export_cores
+        return 1 if seconds < LOCAL_WORKER_SECONDS else costs.USUAL_CORES
 
     def workers(self, rule: str, wildcards: Mapping[str, str]) -> int:
         """Return how many workers share the restoration or the stitching of a volume."""
-        least = costs.WORKER_SECONDS if self.on_cluster else LOCAL_WORKER_SECONDS
-        workers = ceil(self._total_seconds(rule, wildcards) / least)
+        limit = self.limits[rule] or (costs.MAX_HELPERS if self.on_cluster else costs.USUAL_CORES)
+        workers = ceil(self._total_seconds(rule, wildcards) / self._worker_seconds)
         if not self.on_cluster:  # cores and GPUs that no other restoration needs would stay idle
-            workers = max(workers, ceil(self.limits[rule] / self._size("").items))
-        return max(min(workers, self.limits[rule]), 1)
+            workers = max(workers, ceil(limit / self._size("").items))
+        return max(min(workers, limit), 1)
 
     def helpers(self, rule: str, name: str) -> int:
         """Return how many workers convert or align a dataset before one job finishes it; 0 for most."""
@@ -105,6 +109,10 @@ class Workload:
                 depth = slices_per_task((slices, int(size.voxels) // slices, 1))
                 workers = min(workers, ceil(slices / depth))
         return workers if is_divisible and workers > 1 else 0
+
+    @property
+    def _worker_seconds(self) -> float:
+        return costs.WORKER_SECONDS if self.on_cluster else LOCAL_WORKER_SECONDS
 
     def _size(self, name: str) -> Size:
         return Size(*self.sizes[name])  # which is a list in a job's snapshot

@@ -27,6 +27,7 @@ from emdiffuse.acquisition.pairs.held_out import require_held_out
 from emdiffuse.config import layout
 from emdiffuse.project.notices import notices
 from emdiffuse.project.rules import RULES
+from emdiffuse.project.running.cluster.job_warnings import JobWarnings
 from emdiffuse.project.running.cluster.scheduling import Scheduling
 from emdiffuse.project.running.cluster.waiting import queue_watch
 from emdiffuse.project.running.configuration import stop
@@ -40,13 +41,15 @@ from emdiffuse.project.running.status.ending import print_findings, print_result
 from emdiffuse.project.running.status.jobs import Job, is_newer
 from emdiffuse.readers.arrivals import describe_waiting, ending_at
 from emdiffuse.runtime.errors import EmdiffuseError
+from emdiffuse.runtime.journal import record_folders
 from emdiffuse.runtime.paths import files_below
 from emdiffuse.runtime.slurm.commands import require_slurm
 from emdiffuse.runtime.slurm.jobs import own_state, query_job, requeue
-from emdiffuse.runtime.status import SUPERSEDED, earlier_log, is_superseded
+from emdiffuse.runtime.status import SUPERSEDED, TRAINING_STATUS, earlier_log, is_superseded
 from emdiffuse.runtime.wording import plural
 from emdiffuse.stores.metadata import is_finished
 from emdiffuse.training.slurm import require_plain_folder
+from emdiffuse.writers import ACTIVITY
 
 LISTED_REASONS = 20
 """Most reasons that one message lists."""
@@ -63,7 +66,7 @@ FIRST_QUERY_SECONDS = 20
 MARGIN_SECONDS, MARGIN_SHARE = 60, 0.1
 """A job is requeued so long before its limit, or at this share of a short limit."""
 MAX_REQUEUES = 200
-"""Restarts after which a job no longer requeues itself at its time limit."""
+"""Restarts after which a job other than a training no longer requeues itself at its time limit."""
 WATCHED_VARIABLE = "EMDIFFUSE_WATCHED_JOB"
 TEMPORARY = re.compile(r"\.partial-|[._]lock")
 """Parts of the names of files that hold no finished work."""
@@ -119,13 +122,13 @@ class ClusterJob(Listener):
 
     def job_started(self, record: Any) -> None:
         """Watch the time limit from the first job on."""
-        folder = self.run.folder
-        self.run.find_jobs()
-        if jobs := self.run.unfinished_jobs:
+        run = self.run
+        run.find_jobs()
+        if jobs := run.unfinished_jobs:
             with suppress(OSError):  # the job reports a full disk
-                start = self.run.record.now()
+                start = run.record.now()
                 requeue_before_time_limit(
-                    lambda: any(has_new_files(job.work_folders(folder), start) for job in jobs)
+                    lambda: any(has_saved_work(run, job, start) for job in jobs), most_requeues(run, jobs)
                 )
 
     def job_info(self, record: Any) -> None:
@@ -143,6 +146,7 @@ class MainProcess(Listener):
         self.scheduling = scheduling
         self._has_begun = False
         self._queue = queue_watch(run.invocation)
+        self._warnings = JobWarnings(logger.warning)
         self._jobs: dict[int, Job] = {}  # those of the run, once it has started
         self._admitted: set[int] = set()  # the numbers of the jobs of all rules that are known to run
         self._submitted: set[Job] = set()
@@ -206,6 +210,8 @@ class MainProcess(Listener):
                 if job not in self._submitted:
                     self._submitted.add(job)
                     job.remove_log()
+                    if self.invocation.submits:  # local jobs print their own
+                        self._warnings.follow(job)
                 self.run.record.update([job], state="submitted", reason="")
                 self.run.record.update([job], since=self.run.record.now())
                 if job.rule == "acquire":
@@ -238,6 +244,7 @@ class MainProcess(Listener):
         """List the results. After failures, also report on the finished ones, and list what failed."""
         super().close()
         self._queue.end()
+        self._warnings.end()
         if self._has_begun:  # with nothing to do, there was no `run_info`
             self.run.require_producers()
         refusals, self._refusals = self._refusals, {}
@@ -417,12 +424,31 @@ def _list_failures(failed: list[Job]) -> None:
         print(f"error: {job.reason}{log}", file=sys.stderr)
 
 
-def requeue_before_time_limit(has_saved_work: Callable[[], bool]) -> None:
+def most_requeues(run: Run, jobs: Iterable[Job]) -> float:
+    """Return how often a cluster job may requeue itself. Only the user limits this for a training."""
+    if any(job.rule == "train" for job in jobs):
+        return float(run.invocation.resources(run.name_of("train")).get("requeues", "inf"))
+    return MAX_REQUEUES
+
+
+def has_saved_work(run: Run, job: Job, since: float) -> bool:
+    """Return whether a job has advanced since a time, in a way that its next attempt builds on."""
+    if job.rule == "train":  # it saves its state when it is requeued
+        return is_newer(layout.training_run(run.folder, job.name) / TRAINING_STATUS, since)
+    if job.rule == "export_result" and (format := run.config.export):
+        (item,) = (each for each in run.config.restorations if f"{each.dataset}/{each.label}" == job.name)
+        return has_new_files(
+            record_folders(layout.exported(run.results, item.file_name, format), ACTIVITY), since
+        )
+    return has_new_files(job.work_folders(run.folder), since)
+
+
+def requeue_before_time_limit(has_advanced: Callable[[], bool], limit: float = MAX_REQUEUES) -> None:
     """Watch the time limit of the enclosing SLURM job in the background, once for all its processes."""
     job = os.environ.get("SLURM_JOB_ID")
     if job and os.environ.get(WATCHED_VARIABLE) != job:
         os.environ[WATCHED_VARIABLE] = job
-        threading.Thread(target=watch, args=(job, has_saved_work), daemon=True).start()
+        threading.Thread(target=watch, args=(job, has_advanced, limit), daemon=True).start()
 
 
 def has_new_files(folders: Iterable[Path], since: float) -> bool:
@@ -431,8 +457,8 @@ def has_new_files(folders: Iterable[Path], since: float) -> bool:
     return any(is_newer(file, since) and not TEMPORARY.search(str(file)) for file in files)
 
 
-def watch(job: str, has_saved_work: Callable[[], bool]) -> None:
-    """Wait until a SLURM job is close to its time limit, and requeue it if it has saved work.
+def watch(job: str, has_advanced: Callable[[], bool], limit: float = MAX_REQUEUES) -> None:
+    """Wait until a SLURM job is close to its time limit, and requeue it up to `limit` times if it advances.
 
     This uses up no retry. A job that has saved nothing runs into the limit, and is retried with more time.
     """
@@ -440,10 +466,10 @@ def watch(job: str, has_saved_work: Callable[[], bool]) -> None:
     while pause > 1:  # the job may have been suspended or extended meanwhile
         time.sleep(pause)
         state = own_state(job)
-        if state.time_limit is None or state.run_time is None or state.restarts >= MAX_REQUEUES:
+        if state.time_limit is None or state.run_time is None or state.restarts >= limit:
             return
         margin = min(MARGIN_SECONDS, MARGIN_SHARE * state.time_limit)
         pause = state.time_limit - state.run_time - margin
-    if has_saved_work():
+    if has_advanced():
         logger.warning(f"SLURM job {job} is close to its time limit, and continues after it is requeued")
         requeue(job)

@@ -5,7 +5,8 @@ few shards, the workers share the tiles instead and store them as strips. The wo
 tile of a shard writes that shard.
 
 One process cannot keep a GPU busy, so a worker divides its shards among several. They use the same batches,
-and so give the same voxels. If a helper fails, as on a card in exclusive mode, the worker writes its shards.
+and so give the same voxels. If a helper hangs or fails, as on a card in exclusive mode, the worker writes its
+shards.
 """
 
 from __future__ import annotations

@@ -81,3 +81,28 @@ def test_job_without_helpers_requests_the_time_of_all_work():
     assert not work.helpers("align", "a")
     seconds = {rule: work.seconds(rule, {"dataset": "a"}) for rule in ("motion", "align", "register")}
     assert seconds["register"] == pytest.approx(seconds["motion"] + seconds["align"], rel=0.05)
+
+
+def restoration(voxels, stitch=0, **fields):
+    sizes = {"a/m": Size(0, voxels // 5, voxels), "": Size(1, restored=voxels)}
+    return Workload({}, sizes, {"stitch": stitch}, **fields)
+
+
+@pytest.mark.parametrize(
+    ("voxels", "fields", "workers"),
+    [
+        (10**9, {}, 1),
+        (67 * 10**10, {}, 14),
+        (67 * 10**11, {}, 100),
+        (67 * 10**11, {"stitch": 8}, 8),
+        (67 * 10**11, {"on_cluster": False}, 2),
+    ],
+)
+def test_stitch_has_as_many_workers_as_its_work_calls_for(voxels, fields, workers):
+    assert restoration(voxels, **fields).workers("stitch", {"dataset": "a", "model": "m"}) == workers
+
+
+@pytest.mark.parametrize(("voxels", "threads"), [(10**8, 1), (10**10, 2), (10**12, 6)])
+def test_long_export_gets_the_cores_that_the_nodes_offer(voxels, threads):
+    work = restoration(voxels, export_cores=6)
+    assert work.threads("export_result", {"dataset": "a", "model": "m"}) == threads

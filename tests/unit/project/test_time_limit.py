@@ -1,13 +1,18 @@
 """A cluster job is requeued at its time limit only if it has saved work."""
 
+import math
 import threading
 import time
+from types import SimpleNamespace
 
 import pytest
 
+from emdiffuse.config import Restoration, layout
 from emdiffuse.project.running import events
 from emdiffuse.project.running.status.jobs import Job
+from emdiffuse.runtime.journal import partial_store
 from emdiffuse.runtime.slurm import commands
+from emdiffuse.writers import ACTIVITY
 
 
 @pytest.mark.parametrize(
@@ -49,3 +54,36 @@ def test_steps_of_a_job_leave_the_watching_to_its_first_process(monkeypatch):
         monkeypatch.setenv("SLURM_JOB_ID", job)
         events.requeue_before_time_limit(bool)
     assert len(watched) == 2
+
+
+def run_in(folder, **resources):
+    """Return what the watch knows of a run that exports the restorations of two datasets."""
+    items = [Restoration(dataset=name, model="m") for name in "ab"]
+    return SimpleNamespace(
+        folder=folder,
+        results=folder / "results",
+        config=SimpleNamespace(export="hdf5", restorations=items),
+        invocation=SimpleNamespace(resources=lambda rule: resources),
+        name_of=str,
+    )
+
+
+def test_export_has_saved_work_once_it_has_recorded_a_band_of_its_own(tmp_path):
+    run = run_in(tmp_path)
+    own, other = (Job("export_result", {"dataset": name, "model": "m"}, [], "") for name in "ab")
+    out = layout.exported(run.results, run.config.restorations[0].file_name, "hdf5")
+    with partial_store(out, ACTIVITY, "key") as store:
+        (store.path / "output.h5").touch()
+        assert not events.has_saved_work(run, own, since=0)
+        store.journal.map("bands", list, 1, "writing", "part")
+        assert events.has_saved_work(run, own, since=0)
+        assert not events.has_saved_work(run, other, since=0)
+        assert not events.has_saved_work(run, own, since=time.time() + 60)
+
+
+@pytest.mark.parametrize(
+    ("rule", "resources", "limit"),
+    [("train", {}, math.inf), ("train", {"requeues": "3"}, 3), ("restore", {}, events.MAX_REQUEUES)],
+)
+def test_only_the_user_limits_the_requeues_of_a_training(tmp_path, rule, resources, limit):
+    assert events.most_requeues(run_in(tmp_path, **resources), [Job(rule, {}, [], "")]) == limit

@@ -29,7 +29,14 @@ def patches(specimen, tmp_path, monkeypatch):
 
 
 @pytest.mark.slow
-def test_batch_that_no_longer_fits_is_split(patches, tmp_path, monkeypatch):
+@pytest.mark.parametrize(
+    "error",
+    [
+        torch.OutOfMemoryError("CUDA out of memory"),
+        RuntimeError("GET was unable to find an engine to execute this"),
+    ],
+)
+def test_batch_that_no_longer_fits_is_split(patches, tmp_path, monkeypatch, error):
     model, forward, sizes = model_settings(steps=3), NativeNetwork.forward, []
     train(patches, model, "m", tmp_path / "large", "cpu")
 
@@ -39,7 +46,7 @@ def test_batch_that_no_longer_fits_is_split(patches, tmp_path, monkeypatch):
             sizes.append(len(output))
             if len(sizes) > 1 and len(output) > 2:
                 output.sum().backward()  # a failed pass leaves gradients behind
-                raise torch.OutOfMemoryError("CUDA out of memory")
+                raise error
         return output
 
     monkeypatch.setattr(NativeNetwork, "forward", limited)

@@ -118,6 +118,10 @@ class Destinations:
         """Return the most memory that a job of a rule can get, if that is known."""
         return max((access.most("mem") or 0 for access in self._granted(rule)), default=None)
 
+    def most_cores(self, rule: str) -> int:
+        """Return the cores that a job of a rule can get in each of its partitions, if that is known."""
+        return min((access.most("cpu") or USUAL_CORES for access in self._granted(rule)), default=USUAL_CORES)
+
     def cores_per_gpu(self, rule: str) -> int:
         """Return the cores that the nodes of a rule have for each GPU, up to the number that is of use."""
         request = self._request(rule)

@@ -17,6 +17,7 @@ from typing import Any, NamedTuple
 from snakemake_interface_common.exceptions import WorkflowError
 
 from emdiffuse.project.estimation import workload
+from emdiffuse.project.estimation.costs import MAX_EXPORT_THREADS, USUAL_CORES
 from emdiffuse.project.rules import PARTS, RULES
 from emdiffuse.project.running.cluster import sbatch
 from emdiffuse.project.running.cluster.destinations import GPU_RULES, Destinations
@@ -28,7 +29,8 @@ from emdiffuse.project.running.status.jobs import Job
 from emdiffuse.restoration.planning.footprint import DRIVER_MB, WORKERS_PER_GPU
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.training.slurm import sbatch_options
-from emdiffuse.training.starting_model import require_same_width
+from emdiffuse.training.starting_model import width_notices
+from emdiffuse.writers import VolumeFormat
 
 GROUP_MINUTES = 60
 """Estimated work in a group, unless the resource `group_minutes` says otherwise."""
@@ -37,6 +39,7 @@ UNSCHEDULED_MB = 1
 CHOICES = {
     "launcher": ("local|submitit", "local or submitit"),
     "requeues": (r"\d+", "a whole number"),
+    "unusable_gpu": ("stop|warn", "stop or warn"),
     "batch": (r"auto|[1-9]\d*", "auto or a whole number"),
 }
 """Our own resources that are not times: the pattern of their values, and its description."""
@@ -72,9 +75,18 @@ class Scheduling:
             threads = self.invocation.set_threads.get(run.name_of("restore"), "")
             offered = self.destinations.cores_per_gpu("restore") if submits else 1
             cores = int(threads) if threads.isdecimal() else offered
-            return {**fields, "gpu_cores": cores if has_gpu else 0, "on_cluster": submits}
+            fields |= {"gpu_cores": cores if has_gpu else 0, "on_cluster": submits}
+            return fields | {"export_cores": self._export_cores()}
 
         return workload.Workload(run.config.datasets, limits=self.limits, **self._frozen("workload", measure))
+
+    def _export_cores(self) -> int:
+        """Return the cores of a long export. On one machine, Snakemake lowers them to those that it has."""
+        format = self.run.config.export
+        if not (format and VolumeFormat(format).is_written_in_bands):
+            return USUAL_CORES
+        offered = self.destinations.most_cores("export_result") if self.invocation.submits else sys.maxsize
+        return min(offered, MAX_EXPORT_THREADS)
 
     @cached_property
     def gpus(self) -> dict[str, int]:
@@ -215,7 +227,7 @@ class Scheduling:
                 yield f"Training jobs are submitted by emdiffuse, which does not pass on {', '.join(ignored)}"
         settings = self.run.config.model_to_train(model, self.run.folder)
         if self.run.config.models[model].training.init_from not in self.run.config.models:
-            require_same_width(settings, model)
+            yield from width_notices(settings, model)
         batch = settings.training.batch
         if batch % processes:
             raise ConfigError(

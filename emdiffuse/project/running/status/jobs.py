@@ -21,7 +21,7 @@ from emdiffuse.project.running.configuration import Origin
 from emdiffuse.runtime.files.atomic import short
 from emdiffuse.runtime.files.disks import FULL, MIN_FREE_BYTES, describe_failure
 from emdiffuse.runtime.slurm.watch import NEVER_STARTS, NOT_REQUEUED
-from emdiffuse.runtime.status import Status, earlier_log, status_file
+from emdiffuse.runtime.status import Status, earlier_log, status_file, warnings_file
 
 State = Literal["waiting", "submitted", "done", "failed"]
 Key = TypeVar("Key")
@@ -88,13 +88,21 @@ class Job:
 
     def remove_log(self) -> None:
         """Remove the log of an earlier run, which would be cited if the job never started."""
-        for file in (Path(self.log), earlier_log(Path(self.log))):
+        for file in (Path(self.log), earlier_log(Path(self.log)), warnings_file(Path(self.log))):
             file.unlink(missing_ok=True)
 
     def status(self) -> Status:
         """Return the progress or the error that the job has reported since it was submitted."""
         file = status_file(Path(self.log))
         return Status.read(file) if is_newer(file, self.since) else Status()
+
+    def warnings(self) -> list[str]:
+        """Return the warnings that the job has left for the run."""
+        with suppress(OSError):
+            return (
+                warnings_file(Path(self.log)).read_text(encoding="utf-8", errors="replace").split("\n")[:-1]
+            )
+        return []
 
     def work_folders(self, run: Path) -> Iterator[Path]:
         """Yield the folders of a `run` in which the job saves work that it can resume."""

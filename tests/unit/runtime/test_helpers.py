@@ -1,0 +1,34 @@
+"""A helper process that dies or hangs gets a warning, and keeps its job waiting no longer."""
+
+import os
+import signal
+from contextlib import closing
+from functools import partial
+from operator import methodcaller
+
+import pytest
+
+from emdiffuse.runtime import helpers
+
+pytestmark = pytest.mark.slow
+REPORT_ONE = methodcaller("__call__", 1)
+
+
+def test_helper_that_finishes_gets_no_warning(caplog):
+    with closing(helpers.Helper(REPORT_ONE, float)) as helper:
+        helper.wait()
+    assert helper.reported == 1 and not caplog.messages
+
+
+@pytest.mark.parametrize(
+    ("number", "warning"), [(signal.SIGKILL, "killed"), (signal.SIGSTOP, "not advanced")]
+)
+def test_helper_that_never_reads_its_work_blocks_nothing(monkeypatch, caplog, number, warning):
+    monkeypatch.setattr(helpers, "PATIENCE", 0.5)
+    monkeypatch.setattr(helpers, "MAX_SILENCE", 0.5 if number == signal.SIGSTOP else 600)
+    more_than_a_pipe_holds = partial(print, bytes(2**22))
+    with closing(helpers.Helper(more_than_a_pipe_holds, float)) as helper:
+        os.kill(helper._process.pid, number)
+        helper.wait()
+    (message,) = caplog.messages
+    assert warning in message and helper._process.exitcode == -signal.SIGKILL
