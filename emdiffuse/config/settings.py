@@ -185,7 +185,10 @@ def _respelled(values: Any, keys: list[int | str], problem: str) -> Any:
     if not isinstance(values, str):
         return values
     is_choice = problem in ("literal_error", "enum", "string_pattern_mismatch")
-    return values.lower() if is_choice else without_digit_groups(values)
+    is_number = problem.startswith(("int_", "float_"))
+    if is_choice:
+        return values.lower()
+    return without_digit_groups(values) if is_number else values
 
 
 def _require_storable(values: Any, where: str) -> None:

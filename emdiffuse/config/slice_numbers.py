@@ -21,7 +21,12 @@ def slice_numbers(given: Any) -> tuple[int, ...]:
     parts = given if isinstance(given, Iterable) else [given]
     numbers: set[int] = set()
     for part in parts:
-        text = without_digit_groups(str(part).strip())
+        text = str(part).strip()
+        if re.search(r"\d +\d", text):
+            raise ValueError(
+                f"'{text}' may be one number or several; separate slices by commas, and use no spaces"
+            )
+        text = without_digit_groups(text)  # a spreadsheet's narrow or no-break spaces
         match = re.fullmatch(r"(\d{1,9})(?:\s*-\s*(\d{1,9}))?", text)
         if match is None:
             raise ValueError(f"'{text}' is neither the number of a slice nor a range, such as 17,40-42")

@@ -29,6 +29,9 @@ _ARTICLE = re.compile(r"\ba (?=\w)")
 """An "a" that does not stand for ångströms."""
 _PIXELS = {"px", "pixel", "pixels", "voxel", "voxels"}
 _POSITION = re.compile(r"(z|(slice[ _])?pos(itions?)?|depth)(?![a-z])", re.IGNORECASE)
+_POSITION_IN_TWO_WORDS = re.compile(
+    r"(z|slice|section) (pos|depth|coord|height|offset|value)\S*", re.IGNORECASE
+)
 _UNITS_IN_TITLE = (
     r"(?:\bin |[(\[]|\bunits?\W+)([^\W\d_]{2,}|å)\b",  # "in µm" or "(µm)"; "(a)" may begin a list
     r"\b(?:z|pos|positions?|depths?)(?:_| ?[(\[/] ?| (?=\w\w))([^\W\d_]+)\b",  # "z_um" or "z (A)"
@@ -43,7 +46,11 @@ def parse_positions(value: Any) -> tuple[float, ...]:
         text = _text_of(str(value))
         try:
             return parse_positions(_numbers_in(text) or [text])
-        except ValueError:  # a space may separate thousands instead of numbers
+        except ValueError as error:  # a space may separate thousands instead of numbers
+            if _may_be_columns(text):
+                raise ValueError(
+                    f"{error}; name the columns of a table in a first line, one of them z"
+                ) from None
             value = _numbers_in(without_digit_groups(text))
     positions = tuple(map(_number, value if isinstance(value, Iterable) else [value]))
     if len(positions) < 2:
@@ -117,8 +124,12 @@ def _numbers_in(text: str) -> list[float]:
     rows = list(numbered_rows.values())
     if len(headings) < 2 and not _are_numbered(rows):
         words = [[number for cell in row for number in _words(cell)] for row in rows]
-        if headings and not _are_numbered(words):  # one number in each line
-            words = [_words(without_digit_groups(row[0])) for row in rows]
+        if headings and not _are_numbered(words):
+            names = _names_in(headings[0])
+            if len(names) < 2:  # one number in each line
+                words = [_words(without_digit_groups(row[0])) for row in rows]
+            elif sum(map(bool, map(_POSITION.match, names))) == 1 and len(words[0]) == len(names):
+                headings = names
         rows = words
     column = _column(headings, rows)
     heading = headings[min(column or 0, len(headings) - 1)] if headings else ""
@@ -131,6 +142,30 @@ def _numbers_in(text: str) -> list[float]:
     if heading and unit is None and _counts(cells):
         raise ValueError(f"'{heading}' only counts the slices; add a column z with positions in nanometers")
     return [(unit or 1.0) * _number(cell) for cell in cells]
+
+
+def _names_in(heading: str) -> list[str]:
+    """Split a header line at the spaces between its columns; ``z position in nm`` names only one."""
+    names: list[str] = []
+    for word in heading.split():
+        is_unit = word.lower() in (*UNITS, "in") or not word[0].isalpha()
+        if names and (is_unit or _POSITION_IN_TWO_WORDS.fullmatch(f"{names[-1]} {word}")):
+            names[-1] += f" {word}"
+        else:
+            names.append(word)
+    return names
+
+
+def _may_be_columns(text: str) -> bool:
+    """Return whether the spaces in a file may separate a column of positions from others."""
+    _, headings, numbered_rows = _table_in(re.sub(r"#.*", "", text))
+    rows = [" ".join(row).split(" ") for row in numbered_rows.values()]
+    is_one_column = len(headings) == 1 and len(_names_in(headings[0])) == 1
+    if is_one_column or len(headings) > 1 or len(rows) < 2:
+        return False
+    if not all(len(row) > 1 and all(re.fullmatch(r"[1-9]\d*", word) for word in row) for row in rows):
+        return False  # a group of digits may begin with 0
+    return len({row[0] for row in rows}) == len(rows)
 
 
 def _table_in(text: str) -> Table:

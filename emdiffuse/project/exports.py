@@ -5,7 +5,9 @@ The marker of an export has three lines: the hash of the result, the format, and
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Sequence
+from contextlib import suppress
 from glob import escape
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -20,6 +22,14 @@ from emdiffuse.writers import VolumeFormat
 
 if TYPE_CHECKING:
     from emdiffuse.writers.stamps import Stamp
+from emdiffuse.config import Config
+from emdiffuse.runtime.files.additions import SLICES
+from emdiffuse.runtime.files.embedded import PROGRAM
+from emdiffuse.runtime.wording import first_few
+from emdiffuse.stores.metadata import is_finished
+
+LISTED = 3
+"""Most files that a warning names."""
 
 
 def export_result(restored: Path, out: Path, format: str, marker: Path) -> None:
@@ -83,3 +93,37 @@ def reason_to_export(restored: Path, out: Path, format: str, marker: Path) -> st
     manifest = Manifest(out)
     lost = manifest.missing() if out.is_file() or manifest.is_ours else out
     return describe_loss(lost) if lost else None
+    return f"{lost} was deleted" if lost else None
+
+
+def unit_notice(config: Config, results: Path) -> str | None:
+    """Return a warning if exported TIFFs state their spacing in nanometers, as up to version 0.3.0."""
+    if config.export not in ("tiff", "tiff-slices"):
+        return None
+    exports = {layout.exported(results, item.file_name, config.export): item for item in config.restorations}
+    old = [path for path in exports if _has_spacing_in_nanometers(path)]
+    if not old:
+        return None
+    stores = (layout.restored(results, exports[path].dataset, exports[path].label) for path in old)
+    remedy = "add `--forcerun export_result`"
+    if not all(map(is_finished, stores)):
+        copy = old[0].with_stem(f"{old[0].stem}-micron")
+        remedy = f"write a copy, as by `{shlex.join(['emdiffuse', 'export', str(old[0]), str(copy)])}`"
+    return (
+        f"warning: {first_few(list(map(str, old)), LISTED)}: an earlier version stated the unit nm, with "
+        f"which Bio-Formats and OMERO find the slices 1,000 times too far apart; to correct that, {remedy}"
+    )
+
+
+def _has_spacing_in_nanometers(export: Path) -> bool:
+    file = min(export.glob(SLICES), default=export)
+    if not file.is_file():
+        return False
+    import tifffile  # the workflow need not import it otherwise
+
+    with suppress(Exception), tifffile.TiffFile(file) as tif:  # a damaged file is reported elsewhere
+        properties = tif.imagej_metadata or {}
+        return (
+            tif.pages.first.software == PROGRAM and properties.get("unit") == "nm" and "spacing" in properties
+        )
+    return False

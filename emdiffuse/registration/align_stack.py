@@ -19,7 +19,7 @@ from emdiffuse.readers.base import Source
 from emdiffuse.readers.labels import open_segmentation
 from emdiffuse.registration.stacks.aligned_source import Aligned
 from emdiffuse.registration.stacks.estimation import StackAlignment, estimate
-from emdiffuse.registration.stacks.external_transforms import require_finest_level, transforms_for
+from emdiffuse.registration.stacks.external_transforms import transforms_for, warn_of_level
 from emdiffuse.registration.stacks.judging import describe_unrelated
 from emdiffuse.registration.stacks.spacing import spacing_of
 from emdiffuse.registration.stacks.stack_figure import draw_paths
@@ -56,7 +56,7 @@ class StackOptions:
 def align_stack(path: str, out: Path, options: StackOptions = StackOptions()) -> None:
     """Align a stack and write it in the format of `out`; an aligned stack is copied unchanged."""
     if options.transforms:
-        require_finest_level(options.transforms, options.reading.level)
+        warn_of_level(options.transforms, options.reading.level)
     labels = open_segmentation(path, options.reading) if options.transforms else None
     source = labels or open_source(path, repair=True, reading=options.reading, canvas=True)
     if options.voxel_size:

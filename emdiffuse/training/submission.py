@@ -285,7 +285,7 @@ class _Follower:
         """Remember where the job runs, and say if it was requeued because one of those nodes was lost."""
         if self._running and (state.state == "PENDING" or state.restarts > self._running.restarts):
             if loss := self._loss():
-                logger.warning("%s: %s; it resumes from its last saved state", self.label, loss)
+                self._watch.warn_once(f"{self.label}: {loss}; attempt {state.restarts + 1} will resume")
             self._running = None
         if state.nodes:
             self._running = state

@@ -314,7 +314,8 @@ def _trainable(stacks: Sequence[RawData]) -> tuple[RawData, ...]:
 
 def _from_noisy(images: tuple[RawData, ...], wish: Wish) -> Proposal:
     """Propose a denoiser that learns from noisy images alone."""
-    training = _trainable(images)
+    fits_patches = not wish.for_project and all(data.kind == "volume" for data in images)  # as `adapt` does
+    training = images if fits_patches else _trainable(images)
     model = ModelToTrain("denoise", "emdiffuse-n", _names(training), noisy=True)
     last = _as_images(training[-1])
     tests = (holding_out.last_image(last, PATCH),) if wish.is_stated and last.kind == "images" else ()

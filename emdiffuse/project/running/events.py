@@ -25,6 +25,7 @@ from snakemake_interface_logger_plugins.common import LogEvent
 
 from emdiffuse.acquisition.pairs.held_out import require_held_out
 from emdiffuse.config import layout
+from emdiffuse.project.exports import unit_notice
 from emdiffuse.project.notices import notices
 from emdiffuse.project.rules import RULES
 from emdiffuse.project.running.cluster.job_warnings import JobWarnings
@@ -187,7 +188,7 @@ class MainProcess(Listener):
             self.scheduling.require_valid_resources()
         except EmdiffuseError as error:
             stop(error)
-        for notice in notices(config):
+        for notice in filter(None, [*notices(config), unit_notice(config, self.run.results)]):
             logger.warning(notice)
 
     def run_info(self, record: Any) -> None:

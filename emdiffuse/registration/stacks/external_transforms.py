@@ -7,7 +7,7 @@
 * A TrakEM2 project must have at most one patch per layer and only affine transforms. Its matrices map the
   slice to a canvas, with the origin at the upper left corner of a pixel.
 * A SOFIMA map is an ``.npy`` array (2, z, rows, columns) of displacements (x, y) in pixels on a regular grid.
-* Other programs saw whole slices at full resolution, whereas our own files state their size.
+* Other programs saw whole slices of the level that is read, whereas our own files state their size.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from numpy.typing import NDArray
 
 from emdiffuse.imaging.warping import Matrix, about_centre
 from emdiffuse.readers.base import Source
-from emdiffuse.readers.reasons import read_errors
+from emdiffuse.readers.reasons import read_errors, warn_once
 from emdiffuse.registration.provenance import XML_FILES
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.wording import natural_key, plural
@@ -58,12 +58,14 @@ def transforms_for(path: Path, source: Source) -> Transforms:
     return _of_part(whole.flipped(), zs, placement).flipped()
 
 
-def require_finest_level(path: Path, level: int) -> None:
-    """Refuse the transforms of another program for a coarser level of a pyramid."""
+def warn_of_level(path: Path, level: int) -> None:
+    """Say how the transforms of another program are applied to a coarser level of a pyramid."""
     if level and _is_foreign(path):
-        raise DataError(
-            f"{path}: these transforms do not state their pixel size, so they apply only to the finest "
-            "level; remove `level`, or export that level as a stack of its own"
+        warn_once(
+            "%s: these transforms do not state their pixel size, so their shifts count in pixels of level "
+            "%d; if they were made for the finest level, remove `level`",
+            path,
+            level,
         )
 
 

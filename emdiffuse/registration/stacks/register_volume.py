@@ -30,7 +30,7 @@ from emdiffuse.registration.stacks.alignment_check import (
     report_of,
 )
 from emdiffuse.registration.stacks.estimation import TOO_SMALL, StackAlignment
-from emdiffuse.registration.stacks.external_transforms import require_finest_level
+from emdiffuse.registration.stacks.external_transforms import warn_of_level
 from emdiffuse.registration.stacks.saved_transforms import SavedTransforms
 from emdiffuse.registration.stacks.stack_figure import draw_paths
 from emdiffuse.runtime.errors import ReplacedError, StoreError
@@ -162,7 +162,7 @@ class AlignmentJob:
             return StackAlignment(earlier)
         if self.transforms_file:  # which may be for the whole raw slices
             reading: Any = self.volume.made.settings.get("reading", {})
-            require_finest_level(self.transforms_file, reading.get("level", 0))
+            warn_of_level(self.transforms_file, reading.get("level", 0))
             self.source.placement = self.volume.placement
         z, _, x = self.volume.voxel_size
         # a file of transforms that is refused leaves nothing behind

@@ -1,5 +1,7 @@
 """Neither the letter case of a choice nor a space between the thousands of a number matters."""
 
+from itertools import accumulate
+
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -22,7 +24,7 @@ def configuration(spell, number):
         "channel": spell("all"),
         "axes": spell("zcyx"),
         "crop": spell(f"z=0:{number}"),
-        "without": number,
+        "without": 1200,
         "alignment": {"method": spell("rigid")},
     }
     model = {
@@ -67,3 +69,41 @@ def test_positions_may_have_a_space_between_thousands(tmp_path_factory, numbers,
     file = tmp_path_factory.mktemp("positions") / "z.txt"
     file.write_text("\n".join([header, *lines]), encoding="utf-8")
     assert parse_positions(file) == positions
+
+
+@pytest.mark.parametrize("without", ["3 100", ["3 100"], "1,3 100", "3 100-200 300"])
+def test_space_in_a_list_of_slices_never_separates_thousands(without):
+    with pytest.raises(ConfigError, match=r"without.*one number or several"):
+        validate({"datasets": {"a": {"source": "a.tif", "without": without}}}, require_raw=False)
+
+
+@settings(derandomize=True, max_examples=80, deadline=None)
+@given(
+    st.lists(st.integers(100, 999), min_size=2, max_size=6),
+    st.sampled_from(
+        [
+            ("z thickness", "{z} {thickness}", 1),
+            ("thickness z", "{thickness} {z}", 1),
+            ("Z position (um) thickness (nm)", "{z} {thickness}", 1000),
+            ("height section thickness", "{z} {thickness}", 1),
+            ("z position in nm", "{grouped}", 1),
+            ("section depth [nm]", "{grouped}", 1),
+        ]
+    ),
+)
+def test_header_tells_whether_spaces_separate_columns(tmp_path_factory, thicknesses, layout):
+    header, line, unit = layout
+    positions = list(accumulate(thicknesses))
+    lines = [
+        line.format(z=z, thickness=thickness, grouped=f"{z:,}".replace(",", " "))
+        for z, thickness in zip(positions, thicknesses, strict=True)
+    ]
+    file = tmp_path_factory.mktemp("positions") / "z.txt"
+    file.write_text("\n".join([header, *lines]), encoding="utf-8")
+    assert parse_positions(file) == tuple(unit * z for z in positions)
+
+
+def test_two_columns_without_a_header_are_not_taken_for_thousands(tmp_path):
+    (tmp_path / "z.txt").write_text("100 100\n200 110\n310 100\n", encoding="utf-8")
+    with pytest.raises(ValueError, match="name the columns"):
+        parse_positions(tmp_path / "z.txt")

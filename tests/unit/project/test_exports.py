@@ -2,6 +2,7 @@
 
 import shutil
 from pathlib import Path
+from types import SimpleNamespace
 from typing import get_args
 
 import direct_project
@@ -11,10 +12,11 @@ import tifffile
 from direct_project import RESTORED
 
 import emdiffuse
-from emdiffuse.config import layout, validate
+from emdiffuse.config import Restoration, layout, validate
 from emdiffuse.project.completion import complete
-from emdiffuse.project.exports import export_result, reason_to_export
+from emdiffuse.project.exports import export_result, reason_to_export, unit_notice
 from emdiffuse.runtime.errors import ConfigError, OutputError
+from emdiffuse.writers import tiff
 
 
 @pytest.fixture(scope="module")
@@ -58,3 +60,27 @@ def test_two_results_cannot_share_a_file(project):
     values["datasets"]["a-m"] = values["datasets"]["a"]
     with pytest.raises(ConfigError, match="two results would be called 'a-m'"):
         complete(validate(values))
+
+
+@pytest.mark.parametrize("format", ["tiff", "tiff-slices"])
+def test_project_says_if_its_tiff_has_the_old_unit(project, monkeypatch, format):
+    def in_nanometers(*arguments, imagej=tiff._imagej):
+        options = imagej(*arguments)
+        options["metadata"] |= {"unit": "nm", "spacing": 10.0}
+        return options
+
+    dataset, label = RESTORED.parts[-3:-1]
+    item = Restoration(dataset=dataset, model=label)
+    config = SimpleNamespace(export=format, restorations=[item])
+    out = layout.exported(layout.RESULTS, item.file_name, format)
+    assert unit_notice(config, layout.RESULTS) is None
+    with monkeypatch.context() as earlier_version:
+        earlier_version.setattr(tiff, "_imagej", in_nanometers)
+        export_result(RESTORED, out, format, Path("done"))
+    assert all(text in unit_notice(config, layout.RESULTS) for text in (str(out), "--forcerun export_result"))
+
+    purged = RESTORED.rename("purged")
+    assert f"emdiffuse export {out} " in unit_notice(config, layout.RESULTS)
+    purged.rename(RESTORED)
+    export_result(RESTORED, out, format, Path("done"))
+    assert unit_notice(config, layout.RESULTS) is None

@@ -20,6 +20,8 @@ from emdiffuse.registration.provenance import link_of_transforms
 from emdiffuse.registration.stacks.external_transforms import read_transforms, transforms_for
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.stores.transforms import Transforms, matrix_of, meshes_of, unpacked
+from emdiffuse.writers import write
+from emdiffuse.writers.output_image import OutputImage
 
 SHAPE = (1, 21, 41)
 
@@ -94,10 +96,18 @@ def test_transforms_of_other_programs_move_a_crop_as_they_move_the_whole(tmp_pat
     point, corner = np.array([[[4.0]], [[6.0]]]), np.array([[[3]], [[20]]])
     expected = whole.origin(3, point + corner) - corner
     np.testing.assert_allclose(transforms_for(tmp_path / name, cropped).origin(1, point), expected, atol=0.05)
-    with pytest.raises(DataError, match="`level`"):
-        align_stack(
-            stack, tmp_path / "b.tif", StackOptions(transforms=tmp_path / name, reading=Reading(level=1))
-        )
+
+
+def test_transforms_of_other_programs_count_in_the_pixels_of_the_level_that_is_read(tmp_path, caplog):
+    image = np.random.default_rng(0).integers(1, 255, (600, 600), np.uint8)
+    stack = np.stack([np.roll(image, shift, 1) for shift in (0, -8, 0)])
+    write(tmp_path / "a.ome.zarr", OutputImage(stack, (100, 10, 10)))
+    (tmp_path / "a.xg").write_text("1 0 0 1 0 0\n1 0 0 1 4 0\n1 0 0 1 0 0\n")
+    options = StackOptions(transforms=tmp_path / "a.xg", reading=Reading(level=1, auto_correct=False))
+    align_stack(str(tmp_path / "a.ome.zarr"), tmp_path / "b.tif", options)
+    first, second, _ = tifffile.imread(tmp_path / "b.tif")[:, 16:-16, 16:-16]
+    np.testing.assert_allclose(second, first, atol=1)
+    assert "pixels of level 1" in caplog.text
 
 
 @settings(derandomize=True, max_examples=60, deadline=None)
