@@ -12,21 +12,20 @@ from glob import escape
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from emdiffuse.config import layout
+from emdiffuse.config import Config, layout
 from emdiffuse.config.restorations import DEFAULT_LABEL
+from emdiffuse.runtime.files.additions import SLICES
 from emdiffuse.runtime.files.atomic import write_atomically
+from emdiffuse.runtime.files.embedded import PROGRAM
 from emdiffuse.runtime.files.manifest import Manifest, describe_loss
 from emdiffuse.runtime.files.replacing import Successor, make_way, set_aside
+from emdiffuse.runtime.wording import first_few
+from emdiffuse.stores.metadata import is_finished
 from emdiffuse.stores.provenance import digest, read_link, recorded_sources
 from emdiffuse.writers import VolumeFormat
 
 if TYPE_CHECKING:
     from emdiffuse.writers.stamps import Stamp
-from emdiffuse.config import Config
-from emdiffuse.runtime.files.additions import SLICES
-from emdiffuse.runtime.files.embedded import PROGRAM
-from emdiffuse.runtime.wording import first_few
-from emdiffuse.stores.metadata import is_finished
 
 LISTED = 3
 """Most files that a warning names."""

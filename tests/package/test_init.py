@@ -171,6 +171,14 @@ def test_pairs_and_both_kinds_of_volumes_train_a_denoiser_and_a_model_of_gaps(ra
     )
 
 
+def test_model_that_cannot_be_fine_tuned_is_used_as_it_is(raw, tmp_path, caplog):
+    config = written(
+        tmp_path / "run", raw, "thick.tif", sizes=(THICK,), model=GivenModel("linear", "vemdiffuse-i")
+    )
+    assert [model.weights for model in config.models.values()] == ["linear"]
+    assert "`--train` has no effect" in caplog.text
+
+
 def test_named_model_is_fine_tuned_at_its_own_width(raw, tmp_path, small_model):
     given = GivenModel(str(small_model), read_description(small_model).task)
     model = written(tmp_path / "run", raw, "thick.tif", sizes=(THICK,), model=given).models["gaps"]

@@ -109,7 +109,7 @@ def initialise(folder: Path, options: InitOptions, ask: Ask | None = None) -> Pr
     datasets = [_with_square_pixels(_complete(data, options, ask)) for data in datasets]
     _warn_of_ignored(options, datasets)
     gpus = _gpu_count()
-    proposal = _proposal(datasets, options, _training_device(options.cluster, gpus))
+    options, proposal = _feasible_proposal(datasets, options, _training_device(options.cluster, gpus))
     for data in datasets:
         if data.typed_path not in proposal.used:
             logger.warning(
@@ -142,6 +142,21 @@ def initialise(folder: Path, options: InitOptions, ask: Ask | None = None) -> Pr
 
 def _wish(options: InitOptions) -> Wish:
     return Wish(options.task, options.recipe, options.model if options.trains else None)
+
+
+def _feasible_proposal(
+    datasets: Sequence[RawData], options: InitOptions, device: Device
+) -> tuple[InitOptions, Proposal]:
+    """Return the options that take effect, and their proposal; a model that cannot learn is used as it is."""
+    try:
+        return options, _proposal(datasets, options, device)
+    except ConfigError as obstacle:
+        if not (options.train and options.model) or options.task or options.recipe:
+            raise
+        without_training = replace(options, train=False)
+        proposal = _proposal(datasets, without_training, device)
+        warn_no_effect(["train"], f"this model cannot be fine-tuned here ({obstacle})")
+        return without_training, proposal
 
 
 def _proposal(datasets: Sequence[RawData], options: InitOptions, device: Device) -> Proposal:

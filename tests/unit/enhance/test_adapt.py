@@ -249,6 +249,21 @@ def test_unsuitable_adaptation_is_refused(specimen, small_model, tmp_path, shape
     assert not (tmp_path / "mine").exists()
 
 
+def test_denoiser_is_adapted_to_a_narrow_stack(specimen, tmp_path, monkeypatch):
+    def stop_before_training(inputs, proposal, job, settings):
+        assert job.model.patches.size <= 48
+        raise Interrupted(signal.SIGINT, "ready to train")
+
+    monkeypatch.setattr("emdiffuse.enhance.adapt._train_without_pairs", stop_before_training)
+    tifffile.imwrite(tmp_path / "a.tif", specimen[:12, :100, :48], photometric="minisblack")
+    with pytest.raises(Interrupted, match="ready"):
+        adapt(
+            tmp_path / "a.tif",
+            tmp_path / "mine",
+            Enhancement(model_folder("emdiffuse-n"), voxel_size=(10, 10, 10), device="cpu"),
+        )
+
+
 @pytest.mark.slow
 def test_self_supervised_denoiser_adapts_to_other_images(specimen, tmp_path, monkeypatch):
     noise = np.random.default_rng(0).normal(0, 20, (3, 100, 84))
