@@ -37,8 +37,8 @@ def open(source: Any, *, voxel_size: Any = None, **settings: Any) -> Scan:
     Parameters
     ----------
     source : path, URL or array
-        Any input of ``emdiffuse enhance``, or a NumPy, dask, Zarr or xarray array with the axes (z, y, x)
-        or (y, x). The spacing of an xarray comes from its coordinates.
+        Any input of ``emdiffuse enhance``, a list of the files of a stack, or a NumPy, dask, Zarr or xarray
+        array with the axes (z, y, x) or (y, x). The spacing of an xarray comes from its coordinates.
     voxel_size : sequence of float, optional
         Size of a voxel (z, y, x) in nanometres, if the source does not state it.
     **settings

@@ -11,7 +11,7 @@ from typing import Annotated, Literal
 
 import typer
 
-from emdiffuse.cli.app import PROJECTS, TOOLS, Device, app, source_option
+from emdiffuse.cli.app import PROJECTS, TOOLS, Device, app, source_argument, source_option
 from emdiffuse.cli.groups import section_options, with_options
 from emdiffuse.cli.options import (
     READING,
@@ -31,7 +31,7 @@ from emdiffuse.config.notation import parse_raw
 from emdiffuse.config.reading import Raw, Reading
 from emdiffuse.config.settings import parse
 from emdiffuse.config.voxel_sizes import parse_voxel_size
-from emdiffuse.runtime.errors import StoreError
+from emdiffuse.runtime.errors import ConfigError, StoreError
 from emdiffuse.runtime.system import NO_WORKFLOW, WINDOWS
 from emdiffuse.runtime.wording import plural
 
@@ -46,6 +46,7 @@ def init(
     raw: Annotated[
         list[str], source_option("PATH", "Data: a file, a folder, a pattern or a URL; may be repeated.")
     ],
+    more: Annotated[list[str] | None, source_argument("PATH", hidden=True)] = None,
     *,
     instrument: Annotated[
         list[Instrument] | None,
@@ -117,11 +118,13 @@ def init(
     from emdiffuse.project.creation.opening import Opening
     from emdiffuse.project.creation.proposal import named_model
 
+    if more and (len(raw) > 1 or folder.is_file() or Path(raw[0]).parent == folder.parent != Path()):
+        raise ConfigError(f"{more[0]}: it is unclear where this path belongs; put each pattern in quotes")
     if raw_layout:
         reading = reading.but(raw=parse(Raw, parse_raw(raw_layout, "--raw-layout: "), "--raw-layout"))
     ratio = None if factor is None else parse_factor(factor)
     request = InitOptions(
-        raw=tuple(raw),
+        raw=((*raw, *more),) if more else tuple(raw),
         sizes=tuple(parse_voxel_size(text, "--voxel-size") for text in voxel_size or ()),
         images=images,
         model=named_model(model, folder),

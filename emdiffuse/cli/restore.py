@@ -34,9 +34,7 @@ emdiffuse enhance a.tif b.tif --frames           combines repeated scans
 def enhance(
     source: Annotated[
         str,
-        source_argument(
-            "INPUT", "A file, a folder of numbered slices, or a store; several with --out or --frames."
-        ),
+        source_argument("INPUT", "A file, a folder, a pattern or a store; several with --out or --frames."),
     ],
     output: Annotated[
         str | None,
@@ -51,7 +49,10 @@ def enhance(
     settings: "Enhancement",
     out: Annotated[
         Path | None,
-        typer.Option(metavar="FOLDER", help="Folder for the results. Every argument is then an input."),
+        typer.Option(
+            metavar="FOLDER",
+            help="Folder for the results, which keep their names. Every argument is then an input.",
+        ),
     ] = None,
     uncertainty: Annotated[
         Path | None,
@@ -75,28 +76,24 @@ def enhance(
     ] = False,
 ) -> None:
     """Denoise or enlarge images, or fill in the missing slices of a volume."""
-    from emdiffuse.enhance.many_files import assign_paths, enhance_several, keeps_names
+    from emdiffuse.enhance.many_files import Batch, assign_paths, enhance_several
     from emdiffuse.enhance.one_file import enhance as run
     from emdiffuse.runtime.files.manifest import Manifest
 
     if format and not (output or out):
         raise ConfigError("--format: also name the output")
     paths = [source, *([output] if output else []), *(more or [])]
-    if job := assign_paths(paths, out, settings.reading):
-        given, result = job
-        if isinstance(given, str) and keeps_names(given, result, settings, plain=not (uncertainty or format)):
-            _log_time(enhance_several([given], result, settings, dry_run))
-            return
-        forecast = run(given, result, settings, uncertainty, format=format, dry_run=dry_run)
-        if forecast:
-            _log_time([forecast])
-        elif Manifest(result).methods:
-            command = shell_command(["emdiffuse", "provenance", str(result)])
-            logger.info("for a methods section, run: %s", command)
-    elif uncertainty or format:
-        raise ConfigError("--out: several files take neither --uncertainty nor --format; omit them")
-    elif out:
-        _log_time(enhance_several(paths, out, settings, dry_run))
+    plain = not (uncertainty or format)
+    job = assign_paths(paths, out, settings, plain)
+    if isinstance(job, Batch):
+        if not plain:
+            raise ConfigError("--out: several files take neither --uncertainty nor --format; omit them")
+        _log_time(enhance_several(job.datasets, job.folder, settings, dry_run))
+    elif forecast := run(*job, settings, uncertainty, format=format, dry_run=dry_run):
+        _log_time([forecast])
+    elif Manifest(job.output).methods:
+        command = shell_command(["emdiffuse", "provenance", str(job.output)])
+        logger.info("for a methods section, run: %s", command)
 
 
 def _log_time(forecasts: "list[Forecast]") -> None:
@@ -135,7 +132,7 @@ def watch(
 @with_options(settings=enhancement_options)
 def check(
     *,
-    source: Annotated[str, source_argument("INPUT", "A file, a folder of numbered slices, or a store.")],
+    source: Annotated[str, source_argument("INPUT", "A file, a folder, a pattern or a store.")],
     more: Annotated[list[str] | None, source_argument("INPUT", "More files.")] = None,
     settings: "Enhancement",
     out: Annotated[
@@ -196,6 +193,7 @@ def adapt(
             "DATA", "A folder of noisy (or coarse) and clean images, or only clean images, or volumes."
         ),
     ],
+    more: Annotated[list[str] | None, source_argument("DATA", hidden=True)] = None,
     out: Annotated[Path, typer.Option(metavar="MODEL", help="Folder for the adapted model.")],
     settings: "Enhancement",
     minutes: Annotated[
@@ -211,4 +209,4 @@ def adapt(
     """
     from emdiffuse.enhance.adapt import adapt as run
 
-    run(volume, out, settings, minutes, seed, parse_roles(roles))
+    run([volume, *(more or [])], out, settings, minutes, seed, parse_roles(roles))

@@ -15,12 +15,13 @@ Conventions
 
 from __future__ import annotations
 
+import glob
 import os
 import re
 from collections import Counter, defaultdict
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
-from itertools import islice
+from itertools import islice, takewhile
 from pathlib import Path
 from typing import Literal
 from urllib.parse import unquote
@@ -74,6 +75,8 @@ _SEPARATOR = f"[{re.escape(SEPARATORS)}]"
 _IN_HDF5 = re.compile(rf"(.+?\.(?:h5|hdf5|hdf|ims|emd)){_SEPARATOR}(.*)", re.IGNORECASE | re.DOTALL)
 _ZIP = re.compile(rf"(.+?\.(?:zip|ozx))((?:{_SEPARATOR}.*)?)$", re.IGNORECASE | re.DOTALL)
 _URL = re.compile(r"(?:https?|gs|s3)://")
+_WILDCARDS = re.compile(r"\d*(?:[*?]|\[.+?\]|\{z\})")
+"""A wildcard, with the leading digits of the number that it completes."""
 
 
 @dataclass(frozen=True)
@@ -187,6 +190,52 @@ def matches(pattern: str) -> Iterable[Path]:
         return ()
     path = Path(pattern.replace(NUMBER, "*"))
     return Path(path.anchor).glob(str(path.relative_to(path.anchor)))
+
+
+def pattern_for(files: Sequence[Path]) -> str | None:
+    """Return a pattern that matches just these images, and perhaps emdiffuse's own, if there is one."""
+    if len({len(file.parts) for file in files}) > 1:
+        return None
+    *folders, names = zip(*(file.parts for file in files), strict=True)
+    parent = Path(*map(_with_star, folders))
+    for name in (f"*{files[0].suffix}", _with_star(names), _with_ranges(names)):
+        pattern = (parent / name).as_posix()
+        if set(without_own_files(list(filter(is_slice, matches(pattern))))) == set(files):
+            return pattern
+    return None
+
+
+def _with_star(names: Sequence[str]) -> str:
+    """Return a pattern with a star for the part in which some names differ."""
+    if len(set(names)) == 1:
+        return glob.escape(names[0])
+    start = _common_start(names)
+    end = _common_start([name.removeprefix(start)[::-1] for name in names])[::-1]
+    return f"{glob.escape(start)}*{glob.escape(end)}"
+
+
+def _common_start(names: Sequence[str]) -> str:
+    columns = takewhile(lambda column: len(set(column)) == 1, zip(*names, strict=False))
+    return "".join(column[0] for column in columns)
+
+
+def _with_ranges(names: Sequence[str]) -> str:
+    """Return a pattern that lists, for each position, the characters which some names have there."""
+    columns = ("".join(sorted(set(column))) for column in zip(*names, strict=False))
+    return "".join(f"[{column}]" if column[1:] else glob.escape(column) for column in columns)
+
+
+def without_wildcards(location: str) -> Path:
+    """Return a path, or for a pattern the path after which its data are named.
+
+    That is ``block/slice`` for ``block/slice_*.tif``, and ``block`` for ``block/*.tif``.
+    """
+    path = Path(location)
+    if not is_pattern(location) or path.exists():
+        return path
+    folder = Path(*takewhile(lambda part: not is_pattern(part), path.parent.parts))
+    stem = _WILDCARDS.sub("", path.stem).strip("_-. ")
+    return folder / stem if stem else Path(folder if folder.name else Path.cwd().name)
 
 
 def _strip_file_scheme(source: str) -> str:

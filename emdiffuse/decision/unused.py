@@ -39,6 +39,13 @@ def _of_volumes(decision: Decision[Asked], survey: Survey) -> Unused:
             even=request.sampler.even,
         )
 
+    if not survey.stack:
+        yield from _given(
+            "this is a single image, and no volume",
+            instrument=request.instrument,
+            factor=request.factor,
+            neighbours=request.sampler.neighbours,
+        )
     no_volume = "only a volume is corrected and aligned"
     if survey.stack:
         no_volume += "; set `--instrument`"

@@ -26,9 +26,10 @@ from pathlib import Path
 from typing import Any
 
 from emdiffuse.acquisition.degradation import degrade
+from emdiffuse.acquisition.discovery import Input, Stated, find_datasets
 from emdiffuse.acquisition.image_pairs import acquire_pairs
 from emdiffuse.acquisition.pairs.layouts import PairListing
-from emdiffuse.acquisition.pairs.purpose import pairs_in
+from emdiffuse.acquisition.pairs.purpose import PairSearch
 from emdiffuse.acquisition.pairs.words import kept_for_testing
 from emdiffuse.compat.adaptations import has_first_recipe, recipe_as_begun
 from emdiffuse.compat.unrecorded import first_version
@@ -45,7 +46,7 @@ from emdiffuse.enhance.distillation import FEWEST_SLICES, keep_better, write_pai
 from emdiffuse.enhance.hints import log_hint
 from emdiffuse.enhance.inputs import OpenedInput
 from emdiffuse.enhance.resuming import OTHER_MODEL, ResolvedSettings, model_with_hash
-from emdiffuse.enhance.settings import Enhancement, describes_volume
+from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.models.backups import FILES as MODEL_FILES
 from emdiffuse.models.card import CARD_FILE
 from emdiffuse.models.description import DESCRIPTION_FILE, model_link, read_description
@@ -84,7 +85,7 @@ SECTIONS = ("patches", "augmentation", "network", "training")
 
 
 def adapt(
-    source: Path | str,
+    source: Path | str | Sequence[str],
     out: Path,
     settings: Enhancement,
     minutes: float = 10,
@@ -102,14 +103,16 @@ def adapt(
 
     # Find out what the data can teach.
     reading = Reading(**{key: getattr(settings.reading, key) for key in PAIR_KEYS})
-    pairs = pairs_in(Path(source), roles, reading, expects_volume=bool(settings.instrument))
+    paths = [str(source)] if isinstance(source, Path | str) else source
+    found = _find(paths, settings, roles, reading)
+    pairs = found[0].pairs[0] if found[0].pairs else None
     if pairs:
         require_torchvision("Registering image pairs")
         _warn_of_volume_options(settings, stacks=pairs.pairs[0].page is not None)
         settings = replace(settings, reading=reading)
-        datasets = [describe_pairs(Path(source), Path(), pairs, PairsKeys(), reading)]
+        datasets = [describe_pairs(Path(found[0].source), Path(), pairs, PairsKeys(), reading)]
     else:
-        datasets = _survey(source, settings)
+        datasets = _survey(found, settings)
     proposal = _proposal(datasets, settings)
 
     # Settle the starting model and the recipe, which stay those of any interrupted work.
@@ -125,7 +128,7 @@ def adapt(
     }
 
     inputs = [] if pairs else [_opened(data, settings, proposal) for data in proposal.sources]
-    _require_free(out, [Path(source), *(path for data in inputs for path in data.inputs)])
+    _require_free(out, [*map(Path, paths), *(path for data in inputs for path in data.inputs)])
     if recorded is not None:
         state["pairs"] = recorded.get("pairs")  # earlier versions took all
     elif pairs:
@@ -163,15 +166,35 @@ def _warn_of_volume_options(settings: Enhancement, stacks: bool) -> None:
     warn_no_effect([*keys, *(key for key in others if getattr(settings, key))], "these are image pairs")
 
 
-def _survey(source: Path | str, settings: Enhancement) -> list[RawData]:
-    """Return the datasets that `init` would find, with the geometry that `enhance` would give them."""
-    is_volume = describes_volume(settings)
+def _find(
+    paths: Sequence[str], settings: Enhancement, roles: tuple[str, str] | None, pair_reading: Reading
+) -> list[Input]:
+    """Return the datasets that `init` would find: one folder of pairs, or any number of others."""
+    stated = replace(Stated.by(settings), any_names=False)
+    has_slices = stated.kind == "volume"
+    search = PairSearch(roles, pair_reading, described=stated.explicit, has_slices=has_slices)
+    found = find_datasets(paths, replace(stated, canvas=has_slices, pairs=search))
+    with_pairs = [data for data in found if data.pairs]
+    if with_pairs and len(found) > 1:
+        raise DataError(
+            f"{with_pairs[0].source}: image pairs cannot be adapted to together with other data; give only "
+            "the folder that holds all pairs"
+        )
+    if roles and not any(data.pairs[0].roles == roles for data in with_pairs):
+        raise DataError(
+            f"{paths[0]}: no two names differ only in '{roles[0]}' and '{roles[1]}'; correct `roles`"
+        )
+    return found
+
+
+def _survey(found: Sequence[Input], settings: Enhancement) -> list[RawData]:
+    """Describe datasets as `init` does, with the geometry that `enhance` would give them."""
+    canvas = Stated.by(settings).kind == "volume"
     opening = Opening(
-        settings.reading, settings.repair, settings.override, size=settings.voxel_size, canvas=is_volume
+        settings.reading, settings.repair, settings.override, size=settings.voxel_size, canvas=canvas
     )
-    separate = False if is_volume else None
     datasets = []
-    for data in survey(str(source), Path(), separate, None, is_volume, trains=False, opening=opening):
+    for data in (data for each in found for data in survey(each, Path(), opening)):
         opened = OpenedInput(data.typed_path, replace(settings, model=settings.named_model))
         pixel = min(opened.size[1:])
         factor = opened.survey.factor

@@ -9,6 +9,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import NamedTuple
 
+from emdiffuse.acquisition.discovery import Input, Results, Stated, find_datasets, with_distinct_names
 from emdiffuse.config import Restoration
 from emdiffuse.config.migrations import numbered
 from emdiffuse.decision.steps import Decision
@@ -30,7 +31,6 @@ from emdiffuse.runtime.files.manifest import UNSEALED, seal
 from emdiffuse.runtime.files.outputs import require_free
 from emdiffuse.runtime.files.replacing import set_aside
 from emdiffuse.runtime.progress import logger
-from emdiffuse.runtime.system import expand_wildcards
 from emdiffuse.stores.placement import known_size
 from emdiffuse.stores.provenance import restore_from_copy, write_and_keep
 from emdiffuse.stores.tissue import masked_link
@@ -51,27 +51,30 @@ def check_files(
     figures: Path | None = None,
     second_scan: str | None = None,
 ) -> None:
-    """Check a model on each file, and `report` each answer; with `frames`, the files are those of one field.
+    """Check a model on each dataset, and `report` each answer; with `frames`, all files show one field.
 
     Pictures go beside their sources unless `out` is given. It names a PNG and `figures` a JSON file, or both
     name folders, as they must for several files.
     """
-    files = list(expand_wildcards(sources))
-    several = len(files) > 1 and not settings.reading.frames
+    frames = settings.reading.frames
+    names_one_output = second_scan or any(_is_file(path) for path in (out, figures) if path)
+    results: Results = "each" if len(sources) > 1 else "one" if names_one_output else None
+    # Frames are checked together, under the name of the first.
+    datasets = without_results(
+        find_datasets(sources[:1] if frames else sources, Stated.by(settings, results))
+    )
+    several = len(datasets) > 1
     if several and second_scan:
         raise ConfigError("--second-scan: this belongs to one image; check the files one by one")
-    inputs = [*files, second_scan] if second_scan else files
-    if several:
-        files = without_results(files)
-    # Frames are checked together, under the name of the first.
-    checked = files if several else files[:1]
-    outputs = {file: _outputs_of(file, out, figures, several) for file in checked}
-    _require_free(outputs, inputs)
+    names = [["/".join([*data.subfolders(), _stem(data.source)])] for data in datasets]
+    datasets = with_distinct_names(datasets, names)
+    outputs = {data.source: _outputs_of(data, out, figures, several) for data in datasets}
+    files = list(outputs)
+    _require_free(outputs, [*(sources if frames else files), *filter(None, [second_scan])])
 
     def check_one(file: str) -> None:
         picture, json = outputs[file]
-        are_frames = len(files) > 1 and not several
-        source = tuple(files) if are_frames else file
+        source = tuple(sources) if frames and len(sources) > 1 else file
         restored = Restored(source, settings)
         result = check(restored, second_scan or None)
         if picture.exists() and not names_its_input(picture):
@@ -95,11 +98,15 @@ def check_files(
         check_one(files[0])
 
 
-def _outputs_of(source: str, out: Path | None, figures: Path | None, several: bool) -> _Outputs:
-    picture = _output(source, out or _folder_of(source), ".png", several)
+def _outputs_of(data: Input, out: Path | None, figures: Path | None, several: bool) -> _Outputs:
+    """Return the outputs of a dataset; a folder that the user names mirrors its subfolders."""
+    subfolders = data.subfolders() if several else ()
+    picture = _output(data.source, _folder_of(data.source), ".png", several)
+    if out is not None:
+        picture = _output(data.source, out, ".png", several, subfolders)
     if figures is None:
         return _Outputs(picture, None)
-    return _Outputs(picture, _output(source, figures, ".json", several))
+    return _Outputs(picture, _output(data.source, figures, ".json", several, subfolders))
 
 
 def _require_free(outputs: Mapping[str, _Outputs], inputs: Sequence[str]) -> None:
@@ -112,12 +119,20 @@ def _require_free(outputs: Mapping[str, _Outputs], inputs: Sequence[str]) -> Non
         require_free(path, inputs, if_stamped(path, stamp(source, path)))
 
 
-def _output(source: str, target: Path, suffix: str, several: bool) -> Path:
+def _is_file(target: Path) -> bool:
+    """Return whether a path that the user gives for an output names a file, and not a folder."""
+    return not target.is_dir() and target.suffix.lower() in (".json", ".pdf", ".svg", *READABLE)
+
+
+def _stem(source: str) -> str:
+    path = source_path(source)
+    return path.name.removesuffix(".zarr").removesuffix(".ome") if path.is_dir() else path.stem
+
+
+def _output(source: str, target: Path, suffix: str, several: bool, subfolders: Sequence[str] = ()) -> Path:
     """Return the path of an output: the `target` itself, or a file in it that is named after the source."""
-    if target.is_dir() or target.suffix.lower() not in (".json", ".pdf", ".svg", *READABLE):
-        path = source_path(source)
-        stem = path.name.removesuffix(".zarr").removesuffix(".ome") if path.is_dir() else path.stem
-        return target / f"{stem}.check{suffix}"
+    if not _is_file(target):
+        return target.joinpath(*subfolders, f"{_stem(source)}.check{suffix}")
     if several:
         raise ConfigError(f"{target}: several files need a folder for their outputs; give one")
     if target.suffix.lower() != suffix:

@@ -26,6 +26,7 @@ from numpy.typing import NDArray
 
 from emdiffuse.acquisition.acquire import canonical_source
 from emdiffuse.acquisition.conversion.on_demand import SourceVolume
+from emdiffuse.acquisition.discovery import Stated, only_source
 from emdiffuse.config import Tiling
 from emdiffuse.config.shipped import model_ref
 from emdiffuse.config.sources import source_text
@@ -129,7 +130,7 @@ class Scan(_Opened):
             given = [key for key, value in overrides.items() if value is not None and value is not False]
             reason = "`emdiffuse.open` only reads voxels; pass this array to `emdiffuse.restore` to apply it"
             warn_no_effect((key for key in given if key not in effective), reason)
-            return cls(_snapshot_of(source), settings)
+            return cls(_resolved(_snapshot_of(source), replace(Stated.by(settings), kind="images")), settings)
 
     def _read(self, box: Box) -> NDArray[Any]:
         return self.source.read(box[0].start, box[0].stop, *box[1:])
@@ -174,7 +175,8 @@ class Restored(_Opened):
             settings = replace(
                 settings, model=model_ref(model), model_named=not isinstance(model, DefaultModel)
             )
-            return cls(given, with_settings(settings, overrides))
+            settings = with_settings(settings, overrides)
+            return cls(_resolved(given, Stated.by(settings)), settings)
 
     @property
     def decision(self) -> Decision[Enhancement]:
@@ -362,6 +364,13 @@ def _snapshot_of(source: Any) -> Any:
     if isinstance(source, str | PathLike):
         return source_text(source)
     return source if isinstance(source, LazyArray) else snapshot(source)
+
+
+def _resolved(given: Any, stated: Stated) -> Any:
+    """Return the source of the dataset at one path or several; arrays and frames stay as they are."""
+    paths = given if isinstance(given, tuple) else (given,)
+    are_paths = bool(paths) and all(isinstance(path, str) for path in paths)
+    return only_source(paths, stated) if are_paths and not stated.reading.frames else given
 
 
 def _default_settings(source: Any) -> Enhancement:

@@ -1,92 +1,83 @@
-"""Tell inputs from outputs on the command line, and restore several files in one call.
+"""Tell inputs from outputs on the command line, and restore several datasets in one call.
 
 By default, ``scan.png`` becomes ``scan_restored.png`` in the same folder. In an output folder, files keep
-their names. JPEG becomes PNG, and formats that emdiffuse cannot write become TIFF.
+their names and subfolders. JPEG becomes PNG, and formats that emdiffuse cannot write become TIFF.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from pathlib import Path
+from typing import NamedTuple
 
+from emdiffuse.acquisition.discovery import Input, Stated, find_datasets, only_source, with_distinct_names
 from emdiffuse.config.reading import ALL_CHANNELS, Reading
 from emdiffuse.config.sources import parse_source
 from emdiffuse.enhance.forecast import Forecast
+from emdiffuse.enhance.named_slices import enhance_series, keeps_slices, open_series
 from emdiffuse.enhance.one_file import enhance
 from emdiffuse.enhance.results import beside, has_output_suffix, is_result, output_name
-from emdiffuse.enhance.settings import Enhancement, describes_volume
-from emdiffuse.models.description import read_description
-from emdiffuse.readers import READABLE, open_source
-from emdiffuse.readers.continuity import holds_separate_images
-from emdiffuse.runtime.errors import ConfigError, DataError
+from emdiffuse.enhance.settings import Enhancement
+from emdiffuse.readers import open_source
+from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.files.disks import as_user_error
 from emdiffuse.runtime.files.manifest import is_marked
 from emdiffuse.runtime.files.outputs import is_own
-from emdiffuse.runtime.files.own_files import without_own_files
 from emdiffuse.runtime.files.work_folders import work_folder
 from emdiffuse.runtime.paths import local_path
 from emdiffuse.runtime.progress import fail, logger
-from emdiffuse.runtime.system import expand_wildcards
 
 
-def assign_paths(
-    paths: Sequence[str], out: Path | None, reading: Reading
-) -> tuple[str | tuple[str, ...], Path] | None:
-    """Return the source, or frames, and the output of `enhance`; None for a batch into the folder `out`."""
-    first = paths[0]
-    may_name_output = out is None and len(paths) > 1
-    if may_name_output and (not reading.frames or _ends_with_output(paths)):
+class Job(NamedTuple):
+    """The source, or the frames, of a single result, and its path."""
+
+    source: str | tuple[str, ...]
+    output: Path
+
+
+class Batch(NamedTuple):
+    """Datasets whose results go into a folder."""
+
+    datasets: list[Input]
+    folder: Path
+
+
+def assign_paths(paths: Sequence[str], out: Path | None, settings: Enhancement, plain: bool) -> Job | Batch:
+    """Return what the paths of `enhance` ask for. A `plain` call has no option that a batch lacks."""
+    frames = settings.reading.frames
+    output = None
+    if out is None and len(paths) > 1 and _ends_with_output(paths, frames):
         output = local_path(paths[-1])
         paths = paths[:-1]
-    elif out is None:
-        output = beside(first)
-    elif has_output_suffix(out) and (is_marked(out) or not out.is_dir()):
+    elif out and has_output_suffix(out) and (is_marked(out) or not out.is_dir()):
         output = out
-    elif reading.frames and _is_single_image(first, reading):
-        output = out / output_name(first)
-    else:
-        return None
-    if len(paths) > 1 and not reading.frames:
-        raise ConfigError("several files need a folder for the results; add --out, such as --out restored")
-    frames = without_results(paths) if len(paths) > 1 else paths
-    return (tuple(frames) if len(frames) > 1 else frames[0]), output
+    elif out and frames and _is_single_image(paths[0], settings.reading):
+        output = out / output_name(paths[0])
+    elif out:
+        return Batch(find_datasets(paths, Stated.by(settings, "each")), out)
+
+    if frames:
+        sources = [data.source for data in without_results(list(map(Input.at, paths)))]
+        return Job(tuple(sources) if len(sources) > 1 else sources[0], output or beside(paths[0]))
+    if output and plain and _is_new_folder(output) and len(paths) == 1 and Path(paths[0]).is_dir():
+        datasets = find_datasets(paths, Stated.by(settings))
+        return Batch(datasets, output) if len(datasets) > 1 else Job(datasets[0].source, output)
+    source = only_source(paths, Stated.by(settings))
+    return Job(source, output or beside(source))
 
 
-def keeps_names(source: str, output: Path, settings: Enhancement, plain: bool) -> bool:
-    """Return whether a folder holds separate images that go into the folder `output` under their own names.
-
-    That needs a `plain` call, without the options that a batch lacks. Otherwise they are restored as one
-    stack, with a warning.
-    """
-    reading = settings.reading
-    selects_slices = reading.without or (reading.crop and reading.crop.z)
-    if _is_stack(settings) or selects_slices or describes_volume(settings):
-        return False
-    if not holds_separate_images(source):
-        return False
-    # an earlier stack of slices is replaced or resumed as such
-    begun = is_marked(output) or work_folder(output, "restoring").exists()
-    if plain and Path(source).is_dir() and not output.suffix and not begun:
-        logger.info("%s: these files show different fields, so each is restored under its own name", source)
-        return True
-    logger.warning(
-        "%s: these files show different fields, but their results become one stack without their names; to "
-        "keep the names, give a new folder with --out",
-        source,
-    )
-    return False
+def _is_new_folder(output: Path) -> bool:
+    """Return whether an output is a folder, but no earlier stack, which is replaced or resumed as such."""
+    return not (output.suffix or is_marked(output) or work_folder(output, "restoring").exists())
 
 
-def _is_stack(settings: Enhancement) -> bool:
-    """Return whether the settings take the files of a folder for slices or frames."""
-    return bool(
-        settings.instrument or settings.reading.frames or read_description(settings.given_model).fills_gaps
-    )
-
-
-def _ends_with_output(paths: Sequence[str]) -> bool:
-    """Return whether the last path after a list of frames is the output, and not one more frame."""
+def _ends_with_output(paths: Sequence[str], frames: bool) -> bool:
+    """Return whether the last of several paths is the output, and not one more slice or frame."""
     last = parse_source(paths[-1])
+    if not frames:
+        *_, previous, final = map(Path, paths)
+        return len(paths) == 2 or not last.exists or (is_result(final) and not is_result(previous))
     if not is_own(Path(paths[-1])):
         return not last.remote and not Path(last.path).exists()
     if len(paths) > 2:
@@ -103,32 +94,59 @@ def _is_single_image(source: str, reading: Reading) -> bool:
 
 
 def enhance_several(
-    sources: Sequence[str], out: Path, settings: Enhancement, dry_run: bool = False
+    datasets: Sequence[Input],
+    out: Path,
+    settings: Enhancement,
+    dry_run: bool = False,
 ) -> list[Forecast]:
-    """Restore files, or the images of folders, into a folder; one that fails does not stop the others.
+    """Restore datasets into a folder; one that fails does not stop the others.
 
-    A `dry_run` returns a forecast for each file.
+    A `dry_run` returns a forecast for each.
     """
-    files = [file for source in expand_wildcards(sources) for file in _expand_folder(source, settings)]
-    outputs: dict[Path, str] = {}
-    for file in without_results(files):
-        output = out / output_name(file)
-        if other := outputs.get(output):
-            raise ConfigError(f"{file}: {output} would also be the result of {other}; rename one of them")
-        outputs[output] = file
-    if not dry_run:
-        out.mkdir(parents=True, exist_ok=True)
+    datasets = [_named_by(data, settings) for data in without_results(datasets)]
+    datasets = with_distinct_names(datasets, [map(str, _names(data)) for data in datasets])
+    owners: dict[Path, str] = {}
+    for data in datasets:
+        for name in _names(data):
+            if other := owners.get(name):
+                raise ConfigError(
+                    f"{data.source}: {out / name} would also be the result of {other}; rename one of them"
+                )
+            owners[name] = data.source
     model = settings.load_model() if settings.model and not dry_run else None  # or each gets its own
-
+    by_source = {data.source: data for data in datasets}
     forecasts = []
 
-    def restore(file: str) -> None:
-        output = out / output_name(file)
-        if forecast := enhance(file, output, settings, model=model, dry_run=dry_run):
+    def restore(source: str) -> None:
+        data = by_source[source]
+        output = out.joinpath(*data.subfolders(), output_name(source))
+        slices = {file.name: out / name for file, name in zip(data.slices, _names(data), strict=False)}
+        if slices and keeps_slices(opened := open_series(source, slices, settings)):
+            forecast = enhance_series(opened, slices, output, model, dry_run)
+        else:
+            forecast = enhance(source, output, settings, model=model, dry_run=dry_run)
+        if forecast:
             forecasts.append(forecast)
 
-    for_each_file(list(outputs.values()), restore, "restored")
+    for_each_file(list(by_source), restore, "restored")
     return forecasts
+
+
+def _named_by(data: Input, settings: Enhancement) -> Input:
+    """Return a dataset without its `slices` if its result is one file in any case.
+
+    That holds for a folder that is given as a volume, unless the user asks for `neighbours`.
+    """
+    is_given_folder = Path(data.source) == data.root
+    is_one_file = is_given_folder and Stated.by(settings).explicit and not settings.sampler.neighbours
+    return replace(data, slices=()) if is_one_file else data
+
+
+def _names(data: Input) -> list[Path]:
+    """Return the paths that the results of a dataset may have within the output folder."""
+    if data.slices:
+        return [Path(*data.subfolders(file), output_name(str(file))) for file in data.slices]
+    return [Path(*data.subfolders(), output_name(data.source))]
 
 
 def for_each_file(files: Sequence[str], process: Callable[[str], None], participle: str) -> None:
@@ -148,30 +166,13 @@ def for_each_file(files: Sequence[str], process: Callable[[str], None], particip
         raise ConfigError(f"{failed} of {len(files)} files were not {participle}, for the reasons above")
 
 
-def without_results(files: Sequence[str]) -> list[str]:
-    """Return the files that are not earlier results of emdiffuse, or all if they are nothing but results."""
-    results = [file for file in files if is_result(Path(file)) or file.endswith(".check.png")]
-    if len(results) == len(files):
-        return list(files)
-    for file in results:
+def without_results(datasets: Sequence[Input]) -> list[Input]:
+    """Return the datasets that are not earlier results of emdiffuse, or all if there is nothing else."""
+    results = {data.source for data in datasets if is_result(Path(data.source))}
+    results |= {data.source for data in datasets if data.source.endswith(".check.png")}
+    others = [data for data in datasets if data.source not in results]
+    for source in sorted(results) if others else ():
         logger.warning(
-            "%s: skipped, because it is a result of emdiffuse; name it alone to use it anyway", file
+            "%s: skipped, because it is a result of emdiffuse; name it alone to use it anyway", source
         )
-    return [file for file in files if file not in results]
-
-
-def _expand_folder(source: str, settings: Enhancement) -> list[str]:
-    """Return the images of a folder, if the model restores images; otherwise the source itself."""
-    location = parse_source(source)
-    folder = Path(location.path)
-    is_folder = not location.remote and location.kind == "image" and folder.is_dir()
-    if not is_folder or _is_stack(settings):
-        return [source]
-    images = [
-        path
-        for path in sorted(folder.iterdir())
-        if path.is_file() and not path.name.startswith(".") and path.name.lower().endswith(READABLE)
-    ]
-    if not images:
-        raise DataError(f"{source}: there are no images in this folder")
-    return list(map(str, without_own_files(images)))
+    return others or list(datasets)

@@ -11,11 +11,14 @@ from __future__ import annotations
 
 import json
 import time
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from emdiffuse.acquisition.defects.repair import is_screened_in_parts
+from emdiffuse.config.reading import Reading
 from emdiffuse.config.sources import source_text
 from emdiffuse.config.voxel_sizes import UNKNOWN_SIZE
 from emdiffuse.enhance.command import command_line
@@ -43,6 +46,7 @@ from emdiffuse.runtime.mentions import filtered, with_user_paths
 from emdiffuse.runtime.paths import local_path
 from emdiffuse.runtime.progress import duration, logger
 from emdiffuse.stores.array import Array
+from emdiffuse.stores.provenance import SourceFile
 from emdiffuse.stores.volume import ORIGIN, open_volume
 from emdiffuse.writers import VolumeFormat, format_of, outcome, require_fitting, warn_of_lost_metadata, write
 from emdiffuse.writers.footprints import Footprint
@@ -99,7 +103,7 @@ def _enhance(
     output = local_path(output)
     if uncertainty and how.sampler.samples == 1:
         how = with_settings(how, {"uncertainty": True})
-    outputs = _outputs(output, format, local_path(uncertainty) if uncertainty else None, how)
+    outputs = outputs_for(output, format, local_path(uncertainty) if uncertainty else None, how)
     data = OpenedInput(source, how, integers=outputs["restored"][1] is VolumeFormat.png)
     earlier = resumed_decision(data, output)
     data.decision = earlier or data.decision
@@ -117,20 +121,37 @@ def _enhance(
         return _rehearse(data, outputs)
     with filtered(lambda record: False):  # planning will give its warnings
         _require_outputs(Forecast(data).plan, outputs)
-    with resumed(output, "restoring", _has_results) as work:
-        data.work = work
-        with with_user_paths({work / "input.ome.zarr": data.source.name, work: output}, quiet=True):
-            plan = _plan(data, work, outputs)
-            _compute(plan, how, model, None if earlier or is_screened_in_parts(data.raw) else computed)
-            methods = methods_paragraph(plan, data.settings.instrument)
-            _write(plan, data, outputs, methods_entry(methods))
+    reusable = None if earlier or is_screened_in_parts(data.raw) else computed
+    with computed_plan(data, outputs, model, reusable) as plan:
+        methods = methods_paragraph(plan, data.settings.instrument)
+        _write(plan, data, outputs, methods_entry(methods))
     if outputs["restored"][1] is VolumeFormat.mrc:  # of which other programs show only the titles
         logger.info("for a methods section: %s", methods)
     elapsed = duration(time.monotonic() - start)
     logger.info("%s, %s, restored in %s", outcomes["restored"], describe_shape(plan), elapsed)
     if "uncertainty" in outcomes:
         logger.info("%s, with the map of the uncertainty", outcomes["uncertainty"])
+    is_renumbered = outputs["restored"][1] is VolumeFormat.tiff_slices and data.raw.separate
+    if is_renumbered and plan.shape[0] == data.raw.shape[0]:
+        logger.info("to keep the names of the files instead, use `--out FOLDER --neighbours`")
     return None
+
+
+@contextmanager
+def computed_plan(
+    data: OpenedInput,
+    outputs: Outputs,
+    model: RestorationModel | None,
+    computed: RestoredVolume | None = None,
+) -> Iterator[Plan]:
+    """Restore an input in the work folder of its output, and yield the plan while the voxels are there."""
+    output, _ = outputs["restored"]
+    with resumed(output, "restoring", _has_results) as work:
+        data.work = work
+        with with_user_paths({work / "input.ome.zarr": data.source.name, work: output}, quiet=True):
+            plan = _plan(data, work, outputs)
+            _compute(plan, data.settings, model, computed)
+            yield plan
 
 
 def _rehearse(data: OpenedInput, outputs: Outputs) -> Forecast:
@@ -153,7 +174,7 @@ def _beside_isotropic(output: Path) -> Path:
     return output.with_name(f"{stem}_isotropic{suffix}")
 
 
-def _outputs(
+def outputs_for(
     output: Path, format: VolumeFormat | None, uncertainty: Path | None, settings: Enhancement
 ) -> Outputs:
     """Return path and format of the files to write, by quantity."""
@@ -218,10 +239,10 @@ def _compute(
 def _write(plan: Plan, data: OpenedInput, outputs: Outputs, methods: str) -> None:
     """Write the stitched volume in the formats of the outputs; `methods` ends its history."""
     input_stamp = data.stamp_for(outputs["restored"][0])
-    picture = _picture(plan, data, input_stamp)
+    picture = restored_image(plan, data, input_stamp)
     if "uncertainty" in outputs:
         path, kind = outputs["uncertainty"]
-        write(path, _uncertainty(plan, picture, data.stamp_for(path)), kind, identity=plan.hash)
+        write(path, uncertainty_image(plan, picture, data.stamp_for(path)), kind, identity=plan.hash)
     path, kind = outputs["restored"]
     if kind is not VolumeFormat.ome_zarr:
         write(path, replace(picture, history=picture.history + methods), kind, identity=plan.hash)
@@ -253,18 +274,14 @@ def _forget_unit(image: Path) -> None:
             write_json(path, metadata)
 
 
-def _picture(plan: Plan, data: OpenedInput, input_stamp: Stamp) -> OutputImage:
+def restored_image(plan: Plan, data: OpenedInput, input_stamp: Stamp) -> OutputImage:
     """Return the restored volume with all that its source states; unknown sizes are omitted."""
     source = data.raw
     reading = data.settings.reading
     (spacing_known, pixel_known) = data.known
     z, y, x = restored_voxel_size(plan)
     facts = facts_of(source, reading)
-    crop = reading.crop
     numbers = [z if plan.images else plan.grid.z.real(z) for z in range(plan.shape[0])]  # in the source
-    cropped = crop is not None and (crop.y is not None or crop.x is not None)
-    same_grid = plan.images and plan.scale == 1
-    same_pixels = same_grid and not (cropped or reading.square_pixels)
     spacing = z if spacing_known else None
     _, height, _ = open_volume(plan.input).voxel_size
     return OutputImage(
@@ -277,14 +294,21 @@ def _picture(plan: Plan, data: OpenedInput, input_stamp: Stamp) -> OutputImage:
         history=history_of_result(plan, "restored", input_stamp),
         labels=spread(labels_of(facts, source.shape[0], reading), numbers),
         mrc_metadata=mrc_metadata_of(source, reading.first_slice),
-        tiff_metadata=facts if same_pixels else facts.on_new_pixels(),
+        tiff_metadata=facts if keeps_pixels(plan, reading) else facts.on_new_pixels(),
         bottom=None if source.upright else source.translation_at((z, height, height))[1] - (height - y) / 2,
         placement=plan.facts.placement,
         parallel=True,
     )
 
 
-def _uncertainty(plan: Plan, picture: OutputImage, input_stamp: Stamp) -> OutputImage:
+def keeps_pixels(plan: Plan, reading: Reading) -> bool:
+    """Return whether a result has the pixels of its source, to which the tags of a microscope refer."""
+    crop = reading.crop
+    cropped = crop is not None and (crop.y is not None or crop.x is not None)
+    return plan.images and plan.scale == 1 and not (cropped or reading.square_pixels)
+
+
+def uncertainty_image(plan: Plan, picture: OutputImage, input_stamp: Stamp) -> OutputImage:
     """Return the uncertainty of a restored picture, which has its pixels, but other intensities."""
     return replace(
         picture,
@@ -295,9 +319,11 @@ def _uncertainty(plan: Plan, picture: OutputImage, input_stamp: Stamp) -> Output
     )
 
 
-def history_of_result(plan: Plan, quantity: str, input_stamp: Stamp) -> str:
-    """Return the provenance of a quantity: files, model, settings."""
-    sources = ", ".join(f"{Path(source.path).name} SHA-256 {source.sha256}" for source in plan.facts.sources)
+def history_of_result(plan: Plan, quantity: str, input_stamp: Stamp, files: Sequence[SourceFile] = ()) -> str:
+    """Return the provenance of a quantity: the `files` of its input (by default all), model and settings."""
+    sources = ", ".join(
+        f"{Path(file.path).name} SHA-256 {file.sha256}" for file in files or plan.facts.sources
+    )
     prefix = "" if quantity == "restored" else f"{quantity} of data "
     sampler = plan.sampler.model_dump_json(exclude_none=True)
     parts = (

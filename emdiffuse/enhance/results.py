@@ -6,7 +6,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from emdiffuse.compat.unrecorded import RESTORED_PHRASE
-from emdiffuse.config.sources import parse_source
+from emdiffuse.config.sources import parse_source, without_wildcards
 from emdiffuse.readers import READABLE
 from emdiffuse.runtime.errors import EmdiffuseError
 from emdiffuse.runtime.files.atomic import replaced_file, write_json
@@ -47,9 +47,9 @@ def beside(source: str) -> Path:
 
 
 def source_path(source: str) -> Path:
-    """Return the path of a source; of a URL, only the name has a meaning."""
+    """Return the path of a source; of a URL or a pattern, only the name has a meaning."""
     name = parse_source(source)
-    return Path(name.path) if name.remote else local_path(name.path)
+    return Path(name.path) if name.remote else local_path(without_wildcards(name.path))
 
 
 def stamp_picture(picture: Path, input_stamp: Stamp) -> None:

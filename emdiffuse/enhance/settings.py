@@ -120,11 +120,3 @@ def with_settings(settings: Enhancement, overrides: Mapping[str, Any]) -> Enhanc
             section, getattr(settings, key).model_dump(exclude_unset=True) | chosen, "settings"
         )
     return replace(settings, **updates)
-
-
-def describes_volume(settings: Enhancement) -> bool:
-    """Return whether the user has set an input option that only applies to a volume."""
-    size = settings.voxel_size
-    anisotropic = size is not None and size[0] not in (None, size[1])
-    spacing = anisotropic or settings.factor or settings.reading.positions
-    return bool(spacing or settings.instrument or settings.align)

@@ -389,6 +389,11 @@ class Source(ABC):
         """Return the name of a slice, for messages."""
         return self._where(z + self._origin[0])
 
+    def file_of(self, z: int) -> str:
+        """Return the name of the file that holds a slice; nothing if one file holds them all."""
+        path, _, _ = self.where(z).partition(": slice ")
+        return "" if path == self.name else Path(path).name
+
     def _where(self, z: int) -> str:
         return f"{self.name}: slice {z} (counted from 0)"
 

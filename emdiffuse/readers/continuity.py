@@ -9,14 +9,12 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.config.sources import is_slice, matches, parse_source
 from emdiffuse.core.boxes import central_box
 from emdiffuse.imaging.sampling import central_windows
 from emdiffuse.readers import open_source
 from emdiffuse.readers.base import Source
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.files.manifest import is_marked
-from emdiffuse.runtime.files.own_files import without_own_files
 from emdiffuse.runtime.wording import natural_key
 
 COMPARED = 5
@@ -59,16 +57,6 @@ def show_one_field(ordered: Sequence[Path]) -> bool | None:
             return None
         similarities.append(similarity(*images))
     return float(np.median(similarities)) >= RELATED
-
-
-def holds_separate_images(source: str) -> bool:
-    """Return whether a source is a folder or pattern of separate images; see `are_separate_images`."""
-    name = parse_source(source)
-    if name.kind != "image" or name.remote:
-        return False
-    folder = Path(name.path)
-    entries = folder.iterdir() if folder.is_dir() else matches(name.path)
-    return are_separate_images(without_own_files([file for file in entries if is_slice(file)]))
 
 
 def similarity(first: NDArray[Any], second: NDArray[Any]) -> float:

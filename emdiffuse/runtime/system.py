@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import ctypes
 import errno
-import glob
 import os
 import shlex
 import subprocess
@@ -110,15 +109,6 @@ def command_arguments() -> list[str]:
 def shell_command(words: Iterable[str]) -> str:
     """Return a command as it is typed in this system's shell."""
     return subprocess.list2cmdline(words) if WINDOWS else shlex.join(words)
-
-
-def expand_wildcards(arguments: Iterable[str]) -> list[str]:
-    """Replace each pattern by the paths that it matches, on Windows, whose shells pass patterns on."""
-    paths = []
-    for text in arguments:
-        is_pattern = WINDOWS and not Path(text).exists()
-        paths += (sorted(glob.glob(text)) if is_pattern else []) or [text]  # noqa: PTH207 (may be absolute)
-    return paths
 
 
 def prepare_console() -> None:

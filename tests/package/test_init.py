@@ -14,6 +14,7 @@ import yaml
 from helpers import write_volume
 from slurm_answers import answer
 
+from emdiffuse.acquisition.discovery import Input
 from emdiffuse.config import Dataset, validate
 from emdiffuse.config.settings import parse
 from emdiffuse.config.sheet import read_sheet
@@ -366,8 +367,17 @@ def test_dataset_names_follow_file_names_where_valid(raw, tmp_path, sheet):
 
 
 def test_duplicate_dataset_names_are_made_unique(raw):
-    result = with_unique_names(2 * survey(str(raw / "thick.tif"), raw))
+    result = with_unique_names(2 * survey(Input.at(raw / "thick.tif"), raw))
     assert [(item.name, item.source) for item in result] == [("thick", "thick.tif"), ("thick_2", "thick.tif")]
+
+
+@pytest.mark.parametrize("paths", [["study"], ["study/control", "study/treated"]])
+def test_subfolders_enter_the_names_of_datasets(paths, raw, tmp_path):
+    for name in ("control/img_1", "treated/img_1", "control/img_2", "treated/img_3"):
+        (path := tmp_path / f"study/{name}.tif").parent.mkdir(parents=True, exist_ok=True)
+        path.symlink_to(raw / "noisy.tif")
+    config = written(tmp_path / "run", tmp_path, *paths, train=False, images=True, sheet=True)
+    assert list(config.datasets) == ["control_img_1", "control_img_2", "treated_img_1", "treated_img_3"]
 
 
 SINFO = "short*|1:00:00|(null)\nlong|7-00:00:00|(null)\nfast|infinite|gpu:a100:4(S:0-1)\nfast|infinite|gpu:h100:8\nold|30:00|gpu:2\n"

@@ -15,7 +15,6 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.acquisition.defects.findings import file_of
 from emdiffuse.config import Dataset
 from emdiffuse.readers import apply_reading
 from emdiffuse.readers.base import Source
@@ -50,7 +49,7 @@ def open_continued(
     array = Array(store / "0", CACHE_BYTES)
     lost = {file.name for file in archived}
     before = {z for z, name in enumerate(names) if name in lost}
-    now = {z for z in range(stack.shape[0]) if file_of(stack, z) in lost and names[z : z + 1] != ("",)}
+    now = {z for z in range(stack.shape[0]) if stack.file_of(z) in lost and names[z : z + 1] != ("",)}
     if before != now or array.shape[1:] != stack.shape[1:]:
         raise DataError(
             f"{name}: the new files do not continue the slices in {store}; bring back {min(archived)} and "

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from functools import partial
-from pathlib import Path
 
 from emdiffuse.config.reading import Crop
 from emdiffuse.config.slice_numbers import in_words
@@ -17,16 +15,10 @@ MAX_WARNINGS = 20
 """Most findings that one detector warns of."""
 
 
-def file_of(source: Source, z: int) -> str:
-    """Return the name of the file that holds a slice; nothing if one file holds them all."""
-    path, _, _ = source.where(z).partition(": slice ")
-    return "" if path == source.name else Path(path).name
-
-
 def slice_files(source: Source) -> tuple[str, ...]:
     """Return the name of each slice's file, if there are several; an absent slice has none."""
     absent = set(source.missing) - slices_of(source.findings)
-    names = tuple("" if z in absent else file_of(source, z) for z in range(source.shape[0]))
+    names = tuple("" if z in absent else source.file_of(z) for z in range(source.shape[0]))
     return names if any(names) else ()
 
 
@@ -43,7 +35,7 @@ def with_rest(finding: Finding, count: int, crop: Crop | None) -> Finding:
 def warn_of(source: Source, findings: Sequence[Finding]) -> None:
     """Log a warning for each finding, or only a remark if it is harmless."""
     for finding in findings[:MAX_WARNINGS]:
-        finding = finding.named(partial(file_of, source))
+        finding = finding.named(source.file_of)
         if finding.kind in HARMLESS:
             announce("%s: %s", source.name, finding.statement)
         else:

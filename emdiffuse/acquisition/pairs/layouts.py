@@ -27,7 +27,14 @@ from pathlib import Path
 from typing import NamedTuple
 
 from emdiffuse.acquisition.pairs.names import Roles, Side, files_by_field, possible_roles
-from emdiffuse.acquisition.pairs.words import FIXED, MOVING, names_detectors
+from emdiffuse.acquisition.pairs.words import (
+    FIXED,
+    MOVING,
+    differ_in_bare_number,
+    distinguishing_words,
+    names_detectors,
+    names_scans,
+)
 from emdiffuse.config import Dataset
 from emdiffuse.config.reading import AS_STORED, Reading
 from emdiffuse.config.sources import PICTURES, SUFFIXES, is_slice
@@ -74,7 +81,6 @@ class DetectorsError(DataError):
 
     def __init__(self, folder: Path, listing: PairListing, roles: Sequence[str]) -> None:
         super().__init__(detectors_message(folder, listing, roles))
-        self.listing = listing
 
 
 def detectors_message(folder: Path, listing: PairListing, roles: Sequence[str]) -> str:
@@ -214,11 +220,13 @@ def find_pairs(
     roles: Roles | None = None,
     reading: Reading = AS_STORED,
     pair_detectors: bool = True,
+    pair_numbers: bool = True,
 ) -> PairListing:
     """Find the image pairs below a folder, sorted by name.
 
     In series with several magnifications, `scale` selects denoising (1) or super-resolution (2) pairs.
-    Without `pair_detectors`, roles that name two detectors are not tried.
+    Without `pair_detectors`, roles that name two detectors are not tried. Without `pair_numbers`, names
+    that differ in a bare number are slices, and no scans of one field.
     """
     if not folder.is_dir():
         raise DataError(f"{folder}: there is no such folder of image pairs; check the path")
@@ -243,12 +251,17 @@ def find_pairs(
                 f"{files[0]}); correct `roles`"
             )
     else:
-        listing = _detected(folder, files, scale, reading, pair_detectors)
+        listing = _detected(folder, files, scale, reading, pair_detectors, pair_numbers)
     return _page_by_page(listing, reading)
 
 
 def _detected(
-    folder: Path, files: list[str], scale: int | None, reading: Reading, pair_detectors: bool
+    folder: Path,
+    files: list[str],
+    scale: int | None,
+    reading: Reading,
+    pair_detectors: bool,
+    pair_numbers: bool,
 ) -> PairListing:
     """Return the pairs of a known layout, or else those that the images confirm."""
     candidates = [_by_pattern(folder, files, pattern) for pattern in PATTERNS]
@@ -261,9 +274,9 @@ def _detected(
         return known
     series = _by_series(folder, files, scale)
     published = bool(series.pairs) and all(PUBLISHED.search(pair.name) for pair in series.pairs)
-    if published or _is_dwell_series(series, reading):
+    if published or (pair_numbers and _is_dwell_series(series, reading)):
         return series
-    return _by_content(folder, files, reading, pair_detectors)
+    return _by_content(folder, files, reading, pair_detectors, pair_numbers)
 
 
 def _is_dwell_series(series: PairListing, reading: Reading) -> bool:
@@ -279,7 +292,9 @@ def _is_dwell_series(series: PairListing, reading: Reading) -> bool:
     return _input_side(PairListing(across, ()), reading) in (Side.UNCLEAR, Side.UNRELATED)
 
 
-def _by_content(folder: Path, files: list[str], reading: Reading, pair_detectors: bool) -> PairListing:
+def _by_content(
+    folder: Path, files: list[str], reading: Reading, pair_detectors: bool, pair_numbers: bool
+) -> PairListing:
     """Return the one way of pairing the files in which one side is noisier or coarser."""
     nested = all("/" in file for file in files)
     if not nested:  # a result beside its input is no target
@@ -290,7 +305,8 @@ def _by_content(folder: Path, files: list[str], reading: Reading, pair_detectors
     detectors = {
         roles: each for roles, each in candidates.items() if names_detectors(roles) and not pair_detectors
     }
-    candidates = {roles: each for roles, each in candidates.items() if roles not in detectors}
+    slices = [] if pair_numbers else list(filter(differ_in_bare_number, candidates))
+    candidates = {roles: each for roles, each in candidates.items() if roles not in (*detectors, *slices)}
 
     clear, unclear = _judge_candidates(candidates, len(files), reading)
     if len(clear) == 1:
@@ -314,9 +330,9 @@ def _by_content(folder: Path, files: list[str], reading: Reading, pair_detectors
         f"{folder}: these files match no known layout of image pairs that show the same field (the first is "
         f"{files[0]}); give partners the same name and number of pages, or describe it by `pattern`"
     )
-    subfolders = {Path(file).parent for file in files}
-    if nested and len(subfolders) > 1:  # such a folder can be nothing but pairs
-        raise DataError(message)
+    subfolders = list({Path(file).parent.as_posix() for file in files})
+    if nested and names_scans(distinguishing_words(subfolders)):
+        raise DataError(f"{message}; if they are no pairs, add `--images` or `--instrument`")
     raise NoPairsError(message)
 
 

@@ -7,6 +7,8 @@ may also be two detectors of one volume, or repeated scans of which neither is c
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import dataclass
 from itertools import pairwise
 from pathlib import Path
 from statistics import median
@@ -27,10 +29,11 @@ from emdiffuse.acquisition.pairs.names import Roles, Side
 from emdiffuse.acquisition.pairs.pixels import Likeness, compare_files, read_middle
 from emdiffuse.acquisition.pairs.words import names_scans
 from emdiffuse.config.reading import AS_STORED, Reading
-from emdiffuse.config.sources import is_slice, parse_source
+from emdiffuse.config.sources import is_slice
 from emdiffuse.config.tiles import refuse_tiles_below
 from emdiffuse.readers import continuity
 from emdiffuse.runtime.errors import DataError
+from emdiffuse.runtime.mentions import announce
 from emdiffuse.runtime.progress import logger
 from emdiffuse.runtime.wording import natural_key
 
@@ -40,55 +43,71 @@ FEWEST_SLICES = 3
 """Number of related fields from which they count as the slices of a volume."""
 
 
-def pairs_in(
-    folder: Path, roles: Roles | None = None, reading: Reading = AS_STORED, expects_volume: bool = False
-) -> PairListing | None:
-    """Return the pairs at a path that may also hold a volume or separate images, and None if it does.
+@dataclass(frozen=True)
+class PairSearch:
+    """How to look for pairs at a path that may also hold volumes or separate images.
 
-    `expects_volume` says that the user has described the data as a volume.
+    Only a project can train on repeated scans, or on both magnifications of a series. If the user has
+    `described` the data as something else, they are pairs only if both their names and their images say so.
+    If an option implies that they have slices, the numbers in their names are taken to count these.
     """
-    listings = kinds_of_pairs_in(folder, roles, reading, expects_volume, for_project=False)
-    return listings[0] if listings else None
+
+    roles: Roles | None = None
+    reading: Reading = AS_STORED
+    for_project: bool = False
+    described: bool = False
+    has_slices: bool = False
 
 
-def kinds_of_pairs_in(
-    folder: Path,
-    roles: Roles | None = None,
-    reading: Reading = AS_STORED,
-    expects_volume: bool = False,
-    for_project: bool = True,
-) -> list[PairListing]:
-    """Return a listing for each kind of pairs at a path; see `pairs_in`.
+def pairs_in(folder: Path, roles: Roles | None = None) -> PairListing | None:
+    """Return the pairs of a folder, or None if it holds volumes or separate images."""
+    return next(iter(kinds_of_pairs_in(folder, PairSearch(roles))), None)
 
-    Only a project can train on repeated scans, or on both magnifications of a series.
-    """
-    if roles:
-        return [find_pairs(folder, roles=roles, reading=reading)]
-    if not folder.is_dir() or parse_source(str(folder)).kind != "image":
-        return []
+
+def kinds_of_pairs_in(folder: Path, search: PairSearch) -> list[PairListing]:
+    """Return a listing for each kind of pairs in a folder; none if it holds volumes or separate images."""
+    reading = search.reading
+    if search.roles:
+        with suppress(NoPairsError):  # the roles may be meant for another folder
+            return [find_pairs(folder, roles=search.roles, reading=reading)]
     own_images = [path.name for path in folder.glob("*") if is_slice(path)]
     if is_numbered_stack(folder, own_images, reading):
         return []
     try:
-        listings = _detect(folder, reading, for_project, nested=not own_images)
-        _question_detectors(folder, listings[0], reading, expects_volume)
+        listings = _detect(folder, search, nested=not own_images)
     except NoPairsError:
         return []
     except DataError as error:
         if not own_images:
             refuse_tiles_below(str(folder))
+        if not (own_images or search.described):
             raise
-        if expects_volume and isinstance(error, DetectorsError) and not _are_stacks(error.listing, reading):
-            raise  # the slices of both detectors lie in one folder
-        # the folder can still be read as volumes or as separate images
-        logger.warning("%s; they are not taken for pairs", error)
+        if own_images or isinstance(error, DetectorsError):
+            logger.warning("%s; they are not taken for pairs", error)
         return []
+    if search.described and not _are_plainly_pairs(listings[0], reading):
+        roles = listings[0].roles or listings[0].scans or ("INPUT", "TARGET")
+        message = "%s: taken as the options describe it; if it holds training pairs instead, add `roles: %s`"
+        announce(message, folder, list(roles[:2]))
+        return []
+    _question_detectors(folder, listings[0], reading)
     return listings
 
 
-def _detect(folder: Path, reading: Reading, for_project: bool, nested: bool) -> list[PairListing]:
+def _are_plainly_pairs(listing: PairListing, reading: Reading) -> bool:
+    """Return whether the names of pairs say how they were scanned, and their images show the same fields."""
+    roles = listing.roles or listing.scans
+    if roles and not names_scans(roles):
+        return False
+    return listing.pairs[0].wide or not _show_other_fields(_compare_some(listing, reading))
+
+
+def _detect(folder: Path, search: PairSearch, nested: bool) -> list[PairListing]:
+    reading = search.reading
+    for_project = search.for_project
+    pair_numbers = not (search.described or search.has_slices)
     try:
-        return [find_pairs(folder, reading=reading, pair_detectors=False)]
+        return [find_pairs(folder, reading=reading, pair_detectors=False, pair_numbers=pair_numbers)]
     except TwoMagnificationsError:
         if not for_project:
             raise
@@ -109,18 +128,11 @@ def _detect(folder: Path, reading: Reading, for_project: bool, nested: bool) -> 
         return [listing]
 
 
-def _question_detectors(folder: Path, listing: PairListing, reading: Reading, expects_volume: bool) -> None:
-    """Object if both sides are volumes, and their names do not say that they were scanned differently."""
+def _question_detectors(folder: Path, listing: PairListing, reading: Reading) -> None:
+    """Warn if both sides are volumes, and their names do not say that they were scanned differently."""
     roles = listing.roles or listing.scans
-    if roles is None or names_scans(roles) or not _are_consecutive(listing, reading):
-        return
-    if expects_volume:
-        raise DetectorsError(folder, listing, roles)
-    logger.warning("%s; they are taken for pairs", detectors_message(folder, listing, roles))
-
-
-def _are_stacks(listing: PairListing, reading: Reading) -> bool:
-    return open_side(listing.pairs[0].fixed, reading).shape[0] > 1
+    if roles and not names_scans(roles) and _are_consecutive(listing, reading):
+        logger.warning("%s; they are taken for pairs", detectors_message(folder, listing, roles))
 
 
 def _are_consecutive(listing: PairListing, reading: Reading, fewest: int = FEWEST_SLICES) -> bool:
@@ -156,7 +168,13 @@ def check_sides(folder: Path | str, listing: PairListing, reading: Reading = AS_
             f"{folder}: the targets, such as {fixed}, have larger pixels than the inputs, such as {moving}; "
             f"{remedy}"
         )
-    if _most([each.noise_ratio > FAR_NOISIER and not each.first_is_blurred for each in likenesses]):
+    if _show_other_fields(likenesses):
+        logger.warning(
+            "%s: the targets, such as %s, seem to show other fields than the inputs, such as %s; if these "
+            "are separate data, give each folder or pattern on its own",
+            folder, fixed, moving,
+        )  # fmt: skip
+    elif _most([each.noise_ratio > FAR_NOISIER and not each.first_is_blurred for each in likenesses]):
         logger.warning(
             "%s: the targets, such as %s, are far noisier than the inputs, such as %s; if they are in the "
             "wrong order, %s",
@@ -168,6 +186,10 @@ def check_sides(folder: Path | str, listing: PairListing, reading: Reading = AS_
             "name repeated scans with `pairs.scans` in a project instead",
             folder, fixed,
         )  # fmt: skip
+
+
+def _show_other_fields(likenesses: Sequence[Likeness]) -> bool:
+    return _most([each.side is Side.UNRELATED for each in likenesses])
 
 
 def _are_equal_scans(likeness: Likeness) -> bool:

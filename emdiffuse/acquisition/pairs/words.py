@@ -38,6 +38,18 @@ def names_scans(roles: Sequence[str]) -> bool:
     return not set(_words(" ".join(roles))).isdisjoint([*MOVING, *FIXED, *SCAN_WORDS])
 
 
+def differ_in_bare_number(roles: Roles) -> bool:
+    """Return whether two roles differ only in a number that has no unit, unlike 1us and 30us."""
+    first, second = (re.sub(r"\d+", "0", role) for role in roles)
+    return first == second and not names_scans(roles)
+
+
+def distinguishing_words(names: Sequence[str]) -> list[str]:
+    """Return the words that only some of the names have."""
+    words = [set(_words(name)) for name in names]
+    return sorted(set.union(*words) - set.intersection(*words))
+
+
 def names_test(text: str) -> bool:
     """Return whether a name says that its data are for testing or validation, and not for training."""
     return any(map(TEST.fullmatch, _words(text))) and not names_training(text)

@@ -14,11 +14,14 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from emdiffuse.acquisition.conversion.sizes import SQUARE, unknown_size
+from emdiffuse.acquisition.discovery import Stated, find_datasets
+from emdiffuse.acquisition.pairs.purpose import PairSearch
 from emdiffuse.config import Config, validate
 from emdiffuse.config.instruments import Instrument
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.config.text import read_text
 from emdiffuse.config.voxel_sizes import parse_voxel_size, with_sides_of_file
+from emdiffuse.decision.request import Request
 from emdiffuse.decision.steps import Denoise
 from emdiffuse.project.completion import Project, complete
 from emdiffuse.project.creation.cluster import Cluster, complete_cluster
@@ -66,11 +69,12 @@ MAX_LISTED = 4
 class InitOptions:
     """The options of `emdiffuse init`.
 
+    An item of `raw` is a path, or all those to which the shell has expanded a pattern.
     `sizes` are voxel sizes (z, y, x) in nanometers, and `thickness` is the fraction of the slice spacing that
     each slice averages over. Like `instrument`, they have one value for all of `raw`, or one for each.
     """
 
-    raw: tuple[str, ...]
+    raw: tuple[str | tuple[str, ...], ...]
     sizes: tuple[Size, ...] = ()
     images: bool = False
     model: GivenModel | None = None
@@ -224,35 +228,68 @@ def _warn_of_ignored(options: InitOptions, datasets: Sequence[RawData]) -> None:
         logger.warning("image pairs are read without %s", ", ".join(f"`{key}`" for key in keys))
     if options.instrument and not any(data.instrument for data in datasets):
         warn_no_effect(["instrument"], "there is no volume in these data")
+    if options.images and all(data.kind == "pairs" for data in datasets):
+        warn_no_effect(["images"], "these data are image pairs")
+    if options.opening.factor and not any(data.kind == "volume" for data in datasets):
+        warn_no_effect(["factor"], "there is no volume in these data")
     if any(options.thickness) and not any(data.thickness for data in datasets):
         warn_no_effect(["thickness"], "no gaps between slices are filled in these data")
 
 
 def _inspect(folder: Path, options: InitOptions) -> list[RawData]:
-    """Inspect all data, each with the options that are meant for it."""
-    sizes = _for_each_source("--voxel-size", options.sizes, options.raw)
-    instruments = _for_each_source("--instrument", options.instrument, options.raw)
-    thicknesses = _for_each_source("--thickness", options.thickness, options.raw)
-    # beside other data, a single instrument may be meant for those
-    expects_volume = len(options.instrument) == len(options.raw)
-    datasets = []
-    for path, size, instrument, thickness in zip(options.raw, sizes, instruments, thicknesses, strict=True):
-        inspected = survey(
-            path,
-            folder,
-            _may_be_separate(options, size),
-            options.roles,
-            expects_volume,
-            trains=options.trains or options.model is None,
-            opening=replace(options.opening, size=size, canvas=expects_volume, images=options.images),
-        )
-        datasets += [replace(data, instrument=instrument, thickness=thickness) for data in inspected]
+    """Inspect all data. An option that is given once for several paths may be meant for only some of them."""
+    datasets = _survey_all(folder, options, options_are_shared=len(options.raw) > 1)
+    describes_data = options.images or options.instrument or options.fills_gaps
+    if len(options.raw) > 1 and describes_data and all(data.kind == "pairs" for data in datasets):
+        datasets = _survey_all(folder, options, options_are_shared=False)
     if all(data.keys.scans for data in datasets):  # there is nothing else to restore
         datasets += [scan for data in datasets for scan in first_scans(data, folder)]
     return with_unique_names(datasets)
 
 
-def _for_each_source(option: str, given: tuple[Any, ...], sources: Sequence[str]) -> tuple[Any, ...]:
+def _survey_all(folder: Path, options: InitOptions, options_are_shared: bool) -> list[RawData]:
+    """Find and describe the datasets of each path, with the options that are meant for it."""
+    sizes = _for_each_source("--voxel-size", options.sizes, options.raw)
+    instruments = _for_each_source("--instrument", options.instrument, options.raw)
+    thicknesses = _for_each_source("--thickness", options.thickness, options.raw)
+    canvas = len(options.instrument) == len(options.raw)
+    datasets = []
+    for raw, size, instrument, thickness in zip(options.raw, sizes, instruments, thicknesses, strict=True):
+        opening = replace(options.opening, size=size, canvas=canvas, images=options.images)
+        stated = _stated(options, opening, instrument, thickness)
+        is_meant = canvas or not options_are_shared
+        search = PairSearch(
+            options.roles,
+            for_project=options.trains or options.model is None,
+            described=is_meant and stated.explicit,
+            has_slices=is_meant and stated.kind == "volume",
+        )
+        for found in find_datasets([raw] if isinstance(raw, str) else raw, replace(stated, pairs=search)):
+            inspected = survey(found, folder, opening)
+            datasets += [replace(data, instrument=instrument, thickness=thickness) for data in inspected]
+    return datasets
+
+
+def _stated(
+    options: InitOptions, opening: Opening, instrument: Instrument | None, thickness: float | None
+) -> Stated:
+    """Return what the options say about one path."""
+    request = Request(
+        None,
+        factor=opening.factor,
+        voxel_size=opening.size,
+        thickness=thickness or 0,
+        reading=opening.reading,
+        repair=opening.repair,
+        instrument=instrument,
+    )
+    stated = replace(Stated.by(request), canvas=opening.canvas)
+    if options.images:
+        return replace(stated, kind="images", explicit=True, results="each" if options.sheet else None)
+    return replace(stated, kind="volume", explicit=True) if options.fills_gaps else stated
+
+
+def _for_each_source(option: str, given: tuple[Any, ...], sources: Sequence[object]) -> tuple[Any, ...]:
     """Return the value of an option for each source; it is None if the option is not given."""
     values = given or (None,)
     if len(values) == 1:
@@ -263,15 +300,6 @@ def _for_each_source(option: str, given: tuple[Any, ...], sources: Sequence[str]
             "once for each"
         )
     return values
-
-
-def _may_be_separate(options: InitOptions, size: Size | None) -> bool | None:
-    """Return whether the numbered files of a folder are separate datasets; None if it is unknown."""
-    if options.images:
-        return options.sheet
-    one_volume = options.fills_gaps or options.instrument or options.thickness
-    has_spacing = size is not None and size[0] not in (None, size[1])
-    return False if one_volume or has_spacing or options.opening.needs_volume else None
 
 
 def _complete(data: RawData, options: InitOptions, ask: Ask | None) -> RawData:

@@ -1,10 +1,6 @@
-"""Inspect paths: find volumes, images or pairs of images, and their metadata.
+"""Describe the datasets that `acquisition.discovery` has found: their names, kinds and metadata.
 
-Conventions
------------
-* Shapes are (z, y, x), voxel sizes (z, y, x) in nanometers, None if unknown.
-* A folder is tried as image pairs, as numbered slices, and then as a folder of several volumes or images.
-  Pixels are read only to tell pairs, numbered slices and unrelated images apart.
+Shapes are (z, y, x), voxel sizes (z, y, x) in nanometers, None if unknown.
 """
 
 from __future__ import annotations
@@ -13,35 +9,27 @@ import os
 import re
 from collections import defaultdict
 from collections.abc import Sequence
-from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Literal
 
+from emdiffuse.acquisition.discovery import Input, with_distinct_names
 from emdiffuse.acquisition.frames.sources import open_side
 from emdiffuse.acquisition.image_pairs import log_partners, typical_pair
-from emdiffuse.acquisition.pairs.layouts import NoPairsError, Pair, PairListing
-from emdiffuse.acquisition.pairs.names import Roles
-from emdiffuse.acquisition.pairs.purpose import check_sides, kinds_of_pairs_in
-from emdiffuse.acquisition.pairs.words import kept_for_testing, names_scans
+from emdiffuse.acquisition.pairs.layouts import Pair, PairListing
+from emdiffuse.acquisition.pairs.purpose import check_sides
+from emdiffuse.acquisition.pairs.words import kept_for_testing
 from emdiffuse.config.instruments import ISOTROPIC, Instrument
 from emdiffuse.config.names import allowed_name
 from emdiffuse.config.reading import AS_STORED, Reading
-from emdiffuse.config.sources import is_slice, parse_source
+from emdiffuse.config.sources import parse_source, without_wildcards
 from emdiffuse.config.voxel_sizes import with_sides_of_file
 from emdiffuse.project.creation.opening import PLAINLY, Opening
-from emdiffuse.readers import open_source
 from emdiffuse.readers.base import Source
-from emdiffuse.readers.canvas import REMEDY, UnequalSectionsError
-from emdiffuse.readers.continuity import are_unrelated, show_one_field
-from emdiffuse.readers.names import stacks_among
-from emdiffuse.readers.parts import MissingPartError
 from emdiffuse.readers.sizes import Size
-from emdiffuse.runtime.errors import DataError
-from emdiffuse.runtime.files.own_files import without_own_files
 from emdiffuse.runtime.progress import logger
 from emdiffuse.runtime.system import as_posix
-from emdiffuse.runtime.wording import first_few, natural_key, plural
+from emdiffuse.runtime.wording import first_few, plural
 
 Kind = Literal["volume", "images", "pairs"]
 UNKNOWN: Size = (None, None, None)
@@ -78,6 +66,7 @@ class RawData:
     """
 
     typed_path: str
+    found: Input
     name: str
     source: str
     kind: Kind
@@ -139,114 +128,40 @@ class RawData:
         return f"{self.typed_path}: {description} {y} x {x} pixels, {self.dtype}{size}"
 
 
-def survey(
-    path: str,
-    folder: Path,
-    separate: bool | None = None,
-    roles: Roles | None = None,
-    expects_volume: bool = False,
-    trains: bool = True,
-    opening: Opening = PLAINLY,
-) -> list[RawData]:
-    """Inspect a file, folder, pattern or URL; sources are made relative to the workflow `folder`.
-
-    `separate` says whether numbered files of equal size are datasets of their own; None looks at them. The
-    `roles` of pairs apply if the folder has such names. `expects_volume` says that the user has described the
-    path as a volume, and `trains` that no model is given.
-    """
-
-    def inspect(part: str) -> RawData:
-        return _describe(part, opening.open(part), folder, opening)
-
-    directory = Path(path)
-    if not directory.is_dir() or parse_source(path).kind != "image" or opening.reading.frames:
-        return [inspect(path)]
-    files = without_own_files(sorted(filter(_is_data, directory.iterdir())))
-    parts = list(map(str, files))
-    may_be_pairs = roles or not (expects_volume and _are_regions(files, opening))
-    if may_be_pairs and (pairs := _inspect_pairs(directory, folder, roles, expects_volume, trains)):
-        return [
-            replace(data, size=with_sides_of_file(opening.size, data.size), opening=opening) for data in pairs
-        ]
-    try:
-        stack = opening.open(path)
-    except DataError as error:
-        if not parts or isinstance(error, MissingPartError):
-            raise
-        if isinstance(error, UnequalSectionsError):
-            logger.warning("%s: the files differ in size, so each is a dataset; %s", path, REMEDY)
-        elif not opening.images and _are_one_stack(files, opening, expects_volume, separate):
-            raise
-        return list(map(inspect, parts))
-    spacing, pixel, _ = stack.stated_size
-    undecided = separate is None and len(parts) > 1 and spacing in (None, pixel)
-    if undecided and are_unrelated(stack):
-        separate = True
-        logger.info(
-            "%s: consecutive files show different fields, so each is a dataset; if they are the slices of "
-            "one volume, give a pattern such as '%s'",
-            path,
-            directory / f"*{Path(parts[0]).suffix}",
-        )
-    if separate:
-        return list(map(inspect, parts))
-    return [_describe(path, stack, folder, opening)]
+def survey(found: Input, folder: Path, opening: Opening = PLAINLY) -> list[RawData]:
+    """Describe a dataset, or each kind of pairs in it; sources are made relative to the workflow `folder`."""
+    if not found.pairs:
+        return [_describe(found, found.opened or opening.open(found.source), folder, opening)]
+    pairs = _describe_kinds(Path(found.source), folder, found.pairs)
+    return [
+        replace(data, size=with_sides_of_file(opening.size, data.size), opening=opening) for data in pairs
+    ]
 
 
-def _numbered_images(files: Sequence[Path], opening: Opening) -> list[list[Path]]:
-    """Return the series of single images in a folder, the largest first, if they are most of its files."""
-    stacks = stacks_among(files)
-    if 2 * sum(map(len, stacks)) <= len(files):
-        return []
-    of_one_file = opening.reading.but(crop=None, step=None, without=(), damage_mask=None)
-    with suppress(DataError):  # which the stack reports
-        if Opening(of_one_file).open(str(stacks[0][0])).shape[0] > 1:
-            return []
-    return stacks
-
-
-def _are_regions(files: Sequence[Path], opening: Opening) -> bool:
-    """Return whether a folder has several series whose names, unlike those of pairs, describe no scans."""
-    words = [set(re.split(r"[\W_]+", stack[0].stem)) for stack in _numbered_images(files, opening)]
-    return len(words) > 1 and not names_scans(sorted(set.union(*words) - set.intersection(*words)))
-
-
-def _are_one_stack(
-    files: Sequence[Path], opening: Opening, expects_volume: bool, separate: bool | None
-) -> bool:
-    """Return whether files that do not open as a stack are slices nevertheless, and no datasets."""
-    stacks = _numbered_images(files, opening)
-    if not stacks or expects_volume:
-        return bool(stacks)
-    are_related = show_one_field(sorted(stacks[0], key=lambda file: natural_key(file.name)))
-    return separate is False if are_related is None else are_related
-
-
-def _describe(path: str, source: Source, folder: Path, opening: Opening) -> RawData:
+def _describe(found: Input, source: Source, folder: Path, opening: Opening) -> RawData:
+    path = found.source
     is_volume = source.shape[0] > 1 and not opening.images
     kind: Kind = "volume" if is_volume else "images"
     size = opening.size_of(source, is_volume)
     keys = opening.dataset_keys(is_volume)
     for key in keys.keys() & {"damage_mask", "tissue_mask"}:
         keys[key] = as_given(keys[key], folder)
-    data = RawData(path, _name(path), as_given(path, folder), kind, source.shape, source.dtype.name, size)
+    data = RawData(
+        path, found, _name(path), as_given(path, folder), kind, source.shape, source.dtype.name, size
+    )
     return replace(data, opening=opening, further_keys=keys)
 
 
 def first_scans(data: RawData, folder: Path) -> list[RawData]:
     """Return the first of some repeated scans, as images to restore."""
-    scans = [_describe(path, open_source(path), folder, Opening(images=True)) for path in data.first_scans]
+    scans = [
+        scan for path in data.first_scans for scan in survey(Input.at(path), folder, Opening(images=True))
+    ]
     return [replace(scan, size=data.size) for scan in scans]
 
 
-def _inspect_pairs(
-    directory: Path, folder: Path, roles: Roles | None, expects_volume: bool, trains: bool
-) -> list[RawData]:
-    """Look for image pairs, and return a dataset for each kind."""
-    try:
-        listings = kinds_of_pairs_in(directory, roles, AS_STORED, expects_volume, for_project=trains)
-    except NoPairsError:  # the roles are meant for another folder
-        listings = kinds_of_pairs_in(directory, None, AS_STORED, expects_volume, for_project=trains)
+def _describe_kinds(directory: Path, folder: Path, listings: Sequence[PairListing]) -> list[RawData]:
+    """Return a dataset for each kind of pairs."""
     if len(listings) > 1:  # a series with two magnifications
         kinds = [(listing, PairsKeys(scale=scale)) for scale, listing in enumerate(listings, 1)]
     else:
@@ -303,6 +218,7 @@ def describe_pairs(
         scans.setdefault(pair.field, str(pair.moving))
     return RawData(
         typed_path=path,
+        found=Input.at(path),
         name=_name(path),
         source=as_given(path, folder),
         kind="pairs",
@@ -329,11 +245,6 @@ def _independent_groups(pairs: Sequence[Pair]) -> tuple[tuple[str, ...], ...]:
     return tuple(map(tuple, fields.values()))
 
 
-def _is_data(path: Path) -> bool:
-    """Return whether an entry of a folder is data: an image, a file of another format, or a store."""
-    return is_slice(path) or (not path.name.startswith(".") and parse_source(str(path)).kind != "image")
-
-
 def _name(path: str) -> str:
     """Return a name for a dataset: that of the file, made valid."""
     source = parse_source(path)
@@ -341,6 +252,8 @@ def _name(path: str) -> str:
     location = source.inside or as_posix(source.path)
     stem = location.rstrip("/*").rpartition("/")[2]
     stem = re.sub(r"(\.ome)?\.\w+$", "", stem)
+    if not stem.strip("*"):
+        stem = without_wildcards(source.path).name
     return allowed_name(stem)
 
 
@@ -363,16 +276,23 @@ def as_given(path: str, folder: Path) -> str:
     return path.replace(source.path, as_posix(relative) if resolves else str(target), 1)
 
 
-def with_unique_names(datasets: list[RawData]) -> list[RawData]:
-    """Make the names unique."""
+def with_unique_names(datasets: Sequence[RawData]) -> list[RawData]:
+    """Put the subfolders of each dataset before its name, and number the names that are still the same."""
+    found = [data.found for data in datasets]
+    found = with_distinct_names(found, [[_full_name(data.found, data.name)] for data in datasets])
     names: set[str] = set()
     renamed = []
-    for data in datasets:
-        name = data.name
+    for data, place in zip(datasets, found, strict=True):
+        name = stem = _full_name(place, data.name)
         number = 2
         while name.casefold() in names:
-            name = f"{data.name}_{number}"
+            name = f"{stem}_{number}"
             number = number + 1
         names.add(name.casefold())
         renamed.append(replace(data, name=name))
     return renamed
+
+
+def _full_name(found: Input, name: str) -> str:
+    subfolders = found.subfolders()
+    return allowed_name("_".join([*subfolders, name])) if subfolders else name

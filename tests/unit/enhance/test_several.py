@@ -1,5 +1,7 @@
 """`emdiffuse enhance` without an output, with several files, and with a folder."""
 
+from pathlib import Path
+
 import numpy as np
 import pytest
 import tifffile
@@ -9,9 +11,11 @@ from restoring import image_model
 from typer.testing import CliRunner
 
 import emdiffuse
+from emdiffuse.acquisition.discovery import Input
 from emdiffuse.cli import app
 from emdiffuse.enhance.many_files import beside, enhance_several, output_name
-from emdiffuse.runtime.errors import ConfigError
+from emdiffuse.runtime.errors import ConfigError, OutputError
+from emdiffuse.runtime.files.manifest import Manifest
 from emdiffuse.runtime.files.outputs import is_own
 
 
@@ -36,6 +40,8 @@ def enhance(denoiser, *arguments):
         "scan.dm4": "scan_restored.tif",
         "a/cell.ome.zarr/": "cell_restored.ome.zarr",
         "slices/": "slices_restored.tif",
+        "block/*.png": "block_restored.tif",
+        "block/slice_00*.tif": "slice_restored.tif",
         "https://host/a/cell.zarr": "cell_restored.zarr",
     }.items(),
 )
@@ -62,6 +68,75 @@ def test_files_and_folders_are_restored_one_by_one(denoiser, specimen, tmp_path)
     with pytest.raises(ConfigError, match=r"other/a\.tif"):
         enhance(denoiser, tmp_path / "in/a.tif", tmp_path / "in", "--out", tmp_path / "other")
     assert not (tmp_path / "other").exists()
+
+
+def run(command):
+    return CliRunner().invoke(app, command.split(), catch_exceptions=False).output
+
+
+def names_in(folder):
+    return sorted(path.relative_to(folder).as_posix() for path in Path(folder).rglob("*") if path.is_file())
+
+
+@pytest.mark.parametrize("paths", ["study", "study/control study/treated", "study/*/*.tif"])
+def test_subfolders_are_mirrored(paths, denoiser, specimen, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    names = ["control/img_1.tif", "treated/img_1.tif", "treated/img_2.tif"]
+    for name, image in zip(names, specimen, strict=False):
+        Path("study", name).parent.mkdir(parents=True, exist_ok=True)
+        tifffile.imwrite(f"study/{name}", image[:32, :32])
+    enhance(denoiser, *paths.split(), "--out", "cleaned")
+    assert names_in("cleaned") == names
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("suffix", "options", "kept"),
+    [
+        (".tif", "--neighbours --samples 2 --steps 2", range(101, 105)),
+        (".png", "--instrument fib-sem --voxel-size 10 --crop z=1:4 --without 1", range(102, 105)),
+    ],
+)
+def test_series_keeps_its_names_and_uses_its_neighbours(
+    suffix, options, kept, specimen, tmp_path, monkeypatch
+):
+    monkeypatch.chdir(tmp_path)
+    Path("fib").mkdir()
+    noisy = np.random.default_rng(0).normal(specimen[:4, :48, :48], 20).clip(1, 255).astype(np.uint8)
+    for number, image in enumerate(noisy, 101):
+        Image.fromarray(image).save(f"fib/s{number}{suffix}", description=f"section {number}")
+    files = " ".join(f"fib/{name}" for name in names_in("fib"))
+    run(f"enhance fib stack.tif {options}")
+    if "--neighbours" in options:  # the earlier result of a slice alone is replaced
+        run(f"enhance fib/s102{suffix} --out fib/named")
+    assert "would be written" in run(f"enhance {files} --out fib/named {options} --dry-run")
+    run(f"enhance {files} --out fib/named {options}")
+
+    names = [f"s{number}{suffix}" for number in kept]
+    assert [name for name in names_in("fib/named") if "uncertainty" not in name] == names
+    slices = [np.asarray(Image.open(f"fib/named/{name}")) for name in names]
+    np.testing.assert_array_equal(slices, tifffile.imread("stack.tif"))
+    assert "sources: s103" in Manifest(Path(f"fib/named/s103{suffix}")).history
+    if suffix == ".tif":
+        with tifffile.TiffFile("fib/named/s103.tif") as file:
+            assert file.pages.first.description == "section 103"
+        spread = tifffile.imread("fib/named/s103.uncertainty.tif")
+        np.testing.assert_array_equal(spread, tifffile.imread("stack.uncertainty.tif")[2])
+    with pytest.raises((ConfigError, OutputError)):  # the inputs are never replaced
+        run(f"enhance {files} --out fib {options} --overwrite")
+    np.testing.assert_array_equal(Image.open(f"fib/s103{suffix}"), noisy[2])
+
+
+@pytest.mark.parametrize(
+    ("ending", "output"), [("", "block_restored.tif"), ("a.tif", "a.tif"), ("--out out", "out/block.tif")]
+)
+def test_expanded_pattern_becomes_one_volume(ending, output, specimen, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    Path("block").mkdir()
+    for z in range(3):
+        tifffile.imwrite(f"block/s_{z}.tif", specimen[z, :32, :32])
+    run(f"enhance block/s_0.tif block/s_1.tif block/s_2.tif {ending} --model linear --factor 2")
+    assert tifffile.imread(output).shape == (5, 32, 32) and len(names_in("block")) == 3
 
 
 def test_several_files_need_a_folder(denoiser, tmp_path):
@@ -100,7 +175,7 @@ def test_earlier_results_are_not_restored_again(denoiser, specimen, tmp_path, ca
     tifffile.imwrite(scan, specimen[0, :32, :32])
     restored = emdiffuse.restore(scan, denoiser)
     restored.save(result)
-    enhance_several([str(scan), str(result)], tmp_path / "cleaned", restored.settings)
+    enhance_several([Input.at(scan), Input.at(result)], tmp_path / "cleaned", restored.settings)
     assert [path.name for path in (tmp_path / "cleaned").iterdir()] == ["scan.tif"]
     assert f"earlier{suffix}: skipped" in caplog.text
     emdiffuse.restore(result, denoiser)

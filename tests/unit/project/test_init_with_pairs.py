@@ -66,10 +66,16 @@ def files_of(config, *datasets):
         ("run/{role}/slice_{z}.tif", ("upper", "lower"), (12, 3)),
     ],
 )
-def test_two_detectors_are_pairs_only_on_request(form, names, noises):
+def test_two_detectors_are_pairs_only_on_request(form, names, noises, caplog):
+    caplog.set_level("INFO")
     save_detectors(form, names, noises)
-    with pytest.raises(DataError, match="two detectors"):
-        project("run", instrument=(Instrument("fib-sem"),))
+    options = InitOptions(("run",), ((4, 4, 4),), instrument=(Instrument("fib-sem"),))
+    if "{role}/" in form:
+        assert {data.name for data in initialise(Path("volumes"), options).restored} == set(names)
+        assert "roles" in caplog.text
+    else:
+        with pytest.raises(DataError, match="two detectors"):
+            initialise(Path("volumes"), options)
     assert project("run", roles=names).datasets["run"].pairs.roles == names
 
 

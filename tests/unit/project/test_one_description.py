@@ -145,6 +145,8 @@ def by_configuration(source, keys):
 @pytest.mark.parametrize("case", SOURCES)
 def test_entry_points_agree(case, entry_point, volume):
     source, keys, expected = SOURCES[case]
+    if case == "a subfolder" and entry_point is by_init:  # a command looks there, but a `source` does not
+        expected = (np.s_[:], THICK)
     if isinstance(expected, str):
         with pytest.raises(EmdiffuseError, match=re.escape(expected)):
             entry_point(source, keys)

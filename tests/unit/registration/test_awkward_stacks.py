@@ -5,7 +5,7 @@ import pytest
 import tifffile
 from awkward import KINDS, SPACING, awkward, sections
 
-from emdiffuse.project.creation.survey import survey
+from emdiffuse.acquisition.discovery import Stated, find_datasets
 from emdiffuse.readers.arrays import ArraySource
 from emdiffuse.registration.stacks.alignment_check import check_stack
 from emdiffuse.registration.stacks.estimation import estimate
@@ -66,4 +66,4 @@ def test_init_tells_a_volume_from_separate_images(kind, related, tmp_path):
     specimen = sections() if related else np.stack([np.rot90(s, z) for z, s in enumerate(sections())])
     for z, image in enumerate(awkward(kind, specimen, canvas=(210, 1000)).values):
         tifffile.imwrite(tmp_path / f"{z:02}.tif", image)
-    assert len(survey(str(tmp_path), tmp_path)) == (1 if related else len(specimen))
+    assert len(find_datasets([str(tmp_path)], Stated())) == (1 if related else len(specimen))

@@ -8,7 +8,7 @@ import tifffile
 
 import emdiffuse
 from benchmarks.registration.damage import across_gap, intact_stacks, open_slices
-from emdiffuse.project.creation.survey import survey
+from emdiffuse.acquisition.discovery import Stated, find_datasets
 from emdiffuse.readers import open_source
 from emdiffuse.readers.arrays import ArraySource
 from emdiffuse.registration.align_stack import StackOptions, align_stack, aligned
@@ -63,8 +63,8 @@ def test_pages_of_different_sizes_lie_on_the_canvas_like_files(sections, tmp_pat
     np.testing.assert_array_equal(pages.read(0, 7), files.read(0, 7), strict=True)
 
 
-def test_init_names_the_remedy_for_sections_of_different_sizes(sections, tmp_path, caplog):
-    assert len(survey(str(sections), tmp_path / "run")) == len(CUTS)
+def test_init_names_the_remedy_for_sections_of_different_sizes(sections, caplog):
+    assert len(find_datasets([str(sections)], Stated())) == len(CUTS)
     assert "`emdiffuse align`" in caplog.text
 
 

@@ -1,0 +1,155 @@
+"""Restore a series of slices as one stack, and write each slice under the name of its file.
+
+Each result is an output of its own, with the format and the metadata of its file, as if that had been
+restored alone. The output folder may therefore hold other files too.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator, Mapping
+from contextlib import closing
+from dataclasses import replace
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+import numpy as np
+from numpy.typing import NDArray
+
+from emdiffuse.acquisition.conversion.checksums import file_checksums
+from emdiffuse.acquisition.defects.findings import slice_files
+from emdiffuse.config.reading import ALL_CHANNELS
+from emdiffuse.enhance.forecast import Forecast, describe_shape, require_creatable
+from emdiffuse.enhance.hints import log_hint, log_steps
+from emdiffuse.enhance.inputs import OpenedInput
+from emdiffuse.enhance.one_file import (
+    Outputs,
+    computed_plan,
+    history_of_result,
+    keeps_pixels,
+    outputs_for,
+    restored_image,
+    uncertainty_image,
+)
+from emdiffuse.enhance.resuming import resumed_decision
+from emdiffuse.enhance.settings import Enhancement
+from emdiffuse.evaluation.procedure import methods_paragraph
+from emdiffuse.models.description import read_description
+from emdiffuse.readers import open_stack
+from emdiffuse.restoration.planning.plan import Plan
+from emdiffuse.runtime.mentions import filtered, with_user_paths
+from emdiffuse.runtime.progress import duration, logger, progress
+from emdiffuse.runtime.wording import first_few
+from emdiffuse.writers import require_writable, write
+from emdiffuse.writers.bands import bands_of, in_whole_slices
+from emdiffuse.writers.mrc_metadata import mrc_metadata_of
+from emdiffuse.writers.output_image import OutputImage
+from emdiffuse.writers.stamps import methods_entry, stamp
+from emdiffuse.writers.tiff import without_calibration
+from emdiffuse.writers.tiff_facts import facts_of
+
+if TYPE_CHECKING:
+    from emdiffuse.models.inference import RestorationModel
+
+
+class _Slice(NamedTuple):
+    file: Path
+    outputs: Outputs
+
+
+def open_series(source: str, paths: Mapping[str, Path], settings: Enhancement) -> OpenedInput:
+    """Open a series; `paths` has the output for the name of each of its files."""
+    return OpenedInput(
+        source, settings, integers=any(path.suffix.lower() == ".png" for path in paths.values())
+    )
+
+
+def keeps_slices(data: OpenedInput) -> bool:
+    """Return whether the result has one slice for each file that is read, and no others."""
+    with filtered(lambda record: False):  # planning will give its warnings
+        depth = Forecast(data).plan.shape[0]
+    return depth == len(set(slice_files(data.raw)) - {""}) == data.raw.shape[0]
+
+
+def enhance_series(
+    data: OpenedInput,
+    paths: Mapping[str, Path],
+    stack: Path,
+    model: RestorationModel | None,
+    dry_run: bool,
+) -> Forecast | None:
+    """Restore a series that `keeps_slices`. `stack` is not written, but names the folder of the work."""
+    start = time.monotonic()
+    data.decision = resumed_decision(data, stack) or data.decision
+    files = {file.name: file for file in data.raw.files}
+    slices = [
+        _Slice(files[name], outputs_for(paths[name], None, None, data.settings))
+        for name in slice_files(data.raw)
+    ]
+    for each in slices:
+        _require_free(each, data)
+    written = first_few([each.outputs["restored"][0] for each in slices], 1)
+    log_steps(data)
+    log_hint(data, displaced=data.is_displaced())
+    if dry_run:
+        require_creatable(slices[0].outputs["restored"][0])
+        with with_user_paths({}, quiet=True):
+            forecast = Forecast(data)
+            forecast.check_voxels()
+        logger.info("%s: would be written, %s", written, describe_shape(forecast.plan))
+        return forecast
+    with computed_plan(data, outputs_for(stack, None, None, data.settings), model) as plan:
+        picture = restored_image(plan, data, data.stamp_for(stack))
+        if "uncertainty" in slices[0].outputs:
+            spread = uncertainty_image(plan, picture, data.stamp_for(stack))
+            _write(plan, data, "uncertainty", spread, slices)
+        _write(plan, data, "restored", picture, slices)
+    elapsed = duration(time.monotonic() - start)
+    logger.info("%s: written, %s, restored in %s", written, describe_shape(plan), elapsed)
+    return None
+
+
+def _require_free(each: _Slice, data: OpenedInput) -> None:
+    """Refuse an output that cannot be written, or holds the result of another file or task."""
+    task = read_description(data.decision.model).task
+    for path, format in each.outputs.values():
+        origin = stamp(each.file, path, data.settings.reading)._replace(
+            task=task, evidence=lambda: (file.sha256 for file in file_checksums([each.file], data.name))
+        )
+        require_writable(path, [each.file], format, origin)
+
+
+def _write(plan: Plan, data: OpenedInput, quantity: str, image: OutputImage, slices: list[_Slice]) -> None:
+    """Write each slice of an image with the metadata of its own file."""
+    reading = data.settings.reading
+    of_one_file = reading.but(step=None, channel=0 if reading.channel == ALL_CHANNELS else reading.channel)
+    sources = {Path(file.path).name: file for file in plan.facts.sources}
+    methods = methods_entry(methods_paragraph(plan, data.settings.instrument))
+    front, top, left = image.origin
+    spacing = image.voxel_size[0] or 0
+    planes = progress(_planes(image), len(slices), f"writing {data.name}", "slice")
+    for z, ((file, outputs), plane) in enumerate(zip(slices, planes, strict=True)):
+        path, format = outputs[quantity]
+        with closing(open_stack(file, of_one_file)) as original:
+            facts = replace(facts_of(original), stored=data.raw.stored)
+        facts = facts if keeps_pixels(plan, reading) else facts.on_new_pixels()
+        history = history_of_result(plan, quantity, stamp(file, path, reading), [sources[file.name]])
+        single = replace(
+            image,
+            voxels=plane[None],
+            origin=(front + z * spacing, top, left),
+            volume=False,
+            history=history + methods,
+            labels=(),
+            tiff_metadata=facts if quantity == "restored" else without_calibration(facts),
+            mrc_metadata=mrc_metadata_of(original),
+            placement=None,
+            parallel=False,
+        )
+        write(path, single, format)
+
+
+def _planes(image: OutputImage) -> Iterator[NDArray[Any]]:
+    """Yield the slices of an image, reading as many at once as its chunks hold."""
+    for band in bands_of(in_whole_slices(image)):
+        yield from np.asarray(image.voxels[band])
