@@ -53,7 +53,7 @@ from emdiffuse.runtime.files.inputs import require_apart
 from emdiffuse.runtime.files.outputs import require_own_folder
 from emdiffuse.runtime.journal import Journal, Share, partial_store
 from emdiffuse.runtime.memory import this_build
-from emdiffuse.runtime.mentions import announce
+from emdiffuse.runtime.mentions import announce, rewritten
 from emdiffuse.runtime.paths import local_path
 from emdiffuse.runtime.progress import logger
 from emdiffuse.runtime.wording import plural
@@ -276,7 +276,11 @@ def _convert(
         record.write(f"acquire {name}: noise and sharpness", journal, threads)
     if rescaled := [] if images else statistics.locally_changed(missing):
         message = "%s: a part of the field is much darker or brighter in %s, so the neighbours set the scale"
-        announce(message, source.name, in_words(rescaled))
+        announce(message, source.name, source.with_file_names(in_words(rescaled)))
+    with rewritten(source.with_file_names):
+        intensity = statistics.intensity(
+            source.name, images=images, missing=missing, invert=conversion.invert
+        )
     facts = VolumeFacts(
         stage="acquire",
         kind="images" if images else "volume",
@@ -289,7 +293,7 @@ def _convert(
         corrected=corrected.corrected,
         destriped=destripe,
         evened=conversion.brightness,
-        intensity=statistics.intensity(source.name, images=images, missing=missing, invert=conversion.invert),
+        intensity=intensity,
         valid=source.valid_bounds,
         display=display_of(source),
         placement=source.placement,

@@ -8,7 +8,7 @@ import typer
 from emdiffuse.cli.app import TOOLS, Overwrite, app, folder, source_option
 from emdiffuse.cli.groups import warn_if_given, with_options
 from emdiffuse.cli.options import selection_options
-from emdiffuse.cli.values import parse_range
+from emdiffuse.cli.values import parse_range, restored_store_in
 from emdiffuse.config.reading import Reading
 from emdiffuse.config.shipped import ModelRef, model_folder, model_ref
 from emdiffuse.config.sources import source_text
@@ -83,8 +83,9 @@ def export(
         str | None,
         typer.Option(
             "--range",
-            metavar="LOW,HIGH",
-            help="With --bits: intensities that become black and white; by default the display range.",
+            metavar="BLACK,WHITE",
+            help="With --bits: intensities that become black and white; by default the display range. "
+            "If the first is larger, the contrast is inverted.",
         ),
     ] = None,
     voxel_size: Annotated[
@@ -143,6 +144,7 @@ def export(
     kind = None if format is None else VolumeFormat(format)
     limits = None if span is None else parse_range(span)
     size = None if voxel_size is None else parse_voxel_size(voxel_size, "--voxel-size")
+    source = restored_store_in(source) or source
     description = completed_description(Path(source))
     export_volume(
         source,

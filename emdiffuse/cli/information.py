@@ -7,6 +7,7 @@ from typing import Annotated
 import typer
 
 from emdiffuse.cli.app import START, TOOLS, app
+from emdiffuse.cli.values import restored_store_in
 from emdiffuse.config import json_schema
 from emdiffuse.config.shipped import SHIPPED, model_folder, versions
 from emdiffuse.config.sources import ENDINGS, SUFFIXES
@@ -91,6 +92,7 @@ def provenance(
     from emdiffuse.runtime.files.manifest import Manifest
     from emdiffuse.writers.stamps import split_methods
 
+    path = restored_store_in(path) or path
     manifest = Manifest(path)
     if manifest.description:
         # one line for each entry; the description of the estimator may have semicolons of its own

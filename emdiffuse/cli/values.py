@@ -6,11 +6,14 @@ import math
 import re
 from collections.abc import Collection
 from fractions import Fraction
+from pathlib import Path
 
+from emdiffuse.config import layout
 from emdiffuse.config.tables import without_digit_groups
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.mentions import Mention
 from emdiffuse.runtime.progress import logger
+from emdiffuse.runtime.wording import first_few
 
 
 def option_name(key: str) -> str:
@@ -54,15 +57,15 @@ def parse_factor(text: str) -> Fraction:
 
 
 def parse_range(text: str) -> tuple[float, float]:
-    """Parse ``LOW,HIGH``."""
+    """Parse ``BLACK,WHITE``; the first may be the larger."""
     try:
         low, high = map(float, without_digit_groups(text).split(","))
         if not math.isfinite(high - low):
             raise ValueError
     except ValueError:
         raise ConfigError(f"--range: '{text}' is not 2 numbers, such as 100,4000") from None
-    if low >= high:
-        raise ConfigError(f"--range: {text} must begin with the smaller number")
+    if low == high:
+        raise ConfigError(f"--range: {text} must be two different numbers")
     return low, high
 
 
@@ -91,6 +94,16 @@ def parse_batch(text: str) -> int | None:
     if not (text.isdecimal() and int(text) > 0):
         raise ConfigError(f"--batch: '{text}' is neither auto nor a number of tiles, such as 4")
     return int(text)
+
+
+def restored_store_in(folder: Path | str) -> Path | None:
+    """Return the restored store in a run's folder, or in one of its results; refuse a folder with several."""
+    stores = layout.restored_below(Path(folder))
+    if len(stores) > 1:
+        raise ConfigError(f"{folder}: there are {len(stores)} restored stores; name one: {first_few(stores)}")
+    for store in stores:
+        logger.info("%s: taking its restored store, %s", folder, store)
+    return next(iter(stores), None)
 
 
 def warn_obsolete(option: str, value: object) -> None:

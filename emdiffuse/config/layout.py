@@ -61,6 +61,16 @@ def restored(results: Path, dataset: str, model: str) -> Path:
     return plan(results, dataset, model).with_name("restored.ome.zarr")
 
 
+def restored_below(folder: Path) -> list[Path]:
+    """Return the finished restored stores below a folder, be it that of a run or of one restoration."""
+    *levels, store = restored(RESULTS, "*", "*").parts
+    for start in range(len(levels) + 1):
+        stores = (path.parent for path in folder.glob(Path(*levels[start:], store, "zarr.json").as_posix()))
+        if found := sorted(path for path in stores if path.with_name("plan.json").is_file()):
+            return found
+    return []
+
+
 def exported(results: Path, name: str, format: ExportFormat) -> Path:
     """Return the file or folder to which a result is exported; `name` is its `Restoration.file_name`."""
     return results / "exported" / f"{name}{EXPORT_ENDINGS[format]}"

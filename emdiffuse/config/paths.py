@@ -19,7 +19,7 @@ from emdiffuse.config.datasets import Dataset
 from emdiffuse.config.entries import Entries
 from emdiffuse.config.models import Model
 from emdiffuse.config.settings import Section, SectionType, path_keys
-from emdiffuse.config.shipped import SHIPPED, model_file, model_folder
+from emdiffuse.config.shipped import ALIASES, SHIPPED, model_file, model_folder
 from emdiffuse.config.sources import SCHEMES, parse_source, source_text
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.extras import install_advice
@@ -114,6 +114,13 @@ def missing_raw_data(name: str, dataset: Dataset, folders: Folders, where: str) 
     return None
 
 
+def _without_alias(model: str | None, folders: Folders) -> str | None:
+    """Return the name of the shipped model for the paper's name of it, unless a folder is called so."""
+    if model not in ALIASES:
+        return model
+    return existing_path(model, folders, os.path.exists) or ALIASES[model]
+
+
 def _resolve_model(model: Model, key: str, folders: Folders, config: Entries) -> Model:
     plugins = [existing_path(file, folders, os.path.isfile) for file in model.plugins]
     if None in plugins:
@@ -122,7 +129,7 @@ def _resolve_model(model: Model, key: str, folders: Folders, config: Entries) ->
             f"{key}.plugins: there is no file '{file}'{searched(file, folders)}; check the path"
         )
     model = model.but(plugins=tuple(plugins))
-    weights = model.weights
+    weights = _without_alias(model.weights, folders)
     init_from = model.training.init_from
     shipped = ", ".join(SHIPPED)
     if weights is not None:
@@ -144,7 +151,9 @@ def _resolve_model(model: Model, key: str, folders: Folders, config: Entries) ->
     if str(init_from).partition("@")[0] == "linear":
         raise ConfigError(f"{key}.training.init_from: `linear` has no weights to start from; use vemdiffuse")
     path = existing_path(
-        source_text(init_from), folders, lambda text: (model_folder(text) / "model.json").exists()
+        source_text(_without_alias(init_from, folders) or init_from),
+        folders,
+        lambda text: (model_folder(text) / "model.json").exists(),
     )
     if path is None:
         raise ConfigError(

@@ -13,7 +13,6 @@ Conventions
 
 from __future__ import annotations
 
-import difflib
 import functools
 import json
 import os
@@ -26,6 +25,7 @@ from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, TypeAdapter,
 from emdiffuse.config.migrations import migrate, numbered
 from emdiffuse.config.tables import without_digit_groups
 from emdiffuse.config.text import ExpectedValue, read_text
+from emdiffuse.config.unknown_keys import advice_on
 from emdiffuse.runtime.errors import ConfigError, EmdiffuseError, SettingError, printable
 
 
@@ -262,10 +262,10 @@ def _first_problem(
     location = _location(values, first["loc"])
     message = first["msg"].removeprefix("Value error, ")
     if first["type"] == "extra_forbidden":
-        known = ExpectedValue.of(section).at(first["loc"][:-1]).keys
-        similar = difflib.get_close_matches(str(first["loc"][-1]), known, n=1)
-        hint = f"did you mean '{similar[0]}'?" if similar else f"known keys: {', '.join(known)}"
-        message = f"unknown key; {hint}"
+        whole = ExpectedValue.of(section)
+        known = whole.at(first["loc"][:-1]).keys
+        advice = advice_on(str(first["loc"][-1]), known, whole, location[:-1])
+        message = f"unknown key; {advice}" if advice else f"unknown key; known keys: {', '.join(known)}"
     elif first["type"] == "missing":
         message = "this key is missing"
     elif first["type"] in _EXPECTED:

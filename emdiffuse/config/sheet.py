@@ -13,7 +13,6 @@ Conventions
 
 from __future__ import annotations
 
-import difflib
 import os
 import re
 import unicodedata
@@ -23,11 +22,13 @@ from typing import Any
 
 from emdiffuse.config import layout
 from emdiffuse.config.datasets import Dataset
+from emdiffuse.config.entries import Entries
 from emdiffuse.config.paths import existing_path
 from emdiffuse.config.settings import path_keys
 from emdiffuse.config.tables import DECIMAL_COMMA, SEPARATORS, Cells, Table, read_table, with_decimal_point
-from emdiffuse.config.text import read_file, read_text
+from emdiffuse.config.text import ExpectedValue, read_file, read_text
 from emdiffuse.config.units import NAMES
+from emdiffuse.config.unknown_keys import advice_on
 from emdiffuse.config.voxel_sizes import size_keys
 from emdiffuse.runtime.errors import ConfigError
 
@@ -103,8 +104,8 @@ def _read_rows(path: Path, table: Table) -> dict[int, dict[str, str]]:
     keys = _as_keys(table.headings)
     for key in filter(None, keys):
         if key.partition(".")[0] not in (*COLUMNS, *NOTES):
-            similar = difflib.get_close_matches(key, COLUMNS, n=1)
-            hint = f"did you mean '{similar[0]}'?" if similar else f"known: {', '.join(COLUMNS)}"
+            advice = advice_on(key, COLUMNS, ExpectedValue.of(Entries), ())
+            hint = advice or f"known: {', '.join(COLUMNS)}"
             raise ConfigError(f"{path}: unknown column '{key}'; {hint}")
         if keys.count(key) > 1:
             raise ConfigError(f"{path}: there are two columns '{key}'; keep one")

@@ -24,6 +24,9 @@ SHIPPED = {
 }
 """Tasks of the shipped models, by name."""
 
+ALIASES = {"vemdiffuse-i": "vemdiffuse"}
+"""The paper's names for shipped models. A folder of the same name comes first."""
+
 SHIPPED_FOLDER = Path(__file__).parents[1] / "models" / "weights"
 TABLE = "models.tsv"
 
@@ -114,8 +117,10 @@ def model_ref(name: PathLike) -> ModelRef:
     if is_shipped_name(str(name)):
         return _by_name(SHIPPED_FOLDER)[str(name)]
     path = local_path(name)
-    if is_shipped_name(str(name).lower()) and not path.exists():  # the paper writes "EMDiffuse-n"
-        return model_ref(str(name).lower())
+    model, at, version = str(name).lower().partition("@")  # the paper writes "EMDiffuse-n"
+    respelled = f"{ALIASES.get(model, model)}{at}{version}"
+    if is_shipped_name(respelled) and not path.exists():
+        return model_ref(respelled)
     if is_shipped_name(str(path)) and path.is_dir():  # must not become a name again
         path = absolute(path)
     is_weights_file = path.name == "model.safetensors" and (path.parent / "model.json").is_file()

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Annotated, Any
 
 from pydantic import BeforeValidator
@@ -12,6 +12,10 @@ from emdiffuse.config.tables import without_digit_groups
 
 MAX_NUMBER = 10**7
 """Upper limit, so that a mistyped range cannot exhaust memory."""
+MAX_FILES = 3
+"""Number of slices or ranges of a list whose files are named."""
+_RANGE = r"\d+(?:-\d+)?\b(?!\.\d| (?:more|nm|pixels)\b)"
+_MENTION = re.compile(rf"(\(?)(\b[Ss]lices? {_RANGE}(?:(?:, | and ){_RANGE})*)(\)| \(counted from 0\))?")
 
 
 def slice_numbers(given: Any) -> tuple[int, ...]:
@@ -61,3 +65,22 @@ def in_words(numbers: Sequence[int], max_ranges: int = 12) -> str:
     named = ", ".join(f"{a}-{b}" if b > a else str(a) for a, b in ranges[:max_ranges])
     remaining = sum(b - a + 1 for a, b in ranges[max_ranges:])
     return f"slice{'s' * (len(numbers) > 1)} {named}{f' and {remaining} more' if remaining else ''}"
+
+
+def with_file_names(message: str, file_of: Callable[[int], str]) -> str:
+    """Add their files to the slices that a message mentions: ``slice 4 (slice_0005.tif)``."""
+
+    def named(mention: re.Match[str]) -> str:
+        opening, slices, ending = mention.groups("")
+        ranges = [part.split("-") for part in re.findall(_RANGE, slices)]
+        names = [" to ".join(filter(None, map(file_of, map(int, ends)))) for ends in ranges[:MAX_FILES]]
+        if not all(names):
+            return mention[0]
+        files = ", ".join(names) + (", ..." if ranges[MAX_FILES:] else "")
+        if opening and ending == ")":
+            return f"({slices}, {files})"
+        if "counted" in ending:
+            return f"{opening}{slices} (counted from 0: {files})"
+        return f"{opening}{slices} ({files}){ending}"
+
+    return _MENTION.sub(named, message)

@@ -15,7 +15,7 @@ from __future__ import annotations
 import codecs
 import json
 import re
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from functools import cache
 from pathlib import Path
 from typing import Any
@@ -33,6 +33,8 @@ DEEPEST = 50
 """Maximum depth of lists and mappings; the configuration itself uses 7."""
 LARGEST = 3_000_000
 """Maximum number of values, those of aliases counted each time."""
+SEARCHED_DEPTH = 4
+"""Depth to which sections are searched for a misplaced key; a schema may be recursive."""
 BYTE_ORDER_MARKS = {
     codecs.BOM_UTF8: "utf-8-sig",
     codecs.BOM_UTF32_LE: "utf-32",  # before UTF-16, whose mark it begins with
@@ -171,6 +173,21 @@ class ExpectedValue:
     def required(self) -> list[str]:
         """The keys that a mapping must have."""
         return [key for option in self._options for key in option.get("required", ())]
+
+    def sections(self, depth: int = SEARCHED_DEPTH) -> Iterator[tuple[tuple[str, ...], list[str]]]:
+        """Yield the path and the keys of this mapping and of those within it.
+
+        In a path, ``N`` stands for an item of a list, and ``NAME`` for an entry that the user names.
+        """
+        if self._named:
+            yield (), self.keys
+        inner = {key: self.inside(key) for key in self._named}
+        if any("items" in option for option in self._options):
+            inner["N"] = self.inside(None)
+        if not self._named and any(option.get("type") == "object" for option in self._options):
+            inner["NAME"] = self.inside("*")
+        for name, value in inner.items() if depth else ():
+            yield from (((name, *path), keys) for path, keys in value.sections(depth - 1))
 
     def at(self, location: Sequence[int | str]) -> ExpectedValue:
         """Return what is expected at the location of one of pydantic's errors."""

@@ -86,7 +86,7 @@ def check_files(
                 json, {"program": PROGRAM, "stamp": f"{UNSEALED}{stamp(file, json)}", **result.as_json()}
             )
             seal(json)
-        answer = str(result)
+        answer = restored.scan.source.with_file_names(str(result))
         if restored.command:
             answer = answer.replace(RESTORE_AS_CHECKED, f"To restore it, run: {restored.command}")
         separator = "\n" if several else ""

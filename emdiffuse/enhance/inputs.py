@@ -56,6 +56,7 @@ class OpenedInput:
     * size, known: voxel size, and whether spacing and pixel size are known; if not, only their ratio is.
     * inputs: paths that outputs must not replace.
     * work: the folder that keeps the alignment of files for a resumed run, if there is one.
+    * bottom_up: whether the output counts its rows from the bottom, as an MRC file does.
     """
 
     def __init__(
@@ -72,6 +73,7 @@ class OpenedInput:
         self.settings = settings
         self.lazy = lazy
         self.work: Path | None = None
+        self.bottom_up = False
         self.raw = raw = source_of(given, settings, images=bool(named and not (volumetric or named.context)))
         if not integers:
             avoid_rounding(raw)
@@ -124,7 +126,7 @@ class OpenedInput:
         if method is None:
             return source
         from emdiffuse.acquisition.defects.screening import screened  # both load OpenCV
-        from emdiffuse.registration.align_stack import aligned
+        from emdiffuse.registration.align_stack import aligned, summary_of
 
         journal, saved = alignment_records(self.work, source, self.size, reading)
         if self._is_converted_first:
@@ -135,7 +137,7 @@ class OpenedInput:
         stack, alignment = aligned(
             source, z / x, method, journal=journal, saved=saved, drift=self.settings.drift
         )
-        announce("%s: %s", source.name, alignment.sentence)
+        announce("%s: %s", source.name, summary_of(alignment, source, self.bottom_up))
         return stack
 
     @property
@@ -202,7 +204,7 @@ def alignment_records(
 
 def aligned_images(dataset: Dataset, work: Path, share: Share | None) -> Source:
     """Open the slices of a dataset that count as separate images, aligned as `OpenedInput` aligns them."""
-    from emdiffuse.registration.align_stack import aligned  # loads OpenCV
+    from emdiffuse.registration.align_stack import aligned, summary_of  # loads OpenCV
 
     assert dataset.aligned_by is not None
     source = open_combined(dataset.source, dataset.reading, images=True, canvas=True)
@@ -216,7 +218,7 @@ def aligned_images(dataset: Dataset, work: Path, share: Share | None) -> Source:
     stack, alignment = aligned(
         source, z / x, dataset.aligned_by, journal=journal, saved=saved, drift=dataset.alignment.drift
     )
-    announce("%s: %s", source.name, alignment.sentence)
+    announce("%s: %s", source.name, summary_of(alignment, source))
     return stack
 
 

@@ -105,6 +105,7 @@ def _enhance(
         how = with_settings(how, {"uncertainty": True})
     outputs = outputs_for(output, format, local_path(uncertainty) if uncertainty else None, how)
     data = OpenedInput(source, how, integers=outputs["restored"][1] is VolumeFormat.png)
+    data.bottom_up = outputs["restored"][1] is VolumeFormat.mrc
     earlier = resumed_decision(data, output)
     data.decision = earlier or data.decision
     for path, kind in outputs.values():  # fail before the computation

@@ -24,6 +24,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.config.reading import Crop
+from emdiffuse.config.slice_numbers import with_file_names
 from emdiffuse.config.voxel_sizes import UNKNOWN_SIZE
 from emdiffuse.imaging.voxels import LazyVoxels
 from emdiffuse.readers.contents import times
@@ -31,7 +32,7 @@ from emdiffuse.readers.reasons import warn_once
 from emdiffuse.readers.sizes import Size
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.mentions import announce
-from emdiffuse.stores.findings import Finding
+from emdiffuse.stores.findings import Finding, slices_of
 from emdiffuse.stores.placement import Placement, Step, VoxelGrid
 
 if TYPE_CHECKING:
@@ -393,6 +394,13 @@ class Source(ABC):
         """Return the name of the file that holds a slice; nothing if one file holds them all."""
         path, _, _ = self.where(z).partition(": slice ")
         return "" if path == self.name else Path(path).name
+
+    def with_file_names(self, message: str) -> str:
+        """Add their files to the slices that a message mentions."""
+        absent = set(self.missing) - slices_of(self.findings)
+        return with_file_names(
+            message, lambda z: "" if z in absent or z >= self.shape[0] else self.file_of(z)
+        )
 
     def _where(self, z: int) -> str:
         return f"{self.name}: slice {z} (counted from 0)"

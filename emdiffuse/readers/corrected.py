@@ -16,6 +16,7 @@ from numpy.typing import NDArray
 from emdiffuse.config.slice_numbers import in_words
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.contents import from_other_end
+from emdiffuse.readers.reasons import announce_once
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.stores.findings import Finding, findings_for
 from emdiffuse.stores.intensity import cast_to
@@ -99,6 +100,9 @@ def leave_out(source: Source, numbers: Sequence[int]) -> None:
         )
     source.findings = tuple(findings_for("excluded", missing.difference(source.missing), "left out"))
     source.missing = tuple(sorted(missing))
+    if source.file_of(numbers[0]):
+        left_out = source.with_file_names(f"{in_words(numbers)} (counted from 0)")
+        announce_once(f"{source.name}: `without` leaves out {left_out}")
 
 
 class Upright(Source):

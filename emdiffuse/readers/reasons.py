@@ -20,6 +20,7 @@ from pathlib import Path
 from emdiffuse.config.sources import PACKED, PICTURES, SUFFIXES, kind_of
 from emdiffuse.readers.file_types import EXPORT, UNPACK, FileType, detect_type
 from emdiffuse.runtime.errors import DataError, EmdiffuseError
+from emdiffuse.runtime.mentions import announce
 from emdiffuse.runtime.system import WINDOWS
 
 MAX_MESSAGE_LENGTH = 240
@@ -40,6 +41,13 @@ def warn_once(message: str, *values: object, once_for: object = None) -> None:
     if logger.isEnabledFor(logging.WARNING) and (once_for or text) not in _warned:
         _warned.add(once_for or text)
         logger.warning("%s", text)
+
+
+def announce_once(text: str) -> None:
+    """Announce something about a file only once, like `warn_once`."""
+    if logger.isEnabledFor(logging.INFO) and text not in _warned:
+        _warned.add(text)
+        announce("%s", text)
 
 
 class Reason(Exception):

@@ -18,6 +18,7 @@ from emdiffuse.readers import open_source
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.labels import open_segmentation
 from emdiffuse.registration.stacks.aligned_source import Aligned
+from emdiffuse.registration.stacks.coverage import describe_common_crop
 from emdiffuse.registration.stacks.estimation import StackAlignment, estimate
 from emdiffuse.registration.stacks.external_transforms import transforms_for, warn_of_level
 from emdiffuse.registration.stacks.judging import describe_unrelated
@@ -31,7 +32,7 @@ from emdiffuse.runtime.journal import NO_JOURNAL, Journal
 from emdiffuse.runtime.progress import logger
 from emdiffuse.stores.placement import Placement, VoxelGrid
 from emdiffuse.stores.provenance import digest
-from emdiffuse.writers import outcome, require_writable, write
+from emdiffuse.writers import VolumeFormat, format_of, outcome, require_writable, write
 from emdiffuse.writers.footprints import Footprint
 from emdiffuse.writers.from_source import image_of_source
 from emdiffuse.writers.stamps import if_stamped, stamp
@@ -94,8 +95,18 @@ def align_stack(path: str, out: Path, options: StackOptions = StackOptions()) ->
     )
     seal(transforms_file)
     draw_paths(stack.unaligned, stack, alignment.sentence, figure)
-    logger.info("%s: %s", out, alignment.sentence)
+    bottom_up = not transforms_only and format_of(out) is VolumeFormat.mrc
+    logger.info("%s: %s", out, summary_of(alignment, source, bottom_up))
     logger.info("%s", ", ".join(f"{file}: {status}" for file, status in outcomes.items()))
+
+
+def summary_of(alignment: StackAlignment, source: Source, bottom_up: bool = False) -> str:
+    """Say what was done to the slices of a source, and which crop of the result all of them cover.
+
+    A result that is `bottom_up` counts its rows from the bottom, as an MRC file does.
+    """
+    crop = describe_common_crop(alignment.transforms, flipped=source.upright == bottom_up)
+    return f"{source.with_file_names(alignment.sentence)} {crop}".rstrip()
 
 
 def aligned(
@@ -168,7 +179,8 @@ def aligned(
     source = screened(source, aligning=True)
     alignment = estimated(source, saved)
     if alignment.unrelated:
-        logger.warning("%s: %s", source.name, describe_unrelated(alignment.unrelated))
+        logger.warning("%s: %s", source.name, source.with_file_names(describe_unrelated(alignment.unrelated)))
     if alignment.quality and not alignment.quality["aligned"]:
-        logger.warning("%s: some slices remain displaced: %s", source.name, alignment.quality["reason"])
+        reason = source.with_file_names(alignment.quality["reason"])
+        logger.warning("%s: some slices remain displaced: %s", source.name, reason)
     return Aligned(source, alignment.transforms), alignment

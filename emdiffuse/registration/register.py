@@ -83,7 +83,7 @@ def move_slices(
     elif measure:
         job.measure(share)
     elif share is None:
-        logger.info("%s: %s", store, job.alignment().sentence)
+        logger.info("%s: %s", store, job.volume.facts.with_file_names(job.alignment().sentence))
     else:
         job.write(share)
 

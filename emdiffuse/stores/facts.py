@@ -15,6 +15,7 @@ from pydantic import Field, JsonValue, PlainSerializer
 
 from emdiffuse.config import Sampler
 from emdiffuse.config.settings import Record, added_field, parse_record
+from emdiffuse.config.slice_numbers import with_file_names
 from emdiffuse.config.tasks import Scale
 from emdiffuse.runtime.errors import StoreError
 from emdiffuse.stores.findings import Finding
@@ -110,6 +111,10 @@ class VolumeFacts(Facts):
         """Whether an alignment moved slices on the way from the raw data to this volume."""
         steps = self.placement.all_steps if self.placement else ()
         return bool(self.slices_moved) or any(step.alignment for step in steps)
+
+    def with_file_names(self, message: str) -> str:
+        """Add their files to the slices that a message mentions."""
+        return with_file_names(message, lambda z: "".join(self.slice_files[z : z + 1]))
 
     def placement_after(self, step: Step) -> Placement | None:
         """Return the placement of a volume that is made from this one."""

@@ -319,7 +319,7 @@ def with_bits(image: OutputImage, bits: int, span: tuple[float, float] | None) -
     if image.voxels.dtype == dtype and span is None:
         return image
     low, high = span or image.display.window or _intensity_range(image.voxels)
-    if high <= low:  # a constant image
+    if high <= low and span is None:  # a constant image
         high = low + 1
     largest = int(np.iinfo(dtype).max)
     mapping = f"{bits} bits: 0 stands for {low:g}, {largest} for {high:g}"

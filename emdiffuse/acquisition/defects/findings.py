@@ -41,4 +41,5 @@ def warn_of(source: Source, findings: Sequence[Finding]) -> None:
         else:
             warn_once("%s: %s", source.name, finding.describe(source.findings))
     if others := findings[MAX_WARNINGS:]:
-        warn_once("%s: there are more findings in %s", source.name, in_words(sorted(slices_of(others))))
+        slices = source.with_file_names(in_words(sorted(slices_of(others))))
+        warn_once("%s: there are more findings in %s", source.name, slices)

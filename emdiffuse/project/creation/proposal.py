@@ -22,7 +22,7 @@ from typing import Any
 
 from emdiffuse.acquisition.pairs.words import names_test
 from emdiffuse.config.datasets import LARGEST_FACTOR, training_factors
-from emdiffuse.config.shipped import SHIPPED, model_folder, shipped_model_for
+from emdiffuse.config.shipped import SHIPPED, model_ref, shipped_model_for
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.decision.decision import default_model
 from emdiffuse.models.description import read_description
@@ -191,8 +191,10 @@ def named_model(model: str | None, folder: Path) -> GivenModel | None:
     """Return the model that the user named for the project in a `folder`, if any."""
     if model is None:
         return None
-    location = model if model in SHIPPED else as_given(model, folder)
-    return GivenModel(location, read_description(model_folder(model)).task, typed=model)
+    reference = model_ref(model)
+    if reference.is_shipped and (model in SHIPPED or not Path(model).exists()):
+        return GivenModel(reference.as_typed, read_description(reference).task)
+    return GivenModel(as_given(model, folder), read_description(reference).task, typed=model)
 
 
 def suitable(datasets: Sequence[RawData], task: str) -> tuple[RawData, ...]:

@@ -115,7 +115,7 @@ def is_displaced(source: Source, spacing: float) -> bool:
         if corrected.altered != source.altered:
             quality = check_stack(corrected, spacing, voxels=HINT_VOXELS)
     if quality["unrelated"] and quality["aligned"]:
-        warn_once("%s: %s", source.name, describe_unrelated(quality["unrelated"]))
+        warn_once("%s: %s", source.name, source.with_file_names(describe_unrelated(quality["unrelated"])))
     return not quality["aligned"]
 
 
@@ -130,15 +130,17 @@ def check_alignment(volume: Path, alignment: Alignment, out: Path, quality: Path
     opened = open_volume(volume)
     report = report_of(opened, check_volume(opened, alignment.tolerance))
     if report["unrelated"]:
-        logger.warning("%s: %s", report["dataset"], describe_unrelated(report["unrelated"]))
+        unrelated = opened.facts.with_file_names(describe_unrelated(report["unrelated"]))
+        logger.warning("%s: %s", report["dataset"], unrelated)
         report["conclusion"] += f" However, {describe_unrelated(report['unrelated'])}."
     for remark in filter(None, (describe_drift(report, known_size(opened.voxel_size[2])), report["caveat"])):
         report["conclusion"] += f" {remark}"
     write_json(quality, report)
     draw_quality(report, figure)
     if is_unaligned(report):
+        reason = opened.facts.with_file_names(report["reason"])
         raise DataError(
-            f"{volume}: the slices are not aligned: {report['reason']}; set `alignment: {{method: elastic}}` "
+            f"{volume}: the slices are not aligned: {reason}; set `alignment: {{method: elastic}}` "
             "to align them, or raise `alignment.tolerance` of the dataset"
         )
     link_registered(opened, report, out)
@@ -159,7 +161,8 @@ def link_registered(
     """Hard-link a volume to `out`, with a summary of its quality file and the `memory` of its alignment."""
     name = report["dataset"]
     confirmed = report["aligned"] and report["conclusive"]
-    logger.log(logging.INFO if confirmed else logging.WARNING, "%s: %s", name, report["conclusion"])
+    conclusion = volume.facts.with_file_names(report["conclusion"])
+    logger.log(logging.INFO if confirmed else logging.WARNING, "%s: %s", name, conclusion)
     summary = {
         key: value
         for key, value in report.items()

@@ -29,6 +29,7 @@ from emdiffuse.registration.stacks.alignment_check import (
     link_registered,
     report_of,
 )
+from emdiffuse.registration.stacks.coverage import describe_common_crop
 from emdiffuse.registration.stacks.estimation import TOO_SMALL, StackAlignment
 from emdiffuse.registration.stacks.external_transforms import warn_of_level
 from emdiffuse.registration.stacks.saved_transforms import SavedTransforms
@@ -57,6 +58,8 @@ def align_volume(job: AlignmentJob, out: Path, quality: Path, figure: Path) -> N
     sentence = job.keep_transforms(alignment)
     is_said_already = not report["conclusive"] and alignment.notes == [TOO_SMALL] and not alignment.unrelated
     report["conclusion"] += f" {report['caveat'] if is_said_already else sentence}"
+    if crop := describe_common_crop(alignment.transforms):
+        report["conclusion"] += f" {crop}"
     write_json(quality, report)
     draw_paths(job.source, stack, sentence, figure)
     link_registered(result, report, out, None if result is job.volume else job.result, job.memory)

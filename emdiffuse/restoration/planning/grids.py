@@ -46,8 +46,9 @@ def _stated_spacing(volume: Volume) -> tuple[Fraction, tuple[float, ...]]:
         )
     for z, gap in enumerate(gaps):
         if not GAP_LIMITS[0] <= gap <= GAP_LIMITS[1]:
+            slices = volume.facts.with_file_names(f"slices {z} and {z + 1}")
             raise ConfigError(
-                f"{volume.path}: slices {z} and {z + 1} are {gap * pixel:g} nm apart, with pixels of "
+                f"{volume.path}: {slices} are {gap * pixel:g} nm apart, with pixels of "
                 f"{pixel:g} nm; correct their positions"
             )
     factor = Fraction(gaps.mean()).limit_denominator(1000)

@@ -410,12 +410,12 @@ def _check_gaps(grid: SliceGrid, volume: Volume, description: Description, cubic
     if untrained:
         pixel_size = known_size(volume.voxel_size[2])
         finding = describe_untrained_gaps(grid, untrained, description.factors, pixel_size)
-        logger.warning("%s: %s", volume.path, finding)
+        logger.warning("%s: %s", volume.path, volume.facts.with_file_names(finding))
     if kept := sorted(set(grid.missing) & set(grid.good)):
         logger.warning(
             "%s: %s cannot be filled in at an end of the volume, so the nearest good slice is copied",
             volume.path,
-            in_words(kept),
+            volume.facts.with_file_names(in_words(kept)),
         )
 
 

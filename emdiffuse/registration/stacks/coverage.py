@@ -1,0 +1,49 @@
+"""Find the part of an aligned stack that all of its slices cover."""
+
+from __future__ import annotations
+
+import numpy as np
+
+from emdiffuse.stores.transforms import Transforms
+
+EDGE_POINTS = 33
+"""Number of points at which each edge of a slice is followed through its transform."""
+SLACK = 0.5
+"""Distance by which the data of a pixel reach beyond its centre, in pixels."""
+
+
+def common_box(transforms: Transforms) -> tuple[range, range]:
+    """Return the rows and the columns of a box that lies within every aligned slice; they may be empty."""
+    height, width = transforms.size
+    rows, columns = (np.linspace(0, side - 1, EDGE_POINTS) for side in (height, width))
+    edges = [(0, columns), (height - 1, columns), (rows, 0), (rows, width - 1)]
+    points = np.stack([np.broadcast_arrays(*edge) for edge in edges], axis=1).astype(np.float64)
+    first = np.zeros(2)
+    last = np.array([height - 1.0, width - 1.0])
+    for z in transforms.moved:
+        # (axis, edge, point); a slice may have been turned, so the edges are told by where they end up
+        moved = transforms.destination(z, points)
+        for axis, positions in enumerate(moved):
+            lowest, *_, highest = positions[np.argsort(positions.mean(axis=1))]
+            first[axis] = max(first[axis], lowest.max())
+            last[axis] = min(last[axis], highest.min())
+    top, left = np.ceil(first - SLACK).astype(int)
+    bottom, right = np.floor(last + SLACK).astype(int)
+    return range(top, bottom + 1), range(left, right + 1)
+
+
+def describe_common_crop(transforms: Transforms, flipped: bool = False) -> str:
+    """Return a sentence with the crop that all slices cover, if that is less than the whole.
+
+    With `flipped`, the rows are counted from the other end.
+    """
+    height, width = transforms.size
+    rows, columns = common_box(transforms)
+    if (len(rows), len(columns)) == (height, width):
+        return ""
+    if not (rows and columns):
+        return "No region is covered by all slices."
+    if flipped:
+        rows = range(height - rows.stop, height - rows.start)
+    crop = f"y={rows.start}:{rows.stop},x={columns.start}:{columns.stop}"
+    return f"To keep only the region that all slices cover, export the result with --crop {crop}."
