@@ -328,7 +328,9 @@ def _are_slices(series: Sequence[Path], stated: Stated) -> bool:
     if stated.canvas:
         return True
     are_related = show_one_field(series)
-    return stated.kind == "volume" if are_related is None else are_related
+    if are_related is None:  # the images cannot tell, for instance because one is damaged
+        return stated.kind == "volume" or stated.any_names
+    return are_related
 
 
 def _mention_stack(files: Sequence[Path], series: Sequence[Path], stated: Stated) -> None:

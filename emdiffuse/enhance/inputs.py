@@ -29,7 +29,7 @@ from emdiffuse.config.voxel_sizes import with_sides_of_file
 from emdiffuse.core.boxes import central_box
 from emdiffuse.decision.decision import decide
 from emdiffuse.decision.request import plain_name
-from emdiffuse.decision.steps import Decision, Denoise
+from emdiffuse.decision.steps import Decision, Denoise, Enlarge
 from emdiffuse.decision.survey import survey
 from emdiffuse.enhance.results import is_result
 from emdiffuse.enhance.settings import Enhancement
@@ -137,7 +137,10 @@ class OpenedInput:
         stack, alignment = aligned(
             source, z / x, method, journal=journal, saved=saved, drift=self.settings.drift
         )
-        announce("%s: %s", source.name, summary_of(alignment, source, self.bottom_up))
+        if self.decision.step(Enlarge):  # the crop would be in other pixels than the result
+            announce("%s: %s", source.name, source.with_file_names(alignment.sentence))
+        else:
+            announce("%s: %s", source.name, summary_of(alignment, source, self.bottom_up))
         return stack
 
     @property
