@@ -167,6 +167,7 @@ def expected(layout, option, entry_point):
 CELLS = [cell for cell in itertools.product(LAYOUTS, OPTIONS, LACKS) if cell[1] not in LACKS[cell[2]]]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("layout", LAYOUTS)
 def test_entry_points_agree(layout, datasets_of, caplog):
     caplog.set_level("INFO")
