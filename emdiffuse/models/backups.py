@@ -13,6 +13,8 @@ import shutil
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
+from safetensors import SafetensorError, safe_open
+
 from emdiffuse.models.description import DESCRIPTION_FILE, SOURCES_FILE, WEIGHTS_FILE
 from emdiffuse.runtime.files.links import link_file
 
@@ -25,18 +27,32 @@ def kept_model(model: Path) -> Path:
     return model.parent / f".{model.name}.kept"
 
 
+def has_whole_weights(model: Path) -> bool:
+    """Return whether the weights of a model are neither gone nor cut short."""
+    try:
+        with safe_open(model / WEIGHTS_FILE, "np"):
+            return True
+    except (FileNotFoundError, SafetensorError):
+        return False
+
+
+def _is_usable(model: Path) -> bool:
+    return (model / DESCRIPTION_FILE).exists() and has_whole_weights(model)
+
+
 def keep_model(model: Path) -> None:
     """Copy a finished model of the workflow, unless its copy is up to date."""
     original = model / DESCRIPTION_FILE
     copy = kept_model(model) / DESCRIPTION_FILE
-    if model.name == "best" and not (copy.exists() and original.samefile(copy)):
+    is_kept = copy.exists() and original.samefile(copy)
+    if model.name == "best" and not is_kept and has_whole_weights(model):
         link_files(model, copy.parent)
 
 
 def restore_backup(model: Path, is_current: Callable[[Path], bool]) -> bool:
     """Restore a deleted model if `is_current` accepts its backup folder; return whether it was restored."""
     copy = kept_model(model)
-    if (model / DESCRIPTION_FILE).exists() or not (copy / DESCRIPTION_FILE).exists() or not is_current(copy):
+    if (model / DESCRIPTION_FILE).exists() or not _is_usable(copy) or not is_current(copy):
         return False
     link_files(copy, model)
     for name in FILES:  # newer than the inputs of the job, as Snakemake expects
@@ -50,7 +66,7 @@ def keep_previous(model: Path, copy: Path) -> bool:
 
     It is put back in place, and also linked to `copy`, because Snakemake removes it again if the job fails.
     """
-    if not (kept_model(model) / DESCRIPTION_FILE).exists():
+    if not _is_usable(kept_model(model)):
         return False
     restore_backup(model, lambda backup: True)
     link_files(kept_model(model), copy)

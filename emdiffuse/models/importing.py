@@ -19,7 +19,14 @@ from emdiffuse.config.shipped import (
     model_ref,
 )
 from emdiffuse.config.tasks import TASKS
-from emdiffuse.models.backups import FILES, keep_model, kept_model, link_files, restore_backup
+from emdiffuse.models.backups import (
+    FILES,
+    has_whole_weights,
+    keep_model,
+    kept_model,
+    link_files,
+    restore_backup,
+)
 from emdiffuse.models.card import CARD_FILE, write_card
 from emdiffuse.models.description import (
     DESCRIPTION_FILE,
@@ -50,8 +57,7 @@ def import_model(model: PathLike, task: str, out: Path) -> None:
     source = given.folder
     if given.is_shipped:
         weights_hash(source)  # refuses a damaged installation, whose copy would pass for a lab's own model
-    kept_whole = source.is_dir() and (kept_model(out) / WEIGHTS_FILE).exists()
-    if kept_whole and restore_backup(
+    if source.is_dir() and restore_backup(
         out, lambda backup: is_copy(backup, source) and read_description(backup).task == task
     ):
         logger.info("%s: already imported from the same weights; nothing to do", out)
@@ -139,14 +145,15 @@ def _holds(out: Path, source: Path) -> bool:
 def is_copy(folder: Path, source: Path) -> bool:
     """Return whether a model was imported from another: they agree in all that can change a voxel.
 
-    The kept copy of an import that is forced to run again has no weights, and still tells the version.
+    The kept copy of an import that is forced to run again has no weights, and still tells the version. So
+    does a copy whose weights are cut short.
     """
     copy = read_description(folder)
     original = _for_task(read_description(source), copy.task)
     keys = {*Description.model_fields} - UNHASHED_KEYS | {"made"}
     if any(getattr(copy, key) != getattr(original, key) for key in keys):
         return False
-    return not (folder / WEIGHTS_FILE).exists() or same_weights(folder, source)
+    return not has_whole_weights(folder) or same_weights(folder, source)
 
 
 def same_weights(folder: Path, source: Path, ignored: str | tuple[()] = ()) -> bool:

@@ -123,7 +123,10 @@ def _warm_up() -> None:
     from matplotlib.figure import Figure
 
     from emdiffuse.cli import app
+    from emdiffuse.config import Config, Dataset, Restoration
     from emdiffuse.config.settings import Section
+    from emdiffuse.config.text import ExpectedValue
+    from emdiffuse.runtime.memory import this_build
 
     typer.main.get_command = functools.cache(typer.main.get_command)
     typer.main.get_command(app)
@@ -132,6 +135,9 @@ def _warm_up() -> None:
     for section in sections:
         section.model_rebuild(raise_errors=False)  # otherwise, validators are built on first use
         sections += section.__subclasses__()
+    for section in (Config, Dataset, Restoration):
+        ExpectedValue.of(section)
+    this_build()
     figure = Figure()
     figure.subplots().imshow([[0]])
     figure.savefig(io.BytesIO())
@@ -154,6 +160,8 @@ def _answer(connection: socket.socket) -> None:
     os.environ.clear()
     os.environ.update(environment)
     os.chdir(folder)
+    if limit := environment.get("TESTS_MAX_FILE_BYTES"):  # a limit of the client would not reach the fork
+        _limit_files(int(limit))
     sys.argv = arguments
     if arguments[0] == "snakemake":
         sys.executable = str(Path(connection.getsockname()).with_name("bin") / "job-python")
@@ -162,6 +170,12 @@ def _answer(connection: socket.socket) -> None:
     with contextlib.suppress(OSError):
         connection.sendall(str(code % 256).encode())
     os._exit(0)
+
+
+def _limit_files(size: int) -> None:
+    import resource  # which Windows lacks
+
+    resource.setrlimit(resource.RLIMIT_FSIZE, (size, size))
 
 
 def _run() -> int:

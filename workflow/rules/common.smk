@@ -22,6 +22,7 @@ from emdiffuse.project.running.events import scheduled_run
 from emdiffuse.project.running.invocation import SCATTER
 from emdiffuse.project.running.run import add_command_to_path
 from emdiffuse.project.running.data.snapshot import as_argument
+from emdiffuse.runtime.files.additions import json_or_empty
 
 # With `--sdm conda`, jobs import this very package; see envs/emdiffuse.post-deploy.sh.
 os.environ.update(EMDIFFUSE_PACKAGE=str(Path(emdiffuse.__file__).parent))
@@ -87,9 +88,9 @@ def memory(name):
         return SCHEDULING.megabytes(name, attempt)
 
     def planned(wildcards, input, attempt):
-        if not Path(input.plan).exists():  # it is made in the same group of short jobs
+        plan = json_or_empty(Path(input.plan))
+        if not plan:  # it is made in the same group of short jobs, or is damaged
             return fixed(wildcards, input, attempt)
-        plan = json.loads(Path(input.plan).read_bytes())
         return SCHEDULING.megabytes(name, attempt, plan["memory_mb"][name])
 
     return planned if name in ("restore", "stitch", "pyramid") else fixed
@@ -109,8 +110,8 @@ def requests(name, **own):
 
     def runtime(wildcards, input, attempt):
         skipped = 0
-        if name == "restore" and Path(input.plan).exists():
-            skipped = json.loads(Path(input.plan).read_bytes()).get("skipped", 0)
+        if name == "restore":
+            skipped = json_or_empty(Path(input.plan)).get("skipped", 0)
         return SCHEDULING.minutes(name, dict(wildcards.items()), attempt, skipped)
 
     planned = {"runtime": runtime, "mem_mb": memory(name), **own}

@@ -32,7 +32,8 @@ from emdiffuse.evaluation.provenance import (
     lpips_link,
     report_hash,
 )
-from emdiffuse.models.description import model_link, read_description
+from emdiffuse.models.backups import has_whole_weights
+from emdiffuse.models.description import WEIGHTS_FILE, model_link, read_description
 from emdiffuse.models.importing import import_link, imported_version, is_copy
 from emdiffuse.patches.provenance import patches_link
 from emdiffuse.project.completion import complete
@@ -47,6 +48,7 @@ from emdiffuse.restoration.planning.begun import range_warning, settings_as_begu
 from emdiffuse.restoration.planning.plan import Plan, read_plan
 from emdiffuse.restoration.planning.provenance import intervals_link, restoration_link
 from emdiffuse.runtime.errors import EmdiffuseError
+from emdiffuse.runtime.files.additions import json_or_empty
 from emdiffuse.runtime.files.manifest import Manifest, describe_loss
 from emdiffuse.stores.metadata import is_finished
 from emdiffuse.stores.provenance import Link, raw_file, read_link, read_record
@@ -109,7 +111,7 @@ class Staleness:
             stage = PARTS.get(rule, rule)
             judge: Callable[..., str | None] = getattr(self, stage)
             # the markers of parts do not say what they were made for
-            return judge(**names) or self._incomplete(stage, names)
+            return judge(**names) or self._incomplete(stage, names) or self._lost_weights(stage, names)
         except (EmdiffuseError, OSError, ValueError, KeyError, TypeError, IndexError):
             if not exists or self._has_lost_an_input(wildcards):
                 return None
@@ -129,6 +131,12 @@ class Staleness:
             if (lost := self._lost_file(store)) and not self._remaking.obstacle(store):
                 return Incomplete(describe_loss(lost))
         return None
+
+    def _lost_weights(self, rule: str, names: Mapping[str, str]) -> str | None:
+        if rule not in ("train", "import_weights"):
+            return None
+        model = layout.model(self.folder, names["model"])
+        return None if has_whole_weights(model) else describe_loss(model / WEIGHTS_FILE)
 
     def _has_lost_an_input(self, wildcards: Mapping[str, str]) -> bool:
         """Return whether a mask or transforms are gone with the raw data, so that a job could only fail."""
@@ -407,6 +415,6 @@ class Staleness:
         patterns = [path(layout.RESULTS, "*", "*") for path in of_restorations]
         patterns.append(layout.model(Path(), "*") / "model.json")
         files = (file for pattern in patterns for file in self.folder.glob(str(pattern)))
-        records = (json.loads(file.read_bytes()) for file in files)
+        records = map(json_or_empty, files)
         links = (record.get("restored_by") or record.get("made") for record in records)
         return {link.hash: link for made in links if made for _, link in Link.model_validate(made).chain()}

@@ -81,7 +81,11 @@ def _mrc(file: Path) -> str | None:
 def _hdf5(file: Path) -> str | None:
     import h5py
 
-    with h5py.File(file) as hdf5:
+    try:
+        opened = h5py.File(file)
+    except BlockingIOError:  # another program has it open, which does not make it that program's
+        opened = h5py.File(file, locking=False)
+    with opened as hdf5:
         history = hdf5.get("raw", hdf5).attrs.get("description", "")
         return f"{hdf5.attrs.get('manifest', '')}{history}" if hdf5.attrs["program"] == PROGRAM else None
 

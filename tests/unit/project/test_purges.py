@@ -6,10 +6,17 @@ from pathlib import Path
 import direct_project
 import pytest
 from direct_project import ACQUIRED, LABELS, REGISTERED, RESTORED
+from helpers import snapshot
+from restoring import cut, flip
 
+from emdiffuse.config import layout
 from emdiffuse.project.exports import export_result, reason_to_export
 from emdiffuse.project.rules import Incomplete
+from emdiffuse.project.running.forcing import require_remakable
 from emdiffuse.project.running.staleness import Staleness
+from emdiffuse.project.running.status.jobs import Job
+from emdiffuse.restoration.planning.planner import make_plan
+from emdiffuse.runtime.errors import DamagedError, DataError, StoreError
 from emdiffuse.runtime.files.manifest import Manifest
 from emdiffuse.stores.array import Array
 
@@ -103,3 +110,61 @@ def test_lost_slice_of_an_export_is_written_again(with_manifest):
     export_result(*job)
     assert reason_to_export(*job) is None and (out / "slice_0000.tif").exists()
     assert Path("exported-earlier-1").exists() == with_manifest
+
+
+def test_shard_that_is_cut_short_is_restored_again():
+    shard = RESTORED / "restored" / FIRST_SHARD
+    content = shard.read_bytes()
+    cut(shard)
+    assert reasons() == {"plan": f"{shard} is cut short"}
+    direct_project.run()
+    assert shard.read_bytes() == content
+
+
+def test_export_that_is_cut_short_is_written_again():
+    out = Path("a.tif")
+    job = (RESTORED, out, "tiff", Path("done"))
+    export_result(*job)
+    content = out.read_bytes()
+    cut(out)
+    assert reason_to_export(*job) == "a.tif is cut short"
+    export_result(*job)
+    assert out.read_bytes() == content
+
+
+@pytest.mark.parametrize("harm", [Path.unlink, cut, flip])
+def test_result_is_not_cleared_for_an_input_that_is_not_whole(harm):
+    shutil.rmtree("stack")
+    harm(REGISTERED / FIRST_SHARD)
+    before = snapshot(RESTORED)
+    item = direct_project.configured().restorations[0].but(tiling={"tile": 128})
+    with pytest.raises(DamagedError):
+        make_plan(REGISTERED, layout.model(Path(), "m"), item, layout.plan(layout.RESULTS, "a", "m"))
+    assert snapshot(RESTORED) == before
+
+
+@pytest.mark.parametrize("rule", ["register", "restore", "pyramid"])
+def test_forcing_is_refused_if_the_inputs_cannot_become_whole(rule):
+    wildcards = {"dataset": "a"} | ({} if rule == "register" else {"model": "m"})
+    forcing = ([Job(rule, wildcards, [], "")], direct_project.configured(), Path())
+    direct_project.file_of(0).unlink()
+    require_remakable(*forcing)
+    for store in (ACQUIRED, REGISTERED):
+        (store / FIRST_SHARD).unlink()
+    with pytest.raises(StoreError, match=r"00\.tif is gone; bring back"):
+        require_remakable(*forcing)
+
+
+@pytest.mark.parametrize("format", ["tiff", "mrc", "ome-zarr"])
+def test_export_that_is_the_last_copy_is_never_replaced(format):
+    out = layout.exported(layout.RESULTS, "a-m", format)
+    export_result(RESTORED, out, format, Path("done"))
+    for store in (ACQUIRED, REGISTERED, RESTORED):
+        shutil.rmtree(store)
+    direct_project.file_of(0).unlink()
+    direct_project.save(34, 35)
+    with pytest.raises(DataError, match=r"its export .* bring back"):
+        direct_project.convert()
+    direct_project.save(0)  # which might as well show another specimen
+    direct_project.convert()
+    assert not out.exists() and out.with_name(out.name.replace("a-m", "a-m-earlier-1")).exists()

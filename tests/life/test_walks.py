@@ -1,0 +1,24 @@
+"""A few random walks through the life of a project, and those that once found a fault; see `walk.py`."""
+
+import pytest
+from life.machine import Machine
+from life.walk import draw, walk
+
+pytestmark = pytest.mark.slow
+
+CHOSEN = [
+    "tiff:trained:workers cut:plan cut:weights run",
+    "hdf5:aligned archive:99 lose:registered lose:converted retile run",
+    "mrc:two archive:99 purge:95 append run",
+    "tiff single:enhance:ome-zarr trial append repeat archive:2 repeat",
+]
+
+
+@pytest.fixture(scope="module")
+def machine(tmp_path_factory, commands):
+    return Machine(tmp_path_factory.mktemp("walks"), commands)
+
+
+@pytest.mark.parametrize("steps", [*CHOSEN, *(" ".join(draw(seed)) for seed in (100, 101))])
+def test_walk_breaks_no_law(machine, steps):
+    assert walk(machine, steps.split()) == (steps.split(), "")
