@@ -92,7 +92,6 @@ def _acquire(dataset: Dataset, name: str, out: Path, share: tuple[int, int] | No
     from emdiffuse.acquisition.conversion.surveying import inspect_dataset
     from emdiffuse.acquisition.image_pairs import acquire_pairs
     from emdiffuse.project.running.data.raw_inputs import RawInput
-    from emdiffuse.runtime.files.inputs import require_apart
     from emdiffuse.runtime.files.replacing import Successor, require_replaceable
 
     if dataset.derived is not None:
@@ -101,7 +100,8 @@ def _acquire(dataset: Dataset, name: str, out: Path, share: tuple[int, int] | No
     if pairs is not None and share is not None:
         raise ConfigError(f"datasets.{name}: image pairs are converted by one job; remove `--worker`")
     raw = RawInput(dataset, name, out)
-    require_replaceable(out, Successor(is_folder=True, loss=DataError(raw.refusal) if raw.refusal else None))
+    loss = DataError(raw.refusal) if raw.refusal else None
+    require_replaceable(out, Successor(is_folder=True, inputs=[parse_source(raw.location).path], loss=loss))
     if share is None:
         raw.spare_last_exports()
     if pairs is not None and dataset.whole_voxel_size is not None:
@@ -121,7 +121,6 @@ def _acquire(dataset: Dataset, name: str, out: Path, share: tuple[int, int] | No
             dataset.reading,
         )
     elif dataset.source is not None:
-        require_apart(out, [parse_source(dataset.source).path])
         work = work_folder(out, "aligning")
         findings = inspect_dataset(dataset, survey and share is None, raw.open_source)
         dataset = dataset.but(float32=findings.float32)

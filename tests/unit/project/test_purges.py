@@ -9,7 +9,7 @@ from direct_project import ACQUIRED, LABELS, REGISTERED, RESTORED
 from helpers import snapshot
 from restoring import cut, flip
 
-from emdiffuse.config import layout
+from emdiffuse.config import Tiling, layout
 from emdiffuse.project.exports import export_result, reason_to_export
 from emdiffuse.project.rules import Incomplete
 from emdiffuse.project.running.forcing import require_remakable
@@ -137,7 +137,7 @@ def test_result_is_not_cleared_for_an_input_that_is_not_whole(harm):
     shutil.rmtree("stack")
     harm(REGISTERED / FIRST_SHARD)
     before = snapshot(RESTORED)
-    item = direct_project.configured().restorations[0].but(tiling={"tile": 128})
+    item = direct_project.configured().restorations[0].but(tiling=Tiling(tile=128))
     with pytest.raises(DamagedError):
         make_plan(REGISTERED, layout.model(Path(), "m"), item, layout.plan(layout.RESULTS, "a", "m"))
     assert snapshot(RESTORED) == before
