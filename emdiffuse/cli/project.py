@@ -76,7 +76,10 @@ def init(
     ] = None,
     model: Annotated[
         str | None,
-        source_option("MODEL", "A model to use, or with --train to fine-tune: its folder, or a shipped one."),
+        source_option(
+            "MODEL",
+            "A model to use, to score on pairs, or with --train to fine-tune: its folder, or a shipped one.",
+        ),
     ] = None,
     denoiser: Annotated[str | None, source_option("MODEL", "The model of the denoising step.")] = None,
     train: Annotated[

@@ -48,7 +48,7 @@ from emdiffuse.evaluation.comparison import (
     read,
 )
 from emdiffuse.evaluation.methods import absent_baselines, baselines_of, reference_of
-from emdiffuse.evaluation.metrics import MEASURES, METRICS, Metric, Piece, Scores, Setting, psnr
+from emdiffuse.evaluation.metrics import MEASURES, METRICS, Metric, Piece, Scores, Setting, psnr, ssim
 from emdiffuse.evaluation.metrics.perceptual import lpips_note
 from emdiffuse.evaluation.provenance import baselines_link, evaluation_link, lpips_link
 from emdiffuse.evaluation.smoothing import Smoothing, tune_smoothing
@@ -136,7 +136,8 @@ def evaluate(
     ``sample`` (the part of a large volume that was measured), ``absent`` (methods that could not run),
     ``smoothing`` (the tuned filter), ``notes`` (sentences for the report),
     ``warning`` and ``truth_shifts`` (see `truth_alignment`), ``ground`` (a hash shared by restorations
-    measured on the same voxels), ``parts`` (see `_parts`) and, given an uncertainty, ``trust``.
+    measured on the same voxels), ``parts`` (see `_parts`), for pairs ``images`` (see `_by_image`) and, given
+    an uncertainty, ``trust``.
     """
     inputs = [path for path in (restored, dataset, truth, baselines) if path is not None]
     require_free(out, inputs)
@@ -176,6 +177,7 @@ def _measurements(comparison: Comparison, classical: Baselines, lpips: Path | No
     scores = baselines | measure(comparison, {"restored": partial(read, comparison.restored)}, lpips)
     layout = BlockLayout(comparison.grid, comparison.shape)
     trust = assess(comparison)
+    images = _by_image(comparison)
     return {
         "estimator": comparison.restored.restoration.estimator or "not stated",
         "absent": absent_baselines(comparison.task),
@@ -189,8 +191,32 @@ def _measurements(comparison: Comparison, classical: Baselines, lpips: Path | No
         "interval": f"95 % bootstrap interval over {layout.bootstrap_units}",
         **table(scores, layout.groups, list(baselines), reference_of(comparison.task)),
         "parts": _parts(comparison, scores["restored"]["xy"]["psnr"], layout),
+        **({"images": images} if images else {}),
         **({"trust": trust} if trust else {}),
     }
+
+
+def _by_image(comparison: Comparison) -> list[dict[str, Any]]:
+    """Return the name of each pair, with the PSNR and SSIM of its whole input and of its restoration."""
+    names: Any = (comparison.truth.facts.alignment or {}).get("pairs", ()) if comparison.images else ()
+    unprocessed, *_ = baselines_of(comparison.task)
+    _, height, width = comparison.shape
+    rows = []
+    for z, name in enumerate(names):
+        box = (slice(z, z + 1), slice(0, height), slice(0, width))
+        (truth,) = read(comparison.truth, box)
+        methods = {
+            "input": compute_baseline(
+                unprocessed, comparison.input.array, comparison.grid, box, comparison.scale
+            ),
+            "restored": read(comparison.restored, box),
+        }
+        row = {"name": name}
+        for (method, (image,)), measure in product(methods.items(), (psnr, ssim)):
+            value = measure(image, truth, comparison.data_range)
+            row[f"{method}_{measure.__name__}"] = value if np.isfinite(value) else None
+        rows.append(row)
+    return rows
 
 
 def _parts(comparison: Comparison, planes: NDArray[np.float64], layout: BlockLayout) -> dict[str, Any]:

@@ -5,6 +5,7 @@ import contextlib
 import itertools
 import re
 import shutil
+from fractions import Fraction
 
 import numpy as np
 import pytest
@@ -24,6 +25,7 @@ from emdiffuse.models.description import read_description
 from emdiffuse.project.completion import complete
 from emdiffuse.project.creation.cluster import Cluster
 from emdiffuse.project.creation.initialise import InitOptions, initialise
+from emdiffuse.project.creation.opening import Opening
 from emdiffuse.project.creation.proposal import GivenModel
 from emdiffuse.project.creation.survey import survey, with_unique_names
 from emdiffuse.project.creation.write import slurm_profile
@@ -178,6 +180,48 @@ def test_model_that_cannot_be_fine_tuned_is_used_as_it_is(raw, tmp_path, caplog)
     )
     assert [model.weights for model in config.models.values()] == ["linear"]
     assert "`--train` has no effect" in caplog.text
+
+
+@pytest.mark.parametrize(
+    ("task", "file", "names", "trained", "scored"),
+    [
+        (
+            "vemdiffuse-i",
+            "deep.tif",
+            ("a_val", "testing", "training"),
+            "training",
+            {"a_val_thin", "testing_thin"},
+        ),
+        ("emdiffuse-r", "clean.tif", ("test/a", "train/b"), "b_pairs", {"a_degraded"}),
+        ("emdiffuse-n", "noisy.tif", ("test/a", "train/b"), "b", set()),
+    ],
+)
+def test_volumes_and_images_named_for_testing_are_not_trained_on(
+    task, file, names, trained, scored, raw, tmp_path
+):
+    for name in names:
+        (path := tmp_path / f"data/{name}.tif").parent.mkdir(parents=True, exist_ok=True)
+        shutil.copy(raw / file, path)
+    paths = [f"data/{name}.tif" for name in names]
+    config = written(tmp_path / "run", tmp_path, *paths, sizes=(CUBE,), task=task)
+    assert [model.datasets for model in config.models.values() if model.datasets] == [(trained,)]
+    assert {item.dataset for item in config.restorations if config.truth(item)} == scored
+
+
+@pytest.mark.parametrize("size", [CUBE, (5.24, 4, 4)])
+def test_isotropic_volume_trains_for_the_stated_factor(size, raw, tmp_path):
+    opening = Opening(factor=Fraction(4))
+    config = written(tmp_path / "run", raw, "deep.tif", sizes=(size,), task="vemdiffuse-i", opening=opening)
+    assert config.models["gaps"].factors == (4,) and config.models["gaps"].datasets == ("deep",)
+    assert config.voxel_size("deep_held_out_thin") == (4 * size[1], *size[1:])
+
+
+@pytest.mark.parametrize(("weights", "baselines"), [("emdiffuse-n", []), ("emdiffuse-n@3", ["shipped"])])
+def test_named_model_is_scored_on_pairs(weights, baselines, raw, tmp_path):
+    config = written(tmp_path / "run", raw, "pairs", train=False, model=GivenModel(weights, "emdiffuse-n"))
+    assert [item.model for item in config.restorations] == ["restorer", *baselines]
+    assert all(map(config.truth, config.restorations)) and not config.datasets["pairs"].pairs.selection
+    assert not any(model.datasets for model in config.models.values())
 
 
 def test_named_model_is_fine_tuned_at_its_own_width(raw, tmp_path, small_model):

@@ -4,13 +4,19 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
+from itertools import takewhile
 from math import ceil
 from typing import Any
 
+from emdiffuse.acquisition.pairs.words import kept_for_testing
 from emdiffuse.config.reading import Crop
+from emdiffuse.config.sources import without_wildcards
 from emdiffuse.patches.gaps import gap_length
 from emdiffuse.project.creation.survey import RawData
 from emdiffuse.runtime.errors import ConfigError
+from emdiffuse.runtime.paths import absolute
+from emdiffuse.runtime.progress import logger
+from emdiffuse.runtime.wording import first_few
 
 HELD_OUT_FRACTION = 1 / 8
 """Fraction of the specimens, fields or slices that are held out."""
@@ -27,7 +33,8 @@ DEGRADATIONS: dict[str, dict[str, Any]] = {
     "emdiffuse-r": {"bin": 2, "noise": {"electrons": [100, 800], "gaussian": [0, 0.03]}},
 }
 """How clean images become the fast or coarse scans of a task."""
-Divided = tuple[tuple[RawData, ...], RawData]
+Divided = tuple[tuple[RawData, ...], tuple[RawData, ...]]
+"""The data to train on, and those to test on."""
 
 
 @dataclass(frozen=True)
@@ -46,6 +53,25 @@ def held_out(data: RawData) -> list[str]:
     if len(data.groups) < 2:
         return []
     return [name for group in data.groups[-_count(len(data.groups)) :] for name in group]
+
+
+def split_by_name(datasets: Sequence[RawData]) -> Divided:
+    """Return the volumes or images to train on, and those whose names keep them for testing.
+
+    The name of a stack counts as that of a folder does; see `kept_for_testing`.
+    """
+    paths = [absolute(without_wildcards(data.typed_path)) for data in datasets]
+    levels = zip(*(path.parts for path in paths), strict=False)
+    shared = len(list(takewhile(lambda level: len(set(level)) == 1, levels)))
+    names = [
+        "/".join(path.parts[shared:]) + ("/" if data.shape[0] > 1 else "")
+        for data, path in zip(datasets, paths, strict=True)
+    ]
+    marks = kept_for_testing(names)
+    tests = tuple(data for data, name in zip(datasets, names, strict=True) if name in marks)
+    if tests:
+        logger.info("%s: not trained on, as the name asks", first_few([data.typed_path for data in tests], 3))
+    return tuple(data for data, name in zip(datasets, names, strict=True) if name not in marks), tests
 
 
 def _count(total: int) -> int:
@@ -73,7 +99,7 @@ def divide_volumes(volumes: Sequence[RawData], factor: int, thickness: float) ->
     """Return isotropic volumes to train on, and one to test on: the last, or the end of a single one."""
     *others, last = volumes
     if others:
-        return tuple(others), last
+        return tuple(others), (last,)
     depth, height, _ = last.shape
     needed = require_depth(last, factor, thickness)
     fewest, most = TEST_GAPS
@@ -88,20 +114,20 @@ def divide_images(stacks: Sequence[RawData]) -> Divided:
     if count > 1:
         training, test = _split(last, 0, _count(count))
         return (*others, *training), test
-    return (tuple(others), last) if others else _split(last, 1, height // 4)
+    return (tuple(others), (last,)) if others else _split(last, 1, height // 4)
 
 
 def far_end(volume: RawData) -> RawData:
     """Return some slices of the last rows of an anisotropic volume, which its training only validates on."""
     depth, height, _ = volume.shape
     rows = max(int(height * HELD_OUT_FRACTION), FEWEST_ROWS)
-    _, strip = _split(volume, 1, min(rows, height - 1))
+    _, (strip,) = _split(volume, 1, min(rows, height - 1))
     return _part(strip, 0, 0, min(depth, TEST_GAPS[1] + 1))
 
 
 def last_image(images: RawData, patch: int) -> RawData:
     """Return the last of some noisy images, or the last rows of one, which a training only validates on."""
-    _, test = _split(images, 0, 1) if images.shape[0] > 1 else _split(images, 1, patch)
+    _, (test,) = _split(images, 0, 1) if images.shape[0] > 1 else _split(images, 1, patch)
     return test
 
 
@@ -109,7 +135,7 @@ def _split(data: RawData, axis: int, length: int) -> Divided:
     """Divide data along an axis, so that the second part has some `length`."""
     border = data.shape[axis] - length
     test = replace(_part(data, axis, border, data.shape[axis]), name=f"{data.name}_held_out")
-    return (_part(data, axis, 0, border),), test
+    return (_part(data, axis, 0, border),), (test,)
 
 
 def _part(data: RawData, axis: int, start: int, stop: int) -> RawData:

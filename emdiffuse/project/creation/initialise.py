@@ -16,8 +16,8 @@ from typing import Any, TypeVar
 from emdiffuse.acquisition.conversion.sizes import SQUARE, unknown_size
 from emdiffuse.acquisition.discovery import Stated, find_datasets
 from emdiffuse.acquisition.pairs.purpose import PairSearch
-from emdiffuse.config import Config, validate
-from emdiffuse.config.instruments import Instrument
+from emdiffuse.config import MAXIMUM_FACTOR, Config, validate
+from emdiffuse.config.instruments import Instrument, has_gaps
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.config.text import read_text
 from emdiffuse.config.voxel_sizes import parse_voxel_size, with_sides_of_file
@@ -34,6 +34,7 @@ from emdiffuse.project.creation.proposal import (
     other_tasks,
     propose,
     shipped_for,
+    suitable,
     with_given_model,
 )
 from emdiffuse.project.creation.settings import with_recipe
@@ -61,6 +62,8 @@ Ask = Callable[[str, str], str]
 Answer = TypeVar("Answer")
 UNSTATED: Size = (1.0, 1.0, 1.0)
 """Size of the pixels of images that do not state it; `stores.placement.UNKNOWN_PIXEL`."""
+NEARLY_ISOTROPIC = 1.5
+"""Ratio of the sides of a voxel below which the nearest whole anisotropy factor is 1."""
 MAX_LISTED = 4
 """Number of datasets whose steps are listed."""
 
@@ -95,6 +98,12 @@ class InitOptions:
         return bool(self.train or self.task or self.recipe)
 
     @property
+    def training_factor(self) -> float | None:
+        """The factor to train for. With isotropic training data, `--factor` cannot describe these."""
+        factor = self.opening.factor
+        return float(factor) if factor and self.task == "vemdiffuse-i" and has_gaps(float(factor)) else None
+
+    @property
     def fills_gaps(self) -> bool | None:
         """Whether the task or the model is one of volumes; None if neither is named."""
         task = self.task or (self.model.task if self.model else None)
@@ -105,12 +114,18 @@ class InitOptions:
 def initialise(folder: Path, options: InitOptions, ask: Ask | None = None) -> Proposal:
     """Write a workflow folder without replacing any file; without `ask`, missing information is an error."""
     _require_extras(options.cluster)
+    if (options.training_factor or 0) > MAXIMUM_FACTOR:
+        raise ConfigError(
+            f"--factor: a model can be trained for at most {MAXIMUM_FACTOR}; give a smaller one"
+        )
     datasets = _inspect(folder, options)
     if not WINDOWS and any(data.kind == "pairs" for data in datasets):
         require_extra("pairs", "Registering image pairs")
     for data in datasets:
         logger.info("%s", data)
     datasets = [_with_square_pixels(_complete(data, options, ask)) for data in datasets]
+    if options.task == "vemdiffuse-i" and not suitable(datasets, options.task):
+        datasets = list(map(_as_isotropic, datasets))
     _warn_of_ignored(options, datasets)
     gpus = _gpu_count()
     options, proposal = _feasible_proposal(datasets, options, _training_device(options.cluster, gpus))
@@ -145,7 +160,12 @@ def initialise(folder: Path, options: InitOptions, ask: Ask | None = None) -> Pr
 
 
 def _wish(options: InitOptions) -> Wish:
-    return Wish(options.task, options.recipe, options.model if options.trains else None)
+    return Wish(
+        options.task,
+        options.recipe,
+        options.model if options.trains else None,
+        factor=options.training_factor,
+    )
 
 
 def _feasible_proposal(
@@ -256,6 +276,8 @@ def _survey_all(folder: Path, options: InitOptions, options_are_shared: bool) ->
     datasets = []
     for raw, size, instrument, thickness in zip(options.raw, sizes, instruments, thicknesses, strict=True):
         opening = replace(options.opening, size=size, canvas=canvas, images=options.images)
+        if options.training_factor:
+            opening = replace(opening, factor=None)
         stated = _stated(options, opening, instrument, thickness)
         is_meant = canvas or not options_are_shared
         search = PairSearch(
@@ -347,6 +369,17 @@ def _with_square_pixels(data: RawData) -> RawData:
     message = "%s: pixels are %g nm high and %g nm wide; they will be resampled to %g nm"
     logger.info(message, data.typed_path, y, x, min(y, x))
     return replace(data, size=(min(y, x) if data.kind == "images" else z, y, x), stretched=True)
+
+
+def _as_isotropic(data: RawData) -> RawData:
+    """Give a nearly isotropic volume cubic voxels, so that each of its slices is a target for training."""
+    if data.kind != "volume" or data.stretched or not 1 / NEARLY_ISOTROPIC < data.ratio < NEARLY_ISOTROPIC:
+        return data
+    spacing, pixel, _ = data.size
+    message = "%s: nearly isotropic, so its slices count as %g nm apart instead of %g nm"
+    logger.info(message, data.typed_path, pixel, spacing)
+    opening = replace(data.opening, override=True)
+    return replace(data, size=(pixel, pixel, pixel), thickness=None, opening=opening)
 
 
 def _ask_size(data: RawData, ask: Ask) -> Size:

@@ -6,10 +6,11 @@ Conventions
   suit it. Without one, it follows from the data (`likely_task`).
 * Pairs are training data, except for those that are held out to evaluate the model: the owner's own test
   data, or else a few. Each kind of pairs trains a model of its own, and the first restores the other data.
+* Volumes and images whose names say "test" or "validation" are not trained on either.
 * Without pairs, clean images are degraded, and a denoiser learns from noisy ones alone.
 * A shipped model is fine-tuned on every device, and kept unless the result is better.
 * A *given* model is used unchanged: its folder, or the name of a shipped one. If none is named and the data
-  contain nothing to learn from, a shipped model is proposed.
+  contain nothing to learn from, a shipped model is proposed. A named model is scored on any pairs.
 """
 
 from __future__ import annotations
@@ -72,6 +73,8 @@ class GivenModel:
 class Wish:
     """The user's choices for a training; `start` is the model to fine-tune.
 
+    `factor` is the anisotropy factor for which isotropic volumes are to train a model.
+
     Outside a project, there is no report to hold out test data for, and a denoiser learns from the
     neighbouring slices of a volume, however clean these are.
     """
@@ -80,6 +83,7 @@ class Wish:
     recipe: str | None = None
     start: GivenModel | None = None
     for_project: bool = True
+    factor: float | None = None
 
     @property
     def is_stated(self) -> bool:
@@ -125,7 +129,7 @@ class Proposal:
     """A proposed configuration.
 
     `training` data are not restored. `reason` explains the choice in one sentence. `tests` only evaluate the
-    model: they are pairs, a part of what is restored, or the truth of the last of the `derived`
+    model: they are pairs, a part of what is restored, or the truths of the last `derived`
     datasets. `further` holds a proposal for each other model.
     """
 
@@ -177,7 +181,7 @@ class Proposal:
     def test_scales(self) -> dict[str, int]:
         """The names of the datasets that evaluate the model, each with the scale of its pairs, or 1."""
         if self.derived:
-            return {self.derived[-1].name: 1}
+            return {derived.name: 1 for derived in self.derived[-len(self.tests) :]}
         parts = {f"{data.name}_test": data.scale for data in self.tested}
         return parts | {data.name: data.scale for data in self.tests}
 
@@ -289,13 +293,22 @@ def with_given_model(datasets: Sequence[RawData], given: GivenModel) -> Proposal
     if not given.named:
         return Proposal(given, tuple(datasets), reason="the data are restored by the shipped models")
     restored = tuple(data for data in _without_pairs(datasets) if not volumetric or data.anisotropic)
-    if not restored:
+    tests = tuple(_test_pairs(data) for data in suitable(datasets, given.task) if data.kind == "pairs")
+    if not (restored or tests):
         supported = "an anisotropic volume" if volumetric else "images or a volume"
         raise ConfigError(
             f"--model {given.weights}: this model restores {supported}, but --raw has none; add one"
         )
     reason = f"the data are restored by {given.weights} ({TASKS[given.task].title})"
-    return Proposal(given, restored, reason=reason)
+    if tests:
+        reason += ", which is scored on the pairs"
+    return Proposal(given, restored, reason=reason, tests=tests)
+
+
+def _test_pairs(pairs: RawData) -> RawData:
+    """Return the pairs of a folder that score a finished model: those that are named for testing, or all."""
+    only = pairs.own_test or pairs.keys.only
+    return replace(pairs, own_test=(), keys=replace(pairs.keys, only=only))
 
 
 def _trainable(stacks: Sequence[RawData]) -> tuple[RawData, ...]:
@@ -317,7 +330,9 @@ def _trainable(stacks: Sequence[RawData]) -> tuple[RawData, ...]:
 def _from_noisy(images: tuple[RawData, ...], wish: Wish) -> Proposal:
     """Propose a denoiser that learns from noisy images alone."""
     fits_patches = not wish.for_project and all(data.kind == "volume" for data in images)  # as `adapt` does
-    training = images if fits_patches else _trainable(images)
+    training, _ = holding_out.split_by_name(images)
+    if not fits_patches:
+        training = _trainable(training)
     model = ModelToTrain("denoise", "emdiffuse-n", _names(training), noisy=True)
     last = _as_images(training[-1])
     tests = (holding_out.last_image(last, PATCH),) if wish.is_stated and last.kind == "images" else ()
@@ -330,16 +345,17 @@ def _from_clean(task: str, images: tuple[RawData, ...], wish: Wish) -> Proposal:
     pixels = {data.name: data.size[2] or 1 for data in images if data.sized and task == "emdiffuse-r"}
     finest = min(pixels.values(), default=1)
     coarse = tuple(data for data in images if pixels.get(data.name, finest) > SAME_PIXEL * finest)
-    training = tuple(_as_images(data) for data in images if data not in coarse)
-    tests: list[RawData] = []
-    if wish.for_project:
-        training, *tests = holding_out.divide_images(training)
+    training, tests = holding_out.split_by_name([_as_images(data) for data in images if data not in coarse])
+    if not wish.for_project:
+        tests = ()
+    elif not tests:
+        training, tests = holding_out.divide_images(training)
     training = _trainable(training)
     pairs = [holding_out.degraded_pairs(data, task) for data in training]
     model = ModelToTrain(_model_name(task), task, tuple(each.name for each in pairs))
     reason = f"a model learns from degraded copies of the images, which count as clean ({TASKS[task].title})"
     degraded_tests = [holding_out.degraded_test(test, task) for test in tests]
-    return Proposal(model, coarse, training, (*pairs, *degraded_tests), reason, tuple(tests))
+    return Proposal(model, coarse, training, (*pairs, *degraded_tests), reason, tests)
 
 
 def _as_images(data: RawData) -> RawData:
@@ -403,7 +419,10 @@ def _for_gaps(
 ) -> Proposal:
     """Propose to fill the gaps of anisotropic volumes, learned from isotropic ones or their own planes."""
     _require_supported_ratios(anisotropic)
-    ratios = [data.ratio for data in anisotropic] or [THINNING]
+    training, tests = holding_out.split_by_name(training)
+    ratios = [data.ratio for data in anisotropic]
+    if wish.factor or not ratios:
+        ratios.append(wish.factor or THINNING)
     if wish.recipe == "published":  # its network knows only whole factors
         ratios = [round(ratio) for ratio in ratios]
     factors = training_factors(ratios)
@@ -413,20 +432,20 @@ def _for_gaps(
         tests = (holding_out.far_end(training[-1]),) if wish.is_stated else ()
         return Proposal(model, anisotropic, reason=reason, tests=tests)
     reason = "a model learns to fill gaps from isotropic volumes"
-    if not wish.for_project or (anisotropic and not wish.is_stated):
+    if not wish.for_project or (anisotropic and not (wish.is_stated or tests)):
         return Proposal(model, anisotropic, training, reason=reason)
 
-    factor = factors[-1]
+    factor = training_factors(ratios[-1:])[-1] if wish.factor else factors[-1]
     thickness = max((data.slice_thickness for data in anisotropic), default=0)
-    training, test = holding_out.divide_volumes(training, factor, thickness)
+    if not tests:
+        training, tests = holding_out.divide_volumes(training, factor, thickness)
     if wish.task:
         for volume in training:
             holding_out.require_depth(volume, factor, thickness)
-    thinned = holding_out.thinned(test, factor, thickness)
-    reason += f"; {test.name} is thinned by a factor of {factor}, restored, and compared with itself"
-    return Proposal(
-        replace(model, datasets=_names(training)), anisotropic, training, (thinned,), reason, (test,)
-    )
+    thinned = tuple(holding_out.thinned(test, factor, thickness) for test in tests)
+    subject = tests[0].name if len(tests) == 1 else "each test volume"
+    reason += f"; {subject} is thinned by a factor of {factor}, restored, and compared with itself"
+    return Proposal(replace(model, datasets=_names(training)), anisotropic, training, thinned, reason, tests)
 
 
 def _names(datasets: Sequence[RawData]) -> tuple[str, ...]:

@@ -103,9 +103,11 @@ def _baselines(proposal: Proposal, always: bool) -> dict[str, tuple[str, list[st
         datasets = [name for name, scale in part.test_scales.items() if scale <= SHIPPED_ZOOM]
         if always and not part.test_scales:
             datasets = [data.name for data in part.restored[:1]]
-        if datasets:
+        weights = shipped_model_for(part.model.task)
+        is_shipped_itself = isinstance(part.model, GivenModel) and part.model.weights == weights
+        if datasets and not is_shipped_itself:
             name = f"shipped_{part.model_name}" if baselines else "shipped"
-            baselines[name] = shipped_model_for(part.model.task), datasets
+            baselines[name] = weights, datasets
     return baselines
 
 

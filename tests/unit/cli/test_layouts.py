@@ -35,7 +35,7 @@ LAYOUTS = {
     "expanded subfolders": (["organs/*/*.tif"], "volumes", ["organs/kidney/*", "organs/liver/*"]),
     "subfolders of images": ("study", "images", ["study/control/*", "study/treated/*"]),
     "subfolders named like pairs": ("diet", "images", ["diet/high/*", "diet/low/*"]),
-    "subfolders of pairs": ("pairs", "pairs", ["pairs/clean/*", "pairs/noisy/*"]),
+    "subfolders of pairs": ("scans", "pairs", ["scans/clean/*", "scans/noisy/*"]),
 }
 """The path as it is typed (in a list if the shell expands it), its content, and the files of each series."""
 OPTIONS = {
@@ -78,8 +78,8 @@ def raw(tmp_path_factory):
     for name in ("fields", "study/control", "study/treated", "diet/low", "diet/high"):
         save(name + "/img_{:03}.tif", tissue(DEPTH, 0))
     clean = tissue(DEPTH, 0)
-    save("pairs/noisy/{}.tif", clean, 12)
-    save("pairs/clean/{}.tif", clean, 1)
+    save("scans/noisy/{}.tif", clean, 12)
+    save("scans/clean/{}.tif", clean, 1)
     return folder
 
 

@@ -1,5 +1,7 @@
 """Held-out pairs: their selection, and the registration of the truth onto the input."""
 
+from itertools import product
+
 import numpy as np
 import pytest
 import tifffile
@@ -9,6 +11,8 @@ from emdiffuse.acquisition.image_pairs import acquire_pairs
 from emdiffuse.acquisition.pairs.layouts import find_pairs
 from emdiffuse.config import Alignment, Config
 from emdiffuse.config.settings import parse
+from emdiffuse.enhance.one_file import Enhancement, enhance
+from emdiffuse.evaluation.evaluate import evaluate
 from emdiffuse.registration.pairs.split import split_pairs
 from emdiffuse.runtime.errors import ConfigError, DataError
 from emdiffuse.stores.volume import open_volume
@@ -37,6 +41,27 @@ def test_truth_is_registered_onto_an_untouched_input(specimen, tmp_path, scale):
     assert 0.8 < (bottom - top) * (right - left) / (side * scale) ** 2 < 0.97
     error = (truth.array[:, :, :][0].astype(float) - tissue[field])[top:bottom, left:right]
     assert np.sqrt(np.mean(error**2)) < 2.5
+
+
+@pytest.mark.slow
+def test_evaluation_has_a_row_for_each_named_pair(specimen, image_models, tmp_path):
+    (scans := tmp_path / "scans").mkdir()
+    for z, (name, sigma) in enumerate({"axon": 5, "soma": 20}.items()):
+        clean = specimen[10 * z, :64, :64]
+        noisy = np.random.default_rng(z).normal(clean, sigma).clip(0, 255).astype(np.uint8)
+        tifffile.imwrite(scans / f"noisy_{name}.tif", noisy)
+        tifffile.imwrite(scans / f"clean_{name}.tif", clean)
+    store, scan, truth, restored = (tmp_path / f"{name}.ome.zarr" for name in "abcd")
+    acquire_pairs(str(scans), (5, 5, 5), store, "p")
+    split_pairs(store, Alignment(method="check"), scan, truth)
+    enhance(scan, restored, Enhancement(image_models / "emdiffuse-n"))
+    result = evaluate(restored, scan, truth, tmp_path / "scores.json")
+    axon, soma = result["images"]
+    assert (axon["name"], soma["name"]) == ("axon", "soma")
+    assert axon["input_psnr"] - soma["input_psnr"] == pytest.approx(20 * np.log10(4), abs=1)
+    for method, measure in product(("input", "restored"), ("psnr", "ssim")):
+        mean = (axon[f"{method}_{measure}"] + soma[f"{method}_{measure}"]) / 2
+        assert mean == pytest.approx(result["methods"][method]["xy"][measure]["mean"], abs=0.01)
 
 
 def test_selection_takes_names_specimens_and_patterns(tmp_path):
