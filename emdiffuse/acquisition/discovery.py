@@ -246,7 +246,8 @@ def _among(
     files: list[Path], stated: Stated, typed: str | None = None, root: Path | None = None
 ) -> list[Input]:
     """Return one stack of some files, or a dataset for each. `typed` is their folder or pattern, if any."""
-    if len(files) == 1 and (typed is None or (stated.results == "each" and not stated.explicit)):
+    keeps_own_name = typed is None or (stated.results == "each" and not stated.explicit)
+    if len(files) == 1 and (keeps_own_name or not is_slice(files[0])):
         return [Input.at(files[0], root)]
     if typed and stated.results == "one":
         _warn_of_lost_names(typed, files, stated)

@@ -424,6 +424,11 @@ def test_subfolders_enter_the_names_of_datasets(paths, raw, tmp_path):
     assert list(config.datasets) == ["control_img_1", "control_img_2", "treated_img_1", "treated_img_3"]
 
 
+def test_store_is_found_in_its_folder(raw, tmp_path):
+    shutil.copytree(raw / "sized.ome.zarr", tmp_path / "study/liver/block.ome.zarr")
+    assert list(written(tmp_path / "run", tmp_path, "study", train=False).datasets) == ["liver_block"]
+
+
 SINFO = "short*|1:00:00|(null)\nlong|7-00:00:00|(null)\nfast|infinite|gpu:a100:4(S:0-1)\nfast|infinite|gpu:h100:8\nold|30:00|gpu:2\n"
 
 

@@ -80,7 +80,8 @@ def kinds_of_pairs_in(folder: Path, search: PairSearch) -> list[PairListing]:
     except DataError as error:
         if not own_images:
             refuse_tiles_below(str(folder))
-        if not (own_images or search.described):
+        needs_choice = isinstance(error, DetectorsError) and search.has_slices  # both show one volume
+        if not own_images and (needs_choice or not search.described):
             raise
         if own_images or isinstance(error, DetectorsError):
             logger.warning("%s; they are not taken for pairs", error)

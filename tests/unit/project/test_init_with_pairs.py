@@ -70,7 +70,7 @@ def test_two_detectors_are_pairs_only_on_request(form, names, noises, caplog):
     caplog.set_level("INFO")
     save_detectors(form, names, noises)
     options = InitOptions(("run",), ((4, 4, 4),), instrument=(Instrument("fib-sem"),))
-    if "{role}/" in form:
+    if names == ("upper", "lower"):  # which may as well be two specimens
         assert {data.name for data in initialise(Path("volumes"), options).restored} == set(names)
         assert "roles" in caplog.text
     else:
