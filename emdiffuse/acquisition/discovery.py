@@ -22,11 +22,9 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from itertools import groupby
 from pathlib import Path
-from typing import Literal
+from typing import TYPE_CHECKING, Literal
 
 from emdiffuse.acquisition.frames.sources import open_combined
-from emdiffuse.acquisition.pairs.layouts import PairListing
-from emdiffuse.acquisition.pairs.purpose import PairSearch, kinds_of_pairs_in
 from emdiffuse.config.reading import AS_STORED, Reading
 from emdiffuse.config.sources import (
     NUMBER,
@@ -53,6 +51,10 @@ from emdiffuse.runtime.paths import absolute
 from emdiffuse.runtime.progress import logger, silenced
 from emdiffuse.runtime.system import shell_command
 from emdiffuse.runtime.wording import first_few, natural_key, plural
+
+if TYPE_CHECKING:
+    from emdiffuse.acquisition.pairs.layouts import PairListing
+    from emdiffuse.acquisition.pairs.purpose import PairSearch
 
 Results = Literal["one", "each"] | None
 MAX_DEPTH = 6
@@ -185,8 +187,11 @@ def _at(path: str, stated: Stated) -> list[Input]:
     if name.remote or name.inside or is_marked_stack or stated.reading.frames:
         return [Input.at(path)]
     if location.is_dir() and name.kind == "image":
-        if stated.pairs and (pairs := kinds_of_pairs_in(location, stated.pairs)):
-            return [replace(Input.at(path), pairs=tuple(pairs))]
+        if stated.pairs:
+            from emdiffuse.acquisition.pairs.purpose import kinds_of_pairs_in  # loads OpenCV
+
+            if pairs := kinds_of_pairs_in(location, stated.pairs):
+                return [replace(Input.at(path), pairs=tuple(pairs))]
         return _in_folder(path, stated, location) or [Input.at(path, location)]
     matched = [] if location.exists() else sorted(matches(name.path))
     if files := _data_among(matched):
