@@ -1,38 +1,127 @@
-"""What aligning costs on stacks that do not need it.
+"""Does the alignment leave intact slices alone?
 
-    python -m benchmarks needless_alignment VOLUME.tif ... [--factors 3 6 10] [--noise 0.3]
+    python -m benchmarks needless_alignment VOLUME.tif ... [--pixels 10 5 ...] [--spacings 1 8 ...]
 
-The volumes are isotropic TIFFs (z, y, x), which are averaged to thick slices with noise, relative to their
-standard deviation. Each stack is treated as serial sections, which are always examined in full. The loss in
-PSNR is that against `align=False`; it is 0 without a restoration if no voxel was moved.
+The volumes are aligned TIFFs (z, y, x), by default with cubic voxels of 10 nm. Otherwise, give the pixel size
+of each in nanometers, and its slice spacing in pixels.
+
+Each seed cuts a stack from one of them: a field of 96 to 512 pixels, and 5 to 24 thin or thick
+slices at an anisotropy factor of up to 10. Half of the stacks get noise, and a third are enlarged two or
+three times. The instrument is a block face, serial sections, or not stated.
+
+Each stack is aligned as it is, and again after up to a third of its slices were displaced by 4 to 12 of the
+volume's pixels. A stack is *harmed* if an intact slice changes at all, and *badly* if one moves by more than
+the slice spacing. The last column is the median distance of a displaced slice from its place afterwards.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from itertools import product
+from dataclasses import dataclass
 from pathlib import Path
 
+import cv2
 import numpy as np
 import tifffile
+from numpy.typing import NDArray
 
-import emdiffuse
-from benchmarks.support.data import thick_slices
+from benchmarks.support.data import to_uint8
 from benchmarks.support.tables import Table
-from emdiffuse.config.datasets import Disturbances
+from emdiffuse.config.datasets import MAXIMUM_FACTOR
+from emdiffuse.config.instruments import Instrument, may_turn
+from emdiffuse.readers.arrays import ArraySource
+from emdiffuse.registration.stacks.estimation import estimate
 
-SLICES = 12
+JOLT = (4, 12)
+"""Range of the displacement of a slice, in pixels of the volume."""
 
 
-def main(volumes: Sequence[Path], *, factors: Sequence[int] = (3, 6, 10), noise: float = 0.3) -> None:
-    table = Table("volume", "factor", "slices", "moved", "loss")
-    for path, factor in product(volumes, factors):
-        truth = tifffile.imread(path)[: SLICES * factor]
-        slices = thick_slices(truth, factor, Disturbances(noise=noise))
-        aligned = emdiffuse.restore(slices, instrument="serial-sections", factor=factor)
-        moved, loss = int((aligned.scan != slices).any((1, 2)).sum()), 0.0
-        if moved:
-            plain = emdiffuse.restore(slices, instrument="serial-sections", factor=factor, align=False)
-            errors = [np.mean((each - truth[: len(each)].astype(float)) ** 2) for each in (aligned, plain)]
-            loss = 10 * np.log10(errors[0] / errors[1])
-        table.row(path.stem, factor, len(slices), moved, loss)
+@dataclass(frozen=True)
+class Stack:
+    """Slices that are `spacing` pixels apart, enlarged by a `zoom`, and displaced by `jolts` (z, 2)."""
+
+    source: ArraySource
+    spacing: float
+    zoom: int
+    instrument: Instrument | None
+    jolts: NDArray[np.int64]
+
+
+@dataclass(frozen=True)
+class Outcome:
+    """What an alignment did to a stack; the `errors` of its displaced slices are in pixels of the volume."""
+
+    is_harmed: bool
+    is_badly_harmed: bool
+    has_warning: bool
+    errors: list[float]
+
+
+def draw(volume: NDArray[np.uint8], pixel: float, spacing: float, seed: int, jolted: bool) -> Stack:
+    """Cut a random stack from a volume whose slices are `spacing` pixels apart."""
+    rng = np.random.default_rng(seed)
+    step = int(rng.integers(1, max(min(10 // spacing, len(volume) // 8), 1) + 1))
+    count = min(len(volume) // step, int(rng.integers(5, 25)))
+    margin = JOLT[1] if jolted else 0
+    side = int(rng.integers(96, min(*volume.shape[1:], 512) + 1))
+    z, y, x = rng.integers(np.subtract(volume.shape, (count * step, side, side)) + 1)
+    slabs = volume[z : z + count * step, y : y + side, x : x + side].reshape(count, step, side, side)
+    is_thin = rng.random() < 0.5
+    slices = slabs[:, 0].astype(np.float32) if is_thin else slabs.mean(1, np.float32)
+    block_face = Instrument.fib_sem if is_thin else Instrument.sbf_sem
+    instrument = [block_face, block_face, Instrument.serial_sections, None][rng.integers(4)]
+    zoom = min(int(rng.choice([1, 1, 1, 1, 2, 3])), int(MAXIMUM_FACTOR // (step * spacing)))
+    noise = rng.choice([0, 0, 0.2, 0.5]) * slices.std()
+
+    jolts = np.zeros((count, 2), np.int64)
+    if jolted:
+        for n in rng.choice(count, rng.integers(1, count // 3 + 1), replace=False):
+            angle = rng.uniform(0, 2 * np.pi)
+            jolts[n] = np.rint(rng.uniform(*JOLT) * np.array([np.sin(angle), np.cos(angle)]))
+    inner = side - 2 * margin
+    fields = [image[y:, x:][:inner, :inner] for image, (y, x) in zip(slices, margin - jolts, strict=True)]
+    slices = np.stack(
+        [cv2.resize(each, None, fx=zoom, fy=zoom, interpolation=cv2.INTER_CUBIC) for each in fields]
+    )
+    slices += noise * rng.standard_normal(slices.shape, np.float32)
+    source = ArraySource(to_uint8(slices))
+    source.voxel_size = (step * spacing * pixel, pixel / zoom, pixel / zoom)
+    return Stack(source, step * spacing * zoom, zoom, instrument, zoom * jolts)
+
+
+def outcome_of(stack: Stack) -> Outcome:
+    """Align a stack as its instrument would, and compare the result with its jolts."""
+    alignment = estimate(stack.source, stack.spacing, any_angle=may_turn(stack.instrument))
+    transforms = alignment.transforms
+    is_jolted = stack.jolts.any(1)
+    moves = [transforms.largest_move(z) for z in transforms.moved if not is_jolted[z]]
+    errors = [
+        float(np.hypot(*transforms.displacement(z).mean((1, 2)) - stack.jolts[z])) / stack.zoom
+        for z in np.flatnonzero(is_jolted)
+    ]
+    return Outcome(bool(moves), max(moves, default=0) > stack.spacing, bool(alignment.warnings), errors)
+
+
+def main(
+    volumes: Sequence[Path],
+    *,
+    pixels: Sequence[float] = (),
+    spacings: Sequence[float] = (),
+    count: int = 50,
+    seed: int = 0,
+) -> None:
+    table = Table("volume", "slices", "stacks", "harmed", "badly", "warned", "error (pixels)")
+    sizes = zip(pixels or [10] * len(volumes), spacings or [1] * len(volumes), strict=True)
+    for path, (pixel, spacing) in zip(volumes, sizes, strict=True):
+        volume = tifffile.imread(path)
+        for jolted in (False, True):
+            outcomes = [outcome_of(draw(volume, pixel, spacing, seed + n, jolted)) for n in range(count)]
+            table.row(
+                path.stem,
+                "some displaced" if jolted else "intact",
+                count,
+                sum(each.is_harmed for each in outcomes),
+                sum(each.is_badly_harmed for each in outcomes),
+                sum(each.has_warning for each in outcomes),
+                float(np.median([error for each in outcomes for error in each.errors] or [0])),
+            )

@@ -14,6 +14,7 @@ from emdiffuse.cli.options import Denoiser, TissueMask
 from emdiffuse.cli.values import parse_batch, parse_share, warn_obsolete
 from emdiffuse.config import Alignment, Calibration, Config, Dataset, Degrade, Model, Restoration, layout
 from emdiffuse.config.datasets import Disturbances
+from emdiffuse.config.instruments import Instrument
 from emdiffuse.config.restorations import Precision
 from emdiffuse.config.settings import parse
 from emdiffuse.config.shipped import model_folder
@@ -50,6 +51,10 @@ Worker = Annotated[
         help="Run as one of N workers that share a large dataset. The same command without this option then "
         "finishes it.",
     ),
+]
+AcquiredBy = Annotated[
+    Instrument | None,
+    typer.Option(help="How a volume was acquired, which limits how far its slices may turn."),
 ]
 Decided = Annotated[
     Path | None,
@@ -184,13 +189,15 @@ def degrade(
 
 
 @app.command(rich_help_panel=STAGES)
-def register(volume: Store, out: Store, quality: Path, figure: Path, settings: Settings) -> None:
+def register(
+    volume: Store, out: Store, quality: Path, figure: Path, settings: Settings, instrument: AcquiredBy = None
+) -> None:
     """Register image pairs, or check that the slices of a volume are aligned."""
     from emdiffuse.acquisition.conversion.checksums import require_unchanged
     from emdiffuse.registration.register import register as run
 
     require_unchanged(volume)
-    run(volume, parse(Alignment, settings, "alignment"), out, quality, figure)
+    run(volume, parse(Alignment, settings, "alignment"), out, quality, figure, instrument)
 
 
 @app.command(rich_help_panel=STAGES)
@@ -219,11 +226,12 @@ def move_slices(
         typer.Option("--measure", help="Only measure the motion between slices; workers can share this too."),
     ] = False,
     done: Done = None,
+    instrument: AcquiredBy = None,
 ) -> None:
     """Align a very large volume in several jobs, before `register` finishes it."""
     from emdiffuse.registration.register import move_slices as run
 
-    run(volume, parse(Alignment, settings, "alignment"), out, _share(worker), measure)
+    run(volume, parse(Alignment, settings, "alignment"), out, _share(worker), measure, instrument)
     _mark_done(done)
 
 

@@ -48,6 +48,15 @@ class Instrument(StrEnum):
         return IF_NEEDED if self.alignment == IF_NEEDED else True
 
 
+def may_turn(instrument: str | None, method: str = IF_NEEDED) -> bool:
+    """Return whether an alignment searches for slices that are mirrored or rotated far.
+
+    The face of a block can be neither, so the search is left out unless the `method` asks for rotations.
+    """
+    is_block_face = instrument in (Instrument.fib_sem, Instrument.sbf_sem)
+    return not (is_block_face and method in (IF_NEEDED, "shift"))
+
+
 def has_gaps(factor: float) -> bool:
     """Return whether slices that are `factor` pixels apart call for a model that fills gaps."""
     return factor > ISOTROPIC

@@ -21,7 +21,7 @@ from emdiffuse.acquisition.defects.repair import is_screened_in_parts
 from emdiffuse.acquisition.frames.sources import open_combined
 from emdiffuse.acquisition.intensities.counts import avoid_rounding
 from emdiffuse.config import Dataset, anisotropy_factor
-from emdiffuse.config.instruments import IF_NEEDED
+from emdiffuse.config.instruments import IF_NEEDED, may_turn
 from emdiffuse.config.reading import Reading
 from emdiffuse.config.slice_positions import mean_spacing
 from emdiffuse.config.sources import parse_source
@@ -43,6 +43,7 @@ from emdiffuse.runtime.errors import ConfigError, DataError
 from emdiffuse.runtime.journal import NO_JOURNAL, Journal, Share
 from emdiffuse.runtime.mentions import announce
 from emdiffuse.stores.context import require_several
+from emdiffuse.stores.placement import known_size
 from emdiffuse.stores.provenance import digest
 from emdiffuse.writers import VolumeFormat, require_writable
 from emdiffuse.writers.stamps import Stamp, stamp
@@ -135,7 +136,14 @@ class OpenedInput:
                 source = screened(source, method != IF_NEEDED, journal)
         z, _, x = self.source_size
         stack, alignment = aligned(
-            source, z / x, method, journal=journal, saved=saved, drift=self.settings.drift
+            source,
+            z / x,
+            method,
+            journal=journal,
+            saved=saved,
+            drift=self.settings.drift,
+            any_angle=may_turn(self.settings.instrument, method),
+            pixel_size=known_size(x),
         )
         if self.decision.step(Enlarge):  # the crop would be in other pixels than the result
             announce("%s: %s", source.name, source.with_file_names(alignment.sentence))
@@ -219,7 +227,14 @@ def aligned_images(dataset: Dataset, work: Path, share: Share | None) -> Source:
     )
     journal, saved = alignment_records(work, source, size, dataset.reading, share)
     stack, alignment = aligned(
-        source, z / x, dataset.aligned_by, journal=journal, saved=saved, drift=dataset.alignment.drift
+        source,
+        z / x,
+        dataset.aligned_by,
+        journal=journal,
+        saved=saved,
+        drift=dataset.alignment.drift,
+        any_angle=may_turn(dataset.instrument, dataset.aligned_by),
+        pixel_size=known_size(x),
     )
     announce("%s: %s", source.name, summary_of(alignment, source))
     return stack

@@ -19,7 +19,7 @@ from emdiffuse.evaluation.report.files import read_json
 from emdiffuse.runtime.errors import EmdiffuseError
 from emdiffuse.runtime.wording import plural
 from emdiffuse.stores.facts import VolumeFacts, parse_facts
-from emdiffuse.stores.findings import Finding, Region, findings_for, slices_of
+from emdiffuse.stores.findings import TURNS, Finding, Region, findings_for, slices_of
 from emdiffuse.stores.provenance import read_record
 
 LISTED = 12
@@ -54,6 +54,8 @@ def findings_of(results: Path, dataset: str, further: Sequence[Finding] = ()) ->
     quality = read_json(layout.alignment_quality(results, dataset)) or {}
     if quality.get("conclusive") or quality.get("unrelated"):
         findings = _after_alignment(findings, quality)
+    for kind in TURNS:
+        findings += findings_for(kind, quality.get(kind, ()), "turned back")
     findings.sort(key=lambda finding: finding.first)
     return [finding.named(partial(file_name, facts)) for finding in findings]
 

@@ -21,7 +21,6 @@ from emdiffuse.registration.stacks.aligned_source import Aligned
 from emdiffuse.registration.stacks.coverage import describe_common_crop
 from emdiffuse.registration.stacks.estimation import StackAlignment, estimate
 from emdiffuse.registration.stacks.external_transforms import transforms_for, warn_of_level
-from emdiffuse.registration.stacks.judging import describe_unrelated
 from emdiffuse.registration.stacks.spacing import spacing_of
 from emdiffuse.registration.stacks.stack_figure import draw_paths
 from emdiffuse.runtime.errors import ConfigError
@@ -118,6 +117,8 @@ def aligned(
     journal: Journal = NO_JOURNAL,
     saved: Path | None = None,
     drift: str = "keep",
+    any_angle: bool = True,
+    pixel_size: float | None = None,
 ) -> tuple[Aligned, StackAlignment]:
     """Return a lazily aligned view of a stack, and the alignment.
 
@@ -140,6 +141,11 @@ def aligned(
         File that keeps the estimate for later calls with the same settings. It must belong to this source.
     drift : str
         Whether to "keep" or "remove" a steady drift, which looks like oblique tissue.
+    any_angle : bool
+        Whether to search for slices that are mirrored or rotated far, which the face of a block cannot be.
+    pixel_size : float, optional
+        Pixel size in nanometers, by default that of the source. With the spacing, it sets the scale at which
+        slices are compared.
 
     Returns
     -------
@@ -163,10 +169,11 @@ def aligned(
 
     def estimated(stack: Source, file: Path | None) -> StackAlignment:
         settings = str((stack.shape, stack.altered, float(spacing), freedom, float(tolerance)))
-        key = digest(settings if drift == "keep" else settings + drift)
+        settings += "" if drift == "keep" else drift
+        key = digest(settings if any_angle else f"{settings} upright")
         if file and (earlier := StackAlignment.load(file, key)):
             return earlier
-        found = estimate(stack, spacing, freedom, tolerance, journal, drift)
+        found = estimate(stack, spacing, freedom, tolerance, journal, drift, any_angle, pixel_size)
         if file:
             found.save(file, key)
         return found
@@ -178,9 +185,6 @@ def aligned(
             return Aligned(source, alignment.transforms), alignment
     source = screened(source, aligning=True)
     alignment = estimated(source, saved)
-    if alignment.unrelated:
-        logger.warning("%s: %s", source.name, source.with_file_names(describe_unrelated(alignment.unrelated)))
-    if alignment.quality and not alignment.quality["aligned"]:
-        reason = source.with_file_names(alignment.quality["reason"])
-        logger.warning("%s: some slices remain displaced: %s", source.name, reason)
+    for warning in alignment.warnings:
+        logger.warning("%s: %s", source.name, source.with_file_names(warning))
     return Aligned(source, alignment.transforms), alignment

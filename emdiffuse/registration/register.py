@@ -11,6 +11,7 @@ import shutil
 from pathlib import Path
 
 from emdiffuse.config import Alignment
+from emdiffuse.config.instruments import Instrument
 from emdiffuse.registration.provenance import registration_link
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.files.atomic import replaced_file
@@ -29,7 +30,14 @@ from emdiffuse.stores.provenance import (
 from emdiffuse.stores.volume import kind_of
 
 
-def register(store: Path, alignment: Alignment, out: Path, quality: Path, figure: Path) -> None:
+def register(
+    store: Path,
+    alignment: Alignment,
+    out: Path,
+    quality: Path,
+    figure: Path,
+    instrument: Instrument | None = None,
+) -> None:
     """Align an acquired store, or check its alignment, and write the registered store."""
     for path in (quality, figure):
         require_free(path, [store])
@@ -49,7 +57,7 @@ def register(store: Path, alignment: Alignment, out: Path, quality: Path, figure
     elif alignment.moves_slices:
         from emdiffuse.registration.stacks.register_volume import AlignmentJob, align_volume
 
-        job = AlignmentJob(store, alignment, _work_folder(out), to_build_on(out), quality)
+        job = AlignmentJob(store, alignment, _work_folder(out), to_build_on(out), quality, instrument)
         align_volume(job, out, quality, figure)
     else:
         from emdiffuse.registration.stacks.alignment_check import check_alignment
@@ -62,7 +70,12 @@ def register(store: Path, alignment: Alignment, out: Path, quality: Path, figure
 
 
 def move_slices(
-    store: Path, alignment: Alignment, out: Path, share: tuple[int, int] | None, measure: bool = False
+    store: Path,
+    alignment: Alignment,
+    out: Path,
+    share: tuple[int, int] | None,
+    measure: bool = False,
+    instrument: Instrument | None = None,
 ) -> None:
     """Do part of a volume's alignment ahead of `register`.
 
@@ -76,7 +89,7 @@ def move_slices(
             f"alignment.method: '{alignment.method}' moves no slices; set it to elastic, or less"
         )
     quality = out.with_name(f"{out.name.removesuffix('.ome.zarr')}.quality.json")  # as in a project
-    job = AlignmentJob(store, alignment, _work_folder(out), to_build_on(out), quality)
+    job = AlignmentJob(store, alignment, _work_folder(out), to_build_on(out), quality, instrument)
     is_complete = is_finished(out) and not Manifest(out).missing()
     if is_complete and read_link(out).hash in (job.result.hash, job.provenance.hash):
         logger.info("%s: the slices are aligned already; nothing to do", out)

@@ -15,7 +15,7 @@ from emdiffuse.config.reading import Crop
 from emdiffuse.config.settings import Record, added_field
 from emdiffuse.config.slice_numbers import as_ranges, in_words, runs_of
 
-Action = Literal["kept", "left out", "inverted back", "filled in"]
+Action = Literal["kept", "left out", "inverted back", "turned back", "filled in"]
 Region = tuple[int, int, int, int]
 """Top, bottom, left and right, in pixels."""
 KINDS = {
@@ -37,10 +37,14 @@ KINDS = {
     "unmatched": "unlike the slices nearby, so the tissue does not continue",
     "unrelated": "followed by other tissue, as if sections were lost",
     "displaced": "not aligned with the slices nearby",
+    "mirrored": "mirrored, compared with the rest of the stack",
+    "rotated": "rotated far, compared with the rest of the stack",
 }
 """What each kind of finding says about its slices."""
 CHANGES = ("blurred", "noisy", "brighter", "darker")
 """Kinds that the record shows. In a stack that is aligned, they refer to the aligned slices."""
+TURNS = ("mirrored", "rotated")
+"""Kinds that the alignment finds and corrects."""
 HARMLESS = ("noisy", "brighter", "darker")
 """Kinds that leave the tissue as it is, and that a restoration allows for."""
 MAX_BRIDGED = 3
@@ -119,6 +123,8 @@ class Finding(Record):
             return ""
         if self.action == "filled in":
             return "To keep it as it was measured, use `repair: false`."
+        if self.action == "turned back":
+            return "If the side views show that this was wrong, use `alignment: {method: check}`."
         if self.action != "kept":
             return f"To keep {them} unchanged, use `auto_correct: false`."
         if self.kind == "damaged":

@@ -65,6 +65,11 @@ def alignment_settings(wildcards):
     return CONFIG.alignment(wildcards.dataset).canonical()
 
 
+def instrument_option(wildcards):
+    instrument = CONFIG.datasets[wildcards.dataset].instrument
+    return f"--instrument {instrument}" if instrument else ""
+
+
 def registered_store(wildcards):
     """Return the store that the `align` workers share."""
     return prefixed(registered(wildcards.dataset))

@@ -26,9 +26,10 @@ rule motion:
     params:
         out=registered_store,
         settings=alignment_settings,
+        instrument=instrument_option,
     shell:
         "emdiffuse --log {log:q} --threads {threads} move-slices {input:q} {params.out:q}"
-        " --settings {params.settings:q} --measure --worker {wildcards.scatteritem} --done {output:q}"
+        " --settings {params.settings:q} {params.instrument} --measure --worker {wildcards.scatteritem} --done {output:q}"
 
 
 rule displacements:
@@ -57,9 +58,10 @@ rule displacements:
     params:
         out=registered_store,
         settings=alignment_settings,
+        instrument=instrument_option,
     shell:
         "emdiffuse --log {log:q} --threads {threads} move-slices {input.volume:q} {params.out:q}"
-        " --settings {params.settings:q} --done {output:q}"
+        " --settings {params.settings:q} {params.instrument} --done {output:q}"
 
 
 rule align:
@@ -128,9 +130,10 @@ rule register:
         **requests("register"),
     params:
         settings=alignment_settings,
+        instrument=instrument_option,
     shell:
         "emdiffuse --log {log:q} --threads {threads} register {input.volume:q}"
-        " {output.volume:q} {output.quality:q} {output.figure:q} --settings {params.settings:q}"
+        " {output.volume:q} {output.quality:q} {output.figure:q} --settings {params.settings:q} {params.instrument}"
 
 
 rule split_pairs:

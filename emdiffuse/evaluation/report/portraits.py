@@ -25,7 +25,7 @@ from emdiffuse.evaluation.report.side_views import Plane, affordable_columns, si
 from emdiffuse.imaging.sampling import tissue_field
 from emdiffuse.registration.stacks.alignment_check import CachedVolume
 from emdiffuse.runtime.errors import DataError
-from emdiffuse.stores.findings import CHANGES, Finding, slices_of
+from emdiffuse.stores.findings import CHANGES, TURNS, Finding, slices_of
 from emdiffuse.stores.metadata import is_finished
 from emdiffuse.stores.provenance import digest
 from emdiffuse.stores.record import record_of
@@ -108,7 +108,8 @@ def _take(acquired: Volume, registered: Volume, findings: list[Finding], made: s
             changes += find_changes(record, slices_of(changes))
 
     tissue = tissue_field(array, evidence.SIDE, acquired.valid)
-    of_alignment = [finding for finding in findings if finding.kind in ("displaced", "unrelated", *CHANGES)]
+    kinds = ("displaced", "unrelated", *TURNS, *CHANGES)
+    of_alignment = [finding for finding in findings if finding.kind in kinds]
     pictures = evidence.load_arrays(acquired.path / evidence.FILE)
     pictures |= evidence.take_pictures(array, changes, tissue)
     pictures |= evidence.take_pictures(registered.array, of_alignment, tissue)

@@ -37,15 +37,22 @@ class Matcher:
     """Matches slices by their `overviews`, which have a `binning`, on some `levels` from coarse to fine.
 
     A weak match counts only at the `finest` binning, which is that of the last level unless it is given.
+    Rotations beyond the reach of the patches are searched only if the slices `may_turn`.
     """
 
     def __init__(
-        self, overviews: Mapping[int, Image], binning: int, levels: Sequence[PatchGrid], finest: int = 0
+        self,
+        overviews: Mapping[int, Image],
+        binning: int,
+        levels: Sequence[PatchGrid],
+        finest: int = 0,
+        may_turn: bool = True,
     ) -> None:
         self.overviews = overviews
         self.binning = binning
         self.levels = levels
         self.finest = finest or levels[-1].binning
+        self.may_turn = may_turn
         self.size = levels[-1].size
         self._textures: Memo[Image] = Memo(CACHED * len(levels))
 
@@ -81,7 +88,10 @@ class Matcher:
         best = self._descend(first, second, Pose())
         if best.is_convincing:
             return best
-        for find_pose in (nearby_pose, searched_pose)[: 1 + any_angle]:
+        searches = [partial(nearby_pose, may_turn=self.may_turn)]
+        if any_angle and self.may_turn:
+            searches.append(partial(searched_pose))
+        for find_pose in searches:
             pose = find_pose(self.overviews[first], self.overviews[second])
             posed = self._descend(first, second, pose) if pose else best
             # A large shift leaves fewer patches to agree, so clearly better correlations count too.

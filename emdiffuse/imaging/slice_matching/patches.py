@@ -11,6 +11,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from functools import cached_property
 from itertools import product
+from math import ceil
 from typing import NamedTuple
 
 import cv2
@@ -159,6 +160,16 @@ class Matches:
         independent = 1 / np.sum(weights**2) / self.grid.overlap
         doubt = 1 + (SIGNIFICANCE / max(self.significance, 1)) ** 4  # many patches of a weak match are false
         return Spread(centre, levers, scatter, max(independent - FITTED, independent / 4) / doubt)
+
+    @property
+    def roughness(self) -> float:
+        """The scatter that the patches have among their nearest neighbours, which a smooth warp spares."""
+        lag = ceil(np.sqrt(self.grid.overlap))  # patches that overlap move alike
+        pairs = [(np.s_[lag:], np.s_[:-lag]), (np.s_[:, lag:], np.s_[:, :-lag])]
+        differences = np.vstack([(self.residuals[a] - self.residuals[b]).reshape(-1, 2) for a, b in pairs])
+        weaker = np.hstack([np.minimum(self.correlations[a], self.correlations[b]).ravel() for a, b in pairs])
+        weights = robust_weights(differences, weaker)
+        return float(np.sqrt(weights @ _squares(differences) / (4 * weights.sum() + 1e-12)))
 
     @property
     def similarity(self) -> float:

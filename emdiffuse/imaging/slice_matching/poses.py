@@ -4,20 +4,22 @@
   height of its peak in standard deviations of the surface.
 * A thumbnail is rotated step by step for as long as the match improves. Without a strong peak, all
   angles are searched on smaller thumbnails, with and without mirroring.
+* Chance reaches higher peaks in a wider search. Each peak is therefore discounted by the number of poses that
+  move a slice no farther, so that a slice stays as it lies unless another pose is clearly better.
 """
 
 from __future__ import annotations
 
-from functools import cached_property
+from functools import cached_property, lru_cache
 from typing import NamedTuple
 
 import cv2
 import numpy as np
 import scipy.fft
+from numpy.typing import ArrayLike
 
 from emdiffuse.imaging.matching import resized
 from emdiffuse.imaging.phase_correlation import (
-    FAR_PENALTY,
     Spectrum,
     around_centre,
     integer_peak,
@@ -30,20 +32,31 @@ from emdiffuse.imaging.warping import Image, smoothed, warp_linearly
 SIDE, SEARCH_SIDE = 256, 96
 BAND = (1.0, 12.0)
 """Scales that are compared, in pixels of a thumbnail."""
-SHIFT_SIGNIFICANCE, ROTATION_SIGNIFICANCE = 5.0, 7.5
-"""Significance thresholds for a pure shift, and for the best of all angles. Patches must confirm both."""
+MIN_EVIDENCE = 5.0
+"""Discounted significance that a pose needs before patches may confirm it."""
+SEARCH_COST = 0.16
+"""Growth of the squared peak that chance reaches, per logarithm of the number of poses.
+
+Gaussian noise would have 2 / MIN_EVIDENCE^2. Unrelated tissue has twice as much, because its membranes align.
+"""
+PEAK_WIDTH = 3.0
+"""Distance at which two shifts count as different poses, in pixels of a thumbnail."""
 ANGLE_STEP = 6.0
 """Step between the angles that are searched, in degrees."""
 EDGE_STEP = 3.5
 """Distance by which a step of the rotation moves the edge of a thumbnail, in its pixels."""
-ROTATION_GAIN = 1.3
-"""Factor by which a rotation must raise the significance. Swirling tissue gains up to about 1.25."""
-NEAR = 12
-"""Peaks beyond 1/NEAR of the side, and those at any angle, have the `FAR_PENALTY`."""
+
+
+def discount(poses: ArrayLike) -> Values:
+    """Return the factor by which the best of so many poses must exceed a single match."""
+    return np.asarray(np.sqrt(1 + SEARCH_COST * np.log(poses)))
 
 
 class Pose(NamedTuple):
-    """Mirroring of x, then a rotation about the centre in degrees, then a shift (x, y) in pixels."""
+    """Mirroring of x, then a rotation about the centre in degrees, then a shift (x, y) in pixels.
+
+    The `significance` is discounted for the shift, but not for the orientation.
+    """
 
     angle: float = 0.0
     mirrored: bool = False
@@ -55,6 +68,12 @@ class Pose(NamedTuple):
         """Mirroring and rotation as a 2 x 2 matrix for (x, y)."""
         rotation = cv2.getRotationMatrix2D((0, 0), -self.angle, 1)[:, :2]
         return np.asarray(rotation * [-1 if self.mirrored else 1, 1], np.float64)
+
+    @property
+    def evidence(self) -> float:
+        """The significance, discounted for the orientations that were searched."""
+        orientations = (1 + self.mirrored) * 360 / ANGLE_STEP if self.angle or self.mirrored else 1
+        return float(self.significance / discount(orientations))
 
 
 class _Thumbnail:
@@ -86,11 +105,17 @@ class _Thumbnail:
         orientation = Pose(angle, mirrored)
         surface = phase_correlation(self.spectrum, moving.rotated(orientation).spectrum, BAND)
         surface = around_centre(surface, np.divide(self.image.shape, 2))
-        near = around_centre(surface, np.divide(self.image.shape, NEAR))
-        best = near if near.max() > surface.max() / FAR_PENALTY else surface
-        x, y = orientation.linear @ integer_peak(best)[::-1]
-        significance = best.max() / (surface.std() + 1e-12)
+        discounted = surface / _discounts_of_shifts(surface.shape)
+        x, y = orientation.linear @ integer_peak(discounted)[::-1]
+        significance = discounted.max() / (surface.std() + 1e-12)
         return Pose(angle, mirrored, (float(x), float(y)), float(significance))
+
+
+@lru_cache(maxsize=2)
+def _discounts_of_shifts(shape: tuple[int, ...]) -> Values:
+    """Return the discount of each shift on a surface whose centre is no shift."""
+    y, x = (np.arange(n) - n // 2 for n in shape)
+    return discount(1 + (y[:, None] ** 2 + x**2) / PEAK_WIDTH**2)
 
 
 def _climb(fixed: _Thumbnail, moving: _Thumbnail, start: Pose) -> Pose:
@@ -115,14 +140,13 @@ def _climb(fixed: _Thumbnail, moving: _Thumbnail, start: Pose) -> Pose:
     return best._replace(angle=best.angle + vertex)
 
 
-def nearby_pose(first: Image, second: Image) -> Pose | None:
-    """Return the pose of an image that is not mirrored, and not rotated far; None if nothing matches."""
+def nearby_pose(first: Image, second: Image, may_turn: bool = True) -> Pose | None:
+    """Return the pose of an image that is shifted, and rotated a little if it may turn; None if none fits."""
     fixed, moving = _thumbnail(first), _thumbnail(second)
     pose = fixed.match(moving)
-    rotated = _climb(fixed, moving, pose)
-    if rotated.significance > ROTATION_GAIN * pose.significance:
-        pose = rotated
-    return _in_pixels(pose, first) if pose.significance > SHIFT_SIGNIFICANCE else None
+    if may_turn:
+        pose = max(pose, _climb(fixed, moving, pose), key=lambda each: each.evidence)
+    return _in_pixels(pose, first) if pose.evidence > MIN_EVIDENCE else None
 
 
 def searched_pose(first: Image, second: Image) -> Pose | None:
@@ -134,8 +158,8 @@ def searched_pose(first: Image, second: Image) -> Pose | None:
     candidates = (fixed.match(moving, pose.angle, pose.mirrored) for pose in rough[-3:])
     pose = _climb(fixed, moving, max(candidates, key=lambda pose: pose.significance))
     # A round or symmetrical structure matches about equally well in several orientations.
-    needed = max(ROTATION_SIGNIFICANCE, FAR_PENALTY * fixed.match(moving).significance)
-    return _in_pixels(pose, first) if pose.significance > needed else None
+    needed = max(MIN_EVIDENCE, fixed.match(moving).evidence)
+    return _in_pixels(pose, first) if pose.evidence > needed else None
 
 
 def _scale(image: Image) -> float:

@@ -18,7 +18,7 @@ from emdiffuse.readers import open_source
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.corrected import SourceView
 from emdiffuse.readers.reasons import warn_once
-from emdiffuse.registration.stacks.estimation import measure_and_solve
+from emdiffuse.registration.stacks.estimation import measure_and_solve, pixel_size_of
 from emdiffuse.registration.stacks.judging import (
     Quality,
     describe_drift,
@@ -70,7 +70,7 @@ def check_stack(
     source: Source, spacing: float, tolerance: float = 1.0, voxels: int = CHECKED_VOXELS
 ) -> Quality:
     """Return the quality of a stack as it lies; the slice `spacing` and the `tolerance` are in pixels."""
-    settings = Settings(spacing, tolerance=tolerance)
+    settings = Settings(spacing, tolerance=tolerance, pixel_size=pixel_size_of(source))
     tissue = tissue_region(source.voxels)
     fields = _checked_fields(source, tissue, voxels // source.shape[0], spacing)
     qualities = [

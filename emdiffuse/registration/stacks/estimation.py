@@ -13,6 +13,7 @@ from typing import Any
 from zipfile import BadZipFile
 
 import numpy as np
+from numpy.typing import NDArray
 
 from emdiffuse.config.reading import Crop
 from emdiffuse.core.boxes import Box
@@ -22,10 +23,12 @@ from emdiffuse.readers.corrected import Corrected, Corrections
 from emdiffuse.registration.stacks.judging import (
     Quality,
     describe_drift,
+    describe_turned,
     describe_unrelated,
+    doubtful_slices,
     judge,
 )
-from emdiffuse.registration.stacks.measuring import Measurements
+from emdiffuse.registration.stacks.measuring import Measurements, finest_binning
 from emdiffuse.registration.stacks.solving import Settings, Solution, smallest_field, solve
 from emdiffuse.runtime.files.atomic import replaced_file
 from emdiffuse.runtime.journal import NO_JOURNAL, Journal
@@ -34,7 +37,7 @@ from emdiffuse.stores.placement import known_size
 from emdiffuse.stores.transforms import Transforms
 
 NOTABLE_ANGLE = 5.0
-"""Rotations above this many degrees are reported."""
+"""Rotations above this many degrees are findings."""
 TOO_SMALL = "the field is too small to tell their displacements from the motion of tissue"
 FINDINGS = ("notes", "unrelated", "drift")
 
@@ -81,6 +84,17 @@ class StackAlignment:
         return " ".join(filter(None, [self._moves, warning, self.drift, caveat]))
 
     @property
+    def warnings(self) -> list[str]:
+        """What the user must look at."""
+        warnings = [describe_unrelated(self.unrelated)] if self.unrelated else []
+        quality = self.quality or {}
+        if quality.get("mirrored") or quality.get("rotated"):
+            warnings.append(describe_turned(quality["mirrored"], quality["rotated"]))
+        if quality and not quality["aligned"]:
+            warnings.append(f"some slices remain displaced: {quality['reason']}")
+        return warnings
+
+    @property
     def _moves(self) -> str:
         depth = len(self.transforms.order)
         moved = self.transforms.moved
@@ -108,15 +122,20 @@ def estimate(
     tolerance: float = 1.0,
     journal: Journal = NO_JOURNAL,
     drift: str = "keep",
+    any_angle: bool = True,
+    pixel_size: float | None = None,
 ) -> StackAlignment:
     """Estimate the alignment of a stack; see `align_stack.aligned` for the parameters."""
-    settings = Settings(spacing, method, tolerance, drift)
+    settings = Settings(spacing, method, tolerance, drift, any_angle, pixel_size or pixel_size_of(source))
     y, x = box = tissue_region(source.voxels)
     links, solution = measure_and_solve(source, box, settings, journal)
     quality = judge(links, solution, settings, box, is_applied=True)
     transforms = solution.transforms
     if links.size != source.shape[1:]:
         transforms = transforms.extended((y.start, x.start), source.shape[1:])
+    orientations = list(map(_orientation, transforms.matrices))
+    quality["mirrored"] = [z for z, (mirrored, _) in enumerate(orientations) if mirrored]
+    quality["rotated"] = [z for z, (_, angle) in enumerate(orientations) if angle > NOTABLE_ANGLE]
     notes = []
     if transforms.moved:
         notes = _notes(transforms, quality["bridged"])
@@ -124,10 +143,9 @@ def estimate(
         notes = [TOO_SMALL]
     elif not quality["aligned"]:
         notes = ["no transform explains their displacements"]
-    elif quality["unrelated"] or quality["damaged"] or quality["bridged"] or not quality["pairs"]:
+    elif doubtful_slices(quality) or not quality["pairs"]:
         notes = ["not all of them could be matched"]
-    pixel = source.voxel_size[2] if source.voxel_size else None
-    remaining = describe_drift(quality, pixel and known_size(pixel)) if drift == "keep" else ""
+    remaining = describe_drift(quality, settings.pixel_size) if drift == "keep" else ""
     return StackAlignment(transforms, notes, quality["unrelated"], remaining, quality)
 
 
@@ -144,18 +162,31 @@ def measure_and_solve(
         folder.mkdir(exist_ok=True)
         journal = replace(journal, folder=folder)
     digests = [fingerprint([digest, source.altered, box]) for digest in source.stored_digests]
-    links = Measurements(part, journal, digests)
+    binning = finest_binning(part.shape[1:], settings.spacing, settings.pixel_size)
+    links = Measurements(part, journal, digests, binning, settings.any_angle)
     return links, solve(links, settings, journal)
+
+
+def pixel_size_of(source: Source) -> float | None:
+    """Return the pixel size in nanometers, if it is known."""
+    pixel = source.voxel_size[2] if source.voxel_size else None
+    return known_size(pixel) if pixel else None
+
+
+def _orientation(matrix: NDArray[np.float64]) -> tuple[bool, float]:
+    """Return whether a transform mirrors a slice, and by how many degrees it rotates it."""
+    mirrored = bool(np.linalg.det(matrix[:2, :2]) < 0)
+    angle = np.arctan2(matrix[1, 0], -matrix[0, 0] if mirrored else matrix[0, 0])
+    return mirrored, abs(float(np.degrees(angle)))
 
 
 def _notes(transforms: Transforms, bridged: list[int]) -> list[str]:
     """Describe the slices that were rotated, mirrored, swapped or bridged."""
     notes = []
     for z, (matrix, stored) in enumerate(zip(transforms.matrices, transforms.order, strict=True)):
-        mirrored = np.linalg.det(matrix[:2, :2]) < 0
-        angle = float(np.degrees(np.arctan2(matrix[1, 0], -matrix[0, 0] if mirrored else matrix[0, 0])))
+        mirrored, angle = _orientation(matrix)
         changes = ["mirrored"] if mirrored else []
-        changes += [f"rotated by {abs(angle):.0f} degrees"] if abs(angle) > NOTABLE_ANGLE else []
+        changes += [f"rotated by {angle:.0f} degrees"] if angle > NOTABLE_ANGLE else []
         if changes:
             notes.append(f"slice {stored} was {' and '.join(changes)}")
         if stored == z + 1:

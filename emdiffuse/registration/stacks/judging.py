@@ -4,8 +4,9 @@
   After an alignment, the residuals take the place of these moves, and say where it failed.
 * Tissue bends more between slices that are farther apart, so the limit is the tolerance times the square root
   of the slice spacing in pixels. Oblique tissue may drift by the tolerance times the spacing.
-* Two slices are *unrelated* if both show tissue, but do not match. Sections were lost or misplaced.
-* A stack is called aligned only if no slice is unrelated or bridged, or has damage that was kept.
+* Two slices are *unmatched* if both show tissue, but do not match. They are also *unrelated* unless the stack
+  matches so weakly that a miss is to be expected. Sections were then lost or misplaced.
+* A stack is called aligned only if no slice is unmatched or bridged, or has damage that was kept.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ import numpy as np
 from emdiffuse.config.slice_numbers import in_words
 from emdiffuse.core.boxes import Box
 from emdiffuse.imaging.slice_matching.patches import CHANCE, SIGNIFICANCE
-from emdiffuse.registration.stacks.measuring import Measurements
+from emdiffuse.registration.stacks.measuring import STRETCH, Measurements
 from emdiffuse.registration.stacks.solving import WITH_PARTS, Settings, Solution, smallest_field
 from emdiffuse.runtime.wording import first_few
 from emdiffuse.stores.findings import slices_of
@@ -34,6 +35,10 @@ a stack whose slices were displaced too. Of 16 aligned stacks, 15 have at most 1
 SMALL_FIELD = "In so small a field, a fold or a tear can go unnoticed."
 FIRM_SIDE = 120
 """Side of the smallest field that has enough patches for a firm match across a gap."""
+FIRM_SIGNIFICANCE = 2 * SIGNIFICANCE
+"""Median significance of links at which none is missed by chance. Intact hippocampus misses some at 5.6."""
+CHANCE_LINKS = 0.3
+"""Share of unrelated slices that may be linked by chance."""
 UNMATCHED = 0.65
 """Fraction of a region's best correlation nearby below which it is unmatched."""
 GROSS = 2.0
@@ -53,7 +58,11 @@ def judge(
     sizes = offsets.max((1, 2))
     extent = float(np.sqrt(np.prod(links.size)) / smallest_field(settings.spacing))
     is_large = extent >= 1
-    unrelated = {*_unrelated(links, pairs, limits["drift"], is_large), *_out_of_place(links, solution)}
+    unmatched = _unmatched(links, pairs, limits["drift"], is_large)
+    unrelated = {
+        *(z for z in unmatched if _is_unrelated(links, z, is_large)),
+        *_out_of_place(links, solution),
+    }
     quality: Quality = {
         "conclusive": is_large and bool(pairs),
         "caveat": SMALL_FIELD if extent < WITH_PARTS else "",
@@ -67,6 +76,7 @@ def judge(
         "ncc": {"median": float(np.median(correlations)), "smallest": min(correlations)},
         "exceeding": np.flatnonzero(sizes > limits["jitter"]).tolist(),
         "blank": [link.z for link in links if link.is_blank],
+        "unmatched": unmatched,
         "unrelated": sorted(unrelated),
         "damaged": [each.first for each in links.source.findings if each.kind == "damaged" and each.is_open],
         "bridged": [z for link in links for z in range(link.earlier + 1, link.z) if links[z].is_unmatched],
@@ -91,6 +101,11 @@ def is_unaligned(quality: Quality) -> bool:
     jitters = _summary(offsets)["median"] > GROSS * limits["jitter"]
     drifts = quality["drift"]["pixels"] > GROSS * limits["drift"]
     return not quality["aligned"] and (jitters or drifts)
+
+
+def doubtful_slices(quality: Quality) -> list[int]:
+    """Return the slices of which some tissue could not be matched."""
+    return sorted({z for kind in ("unmatched", "unrelated", "damaged", "bridged") for z in quality[kind]})
 
 
 def _limits(settings: Settings, is_evenly_spaced: bool) -> dict[str, float]:
@@ -118,7 +133,7 @@ def _verdict(quality: Quality, reason: str) -> str:
         return "assumed to be aligned: they have too little structure in common to judge"
     if reason:
         return f"not aligned: {reason}"
-    if unmatched := sorted({*quality["unrelated"], *quality["damaged"], *quality["bridged"]}):
+    if unmatched := doubtful_slices(quality):
         return f"in place where they match, but some tissue of {in_words(unmatched)} could not be matched"
     limit = quality["limits"]["jitter"]
     return f"aligned: no matched region is more than {limit:.1f} pixels off its neighbours"
@@ -141,10 +156,10 @@ def _slices(pairs: list[dict[str, float]]) -> list[dict[str, float]]:
     ]
 
 
-def _unrelated(
+def _unmatched(
     links: Measurements, pairs: list[dict[str, float]], fastest: float, is_large: bool
 ) -> list[int]:
-    """Return the slices whose tissue does not continue in the next one with an image.
+    """Return the slices whose tissue was not found in the next one with an image.
 
     Across a gap, the match must be firm, and must leave no more motion than the `fastest` tissue has. In a
     small field, where matches are weak, only gaps are judged.
@@ -152,14 +167,29 @@ def _unrelated(
     if not is_large and np.prod(links.size) < FIRM_SIDE**2:
         return []
     speeds = {pair["slice"]: np.hypot(pair["y"], pair["x"]) for pair in pairs}
-    unrelated = []
+    unmatched = []
     for first, then in pairwise(link for link in links if not link.is_blank):
         continues = then.matches is not None or (then.z - first.z == 1 and not is_large)
         if then.z - then.earlier > 1:
             continues = then.significance > SIGNIFICANCE and speeds[then.earlier] <= fastest
         if first.has_tissue and then.has_tissue and not continues:
-            unrelated.append(first.z)
-    return unrelated
+            unmatched.append(first.z)
+    return unmatched
+
+
+def _is_unrelated(links: Measurements, z: int, is_large: bool) -> bool:
+    """Return whether an unmatched slice is evidence of other tissue.
+
+    It is before a gap, and where the slices nearby match firmly, or hardly ever despite a large field.
+    """
+    if links[z + 1].is_blank:
+        return True
+    zs = range(max(z - STRETCH // 2, 1), min(z + STRETCH // 2, links.depth))
+    nearby = [links[n] for n in zs if links[n].has_tissue and not links[n].is_blank]
+    significances = [link.significance for link in nearby if link.matches]
+    if len(significances) <= CHANCE_LINKS * len(nearby):
+        return is_large
+    return bool(np.median(significances) >= FIRM_SIGNIFICANCE)
 
 
 def _out_of_place(links: Measurements, solution: Solution) -> Iterator[int]:
@@ -220,6 +250,13 @@ def describe_unrelated(zs: Sequence[int]) -> str:
         f"the tissue does not continue after {in_words(zs)} (counted from 0), so whatever is restored there "
         "is invented, and may be out of place; check for lost or folded sections, and a wrong order"
     )
+
+
+def describe_turned(mirrored: Sequence[int], rotated: Sequence[int]) -> str:
+    """Return the warning for slices that the alignment has mirrored or rotated far."""
+    moves = {"mirrored": mirrored, "rotated": rotated}
+    done = " and ".join(f"{verb} {in_words(zs)}" for verb, zs in moves.items() if zs)
+    return f"the alignment has {done} (counted from 0); check in a side view that the tissue continues there"
 
 
 def _summary(sizes: list[float]) -> dict[str, float]:

@@ -42,10 +42,18 @@ from emdiffuse.stores.digests import UNKNOWN
 
 STRETCH = 32
 """Number of slices that are measured together."""
-FINEST, RATIO = 2, 4
-"""Binning of the finest level, and its ratio between levels."""
-ACROSS_GAPS = (4, 8)
-"""Binnings at which slices are also compared across lost ones, where only the larger structures continue."""
+MIN_BINNING = 2
+"""Binning that averages out enough noise for a match."""
+BINNED_SPACING = (0.5, 4)
+"""Range of the slice spacing in binned pixels. Finer detail does not continue from one slice to the next."""
+BINNED_PIXEL = 20.0
+"""Side of a binned pixel in nanometers. Smaller patches share a cell, so they move together."""
+BINNED_SIDE = 50
+"""Binned pixels that a field needs for patches to be compared with each other."""
+RATIO = 4
+"""Ratio of the binnings of two levels."""
+ACROSS_GAPS = (2, 4)
+"""Further binnings at which slices are compared across lost ones, where only larger structures continue."""
 OVERVIEW = 2**20
 """Most pixels of an overview."""
 SMALL_FIELD = 2**19
@@ -105,9 +113,19 @@ class Link:
         return replace(cls(**record), matches=Matches(grid, linear, shift, patches[..., :2], patches[..., 2]))
 
 
-def levels(size: tuple[int, int]) -> list[PatchGrid]:
+def finest_binning(size: tuple[int, int], spacing: float, pixel_size: float | None) -> int:
+    """Return the binning for a slice spacing in pixels, and a pixel size in nanometers if that is known.
+
+    Finer pixels of the same tissue thus give the same patches.
+    """
+    coarsest, finest = np.divide(spacing, BINNED_SPACING)
+    binning = np.clip(BINNED_PIXEL / pixel_size, finest, coarsest) if pixel_size else finest
+    return max(min(round(binning), min(size) // BINNED_SIDE), MIN_BINNING)
+
+
+def levels(size: tuple[int, int], finest: int) -> list[PatchGrid]:
     """Return the grids on which slices of a size are compared, from coarse to fine."""
-    binnings = [FINEST]
+    binnings = [finest]
     while max(size) > 16 * SIDE * binnings[0] and min(size) >= RATIO * SIDE * binnings[0]:
         binnings.insert(0, RATIO * binnings[0])
     return [PatchGrid(size, binning) for binning in binnings]
@@ -116,13 +134,23 @@ def levels(size: tuple[int, int]) -> list[PatchGrid]:
 class Measurements:
     """The links of a stack, which a `journal` keeps on disk instead of in memory.
 
-    The links of an earlier run are recalled where the `digests` of the slices show no change.
+    The links of an earlier run are recalled where the `digests` of the slices show no change. The slices are
+    compared down to a `binning`, and may be mirrored or rotated far only with `any_angle`.
     """
 
-    def __init__(self, source: Source, journal: Journal, digests: Sequence[str] = ()) -> None:
+    def __init__(
+        self,
+        source: Source,
+        journal: Journal,
+        digests: Sequence[str] = (),
+        binning: int = MIN_BINNING,
+        any_angle: bool = True,
+    ) -> None:
         self.source = source
         self.depth = source.shape[0]
         self.size = source.shape[1:]
+        self.binning = binning
+        self.any_angle = any_angle
         self._journal = journal if digests else replace(journal, memory=None)
         self._grids = cache(partial(PatchGrid, self.size))
         self._stretch = lru_cache(3 if journal.folder else None)(self._recorded)
@@ -144,18 +172,22 @@ class Measurements:
         before = [z for z in range(max(start - STRETCH // 2, 0), start) if z not in source.missing]
         after = [z for z in range(start, min(zs.stop + 1, self.depth)) if z not in source.missing]
         needed = before[-REACH:] + after
-        inputs = ("links", zs, self.size, source.dtype.name, [(z, self._digests[z]) for z in needed])
-        recall = partial(self._journal.recalled, inputs, partial(measure_stretch, source, zs, needed))
+        search = (self.binning, self.any_angle)
+        inputs = ("links", zs, self.size, source.dtype.name, search, [(z, self._digests[z]) for z in needed])
+        measure = partial(measure_stretch, source, zs, needed, *search)
+        recall = partial(self._journal.recalled, inputs, measure)
         return [Link.unpacked(record, self._grids) for record in self._journal.once(f"links-{start}", recall)]
 
 
-def measure_stretch(source: Source, zs: range, needed: list[int]) -> list[dict[str, Any]]:
+def measure_stretch(
+    source: Source, zs: range, needed: list[int], binning: int, any_angle: bool
+) -> list[dict[str, Any]]:
     """Return the packed links of some slices; the `needed` ones are not missing, and include neighbours."""
     shorter, longer = sorted(source.shape[1:])
-    if shorter < FINEST * SIDE or longer < FINEST * (SIDE + RADIUS):  # one patch cannot be verified
+    if shorter < binning * SIDE or longer < binning * (SIDE + RADIUS):  # one patch cannot be verified
         return [Link(z, z - 1, is_blank=z not in needed).packed() for z in zs]
     with ThreadPoolExecutor(thread_count(4)) as pool:
-        stretch = _Stretch(source, needed, pool)
+        stretch = _Stretch(source, needed, pool, binning, any_angle)
         found = stretch.links(zs.start)
         links = [found.get(z, Link(z, z - 1, is_blank=True, has_tissue=False)) for z in zs]
         for grid in stretch.finer_levels:
@@ -168,15 +200,17 @@ def measure_stretch(source: Source, zs: range, needed: list[int]) -> list[dict[s
 class _Stretch(Matcher):
     """Some slices of a source, with their overviews."""
 
-    def __init__(self, source: Source, zs: list[int], pool: ThreadPoolExecutor) -> None:
+    def __init__(
+        self, source: Source, zs: list[int], pool: ThreadPoolExecutor, finest: int, any_angle: bool
+    ) -> None:
         self.source = source
         self.pool = pool
         self.region = REGION if source.block[0] > 1 else 4 * REGION
         size = source.shape[1:]
-        coarsest, *others = levels(size)
+        coarsest, *others = levels(size, finest)
         self.finer_levels = [grid for grid in others if prod(size) > OVERVIEW * grid.binning**2]
         in_memory = [coarsest, *others[: len(others) - len(self.finer_levels)]]
-        super().__init__({}, in_memory[-1].binning, in_memory, FINEST)
+        super().__init__({}, in_memory[-1].binning, in_memory, finest, may_turn=any_angle)
 
         whole = self._whole(self.binning)
         overviews = np.empty((len(zs), *shape_of(whole)), np.float32)
@@ -228,10 +262,11 @@ class _Stretch(Matcher):
 
     def _across_gap(self, first: int, second: int, matches: Matches | None) -> Matches | None:
         """Return the finest firm match of two slices with a gap between them, or else the best one."""
-        for binning in ACROSS_GAPS:
+        for binning in (ratio * self.finest for ratio in ACROSS_GAPS):
             fits = self.binning <= binning <= min(self.size) / (SIDE + RADIUS)
             if fits and significance_of(matches) < SIGNIFICANCE:
-                matcher = Matcher(self.overviews, self.binning, [PatchGrid(self.size, binning)])
+                grids = [PatchGrid(self.size, binning)]
+                matcher = Matcher(self.overviews, self.binning, grids, may_turn=self.may_turn)
                 coarse = matcher.match(first, second)
                 # Few and overlapping patches also agree by chance.
                 if coarse and matcher.beats_control(first, second, coarse):

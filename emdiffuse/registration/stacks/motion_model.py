@@ -8,7 +8,8 @@ normally distributed::
 
 The variances maximise the marginal likelihood, by the fixed point of sparse Bayesian learning (Tipping 2001).
 A component is admitted only if it raises the log-likelihood by its penalty, so an aligned stack has none but
-tissue. The displacements of each one are then its posterior mean.
+tissue. The displacements of each one are then its posterior mean. Jitter is confined to the slices that need
+it, if they are a minority and explain the steps as well.
 """
 
 from __future__ import annotations
@@ -16,6 +17,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property
+from math import comb, log
 
 import numpy as np
 from scipy.linalg.lapack import dpotrf, dtrtri
@@ -32,15 +34,14 @@ MAX_EVENTS = 16
 class Component:
     """A kind of motion, with its `paths` (slices, n) and their `steps` (links, n).
 
-    An event has a `width`: any so many paths in a row are a component of their own.
-    The variance stays within the `limits`.
+    Each path of an event is a component of its own. The variance stays within the `limits`.
     """
 
     name: str
     paths: Values
     steps: Values
     penalty: float = 0.0
-    width: int = 0
+    is_event: bool = False
     limits: tuple[float, float] = (1e-8, 1e8)
 
     @cached_property
@@ -86,11 +87,9 @@ class _Model:
         observed = np.mean((component.steps.T @ self.weighted) ** 2, axis=1)
         expected = np.sum(component.steps * (self.precision @ component.steps), axis=0) + 1e-12
         needed = 1.0
-        if component.width:
-            # Of an event, only the run of paths with the largest excess is tried.
-            run = np.ones(min(component.width, len(observed)))
-            first = np.argmax(np.convolve(observed / expected, run, "valid"))
-            best = slice(first, first + component.width)
+        if component.is_event:
+            # Of an event, only the path with the largest excess is tried.
+            best = [np.argmax(observed / expected)]
             component = replace(component, paths=component.paths[:, best], steps=component.steps[:, best])
             observed, expected = observed[best], expected[best]
             needed += component.penalty / self.steps.shape[1] / 2
@@ -105,6 +104,48 @@ class _Model:
         return _Model(
             self.steps, {other: size for other, size in self.variances.items() if other != component}
         )
+
+    def ranked_paths(self, component: Component) -> tuple[list[int], Values]:
+        """Return the paths of a component from the smallest to the largest, and their mean squares.
+
+        Each is measured with the smaller ones held at rest, so that outliers do not offset the others.
+        """
+        variance = self.variances[component]
+        steps = variance * component.steps
+        means = steps.T @ self.weighted
+        covariance = variance * np.eye(len(means)) - steps.T @ self.precision @ steps
+        free = list(range(len(means)))
+        held, squares = [], []
+        while free:
+            path = free.pop(int(np.argmin(np.sum(means[free] ** 2, axis=1))))
+            held.append(path)
+            squares.append(np.mean(means[path] ** 2) + 1e-12)
+            gains = covariance[:, path] / max(covariance[path, path], 1e-12)
+            means = means - np.outer(gains, means[path])
+            covariance = covariance - np.outer(gains, covariance[path])
+        return held, np.array(squares)
+
+    def confined(self, jitter: Component) -> _Model:
+        """Return the model in which a minority of the slices is displaced, unless this one is better."""
+        count = jitter.paths.shape[1]
+        if jitter not in self.variances or count < 3:
+            return self
+        zs, squares = self.ranked_paths(jitter)
+
+        def penalty(outliers: int) -> float:
+            return jitter.penalty + log(comb(count, outliers))  # choosing them is a search
+
+        def cost(outliers: int) -> float:
+            groups = np.split(squares, [-outliers])
+            return sum(len(each) * log(each.mean()) for each in groups) * series / 2 + penalty(outliers)
+
+        series = self.steps.shape[1]
+        outliers = min(range(1, (count + 1) // 2), key=cost)
+        zs = zs[-outliers:]
+        displaced = Component("displaced", jitter.paths[:, zs], jitter.steps[:, zs], penalty(outliers))
+        others = {each: size for each, size in self.variances.items() if each is not jitter}
+        sparse = _Model(self.steps, others | {displaced: squares[-outliers:].mean()})
+        return max(self, sparse, sparse.plus(jitter), key=lambda other: other.score)
 
 
 def decompose(
@@ -126,6 +167,9 @@ def decompose(
         if best is model:
             break
         model = best
+    for component in candidates:
+        if component.name == "jitter":
+            model = model.confined(component)
     # Backward elimination: a component may have stood in for one that was admitted after it.
     for component in list(model.variances)[len(tissue) :]:
         model = max(model, model.minus(component), key=lambda other: other.score)

@@ -20,6 +20,7 @@ from emdiffuse.acquisition.defects.repair import fill_untrusted
 from emdiffuse.acquisition.intensities.ranges import SliceStatistics
 from emdiffuse.acquisition.intensities.statistics import Statistics
 from emdiffuse.config import Alignment
+from emdiffuse.config.instruments import Instrument, may_turn
 from emdiffuse.registration.align_stack import aligned
 from emdiffuse.registration.provenance import link_of_transforms, registration_link
 from emdiffuse.registration.stacks.aligned_source import Aligned
@@ -112,7 +113,7 @@ class AlignmentJob:
     """The resumable alignment of an acquired volume; the array at `path` exists only if slices move.
 
     `builds_on` is the earlier result, whose measurements and shards are kept where their inputs are the same.
-    The transforms are saved beside the `quality` file.
+    The transforms are saved beside the `quality` file. The `instrument` limits the search, and is not hashed.
     """
 
     def __init__(
@@ -122,11 +123,13 @@ class AlignmentJob:
         work_folder: Path,
         builds_on: Path | None = None,
         quality: Path | None = None,
+        instrument: Instrument | None = None,
     ) -> None:
         self.volume = open_volume(volume)
         self.source = CachedVolume(self.volume)
         self.method = "elastic" if alignment.method == "warp" else alignment.method
         self.tolerance = alignment.tolerance
+        self.any_angle = may_turn(instrument, self.method)
         self.work_folder = work_folder
         self.path = work_folder / "0"
         self._cache = work_folder / "found.npz"
@@ -170,9 +173,17 @@ class AlignmentJob:
         z, _, x = self.volume.voxel_size
         # a file of transforms that is refused leaves nothing behind
         journal = NO_JOURNAL if self.transforms_file else self._journal(share)
-        return aligned(
-            self.source, z / x, self.method, self.tolerance, self.transforms_file, journal, drift=self.drift
-        )[1]
+        _, alignment = aligned(
+            self.source,
+            z / x,
+            self.method,
+            self.tolerance,
+            self.transforms_file,
+            journal,
+            drift=self.drift,
+            any_angle=self.any_angle,
+        )
+        return alignment
 
     def alignment(self) -> StackAlignment:
         """Return the saved alignment; if there is none, estimate and save it."""

@@ -21,7 +21,7 @@ from typing import Any, NamedTuple
 import numpy as np
 import scipy.fft
 from numpy.typing import NDArray
-from scipy.ndimage import convolve1d, gaussian_filter, uniform_filter
+from scipy.ndimage import binary_erosion, convolve1d, gaussian_filter, uniform_filter
 
 from emdiffuse.imaging.slice_matching.patches import CHANCE, MIN_ERROR, Matches, Values
 from emdiffuse.imaging.warping import about_centre, smoothed
@@ -31,8 +31,8 @@ from emdiffuse.registration.stacks.trajectory import Chain, Path, Trajectory, fa
 from emdiffuse.runtime.journal import Journal
 from emdiffuse.stores.transforms import BEND_STEP, Transforms
 
-NODE_SPACING = 96
-"""Largest distance between the nodes of a mesh. Of warps of 3 pixels, it leaves 0.5, and 128 leave 0.7."""
+NODE_SPACING = 48
+"""Largest distance between the nodes of a mesh, in binned pixels. With 64, 40 % more of a warp remains."""
 BLOCK = 8
 """Number of nodes by which the blocks of a mesh advance."""
 WAVELENGTHS = (20, 10, 6.5, 4.5, 3)
@@ -50,6 +50,10 @@ They are not squared, since single links have errors of up to 5. In fields of 11
 up to 6, aligned medulla mostly has 0, and a jitter of 2 pixels has 15 or more. The limit rises with the
 length of a stack, which sums more errors; 99 aligned draws of `sweep` with ten slices had at most 3.3.
 """
+DISPLACED = 3.0
+"""Standard errors by which the move of a slice among aligned ones must exceed the tolerance."""
+DEFORMED = 2 * DISPLACED
+"""The same for its rotation and deformation, which have more ways to fit the tissue."""
 WITH_PARTS = 2
 """Multiple of the `smallest_field` from which a mesh or a fold can be resolved."""
 UNDERSTATED = 1.5
@@ -74,6 +78,8 @@ class Settings:
     method: str = "elastic"
     tolerance: float = 1.0
     drift: str = "keep"
+    any_angle: bool = True
+    pixel_size: float | None = None
 
 
 class Survey(NamedTuple):
@@ -123,7 +129,7 @@ def solve(links: Measurements, settings: Settings, journal: Journal) -> Solution
 
     if journal.folder:  # workers share the windows, whose records are then read one at a time
         journal.map("solved", lambda ns: [bool(solved(n)) for n in ns], len(windows), "solving", "window")
-    nodes = _nodes(links.size)
+    nodes = _nodes(links)
     parameters = np.zeros((links.depth, STRAIN.stop))
     bends = np.zeros((links.depth, 2, *nodes.shape[:2]), np.float32)
     survey = np.zeros((links.depth, len(Survey._fields), *map(len, _regions(nodes.shape[:2]))))
@@ -176,7 +182,9 @@ class _Window:
 
     def __init__(self, links: Measurements, frame: _Frame, zs: slice, settings: Settings) -> None:
         self.size = links.size
+        self.nodes = _nodes(links)
         self.settings = settings
+        self.is_large = np.prod(self.size) >= smallest_field(settings.spacing) ** 2
         self.ranks = frame.ranks[zs]
         self.mirrored = frame.mirrored[zs]
         self.turns = frame.turns[zs]
@@ -190,6 +198,9 @@ class _Window:
                 self.refinements.append(link.refinement)
                 pairs.append((link.earlier - zs.start, z - zs.start))
         self.pairs = pairs
+        # Only a slice between two others with tissue can be off its neighbours.
+        has_tissue = [links[z].has_tissue and not links[z].is_blank for z in range(zs.start, zs.stop)]
+        self.is_inner = binary_erosion(has_tissue)
         self.errors = np.hypot([matches.spread.error for matches in self.matches], MIN_ERROR)
         self.chain = Chain(pairs, self.ranks, settings.spacing)
 
@@ -212,8 +223,10 @@ class _Window:
             parameters[np.abs(parameters) < LARGE_ANGLE * half.max()] = 0
         resting = np.zeros_like(parameters)
         resting[:, ANGLE] = turning.resting * (parameters[:, ANGLE] != 0)
+        isolated = np.zeros_like(parameters)
+        isolated[:, ANGLE] = turning.isolated * (parameters[:, ANGLE] != 0)
 
-        if settings.method in ("affine", "elastic"):
+        if settings.method in ("affine", "elastic") and self.is_large:
             linears = _linears(self.size, self.mirrored, parameters)
             between = np.reshape([matches.linear for matches in self.matches], (-1, 2, 2))
             change = np.linalg.solve(linears[chain.later], between @ linears[chain.earlier]) - np.eye(2)
@@ -221,7 +234,8 @@ class _Window:
             candidates = chain.candidates(CAUTION, "jitter", "displaced", "jump")
             for n, (row, column) in enumerate(np.ndindex(2, 2), STRAIN.start):
                 components = tissue(errors * half[column] / levers[:, column])
-                parameters[:, [n]] = chain.fleeting(strains[:, row, [column]], components, candidates)
+                series = strains[:, row, [column]]
+                parameters[:, [n]], isolated[:, [n]] = chain.fleeting(series, components, candidates)
 
         inverses = np.linalg.inv(_linears(self.size, self.mirrored, parameters))
         steps = np.zeros((len(self.pairs), 2))
@@ -234,7 +248,8 @@ class _Window:
         shifting = shifts.extend(chain, steps, [*tissue(errors), slope])
         parameters[:, SHIFT] = shifting.total
         resting[:, SHIFT] = shifting.resting
-        return Path(parameters, resting, turning.wanders or shifting.wanders)
+        isolated[:, SHIFT] = shifting.isolated
+        return Path(parameters, resting, isolated, turning.wanders or shifting.wanders)
 
     def _steady_refinements(self) -> Values:
         refinements = np.array(self.refinements)
@@ -246,10 +261,10 @@ class _Window:
 
     def finished(self, path: Path) -> tuple[str, Values, Values, Values]:
         """Return the packed meshes, and the parameters, survey and remaining step of each slice."""
-        nodes = _nodes(self.size)
+        nodes = self.nodes
         origins = self._origins(path.total, nodes)
         steps, correlations = self._steps(path.total, nodes, origins)
-        mesh = np.zeros_like(origins)
+        mesh, isolated_mesh = np.zeros((2, *origins.shape))
         is_matched = correlations > CHANCE
         has_tissue = np.asarray(is_matched.any(0))
         side = np.sqrt(np.prod(self.size) * has_tissue.mean())
@@ -258,20 +273,13 @@ class _Window:
             # Away from the tissue, a step is only the extrapolation of an affine map.
             nearby = gaussian_filter(1.0 * is_matched[self.chain.later], 0.7, axes=(1, 2))[..., None]
             common = self._mean_steps(steps, correlations)[:, None, None]
-            mesh = self._mesh(common + (steps - common) * (3 * nearby - 0.3).clip(0, 1))
+            mesh, isolated_mesh = self._meshes(common + (steps - common) * (3 * nearby - 0.3).clip(0, 1))
 
-        # Slices stay at rest unless a region nearby is off by more than the tolerance, beyond doubt.
-        moves = origins + mesh - self._origins(path.resting, nodes)
         errors = self._regional_errors(has_tissue)
-        excess = (self._offsets(moves, has_tissue) - self.settings.tolerance).clip(0) / errors
-        evidence = convolve1d(excess, np.ones(STRETCH + 1), axis=0, mode="constant").max((1, 2))
-        needed = np.interp(len(evidence), (2, STRETCH), CERTAINTY)
-        rests = (evidence < needed) & (not path.wanders)
-        parameters = np.where(rests[:, None], path.resting, path.total)
-        steps += self.chain.steps_of(moves * rests[:, None, None, None] - mesh)
-        mesh[rests] = 0
-
+        parameters, mesh = self._needed(path, mesh, isolated_mesh, has_tissue, errors)
         moves = self._origins(parameters, nodes) + mesh - nodes
+        steps += self.chain.steps_of(origins - nodes - moves)
+
         offsets = self._offsets(moves, has_tissue)
         residuals = (self._residuals(steps, is_matched) - 2 * errors).clip(0)
         survey = [_pooled(np.maximum, each) for each in (_lengths(moves), offsets, residuals)]
@@ -281,24 +289,55 @@ class _Window:
         packed = zlib.compress(np.moveaxis(mesh, -1, 1).astype(np.float16).tobytes(), 1)
         return base64.b64encode(packed).decode(), parameters, np.stack(survey, 1), remaining
 
+    def _needed(
+        self, path: Path, mesh: Values, isolated_mesh: Values, has_tissue: NDArray[np.bool_], errors: Values
+    ) -> tuple[Values, Values]:
+        """Return the parameters and meshes that the evidence calls for.
+
+        Single displaced slices are moved back first. The others rest unless regions nearby are still off by
+        more than the tolerance, beyond doubt. Even then, all of them move only if most of them are off.
+        """
+        if path.wanders:
+            return path.total, mesh
+        origins = partial(self._origins, nodes=self.nodes)
+        tolerance = self.settings.tolerance
+        # A slice with a single link has no second neighbour to confirm its move.
+        link_counts = np.bincount(np.ravel(self.pairs).astype(int), minlength=len(errors))[:, None, None]
+        doubts = np.where(link_counts > 1, errors, 2 * errors)
+
+        def is_certain(moves: Values, standard_errors: float = DISPLACED) -> NDArray[np.bool_]:
+            limits = tolerance + standard_errors * doubts
+            return np.asarray((_regional(moves, has_tissue) > limits).any((1, 2)))
+
+        displaced = path.resting + path.isolated
+        shifted = path.resting.copy()
+        shifted[:, SHIFT] += np.rint(path.isolated[:, SHIFT])  # whole pixels keep the measured values
+        is_shifted = is_certain(origins(shifted) - origins(path.resting))
+        is_deformed = is_certain(origins(displaced) + isolated_mesh - origins(shifted), DEFORMED)
+        sparse = np.select([is_deformed[:, None], is_shifted[:, None]], [displaced, shifted], path.resting)
+        sparse_mesh = isolated_mesh * is_deformed[:, None, None, None]
+
+        remaining = origins(path.total) + mesh - origins(sparse) - sparse_mesh
+        excess = (self._offsets(remaining, has_tissue) - tolerance).clip(0) / errors
+        is_evident = _nearby_sums(excess) >= np.interp(len(excess), (2, STRETCH), CERTAINTY)
+        jitter = origins(path.total) + mesh - origins(displaced) - isolated_mesh
+        is_off = self._offsets(jitter, has_tissue) > tolerance
+        is_common = _nearby_sums(is_off) >= _nearby_sums(self.is_inner[:, None, None]) / 2
+        moves = is_evident & (is_common | is_certain(remaining))
+        parameters = np.where(moves[:, None], path.total, sparse)
+        return parameters, np.where(moves[:, None, None, None], mesh, sparse_mesh)
+
     def _regional_errors(self, has_tissue: NDArray[np.bool_]) -> Values:
         """Return the standard errors (slices, 1, 1) of a region's offset, from each slice's worst link."""
         regions = max(has_tissue.sum() / (REGION + 1) ** 2, 1)
         errors = np.full((len(self.ranks), 1, 1), MIN_ERROR)
         for pair, matches in zip(self.pairs, self.matches, strict=True):
             np.maximum.at(errors, list(pair), matches.spread.error * np.sqrt(regions))
-        if np.prod(self.size) < smallest_field(self.settings.spacing) ** 2:
-            return UNDERSTATED * errors
-        return errors
+        return errors if self.is_large else UNDERSTATED * errors
 
     def _offsets(self, moves: Values, has_tissue: NDArray[np.bool_]) -> Values:
         """Return how far (RMS) the tissue around each node moves, relative to the neighbouring slices."""
-        # The outer nodes lie on the very edge, where they exaggerate a rotation or a strain.
-        inner = gaussian_filter(moves, 0.7, axes=(1, 2))
-        squares = has_tissue * _lengths(self._zigzag(self.chain.steps_of(inner))) ** 2
-        sums = uniform_filter(squares, REGION, axes=(1, 2)).clip(0)
-        shares = uniform_filter(1.0 * has_tissue, REGION).clip(1e-6)
-        return np.asarray(has_tissue * np.sqrt(sums / shares))
+        return _regional(self._zigzag(self.chain.steps_of(moves)), has_tissue)
 
     def _residuals(self, steps: Values, is_matched: NDArray[np.bool_]) -> Values:
         """Return how far the region around each node zigzags, beyond what its tissue would."""
@@ -328,31 +367,31 @@ class _Window:
             )
         return steps, correlations
 
-    def _mesh(self, steps: Values) -> Values:
-        """Return the displacements (slices, rows, columns, 2) of the nodes."""
+    def _meshes(self, steps: Values) -> Values:
+        """Return the total and the isolated displacements (2, slices, rows, columns, 2) of the nodes."""
         chain = self.chain
-        # Warps scatter the patches too, and must not count as tissue.
+        # Warps scatter the patches too, and must not count as tissue. Unlike tissue, they are smooth.
         scatters = np.array([matches.spread.scatter for matches in self.matches])
-        errors = np.hypot(NODE_ERROR * scatters.clip(max=TISSUE_SCATTER * chain.spacing), MIN_ERROR)
+        limits = np.maximum([matches.roughness for matches in self.matches], TISSUE_SCATTER * chain.spacing)
+        errors = np.hypot(NODE_ERROR * scatters.clip(max=limits), MIN_ERROR)
         steepest = float(chain.spacing / np.median(errors)) ** 2
         tissue = chain.tissue(errors, BLOCK**2 * steepest, NODE_VARIANCE * self.matches[0].grid.overlap)
-        mesh = np.zeros((len(self.ranks), *steps.shape[1:]))
+        meshes = np.zeros((2, len(self.ranks), *steps.shape[1:]))
         candidates = chain.candidates(CAUTION, "jitter", "displaced")
         blocks = product(*(fading_windows(n, BLOCK) for n in steps.shape[1:3]))
         for (rows, along_y), (columns, along_x) in blocks:
             waves = scipy.fft.dctn(steps[:, rows, columns], axes=(1, 2), norm="ortho")
             y, x = (np.arange(n) / (2 * n) for n in waves.shape[1:3])
             bands = np.digitize(np.hypot(y[:, None], x), np.divide(1, WAVELENGTHS))
-            solved = np.zeros((len(mesh), *waves.shape[1:]))
+            solved = np.zeros((*meshes.shape[:2], *waves.shape[1:]))
             for band in np.unique(bands):
                 series = waves[:, bands == band].reshape(len(steps), -1)
-                solved[:, bands == band] = chain.fleeting(series, tissue, candidates).reshape(
-                    len(mesh), -1, 2
-                )
-            block = scipy.fft.idctn(solved, axes=(1, 2), norm="ortho")
-            mesh[:, rows, columns] += np.outer(along_y, along_x)[..., None] * block
-        mesh[_lengths(mesh).max((1, 2)) < self.settings.tolerance / 2] = 0
-        return mesh
+                motions = chain.fleeting(series, tissue, candidates)
+                solved[:, :, bands == band] = motions.reshape(*meshes.shape[:2], -1, 2)
+            block = scipy.fft.idctn(solved, axes=(2, 3), norm="ortho")
+            meshes[:, :, rows, columns] += np.outer(along_y, along_x)[..., None] * block
+        meshes[_lengths(meshes).max((2, 3)) < self.settings.tolerance / 2] = 0
+        return meshes
 
     def _zigzag(self, steps: Values) -> Values:
         """Return each slice's offset from the line between its neighbours, given the steps of the links."""
@@ -364,10 +403,25 @@ class _Window:
         return offsets
 
 
-def _nodes(size: tuple[int, int]) -> Values:
+def _nodes(links: Measurements) -> Values:
     """Return the positions (rows, columns, 2) of the nodes of a mesh, which include the corners."""
-    lines = [np.linspace(1 - n, n - 1, -(-n // NODE_SPACING) + 1) / 2 for n in size]
+    spacing = NODE_SPACING * links.binning
+    lines = [np.linspace(1 - n, n - 1, -(-n // spacing) + 1) / 2 for n in links.size]
     return np.stack(np.meshgrid(*lines, indexing="ij"), -1)
+
+
+def _nearby_sums(values: NDArray[Any]) -> Values:
+    """Sum values (slices, rows, columns) over the slices around each one, and return the largest sums."""
+    return np.asarray(convolve1d(1.0 * values, np.ones(STRETCH + 1), axis=0, mode="constant").max((1, 2)))
+
+
+def _regional(moves: Values, has_tissue: NDArray[np.bool_]) -> Values:
+    """Return the RMS of moves (slices, rows, columns, 2) in the tissue around each node."""
+    # The outer nodes lie on the very edge, where they exaggerate a rotation or a strain.
+    inner = gaussian_filter(moves, 0.7, axes=(1, 2))
+    sums = uniform_filter(has_tissue * _lengths(inner) ** 2, REGION, axes=(1, 2)).clip(0)
+    shares = uniform_filter(1.0 * has_tissue, REGION).clip(1e-6)
+    return np.asarray(has_tissue * np.sqrt(sums / shares))
 
 
 def _regions(nodes: tuple[int, ...]) -> list[NDArray[np.int64]]:

@@ -29,13 +29,12 @@ PENALTIES = {
     "walk": 10.0,
     "displaced": 9.0,
     "jump": 11.0,
-    "burst": 11.0,
 }
 """Log-likelihood that a component must gain. Those that last cost most, because their errors never end."""
 JUMP_AT_GAP = 4.0
 """Penalty of a jump where sections were lost, as the two usually come together."""
-WIDTHS = {"turn": 1, "displaced": 1, "jump": 1, "burst": 9}
-"""Numbers of paths that make one event; a burst is the jitter of some slices in a row."""
+EVENTS = ("turn", "displaced", "jump")
+"""Components of which each path is admitted on its own."""
 QUIET_WALK = 0.3
 """Steps of a random walk that is left alone, in pixels. Aligned medulla has up to 0.28, a real run 0.44."""
 SETTLING_TIMES = (4, 12, 36)
@@ -90,16 +89,18 @@ def fading_windows(length: int, step: int = STRETCH) -> list[tuple[slice, Values
 class Path(NamedTuple):
     """The `total` displacements (slices, series) of a window, and the `resting` positions between its jumps.
 
-    A field that `wanders` has no position to return to.
+    The `isolated` part of the total is that of single slices among aligned ones. A field that `wanders` has
+    no position to return to.
     """
 
     total: Values
     resting: Values
+    isolated: Values
     wanders: bool = False
 
     def moved(self, offset: Values) -> Path:
         """Return the path with the same offset added to all slices."""
-        return Path(self.total + offset, self.resting + offset, self.wanders)
+        return self._replace(total=self.total + offset, resting=self.resting + offset)
 
 
 class Chain:
@@ -120,17 +121,17 @@ class Chain:
             "walk": onwards,
             "displaced": np.hstack([1.0 * ((since >= 0) & (since < run)) for run in (1, 2, 3)]),
             "jump": onwards,
-            "burst": 1.0 * (since == 0),
         }
         self.components = {}
         for name, each in paths.items():
-            width = WIDTHS.get(name, 0)
-            self.components[name] = Component(name, each, self.steps_of(each), PENALTIES[name], width)
+            is_event = name in EVENTS
+            self.components[name] = Component(name, each, self.steps_of(each), PENALTIES[name], is_event)
         self.components["turn"] = replace(self.components["turn"], limits=(0, 2 * self.spacing**2))
         across = self.gaps[:, 0] > 1
         if across.any():
             after = onwards[:, self.ranks[self.earlier[across]]]
-            self.components["gap"] = Component("jump", after, self.steps_of(after), JUMP_AT_GAP, 1)
+            jump = Component("jump", after, self.steps_of(after), JUMP_AT_GAP, is_event=True)
+            self.components["gap"] = jump
         distances = np.abs(zs[:, None] - zs) * self.spacing / PERSISTENCE
         directions = np.linalg.cholesky((1 + distances) * np.exp(-distances))  # a Matérn process
         self._courses = self.steps_of(onwards) @ directions
@@ -175,10 +176,14 @@ class Chain:
         return Component("settling", paths - paths[0], self.steps_of(paths), penalty, limits=SETTLING)
 
     def fleeting(self, steps: Values, tissue: list[Component], candidates: list[Component]) -> Values:
-        """Return the displacements (slices, series) of a deformation, which ends with the window."""
+        """Return the total and the isolated displacements (2, slices, series) of a deformation.
+
+        A deformation ends with the window.
+        """
         motions = decompose(steps, tissue, candidates)
+        still = np.zeros((len(self.ranks), steps.shape[1]))
         removed = [motion for name, motion in motions.items() if name not in ("drift", "turn")]
-        return sum(removed, np.zeros((len(self.ranks), steps.shape[1])))
+        return np.stack([sum(removed, still), motions.get("displaced", still)])
 
 
 class Trajectory:
@@ -206,7 +211,7 @@ class Trajectory:
         error = float(np.median(errors)) if errors.size else 0.0
         motions = defaultdict(lambda: still, self._motions(chain, steps, tissue, error))
         jumps = motions["jump"]
-        fleeting = motions["jitter"] + motions["burst"] + motions["displaced"]
+        fleeting = motions["jitter"] + motions["displaced"]
         wandering = motions["walk"] + motions["settling"]
 
         weights = (error / errors.clip(error)) ** 2  # a doubtful step must not tilt the stack
@@ -220,7 +225,7 @@ class Trajectory:
         wanders = bool(is_scattered or np.abs(wandering - wandering.mean(0)).max() > self.tolerance)
         # Whole pixels need no interpolation, and rarely change if a slice nearby is replaced.
         resting = np.rint(jumps) * (np.linalg.norm(jumps, axis=1).max() > self.tolerance + CERTAIN * error)
-        path = Path(fleeting + jumps + wandering, resting, wanders)
+        path = Path(fleeting + jumps + wandering, resting, motions["displaced"], wanders)
         return self._continued(path, chain, must_last=bool(drifts or is_scattered))
 
     def _motions(

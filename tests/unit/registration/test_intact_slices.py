@@ -1,0 +1,105 @@
+"""A slice stays where it is until the evidence says otherwise."""
+
+import json
+
+import cv2
+import numpy as np
+import pytest
+import tifffile
+from helpers import write_volume
+
+import emdiffuse
+from benchmarks.registration.needless_alignment import draw, outcome_of
+from emdiffuse.config import Alignment
+from emdiffuse.config.instruments import Instrument
+from emdiffuse.imaging.slice_matching.poses import Pose
+from emdiffuse.readers.arrays import ArraySource
+from emdiffuse.registration.align_stack import aligned
+from emdiffuse.registration.register import register
+from emdiffuse.registration.stacks.estimation import estimate
+from emdiffuse.registration.stacks.measuring import finest_binning
+
+
+@pytest.fixture
+def one_mirrored(specimen):
+    stack = specimen[:14:2, :128, :128].copy()
+    stack[3] = stack[3, :, ::-1]
+    return stack
+
+
+@pytest.mark.parametrize(
+    "jolts",
+    [{5: (6, -5)}, {0: (0, 7), 8: (40, 3)}, {2: (5, 5), 3: (-6, 2), 6: (0, -9), 9: (7, 0), 10: (3, 8)}],
+)
+def test_only_displaced_slices_move_and_all_keep_their_values(specimen, jolts):
+    truth = specimen[:24:2, 42:170, 42:170]
+    corners = [np.subtract(42, jolts.get(z, (0, 0))) for z in range(12)]
+    stack = np.stack([specimen[2 * z, y : y + 128, x : x + 128] for z, (y, x) in enumerate(corners)])
+    result, alignment = aligned(ArraySource(stack), 2)
+    assert alignment.transforms.moved == list(jolts)
+    np.testing.assert_array_equal(result.read(0, 12)[:, 10:80, 10:110], truth[:, 10:80, 10:110])
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("settings", "is_turned"),
+    [
+        ({"instrument": "fib-sem"}, False),
+        ({"instrument": "sbf-sem"}, False),
+        ({"instrument": "fib-sem", "align": True}, True),
+        ({"instrument": "serial-sections"}, True),
+    ],
+)
+def test_block_face_is_mirrored_only_on_request(one_mirrored, caplog, settings, is_turned):
+    scan = emdiffuse.restore(one_mirrored, "linear", factor=2, odd_slices="keep", **settings).scan
+    expected = one_mirrored[3, :, ::-1] if is_turned else one_mirrored[3]
+    np.testing.assert_array_equal(scan[3], expected)
+    warnings = " ".join(record.getMessage() for record in caplog.records if record.levelname == "WARNING")
+    assert ("has mirrored slice 3" in warnings) == is_turned
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("instrument", "mirrored"), [(Instrument.sbf_sem, []), (None, [3])])
+def test_register_stage_follows_the_instrument(one_mirrored, tmp_path, instrument, mirrored):
+    volume = write_volume(tmp_path / "v.ome.zarr", one_mirrored, (20, 10, 10))
+    outputs = (tmp_path / name for name in ("out.ome.zarr", "q.json", "q.png"))
+    register(volume, Alignment(method="if-needed"), *outputs, instrument)
+    assert json.loads((tmp_path / "q.json").read_bytes())["mirrored"] == mirrored
+
+
+def test_wider_search_needs_more_evidence():
+    shifted, rotated, mirrored = (Pose(*each, significance=8) for each in [(0, False), (9, False), (9, True)])
+    assert 8 == shifted.evidence > rotated.evidence > mirrored.evidence
+
+
+@pytest.mark.parametrize("spacing", [1, 4, 10])
+@pytest.mark.parametrize("zoom", [2, 3])
+def test_finer_pixels_give_the_same_patches(spacing, zoom):
+    binning = finest_binning((300, 300), spacing, 10)
+    assert finest_binning((300 * zoom, 300 * zoom), spacing * zoom, 10 / zoom) // zoom == binning
+
+
+@pytest.mark.slow
+def test_enlarged_tissue_stays_where_it_is(real_data):
+    slices = tifffile.imread(real_data / "medulla_training1_250.tif")[100:124:2, :160, :160]
+    enlarged = np.stack(
+        [cv2.resize(each, None, fx=3, fy=3, interpolation=cv2.INTER_CUBIC) for each in slices]
+    )
+    assert not estimate(ArraySource(enlarged), 6, pixel_size=10 / 3).transforms.moved
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("any_angle", [False, True])
+@pytest.mark.parametrize("side", [160, 256, 512])
+def test_weakly_matching_hippocampus_is_neither_moved_nor_doubted(real_data, side, any_angle):
+    slices = tifffile.imread(real_data / "more/hippocampus_every_8th_11x512.tif")[:, :side, -side:]
+    alignment = estimate(ArraySource(slices), 8, any_angle=any_angle, pixel_size=5)
+    assert not alignment.transforms.moved and not alignment.warnings
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("jolted", [False, True])
+def test_seeded_part_of_the_benchmark(real_data, jolted):
+    volume = tifffile.imread(real_data / "more/hippocampus_5nm_80x160.tif")
+    outcomes = [outcome_of(draw(volume, 5, 1, seed, jolted)) for seed in range(8)]
+    assert not any(each.is_harmed or each.has_warning for each in outcomes)
