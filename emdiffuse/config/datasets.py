@@ -186,7 +186,9 @@ class Alignment(Section):
         "`shift`, `rigid`, `affine` and `elastic` align the slices of a volume, and name the most flexible "
         "transform that a slice may get. "
         "For a volume, `warp` and `if-needed` equal `elastic`: every method leaves "
-        "slices as they are where none is displaced by more than `tolerance`.",
+        "slices as they are where none is displaced by more than `tolerance`. "
+        "With the `instrument` of a block face, `if-needed` and `shift` do not search for slices that are "
+        "mirrored or rotated far.",
     )
     tolerance: float = Field(
         1.0,

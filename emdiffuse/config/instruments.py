@@ -11,7 +11,7 @@ from typing import Final, Literal
 ISOTROPIC = 1.05
 """Largest ratio of the sides of a voxel that still counts as isotropic."""
 IF_NEEDED: Final = "if-needed"
-"""The method of alignment that leaves a stack alone if a sample of its slices is aligned."""
+"""The method of alignment that corrects nothing in a stack whose slices are aligned."""
 
 
 class Drift(StrEnum):

@@ -125,27 +125,29 @@ class _Model:
             covariance = covariance - np.outer(gains, covariance[path])
         return held, np.array(squares)
 
-    def confined(self, jitter: Component) -> _Model:
-        """Return the model in which a minority of the slices is displaced, unless this one is better."""
-        count = jitter.paths.shape[1]
-        if jitter not in self.variances or count < 3:
+    def confined(self) -> _Model:
+        """Return the model in which a minority of displaced slices takes the place of any jitter."""
+        jitter = next((each for each in self.variances if each.name == "jitter"), None)
+        if jitter is None or jitter.paths.shape[1] < 3:
             return self
         zs, squares = self.ranked_paths(jitter)
+        count = len(zs)
+        series = self.steps.shape[1]
 
         def penalty(outliers: int) -> float:
             return jitter.penalty + log(comb(count, outliers))  # choosing them is a search
 
         def cost(outliers: int) -> float:
+            """Return the negative log-likelihood of a split into two groups with their own variances."""
             groups = np.split(squares, [-outliers])
             return sum(len(each) * log(each.mean()) for each in groups) * series / 2 + penalty(outliers)
 
-        series = self.steps.shape[1]
         outliers = min(range(1, (count + 1) // 2), key=cost)
         zs = zs[-outliers:]
         displaced = Component("displaced", jitter.paths[:, zs], jitter.steps[:, zs], penalty(outliers))
         others = {each: size for each, size in self.variances.items() if each is not jitter}
         sparse = _Model(self.steps, others | {displaced: squares[-outliers:].mean()})
-        return max(self, sparse, sparse.plus(jitter), key=lambda other: other.score)
+        return max(sparse, sparse.plus(jitter), key=lambda other: other.score)
 
 
 def decompose(
@@ -163,13 +165,10 @@ def decompose(
         model = model.plus(component)
     # Forward selection: admit the best candidate for as long as the score rises.
     for _ in range(MAX_EVENTS):
-        best = max([model, *map(model.plus, candidates)], key=lambda other: other.score)
+        best = max([model, model.confined(), *map(model.plus, candidates)], key=lambda other: other.score)
         if best is model:
             break
         model = best
-    for component in candidates:
-        if component.name == "jitter":
-            model = model.confined(component)
     # Backward elimination: a component may have stood in for one that was admitted after it.
     for component in list(model.variances)[len(tissue) :]:
         model = max(model, model.minus(component), key=lambda other: other.score)
