@@ -78,7 +78,7 @@ class Footprint:
         """Return how the tissue under what was `added` to an output moves if this image replaces it."""
         if output.is_dir():
             return Footprint.of_folder(output).movement(self, added)
-        has_datasets = any("@" not in addition.name for addition in added)
+        has_datasets = not all(addition.name.startswith(("@", f"{DATASET}@")) for addition in added)
         return Footprint(_placement_in(output)).movement(self) if has_datasets else None
 
     def covers(self, output: Path) -> bool:

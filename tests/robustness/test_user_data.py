@@ -29,6 +29,7 @@ from emdiffuse.runtime.errors import OutputError
 from emdiffuse.runtime.files import atomic
 from emdiffuse.runtime.files.additions import KEPT
 from emdiffuse.runtime.files.atomic import replaced, swap_in
+from emdiffuse.runtime.files.replacing import overwriting
 from emdiffuse.stores.volume import write_group
 from emdiffuse.training.raft_training import Recipe, read_sources, train_raft
 
@@ -190,7 +191,7 @@ def test_foreign_file_is_not_replaced(workspace, maker):
     for content in ("years of work", (workspace / "scan.tif").read_bytes().decode("latin-1"), ""):
         out.write_text(content, encoding="latin-1")
         before = snapshot(workspace)
-        with pytest.raises(OutputError, match=f"{out.name}: .*`--overwrite`"):
+        with pytest.raises(OutputError, match=f"{out.name}: .*`--overwrite`"), overwriting(False):
             make(workspace, out)
         assert snapshot(workspace) == before
 

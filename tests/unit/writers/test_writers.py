@@ -12,6 +12,7 @@ import zarr
 from emdiffuse.config.reading import Reading
 from emdiffuse.readers import open_source
 from emdiffuse.runtime.errors import DataError, EmdiffuseError, OutputError
+from emdiffuse.runtime.files.replacing import overwriting
 from emdiffuse.stores.facts import Display
 from emdiffuse.writers import VolumeFormat, write
 from emdiffuse.writers.export import export_volume
@@ -175,7 +176,7 @@ def test_invalid_output_is_refused_and_leaves_nothing(tmp_path):
     assert not list(tmp_path.iterdir())
     (tmp_path / "mine.h5").write_bytes(b"mine")
     tifffile.imwrite(tmp_path / "raw.tif", VALUES)
-    with pytest.raises(OutputError, match="--overwrite"):
+    with pytest.raises(OutputError, match="--overwrite"), overwriting(False):
         export_volume(tmp_path / "raw.tif", tmp_path / "mine.h5")
     assert (tmp_path / "mine.h5").read_bytes() == b"mine"
 
