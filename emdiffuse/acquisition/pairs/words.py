@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections import Counter
 from collections.abc import Sequence
 
 from emdiffuse.acquisition.pairs.names import WORD, Roles
@@ -46,8 +47,8 @@ def differ_in_bare_number(roles: Roles) -> bool:
 
 def distinguishing_words(names: Sequence[str]) -> list[str]:
     """Return the words that only some of the names have."""
-    words = [set(_words(name)) for name in names]
-    return sorted(set.union(*words) - set.intersection(*words))
+    counts = Counter(word for name in names for word in set(_words(name)))
+    return sorted(word for word, count in counts.items() if count < len(names))
 
 
 def names_test(text: str) -> bool:

@@ -16,8 +16,10 @@ def common_box(transforms: Transforms) -> tuple[range, range]:
     """Return the rows and the columns of a box that lies within every aligned slice; they may be empty."""
     height, width = transforms.size
     rows, columns = (np.linspace(0, side - 1, EDGE_POINTS) for side in (height, width))
-    edges = [(0, columns), (height - 1, columns), (rows, 0), (rows, width - 1)]
-    points = np.stack([np.broadcast_arrays(*edge) for edge in edges], axis=1).astype(np.float64)
+    start = np.zeros(EDGE_POINTS)
+    y = [start, start + height - 1, rows, rows]
+    x = [columns, columns, start, start + width - 1]
+    points = np.array([y, x])
     first = np.zeros(2)
     last = np.array([height - 1.0, width - 1.0])
     for z in transforms.moved:
