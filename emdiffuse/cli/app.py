@@ -13,7 +13,7 @@ import sys
 import textwrap
 import threading
 from collections.abc import Callable, Iterable
-from contextlib import suppress
+from contextlib import AbstractContextManager, nullcontext, suppress
 from itertools import pairwise
 from pathlib import Path
 from typing import Annotated, Any, TypeVar
@@ -154,12 +154,22 @@ class Application(typer.Typer):
         def decorate(command: Function) -> Function:
             @functools.wraps(command)
             def run(**values: Any) -> Any:
-                return command(**{key: _with_local_paths(value) for key, value in values.items()})
+                with _consent_in(values):
+                    return command(**{key: _with_local_paths(value) for key, value in values.items()})
 
             register(run)
             return command
 
         return decorate
+
+
+def _consent_in(values: dict[str, Any]) -> AbstractContextManager[None]:
+    """Return the block in which the option ``--overwrite`` of a command holds, if the command has it."""
+    if "overwrite" not in values:
+        return nullcontext()
+    from emdiffuse.runtime.files.replacing import overwriting
+
+    return overwriting(values["overwrite"])
 
 
 def _with_local_paths(value: Any) -> Any:
@@ -202,20 +212,10 @@ def source_option(metavar: str, help: str, **options: Any) -> Any:
 
 DEVICES = "auto, cpu, a CUDA device such as cuda:0, or mps (Apple)."
 Device = Annotated[str, typer.Option(help=DEVICES)]
-
-
-def _pass_on_consent(context: typer.Context, overwrite: bool) -> bool:
-    from emdiffuse.runtime.files.replacing import overwriting
-
-    context.find_root().with_resource(overwriting(overwrite))
-    return overwrite
-
-
 Overwrite = Annotated[
     bool,
     typer.Option(
         "--overwrite",
-        callback=_pass_on_consent,
         help="Replace an output even if it is not an earlier result of the same input, task and region.",
     ),
 ]

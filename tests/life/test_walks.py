@@ -7,9 +7,10 @@ from life.walk import draw, walk
 pytestmark = pytest.mark.slow
 
 CHOSEN = [
-    "tiff:trained:workers cut:plan cut:weights run",
-    "hdf5:aligned archive:99 lose:registered lose:converted retile run",
-    "mrc:two archive:99 purge:95 append run",
+    "tiff:trained copy:visible cut:weights run",
+    "mrc:aligned cut:transforms cut:plan cut:metadata cut:weights append run",
+    "hdf5 label:export archive:99 purge:95 append run",
+    "tiff:workers purge:55 run",
     "tiff single:enhance:ome-zarr trial append repeat archive:2 repeat",
 ]
 
