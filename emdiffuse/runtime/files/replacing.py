@@ -174,16 +174,13 @@ def _require_closed(file: Path) -> None:
 
 def _require_room_for_additions(output: Path, successor: Successor) -> None:
     """Refuse a successor in which users' additions would be lost, or would lie on other tissue."""
-    if successor.is_folder:
-        find_additions, find_grid = (lambda folder: Manifest(folder).additions), grid_of
-    elif hdf5_additions.is_hdf5(output):
-        find_additions, find_grid = hdf5_additions.additions_of, hdf5_additions.grid_of
-    else:
+    if not (successor.is_folder or hdf5_additions.is_hdf5(output)):
         return
+    find_grid: Callable[[Path], Grid | None] = grid_of if successor.is_folder else hdf5_additions.grid_of
     old = find_grid(output)
     new = (find_grid(successor.finished) or NO_GRID) if successor.finished else successor.grid
     keeps_grid = old is not None and (new is None or old.same(new))
-    if (successor.tissue or not keeps_grid) and (added := find_additions(output)):  # this walks a folder
+    if (successor.tissue or not keeps_grid) and (added := _additions_to(output)):  # this walks a folder
         if not keeps_grid:
             raise _misfit(added[0], output)
         if successor.tissue and (movement := successor.tissue.movement_in(output, added)):
@@ -191,6 +188,10 @@ def _require_room_for_additions(output: Path, successor: Successor) -> None:
     finished = successor.finished if successor.is_folder else None
     if finished and (homeless := first_homeless(output, finished, Manifest(output).nodes)):
         raise _misfit(homeless, output)
+
+
+def _additions_to(output: Path) -> list[Path]:
+    return Manifest(output).additions if output.is_dir() else hdf5_additions.additions_of(output)
 
 
 def _refusal(path: Path, problem: str) -> OutputError:
