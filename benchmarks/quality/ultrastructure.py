@@ -7,13 +7,19 @@ DATA is the folder of public files (`config/pretrained/README.md`). No model was
 Hollow vesicles, double membranes and small dense particles are found in the aligned sections, by their
 correlation with templates. Each result is averaged over the depth of every section, and the first table gives
 the share of their mean contrast that is left. Noise adds to the contrast of what was found in it, so the
-target is not 100 %, but what a second scan of the same section shows. The grain is the RMS of what a Gaussian
-of 1.2 pixels removes, at the depth within a section where most is left. Bands are the part of the side views
-that repeats with the sections, as the ratio of the largest to the smallest mean step along z.
+target is not 100 %, but what a second scan of the same section shows. Nothing is looked for in the block
+face, whose grain gives as many finds as its tissue.
 
-The second table has the gain in dB over a spline when sections are averaged in pairs and separated again,
+Fine detail is what a Gaussian of 1.2 pixels removes. The grain is its RMS, at the depth within a section
+where most is left. The step says how many times as much it changes across the border of a section as between
+the planes beside that border.
+
+For the second table, faint structures are added to the sections, which are restored with and without them.
+It gives the share of their fine detail that the difference of the two results has.
+
+The third table has the gain in dB over a spline when sections are averaged in pairs and separated again,
 at their true anisotropy factor and into just two slices.
-The third counts the rings in Gaussian noise with the spectrum of the sections, and in solid balls.
+The fourth counts the rings in Gaussian noise with the spectrum of the sections, and in solid balls.
 """
 
 from __future__ import annotations
@@ -44,6 +50,8 @@ EDGE = 12
 """Pixels at the sides of a stack that the alignment may leave blank."""
 HOLLOW = 0.4
 """Least contrast of a lumen or a cleft, relative to the standard deviation of the sections."""
+STAMP = 24
+"""Side of the square that each added structure has for itself, in pixels."""
 
 
 class Field(NamedTuple):
@@ -53,12 +61,13 @@ class Field(NamedTuple):
     box: tuple[slice, ...]
     factor: int
     radius: float
+    resolves_vesicles: bool = True
 
 
 FIELDS = {
     "SEM sections": Field("mouse_cortex_atum_se_63x480.tif", np.s_[20:32, 112:368, 112:368], 5, 3.2),
     "TEM sections": Field("vnc_sections_13x512.tif", np.s_[:8, 240:496, 240:496], 10, 3.8),
-    "block face": Field("brain_sbfsem_20x640.tif", np.s_[8:18, 320:576, 320:576], 7, 2.4),
+    "block face": Field("brain_sbfsem_20x640.tif", np.s_[8:18, 320:576, 320:576], 7, 2.4, False),
 }
 
 
@@ -80,15 +89,11 @@ class Sites(NamedTuple):
 def main(
     data: Path,
     *,
-    models: Annotated[Sequence[str], "shipped models or folders"] = (
-        "vemdiffuse@4",
-        "vemdiffuse@7",
-        "vemdiffuse",
-    ),
+    models: Annotated[Sequence[str], "shipped models or folders"] = ("vemdiffuse@7", "vemdiffuse"),
     picture: Annotated[Path | None, "where to draw the three planes, and what was removed"] = None,
 ) -> None:
     stacks = {name: aligned(data, field) for name, field in FIELDS.items()}
-    table = Table("stack", "method", "lumen", "wall", "double membranes", "particles", "grain", "bands")
+    table = Table("stack", "method", "lumen", "wall", "double membranes", "particles", "grain", "step")
     first, _, second = tifffile.imread(data / "more/mouse_cortex_scanned_twice_1008x664.tif")[:, None]
     sites = find_sites(first.astype(np.float32), FIELDS["SEM sections"].radius)
     second = second * first.std() / second.std()
@@ -97,12 +102,24 @@ def main(
     for name, sections in stacks.items():
         field = FIELDS[name]
         sites = find_sites(sections, field.radius)
+        if not field.resolves_vesicles:
+            sites = {kind: each.only(np.zeros(len(each.centres), bool)) for kind, each in sites.items()}
         table.row(name, "number found", *(len(each.centres) for each in sites.values()))
         for method, volume in restorations(sections, field.factor, models):
             volumes[name, method] = volume
             average = section_averages(volume, len(sections))
             shares = [*kept(sites, sections, average), grain_left(volume, sections)]
-            table.row(name, method, *percent(shares), bands(volume, field.factor))
+            table.row(name, method, *percent(shares), border_step(volume, field.factor))
+
+    table = Table("stack", "method", "added vesicles", "added double membranes", "added particles")
+    for name, sections in stacks.items():
+        field = FIELDS[name]
+        structures = known_structures(sections, field.radius)
+        marked = to_uint8(sections + sum(structures)).astype(np.float32)
+        for method, volume in restorations(marked, field.factor, models):
+            change = section_averages(volume - volumes[name, method], len(sections))
+            shares = [share_of(change, (marked - sections) * (each != 0)) for each in structures]
+            table.row(name, method, *percent(shares))
 
     table = Table("pairs of sections, separated", "factor", *models)
     for name, sections in stacks.items():
@@ -222,18 +239,52 @@ def percent(shares: Sequence[float]) -> list[str]:
     return ["" if np.isnan(share) else f"{100 * share:.0f} %" for share in shares]
 
 
+def fine_detail(stack: Images) -> Images:
+    return np.asarray(stack - gaussian_filter(stack, (0, 1.2, 1.2)))
+
+
 def grain_left(volume: Images, sections: Images) -> float:
     def grain(stack: Images) -> float:
-        return float((stack - gaussian_filter(stack, (0, 1.2, 1.2)))[:, 16:-16, 16:-16].std())
+        return float(fine_detail(stack)[:, 16:-16, 16:-16].std())
 
     factor = len(volume) // len(sections)
     return max(grain(volume[depth::factor]) for depth in range(factor)) / grain(sections)
 
 
-def bands(volume: Images, factor: int) -> float:
-    steps = np.diff(volume[factor : 1 - factor], axis=0).reshape(-1, factor, *volume.shape[1:])
-    by_depth = steps.std((0, 2, 3))
-    return float(by_depth.max() / by_depth.min())
+def border_step(volume: Images, factor: int) -> float:
+    """Return the change of the fine detail at the borders of the sections, relative to that beside them."""
+    changes = np.diff(fine_detail(volume)[factor : 1 - factor], axis=0)
+    by_depth = changes.reshape(-1, factor, *volume.shape[1:]).std((0, 2, 3))
+    return float(by_depth[-1] / by_depth[[0, -2]].mean())
+
+
+def known_structures(sections: Images, radius: float) -> list[Images]:
+    """Return dark vesicles, double membranes and particles to add to some sections, each in its own places.
+
+    Their contrast is the standard deviation of the sections. A membrane runs through three of them.
+    """
+    random = np.random.default_rng(0)
+    y, x = np.indices((STAMP, STAMP)) - STAMP // 2
+    distance = np.hypot(y, x)
+    structures = np.zeros((3, *sections.shape), np.float32)
+    for number, (row, column) in enumerate(np.ndindex(*(side // STAMP for side in sections.shape[1:]))):
+        angle = random.uniform(0, np.pi)
+        across = abs(y * np.cos(angle) + x * np.sin(angle))
+        vesicle = np.exp(-0.5 * (distance - radius) ** 2)
+        membranes = np.exp(-0.5 * (across - 2) ** 2) * np.clip(STAMP / 2 - 1 - distance, 0, 3) / 3
+        particle = np.exp(-0.5 * (distance / 1.5) ** 2)
+        kind = number % 3
+        stamp, depth = ((vesicle, 1), (membranes, 3), (particle, 1))[kind]
+        z = random.integers(1, len(sections) - depth)
+        place = structures[kind, z : z + depth, row * STAMP :, column * STAMP :]
+        place[:, :STAMP, :STAMP] = -sections.std() * stamp
+    return list(structures)
+
+
+def share_of(change: Images, added: Images) -> float:
+    """Return how much of the fine detail of what was `added` a `change` has."""
+    detail = fine_detail(added)
+    return float(np.sum(fine_detail(change) * detail) / np.sum(detail**2))
 
 
 def separation_gains(sections: Images, factor: int, models: Sequence[str]) -> list[float]:
