@@ -14,8 +14,9 @@ from numpy.typing import NDArray
 
 from emdiffuse.imaging.fill import fill
 
-BRIGHT = -0.05
-"""The `membrane_darkness` below which membranes count as bright; in doubt, they are taken for dark."""
+BRIGHT = -0.1
+"""The `membrane_darkness` below which membranes count as bright; in doubt, they are taken for dark. Where
+fine pixels resolve the pale clefts between dark membranes, as in hippocampus, the score falls to -0.08."""
 SIGMAS = (1.2, 2.0)
 """Scales at which lines are looked for, in pixels."""
 MARGIN = 4
@@ -27,7 +28,7 @@ FEWEST = 256
 def membrane_darkness(image: NDArray[Any], tissue: NDArray[np.bool_]) -> float:
     """Return a score from -1 to 1 for the `tissue` of an image (y, x); it is negative if lines are bright.
 
-    Dark membranes score 0.04 to 0.3. Inverting the contrast negates the score.
+    Dark membranes mostly score 0.04 to 0.3. Inverting the contrast negates the score.
     """
     counted = tissue[MARGIN:-MARGIN, MARGIN:-MARGIN]
     if np.count_nonzero(counted) < FEWEST:

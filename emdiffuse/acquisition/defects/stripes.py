@@ -41,8 +41,9 @@ SAMPLED_SLICES = 8
 """Slices, evenly spread over the stack, in which artefacts are measured."""
 SIDE = 768
 """Maximum side of the part of a slice's tissue that is measured, in pixels."""
-SIGNIFICANCE = 3.0
-"""Standard errors by which an artefact must stand out."""
+SIGNIFICANCE = 5.0
+"""Standard errors by which an artefact must stand out. The error is estimated from only six pairs of bands:
+at 3, tissue passes for stripes in 6 % of the profiles of real images, and at 5 in 1 %."""
 MIN_STRIPES = 0.005
 """Weakest stripes that are reported, as a fraction of the intensity range."""
 MIN_JITTER = 0.1

@@ -59,8 +59,8 @@ READ_AHEAD = 16
 """Slices that are requested together, since a record that is measured on demand reads whole chunks."""
 OTHER_SCAN = (1.3, 1.7)
 """Range of ratios between the grain of two cells over which they are pooled less and less."""
-SMALL_FIELD = (100, 128)
-CAUTION = 2.5
+SMALL_FIELD = (192, 512)
+CAUTION = 1.5
 """Sides of a slice, in pixels, over which the evidence needed for bright membranes falls by this factor."""
 
 RESIN_CONTRAST = 0.15

@@ -79,6 +79,11 @@ def test_data_without_stripes_are_unchanged(images):
     assert all(destripe(image, detected) is image for image in images)
 
 
+def test_tissue_seldom_passes_for_stripes(real_data):
+    images = tifffile.imread(real_data / "more/mouse_cortex_atum_nw_63x480.tif")[:60, :200, :200]
+    assert sum(bool(detected_amounts(image[None])) for image in images) <= 2
+
+
 def test_jitter_is_found_and_measured(clean):
     assert detected_amounts(jittered(clean["image"], 0.7)) == {"line jitter": pytest.approx(0.7, rel=0.25)}
 

@@ -2,6 +2,7 @@
 
 import numpy as np
 import pytest
+import tifffile
 from awkward import sections
 
 import emdiffuse
@@ -37,6 +38,12 @@ def test_bright_membranes_give_the_negative_of_dark_ones(options):
     assert np.std(255 - np.asarray(bright) - dark) < 0.1
     if "uncertainty" in options:
         assert np.std(np.asarray(bright.uncertainty) - dark.uncertainty) < 0.1
+
+
+def test_pale_clefts_between_dark_membranes_do_not_count_as_bright(real_data):
+    slices = tifffile.imread(real_data / "more/hippocampus_5nm_80x160.tif", key=range(0, 40, 8))
+    restored = restore(slices, odd_slices="keep")
+    assert restored.volume.around(0, len(restored))[0].inverted == 0
 
 
 @pytest.mark.slow
