@@ -58,7 +58,7 @@ class Finding(Record):
 
     `files` names the files of these two slices, if the stack has several. `rest` is the largest part of the
     source without a lasting defect. A slice that is damaged in several places has the smaller ones
-    `elsewhere`.
+    `elsewhere`. Damage is `uncertain` if the adjacent slices do not show that it cannot be tissue.
     """
 
     kind: str = Field(pattern=f"^({'|'.join(KINDS)})$")
@@ -69,6 +69,7 @@ class Finding(Record):
     files: tuple[str, ...] = added_field(())
     rest: Crop | None = None
     elsewhere: tuple[Region, ...] = added_field(())
+    uncertain: bool = added_field(False)
 
     @property
     def regions(self) -> tuple[Region, ...]:
@@ -111,6 +112,8 @@ class Finding(Record):
         """What was done about it, as a sentence."""
         if self.action == "filled in":
             return "The region was filled in from the adjacent slices."
+        if self.uncertain:
+            return "It was kept, because it could also be tissue: the adjacent slices do not confirm it."
         if self.kind == "damaged":
             return "The damage was kept, and will spread into the new slices around it."
         subject = "It was" if self.first == self.last else "They were"
@@ -127,6 +130,8 @@ class Finding(Record):
             return "If the side views show that this was wrong, use `alignment: {method: check}`."
         if self.action != "kept":
             return f"To keep {them} unchanged, use `auto_correct: false`."
+        if self.uncertain:
+            return "If it is damage, mark it with `damage_mask: FILE` to fill it in."
         if self.kind == "damaged":
             return "To fill it in, use `repair: true`."
         if self.kind in ("brighter", "darker"):

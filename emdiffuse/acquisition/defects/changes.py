@@ -35,7 +35,7 @@ class Limits(NamedTuple):
     gradual: float = np.inf
 
 
-# The intact stacks of `benchmarks findings` jump to 0.73 of their sharpness in one cell, to 2.1 times their
+# Intact real stacks jump to 0.73 of their sharpness in one cell, to 2.1 times their
 # grain, and by 1.15 contrasts. A blur with sigma = 2 pixels leaves 0.5 to 0.65 of the sharpness.
 BLUR = Limits(-log(0.72), -log(0.62), -log(0.6))
 NOISE = Limits(log(2.0), log(2.3), log(3.0))

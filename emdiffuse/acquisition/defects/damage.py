@@ -9,10 +9,13 @@ Both neighbours are laid on the slice, by the patches that also align a stack. D
   only one slice is smaller and has detail, and a brighter tile still matches.
 * A *void* has no detail at all, and another brightness than the neighbours. This finds a tear or a dark fold
   even in tissue that has the same extremes, or that is too unlike its neighbours to be matched.
-* A *crease* is a long, nearly straight line that neither neighbour has: a narrow fold or tear.
+* A *crease* is a long, straight or gently curved line that neither neighbour has: a narrow fold or tear.
 
 The first and the last slice are compared with the next two. These lie closer to each other than to that
 slice, so more evidence is needed.
+
+Damage is *certain* if the slice has a neighbour on each side, and the tissue around it matches both firmly.
+Where the tissue changes much from slice to slice, a sheath of myelin or an organelle may lie in only one.
 
 Intensities are in units of the tissue's contrast, and lengths in pixels of a thumbnail. Only what lies within
 the specimen in all three slices is compared.
@@ -21,11 +24,14 @@ the specimen in all three slices is compared.
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from itertools import product
 from math import dist
-from typing import NamedTuple
+from operator import itemgetter
+from typing import Any, NamedTuple
 
 import cv2
 import numpy as np
+from numpy.typing import NDArray
 
 from emdiffuse.acquisition.defects.appearance import Appearance, common_tissue
 from emdiffuse.core.boxes import Box
@@ -37,65 +43,85 @@ from emdiffuse.imaging.warping import Image, binned, correlation, gradient_of, i
 
 MIN_SIDE = 48
 """Smaller images are not examined."""
-BROAD, STRONGEST = 9, 1.0
-"""Width of the shading that is removed from a texture, and its limit, so that no edge dominates a match."""
 SAMPLE = 4
 """Distance between the pixels from which percentiles and windows are computed."""
+SURROUNDINGS = 9
+"""Radius of the surroundings of a place. They give its shading, tell a stitched tile from a fold, and must
+match the neighbours for damage to be certain."""
+MOTION = 1
+"""Distance that tissue may move between slices, and by which a damaged region is therefore widened."""
+CRACK = 3
+"""Half the width of the gaps in a damaged region that are closed."""
+DETAIL_SIGMA = 2.0
+"""Scale of fine detail, which a flat region lacks, and to which a crease belongs."""
+REGION_SIGMA = 3.0
+"""Smoothing of the difference from the neighbours, by which a region with texture holds together."""
+MAX_TEXTURE = 1.0
+"""Limit of a texture, so that no edge dominates a match."""
 WINDOW = 7.0
-"""Sigma of the window, times the usual match."""
-USUAL = (0.25, 0.7)
+"""Sigma of the window in which textures are compared, times the usual match."""
+USUAL_MATCH = (0.25, 0.7)
 """Limits of the usual match. A weaker one is not judged."""
 RESIN_POWER = 0.02
 """Fraction of the mean power of a texture below which a window has no tissue, and counts as matched."""
-UNMATCHED, MATCHED = 0.25, 0.55
-"""Fractions of the usual match in the core of an unmatched region, and at its outline."""
+UNMATCHED = 0.25
+"""Fraction of the usual match in the core of an unmatched region."""
+MATCHED = 0.55
+"""Fraction of the usual match at its outline."""
 MIN_AREA = 8000
 """Smallest unmatched region. In smaller ones, intact tissue fails to match by chance."""
-MIN_LEAD, BESIDE_COVER = 20.0, 4.0
+MIN_LEAD = 20.0
 """Lead of the neighbours' correlation over that of the slice, times the root of the area, that confirms an
-unmatched region; and that which does so beside a covered one."""
-FIRM, FITTED = 6.0, 0.08
-"""Significance of a firm match, and the correlation that any region reaches if it is matched alone."""
+unmatched region."""
+MIN_LEAD_BESIDE_COVER = 4.0
+"""The lead that suffices beside a covered region."""
+MIN_SIGNIFICANCE = 6.0
+"""Significance of a match of two slices from which an unmatched region counts by itself."""
+CHANCE_CORRELATION = 0.08
+"""Correlation that any region reaches if it is matched alone."""
+FIRM_CORRELATION = 0.35
+"""Correlation with each neighbour that makes damage certain. Cortex reaches 0.33 where myelin or a dendrite
+passes for damage, and about 0.5 in consecutive sections."""
 EXTREME = 95
 """Percentile of the tissue's intensities beyond which a region may be covered."""
-MOTION = 1
-"""Distance that tissue may move between slices."""
-OUTLINE, FAINT = 1.0, 0.4
-"""Difference from the neighbours at the outline of a covered region, and within one that is extreme."""
-DETAIL, MIN_EVIDENCE = (0.15, 0.7), (120.0, 1350.0)
-"""Detail of a covered region relative to the tissue's, and the smallest sum of its differences at each.
-Neurites that lie in one thick section reach 950."""
-SPECK = 1000
-"""Area in unbinned pixels below which a region needs twice the evidence, as real sections have specks."""
-FLAT, MIN_VOID = 0.4, 400.0
-"""Fraction of the usual gradient below which a pixel is flat, and the smallest sum of a void's differences
-beyond `OUTLINE`. Intact tissue reaches 280."""
-FLAT_SIGMA = 2.0
-"""Smoothing of that gradient."""
+OUTLINE = 1.0
+"""Difference from the neighbours at the outline of a covered region."""
+FAINT = 0.4
+"""Difference from the neighbours that intact tissue has."""
 CHANGE_WINDOW = (31, 31)
 """Window in which brightness is compared."""
-USUAL_CHANGE = 0.8
+MAX_BRIGHTNESS_CHANGE = 0.8
 """Change of brightness beyond which a window does not count for the scale."""
-CREASE, CREASE_SIGMA, MIN_LENGTH = 85, 0.7, 50
-"""Percentile of the intensities that a crease exceeds, their smoothing, and its shortest straight part."""
-PARALLELS = np.arange(-12, 13)
-"""Distances from a line at which the neighbours may show the same membrane."""
-FLANKS = [0, -1]
-"""Indices of the outermost parallels."""
-MIN_CREASE, LONGEST = 80.0, 160
-"""Smallest sum along a crease of its difference from these, beyond `FAINT`. Membranes reach 65. The sum ends
-at a length, so that a faint line never suffices."""
-AT_END = 4.0
-"""Factor on the evidence for an unmatched or covered region in the first or the last slice."""
-UNBINNED = 2.0
+DETAIL = (0.15, 0.7)
+"""Detail of a plain and of a textured covered region, relative to the tissue's."""
+MIN_EVIDENCE = (120.0, 1350.0)
+"""Smallest sum of the differences of each. Neurites that lie in one thick section reach 950."""
+SPECK_AREA = 1000
+"""Area in unbinned pixels below which a region needs twice the evidence, as real sections have specks."""
+FLAT = 0.4
+"""Fraction of the usual gradient below which a pixel is flat."""
+MIN_VOID = 400.0
+"""Smallest sum of a void's differences beyond `OUTLINE`. Intact tissue reaches 280."""
+CREASE_SIGMA = 0.7
+"""Smoothing of the noise before creases are looked for."""
+CREASE_PERCENTILE = 85
+"""Percentile of the narrow differences from the neighbours that the pixels of a crease exceed."""
+MIN_LENGTH = 60
+"""Shortest straight part of a crease."""
+MIN_CREASE = 70.0
+"""Smallest sum along a crease of its difference beyond `FAINT`. Membranes reach 55."""
+END_CAUTION = 4.0
+"""Factor on the evidence that is needed in the first or the last slice."""
+UNBINNED_CAUTION = 2.0
 """The same factor in a field that is too small to be binned, where an organelle has as many pixels as damage
 has elsewhere. Without it, 16 of 976 sections of cortex had a false alarm."""
-OFFSET_SIGMA = 3.0
-"""Smoothing of the difference from the neighbours, by which a region with texture holds together."""
-TILE_RADIUS, TILE_GAIN = 10, 1.5
-"""Half the width from which an area may be a stitched tile of another brightness, and its most contrast."""
-MARGIN, CRACK = 1, 3
-"""Distance by which a damaged region is widened, and half the width of the gaps in it that are closed."""
+
+
+class Piece(NamedTuple):
+    """A damaged region, and whether it is certain enough to be filled in."""
+
+    mask: Mask
+    is_certain: bool
 
 
 class Layer(NamedTuple):
@@ -116,8 +142,8 @@ class Layer(NamedTuple):
         first, median, third = (_percentile(image, tissue, q) for q in (25, 50, 75))
         contrast = (third - first) / 1.35 or np.inf
         scaled = np.where(outside, 0, (image - median) / contrast).astype(np.float32)
-        texture = scaled - cv2.blur(scaled, (2 * BROAD + 1,) * 2)
-        return cls(scaled, texture.clip(-STRONGEST, STRONGEST), ~outside, median, contrast)
+        texture = scaled - cv2.blur(scaled, (2 * SURROUNDINGS + 1,) * 2)
+        return cls(scaled, texture.clip(-MAX_TEXTURE, MAX_TEXTURE), ~outside, median, contrast)
 
     def moved(self, matches: Matches | None) -> Layer:
         """Lay it on the slice whose `matches` in it are given."""
@@ -132,15 +158,15 @@ class Layer(NamedTuple):
         return (self.image * self.contrast + self.median - other.median) / other.contrast
 
 
-def damaged_region(slices: Sequence[Appearance], binning: int, core: Box = (), index: int = 1) -> Mask | None:
-    """Return the mask of what is damaged in the thumbnail of one of three slices; None if it is intact.
+def find_damage(slices: Sequence[Appearance], binning: int, core: Box = (), index: int = 1) -> list[Piece]:
+    """Return what is damaged in the thumbnail of one of three slices.
 
     In a block of a wide slice, only regions that reach the `core` count: too little is seen of the others.
     """
     slices = slices[index - 1], slices[index], slices[index - 2]
     tissue, outside = common_tissue(slices)
     if min(tissue.shape) < MIN_SIDE or tissue[::SAMPLE, ::SAMPLE].sum() < (MIN_SIDE / SAMPLE) ** 2:
-        return None
+        return []
 
     usual = _usual_part(slices, tissue)
     layers = [Layer.of(each.image, usual, out) for each, out in zip(slices, outside, strict=True)]
@@ -158,13 +184,13 @@ def damaged_region(slices: Sequence[Appearance], binning: int, core: Box = (), i
         mended = np.where(np.any(suspects, axis=0), first.image, own.image)
         matches[weaker] = match_thumbnails(mended, layers[weaker].image) or matches[weaker]
     second = layers[weaker].moved(matches[weaker])
-    caution = UNBINNED if binning == 1 else 1.0
-    triple = _Triple(own, first, second, tissue, caution if index == 1 else AT_END)
+    caution = UNBINNED_CAUTION if binning == 1 else 1.0
+    triple = _Triple(own, first, second, tissue, caution if index == 1 else END_CAUTION)
     if not triple.tissue[::SAMPLE, ::SAMPLE].any():
-        return None
+        return []
 
     # Some damage shows in the brightness.
-    gradient = smoothed(gradient_of(sharp), FLAT_SIGMA)
+    gradient = smoothed(gradient_of(sharp), DETAIL_SIGMA)
     flat = gradient < FLAT * _percentile(gradient, tissue, 60)
     regions: list[Mask] = []
     for sign in (1, -1):
@@ -173,20 +199,23 @@ def damaged_region(slices: Sequence[Appearance], binning: int, core: Box = (), i
     covered = np.any(regions, axis=0)
 
     # Without a firm match, the neighbours may just lie wrongly, so an unmatched region alone says nothing.
-    if max(map(significance_of, matches.values())) < FIRM:
+    if max(map(significance_of, matches.values())) < MIN_SIGNIFICANCE:
         suspects = [region for region in suspects if (region & covered).any()]
 
     # Thick sections hardly match across the slice, but what a fold has drawn aside matches them elsewhere.
-    is_firm = significance_of(matches[weaker]) > FIRM
+    is_firm = significance_of(matches[weaker]) > MIN_SIGNIFICANCE
     for region in suspects:
         elsewhere = _match_elsewhere(own, layers[weaker], region) if is_firm else 0.0
-        needed = BESIDE_COVER if (region & covered).any() else MIN_LEAD
+        needed = MIN_LEAD_BESIDE_COVER if (region & covered).any() else MIN_LEAD
         if triple.lead(region, elsewhere) > triple.caution * needed:
             regions.append(region)
     regions = [region for region in regions if region[core].any()]
     if not regions:
-        return None
-    return dilate(close(np.any(regions, axis=0), CRACK), MARGIN) & own.shown
+        return []
+    damaged = dilate(close(np.any(regions, axis=0), CRACK), MOTION)
+    count, labels = cv2.connectedComponents(damaged.view(np.uint8))
+    masks = [(labels == label) & own.shown for label in range(1, count)]
+    return [Piece(mask, index == 1 and triple.matches_around(mask, damaged)) for mask in masks]
 
 
 def _usual_part(slices: Sequence[Appearance], tissue: Mask) -> Mask:
@@ -195,7 +224,7 @@ def _usual_part(slices: Sequence[Appearance], tissue: Mask) -> Mask:
     change = np.asarray(cv2.blur(own - (before + after) / 2, CHANGE_WINDOW), np.float32)
     # Damage may cover half of the field, so of the common changes, the smallest is the usual one.
     usual = np.clip(0, _percentile(change, tissue, 25), _percentile(change, tissue, 75))
-    return np.asarray(tissue & (np.abs(change - usual) <= USUAL_CHANGE * before[tissue].std()))
+    return np.asarray(tissue & (np.abs(change - usual) <= MAX_BRIGHTNESS_CHANGE * before[tissue].std()))
 
 
 def _unmatched(own: Layer, other: Layer, tissue: Mask) -> Iterator[Mask]:
@@ -211,9 +240,9 @@ def _unmatched(own: Layer, other: Layer, tissue: Mask) -> Iterator[Mask]:
         return (smoothed(shared, sigma / SAMPLE) + prior) / (smoothed(power, sigma / SAMPLE) + prior)
 
     usual = float(np.percentile(match_within(2 * WINDOW)[judged], 75)) if judged.any() else 0.0
-    if usual < USUAL[0]:
+    if usual < USUAL_MATCH[0]:
         return
-    match = cv2.resize(match_within(WINDOW / min(usual, USUAL[1])) / usual, shown.shape[::-1])
+    match = cv2.resize(match_within(WINDOW / min(usual, USUAL_MATCH[1])) / usual, shown.shape[::-1])
     _, labels = cv2.connectedComponents((match < MATCHED).view(np.uint8))
     for label in np.unique(labels[(match < UNMATCHED) & shown]):
         region = labels == label
@@ -227,7 +256,7 @@ def _match_elsewhere(own: Layer, other: Layer, region: Mask) -> float:
     if matches is None:
         return 0.0
     moved = other.moved(matches)
-    return correlation(own.texture, moved.texture, region & moved.shown) - FITTED
+    return correlation(own.texture, moved.texture, region & moved.shown) - CHANCE_CORRELATION
 
 
 class _Triple:
@@ -252,29 +281,40 @@ class _Triple:
         best = max(0.0, *(correlation(self.own.texture, each, region) for each in (first, second)))
         return float((between - best) * np.sqrt(region.sum())) if best < MATCHED * between else 0.0
 
+    def matches_around(self, region: Mask, damaged: Mask) -> bool:
+        """Return whether the intact tissue matches both neighbours firmly, as a whole and around a region.
+
+        One large structure, such as a myelinated axon, can make the surroundings match by itself.
+        """
+        intact = self.tissue & ~dilate(damaged, CRACK)
+        ring = intact & dilate(region, 2 * SURROUNDINGS)
+        if ring.sum() < (2 * SURROUNDINGS) ** 2:
+            return False
+        pairs = product(self.neighbours, (intact, ring))
+        weakest = min(correlation(self.own.texture, other.texture, part) for other, part in pairs)
+        return weakest > FIRM_CORRELATION
+
     def creases(self, sign: int, sharp: Image, known: Mask) -> Iterator[Mask]:
         """Yield bright lines outside the `known` damage, or for a negative `sign` the dark ones."""
         image = sign * (smoothed(sharp, CREASE_SIGMA) - self.own.median) / self.own.contrast
         neighbours = [sign * each.image for each in self.neighbours]
-        # Only what exceeds both neighbours takes part, since each pixel costs time in a Hough transform.
-        limit = _percentile(image, self.tissue, CREASE)
-        candidates = self.compared & (image > limit) & (image > np.maximum(*neighbours) + FAINT)
-        votes = (candidates & ~known).view(np.uint8)
-        lines = cv2.HoughLinesP(votes, 1, np.pi / 90, MIN_LENGTH, None, MIN_LENGTH, 2 * CRACK)
-        for start, stop in () if lines is None else lines.reshape(-1, 2, 2):
-            # The three slices are averaged along the line and along its parallels.
-            length = dist(start, stop)
-            line = np.linspace(start, stop, MIN_LENGTH).T[::-1, None]
-            normal = (stop - start) * (1, -1) / length
-            parallels = line + np.outer(normal, PARALLELS)[..., None]
-            own, *others = (warp(each, parallels).mean(1) for each in (image, *neighbours))
+        difference = image - np.add(*neighbours) / 2
+        narrow = difference - smoothed(difference, DETAIL_SIGMA)
+        votes = self.compared & ~known & (narrow > _percentile(narrow, self.tissue, CREASE_PERCENTILE))
+        lines = cv2.HoughLinesP(votes.view(np.uint8), 1, np.pi / 90, MIN_LENGTH, None, MIN_LENGTH, 2 * CRACK)
+        if lines is None:
+            return
 
-            # A membrane has a parallel in a neighbour, and a tile of more contrast makes it stand out more.
-            nearby = np.maximum(*others)
-            in_tile = own[FLANKS].max() + TILE_GAIN * (nearby.max() - nearby[FLANKS].max())
-            excess = own.max() - max(nearby.max(), in_tile) - FAINT
-            if excess * min(length, LONGEST) > self.caution * MIN_CREASE:
-                yield cv2.line(np.zeros_like(image), start, stop, 1, 2 * CRACK) > 0
+        # A fold is curved, so the evidence of all straight parts that touch each other is added.
+        parts = [(_excess_along(ends, image, neighbours), *ends) for ends in lines.reshape(-1, 2, 2)]
+        evidence = np.zeros_like(image)
+        for excess, start, stop in sorted(parts, key=itemgetter(0)):
+            if excess > 0:
+                cv2.line(evidence, start, stop, excess, 2 * CRACK)
+        _, labels = cv2.connectedComponents((evidence > 0).view(np.uint8))
+        sums = np.bincount(labels.ravel(), evidence.ravel()) / (2 * CRACK + 1)
+        for label in np.flatnonzero(sums > self.caution * MIN_CREASE):
+            yield labels == label
 
     def covered(self, sign: int, sharp: Image, flat: Mask, binning: int) -> Iterator[Mask]:
         """Yield the voids and covered regions that are bright, or for a negative `sign` the dark ones."""
@@ -284,7 +324,7 @@ class _Triple:
         measured = [sign * each.as_measured(self.own) for each in self.neighbours]
         highest = np.maximum(np.maximum(*scaled), np.maximum(*measured))
         between = np.maximum(np.add(*scaled), np.add(*measured)) / 2
-        offset = smoothed((image - between) * self.own.shown, OFFSET_SIGMA)
+        offset = smoothed((image - between) * self.own.shown, REGION_SIGMA)
         allowed = self._offset_of_tiles(offset, flat)
 
         # A void is a connected flat region that differs from the mean of the neighbours.
@@ -306,7 +346,7 @@ class _Triple:
         excess = (image - allowed - highest) * self.own.shown
         differs = (excess > OUTLINE) | (is_extreme & (excess > FAINT))
         # Where a specimen begins, a slice differs from the mean of its neighbours, but not from both.
-        differs_on_average = (offset - allowed > OUTLINE) & (smoothed(excess, OFFSET_SIGMA) > FAINT)
+        differs_on_average = (offset - allowed > OUTLINE) & (smoothed(excess, REGION_SIGMA) > FAINT)
         _, labels = cv2.connectedComponents((differs | differs_on_average).view(np.uint8))
         sums = np.bincount(labels[differs], evidence[differs]) / self.caution
         for label in np.flatnonzero(sums > MIN_EVIDENCE[0]):
@@ -315,20 +355,22 @@ class _Triple:
             detail = np.abs(sharp - cv2.medianBlur(sharp, 5)) + TINY
             relative_detail = np.median(detail[extreme]) / _percentile(detail, self.tissue, 50)
             needed = np.interp(relative_detail, DETAIL, MIN_EVIDENCE)
-            is_speck = extreme.sum() * binning**2 < SPECK
+            is_speck = extreme.sum() * binning**2 < SPECK_AREA
             if sums[label] > (2 * needed if is_speck else needed):
                 # It ends at half of its depth, or it would run along the membranes that touch it.
-                yield region & dilate(offset > np.median(offset[region]) / 2, MARGIN)
+                yield region & dilate(offset > np.median(offset[region]) / 2, MOTION)
 
     def _offset_of_tiles(self, offset: Image, flat: Mask) -> Image:
         """Return the offset that is harmless, because a wide area has it, and its detail still matches."""
         allowed = np.zeros_like(offset)
-        interiors = ~dilate(~close(offset > FAINT, CRACK), TILE_RADIUS)
+        interiors = ~dilate(~close(offset > FAINT, CRACK), SURROUNDINGS)
         _, labels = cv2.connectedComponents(interiors.view(np.uint8))
-        for label in np.flatnonzero(np.bincount(labels[interiors]) > (2 * TILE_RADIUS) ** 2):
+        for label in np.flatnonzero(np.bincount(labels[interiors]) > (2 * SURROUNDINGS) ** 2):
             interior = labels == label
-            if self._match_in(interior, flat) > max(MATCHED * self._match_in(self.tissue, flat), USUAL[0]):
-                allowed[dilate(interior, 2 * TILE_RADIUS)] = np.percentile(offset[interior], 75)
+            if self._match_in(interior, flat) > max(
+                MATCHED * self._match_in(self.tissue, flat), USUAL_MATCH[0]
+            ):
+                allowed[dilate(interior, 2 * SURROUNDINGS)] = np.percentile(offset[interior], 75)
         return allowed
 
     def _match_in(self, region: Mask, flat: Mask) -> float:
@@ -336,6 +378,25 @@ class _Triple:
         own = self.own.texture * ~flat
         expected = np.mean([each.texture[region] for each in self.neighbours], axis=0)
         return float(own[region] @ expected / (expected @ expected + TINY))
+
+
+def _excess_along(ends: NDArray[Any], image: Image, neighbours: Sequence[Image]) -> float:
+    """Return by how much more than `FAINT` a line stands out, beyond any parallel of it in the neighbours."""
+    start, stop = ends
+    line = np.linspace(start, stop, MIN_LENGTH).T[::-1, None]
+    normal = (stop - start) * (1, -1) / dist(start, stop)
+    parallels = line + np.outer(normal, np.arange(-SURROUNDINGS, SURROUNDINGS + 1))[..., None]
+    own, *others = (warp(each, parallels).mean(1) for each in (image, *neighbours))
+    brighter = float(own.max() - np.max(others))
+    more_prominent = _prominence(own) - max(map(_prominence, others))
+    return min(brighter, more_prominent) - FAINT
+
+
+def _prominence(profile: Image) -> float:
+    """Return how far the highest peak of a profile rises above both of its sides; a step has no peak."""
+    left = np.minimum.accumulate(profile)
+    right = np.minimum.accumulate(profile[::-1])[::-1]
+    return float(np.max(profile - np.maximum(left, right)))
 
 
 def _percentile(images: Image, region: Mask, percent: int) -> float:

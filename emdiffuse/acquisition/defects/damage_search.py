@@ -19,7 +19,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.acquisition.defects.appearance import Appearance, appearance_of
-from emdiffuse.acquisition.defects.damage import damaged_region
+from emdiffuse.acquisition.defects.damage import find_damage
 from emdiffuse.acquisition.defects.thumbnails import Area
 from emdiffuse.core.boxes import Box, expand, hull, intersect, overlaps, relative_to, shape_of
 from emdiffuse.imaging.morphology import Mask
@@ -38,16 +38,17 @@ BINS_AT_ONCE = 2**25
 """Most bins of a task, which takes fewer slices if they are very wide."""
 Outline = NDArray[Any]
 """The corners (n, 1, 2) of a piece of damage as (x, y), in the bins of a thumbnail."""
-Pieces = list[tuple[int, Outline]]
-"""The separate pieces of damage, each with the number of its slice."""
+Pieces = list[tuple[int, Outline, bool]]
+"""The separate pieces of damage, each with the number of its slice, and whether it is certain."""
 
 
 class Damage(NamedTuple):
-    """A piece of damage that an `area` shows in slice `z`."""
+    """A piece of damage that an `area` shows in slice `z`. Only one that `is_certain` is ever filled in."""
 
     area: Area
     z: int
     outline: Outline
+    is_certain: bool
 
     @property
     def box(self) -> Box:
@@ -59,26 +60,46 @@ class Damage(NamedTuple):
         """Set its pixels in the mask of a box (y, x)."""
         area = self.area
         if overlaps(box, area.box):
-            bins = cv2.fillPoly(np.zeros(area.shape, np.uint8), [self.outline], 1) > 0
+            bins = self.bins_in(area)
             part = intersect(box, area.box)
             rows, columns = (np.r_[side] // area.binning for side in relative_to(part, area.box))
             mask[relative_to(part, box)] |= bins.take(rows, 0, mode="clip").take(columns, 1, mode="clip")
 
+    def bins_in(self, area: Area) -> Mask:
+        """Return its bins in the thumbnail of any area."""
+        offset = [own.start - other.start for own, other in zip(self.area.box, area.box, strict=True)]
+        outline = (self.outline * self.area.binning + offset[::-1]) // area.binning
+        return np.asarray(cv2.fillPoly(np.zeros(area.shape, np.uint8), [outline.astype(np.int32)], 1) > 0)
 
-def findings_of_damage(damage: Iterable[Damage], action: Action = "kept") -> list[Finding]:
-    """Return one finding for each damaged slice; a place that several areas show counts once."""
+    def lies_within(self, others: Iterable[Damage]) -> bool:
+        """Return whether most of it is covered by other pieces."""
+        own = self.bins_in(self.area)
+        remaining = own.copy()
+        for other in others:
+            if other.z == self.z and overlaps(other.box, self.box):
+                remaining &= ~other.bins_in(self.area)
+        return bool(2 * remaining.sum() < own.sum())
+
+
+def findings_of_damage(damage: Collection[Damage], action: Action = "kept") -> list[Finding]:
+    """Return the findings about certain damage, which gets the `action`, and about the rest."""
+    certain = [piece for piece in damage if piece.is_certain]
+    uncertain = [piece for piece in damage if not piece.is_certain and not piece.lies_within(certain)]
+    findings = [finding.but(action=action) for finding in _by_slice(certain)]
+    findings += [finding.but(uncertain=True) for finding in _by_slice(uncertain)]
+    return sorted(findings, key=lambda finding: finding.first)
+
+
+def _by_slice(damage: Iterable[Damage]) -> Iterator[Finding]:
+    """Yield one finding for each damaged slice; a place that several areas show counts once."""
     places: dict[int, list[Box]] = {}
     for piece in sorted(damage, key=lambda piece: -prod(shape_of(piece.box))):
         boxes = places.setdefault(piece.z, [])
         if not any(overlaps(piece.box, larger) for larger in boxes):
             boxes.append(piece.box)
-    findings = []
-    for z, boxes in sorted(places.items()):
+    for z, boxes in places.items():
         largest, *others = ((y.start, y.stop, x.start, x.stop) for y, x in boxes)
-        findings.append(
-            Finding(kind="damaged", first=z, last=z, action=action, region=largest, elsewhere=others)
-        )
-    return findings
+        yield Finding(kind="damaged", first=z, last=z, region=largest, elsewhere=others)
 
 
 def damaged_thumbnails(
@@ -93,13 +114,15 @@ def damaged_thumbnails(
         recent.append((last, appearance_of(thumbnail)))
         numbers, appearances = zip(*recent, strict=True)
         for index, z in enumerate(numbers if len(recent) == 3 else ()):
-            mask = damaged_region(appearances, binning, core, index) if index == 1 or z in ends else None
-            if mask is not None:
-                outlines, _ = cv2.findContours(
-                    mask.view(np.uint8), cv2.RETR_EXTERNAL, cv2.CHAIN_APPROX_SIMPLE
-                )
-                damaged += [(z, outline) for outline in outlines]
+            if index == 1 or z in ends:
+                for mask, is_certain in find_damage(appearances, binning, core, index):
+                    damaged += [(z, outline, is_certain) for outline in _outlines(mask)]
     return damaged
+
+
+def _outlines(mask: Mask) -> Sequence[Outline]:
+    outlines, _ = cv2.findContours(mask.view(np.uint8), cv2.RETR_EXTERNAL, cv2.CHAIN_APPROX_SIMPLE)
+    return outlines
 
 
 def ends_among(source: Source, zs: Iterable[int]) -> list[int]:
@@ -128,7 +151,7 @@ def search_blocks(source: Source, tissue: Box, zs: range, journal: Journal | Non
         results = list(search(range(len(tasks))))
     else:
         label = f"searching {source.name} for damage"
-        results = journal.map("damaged outlines", search, len(tasks), label, "block")
+        results = journal.map("pieces of damage", search, len(tasks), label, "block")
     damage = []
     for (blocks, _), result in zip(tasks, results, strict=True):
         for bins, pieces in zip(blocks, result, strict=True):

@@ -37,7 +37,8 @@ Pictures = dict[str, NDArray[np.uint8]]
 
 def key_of(finding: Finding) -> str:
     """Return the name of a finding's picture."""
-    return f"{finding.kind} {finding.first}-{finding.last}"
+    kind = f"possibly {finding.kind}" if finding.uncertain else finding.kind
+    return f"{kind} {finding.first}-{finding.last}"
 
 
 def foremost(findings: Sequence[Finding], count: int = MAX_PICTURED) -> list[Finding]:

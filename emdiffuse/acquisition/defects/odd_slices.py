@@ -103,6 +103,11 @@ class OddSlices:
     thin: Slices = ()
     damage: tuple[Damage, ...] = field(default=(), compare=False)
 
+    @property
+    def certain_damage(self) -> list[Damage]:
+        """The pieces of damage that may be filled in."""
+        return [piece for piece in self.damage if piece.is_certain]
+
 
 def find_odd_slices(
     slices: Mapping[int, Comparison], reread: Reread, cuts: Collection[int] = ()

@@ -89,7 +89,7 @@ def screened(
     corrections = _decide(source, region, aligning, odd, medians)
     corrections = replace(corrections, findings=masked + corrections.findings)
     if corrections.repaired or source.damage is not None:
-        return Repaired(source, corrections, odd.damage if source.repair else ())
+        return Repaired(source, corrections, odd.certain_damage if source.repair else ())
     return Corrected(source, corrections)
 
 
@@ -100,7 +100,7 @@ def _decide(
     findings = findings_of_damage(odd.damage, "filled in" if source.repair else "kept")
     findings += findings_for("thin cut", odd.thin)
     findings += findings_for("unmatched", () if aligning else odd.unmatched)
-    repaired = odd.damaged if source.repair else ()
+    repaired = tuple(sorted({piece.z for piece in odd.certain_damage})) if source.repair else ()
     missing = tuple(sorted(set(chain(*odd.unusable.values()))))
     usable = {z: median for z, median in medians.items() if z not in missing}
     inverted = tuple(z for z in odd.inverted if z in usable)
@@ -132,7 +132,7 @@ def classify(
         rows = list(compare(zs))
     else:
         size = slices_per_task(source.shape)
-        rows = journal.map("screened slices", compare, count, label, "slice", size=size)
+        rows = journal.map("compared slices", compare, count, label, "slice", size=size)
     medians = {z: row[0] for z, row in zip(zs, rows, strict=True) if row}
     compared = {z: Comparison(*row[1]) for z, row in zip(zs, rows, strict=True) if row}
 
@@ -151,7 +151,9 @@ def classify(
     explained = {*odd.inverted, *chain(*odd.unusable.values())}
     usable = Corrected(source, Corrections(missing=tuple(explained)))
     pieces = [piece for row in rows if row for piece in row[2]]
-    damage = [Damage(region, z, outline) for z, outline in pieces if z not in explained]
+    damage = [
+        Damage(region, z, outline, is_certain) for z, outline, is_certain in pieces if z not in explained
+    ]
     if among:  # only a repair is worth reading whole slices for a region
         damage += search_blocks(usable, source.valid if source.repair else region.box, zs, None)
     else:

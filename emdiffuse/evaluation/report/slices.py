@@ -50,8 +50,8 @@ def damaged_fractions(findings: Sequence[Finding], shape: Sequence[int]) -> NDAr
             cells = np.zeros(grid.shape, np.bool_)
             for top, bottom, left, right in finding.regions:
                 cells[grid.cells((slice(top, bottom), slice(left, right)))] = True
-            fractions[finding.slices] = cells.mean() if finding.regions else np.nan
-    return fractions
+            fractions[finding.slices] += cells.mean() if finding.regions else np.nan
+    return fractions.clip(max=1)
 
 
 def slice_table(

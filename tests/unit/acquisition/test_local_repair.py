@@ -11,7 +11,10 @@ from benchmarks.registration import damage as defects
 from benchmarks.registration.wide_stacks import Row, recorded
 from emdiffuse.acquisition.acquire import acquire
 from emdiffuse.acquisition.defects import damage_mask, local_repair
+from emdiffuse.acquisition.defects.damage_search import Damage, findings_of_damage
+from emdiffuse.acquisition.defects.evidence import key_of
 from emdiffuse.acquisition.defects.screening import classify, screened
+from emdiffuse.acquisition.defects.thumbnails import Area
 from emdiffuse.acquisition.frames.sources import open_combined
 from emdiffuse.config.reading import Crop, Reading
 from emdiffuse.evaluation.report.slices import damaged_fractions
@@ -103,13 +106,53 @@ def test_black_debris_is_found_among_black_membranes(real_data):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("z", [0, 2, 4])
-def test_tear_as_bright_as_the_tissue_is_found_in_any_slice(intact, z):
+def test_tear_is_found_in_any_slice_but_filled_in_only_between_two_others(intact, z):
     stack = intact.copy()
     tear = np.s_[z, :, 70:110]
     stack[tear] = np.random.default_rng(0).normal(np.percentile(stack, 97), 2, stack[tear].shape)
     source = screened(open_combined(stack, Reading(), True))
-    assert [(each.kind, each.first) for each in source.findings] == [("damaged", z)]
-    assert error(source.read(0, 5)[tear], intact[tear]) < 0.8 * error(stack[tear], intact[tear])
+    assert {(each.kind, each.first) for each in source.findings} == {("damaged", z)}
+    if z == 2:
+        assert error(source.read(0, 5)[tear], intact[tear]) < 0.8 * error(stack[tear], intact[tear])
+    else:
+        np.testing.assert_array_equal(source.read(0, 5), stack)
+
+
+@pytest.mark.parametrize(("corner", "z"), [("sw", 25), ("se", 31)])
+def test_myelin_in_one_of_three_distant_sections_is_reported_but_kept(real_data, corner, z, caplog):
+    stack = tifffile.imread(real_data / f"more/mouse_cortex_atum_{corner}_63x480.tif", key=[z - 3, z, z + 3])
+    source = screened(open_combined(stack, Reading(), True))
+    assert [(each.first, each.uncertain, each.is_open) for each in source.findings] == [(1, True, True)]
+    assert "`damage_mask: FILE`" in caplog.text and "`repair: true`" not in caplog.text
+    assert not source.corrections.settings()
+    np.testing.assert_array_equal(source.read(0, 3), stack)
+
+
+def test_real_debris_is_filled_in(real_data):
+    stack = tifffile.imread(real_data / "more/mouse_cortex_atum_se_63x480.tif", key=range(11, 14))
+    (finding,) = screened(open_combined(stack, Reading(), True)).findings
+    assert (finding.first, finding.action) == (1, "filled in")
+
+
+def test_uncertain_damage_is_reported_unless_it_is_filled_in_with_another_piece():
+    square = np.array([[[0, 0]], [[0, 20]], [[20, 20]], [[20, 0]]], np.int32)
+    whole, block = Area(np.s_[0:2048, 0:2048], 8), Area(np.s_[1000:2048, 0:1024], 4)
+    certain = Damage(whole, 3, square + np.int32((0, 130)), True)
+    inside, beside = (Damage(block, 3, square + np.int32((x, 15)), False) for x in (5, 35))
+    assert [each.action for each in findings_of_damage([certain, inside], "filled in")] == ["filled in"]
+    findings = findings_of_damage([certain, beside], "filled in")
+    assert [each.action for each in findings] == ["filled in", "kept"]
+    assert len(set(map(key_of, findings))) == 2
+
+
+def test_thin_curved_fold_is_found_in_a_binned_section(real_data):
+    section = tifffile.imread(real_data / "more/fly_sections_real_fold_3x1000.tif", key=0)
+    y, x = np.indices(section.shape)
+    folded = np.where(np.abs(x - 600 + (y - 400) ** 2 / 5000) < 3.5, section // 2, section)
+    stack = np.random.default_rng(0).normal([section, folded, section], 8).astype(np.float32)
+    (finding,) = screened(ArraySource(stack)).findings
+    top, bottom, left, right = finding.region
+    assert finding.first == 1 and bottom - top > 500 and 500 < left < right < 650
 
 
 @pytest.mark.slow
@@ -194,10 +237,11 @@ def test_each_damaged_place_of_a_wide_slice_is_named_once(wide):
     wide[1, 60:100, 7150:7190] //= 5
     wide[1, 50:110, 1350:1410] //= 5
     wide[1, 60:112, 1850:1902] //= 5  # in the same block
-    (finding,) = screened(open_combined(wide, Reading(), True)).findings
-    assert [left for _, _, left, _ in finding.regions] == pytest.approx([1350, 1850, 7150], abs=10)
-    assert finding.statement.count("around x") == 3
-    assert damaged_fractions([finding], wide.shape).tolist() == [0, 4 / 32, 0]
+    findings = screened(open_combined(wide, Reading(), True)).findings
+    lefts = sorted(left for finding in findings for _, _, left, _ in finding.regions)
+    assert lefts == pytest.approx([1350, 1850, 7150], abs=10)
+    assert sum(finding.statement.count("around x") for finding in findings) == 3
+    assert damaged_fractions(findings, wide.shape).tolist() == [0, 4 / 32, 0]
 
 
 @pytest.mark.slow
