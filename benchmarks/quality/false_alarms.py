@@ -1,249 +1,168 @@
-"""False alarms and hits of every automatic correction, on ordinary and on damaged specimens.
+"""Whether each automatic step leaves alone the real data that do not need it.
 
-    python -m benchmarks false_alarms IMAGES.tif ... --volumes VOLUME.tif:6 ... --sections SECTIONS.tif ...
+    python -m benchmarks false_alarms DATA [--draws 3] [--seed 1]
 
-Each detector sees a crop of every file, as it is and in variations that are no defects: clipped, inverted,
-with few counts, as a sparse specimen, beside resin or a black or white ground, and small. It also sees the
-defect that it is meant to find. `VOLUME.tif:6` takes every sixth slice. Real serial `--sections` are seen in
-many narrow fields, where a single organelle can dominate. Every false alarm is listed below the table.
+DATA is the folder of public files (`config/pretrained/README.md`). From each file, a random image or run of
+slices is drawn, at its own spacing or a wider one. It is taken as it is, binned, enlarged, cropped, or
+altered (`benchmarks.support.real_data`). It is then converted with `repair`, and its restoration is
+planned. A step is asked only about the files that do not need it, and fails as follows:
+
+    odd slices       a slice is inverted or left out
+    other findings   a slice is said to be blurred, unmatched or a thin cut
+    damage reported  a fold, a tear or debris is reported
+    damage filled    that region is also filled in
+    lettering        a data bar, text, padding or particles are kept from the network
+    stripes          stripes or bands are named, which `repair: stripes` would remove
+    flicker          the brightness of a slice changes by more than 1 % of its range
+    polarity         the network is shown a slice inverted
+    spacing          the estimate from the images is more than twice or less than half the true one
+    denoising first  the result shows a slice more than half denoised
+
+Only the first five are asked about altered data. Every failure is listed below the table.
 """
 
 from __future__ import annotations
 
 import logging
 from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterable, Iterator
 from pathlib import Path
-from typing import Annotated, Any
+from typing import Annotated, NamedTuple
 
 import numpy as np
-import tifffile
-from numpy.typing import NDArray
-from PIL import Image, ImageDraw, ImageFont
-from scipy.ndimage import gaussian_filter
 
-from benchmarks.support.data import to_uint8
+from benchmarks.support.data import temporary_folder
+from benchmarks.support.real_data import FILES, VARIATIONS, Pixels, RealFile, Sample, draw_sample, read
 from benchmarks.support.tables import Table
-from emdiffuse.acquisition.defects.changes import find_changes
-from emdiffuse.acquisition.defects.screening import classify
-from emdiffuse.acquisition.frames.averaging import average_frames
-from emdiffuse.acquisition.intensities.ranges import ENDS
-from emdiffuse.acquisition.intensities.statistics import Statistics
-from emdiffuse.core.boxes import central_box
+from emdiffuse.acquisition.acquire import acquire
+from emdiffuse.config import MINIMUM_FACTOR, Restoration
+from emdiffuse.config.datasets import MAXIMUM_FACTOR
+from emdiffuse.config.shipped import model_folder
 from emdiffuse.imaging.annotations import find_annotations
 from emdiffuse.readers.arrays import ArraySource
 from emdiffuse.readers.data_bar import detect_data_bar
+from emdiffuse.registration.stacks.spacing import MIN_ESTIMATE, spacing_of
+from emdiffuse.restoration.planning.planner import chain_of_entry, prepare, with_noise
 from emdiffuse.stores.intensity import particles
-from emdiffuse.stores.record import LazyRecord, MeasuredCells
+from emdiffuse.stores.volume import Volume, open_volume
 
-Pixels = NDArray[Any]
-Trial = tuple[str, Pixels, str | None]
-"""The name of a variation, its pixels, and the detector that should fire."""
-SIDE, STACK_SIDE, FRAME_SIDE, DEPTH = 384, 256, 128, 10
-SECTIONS, NARROW_FIELDS = 20, ((96, 256), (64, 256), (80, 192), (96, 128), (64, 96))
-RANDOM = np.random.default_rng(0)
-
-
-def noisy(values: Pixels, sigma: float) -> Pixels:
-    return np.asarray(values + RANDOM.normal(0, sigma, values.shape))
+DETECTORS = ("odd slices", "other findings", "damage reported", "damage filled", "lettering")
+STEPS = (*DETECTORS, "stripes", "flicker", "polarity", "spacing", "denoising first")
+MAX_FLICKER = 0.01
+Answers = dict[str, str]
+"""What each step that was asked did to a sample; empty if it left it alone."""
 
 
-def clipped(values: Pixels, low: float, high: float) -> Pixels:
-    black, white = np.percentile(values, (low, high))
-    return to_uint8((values - black) / (white - black) * 255)
+class Outcome(NamedTuple):
+    """The answer of one step about one sample."""
+
+    step: str
+    variation: str
+    sample: str
+    failure: str
 
 
-def ordinary(values: Pixels) -> Iterator[Trial]:
-    """Yield variations of an image or a stack (..., y, x) that no detector should fire on."""
-    y, x = np.indices(values.shape[-2:]) / np.array(values.shape[-2:])[:, None, None]
-    section, cell = (
-        gaussian_filter(1.0 * m, 1.5) for m in (y < 0.77 + 0.22 * x, np.hypot(y - 0.4, x - 0.5) < 0.1)
-    )
-    variations = {
-        "unchanged": values,
-        "inverted": 255 - values,
-        "noisy": noisy(values, 25),
-        "clipped blacks": clipped(noisy(values, 8), 25, 99.5),
-        "clipped whites": clipped(noisy(values, 8), 0.5, 90),
-        "0.3 counts": RANDOM.poisson(0.3 * values / values.mean()),
-        "3 counts": RANDOM.poisson(3 * values / values.mean()),
-        "sparse": RANDOM.poisson(2 + cell * values / 2),
-        "black ground": section * noisy(values, 10) + (1 - section) * noisy(0 * values - 1, 1),
-        "small": values[..., :72, :72],
-    }
-    yield from ((name, to_uint8(varied), None) for name, varied in variations.items())
-
-
-def drawn(image: Pixels, bar: bool) -> Pixels:
-    picture = Image.fromarray(to_uint8(image))
-    draw = ImageDraw.Draw(picture)
-    if bar:
-        draw.rectangle((0, picture.height - 28, *picture.size), 0)
-    draw.text(
-        (10, picture.height - 24), "5.00 kV  200 nm", 255, ImageFont.load_default(16), stroke_width=not bar
-    )
-    return np.array(picture)
-
-
-def image_trials(image: Pixels) -> Iterator[Trial]:
-    yield from ordinary(image)
-    y, x = np.indices(image.shape)
-    edge = y < 0.8 * len(image) + 3 * np.sin(x / 40)
-    for name, shape in {
-        "process": np.abs(x - 0.5 * y) < 25,
-        "debris": np.hypot(y - 0.9 * len(image), x - 99) < 12,
-    }.items():
-        cover = gaussian_filter(1.0 * (edge | shape), 1)
-        scene = cover * noisy(0.8 * image, 15) + (1 - cover) * noisy(0 * image + 256, 1)
-        yield f"{name} in white resin", to_uint8(scene), None
-    yield "data bar", drawn(image, bar=True), "data bar"
-    yield "label", drawn(image, bar=False), "annotations"
-    yield "gold", np.where(np.hypot(y % 64 - 32, x % 64 - 32) < 4, 4000, image).astype(np.uint16), "particles"
-
-
-def stack_trials(stack: Pixels) -> Iterator[Trial]:
-    yield from ordinary(stack)
-    jittered = [
-        np.roll(image, RANDOM.integers(-8, 9, 2), (0, 1)) * RANDOM.uniform(0.7, 1.3) for image in stack
+def ask_about_conversion(volume: Volume, pixels: Pixels) -> Answers:
+    """Return what the conversion did, to images as to stacks."""
+    lettered = [
+        z
+        for z, image in enumerate(pixels)
+        if find_annotations(image) is not None
+        or detect_data_bar(image)
+        or particles(image, volume.intensity.at(z)).any()
     ]
-    yield "unaligned", to_uint8(np.array(jittered)), None
-    z, _, columns = np.indices(stack.shape)
-    cover = gaussian_filter(1.0 * (columns < 0.4 * stack.shape[2] * (z - 2)), (0, 1.5, 1.5))
-    for name, resin in {"resin": noisy(0 * stack + 190, 4), "quiet resin": noisy(0 * stack + 190, 1)}.items():
-        entering = to_uint8(cover * stack + (1 - cover) * resin)
-        yield f"{name} first", entering, None
-        yield f"{name} last", entering[::-1], None
-    yield "mostly resin", to_uint8(np.where(z < len(stack) - 3, noisy(0 * stack + 190, 3), stack)), None
-    yield (
-        "padded",
-        np.pad(30 * stack[:, :64, :64] + 30000, ((0, 0), (64, 64), (64, 64))).astype(np.uint16),
-        None,
+    stripes = [each.description for each in volume.facts.artefacts if each.kind != "line jitter"]
+    return {"lettering": f"in slices {lettered}" if lettered else "", "stripes": "; ".join(stripes)}
+
+
+def ask_about_stack(volume: Volume, sample: Sample, spacing: float) -> Answers:
+    """Return what was found in a stack and done to it."""
+    findings = volume.facts.findings or ()
+    damage = [each for each in findings if each.kind == "damaged"]
+    others = [each for each in findings if each.kind != "damaged"]
+    found = {
+        "odd slices": [each for each in others if each.action != "kept"],
+        "other findings": [each for each in others if each.is_open],
+        "damage reported": damage,
+        "damage filled": [each for each in damage if each.action == "filled in"],
+    }
+    answers = {step: "; ".join(each.statement for each in group) for step, group in found.items()}
+
+    matched, steady = (
+        np.array(volume.intensity.matched),
+        np.array(volume.intensity.steady or volume.intensity.matched),
     )
-    middle = len(stack) // 2
-    image = stack[middle]
-    defects = {
-        "blank": (noisy(0 * image + 20, 1), "odd slices"),
-        "inverted slice": (255 - image, "odd slices"),
-        "out of focus": (noisy(gaussian_filter(image, 2.5), 5), "blurred slices"),
-    }
-    for name, (damaged, detector) in defects.items():
-        yield name, to_uint8(np.concatenate([stack[:middle], damaged[None], stack[middle + 1 :]])), detector
+    flicker = np.max(np.abs(np.mean(steady - matched, 0)) / np.ptp(matched, 0))
+    answers["flicker"] = f"{flicker:.1%} of the range" if flicker > MAX_FLICKER else ""
+
+    estimate = spacing_of(ArraySource(sample.pixels))
+    ratio = max(estimate, MIN_ESTIMATE - 1) / np.clip(spacing, MIN_ESTIMATE - 1, MAXIMUM_FACTOR)
+    answers["spacing"] = "" if 1 / 2 <= ratio <= 2 else f"{estimate:g} pixels"
+    return answers
 
 
-def section_trials(sections: Pixels) -> Iterator[Trial]:
-    for height, width in NARROW_FIELDS:
-        spare = np.maximum(np.subtract(sections.shape[1:], (height, width)), 0)
-        for top, left in np.unique([0 * spare, spare // 2, spare], axis=0):
-            field = to_uint8(sections[:, top : top + height, left : left + width])
-            yield f"{height} x {width} at {top}, {left}", field, None
-        inverted = field.copy()
-        inverted[len(field) // 2] = 255 - field[len(field) // 2]
-        yield "inverted section", inverted, "narrow fields: inverted slices"
+def ask_about_plan(volume: Volume) -> Answers:
+    """Return what is planned for the slices before their gaps are filled."""
+    settings = Restoration(dataset="sample", model="vemdiffuse", denoiser="emdiffuse-n")
+    chain = chain_of_entry(volume, model_folder("vemdiffuse"), settings, model_folder("emdiffuse-n"))
+    plan = with_noise(prepare(volume, chain, settings), volume)
+    slices = range(plan.slices)
+    inverted = sum(map(plan.inverts, slices))
+    denoised = sum(plan.denoised_share(z) * plan.replaced_share(z) > 0.5 for z in slices)
+    counts = {"polarity": inverted, "denoising first": denoised}
+    return {step: f"{count} of {plan.slices} slices" if count else "" for step, count in counts.items()}
 
 
-def frame_trials(image: Pixels) -> Iterator[Trial]:
-    frames = np.stack([image[2 * k :, k:][:FRAME_SIDE, :FRAME_SIDE] for k in range(4)])
-    yield "drifting frames", noisy(frames, 15), None
-    yield "still frames", noisy(frames[[0, 0, 0, 0]], 4), None
-    yield "hot pixels", noisy(frames + 4000 * (RANDOM.random(frames.shape[1:]) < 0.001), 15), "bad pixels"
-    yield "gain", noisy(frames + noisy(0 * frames[0], 30), 15), "fixed pattern"
-    yield "coarse gain", noisy(frames + gaussian_filter(noisy(0 * frames[0], 200), 2), 15), "fixed pattern"
+def ask(sample: Sample) -> Answers:
+    """Convert a sample, plan its restoration if it has gaps, and return what each step did."""
+    spacing = sample.spacing
+    with temporary_folder() as folder:
+        store = folder / "sample.ome.zarr"
+        acquire(
+            ArraySource(sample.pixels),
+            (10 * max(spacing or 1, 1), 10, 10),
+            store,
+            "sample",
+            images=spacing is None,
+            repair=spacing is not None,
+            thickness=float(sample.thick),
+            workers=1,
+        )
+        volume = open_volume(store)
+        answers = ask_about_conversion(volume, sample.pixels)
+        if spacing is not None:
+            answers |= ask_about_stack(volume, sample, spacing)
+            if MINIMUM_FACTOR <= spacing <= MAXIMUM_FACTOR:
+                answers |= ask_about_plan(volume)
+    return answers
 
 
-def statistics_of(images: Pixels) -> Statistics:
-    statistics = Statistics(images.dtype)
-    for image in images:
-        statistics.add_image(image)
-    return statistics
-
-
-def examine_image(image: Pixels) -> dict[str, bool]:
-    scaling = statistics_of(image[None]).intensity("image", images=True).at(0)
-    return {
-        "annotations": find_annotations(image) is not None,
-        "data bar": bool(detect_data_bar(image)),
-        "particles": bool(particles(image, scaling).any()),
-    }
-
-
-def is_blurred(stack: Pixels) -> bool:
-    record = LazyRecord(stack, ArraySource(stack).valid, (), MeasuredCells())
-    return any(finding.kind == "blurred" for finding in find_changes(record))
-
-
-def examine_stack(stack: Pixels) -> dict[str, bool]:
-    odd, doubtful = classify(ArraySource(stack))[0], statistics_of(stack).doubtful()
-    return {
-        "odd slices": bool(
-            odd.inverted or odd.unusable or any(zs for key, zs in doubtful.items() if key != ENDS)
-        ),
-        "unmatched slices": bool(odd.unmatched),
-        "local damage": bool(odd.damaged),
-        "blurred slices": is_blurred(stack),
-    }
-
-
-def examine_sections(stack: Pixels) -> dict[str, bool]:
-    odd = classify(ArraySource(stack))[0]
-    return {
-        "narrow fields: inverted slices": bool(odd.inverted),
-        "narrow fields: slices left out": bool(odd.unusable),
-        "narrow fields: warnings": bool(odd.unmatched or odd.damaged or is_blurred(stack)),
-    }
-
-
-def examine_frames(frames: Pixels) -> dict[str, bool]:
-    average = average_frames(frames.astype(np.float32).__getitem__, range(len(frames)))
-    return {
-        "rejected frames": average is None or bool(average.rejected),
-        "bad pixels": bool(average and average.bad_pixels),
-        "fixed pattern": bool(average and average.patterned),
-    }
-
-
-def load(path: Path | str, side: int, pages: slice) -> Pixels:
-    """Return the centre of some pages (z, y, x) of a TIFF, in the range of 8 bits."""
-    with tifffile.TiffFile(path) as file:
-        shape = file.series[0].shape
-        stack = file.asarray().reshape(-1, *shape[-2:])[pages]
-    stack = stack[:, *central_box(shape[-2:], side)]
-    return np.asarray(stack if stack.dtype == np.uint8 else clipped(stack, 0.01, 99.99), np.float64)
+def outcomes(data: Path, files: Iterable[RealFile], seed: int, depth: int) -> Iterator[Outcome]:
+    """Yield the answers about one sample of each file in each variation."""
+    for file in files:
+        pages = read(data, file)
+        for number, (variation, vary) in enumerate(VARIATIONS.items()):
+            random = np.random.default_rng([seed, FILES.index(file), number])
+            sample = vary(draw_sample(pages, file, depth, random), random)
+            name = f"{Path(file.name).name}, seed {seed}, {sample.pixels.shape}, spacing {sample.spacing}"
+            for step, failure in ask(sample).items():
+                if step not in file.has and (variation != "altered" or step in DETECTORS):
+                    yield Outcome(step, variation, name, failure)
 
 
 def main(
-    images: Sequence[Path],
+    data: Path,
     *,
-    volumes: Annotated[Sequence[str], "stacks, as FILE:STEP"] = (),
-    sections: Annotated[Sequence[Path], "real serial sections"] = (),
+    draws: Annotated[int, "samples of each file in each variation"] = 1,
+    depth: Annotated[int, "most slices of a sample"] = 10,
+    seed: int = 0,
 ) -> None:
     logging.getLogger("emdiffuse").setLevel(logging.ERROR)
-    counts: Counter[tuple[str, str]] = Counter()
-    alarms: list[str] = []
-
-    def run(path: Path | str, trials: Iterator[Trial], examine: Callable[[Pixels], dict[str, bool]]) -> None:
-        for name, pixels, expected in trials:
-            fired = examine(pixels)
-            if expected:
-                counts.update({(expected, "defects"): 1, (expected, "hits"): fired[expected]})
-                continue
-            counts.update((detector, "ordinary") for detector in fired)
-            counts.update((detector, "alarms") for detector in fired if fired[detector])
-            alarms.extend(f"{detector}: {Path(path).stem}, {name}" for detector in fired if fired[detector])
-
-    for path in images:
-        image = load(path, SIDE, slice(1))[0]
-        run(path, image_trials(image), examine_image)
-        if min(image.shape) >= FRAME_SIDE + 6:
-            run(path, frame_trials(image), examine_frames)
-    for volume in volumes:
-        file, step = volume.rsplit(":", 1)
-        run(file, stack_trials(load(file, STACK_SIDE, slice(0, DEPTH * int(step), int(step)))), examine_stack)
-    for path in sections:
-        run(path, section_trials(load(path, SIDE, slice(SECTIONS))), examine_sections)
-    table = Table("detector", "false alarms", "hits")
-    for detector in dict.fromkeys(detector for detector, kind in counts if kind == "ordinary"):
-        alarm, trials, hits, defects = (
-            counts[detector, k] for k in ("alarms", "ordinary", "hits", "defects")
-        )
-        table.row(detector, f"{alarm} of {trials}", f"{hits} of {defects}" if defects else None)
-    print("", *sorted(alarms), sep="\n")
+    results = [each for n in range(seed, seed + draws) for each in outcomes(data, FILES, n, depth)]
+    failures = [each for each in results if each.failure]
+    asked, failed = (Counter(each[:2] for each in group) for group in (results, failures))
+    table = Table("failures", *VARIATIONS)
+    for step in STEPS:
+        cells = [(step, variation) for variation in VARIATIONS]
+        table.row(step, *(f"{failed[cell]} of {asked[cell]}" if asked[cell] else None for cell in cells))
+    print("", *(": ".join(each) for each in sorted(failures)), sep="\n")

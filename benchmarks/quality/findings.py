@@ -1,14 +1,13 @@
-"""Findings about intact stacks, and about the same stacks with a blur or more noise.
+"""How often a blur or more noise is found in real stacks.
 
     python -m benchmarks findings STACK.tif ...
 
-The intact stack is converted as in a project. The defects are added to its first 20 slices; each counts as
-found if there is exactly one finding, and that is about the right slices.
+The defects are added to the first 20 slices of each stack. Each counts as found if there is exactly one
+finding, and that is about the right slices.
 """
 
 from collections.abc import Sequence
 from pathlib import Path
-from tempfile import TemporaryDirectory
 from typing import Any
 
 import cv2
@@ -17,10 +16,8 @@ import tifffile
 from numpy.typing import NDArray
 
 from benchmarks.support.tables import Table
-from emdiffuse.acquisition.acquire import acquire
 from emdiffuse.acquisition.defects.changes import find_changes
 from emdiffuse.stores.record import LazyRecord, MeasuredCells
-from emdiffuse.stores.volume import open_volume
 
 DEFECTS = {
     "one slice, blur 2": (range(9, 10), 2.0, 5),
@@ -42,12 +39,8 @@ def is_found(stack: NDArray[Any], slices: range, blur: float, noise: float) -> b
 
 
 def main(stacks: Sequence[Path]) -> None:
-    table = Table("stack", "slices", "findings as it is", *DEFECTS)
+    table = Table("stack", *DEFECTS)
     for path in stacks:
-        with TemporaryDirectory() as folder:
-            store = Path(folder, "stack.ome.zarr")
-            acquire(path, (10, 10, 10), store, "stack", override=True)
-            findings = open_volume(store).facts.findings or ()
         stack = tifffile.imread(path)
         found = ["found" if is_found(stack, *defect) else "missed" for defect in DEFECTS.values()]
-        table.row(path.stem, len(stack), "; ".join(each.statement for each in findings) or "none", *found)
+        table.row(path.stem, *found)

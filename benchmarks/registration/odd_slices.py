@@ -1,4 +1,4 @@
-"""Detection of odd slices in real volumes, and false alarms on the same stacks without a defect.
+"""Detection of odd slices in real volumes.
 
     python -m benchmarks odd_slices MEDULLA.tif:1,4,6 HEMIBRAIN.tif:1,4
 
@@ -25,8 +25,6 @@ from emdiffuse.acquisition.defects.screening import classify
 from emdiffuse.readers.arrays import ArraySource
 
 DEFECTS = (
-    "none",
-    "none, unaligned",
     "inverted, to the end",
     "inverted, one",
     "repeated",
@@ -44,10 +42,8 @@ def damage(stack: NDArray[Any], defect: str, noise: float, rng: np.random.Genera
     """Put a defect and noise into a float stack (z, y, x), and return the affected slices."""
     depth, side, _ = stack.shape
     z = int(rng.integers(depth // 2 + 1, depth - 1))
-    zs: tuple[int, ...] = () if defect.startswith("none") else (z,)
-    if defect == "none, unaligned":
-        stack[:] = [np.roll(image, rng.integers(-8, 9, 2), (0, 1)) * rng.uniform(0.7, 1.3) for image in stack]
-    elif defect.startswith("inverted"):
+    zs: tuple[int, ...] = (z,)
+    if defect.startswith("inverted"):
         zs = tuple(range(z, depth)) if "end" in defect else zs
         stack[list(zs)] = 255 - stack[list(zs)]
     elif defect == "repeated":
