@@ -216,7 +216,7 @@ def network_spec(
 ) -> NetworkSpec:
     """Return the network specified by a model's settings.
 
-    A fine-tuned network keeps the residual scale of its starting model, in whose units it predicts, and
+    A fine-tuned network keeps the width and the residual scale of its starting model, and
     covers the factors and thicknesses of both. It has at least as many blocks. It also keeps a separate
     network for the mean, unless it can no longer see the whole image. That is trained without the filter that
     keeps periodic structure, which would put back an interference that it learns to remove (see `result`).
@@ -228,6 +228,8 @@ def network_spec(
     if settings.architecture == "native":
         return _native_spec(model, residual_scale, initial, blind_spot)
     spec = _published_spec(model)
+    if isinstance(initial, type(spec)):
+        spec = spec.but(base_channels=initial.base_channels, multipliers=initial.multipliers)
     if isinstance(spec, UnetSpec) or model.training.loss == "difficulty":
         return spec
     if isinstance(initial, Unet3dSpec):
@@ -279,7 +281,11 @@ def _native_spec(
         adapter_rank=ADAPTER_RANK if reverse_process else 0,
         **optional,
     )
-    return spec if start is None else _match_depth(spec, start)
+    if start is None:
+        return spec
+    if not (reverse_process or start.reverse_process):  # which takes its width from the mean network
+        spec = spec.but(channels=start.channels, multipliers=start.multipliers)
+    return _match_depth(spec, start)
 
 
 def _mean_spec(model: Model, start: NativeSpec | None, blind_spot: Reach | None) -> MeanSpec | None:
@@ -329,8 +335,8 @@ def _multipliers(settings: Network) -> dict[str, Any]:
 
 def _match_depth(spec: NativeSpec, initial: NativeSpec) -> NativeSpec:
     """Return a network with at least the blocks of its starting model."""
-    if spec.multipliers != initial.multipliers:
-        return spec  # loading the weights reports the mismatch
+    if spec.multipliers != initial.multipliers:  # in a reverse process, which does not use these levels
+        return spec
     levels = len(spec.multipliers)
     pairs = zip(blocks_per_level(spec.blocks, levels), blocks_per_level(initial.blocks, levels), strict=True)
     deepest = tuple(max(pair) for pair in pairs)

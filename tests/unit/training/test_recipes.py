@@ -68,3 +68,13 @@ def test_thin_training_slices_get_only_the_noise_that_they_lack(specimen):
     assert 0.65 * whole < lacking < 0.85 * whole
     assert disturbances_of(quiet, False, noisy) == {"noise": 0}
     assert disturbances_of(noisy, True, quiet)["noise"] == whole
+
+
+@pytest.mark.parametrize("architecture", ["native", "unet"])
+def test_fine_tuning_keeps_the_width_of_its_start(architecture):
+    def model(**width):
+        network = {"architecture": architecture, **width}
+        return Model(task="vemdiffuse-i", datasets=["a"], factor=4, network=network)
+
+    start = network_spec(model(channels=64, multipliers=[1, 2]), 1.0)
+    assert network_spec(model(channels=96, multipliers=[1, 2, 4]), 1.0, start) == start

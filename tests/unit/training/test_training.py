@@ -194,7 +194,7 @@ def test_mean_network_trains_beside_the_sampling_network(noisy_store, tmp_path):
 
 
 @pytest.mark.slow
-def test_training_starts_from_another_model(noisy_store, tmp_path):
+def test_training_starts_from_another_model(noisy_store, tmp_path, caplog):
     train(noisy_store, image_model(steps=2), "m", tmp_path / "a", "cpu")
     begun = str(tmp_path / "a" / "best")
     known = json.loads((tmp_path / "a/best/model.json").read_text())
@@ -207,11 +207,12 @@ def test_training_starts_from_another_model(noisy_store, tmp_path):
         *known["sources"],
         raw_file("y"),
     ]  # what the first one learned from, too
-    wider = image_model(init_from=begun).model_copy(
+    wider = image_model(steps=1, init_from=begun).model_copy(
         update={"network": image_model().network.model_copy(update={"channels": 16})}
     )
-    with pytest.raises(EmdiffuseError, match=r"network.channels.*best"):
-        train(noisy_store, wider, "m", tmp_path / "c", "cpu")
+    train(noisy_store, wider, "m", tmp_path / "c", "cpu")
+    assert "network.channels has no effect" in caplog.text
+    assert all(tensor.shape == first[name].shape for name, tensor in weights(tmp_path / "c").items())
 
 
 @pytest.mark.slow
