@@ -167,18 +167,29 @@ def write(
 @contextmanager
 def _workplace(path: Path, image: OutputImage, identity: str) -> Iterator[tuple[Path, Journal]]:
     """Yield a hidden folder beside an output, and a journal; both outlast a kill or an I/O error."""
-    from emdiffuse.runtime.journal import NO_JOURNAL, partial_store
+    from emdiffuse.runtime.journal import NO_JOURNAL, partial_store, record_folders
     from emdiffuse.runtime.memory import this_build
     from emdiffuse.stores.provenance import digest
     from emdiffuse.writers.bands import is_large
 
     has_room = not (path.is_symlink() or system.is_too_long(path, 2 * NESTED))  # for a lasting folder
     if identity and is_large(image) and has_room:
-        with partial_store(path, ACTIVITY, digest(this_build(), identity), outlasts=is_io_error) as store:
-            yield store.path, store.journal
+        key = digest(this_build(), identity)
+        try:
+            with partial_store(path, ACTIVITY, key, outlasts=_keeps_bands) as store:
+                yield store.path, store.journal
+        except Exception:
+            for records in record_folders(path, ACTIVITY):
+                logger.info("%s: what was written is kept in %s, to resume from", path, records.parents[1])
+            raise
     else:
         with scratch(path) as work:
             yield work, NO_JOURNAL
+
+
+def _keeps_bands(error: Exception) -> bool:
+    """Return whether the same call may succeed later; a file whose place is in use was saved beside it."""
+    return is_io_error(error) and not isinstance(error, InUseError)
 
 
 def warn_of_lost_metadata(path: Path, image: OutputImage, format: VolumeFormat) -> None:
