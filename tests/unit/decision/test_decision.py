@@ -77,7 +77,9 @@ TABLE = [
 @pytest.mark.parametrize(("options", "survey", "expected"), TABLE)
 def test_steps(options, survey, expected):
     decision = decide(request(**options), survey)
-    assert summary(decision) == expected and not decision.unused
+    assert summary(decision) == expected
+    lacks_volume = "instrument" in options and not survey.stack
+    assert list(dict(decision.unused)) == (["instrument"] if lacks_volume else [])
     # the keys that a plan hashes stand for the step that its workers execute
     hashed = denoising_in_keys(decision.sampler, decision.fills_gaps, decision.denoiser is not None)
     if decision.step(Denoise) or decision.step(DenoiseForNetwork):
