@@ -186,6 +186,16 @@ def test_stack_grows_from_its_store_while_old_files_are_archived(layout, keys):
     assert "are lost" in kept(configured(**keys))[ACQUIRED]
 
 
+def test_slice_that_is_scanned_again_is_converted_while_old_files_are_archived():
+    for z in (5, 6):
+        purge(z - 2)
+        tifffile.imwrite(file_of(z), scan(30 + z))
+        assert reason_to_convert()
+        convert()
+        assert reason_to_convert() is None
+    np.testing.assert_array_equal(Array(ACQUIRED / "0")[:4, :, :], list(map(scan, (3, 4, 35, 36))))
+
+
 @pytest.mark.parametrize(("keys", "then"), [({"repair": "brightness"}, dict), ({}, clean)])
 def test_new_files_are_left_out_where_the_store_cannot_stand_in(keys, then):
     convert(**keys)

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import os
 import shutil
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from contextlib import suppress
 from functools import cached_property
 from math import prod
@@ -108,8 +108,14 @@ class RawInput:
 
     @property
     def new_files(self) -> list[Path]:
-        """The complete files that have arrived since the last conversion."""
-        return [path for path in self.paths if not self._has_converted(path)]
+        """The complete files that have arrived since the last conversion, or were replaced after a loss."""
+        return [path for path in self.paths if not self._has_converted(path) or str(path) in self._replaced]
+
+    @cached_property
+    def _replaced(self) -> set[str]:
+        """The files with other content among those that a loss has left."""
+        files = self.state() if self._lost else None
+        return files.replaced(self.record, self._lost) if files and self.record else set()
 
     def state(self) -> RawFiles | None:
         """Return the directory entries of the files; None if they are missing."""
@@ -395,9 +401,7 @@ class RawFiles:
         for key, value in receipt.get("request", {}).items():
             if value != self.request[key]:
                 return f"{key} changed"
-        entries = receipt.get("entries", {})
-        # earlier receipts list the permissions before the last field
-        seen = {path: Entry._make([*entry[:3], entry[-1]]) for path, entry in entries.items()}
+        seen = _entries_in(receipt)
         sources = self._match(recorded, same_listing=seen.keys() == self.entries.keys())
         if sources is None:
             return "raw files were added, removed or renamed"
@@ -417,6 +421,16 @@ class RawFiles:
         if seen != self.entries:
             self.confirm(store)
         return None
+
+    def replaced(self, record: Path, lost: Collection[str]) -> set[str]:
+        """Return the recorded files that are not `lost`, but have other content; many only by their size."""
+        recorded = recorded_sources(record)
+        left = {each.path: each for each in recorded if each.path in self.entries and each.path not in lost}
+        touched = self._touched(left, _entries_in(self._read_receipt(recorded)), record.stat().st_mtime_ns)
+        sizes = {path: entry.size for path, entry in touched.items() if path in left}
+        if sum(sizes.values()) > MAX_HASHED_BYTES:
+            return {path for path, size in sizes.items() if left[path].bytes not in (None, size)}
+        return {path for path in sizes if sha256_of(path) != left[path].sha256}
 
     def confirm(self, store: Path) -> None:
         """Record that a store was made from the files as they were found."""
@@ -468,6 +482,11 @@ class RawFiles:
         if same_listing or (companions and not self.receipt.exists()):
             return {source.path: source for source in sources}
         return None
+
+
+def _entries_in(receipt: dict[str, Any]) -> dict[str, Entry]:
+    # earlier receipts list the permissions before the last field
+    return {path: Entry._make([*entry[:3], entry[-1]]) for path, entry in receipt.get("entries", {}).items()}
 
 
 def _content(sources: list[SourceFile]) -> str:
