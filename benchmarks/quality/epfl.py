@@ -53,7 +53,8 @@ def main(
     side: Annotated[int | None, "use only so many rows and columns"] = None,
     model: Annotated[str, "a shipped model or a folder"] = "vemdiffuse",
 ) -> None:
-    whole = open_source(volume).voxels[:, :side, :side]
+    source = open_source(volume)
+    whole = source.read(0, source.shape[0])[:, :side, :side]
     table = Table("factor", "method", "PSNR", "over cubic", "SSIM")
     for factor in factors:
         truth = whole[: len(whole) // factor * factor]
