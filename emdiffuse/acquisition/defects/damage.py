@@ -299,7 +299,7 @@ class _Triple:
         image = sign * (smoothed(sharp, CREASE_SIGMA) - self.own.median) / self.own.contrast
         neighbours = [sign * each.image for each in self.neighbours]
         difference = image - np.add(*neighbours) / 2
-        narrow = difference - smoothed(difference, DETAIL_SIGMA)
+        narrow = np.asarray(difference - smoothed(difference, DETAIL_SIGMA), np.float32)
         votes = self.compared & ~known & (narrow > _percentile(narrow, self.tissue, CREASE_PERCENTILE))
         lines = cv2.HoughLinesP(votes.view(np.uint8), 1, np.pi / 90, MIN_LENGTH, None, MIN_LENGTH, 2 * CRACK)
         if lines is None:
