@@ -102,7 +102,7 @@ class Description(Record):
     * corrects_slices: whether a volume model was trained on disturbed slices; see `corrections.trust`.
     * prefers_dark_membranes: whether a volume model is shown slices with bright membranes inverted.
     * helps_in_narrow_gaps: whether it improves on interpolation even in gaps of less than two pixels.
-    * keeps_texture: whether dense texture that a denoiser removed is put back; see `corrections.texture`.
+    * keeps_texture: whether dense texture that the network removed is put back; see `corrections.texture`.
     * neighbours: whether stacks are denoised with their neighbouring slices by default.
     * student: whether `neighbours.student` does that, instead of this network and `neighbours.fusion`.
     * untrained_sampler: whether the native network learned only the mean, and draws no samples itself.
@@ -151,8 +151,8 @@ class Description(Record):
             raise ValueError("`zoom` is for emdiffuse-r")
         if self.published_range and self.native:
             raise ValueError("`published_range` is for the published network")
-        if self.keeps_texture and not self.denoises_images:
-            raise ValueError("`keeps_texture` is for native networks of emdiffuse-n that see one image")
+        if self.keeps_texture and (self.fills_gaps or self.context or self.zoom or not self.native):
+            raise ValueError("`keeps_texture` is for native networks that denoise or double one image")
         if self.learned_from and not (self.native and self.task == "emdiffuse-n"):
             raise ValueError("`learned_from` is for native networks of emdiffuse-n")
         if (self.learned_from == "hidden pixels") != (getattr(self.network, "blind_spot", None) is not None):

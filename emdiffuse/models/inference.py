@@ -81,6 +81,12 @@ class RestorationModel:
         """Return the model with its network compiled (see `networks.compilation`)."""
         return replace(self, network=CompiledNetwork(self.network, mode))
 
+    def uncompiled(self) -> RestorationModel:
+        """Return the model as it was before `compiled`."""
+        if isinstance(self.network, CompiledNetwork):
+            return replace(self, network=self.network.original)
+        return self
+
     @property
     def half(self) -> bool:
         """Whether the network runs in half precision."""

@@ -329,7 +329,7 @@ def _description(run: Run) -> Description:
         revision=state.revision,
         prefers_dark_membranes=start is not None and _still_prefers_dark_membranes(patches, start),
         helps_in_narrow_gaps=start is not None and start.helps_in_narrow_gaps,
-        keeps_texture=start is not None and start.keeps_texture and _denoises_images(model),
+        keeps_texture=start is not None and start.keeps_texture and not (model.patches.context or zoom),
         **_slices_known(patches, model, start),
     )
 
@@ -338,10 +338,6 @@ def _default_sampler(process: Process) -> DefaultSampler:
     if isinstance(process, ReverseProcess):
         return REVERSE_SAMPLER
     return NATIVE_SAMPLER if isinstance(process, NativeProcess) else PUBLISHED_SAMPLER
-
-
-def _denoises_images(model: Model) -> bool:
-    return model.task == "emdiffuse-n" and not model.patches.context
 
 
 def _has_sampler(training: Training, state: TrainingState, zoom: int | None) -> bool:

@@ -24,6 +24,7 @@ class CompiledNetwork(nn.Module):
 
     def __init__(self, network: nn.Module, mode: str) -> None:
         super().__init__()
+        self.original = network
         self.compiled = torch.compile(network, mode=mode)
         self.graphs = mode != "default"
 

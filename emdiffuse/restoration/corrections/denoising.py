@@ -22,6 +22,7 @@ from emdiffuse.models.neighbours.fusion import Fusion, fuse_by_refiner
 from emdiffuse.models.neighbours.networks import estimate_error
 from emdiffuse.models.neighbours.student import fuse_by_student
 from emdiffuse.models.neighbours.wiener import WienerFilter
+from emdiffuse.restoration.corrections.coarse_texture import keep_coarse_texture
 from emdiffuse.restoration.corrections.texture import NoiseBound, keep_texture
 from emdiffuse.restoration.planning.plan import Plan
 
@@ -49,7 +50,8 @@ def means_with_texture(
 ) -> Tensor:
     """Return the posterior means (N, 1, H, W) of a batch of images, each with its dense texture."""
     means, _ = model.restore(batch, _mean_sampler(ensemble), _no_noise)
-    images = map(keep_texture, batch.condition[:, 0], means[:, 0], bounds)
+    keep = keep_texture if model.description.scale == 1 else keep_coarse_texture
+    images = map(keep, batch.condition[:, 0], means[:, 0], bounds)
     return torch.stack(list(images))[:, None]
 
 

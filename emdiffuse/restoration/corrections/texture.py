@@ -52,7 +52,7 @@ Floats = NDArray[np.float32]
 
 
 class NoiseBound(NamedTuple):
-    """The most power that noise can have, in each band but the finest.
+    """The most power that noise can have, in each band; a bound from the scan alone lacks the finest.
 
     * colour: relative to the level.
     * least: whatever the level; resampling and clipping lower the level more than the other bands.
@@ -124,7 +124,7 @@ def keep_texture(scan: Tensor, denoised: Tensor, bound: NoiseBound | None) -> Te
     if scan.device.type == "cpu" and not gains.any():  # on a GPU, waiting for the answer would cost more
         return denoised
     gains = F.interpolate(gains[None].contiguous(), scale_factor=CELL, mode="bilinear")[0]
-    return denoised + (gains * _split_into_bands(removed)).sum(0)
+    return denoised + (gains * split_into_bands(removed)).sum(0)
 
 
 def _gains(scan: Tensor, removed: Tensor, bound: NoiseBound) -> Tensor:
@@ -139,7 +139,7 @@ def _gains(scan: Tensor, removed: Tensor, bound: NoiseBound) -> Tensor:
     return certainty * (1 - removed_noise / removed).clamp(min=0)
 
 
-def _split_into_bands(image: Tensor) -> Tensor:
+def split_into_bands(image: Tensor) -> Tensor:
     """Return the parts (band, y, x) of an image in all bands but the finest."""
     padded = F.pad(image[None], (MARGIN,) * 4, mode="reflect")[0]
     spectrum = torch.fft.rfft2(padded)

@@ -46,6 +46,7 @@ from emdiffuse.restoration.planning.plan import Plan
 from emdiffuse.restoration.running.conditions import read_image, stack_slices
 from emdiffuse.restoration.running.noise import tile_noise
 from emdiffuse.restoration.running.noise_bounds import NoiseBounds
+from emdiffuse.restoration.running.removal_bounds import RemovalBounds
 from emdiffuse.restoration.running.views import View
 from emdiffuse.runtime.threads import Memo
 from emdiffuse.stores.context import context_slices
@@ -200,7 +201,10 @@ class SliceSource:
     def _noise_bounds(self, numbers: Sequence[int], sides: Box) -> dict[int, NoiseBound | None]:
         if not self.denoiser_description.keeps_texture:
             return {}
-        bounds: NoiseBounds = self.recent.get("noise bounds", NoiseBounds)
+        if self.plan.scale > 1 and self.grid.y.count == self.grid.x.count == 1:
+            return dict.fromkeys(numbers)  # the tile shows the whole slice, so it needs no probes
+        new_bounds = NoiseBounds if self.plan.scale == 1 else partial(RemovalBounds, self.model)
+        bounds: NoiseBounds = self.recent.get("noise bounds", new_bounds)
         return {z: bounds.around(self._scaled, z, sides) for z in numbers}
 
 

@@ -1,0 +1,105 @@
+"""Keep the dense texture of a coarse scan, which super-resolution takes for noise.
+
+In a coarse scan, cristae and vesicles are as fine as noise, and there is rarely a plain region by which
+`texture` could bound the noise. But a network that removes only noise removes the same spectrum everywhere.
+The cells from which it removes least therefore give the bound, and what it removed beyond that is put back.
+
+The conventions are those of `texture`, in pixels of the scan. The bound here includes the finest band.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import torch
+import torch.nn.functional as F
+from torch import Tensor
+
+from emdiffuse.restoration.corrections.texture import (
+    CELL,
+    QUIET,
+    TINY,
+    NoiseBound,
+    band_powers,
+    pooled,
+    split_into_bands,
+)
+
+SCALE = 2
+"""The enlargement for which this is made."""
+UNHARMED = 0.15
+"""Fraction of the cells that is taken to lose only noise, in each band."""
+TOLERANCE = 1.25
+"""Factor by which the removed power may exceed that of these cells by chance."""
+SHARPENING = (1.1750, -0.1093, 0.0257, -0.0039)
+"""One side of the filter that undoes the blur of cubic enlargement followed by binning."""
+
+
+def scan_and_removed(condition: Tensor, restored: Tensor) -> tuple[Tensor, Tensor]:
+    """Return the scan (y, x) that was enlarged to a condition, and what its restoration lacks of it."""
+    scan = _binned(condition)
+    reach = len(SHARPENING) - 1
+    for _ in range(2):  # along x, and along x of the transposed result
+        padded = F.pad(scan[None], (reach, reach), mode="replicate")[0]
+        shifted = padded.unfold(1, scan.shape[1], 1).unbind(1)
+        terms = (SHARPENING[abs(offset)] * values for offset, values in enumerate(shifted, -reach))
+        scan = sum(terms, torch.zeros_like(scan)).mT
+    return scan, scan - _binned(restored)
+
+
+def removal_bound(samples: Sequence[tuple[Tensor, Tensor]]) -> NoiseBound | None:
+    """Return the bound from pairs of a scan and what was removed from it; None if none shows noise."""
+    cells = torch.cat([_cell_powers(*sample).flatten(1) for sample in samples], 1).cpu()
+    cells = cells[:, cells.isfinite().all(0) & (cells[-1] > TINY)]
+    if not cells.numel():
+        return None
+    # Padding and clipped regions have no noise to lose.
+    cells = cells[:, cells[-1] > QUIET * cells[-1].quantile(0.75)]
+    removed, level = cells[:-1], cells[-1]
+    colour = (removed / level).quantile(UNHARMED, 1)
+    least = removed.quantile(UNHARMED, 1)
+    return NoiseBound(TOLERANCE * colour.numpy(), TOLERANCE * least.numpy())
+
+
+def removed_texture(scan: Tensor, removed: Tensor, bound: NoiseBound) -> Tensor:
+    """Return the part of what was removed from a scan (y, x) that exceeds a bound."""
+    powers = _cell_powers(scan, removed)
+    gains = (1 - bound.at(powers[-1]) / (powers[:-1] + TINY)).clamp(min=0)
+    gains = F.interpolate(gains[None].contiguous(), scale_factor=CELL, mode="bilinear")[0]
+    padded = _in_whole_cells(removed)
+    bands = split_into_bands(padded)
+    finest = padded - bands.sum(0)
+    texture = (gains[:-1] * bands).sum(0) + gains[-1] * finest
+    return texture[: scan.shape[0], : scan.shape[1]]
+
+
+def keep_coarse_texture(condition: Tensor, restored: Tensor, bound: NoiseBound | None) -> Tensor:
+    """Put the texture of a scan back into its enlargement (y, x); without a `bound`, it is measured here."""
+    scan, removed = scan_and_removed(condition, restored)
+    bound = bound or removal_bound([(scan, removed)])
+    if bound is None:
+        return restored
+    texture = removed_texture(scan, removed, bound)
+    enlarged = _enlarged(texture)
+    return restored + enlarged + _enlarged(texture - _binned(enlarged))  # one round of back-projection
+
+
+def _cell_powers(scan: Tensor, removed: Tensor) -> Tensor:
+    """Return the pooled powers of the removed part, followed by the level of the noise in the scan."""
+    level = band_powers(_in_whole_cells(scan))[-1:]
+    return pooled(torch.cat([band_powers(_in_whole_cells(removed)), level]))
+
+
+def _in_whole_cells(image: Tensor) -> Tensor:
+    """Extend an image by its mirror image to whole cells; it is at least half a cell wide."""
+    height, width = image.shape
+    rows = torch.cat([image, image.flip(0)[: -height % CELL]])
+    return torch.cat([rows, rows.flip(1)[:, : -width % CELL]], 1)
+
+
+def _binned(image: Tensor) -> Tensor:
+    return F.avg_pool2d(image[None], SCALE)[0]
+
+
+def _enlarged(image: Tensor) -> Tensor:
+    return F.interpolate(image[None, None], scale_factor=SCALE, mode="bicubic")[0, 0]
