@@ -15,6 +15,7 @@ if TYPE_CHECKING:
     from emdiffuse.config.registry import Registered
     from emdiffuse.enhance.lazy import Restored, Scan
     from emdiffuse.evaluation.checks.denoising import NoiseCheck
+    from emdiffuse.evaluation.checks.enlargement import EnlargementCheck
     from emdiffuse.evaluation.checks.gaps import GapCheck
 
     __version__: str
@@ -147,11 +148,12 @@ def restore(
 
 def check(
     source: Any, model: Any = DEFAULT_MODEL, *, second_scan: Any = None, **settings: Any
-) -> GapCheck | NoiseCheck:
+) -> GapCheck | NoiseCheck | EnlargementCheck:
     """Test a model on the user's own data, without ground truth.
 
     A model that fills gaps restores slices that were left out, and is compared with the best interpolation.
     For a denoiser, the test measures how much noise is removed, and how much structure is lost or invented.
+    A model that enlarges images does so with a binned copy, beside cubic interpolation and back-projection.
 
     Parameters
     ----------
@@ -166,11 +168,12 @@ def check(
 
     Returns
     -------
-    GapCheck or NoiseCheck
+    GapCheck, NoiseCheck or EnlargementCheck
         Printing it gives the answer in words, which begins with its `conclusion`. It has a `verdict`, a
         method `save` that writes a picture, and `as_json` for the numbers. A GapCheck has the `gain` in dB
         and its `interval`. A NoiseCheck has `noise_removed`, the `weakening` of fine structure with its
-        `limits`, and the `invented` detail.
+        `limits`, and the `invented` detail. An EnlargementCheck has the `gain` in dB, and the `lost_contrast`
+        of its worst region.
 
     Raises
     ------

@@ -253,8 +253,7 @@ class Entries(Section):
 
     def is_checked(self, item: Restoration) -> bool:
         """Return whether a restoration is checked on its own data, for lack of ground truth."""
-        enlarges = self.task_of(item).scale > 1
-        return self.check and self.truth(item) is None and not enlarges
+        return self.check and self.truth(item) is None
 
     def voxel_size(self, dataset: str) -> tuple[float, float, float] | None:
         """Return the voxel size (z, y, x) of a dataset in nanometers, or None if it depends on its source.

@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager
 from dataclasses import replace
 from functools import partial
-from math import prod
+from math import ceil, prod
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -19,6 +19,7 @@ from emdiffuse.config import Sampler
 from emdiffuse.config.instruments import has_gaps
 from emdiffuse.config.reading import Reading
 from emdiffuse.config.shipped import ModelRef, model_ref, shipped_model_for
+from emdiffuse.config.tasks import TASKS
 from emdiffuse.core.slice_grid import SliceGrid
 from emdiffuse.core.tiles import TILE_MULTIPLE
 from emdiffuse.decision.decision import correction, decide, filling, stated_chain
@@ -27,8 +28,10 @@ from emdiffuse.enhance.command import command_line
 from emdiffuse.enhance.distillation import FEWEST_SLICES
 from emdiffuse.enhance.lazy import Restored
 from emdiffuse.enhance.settings import Enhancement
+from emdiffuse.evaluation.checks.binned_copy import EnlargedRegion, measure_enlargement
 from emdiffuse.evaluation.checks.denoising import NoiseCheck
 from emdiffuse.evaluation.checks.dense_texture import LostTexture, TextureTest
+from emdiffuse.evaluation.checks.enlargement import EnlargementCheck
 from emdiffuse.evaluation.checks.gaps import GapCheck
 from emdiffuse.evaluation.checks.left_out import compare_with_interpolation, side_view
 from emdiffuse.evaluation.checks.removed import Removal, measure_removal
@@ -53,6 +56,8 @@ WINDOWS = 12
 """Number of regions in which a slice is left out."""
 IMAGES = (2, 6)
 """Fewest and most regions that are denoised. As many more, with the densest texture, test only its loss."""
+ENLARGED_WINDOWS = 8
+"""Largest number of regions that are enlarged."""
 TESTED_SHARE = 1 / 48
 """Fraction of the pixels in these regions. A tested pixel costs 20 restored ones, and 40 in a stack."""
 ALIGNED = 0.75
@@ -66,9 +71,10 @@ MAX_MEASURED = 2**28
 """Number of voxels up to which all slices are examined before the test."""
 Result = TypeVar("Result")
 Decided = Decision[Enhancement]
+AnyCheck = GapCheck | NoiseCheck | EnlargementCheck
 
 
-def check(restored: Restored, second_scan: Any = None) -> GapCheck | NoiseCheck:
+def check(restored: Restored, second_scan: Any = None) -> AnyCheck:
     """Test a restoration on the data that it restores; see `check_volume`."""
     second = None if second_scan is None else Restored(second_scan, restored.settings, quiet=True)
     volume = replace(_measured(restored), tissue_mask=restored.volume.tissue_mask)
@@ -91,18 +97,17 @@ def _measured(restored: Restored) -> Volume:
     return replace(volume, facts=volume.facts.but(missing=missing))
 
 
-def check_volume(
-    volume: Volume, decision: Decided, name: str, second: Volume | None = None
-) -> GapCheck | NoiseCheck:
+def check_volume(volume: Volume, decision: Decided, name: str, second: Volume | None = None) -> AnyCheck:
     """Test a model on the data that it is to restore; a denoiser may be given a `second` scan of them."""
-    if decision.fills_gaps and second is not None:
+    enlarges = decision.step(Enlarge) is not None
+    if (decision.fills_gaps or enlarges) and second is not None:
         raise ConfigError("--second-scan is for models that denoise images; omit it")
     if decision.narrow_gaps and not _asks_about_own_network(volume, decision):
         return check_interpolation(volume, decision, name)
     if decision.fills_gaps:
         return check_gaps(volume, decision, name)
-    if decision.step(Enlarge):
-        raise ConfigError(f"{decision.model.label}: there is no test yet for models that enlarge images")
+    if enlarges:
+        return check_enlargement(volume, decision, name)
     result = check_noise(volume, decision, name, second)
     gains = _gains(volume, decision, [removal.window for removal in result.removals])
     usable = volume.array.shape[0] - len(volume.facts.missing)
@@ -309,6 +314,35 @@ def _gains(volume: Volume, decision: Decided, windows: list[Window]) -> dict[str
     return compare_denoisers(stacks, RestorationModel.load(decision.model.folder))
 
 
+def check_enlargement(volume: Volume, decision: Decided, name: str) -> EnlargementCheck:
+    """Enlarge parts of images and binned copies of them, and compare the latter with interpolation."""
+    usable = [z for z in range(volume.array.shape[0]) if z not in volume.facts.missing]
+    count = min(ceil(prod(volume.array.shape) / SIDE**2), ENLARGED_WINDOWS)
+    windows = _windows(volume, usable, count, name, "images")
+    if min(volume.array.shape[1:]) < SMALLEST:
+        raise DataError(
+            f"{name}: the test needs images of at least {SMALLEST} pixels a side; give larger ones"
+        )
+    scale = read_description(decision.model).scale
+    reference = partial(_denoise_by, REFERENCE, decision, volume)
+
+    def test(decision: Decided) -> EnlargementCheck:
+        def enlarge(image: Image) -> Image:
+            return _restore([image], 0, decision, volume)
+
+        def measure(window: Window) -> EnlargedRegion:
+            return measure_enlargement(window, _read(window, volume), enlarge, scale, reference)
+
+        with _quiet():
+            regions = tuple(progress(on_all_cores(measure, windows), len(windows), "check", "region"))
+        return EnlargementCheck(name, _name(decision), regions, pixel_size=volume.voxel_size[2])
+
+    result = test(decision)
+    if shipped_version(decision.model.folder) is None and scale == TASKS["emdiffuse-r"].scale:
+        result = replace(result, shipped=test(_with_shipped_model(decision, "emdiffuse-r")))
+    return result
+
+
 def check_gaps(volume: Volume, decision: Decided, name: str) -> GapCheck:
     """Leave out slices of a volume, and compare their restoration with interpolation."""
     count = volume.array.shape[0]
@@ -361,7 +395,9 @@ def _for_region(decision: Decided, reading: Reading, **geometry: Any) -> Decided
     asked = decision.request
     request = Enhancement(decision.model, reading=reading, tiling=asked.tiling, **geometry)
     request = replace(request, device=asked.device, precision=asked.precision, memory=asked.memory)
-    steps: list[Step] = [step for step in decision.steps if isinstance(step, Denoise | DenoiseForNetwork)]
+    steps: list[Step] = [
+        step for step in decision.steps if isinstance(step, Denoise | DenoiseForNetwork | Enlarge)
+    ]
     if decision.fills_gaps:  # which are wider where slices are left out
         survey = Survey(True, float(geometry["factor"]))
         steps.append(filling(decision.model, decision.sampler, survey, bool(decision.denoiser)))

@@ -11,7 +11,8 @@ Conventions
 * ``flow`` moves the two slices of a gap along the optical flow between them, and blends them.
 * For images, ``input`` is the noisy image, ``gaussian`` the same after a Gaussian of `SIGMA` pixels, ``nlm``
   after non-local means, and ``bm3d`` after BM3D, if that library is installed (its licence is for
-  non-commercial use); ``nearest`` and ``cubic`` enlarge a coarse image to the pixels of the output.
+  non-commercial use); ``nearest`` and ``cubic`` enlarge a coarse image to the pixels of the output, and
+  ``back_projection`` also sharpens it.
 * A part equals the same part of the whole, except for ``flow``, ``nlm`` and ``bm3d``, which see only `MARGIN`
   pixels around it to estimate flow or noise.
 * Values are rounded and clipped to the dtype of the input like those of a restored volume (`cast_to`).
@@ -31,7 +32,7 @@ from scipy.ndimage import gaussian_filter
 from emdiffuse.core.boxes import coarsened, expand, relative_to, with_bounds
 from emdiffuse.core.slice_grid import ImageStack, SliceGrid
 from emdiffuse.imaging.noise import two_scale_haar_noise
-from emdiffuse.imaging.resampling import enlarge, keys_weights
+from emdiffuse.imaging.resampling import back_projected, enlarge, keys_weights
 from emdiffuse.imaging.slice_flow import FlowInterpolator
 from emdiffuse.imaging.voxels import Voxels
 from emdiffuse.stores.intensity import cast_to
@@ -171,7 +172,7 @@ def denoised(image: NDArray[Any], kind: str) -> NDArray[np.float32]:
 
 def image_baseline(images: Voxels, box: Sequence[slice], kind: str, scale: int) -> NDArray[Any]:
     """Smooth or enlarge a box (z, y, x, in output pixels) of images, reading only what it needs."""
-    margin = MARGIN if kind in DENOISERS else 2
+    margin = MARGIN if kind in (*DENOISERS, "back_projection") else 2
     outer = expand(coarsened(box[1:], scale), margin, images.shape[1:])
     values = images[(box[0], *outer)]
     if kind in DENOISERS:
@@ -180,5 +181,7 @@ def image_baseline(images: Voxels, box: Sequence[slice], kind: str, scale: int) 
         values = values.repeat(scale, 1).repeat(scale, 2)
     elif kind == "cubic":
         values = cast_to(enlarge(values, scale), images.dtype)
+    elif kind == "back_projection":
+        values = cast_to(np.stack([back_projected(plane, scale) for plane in values]), images.dtype)
     enlarged = tuple(slice(side.start * scale, side.stop * scale) for side in outer)
     return values[:, *relative_to(tuple(box[1:]), enlarged)]

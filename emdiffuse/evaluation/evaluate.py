@@ -52,7 +52,7 @@ from emdiffuse.evaluation.metrics import MEASURES, METRICS, Metric, Piece, Score
 from emdiffuse.evaluation.metrics.perceptual import lpips_note
 from emdiffuse.evaluation.provenance import baselines_link, evaluation_link, lpips_link
 from emdiffuse.evaluation.smoothing import Smoothing, tune_smoothing
-from emdiffuse.evaluation.tables import as_csv, csv_rows, map_scores, table
+from emdiffuse.evaluation.tables import as_csv, csv_rows, map_scores, resolution_gain, table
 from emdiffuse.evaluation.trust import assess
 from emdiffuse.runtime.errors import DataError, StoreError
 from emdiffuse.runtime.files.atomic import write_atomically
@@ -77,6 +77,8 @@ Baselines = tuple[dict[str, Scores], Smoothing]
 """The per-plane scores of the classical methods, and the tuned filter."""
 FEWEST_IMAGES, TILES = 5, 4
 """Images that an interval over whole images needs, and tiles along each side where there are fewer."""
+UNHASHED = ("back_projection",)
+"""Baselines that are left out of the provenance, so that stored baselines without them remain valid."""
 MAX_THREADS = 8
 """Maximum number of threads; each holds one block per method, about 250 MB."""
 
@@ -92,7 +94,7 @@ def measure_baselines(dataset: Path, truth: Path, task: str, out: Path, lpips: P
     link = _baselines_link(data, lpips)
     if restore_from_copy(out, link, **names):
         logger.info("%s: already measured on the same data; nothing to do", out)
-        _read_baselines(out, link)  # refuses a damaged file
+        _read_baselines(out, link, task)  # refuses a damaged file
         return
     scores, smoothing = _baselines(data, lpips)
     planes = map_scores(lambda values, _: scores_to_json(values), scores)
@@ -105,13 +107,14 @@ def measure_baselines(dataset: Path, truth: Path, task: str, out: Path, lpips: P
     write_and_keep(out, numbered("evaluation", content))
 
 
-def _read_baselines(path: Path, link: Link) -> Baselines | None:
-    """Read a file of `measure_baselines`; return None if an earlier version wrote it without smoothing."""
+def _read_baselines(path: Path, link: Link, task: str) -> Baselines | None:
+    """Read a file of `measure_baselines`; return None if an earlier version wrote it with fewer methods."""
     try:
         content = migrate("evaluation", json.loads(path.read_text(encoding="utf-8")), path)
         made = Link.model_validate(content["made"])
         scores = map_scores(lambda values, _: scores_from_json(values), content["planes"])
-        baselines = (scores, Smoothing(**content["smoothing"])) if "smoothing" in content else None
+        is_complete = "smoothing" in content and scores.keys() >= set(baselines_of(task))
+        baselines = (scores, Smoothing(**content["smoothing"])) if is_complete else None
     except StoreError:
         raise
     except (ValueError, KeyError, TypeError, AttributeError):
@@ -136,8 +139,8 @@ def evaluate(
     ``sample`` (the part of a large volume that was measured), ``absent`` (methods that could not run),
     ``smoothing`` (the tuned filter), ``notes`` (sentences for the report),
     ``warning`` and ``truth_shifts`` (see `truth_alignment`), ``ground`` (a hash shared by restorations
-    measured on the same voxels), ``parts`` (see `_parts`), for pairs ``images`` (see `_by_image`) and, given
-    an uncertainty, ``trust``.
+    measured on the same voxels), ``parts`` (see `_parts`), for pairs ``images`` (see `_by_image`), for
+    super-resolution ``resolution`` and, given an uncertainty, ``trust``.
     """
     inputs = [path for path in (restored, dataset, truth, baselines) if path is not None]
     require_free(out, inputs)
@@ -160,7 +163,7 @@ def evaluate(
     else:
         for sentence in filter(None, [alignment.correction if shifts else "", alignment.warning]):
             logger.warning("%s: %s", truth, sentence)
-        stored = _read_baselines(baselines, link) if baselines else None
+        stored = _read_baselines(baselines, link, comparison.task) if baselines else None
         classical = stored or _baselines(comparison, lpips)
         origin = {"made": provenance.model_dump(mode="json")} if provenance else {}
         ground = digest(link.hash, shifts) if shifts else link.hash
@@ -178,6 +181,9 @@ def _measurements(comparison: Comparison, classical: Baselines, lpips: Path | No
     layout = BlockLayout(comparison.grid, comparison.shape)
     trust = assess(comparison)
     images = _by_image(comparison)
+    resolution = None
+    if comparison.scale > 1:
+        resolution = resolution_gain(scores, layout.groups["xy"], list(baselines))
     return {
         "estimator": comparison.restored.restoration.estimator or "not stated",
         "absent": absent_baselines(comparison.task),
@@ -190,6 +196,7 @@ def _measurements(comparison: Comparison, classical: Baselines, lpips: Path | No
         "units": {name: measure.unit for name, measure in MEASURES.items()},
         "interval": f"95 % bootstrap interval over {layout.bootstrap_units}",
         **table(scores, layout.groups, list(baselines), reference_of(comparison.task)),
+        **({"resolution": resolution} if resolution else {}),
         "parts": _parts(comparison, scores["restored"]["xy"]["psnr"], layout),
         **({"images": images} if images else {}),
         **({"trust": trust} if trust else {}),
@@ -261,7 +268,7 @@ def _baselines_link(data: EvaluationData, lpips: Path | None) -> Link:
     settings = {
         # gaps share their baselines, whatever the model learned from
         "task": "gaps" if TASKS[data.task].volumetric else data.task,
-        "methods": list(baselines_of(data.task, data.grid.thick)),
+        "methods": [name for name in baselines_of(data.task, data.grid.thick) if name not in UNHASHED],
         "sample": layout.statement,
         "measures": list(MEASURES),
     }

@@ -25,6 +25,7 @@ NAMES = {
     "bm3d": ("BM3D", "BM3D"),
     "linear": ("Linear interpolation", "linear interpolation"),
     "cubic": ("Cubic interpolation", "cubic interpolation"),
+    "back_projection": ("Back-projection", "back-projection"),
     "spline": ("Average-preserving spline", "the average-preserving spline"),
     "flow": ("Along the optical flow", "interpolation along the optical flow"),
     "smoothed": ("Tuned smoothing", "tuned smoothing"),
@@ -49,7 +50,7 @@ def baselines_of(task: str, thick: bool = False) -> tuple[str, ...]:
     if task == "emdiffuse-n":
         return ("input", "gaussian", "nlm", *(["bm3d"] if find_spec("bm3d") else []))
     if task == "emdiffuse-r":
-        return ("nearest", "cubic")
+        return ("nearest", "cubic", "back_projection")
     return ("nearest", "linear", "cubic", *(["spline"] if thick else []), "flow")
 
 

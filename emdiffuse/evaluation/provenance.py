@@ -78,6 +78,18 @@ def needs_excerpt(config: Config, item: Restoration, results: Path) -> bool:
     return not has_stores(config, item, results) and has_excerpt(config, item, results)
 
 
+def needs_check(config: Config, item: Restoration, results: Path) -> bool:
+    """Return whether a run is to check a restoration.
+
+    Up to version 0.4.0, super-resolution had no check. A deleted input is not converted again only for that.
+    """
+    enlarges = config.task_of(item).scale > 1
+    is_missing = not layout.check(results, item.dataset, item.label).exists()
+    if enlarges and is_missing and needs_excerpt(config, item, results):
+        return False
+    return config.is_checked(item)
+
+
 def report_hash(config: Config, results: Path) -> str:
     """Return a hash of the configuration and of all results that a report shows."""
     paths = [layout.alignment_quality(results, name) for name in sorted(config.datasets)]

@@ -108,6 +108,23 @@ def table(
     }
 
 
+def resolution_gain(
+    scores: Mapping[str, Scores], groups: NDArray[np.int64], baselines: Sequence[str]
+) -> dict[str, Any] | None:
+    """Return by how many percent the restoration resolves finer detail than the best classical method.
+
+    This is by ring correlation with the truth, which mere smoothing or sharpening does not change. The result
+    is None if the images are blank.
+    """
+    resolutions = {name: entry["xy"]["frc_resolution"] for name, entry in scores.items()}
+    measured = np.isfinite(list(resolutions.values())).all(0)
+    if not measured.any():
+        return None
+    best = min(baselines, key=lambda name: resolutions[name][measured].mean())
+    gains = 100 * (1 - resolutions["restored"] / resolutions[best])
+    return {"method": best, **summary(gains, groups)}
+
+
 def as_csv(heading: str, rows: Iterable[Mapping[str, object]]) -> str:
     """Return rows as CSV, with the columns that a line of headings names."""
     text = io.StringIO()

@@ -15,7 +15,7 @@ from numpy.typing import ArrayLike
 
 Outcome = Literal["better", "worse", "same", "mixed", "unknown", "equal"]
 """``same`` is no clear difference, ``unknown`` has no interval, and ``equal`` is equal to the truth."""
-FORMATS = {"PSNR": (2, " dB"), "SSIM": (3, "")}
+FORMATS = {"PSNR": (2, " dB"), "SSIM": (3, ""), "resolution": (1, " %")}
 POINTS = (1, " points")
 """Decimals and unit of a gain; all other measures are percentages."""
 RELATIONS = {"better": "better than", "worse": "worse than", "same": "not clearly different from"}

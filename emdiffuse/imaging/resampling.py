@@ -12,6 +12,8 @@ from numpy.typing import NDArray
 
 TAPS = np.arange(-1, 3)
 """Offsets of the four pixels on which a cubic interpolation depends."""
+PROJECTIONS = 4
+"""Rounds of back-projection. Each reaches two input pixels further, and more change little."""
 
 
 def block_means(image: NDArray[Any], side: int) -> NDArray[Any]:
@@ -42,6 +44,17 @@ def enlarge(images: NDArray[Any], scale: int) -> NDArray[np.float32]:
     for axis in (-1, -2):
         values = _enlarge_along(values, scale, axis)
     return values
+
+
+def back_projected(image: NDArray[Any], scale: int) -> NDArray[np.float32]:
+    """Enlarge an image (y, x), and sharpen it until binning gives the image back.
+
+    This is the iterative back-projection of Irani and Peleg 1991 (doi 10.1016/1049-9652(91)90045-L).
+    """
+    enlarged = enlarge(image, scale)
+    for _ in range(PROJECTIONS):
+        enlarged += enlarge(image - block_means(enlarged, scale), scale)
+    return enlarged
 
 
 def _enlarge_along(values: NDArray[np.float32], scale: int, axis: int) -> NDArray[np.float32]:

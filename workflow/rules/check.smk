@@ -5,7 +5,7 @@ rule check:
     """Test a model on the data themselves, if there is no ground truth and the configuration has `check: true`.
 
     For a model of gaps, measured slices are left out, and are both restored and interpolated from the others. For a
-    denoiser, what it removed is examined for traces of tissue.
+    denoiser, what it removed is examined for traces of tissue. Super-resolution enlarges a binned copy.
 
     Output: results/checks/{dataset}/{model}.json.
     """

@@ -1,5 +1,5 @@
 # The input files of the rules: one function per input, in pipeline order.
-from emdiffuse.evaluation.provenance import needs_excerpt
+from emdiffuse.evaluation.provenance import needs_check, needs_excerpt
 
 
 def raw_files(wildcards):
@@ -165,7 +165,9 @@ def evaluations(wildcards):
 
 def checks(wildcards):
     return [
-        file_of(CHECK, item) for item in CONFIG.restorations if CONFIG.is_checked(item)
+        file_of(CHECK, item)
+        for item in CONFIG.restorations
+        if needs_check(CONFIG, item, FOLDERS["results"])
     ]
 
 

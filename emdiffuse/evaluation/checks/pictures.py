@@ -9,17 +9,22 @@ import numpy as np
 from numpy.typing import NDArray
 from scipy.ndimage import gaussian_filter
 
+from emdiffuse.core.boxes import slice_around
+from emdiffuse.evaluation.checks.binned_copy import EnlargedRegion
 from emdiffuse.evaluation.checks.drawing import Panel
 from emdiffuse.evaluation.checks.left_out import LeftOutSlice
 from emdiffuse.evaluation.checks.section import RestoredSection
 from emdiffuse.evaluation.methods import label
 from emdiffuse.evaluation.metrics.left_out import BLOCK
 from emdiffuse.imaging.figures import display_range
+from emdiffuse.imaging.resampling import back_projected, block_means
 from emdiffuse.restoration.planning.probes import Window
 from emdiffuse.runtime.wording import significant
 
 MARKED = 3
 """Number of blocks of a window that are marked, where the restoration differs most from the slice."""
+SHOWN = 128
+"""Side in pixels of the part of a scan that is shown enlarged."""
 
 
 def left_out_row(comparison: LeftOutSlice, baseline: str, title: str) -> list[Panel]:
@@ -55,6 +60,28 @@ def denoised_row(
         Panel(model, restored, limits),
         _difference("Removed noise", scan - restored),
     ]
+
+
+def enlarged_row(title: str, region: EnlargedRegion, model: str) -> list[Panel]:
+    """Return the worst place of a region beside its back-projection, its result, and what that removed."""
+    scale = len(region.restored) // len(region.scan)
+    box = tuple(
+        slice_around(centre, SHOWN, slice(0, side))
+        for centre, side in zip(region.centre, region.scan.shape, strict=True)
+    )
+    fine_box = tuple(slice(scale * side.start, scale * side.stop) for side in box)
+    scan = region.scan[box]
+    restored = region.restored[fine_box]
+    limits = display_range(scan)
+    pixel = np.ones((scale, scale))
+    row = [
+        Panel(title, np.kron(scan, pixel), limits),
+        Panel(label("back_projection"), back_projected(region.scan, scale)[fine_box], limits),
+        Panel(model, restored, limits),
+        _difference("Removed from the scan", np.kron(scan - block_means(restored, scale), pixel)),
+    ]
+    y, x = (scale * (centre - side.start) for centre, side in zip(region.centre, box, strict=True))
+    return marked(row, (y, x))
 
 
 def section_row(section: RestoredSection, model: str) -> list[Panel]:

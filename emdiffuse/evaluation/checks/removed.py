@@ -83,8 +83,16 @@ class Removal:
     second: SecondScan | None = None
 
 
-def measure_removal(window: Window, scan: Image, denoise: Denoiser, reference: Denoiser) -> Removal:
-    """Denoise an image (y, x) twice, the second time with more noise, and measure what was removed."""
+class NoiseSample(NamedTuple):
+    """New noise like that of a scan; see `Removal` for the other fields."""
+
+    noise: Image
+    usable: Mask
+    removable: float
+
+
+def sample_noise(scan: Image, reference: Denoiser) -> NoiseSample:
+    """Make noise like that of an image (y, x), with the help of a reference denoiser."""
     # Find the pixels that have noise, and its strength at each.
     smooth = reference(scan)
     roughness = np.abs(laplace(scan))
@@ -100,6 +108,12 @@ def measure_removal(window: Window, scan: Image, denoise: Denoiser, reference: D
     flat = slope <= np.quantile(slope[usable], FLAT)
     removed = noise - (reference(scan + ADDED * noise) - smooth) / ADDED
     removable = float(np.mean(removed[flat] ** 2) / max(np.mean(noise[flat] ** 2), 1e-30))
+    return NoiseSample(noise, usable, min(max(removable, 0.05), 1.0))
+
+
+def measure_removal(window: Window, scan: Image, denoise: Denoiser, reference: Denoiser) -> Removal:
+    """Denoise an image (y, x) twice, the second time with more noise, and measure what was removed."""
+    noise, usable, removable = sample_noise(scan, reference)
 
     # Measure what each method does to the scan, and what it passes on of the added noise.
     fine_scan = fine_structure(scan)
@@ -116,7 +130,7 @@ def measure_removal(window: Window, scan: Image, denoise: Denoiser, reference: D
         scan=scan,
         restored=restored,
         usable=usable,
-        removable=min(max(removable, 0.05), 1.0),
+        removable=removable,
         model=response(restored, (denoise(scan + ADDED * noise) - restored) / ADDED),
         unchanged=response(scan, noise),
         gaussians={s: response(gaussian_filter(scan, s), gaussian_filter(noise, s)) for s in SIGMAS},

@@ -47,6 +47,7 @@ REFERENCES = {
     "calibration": ("Bates et al. 2021", "10.1145/3478535", "risk-controlling prediction sets"),
     "raft": ("Teed & Deng 2020", "10.48550/arXiv.2003.12039", "RAFT, optical flow"),
     "cubic": ("Keys 1981", "10.1109/TASSP.1981.1163711", "cubic interpolation"),
+    "back_projection": ("Irani & Peleg 1991", "10.1016/1049-9652(91)90045-L", "back-projection"),
     "ome": ("Moore et al. 2023", "10.1007/s00418-023-02209-1", "OME-Zarr"),
     "zarr": ("Zarr developers 2020", "10.5281/zenodo.3773449", "Zarr"),
     "snakemake": ("Mölder et al. 2021", "10.12688/f1000research.29032.2", "Snakemake"),
@@ -103,6 +104,11 @@ def _validation(result: dict[str, Any]) -> str | None:
         return (
             f"When every second slice of {result['dataset']} was left out and restored, the gain over the "
             f"best interpolation was {amounts}."
+        )
+    if result.get("kind") == "binned copy":
+        return (
+            f"When a binned copy of {result['dataset']} was enlarged again, the estimated gain over the best "
+            f"interpolation was {amounts}."
         )
     return f"With {result['truth']} as ground truth, the gain over the best classical method was {amounts}."
 

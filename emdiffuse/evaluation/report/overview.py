@@ -29,7 +29,7 @@ AGAINST_TRUTH = {
     "warning": "erases detail that was measured",
     "unmeasured": "has not been compared with a ground truth",
 }
-ON_LEFT_OUT_SLICES = {
+AGAINST_INTERPOLATION = {
     "better": "better than interpolation",
     "worse": "worse than interpolation",
     "same": "about as well as interpolation",
@@ -43,7 +43,7 @@ ON_REMOVED_NOISE = {
     "warning": "has a warning about the denoising",
     "unmeasured": "shows no fault in a check of the removed noise",
 }
-"""The predicates by outcome: against a ground truth, and in the two checks without one."""
+"""The predicates by outcome: against a ground truth, and in the checks without one."""
 
 
 class Row:
@@ -138,8 +138,10 @@ def _predicate(row: Row) -> str:
         return "is identical to that of the shipped model"
     test = row.result.get("kind")
     outcome = row.outcome
-    if test == "left-out slices" and outcome in ON_LEFT_OUT_SLICES:
-        return f"predicts left-out slices {ON_LEFT_OUT_SLICES[outcome]}"
+    if test == "left-out slices" and outcome in AGAINST_INTERPOLATION:
+        return f"predicts left-out slices {AGAINST_INTERPOLATION[outcome]}"
+    if test == "binned copy" and outcome in AGAINST_INTERPOLATION:
+        return f"enlarges a binned copy {AGAINST_INTERPOLATION[outcome]}"
     if test == "removed noise" and outcome in ON_REMOVED_NOISE:
         return ON_REMOVED_NOISE[outcome]
     return AGAINST_TRUTH[outcome]

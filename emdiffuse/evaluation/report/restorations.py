@@ -211,7 +211,7 @@ def _sentences(config: Config, row: Row, view: View) -> list[str]:
             "same voxels."
         )
     if truth is None:
-        compared = TESTED if config.is_checked(item) else WITHOUT_TRUTH
+        compared = TESTED if row.result else WITHOUT_TRUTH
     real = [] if view.images else list(_real_slices(item, view))
     return [f"{item.dataset} {done} by {means}.", *_artefacts(source.facts), *real, compared]
 

@@ -23,6 +23,12 @@ from emdiffuse.evaluation.verdict import (
 from emdiffuse.runtime.mentions import Mention, respell
 
 MEASURES = {"psnr": "PSNR", "ssim": "SSIM"}
+TESTS = {
+    "left-out slices": " (on left-out slices)",
+    "removed noise": " (estimated)",
+    "binned copy": " (on a binned copy)",
+}
+"""What a verdict adds for each kind of check."""
 QUALITY = 80
 """WebP quality of the picture of a check."""
 WARNINGS = {
@@ -39,6 +45,8 @@ def gains_of(result: dict[str, Any]) -> list[Gain]:
     """Return the gains over the best classical methods, from an evaluation (in xy planes) or a check."""
     if "best" in result:
         best = {name: result["best"][key] for key, name in MEASURES.items()}
+        if "resolution" in result:
+            best["resolution"] = result["resolution"]
         return [Gain(name, phrase(b["method"]), b["mean"], b["low"], b["high"]) for name, b in best.items()]
     return [Gain(**figures) for figures in result.get("comparisons", ())]
 
@@ -57,8 +65,7 @@ def verdict_of(result: dict[str, Any]) -> str:
     if warning := warning_of(result):
         return warning
     if gains := gains_of(result):
-        tests = {"left-out slices": " (on left-out slices)", "removed noise": " (estimated)"}
-        return short_verdict(gains) + tests.get(result.get("kind", ""), "")
+        return short_verdict(gains) + TESTS.get(result.get("kind", ""), "")
     if "noise_removed" in result:
         return f"Removes about {percent(result['noise_removed'])} of the noise; judge by the picture"
     if result.get("weakening") is None:

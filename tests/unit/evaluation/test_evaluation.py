@@ -18,8 +18,9 @@ from emdiffuse.evaluation.evaluate import evaluate, measure_baselines
 from emdiffuse.evaluation.methods import absent_baselines, baselines_of
 from emdiffuse.evaluation.metrics import MEASURES, METRICS, Measure, Metric, psnr, ssim
 from emdiffuse.evaluation.metrics.base import ratio
+from emdiffuse.evaluation.report.verdicts import gains_of
 from emdiffuse.evaluation.tables import summary
-from emdiffuse.imaging.resampling import enlarge
+from emdiffuse.imaging.resampling import back_projected, enlarge
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.progress import logger
 from emdiffuse.stores.intensity import cast_to
@@ -220,6 +221,19 @@ def test_resolutions_scale_with_the_voxel_size(tmp_path):
     assert measured["restored"]["xyz"].keys() == {"fsc_resolution"}
 
 
+def test_stored_baselines_without_back_projection_are_completed(specimen, tmp_path, monkeypatch):
+    truth = specimen[:1, :48, :48]
+    restored = write_volume(tmp_path / "restored", truth + 1, (5, 5, 5), task="emdiffuse-r")
+    data = (
+        write_volume(tmp_path / "input", truth[:, ::2, ::2], (5, 10, 10)),
+        write_volume(tmp_path / "truth", truth, (5, 5, 5)),
+    )
+    with monkeypatch.context() as earlier:
+        earlier.setattr("emdiffuse.evaluation.evaluate.baselines_of", lambda *_: ("nearest", "cubic"))
+        measure_baselines(*data, "emdiffuse-r", tmp_path / "b.json")
+    assert "back_projection" in evaluate(restored, *data, tmp_path / "e.json", tmp_path / "b.json")["methods"]
+
+
 @pytest.mark.parametrize(("task", "scale"), [("emdiffuse-n", 1), ("emdiffuse-r", 2)])
 def test_image_tasks_have_their_own_baselines(specimen, tmp_path, monkeypatch, task, scale):
     """Each kind equals its value on whole images; the restored one is compared with its reference."""
@@ -242,6 +256,7 @@ def test_image_tasks_have_their_own_baselines(specimen, tmp_path, monkeypatch, t
         "gaussian": cast_to(gaussian_filter(given.astype(np.float32), (0, 1, 1)), given.dtype),
         "nearest": given.repeat(scale, 1).repeat(scale, 2),
         "cubic": cast_to(enlarge(given, scale), given.dtype),
+        "back_projection": cast_to(np.stack([back_projected(image, scale) for image in given]), given.dtype),
         "restored": better,
     }
     assert list(result["methods"]) == [*baselines_of(task), "smoothed", "restored"]
@@ -259,6 +274,8 @@ def test_image_tasks_have_their_own_baselines(specimen, tmp_path, monkeypatch, t
         fitted.append(psnr(slope * image + offset, wanted, 255))
     assert result["methods"]["restored"]["xy"]["psnr_fitted"]["mean"] == pytest.approx(np.mean(fitted))
     assert result["reference"] == ("input" if scale == 1 else "cubic")
+    outcomes = {gain.measure: gain.outcome for gain in gains_of(result)}
+    assert outcomes.get("resolution") == ("better" if scale > 1 else None)
     assert result["beats"] == {"psnr": True, "ssim": True}
 
 

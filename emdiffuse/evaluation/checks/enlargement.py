@@ -1,0 +1,172 @@
+"""Say whether a model enlarges images better than interpolation does, and what it removes from them."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+from functools import cached_property
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+from numpy.typing import NDArray
+
+from emdiffuse.evaluation.checks.answer import RESTORE_AS_CHECKED, Answer
+from emdiffuse.evaluation.checks.binned_copy import BASELINES, EnlargedRegion
+from emdiffuse.evaluation.checks.drawing import draw
+from emdiffuse.evaluation.checks.pictures import enlarged_row
+from emdiffuse.evaluation.methods import phrase
+from emdiffuse.evaluation.verdict import Gain, conclusion, overall, percent
+from emdiffuse.imaging.noise import excess_over_white
+from emdiffuse.runtime.wording import plural
+
+MAX_LOST_CONTRAST = 0.12
+"""Lost contrast above which texture counts as erased. The true loss is about three times this lower limit."""
+
+
+@dataclass(frozen=True)
+class EnlargementCheck(Answer):
+    """The result of testing a model that enlarges images; as text, it is the answer.
+
+    * source, model: names.
+    * regions: the tested regions; at least one.
+    * pixel_size: that of the scan in nanometres, if it is known.
+    * shipped: the result of the shipped model, if the user trained this one.
+    """
+
+    source: str
+    model: str
+    regions: tuple[EnlargedRegion, ...]
+    pixel_size: float | None = None
+    shipped: EnlargementCheck | None = None
+
+    def errors(self, method: str, noise_weight: float = 1.0) -> NDArray[np.float64]:
+        """Return the mean squared errors of a method, if a fraction of the apparent noise is noise."""
+        errors = [region.errors[method] for region in self.regions]
+        totals = [each.against_scan + noise_weight * each.shared_noise for each in errors]
+        return np.maximum(np.concatenate(totals), 1e-9)
+
+    @cached_property
+    def certain_noise(self) -> float:
+        """Fraction of the apparent noise that cannot be tissue; that of white noise is 1."""
+        return max(1 - excess_over_white(region.scan for region in self.regions), 0.0)
+
+    @cached_property
+    def baseline(self) -> str:
+        """The best classical method for these images."""
+
+        def log_error(name: str) -> float:
+            return float(np.log([self.errors(name), self.errors(name, self.certain_noise)]).mean())
+
+        return min(BASELINES, key=log_error)
+
+    def _gain(self, other: EnlargementCheck, method: str, name: str) -> Gain:
+        """Return the gain over a method of a check; its interval covers the doubt about the noise."""
+        gains = []
+        for weight in (1, self.certain_noise):
+            ratios = other.errors(method, weight) / self.errors("restored", weight)
+            gains.append(Gain.of_regions("PSNR", name, 10 * np.log10(ratios)))
+        ends = [end for gain in gains for end in (gain.low, gain.high) if end is not None]
+        mean = np.mean([gain.mean for gain in gains], dtype=float)
+        return replace(gains[0], mean=float(mean), low=min(ends), high=max(ends))
+
+    @cached_property
+    def comparisons(self) -> list[Gain]:
+        """The gain over the best classical method."""
+        return [self._gain(self, self.baseline, phrase(self.baseline))]
+
+    def gain_over(self, other: EnlargementCheck, baseline: str) -> Gain:
+        """Return the gain over another model that enlarged the same regions."""
+        return self._gain(other, "restored", baseline)
+
+    @property
+    def gain(self) -> float:
+        """Estimated gain over the best classical method, in dB."""
+        return self.comparisons[0].mean or 0.0
+
+    @property
+    def worst(self) -> EnlargedRegion:
+        """The region with the place that loses the most fine contrast."""
+        return max(self.regions, key=lambda region: region.lost_contrast)
+
+    @property
+    def lost_contrast(self) -> float:
+        """Lower limit of the fraction of its fine contrast that the worst place loses."""
+        return self.worst.lost_contrast
+
+    @property
+    def smooths(self) -> bool:
+        """Whether the model erases detail that was measured."""
+        return self.lost_contrast > MAX_LOST_CONTRAST
+
+    @property
+    def verdict(self) -> str:
+        """The outcome of the comparison, or "smooths" if measured detail is erased."""
+        return "smooths" if self.smooths else overall(self.comparisons)
+
+    @property
+    def conclusion(self) -> str:
+        """The first sentence of the answer: whether the model helps."""
+        if self.smooths:
+            return f"{self.model} erases dense texture in {self.source}."
+        return conclusion(self.model, f"the best interpolation of {self.source}", self.comparisons)
+
+    @property
+    def sentence(self) -> str:
+        """What was measured."""
+        return (
+            f"A binned copy of {self.source} was enlarged again ({plural(len(self.regions), 'region')}), and "
+            "compared with the original; keeping its noise does not count as a gain."
+        )
+
+    @property
+    def remarks(self) -> list[str]:
+        """The gain over the other classical method, and the loss in the worst place."""
+        others = [self._gain(self, name, phrase(name)) for name in BASELINES if name != self.baseline]
+        return [
+            *(f"The gain over {gain.rival} is {gain.amount} ({gain.interval})." for gain in others),
+            f"When the image itself is enlarged, the worst place ({self._place}) loses at least "
+            f"{percent(self.lost_contrast)} of its fine contrast; the picture marks it.",
+        ]
+
+    @property
+    def advice(self) -> str:
+        """What to do next."""
+        if self._switch_to_shipped:
+            return self._switch_to_shipped
+        if self.smooths:
+            return "Look at the marked region; if its texture is tissue, restore it with `strength: 0.5`."
+        if self.verdict == "better":
+            return RESTORE_AS_CHECKED
+        if self.verdict == "worse":
+            return (
+                "Interpolate these images, or fine-tune the model on finer ones with `emdiffuse init --task`."
+            )
+        return "Judge by the picture: the removed part should show no membranes or other tissue."
+
+    @property
+    def _place(self) -> str:
+        z, y, x = self.worst.window
+        row, column = self.worst.centre
+        place = f"around row {y.start + row}, column {x.start + column}"
+        in_stack = any(region.window.z for region in self.regions)
+        return f"slice {z}, {place}" if in_stack else place
+
+    def save(self, path: str | Path) -> None:
+        """Write a PNG of the worst region beside its back-projection, with what was removed."""
+        scale = len(self.worst.restored) // len(self.worst.scan)
+        row = enlarged_row(f"Scan ({self._place})", self.worst, self.model)
+        draw(path, self.conclusion, [row], self.pixel_size and self.pixel_size / scale)
+
+    def as_json(self) -> dict[str, Any]:
+        """Return the figures and sentences as JSON data."""
+        return {
+            "kind": "binned copy",
+            **self._common_json(),
+            "verdict": self.verdict,
+            "baseline": self.baseline,
+            "gain": round(self.gain, 3),
+            "smooths": self.smooths,
+            "lost_contrast": round(self.lost_contrast, 4),
+            "places": [region.window.as_json() for region in self.regions],
+            "worst_place": self.worst.window.as_json(),
+        }
