@@ -11,6 +11,7 @@ DATA is a folder with the files listed in `config/pretrained/README.md`. The scr
 * ``slow_brain``: the slow scan of brain, which has the finest pixels. ``coarse``: strongly binned neuropil.
 * ``brain``, ``spheres`` and ``scans``: pairs of real scans.
 * ``validation``: other slices of the training tissue, with noise.
+* ``scales``: pairs for super-resolution; see `scales.py`.
 * ``held_out`` and ``last_look``: images for measuring, on which no model is trained.
 
 The two scans of a pair are up to 5 pixels apart. In training pairs, the clean image is registered to the
@@ -27,6 +28,7 @@ import skimage.data
 import tifffile
 from numpy.typing import NDArray
 from organelles import stained_block
+from scales import write_scales
 from scipy.ndimage import gaussian_filter, map_coordinates, zoom
 from skimage.transform import downscale_local_mean
 from skimage.util import montage
@@ -80,8 +82,7 @@ def write_volumes(data: Path, raw: Path) -> None:
 def write_images(data: Path, raw: Path) -> None:
     """Write the images and pairs below `raw`."""
     more = data / "more"
-    for name in ("mouse_liver_2x256", "axon_sem_rat7_1024"):
-        write(raw / f"{name}.tif", tifffile.imread(more / f"{name}.tif"))
+    write_scales(data, raw / "scales")
     cells = tifffile.imread(more / "cem_patches_10x224.tif")
     write(raw / "last_look" / "cells.tif", binned(cells))
     write(raw / "held_out" / "fast_scan.tif", tifffile.imread(more / "mouse_brain_fast_scans_3x256.tif")[0])
@@ -92,8 +93,6 @@ def write_images(data: Path, raw: Path) -> None:
     tissues = tissues_of(data, raw)
     write_tissues(tissues, raw)
     write_coarse(tissues, raw)
-    fours = np.split(tissues["hemibrain"][:20], 5)  # one slice is smaller than a patch
-    write(raw / "hemibrain_montages.tif", np.stack([montage(four) for four in fours]))
     pair(raw / "slow_brain", "0", clean[:512], clean[:512])
     write_cells(more, raw)
     write_organelles(data, raw)
@@ -160,7 +159,7 @@ def swept(images: NDArray[np.uint8], random: np.random.Generator, side: int = 19
 
 
 def tissues_of(data: Path, raw: Path) -> dict[str, NDArray[np.uint8]]:
-    """Return the images (z, y, x) to which noise is added, and write sections of cortex."""
+    """Return the images (z, y, x) to which noise is added, and write the held-out cortex."""
     more = data / "more"
     tissues = {f"medulla_{n}": tifffile.imread(data / f"medulla_training{n}_250.tif")[::8] for n in (1, 2)}
     tissues["liver"] = tifffile.imread(more / "mouse_liver_2x256.tif")
@@ -169,13 +168,11 @@ def tissues_of(data: Path, raw: Path) -> dict[str, NDArray[np.uint8]]:
     tissues["hemibrain"] = tifffile.imread(more / "hemibrain_8nm_92x128x128.tif")[::4, :96]
     tissues["axons"] = tifffile.imread(more / "axon_sem_rat7_1024.tif")[None]
     tissues["brain"] = tifffile.imread(data / "brain22_level07_gt.tif")[None, :512]
-    sections, held_out = [], []
+    held_out = []
     for corner in ("nw", "ne", "sw", "se"):
         trained, rest = np.split(tifffile.imread(more / f"mouse_cortex_atum_{corner}_63x480.tif"), [320], 1)
         tissues[f"cortex_{corner}"] = trained[::4]
-        sections.append(trained[::8])
         held_out.append(rest[::21, 16:])
-    write(raw / "cortex.tif", np.concatenate(sections))
     write(raw / "held_out" / "cortex_atum.tif", np.concatenate(held_out))
     for name in PHOTOGRAPHS:
         photograph = getattr(skimage.data, name)()
@@ -231,8 +228,6 @@ def write_cells(more: Path, raw: Path) -> None:
     for name, stack in stacks.items():
         for number, image in enumerate(stack):
             pair(raw / "cells", f"{name}_{number}", image, image)
-    write(raw / "hela.tif", stacks["hela_2"])
-    write(raw / "islet.tif", stacks["islet_1"])
 
 
 def write_organelles(data: Path, raw: Path) -> None:

@@ -92,7 +92,11 @@ class Scans:
 
     def fast_scan_of_field(self, level: float) -> Pair:
         """Return a fast scan of a Gaussian random field, and its Wiener estimate."""
-        scan, field = self.fast_scan(self.filtered(self.clean.std() * self.field_filter()), level)
+        field = self.filtered(self.clean.std() * self.field_filter())
+        return self.with_wiener_estimate(*self.fast_scan(field, level))
+
+    def with_wiener_estimate(self, scan: Image, field: Image) -> Pair:
+        """Return the scan of a Gaussian random field, and the best estimate of that field."""
         _, gain = self.wiener_filter(scan, field)
         gain[0, 0] = 1
         return scan, irfft2(gain * rfft2(scan))
@@ -293,35 +297,83 @@ class CoarseScans(Scans):
 
     def kinds(self) -> tuple[dict[Callable[[], Pair], float], dict[Callable[[], Pair], float]]:
         """See `Scans`."""
-        truths = {self.specimen: 70.0, self.slow_scan: 30, self.particles: 2, self.lattice: 3}
-        return truths, {self.field: 15, self.mottle: 12}
+        truths = {
+            self.specimen: 24.0,
+            self.clean_specimen: 26,
+            self.dense_texture: 11,
+            self.slow_scan: 9,
+            self.particles: 1,
+            self.lattice: 2,
+        }
+        return truths, {self.field: 11, self.clean_field: 9, self.mottle: 3, self.coarse_grain: 8}
+
+    def specimen(self) -> Pair:
+        """Return the patch with moderate noise, which is mostly nearly white."""
+        return self.scan(self.clean, self.between(6, 35) * self.noise_filter(0.65))
+
+    def clean_specimen(self) -> Pair:
+        """Return the patch with hardly any noise. Some are softened, like the images of a TEM."""
+        softening = self.random.uniform(0.3, 0.8) * self.chance(0.35)
+        return self.scan(
+            gaussian_filter(self.clean, softening), self.between(0.5, 6) * self.noise_filter(0.5)
+        )
+
+    def dense_texture(self) -> Pair:
+        """Return tissue with regions of granules or lamellae: texture that ends at a border is not noise."""
+        contrast = self.clean.std()
+        brightness = self.clean.mean() - self.random.uniform(-0.3, 1) * contrast
+        flattening = self.random.uniform(0.4, 1) * (brightness - self.clean)
+        texture = self.between(0.25, 0.8) * contrast * self.filtered(self.texture_filter())
+        outline = self.smooth_field(self.between(10, 24)) > self.random.uniform(-0.2, 0.7)
+        self.clean = self.clean + gaussian_filter(outline.astype(float), 1.5) * (flattening + texture)
+        return self.clean_specimen() if self.chance(0.7) else self.specimen()
+
+    def texture_filter(self) -> Image:
+        """Return the amplitude spectrum of granules (a ring) or lamellae (two spots), with unit variance."""
+        frequency = self.between(0.15, 0.55) / self.scale
+        width = frequency * self.between(0.2, 0.8)
+        if self.chance(0.6):
+            distance = np.hypot(self.fx, self.fy) - frequency
+        else:
+            angle = self.random.uniform(0, np.pi)
+            across = self.fx * np.cos(angle) + self.fy * np.sin(angle)
+            along = self.fy * np.cos(angle) - self.fx * np.sin(angle)
+            distance = np.hypot(abs(across) - frequency, along)
+        return _normalised(np.exp(-0.5 * (distance / width) ** 2))
 
     def slow_scan(self) -> Pair:
         """Return smooth tissue with hardly any noise, which must not be sharpened like a `fast_scan`."""
         clean = gaussian_filter(self.magnified(), self.random.uniform(0, 1.5))
         return self.scan(clean, self.between(0.2, 4) * self.noise_filter())
 
-    def specimen(self) -> Pair:
-        """Return the patch with noise, which is mostly moderate and nearly white."""
-        low, high, widest = choose(self.random, {(6, 30, 0.4): 75, (4, 50, 0.95): 25})
-        return self.scan(self.clean, self.between(low, high) * self.noise_filter(widest))
-
     def field(self) -> Pair:
         """Return a Gaussian random field with noise, and its Wiener estimate, both enlarged."""
         scan, estimate, _ = self.random_field()
         return _doubled(scan), _doubled(estimate)
 
+    def clean_field(self) -> Pair:
+        """Return a Gaussian random field with hardly any noise, and its Wiener estimate."""
+        self.clean = self.filtered(self.clean.std() * self.field_filter())
+        return self.with_wiener_estimate(*self.clean_specimen())
+
     def mottle(self) -> Pair:
         """Return a smooth random field without noise, which must not be sharpened like blurred tissue."""
-        is_like_patch = self.chance(0.4)
-        field = self.filtered(self.field_filter()) if is_like_patch else self.smooth_field(self.between(1, 2))
-        scan = _doubled(MAX_CONTRAST * field)
+        scan = _doubled(MAX_CONTRAST * self.smooth_field(self.between(1, 2)))
         return scan, scan
 
+    def coarse_grain(self) -> Pair:
+        """Return a random field under strongly correlated noise, in which a network would draw membranes."""
+        grain = self.smooth_field(self.random.uniform(0.5, 1.2))
+        grain += self.random.uniform(0, 0.15) * self.smooth_field(0)
+        field = self.random.uniform(0, 0.8) * self.filtered(self.field_filter())
+        kept_grain = 0.2  # such grain may also be texture
+        scan, target = self.with_wiener_estimate(field + grain, field + kept_grain * grain)
+        return _doubled(MAX_CONTRAST * scan), _doubled(MAX_CONTRAST * target)
+
     def scan(self, clean: Image, amplitude: Image) -> Pair:
-        """Blur and bin an image before noise is added."""
-        coarse = block_means(gaussian_filter(clean, self.random.uniform(0, 0.7)), 2)
-        return _doubled(super().scan(np.tile(coarse, (2, 2)), amplitude)[0]), clean
+        """Bin an image before noise is added. A blur would teach the network to oversharpen clean images."""
+        coarse = np.tile(block_means(clean, 2), (2, 2))
+        return _doubled(super().scan(coarse, amplitude)[0]), clean
 
     def fast_scan(self, clean: Image, level: float) -> Pair:
         """Scan with a wide beam, and often interpolate the result, as a registration does.
@@ -329,10 +381,14 @@ class CoarseScans(Scans):
         That blurs tissue and noise alike. A network that has not seen it assumes sharp tissue under
         correlated noise, and so weakens the membranes and keeps the noise.
         """
-        interpolations = choose(self.random, {0: 35, 1: 10, 2: 55})
-        beam = self.random.uniform(1, 2.2) if interpolations else self.random.uniform(0, 0.8)
+        interpolations = choose(self.random, {0: 20, 1: 15, 2: 65})
+        beam = self.random.uniform(1.4, 2.4) if interpolations else self.random.uniform(0, 0.8)
         coarse = block_means(gaussian_filter(clean, beam), 2)
-        scan: Image = coarse + level * self.between(0.2, 0.5) * self.random.standard_normal(coarse.shape)
+        weakest = 0.32 if interpolations else 0.2  # interpolation removes much of the noise
+        noise = level * self.between(weakest, 0.5) * self.random.standard_normal(coarse.shape)
+        # Stain gives more backscattered electrons and thus more noise, whichever way the contrast is shown.
+        slope = self.random.uniform(-1.2, 0.6) / GREY_LEVELS
+        scan: Image = coarse + noise * np.sqrt(np.clip(1 + slope * (coarse - coarse.mean()), 0.25, 4))
         for _ in range(interpolations):
             scan = self.interpolated(scan)
         return enlarge(scan, 2), clean
