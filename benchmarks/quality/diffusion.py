@@ -107,10 +107,14 @@ def noisy_pairs(data: Path) -> Iterator[tuple[str, list[Pair]]]:
         yield f"{name}, noise {level}", [(with_noise(image, level), image) for image in images]
 
 
-def coarse_pairs(data: Path) -> Iterator[tuple[str, list[Pair]]]:
+def published_pairs(data: Path) -> list[Pair]:
     published = np.load(data / "published_outputs.npz")
     pairs = zip(published["pairs_coarse"].astype(float), published["pairs_fine"].astype(float), strict=True)
-    yield "six real pairs", [(scan, match_intensity(fine, enlarge(scan, 2))) for scan, fine in pairs]
+    return [(scan, match_intensity(fine, enlarge(scan, 2))) for scan, fine in pairs]
+
+
+def coarse_pairs(data: Path) -> Iterator[tuple[str, list[Pair]]]:
+    yield "six real pairs", published_pairs(data)
     for name, images in tissues_of(data).items():
         yield f"{name}, noise 0.5", [(with_noise(binned(image, 2), 0.5), image) for image in images]
 
