@@ -87,6 +87,7 @@ def main(
             instrument = "sbf-sem" if "SBF-SEM" in name else "serial-sections"
             options = {"instrument": instrument} if align else {"thickness": 1}
             result = emdiffuse.check(stack, "vemdiffuse", voxel_size=size, **options)
+            assert isinstance(result, GapCheck)
             typed = " ".join(f"--{key} {value}" for key, value in options.items())
             table.row(name, f"`{typed}`", result.outcome, *map(figures, result.comparisons))
             if pictures:

@@ -60,7 +60,7 @@ class Outcome:
 def draw(volume: NDArray[np.uint8], pixel: float, spacing: float, seed: int, jolted: bool) -> Stack:
     """Cut a random stack from a volume whose slices are `spacing` pixels apart."""
     rng = np.random.default_rng(seed)
-    step = int(rng.integers(1, max(min(10 // spacing, len(volume) // 8), 1) + 1))
+    step = int(rng.integers(1, max(min(int(10 // spacing), len(volume) // 8), 1) + 1))
     count = min(len(volume) // step, int(rng.integers(5, 25)))
     margin = JOLT[1] if jolted else 0
     side = int(rng.integers(96, min(*volume.shape[1:], 512) + 1))
@@ -93,11 +93,11 @@ def outcome_of(stack: Stack) -> Outcome:
     """Align a stack as its instrument would, and compare the result with its jolts."""
     alignment = estimate(stack.source, stack.spacing, any_angle=may_turn(stack.instrument))
     transforms = alignment.transforms
-    is_jolted = stack.jolts.any(1)
+    is_jolted = np.asarray(stack.jolts.any(1))
     moves = [transforms.largest_move(z) for z in transforms.moved if not is_jolted[z]]
     errors = [
         float(np.hypot(*transforms.displacement(z).mean((1, 2)) - stack.jolts[z])) / stack.zoom
-        for z in np.flatnonzero(is_jolted)
+        for z in np.flatnonzero(is_jolted).tolist()
     ]
     return Outcome(bool(moves), max(moves, default=0) > stack.spacing, bool(alignment.warnings), errors)
 

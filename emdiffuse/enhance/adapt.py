@@ -261,8 +261,8 @@ def _registered(
         roles=pairs.roles,
         reading=settings.reading,
     )
-    reports = (job.store.with_name(f"registration.{kind}") for kind in ("json", "png"))
-    register(acquired, Alignment(equal_brightness=True), registered, *reports)
+    quality, figure = (job.store.with_name(f"registration.{kind}") for kind in ("json", "png"))
+    register(acquired, Alignment(equal_brightness=True), registered, quality, figure)
     return registered
 
 

@@ -78,8 +78,8 @@ def measure_enlargement(
         shared = passed * noise * usable * (1 + 1 / removable)
         return Errors(_means_of_quarters((result - scan) ** 2), _means_of_quarters(shared))
 
-    methods = {name: partial(method, scale=scale) for name, method in BASELINES.items()}
-    errors = {name: errors_of(method) for name, method in {**methods, "restored": model}.items()}
+    errors = {name: errors_of(partial(method, scale=scale)) for name, method in BASELINES.items()}
+    errors["restored"] = errors_of(model)
     restored = np.asarray(model(scan), float)
     losses = _lost_contrast(scan, scan - block_means(restored, scale))
     row, column = divmod(int(losses.argmax()), width)

@@ -66,7 +66,7 @@ class EnlargementCheck(Answer):
             ratios = other.errors(method, weight) / self.errors("restored", weight)
             gains.append(Gain.of_regions("PSNR", name, 10 * np.log10(ratios)))
         ends = [end for gain in gains for end in (gain.low, gain.high) if end is not None]
-        mean = np.mean([gain.mean for gain in gains], dtype=float)
+        mean = np.mean([gain.mean or 0.0 for gain in gains])
         return replace(gains[0], mean=float(mean), low=min(ends), high=max(ends))
 
     @cached_property

@@ -165,7 +165,8 @@ class Matches:
     def roughness(self) -> float:
         """The scatter that the patches have among their nearest neighbours, which a smooth warp spares."""
         lag = ceil(np.sqrt(self.grid.overlap))  # patches that overlap move alike
-        pairs = [(np.s_[lag:], np.s_[:-lag]), (np.s_[:, lag:], np.s_[:, :-lag])]
+        later, earlier, every = slice(lag, None), slice(-lag), slice(None)
+        pairs = [((later, every), (earlier, every)), ((every, later), (every, earlier))]
         differences = np.vstack([(self.residuals[a] - self.residuals[b]).reshape(-1, 2) for a, b in pairs])
         weaker = np.hstack([np.minimum(self.correlations[a], self.correlations[b]).ravel() for a, b in pairs])
         weights = robust_weights(differences, weaker)

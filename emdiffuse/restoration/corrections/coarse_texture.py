@@ -58,7 +58,7 @@ def removal_bound(samples: Sequence[tuple[Tensor, Tensor]]) -> NoiseBound | None
     removed, level = cells[:-1], cells[-1]
     colour = (removed / level).quantile(UNHARMED, 1)
     least = removed.quantile(UNHARMED, 1)
-    return NoiseBound(TOLERANCE * colour.numpy(), TOLERANCE * least.numpy())
+    return NoiseBound((TOLERANCE * colour).numpy(), (TOLERANCE * least).numpy())
 
 
 def removed_texture(scan: Tensor, removed: Tensor, bound: NoiseBound) -> Tensor:
