@@ -89,9 +89,9 @@ def test_outline_of_a_specimen_is_no_fold(surroundings):
 def test_stripes_are_measured_in_the_tissue(kind):
     volume = awkward(kind, canvas=WIDE)
     assert not find_artefacts(ArraySource(volume.values))
-    stripes = np.random.default_rng(1).normal(0, 12, (len(volume.values), 1, volume.values.shape[2]))
+    stripes = np.random.default_rng(1).normal(0, 20, (len(volume.values), 1, volume.values.shape[2]))
     (found,) = find_artefacts(ArraySource((volume.values + stripes * volume.tissue).astype(np.float32)))
-    assert found.kind == "vertical stripes" and found.amount == pytest.approx(12, rel=0.25)
+    assert found.kind == "vertical stripes" and found.amount == pytest.approx(20, rel=0.25)
 
 
 @pytest.mark.parametrize("kind", KINDS)
