@@ -90,7 +90,8 @@ def test_blank_canvas_is_skipped_without_changing_a_voxel(
     every = len(computed)
     for ours, theirs in zip(restored(volume, model, tmp_path / "some", **sampler), expected, strict=True):
         np.testing.assert_array_equal(ours, theirs)
-    assert 0 < len(computed) - every < 0.45 * every
+    fraction = 0.6 if "thickness" in facts else 0.45  # the correction of thick slices reaches one gap further
+    assert 0 < len(computed) - every < fraction * every
 
 
 @pytest.mark.slow
