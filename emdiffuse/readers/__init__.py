@@ -74,7 +74,7 @@ def open_source(
         needed, or the pixel type is not supported.
     """
     reading = reading or Reading()
-    return apply_reading(open_stack(source, reading, repair, images, canvas=canvas), reading)
+    return apply_reading(open_stack(source, reading, repair=repair, images=images, canvas=canvas), reading)
 
 
 def apply_reading(source: Source, reading: Reading) -> Source:
@@ -90,15 +90,15 @@ def apply_reading(source: Source, reading: Reading) -> Source:
         from emdiffuse.readers.labels import attach_damage_mask
 
         attach_damage_mask(source, reading.damage_mask)
-    source.require_chunks(reading.missing_chunks == "fill")
+    source.require_chunks(fill=reading.missing_chunks == "fill")
     source.auto_correct = reading.auto_correct
     source.particles = reading.particles
     source.odd_slices = reading.odd_slices if reading.auto_correct else "keep"
     source.evenly_spaced = not reading.positions
     if reading.without:
-        from emdiffuse.readers.corrected import leave_out
+        from emdiffuse.readers.corrected import exclude_slices
 
-        leave_out(source, reading.without)
+        exclude_slices(source, reading.without)
     return source
 
 
@@ -110,22 +110,28 @@ def open_stack(
     labels: bool = False,
     canvas: bool = False,
 ) -> Source:
-    """Open the files of a source, without the options of `apply_reading`."""
+    """Open the files of a source, without the options of `apply_reading`.
+
+    * repair, images, canvas: see `open_source`.
+    * labels: whether to open it as a mask or as labels, which keep their stored values and type.
+    """
     from emdiffuse.readers.arrivals import arrived_files
     from emdiffuse.readers.contents import Location
     from emdiffuse.readers.selection import open_location
 
     source = source_text(source)
-    name = parse_source(source)
-    path = name.path
-    kind = name.kind
-    file = Path(name.path)
-    is_local = not name.remote and file.exists()
+    parsed = parse_source(source)
+    path = parsed.path
+    kind = parsed.kind
+    file = Path(parsed.path)
+    is_local = not parsed.remote and file.exists()
     if is_local and not (file.is_file() or file.is_dir()):
         raise DataError(
             f"{source}: not a file or a folder, but a pipe or a device; save the data to a file first"
         )
-    location = Location(source, as_posix(path), kind, name.inside, reading.raw, labels=labels, canvas=canvas)
+    location = Location(
+        source, as_posix(path), kind, parsed.inside, reading.raw, labels=labels, canvas=canvas
+    )
     if kind == "image":
         files = arrived_files(source, image_files(path), reading)
         if len(files) > 1 or (reading.step is not None and file.is_dir()):
@@ -134,7 +140,7 @@ def open_stack(
             return open_series(location, files, reading, repair, images)
         location = replace(location, path=files[0].as_posix(), kind=kind_of(files[0].name))
     else:
-        require_source(source, name)
+        require_source(source, parsed)
     if reading.step is not None:
         raise DataError(f"{source}: `step` is for numbered files, but this is a single one; remove it")
     return open_location(replace(location, canvas=canvas and reading.series is None), reading)

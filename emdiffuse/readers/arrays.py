@@ -27,11 +27,11 @@ from numpy.typing import NDArray
 from emdiffuse.config.reading import Reading
 from emdiffuse.core.boxes import intersect, relative_to, shape_of
 from emdiffuse.readers import apply_reading
-from emdiffuse.readers.axes import find_layout, letters_of
+from emdiffuse.readers.axes import axis_letters, find_layout
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.contents import Axis, Index, Location, as_box, named_axes
 from emdiffuse.readers.reasons import read_errors
-from emdiffuse.readers.sizes import position_of, size_of
+from emdiffuse.readers.sizes import origin_from_axes, voxel_size_from_axes
 from emdiffuse.runtime.errors import DataError
 
 SPACING_TOLERANCE = 0.01
@@ -48,12 +48,12 @@ class ArraySource(Source):
         self, array: Any, name: str = "the array", reading: Reading | None = None, labels: bool = False
     ) -> None:
         reading = reading or Reading()
-        axes = axes_of(array)
+        axes = array_axes(array)
         if _is_xarray(array):
             name = str(array.name) if getattr(array, "name", None) is not None else name
             array = array.data if array.chunks else array
-        unnamed = reading.axes is None and not letters_of(axes).strip("?")
-        if unnamed and len(array.shape) == 3 and array.shape[-1] in (3, 4):
+        is_unnamed = reading.axes is None and not axis_letters(axes).strip("?")
+        if is_unnamed and len(array.shape) == 3 and array.shape[-1] in (3, 4):
             raise DataError(
                 "the last axis of the array has the colours of an image; choose one: `array[..., 0]`"
             )
@@ -61,20 +61,20 @@ class ArraySource(Source):
             layout = find_layout(array.shape, axes, reading)
         self._array = DaskBlocks(array) if hasattr(array, "dask") else array
         self._layout = layout
-        stack = layout.in_stack(axes, Axis())
-        depth = layout.along(getattr(self._array, "chunks", None))[0]
-        dtype = _dtype_of(array)
+        zyx_axes = layout.pick_zyx(axes, Axis())
+        block_depth = layout.zyx_lengths(getattr(self._array, "chunks", None))[0]
+        dtype = _numpy_dtype(array)
         if dtype is None:
             raise DataError(f"{name}: its values are of a type that numpy does not have; convert them")
         super().__init__(
             name,
             layout.shape,
             dtype,
-            (depth, 1, 1),
+            (block_depth, 1, 1),
             [],
-            size_of(stack),
+            voxel_size_from_axes(zyx_axes),
             labels=labels,
-            start=position_of(stack),
+            start=origin_from_axes(zyx_axes),
             frames=layout.frames,
             channel_count=layout.channel_count,
             flat="z" not in layout.letters,
@@ -97,7 +97,7 @@ class ArraySource(Source):
 
 def open_array(array: Any, reading: Reading) -> Source:
     """Open an array that `snapshot` accepted as a stack of slices."""
-    location = _location_of(array)
+    location = _zarr_location(array)
     if location is None:
         return apply_reading(ArraySource(array, reading=reading), reading)
     from emdiffuse.readers.selection import open_location
@@ -112,14 +112,14 @@ def snapshot(array: Any) -> Any:
     """Return an array that is safe to read later, copying it if the caller could still modify it."""
     type_name = type(array).__name__
     if isinstance(array, np.ndarray):
-        if not _may_change(array):
+        if not _is_mutable(array):
             return array
         copy = array.copy()
         copy.flags.writeable = False
         return copy
     if _is_xarray(array):
         return array if array.chunks else array.copy(deep=True)
-    if hasattr(array, "shape") and hasattr(array, "__getitem__") and _dtype_of(array) is not None:
+    if hasattr(array, "shape") and hasattr(array, "__getitem__") and _numpy_dtype(array) is not None:
         return array
     if hasattr(array, "__array__") or hasattr(array, "__array_interface__"):  # PyTorch, PIL, ...
         try:
@@ -131,7 +131,7 @@ def snapshot(array: Any) -> Any:
     )
 
 
-def _may_change(array: NDArray[Any]) -> bool:
+def _is_mutable(array: NDArray[Any]) -> bool:
     """Return whether the memory of an array may be written to; a mapped file counts as a file."""
     owner: Any = array
     writeable = False
@@ -141,7 +141,7 @@ def _may_change(array: NDArray[Any]) -> bool:
     return writeable and not isinstance(owner, mmap.mmap)
 
 
-def _dtype_of(array: Any) -> np.dtype[Any] | None:
+def _numpy_dtype(array: Any) -> np.dtype[Any] | None:
     """Return the type of an array's values, or None if numpy has no such type."""
     dtype = getattr(array, "dtype", None)
     try:
@@ -154,12 +154,13 @@ def _is_xarray(array: Any) -> bool:
     return isinstance(getattr(array, "dims", None), tuple) and hasattr(array, "data")
 
 
-def axes_of(array: Any) -> list[Axis]:
+def array_axes(array: Any) -> list[Axis]:
     """Return the axes of an array, with any names, spacings and origins in its metadata."""
     if _is_xarray(array):
         coordinates = getattr(array, "coords", {})
         return [
-            _axis(str(dim), coordinates[dim]) if dim in coordinates else Axis(str(dim)) for dim in array.dims
+            _coordinate_axis(str(dim), coordinates[dim]) if dim in coordinates else Axis(str(dim))
+            for dim in array.dims
         ]
     names: Sequence[Any] = ()
     if hasattr(array, "store_path"):  # zarr-python
@@ -171,7 +172,7 @@ def axes_of(array: Any) -> list[Axis]:
     return named_axes(names, len(array.shape))
 
 
-def _axis(name: str, coordinate: Any) -> Axis:
+def _coordinate_axis(name: str, coordinate: Any) -> Axis:
     """Return an axis, with spacing and origin if its coordinates are evenly spaced."""
     positions = np.atleast_1d(np.asarray(coordinate))
     if positions.dtype.kind not in "iuf":  # names of channels, times
@@ -182,7 +183,7 @@ def _axis(name: str, coordinate: Any) -> Axis:
     return Axis(name, float(steps.mean()), coordinate.attrs.get("units", ""), float(positions[0]))
 
 
-def _location_of(array: Any) -> Location | None:
+def _zarr_location(array: Any) -> Location | None:
     """Return where a Zarr array is stored, if that is a folder."""
     store_path = getattr(array, "store_path", None)  # zarr-python
     if store_path is None:
@@ -195,12 +196,15 @@ def _location_of(array: Any) -> Location | None:
 
 
 def _cached_size(block: NDArray[Any]) -> int:
-    """Return the bytes that a block counts for; one that is larger than the cache is kept alone."""
+    """Return the size of a block in the cache, capped so that even a larger block can be kept alone."""
     return min(block.nbytes, CACHE_BYTES)
 
 
 class DaskBlocks:
-    """A dask array with a least-recently-used cache of computed blocks; `chunks` is the largest of them."""
+    """A dask array with a least-recently-used cache of computed blocks.
+
+    `chunks` is the largest length of a block along each axis.
+    """
 
     def __init__(self, array: Any) -> None:
         self.shape = array.shape
@@ -213,14 +217,17 @@ class DaskBlocks:
 
     def __getitem__(self, index: Index) -> NDArray[Any]:
         box = as_box(index)
-        sides = zip(self._edges, box, strict=True)
-        numbers = [range(bisect_right(edges, n.start) - 1, bisect_left(edges, n.stop)) for edges, n in sides]
+        block_ranges = [
+            range(bisect_right(edges, side.start) - 1, bisect_left(edges, side.stop))
+            for edges, side in zip(self._edges, box, strict=True)
+        ]
         values = np.empty(shape_of(box), self.dtype)
         with self._lock:
-            for position, block in self._get_blocks(list(itertools.product(*numbers))).items():
+            for position, block in self._get_blocks(list(itertools.product(*block_ranges))).items():
                 cell = tuple(slice(*edges[n : n + 2]) for edges, n in zip(self._edges, position, strict=True))
                 overlap = intersect(cell, box)
                 values[relative_to(overlap, box)] = block[relative_to(overlap, cell)]
+        # As in numpy, an integer index removes its axis.
         return values[tuple(0 if isinstance(n, int) else slice(None) for n in index)]
 
     def _get_blocks(self, positions: Sequence[tuple[int, ...]]) -> dict[tuple[int, ...], NDArray[Any]]:

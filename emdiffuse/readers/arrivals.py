@@ -1,7 +1,7 @@
-"""Tell which files of a stack have arrived, while the microscope goes on writing.
+"""Determine which files of a stack are complete while the microscope is still writing.
 
-Only a project waits for the others, because its next run takes them. It asks at every start, so only the
-latest files are opened. Everything else reads all files, and fails on an incomplete one.
+Only a project defers incomplete files, because its next run picks them up. It checks at every start, so only
+the latest files are opened. Everything else reads all files, and fails on an incomplete one.
 """
 
 from __future__ import annotations
@@ -16,24 +16,24 @@ from pathlib import Path
 
 from emdiffuse.config.reading import ALL_CHANNELS, Reading
 from emdiffuse.readers import open_stack
-from emdiffuse.readers.names import Numbered, number_slices, usual_step
+from emdiffuse.readers.names import FileNumbers, number_slices, usual_step
 from emdiffuse.readers.reasons import warn_once
 from emdiffuse.runtime.errors import DataError, EmdiffuseError
 from emdiffuse.runtime.progress import silenced
 
-WRITING_SECONDS = 3600
-"""After so long, an unreadable file is damaged, and one that is absent before another is lost."""
-MAX_COMPLETE = 16
-"""The search for incomplete files, from the latest one backwards, ends after so many complete ones."""
+MAX_WRITING_SECONDS = 3600
+"""Age after which an unreadable file counts as damaged, and a gap before a file as permanent."""
+MAX_COMPLETE_FILES = 16
+"""Number of complete files that ends the search for incomplete ones, which starts at the latest."""
 LAST_COMPLETE = Path()
-"""Makes `ending_at` end each stack where a project would."""
+"""Sentinel for `ending_at`: end each stack before its `waiting_files`, as a project does."""
 
 _last_file: ContextVar[Path | None] = ContextVar("last_file", default=None)
 
 
 @contextmanager
 def ending_at(last: Path | str | None) -> Iterator[None]:
-    """Ignore the files that follow the `last` one in its stack, so that several jobs see the same slices."""
+    """Ignore the files of a stack after the given one, so that several jobs see the same slices."""
     token = _last_file.set(Path(last) if last else None)
     try:
         yield
@@ -42,14 +42,14 @@ def ending_at(last: Path | str | None) -> Iterator[None]:
 
 
 def arrived_files(source: str, files: list[Path], reading: Reading) -> list[Path]:
-    """Return the `files` of a source, without those that `ending_at` excludes."""
+    """Return the files of a source, without those that `ending_at` excludes."""
     last = _last_file.get()
-    later = []
-    if last == LAST_COMPLETE and (later := waiting_files(source, files, reading)):
-        warn_once("%s", describe_waiting(later))
+    excluded = []
+    if last == LAST_COMPLETE and (excluded := waiting_files(source, files, reading)):
+        warn_once("%s", describe_waiting(excluded))
     elif last in files and (ordered := list(in_order(source, files))):
-        later = ordered[ordered.index(last) + 1 :]
-    return sorted(set(files).difference(later))
+        excluded = ordered[ordered.index(last) + 1 :]
+    return sorted(set(files).difference(excluded))
 
 
 def waiting_files(
@@ -59,11 +59,15 @@ def waiting_files(
     is_converted: Callable[[Path], bool] = lambda _: False,
     early: Sequence[Path] = (),
 ) -> list[Path]:
-    """Return the first new file of a stack that is incomplete or `early`, and all that follow it."""
+    """Return the files to defer: the first new one that is incomplete or early, and all that follow it.
+
+    * is_converted: returns whether an earlier run has already converted a file.
+    * early: files that arrived before their predecessors; see `recent_gaps`.
+    """
     ordered = list(in_order(source, files))
-    held = [file for file in (*early, *_incomplete_files(ordered, reading)) if not is_converted(file)]
-    first = min(map(ordered.index, held), default=0)
-    if not first or any(map(is_converted, ordered[first:])):
+    deferred = [file for file in (*early, *_incomplete_files(ordered, reading)) if not is_converted(file)]
+    first = min((ordered.index(file) for file in deferred), default=0)
+    if not first or any(is_converted(file) for file in ordered[first:]):
         return []
 
     # The earlier files must be readable, or else the fault is in the settings, and must still form a stack.
@@ -85,12 +89,12 @@ def recent_gaps(source: str, files: Sequence[Path], reading: Reading) -> Iterato
 
 
 def describe_waiting(files: Sequence[Path]) -> str:
-    """Return the warning about some `waiting_files`."""
+    """Return the warning that lists the result of `waiting_files`."""
     others = f", as do the {len(files) - 1} after it" if files[1:] else ""
     return f"{files[0]}: this file is incomplete or follows a gap, so it waits for the next run{others}"
 
 
-def in_order(source: str, files: Sequence[Path]) -> Numbered:
+def in_order(source: str, files: Sequence[Path]) -> FileNumbers:
     """Return the files of a stack from first to last with their numbers; none if the names give no order."""
     if len(files) > 1:
         with suppress(DataError), silenced():
@@ -99,17 +103,17 @@ def in_order(source: str, files: Sequence[Path]) -> Numbered:
 
 
 def _is_recent(file: Path) -> bool:
-    return time.time() - file.stat().st_mtime <= WRITING_SECONDS
+    return time.time() - file.stat().st_mtime <= MAX_WRITING_SECONDS
 
 
 def _incomplete_files(files: Sequence[Path], reading: Reading) -> Iterator[Path]:
     """Yield those of the latest files that cannot be read to their end."""
-    complete = 0
+    complete_count = 0
     for file in sorted(files, key=os.path.getmtime)[::-1]:
-        if complete == MAX_COMPLETE or not _is_recent(file):
+        if complete_count == MAX_COMPLETE_FILES or not _is_recent(file):
             return
         if readable_slices(file, reading):
-            complete += 1
+            complete_count += 1
         else:
             yield file
 
@@ -120,7 +124,7 @@ def readable_slices(file: Path | str, reading: Reading) -> int:
     reading = reading.but(channel=channel, step=None)
     with suppress(EmdiffuseError), silenced(), closing(open_stack(file, reading)) as source:
         source.masked = True  # NaN is no sign of an unfinished file
-        source.require_chunks(reading.missing_chunks == "fill")
+        source.require_chunks(fill=reading.missing_chunks == "fill")
         source.require_last_row()
         return source.shape[0]
     return 0

@@ -20,17 +20,17 @@ from numpy.typing import NDArray
 
 from emdiffuse.config.reading import Reading
 from emdiffuse.readers.contents import Axis, times
-from emdiffuse.readers.reasons import Reason
+from emdiffuse.readers.reasons import ReadFailure
 
-NAMES = {
+LETTER_BY_NAME = {
     "plane": "z", "slice": "z", "depth": "z", "section": "z", "row": "y", "height": "y", "column": "x",
     "col": "x", "width": "x", "channel": "c", "channels": "c", "ch": "c", "band": "c", "time": "t",
     "frame": "t", "timepoint": "t", "rgb": "s",
 }  # fmt: skip
-KINDS = {"space": "zyx", "channel": "cs", "time": "t"}
+LETTERS_BY_KIND = {"space": "zyx", "channel": "cs", "time": "t"}
 """Letters of the axes of each kind."""
-SPECTRAL = re.compile(r"energy|wavelength|\b[km]?ev\b|electron ?volt", re.IGNORECASE)
-RECIPROCAL = re.compile(r"1 ?/|.*(\^ ?-1|⁻¹)|m?rad(ian)?s?$", re.IGNORECASE)
+SPECTRAL_AXIS = re.compile(r"energy|wavelength|\b[km]?ev\b|electron ?volt", re.IGNORECASE)
+RECIPROCAL_UNIT = re.compile(r"1 ?/|.*(\^ ?-1|⁻¹)|m?rad(ian)?s?$", re.IGNORECASE)
 """Names and units of axes that are not in space."""
 MAX_CHANNELS = 8
 """A last axis up to this length is ambiguous if the others are much longer: it may hold channels."""
@@ -38,7 +38,7 @@ Value = TypeVar("Value")
 
 
 @dataclass(frozen=True)
-class Layout:
+class AxisLayout:
     """Position of the stack in a stored array.
 
     * letters: axes as stored, slowest first; those in ``fixed`` are indexed, the others kept.
@@ -55,20 +55,20 @@ class Layout:
     @property
     def shape(self) -> tuple[int, int, int]:
         """Shape (z, y, x) of the stack; one slice without a z axis."""
-        return self.along(self.lengths)
+        return self.zyx_lengths(self.lengths)
 
     @property
     def channel_count(self) -> int:
         """Number of stored channels."""
         return self.lengths[self.letters.index("c")] if "c" in self.letters else 1
 
-    def along(self, sizes: Sequence[int] | None) -> tuple[int, int, int]:
-        """Reorder a property of the stored axes, such as the chunk shape, to (z, y, x)."""
-        z, y, x = map(int, self.in_stack(sizes or (), 1))
+    def zyx_lengths(self, sizes: Sequence[int] | None) -> tuple[int, int, int]:
+        """Reorder lengths along the stored axes, such as the chunk shape, to (z, y, x); absent ones are 1."""
+        z, y, x = (int(size) for size in self.pick_zyx(sizes or (), default=1))
         return z, y, x
 
-    def in_stack(self, values: Sequence[Value], default: Value) -> tuple[Value, ...]:
-        """Return the values of z, y and x among those of the stored axes; an absent axis has the default."""
+    def pick_zyx(self, values: Sequence[Value], default: Value) -> tuple[Value, ...]:
+        """Pick the entries for z, y and x from one value per stored axis; absent axes get the default."""
         by_letter = dict(zip(self.letters, values, strict=False))
         return tuple(by_letter.get(letter, default) for letter in "zyx")
 
@@ -88,16 +88,17 @@ class Layout:
             values = values[None]
         if "s" not in remaining:
             return values
-        colours = values[..., : values.shape[-1] - (values.shape[-1] in (2, 4))]  # without an alpha
+        has_alpha = values.shape[-1] in (2, 4)
+        colours = values[..., :-1] if has_alpha else values
         if (colours != colours[..., :1]).any():
-            raise Reason(
+            raise ReadFailure(
                 "this is a colour image with different red, green and blue; convert it to one grayscale "
                 "channel"
             )
         return np.ascontiguousarray(colours[..., 0])
 
 
-def letters_of(axes: Sequence[Axis]) -> str:
+def axis_letters(axes: Sequence[Axis]) -> str:
     """Return one letter per axis: ``?`` for an unknown one, ``o`` for one of another kind, such as angles.
 
     An axis type takes precedence over its name. Spatial axes with unknown names are taken as z, y, x.
@@ -105,13 +106,13 @@ def letters_of(axes: Sequence[Axis]) -> str:
     letters = []
     for axis in axes:
         name = str(axis.name or "?").strip().lower()
-        letter = name if name in tuple("zyxcts") else NAMES.get(name, "?")
-        if axis.kind is not None and letter not in KINDS.get(axis.kind, ""):
+        letter = name if name in tuple("zyxcts") else LETTER_BY_NAME.get(name, "?")
+        if axis.kind is not None and letter not in LETTERS_BY_KIND.get(axis.kind, ""):
             letter = {"space": "?", "channel": "c", "time": "t"}.get(axis.kind, "o")
         letters.append(letter)
-    space = [i for i, axis in enumerate(axes) if axis.kind == "space"]
-    if any(letters[i] == "?" for i in space) and len(space) <= 3:
-        for i, letter in zip(space, "zyx"[-len(space) :], strict=True):
+    spatial = [i for i, axis in enumerate(axes) if axis.kind == "space"]
+    if any(letters[i] == "?" for i in spatial) and len(spatial) <= 3:
+        for i, letter in zip(spatial, "zyx"[-len(spatial) :], strict=True):
             letters[i] = letter
     return "".join(letters)
 
@@ -119,28 +120,33 @@ def letters_of(axes: Sequence[Axis]) -> str:
 def default_letters(lengths: Sequence[int]) -> str:
     """Return the axes of an array without names: the last three, ignoring axes of length 1 at either end."""
     letters = ["?"] * len(lengths)
-    rest = list(range(len(lengths)))
-    while len(rest) > 3 and lengths[rest[0]] == 1:
-        rest.pop(0)
-    while len(rest) > 2 and lengths[rest[-1]] == 1 and lengths[rest[0]] != 1:
-        rest.pop()  # channel last
-    while len(rest) > 3 and lengths[rest[-1]] == 1:
-        rest.pop()
-    for position, letter in zip(rest[-3:], "zyx"[-len(rest) :], strict=True):
+    candidates = list(range(len(lengths)))
+    while len(candidates) > 3 and lengths[candidates[0]] == 1:
+        candidates.pop(0)
+    while len(candidates) > 2 and lengths[candidates[-1]] == 1 and lengths[candidates[0]] != 1:
+        candidates.pop()  # channel last
+    while len(candidates) > 3 and lengths[candidates[-1]] == 1:
+        candidates.pop()
+    for position, letter in zip(candidates[-3:], "zyx"[-len(candidates) :], strict=True):
         letters[position] = letter
     return "".join(letters)
 
 
 def find_layout(
     lengths: Sequence[int], axes: Sequence[Axis], reading: Reading, channels: Sequence[str] = ()
-) -> Layout:
-    """Locate the stack in a stored array, given its axes, its channel names and the user's selection."""
+) -> AxisLayout:
+    """Locate the stack (z, y, x) in a stored array.
+
+    * lengths, axes: shape and axes of the array, as stored.
+    * reading: the user's choice of axes, channel and time point.
+    * channels: names of the channels, if the file states them.
+    """
     lengths = tuple(int(n) for n in lengths)
     if len(lengths) < 2:
-        _refuse_row(lengths)
-    letters = _axis_letters(lengths, axes, reading)
-    along = dict(zip(letters, lengths, strict=True))
-    is_movie = along.get("t", 1) > 1 and along.get("z", 1) == 1
+        _refuse_one_dimensional(lengths)
+    letters = _stated_or_default_letters(lengths, axes, reading)
+    length_by_letter = dict(zip(letters, lengths, strict=True))
+    is_movie = length_by_letter.get("t", 1) > 1 and length_by_letter.get("z", 1) == 1
     frames = is_movie and reading.axes is None and reading.timepoint is None
     if frames:  # time takes the place of z
         letters = [{"z": "?", "t": "z"}.get(letter, letter) for letter in letters]
@@ -149,14 +155,16 @@ def find_layout(
         letters[unnamed[0]] = "z"
     expected = "expected an array of three axes (z, y, x), but"
     if "y" not in letters or "x" not in letters:
-        _refuse_row(lengths)
-        raise Reason(
+        _refuse_one_dimensional(lengths)
+        raise ReadFailure(
             f"{expected} the axes are {_format_axes(letters, lengths)}; state which is which with `axes`"
         )
     if any(letter in "?o" and length > 1 for letter, length in zip(letters, lengths, strict=True)):
         example = "tczyx"[-len(lengths) :]
-        raise Reason(f"{expected} its shape is {times(lengths)}; state the axes, such as `axes: {example}`")
-    return Layout("".join(letters), lengths, _fixed_indices(letters, lengths, reading, channels), frames)
+        raise ReadFailure(
+            f"{expected} its shape is {times(lengths)}; state the axes, such as `axes: {example}`"
+        )
+    return AxisLayout("".join(letters), lengths, _fixed_indices(letters, lengths, reading, channels), frames)
 
 
 def _unnamed_axes(letters: Sequence[str], lengths: Sequence[int]) -> list[int]:
@@ -175,53 +183,53 @@ def _fixed_indices(
             position = letters.index(letter)
             fixed[position] = _select_index(option, lengths[position], choice, names)
         elif choice not in (None, 0, *channels[:1]):
-            raise Reason(f"`{option}` is {choice!r}, but there is only one; remove it")
+            raise ReadFailure(f"`{option}` is {choice!r}, but there is only one; remove it")
     return fixed
 
 
-def _refuse_row(lengths: Sequence[int]) -> None:
+def _refuse_one_dimensional(lengths: Sequence[int]) -> None:
     """Refuse a single row of numbers, which no choice of axes makes an image."""
     if sum(length > 1 for length in lengths) < 2:
         content = f"one row of {prod(lengths)} numbers" if prod(lengths) != 1 else "a single number"
-        raise Reason(f"this is {content}, such as a spectrum or a profile; give an image or a volume")
+        raise ReadFailure(f"this is {content}, such as a spectrum or a profile; give an image or a volume")
 
 
 def require_spatial(axes: Sequence[Axis], lengths: Sequence[int]) -> None:
     """Refuse spectra and Fourier transforms, whose axes are not spatial."""
     for axis in (axis for axis, length in zip(axes, lengths, strict=False) if length > 1):
         unit = axis.unit if isinstance(axis.unit, str) else ""
-        if SPECTRAL.search(f"{axis.name} {unit}"):
-            _refuse_row(lengths)
-            label = " in ".join(filter(None, [axis.name, unit]))
-            raise Reason(
+        if SPECTRAL_AXIS.search(f"{axis.name} {unit}"):
+            _refuse_one_dimensional(lengths)
+            label = " in ".join(text for text in (axis.name, unit) if text)
+            raise ReadFailure(
                 f"these are spectra, not slices: an axis is {label}; export an image, or choose one energy "
                 "as a channel by stating `axes`, such as `axes: cyx`"
             )
-        if RECIPROCAL.match(unit.strip()):
-            raise Reason(
+        if RECIPROCAL_UNIT.match(unit.strip()):
+            raise ReadFailure(
                 f"its pixels are in {unit.strip()}: this is a Fourier transform or a diffraction pattern; "
                 "give the image itself"
             )
 
 
-def _axis_letters(lengths: tuple[int, ...], axes: Sequence[Axis], reading: Reading) -> list[str]:
+def _stated_or_default_letters(lengths: tuple[int, ...], axes: Sequence[Axis], reading: Reading) -> list[str]:
     """Return the axes stated by the user or the file, or else the default ones."""
     if reading.axes is not None:
         leading = max(len(lengths) - len(reading.axes), 0)  # axes of length 1 before the stated ones
         letters = "?" * leading + reading.axes
         if len(letters) != len(lengths) or set(lengths[:leading]) - {1} or _has_duplicates(letters):
-            raise Reason(
+            raise ReadFailure(
                 f"`axes` is '{reading.axes}', but the shape is {times(lengths)}; give one letter per axis, "
                 "each once"
             )
         return list(letters)
-    letters = letters_of(axes)
+    letters = axis_letters(axes)
     if letters.strip("?") and not _has_duplicates(letters):
         return list(letters) if {"y", "x"} <= set(letters) else _complete_letters(letters, lengths)
     letters = default_letters(lengths)
     if letters.endswith("zyx") and lengths[-1] <= MAX_CHANNELS and min(lengths[-3:-1]) > 8 * lengths[-1]:
         rest = letters[:-3].replace("?", "t")
-        raise Reason(
+        raise ReadFailure(
             f"its shape is {times(lengths)}; the last axis may be {lengths[-1]} columns or channels. Set "
             f"`axes: {rest}yxc`, `axes: {rest}yxs` for colours, or `axes: {rest}zyx`"
         )
@@ -239,15 +247,15 @@ def _complete_letters(letters: str, lengths: tuple[int, ...]) -> list[str]:
     if unused == "zyx":  # only channels and times are named
         unused = default_letters([lengths[i] for i in unnamed])
     elif not len(unused) == len(unnamed) == 1:
-        _refuse_row(lengths)
-        raise Reason(f"only some of its axes are named: {_format_axes(letters, lengths)}; set `axes`")
+        _refuse_one_dimensional(lengths)
+        raise ReadFailure(f"only some of its axes are named: {_format_axes(letters, lengths)}; set `axes`")
     completed = list(letters)
     for position, letter in zip(unnamed, unused, strict=True):
         completed[position] = letter
     return completed
 
 
-def index_of(choice: int | str, names: Sequence[str], count: int) -> int | None:
+def resolve_choice(choice: int | str, names: Sequence[str], count: int) -> int | None:
     """Return the index selected by a name or a number, or None if there is no match.
 
     Names may be numeric, such as a wavelength; an integer below `count` is taken as an index.
@@ -259,16 +267,17 @@ def index_of(choice: int | str, names: Sequence[str], count: int) -> int | None:
 
 
 def _select_index(option: str, length: int, choice: int | str | None, names: Sequence[str]) -> int:
+    """Return the index of the chosen channel or time point, and refuse an absent or invalid choice."""
     if choice is None and length == 1:
         return 0
     listed = f" ({', '.join(names)})" if len(names) == length else ""
     available = f"are {length} {'channels' if option == 'channel' else 'time points'}{listed}"
     if choice is None:
-        raise Reason(f"there {available}; choose one with `{option}`, such as 0")
-    number = index_of(choice, names, length)
+        raise ReadFailure(f"there {available}; choose one with `{option}`, such as 0")
+    number = resolve_choice(choice, names, length)
     if number is None or number < 0:
         available = f"{available}, counted from 0" if length > 1 else "is only one"
-        raise Reason(f"`{option}` is {choice!r}, but there {available}")
+        raise ReadFailure(f"`{option}` is {choice!r}, but there {available}")
     return number
 
 

@@ -5,7 +5,7 @@ Conventions
 * Axes are (z, y, x); slices are counted from 0.
 * Values are those that a viewer shows: as stored, in native byte order, but inverted if the file states that
   0 is white, and upright if its first row is at the bottom. Other types than `DTYPES` are converted as stated
-  in `CONVERSIONS`, without changing values. Masks and labels keep their values and their type (`labels`).
+  in `DTYPE_CONVERSIONS`, without changing values. Masks and labels keep their values and type (`labels`).
 * Opening checks all metadata; pixels are read later, by several threads at a time.
 * All errors are `DataError`: one sentence that names the file and what to do.
 """
@@ -40,7 +40,7 @@ if TYPE_CHECKING:
     from emdiffuse.stores.provenance import SourceFile
 
 DTYPES = ("uint8", "uint16", "int16", "float32")
-CONVERSIONS = {"bool": "uint8", "int8": "int16"} | dict.fromkeys(
+DTYPE_CONVERSIONS = {"bool": "uint8", "int8": "int16"} | dict.fromkeys(
     ("float16", "int32", "uint32", "int64", "uint64", "float64"), "float32"
 )
 """Conversions of unsupported types; exact, except for float64, which is rounded."""
@@ -52,23 +52,28 @@ MAX_SLICE_BYTES = 2**35
 """Maximum bytes of a slice, or of a block decoded at once: 32 GiB, more than any microscope writes."""
 LARGE_SLICE_BYTES = 2**26
 """Size above which a slice is read in bands of rows, if its format allows that."""
-MAX_LENGTH = 2**22
+MAX_AXIS_LENGTH = 2**22
 """Maximum number of slices, rows or columns."""
-MAX_LISTED, MAX_COUNTED = 3, 1000
-"""Maximum number of missing chunks that a message names, and that are counted."""
+MAX_LISTED_CHUNKS = 3
+"""Maximum number of missing chunks that a message names."""
+MAX_COUNTED_CHUNKS = 1000
+"""Maximum number of missing chunks that are counted, since a damaged header may imply billions."""
 
 
 @dataclass(eq=False, repr=False)
 class Source(ABC):
-    """A stack of slices (z, y, x) on disk or on the web, which messages call `name`.
+    """A stack of slices (z, y, x) on disk or on the web.
 
-    * dtype: one of `DTYPES`, in native byte order; `stored` is that of the file.
+    * name: how messages refer to it.
+    * dtype: type of the values that are read: one of `DTYPES`, in native byte order.
+    * stored: type of the values in the file.
     * block: shape (z, y, x) that is decoded at once; reading less costs as much.
-    * files: files of the source; empty for a URL. A folder stands for all its content.
-    * archived: the records of further files that are gone, by their position among all files.
+    * files: files of the source; empty for a URL. A folder includes all its content.
+    * archived: records of the files that are no longer on disk, by their position among all files.
     * voxel_size: (z, y, x) in nanometers as stated by the file; None where unknown.
     * missing: missing slices, for which a neighbour is read.
-    * labels, declared_labels: whether it was opened as a mask or as labels, and whether the file says so.
+    * labels: whether it was opened as a mask or as labels.
+    * declared_labels: whether the file states that it holds labels.
     * separate: whether each slice is a separate file.
     * flat: whether it is one image (y, x) rather than a stack; None if the number of slices decides.
     * bar: rows of the microscope's data bar at the bottom.
@@ -78,20 +83,23 @@ class Source(ABC):
     * start: position (z, y, x) of the whole image's first voxel in nanometers; 0 if not stated. See
       `translation`.
     * display_range: values that viewers show as black and white, as stated by the file.
-    * channel, channel_count: name of the selected channel, and number of channels in the file.
+    * channel: name of the selected channel.
+    * channel_count: number of channels in the file.
     * evenly_spaced: False if the user lists the positions of the slices.
     * corrected: how many slices were "inverted" back or "repaired", and whether damage was "marked".
     * findings: the defects of its slices that are known so far.
     * auto_correct, odd_slices, particles: see `Reading`.
-    * damage, repair: the user's mask of damaged regions, and whether those that are detected are filled in.
-    * frames, interval: whether the slices are the frames of a movie, and the seconds between two of them.
+    * damage: the user's mask of damaged regions.
+    * repair: whether detected damage is filled in.
+    * frames: whether the slices are the frames of a movie.
+    * interval: seconds between two frames.
     * upright: whether row 0 is the top of the picture; in MRC files it is the bottom.
     * series: the number of the image in its file.
     * shown: for a TIFF, how its stored pixels were converted to those that are read.
     * stored_digests: the digest of each whole slice before any correction, if its store records them.
     * altered: fingerprint of the corrections applied to the stored slices, such as an alignment.
-    * recorded: the placement that an output of emdiffuse records, as JSON; see `placement`.
-    * identify: computes `metadata`.
+    * placement_record: the placement that an output of emdiffuse records, as JSON; see `placement`.
+    * identify: computes the fingerprint that `metadata` returns.
     """
 
     name: str
@@ -115,7 +123,7 @@ class Source(ABC):
     interval: float | None = None
     declared_labels: bool = False
     shown: PixelTransform | None = None
-    recorded: Any = None
+    placement_record: Any = None
     separate: bool = False
     flat: bool | None = None
     chunks: int = 1
@@ -144,9 +152,11 @@ class Source(ABC):
         self._placement: Placement | None = None
         self.stored = self.stored.newbyteorder("=")
         as_stored = self.labels and self.stored.kind in "iuf"
-        self.dtype = self.stored if as_stored else np.dtype(CONVERSIONS.get(self.stored.name, self.stored))
+        self.dtype = (
+            self.stored if as_stored else np.dtype(DTYPE_CONVERSIONS.get(self.stored.name, self.stored))
+        )
         self._origin = (0, 0, 0)
-        self._rows = height
+        self._uncropped_height = height
         if not as_stored and self.dtype.name not in DTYPES:
             raise DataError(
                 f"{name}: pixels of type {self.dtype.name} are not supported; convert them to "
@@ -157,10 +167,11 @@ class Source(ABC):
                 f"{name}: a slice of {height} x {width} pixels is too large for memory; the header may be "
                 "damaged, otherwise divide it into smaller ones"
             )
-        if max(shape) > MAX_LENGTH:
+        if max(shape) > MAX_AXIS_LENGTH:
             raise DataError(
-                f"{name}: its header states {times(shape)} voxels, but the limit is {MAX_LENGTH:,} along "
-                "each axis; the header may be damaged, otherwise divide the data into smaller parts"
+                f"{name}: its header states {times(shape)} voxels, but the limit is "
+                f"{MAX_AXIS_LENGTH:,} along each axis; the header may be damaged, otherwise divide the data "
+                "into smaller parts"
             )
         if prod(self.block) * self.stored.itemsize > MAX_SLICE_BYTES:
             raise DataError(
@@ -169,8 +180,8 @@ class Source(ABC):
         if 0 in shape:
             raise DataError(f"{name}: there are no pixels in {times(shape)}; export it again")
 
-    def take_description(self, first: Source) -> None:
-        """Take what the `first` of several files says about the images of all."""
+    def copy_common_metadata(self, first: Source) -> None:
+        """Copy the metadata that all files of a stack have in common from its first file."""
         self.bar = first.bar
         self.upright = first.upright
         self.display_range = first.display_range
@@ -186,7 +197,7 @@ class Source(ABC):
 
     @property
     def valid_bounds(self) -> tuple[int, int, int, int] | None:
-        """The same as a store records it: top, bottom, left and right; None without a data bar."""
+        """Top, bottom, left and right of `valid`, as a store records them; None without a data bar."""
         rows, columns = self.valid
         return (0, rows.stop, 0, columns.stop) if self.bar else None
 
@@ -214,16 +225,16 @@ class Source(ABC):
         """Wrap another source and inherit its metadata; subclasses transform its voxels."""
         self._source = source
         self._origin = (0, 0, 0)
-        self._rows = source.shape[1]
-        for each in fields(Source):
-            setattr(self, each.name, getattr(source, each.name))
+        self._uncropped_height = source.shape[1]
+        for attribute in fields(Source):
+            setattr(self, attribute.name, getattr(source, attribute.name))
         self.dtype = source.dtype
         self.placement = source.placement
-        self.recorded = None
+        self.placement_record = None
 
     @property
     def placement(self) -> Placement:
-        """Where the voxels that are read lie in the file, and in the data that this was made from."""
+        """Position of these voxels in the file, and in the raw data from which the file was made."""
         if self._placement is not None:
             return self._placement
         origin = np.nan_to_num(self.translation).tolist()
@@ -235,12 +246,14 @@ class Source(ABC):
         self._placement = placement
 
     def _recorded_placement(self) -> Placement | None:
-        """Return the file's record, unless its shape was changed since, or a coarser level is read."""
-        if not self.recorded:
+        """Return the placement that the file records, unless it was resized or a coarser level is read."""
+        if not self.placement_record:
             return None
         try:
-            is_text = isinstance(self.recorded, str | bytes)
-            record = (Placement.model_validate_json if is_text else Placement.model_validate)(self.recorded)
+            if isinstance(self.placement_record, str | bytes):
+                record = Placement.model_validate_json(self.placement_record)
+            else:
+                record = Placement.model_validate(self.placement_record)
         except ValueError:
             warn_once("%s: its record of where it lies in the raw data is damaged, and is ignored", self.name)
             return None
@@ -252,38 +265,40 @@ class Source(ABC):
         return self.translation_at(self.stated_size)
 
     def translation_at(self, voxel_size: Sequence[float | None]) -> tuple[float, float, float]:
-        """Return the position (z, y, x) of the first voxel that is read, with the voxel size that is used."""
+        """Return the position (z, y, x) of the first voxel that is read, for the given voxel size."""
         z, y, x = (
-            first + corner * (side or 0.0)
-            for first, corner, side in zip(self.start, self._origin, voxel_size, strict=True)
+            start + crop_offset * (side or 0.0)
+            for start, crop_offset, side in zip(self.start, self._origin, voxel_size, strict=True)
         )
         return z, y, x
 
     @property
-    def rows_around(self) -> tuple[int, int]:
+    def cropped_rows(self) -> tuple[int, int]:
         """Number of rows that the crop removes after its last row, and before its first."""
         before = self._origin[1]
-        return self._rows - before - self.shape[1], before
+        return self._uncropped_height - before - self.shape[1], before
 
     def look_for_data_bar(self) -> None:
         """Detect a data bar in the first and last slice, unless the metadata already give one."""
         from emdiffuse.readers.data_bar import detect_data_bar
 
         _, height, width = self.shape
-        step = -(-height * width * self.stored.itemsize // LARGE_SLICE_BYTES)
-        in_bands = step > 1 and self.block[::2] == (1, width) and self.rows_around == (0, 0)
+        # A large slice is read in bands of rows, of which only some columns are kept.
+        column_step = -(-height * width * self.stored.itemsize // LARGE_SLICE_BYTES)
+        in_bands = column_step > 1 and self.block[::2] == (1, width) and self.cropped_rows == (0, 0)
         if self.bar or not (in_bands or self.decodes_whole_slices):
             return  # microscopes write bars only below whole images
-        band = max(self.block[1], height // step)
+        band_height = max(self.block[1], height // column_step)
 
-        def sample(z: int) -> NDArray[Any]:
+        def read_sample(z: int) -> NDArray[Any]:
             """Read every row, but only some of the columns of a large slice."""
-            bands = (self.plane(z, slice(top, top + band)) for top in range(0, height, band))
-            return np.concatenate([part[:, ::step].copy() for part in bands])
+            bands = (self.plane(z, slice(top, top + band_height)) for top in range(0, height, band_height))
+            return np.concatenate([part[:, ::column_step].copy() for part in bands])
 
+        # Both ends of the stack must have a bar of the same height.
         ends = {0, self.shape[0] - 1} - set(self.missing)
-        heights = {detect_data_bar(sample(z)) for z in ends}
-        if len(heights) == 1 and (rows := heights.pop()):
+        bar_heights = {detect_data_bar(read_sample(z)) for z in ends}
+        if len(bar_heights) == 1 and (rows := bar_heights.pop()):
             self.bar = rows
             message = (
                 "%s: the lowest %d rows are a data bar and stay as they are; `data_bar: 0` switches this off"
@@ -294,12 +309,12 @@ class Source(ABC):
         """Restrict the source to a part; slices and rows are then counted within it."""
         bounds = []
         for axis, length in zip("zyx", self.shape, strict=True):
-            first, last = getattr(box, axis) or (0, length)
-            if last > length:
+            start, stop = getattr(box, axis) or (0, length)
+            if stop > length:
                 raise DataError(
-                    f"{self.name}: `crop` asks for {axis} from {first} to {last}, but there are {length}"
+                    f"{self.name}: `crop` asks for {axis} from {start} to {stop}, but there are {length}"
                 )
-            bounds.append((first, last))
+            bounds.append((start, stop))
         (z0, z1), (y0, y1), (x0, x1) = bounds
         shape = (z1 - z0, y1 - y0, x1 - x0)
         rows_after = self.shape[1] - y1
@@ -318,18 +333,18 @@ class Source(ABC):
         yield from ()
 
     def require_chunks(self, fill: bool) -> None:
-        """Refuse missing chunks, which are damage, unless they stand for the fill value."""
-        absent = list(islice(self.missing_chunks(), MAX_COUNTED + 1))  # a damaged header may imply billions
+        """Refuse missing chunks as damage; with `fill`, only warn that they are read as the fill value."""
+        absent = list(islice(self.missing_chunks(), MAX_COUNTED_CHUNKS + 1))
         if not absent:
             return
-        boxes = [zip("zyx", box, strict=True) for box in absent[:MAX_LISTED]]
-        first = "; ".join(", ".join(f"{axis} {n.start}-{n.stop}" for axis, n in box) for box in boxes)
+        boxes = [zip("zyx", box, strict=True) for box in absent[:MAX_LISTED_CHUNKS]]
+        listed = "; ".join(", ".join(f"{axis} {n.start}-{n.stop}" for axis, n in box) for box in boxes)
         count = str(len(absent))
-        more = f" and {len(absent) - MAX_LISTED} more" if absent[MAX_LISTED:] else ""
-        if len(absent) > MAX_COUNTED:
-            count = f"more than {MAX_COUNTED}"
+        more = f" and {len(absent) - MAX_LISTED_CHUNKS} more" if absent[MAX_LISTED_CHUNKS:] else ""
+        if len(absent) > MAX_COUNTED_CHUNKS:
+            count = f"more than {MAX_COUNTED_CHUNKS}"
             more = " and so on"
-        problem = f"{self.name}: {count} of {self.chunks} chunks are missing ({first}{more})"
+        problem = f"{self.name}: {count} of {self.chunks} chunks are missing ({listed}{more})"
         if not fill:
             raise DataError(
                 f"{problem}; copy the store again, or set `missing_chunks: fill` if they stand for its fill "
@@ -350,7 +365,7 @@ class Source(ABC):
         front, top, left = self._origin
         values = self._read(front + z0, front + z1, slice(top + y0, top + y1), slice(left + x0, left + x1))
         if values.dtype != self.dtype:
-            values = self._converted(values, z0)
+            values = self._convert_dtype(values, z0)
         if self.dtype.kind == "f" and not self.labels:
             self._check_finite(values, z0)
         return values
@@ -364,7 +379,7 @@ class Source(ABC):
         """Raise `DataError` unless the stack can be read to its end."""
         self.plane(self.shape[0] - 1, slice(-1, None))
 
-    def _converted(self, values: NDArray[Any], z0: int) -> NDArray[Any]:
+    def _convert_dtype(self, values: NDArray[Any], z0: int) -> NDArray[Any]:
         if self.dtype.kind == "f" and values.dtype.kind in "iu" and values.size:
             largest = max(abs(int(values.min())), abs(int(values.max())))
             if largest > MAX_EXACT_INTEGER:
@@ -391,12 +406,12 @@ class Source(ABC):
         return self._where(z + self._origin[0])
 
     def file_of(self, z: int) -> str:
-        """Return the name of the file that holds a slice; nothing if one file holds them all."""
+        """Return the name of the file that holds a slice; empty if one file holds them all."""
         path, _, _ = self.where(z).partition(": slice ")
         return "" if path == self.name else Path(path).name
 
     def with_file_names(self, message: str) -> str:
-        """Add their files to the slices that a message mentions."""
+        """Add the file name to each slice that a message mentions."""
         absent = set(self.missing) - slices_of(self.findings)
         return with_file_names(
             message, lambda z: "" if z in absent or z >= self.shape[0] else self.file_of(z)
@@ -407,4 +422,7 @@ class Source(ABC):
 
     @abstractmethod
     def _read(self, z0: int, z1: int, y: slice, x: slice) -> NDArray[Any]:
-        """Return an existing part as a new array, in native byte order and the stored type."""
+        """Read a region, in coordinates before cropping, as a new array of the stored type.
+
+        The region is within bounds, and the result has native byte order.
+        """

@@ -1,7 +1,7 @@
 """Place serial sections of different sizes on a common canvas, for alignment.
 
-The canvas is as large as the largest section. Each lies in its top left corner; its edge is repeated for
-`EDGE_MARGIN` pixels, and the rest is 0.
+The canvas is as large as the largest section. Each section lies in the top left corner; its edge is repeated
+for `EDGE_MARGIN` pixels, and the rest is 0.
 """
 
 from __future__ import annotations
@@ -25,31 +25,38 @@ class UnequalSectionsError(DataError):
     """Slices that differ in size, but would fit on a canvas."""
 
 
-def are_similar(first: Sequence[int], second: Sequence[int]) -> bool:
+def have_similar_shapes(first: Sequence[int], second: Sequence[int]) -> bool:
     """Return whether two shapes (y, x) differ by at most a factor of two."""
     return all(max(sides) <= 2 * min(sides) for sides in zip(first, second, strict=True))
 
 
 def canvas_shape(shapes: Iterable[Sequence[int]]) -> tuple[int, int]:
-    """Return the shape (y, x) that holds all of some shapes."""
-    height, width = map(max, zip(*shapes, strict=True))
+    """Return the smallest shape (y, x) that contains each of the given shapes."""
+    height, width = (max(lengths) for lengths in zip(*shapes, strict=True))
     return height, width
 
 
 def warn_of_canvas(name: str, shape: Sequence[int]) -> None:
-    """Say that the slices of a stack are placed on a canvas of a shape (y, x)."""
+    """Warn that the slices of a stack are placed on a canvas of the given shape (y, x)."""
     warn_once("%s: the slices differ in size, and are placed on a canvas of %s pixels", name, times(shape))
 
 
-def on_canvas(
+def read_on_canvas(
     read: Callable[[slice, slice], NDArray[Any]], shape: Sequence[int], y: slice, x: slice
 ) -> NDArray[Any]:
-    """Read a region of a section of a shape (y, x); it may reach beyond the bottom or right edge."""
+    """Read a region of the canvas, which may reach beyond the bottom or right edge of the section.
+
+    * read: returns some rows and columns of the section.
+    * shape: height and width of the section.
+    * y, x: rows and columns of the canvas.
+    """
     height, width = shape
     if y.stop <= height and x.stop <= width:
         return np.asarray(read(y, x))
-    rows, columns = np.arange(y.start, y.stop), np.arange(x.start, x.stop)
-    inside = np.minimum(rows, height - 1), np.minimum(columns, width - 1)
-    plane = read_at(lambda box: read(*box), inside)
-    plane[rows >= height + EDGE_MARGIN] = plane[:, columns >= width + EDGE_MARGIN] = 0
+    rows = np.arange(y.start, y.stop)
+    columns = np.arange(x.start, x.stop)
+    clamped = np.minimum(rows, height - 1), np.minimum(columns, width - 1)
+    plane = read_at(lambda box: read(*box), clamped)
+    plane[rows >= height + EDGE_MARGIN] = 0
+    plane[:, columns >= width + EDGE_MARGIN] = 0
     return plane

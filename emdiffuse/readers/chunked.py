@@ -18,25 +18,25 @@ import tensorstore as ts
 from numpy.typing import NDArray
 
 from emdiffuse.core.boxes import Box, shape_of
-from emdiffuse.readers.contents import Index, as_box, boxes_of, times
-from emdiffuse.readers.reasons import Reason, read_errors
+from emdiffuse.readers.contents import Index, as_box, chunk_boxes, times
+from emdiffuse.readers.reasons import ReadFailure, read_errors
 from emdiffuse.readers.stores import (
-    CONTEXT,
-    SHARD,
+    MISSING_IN_SHARD_MESSAGE,
+    TENSORSTORE_CONTEXT,
     RedirectError,
     is_http,
     is_stored,
-    missing_chunk,
+    missing_chunk_error,
     read_file,
+    retry_while_busy,
     store_errors,
     wait_for,
-    while_busy,
 )
 from emdiffuse.runtime.threads import require_threads
 from emdiffuse.stores.grids import grid_shape
 
-Key = Callable[[Sequence[int]], Sequence[str]]
-LARGEST_CHUNK = 2**30
+ChunkKeys = Callable[[Sequence[int]], Sequence[str]]
+MAX_CHUNK_BYTES = 2**30
 """Maximum bytes of a chunk, since several are in memory at a time."""
 MAX_QUERIED = 2**18
 """Maximum number of chunks about which tensorstore is asked at once; it may look for each of them."""
@@ -50,33 +50,34 @@ class KeyedArray:
     * key: returns the possible keys of a chunk from its first voxel; by default they are not known.
     """
 
-    def __init__(self, path: str, chunks: Sequence[int], key: Key | None) -> None:
+    def __init__(self, path: str, chunks: Sequence[int], key: ChunkKeys | None) -> None:
         self.chunks = chunks
         self.fill = False
-        self._path, self._key = path, key
-        self._verified: set[str] = set()
+        self._path = path
+        self._key = key
+        self._verified_keys: set[str] = set()
 
-    def _keys(self, region: Index) -> Iterator[tuple[tuple[slice, ...], Sequence[str]]]:
+    def _chunks_with_keys(self, region: Index) -> Iterator[tuple[tuple[slice, ...], Sequence[str]]]:
         """Yield the chunks of a region, each with its possible keys."""
-        for box in boxes_of(region, self.chunks):
+        for box in chunk_boxes(region, self.chunks):
             yield box, self._key([side.start for side in box]) if self._key else ()
 
     def absent(self, region: Index) -> Iterator[tuple[slice, ...]]:
         """Yield the missing chunks; at a URL, where checking takes long, they are found when read."""
         if self._key is not None and "://" not in self._path:
-            for box, keys in self._keys(region):
+            for box, keys in self._chunks_with_keys(region):
                 if not any(is_stored(self._path, key) for key in keys):
                     yield box
 
     def require(self, region: Index) -> None:
         """Refuse a region with missing chunks, which the library would read as the fill value."""
-        for box, keys in self._keys(region):
-            if self.fill or keys[0] in self._verified:
+        for box, keys in self._chunks_with_keys(region):
+            if self.fill or keys[0] in self._verified_keys:
                 continue
             if not any(is_stored(self._path, key) for key in keys):
                 extent = ", ".join(f"{side.start}-{side.stop}" for side in box)
-                raise missing_chunk(f"'{keys[0]}' with the voxels {extent}")
-            self._verified.add(keys[0])
+                raise missing_chunk_error(f"'{keys[0]}' with the voxels {extent}")
+            self._verified_keys.add(keys[0])
 
 
 class StoredArray(KeyedArray):
@@ -92,20 +93,21 @@ class StoredArray(KeyedArray):
         path: str,
         spec: Mapping[str, Any],
         view: Callable[[ts.TensorStore], ts.TensorStore] = lambda store: store,
-        key: Key | None = None,
+        key: ChunkKeys | None = None,
         sharded: bool = False,
     ) -> None:
         self._path = path
         self._spec = spec
         self._view = view
         self._sharded = sharded
-        self._store = store = self._open(fill=False)
+        store = self._open(fill=False)
+        self._store = store
         self.shape = store.shape
         self.dtype = store.dtype.numpy_dtype
         layout: Any = store.chunk_layout
         self.block: Sequence[int] = layout.read_chunk.shape or ()
-        if prod(self.block) * self.dtype.itemsize >= LARGEST_CHUNK:
-            raise Reason(
+        if prod(self.block) * self.dtype.itemsize >= MAX_CHUNK_BYTES:
+            raise ReadFailure(
                 f"chunks of {times(self.block)} voxels take a GiB or more each; store it in smaller ones"
             )
         super().__init__(path, layout.write_chunk.shape or (), key)
@@ -113,11 +115,13 @@ class StoredArray(KeyedArray):
     def _open(self, fill: bool) -> ts.TensorStore:
         with store_errors(self._path):
             spec = {**self._spec, "fill_missing_data_reads": fill}
-            store = while_busy(self._path, lambda: wait_for(ts.open(spec, read=True, context=CONTEXT)))
+            store = retry_while_busy(
+                self._path, lambda: wait_for(ts.open(spec, read=True, context=TENSORSTORE_CONTEXT))
+            )
             return self._view(store)
 
     @cached_property
-    def _filled(self) -> ts.TensorStore:
+    def _filling_store(self) -> ts.TensorStore:
         """The same array, which reads missing chunks as the fill value."""
         return self._open(fill=True)
 
@@ -127,7 +131,8 @@ class StoredArray(KeyedArray):
             yield from super().absent(region)
         elif "://" not in self._path and not self._sharded:
             sides = zip(as_box(region), self.chunks, strict=True)
-            yield from self._find_missing(tuple(slice(n.start // step * step, n.stop) for n, step in sides))
+            chunk_aligned = tuple(slice(side.start // step * step, side.stop) for side, step in sides)
+            yield from self._find_missing(chunk_aligned)
 
     def _find_missing(self, box: Box) -> Iterator[tuple[slice, ...]]:
         """Yield the absent chunks of a box, by halving it until a part has all or none."""
@@ -139,7 +144,7 @@ class StoredArray(KeyedArray):
             if statistics.fully_stored:
                 return
             if statistics.not_stored or prod(counts) == 1:
-                yield from boxes_of(box, self.chunks)
+                yield from chunk_boxes(box, self.chunks)
                 return
         axis = next(axis for axis, count in enumerate(counts) if count > 1)
         side = box[axis]
@@ -148,32 +153,33 @@ class StoredArray(KeyedArray):
             yield from self._find_missing((*box[:axis], half, *box[axis + 1 :]))
 
     def __getitem__(self, index: Index) -> NDArray[Any]:
-        by_key = self._sharded and self._key is not None
-        if by_key:
+        checks_keys = self._sharded and self._key is not None
+        if checks_keys:
             self.require(index)
-        filled = self.fill or by_key
+        fills_missing = self.fill or checks_keys
         with store_errors(self._path):
             try:
-                return self._read(self._filled if filled else self._store, index)
+                return self._read(self._filling_store if fills_missing else self._store, index)
             except ValueError as error:
-                if not self._sharded or filled or SHARD.search(str(error)) is None:
+                if not self._sharded or fills_missing or MISSING_IN_SHARD_MESSAGE.search(str(error)) is None:
                     raise
+            # A shard may omit empty chunks, so only a missing shard is an error.
             self._require_shards(index)
-            return self._read(self._filled, index)
+            return self._read(self._filling_store, index)
 
     def _read(self, store: ts.TensorStore, index: Index) -> NDArray[Any]:
         """Read a region without a deadline; only a stalled transfer times out."""
         require_threads()
-        values: NDArray[Any] = while_busy(self._path, lambda: store[index].read().result())
+        values: NDArray[Any] = retry_while_busy(self._path, lambda: store[index].read().result())
         return values
 
     def _require_shards(self, index: Index) -> None:
         """Refuse a region with a missing shard; tensorstore's error for a chunk names its shard."""
-        for box in boxes_of(index, self.block):
+        for box in chunk_boxes(index, self.block):
             try:
                 self._read(self._store, box)
             except ValueError as error:
-                shard = SHARD.search(str(error))
+                shard = MISSING_IN_SHARD_MESSAGE.search(str(error))
                 if shard is None or not is_stored(*(shard[1] or shard[2]).rsplit("/", 1)):
                     raise
 
@@ -191,7 +197,7 @@ class RepackedArray(StoredArray):
         path: str,
         spec: Mapping[str, Any],
         view: Callable[[ts.TensorStore], ts.TensorStore],
-        key: Key,
+        key: ChunkKeys,
         metadata: Mapping[str, Any],
         unpack: Callable[[str, bytes], bytes] = lambda key, content: content,
     ) -> None:
@@ -210,7 +216,7 @@ class RepackedArray(StoredArray):
 
     def __getitem__(self, index: Index) -> NDArray[Any]:
         chunks = {}
-        for _, keys in self._keys(index):
+        for _, keys in self._chunks_with_keys(index):
             for key in keys:
                 content = read_file(self._path, key)
                 if content is not None:
@@ -256,10 +262,10 @@ class RedirectableArray:
 
 
 def open_chunked(path: str, direct: Callable[[], Any], fallback: Callable[[], Any]) -> Any:
-    """Open an array with `direct`, or with `fallback` if its web server redirects."""
+    """Open an array with the `direct` function, or with the `fallback` if its web server redirects."""
     return RedirectableArray(direct, fallback) if is_http(path) else direct()
 
 
-def slowest_first(store: ts.TensorStore) -> ts.TensorStore:
+def reverse_axes(store: ts.TensorStore) -> ts.TensorStore:
     """Reverse the axes of an N5 or precomputed array, which lists its fastest axis first."""
     return store.T.translate_to[0].label[("",) * store.rank]

@@ -40,7 +40,7 @@ class Location:
     * inside: path of an array within it.
     * raw: shape and type of a headerless file.
     * content: bytes of the file, if already read.
-    * labels: whether it is opened as a mask or as labels, whose stored values count (see `labels`).
+    * labels: whether it is opened as a mask or as labels, which keep their stored values (see `labels`).
     * canvas: whether pages of different sizes are the slices of one stack (see `canvas`).
     """
 
@@ -65,7 +65,7 @@ class Location:
 
 
 @runtime_checkable
-class Chunked(Protocol):
+class ChunkedArray(Protocol):
     """An array in chunks, some of which may be missing.
 
     * fill: whether missing chunks are read as the fill value, instead of being an error.
@@ -80,7 +80,7 @@ class Chunked(Protocol):
 
 
 def as_box(region: Index) -> Box:
-    """Return a part of an array with a slice in place of each number."""
+    """Convert an array index to a box, by replacing each integer with a slice of length 1."""
     return tuple(slice(n, n + 1) if isinstance(n, int) else n for n in region)
 
 
@@ -90,27 +90,33 @@ def from_other_end(side: slice, length: int) -> slice:
 
 
 def box_around(indices: Iterable[NDArray[np.intp]]) -> Box:
-    """Return the smallest box that contains some indices along each axis."""
+    """Return the smallest box that contains the given indices, one array per axis."""
     return tuple(slice(int(side.min()), int(side.max()) + 1) for side in indices)
 
 
 def read_at(read: Callable[[Box], Any], indices: Sequence[NDArray[np.intp]]) -> NDArray[Any]:
-    """Return the values at some indices along each axis of an array that is `read` in boxes."""
+    """Return the values on a grid of indices, by reading their bounding box.
+
+    * read: returns a box of the array.
+    * indices: one array of indices per axis, as for `numpy.ix_`.
+    """
     values = read(box_around(indices))
     return values[np.ix_(*(side - side.min() for side in indices))]
 
 
-def boxes_of(region: Index, steps: Sequence[int]) -> Iterator[tuple[slice, ...]]:
-    """Yield the boxes of the chunks that a region of an array needs, up to the end of the region."""
+def chunk_boxes(region: Index, chunk_shape: Sequence[int]) -> Iterator[tuple[slice, ...]]:
+    """Yield the boxes of the chunks that overlap a region, clipped at the end of the region."""
     box = as_box(region)
-    return (cell for _, cell in cells_in(box, steps, [side.stop for side in box]))
+    return (cell for _, cell in cells_in(box, chunk_shape, [side.stop for side in box]))
 
 
 class Axis(NamedTuple):
-    """An axis, as the file states it, with its `name` in any spelling.
+    """An axis, as the file states it.
 
-    * step, unit, start: distance of neighbouring voxels, its unit, and the position of the first voxel in
-      the same unit, all of the finest level. A number as the unit is its length in nanometers.
+    * name: its name, in any spelling.
+    * step: distance between neighbouring voxels of the finest level.
+    * unit: unit of the step and the start: a name, or a length in nanometers.
+    * start: position of the first voxel of the finest level.
     * kind: "space", "channel" or "time", which takes precedence over the name; anything else is unknown.
     * factor: downsampling factor of this level.
     """
@@ -124,7 +130,7 @@ class Axis(NamedTuple):
 
 
 def named_axes(names: Sequence[str | None], rank: int) -> list[Axis]:
-    """Return axes with some names, or without any unless there is one for each."""
+    """Return axes with the given names; all are unnamed unless there is one name per axis."""
     return [Axis(name) for name in names] if len(names) == rank else [Axis()] * rank
 
 
@@ -140,8 +146,7 @@ class Level:
     """One resolution of an image.
 
     * block: shape that is decoded at once.
-    * window: first voxel and end of the image within the array, by the letter of an axis, where it is
-      smaller.
+    * window: start and stop of the image by axis letter, if it fills only a part of the array.
     * bar: rows of the microscope's data bar.
     * shown: for a TIFF, how its pixels are converted.
     """
@@ -155,7 +160,7 @@ class Level:
 
 
 @dataclass(frozen=True)
-class Image:
+class FileImage:
     """One image of a file.
 
     * levels: functions that open its resolutions, finest first.
@@ -183,44 +188,44 @@ class Image:
     placement: Any = None
 
 
-class Planes:
+class PlanewiseArray:
     """An array whose planes are read one by one.
 
-    * loops: lengths of the axes along which planes are counted.
+    * leading_shape: lengths of the leading axes, such as time and z, which select a plane.
     * shape, dtype: those of a plane.
-    * read: returns a part of a plane, given its number along each of these axes, and the part.
+    * read: returns a part of a plane, given its index along the leading axes and the index of the part.
     """
 
     def __init__(
         self,
-        loops: Sequence[int],
+        leading_shape: Sequence[int],
         shape: Sequence[int],
         dtype: Any,
         read: Callable[[tuple[int, ...], Index], NDArray[Any]],
         close: Callable[[], None] = lambda: None,
     ) -> None:
-        self.shape = (*loops, *shape)
+        self.shape = (*leading_shape, *shape)
         self.dtype = np.dtype(dtype)
         self.close = close
         self._read = read
-        self._loops = len(loops)
+        self._leading_ndim = len(leading_shape)
 
     def __getitem__(self, index: Index) -> NDArray[Any]:
-        loops = index[: self._loops]
-        part = index[self._loops :]
-        ranges = [range(side.start, side.stop) for side in as_box(loops)]
-        planes = np.stack([self._read(numbers, part) for numbers in itertools.product(*ranges)])
-        lengths = [len(side) for side, n in zip(ranges, loops, strict=True) if isinstance(n, slice)]
+        leading_index = index[: self._leading_ndim]
+        part = index[self._leading_ndim :]
+        ranges = [range(side.start, side.stop) for side in as_box(leading_index)]
+        planes = np.stack([self._read(position, part) for position in itertools.product(*ranges)])
+        lengths = [len(side) for side, n in zip(ranges, leading_index, strict=True) if isinstance(n, slice)]
         return planes.reshape(*lengths, *planes.shape[1:])
 
 
-def image_of(level: Level, **fields: Any) -> Image:
+def single_level_image(level: Level, **fields: Any) -> FileImage:
     """Return an image with a single resolution, already opened."""
-    return Image([lambda: level], **fields)
+    return FileImage([lambda: level], **fields)
 
 
 def times(lengths: Iterable[int]) -> str:
-    """Return lengths as 5 x 24 x 32, for messages."""
+    """Format a shape as 5 x 24 x 32, for messages."""
     return " x ".join(map(str, lengths))
 
 

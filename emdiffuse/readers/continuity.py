@@ -17,10 +17,10 @@ from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.files.manifest import is_marked
 from emdiffuse.runtime.wording import natural_key
 
-COMPARED = 5
+COMPARED_PAIRS = 5
 """Number of pairs of consecutive slices that are compared."""
 WINDOW = 512
-"""Side of their window in the tissue, in pixels."""
+"""Side of the window of tissue in which slices are compared, in pixels."""
 SMALLEST = 64
 """Side of the smallest images in which common structure is reliably found."""
 RELATED = 1.5
@@ -28,15 +28,15 @@ RELATED = 1.5
 
 
 def are_unrelated(stack: Source) -> bool:
-    """Return whether most of some pairs of consecutive slices have no structure in common."""
+    """Return whether most sampled pairs of consecutive slices have no structure in common."""
     stack.look_for_data_bar()
-    windows = central_windows(stack.voxels, range(stack.shape[0] - 1), WINDOW, COMPARED, stack.valid)
+    windows = central_windows(stack.voxels, range(stack.shape[0] - 1), WINDOW, COMPARED_PAIRS, stack.valid)
     similarities = [similarity(*stack.read(z, z + 2, y, x)) for z, y, x in windows]
     return bool(windows) and float(np.median(similarities)) < RELATED
 
 
 def are_separate_images(files: Sequence[Path]) -> bool:
-    """Return whether files of any sizes hold one image each, and most differ entirely from the next."""
+    """Return whether the files hold one image each, of any size, and most are unrelated to the next."""
     ordered = sorted(files, key=lambda file: natural_key(file.name))
     if len(ordered) < 2 or is_marked(ordered[0].parent):  # emdiffuse marks the stacks that it writes
         return False
@@ -44,9 +44,12 @@ def are_separate_images(files: Sequence[Path]) -> bool:
 
 
 def show_one_field(ordered: Sequence[Path]) -> bool | None:
-    """Return whether most files resemble the next; None unless they are single images that can tell."""
+    """Return whether most files resemble the next.
+
+    Return None if a sampled file is unreadable, has several slices, or is too small to compare.
+    """
     similarities = []
-    for number in np.unique(np.linspace(0, len(ordered) - 2, COMPARED).astype(int)):
+    for number in np.unique(np.linspace(0, len(ordered) - 2, COMPARED_PAIRS).astype(int)):
         try:
             sources = [open_source(file) for file in ordered[number : number + 2]]
             side = min(WINDOW, *(length for source in sources for length in source.shape[1:]))
@@ -65,10 +68,14 @@ def similarity(first: NDArray[Any], second: NDArray[Any]) -> float:
     The spectrum is whitened, so that shading and data bars count little, and limited to low frequencies, so
     that noise does not hide the structure. Blank images count as similar.
     """
-    taper = np.outer(*map(np.hanning, first.shape))
+    # Compute the cross-power spectrum of the tapered images.
+    height, width = first.shape
+    taper = np.outer(np.hanning(height), np.hanning(width))
     spectra = [np.fft.rfft2((image - image.mean()) * taper) for image in (first, second)]
-    cross = spectra[0] * spectra[1].conj()
-    frequency = np.hypot(np.fft.fftfreq(len(first))[:, None], np.fft.rfftfreq(first.shape[1]))
-    surface = np.fft.irfft2(cross / (np.abs(cross) + 1e-12) * (frequency < 0.2), first.shape)
-    chance = surface.std() * np.sqrt(2 * np.log(surface.size))
-    return float(surface.max() / chance) if chance > 0 else np.inf
+    cross_power = spectra[0] * spectra[1].conj()
+    # Phase correlation, from the frequencies below 0.2 cycles per pixel.
+    frequency = np.hypot(np.fft.fftfreq(height)[:, None], np.fft.rfftfreq(width))
+    correlation = np.fft.irfft2(cross_power / (np.abs(cross_power) + 1e-12) * (frequency < 0.2), first.shape)
+    # The expected maximum of as many independent Gaussian values.
+    chance_peak = correlation.std() * np.sqrt(2 * np.log(correlation.size))
+    return float(correlation.max() / chance_peak) if chance_peak > 0 else np.inf

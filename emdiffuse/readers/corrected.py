@@ -24,10 +24,13 @@ from emdiffuse.stores.intensity import cast_to
 
 @dataclass(frozen=True)
 class Corrections:
-    """Slices to mark as `missing`, and `inverted` slices, which are read as ``level - value``.
+    """The corrections to apply to the slices of a stack.
 
-    `levels` has an entry for each inverted slice. `repaired` are the slices in which local damage was
-    detected and is filled in. `findings` say why, and also name the defects that are left as they are.
+    * missing: slices to mark as missing.
+    * inverted: slices with inverted contrast, which are read as ``level - value``.
+    * levels: that level, for each inverted slice.
+    * repaired: slices in which local damage was detected and is filled in.
+    * findings: the reasons for the corrections, and the defects that are left as they are.
     """
 
     missing: tuple[int, ...] = ()
@@ -40,8 +43,8 @@ class Corrections:
         """Return the corrections as provenance settings; empty if there are none."""
         level = self.levels[0] if len(set(self.levels)) == 1 else list(self.levels)
         inverted = {"inverted": list(self.inverted), "level": level} if self.inverted else {}
-        numbers = {"missing": self.missing, "repaired": self.repaired}
-        return {key: list(zs) for key, zs in numbers.items() if zs} | inverted
+        slices_by_kind = {"missing": self.missing, "repaired": self.repaired}
+        return {key: list(slices) for key, slices in slices_by_kind.items() if slices} | inverted
 
 
 class SourceView(Source):
@@ -52,9 +55,9 @@ class SourceView(Source):
         return self._source.translation_at(voxel_size)
 
     @property
-    def rows_around(self) -> tuple[int, int]:
+    def cropped_rows(self) -> tuple[int, int]:
         """Number of rows of the file after and before the crop."""
-        return self._source.rows_around
+        return self._source.cropped_rows
 
     def _where(self, z: int) -> str:
         return self._source.where(z)
@@ -70,7 +73,9 @@ class Corrected(SourceView):
         counts = {"inverted": len(corrections.inverted), "repaired": len(corrections.repaired)}
         counts["marked"] = int(source.damage is not None)
         self.corrected = source.corrected | {kind: count for kind, count in counts.items() if count}
-        self.odd_slices, self.damage = "keep", None  # later stages must not screen it again
+        # Later stages must not screen it again.
+        self.odd_slices = "keep"
+        self.damage = None
         self.missing = tuple(sorted({*source.missing, *corrections.missing}))
         if corrections.settings():
             self.altered = f"{source.altered}corrected {corrections.settings()} "
@@ -85,7 +90,7 @@ class Corrected(SourceView):
         return values
 
 
-def leave_out(source: Source, numbers: Sequence[int]) -> None:
+def exclude_slices(source: Source, numbers: Sequence[int]) -> None:
     """Mark the slices that the user excludes as missing, in place; two or more must remain."""
     depth = source.shape[0]
     if max(numbers) >= depth:
@@ -105,18 +110,19 @@ def leave_out(source: Source, numbers: Sequence[int]) -> None:
         announce_once(f"{source.name}: `without` leaves out {left_out}")
 
 
-class Upright(Source):
+class UprightSource(Source):
     """A source flipped so that its top row comes first."""
 
     def __init__(self, source: Source) -> None:
         self.wrap(source)
-        self.upright, self.bar = True, 0
-        self.damage = Upright(source.damage) if source.damage else None
+        self.upright = True
+        self.bar = 0
+        self.damage = UprightSource(source.damage) if source.damage else None
 
     def translation_at(self, voxel_size: Any) -> tuple[float, float, float]:
         """Return the position of the top row's first voxel; rows are counted from the top of the file."""
         z, y, x = self._source.translation_at(voxel_size)
-        above, below = self._source.rows_around
+        above, below = self._source.cropped_rows
         return z, y + (above - below) * (voxel_size[1] or 0.0), x
 
     def _where(self, z: int) -> str:
@@ -130,4 +136,4 @@ class Upright(Source):
 
 def upright(source: Source) -> Source:
     """Return a source whose first row is the top of the picture."""
-    return source if source.upright else Upright(source)
+    return source if source.upright else UprightSource(source)

@@ -7,7 +7,9 @@ import re
 from pathlib import Path
 from typing import NamedTuple
 
-UNPACK, EXPORT, NATIVE = "unpack it first", "export the image as TIFF", "give the image file itself"
+UNPACK_ADVICE = "unpack it first"
+EXPORT_ADVICE = "export the image as TIFF"
+GIVE_IMAGE_ADVICE = "give the image file itself"
 
 
 class FileType(NamedTuple):
@@ -18,14 +20,14 @@ class FileType(NamedTuple):
 
 
 _SIGNATURES = {
-    rb"%PDF": FileType("a PDF", EXPORT),
-    rb"PK\x03\x04": FileType("a ZIP archive", UNPACK),
-    rb"\x1f\x8b": FileType("a gzip archive", UNPACK),
-    rb"BZh": FileType("a bzip2 archive", UNPACK),
-    rb"\xfd7zXZ": FileType("an xz archive", UNPACK),
-    rb"\x28\xb5\x2f\xfd": FileType("a Zstandard archive", UNPACK),
-    rb"Rar!": FileType("a RAR archive", UNPACK),
-    rb"7z\xbc\xaf": FileType("a 7z archive", UNPACK),
+    rb"%PDF": FileType("a PDF", EXPORT_ADVICE),
+    rb"PK\x03\x04": FileType("a ZIP archive", UNPACK_ADVICE),
+    rb"\x1f\x8b": FileType("a gzip archive", UNPACK_ADVICE),
+    rb"BZh": FileType("a bzip2 archive", UNPACK_ADVICE),
+    rb"\xfd7zXZ": FileType("an xz archive", UNPACK_ADVICE),
+    rb"\x28\xb5\x2f\xfd": FileType("a Zstandard archive", UNPACK_ADVICE),
+    rb"Rar!": FileType("a RAR archive", UNPACK_ADVICE),
+    rb"7z\xbc\xaf": FileType("a 7z archive", UNPACK_ADVICE),
     rb"\x89PNG": FileType("a PNG image", ".png"),
     rb"\xff\xd8\xff": FileType("a JPEG image", ".jpg"),
     rb"\0\0\0\x0cjP": FileType("a JPEG 2000 image", ".jp2"),
@@ -38,33 +40,33 @@ _SIGNATURES = {
     rb"NRRD": FileType("an NRRD file", ".nrrd"),
     rb"\x93NUMPY": FileType("a NumPy array", ".npy"),
     rb"\xd3\xed\xf5\xf2": FileType("a FIB-SEM .dat file", ".dat"),
-    rb"II\x97\x01": FileType("a TIA series (.ser)", EXPORT),
-    rb"JK": FileType("a TIA file (.emi)", EXPORT),
-    rb"IMGBLO": FileType("a NanoMegas blockfile", EXPORT),
-    rb"MQ1": FileType("a Merlin file (.mib)", EXPORT),
-    rb"AAMVHFSS": FileType("a Bruker file (.bcf)", EXPORT),
-    rb"p\0\0\0": FileType("a Leica image (.lif)", EXPORT),
-    rb"\xda\xce\xbe\x0a": FileType("a Nikon image (.nd2)", EXPORT),
-    rb"OLYMPUSRAWFORMAT": FileType("an Olympus image (.oir)", EXPORT),
-    rb"\xd0\xcf\x11\xe0": FileType("an OLE file (such as .oib, .zvi, .txm, .doc)", EXPORT),
-    rb"\x5c\x01\0\0|\0\0\x01\x5c": FileType("a NIfTI image", EXPORT),
+    rb"II\x97\x01": FileType("a TIA series (.ser)", EXPORT_ADVICE),
+    rb"JK": FileType("a TIA file (.emi)", EXPORT_ADVICE),
+    rb"IMGBLO": FileType("a NanoMegas blockfile", EXPORT_ADVICE),
+    rb"MQ1": FileType("a Merlin file (.mib)", EXPORT_ADVICE),
+    rb"AAMVHFSS": FileType("a Bruker file (.bcf)", EXPORT_ADVICE),
+    rb"p\0\0\0": FileType("a Leica image (.lif)", EXPORT_ADVICE),
+    rb"\xda\xce\xbe\x0a": FileType("a Nikon image (.nd2)", EXPORT_ADVICE),
+    rb"OLYMPUSRAWFORMAT": FileType("an Olympus image (.oir)", EXPORT_ADVICE),
+    rb"\xd0\xcf\x11\xe0": FileType("an OLE file (such as .oib, .zvi, .txm, .doc)", EXPORT_ADVICE),
+    rb"\x5c\x01\0\0|\0\0\x01\x5c": FileType("a NIfTI image", EXPORT_ADVICE),
     rb"MATLAB 5\.0": FileType("a MATLAB file before version 7.3", "save it with '-v7.3', or as TIFF"),
-    rb"SIMPLE  =": FileType("a FITS image", EXPORT),
-    rb"ObjectType|NDims": FileType("a MetaImage", EXPORT),
-    rb"CDF[\x01\x02]": FileType("a netCDF file before version 4", EXPORT),
-    rb"#FORMAT": FileType("an EMSA spectrum", NATIVE),
-    rb"8BPS": FileType("a Photoshop image", EXPORT),
-    rb"gimp xcf": FileType("a GIMP image", EXPORT),
-    rb"<!DOCTYPE|<html": FileType("a web page", EXPORT),
+    rb"SIMPLE  =": FileType("a FITS image", EXPORT_ADVICE),
+    rb"ObjectType|NDims": FileType("a MetaImage", EXPORT_ADVICE),
+    rb"CDF[\x01\x02]": FileType("a netCDF file before version 4", EXPORT_ADVICE),
+    rb"#FORMAT": FileType("an EMSA spectrum", GIVE_IMAGE_ADVICE),
+    rb"8BPS": FileType("a Photoshop image", EXPORT_ADVICE),
+    rb"gimp xcf": FileType("a GIMP image", EXPORT_ADVICE),
+    rb"<!DOCTYPE|<html": FileType("a web page", EXPORT_ADVICE),
     rb"version https://git-lfs": FileType("a pointer of Git LFS", "fetch the file itself (`git lfs pull`)"),
-    rb".{128}DICM": FileType("a DICOM image", EXPORT),
-    rb".{257}ustar": FileType("a tar archive", UNPACK),
+    rb".{128}DICM": FileType("a DICOM image", EXPORT_ADVICE),
+    rb".{257}ustar": FileType("a tar archive", UNPACK_ADVICE),
     rb".{8}WEBP": FileType("a WebP image", ".webp"),
-    rb".{4}ftyphei": FileType("a HEIC photograph", EXPORT),
+    rb".{4}ftyphei": FileType("a HEIC photograph", EXPORT_ADVICE),
     rb".{4}ftyp|.{8}AVI ": FileType("a video", "save its images as TIFF"),
 }
 """Regular expressions for the first bytes of files."""
-_BY_NAME = {
+_NAMES_BY_EXTENSION = {
     r"nii|nii\.gz|hdr\.gz|img\.gz": "a NIfTI image",
     r"dcm|dicom": "a DICOM image",
     r"mha|mhd": "a MetaImage",
@@ -82,13 +84,13 @@ def detect_type(file: Path) -> FileType | None:
         return None
     if not header:
         return FileType("", "copy or export it again")
-    for pattern, name in _BY_NAME.items():
+    for pattern, name in _NAMES_BY_EXTENSION.items():
         if re.search(rf"\.(?:{pattern})$", file.name, re.IGNORECASE):
-            return FileType(name, EXPORT)
+            return FileType(name, EXPORT_ADVICE)
     for signature, file_type in _SIGNATURES.items():
         if re.match(signature, header, re.DOTALL):
             return file_type
-    return FileType("a text file", NATIVE) if _is_text(header) else None
+    return FileType("a text file", GIVE_IMAGE_ADVICE) if _is_text(header) else None
 
 
 def _is_text(header: bytes) -> bool:

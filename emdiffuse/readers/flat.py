@@ -21,16 +21,17 @@ from numpy.typing import NDArray
 from emdiffuse.readers.contents import Index, Location
 from emdiffuse.readers.reasons import read_errors
 
-MAP_BYTES = 2**22
+MAPPED_BYTES = 2**22
 """Approximate number of bytes of the file that are mapped at a time."""
-OPENERS: dict[str, Callable[..., Any]] = {".gz": gzip.open, ".bz2": bz2.open}
+DECOMPRESSING_OPENERS: dict[str, Callable[..., Any]] = {".gz": gzip.open, ".bz2": bz2.open}
 
 
 class MappedArray:
-    """Uncompressed pixels in a file, from the byte `offset` on.
+    """Uncompressed pixels in a file. A truncated file has fewer pixels than the shape implies.
 
-    `stored` is their type with its byte order, and `view` holds slices that reverse axes. A truncated file
-    has fewer pixels than its `shape` states.
+    * stored: type of the pixels, with its byte order.
+    * offset: position of the first pixel in the file, in bytes.
+    * view: slices that reverse some axes.
     """
 
     def __init__(
@@ -44,9 +45,9 @@ class MappedArray:
     ) -> None:
         self.shape = tuple(map(int, shape))
         self.dtype = stored.newbyteorder("=")
-        self.needed = offset + prod(self.shape) * stored.itemsize
-        self.available = file.stat().st_size if isinstance(file, Path) else file.seek(0, 2)
-        self._slab = max(prod(self.shape[1:]) * stored.itemsize, 1)
+        self.needed_bytes = offset + prod(self.shape) * stored.itemsize
+        self.available_bytes = file.stat().st_size if isinstance(file, Path) else file.seek(0, 2)
+        self._slice_bytes = max(prod(self.shape[1:]) * stored.itemsize, 1)
         self._file = file
         self._stored = stored
         self._offset = offset
@@ -57,18 +58,18 @@ class MappedArray:
     def complete_slices(self) -> int:
         """Number of complete entries along the first axis, if it is the slowest."""
         if self._order == "F" or self._view:
-            return self.shape[0] if self.available >= self.needed else 0
-        return max(self.available - self._offset, 0) // self._slab
+            return self.shape[0] if self.available_bytes >= self.needed_bytes else 0
+        return max(self.available_bytes - self._offset, 0) // self._slice_bytes
 
     def __getitem__(self, index: Index) -> NDArray[Any]:
         first, *rest = index
         if isinstance(first, int) or self._order == "F":
             return np.array(self._map()[index], self.dtype)
-        step = max(1, MAP_BYTES // self._slab)
-        sides = [side.stop - side.start for side in rest if isinstance(side, slice)]
-        values = np.empty([first.stop - first.start, *sides], self.dtype)
-        for start in range(first.start, first.stop, step):
-            stop = min(start + step, first.stop)
+        slices_per_map = max(1, MAPPED_BYTES // self._slice_bytes)
+        slice_shape = [side.stop - side.start for side in rest if isinstance(side, slice)]
+        values = np.empty([first.stop - first.start, *slice_shape], self.dtype)
+        for start in range(first.start, first.stop, slices_per_map):
+            stop = min(start + slices_per_map, first.stop)
             values[start - first.start : stop - first.start] = self._map()[(slice(start, stop), *rest)]
         return values
 
@@ -78,12 +79,12 @@ class MappedArray:
         return np.memmap(file, self._stored, "r", self._offset, shape, self._order)[self._view]
 
 
-def bytes_of(location: Location) -> Path | IO[bytes]:
+def uncompressed_file(location: Location) -> Path | IO[bytes]:
     """Return a file, or a `scratch_file` of its bytes if it is compressed (``.gz``, ``.bz2``)."""
-    reader = OPENERS.get(location.file.suffix.lower())
-    if reader is None:
+    opener = DECOMPRESSING_OPENERS.get(location.file.suffix.lower())
+    if opener is None:
         return location.file
-    with read_errors(location.name, "packed file"), reader(location.file, "rb") as packed:
+    with read_errors(location.name, "packed file"), opener(location.file, "rb") as packed:
         return scratch_file(iter(lambda: packed.read(2**20), b""))
 
 
@@ -95,16 +96,16 @@ def scratch_file(pieces: Iterable[bytes]) -> IO[bytes]:
     return scratch
 
 
-def decompressed(source: IO[bytes], stream: Any) -> Iterator[bytes]:
+def decompress_stream(source: IO[bytes], decompressor: Any) -> Iterator[bytes]:
     """Yield the output of a zlib or bz2 decompressor, from the file position to the end of the stream."""
-    while not stream.eof:
+    while not decompressor.eof:
         part = source.read(2**20)
         if not part:
             raise EOFError("unexpected end of the compressed pixels")
-        yield stream.decompress(part)
+        yield decompressor.decompress(part)
 
 
-def head(file: Path | IO[bytes], count: int) -> bytes:
+def read_head(file: Path | IO[bytes], count: int) -> bytes:
     """Return the first bytes of a file."""
     with file.open("rb") if isinstance(file, Path) else nullcontext(file) as source:
         source.seek(0)

@@ -28,54 +28,58 @@ from emdiffuse.readers import open_stack
 from emdiffuse.readers.arrays import ArraySource, snapshot
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.contents import box_around, read_at
-from emdiffuse.readers.corrected import SourceView, Upright, upright
+from emdiffuse.readers.corrected import SourceView, UprightSource, upright
 from emdiffuse.readers.placing import locate, require_overlap
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.stores.grids import grid_boxes, grid_shape
 from emdiffuse.stores.placement import Mapping, nearest
 
 MAX_READ = 2**25
-"""Number of stored voxels that are read at once to pick some of them."""
+"""Maximum number of stored voxels that are read at once for resampling."""
 SIDE = 512
-"""Side of the parts in which a segmentation is recognised, in pixels."""
+"""Side of the patches that are examined to recognise a segmentation, in pixels."""
 MAX_SEARCHED = 2**30
 """Number of voxels that are searched if chunks are missing, since a damaged header may imply any size."""
-BAND = 2**22
+BAND_PIXELS = 2**22
 """Number of pixels whose positions are computed at once."""
 Indices = NDArray[np.intp]
 
 
 def open_labels(
-    given: Any, reading: Reading | None = None, name: str = "the labels", gaps: bool = False
+    path_or_array: Any, reading: Reading | None = None, name: str = "the labels", gaps: bool = False
 ) -> Source:
-    """Open labels, given as a path, a URL or an array, which messages call `name`.
+    """Open labels with their stored values.
 
-    Of `reading`, only the keys that select a part of the data apply. With `gaps`, the nearest of some
-    numbered files stands in for a missing one.
+    * path_or_array: a path, a URL or an array.
+    * reading: only the keys that select a part of the data apply.
+    * name: how messages refer to an array.
+    * gaps: whether the nearest numbered file replaces a missing one, which is otherwise an error.
     """
     reading = reading or Reading()
-    if isinstance(given, ArrayName):
-        given = given.array
-    if isinstance(given, str | os.PathLike):
-        source = open_stack(given, reading, repair=True, labels=True, canvas=True)
+    if isinstance(path_or_array, ArrayName):
+        path_or_array = path_or_array.array
+    if isinstance(path_or_array, str | os.PathLike):
+        source = open_stack(path_or_array, reading, repair=True, labels=True, canvas=True)
         if source.missing and not gaps:
             raise DataError(
                 f"{source.name}: there is no file for {in_words(source.missing)} (counted from 0); give one "
                 "for every slice, which may be 0 everywhere"
             )
     else:
-        source = ArraySource(snapshot(given), name, reading, labels=True)
-    source.bar, source.display_range = 0, None
-    source.auto_correct, source.odd_slices = False, "keep"
+        source = ArraySource(snapshot(path_or_array), name, reading, labels=True)
+    source.bar = 0
+    source.display_range = None
+    source.auto_correct = False
+    source.odd_slices = "keep"
     if reading.crop is not None:
         source.crop(reading.crop)
     return source
 
 
-def open_mask(given: Any, name: str = "the mask", gaps: bool = False) -> Source:
+def open_mask(path_or_array: Any, name: str = "the mask", gaps: bool = False) -> Source:
     """Open a mask like labels; it is read as booleans, which are true where its value is not 0 or NaN."""
     try:
-        return _Marked(open_labels(given, name=name, gaps=gaps))
+        return _BooleanMask(open_labels(path_or_array, name=name, gaps=gaps))
     except DataError as error:
         problem, _, _ = str(error).partition("`")
         if problem == str(error):
@@ -86,13 +90,13 @@ def open_mask(given: Any, name: str = "the mask", gaps: bool = False) -> Source:
         ) from None
 
 
-def attach_damage_mask(source: Source, given: Any) -> None:
-    """Give a source the user's mask of its damaged regions, which becomes a part of its identity."""
-    mask = upright(open_mask(given))
+def attach_damage_mask(source: Source, path_or_array: Any) -> None:
+    """Attach the user's mask of damaged regions to a source, and include it in the source's fingerprint."""
+    mask = upright(open_mask(path_or_array))
     mapping = locate(mask.placement.of_copy(), source.placement, mask.name)
     require_overlap(mapping, mask.placement, source.placement, mask.name)
     damage = placed(mask, mapping, source.shape)
-    source.damage = damage if source.upright else Upright(damage)  # which reverses the rows
+    source.damage = damage if source.upright else UprightSource(damage)  # which reverses the rows
     if source.files:
         source.files = [*source.files, *mask.files]
     else:
@@ -101,34 +105,36 @@ def attach_damage_mask(source: Source, given: Any) -> None:
 
 
 def open_segmentation(path: str | os.PathLike[str], reading: Reading) -> Source | None:
-    """Open a file as labels if it says that it holds labels, or plainly does; otherwise return None."""
+    """Open a file as labels if its metadata or its values show that it holds labels; else return None."""
     with suppress(DataError):  # which the reader of images reports, too
         labels = open_labels(path, reading)
-        if labels.declared_labels or is_segmentation(_scattered_planes(labels)):
+        if labels.declared_labels or is_segmentation(_random_patches(labels)):
             return labels
     return None
 
 
-def random_cells(shape: Sequence[int], cell: Sequence[int], most: int) -> Iterator[Box]:
-    """Yield at most so many cells of a regular grid over a shape, in a random but fixed order."""
+def random_cells(shape: Sequence[int], cell: Sequence[int], max_cells: int) -> Iterator[Box]:
+    """Yield up to `max_cells` cells of a regular grid over a shape, in a random but reproducible order."""
     counts = grid_shape(shape, cell)
-    for number in np.random.default_rng(0).choice(prod(counts), min(most, prod(counts)), replace=False):
+    total = prod(counts)
+    for number in np.random.default_rng(0).choice(total, min(max_cells, total), replace=False):
         corner = np.array(np.unravel_index(number, counts)) * cell
-        yield tuple(map(slice, corner.tolist(), np.minimum(corner + cell, shape).tolist()))
+        end = np.minimum(corner + cell, shape)
+        yield tuple(slice(start, stop) for start, stop in zip(corner.tolist(), end.tolist(), strict=True))
 
 
-def _scattered_planes(labels: Source) -> Iterator[NDArray[Any]]:
-    """Yield parts (y, x) of slices in random order; a mask may be empty almost everywhere."""
-    cell = list(map(ceil_to, (1, SIDE, SIDE), labels.block))
-    sparse = next(labels.missing_chunks(), None) is not None
-    most = MAX_SEARCHED // prod(cell) + 1 if sparse else prod(labels.shape)
-    for box in random_cells(labels.shape, cell, most):
+def _random_patches(labels: Source) -> Iterator[NDArray[Any]]:
+    """Yield patches (y, x) of slices in random order, since a mask may be empty almost everywhere."""
+    cell = [ceil_to(side, block) for side, block in zip((1, SIDE, SIDE), labels.block, strict=True)]
+    is_sparse = next(labels.missing_chunks(), None) is not None
+    max_cells = MAX_SEARCHED // prod(cell) + 1 if is_sparse else prod(labels.shape)
+    for box in random_cells(labels.shape, cell, max_cells):
         for plane in labels.voxels[box]:
             yield from (plane[part] for part in grid_boxes(plane.shape, (SIDE, SIDE)))
 
 
 def as_setting(mask: Any) -> Any:
-    """Return a mask in the form that a setting takes: a path as it is, and an array under a name."""
+    """Return a mask as the value of a setting: a path unchanged, and an array named by its checksum."""
     if not hasattr(mask, "shape"):
         return mask
     array = snapshot(mask)
@@ -137,7 +143,7 @@ def as_setting(mask: Any) -> Any:
     return name
 
 
-class _Marked(SourceView):
+class _BooleanMask(SourceView):
     def __init__(self, labels: Source) -> None:
         self.wrap(labels)
         self.dtype = np.dtype(np.bool_)
@@ -156,9 +162,10 @@ class Nearest(Source):
 
     def __init__(self, labels: Source, positions: Sequence[NDArray[np.float64]]) -> None:
         self.wrap(labels)
-        self._indices = z, y, x = [nearest(side) for side in positions]
+        self._indices = [nearest(side) for side in positions]
+        z, y, x = self._indices
         self.shape = (len(z), len(y), len(x))
-        self._rows = len(y)
+        self._uncropped_height = len(y)
         self.voxel_size = None
         self.start = (0.0, 0.0, 0.0)
         self.placement = None
@@ -171,19 +178,22 @@ class Nearest(Source):
         values = np.zeros([len(side) for side in indices], self.dtype)
         inside = [(side >= 0) & (side < n) for side, n in zip(indices, self._source.shape, strict=True)]
         if all(side.any() for side in inside):
-            values[np.ix_(*inside)] = self._pick([side[ok] for side, ok in zip(indices, inside, strict=True)])
+            values[np.ix_(*inside)] = self._gather(
+                [side[ok] for side, ok in zip(indices, inside, strict=True)]
+            )
         return values
 
-    def _pick(self, indices: list[Indices]) -> NDArray[Any]:
+    def _gather(self, indices: list[Indices]) -> NDArray[Any]:
         """Return the stored voxels at the indices along z, y and x, halving a region that is too large."""
         if prod(shape_of(box_around(indices))) <= MAX_READ:
             return read_at(self._source.voxels.read, indices)
+        # Halve the axis that spans the most blocks.
         axis = int(np.argmax([np.ptp(side) / n for side, n in zip(indices, self._source.block, strict=True)]))
         halves = ([*indices[:axis], half, *indices[axis + 1 :]] for half in np.array_split(indices[axis], 2))
-        return np.concatenate([self._pick(half) for half in halves], axis)
+        return np.concatenate([self._gather(half) for half in halves], axis)
 
 
-class _Realigned(Nearest):
+class _RealignedLabels(Nearest):
     """Labels on the grid of a volume whose slices were moved one by one."""
 
     def __init__(self, labels: Source, mapping: Mapping, shape: Sequence[int]) -> None:
@@ -192,30 +202,34 @@ class _Realigned(Nearest):
 
     def _read(self, z0: int, z1: int, y: slice, x: slice) -> NDArray[Any]:
         rows, columns = (np.arange(side.start, side.stop, dtype=np.float64) for side in (y, x))
-        bands = np.array_split(rows, min(len(rows) * len(columns) // BAND + 1, len(rows)))
-        planes = [np.concatenate([self._band(z, band, columns) for band in bands]) for z in range(z0, z1)]
+        bands = np.array_split(rows, min(len(rows) * len(columns) // BAND_PIXELS + 1, len(rows)))
+        planes = [
+            np.concatenate([self._warp_band(z, band, columns) for band in bands]) for z in range(z0, z1)
+        ]
         return np.stack(planes)
 
-    def _band(self, z: int, rows: NDArray[np.float64], columns: NDArray[np.float64]) -> NDArray[Any]:
-        number, y, x = map(nearest, self._mapping(z, rows[:, None], columns[None]))
+    def _warp_band(self, z: int, rows: NDArray[np.float64], columns: NDArray[np.float64]) -> NDArray[Any]:
+        positions = self._mapping(z, rows[:, None], columns[None])
+        source_z, y, x = (nearest(position) for position in positions)
         depth, height, width = self._source.shape
-        inside = (y >= 0) & (y < height) & (x >= 0) & (x < width) & (0 <= number < depth)
+        inside = (y >= 0) & (y < height) & (x >= 0) & (x < width) & (0 <= source_z < depth)
         values = np.zeros(inside.shape, self.dtype)
         if inside.any():
-            y, x = y[inside], x[inside]
-            plane = self._source.plane(int(number), *box_around((y, x)))
+            y = y[inside]
+            x = x[inside]
+            plane = self._source.plane(int(source_z), *box_around((y, x)))
             values[inside] = plane[y - y.min(), x - x.min()]
         return values
 
 
 def placed(labels: Source, mapping: Mapping, shape: Sequence[int]) -> Source:
-    """Return upright labels on the grid of a volume, by nearest neighbour; see `readers.placing.locate`."""
+    """Warp upright labels onto the grid of a volume, by nearest neighbour; see `readers.placing.locate`."""
     if mapping.aligns:
-        return _Realigned(labels, mapping, shape)
+        return _RealignedLabels(labels, mapping, shape)
     return Nearest(labels, mapping.along_axes(shape)) if mapping.moves else labels
 
 
 def stretched(labels: Source, shape: Sequence[int]) -> Source:
-    """Return labels of any resolution on the grid of a volume (z, y, x) that covers the same region."""
+    """Resize labels of any resolution to the shape (z, y, x) of a volume that covers the same region."""
     sides = zip(shape, labels.shape, strict=True)
     return Nearest(labels, [(np.arange(new) + 0.5) * old / new - 0.5 for new, old in sides])

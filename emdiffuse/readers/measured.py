@@ -19,24 +19,24 @@ from emdiffuse.readers.labels import placed
 from emdiffuse.stores.placement import Mapping, Step
 
 
-def measured(raw: Source, steps: Sequence[Step] = ()) -> Source:
-    """Return the measured values of a stack on the grid to which some steps lead."""
+def measured_values(raw: Source, steps: Sequence[Step] = ()) -> Source:
+    """Return the measured values of a raw stack, warped through the given steps (crops, alignments)."""
     shape = steps[-1].shape if steps else raw.shape
-    return placed(_Blanked(upright(raw)), Mapping.backwards(steps), shape)
+    return placed(_BlankMissingSlices(upright(raw)), Mapping.backwards(steps), shape)
 
 
 class Uncorrected(SourceView):
-    """An upright source with the measured values of the `raw` stack that it was made from."""
+    """An upright source on the grid of a processed stack, but with the values of its raw stack."""
 
     def __init__(self, source: Source, raw: Source) -> None:
         self.wrap(upright(source))
-        self._values = measured(raw, source.placement.steps[len(raw.placement.steps) :])
+        self._values = measured_values(raw, source.placement.steps[len(raw.placement.steps) :])
 
     def _read(self, z0: int, z1: int, y: slice, x: slice) -> NDArray[Any]:
         return self._values.read(z0, z1, y, x)
 
 
-class _Blanked(SourceView):
+class _BlankMissingSlices(SourceView):
     def __init__(self, source: Source) -> None:
         self.wrap(source)
 

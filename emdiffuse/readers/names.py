@@ -32,9 +32,9 @@ from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.wording import natural_key
 
 _DIGITS = re.compile(r"(\d+)")
-LONG_INTERVAL = 1.8
+SUSPICIOUS_INTERVAL_RATIO = 1.8
 """Multiple of the usual time between slices from which one may be missing."""
-Numbered = dict[Path, int]
+FileNumbers = dict[Path, int]
 logger = logging.getLogger(__name__)
 
 _DATE_FIELDS = {
@@ -48,7 +48,7 @@ _TIME = (
     r"(?P<hour>[01]\d|2[0-3])(?=\D|\d{4})[-_.:h]?(?P<minute>[0-5]\d)"
     r"(?:[-_.:m]?(?P<second>[0-5]\d)(?:\.?(?P<fraction>\d{3}|\d{6}))?)?(?!\d)(?:[ _-]?(?P<half>[AP]M))?"
 )
-_PATTERNS = [
+_TIMESTAMP_PATTERNS = [
     re.compile(rf"(?<!\d){first}(?P<separator>[-_.]?){second}(?P=separator){third}[-_. T]{{0,3}}{_TIME}")
     for order in ("Ymd", "dmY", "mdY", "ymd", "dmy", "mdy")
     for first, second, third in [[_DATE_FIELDS[field] for field in order]]
@@ -58,13 +58,20 @@ _PATTERNS = [
 def sort_slices(
     source: str, files: Sequence[Path], repair: bool = False, step: int | None = None, images: bool = False
 ) -> list[Path | None]:
-    """Sort files by slice number; None stands for a missing slice."""
+    """Sort files by slice number, with None for each missing slice.
+
+    * source: the folder or pattern, as the user typed it.
+    * repair: whether gaps in the numbers are allowed, as long as at least half of the slices exist.
+    * step: increment of the slice numbers; inferred by default.
+    * images: whether these are separate images, which are only sorted by name.
+    """
     if images:
         return [*sorted(files, key=lambda file: natural_key(file.name))]
     by_number = _files_by_number(source, number_slices(source, files, step))
     present = list(by_number)
     increment = step or usual_step(present)
-    first, last = present[0], present[-1]
+    first = present[0]
+    last = present[-1]
     expected = range(first, last + 1, increment)
     outlier = next((n for n in present if n not in expected), None)
     if outlier is not None:
@@ -72,98 +79,104 @@ def sort_slices(
             f"{source}: the numbers rise by {increment}, but '{by_number[outlier].name}' is not among them; "
             "correct `step`, or the name"
         )
-    absent = (last - first) // increment + 1 - len(present)
-    can_be_repaired = repair and absent <= len(present)
-    if absent and not can_be_repaired:
-        raise _missing_slices(source, by_number, expected, absent, repair)
+    missing_count = (last - first) // increment + 1 - len(present)
+    can_be_repaired = repair and missing_count <= len(present)
+    if missing_count and not can_be_repaired:
+        raise _missing_slices_error(source, by_number, expected, missing_count, repair)
     if increment > 1:
         logger.info("%s: slice numbers rise in steps of %d", source, increment)
     return [by_number.get(n) for n in expected]
 
 
-def number_slices(source: str, files: Sequence[Path], step: int | None = None) -> Numbered:
-    """Return the number of each file of a stack, in their order; files with times are counted."""
-    if not _is_marked(source):
+def number_slices(source: str, files: Sequence[Path], step: int | None = None) -> FileNumbers:
+    """Return the slice number of each file, in slice order; timestamped files are numbered from 0."""
+    if not _has_placeholder(source):
         refuse_tiles(source, (file.name for file in files))
         if step is None and (by_time := _sort_by_time(source, files)):
             return {file: number for number, file in enumerate(by_time)}
     return number_parts(source, files)
 
 
-def number_parts(source: str, files: Sequence[Path]) -> Numbered:
+def number_parts(source: str, files: Sequence[Path]) -> FileNumbers:
     """Return the number of each file of a stack that is saved in parts, in their order."""
-    numbers = _numbers_at_placeholder(source, files) if _is_marked(source) else _infer_numbers(source, files)
+    numbers = (
+        _numbers_at_placeholder(source, files) if _has_placeholder(source) else _infer_numbers(source, files)
+    )
     return {file: number for number, file in sorted(_files_by_number(source, numbers).items())}
 
 
-def _is_marked(source: str) -> bool:
+def _has_placeholder(source: str) -> bool:
     return NUMBER in source and not Path(source).exists()
 
 
 def stacks_among(files: Sequence[Path]) -> list[list[Path]]:
     """Return the groups of several files whose names differ only by slice, the largest first."""
-    by_form = defaultdict(list)
+    # Group the files by folder, extension and the text between their numbers.
+    by_template = defaultdict(list)
     for file in files:
-        by_form[file.parent, file.suffix.lower(), *_parts(file)[::2]].append(file)
+        by_template[file.parent, file.suffix.lower(), *_split_at_numbers(file)[::2]].append(file)
     stacks = defaultdict(list)
-    for form, alike in by_form.items():
-        columns = list(zip(*(_parts(file)[1::2] for file in alike), strict=True))
+    for template, similar_files in by_template.items():
+        columns = list(zip(*(_split_at_numbers(file)[1::2] for file in similar_files), strict=True))
         counts = [len(set(column)) for column in columns]
         # Unless one number tells all files apart, those with fewer values name a region or a detector.
-        regions = [n for n, count in enumerate(counts) if count < max(counts) < len(alike)]
-        for row, file in enumerate(alike):
-            stacks[form, *(columns[n][row] for n in regions)].append(file)
+        region_columns = [n for n, count in enumerate(counts) if count < max(counts) < len(similar_files)]
+        for row, file in enumerate(similar_files):
+            stacks[template, *(columns[n][row] for n in region_columns)].append(file)
     return sorted((stack for stack in stacks.values() if len(stack) > 1), key=len, reverse=True)
 
 
-def marked_pattern(stack: Sequence[Path], mark: str = NUMBER) -> str:
-    """Return a source for files that are numbered alike, with a `mark` for the first number that varies."""
+def placeholder_pattern(stack: Sequence[Path], placeholder: str = NUMBER) -> str:
+    """Return a pattern that matches the files of a stack.
+
+    The first number that varies becomes the placeholder, and any later ones become ``*``.
+    """
     pieces = []
     for column in zip(*(_DIGITS.split(file.name) for file in stack), strict=False):
         if len(set(column)) == 1:
             pieces.append(glob.escape(column[0]))
         else:
-            pieces.append("*" if mark in pieces else mark)
+            pieces.append("*" if placeholder in pieces else placeholder)
     return Path(glob.escape(str(stack[0].parent)), "".join(pieces)).as_posix()
 
 
-def _selection(files: Sequence[Path]) -> str:
-    """Return the advice to select one of the stacks among some files, with the source for each."""
+def _selection_advice(files: Sequence[Path]) -> str:
+    """Return advice on how to select one of the stacks among the files, with a pattern for each."""
     patterns = []
     for stack in stacks_among(files)[:MAX_SUGGESTED]:
-        pattern = marked_pattern(stack, "*")
+        pattern = placeholder_pattern(stack, "*")
         name = Path(pattern).name
         if sum(fnmatchcase(file.name, name) for file in files) > len(stack):
-            pattern = marked_pattern(stack)
+            pattern = placeholder_pattern(stack)
         if len(stack) < len(files):
             patterns.append(f"'{pattern}'")
     if not patterns:
         return "select one stack with a pattern such as 'slice_*.tif'"
-    what = {1: "the stack", 2: "one of the two detectors or regions"}.get(len(patterns), "one stack")
-    return f"select {what} with the pattern {' or '.join(patterns)}"
+    subject = {1: "the stack", 2: "one of the two detectors or regions"}.get(len(patterns), "one stack")
+    return f"select {subject} with the pattern {' or '.join(patterns)}"
 
 
-def _files_by_number(source: str, numbers: Numbered) -> dict[int, Path]:
+def _files_by_number(source: str, numbers: FileNumbers) -> dict[int, Path]:
     """Return the file of each slice number, of which there must be only one."""
     by_number: dict[int, Path] = {}
     for file, number in numbers.items():
         if number in by_number:
             raise DataError(
                 f"{source}: '{by_number[number].name}' and '{file.name}' have the same number {number}; "
-                f"keep one, or {_selection(list(numbers))}"
+                f"keep one, or {_selection_advice(list(numbers))}"
             )
         by_number[number] = file
     return by_number
 
 
-def _missing_slices(
-    source: str, by_number: dict[int, Path], expected: range, absent: int, repair: bool
+def _missing_slices_error(
+    source: str, by_number: dict[int, Path], expected: range, missing_count: int, repair: bool
 ) -> DataError:
-    """Return the error that names the first few of the `absent` slices."""
+    """Return the error that names the first few missing slices."""
     first_few = islice((n for n in expected if n not in by_number), 5)  # there may be billions
     listed = ", ".join(map(str, first_few))
-    if absent > 5:
-        listed += f" and {absent - 5} more"
+    if missing_count > 5:
+        listed += f" and {missing_count - 5} more"
     ending = ": more are missing than exist" if repair else ", or set `repair: true`"
     return DataError(
         f"{source}: slices are missing between '{by_number[min(by_number)].name}' and "
@@ -172,32 +185,44 @@ def _missing_slices(
 
 
 def _sort_by_time(source: str, files: Sequence[Path]) -> list[Path]:
-    """Sort files by the date and time in their names; return none if they have a slice number or no time."""
-    stamps = timestamps([file.name for file in files])
+    """Sort files by the timestamps in their names; return [] if they have a slice number or no timestamp."""
+    stamps = parse_timestamps([file.name for file in files])
     if len(stamps) < 2:
         return []
-    names = {file: _parts(Path(stamp.rest)) for file, stamp in zip(files, stamps, strict=True)}
+    names = {file: _split_at_numbers(Path(stamp.rest)) for file, stamp in zip(files, stamps, strict=True)}
     _require_same_pattern(source, names)
+    # Find the other numbers that vary between the names.
     numbers = ([int(number) for number in parts[1::2]] for parts in names.values())
     varying = [column for column in zip(*numbers, strict=True) if len(set(column)) > 1]
-    times, ordered = zip(*sorted(zip((stamp.time for stamp in stamps), files, strict=True)), strict=True)
+    by_time = sorted((stamp.time, file) for stamp, file in zip(stamps, files, strict=True))
+    times, ordered = zip(*by_time, strict=True)
     intervals = [(later - earlier).total_seconds() for earlier, later in pairwise(times)]
-    usual, longest = median_low(intervals), max(intervals)
-    numbered = any(len(set(column)) == len(column) >= _gaps(column) for column in varying)
-    if numbered or usual == 1:  # in the latter case, the "time" is a slice number after a date
+    usual_seconds = median_low(intervals)
+    longest_seconds = max(intervals)
+    # A slice number takes precedence over the time.
+    has_slice_number = any(len(set(column)) == len(column) >= _count_missing(column) for column in varying)
+    if (
+        has_slice_number or usual_seconds == 1
+    ):  # in the latter case, the "time" is a slice number after a date
         return []
     if 0 in intervals or any(len(set(column)) < len(column) for column in varying):
         raise DataError(
             f"{source}: the names have times, but seem to belong to several tiles or detectors; select one "
             "stack with a pattern such as '*_0-0-0.dat', or write {z} for the slice number"
         )
-    if longest > LONG_INTERVAL * usual:
+    if longest_seconds > SUSPICIOUS_INTERVAL_RATIO * usual_seconds:
         message = "%s: sorted by time; a slice may be missing before '%s', which took %.0f s instead of %.0f"
-        warn_once(message, source, ordered[intervals.index(longest) + 1].name, longest, usual)
+        warn_once(
+            message,
+            source,
+            ordered[intervals.index(longest_seconds) + 1].name,
+            longest_seconds,
+            usual_seconds,
+        )
     return list(ordered)
 
 
-def _numbers_at_placeholder(source: str, files: Sequence[Path]) -> Numbered:
+def _numbers_at_placeholder(source: str, files: Sequence[Path]) -> FileNumbers:
     """Return the number of each file at the user's ``{z}``."""
     pattern = re.escape(Path(source).name)
     for mark, expression in ((r"\*", ".*"), (r"\?", "."), (re.escape(NUMBER), r"(?P<z>\d+)")):
@@ -209,18 +234,21 @@ def _numbers_at_placeholder(source: str, files: Sequence[Path]) -> Numbered:
     return numbers
 
 
-def _infer_numbers(source: str, files: Sequence[Path]) -> Numbered:
+def _infer_numbers(source: str, files: Sequence[Path]) -> FileNumbers:
     """Return the slice number of each file, from among all the numbers in its name."""
-    names = {file: _parts(file) for file in files}
+    names = {file: _split_at_numbers(file) for file in files}
     _require_same_pattern(source, names)
+    # Collect one column for each number in the names, with one entry per file.
     parts = list(zip(*names.values(), strict=True))
     columns = []
     for texts, numbers in zip(parts[::2], parts[1::2], strict=False):  # the names end with a text
-        minus = [text.endswith("-") for text in texts]
-        signed = len(set(minus)) > 1  # -5deg.tif and 5deg.tif
-        columns.append([-int(n) if signed and neg else int(n) for n, neg in zip(numbers, minus, strict=True)])
+        has_minus = [text.endswith("-") for text in texts]
+        is_signed = len(set(has_minus)) > 1  # -5deg.tif and 5deg.tif
+        signs = [-1 if is_signed and is_negative else 1 for is_negative in has_minus]
+        columns.append([sign * int(number) for sign, number in zip(signs, numbers, strict=True)])
     if not columns:
         return dict.fromkeys(files, 0)
+    # All plausible columns must give the same order.
     candidates = _likeliest_columns(columns)
     orders = {tuple(sorted(range(len(column)), key=column.__getitem__)) for column in candidates}
     if len(orders) > 1:
@@ -233,20 +261,21 @@ def _infer_numbers(source: str, files: Sequence[Path]) -> Numbered:
 
 
 def _likeliest_columns(columns: list[list[int]]) -> list[list[int]]:
-    """Return which numbers in the names most resemble slice numbers. A column has one number per file."""
+    """Return the columns that most resemble slice numbers; a column has one number per file."""
     distinct = [column for column in columns if len(set(column)) == len(column)]
-    regular = [column for column in distinct if len(_steps(column)) == 1]
+    regular = [column for column in distinct if len(_count_steps(column)) == 1]
     if not regular:  # some slices may be missing
-        regular = [column for column in distinct if _gaps(column) <= len(column)]
+        regular = [column for column in distinct if _count_missing(column) <= len(column)]
     if regular:
-        consecutive = [column for column in regular if 1 in _steps(column)]
+        consecutive = [column for column in regular if 1 in _count_steps(column)]
         return consecutive or regular
     # Nothing counts evenly, so the last number that tells the files apart best is taken.
     varying = [column for column in columns if len(set(column)) > 1]
     return (distinct or varying or columns)[-1:]
 
 
-def _parts(file: Path) -> list[str]:
+def _split_at_numbers(file: Path) -> list[str]:
+    """Split a file name, without its extensions, into alternating texts and numbers."""
     stem = file.name
     while (suffix := Path(stem).suffix.lower()) and (suffix in ENDINGS or suffix in PACKED):
         stem = Path(stem).stem
@@ -255,26 +284,29 @@ def _parts(file: Path) -> list[str]:
 
 def _require_same_pattern(source: str, names: dict[Path, list[str]]) -> None:
     """Refuse names that differ in more than numbers and their signs."""
-    forms = {file: tuple(text.rstrip("-") for text in parts[::2]) for file, parts in names.items()}
-    common_form, count = Counter(forms.values()).most_common(1)[0]
-    outlier = next((file for file, form in forms.items() if form != common_form), None)
+    templates = {file: tuple(text.rstrip("-") for text in parts[::2]) for file, parts in names.items()}
+    common_template, count = Counter(templates.values()).most_common(1)[0]
+    outlier = next((file for file, template in templates.items() if template != common_template), None)
     if outlier is None:
         return
-    other = next(file for file, form in forms.items() if form == common_form)
+    other = next(file for file, template in templates.items() if template == common_template)
     first, second = (other, outlier) if count > 1 else sorted((other, outlier))
     raise DataError(
         f"{source}: '{first.name}' and '{second.name}' are not numbered alike; keep one stack per folder, or "
-        f"{_selection(list(names))}; if these are separate images, set `images: true`"
+        f"{_selection_advice(list(names))}; if these are separate images, set `images: true`"
     )
 
 
-def _steps(column: Sequence[int]) -> Counter[int]:
+def _count_steps(column: Sequence[int]) -> Counter[int]:
     return Counter(b - a for a, b in pairwise(sorted(column)))
 
 
 def usual_step(values: Sequence[int]) -> int:
-    """Return the step of sorted numbers: the common one, the most frequent one, or 1."""
-    steps = _steps(values)
+    """Return the increment of sorted numbers.
+
+    This is the smallest step if it divides all others and makes up at least half of the steps, or else 1.
+    """
+    steps = _count_steps(values)
     if len(values) < 3:  # two numbers do not define a step
         return 1
     smallest = min(steps)
@@ -282,41 +314,47 @@ def usual_step(values: Sequence[int]) -> int:
     return smallest if regular else 1
 
 
-def _gaps(column: Sequence[int]) -> int:
+def _count_missing(column: Sequence[int]) -> int:
     """Return how many numbers are missing in a column."""
     values = sorted(column)
     return (values[-1] - values[0]) // usual_step(values) + 1 - len(values)
 
 
-class Stamp(NamedTuple):
+class NameTimestamp(NamedTuple):
     """The time in a name, and the rest of the name."""
 
     time: datetime
     rest: str
 
 
-def timestamps(names: Sequence[str]) -> list[Stamp]:
+def parse_timestamps(names: Sequence[str]) -> list[NameTimestamp]:
     """Return the date and time in each name; an empty list unless all have one, in the same notation.
 
-    If day, month and year can be read in several orders, the one is taken that explains most of the
-    name, and then gives the shortest recording.
+    If day, month and year can be read in several orders, the order that explains most of the name wins, and
+    among those the one that gives the shortest recording.
     """
-    readings = []
-    for pattern in _PATTERNS:
+    interpretations = []
+    for pattern in _TIMESTAMP_PATTERNS:
         with suppress(ValueError):
-            readings.append([_stamp(pattern, name) for name in names])
+            interpretations.append([_parse_timestamp(pattern, name) for name in names])
     return min(
-        readings, key=lambda stamps: (len(stamps[0].rest), max(stamps).time - min(stamps).time), default=[]
+        interpretations,
+        key=lambda stamps: (len(stamps[0].rest), max(stamps).time - min(stamps).time),
+        default=[],
     )
 
 
-def _stamp(pattern: re.Pattern[str], name: str) -> Stamp:
+def _parse_timestamp(pattern: re.Pattern[str], name: str) -> NameTimestamp:
     match = pattern.search(name)
     if match is None:
         raise ValueError(name)
-    year, month, day, hour, minute = map(int, match.group("year", "month", "day", "hour", "minute"))
+    year, month, day, hour, minute = (int(match[key]) for key in ("year", "month", "day", "hour", "minute"))
     if match["half"]:
-        hour = hour % 12 + 12 * (match["half"] == "PM")
+        hour %= 12
+        if match["half"] == "PM":
+            hour += 12
+    if year < 100:
+        year += 2000
     seconds = timedelta(seconds=float(f"{match['second'] or 0}.{match['fraction'] or 0}"))
-    time = datetime(year + 2000 * (year < 100), month, day, hour, minute) + seconds
-    return Stamp(time, f"{name[: match.start()]}_{name[match.end() :]}")
+    time = datetime(year, month, day, hour, minute) + seconds
+    return NameTimestamp(time, f"{name[: match.start()]}_{name[match.end() :]}")

@@ -11,9 +11,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from emdiffuse.readers.formats.ome import images_of
+from emdiffuse.readers.formats.ome import parse_multiscales
 from emdiffuse.readers.reasons import read_errors
-from emdiffuse.readers.sizes import unit_of
+from emdiffuse.readers.sizes import unit_in_nanometers
 from emdiffuse.runtime.errors import StoreError
 from emdiffuse.runtime.files.disks import read_regular_file
 
@@ -24,9 +24,10 @@ class StoredImage:
 
     * group: path of its group within the store; empty for the store itself.
     * levels: paths of the resolution levels from the group, finest first.
-    * scale, translation, units: size of the finest voxels and centre of the first one along each axis; their
-      unit is "nanometer", or "pixel" for axes without a unit of length.
-    * factors: number of the finest voxels that a voxel of each level stands for, along each axis.
+    * scale: size of the finest voxels along each axis.
+    * translation: centre of the first voxel.
+    * units: for each axis "nanometer", or "pixel" if it has no unit of length.
+    * factors: downsampling factor of each level along each axis.
     * contrast: intensities shown as black and white, if the store states them.
     * facts: attributes of its group.
     * axes: names of its axes, in lower case.
@@ -58,10 +59,14 @@ def find_images(store: Path) -> list[StoredImage]:
     patterns = [f"{depth}{name}" for depth in ("", "*/", "*/*/") for name in ("zarr.json", ".zattrs")]
     groups = sorted({path.parent for pattern in patterns for path in store.glob(pattern)})
     with read_errors(str(store), "OME-Zarr image"):
-        inherited = {"emdiffuse": _attributes(store).get("emdiffuse")}
-        images = [image for group in groups for image in _image(store, group, inherited | _attributes(group))]
-    inner = {f"{image.group}/{level}" for image in images if image.group for level in image.levels}
-    images = [image for image in images if image.group or not inner & set(image.levels)]
+        inherited = {"emdiffuse": _group_attributes(store).get("emdiffuse")}
+        images = [
+            image
+            for group in groups
+            for image in _group_image(store, group, inherited | _group_attributes(group))
+        ]
+    nested_levels = {f"{image.group}/{level}" for image in images if image.group for level in image.levels}
+    images = [image for image in images if image.group or not nested_levels & set(image.levels)]
     if not images:
         raise StoreError(f"{store}: there is no OME-Zarr image; give the folder that ends in .ome.zarr")
     return sorted(images, key=lambda image: image.name != "restored")
@@ -69,21 +74,22 @@ def find_images(store: Path) -> list[StoredImage]:
 
 def declares_image(store: Path) -> bool:
     """Return whether the root of a store describes an image, which other programs then open."""
-    return bool(images_of(_attributes(store)))
+    return bool(parse_multiscales(_group_attributes(store)))
 
 
-def _attributes(group: Path) -> dict[str, Any]:
+def _group_attributes(group: Path) -> dict[str, Any]:
     """Return the attributes of a group; those of an array do not count."""
-    new, old = group / "zarr.json", group / ".zattrs"  # Zarr 3, and 2
-    if new.exists():
-        node = json.loads(read_regular_file(new))
+    zarr3_file = group / "zarr.json"
+    zarr2_file = group / ".zattrs"
+    if zarr3_file.exists():
+        node = json.loads(read_regular_file(zarr3_file))
         return dict(node.get("attributes", {})) if node.get("node_type") == "group" else {}
-    return dict(json.loads(read_regular_file(old))) if old.exists() else {}
+    return dict(json.loads(read_regular_file(zarr2_file))) if zarr2_file.exists() else {}
 
 
-def _image(store: Path, group: Path, attributes: dict[str, Any]) -> Iterator[StoredImage]:
+def _group_image(store: Path, group: Path, attributes: dict[str, Any]) -> Iterator[StoredImage]:
     """Yield the image of a group, if it has one."""
-    images = images_of(attributes)
+    images = parse_multiscales(attributes)
     if not images or images[0].labels:
         return
     image = images[0]
@@ -93,17 +99,17 @@ def _image(store: Path, group: Path, attributes: dict[str, Any]) -> Iterator[Sto
     intensity = (attributes.get("emdiffuse") or {}).get("intensity") or {}
     has_contrast = {"low", "high"} <= intensity.keys() and not path.endswith("uncertainty")
     # The length of each axis's unit in nanometers; an axis without one stays in pixels.
-    lengths = [unit_of(axis.unit) for axis in image.axes[0]]
+    lengths = [unit_in_nanometers(axis.unit) for axis in image.axes[0]]
     axes = [(axis, length or 1.0) for axis, length in zip(image.axes[0], lengths, strict=True)]
     yield StoredImage(
-        path,
-        path or store.name.removesuffix(".zarr").removesuffix(".ome"),
-        tuple(image.paths),
-        tuple(axis.step * length for axis, length in axes),
-        tuple(axis.start * length for axis, length in axes),
-        tuple("nanometer" if length else "pixel" for length in lengths),
-        tuple(tuple(max(1, round(axis.factor)) for axis in level) for level in image.axes),
-        (float(intensity["low"]), float(intensity["high"])) if has_contrast else None,
-        attributes,
-        tuple(str(axis.name).lower() for axis, _ in axes),
+        group=path,
+        name=path or store.name.removesuffix(".zarr").removesuffix(".ome"),
+        levels=tuple(image.paths),
+        scale=tuple(axis.step * length for axis, length in axes),
+        translation=tuple(axis.start * length for axis, length in axes),
+        units=tuple("nanometer" if length else "pixel" for length in lengths),
+        factors=tuple(tuple(max(1, round(axis.factor)) for axis in level) for level in image.axes),
+        contrast=(float(intensity["low"]), float(intensity["high"])) if has_contrast else None,
+        facts=attributes,
+        axes=tuple(str(axis.name).lower() for axis, _ in axes),
     )

@@ -18,18 +18,22 @@ from numpy.typing import NDArray
 from emdiffuse.config.sources import NUMBER
 from emdiffuse.core.boxes import central_box
 from emdiffuse.readers.base import Source
-from emdiffuse.readers.continuity import COMPARED, RELATED, SMALLEST, WINDOW, similarity
-from emdiffuse.readers.names import Numbered, marked_pattern
-from emdiffuse.readers.reasons import perhaps_incomplete
+from emdiffuse.readers.continuity import COMPARED_PAIRS, RELATED, SMALLEST, WINDOW, similarity
+from emdiffuse.readers.names import FileNumbers, placeholder_pattern
+from emdiffuse.readers.reasons import advise_cropping_on_error
 from emdiffuse.runtime.errors import DataError
 
 
 class MissingPartError(DataError):
-    """Raised if files belong to one stack, of which one is missing."""
+    """Raised if one of the files of a stack is missing."""
 
 
 class JoinedParts(Source):
-    """The slices of some files in turn. `depths` has the number of slices of each, in their order."""
+    """The concatenated slices of several files.
+
+    * depths: number of slices of each file, in stack order.
+    * open_part: opens one of the files.
+    """
 
     def __init__(self, name: str, depths: Mapping[Path, int], open_part: Callable[[Path], Source]) -> None:
         self.parts = list(depths)
@@ -48,18 +52,18 @@ class JoinedParts(Source):
             shown=first.shown,
             series=first.series,
         )
-        self.take_description(first)
+        self.copy_common_metadata(first)
         self._open_part = open_part
-        self._latest = (0, first)
+        self._open_cache = (0, first)
 
     def _part(self, number: int) -> Source:
         """Return a part. Only the latest stays open, as there may be hundreds."""
-        latest, part = self._latest
+        latest, part = self._open_cache
         if latest != number:
             part = self._open_part(self.parts[number])
             if part.shape[0] != self.starts[number + 1] - self.starts[number]:
                 raise DataError(f"{part.name}: changed while being read; start again")
-            self._latest = (number, part)
+            self._open_cache = (number, part)
         return part
 
     def _where(self, z: int) -> str:
@@ -70,29 +74,33 @@ class JoinedParts(Source):
         slabs = []
         for number, (start, stop) in enumerate(pairwise(self.starts)):
             if start < z1 and z0 < stop:
-                with perhaps_incomplete(start):
+                with advise_cropping_on_error(start):
                     slabs.append(
                         self._part(number)._read(max(z0, start) - start, min(z1, stop) - start, y, x)
                     )
         return np.concatenate(slabs)
 
 
-def require_one_stack(stack: JoinedParts, numbers: Numbered, was_joined: bool = False) -> None:
-    """Refuse files between which one is missing, or separate volumes, unless the stack `was_joined`."""
+def require_one_stack(stack: JoinedParts, numbers: FileNumbers, was_joined: bool = False) -> None:
+    """Refuse files that seem to be separate volumes, or between which a file is missing.
+
+    * numbers: the number in each file's name.
+    * was_joined: whether an earlier run accepted them as one stack, so that only gaps are checked.
+    """
     steps = np.diff([numbers[file] for file in stack.parts])
     depths = np.diff(stack.starts)
     # A name may have the number of its first slice, or of its last.
-    counted = max(steps == depths[:-1], steps == depths[1:], key=np.count_nonzero)
-    counts_slices = counted.mean() >= 0.5 and steps.max() > 1
-    is_marked = NUMBER in stack.name
-    if not (was_joined or counts_slices or is_marked or stack.labels or _continues(stack)):
+    step_equals_depth = max(steps == depths[:-1], steps == depths[1:], key=np.count_nonzero)
+    names_count_slices = step_equals_depth.mean() >= 0.5 and steps.max() > 1
+    has_placeholder = NUMBER in stack.name
+    if not (was_joined or names_count_slices or has_placeholder or stack.labels or _is_continuous(stack)):
         raise DataError(
             f"{stack.name}: these files have several pages each, and seem to be separate volumes; give each "
-            f"on its own, or join them into one stack with '{marked_pattern(stack.parts)}'"
+            f"on its own, or join them into one stack with '{placeholder_pattern(stack.parts)}'"
         )
-    follows = counted if counts_slices else steps == 1
-    if not follows.all():
-        gap = int(follows.argmin())
+    is_consecutive = step_equals_depth if names_count_slices else steps == 1
+    if not is_consecutive.all():
+        gap = int(is_consecutive.argmin())
         before, after = (file.name for file in stack.parts[gap : gap + 2])
         raise MissingPartError(
             f"{stack.name}: slices are missing or repeated between '{before}' and '{after}'; add the missing "
@@ -100,14 +108,14 @@ def require_one_stack(stack: JoinedParts, numbers: Numbered, was_joined: bool = 
         )
 
 
-def _continues(stack: JoinedParts) -> bool:
+def _is_continuous(stack: JoinedParts) -> bool:
     """Return whether most files begin where the previous one ends.
 
-    If the images are too small or too noisy to tell, a pattern stands for one stack, and a folder does not.
+    If the images are too small or too noisy to tell, a pattern counts as one stack, and a folder does not.
     """
     box = central_box(stack.shape[1:], WINDOW)
     verdicts = []
-    for start, stop in list(pairwise(stack.starts[:-1]))[:COMPARED]:
+    for start, stop in list(pairwise(stack.starts[:-1]))[:COMPARED_PAIRS]:
         first, previous, last, following = (
             np.nan_to_num(stack._read(z, z + 1, *box)[0]) for z in (start, stop - 2, stop - 1, stop)
         )

@@ -2,7 +2,7 @@
 
 Conventions
 -----------
-* A format raises a `Reason`, which does not repeat the name of the file; `read_errors` puts it in front.
+* A format raises a `ReadFailure`, which does not repeat the name of the file; `read_errors` puts it in front.
 * Messages of libraries are shortened at word boundaries. A file is called truncated only if its end is
   verifiably missing.
 * A full disk or a defect of emdiffuse has nothing to do with the file, and is passed through.
@@ -18,25 +18,28 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from emdiffuse.config.sources import PACKED, PICTURES, SUFFIXES, kind_of
-from emdiffuse.readers.file_types import EXPORT, UNPACK, FileType, detect_type
+from emdiffuse.readers.file_types import EXPORT_ADVICE, UNPACK_ADVICE, FileType, detect_type
 from emdiffuse.runtime.errors import DataError, EmdiffuseError
 from emdiffuse.runtime.mentions import announce
 from emdiffuse.runtime.system import WINDOWS
 
 MAX_MESSAGE_LENGTH = 240
 """Characters of a library's message that are quoted in ours."""
-TRUNCATED = (
+TRUNCATION_PHRASES = (
     "unexpected end", "end of file", "end-of-stream", "truncated", "requires a buffer", "eof ", "eof:",
     "file signature not found at", "corrupted ifd structure", "corrupted tag list",
 )  # fmt: skip
-LOCKED = ("unable to lock file", "resource temporarily unavailable", "file is already open for")
+LOCK_PHRASES = ("unable to lock file", "resource temporarily unavailable", "file is already open for")
 
 _warned: set[object] = set()
 logger = logging.getLogger(__name__)
 
 
 def warn_once(message: str, *values: object, once_for: object = None) -> None:
-    """Log a warning about a file only once, since a file is opened several times."""
+    """Log a warning about a file only once, since a file is opened several times.
+
+    `once_for` is the key that identifies repetitions; by default it is the text of the warning.
+    """
     text = message % values
     if logger.isEnabledFor(logging.WARNING) and (once_for or text) not in _warned:
         _warned.add(once_for or text)
@@ -50,7 +53,7 @@ def announce_once(text: str) -> None:
         announce("%s", text)
 
 
-class Reason(Exception):
+class ReadFailure(Exception):
     """The cause of a read failure and its remedy, without the file name."""
 
 
@@ -64,31 +67,36 @@ def read_errors(subject: str, format_name: str) -> Iterator[None]:
     except Exception as error:
         if isinstance(error, OSError) and error.errno in (errno.ENOSPC, errno.EDQUOT):
             raise
-        reason = str(error) if isinstance(error, Reason) else reason_of(error, format_name, Path(subject))
+        reason = (
+            str(error) if isinstance(error, ReadFailure) else explain_error(error, format_name, Path(subject))
+        )
         error.__traceback__ = None  # whose frames would hold the file open
         raise DataError(f"{subject}: {reason}") from None
 
 
 @contextmanager
-def perhaps_incomplete(earlier: int) -> Iterator[None]:
-    """Add to an error about a file of a stack how to read only the `earlier` slices, if they are a stack."""
+def advise_cropping_on_error(earlier_slices: int) -> Iterator[None]:
+    """Extend an error about one file of a stack with advice on reading only the slices before it.
+
+    `earlier_slices` is the number of those slices; there is no advice for fewer than two.
+    """
     try:
         yield
     except DataError as error:
-        if earlier > 1:
-            remedy = f"leave out this and all later files with `crop: z=0:{earlier}`"
+        if earlier_slices > 1:
+            remedy = f"leave out this and all later files with `crop: z=0:{earlier_slices}`"
             error.args = (f"{error}, or {remedy} after moving any earlier output aside",)
         raise
 
 
-def reason_of(error: Exception, format_name: str, file: Path) -> str:
+def explain_error(error: Exception, format_name: str, file: Path) -> str:
     """Return the cause of a library's exception and a remedy."""
     text = " ".join(str(error).split())
     lowercase = text.lower()
     if isinstance(error, PermissionError) or "permission denied" in lowercase:
-        holder = ", or another program is writing it" if WINDOWS else ""
-        return f"no permission to read it{holder}; check its permissions"
-    if isinstance(error, BlockingIOError) or any(phrase in lowercase for phrase in LOCKED):
+        other_cause = ", or another program is writing it" if WINDOWS else ""
+        return f"no permission to read it{other_cause}; check its permissions"
+    if isinstance(error, BlockingIOError) or any(phrase in lowercase for phrase in LOCK_PHRASES):
         return (
             "another program holds it open for writing; close it there (or, if none does, set "
             "HDF5_USE_FILE_LOCKING=FALSE)"
@@ -97,29 +105,34 @@ def reason_of(error: Exception, format_name: str, file: Path) -> str:
         return "it does not exist, or no longer; check the path"
     if isinstance(error, OSError) and error.errno is not None and error.strerror:
         return f"the disk or the network failed ({error.strerror}); try again, or copy the file elsewhere"
-    wordless = not any(c.isalpha() for c in text)
-    if wordless or isinstance(error, KeyError | IndexError | TypeError | AttributeError):
+    has_no_words = not any(c.isalpha() for c in text)
+    if has_no_words or isinstance(error, KeyError | IndexError | TypeError | AttributeError):
         text = "its content does not follow the format"  # the library's exception means nothing to a user
-    truncated = isinstance(error, EOFError), any(phrase in lowercase for phrase in TRUNCATED)
-    return _diagnose(file, format_name, shorten_message(text) or type(error).__name__, *truncated)
+    return _diagnose(
+        file,
+        format_name,
+        shorten_message(text) or type(error).__name__,
+        is_eof_error=isinstance(error, EOFError),
+        mentions_truncation=any(phrase in lowercase for phrase in TRUNCATION_PHRASES),
+    )
 
 
-def _diagnose(file: Path, format_name: str, text: str, unpacking: bool, truncated: bool) -> str:
+def _diagnose(file: Path, format_name: str, text: str, is_eof_error: bool, mentions_truncation: bool) -> str:
     """Explain a read failure from the file's content rather than its extension."""
     name, remedy = (detect_type(file) if file.is_file() else None) or FileType(f"a {format_name}", "")
     if not name:
         return f"the file is empty; {remedy}"
     kind = kind_of(file.name)
-    supported = kind_of(remedy) == kind if remedy.startswith(".") else not remedy
-    if unpacking or (supported and truncated):
+    matches_extension = kind_of(remedy) == kind if remedy.startswith(".") else not remedy
+    if is_eof_error or (matches_extension and mentions_truncation):
         return f"it ends early: the {format_name} is truncated; copy or export it again"
     has_image_extension = file.name.lower().endswith((*SUFFIXES, *PICTURES))
     if not remedy and format_name == "TIFF" and file.is_file() and not has_image_extension:
-        return f"its format is unknown; {EXPORT}, or state shape and type of bare pixels with `raw`"
+        return f"its format is unknown; {EXPORT_ADVICE}, or state shape and type of bare pixels with `raw`"
     if not remedy:
         return f"not a readable {format_name} ({text}); export it again"
-    is_read_packed = remedy == UNPACK and file.name.lower().endswith(PACKED) and kind != "image"
-    if supported or is_read_packed:
+    is_supported_archive = remedy == UNPACK_ADVICE and file.name.lower().endswith(PACKED) and kind != "image"
+    if matches_extension or is_supported_archive:
         return f"this is {name}, but damaged or of an unsupported kind ({text}); copy or export it again"
     if remedy.startswith("."):
         return f"this is {name}, not a readable {format_name}; give it the extension {remedy}"

@@ -31,11 +31,14 @@ class SquarePixels(Source):
         self.wrap(source)
         z, y, x = voxel_size
         side = min(y, x)
-        self._axis = axis = 1 if y > x else 2
-        self._step = step = side / max(y, x)  # output pixel, in pixels of the source
+        axis = 1 if y > x else 2
+        step = side / max(y, x)  # size of an output pixel, in pixels of the source
+        self._axis = axis
+        self._step = step
         scale = (1, step, 1) if axis == 1 else (1, 1, step)
         depth, height, width = (round(n / s) for n, s in zip(source.shape, scale, strict=True))
-        self.shape = shape = (depth, height, width)
+        shape = (depth, height, width)
+        self.shape = shape
         slices, rows, columns = (ceil(n / s) for n, s in zip(source.block, scale, strict=True))
         self.block = (slices, rows, columns)
         # The corner of the first pixel stays in place, so its centre moves.
@@ -43,7 +46,7 @@ class SquarePixels(Source):
         self.start = (front, top + (side - y) / 2, left + (side - x) / 2)
         self.voxel_size = (z, side, side)
         self.bar = ceil(source.bar / step) if axis == 1 else source.bar
-        self._rows = height
+        self._uncropped_height = height
         resampling = Step.resampling(shape, scale)
         self.placement = source.placement.then(resampling)
         if source.damage:
@@ -62,9 +65,11 @@ class SquarePixels(Source):
 
 
 def cubic_kernel(side: slice, step: float, length: int) -> tuple[NDArray[np.intp], NDArray[np.float64]]:
-    """Return the old pixels (n, 4) that a range of n smaller pixels depends on, and their weights.
+    """Return the indices (n, 4) of the input pixels on which n output pixels depend, and their weights.
 
-    `step` is the size of a new pixel in old pixels, and `length` the number of old pixels.
+    * side: range of the output pixels.
+    * step: size of an output pixel, in input pixels.
+    * length: number of input pixels.
     """
     positions = (np.arange(side.start, side.stop) + 0.5) * step - 0.5
     taps = np.floor(positions).astype(int)[:, None] + TAPS

@@ -20,13 +20,13 @@ from numpy.typing import NDArray
 
 from emdiffuse.config.reading import Crop, Reading
 from emdiffuse.core.boxes import intersect, relative_to
-from emdiffuse.readers.axes import Layout, find_layout, index_of, require_spatial
+from emdiffuse.readers.axes import AxisLayout, find_layout, require_spatial, resolve_choice
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.canvas import REMEDY
-from emdiffuse.readers.contents import Axis, Chunked, Image, Level, Location, times
+from emdiffuse.readers.contents import Axis, ChunkedArray, FileImage, Level, Location, times
 from emdiffuse.readers.flat import MappedArray
-from emdiffuse.readers.reasons import Reason, read_errors, warn_once
-from emdiffuse.readers.sizes import position_of, seconds_of, size_of
+from emdiffuse.readers.reasons import ReadFailure, read_errors, warn_once
+from emdiffuse.readers.sizes import frame_interval, origin_from_axes, voxel_size_from_axes
 from emdiffuse.stores.grids import grid_shape
 
 FORMAT_NAMES = {
@@ -35,31 +35,31 @@ FORMAT_NAMES = {
     "nrrd": "NRRD file", "npy": "NumPy array", "raw": "headerless file", "zarr": "Zarr array",
     "n5": "N5 array", "precomputed": "precomputed volume", "webknossos": "webknossos dataset",
 }  # fmt: skip
-MAX_LISTED = 5
+MAX_LISTED_IMAGES = 5
 """Maximum number of images that a message lists."""
 
 
-class Stack(Source):
+class SelectedStack(Source):
     """The chosen part of an image: a stack of slices."""
 
     def __init__(
-        self, location: Location, format_name: str, image: Image, level: Level, layout: Layout
+        self, location: Location, format_name: str, image: FileImage, level: Level, layout: AxisLayout
     ) -> None:
         array = level.array
-        axes = layout.in_stack(level.axes, Axis())
+        axes = layout.pick_zyx(level.axes, Axis())
         super().__init__(
             location.name,
             layout.shape,
             np.dtype(array.dtype),
-            layout.along(level.block),
+            layout.zyx_lengths(level.block),
             image.files or ([] if location.remote else [location.file]),
-            size_of(axes),
+            voxel_size_from_axes(axes),
             labels=location.labels,
-            start=position_of(axes),
+            start=origin_from_axes(axes),
             declared_labels=image.labels,
             frames=layout.frames,
             channel_count=layout.channel_count,
-            interval=seconds_of(axes[0]) if layout.frames else None,
+            interval=frame_interval(axes[0]) if layout.frames else None,
             upright=image.upright,
             bar=level.bar,
             shown=level.shown,
@@ -72,18 +72,18 @@ class Stack(Source):
         channel = layout.fixed.get(layout.letters.find("c"), 0)
         if channel < len(image.channels):
             self.channel, self.display_range = image.channels[channel]
-        if isinstance(array, Chunked):
-            self.chunks = prod(grid_shape(self.shape, layout.along(array.chunks)))
+        if isinstance(array, ChunkedArray):
+            self.chunks = prod(grid_shape(self.shape, layout.zyx_lengths(array.chunks)))
 
     def missing_chunks(self) -> Iterator[tuple[slice, ...]]:
         """Yield the boxes (z, y, x) of the missing chunks, within the crop and counted from its corner."""
-        if not isinstance(self._array, Chunked):
+        if not isinstance(self._array, ChunkedArray):
             return
         z, y, x = (slice(first, first + n) for first, n in zip(self._origin, self.shape, strict=True))
         crop = (z, y, x)
         with read_errors(self.name, self._format_name):
             for box in self._array.absent(self._layout.region(z.start, z.stop, y, x)):
-                chunk = self._layout.in_stack(box, slice(0, 1))
+                chunk = self._layout.pick_zyx(box, slice(0, 1))
                 yield relative_to(intersect(chunk, crop), crop)
 
     def _read(self, z0: int, z1: int, y: slice, x: slice) -> NDArray[Any]:
@@ -100,7 +100,7 @@ class Stack(Source):
         getattr(self._array, "close", lambda: None)()
 
 
-def open_location(location: Location, reading: Reading) -> Stack:
+def open_location(location: Location, reading: Reading) -> SelectedStack:
     """Open the chosen part of a file or store."""
     kind: str = "raw" if location.raw is not None else location.kind
     if kind == "image":
@@ -108,18 +108,21 @@ def open_location(location: Location, reading: Reading) -> Stack:
 
         kind = "pictures" if is_picture(location) else "tiff"
     with read_errors(location.name, FORMAT_NAMES[kind]):
-        images = _images(location, kind)
+        # Select the image, and open its level.
+        images = _list_images(location, kind)
         number = _select_series(images, reading.series, kind, location.labels)
         image = images[number]
         if image.labels and not location.labels:
-            raise Reason(
+            raise ReadFailure(
                 "these are labels, whose values are numbers of objects, not intensities; give the image that "
                 "they belong to"
             )
-        if reading.level >= (count := len(image.levels)):
+        count = len(image.levels)
+        if reading.level >= count:
             levels = "is only one, 0" if count == 1 else f"are {count}, counted from 0"
-            raise Reason(f"`level` is {reading.level}, but there {levels}")
+            raise ReadFailure(f"`level` is {reading.level}, but there {levels}")
         level = image.levels[reading.level]()
+        # Find z, y and x among the stored axes.
         if reading.axes is None:
             require_spatial(level.axes, level.array.shape)
         channels = [channel.name or str(i) for i, channel in enumerate(image.channels)]
@@ -127,42 +130,42 @@ def open_location(location: Location, reading: Reading) -> Stack:
         if layout.frames:
             message = "%s: labelled as %d time points; read as slices (`timepoint` chooses one)"
             warn_once(message, location.name, layout.shape[0])
-        if isinstance(level.array, MappedArray) and level.array.available < level.array.needed:
-            layout = _truncated(location.name, level.array, layout, reading)
-        if isinstance(level.array, Chunked):
+        if isinstance(level.array, MappedArray) and level.array.available_bytes < level.array.needed_bytes:
+            layout = _truncated_layout(location.name, level.array, layout, reading)
+        if isinstance(level.array, ChunkedArray):
             level.array.fill = location.labels or reading.missing_chunks == "fill"
-        stack = Stack(location, FORMAT_NAMES[kind], image, level, layout)
+        stack = SelectedStack(location, FORMAT_NAMES[kind], image, level, layout)
         stack.series = number
-        stack.recorded = image.placement
+        stack.placement_record = image.placement
         if level.window:
             stack.crop(Crop(**level.window))
             stack.placement = None  # the window is the whole image
         return stack
 
 
-def _images(location: Location, kind: str) -> Sequence[Image]:
+def _list_images(location: Location, kind: str) -> Sequence[FileImage]:
     """Return the images of a file or store, which may be part of a webknossos dataset."""
     if kind in ("zarr", "n5"):
         from emdiffuse.readers.formats.webknossos import layers_at
 
         if layers := layers_at(location):
             return layers
-    images: Sequence[Image] = import_module(f"emdiffuse.readers.formats.{kind}").images(location)
+    images: Sequence[FileImage] = import_module(f"emdiffuse.readers.formats.{kind}").images(location)
     return images
 
 
-def _select_series(images: Sequence[Image], choice: int | str | None, kind: str, labels: bool) -> int:
-    """Return the index of the selected image, or of the only main image; `labels` may be any image."""
+def _select_series(images: Sequence[FileImage], choice: int | str | None, kind: str, labels: bool) -> int:
+    """Return the index of the selected image, or of the only main one; for labels, all images count."""
     names = [image.name for image in images]
     indices = range(len(images))
     if choice is not None:
-        number = index_of(choice, names, len(images))
+        number = resolve_choice(choice, names, len(images))
         if number is None:
-            raise Reason(f"there is no series {choice!r}; available: {_format_images(images, indices)}")
+            raise ReadFailure(f"there is no series {choice!r}; available: {_format_images(images, indices)}")
         return indices[number]
     main = [i for i in indices if labels or not (images[i].auxiliary or images[i].labels)] or indices
     if not main:
-        raise Reason("there is no image in it; check the path, or export it again")
+        raise ReadFailure("there is no image in it; check the path, or export it again")
     if len(main) == 1:
         return main[0]
     address = images[main[0]].address
@@ -170,30 +173,30 @@ def _select_series(images: Sequence[Image], choice: int | str | None, kind: str,
     same_size = len({tuple(images[i].summary.split(" x ")[-2:]) for i in main}) == 1
     remedy = "save it again: its pages differ in compression or photometric" if same_size else REMEDY
     hint = f"; if they are one stack, {remedy}" if kind == "tiff" and not any(names) else ""
-    raise Reason(
+    raise ReadFailure(
         f"contains {len(main)} images ({_format_images(images, main)}); choose one with `series`, such as "
         f"{main[0]}{alternative}{hint}"
     )
 
 
-def _format_images(images: Sequence[Image], numbers: Sequence[int]) -> str:
+def _format_images(images: Sequence[FileImage], numbers: Sequence[int]) -> str:
     entries = [
         f"{i}: {images[i].summary}" + (f" '{images[i].name}'" if images[i].name else "")
-        for i in numbers[:MAX_LISTED]
+        for i in numbers[:MAX_LISTED_IMAGES]
     ]
-    more = f"; and {len(numbers) - MAX_LISTED} more" if len(numbers) > MAX_LISTED else ""
+    more = f"; and {len(numbers) - MAX_LISTED_IMAGES} more" if len(numbers) > MAX_LISTED_IMAGES else ""
     return "; ".join(entries) + more
 
 
-def _truncated(name: str, array: MappedArray, layout: Layout, reading: Reading) -> Layout:
+def _truncated_layout(name: str, array: MappedArray, layout: AxisLayout, reading: Reading) -> AxisLayout:
     """Return the layout of the complete slices of an interrupted recording, if a crop selects among them."""
     complete = array.complete_slices if layout.letters[0] == "z" else 0
     if reading.ends_before(complete):
         warn_once("%s: the file is truncated after %d of %d slices", name, complete, layout.lengths[0])
         return replace(layout, lengths=(complete, *layout.lengths[1:]))
     alternative = f", or keep the {complete} slices that are there by `crop: {{z: [0, {complete}]}}`"
-    raise Reason(
+    raise ReadFailure(
         f"the file is truncated: its header states {times(layout.lengths)} pixels of {array.dtype.name}, "
-        f"which are {array.needed} bytes, but there are {array.available}; "
+        f"which are {array.needed_bytes} bytes, but there are {array.available_bytes}; "
         f"copy or export it again{alternative if complete else ''}"
     )

@@ -26,27 +26,29 @@ from emdiffuse.readers.base import LARGE_SLICE_BYTES, Source
 from emdiffuse.readers.canvas import (
     REMEDY,
     UnequalSectionsError,
-    are_similar,
     canvas_shape,
-    on_canvas,
+    have_similar_shapes,
+    read_on_canvas,
     warn_of_canvas,
 )
 from emdiffuse.readers.contents import Location, times
 from emdiffuse.readers.names import number_parts, sort_slices
-from emdiffuse.readers.reasons import perhaps_incomplete, read_errors, warn_once
-from emdiffuse.readers.selection import Stack, open_location
+from emdiffuse.readers.reasons import advise_cropping_on_error, read_errors, warn_once
+from emdiffuse.readers.selection import SelectedStack, open_location
 from emdiffuse.readers.sizes import Size
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.files.outputs import is_own
 
-PIXEL_TOLERANCE = 0.01
+PIXEL_SIZE_TOLERANCE = 0.01
 """Relative tolerance of the pixel sizes of slices."""
 
 
 class NumberedSlices(Source):
-    """A stack with one file per slice, or None where it is missing.
+    """A stack with one file per slice.
 
-    `first` is the first one, opened, and `shapes` are the shapes (y, x) of all.
+    * slices: the file of each slice, or None if it is missing.
+    * first: the first file, opened.
+    * shapes: shape (y, x) of each file.
     """
 
     def __init__(
@@ -59,65 +61,67 @@ class NumberedSlices(Source):
     ) -> None:
         present = {z: file for z, file in enumerate(slices) if file is not None}
         height, width = canvas_shape(shapes.values())
-        large = height * width * first.stored.itemsize > LARGE_SLICE_BYTES
+        is_large = height * width * first.stored.itemsize > LARGE_SLICE_BYTES
         self._shapes = shapes
-        self._file_type = first.stored  # a conversion may set `stored` to float32
-        self._canvas = (height, width)
-        self._in_bands = large and not first.decodes_whole_slices
+        self._file_dtype = first.stored  # a conversion may set `stored` to float32
+        self._canvas_shape = (height, width)
+        self._reads_in_bands = is_large and not first.decodes_whole_slices
         super().__init__(
             name,
             (len(slices), height, width),
             first.stored,
-            first.block if self._in_bands else (1, height, width),
+            first.block if self._reads_in_bands else (1, height, width),
             list(present.values()),
             first.voxel_size,
             missing=tuple(z for z in range(len(slices)) if z not in present),
             separate=True,
             labels=first.labels,
         )
-        self.take_description(first)
+        self.copy_common_metadata(first)
         self._reading = reading
-        self._file_of = [  # or of the nearest slice
+        self._slice_files = [  # a missing slice uses the file of the nearest one
             present.get(z) or present[min(present, key=lambda other: abs(other - z))]
             for z in range(len(slices))
         ]
 
     def _where(self, z: int) -> str:
-        return str(self._file_of[z])
+        return str(self._slice_files[z])
 
     def _read(self, z0: int, z1: int, y: slice, x: slice) -> NDArray[Any]:
         planes = []
-        is_whole = shape_of((y, x)) == self._canvas and not self._in_bands
-        for z, file in enumerate(self._file_of[z0:z1], z0):
-            with perhaps_incomplete(z), read_errors(str(file), "image"):
+        is_whole = shape_of((y, x)) == self._canvas_shape and not self._reads_in_bands
+        for z, file in enumerate(self._slice_files[z0:z1], z0):
+            with advise_cropping_on_error(z), read_errors(str(file), "image"):
                 content = None
                 if kind_of(file.name) == "image" and is_whole:
                     content = file.read_bytes()
                     self.checksums[file] = (len(content), hashlib.sha256(content).hexdigest())
-                image = _open(file, self._reading, self.labels, content)
-                if image.shape[1:] != self._shapes[file] or image.stored != self._file_type:
+                image = _open_file(file, self._reading, self.labels, content)
+                if image.shape[1:] != self._shapes[file] or image.stored != self._file_dtype:
                     raise DataError(f"{file}: changed while being read; start again")
-                planes.append(_on_canvas(image, y, x))
+                planes.append(_read_slice_on_canvas(image, y, x))
                 image.close()
         return np.stack(planes)
 
 
-def _on_canvas(image: Stack, y: slice, x: slice) -> NDArray[Any]:
-    return on_canvas(lambda *part: image._read(0, 1, *part)[0], image.shape[1:], y, x)
+def _read_slice_on_canvas(image: SelectedStack, y: slice, x: slice) -> NDArray[Any]:
+    return read_on_canvas(lambda *part: image._read(0, 1, *part)[0], image.shape[1:], y, x)
 
 
-def _open(file: Path, reading: Reading, labels: bool, content: bytes | None = None) -> Stack:
-    location = Location(str(file), str(file), kind_of(file.name), "", reading.raw, content, labels)
+def _open_file(file: Path, reading: Reading, labels: bool, content: bytes | None = None) -> SelectedStack:
+    location = Location(
+        str(file), str(file), kind_of(file.name), raw=reading.raw, content=content, labels=labels
+    )
     return open_location(location, reading)
 
 
-def _header(file: Path, earlier: int, reading: Reading, labels: bool) -> Stack | None:
-    """Describe the file that follows some `earlier` slices; None if it is unreadable, and beyond the crop."""
+def _read_header(file: Path, earlier_slices: int, reading: Reading, labels: bool) -> SelectedStack | None:
+    """Read the metadata of a file, and close it; return None if it is unreadable but beyond the crop."""
     try:
-        with perhaps_incomplete(earlier), closing(_open(file, reading, labels)) as header:
+        with advise_cropping_on_error(earlier_slices), closing(_open_file(file, reading, labels)) as header:
             return header
     except DataError:
-        if reading.ends_before(earlier):
+        if reading.ends_before(earlier_slices):
             return None
         raise
 
@@ -132,10 +136,13 @@ def open_series(
 ) -> Source:
     """Open a folder or pattern of files as one stack; on a canvas, the sizes of slices may differ.
 
-    `archived` has the number of slices of further files. These take their places, but cannot be read.
+    * repair, images: see `open_source`.
+    * archived: number of slices of each file that is no longer on disk. These files keep their positions in
+      the stack, but cannot be read.
     """
-    source, labels = location.name, location.labels
-    first = _open(files[0], reading, labels)
+    source = location.name
+    labels = location.labels
+    first = _open_file(files[0], reading, labels)
     if len(first.files) > 1 and kind_of(files[0].name) == "image":  # an OME-TIFF, which states their order
         if {path.resolve() for path in first.files} != {path.resolve() for path in files}:
             raise DataError(
@@ -143,21 +150,24 @@ def open_series(
                 f"folder has {len(files)}; keep only those of one image in it"
             )
         return first
-    stand_ins = dict.fromkeys(archived, files[0])
+    # An existing file supplies the metadata of the archived ones.
+    substitutes = dict.fromkeys(archived, files[0])
     files = [*archived, *files]
+    # Files with several slices each are the parts of one stack.
     if max(first.shape[0], *archived.values(), 1) > 1 and not reading.step:
         numbers = number_parts(source, files)
-        lowest = next(iter(numbers))  # `{z}` may have left out the first file
-        if (archived.get(lowest) or _open(lowest, reading, labels).shape[0]) > 1:
+        lowest_file = next(iter(numbers))  # `{z}` may have left out the first file
+        if (archived.get(lowest_file) or _open_file(lowest_file, reading, labels).shape[0]) > 1:
             return _open_parts(source, numbers, reading, labels, archived)
-    slices = sort_slices(source, files, repair, reading.step, images)
-    lowest = next(filter(None, slices))
-    first = _open(stand_ins.get(lowest, lowest), reading, labels)
+    # Otherwise each file is one slice, and must match the first.
+    slices = sort_slices(source, files, repair=repair, step=reading.step, images=images)
+    lowest_file = next(file for file in slices if file)
+    first = _open_file(substitutes.get(lowest_file, lowest_file), reading, labels)
     shapes = {}
     for z, file in enumerate(slices):
         if file is None:
             continue
-        image = _header(stand_ins.get(file, file), z, reading, labels)
+        image = _read_header(substitutes.get(file, file), z, reading, labels)
         if image is None:
             slices = slices[:z]
             break
@@ -165,7 +175,7 @@ def open_series(
             raise DataError(
                 f"{file}: there are {image.shape[0]} pages, but this stack has one slice per file; move it"
             )
-        _require_same_format(image, first, location.canvas)
+        _require_same_format(image, first, canvas=location.canvas)
         shapes[file] = image.shape[1:]
     first.close()
     stack = NumberedSlices(source, slices, first, reading, shapes)
@@ -183,16 +193,16 @@ def _open_parts(
     from emdiffuse.readers.parts import JoinedParts, require_one_stack
 
     files = list(numbers)
-    stand_ins = dict.fromkeys(archived, next(file for file in files if file not in archived))
+    substitutes = dict.fromkeys(archived, next(file for file in files if file not in archived))
 
-    def open_part(file: Path) -> Stack:
-        return _open(stand_ins.get(file, file), reading, labels)
+    def open_part(file: Path) -> SelectedStack:
+        return _open_file(substitutes.get(file, file), reading, labels)
 
     first = open_part(files[0])
     first.close()
     depths: dict[Path, int] = {}
     for file in files:
-        part = _header(stand_ins.get(file, file), sum(depths.values()), reading, labels)
+        part = _read_header(substitutes.get(file, file), sum(depths.values()), reading, labels)
         if part is None:
             break
         if part.shape[1:] != first.shape[1:] or not _have_same_spacing(part, first):
@@ -211,21 +221,21 @@ def _open_parts(
 
 def _have_same_spacing(*parts: Source) -> bool:
     spacings = [spacing for part in parts if (spacing := part.stated_size[0])]
-    return max(spacings, default=0) <= (1 + PIXEL_TOLERANCE) * min(spacings, default=0)
+    return max(spacings, default=0) <= (1 + PIXEL_SIZE_TOLERANCE) * min(spacings, default=0)
 
 
 def _size_with_spacing(tiff: Path, files: Sequence[Path], depth: int) -> Size | None:
     """Return the voxel size of slices that emdiffuse or MIB wrote; others often state a dummy spacing."""
     from tifffile import TiffFile
 
-    from emdiffuse.readers.formats.tiff_sizes import MIB_BOX, voxel_size
+    from emdiffuse.readers.formats.tiff_sizes import MIB_PREFIX, voxel_size
 
     with TiffFile(tiff) as tif:
-        size = voxel_size(tif, 0, tiff, depth)
-        is_of_mib = tif.pages.first.description.startswith(MIB_BOX)
+        size = voxel_size(tif, series=0, file=tiff, file_count=depth)
+        is_from_mib = tif.pages.first.description.startswith(MIB_PREFIX)
     if not size[0]:
         return None
-    if is_of_mib:
+    if is_from_mib:
         message = (
             "%s: MIB states only the extent of its stack; if these are all %d slices, they lie %.4g nm apart"
         )
@@ -238,18 +248,19 @@ def _size_with_spacing(tiff: Path, files: Sequence[Path], depth: int) -> Size | 
 
 def _require_same_format(candidate: Source, first: Source, canvas: bool) -> None:
     """Refuse a slice with another shape, type or pixel size than the first; see also `canvas`."""
-    shape, first_shape = candidate.shape[1:], first.shape[1:]
-    similar = candidate.stored == first.stored and are_similar(shape, first_shape)
-    if not similar or (shape != first_shape and not canvas):
+    shape = candidate.shape[1:]
+    first_shape = first.shape[1:]
+    fits_canvas = candidate.stored == first.stored and have_similar_shapes(shape, first_shape)
+    if not fits_canvas or (shape != first_shape and not canvas):
         actual, other = (f"{times(s.shape[1:])} pixels of {s.stored.name}" for s in (candidate, first))
         problem = (
             f"{candidate.name}: {actual}, unlike {first.name} with {other}; all slices must have "
             "the same shape and type"
         )
-        raise UnequalSectionsError(f"{problem}, but {REMEDY}") if similar else DataError(problem)
+        raise UnequalSectionsError(f"{problem}, but {REMEDY}") if fits_canvas else DataError(problem)
     sizes = (source.stated_size[1:] for source in (candidate, first))
     for size, expected in zip(*sizes, strict=True):
-        if size and expected and abs(size - expected) > PIXEL_TOLERANCE * expected:
+        if size and expected and abs(size - expected) > PIXEL_SIZE_TOLERANCE * expected:
             raise DataError(
                 f"{candidate.name}: pixels are {size:.4g} nm, unlike {first.name} with {expected:.4g} nm; "
                 "all slices must have the same magnification"

@@ -8,18 +8,21 @@ from pathlib import Path
 
 import tifffile
 
-SPECIMEN, DEGRADATION = "specimen", "degradation"
-DOCUMENT_NAME, COPYRIGHT = 269, 33432
-"""The TIFF tags that record what was simulated in a sample, and whose data it shows."""
+SPECIMEN = "specimen"
+DEGRADATION = "degradation"
+DOCUMENT_NAME_TAG = 269
+"""The TIFF tag that records what was simulated in a sample."""
+COPYRIGHT = 33432
+"""The TIFF tag that records whose data a sample shows."""
 ISLET_CREDIT = "Mouse pancreatic islet SEM, Arrojo e Drigo Lab, Vanderbilt University, CC BY 4.0; a part"
-PREFIX = "A sample of emdiffuse; simulated: "
-FILES_READ = 8
+SIMULATION_PREFIX = "A sample of emdiffuse; simulated: "
+MAX_SAMPLE_FILES = 8
 """Number of files that are read in a folder; no folder of samples has more."""
 
 
 def simulation_tag(parts: Sequence[str]) -> tuple[int, str, int, str, bool]:
     """Return the tag that names the simulated parts, for the `extratags` of tifffile."""
-    return DOCUMENT_NAME, "s", 0, PREFIX + (", ".join(parts) or "nothing"), True
+    return DOCUMENT_NAME_TAG, "s", 0, SIMULATION_PREFIX + (", ".join(parts) or "nothing"), True
 
 
 def simulated_parts(source: str | Path) -> set[str]:
@@ -27,22 +30,22 @@ def simulated_parts(source: str | Path) -> set[str]:
 
     Whatever is not a readable sample counts as real.
     """
-    texts = [text for text in _tags(source, DOCUMENT_NAME) if text.startswith(PREFIX)]
+    texts = [text for text in _tag_values(source, DOCUMENT_NAME_TAG) if text.startswith(SIMULATION_PREFIX)]
     return {part for part in (SPECIMEN, DEGRADATION) if any(part in text for text in texts)}
 
 
 def shows_islet(source: str | Path) -> bool:
     """Return whether a file or folder holds samples of the real islet."""
-    return ISLET_CREDIT in _tags(source, COPYRIGHT)
+    return ISLET_CREDIT in _tag_values(source, COPYRIGHT)
 
 
-def _tags(source: str | Path, code: int) -> set[str]:
+def _tag_values(source: str | Path, code: int) -> set[str]:
     """Return the values of a TIFF tag in a file, or in the first files of a folder."""
     path = Path(source)
     try:
         if path.is_dir():
             files = chain(path.glob("*.[tT][iI][fF]"), path.glob("*/*.[tT][iI][fF]"))
-            return {text for file in islice(files, FILES_READ) for text in _tags(file, code)}
+            return {text for file in islice(files, MAX_SAMPLE_FILES) for text in _tag_values(file, code)}
         with tifffile.TiffFile(path) as tif:
             return {str(tif.pages.first.tags.valueof(code))}
     except (OSError, ValueError, IndexError):

@@ -2,8 +2,7 @@
 
 Conventions
 -----------
-* Only sizes between `MIN_SIZE` and `MAX_SIZE` are accepted: smaller ones lack their unit, and larger ones
-  refer to printing (72 dots per inch).
+* Only sizes between `MIN_VOXEL_NM` and `MAX_VOXEL_NM` are accepted.
 * A size of 1 x 1 x 1 is a placeholder that programs write if the size is unknown.
 """
 
@@ -18,17 +17,19 @@ from emdiffuse.config.units import UNITS
 from emdiffuse.config.voxel_sizes import Size as Size
 from emdiffuse.readers.contents import Axis
 
-SECONDS = {
+SECONDS_PER_UNIT = {
     "s": 1.0, "sec": 1.0, "second": 1.0, "m": 1e-3, "millisecond": 1e-3, "µ": 1e-6, "u": 1e-6,
     "microsecond": 1e-6, "n": 1e-9, "nanosecond": 1e-9, "min": 60.0, "minute": 60.0, "h": 3600.0,
     "hour": 3600.0, "d": 86400.0, "day": 86400.0,
 }  # fmt: skip
 """Units of time in seconds, without the final s."""
-MIN_SIZE, MAX_SIZE = 0.005, 10_000.0
-"""Range of the plausible voxel sizes, in nanometers."""
+MIN_VOXEL_NM = 0.005
+"""Smallest plausible voxel size; smaller ones lack their unit."""
+MAX_VOXEL_NM = 10_000.0
+"""Largest plausible voxel size; larger ones refer to printing (72 dots per inch)."""
 
 
-def unit_of(text: Any) -> float | None:
+def unit_in_nanometers(text: Any) -> float | None:
     """Return a unit in nanometers, or None for pixels and unknown units."""
     if isinstance(text, float):
         return text
@@ -41,42 +42,46 @@ def unit_of(text: Any) -> float | None:
 
 def plausible_size(nanometers: float | None) -> float | None:
     """Return a plausible pixel size unchanged, otherwise None."""
-    return float(nanometers) if nanometers is not None and MIN_SIZE <= nanometers <= MAX_SIZE else None
+    return (
+        float(nanometers) if nanometers is not None and MIN_VOXEL_NM <= nanometers <= MAX_VOXEL_NM else None
+    )
 
 
-def size_of(axes: Sequence[Axis]) -> Size | None:
+def voxel_size_from_axes(axes: Sequence[Axis]) -> Size | None:
     """Return the voxel size in nanometers from the axes z, y and x; None if no side is known."""
-    steps = [_number(axis.step) for axis in axes]
+    steps = [_finite_float(axis.step) for axis in axes]
     if set(steps) <= {1.0, None} and all(isinstance(axis.unit, str) for axis in axes):
         return None
     z, y, x = (
-        plausible_size((step or math.nan) * (unit_of(axis.unit) or math.nan) * axis.factor)
+        plausible_size((step or math.nan) * (unit_in_nanometers(axis.unit) or math.nan) * axis.factor)
         for step, axis in zip(steps, axes, strict=True)
     )
     return None if z is y is x is None else (z, y, x)
 
 
-def position_of(axes: Sequence[Axis]) -> tuple[float, float, float]:
+def origin_from_axes(axes: Sequence[Axis]) -> tuple[float, float, float]:
     """Return the position in nanometers of the first voxel from the axes z, y and x; 0 where unknown.
 
     All levels begin at the same edge, so the centre of a larger voxel lies farther inside.
     """
-    z, y, x = (
-        ((_number(axis.start) or 0.0) + ((_number(axis.factor) or 1.0) - 1) / 2 * (_number(axis.step) or 0.0))
-        * (unit_of(axis.unit) or 0.0)
-        for axis in axes
-    )
+    positions = []
+    for axis in axes:
+        start = _finite_float(axis.start) or 0.0
+        factor = _finite_float(axis.factor) or 1.0
+        step = _finite_float(axis.step) or 0.0
+        positions.append((start + (factor - 1) / 2 * step) * (unit_in_nanometers(axis.unit) or 0.0))
+    z, y, x = positions
     return z, y, x
 
 
-def seconds_of(axis: Axis) -> float | None:
+def frame_interval(axis: Axis) -> float | None:
     """Return the seconds between two time points, or None if unknown."""
-    step = _number(axis.step)
-    unit = SECONDS.get(str(axis.unit).strip().lower().removesuffix("s") or "s")
+    step = _finite_float(axis.step)
+    unit = SECONDS_PER_UNIT.get(str(axis.unit).strip().lower().removesuffix("s") or "s")
     return None if step is None or unit is None or step <= 0 else step * unit
 
 
-def _number(value: Any) -> float | None:
+def _finite_float(value: Any) -> float | None:
     try:
         number = float(value)
     except (TypeError, ValueError):

@@ -22,29 +22,31 @@ from urllib.parse import quote, urlsplit, urlunsplit
 import tensorstore as ts
 
 from emdiffuse.readers import web
-from emdiffuse.readers.reasons import Reason, shorten_message
+from emdiffuse.readers.reasons import ReadFailure, shorten_message
 from emdiffuse.runtime.errors import EmdiffuseError
 from emdiffuse.runtime.paths import absolute
 from emdiffuse.runtime.threads import require_threads, thread_count
 from emdiffuse.stores.array import local_store
 
 RETRIES = 2
-"""Retries of tensorstore itself; `while_busy` adds those that a busy server asks for."""
-_RETRIES = {"max_retries": RETRIES, "initial_delay": "100ms", "max_delay": "2s"}
+"""Retries of tensorstore itself; `retry_while_busy` adds those that a busy server asks for."""
+_RETRY_POLICY = {"max_retries": RETRIES, "initial_delay": "100ms", "max_delay": "2s"}
 # unanswered connections and stalled transfers are aborted and retried; all tries together take less than
 # web.TIMEOUT seconds
 for _limit in ("CONNECT_TIMEOUT", "LOW_SPEED_TIME"):
     os.environ.setdefault(f"TENSORSTORE_CURL_{_limit}_SECONDS", str(int(web.TIMEOUT / (RETRIES + 2))))
 os.environ.setdefault("TENSORSTORE_CURL_LOW_SPEED_LIMIT_BYTES", "1")
-_SERVERS = {f"{store}_request_retries": _RETRIES for store in ("http", "gcs", "s3")}
-CONTEXT = ts.Context({"data_copy_concurrency": {"limit": thread_count(16)}, **_SERVERS})
-FORBIDDEN = ("PERMISSION_DENIED", "HTTP Error 401", "HTTP Error 403")
-REDIRECTED = re.compile(r"(?:HTTP code |http_response_code=')30[12378]")
-STALLED = re.compile("Operation too slow|timed out")
-GAVE_UP = re.compile(r"(https?://\S+): All \d+ retry attempts failed")
-NO_RANGES = re.compile(r"Requested byte range .* was ignored by server")
-MISSING = re.compile(r"NOT_FOUND: chunk .* is missing")
-SHARD = re.compile(r"NOT_FOUND: chunk .* stored at .* in (?:local file \"(.*?)\"|(\S+://\S+)) is missing")
+_RETRY_POLICIES = {f"{store}_request_retries": _RETRY_POLICY for store in ("http", "gcs", "s3")}
+TENSORSTORE_CONTEXT = ts.Context({"data_copy_concurrency": {"limit": thread_count(16)}, **_RETRY_POLICIES})
+FORBIDDEN_PHRASES = ("PERMISSION_DENIED", "HTTP Error 401", "HTTP Error 403")
+REDIRECT_MESSAGE = re.compile(r"(?:HTTP code |http_response_code=')30[12378]")
+STALL_MESSAGE = re.compile("Operation too slow|timed out")
+RETRIES_FAILED_MESSAGE = re.compile(r"(https?://\S+): All \d+ retry attempts failed")
+RANGE_IGNORED_MESSAGE = re.compile(r"Requested byte range .* was ignored by server")
+MISSING_CHUNK_MESSAGE = re.compile(r"NOT_FOUND: chunk .* is missing")
+MISSING_IN_SHARD_MESSAGE = re.compile(
+    r"NOT_FOUND: chunk .* stored at .* in (?:local file \"(.*?)\"|(\S+://\S+)) is missing"
+)
 """tensorstore's message for a chunk that is not in its shard, or whose shard is missing."""
 Result = TypeVar("Result")
 
@@ -54,16 +56,19 @@ def wait_for(future: ts.Future[Result]) -> Result:
     return future.result(timeout=web.TIMEOUT)
 
 
-def while_busy(path: str, action: Callable[[], Result]) -> Result:
-    """Repeat an action of tensorstore, which ignores the ``Retry-After`` of a busy web server."""
+def retry_while_busy(path: str, action: Callable[[], Result]) -> Result:
+    """Run a tensorstore action, and retry it as a busy server's ``Retry-After`` asks.
+
+    tensorstore itself ignores that header.
+    """
     if not is_http(path):
         return action()
     for _ in range(web.RETRIES):
         try:
             return action()
         except ValueError as error:
-            busy = GAVE_UP.search(str(error))
-            if busy is None or STALLED.search(str(error)):
+            busy = RETRIES_FAILED_MESSAGE.search(str(error))
+            if busy is None or STALL_MESSAGE.search(str(error)):
                 raise
             # The message omits the query, which may hold a signature.
             file = urlsplit(busy[1])._replace(query=urlsplit(path).query)
@@ -71,11 +76,11 @@ def while_busy(path: str, action: Callable[[], Result]) -> Result:
     return action()
 
 
-def archive_of(path: str) -> tuple[Path | None, str]:
+def split_archive_path(path: str) -> tuple[Path | None, str]:
     """Return the ZIP archive that a path on disk is in, or None, and the path inside."""
-    whole = absolute(path)
-    archive = next((parent for parent in (whole, *whole.parents) if parent.is_file()), None)
-    return archive, "" if archive is None else whole.relative_to(archive).as_posix().removeprefix(".")
+    absolute_path = absolute(path)
+    archive = next((parent for parent in (absolute_path, *absolute_path.parents) if parent.is_file()), None)
+    return archive, "" if archive is None else absolute_path.relative_to(archive).as_posix().removeprefix(".")
 
 
 def key_value_store(path: str) -> dict[str, Any]:
@@ -83,7 +88,7 @@ def key_value_store(path: str) -> dict[str, Any]:
     require_threads()
     scheme, _, rest = path.partition("://")
     if not rest:
-        archive, inside = archive_of(path)
+        archive, inside = split_archive_path(path)
         if archive is None:
             return local_store(Path(path))
         return {"driver": "zip", "base": local_store(archive), "path": f"{inside}/" if inside else ""}
@@ -92,11 +97,11 @@ def key_value_store(path: str) -> dict[str, Any]:
         return {"driver": "gcs", "bucket": bucket, "path": f"{path_in_bucket}/"}
     if scheme == "s3":
         return {"driver": "s3", "bucket": bucket, "path": f"{path_in_bucket}/", **_s3_options()}
-    return {"driver": "http", "base_url": url_of(path, "")}
+    return {"driver": "http", "base_url": file_url(path, "")}
 
 
 def _open_store(path: str) -> ts.KvStore:
-    return wait_for(ts.KvStore.open(key_value_store(path), context=CONTEXT))
+    return wait_for(ts.KvStore.open(key_value_store(path), context=TENSORSTORE_CONTEXT))
 
 
 def _s3_options() -> dict[str, Any]:
@@ -116,7 +121,7 @@ def is_http(path: str) -> bool:
     return path.startswith(("http://", "https://"))
 
 
-def url_of(path: str, key: str) -> str:
+def file_url(path: str, key: str) -> str:
     """Return the URL of a file of a store; a query of the store's URL, such as a signature, is kept."""
     scheme, server, folder, query, _ = urlsplit(path)
     return urlunsplit((scheme, server, quote(f"{folder}/{key}", safe="/%:@+,=!$&'()*;~"), query, ""))
@@ -128,7 +133,7 @@ def is_stored(path: str, key: str) -> bool:
         return (Path(path) / key).is_file()
     if is_http(path):
         with store_errors(path):
-            return web.resolve(url_of(path, key)) is not None
+            return web.resolve(file_url(path, key)) is not None
     try:
         with store_errors(path):
             store = _open_store(path)
@@ -140,7 +145,7 @@ def is_stored(path: str, key: str) -> bool:
 def redirect_target(path: str, key: str) -> str:
     """Return the URL that a store has moved to, judging by the redirects of one of its files."""
     with store_errors(path):
-        target = web.resolve(url_of(path, key)) or ""
+        target = web.resolve(file_url(path, key)) or ""
     if not target.endswith(f"/{key}"):
         raise RedirectError
     return target.removesuffix(f"/{key}")
@@ -150,7 +155,7 @@ def read_file(path: str, key: str) -> bytes | None:
     """Return the content of a file of a store, or None if it does not exist."""
     with store_errors(path):
         if is_http(path):
-            return web.download(url_of(path, key))
+            return web.download(file_url(path, key))
         result = wait_for(_open_store(path).read(key))
         return bytes(result.value) if result.state == "value" else None
 
@@ -165,7 +170,7 @@ def read_json(path: str, key: str) -> dict[str, Any] | None:
     except ValueError:
         content = None
     if not isinstance(content, dict):
-        raise Reason(f"'{key}' is not readable as JSON; check the path, or copy the store again")
+        raise ReadFailure(f"'{key}' is not readable as JSON; check the path, or copy the store again")
     return content
 
 
@@ -177,18 +182,18 @@ def read_optional_json(path: str, key: str) -> dict[str, Any] | None:
         return None
 
 
-class RedirectError(Reason):
+class RedirectError(ReadFailure):
     """Raised if tensorstore is redirected, since it does not follow."""
 
     def __init__(self) -> None:
         super().__init__("the server redirects requests for its shards; give the final URL, or download it")
 
 
-class ForbiddenError(Reason):
+class ForbiddenError(ReadFailure):
     """Raised if reading is forbidden, which buckets also report for missing files."""
 
 
-class NoResponseError(Reason):
+class NoResponseError(ReadFailure):
     """Raised if a server does not respond in time."""
 
     def __init__(self) -> None:
@@ -197,9 +202,9 @@ class NoResponseError(Reason):
         )
 
 
-def missing_chunk(chunk: str) -> Reason:
-    """Return the reason for a missing chunk."""
-    return Reason(
+def missing_chunk_error(chunk: str) -> ReadFailure:
+    """Return the error for a missing chunk."""
+    return ReadFailure(
         f"a chunk is missing ({chunk}); copy the store again, or set `missing_chunks: fill` if missing "
         "chunks stand for its fill value"
     )
@@ -207,7 +212,7 @@ def missing_chunk(chunk: str) -> Reason:
 
 @contextmanager
 def store_errors(path: str) -> Iterator[None]:
-    """Turn the exceptions of tensorstore and of a web server into a `Reason`."""
+    """Convert the exceptions of tensorstore and of a web server into a `ReadFailure`."""
     try:
         yield
     except EmdiffuseError:
@@ -216,19 +221,19 @@ def store_errors(path: str) -> Iterator[None]:
         raise NoResponseError from None
     except (ValueError, OSError, RuntimeError) as error:
         text = str(error)
-        if REDIRECTED.search(text):
+        if REDIRECT_MESSAGE.search(text):
             raise RedirectError from None
-        if STALLED.search(text):
+        if STALL_MESSAGE.search(text):
             raise NoResponseError from None
-        if NO_RANGES.search(text):
-            raise Reason(
+        if RANGE_IGNORED_MESSAGE.search(text):
+            raise ReadFailure(
                 "the server does not support range requests, which a sharded store needs; download the "
                 "store, or serve it with another program, such as nginx"
             ) from None
         reason = shorten_message(text.split(" [")[0])
-        if MISSING.search(text):
-            raise missing_chunk(reason.removeprefix("NOT_FOUND: ")) from None
-        if any(phrase in text for phrase in FORBIDDEN):
+        if MISSING_CHUNK_MESSAGE.search(text):
+            raise missing_chunk_error(reason.removeprefix("NOT_FOUND: ")) from None
+        if any(phrase in text for phrase in FORBIDDEN_PHRASES):
             raise ForbiddenError(
                 f"reading it is forbidden, or it does not exist ({reason}); check the path, and the "
                 "permissions or the account (AWS_PROFILE, GOOGLE_APPLICATION_CREDENTIALS)"
@@ -236,4 +241,4 @@ def store_errors(path: str) -> Iterator[None]:
         remedy = (
             "check the path and the network" if "://" in path else "copy the store again, if it is damaged"
         )
-        raise Reason(f"cannot be read ({reason}); {remedy}") from None
+        raise ReadFailure(f"cannot be read ({reason}); {remedy}") from None

@@ -28,19 +28,21 @@ from emdiffuse.stores.provenance import Link, digest, made_by
 from emdiffuse.stores.tissue import Mask, TissueMask
 from emdiffuse.stores.volume import Volume
 
-SMALLEST_CELL = 4
+MIN_CELL_SIDE = 4
 """Side of the finest cells in which a mask is kept, in pixels."""
 MAX_CELLS = 2**26
 """Number of cells beyond which they are made larger, to bound the memory."""
-PART = (8, 2048, 2048)
+READ_SHAPE = (8, 2048, 2048)
 """Shape in which a mask is read, unless its format has larger chunks."""
-EPSILON, INSET = 1e-6, 1e-3
-"""Overlap that is only a rounding error, and the distance from its faces at which a slice is probed."""
+OVERLAP_EPSILON = 1e-6
+"""Overlap that is only a rounding error, in voxels."""
+PROBE_INSET = 1e-3
+"""Distance from its faces at which a slice is probed, in voxels."""
 
 
-def masked(volume: Volume, given: Any) -> Volume:
+def masked(volume: Volume, mask: Any) -> Volume:
     """Return a volume with a tissue mask, which is given as a path, a URL, an array or None."""
-    if given is None:
+    if mask is None:
         return volume
     if volume.facts.placement is None and was_cropped(volume.facts.made):
         warn_once(
@@ -48,12 +50,12 @@ def masked(volume: Volume, given: Any) -> Volume:
             "cover the crop, not the whole file",
             volume.path,
         )
-    return replace(volume, tissue_mask=read_tissue_mask(given, volume.placement))
+    return replace(volume, tissue_mask=read_tissue_mask(mask, volume.placement))
 
 
-def open_tissue_mask(given: Any) -> Source:
+def open_tissue_mask(path_or_array: Any) -> Source:
     """Open a mask; a slice that has no file of its own takes the nearest one."""
-    return upright(open_mask(given, "the tissue mask", gaps=True))
+    return upright(open_mask(path_or_array, "the tissue mask", gaps=True))
 
 
 def locate_tissue(mask: Source, volume: Placement) -> Mapping:
@@ -68,34 +70,40 @@ def locate_tissue(mask: Source, volume: Placement) -> Mapping:
     return mapping
 
 
-def tissue_links(given: Any) -> tuple[Link, Link]:
-    """Return the provenance of a mask that just covers its volume, and that of one whose place matters."""
-    mask = open_tissue_mask(given)
+def tissue_links(path_or_array: Any) -> tuple[Link, Link]:
+    """Return the provenance of a mask, first without and then with its placement; see `is_placed`."""
+    mask = open_tissue_mask(path_or_array)
     checksum = hashlib.sha256()
-    for _, values in _parts(mask):
+    for _, values in _read_blocks(mask):
         checksum.update(np.packbits(values).tobytes())
-    return _links(mask, checksum.hexdigest())
+    return _provenances(mask, checksum.hexdigest())
 
 
-def is_placed(given: Any, volume: Placement) -> bool:
-    """Return whether a mask does not just cover a volume, so that the second of `tissue_links` applies."""
-    return _is_placed(locate_tissue(open_tissue_mask(given), volume))
+def is_placed(path_or_array: Any, volume: Placement) -> bool:
+    """Return whether a mask's placement belongs in its provenance.
+
+    It does unless the mask simply covers the same region as the volume.
+    """
+    return _needs_placement(locate_tissue(open_tissue_mask(path_or_array), volume))
 
 
-def _is_placed(mapping: Mapping) -> bool:
-    return len(mapping.moves) > mapping.rounded
+def _needs_placement(mapping: Mapping) -> bool:
+    resizing_moves = 1 if mapping.rounded else 0
+    return len(mapping.moves) > resizing_moves
 
 
-def read_tissue_mask(given: Any, volume: Placement) -> TissueMask:
+def read_tissue_mask(path_or_array: Any, volume: Placement) -> TissueMask:
     """Read a mask, given as a path, a URL or an array, onto the cells of a volume."""
-    mask = open_tissue_mask(given)
+    mask = open_tissue_mask(path_or_array)
     mapping = locate_tissue(mask, volume)
-    cell = _cell(volume.shape, SMALLEST_CELL)
-    pool = _cell(mask.shape, 1)
-    pooled, checksum, has_zeros = _pooled(mask, pool)
+    cell_shape = _cell_shape(volume.shape, MIN_CELL_SIDE)
+    pool_shape = _cell_shape(mask.shape, side=1)
+    pooled, checksum, has_zeros = _max_pool(mask, pool_shape)
     if not pooled.any():
         raise DataError(f"{mask.name}: the tissue mask is 0 everywhere; mark the tissue with other values")
-    cells = _cells(pooled, pool, _readings(mapping, mask.shape), volume.shape, cell)
+    cells = _overlapping_cells(
+        pooled, pool_shape, _candidate_mappings(mapping, mask.shape), volume.shape, cell_shape
+    )
     if not cells.any():
         raise DataError(
             f"{mask.name}: the tissue that it marks lies outside the volume; check it and any `crop`"
@@ -106,47 +114,49 @@ def read_tissue_mask(given: Any, volume: Placement) -> TissueMask:
             "from 1, set all but the tissue to 0",
             mask.name,
         )
-    return TissueMask(cells, cell, _links(mask, checksum)[_is_placed(mapping)])
+    without_placement, with_placement = _provenances(mask, checksum)
+    return TissueMask(cells, cell_shape, with_placement if _needs_placement(mapping) else without_placement)
 
 
-def _pooled(mask: Source, pool: Sequence[int]) -> tuple[Mask, str, bool]:
-    """Return the blocks of the shape `pool` that hold a marked voxel, the checksum, and whether any is 0."""
-    pooled = np.zeros(grid_shape(mask.shape, pool), np.bool_)
+def _max_pool(mask: Source, pool_shape: Sequence[int]) -> tuple[Mask, str, bool]:
+    """Max-pool a mask; return the result, the checksum of the mask, and whether any of its voxels is 0."""
+    pooled = np.zeros(grid_shape(mask.shape, pool_shape), np.bool_)
     checksum = hashlib.sha256()
     has_zeros = False
-    for box, values in _parts(mask):
+    for box, values in _read_blocks(mask):
         checksum.update(np.packbits(values).tobytes())
         has_zeros |= not values.all()
-        touched = covering_cells(box, pool)
-        for axis, n in enumerate(pool):
-            starts = np.arange(touched[axis].start, touched[axis].stop) * n - box[axis].start
-            values = any_in_ranges(values, starts, starts + n, axis) if n > 1 else values
+        touched = covering_cells(box, pool_shape)
+        for axis, side in enumerate(pool_shape):
+            starts = np.arange(touched[axis].start, touched[axis].stop) * side - box[axis].start
+            values = any_in_ranges(values, starts, starts + side, axis) if side > 1 else values
         pooled[touched] |= values
     return pooled, checksum.hexdigest(), has_zeros
 
 
-def _parts(mask: Source) -> Iterator[tuple[Box, Mask]]:
-    for box in grid_boxes(mask.shape, list(map(ceil_to, PART, mask.block))):
+def _read_blocks(mask: Source) -> Iterator[tuple[Box, Mask]]:
+    read_shape = [ceil_to(side, block) for side, block in zip(READ_SHAPE, mask.block, strict=True)]
+    for box in grid_boxes(mask.shape, read_shape):
         yield box, mask.voxels[box]
 
 
-def _links(mask: Source, checksum: str) -> tuple[Link, Link]:
+def _provenances(mask: Source, checksum: str) -> tuple[Link, Link]:
     name = Path(mask.name).name
     voxels = {"shape": list(mask.shape), "sha256": checksum}
-    place = {"place": digest(mask.placement)}
-    return made_by("tissue mask", name, voxels), made_by("tissue mask", name, voxels | place)
+    placement = {"place": digest(mask.placement)}
+    return made_by("tissue mask", name, voxels), made_by("tissue mask", name, voxels | placement)
 
 
-def _cell(shape: Sequence[int], side: int) -> tuple[int, ...]:
-    """Return the smallest cells, at least `side` pixels wide, that number at most about `MAX_CELLS`."""
+def _cell_shape(shape: Sequence[int], side: int) -> tuple[int, ...]:
+    """Return the smallest cell shape, at least `side` pixels wide, that gives at most about `MAX_CELLS`."""
     cell = (1, side, side)
     while prod(shape) > MAX_CELLS * prod(cell):
         cell = (max(cell[1] // 8, 1), 2 * cell[1], 2 * cell[2])
     return cell
 
 
-def _readings(mapping: Mapping, mask_shape: Sequence[int]) -> list[Mapping]:
-    """Return the mappings under which the voxels of a mask count.
+def _candidate_mappings(mapping: Mapping, mask_shape: Sequence[int]) -> list[Mapping]:
+    """Return all plausible mappings to a mask; a cell is tissue if it is under any of them.
 
     A mask that covers a grid only up to rounding may have been resized to fit, or be a level of a pyramid,
     which has lost or gained a fraction of a voxel at its end.
@@ -154,54 +164,76 @@ def _readings(mapping: Mapping, mask_shape: Sequence[int]) -> list[Mapping]:
     if not mapping.rounded:
         return [mapping]
     *moves, (fit, _) = mapping.moves
-    resized, levels = [], []
+    resized_scales = []
+    pyramid_scales = []
     for length, mask_length in zip(fit.shape, mask_shape, strict=True):
         factors = (2**level for level in range(1, int(log2(length)) + 1))
         fitting = (1 / n for n in factors if mask_length in (length // n, -(-length // n)))
-        resized.append(mask_length / length)
-        levels.append(next(fitting, resized[-1]))
-    fits = dict.fromkeys((fit, Step.resampling(fit.shape, resized), Step.resampling(fit.shape, levels)))
+        resized_scales.append(mask_length / length)
+        pyramid_scales.append(next(fitting, resized_scales[-1]))
+    fits = dict.fromkeys(
+        (fit, Step.resampling(fit.shape, resized_scales), Step.resampling(fit.shape, pyramid_scales))
+    )
     return [Mapping((*moves, (step, True))) for step in fits]
 
 
-def _cells(
-    pooled: Mask, pool: Sequence[int], readings: list[Mapping], shape: Sequence[int], cell: Sequence[int]
+def _overlapping_cells(
+    pooled: Mask,
+    pool_shape: Sequence[int],
+    mappings: list[Mapping],
+    shape: Sequence[int],
+    cell_shape: Sequence[int],
 ) -> Mask:
-    """Return the cells of a volume that overlap a mask, which is pooled in blocks of the shape `pool`."""
-    _, ys, xs = (np.r_[0:n:side, n] - 0.5 for n, side in zip(shape, cell, strict=True))
-    cells = np.zeros(grid_shape(shape, cell), np.bool_)
-    depth = 1 if readings[0].aligns else cell[0]
+    """Return which cells of a volume overlap the tissue of a mask.
+
+    * pooled: the mask, max-pooled in blocks of `pool_shape`.
+    * mappings: the plausible mappings from the volume to the mask.
+    * shape, cell_shape: shapes (z, y, x) of the volume and of a cell.
+    """
+    _, row_edges, column_edges = (np.r_[0:n:side, n] - 0.5 for n, side in zip(shape, cell_shape, strict=True))
+    cells = np.zeros(grid_shape(shape, cell_shape), np.bool_)
+    depth = 1 if mappings[0].aligns else cell_shape[0]
     boxes = None
     for z in range(0, shape[0], depth):
-        ends = (z - 0.5 + INSET, min(z + depth, shape[0]) - 0.5 - INSET)
-        planes = np.array([reading(end, 0.0, 0.0)[0] for reading in readings for end in ends])
-        first, last = _blocks(planes.min(), planes.max(), pool[0], pooled.shape[0])
-        plane = pooled[first:last].any(0)
+        # Merge the planes of the mask that these slices touch.
+        ends = (z - 0.5 + PROBE_INSET, min(z + depth, shape[0]) - 0.5 - PROBE_INSET)
+        mask_z = np.array([mapping(end, 0.0, 0.0)[0] for mapping in mappings for end in ends])
+        first, last = _block_ranges(mask_z.min(), mask_z.max(), pool_shape[0], pooled.shape[0])
+        plane = pooled[first:last].any(axis=0)
         if not plane.any():
             continue
-        if boxes is None or readings[0].aligns:
-            corners = [reading(z, ys[:, None], xs[None])[1:] for reading in readings]
+        # Find the bounding box of each cell in the mask; only an alignment makes it vary with z.
+        if boxes is None or mappings[0].aligns:
+            corners = [mapping(z, row_edges[:, None], column_edges[None])[1:] for mapping in mappings]
             boxes = [
-                _blocks(*_extremes([each[axis] for each in corners]), pool[axis + 1], plane.shape[axis])
+                _block_ranges(
+                    *_corner_ranges([positions[axis] for positions in corners]),
+                    pool_shape[axis + 1],
+                    plane.shape[axis],
+                )
                 for axis in (0, 1)
             ]
         (top, bottom), (left, right) = boxes
         # A summed-area table counts the blocks of tissue in all boxes at once.
         sums = np.pad(plane.cumsum(0, np.int32).cumsum(1, np.int32), (1, 0))
         counts = sums[bottom, right] - sums[top, right] - sums[bottom, left] + sums[top, left]
-        cells[z // cell[0]] |= counts > 0
+        cells[z // cell_shape[0]] |= counts > 0
     return cells
 
 
-def _extremes(grids: list[NDArray[np.float64]]) -> tuple[NDArray[np.float64], NDArray[np.float64]]:
-    """Return the extreme values at the corners of each cell; an axis of length 1 is constant."""
+def _corner_ranges(grids: list[NDArray[np.float64]]) -> tuple[NDArray[np.float64], NDArray[np.float64]]:
+    """Return the minimum and maximum over the corners of each cell; an axis of length 1 is constant."""
     rows, columns = ((np.s_[:-1], np.s_[1:]) if n > 1 else (np.s_[:],) for n in grids[0].shape)
     corners = [grid[y, x] for grid in grids for y in rows for x in columns]
-    return np.min(corners, 0), np.max(corners, 0)
+    return np.min(corners, axis=0), np.max(corners, axis=0)
 
 
-def _blocks(low: Any, high: Any, side: int, count: int) -> tuple[NDArray[np.intp], NDArray[np.intp]]:
-    """Return start and stop of the blocks of `side` voxels that overlap ranges of positions."""
-    start = np.floor((low + 0.5 + EPSILON) / side)
-    stop = np.ceil((high + 0.5 - EPSILON) / side)
+def _block_ranges(low: Any, high: Any, side: int, count: int) -> tuple[NDArray[np.intp], NDArray[np.intp]]:
+    """Return start and stop of the blocks that overlap each range of positions along an axis.
+
+    * low, high: ends of the ranges, in voxels.
+    * side, count: length of a block in voxels, and number of blocks.
+    """
+    start = np.floor((low + 0.5 + OVERLAP_EPSILON) / side)
+    stop = np.ceil((high + 0.5 - OVERLAP_EPSILON) / side)
     return np.clip(start, 0, count).astype(np.intp), np.clip(stop, 0, count).astype(np.intp)

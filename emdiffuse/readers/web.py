@@ -20,13 +20,13 @@ RETRIES = 4
 """Retries of a request, for each kind of transient failure."""
 BACKOFF = 0.4
 """Half the seconds before the second retry. Later waits double, and ``Retry-After`` takes precedence."""
-LONGEST_WAIT = 300
+MAX_WAIT_SECONDS = 300
 """Seconds of ``Retry-After`` beyond which we give up at once."""
 MAX_REDIRECTS = 10
-TRANSIENT = (408, 429, 500, 502, 503, 504)
+TRANSIENT_STATUSES = (408, 429, 500, 502, 503, 504)
 """Responses of a server that is busy, or briefly out of order."""
-NOT_FOUND = (404, 410)
-HEAD_REJECTED = (400, 403, 405, 501)
+NOT_FOUND_STATUSES = (404, 410)
+HEAD_REJECTED_STATUSES = (400, 403, 405, 501)
 """Responses to HEAD from servers that lack it, and for URLs that are signed for GET only."""
 FIRST_BYTE = slice(0, 1)
 logger = logging.getLogger(__name__)
@@ -54,8 +54,8 @@ class _RetryWhileBusy(Retry):
             seconds = super().get_retry_after(response) or 0
         except exceptions.InvalidHeader:
             return None
-        if seconds > LONGEST_WAIT:
-            raise OSError(f"the server is busy, and asks to wait for more than {LONGEST_WAIT} seconds")
+        if seconds > MAX_WAIT_SECONDS:
+            raise OSError(f"the server is busy, and asks to wait for more than {MAX_WAIT_SECONDS} seconds")
         if seconds > TIMEOUT:
             logger.warning("the server is busy; waiting for %.0f seconds", seconds)
         return seconds
@@ -76,14 +76,14 @@ def resolve(url: str) -> str | None:
     try:
         response = _request(url, "HEAD", body=False)
     except StatusError as error:
-        if error.status not in HEAD_REJECTED:
+        if error.status not in HEAD_REJECTED_STATUSES:
             raise
         response = _request(url, "GET", FIRST_BYTE, body=False)
     if response is None:
         return None
-    for earlier in response.retries.history if response.retries else ():
-        if earlier.redirect_location:
-            url = urljoin(url, earlier.redirect_location)
+    for attempt in response.retries.history if response.retries else ():
+        if attempt.redirect_location:
+            url = urljoin(url, attempt.redirect_location)
     return url
 
 
@@ -101,7 +101,7 @@ def _request(url: str, method: str, part: slice | None = None, body: bool = True
         read=RETRIES,
         other=RETRIES,
         redirect=MAX_REDIRECTS,
-        status_forcelist=TRANSIENT,
+        status_forcelist=TRANSIENT_STATUSES,
         backoff_factor=BACKOFF,
         raise_on_status=False,
     )
@@ -113,7 +113,7 @@ def _request(url: str, method: str, part: slice | None = None, body: bool = True
             response.close()
     except exceptions.HTTPError as error:
         raise _as_os_error(error) from None
-    if response.status in NOT_FOUND:
+    if response.status in NOT_FOUND_STATUSES:
         return None
     if response.status >= 300:
         raise StatusError(response)

@@ -18,20 +18,20 @@ from pathlib import Path
 
 import numpy as np
 
-from emdiffuse.readers.contents import Axis, Image, Level, Location, image_of
-from emdiffuse.readers.flat import MappedArray, decompressed, head, scratch_file
-from emdiffuse.readers.reasons import Reason
+from emdiffuse.readers.contents import Axis, FileImage, Level, Location, single_level_image
+from emdiffuse.readers.flat import MappedArray, decompress_stream, read_head, scratch_file
+from emdiffuse.readers.reasons import ReadFailure
 
-TYPES = {
+DTYPE_CODES = {
     "byte": "u1", "ushort": "u2", "short": "i2", "uint": "u4", "int": "i4", "float": "f4", "double": "f8",
 }  # fmt: skip
-LONGEST_HEADER = 2**20
+MAX_HEADER_BYTES = 2**20
 """Bytes in which the header must end."""
 _LATTICE = re.compile(r"define\s+Lattice\s+(\d+)\s+(\d+)\s+(\d+)")
-_DATA = re.compile(
+_DATA_DECLARATION = re.compile(
     r"Lattice\s*\{\s*(\w+)(\[\d+\])?\s+\w+\s*\}\s*(?:=\s*)?@(\d+)(?:\((Hx\w+),(\d+)\))?", re.IGNORECASE
 )
-_BOX = re.compile(r"BoundingBox\s+([-+.\deE\s]+)")
+_BOUNDING_BOX = re.compile(r"BoundingBox\s+([-+.\deE\s]+)")
 _LABELS = re.compile(
     r"Content\s+\"[^\"]*\blabels?\b|^\s*Materials\s*\{|\{\s*\w+\s+Labels\s*\}", re.IGNORECASE | re.MULTILINE
 )
@@ -39,46 +39,50 @@ _LABELS = re.compile(
 _UNIT = re.compile(r"Coordinates\s+\"([^\"]+)\"")
 
 
-def images(location: Location) -> list[Image]:
+def images(location: Location) -> list[FileImage]:
     """Return the first lattice of an Amira file."""
-    content = head(location.file, LONGEST_HEADER)
-    first = content.split(b"\n", 1)[0].decode(errors="replace")
-    if not re.match(r"#\s*(AmiraMesh|Avizo|HyperMesh)", first):
+    content = read_head(location.file, MAX_HEADER_BYTES)
+    first_line = content.split(b"\n", 1)[0].decode(errors="replace")
+    if not re.match(r"#\s*(AmiraMesh|Avizo|HyperMesh)", first_line):
         raise ValueError("judging by its first line")
-    if "BINARY" not in first.upper():
-        raise Reason("the pixels are stored as text; export it as binary")
+    if "BINARY" not in first_line.upper():
+        raise ReadFailure("the pixels are stored as text; export it as binary")
     # the data begin after a line "@1", which the header names
-    mark = re.search(rb"\n\s*@1[ \t]*\r?\n", content)
-    text = content[: mark.start() if mark else len(content)].decode(errors="replace")
+    data_marker = re.search(rb"\n\s*@1[ \t]*\r?\n", content)
+    text = content[: data_marker.start() if data_marker else len(content)].decode(errors="replace")
     lattice = _LATTICE.search(text)
-    data = _DATA.search(text)
-    if mark is None or lattice is None or data is None:
-        raise Reason(
+    data = _DATA_DECLARATION.search(text)
+    if data_marker is None or lattice is None or data is None:
+        raise ReadFailure(
             "there is no data lattice in this Amira file (`Lattice { byte Data } @1`); "
             "export the volume itself"
         )
-    kind, vector, number, compression, packed_bytes = data.groups()
-    if kind.lower() not in TYPES or vector or number != "1":
-        raise Reason(f"a lattice of '{kind}{vector or ''}' is not one grayscale image; convert it")
-    stored = np.dtype(("<" if "LITTLE" in first.upper() else ">") + TYPES[kind.lower()])
-    counts = [int(n) for n in lattice.groups()]
+    type_name, components, number, compression, packed_bytes = data.groups()
+    if type_name.lower() not in DTYPE_CODES or components or number != "1":
+        raise ReadFailure(
+            f"a lattice of '{type_name}{components or ''}' is not one grayscale image; convert it"
+        )
+    stored = np.dtype(("<" if "LITTLE" in first_line.upper() else ">") + DTYPE_CODES[type_name.lower()])
+    xyz_lengths = [int(n) for n in lattice.groups()]
     if compression is None:
-        array = MappedArray(location.file, counts[::-1], stored, mark.end())
+        array = MappedArray(location.file, xyz_lengths[::-1], stored, data_marker.end())
     else:
-        pixels = _unpacked(location.file, mark.end(), compression, int(packed_bytes))
-        array = MappedArray(scratch_file(pixels), counts[::-1], stored)
-    return [image_of(Level(array, _axes(text, counts)), labels=_LABELS.search(text) is not None)]
+        pixels = _decompress(location.file, data_marker.end(), compression, int(packed_bytes))
+        array = MappedArray(scratch_file(pixels), xyz_lengths[::-1], stored)
+    return [
+        single_level_image(Level(array, _axes(text, xyz_lengths)), labels=_LABELS.search(text) is not None)
+    ]
 
 
-def _unpacked(file: Path, start: int, compression: str, count: int) -> Iterator[bytes]:
+def _decompress(file: Path, start: int, compression: str, packed_bytes: int) -> Iterator[bytes]:
     with file.open("rb") as source:
         source.seek(start)
         if compression.lower() == "hxzip":
-            yield from decompressed(source, zlib.decompressobj())
+            yield from decompress_stream(source, zlib.decompressobj())
         elif compression.lower() == "hxbyterle":
-            yield run_lengths(source.read(count))
+            yield run_lengths(source.read(packed_bytes))
         else:
-            raise Reason(f"pixels packed as {compression} cannot be read; export it uncompressed")
+            raise ReadFailure(f"pixels packed as {compression} cannot be read; export it uncompressed")
 
 
 def run_lengths(packed: bytes) -> bytes:
@@ -91,10 +95,15 @@ def run_lengths(packed: bytes) -> bytes:
     return b"".join(parts)
 
 
-def _axes(text: str, counts: list[int]) -> list[Axis]:
-    box, unit = _BOX.search(text), _UNIT.search(text)
+def _axes(text: str, xyz_lengths: list[int]) -> list[Axis]:
+    box = _BOUNDING_BOX.search(text)
+    unit = _UNIT.search(text)
     ends = [float(value) for value in box[1].split()[:6]] if box else []
     if len(ends) != 6 or unit is None:
         return [Axis(letter) for letter in "zyx"]
-    sides = zip("zyx", ends[4::-2], ends[5::-2], counts[::-1], strict=True)
-    return [Axis(a, (high - low) / (n - 1) if n > 1 else None, unit[1], low) for a, low, high, n in sides]
+    # The box lists the minimum and maximum of x, then of y, then of z.
+    sides = zip("zyx", ends[4::-2], ends[5::-2], xyz_lengths[::-1], strict=True)
+    return [
+        Axis(letter, (high - low) / (n - 1) if n > 1 else None, unit[1], low)
+        for letter, low, high, n in sides
+    ]

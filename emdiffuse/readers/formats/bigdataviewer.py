@@ -8,7 +8,7 @@ from xml.etree import ElementTree
 from emdiffuse.readers.contents import Axis
 
 
-def setups(file: Path) -> dict[int, tuple[str, list[Axis]]]:
+def read_view_setups(file: Path) -> dict[int, tuple[str, list[Axis]]]:
     """Return name and axes (z, y, x) of the view setups, by number, from the XML file beside a dataset."""
     xml_file = file.with_suffix(".xml")
     if not xml_file.is_file():

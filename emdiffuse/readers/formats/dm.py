@@ -13,12 +13,12 @@ from collections.abc import Mapping
 from typing import Any
 
 from emdiffuse.imaging.voxels import LazyVoxels
-from emdiffuse.readers.contents import Axis, Image, Level, Location, describe_array, image_of
-from emdiffuse.readers.reasons import Reason
+from emdiffuse.readers.contents import Axis, FileImage, Level, Location, describe_array, single_level_image
+from emdiffuse.readers.reasons import ReadFailure
 from emdiffuse.runtime.extras import require
 
 
-def images(location: Location) -> list[Image]:
+def images(location: Location) -> list[FileImage]:
     """Return the images of a file, without its thumbnail."""
     library = require("rsciio.digitalmicrograph", "formats", f"{location.file}: reading DM3 and DM4")
     try:
@@ -26,16 +26,16 @@ def images(location: Location) -> list[Image]:
     except (NotImplementedError, OSError, ValueError) as error:
         if "RGB" not in str(error):  # for colours the library only reports that it cannot read them lazily
             raise
-        raise Reason("this is a colour image; convert it to one grayscale channel") from None
-    return [_image(signal) for signal in signals]
+        raise ReadFailure("this is a colour image; convert it to one grayscale channel") from None
+    return [_signal_image(signal) for signal in signals]
 
 
-def _image(signal: Mapping[str, Any]) -> Image:
+def _signal_image(signal: Mapping[str, Any]) -> FileImage:
     calibrations = sorted(signal["axes"], key=lambda axis: axis["index_in_array"])
     tags = signal["original_metadata"]["ImageList"]["TagGroup0"].get("ImageTags") or {}
-    spectral = "Spectrum" in str((tags.get("Meta Data") or {}).get("Format")) or "spim" in tags
+    is_spectrum = "Spectrum" in str((tags.get("Meta Data") or {}).get("Format")) or "spim" in tags
     names = [str(axis.get("name") or "") for axis in calibrations]
-    if not spectral and len(names) <= 3:
+    if not is_spectrum and len(names) <= 3:
         names = list("zyx"[-len(names) :])
     axes = [
         Axis(name, axis.get("scale"), str(axis.get("units")), axis.get("offset", 0))
@@ -45,4 +45,6 @@ def _image(signal: Mapping[str, Any]) -> Image:
     array = LazyVoxels(data.shape, data.dtype, lambda part: data[part].compute(scheduler="synchronous"))
     block = (*(1,) * (len(array.shape) - 2), *array.shape[-2:])
     title = str(signal["metadata"]["General"].get("title", ""))
-    return image_of(Level(array, axes, block), name=title, summary=describe_array(array), auxiliary=spectral)
+    return single_level_image(
+        Level(array, axes, block), name=title, summary=describe_array(array), auxiliary=is_spectrum
+    )

@@ -20,8 +20,8 @@ import numpy as np
 
 from emdiffuse.readers.contents import Axis
 
-VELOX = re.compile(r"/Data/Image/[^/]+/Data")
-NAMES = (
+VELOX_IMAGE_PATH = re.compile(r"/Data/Image/[^/]+/Data")
+NAME_GROUPS = (
     "Displays/ImageDisplay", "Presentation/Displays/ImageDisplay",  # since version 11, and before
     "Operations/StemInputOperation", "Operations/CameraInputOperation",
 )  # fmt: skip
@@ -33,31 +33,34 @@ def has_velox_spectra(file: Any) -> bool:
     return "Version" in file and any(f"Data/{kind}" in file for kind in ("Spectrum", "SpectrumImage"))
 
 
-def axes_of(node: Any) -> list[Axis] | None:
+def emd_axes(node: Any) -> list[Axis] | None:
     """Return the axes of an array, or None if it belongs to neither dialect."""
-    if VELOX.fullmatch(node.name) and node.ndim == 3:
-        metadata = _metadata(node)
+    # Velox
+    if VELOX_IMAGE_PATH.fullmatch(node.name) and node.ndim == 3:
+        metadata = _velox_metadata(node)
         result = metadata.get("BinaryResult", {})
         size = result.get("PixelSize", {})
         corner = result.get("Offset", {})
         unit = str(result.get("PixelUnitX", "m"))
         y = Axis("y", size.get("height"), unit, corner.get("y", 0))
         frame = Axis("t", metadata.get("Scan", {}).get("FrameTime"), "s")
-        return [y, Axis("x", size.get("width"), unit, corner.get("x", 0)), frame]
+        x = Axis("x", size.get("width"), unit, corner.get("x", 0))
+        return [y, x, frame]
+    # Berkeley
     if not node.parent.attrs.get("emd_group_type"):
         return None
-    first = 0 if "dim0" in node.parent else 1
-    axes = [axis_of(node.parent.get(f"dim{i + first}")) for i in range(node.ndim)]
-    if any(axis.name for axis in axes) or first == 0:
+    first_dim = 0 if "dim0" in node.parent else 1
+    axes = [axis_from_positions(node.parent.get(f"dim{i + first_dim}")) for i in range(node.ndim)]
+    if any(axis.name for axis in axes) or first_dim == 0:
         return axes
     letters = "xyz"[: node.ndim] if node.ndim <= 3 else ""
     return [axis._replace(name=letter) for axis, letter in zip(axes, letters, strict=False)] or None
 
 
-def names_of(file: Any) -> dict[str, str]:
+def display_names(file: Any) -> dict[str, str]:
     """Return the names under which Velox displays its images, by the path of their arrays."""
     names: dict[str, str] = {}
-    groups = (file[name] for name in NAMES if name in file and hasattr(file[name], "values"))
+    groups = (file[name] for name in NAME_GROUPS if name in file and hasattr(file[name], "values"))
     for entry in (_read_json(dataset) for group in groups for dataset in group.values()):
         path = entry.get("dataPath")
         reference = entry.get("data")
@@ -71,28 +74,28 @@ def names_of(file: Any) -> dict[str, str]:
     return names
 
 
-def detector(node: Any) -> str:
+def detector_name(node: Any) -> str:
     """Return the detector name of a Velox image; empty if unknown."""
-    if not VELOX.fullmatch(node.name):
+    if not VELOX_IMAGE_PATH.fullmatch(node.name):
         return ""
-    metadata = _metadata(node)
+    metadata = _velox_metadata(node)
     result = metadata.get("BinaryResult", {})
     number = result.get("DetectorIndex", None if "Detector" in result else 0)
     name = metadata.get("Detectors", {}).get(f"Detector-{number}", {}).get("DetectorName")
     return str(name or result.get("Detector") or "")
 
 
-def _metadata(node: Any) -> dict[str, Any]:
+def _velox_metadata(node: Any) -> dict[str, Any]:
     """Return the Velox metadata of the first frame; empty if it cannot be parsed."""
     stored = node.parent.get("Metadata")
-    return _parsed(lambda: bytes(np.asarray(stored[:, 0], np.uint8)).rstrip(b"\0"))
+    return _parse_json(lambda: bytes(np.asarray(stored[:, 0], np.uint8)).rstrip(b"\0"))
 
 
 def _read_json(dataset: Any) -> dict[str, Any]:
-    return _parsed(lambda: np.asarray(dataset).ravel()[0])
+    return _parse_json(lambda: np.asarray(dataset).ravel()[0])
 
 
-def _parsed(read: Callable[[], Any]) -> dict[str, Any]:
+def _parse_json(read: Callable[[], Any]) -> dict[str, Any]:
     """Return the JSON object in the text that a function reads; empty if there is none."""
     try:
         parsed = json.loads(read())
@@ -101,18 +104,18 @@ def _parsed(read: Callable[[], Any]) -> dict[str, Any]:
     return parsed if isinstance(parsed, dict) else {}
 
 
-def axis_of(dim: Any) -> Axis:
+def axis_from_positions(dim: Any) -> Axis:
     """Return an axis from its vector of positions, as in Berkeley's dialect and HDF5's dimension scales."""
     if dim is None:
         return Axis()
-    name, units = (text_of(dim.attrs.get(key)) for key in ("name", "units"))
+    name, units = (attribute_text(dim.attrs.get(key)) for key in ("name", "units"))
     positions = np.asarray(dim[:2], float) if dim.dtype.kind in "iuf" else np.zeros(0)
     step = float(positions[1] - positions[0]) if len(positions) > 1 else None
     unit = {"A": "angstrom"}.get(units, re.sub(r"[\[\]_]", "", units))
     return Axis(name or None, step, unit, float(positions[0]) if len(positions) else 0)
 
 
-def text_of(value: Any) -> str:
+def attribute_text(value: Any) -> str:
     """Return an attribute as text; Imaris stores an array of characters."""
     array = np.asarray("" if value is None else value)
     return b"".join(array.ravel().tolist()).decode() if array.dtype.kind == "S" else str(array)

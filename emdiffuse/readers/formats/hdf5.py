@@ -25,41 +25,41 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.readers.axes import default_letters, letters_of
+from emdiffuse.readers.axes import axis_letters, default_letters
 from emdiffuse.readers.contents import (
     Axis,
     Channel,
-    Image,
+    FileImage,
     Index,
     Level,
     Location,
-    Planes,
-    boxes_of,
+    PlanewiseArray,
+    chunk_boxes,
     describe_array,
     named_axes,
 )
 from emdiffuse.readers.formats import emd
-from emdiffuse.readers.formats.bigdataviewer import setups
-from emdiffuse.readers.reasons import Reason
+from emdiffuse.readers.formats.bigdataviewer import read_view_setups
+from emdiffuse.readers.reasons import ReadFailure
 from emdiffuse.runtime.extras import install_advice, require
 from emdiffuse.stores.grids import grid_shape, whole_box
 from emdiffuse.stores.placement import RECORD
 
-MAX_LISTED = 5
+MAX_LISTED_ARRAYS = 5
 """Maximum number of arrays that a message names."""
-VIEW = re.compile(r"t\d{5,}/s(\d{2,})/\d+/cells")
+BIGDATAVIEWER_PATH = re.compile(r"t\d{5,}/s(\d{2,})/\d+/cells")
 """Arrays of BigDataViewer: time point, setup and level."""
 
 
-class Dataset:
+class Hdf5Array:
     """A dataset of a file that is kept open; h5py allows one reading thread at a time."""
 
     def __init__(self, dataset: Any) -> None:
         _refuse_external_storage(dataset)
         self.shape = dataset.shape
         self._dataset = dataset
-        unsigned = VIEW.search(dataset.name) is not None and dataset.dtype == np.int16
-        self.dtype = np.dtype(np.uint16) if unsigned else dataset.dtype
+        is_unsigned = BIGDATAVIEWER_PATH.search(dataset.name) is not None and dataset.dtype == np.int16
+        self.dtype = np.dtype(np.uint16) if is_unsigned else dataset.dtype
         self.chunks: Sequence[int] = dataset.chunks or dataset.shape
         self.fill = False
 
@@ -76,7 +76,7 @@ class Dataset:
         if count >= prod(grid_shape(node.shape, node.chunks)):
             return
         written = {node.id.get_chunk_info(i).chunk_offset for i in range(count)}
-        boxes = boxes_of(region, node.chunks)
+        boxes = chunk_boxes(region, node.chunks)
         yield from (box for box in boxes if tuple(side.start for side in box) not in written)
 
     def __getitem__(self, index: Index) -> NDArray[Any]:
@@ -85,7 +85,7 @@ class Dataset:
         except OSError as error:
             if "plugin" not in str(error).lower() and "filter" not in str(error).lower():
                 raise
-            raise Reason(
+            raise ReadFailure(
                 "its pixels are compressed with a filter that is not installed; install hdf5plugin "
                 f"({install_advice('formats')}), or repack the file with gzip (h5repack)"
             ) from None
@@ -102,41 +102,41 @@ def _refuse_external_storage(dataset: Any) -> None:
     if dataset.is_virtual:
         others += [source.file_name for source in dataset.virtual_sources() if source.file_name != "."]
     if others:
-        raise Reason(
+        raise ReadFailure(
             f"its pixels are stored in another file ({others[0]}), which is not followed; give that "
             "file, or copy all into one (h5repack)"
         )
 
 
-def images(location: Location) -> list[Image]:
+def images(location: Location) -> list[FileImage]:
     """Return the images of a file, or the array at a path."""
     h5py = require("h5py", "formats", f"{location.file}: reading HDF5")
     with contextlib.suppress(ImportError):  # ordinary files do not need it; others are reported when read
         import hdf5plugin  # noqa: F401  (its filters register themselves)
     file = h5py.File(location.file, "r")
     if not location.inside and "DataSetInfo" in file and "DataSet" in file:
-        return [_imaris(file)]
+        return [_imaris_image(file)]
     if not location.inside and "t00000" in file and "s00" in file:
-        return _views(location, file)
+        return _bigdataviewer_images(location, file)
     numeric = _numeric_arrays(location, file, h5py.Dataset)
-    names = emd.names_of(file)
-    volumes = any(node.ndim >= 3 for node in numeric.values())
+    names = emd.display_names(file)
+    has_volumes = any(node.ndim >= 3 for node in numeric.values())
     images = []
-    is_own = "program" in file.attrs
+    is_from_emdiffuse = "program" in file.attrs
     for path, node in numeric.items():
-        name = names.get(node.name) or emd.detector(node)
-        auxiliary = (volumes and node.ndim == 2) or "labels" in path.split("/")
-        level = partial(_level, node)
+        name = names.get(node.name) or emd.detector_name(node)
+        auxiliary = (has_volumes and node.ndim == 2) or "labels" in path.split("/")
+        level = partial(_open_level, node)
         address = f"{location.path}:/{path}"
         channels = [Channel(name)] if name else []
-        placement = node.attrs.get(RECORD) if is_own else None
+        placement = node.attrs.get(RECORD) if is_from_emdiffuse else None
         images.append(
-            Image(
+            FileImage(
                 [level],
-                name or path,
-                describe_array(node),
-                address,
-                channels,
+                name=name or path,
+                summary=describe_array(node),
+                address=address,
+                channels=channels,
                 auxiliary=auxiliary,
                 placement=placement,
             )
@@ -149,37 +149,39 @@ def _numeric_arrays(location: Location, file: Any, array_type: type) -> dict[str
     nodes: dict[str, Any] = {}
     file.visititems(nodes.__setitem__)
     arrays: dict[str, Any] = {name: node for name, node in nodes.items() if isinstance(node, array_type)}
-    inside = file.get(location.inside) if location.inside else None
-    velox_images = {name: node for name, node in arrays.items() if emd.VELOX.fullmatch(node.name)}
-    if isinstance(inside, array_type):
-        arrays = {location.inside: inside}
+    requested = file.get(location.inside) if location.inside else None
+    velox_images = {name: node for name, node in arrays.items() if emd.VELOX_IMAGE_PATH.fullmatch(node.name)}
+    if isinstance(requested, array_type):
+        arrays = {location.inside: requested}
     elif velox_images or emd.has_velox_spectra(file):  # whose other arrays are spectra and metadata
         arrays = velox_images
     # NumPy's letters for booleans, integers and floats; complex numbers count only if a path is given.
     kinds = "biufc" if location.inside else "biuf"
     numeric = {name: node for name, node in arrays.items() if node.ndim >= 2 and node.dtype.kind in kinds}
-    is_wrong_path = bool(location.inside) and inside is None
+    is_wrong_path = bool(location.inside) and requested is None
     if not numeric or is_wrong_path:
-        raise Reason(_explain_no_image(location, numeric, arrays))
+        raise ReadFailure(_explain_no_image(location, numeric, arrays))
     return numeric
 
 
 def _explain_no_image(location: Location, images: dict[str, Any], arrays: dict[str, Any]) -> str:
     """Explain why no image was found, and list what the file contains."""
     if images:
-        listed = ", ".join(f"{location.path}:/{name}" for name in list(images)[:MAX_LISTED])
+        listed = ", ".join(f"{location.path}:/{name}" for name in list(images)[:MAX_LISTED_ARRAYS])
         return f"there is no array '/{location.inside}' in it; it contains {listed}"
-    if any(node.dtype.kind in "cV" and emd.VELOX.fullmatch(node.name) for node in arrays.values()):
+    if any(node.dtype.kind in "cV" and emd.VELOX_IMAGE_PATH.fullmatch(node.name) for node in arrays.values()):
         return "it contains only Fourier transforms; export the image itself"
     if not arrays:
         return "it contains no image, only spectra or tables; export the image itself"
     others = [f"/{name} ({describe_array(node)})" for name, node in arrays.items() if node.shape is not None]
-    contents = f", but {', '.join(others[:MAX_LISTED])}" if others else ""
+    contents = f", but {', '.join(others[:MAX_LISTED_ARRAYS])}" if others else ""
     return f"it contains no volume or image of real numbers{contents}; export the image itself"
 
 
-def _level(node: Any) -> Level:
-    return Level(Dataset(node), emd.axes_of(node) or _with_sizes(node, _named_axes(node)), node.chunks)
+def _open_level(node: Any) -> Level:
+    return Level(
+        Hdf5Array(node), emd.emd_axes(node) or _with_voxel_sizes(node, _named_axes(node)), node.chunks
+    )
 
 
 def _named_axes(node: Any) -> list[Axis]:
@@ -188,18 +190,20 @@ def _named_axes(node: Any) -> list[Axis]:
     if tags is not None:
         with contextlib.suppress(ValueError, KeyError, TypeError):
             return named_axes([str(axis["key"]) for axis in json.loads(tags)["axes"]], node.ndim)
-    scales = [(dim.label or None, emd.axis_of(dim[0]) if len(dim) else Axis()) for dim in node.dims]
+    scales = [
+        (dim.label or None, emd.axis_from_positions(dim[0]) if len(dim) else Axis()) for dim in node.dims
+    ]
     return [axis._replace(name=label or axis.name) for label, axis in scales]
 
 
-def _with_sizes(node: Any, axes: list[Axis]) -> list[Axis]:
-    """Return the axes with the sizes of the attributes, which follow the stored axes."""
-    letters = letters_of(axes) if any(axis.name for axis in axes) else default_letters(node.shape)
+def _with_voxel_sizes(node: Any, axes: list[Axis]) -> list[Axis]:
+    """Return the axes with the voxel size and offset from the attributes, which are in stored order."""
+    letters = axis_letters(axes) if any(axis.name for axis in axes) else default_letters(node.shape)
     spatial = [i for i, letter in enumerate(letters) if letter in "zyx"]
     for key, default_unit in (("element_size_um", "um"), ("resolution", "nm")):
-        steps = _numbers(node.attrs.get(key))
+        steps = _attribute_numbers(node.attrs.get(key))
         positions = range(len(letters)) if len(steps) == len(letters) else spatial
-        if len(steps) == 1:  # one number stands for all axes
+        if len(steps) == 1:  # one number applies to all axes
             steps = steps * len(positions)
         if not steps or len(steps) != len(positions):
             continue
@@ -220,7 +224,7 @@ def _stated_unit(attributes: Any, key: str, default: str) -> str:
 
 def _offsets(attributes: Any, key: str, count: int) -> list[float]:
     """Return the position of the first voxel along `count` axes, in the unit of the attribute `key`."""
-    offsets = _numbers(attributes.get("offset"))
+    offsets = _attribute_numbers(attributes.get("offset"))
     if len(offsets) != count:
         return [0.0] * count
     if key == "element_size_um":  # the offset is in nanometers nevertheless
@@ -228,7 +232,7 @@ def _offsets(attributes: Any, key: str, count: int) -> list[float]:
     return offsets
 
 
-def _numbers(value: Any) -> list[float]:
+def _attribute_numbers(value: Any) -> list[float]:
     """Return an attribute as numbers; empty if it is free text."""
     try:
         return [] if value is None else [float(v) for v in np.asarray(value, float).ravel()]
@@ -236,11 +240,11 @@ def _numbers(value: Any) -> list[float]:
         return []
 
 
-class StackedDatasets(Planes):
+class StackedDatasets(PlanewiseArray):
     """Datasets of equal shape, stacked along new leading axes."""
 
     def __init__(self, nodes: Sequence[Any], lengths: tuple[int, ...]) -> None:
-        parts = [Dataset(node) for node in nodes]
+        parts = [Hdf5Array(node) for node in nodes]
         self._parts = dict(zip(np.ndindex(lengths), parts, strict=True))
         first = parts[0]
         super().__init__(lengths, first.shape, first.dtype, lambda index, part: self._parts[index][part])
@@ -249,57 +253,68 @@ class StackedDatasets(Planes):
 
     def absent(self, region: Index) -> Iterator[tuple[slice, ...]]:
         """Yield the missing chunks."""
-        loops = region[: self._loops]
-        part = region[self._loops :]
-        for plane in boxes_of(loops, (1,) * len(loops)):
+        leading_index = region[: self._leading_ndim]
+        part = region[self._leading_ndim :]
+        for plane in chunk_boxes(leading_index, (1,) * len(leading_index)):
             for box in self._parts[tuple(side.start for side in plane)].absent(part):
                 yield (*plane, *box)
 
 
-def _views(location: Location, file: Any) -> list[Image]:
+def _bigdataviewer_images(location: Location, file: Any) -> list[FileImage]:
     """Return the setups of a BigDataViewer file."""
-    view_setups = setups(location.file)
-    times = sorted(key for key in file if re.fullmatch(r"t\d{5,}", key))
+    view_setups = read_view_setups(location.file)
+    timepoints = sorted(key for key in file if re.fullmatch(r"t\d{5,}", key))
 
-    def level(group: str, axes: Sequence[Axis], number: int) -> Level:
+    def open_level(group: str, axes: Sequence[Axis], number: int) -> Level:
         factors = file[f"{group}/resolutions"][number][::-1]
-        sized = [axis._replace(factor=float(n)) for axis, n in zip(axes, factors, strict=True)]
-        array = StackedDatasets([file[f"{time}/{group}/{number}/cells"] for time in times], (len(times),))
-        return Level(array, [Axis("t"), *sized], array.chunks)
+        scaled_axes = [axis._replace(factor=float(n)) for axis, n in zip(axes, factors, strict=True)]
+        array = StackedDatasets(
+            [file[f"{time}/{group}/{number}/cells"] for time in timepoints], (len(timepoints),)
+        )
+        return Level(array, [Axis("t"), *scaled_axes], array.chunks)
 
     views = []
     for group in sorted(key for key in file if re.fullmatch(r"s\d{2,}", key)):
         name, axes = view_setups.get(int(group[1:]), ("", [Axis(letter) for letter in "zyx"]))
-        levels = [partial(level, group, axes, number) for number in range(len(file[f"{group}/resolutions"]))]
-        views.append(Image(levels, name or group, describe_array(file[f"{times[0]}/{group}/0/cells"])))
+        levels = [
+            partial(open_level, group, axes, number) for number in range(len(file[f"{group}/resolutions"]))
+        ]
+        views.append(
+            FileImage(levels, name or group, describe_array(file[f"{timepoints[0]}/{group}/0/cells"]))
+        )
     return views
 
 
-def _imaris(file: Any) -> Image:
-    info = {key: emd.text_of(value) for key, value in file["DataSetInfo/Image"].attrs.items()}
-    finest = _imaris_shape(file["DataSet/ResolutionLevel 0/TimePoint 0/Channel 0"])
+def _imaris_image(file: Any) -> FileImage:
+    info = {key: emd.attribute_text(value) for key, value in file["DataSetInfo/Image"].attrs.items()}
+    finest_shape = _imaris_shape(file["DataSet/ResolutionLevel 0/TimePoint 0/Channel 0"])
 
-    def level(number: int) -> Level:
+    def open_level(number: int) -> Level:
         group = file[f"DataSet/ResolutionLevel {number}"]
-        times = len(group)
-        channels = len(group["TimePoint 0"])
-        parts = [group[f"TimePoint {t}/Channel {c}"] for t in range(times) for c in range(channels)]
+        timepoint_count = len(group)
+        channel_count = len(group["TimePoint 0"])
+        parts = [
+            group[f"TimePoint {t}/Channel {c}"] for t in range(timepoint_count) for c in range(channel_count)
+        ]
         shape = _imaris_shape(parts[0])
         axes = [Axis("t"), Axis("c")]
         unit = info.get("Unit", "um")
-        for i, (letter, full_length, count) in enumerate(zip("zyx", finest, shape, strict=True)):
+        for i, (letter, full_length, count) in enumerate(zip("zyx", finest_shape, shape, strict=True)):
             first, last = (float(info.get(f"Ext{end}{2 - i}", "nan")) for end in ("Min", "Max"))
             step = (last - first) / full_length
             axes.append(Axis(letter, step, unit, first + step / 2, factor=full_length / count))
-        array = StackedDatasets([part["Data"] for part in parts], (times, channels))
+        array = StackedDatasets([part["Data"] for part in parts], (timepoint_count, channel_count))
         window = {letter: (0, n) for letter, n in zip("zyx", shape, strict=True)}
         return Level(array, axes, array.chunks, window)
 
-    return Image([partial(level, number) for number in range(len(file["DataSet"]))])
+    return FileImage([partial(open_level, number) for number in range(len(file["DataSet"]))])
 
 
 def _imaris_shape(group: Any) -> tuple[int, ...]:
     """Return the stated size (z, y, x), which may be smaller than that of the padded array."""
     padded = group["Data"].shape
     stated = [group.attrs.get(f"ImageSize{axis}") for axis in "ZYX"]
-    return tuple(n if s is None else int(emd.text_of(s)) for s, n in zip(stated, padded, strict=True))
+    return tuple(
+        padded_length if attribute is None else int(emd.attribute_text(attribute))
+        for attribute, padded_length in zip(stated, padded, strict=True)
+    )

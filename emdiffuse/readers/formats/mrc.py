@@ -18,25 +18,27 @@ from typing import Any
 
 import numpy as np
 
-from emdiffuse.readers.contents import Axis, Image, Level, Location, image_of
-from emdiffuse.readers.flat import MappedArray, bytes_of
-from emdiffuse.readers.reasons import Reason, warn_once
+from emdiffuse.readers.contents import Axis, FileImage, Level, Location, single_level_image
+from emdiffuse.readers.flat import MappedArray, uncompressed_file
+from emdiffuse.readers.reasons import ReadFailure, warn_once
 from emdiffuse.runtime.extras import require
 from emdiffuse.stores.placement import MRC_MARK
 
-HEADER = 1024
+HEADER_BYTES = 1024
 """Bytes of the fixed header; the extended one follows it."""
 IMOD_STAMP = 1146047817
 """The letters IMOD as an integer, which mark a header that has IMOD's flags."""
-SIGNED_BYTES, POSITION_OF_VOXEL = 1, 4
-"""IMOD's flags: bytes are signed; the origin is the position of the first voxel, and not its opposite."""
-COMPLEX = (3, 4)
+SIGNED_BYTES_FLAG = 1
+"""IMOD's flag that bytes are signed."""
+ORIGIN_SIGN_FLAG = 4
+"""IMOD's flag that the origin is the position of the first voxel, rather than its negative."""
+COMPLEX_MODES = (3, 4)
 """Modes of Fourier transforms."""
-VOLUME_STACK = 400
+MAX_SINGLE_VOLUME_SPACE_GROUP = 400
 """Space groups above this contain several consecutive volumes."""
 
 
-def images(location: Location) -> list[Image]:
+def images(location: Location) -> list[FileImage]:
     """Return the image of an MRC file."""
     mrcfile = require("mrcfile", "formats", f"{location.file}: reading MRC")
     with warnings.catch_warnings(record=True) as header_warnings:
@@ -46,37 +48,50 @@ def images(location: Location) -> list[Image]:
             extended = file.extended_header
         if header is None:
             raise EOFError("the header is incomplete")
-        if int(header.mode) in COMPLEX:
-            raise Reason("pixels of type complex64 are not supported: this is a Fourier transform")
+        if int(header.mode) in COMPLEX_MODES:
+            raise ReadFailure("pixels of type complex64 are not supported: this is a Fourier transform")
         stored = mrcfile.utils.data_dtype_from_header(header)
     if header_warnings:
         warn_once("%s: the header does not conform to MRC 2014; reading it anyway", location.name)
+    # Decide whether bytes are signed.
     stamp, flags = (int(n) for n in np.frombuffer(header.extra2.tobytes(), header.nx.dtype)[10:12])
-    by_imod = stamp == IMOD_STAMP
-    if stored == np.int8 and (not flags & SIGNED_BYTES if by_imod else _unsigned_by_range(header)):
+    is_from_imod = stamp == IMOD_STAMP
+    if stored == np.int8 and (not flags & SIGNED_BYTES_FLAG if is_from_imod else _has_unsigned_range(header)):
         stored = np.dtype(np.uint8)
     lengths = [int(header[key]) for key in ("nz", "ny", "nx")]
     if min(lengths) < 1:
         raise ValueError(f"its header states {lengths} pixels")
-    negated_origin = by_imod and int(header.nversion) == 0 and not flags & POSITION_OF_VOXEL
-    axes = _axes(header, lengths, -1 if negated_origin else 1)
-    volume = int(header.mz)
-    if int(header.ispg) > VOLUME_STACK and 0 < volume < lengths[0] and lengths[0] % volume == 0:
-        lengths = [lengths[0] // volume, volume, *lengths[1:]]
+    negated_origin = is_from_imod and int(header.nversion) == 0 and not flags & ORIGIN_SIGN_FLAG
+    axes = _axes(header, lengths, origin_sign=-1 if negated_origin else 1)
+    # Several consecutive volumes become time points.
+    volume_depth = int(header.mz)
+    if (
+        int(header.ispg) > MAX_SINGLE_VOLUME_SPACE_GROUP
+        and 0 < volume_depth < lengths[0]
+        and lengths[0] % volume_depth == 0
+    ):
+        lengths = [lengths[0] // volume_depth, volume_depth, *lengths[1:]]
         axes = [Axis("t"), *axes]
-    array = MappedArray(bytes_of(location), lengths, stored, HEADER + int(header.nsymbt))
-    early_fei = not by_imod and bytes(header.exttyp).startswith(b"FEI") and int(header.nversion) == 20140
+    array = MappedArray(uncompressed_file(location), lengths, stored, HEADER_BYTES + int(header.nsymbt))
+    is_early_fei = (
+        not is_from_imod and bytes(header.exttyp).startswith(b"FEI") and int(header.nversion) == 20140
+    )
     placement = None if extended is None else extended.tobytes().partition(MRC_MARK)[2]
-    return [image_of(Level(array, axes), upright=early_fei or int(header.mapr) == -2, placement=placement)]
+    return [
+        single_level_image(
+            Level(array, axes), upright=is_early_fei or int(header.mapr) == -2, placement=placement
+        )
+    ]
 
 
-def _unsigned_by_range(header: Any) -> bool:
+def _has_unsigned_range(header: Any) -> bool:
     """Return whether the minimum and maximum suggest unsigned bytes."""
-    low, high = float(header.dmin), float(header.dmax)
+    low = float(header.dmin)
+    high = float(header.dmax)
     return high >= 128 and high - 128 >= -low
 
 
-def _axes(header: Any, lengths: list[int], sign: int) -> list[Axis]:
+def _axes(header: Any, lengths: list[int], origin_sign: int) -> list[Axis]:
     """Return the axes of sections, rows and columns; z, y and x if an old header has none.
 
     Cell and samples belong to x, y and z; but some programs that permute the axes write them in the order of
@@ -85,17 +100,17 @@ def _axes(header: Any, lengths: list[int], sign: int) -> list[Axis]:
     numbers = [abs(int(header[key])) for key in ("maps", "mapr", "mapc")]
     letters = "".join("xyz"[n - 1] for n in numbers) if sorted(numbers) == [1, 2, 3] else "zyx"
     samples = [int(header[f"m{axis}"]) for axis in "zyx"]
-    by_axis = dict(zip(letters, lengths, strict=True))
-    permuted = samples == lengths != [by_axis[axis] for axis in "zyx"]
+    length_by_axis = dict(zip(letters, lengths, strict=True))
+    is_permuted = samples == lengths != [length_by_axis[axis] for axis in "zyx"]
     axes = []
-    for letter, stored in zip(letters, "zyx", strict=True):  # z stands for the sections, and so on
-        cell = stored if permuted else letter
-        count = samples["zyx".index(cell)]
-        step = float(header.cella[cell]) / count if count > 0 else None
+    for letter, stored_letter in zip(letters, "zyx", strict=True):  # sections, rows and columns
+        cell_letter = stored_letter if is_permuted else letter
+        count = samples["zyx".index(cell_letter)]
+        step = float(header.cella[cell_letter]) / count if count > 0 else None
         if letter == "z" and int(header.ispg) == 0 and samples[0] == 1 < lengths[0]:
             step = None
-        start = sign * float(header.origin[letter])
+        start = origin_sign * float(header.origin[letter])
         if not any(header.origin.tolist()):
-            start = int(header[f"n{stored}start"]) * (step or 0.0)
+            start = int(header[f"n{stored_letter}start"]) * (step or 0.0)
         axes.append(Axis(letter, step, "angstrom", start))
     return axes

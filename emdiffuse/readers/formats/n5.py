@@ -28,46 +28,58 @@ from typing import Any
 import numpy as np
 import xxhash
 
-from emdiffuse.readers.chunked import RepackedArray, StoredArray, open_chunked, slowest_first
-from emdiffuse.readers.contents import Axis, Image, Level, Location, Metadata, times
-from emdiffuse.readers.formats.bigdataviewer import setups
+from emdiffuse.readers.chunked import RepackedArray, StoredArray, open_chunked, reverse_axes
+from emdiffuse.readers.contents import Axis, FileImage, Level, Location, Metadata, times
+from emdiffuse.readers.formats.bigdataviewer import read_view_setups
 from emdiffuse.readers.groups import images_below
-from emdiffuse.readers.reasons import Reason
+from emdiffuse.readers.reasons import ReadFailure
 from emdiffuse.readers.stores import key_value_store, read_json, read_optional_json
 
 COMPRESSIONS = ("raw", "gzip", "bzip2", "xz", "blosc", "zstd", "lz4")
-PARAMETERS = ("type", "level", "useZlib", "blockSize", "preset", "cname", "clevel", "shuffle", "blocksize")
+COMPRESSION_PARAMETERS = (
+    "type",
+    "level",
+    "useZlib",
+    "blockSize",
+    "preset",
+    "cname",
+    "clevel",
+    "shuffle",
+    "blocksize",
+)
 """Parameters of compressions that tensorstore knows; it refuses others, although reading needs none."""
 
-PART = struct.Struct("<8sB3I")
+LZ4_HEADER = struct.Struct("<8sB3I")
 SEED = 0x9747B28C
 """The seed with which lz4-java computes the checksums of its blocks."""
 
 
-def images(location: Location) -> list[Image]:
+def images(location: Location) -> list[FileImage]:
     """Return the images of a group, or an array."""
     matches = _node_images(location)
     if not matches and location.remote:
-        raise Reason(f"there is no N5 array; name the array, such as {location.path}/raw, or check the path")
+        raise ReadFailure(
+            f"there is no N5 array; name the array, such as {location.path}/raw, or check the path"
+        )
     matches = matches or images_below(location, location.file, partial(_node_images, min_rank=2))
     if not matches:
-        raise Reason("this N5 group contains no Zarr or N5 image; check the path")
+        raise ReadFailure("this N5 group contains no Zarr or N5 image; check the path")
     return matches
 
 
-def _node_images(location: Location, min_rank: int = 0) -> list[Image]:
+def _node_images(location: Location, min_rank: int = 0) -> list[FileImage]:
     """Return an array of at least `min_rank` axes, or the image whose levels are in a group."""
     attributes = read_json(location.path, "attributes.json") or {}
     levels = []
     if "dimensions" in attributes:
         parent, _, name = location.path.rpartition("/")
-        group_attributes = _attributes(parent) if name.startswith("s") else {}
+        group_attributes = _read_attributes(parent) if name.startswith("s") else {}
         levels = [(location.path, int(name[1:]) if name[1:].isdigit() else 0, attributes)]
     else:
         group_attributes = attributes
         while True:
             path = f"{location.path}/s{len(levels)}"
-            level = _attributes(path)
+            level = _read_attributes(path)
             if "dimensions" not in level:
                 break
             levels.append((path, len(levels), level))
@@ -79,69 +91,85 @@ def _node_images(location: Location, min_rank: int = 0) -> list[Image]:
     summary = f"{times(finest['dimensions'][::-1])} {finest.get('dataType')}"
     labels = bool(finest.get("isLabelMultiset") or group_attributes.get("isLabelMultiset"))
     labels |= (group_attributes.get("painteraData") or {}).get("type") == "label"
-    openers = [partial(_level, *level, group_attributes) for level in levels]
-    return [Image(openers, summary=summary, labels=labels, metadata=finest)]
+    openers = [partial(_open_level, *level, group_attributes) for level in levels]
+    return [FileImage(openers, summary=summary, labels=labels, metadata=finest)]
 
 
-def _attributes(path: str) -> dict[str, Any]:
+def _read_attributes(path: str) -> dict[str, Any]:
     return read_optional_json(path, "attributes.json") or {}
 
 
-def _level(path: str, number: int, attributes: Metadata, group_attributes: Metadata) -> Level:
+def _open_level(path: str, number: int, attributes: Metadata, group_attributes: Metadata) -> Level:
     if attributes.get("isLabelMultiset"):
-        raise Reason("its voxels are lists of labels (a Paintera multiset); export them as plain labels")
-    of_version_0 = {"type": attributes.get("compressionType", "raw")}
-    compression = attributes.get("compression") or of_version_0
+        raise ReadFailure("its voxels are lists of labels (a Paintera multiset); export them as plain labels")
+    legacy_compression = {"type": attributes.get("compressionType", "raw")}
+    compression = attributes.get("compression") or legacy_compression
     kind = compression.get("type")
     if kind not in COMPRESSIONS:
-        raise Reason(
+        raise ReadFailure(
             f"its blocks are compressed with {kind}, which cannot be read; copy the array with one of "
             f"{', '.join(COMPRESSIONS)}"
         )
     metadata = {key: attributes[key] for key in ("dimensions", "blockSize", "dataType")}
     key = partial(block_key, attributes["blockSize"])
-    repacked = partial(RepackedArray, path, {"driver": "n5"}, slowest_first, key)
+    open_repacked = partial(RepackedArray, path, {"driver": "n5"}, reverse_axes, key)
     if kind == "lz4":
-        array = repacked({"attributes.json": {**metadata, "compression": {"type": "raw"}}}, without_lz4)
+        array = open_repacked(
+            {"attributes.json": {**metadata, "compression": {"type": "raw"}}}, decompress_lz4_block
+        )
     else:
-        metadata["compression"] = {name: value for name, value in compression.items() if name in PARAMETERS}
+        metadata["compression"] = {
+            name: value for name, value in compression.items() if name in COMPRESSION_PARAMETERS
+        }
         spec = {"driver": "n5", "kvstore": key_value_store(path), "metadata": metadata}
-        direct = partial(StoredArray, path, spec | {"assume_metadata": True}, slowest_first)
-        array = open_chunked(path, direct, partial(repacked, {"attributes.json": metadata}))
+        open_direct = partial(StoredArray, path, spec | {"assume_metadata": True}, reverse_axes)
+        array = open_chunked(path, open_direct, partial(open_repacked, {"attributes.json": metadata}))
     return Level(array, _axes(path, attributes, group_attributes, number, len(array.shape)), array.block)
 
 
-def without_lz4(_: str, block: bytes) -> bytes:
-    """Return a block, given its key, with uncompressed voxels after its header."""
+def decompress_lz4_block(_: str, block: bytes) -> bytes:
+    """Return an N5 block with its header unchanged and its voxels decompressed; the key is not needed."""
     mode, rank = struct.unpack_from(">2H", block)
-    header = 4 + 4 * rank + 4 * (mode == 1)
-    return block[:header] + unpacked(block[header:])
+    header_bytes = 4 + 4 * rank
+    if mode == 1:  # the number of elements follows the shape
+        header_bytes += 4
+    return block[:header_bytes] + unpacked(block[header_bytes:])
 
 
-def block_key(size: Sequence[int], first: Sequence[int]) -> list[str]:
-    """Return the key of the block that begins at a voxel, whose slowest axis is first."""
-    return ["/".join(str(n // step) for n, step in zip(first[::-1], size, strict=True))]
+def block_key(block_shape: Sequence[int], first_voxel: Sequence[int]) -> list[str]:
+    """Return the key of the block that begins at a voxel.
+
+    * block_shape: shape of a block, fastest axis first.
+    * first_voxel: index of the voxel, slowest axis first.
+    """
+    return ["/".join(str(n // step) for n, step in zip(first_voxel[::-1], block_shape, strict=True))]
 
 
 def _axes(path: str, attributes: Metadata, group_attributes: Metadata, number: int, rank: int) -> list[Axis]:
     """Return the axes of a level, slowest first: with its own sizes, or those of its group."""
     level_axes = _parse_axes(attributes, rank)
-    group = _parse_axes(group_attributes, rank)
-    names = [axis.name for axis in (level_axes if any(axis.name for axis in level_axes) else group)]
+    group_axes = _parse_axes(group_attributes, rank)
+    names = [axis.name for axis in (level_axes if any(axis.name for axis in level_axes) else group_axes)]
     if any(axis.unit for axis in level_axes):
         # as in N5 Viewer, `pixelResolution` is that before downsampling
-        sized = level_axes
-        factors = _factors(attributes if "pixelResolution" in attributes else {}, {}, 0, rank)
+        sized_axes = level_axes
+        factors = _downsampling_factors(
+            attributes if "pixelResolution" in attributes else {}, {}, number=0, rank=rank
+        )
     else:
-        sized = group
-        factors = _factors(attributes, group_attributes, number, rank)
+        sized_axes = group_axes
+        factors = _downsampling_factors(attributes, group_attributes, number, rank)
     view = re.match(r"((.+\.n5)/setup(\d+))/", path)  # of BigDataViewer
-    if view and not any(axis.unit for axis in sized) and (setup := setups(Path(view[2])).get(int(view[3]))):
-        sized = setup[1]
-        factors = _factors(attributes, _attributes(view[1]), number, rank)
+    if (
+        view
+        and not any(axis.unit for axis in sized_axes)
+        and (setup := read_view_setups(Path(view[2])).get(int(view[3])))
+    ):
+        sized_axes = setup[1]
+        factors = _downsampling_factors(attributes, _read_attributes(view[1]), number, rank)
     return [
         axis._replace(name=name or axis.name, factor=factor)
-        for axis, name, factor in zip(sized, names, factors, strict=True)
+        for axis, name, factor in zip(sized_axes, names, factors, strict=True)
     ]
 
 
@@ -150,18 +178,18 @@ def _parse_axes(attributes: Metadata, rank: int) -> list[Axis]:
     transform = attributes.get("transform")
     if isinstance(transform, dict) and transform.get("scale"):
         fields = [transform.get(key) for key in ("axes", "scale", "units", "translate")]
-        slowest_first = str(transform.get("ordering", "C")).upper() != "F"
+        is_slowest_first = str(transform.get("ordering", "C")).upper() != "F"
     else:
         size: Any = attributes.get("pixelResolution", attributes.get("resolution"))
         unit = attributes.get("units")
         if isinstance(size, dict):
             size, unit = size.get("dimensions"), size.get("unit")
         fields = [attributes.get("axes"), size, unit, attributes.get("offset")]
-        slowest_first = False
+        is_slowest_first = False
     columns = []
     for values in fields:
         column = list(values) if isinstance(values, list) else [values] * rank
-        column = column[::-1] if slowest_first else column
+        column = column[::-1] if is_slowest_first else column
         columns.append((column + [None] * rank)[:rank][::-1])  # of four axes, the first three are x, y and z
     return [
         Axis(str(name) if name else name, step, unit, offset or 0)
@@ -169,7 +197,9 @@ def _parse_axes(attributes: Metadata, rank: int) -> list[Axis]:
     ]
 
 
-def _factors(attributes: Metadata, group_attributes: Metadata, number: int, rank: int) -> list[float]:
+def _downsampling_factors(
+    attributes: Metadata, group_attributes: Metadata, number: int, rank: int
+) -> list[float]:
     """Return the downsampling of a level, slowest axis first."""
     scales = group_attributes.get("scales") or group_attributes.get("downsamplingFactors")
     listed = scales[number] if isinstance(scales, list) and number < len(scales) else None
@@ -181,15 +211,15 @@ def _factors(attributes: Metadata, group_attributes: Metadata, number: int, rank
 
 
 def unpacked(content: bytes) -> bytes:
-    """Return the original content; raise an exception if it is truncated or damaged."""
+    """Decode Java's ``LZ4BlockOutputStream``; raise an exception if it is truncated or damaged."""
     import imagecodecs
 
     stream = io.BytesIO(content)
     parts = []
-    while header := stream.read(PART.size):
-        magic, token, packed, size, checksum = PART.unpack(header)
-        part = stream.read(packed)
-        if magic != b"LZ4Block" or len(part) < packed:
+    while header := stream.read(LZ4_HEADER.size):
+        magic, token, packed_size, size, checksum = LZ4_HEADER.unpack(header)
+        part = stream.read(packed_size)
+        if magic != b"LZ4Block" or len(part) < packed_size:
             raise EOFError("unexpected end of a block")
         if size:
             is_raw = token >> 4 == 1  # the upper four bits name the method

@@ -9,24 +9,24 @@ import io
 
 from numpy.lib import format as npy
 
-from emdiffuse.readers.contents import Axis, Image, Level, Location, image_of
-from emdiffuse.readers.flat import MappedArray, bytes_of, head
-from emdiffuse.readers.reasons import Reason
+from emdiffuse.readers.contents import Axis, FileImage, Level, Location, single_level_image
+from emdiffuse.readers.flat import MappedArray, read_head, uncompressed_file
+from emdiffuse.readers.reasons import ReadFailure
 
-HEADERS = {(1, 0): npy.read_array_header_1_0, (2, 0): npy.read_array_header_2_0}
-LONGEST_HEADER = 2**16
+HEADER_READERS = {(1, 0): npy.read_array_header_1_0, (2, 0): npy.read_array_header_2_0}
+MAX_HEADER_BYTES = 2**16
 """Bytes in which the header must end."""
 
 
-def images(location: Location) -> list[Image]:
+def images(location: Location) -> list[FileImage]:
     """Return the array."""
-    file = bytes_of(location)
-    source = io.BytesIO(head(file, LONGEST_HEADER))
+    file = uncompressed_file(location)
+    source = io.BytesIO(read_head(file, MAX_HEADER_BYTES))
     version = npy.read_magic(source)
-    if version not in HEADERS:
-        raise Reason(f"NumPy format {version[0]}.{version[1]} is not supported")
-    shape, fortran, stored = HEADERS[version](source)
+    if version not in HEADER_READERS:
+        raise ReadFailure(f"NumPy format {version[0]}.{version[1]} is not supported")
+    shape, fortran, stored = HEADER_READERS[version](source)
     if stored.hasobject or stored.names is not None:
-        raise Reason("its pixels are Python objects or records, not numbers; save numbers")
-    array = MappedArray(file, shape, stored, source.tell(), "F" if fortran else "C")
-    return [image_of(Level(array, [Axis()] * len(shape)))]
+        raise ReadFailure("its pixels are Python objects or records, not numbers; save numbers")
+    array = MappedArray(file, shape, stored, offset=source.tell(), order="F" if fortran else "C")
+    return [single_level_image(Level(array, [Axis()] * len(shape)))]

@@ -22,92 +22,96 @@ import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.imaging.voxels import LazyVoxels, Voxels
-from emdiffuse.readers.contents import Axis, Image, Level, Location, image_of
-from emdiffuse.readers.flat import MappedArray, decompressed, scratch_file
-from emdiffuse.readers.reasons import Reason
+from emdiffuse.readers.contents import Axis, FileImage, Level, Location, single_level_image
+from emdiffuse.readers.flat import MappedArray, decompress_stream, scratch_file
+from emdiffuse.readers.reasons import ReadFailure
 from emdiffuse.runtime.extras import require
 
 BACKWARDS = slice(None, None, -1)
-KINDS = {"space": "space", "domain": "space", "time": "time", "RGB-color": "s", "RGBA-color": "s"}
+AXIS_KINDS = {"space": "space", "domain": "space", "time": "time", "RGB-color": "s", "RGBA-color": "s"}
 """Kinds of axes; all others are channels."""
 
 
-def images(location: Location) -> list[Image]:
+def images(location: Location) -> list[FileImage]:
     """Return the volume of an NRRD file."""
     nrrd = require("nrrd", "formats", f"{location.file}: reading NRRD")
     with location.file.open("rb") as file:
         header = nrrd.read_header(file)
-        start = file.tell()
+        header_end = file.tell()
         stored = np.dtype(nrrd.reader._determine_datatype(header))
         encoding = str(header.get("encoding", "raw")).lower()
         shape = [int(n) for n in header["sizes"]][::-1]
-        skip = int(header.get("byte skip", header.get("byteskip", 0)))
+        byte_skip = int(header.get("byte skip", header.get("byteskip", 0)))
         data_file = str(header.get("data file", header.get("datafile", "")))
         pixel_file = location.file.parent / data_file if data_file else location.file
         line_skip = int(header.get("line skip", header.get("lineskip", 0)))
-        needs_pynrrd = skip < 0 or line_skip or len(data_file.split()) > 1
+        needs_pynrrd = byte_skip < 0 or line_skip or len(data_file.split()) > 1
         axes, view = _axes(header, shape[::-1])
         array: Voxels
         if not pixel_file.is_file() and not needs_pynrrd:
-            raise Reason(f"its pixels are in '{data_file}', which is not beside it; copy it there")
+            raise ReadFailure(f"its pixels are in '{data_file}', which is not beside it; copy it there")
         if encoding == "raw" and not needs_pynrrd:
-            array = MappedArray(pixel_file, shape, stored, skip + (0 if data_file else start), view=view)
+            array = MappedArray(
+                pixel_file, shape, stored, byte_skip + (0 if data_file else header_end), view=view
+            )
         elif encoding in ("gzip", "gz", "bzip2", "bz2") and not needs_pynrrd and not data_file:
-            stream = zlib.decompressobj(47) if encoding.startswith("g") else bz2.BZ2Decompressor()
-            array = MappedArray(scratch_file(decompressed(file, stream)), shape, stored, skip, view=view)
+            decompressor = zlib.decompressobj(wbits=47) if encoding.startswith("g") else bz2.BZ2Decompressor()
+            array = MappedArray(
+                scratch_file(decompress_stream(file, decompressor)), shape, stored, byte_skip, view=view
+            )
         else:
             read_all = cache(lambda: nrrd.read(str(location.file), index_order="C")[0][view])
             array = LazyVoxels(tuple(shape), stored.newbyteorder("="), lambda part: read_all()[part].copy())
-    labels = any(str(key).startswith("Segment0_") for key in header)  # as written by 3D Slicer
+    is_segmentation = any(str(key).startswith("Segment0_") for key in header)  # as written by 3D Slicer
     files = [location.file, pixel_file] if data_file else None
-    return [image_of(Level(array, axes), labels=labels, files=files)]
+    return [single_level_image(Level(array, axes), labels=is_segmentation, files=files)]
 
 
 def _axes(header: Mapping[str, Any], lengths: Sequence[int]) -> tuple[list[Axis], tuple[slice, ...]]:
     """Return the axes, slowest first, and the view of the array that runs along them."""
     rank = len(lengths)
     kinds = [str(kind).strip() for kind in header.get("kinds") or ["domain"] * rank]
-    spatial = [i for i, kind in enumerate(kinds) if KINDS.get(kind) == "space"]
+    spatial = [i for i, kind in enumerate(kinds) if AXIS_KINDS.get(kind) == "space"]
     if len(kinds) != rank or len(spatial) > 3:
         return [Axis()] * rank, ()
-    directions = [_vector(direction) for direction in header.get("space directions", [None] * rank)]
+    directions = [_direction_vector(direction) for direction in header.get("space directions", [None] * rank)]
     dominant = [None if direction is None else int(np.abs(direction).argmax()) for direction in directions]
     # The directions are used only if each spatial axis runs mainly along another one of x, y and z.
-    oriented = {dominant[i] for i in spatial} == set(range(len(spatial)))
+    is_oriented = {dominant[i] for i in spatial} == set(range(len(spatial)))
     units = header.get("units") or [None] * rank
-    space = list(header.get("space units") or [])
+    space_units = list(header.get("space units") or [])
     spacings = header.get("spacings", [None] * rank)
     origin = header.get("space origin", [0.0] * rank)
     axes = []
     view = [slice(None)] * rank
     for i, kind in enumerate(kinds):
         if i not in spatial:
-            axes.append(_other_axis(kind))
+            axes.append(_non_spatial_axis(kind))
             continue
         direction = directions[i]
-        number = dominant[i]
-        space_axis = number if oriented and number is not None else spatial.index(i)
+        dominant_axis = dominant[i]
+        space_axis = dominant_axis if is_oriented and dominant_axis is not None else spatial.index(i)
         step = float(np.linalg.norm(direction)) if direction is not None else spacings[i]
         start = origin[space_axis]
-        if oriented and direction is not None and direction[space_axis] < 0:  # it is stored backwards
+        if is_oriented and direction is not None and direction[space_axis] < 0:  # it is stored backwards
             start = start + direction[space_axis] * (lengths[i] - 1)
             view[i] = BACKWARDS
-        unit = space[space_axis] if space_axis < len(space) else units[i]
+        unit = space_units[space_axis] if space_axis < len(space_units) else units[i]
         axes.append(Axis("xyz"[space_axis], step, unit, start))
     if BACKWARDS not in view:
         return axes[::-1], ()
     return axes[::-1], tuple(view[::-1])  # NRRD lists the fastest axis first
 
 
-def _other_axis(kind: str) -> Axis:
+def _non_spatial_axis(kind: str) -> Axis:
     """Return an axis that is not spatial; one of an unknown kind counts as channels."""
-    group = KINDS.get(kind)
+    group = AXIS_KINDS.get(kind)
     if group == "s":
         return Axis("s")
     return Axis(kind=group or "channel")
 
 
-def _vector(direction: Any) -> NDArray[Any] | None:
+def _direction_vector(direction: Any) -> NDArray[Any] | None:
     """Return the direction of an axis; None for one that is not spatial."""
     values = np.asarray(direction, float)  # NaN for None
     return values if np.isfinite(values).all() and values.any() else None

@@ -23,7 +23,7 @@ from emdiffuse.stores.placement import RECORD
 
 @dataclass(frozen=True)
 class OmeImage:
-    """A multiscale image of a group; see `Image`.
+    """A multiscale image of a group; its other fields are those of `contents.FileImage`.
 
     * paths: paths of its levels from the group, finest first.
     * axes: axes of each level; empty if the group does not name them.
@@ -37,46 +37,46 @@ class OmeImage:
     placement: Any = None
 
 
-def images_of(attributes: Metadata) -> list[OmeImage]:
+def parse_multiscales(attributes: Metadata) -> list[OmeImage]:
     """Return the images that the attributes of a group describe."""
     ome = attributes.get("ome", attributes)
     if not isinstance(ome, Mapping):
         return []
-    channels = [_channel(entry) for entry in (ome.get("omero") or {}).get("channels") or []]
+    channels = [_parse_channel(entry) for entry in (ome.get("omero") or {}).get("channels") or []]
     return [
         OmeImage(
             str(image.get("name") or ""),
             [str(level["path"]) for level in image["datasets"]],
-            [_axes(image, level) for level in image["datasets"]],
+            [_level_axes(image, level) for level in image["datasets"]],
             channels,
             "image-label" in ome or "image-label" in attributes,
-            _placement(image.get("metadata")) or _placement(attributes.get("emdiffuse")),
+            _recorded_placement(image.get("metadata")) or _recorded_placement(attributes.get("emdiffuse")),
         )
         for image in ome.get("multiscales") or []
         if isinstance(image, dict) and image.get("datasets")
     ]
 
 
-def _placement(section: Any) -> Any:
+def _recorded_placement(section: Any) -> Any:
     return section.get(RECORD) if isinstance(section, Mapping) else None
 
 
-def _axes(image: Metadata, level: Metadata) -> list[Axis]:
+def _level_axes(image: Metadata, level: Metadata) -> list[Axis]:
     declared = _named_axes(image, level)
     if declared is None:
         return [Axis(letter) for letter in "tczyx"] if str(image.get("version", "")) in ("0.1", "0.2") else []
     rank = len(declared)
     scale, start = _scale_and_translation(level, image, rank)
-    finest, _ = _scale_and_translation(image["datasets"][0], image, rank)
+    finest_scale, _ = _scale_and_translation(image["datasets"][0], image, rank)
     axes = [axis if isinstance(axis, dict) else {"name": axis} for axis in declared]
     return [
         Axis(
             str(axis.get("name")),
-            finest[i],
+            finest_scale[i],
             axis.get("unit"),
-            start[i] - (scale[i] - finest[i]) / 2,  # stated for each level
+            start[i] - (scale[i] - finest_scale[i]) / 2,  # stated for each level
             axis.get("type"),
-            scale[i] / finest[i] if finest[i] else 1,
+            scale[i] / finest_scale[i] if finest_scale[i] else 1,
         )
         for i, axis in enumerate(axes)
     ]
@@ -100,23 +100,24 @@ def _scale_and_translation(level: Metadata, image: Metadata, rank: int) -> tuple
     steps = list(level.get("coordinateTransformations") or [])
     if "coordinateSystems" not in image:
         steps += image.get("coordinateTransformations") or []
-    scale, start = np.ones(rank), np.zeros(rank)
-    for factors, shift in (_step(step, rank) for step in _flattened(steps)):
+    scale = np.ones(rank)
+    start = np.zeros(rank)
+    for factors, shift in (_parse_transformation(step, rank) for step in _flatten_sequences(steps)):
         scale = scale * factors
         start = start * factors + shift
     return scale.tolist(), start.tolist()
 
 
-def _flattened(steps: Sequence[Metadata]) -> Iterator[Metadata]:
+def _flatten_sequences(steps: Sequence[Metadata]) -> Iterator[Metadata]:
     """Yield transformations one by one, also those of a sequence."""
     for step in steps:
         if step.get("type") == "sequence":
-            yield from _flattened(step.get("transformations") or [])
+            yield from _flatten_sequences(step.get("transformations") or [])
         else:
             yield step
 
 
-def _step(step: Metadata, rank: int) -> tuple[Any, Any]:
+def _parse_transformation(step: Metadata, rank: int) -> tuple[Any, Any]:
     """Return a single transformation as scale and translation."""
     kind = step.get("type")
     if kind == "identity":
@@ -137,8 +138,10 @@ def _step(step: Metadata, rank: int) -> tuple[Any, Any]:
     return unknown
 
 
-def _channel(omero: Metadata) -> Channel:
+def _parse_channel(omero: Metadata) -> Channel:
     window = omero.get("window") or {}
     label = omero.get("label")
-    ends = (float(window["start"]), float(window["end"])) if {"start", "end"} <= window.keys() else None
-    return Channel(None if label is None else str(label), ends)
+    display_range = (
+        (float(window["start"]), float(window["end"])) if {"start", "end"} <= window.keys() else None
+    )
+    return Channel(None if label is None else str(label), display_range)

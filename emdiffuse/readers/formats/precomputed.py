@@ -17,9 +17,9 @@ from math import prod
 from pathlib import Path
 from typing import Any
 
-from emdiffuse.readers.chunked import Key, RepackedArray, StoredArray, open_chunked, slowest_first
-from emdiffuse.readers.contents import Axis, Image, Level, Location, Metadata, times
-from emdiffuse.readers.reasons import Reason
+from emdiffuse.readers.chunked import ChunkKeys, RepackedArray, StoredArray, open_chunked, reverse_axes
+from emdiffuse.readers.contents import Axis, FileImage, Level, Location, Metadata, times
+from emdiffuse.readers.reasons import ReadFailure
 from emdiffuse.readers.stores import key_value_store, read_json, redirect_target
 from emdiffuse.stores.placement import RECORD
 
@@ -28,7 +28,7 @@ DECODERS = {".gz": "gzip_decode", ".br": "brotli_decode", ".zstd": "zstd_decode"
 DRIVER = "neuroglancer_precomputed"
 
 
-def images(location: Location) -> list[Image]:
+def images(location: Location) -> list[FileImage]:
     """Return the image of a volume."""
     path = location.path
     scale_name = None
@@ -45,55 +45,64 @@ def images(location: Location) -> list[Image]:
         numbers.sort(key=lambda n: prod(map(float, scales[n]["resolution"])))
         size = scales[numbers[0]]["size"]
     except (KeyError, IndexError, TypeError, ValueError):
-        raise Reason(
+        raise ReadFailure(
             "there is no precomputed volume ('info' with a scale); check the path, "
             "or prefix it with zarr:// or n5://"
         ) from None
-    levels = [partial(_level, path, metadata, n, scales[n]) for n in numbers]
+    levels = [partial(_open_level, path, metadata, n, scales[n]) for n in numbers]
     summary = f"{times(size[::-1])} {metadata.get('data_type')}"
     labels = metadata.get("type") == "segmentation"
-    return [Image(levels, summary=summary, labels=labels, metadata=metadata, placement=metadata.get(RECORD))]
+    return [
+        FileImage(levels, summary=summary, labels=labels, metadata=metadata, placement=metadata.get(RECORD))
+    ]
 
 
-def _level(path: str, info: Metadata, number: int, scale: Metadata) -> Level:
+def _open_level(path: str, info: Metadata, number: int, scale: Metadata) -> Level:
     corner = [int(n) for n in scale.get("voxel_offset") or (0, 0, 0)]
     finest = min((other["resolution"] for other in info["scales"]), key=prod)
     sides = zip("xyz", finest, scale["resolution"], corner, strict=True)
     axes = [
-        Axis(letter, float(base), "nm", step * first + base / 2, factor=step / base)
-        for letter, base, step, first in sides
+        Axis(letter, float(finest_step), "nm", step * offset + finest_step / 2, factor=step / finest_step)
+        for letter, finest_step, step, offset in sides
     ]
     array = _open_scale(path, info, number, partial(chunk_names, scale, corner))
     return Level(array, [*axes, Axis("c")][::-1], array.block)
 
 
-def _open_scale(path: str, info: Metadata, number: int, key: Key) -> Any:
+def _open_scale(path: str, info: Metadata, number: int, key: ChunkKeys) -> Any:
     scale = info["scales"][number]
     spec = {"driver": DRIVER, "scale_index": number}
     sharded = "sharding" in scale
     folder = Path(path) / str(scale.get("key"))
-    repacked = partial(RepackedArray, path, spec, slowest_first, key, {"info": info}, _unpacked)
+    open_repacked = partial(RepackedArray, path, spec, reverse_axes, key, {"info": info}, _decompress_chunk)
     if "://" not in path and folder.is_dir() and any(file.suffix in DECODERS for file in folder.iterdir()):
-        return repacked()
+        return open_repacked()
 
-    def direct(url: str = path) -> StoredArray:
-        located = spec | {"kvstore": key_value_store(url)}
-        return StoredArray(url, located, slowest_first, None if sharded else key, sharded)
+    def open_direct(url: str = path) -> StoredArray:
+        spec_with_store = spec | {"kvstore": key_value_store(url)}
+        return StoredArray(url, spec_with_store, reverse_axes, None if sharded else key, sharded)
 
     return open_chunked(
-        path, direct, lambda: direct(redirect_target(path, "info")) if sharded else repacked()
+        path, open_direct, lambda: open_direct(redirect_target(path, "info")) if sharded else open_repacked()
     )
 
 
-def chunk_names(scale: Metadata, corner: Sequence[int], first: Sequence[int]) -> list[str]:
-    """Return the possible names of the chunk with a first voxel (c, z, y, x)."""
-    sides = zip(first[:0:-1], scale["chunk_sizes"][0], scale["size"], corner, strict=True)
-    name = "_".join(f"{a + c}-{min(a + int(step), int(n)) + c}" for a, step, n, c in sides)
-    return [f"{scale['key']}/{name}{packed}" for packed in ("", *DECODERS)]
+def chunk_names(scale: Metadata, corner: Sequence[int], first_voxel: Sequence[int]) -> list[str]:
+    """Return the possible file names of a chunk, one for each compression.
+
+    * corner: the ``voxel_offset`` (x, y, z) of the scale.
+    * first_voxel: index (c, z, y, x) of the chunk's first voxel.
+    """
+    sides = zip(first_voxel[:0:-1], scale["chunk_sizes"][0], scale["size"], corner, strict=True)
+    name = "_".join(
+        f"{start + offset}-{min(start + int(step), int(length)) + offset}"
+        for start, step, length, offset in sides
+    )
+    return [f"{scale['key']}/{name}{suffix}" for suffix in ("", *DECODERS)]
 
 
-def _unpacked(key: str, content: bytes) -> bytes:
+def _decompress_chunk(key: str, content: bytes) -> bytes:
     import imagecodecs
 
-    packing = DECODERS.get(Path(key).suffix)
-    return content if packing is None else bytes(getattr(imagecodecs, packing)(content))
+    decoder_name = DECODERS.get(Path(key).suffix)
+    return content if decoder_name is None else bytes(getattr(imagecodecs, decoder_name)(content))

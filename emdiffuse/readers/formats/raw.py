@@ -11,56 +11,59 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.readers.contents import Axis, Image, Level, Location, image_of, times
-from emdiffuse.readers.flat import MappedArray, bytes_of
-from emdiffuse.readers.reasons import Reason
+from emdiffuse.readers.contents import Axis, FileImage, Level, Location, single_level_image, times
+from emdiffuse.readers.flat import MappedArray, uncompressed_file
+from emdiffuse.readers.reasons import ReadFailure
 
-SAMPLE = 2**18
+SAMPLE_PIXELS = 2**18
 """Number of pixels by which the byte order is checked."""
 ROUGHNESS_RATIO = 4
 """Bytes are swapped if the high byte varies this many times more between neighbours than the low byte."""
-INTENSITIES = 1e-12, 1e12
+PLAUSIBLE_FLOAT_RANGE = 1e-12, 1e12
 """Range of plausible floating-point values."""
 
 
-def images(location: Location) -> list[Image]:
+def images(location: Location) -> list[FileImage]:
     """Return the image of a headerless file."""
     raw = location.raw
     if raw is None:
-        raise Reason(
+        raise ReadFailure(
             "a headerless file does not state its shape; give `raw: {shape: [z, y, x], dtype: uint8}`"
         )
     if not location.file.is_file():
-        raise Reason("`raw` describes a headerless file, but this is not a file; remove it")
+        raise ReadFailure("`raw` describes a headerless file, but this is not a file; remove it")
     stored = np.dtype(raw.dtype).newbyteorder("<" if raw.byte_order == "little" else ">")
-    array = MappedArray(bytes_of(location), raw.shape, stored, raw.offset)
-    if array.available != array.needed:
-        raise Reason(
+    array = MappedArray(uncompressed_file(location), raw.shape, stored, raw.offset)
+    if array.available_bytes != array.needed_bytes:
+        raise ReadFailure(
             f"`raw` states {times(raw.shape)} pixels of {raw.dtype} after {raw.offset} bytes, which makes "
-            f"{array.needed} bytes, but the file has {array.available}; correct `raw`"
+            f"{array.needed_bytes} bytes, but the file has {array.available_bytes}; correct `raw`"
         )
     if "byte_order" not in raw.model_fields_set:
         *slices, rows, columns = raw.shape
         middle = (slice(n // 2, n // 2 + 1) for n in slices)
-        if is_swapped(array[(*middle, slice(0, min(rows, max(2, SAMPLE // columns))), slice(0, columns))]):
-            raise Reason(
+        sampled_rows = min(rows, max(2, SAMPLE_PIXELS // columns))
+        if is_byte_swapped(array[(*middle, slice(0, sampled_rows), slice(0, columns))]):
+            raise ReadFailure(
                 "its pixels are an image only in the other byte order; state `byte_order: big` in `raw`, or "
                 "`little` if they are right as they are"
             )
-    return [image_of(Level(array, [Axis()] * len(raw.shape)))]
+    return [single_level_image(Level(array, [Axis()] * len(raw.shape)))]
 
 
-def is_swapped(values: NDArray[Any]) -> bool:
+def is_byte_swapped(values: NDArray[Any]) -> bool:
     """Return whether pixels make sense only with their bytes in reverse order."""
     flat = values.ravel()
     if flat.dtype.kind == "f":
-        low, high = INTENSITIES
-        read, swapped = (
-            np.mean((size == 0) | ((size > low) & (size < high)))
-            for size in (np.abs(flat), np.abs(flat.byteswap()))
+        # Compare the fractions of plausible values in both byte orders.
+        low, high = PLAUSIBLE_FLOAT_RANGE
+        plausible_as_read, plausible_if_swapped = (
+            np.mean((magnitude == 0) | ((magnitude > low) & (magnitude < high)))
+            for magnitude in (np.abs(flat), np.abs(flat.byteswap()))
         )
-        return bool(read < 0.5 and swapped == 1)
-    little = flat.astype(flat.dtype.newbyteorder("<")).view(np.uint8).reshape(flat.size, -1)
-    steps = np.diff(little[:, [0, -1]], axis=0)  # of bytes, where 255 is a neighbour of 0
-    lowest, highest = np.minimum(steps, -steps).mean(0)
-    return bool(lowest * ROUGHNESS_RATIO < highest)
+        return bool(plausible_as_read < 0.5 and plausible_if_swapped == 1)
+    # In an image, the low byte varies more between neighbours than the high byte.
+    pixel_bytes = flat.astype(flat.dtype.newbyteorder("<")).view(np.uint8).reshape(flat.size, -1)
+    steps = np.diff(pixel_bytes[:, [0, -1]], axis=0)  # of bytes, where 255 is a neighbour of 0
+    low_byte_roughness, high_byte_roughness = np.minimum(steps, -steps).mean(axis=0)
+    return bool(low_byte_roughness * ROUGHNESS_RATIO < high_byte_roughness)

@@ -33,57 +33,60 @@ from numpy.typing import NDArray
 from emdiffuse.core.boxes import cells_in, intersect, relative_to, shape_of
 from emdiffuse.imaging.voxels import LazyVoxels, Voxels
 from emdiffuse.readers.base import LARGE_SLICE_BYTES
-from emdiffuse.readers.canvas import are_similar, canvas_shape, on_canvas, warn_of_canvas
+from emdiffuse.readers.canvas import canvas_shape, have_similar_shapes, read_on_canvas, warn_of_canvas
 from emdiffuse.readers.contents import (
     Axis,
     Channel,
-    Image,
+    FileImage,
     Index,
     Level,
     Location,
-    Planes,
+    PlanewiseArray,
     describe_array,
     from_other_end,
 )
 from emdiffuse.readers.flat import MappedArray
-from emdiffuse.readers.formats.pictures import require_plausible, warn_of_loss
-from emdiffuse.readers.formats.tiff_sizes import axes_of, channels_of, interleaved_detectors
+from emdiffuse.readers.formats.pictures import require_plausible_shape, warn_of_lossy_format
+from emdiffuse.readers.formats.tiff_sizes import interleaved_detectors, tiff_axes, tiff_channels
 from emdiffuse.readers.formats.tiff_transform import (
-    COLOURS,
-    FIRST_TRANSPOSED,
-    REVERSED_COLUMNS,
-    REVERSED_ROWS,
+    COLOUR_PHOTOMETRICS,
+    COLUMN_FLIP_ORIENTATIONS,
+    FIRST_TRANSPOSED_ORIENTATION,
+    ROW_FLIP_ORIENTATIONS,
     PixelTransform,
     pixel_transform,
 )
 from emdiffuse.readers.formats.vendors import vendor_metadata
-from emdiffuse.readers.reasons import Reason, read_errors, warn_once
+from emdiffuse.readers.reasons import ReadFailure, read_errors, warn_once
 from emdiffuse.stores.grids import whole_box
 from emdiffuse.stores.placement import TIFF_TAG
 
-SAME_ASPECT = 0.02
+ASPECT_TOLERANCE = 0.02
 """Relative tolerance between the aspect ratios of an overview and its image."""
-LOSSY = (tifffile.COMPRESSION.OJPEG, tifffile.COMPRESSION.JPEG)
-GRAY = (tifffile.PHOTOMETRIC.MINISBLACK, tifffile.PHOTOMETRIC.MINISWHITE)
-COMPANION = re.compile(r'<(?:\w+:)?BinaryOnly\b[^>]*\bMetadataFile="([^"]+)"')
+LOSSY_COMPRESSIONS = (tifffile.COMPRESSION.OJPEG, tifffile.COMPRESSION.JPEG)
+GRAY_PHOTOMETRICS = (tifffile.PHOTOMETRIC.MINISBLACK, tifffile.PHOTOMETRIC.MINISWHITE)
+COMPANION_REFERENCE = re.compile(r'<(?:\w+:)?BinaryOnly\b[^>]*\bMetadataFile="([^"]+)"')
 logging.getLogger("tifffile").setLevel(logging.CRITICAL)  # our errors cover what it logs about damaged files
 warnings.filterwarnings("ignore", message=".*from closed file")  # for an image in several files
 
 
-def images(location: Location) -> list[Image]:
+def images(location: Location) -> list[FileImage]:
     """Return the series of a file.
 
-    Overviews accompany an image: pages marked as reduced, or showing the largest image at half its size or
-    less; and so do colour photographs, as of the sample holder.
+    Overviews are auxiliary: pages that are marked as reduced, or show the largest image at half its size or
+    less. So are colour photographs, such as those of the sample holder.
     """
-    file = _OpenFile(_open(location))
+    file = _OpenFile(_open_tiff(location))
     tif = file.tif
     if not tif.series:
         raise ValueError("there is no image in it")
     if location.canvas and _are_sections(tif.series):
-        return [Image([partial(_sections, location, file)])]
-    full = [series for series in tif.series if not series.keyframe.is_reduced] or tif.series[:1]
-    largest = max(full, key=lambda series: (prod(_plane_shape(series)), series.keyframe.photometric in GRAY))
+        return [FileImage([partial(_open_sections, location, file)])]
+    full_size_series = [series for series in tif.series if not series.keyframe.is_reduced] or tif.series[:1]
+    largest = max(
+        full_size_series,
+        key=lambda series: (prod(_plane_shape(series)), series.keyframe.photometric in GRAY_PHOTOMETRICS),
+    )
     contents = []
     for number, series in enumerate(tif.series):
         detectors = interleaved_detectors(tif, series)
@@ -91,16 +94,17 @@ def images(location: Location) -> list[Image]:
         if series.is_multifile:
             files = {Path(page.parent.filehandle.path) for page in series.pages if page}
         levels = [
-            partial(_level, location, file, number, level, len(detectors))
+            partial(_open_level, location, file, number, level, len(detectors))
             for level in range(len(series.levels))
         ]
         contents.append(
-            Image(
+            FileImage(
                 levels,
                 name=str(series.name or ""),
                 summary=describe_array(series),
-                channels=[Channel(name) for name in detectors] or channels_of(tif, number),
-                auxiliary=series not in full or (series is not largest and _is_overview(series, largest)),
+                channels=[Channel(name) for name in detectors] or tiff_channels(tif, number),
+                auxiliary=series not in full_size_series
+                or (series is not largest and _is_overview(series, largest)),
                 files=sorted(files) or None,
                 placement=series.keyframe.tags.valueof(TIFF_TAG),
             )
@@ -136,15 +140,15 @@ class _TiffInMemory(tifffile.TiffFile):  # type: ignore[misc]
         self._stream.close()
 
 
-def _open(location: Location) -> tifffile.TiffFile:
+def _open_tiff(location: Location) -> tifffile.TiffFile:
     """Open a file, with its OME metadata if these are in another one."""
     tif = tifffile.TiffFile(location.file) if location.content is None else _TiffInMemory(location.content)
-    companion = COMPANION.search(tif.pages.first.description or "")
+    companion = COMPANION_REFERENCE.search(tif.pages.first.description or "")
     if companion is None:
         return tif
     companion_file = location.file.parent / Path(companion[1]).name
     if not companion_file.is_file():
-        raise Reason(
+        raise ReadFailure(
             f"what its pages mean is stated in '{companion_file.name}', which is not beside it; copy it there"
         )
     tif.close()
@@ -156,67 +160,74 @@ def _plane_shape(series: Any) -> tuple[int, int]:
 
 
 def _is_overview(series: Any, image: Any) -> bool:
-    (height, width) = _plane_shape(series)
-    (full_height, full_width) = _plane_shape(image)
+    height, width = _plane_shape(series)
+    full_height, full_width = _plane_shape(image)
     ratio = full_height / max(height, 1)
-    if series.keyframe.photometric in COLOURS and image.keyframe.photometric in GRAY:
+    if series.keyframe.photometric in COLOUR_PHOTOMETRICS and image.keyframe.photometric in GRAY_PHOTOMETRICS:
         return True
-    return ratio >= 2 and abs(full_width / max(width, 1) - ratio) <= SAME_ASPECT * ratio
+    return ratio >= 2 and abs(full_width / max(width, 1) - ratio) <= ASPECT_TOLERANCE * ratio
 
 
-def _level(location: Location, file: _OpenFile, number: int, level: int, detectors: int) -> Level:
+def _open_level(
+    location: Location, file: _OpenFile, series_index: int, level: int, detector_count: int
+) -> Level:
+    """Open one resolution level of a series.
+
+    * series_index, level: indices of the series and of its level.
+    * detector_count: number of detectors between which the pages alternate; 0 if they do not.
+    """
     tif = file.tif
-    series = tif.series[number].levels[level]
+    series = tif.series[series_index].levels[level]
     keyframe = series.keyframe
     transform, dtype = pixel_transform(location.file, keyframe, series.dtype, location.labels)
     names = _axis_names(location.file, tif, series)
     lengths = list(series.shape)
-    planes = prod(lengths[: -keyframe.ndim])
+    plane_count = prod(lengths[: -keyframe.ndim])
     array: Voxels
-    if len(series.pages) == 1 and planes > 1:  # as ImageJ stores a large stack
-        array = _contiguous(location, tif, series, transform, dtype)
+    if len(series.pages) == 1 and plane_count > 1:  # as ImageJ stores a large stack
+        array = _open_contiguous(location, tif, series, transform, dtype)
         block = None
     else:
         letters = "".join(names[-keyframe.ndim :])
         if not {"y", "x"} <= set(letters):
-            raise Reason(
+            raise ReadFailure(
                 f"a page is not a plane of rows and columns ({series.axes}); export it as plain slices"
             )
-        _check_pages(tif, series, planes)
+        _check_pages(tif, series, plane_count)
         if transform.inverted:
             warn_once("%s: the file states that 0 is white; read inverted, as viewers show it", location.file)
-        if keyframe.compression in LOSSY:
-            warn_of_loss(location.file, "JPEG")
-        if detectors > 1 and len(lengths) == keyframe.ndim + 1:
+        if keyframe.compression in LOSSY_COMPRESSIONS:
+            warn_of_lossy_format(location.file, "JPEG")
+        if detector_count > 1 and len(lengths) == keyframe.ndim + 1:
             names = ["z", "c", *names[1:]]
-            lengths = [planes // detectors, detectors, *lengths[1:]]
-        array = _pages(location.name, file, series, lengths, letters, transform, dtype)
+            lengths = [plane_count // detector_count, detector_count, *lengths[1:]]
+        array = _open_pages(location.name, file, series, lengths, letters, transform, dtype)
         block = [*(1,) * (len(lengths) - keyframe.ndim), *array.shape[-keyframe.ndim :]]
         if height := band_height(keyframe):
             # The stored rows of a transposed page are shown as columns.
             axis_in_page = 1 if transform.transposed else 0
             block[axis_in_page - keyframe.ndim] = height
-    axes = axes_of(tif, names, number, level, location.file, transform.orientation)
+    axes = tiff_axes(tif, names, series_index, level, location.file, transform.orientation)
     bar = vendor_metadata(keyframe, location.file).bar if transform.orientation == 1 else 0
     return Level(array, axes, block, shown=transform, bar=bar or 0)
 
 
-def _contiguous(
+def _open_contiguous(
     location: Location, tif: Any, series: Any, transform: PixelTransform, dtype: np.dtype[Any]
 ) -> Voxels:
     """Return the planes of a series that follow each other in the file, behind a single directory."""
     stored = series.dtype.newbyteorder(tif.byteorder)
     pixels = MappedArray(location.file, list(series.shape), stored, series.dataoffset or 0)
-    if series.dataoffset is None or pixels.available < pixels.needed:
-        raise Reason("the file is truncated; copy or export it again")
+    if series.dataoffset is None or pixels.available_bytes < pixels.needed_bytes:
+        raise ReadFailure("the file is truncated; copy or export it again")
     if transform.orientation != 1 or transform.palette is not None:
-        raise Reason("a rotated or indexed stack with a single directory; save it again")
+        raise ReadFailure("a rotated or indexed stack with a single directory; save it again")
     return LazyVoxels(tuple(series.shape), dtype, lambda part: transform.apply(pixels[part]))
 
 
 def _are_sections(all_series: Sequence[Any]) -> bool:
     """Return whether series are plain pages of one type that differ a little in size."""
-    if len(set(map(_plane_shape, all_series))) <= 1:
+    if len({_plane_shape(series) for series in all_series}) <= 1:
         return False
     return all(_is_section(series, all_series[0]) for series in all_series)
 
@@ -226,13 +237,15 @@ def _is_section(series: Any, first: Any) -> bool:
         return False
     shape = _plane_shape(series)
     has_only_planes = series.ndim <= 3 and series.size == len(series.pages) * prod(shape)
-    return has_only_planes and series.dtype == first.dtype and are_similar(shape, _plane_shape(first))
+    return has_only_planes and series.dtype == first.dtype and have_similar_shapes(shape, _plane_shape(first))
 
 
-def _sections(location: Location, file: _OpenFile) -> Level:
+def _open_sections(location: Location, file: _OpenFile) -> Level:
     """Return all pages on a canvas, in the order of the file; tifffile groups them by their size."""
     tif: Any = file.tif
-    levels = [_level(location, file, number, 0, 0) for number in range(len(tif.series))]
+    levels = [
+        _open_level(location, file, number, level=0, detector_count=0) for number in range(len(tif.series))
+    ]
     pages = {
         page.index: (level.array, (z,) * (series.ndim - 2))
         for series, level in zip(tif.series, levels, strict=True)
@@ -243,42 +256,44 @@ def _sections(location: Location, file: _OpenFile) -> Level:
 
     def read(position: tuple[int, ...], part: Index) -> NDArray[Any]:
         array, z = pages[order[position[0]]]
-        return on_canvas(lambda y, x: array[(*z, y, x)], array.shape[-2:], *part)  # type: ignore[arg-type]
+        return read_on_canvas(lambda y, x: array[(*z, y, x)], array.shape[-2:], *part)  # type: ignore[arg-type]
 
     if not location.labels:
         warn_of_canvas(location.name, shape)
-    planes = Planes([len(order)], shape, levels[0].array.dtype, read, file.close)
+    planes = PlanewiseArray([len(order)], shape, levels[0].array.dtype, read, file.close)
     return Level(planes, [Axis("z"), *levels[0].axes[-2:]], (1, *shape))
 
 
-def _check_pages(tif: tifffile.TiffFile, series: Any, planes: int) -> None:
+def _check_pages(tif: tifffile.TiffFile, series: Any, plane_count: int) -> None:
     """Check that all pages of a series exist, without decoding; tifffile reads missing parts as zeros."""
-    if len(series.pages) < planes or any(page is None for page in series.pages):
+    if len(series.pages) < plane_count or any(page is None for page in series.pages):
         subject = "files beside it" if series.is_multifile else "file"
-        raise Reason(f"the metadata name {planes} planes, but some are not in the {subject}; export it again")
+        raise ReadFailure(
+            f"the metadata name {plane_count} planes, but some are not in the {subject}; export it again"
+        )
     for index, frame in enumerate(series.pages):
         page = frame.aspage()
-        size = frame.parent.filehandle.size
+        file_bytes = frame.parent.filehandle.size
         subject = f"page {index} (counted from 0): " if len(series.pages) > 1 else ""
         shape = (page.imagelength, page.imagewidth)
         if 0 in shape:
-            raise Reason(f"{subject}the image has no height or width; export it again")
-        require_plausible(shape, size)
-        parts = zip(page.dataoffsets, page.databytecounts, strict=False)
-        present = sum(0 < offset < offset + count <= size for offset, count in parts)
+            raise ReadFailure(f"{subject}the image has no height or width; export it again")
+        require_plausible_shape(shape, file_bytes)
+        segments = zip(page.dataoffsets, page.databytecounts, strict=False)
+        present = sum(0 < offset < offset + count <= file_bytes for offset, count in segments)
         expected = prod(page.chunked)
         if present < expected:
-            raise Reason(
+            raise ReadFailure(
                 f"{subject}only {present} of {expected} strips (or tiles) of its pixels exist: the file is "
                 "truncated, or was not completely written; copy or export it again"
             )
     len(tif.pages)  # walks to the last one, which is marked by a next offset of zero
     tif.filehandle.seek(tif.pages.next_page_offset or 0)
     if tif.filehandle.read(tif.tiff.offsetsize) != bytes(tif.tiff.offsetsize):
-        raise Reason("the list of pages is incomplete: the file is truncated; copy or export it again")
+        raise ReadFailure("the list of pages is incomplete: the file is truncated; copy or export it again")
 
 
-def _pages(
+def _open_pages(
     name: str,
     file: _OpenFile,
     series: Any,
@@ -286,16 +301,21 @@ def _pages(
     letters: str,
     transform: PixelTransform,
     dtype: Any,
-) -> Planes:
-    """Return the pages of a series as they are shown; the file is kept open."""
-    loops = tuple(lengths[: -len(letters)])
-    stored = lengths[-len(letters) :]
-    y, x = letters.index("y"), letters.index("x")
+) -> PlanewiseArray:
+    """Return the pages of a series as they are shown; the file is kept open.
+
+    * lengths: stored shape of the whole series.
+    * letters: axes of one page, such as "yx" or "yxs".
+    """
+    leading_shape = tuple(lengths[: -len(letters)])
+    page_shape = lengths[-len(letters) :]
+    y_axis = letters.index("y")
+    x_axis = letters.index("x")
     lock = threading.RLock()
 
     def read(position: tuple[int, ...], part: Index) -> NDArray[Any]:
-        number = int(np.ravel_multi_index(position, loops)) if position else 0
-        subject = f"{name}: page {number} (counted from 0)" if prod(loops) > 1 else name
+        number = int(np.ravel_multi_index(position, leading_shape)) if position else 0
+        subject = f"{name}: page {number} (counted from 0)" if prod(leading_shape) > 1 else name
         with read_errors(subject, "TIFF"):
             with lock:
                 page = series.pages[number]
@@ -303,33 +323,34 @@ def _pages(
                 values = read_window(page, part[0], part[1], transform.orientation)  # type: ignore[arg-type]
                 part = (slice(None), slice(None), *part[2:])
             else:
-                values = page.asarray(lock=lock, maxworkers=1).reshape(stored)
-            planes = transform.apply(np.moveaxis(values, (y, x), (-2, -1)))
-            return np.moveaxis(planes, (-2, -1), (y, x))[part]
+                values = page.asarray(lock=lock, maxworkers=1).reshape(page_shape)
+            planes = transform.apply(np.moveaxis(values, (y_axis, x_axis), (-2, -1)))
+            return np.moveaxis(planes, (-2, -1), (y_axis, x_axis))[part]
 
-    shape = list(stored)
+    shape = list(page_shape)
     if transform.transposed:
-        shape[y], shape[x] = stored[x], stored[y]
-    return Planes(loops, shape, dtype, read, file.close)
+        shape[y_axis], shape[x_axis] = page_shape[x_axis], page_shape[y_axis]
+    return PlanewiseArray(leading_shape, shape, dtype, read, file.close)
 
 
 def _axis_names(file: Path, tif: tifffile.TiffFile, series: Any) -> list[str]:
     """Return the axes of a series as named in the file, ignoring tifffile's guesses."""
     names = list(series.axes.lower())
     page = series.keyframe
-    if "s" in names and page.photometric in GRAY:
+    if "s" in names and page.photometric in GRAY_PHOTOMETRICS:
         extra = [int(kind) for kind in page.extrasamples]
-        if not (len(extra) == series.shape[names.index("s")] - 1 == 1 and extra[0] in (1, 2)):
+        is_grey_with_alpha = len(extra) == series.shape[names.index("s")] - 1 == 1 and extra[0] in (1, 2)
+        if not is_grey_with_alpha:
             names[names.index("s")] = "c"  # detectors side by side, not colours
     if series.kind == "imagej":
         properties = tif.imagej_metadata or {}
         if "channels" not in properties and "c" in names:
             names[names.index("c")] = "?"
-        pages = len(tif.pages)
-        images = int(properties.get("images", 1))
-        if 1 < pages < images:
+        page_count = len(tif.pages)
+        image_count = int(properties.get("images", 1))
+        if 1 < page_count < image_count:
             message = "%s: ImageJ's metadata state %d images, but there are %d; these are read"
-            warn_once(message, file, images, pages)
+            warn_once(message, file, image_count, page_count)
     return names
 
 
@@ -337,11 +358,11 @@ def band_height(page: Any) -> int | None:
     """Return how many stored rows of a page are decoded together; None if it is always read whole."""
     if page.nbytes <= LARGE_SLICE_BYTES or page.axes not in ("YX", "YXS"):
         return None
-    height = 1 if _is_flat(page) else int(page.chunks[0])
+    height = 1 if _is_uncompressed_strip(page) else int(page.chunks[0])
     return height if height < page.imagelength else None
 
 
-def _is_flat(page: Any) -> bool:
+def _is_uncompressed_strip(page: Any) -> bool:
     """Return whether a page is a single uncompressed strip."""
     return bool(page.is_final and len(page.dataoffsets) == 1 and not page.is_tiled)
 
@@ -350,32 +371,32 @@ def read_window(frame: Any, rows: slice, columns: slice, orientation: int) -> ND
     """Return the stored pixels (y, x, and any samples) that are shown in a window of a page."""
     page = frame.keyframe
     file = Path(frame.parent.filehandle.path)
-    height, width = page.shape[1::-1] if orientation >= FIRST_TRANSPOSED else page.shape[:2]
-    if orientation in REVERSED_COLUMNS:
+    height, width = page.shape[1::-1] if orientation >= FIRST_TRANSPOSED_ORIENTATION else page.shape[:2]
+    if orientation in COLUMN_FLIP_ORIENTATIONS:
         columns = from_other_end(columns, width)
-    if orientation in REVERSED_ROWS:
+    if orientation in ROW_FLIP_ORIENTATIONS:
         rows = from_other_end(rows, height)
-    if orientation >= FIRST_TRANSPOSED:
+    if orientation >= FIRST_TRANSPOSED_ORIENTATION:
         rows, columns = columns, rows
-    if not _is_flat(page):
-        return _decode(frame, file, rows, columns)
+    if not _is_uncompressed_strip(page):
+        return _decode_window(frame, file, rows, columns)
     stored = page.dtype.newbyteorder(page.parent.byteorder)
     pixels = MappedArray(file, page.shape, stored, frame.dataoffsets[0])
     return pixels[rows, columns, *whole_box(page.shape[2:])]
 
 
-def _decode(frame: Any, file: Path, rows: slice, columns: slice) -> NDArray[Any]:
+def _decode_window(frame: Any, file: Path, rows: slice, columns: slice) -> NDArray[Any]:
     """Decode the strips or tiles under a stored window."""
     page = frame.keyframe
     box = (rows, columns)
-    across = -(-page.imagewidth // page.chunks[1])
+    segments_per_row = -(-page.imagewidth // page.chunks[1])
     window = np.empty((*shape_of(box), page.samplesperpixel), page.dtype)
-    with file.open("rb") as content:
+    with file.open("rb") as stream:
         for (row, column), cell in cells_in(box, page.chunks[:2], page.shape[:2]):
-            number = row * across + column
+            number = row * segments_per_row + column
             overlap = intersect(cell, box)
-            content.seek(frame.dataoffsets[number])
-            encoded = content.read(frame.databytecounts[number])
+            stream.seek(frame.dataoffsets[number])
+            encoded = stream.read(frame.databytecounts[number])
             segment = page.decode(encoded, number, jpegtables=frame.jpegtables, jpegheader=page.jpegheader)[0]
             window[relative_to(overlap, box)] = segment[0][relative_to(overlap, cell)]
     return window.reshape(*window.shape[:2], *page.shape[2:])

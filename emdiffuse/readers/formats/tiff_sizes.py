@@ -19,49 +19,75 @@ import tifffile
 
 from emdiffuse.config.units import UNITS
 from emdiffuse.readers.contents import Axis, Channel
-from emdiffuse.readers.formats.vendors import ZEISS, fei_of, is_jeol_tem, per_pixel, vendor_metadata
-from emdiffuse.readers.sizes import Size, plausible_size, seconds_of, size_of, unit_of
+from emdiffuse.readers.formats.vendors import (
+    ZEISS_TAG,
+    fei_sections,
+    is_jeol_tem,
+    pixel_size_from_resolution,
+    vendor_metadata,
+)
+from emdiffuse.readers.sizes import (
+    Size,
+    frame_interval,
+    plausible_size,
+    unit_in_nanometers,
+    voxel_size_from_axes,
+)
 
-GATAN = ((65011, 65005), (65010, 65004), (65009, 65003))
+GATAN_TAGS = ((65011, 65005), (65010, 65004), (65009, 65003))
 """Tags of scale and unit, for z, y and x."""
-MIB_BOX = "BoundingBox "
+MIB_PREFIX = "BoundingBox "
 """How the description of a file from Microscopy Image Browser (MIB) begins."""
 MAX_DETECTORS = 8
-"""Most detectors between which the pages of a file may alternate."""
-LONGEST_TITLE = 100
+"""Maximum number of detectors between which the pages of a file may alternate."""
+MAX_TITLE_LENGTH = 100
 """Characters beyond which the text of a page is not taken for a name."""
 
 
-def axes_of(
+def tiff_axes(
     tif: tifffile.TiffFile, names: Sequence[str], series: int, level: int, file: Path, orientation: int
 ) -> list[Axis]:
-    """Return the named axes of a level, with any stated sizes and positions."""
+    """Return the named axes of a level, with any stated sizes and positions.
+
+    * names: letter of each axis, slowest first.
+    * series, level: indices of the image and of its resolution level.
+    * orientation: the TIFF orientation; from 5 on, rows and columns are exchanged.
+    """
     size = voxel_size(tif, series, file)
     factors = level_factors(tif, series, level)
     starts = _position(tif, series, size)
-    interval = _interval(tif, series)
+    interval = _frame_interval(tif, series)
     order = (0, 1, 2) if orientation < 5 else (0, 2, 1)  # rows are stored as columns
     axes = {
-        letter: Axis(letter, size[i], 1.0, start, factor=factors[i])
+        letter: Axis(letter, size[i], unit=1.0, start=start, factor=factors[i])
         for letter, start, i in zip("zyx", starts, order, strict=True)
     }
     if interval is not None:
         axes["t"] = Axis("t", interval, "s")
     elif "z" not in names:  # slices that are labelled as time points
         axes["t"] = axes["z"]._replace(name="t")
-    if tif.series[series].keyframe.description.startswith(MIB_BOX):  # MIB does not name the axis of its pages
+    if tif.series[series].keyframe.description.startswith(
+        MIB_PREFIX
+    ):  # MIB does not name the axis of its pages
         axes.setdefault(names[0], axes["z"]._replace(name=names[0]))
     return [axes.get(name, Axis(name)) for name in names]
 
 
-def voxel_size(tif: tifffile.TiffFile, series: int, file: Path, files: int = 1) -> Size:
-    """Return the plausible sizes (z, y, x) that a file states, which is one of so many `files` of a stack."""
+def voxel_size(tif: tifffile.TiffFile, series: int, file: Path, file_count: int = 1) -> Size:
+    """Return the plausible voxel size (z, y, x) that a file states.
+
+    `file_count` is the number of files in its stack, because MIB states only the extent of the whole stack.
+    """
     page = tif.series[series].keyframe
-    readers: list[Callable[[], Size | None]] = [partial(_ome, tif, series)]
+    readers: list[Callable[[], Size | None]] = [partial(_ome_size, tif, series)]
     if page.index == 0:  # ImageJ states the size of the first image
-        readers.append(partial(_imagej, tif))
-    readers += [partial(_vendor, page, file), partial(_gatan, page), partial(_resolution, page)]
-    readers.append(partial(_mib, tif.series[series], files))
+        readers.append(partial(_imagej_size, tif))
+    readers += [
+        partial(_vendor_size, page, file),
+        partial(_gatan_size, page),
+        partial(_size_from_resolution, page),
+    ]
+    readers.append(partial(_mib_size, tif.series[series], file_count))
     size: list[float | None] = [None, None, None]
     for read in readers:
         with contextlib.suppress(KeyError, IndexError, TypeError, ValueError, ZeroDivisionError):
@@ -74,10 +100,14 @@ def voxel_size(tif: tifffile.TiffFile, series: int, file: Path, files: int = 1) 
 def level_factors(tif: tifffile.TiffFile, series: int, level: int) -> tuple[float, float, float]:
     """Return the downsampling factors (z, y, x) of a level: integers if the lengths were rounded."""
     full, reduced = (tif.series[series].levels[number].keyframe for number in (0, level))
-    return 1, _factor(full.imagelength, reduced.imagelength), _factor(full.imagewidth, reduced.imagewidth)
+    return (
+        1,
+        _downsampling_factor(full.imagelength, reduced.imagelength),
+        _downsampling_factor(full.imagewidth, reduced.imagewidth),
+    )
 
 
-def _factor(length: int, reduced: int) -> float:
+def _downsampling_factor(length: int, reduced: int) -> float:
     ratio = round(length / reduced)
     return ratio if abs(length - reduced * ratio) < ratio else length / reduced
 
@@ -95,7 +125,7 @@ def ome_image(tif: tifffile.TiffFile, series: int) -> ElementTree.Element:
     return root.findall("Image")[series]
 
 
-def channels_of(tif: tifffile.TiffFile, series: int) -> list[Channel]:
+def tiff_channels(tif: tifffile.TiffFile, series: int) -> list[Channel]:
     """Return names and display ranges of the channels, if OME or ImageJ state them."""
     with contextlib.suppress(KeyError, IndexError, ElementTree.ParseError):
         channels = ome_image(tif, series).iterfind("Pixels/Channel")
@@ -113,7 +143,7 @@ def _position(tif: tifffile.TiffFile, series: int, size: Size) -> list[float]:
     with contextlib.suppress(KeyError, IndexError, ValueError, ElementTree.ParseError):
         first = ome_image(tif, series).findall("Pixels/Plane")[0]
         for i, axis in enumerate("ZYX"):
-            unit = unit_of(first.get(f"Position{axis}Unit", "reference frame"))
+            unit = unit_in_nanometers(first.get(f"Position{axis}Unit", "reference frame"))
             origin[i] = float(first.get(f"Position{axis}", 0)) * (unit or 0.0)
     with contextlib.suppress(TypeError, ValueError):
         for i, axis in enumerate("zyx"):  # ImageJ states the voxel at position 0
@@ -121,64 +151,70 @@ def _position(tif: tifffile.TiffFile, series: int, size: Size) -> list[float]:
     return origin
 
 
-def _interval(tif: tifffile.TiffFile, series: int) -> float | None:
+def _frame_interval(tif: tifffile.TiffFile, series: int) -> float | None:
     """Return the seconds between two frames, or None."""
     with contextlib.suppress(KeyError, IndexError, ElementTree.ParseError):
         pixels = ome_image(tif, series).findall("Pixels")[0]
-        return seconds_of(Axis("t", pixels.attrib["TimeIncrement"], pixels.get("TimeIncrementUnit", "s")))
+        return frame_interval(Axis("t", pixels.attrib["TimeIncrement"], pixels.get("TimeIncrementUnit", "s")))
     with contextlib.suppress(KeyError, TypeError, ValueError):
         return float((tif.imagej_metadata or {})["finterval"]) or None
     return None
 
 
-def _ome(tif: tifffile.TiffFile, series: int) -> Size | None:
+def _ome_size(tif: tifffile.TiffFile, series: int) -> Size | None:
     pixels = ome_image(tif, series).findall("Pixels")[0]
-    size = "PhysicalSize"
-    return size_of([Axis(a, pixels.get(f"{size}{a}"), pixels.get(f"{size}{a}Unit", "µm")) for a in "ZYX"])
+    prefix = "PhysicalSize"
+    return voxel_size_from_axes(
+        [Axis(axis, pixels.get(f"{prefix}{axis}"), pixels.get(f"{prefix}{axis}Unit", "µm")) for axis in "ZYX"]
+    )
 
 
-def _imagej(tif: tifffile.TiffFile) -> Size | None:
+def _imagej_size(tif: tifffile.TiffFile) -> Size | None:
     properties = tif.imagej_metadata or {}
     unit = properties["unit"]
-    y, x = per_pixel(tif.pages.first)
-    if unit_of(unit) is None:
+    y, x = pixel_size_from_resolution(tif.pages.first)
+    if unit_in_nanometers(unit) is None:
         return None
     z = None
     if "spacing" in properties:  # negative if slices count downwards
         z = abs(float(properties["spacing"]))
     # ImageJ writes "yunit" and "zunit" only if they differ from the unit of x
     steps = zip("zyx", (z, y, x), strict=True)
-    return size_of([Axis(axis, step, properties.get(f"{axis}unit", unit)) for axis, step in steps])
+    return voxel_size_from_axes(
+        [Axis(axis, step, properties.get(f"{axis}unit", unit)) for axis, step in steps]
+    )
 
 
-def _mib(series: Any, files: int) -> Size | None:
-    """MIB states the first and the last voxel centre of the whole stack along x, y and z, in micrometers."""
+def _mib_size(series: Any, file_count: int) -> Size | None:
+    """Return the voxel size from MIB's first and last voxel centres of the stack, in micrometers."""
     page = series.keyframe
-    if not page.description.startswith(MIB_BOX):
+    if not page.description.startswith(MIB_PREFIX):
         return None
     box = [float(word) for word in page.description.replace("|", " ").split()[1:7]]
-    counts = (page.imagewidth, page.imagelength, files * series.size // page.size)
+    counts = (page.imagewidth, page.imagelength, file_count * series.size // page.size)
     axes = [
         Axis(letter, round((last - first) / (count - 1), 9) if count > 1 else None, "µm")
         for letter, first, last, count in zip("xyz", box[::2], box[1::2], counts, strict=True)
     ]
-    return size_of(axes[::-1])
+    return voxel_size_from_axes(axes[::-1])
 
 
-def _vendor(page: Any, file: Path) -> Size:
+def _vendor_size(page: Any, file: Path) -> Size:
     metadata = vendor_metadata(page, file)
     return None, metadata.height, metadata.width
 
 
-def _gatan(page: Any) -> Size | None:
-    return size_of([Axis(None, page.tags.valueof(scale), page.tags.valueof(unit)) for scale, unit in GATAN])
+def _gatan_size(page: Any) -> Size | None:
+    return voxel_size_from_axes(
+        [Axis(None, page.tags.valueof(scale), page.tags.valueof(unit)) for scale, unit in GATAN_TAGS]
+    )
 
 
-def _resolution(page: Any) -> Size | None:
+def _size_from_resolution(page: Any) -> Size | None:
     if is_jeol_tem(page):
         return None
     unit = UNITS[{2: "inch", 3: "cm"}[int(page.tags["ResolutionUnit"].value)]]
-    y, x = per_pixel(page)
+    y, x = pixel_size_from_resolution(page)
     return None, y * unit, x * unit
 
 
@@ -188,27 +224,32 @@ def interleaved_detectors(tif: tifffile.TiffFile, series: Any) -> list[str]:
     if series.kind == "ome" or len(series.pages) < 2 or properties.get("channels"):
         return []
     labels = list(properties.get("Labels") or [])
-    detectors = [_detector(page.aspage()) for page in series.pages] if not labels else []
-    titles = labels or [_title(page.aspage()) for page in series.pages]
+    detectors = [_detector_name(page.aspage()) for page in series.pages] if not labels else []
+    titles = labels or [_page_title(page.aspage()) for page in series.pages]
     for names, min_cycles in ((detectors, 1), (titles, 2)):
         distinct = list(dict.fromkeys(names))
         cycles = len(names) // max(len(distinct), 1)
-        regular = names == distinct * cycles and len(names) == len(series.pages)
-        if regular and 2 <= len(distinct) <= MAX_DETECTORS and "" not in distinct and cycles >= min_cycles:
+        is_periodic = names == distinct * cycles and len(names) == len(series.pages)
+        if (
+            is_periodic
+            and 2 <= len(distinct) <= MAX_DETECTORS
+            and "" not in distinct
+            and cycles >= min_cycles
+        ):
             return distinct
     return []
 
 
-def _detector(page: Any) -> str:
+def _detector_name(page: Any) -> str:
     with contextlib.suppress(AttributeError, TypeError):
-        if fei := fei_of(page).get("Detectors"):
+        if fei := fei_sections(page).get("Detectors"):
             return " ".join(str(fei[key]) for key in ("Name", "Mode") if key in fei)
-        zeiss = page.tags.valueof(ZEISS) or {}
+        zeiss = page.tags.valueof(ZEISS_TAG) or {}
         entry = zeiss.get("dp_detector_channel", zeiss.get("dp_detector_type"))
         return "" if entry is None else str(entry[1])
     return ""
 
 
-def _title(page: Any) -> str:
+def _page_title(page: Any) -> str:
     text = str(page.tags.valueof("PageName") or page.description or "").strip()
-    return text if len(text) <= LONGEST_TITLE else ""
+    return text if len(text) <= MAX_TITLE_LENGTH else ""

@@ -10,18 +10,18 @@ import numpy as np
 import tifffile
 from numpy.typing import NDArray
 
-from emdiffuse.readers.reasons import Reason, warn_once
+from emdiffuse.readers.reasons import ReadFailure, warn_once
 
-COLOURS = (tifffile.PHOTOMETRIC.RGB, tifffile.PHOTOMETRIC.YCBCR)
+COLOUR_PHOTOMETRICS = (tifffile.PHOTOMETRIC.RGB, tifffile.PHOTOMETRIC.YCBCR)
 # Values of the tag Orientation (TIFF 6.0), by what they do to the page as it is shown.
-REVERSED_COLUMNS = (2, 3, 6, 7)
-REVERSED_ROWS = (3, 4, 7, 8)
-FIRST_TRANSPOSED = 5
-MAX_COLOURED_INDICES = 0.25
+COLUMN_FLIP_ORIENTATIONS = (2, 3, 6, 7)
+ROW_FLIP_ORIENTATIONS = (3, 4, 7, 8)
+FIRST_TRANSPOSED_ORIENTATION = 5
+MAX_COLOURED_INDEX_FRACTION = 0.25
 """Maximum fraction of palette indices that may be colours."""
-MAX_COLOURED_PIXELS = 0.01
+MAX_COLOURED_PIXEL_FRACTION = 0.01
 """Maximum fraction of pixels with such a colour."""
-LUMINANCE = (0.299, 0.587, 0.114)
+LUMINANCE_WEIGHTS = (0.299, 0.587, 0.114)
 """Luminance weights of red, green and blue (ITU-R BT.601)."""
 
 
@@ -43,31 +43,31 @@ class PixelTransform:
     @property
     def transposed(self) -> bool:
         """Whether the stored rows are shown as columns."""
-        return self.orientation >= FIRST_TRANSPOSED
+        return self.orientation >= FIRST_TRANSPOSED_ORIENTATION
 
     def apply(self, plane: NDArray[Any]) -> NDArray[Any]:
         """Convert stored planes (..., y, x) to the shown ones."""
         if self.palette is not None:
             plane = self.palette[plane]
         if self.inverted:
-            plane = inverted(plane, self.bits)
-        return self._mirrored(plane.swapaxes(-1, -2) if self.transposed else plane)
+            plane = invert_values(plane, self.bits)
+        return self._flip(plane.swapaxes(-1, -2) if self.transposed else plane)
 
     def undo(self, plane: NDArray[Any]) -> NDArray[Any]:
         """Convert shown planes to the stored ones; palettes are not restored: greys are written directly."""
-        plane = self._mirrored(plane)
+        plane = self._flip(plane)
         if self.transposed:
             plane = plane.swapaxes(-1, -2)
         bits = self.bits if self.palette is None else 0
-        return np.ascontiguousarray(inverted(plane, bits) if self.inverted else plane)
+        return np.ascontiguousarray(invert_values(plane, bits) if self.inverted else plane)
 
-    def _mirrored(self, plane: NDArray[Any]) -> NDArray[Any]:
-        if self.orientation in REVERSED_COLUMNS:
+    def _flip(self, plane: NDArray[Any]) -> NDArray[Any]:
+        if self.orientation in COLUMN_FLIP_ORIENTATIONS:
             plane = plane[..., ::-1]
-        return plane[..., ::-1, :] if self.orientation in REVERSED_ROWS else plane
+        return plane[..., ::-1, :] if self.orientation in ROW_FLIP_ORIENTATIONS else plane
 
 
-def inverted(values: NDArray[Any], bits: int = 0) -> NDArray[Any]:
+def invert_values(values: NDArray[Any], bits: int = 0) -> NDArray[Any]:
     """Exchange black and white: mirror values within the range of their type, floats about zero."""
     if values.dtype.kind == "f":
         return -values
@@ -79,9 +79,15 @@ def inverted(values: NDArray[Any], bits: int = 0) -> NDArray[Any]:
 def pixel_transform(
     file: Path, page: Any, stored: np.dtype[Any] | None, labels: bool = False
 ) -> tuple[PixelTransform, np.dtype[Any]]:
-    """Return how the pixels of a page are shown, and their data type; `labels` are only oriented."""
+    """Return how the pixels of a page are shown, and their resulting type.
+
+    * stored: type of the stored pixels; None if tifffile does not support it.
+    * labels: whether to keep the stored values, and apply only the orientation.
+    """
     if stored is None:
-        raise Reason(f"pixels of {page.bitspersample} bits are not supported; convert them to 8 or 16 bits")
+        raise ReadFailure(
+            f"pixels of {page.bitspersample} bits are not supported; convert them to 8 or 16 bits"
+        )
     orientation = int(page.tags.valueof("Orientation", 1))
     orientation = orientation if 1 <= orientation <= 8 else 1
     if labels:
@@ -90,8 +96,8 @@ def pixel_transform(
     if page.photometric == tifffile.PHOTOMETRIC.PALETTE:
         palette = _grey_palette(file, page)
         stored = palette.dtype
-    if page.photometric in COLOURS and page.samplesperpixel < 3:
-        raise Reason("this is a colour image of an unusual kind; convert it to one grayscale channel")
+    if page.photometric in COLOUR_PHOTOMETRICS and page.samplesperpixel < 3:
+        raise ReadFailure("this is a colour image of an unusual kind; convert it to one grayscale channel")
     min_is_white = page.photometric == tifffile.PHOTOMETRIC.MINISWHITE
     bits = page.bitspersample if isinstance(page.bitspersample, int) else 0
     return PixelTransform(min_is_white, bits, orientation, palette), stored.newbyteorder("=")
@@ -107,10 +113,12 @@ def _grey_palette(file: Path, page: Any) -> NDArray[Any]:
     values = colours[0].astype(np.uint32)
     coloured = (colours != colours[0]).any(axis=0)
     if coloured.any():
-        fraction = 1.0 if coloured.mean() > MAX_COLOURED_INDICES else float(coloured[page.asarray()].mean())
-        if fraction > MAX_COLOURED_PIXELS:
-            raise Reason("this is a colour image (indexed); convert it to one grayscale channel")
-        values[coloured] = np.round(np.array(LUMINANCE) @ colours[:, coloured]).astype(np.uint32)
+        fraction = (
+            1.0 if coloured.mean() > MAX_COLOURED_INDEX_FRACTION else float(coloured[page.asarray()].mean())
+        )
+        if fraction > MAX_COLOURED_PIXEL_FRACTION:
+            raise ReadFailure("this is a colour image (indexed); convert it to one grayscale channel")
+        values[coloured] = np.round(np.array(LUMINANCE_WEIGHTS) @ colours[:, coloured]).astype(np.uint32)
         if fraction:
             warn_once("%s: coloured annotations are drawn over %.2g %% of its pixels", file, 100 * fraction)
     if page.bitspersample > 8:

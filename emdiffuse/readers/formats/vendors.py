@@ -20,29 +20,29 @@ from typing import Any, NamedTuple
 from xml.etree import ElementTree
 
 from emdiffuse.config.units import UNITS
-from emdiffuse.readers.sizes import plausible_size, unit_of
+from emdiffuse.readers.sizes import plausible_size, unit_in_nanometers
 
 # The TIFF tags in which each maker stores its metadata.
-FEI = (34682, 34680)
-THERMO = 34683
-ZEISS = 34118
-TESCAN = 50431
-ATLAS = 51023
-TVIPS = 37706
-OLYMPUS = (33560, 33471)
-DESCRIPTION = 270
+FEI_TAGS = (34682, 34680)
+THERMO_TAG = 34683
+ZEISS_TAG = 34118
+TESCAN_TAG = 50431
+ATLAS_TAG = 51023
+TVIPS_TAG = 37706
+OLYMPUS_TAGS = (33560, 33471)
+DESCRIPTION_TAG = 270
 """The standard tag ImageDescription, which some makers use instead."""
-PROPERTY = re.compile(r"(?:^\$+(\w+)[ \t]+|(\w+)=)([^\r\n\0]+)", re.MULTILINE)
+PROPERTY_PATTERN = re.compile(r"(?:^\$+(\w+)[ \t]+|(\w+)=)([^\r\n\0]+)", re.MULTILINE)
 """As JEOL writes it (``$$SM_MICRON_BAR 120``), or TESCAN and Hitachi (``PixelSize=9.9``)."""
 SIDECAR_SUFFIXES = (".hdr", ".txt")
-ZEISS_PIXEL = 3
+ZEISS_PIXEL_SIZE_INDEX = 3
 """Index of the display's pixel size, in meters, in the unnamed numbers of Zeiss files."""
-DISPLAY = 1024
+ZEISS_DISPLAY_WIDTH = 1024
 """Width in pixels to which Zeiss refers its pixel size, whatever the width of the image."""
 ZEISS_KEYS = ("ap_image_pixel_size", "ap_width", "ap_pixel_size")
-ZEISS_ROUNDED = 0.01
-"""Relative tolerance between that number and the rounded size in the text."""
-UNREADABLE = (KeyError, IndexError, TypeError, ValueError, ZeroDivisionError, ElementTree.ParseError)
+ZEISS_ROUNDING_TOLERANCE = 0.01
+"""Relative tolerance between the exact pixel size in Zeiss's unnamed numbers and the rounded one in text."""
+METADATA_ERRORS = (KeyError, IndexError, TypeError, ValueError, ZeroDivisionError, ElementTree.ParseError)
 """Exceptions raised by a reader for another vendor's file, or for unexpected metadata."""
 
 
@@ -56,12 +56,12 @@ class VendorMetadata(NamedTuple):
 
 def vendor_metadata(page: Any, file: Path) -> VendorMetadata:
     """Return the vendor metadata of a TIFF page, including a sidecar file for the first page."""
-    readers = [_fei, _thermo, _atlas, _zeiss, _tvips, _olympus, _jeol_tem]
-    candidates = [_parse_properties(tag_text(page, TESCAN), page.imagewidth, page.imagelength)]
+    readers = [_read_fei, _read_thermo, _read_atlas, _read_zeiss, _read_tvips, _read_olympus, _read_jeol_tem]
+    candidates = [_parse_properties(tag_text(page, TESCAN_TAG), page.imagewidth, page.imagelength)]
     if page.index == 0:
         candidates.append(sidecar_metadata(file, page.imagewidth, page.imagelength))
     for read in readers:
-        with contextlib.suppress(*UNREADABLE):
+        with contextlib.suppress(*METADATA_ERRORS):
             candidates.append(read(page))
     sizes = [(plausible_size(y), plausible_size(x)) for y, x, _ in candidates]
     height, width = next((size for size in sizes if any(size)), (None, None))
@@ -97,172 +97,180 @@ def decode_text(text: bytes) -> str:
 
 def _parse_properties(text: str, columns: int, rows: int) -> VendorMetadata:
     """Parse the key-value properties of TESCAN, Hitachi or JEOL."""
-    properties = {jeol or other: value.strip() for jeol, other, value in PROPERTY.findall(text)}
-    pixel = bar = None
-    with contextlib.suppress(*UNREADABLE):
+    properties = {jeol or other: value.strip() for jeol, other, value in PROPERTY_PATTERN.findall(text)}
+    pixel_size = None
+    bar = None
+    with contextlib.suppress(*METADATA_ERRORS):
         if "ImageStripSize" in properties:
             bar = int(properties["ImageStripSize"])
         elif "CM_FULL_SIZE" in properties:
             bar = rows - int(properties["CM_FULL_SIZE"].split()[1])
     bar = bar if bar and 0 < bar < rows / 2 else None
-    with contextlib.suppress(*UNREADABLE):
+    with contextlib.suppress(*METADATA_ERRORS):
         if "PixelSizeX" in properties:  # TESCAN, in meters
             y, x = (float(properties[f"PixelSize{axis}"]) * 1e9 for axis in "YX")
             return VendorMetadata(y, x, bar)
         if "[SemImageFile]" in text:  # Hitachi, in nanometers, for an image of the stated width
             width = properties.get("DataSize", "").partition("x")[0]
-            pixel = float(properties["PixelSize"]) if width in ("", str(columns)) else None
+            pixel_size = float(properties["PixelSize"]) if width in ("", str(columns)) else None
         else:
             length = re.fullmatch(r"([\d.]+)\s*(\D+)", properties["SM_MICRON_MARKER"])  # JEOL
-            pixel = float(length[1]) * (unit_of(length[2]) or 0) if length else None
-            if pixel:  # so far the length of the scale bar
-                pixel /= float(properties["SM_MICRON_BAR"].split()[0])
-    return VendorMetadata(pixel, pixel, bar)
+            pixel_size = float(length[1]) * (unit_in_nanometers(length[2]) or 0) if length else None
+            if pixel_size:  # so far the length of the scale bar
+                pixel_size /= float(properties["SM_MICRON_BAR"].split()[0])
+    return VendorMetadata(pixel_size, pixel_size, bar)
 
 
-def _fei(page: Any) -> VendorMetadata:
+def _read_fei(page: Any) -> VendorMetadata:
     """FEI and Thermo Fisher: sections of an INI file; older infrared images state the width of the field."""
-    metadata = fei_of(page)
+    metadata = fei_sections(page)
     image = metadata.get("Image", {})
     scan = metadata.get("Scan", {})
     rows = int(image.get("ResolutionY") or 0)
     bar = page.imagelength - rows if rows else int(metadata.get("PrivateFei", {}).get("DatabarHeight") or 0)
     if "PixelWidth" not in scan:
         beam = metadata.get("IRBeam") or {}
-        pixel = float(beam["HFW"]) / int(image["ResolutionX"]) * 1e9 if "HFW" in beam else None
-        return VendorMetadata(pixel, pixel, bar)
+        pixel_size = float(beam["HFW"]) / int(image["ResolutionX"]) * 1e9 if "HFW" in beam else None
+        return VendorMetadata(pixel_size, pixel_size, bar)
     width = float(scan["PixelWidth"])
     return VendorMetadata(float(scan.get("PixelHeight") or width) * 1e9, width * 1e9, bar)
 
 
-def fei_of(page: Any) -> dict[str, Any]:
+def fei_sections(page: Any) -> dict[str, Any]:
     """Return the metadata of FEI, by section; empty for other files."""
-    for code in FEI:
+    for code in FEI_TAGS:
         value = page.tags.valueof(code)
         if isinstance(value, dict) and value:
             return value
     return {}
 
 
-def _thermo(page: Any) -> VendorMetadata:
+def _read_thermo(page: Any) -> VendorMetadata:
     """Phenom, and Thermo Fisher's transmission microscopes: XML, whose lengths have a unit."""
-    root = _xml(tag_text(page, THERMO))
-    size = _element(root, "PixelSize")
+    root = _parse_xml(tag_text(page, THERMO_TAG))
+    size = _find_element(root, "PixelSize")
     if size is not None:
-        return VendorMetadata(_length(size, "Y"), _length(size, "X"))
-    bar = _number(root, "databarHeight") or 0
-    return VendorMetadata(_length(root, "pixelHeight"), _length(root, "pixelWidth"), int(bar))
+        return VendorMetadata(_element_length(size, "Y"), _element_length(size, "X"))
+    bar = _element_number(root, "databarHeight") or 0
+    return VendorMetadata(_element_length(root, "pixelHeight"), _element_length(root, "pixelWidth"), int(bar))
 
 
-def _atlas(page: Any) -> VendorMetadata:
+def _read_atlas(page: Any) -> VendorMetadata:
     """ATLAS by Fibics and Zeiss: the steps along x and y are vectors, in the unit of the field of view."""
-    root = _xml(tag_text(page, ATLAS))
-    field = _element(root, "FOV_X")
-    columns = _element(root, "Width")
+    root = _parse_xml(tag_text(page, ATLAS_TAG))
+    field = _find_element(root, "FOV_X")
+    columns = _find_element(root, "Width")
     if columns is not None and int(columns.text or 0) != page.imagewidth:
         return VendorMetadata()  # stale metadata of a resized image
-    unit = _unit(field, "um")
-    vx, vy, ux, uy = (_number(root, name) or 0 for name in ("Vx", "Vy", "Ux", "Uy"))
+    unit = _element_unit(field, "um")
+    vx, vy, ux, uy = (_element_number(root, name) or 0 for name in ("Vx", "Vy", "Ux", "Uy"))
     height = abs(complex(vx, vy)) * unit
     width = abs(complex(ux, uy)) * unit
     if not width:
-        height = _length(root, "FOV_Y", "um") / page.imagelength
-        width = _length(root, "FOV_X", "um") / page.imagewidth
+        height = _element_length(root, "FOV_Y", "um") / page.imagelength
+        width = _element_length(root, "FOV_X", "um") / page.imagewidth
     return VendorMetadata(height or width, width)
 
 
-def _zeiss(page: Any) -> VendorMetadata:
+def _read_zeiss(page: Any) -> VendorMetadata:
     """Zeiss SmartSEM; "Pixel Size" is that of a display with 1024 columns, not of the image."""
-    metadata = page.tags.valueof(ZEISS)
-    display: float | None = None
+    metadata = page.tags.valueof(ZEISS_TAG)
+    display_pixel_size: float | None = None
     with contextlib.suppress(KeyError, IndexError, TypeError, ValueError):
-        display = float(metadata[""][ZEISS_PIXEL]) * 1e9
+        display_pixel_size = float(metadata[""][ZEISS_PIXEL_SIZE_INDEX]) * 1e9
     lengths = {
         key: float(metadata[key][1]) * UNITS[str(metadata[key][2]).strip().lower()]
         for key in ZEISS_KEYS
         if key in metadata
     }
     if "ap_image_pixel_size" in lengths:
-        pixel = lengths["ap_image_pixel_size"]
-        exact = [display, display * DISPLAY / page.imagewidth] if display else []
-        pixel = next((side for side in exact if abs(side - pixel) <= ZEISS_ROUNDED * pixel), pixel)
+        pixel_size = lengths["ap_image_pixel_size"]
+        exact_sizes = (
+            [display_pixel_size, display_pixel_size * ZEISS_DISPLAY_WIDTH / page.imagewidth]
+            if display_pixel_size
+            else []
+        )
+        pixel_size = next(
+            (side for side in exact_sizes if abs(side - pixel_size) <= ZEISS_ROUNDING_TOLERANCE * pixel_size),
+            pixel_size,
+        )
     elif "ap_width" in lengths:
-        pixel = lengths["ap_width"] / page.imagewidth
+        pixel_size = lengths["ap_width"] / page.imagewidth
     else:
-        pixel = (display or lengths["ap_pixel_size"]) * DISPLAY / page.imagewidth
-    return VendorMetadata(pixel, pixel)
+        pixel_size = (display_pixel_size or lengths["ap_pixel_size"]) * ZEISS_DISPLAY_WIDTH / page.imagewidth
+    return VendorMetadata(pixel_size, pixel_size)
 
 
-def _tvips(page: Any) -> VendorMetadata:
-    metadata = page.tags.valueof(TVIPS)
+def _read_tvips(page: Any) -> VendorMetadata:
+    metadata = page.tags.valueof(TVIPS_TAG)
     return VendorMetadata(float(metadata["PixelSizeY"]), float(metadata["PixelSizeX"]))
 
 
-def _olympus(page: Any) -> VendorMetadata:
+def _read_olympus(page: Any) -> VendorMetadata:
     """Olympus, EMSIS and analySIS, in meters."""
     metadata: dict[str, Any] = {}
-    for code in OLYMPUS:
+    for code in OLYMPUS_TAGS:
         metadata = {**(page.tags.valueof(code) or {}), **metadata}
     return VendorMetadata(float(metadata["pixelsizey"]) * 1e9, float(metadata["pixelsizex"]) * 1e9)
 
 
 def is_jeol_tem(page: Any) -> bool:
     """Return whether a page is from a JEOL TEM, whose resolution is that of the camera."""
-    return "<TemReporter" in str(page.tags.valueof(DESCRIPTION, ""))[:200]
+    return "<TemReporter" in str(page.tags.valueof(DESCRIPTION_TAG, ""))[:200]
 
 
-def _jeol_tem(page: Any) -> VendorMetadata:
+def _read_jeol_tem(page: Any) -> VendorMetadata:
     """JEOL's transmission microscopes: the size of a pixel, or that of the camera and the magnification."""
     if not is_jeol_tem(page):
         raise KeyError("TemReporter")
-    root = _xml(str(page.tags.valueof(DESCRIPTION)))
-    pixel = _number(root, "a_LengthPerPixel")
-    if pixel is not None:
-        pixel = None if "Diffraction" in _text(root, "a_MeasurementUnitType") else pixel
-        return VendorMetadata(pixel, pixel)
-    magnification = _number(root, "SelectorValue")
-    if _text(root, "ModeString").strip() != "MAG" or not magnification:
+    root = _parse_xml(str(page.tags.valueof(DESCRIPTION_TAG)))
+    pixel_size = _element_number(root, "a_LengthPerPixel")
+    if pixel_size is not None:
+        pixel_size = None if "Diffraction" in _element_text(root, "a_MeasurementUnitType") else pixel_size
+        return VendorMetadata(pixel_size, pixel_size)
+    magnification = _element_number(root, "SelectorValue")
+    if _element_text(root, "ModeString").strip() != "MAG" or not magnification:
         return VendorMetadata()
-    y, x = per_pixel(page)
+    y, x = pixel_size_from_resolution(page)
     unit = UNITS["inch" if int(page.tags["ResolutionUnit"].value) == 2 else "cm"]
     return VendorMetadata(y * unit / magnification, x * unit / magnification)
 
 
-def per_pixel(page: Any) -> tuple[float, float]:
+def pixel_size_from_resolution(page: Any) -> tuple[float, float]:
     """Return height and width of a pixel in the unit of the resolution tags."""
     (rows, height), (columns, width) = (page.tags[f"{axis}Resolution"].value for axis in "YX")
     return height / rows, width / columns
 
 
-def _xml(text: str) -> ElementTree.Element:
+def _parse_xml(text: str) -> ElementTree.Element:
     """Return the root of an XML text, which may have control characters around it."""
     return ElementTree.fromstring(re.sub(r"[\x00-\x08\x0b-\x1f]", "", text).strip())
 
 
-def _element(root: ElementTree.Element, name: str) -> ElementTree.Element | None:
+def _find_element(root: ElementTree.Element, name: str) -> ElementTree.Element | None:
     """Return the first element of a name, in any namespace."""
     return root.find(f".//{{*}}{name}")
 
 
-def _text(root: ElementTree.Element, name: str) -> str:
+def _element_text(root: ElementTree.Element, name: str) -> str:
     return root.findtext(f".//{{*}}{name}", "")
 
 
-def _number(root: ElementTree.Element, name: str) -> float | None:
-    text = _text(root, name)
+def _element_number(root: ElementTree.Element, name: str) -> float | None:
+    text = _element_text(root, name)
     return float(text) if text else None
 
 
-def _unit(element: ElementTree.Element | None, default_unit: str) -> float:
+def _element_unit(element: ElementTree.Element | None, default_unit: str) -> float:
     """Return the unit of an element in nanometers; raise ValueError if it is unknown."""
     attributes = {} if element is None else element.attrib
-    unit = unit_of(attributes.get("unit", attributes.get("units", default_unit)))
+    unit = unit_in_nanometers(attributes.get("unit", attributes.get("units", default_unit)))
     if unit is None:
         raise ValueError("unknown unit")
     return unit
 
 
-def _length(root: ElementTree.Element, name: str, default_unit: str = "m") -> float:
+def _element_length(root: ElementTree.Element, name: str, default_unit: str = "m") -> float:
     """Return a length with its unit; raise IndexError if there is none."""
     element = root.findall(f".//{{*}}{name}")[0]
-    return float(element.text or "nan") * _unit(element, default_unit)
+    return float(element.text or "nan") * _element_unit(element, default_unit)

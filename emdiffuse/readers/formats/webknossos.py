@@ -33,44 +33,46 @@ import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.core.boxes import intersect, relative_to, shape_of
-from emdiffuse.readers.axes import letters_of
+from emdiffuse.readers.axes import axis_letters
 from emdiffuse.readers.chunked import KeyedArray
-from emdiffuse.readers.contents import Axis, Image, Index, Level, Location, Metadata, boxes_of
-from emdiffuse.readers.flat import head
+from emdiffuse.readers.contents import Axis, FileImage, Index, Level, Location, Metadata, chunk_boxes
+from emdiffuse.readers.flat import read_head
 from emdiffuse.readers.formats import n5, precomputed, zarr
-from emdiffuse.readers.reasons import Reason, read_errors
+from emdiffuse.readers.reasons import ReadFailure, read_errors
 from emdiffuse.readers.stores import NoResponseError, read_json, read_optional_json
 from emdiffuse.runtime.system import as_posix
 
-PROPERTIES = "datasource-properties.json"
+PROPERTIES_FILE = "datasource-properties.json"
 
-HEADER = struct.Struct("<3sBBBBBQ")
-TYPES = ("u1", "u2", "u4", "u8", "f4", "f8", "i1", "i2", "i4", "i8")
-RAW, LZ4, LZ4HC = 1, 2, 3
-"""The kinds of compression, as a header numbers them."""
+WKW_HEADER = struct.Struct("<3sBBBBBQ")
+WKW_DTYPES = ("u1", "u2", "u4", "u8", "f4", "f8", "i1", "i2", "i4", "i8")
+# The kinds of compression, as a header numbers them.
+UNCOMPRESSED = 1
+LZ4 = 2
+LZ4HC = 3
 
 
-def images(location: Location) -> list[Image]:
+def images(location: Location) -> list[FileImage]:
     """Return the layers of a dataset, or the one whose folder this is."""
     layers = layers_at(location)
     if not layers:
-        raise Reason(f"there is no '{PROPERTIES}' that describes it; check the path")
+        raise ReadFailure(f"there is no '{PROPERTIES_FILE}' that describes it; check the path")
     return layers
 
 
-def layers_at(location: Location) -> list[Image]:
+def layers_at(location: Location) -> list[FileImage]:
     """Return the layers of a dataset, or the one whose folder this is; none if it belongs to no dataset."""
     path = location.path.rstrip("/") if location.remote else location.file.absolute().as_posix()
     read = read_json if location.kind == "webknossos" else read_optional_json
-    properties = read(path, PROPERTIES)
+    properties = read(path, PROPERTIES_FILE)
     if properties is not None:
-        return [_image(path, properties, layer) for layer in properties.get("dataLayers", [])]
+        return [_layer_image(path, properties, layer) for layer in properties.get("dataLayers", [])]
     for dataset in _folders_above(path):
         try:
-            properties = read_json(dataset, PROPERTIES)
+            properties = read_json(dataset, PROPERTIES_FILE)
         except NoResponseError:
             raise
-        except Reason:  # it need not be readable
+        except ReadFailure:  # it need not be readable
             continue
         image = _layer_at(path, dataset, properties or {})
         if image is not None:
@@ -78,11 +80,11 @@ def layers_at(location: Location) -> list[Image]:
     return []
 
 
-def _layer_at(path: str, dataset: str, properties: Metadata) -> Image | None:
+def _layer_at(path: str, dataset: str, properties: Metadata) -> FileImage | None:
     """Return the layer of a dataset, or the one magnification of a layer, that is stored at a path."""
     for layer in properties.get("dataLayers", []):
-        image = _image(dataset, properties, layer)
-        mags = [_path(dataset, layer, mag) for mag in _magnifications(layer)]
+        image = _layer_image(dataset, properties, layer)
+        mags = [_magnification_path(dataset, layer, mag) for mag in _magnifications(layer)]
         if path in mags:
             return replace(image, levels=[image.levels[mags.index(path)]])
         layer_folders = {f"{dataset}/{layer['name']}", *map(posixpath.dirname, mags)} - {dataset}
@@ -100,27 +102,27 @@ def _folders_above(path: str) -> Iterator[str]:
         yield path
 
 
-def _image(dataset: str, properties: Metadata, layer: Metadata) -> Image:
-    levels = [partial(_level, dataset, properties, layer, mag) for mag in _magnifications(layer)]
+def _layer_image(dataset: str, properties: Metadata, layer: Metadata) -> FileImage:
+    levels = [partial(_open_level, dataset, properties, layer, mag) for mag in _magnifications(layer)]
     category = str(layer.get("category", "color"))
     labels = category == "segmentation"
-    return Image(levels, str(layer["name"]), category, labels=labels, metadata=properties)
+    return FileImage(levels, str(layer["name"]), category, labels=labels, metadata=properties)
 
 
 def _magnifications(layer: Metadata) -> list[Metadata]:
     """Return the magnification entries of a layer, finest first."""
     mags = layer.get("mags") or layer.get("wkwResolutions") or []
-    return sorted(mags, key=lambda mag: prod(_factors(mag)))
+    return sorted(mags, key=lambda mag: prod(_magnification_factors(mag)))
 
 
-def _factors(mag: Metadata) -> list[int]:
+def _magnification_factors(mag: Metadata) -> list[int]:
     """Return the magnification (x, y, z), which is stored as numbers, or as text such as 2 or 2-2-1."""
     entry = mag.get("mag", mag.get("resolution", 1))
     numbers = [int(n) for n in (str(entry).split("-") if isinstance(entry, int | str) else entry)]
     return numbers if len(numbers) == 3 else [numbers[0]] * 3
 
 
-def _path(dataset: str, layer: Metadata, mag: Metadata) -> str:
+def _magnification_path(dataset: str, layer: Metadata, mag: Metadata) -> str:
     """Return the folder or URL of a magnification."""
     if path := str(mag.get("path") or ""):
         if "://" in path:
@@ -128,18 +130,18 @@ def _path(dataset: str, layer: Metadata, mag: Metadata) -> str:
         if "://" in dataset:
             return posixpath.normpath(posixpath.join(dataset, path)).replace(":/", "://")
         return as_posix(os.path.normpath(Path(dataset, path)))
-    factors = _factors(mag)
+    factors = _magnification_factors(mag)
     folder = f"{dataset}/{layer['name']}"
-    long = "-".join(map(str, factors))
-    short = str(factors[0]) if len(set(factors)) == 1 else long
-    return f"{folder}/{short if '://' in dataset or Path(folder, short).is_dir() else long}"
+    long_name = "-".join(map(str, factors))
+    short_name = str(factors[0]) if len(set(factors)) == 1 else long_name
+    return f"{folder}/{short_name if '://' in dataset or Path(folder, short_name).is_dir() else long_name}"
 
 
-def _level(dataset: str, properties: Metadata, layer: Metadata, mag: Metadata) -> Level:
-    path = _path(dataset, layer, mag)
+def _open_level(dataset: str, properties: Metadata, layer: Metadata, mag: Metadata) -> Level:
+    path = _magnification_path(dataset, layer, mag)
     kind = str(layer.get("dataFormat", "")).lower()
-    factors = _factors(mag)
-    bounds = _bounds(layer.get("boundingBox"), factors)
+    factors = _magnification_factors(mag)
+    bounds = _layer_bounds(layer.get("boundingBox"), factors)
     if kind == "neuroglancerprecomputed":  # which states its own position and size
         return precomputed.images(Location(path, path, "precomputed"))[0].levels[0]()
     if kind in ("zarr", "zarr3"):
@@ -154,15 +156,16 @@ def _level(dataset: str, properties: Metadata, layer: Metadata, mag: Metadata) -
             level = replace(level, axes=[Axis(name) for name in names[::-1]])
     elif kind == "wkw" and "://" not in path:
         if not bounds:
-            raise Reason(f"layer '{layer['name']}' has no bounding box; export it again")
+            raise ReadFailure(f"layer '{layer['name']}' has no bounding box; export it again")
         array = WkwArray(path, [bounds[axis][1] for axis in "zyx"])
         level = Level(array, [Axis(letter) for letter in "czyx"], array.block)
     else:
-        raise Reason(
+        raise ReadFailure(
             f"layer '{layer['name']}' is stored as {kind or 'an unknown format'}, which cannot be read; "
             "convert it to Zarr (webknossos convert-to-zarr)"
         )
-    shape = dict(zip(letters_of(level.axes), level.array.shape, strict=True))
+    # Restrict the array to the layer's bounding box.
+    shape = dict(zip(axis_letters(level.axes), level.array.shape, strict=True))
     window = {
         axis: (max(0, first), min(last, shape[axis]))
         for axis, (first, last) in bounds.items()
@@ -191,10 +194,12 @@ def _with_voxel_size(axes: Sequence[Axis], scale: Any, factors: Sequence[int]) -
         letter: {"step": step, "unit": unit, "start": step / 2, "factor": factor}
         for letter, step, factor in sides
     }
-    return [axis._replace(**sizes.get(a, {})) for axis, a in zip(axes, letters_of(axes), strict=True)]
+    return [
+        axis._replace(**sizes.get(letter, {})) for axis, letter in zip(axes, axis_letters(axes), strict=True)
+    ]
 
 
-def _bounds(box: Any, factors: Sequence[int]) -> dict[str, tuple[int, int]]:
+def _layer_bounds(box: Any, factors: Sequence[int]) -> dict[str, tuple[int, int]]:
     """Return start and stop of a layer's bounding box at a magnification; empty without a box."""
     if not isinstance(box, Mapping):
         return {}
@@ -205,8 +210,12 @@ def _bounds(box: Any, factors: Sequence[int]) -> dict[str, tuple[int, int]]:
     }
 
 
-class Header(NamedTuple):
-    """The header of ``header.wkw`` or of a cube, with the voxels per side of a block and of a cube."""
+class WkwHeader(NamedTuple):
+    """The header of ``header.wkw`` or of a cube.
+
+    * block, cube: side of a block and of a cube, in voxels.
+    * offset: position of the first block in the file, in bytes.
+    """
 
     block: int
     cube: int
@@ -216,29 +225,37 @@ class Header(NamedTuple):
     offset: int
 
 
-def read_header(file: Path) -> Header:
+def read_header(file: Path) -> WkwHeader:
     """Read a header."""
     with read_errors(str(file), "WKW file"):
-        magic, version, sides, compression, kind, size, offset = HEADER.unpack(head(file, HEADER.size))
-        is_supported = version == 1 and 1 <= kind <= len(TYPES) and compression in (RAW, LZ4, LZ4HC)
+        magic, version, log_sides, compression, type_code, voxel_bytes, offset = WKW_HEADER.unpack(
+            read_head(file, WKW_HEADER.size)
+        )
+        is_supported = (
+            version == 1 and 1 <= type_code <= len(WKW_DTYPES) and compression in (UNCOMPRESSED, LZ4, LZ4HC)
+        )
         if magic != b"WKW" or not is_supported:
             raise ValueError("its header is of an unknown kind")
-        dtype = np.dtype(TYPES[kind - 1]).newbyteorder("<")
-        block = 1 << (sides & 15)
-        return Header(block, block << (sides >> 4), compression, dtype, size // dtype.itemsize, offset)
+        dtype = np.dtype(WKW_DTYPES[type_code - 1]).newbyteorder("<")
+        # The low four bits are log2 of the voxels per block side, the high four of the blocks per cube side.
+        block = 1 << (log_sides & 15)
+        return WkwHeader(
+            block, block << (log_sides >> 4), compression, dtype, voxel_bytes // dtype.itemsize, offset
+        )
 
 
 class WkwArray(KeyedArray):
     """One magnification of a layer, with axes (c, z, y, x) from the dataset's origin."""
 
     def __init__(self, folder: str, shape: Sequence[int]) -> None:
-        self._header = header = read_header(Path(folder) / "header.wkw")
+        header = read_header(Path(folder) / "header.wkw")
+        self._header = header
         self.shape = (header.channels, *shape)
         self.dtype = header.dtype
         self.block = (header.channels, *(header.block,) * 3)
-        super().__init__(folder, (header.channels, *(header.cube,) * 3), self._names)
+        super().__init__(folder, (header.channels, *(header.cube,) * 3), self._cube_names)
 
-    def _names(self, first: Sequence[int]) -> list[str]:
+    def _cube_names(self, first: Sequence[int]) -> list[str]:
         """Return the name of the cube that contains a voxel (c, z, y, x)."""
         z, y, x = (n // self._header.cube for n in first[1:])
         return [f"z{z}/y{y}/x{x}.wkw"]
@@ -248,33 +265,36 @@ class WkwArray(KeyedArray):
         channel = index[0]
         region = tuple(part for part in index[1:] if isinstance(part, slice))
         values = np.zeros(shape_of(region), self.dtype.newbyteorder("="))
-        for box in boxes_of(region, (side,) * 3):
-            file = Path(self._path) / self._names([0, *(span.start for span in box)])[0]
+        for box in chunk_boxes(region, (side,) * 3):
+            file = Path(self._path) / self._cube_names([0, *(span.start for span in box)])[0]
             if not file.is_file():
                 continue  # zeros, as set by missing_chunks
             with read_errors(str(file), "WKW file"):
-                block = self._block(file, [span.start % self._header.cube // side for span in box])
+                block = self._read_block(file, [span.start % self._header.cube // side for span in box])
             overlap = intersect(box, region)
             values[relative_to(overlap, region)] = block[..., channel][relative_to(overlap, box)]
         return values
 
-    def _block(self, file: Path, position: Sequence[int]) -> NDArray[Any]:
+    def _read_block(self, file: Path, position: Sequence[int]) -> NDArray[Any]:
         """Return a block (z, y, x, c) of a cube, given its position (z, y, x) in blocks."""
         header = read_header(file)
         index = morton(position)
-        side, channels = header.block, header.channels
+        side = header.block
+        channels = header.channels
         size = side**3 * channels * header.dtype.itemsize
         start = header.offset + index * size
         end = start + size
         with file.open("rb") as stream:
-            if header.compression != RAW:  # the ends of all blocks follow the offset of the first one
-                stream.seek(HEADER.size + 8 * (index - 1))
+            if (
+                header.compression != UNCOMPRESSED
+            ):  # the ends of all blocks follow the offset of the first one
+                stream.seek(WKW_HEADER.size + 8 * (index - 1))
                 start, end = struct.unpack("<2Q", stream.read(16))
             stream.seek(start)
             content = stream.read(end - start)
         if len(content) < end - start:
             raise EOFError("unexpected end of a cube")
-        if header.compression != RAW:
+        if header.compression != UNCOMPRESSED:
             import imagecodecs
 
             content = bytes(imagecodecs.lz4_decode(content, out=size))

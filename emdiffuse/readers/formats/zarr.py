@@ -18,24 +18,24 @@ from pathlib import Path
 from typing import Any
 
 from emdiffuse.readers.chunked import StoredArray, open_chunked
-from emdiffuse.readers.contents import Axis, Image, Level, Location, Metadata, named_axes, times
+from emdiffuse.readers.contents import Axis, FileImage, Level, Location, Metadata, named_axes, times
 from emdiffuse.readers.formats import ome
 from emdiffuse.readers.groups import images_at, images_below
-from emdiffuse.readers.reasons import Reason
+from emdiffuse.readers.reasons import ReadFailure
 from emdiffuse.readers.stores import (
     ForbiddenError,
     NoResponseError,
-    archive_of,
     key_value_store,
     read_json,
     read_optional_json,
+    split_archive_path,
 )
 
-CODECS = ("codec", "compressor", "filter", "chunk_key_encoding", "data_type", "dtype")
+CODEC_ERROR_WORDS = ("codec", "compressor", "filter", "chunk_key_encoding", "data_type", "dtype")
 """Words in tensorstore's errors about features that zarr-python may support."""
 
 
-def images(location: Location) -> list[Image]:
+def images(location: Location) -> list[FileImage]:
     """Return the images of a group, or an array."""
     if location.inside:
         location = replace(location, path=f"{location.path}/{location.inside}", inside="")
@@ -43,26 +43,27 @@ def images(location: Location) -> list[Image]:
     return _node_images(location.path, attributes, array) or _nested_images(location, attributes)
 
 
-def _node_images(path: str, attributes: Metadata, array: Metadata | None, min_rank: int = 0) -> list[Image]:
+def _node_images(
+    path: str, attributes: Metadata, array: Metadata | None, min_rank: int = 0
+) -> list[FileImage]:
     """Return an array of at least `min_rank` axes, or the images that a group describes."""
     if array is not None:
         return [_array_image(path, attributes, array)] if len(array["shape"]) >= min_rank else []
     images = []
-    declared = ome.images_of(attributes)
+    declared = ome.parse_multiscales(attributes)
     # the other images of a result, such as its uncertainty, accompany the restored one
     is_result = "emdiffuse" in attributes and bool(declared) and declared[0].name == "restored"
     for image in declared:
         sides = zip(image.paths, image.axes, strict=True)
-        levels = [partial(_level, f"{path}/{level}", axes) for level, axes in sides]
+        levels = [partial(_open_level, f"{path}/{level}", axes) for level, axes in sides]
         summary = f"{len(levels)} levels"
         images.append(
-            Image(
+            FileImage(
                 levels,
-                image.name,
-                summary,
-                "",
-                image.channels,
-                image.labels,
+                name=image.name,
+                summary=summary,
+                channels=image.channels,
+                labels=image.labels,
                 metadata=attributes,
                 placement=image.placement,
                 auxiliary=is_result and image is not declared[0],
@@ -71,55 +72,60 @@ def _node_images(path: str, attributes: Metadata, array: Metadata | None, min_ra
     return images
 
 
-def _nested_images(location: Location, attributes: Metadata) -> list[Image]:
+def _nested_images(location: Location, attributes: Metadata) -> list[FileImage]:
     """Return the images in a group that is not itself an image."""
     if location.remote:  # which cannot be listed
         if "bioformats2raw.layout" not in attributes.get("ome", attributes):
-            raise Reason(
+            raise ReadFailure(
                 f"this is a Zarr group, not an image; name the array in it, such as {location.path}/0"
             )
         series, _ = node_at(f"{location.path}/OME", required=False)
         numbers = series.get("ome", series).get("series") or ["0"]
         return [image for number in numbers for image in images_at(location, str(number), images)]
-    archive, inside = archive_of(location.path)
+    archive, inside = split_archive_path(location.path)
     folder = f"{inside}/" if inside else ""
     root = Path(location.path) if archive is None else zipfile.Path(archive, folder)
     if matches := images_below(location, root, _child_images):
         return matches
     if archive is None:
-        raise Reason("this Zarr group contains no Zarr or N5 image; check the path")
-    raise Reason("this ZIP archive contains no Zarr or N5 image; unpack it first")
+        raise ReadFailure("this Zarr group contains no Zarr or N5 image; check the path")
+    raise ReadFailure("this ZIP archive contains no Zarr or N5 image; unpack it first")
 
 
-def _child_images(child: Location) -> list[Image]:
+def _child_images(child: Location) -> list[FileImage]:
     return _node_images(child.path, *node_at(child.path, required=False), min_rank=2)
 
 
-def _array_image(path: str, attributes: Metadata, array: Metadata) -> Image:
+def _array_image(path: str, attributes: Metadata, array: Metadata) -> FileImage:
     """Return an array, which may be a level of the image above it."""
     parent, _, name_in_group = path.rpartition("/")
     images: list[ome.OmeImage] = []
     if parent and not parent.endswith(":/"):
         try:
-            images = ome.images_of(node_at(parent, required=False)[0])
+            images = ome.parse_multiscales(node_at(parent, required=False)[0])
         except NoResponseError:
             raise
-        except Reason:  # the parent of an array need not be readable
+        except ReadFailure:  # the parent of an array need not be readable
             pass
     summary = f"{times(array['shape'])} {array.get('data_type') or array.get('dtype')}"
-    standalone = ome.OmeImage("", [name_in_group], [[]], (), False)
+    standalone = ome.OmeImage(name="", paths=[name_in_group], axes=[[]], channels=(), labels=False)
     image = next((image for image in images if name_in_group in image.paths), standalone)
-    levels = [partial(_level, path, image.axes[list(image.paths).index(name_in_group)])]
-    return Image(
-        levels, "", summary, "", image.channels, image.labels, metadata=attributes, placement=image.placement
+    levels = [partial(_open_level, path, image.axes[list(image.paths).index(name_in_group)])]
+    return FileImage(
+        levels,
+        summary=summary,
+        channels=image.channels,
+        labels=image.labels,
+        metadata=attributes,
+        placement=image.placement,
     )
 
 
-def _level(path: str, axes: Sequence[Axis]) -> Level:
+def _open_level(path: str, axes: Sequence[Axis]) -> Level:
     """Open an array; its dimension names apply if the image does not name its axes."""
     attributes, metadata = node_at(path)
     if metadata is None:
-        raise Reason(f"its level '{path.rpartition('/')[2]}' is not an array; copy the store again")
+        raise ReadFailure(f"its level '{path.rpartition('/')[2]}' is not an array; copy the store again")
     array = open_array(path, metadata)
     rank = len(array.shape)
     names = metadata.get("dimension_names") or attributes.get("_ARRAY_DIMENSIONS") or []
@@ -143,28 +149,35 @@ def open_array(path: str, metadata: Metadata) -> Any:
     try:
         direct = partial(StoredArray, path, spec, key=key if sharded else None, sharded=sharded)
         return open_chunked(path, direct, with_zarr_python)
-    except Reason as error:
-        if not any(word in str(error).lower() for word in CODECS):
+    except ReadFailure as error:
+        if not any(word in str(error).lower() for word in CODEC_ERROR_WORDS):
             raise
         return with_zarr_python()
 
 
-def chunk_keys(metadata: Metadata, first: Sequence[int]) -> list[str]:
+def chunk_keys(metadata: Metadata, first_voxel: Sequence[int]) -> list[str]:
     """Return the key of the chunk, or shard, that begins at a voxel."""
     if metadata.get("zarr_format") != 3:
-        steps = metadata["chunks"]
+        chunk_shape = metadata["chunks"]
         separator = metadata.get("dimension_separator", ".")
         prefix = []
     else:
-        steps = metadata["chunk_grid"]["configuration"]["chunk_shape"]
+        chunk_shape = metadata["chunk_grid"]["configuration"]["chunk_shape"]
         encoding = metadata.get("chunk_key_encoding") or {"name": "default"}
         prefix = ["c"] if encoding["name"] == "default" else []
         separator = (encoding.get("configuration") or {}).get("separator", "/" if prefix else ".")
-    return [str(separator).join([*prefix, *(str(n // step) for n, step in zip(first, steps, strict=True))])]
+    return [
+        str(separator).join(
+            [*prefix, *(str(n // step) for n, step in zip(first_voxel, chunk_shape, strict=True))]
+        )
+    ]
 
 
 def node_at(path: str, required: bool = True) -> tuple[dict[str, Any], dict[str, Any] | None]:
-    """Return the attributes of a node, and its metadata if it is an array."""
+    """Return the attributes of a Zarr group or array, and the array's metadata, which are None for a group.
+
+    A folder without Zarr metadata counts as an empty group, as does a missing path unless `required`.
+    """
     forbidden: ForbiddenError | None = None
     for key in ("zarr.json", ".zarray", ".zgroup"):
         try:
@@ -178,7 +191,7 @@ def node_at(path: str, required: bool = True) -> tuple[dict[str, Any], dict[str,
         if forbidden is not None:
             raise forbidden
         if required and not Path(path).exists():
-            raise Reason("there is no Zarr array or group; check the path")
+            raise ReadFailure("there is no Zarr array or group; check the path")
         return {}, None
     if key == "zarr.json":
         return dict(node.get("attributes") or {}), node if node.get("node_type") == "array" else None

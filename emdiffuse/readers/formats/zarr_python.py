@@ -15,10 +15,17 @@ from zarr.abc.store import ByteRequest, Store, SuffixByteRequest
 from zarr.storage import FsspecStore, LocalStore, StorePath, ZipStore
 
 from emdiffuse.readers import web
-from emdiffuse.readers.chunked import Key, KeyedArray
+from emdiffuse.readers.chunked import ChunkKeys, KeyedArray
 from emdiffuse.readers.contents import Index
-from emdiffuse.readers.reasons import Reason
-from emdiffuse.readers.stores import archive_of, has_aws_account, is_http, is_stored, store_errors, url_of
+from emdiffuse.readers.reasons import ReadFailure
+from emdiffuse.readers.stores import (
+    file_url,
+    has_aws_account,
+    is_http,
+    is_stored,
+    split_archive_path,
+    store_errors,
+)
 from emdiffuse.runtime.extras import require
 
 CODEC_PACKAGES = ("zfpy", "pcodec")
@@ -28,7 +35,7 @@ CODEC_PACKAGES = ("zfpy", "pcodec")
 class ZarrPythonArray(KeyedArray):
     """An array whose chunks are checked before each read, since zarr-python fills missing ones silently."""
 
-    def __init__(self, path: str, metadata: Mapping[str, Any], key: Key) -> None:
+    def __init__(self, path: str, metadata: Mapping[str, Any], key: ChunkKeys) -> None:
         _require_codecs(metadata)
         array = zarr.Array.from_dict(_store_path(path), dict(metadata))
         super().__init__(path, array.shards or array.chunks, key)
@@ -57,7 +64,7 @@ class HttpStore(Store):
 
     async def get(self, key: str, prototype: Any, byte_range: ByteRequest | None = None) -> Any:
         """Return a file or a byte range of it; None if it is missing."""
-        content = await asyncio.to_thread(web.download, url_of(self.url, key), _as_slice(byte_range))
+        content = await asyncio.to_thread(web.download, file_url(self.url, key), _as_slice(byte_range))
         return None if content is None else prototype.buffer.from_bytes(content)
 
     async def exists(self, key: str) -> bool:
@@ -83,7 +90,7 @@ def _store_path(path: str) -> StorePath:
         return StorePath(HttpStore(path))
     if "://" in path:
         return StorePath(FsspecStore.from_url(path, _bucket_options(path), read_only=True))
-    archive, inside = archive_of(path)
+    archive, inside = split_archive_path(path)
     if archive is None:
         return StorePath(LocalStore(path, read_only=True))
     return StorePath(ZipStore(archive, mode="r"), inside)
@@ -91,9 +98,9 @@ def _store_path(path: str) -> StorePath:
 
 def _bucket_options(url: str) -> dict[str, Any]:
     """Return the fsspec options of a bucket: anonymous, unless the environment names an account."""
-    on_s3 = url.startswith("s3://")
-    require("s3fs" if on_s3 else "gcsfs", "remote", f"{url}: reading this codec from a bucket")
-    if on_s3:
+    is_s3 = url.startswith("s3://")
+    require("s3fs" if is_s3 else "gcsfs", "remote", f"{url}: reading this codec from a bucket")
+    if is_s3:
         return {"anon": not has_aws_account()}
     return {} if "GOOGLE_APPLICATION_CREDENTIALS" in os.environ else {"token": "anon"}
 
@@ -104,9 +111,11 @@ def _require_codecs(metadata: Mapping[str, Any]) -> None:
     for codec in filter(None, codecs):
         name = str(codec.get("id") or codec.get("name")).removeprefix("numcodecs.")
         if name == "pickle":
-            raise Reason("its chunks are pickled Python objects, which are never loaded; store plain numbers")
+            raise ReadFailure(
+                "its chunks are pickled Python objects, which are never loaded; store plain numbers"
+            )
         if name in CODEC_PACKAGES and find_spec(name) is None:
-            raise Reason(f"its chunks are compressed with {name}; run pip install 'numcodecs[{name}]'")
+            raise ReadFailure(f"its chunks are compressed with {name}; run pip install 'numcodecs[{name}]'")
         if name.startswith("imagecodecs_"):
             from imagecodecs.numcodecs import register_codecs
 
