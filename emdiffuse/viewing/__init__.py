@@ -95,11 +95,11 @@ def view_in_napari(store: Path | str, how: Enhancement | None = None) -> None:
             restored.log_hint(lambda settings: command_line("view", [store], settings, "--napari"))
     layers = napari_layers(store if restored is None else restored.measured, how, with_raw=True)
     viewer = napari.Viewer(title=str(store))
-    added = [viewer.add_image(**layer) for layer in layers]
+    napari_images = [viewer.add_image(**layer) for layer in layers]
     if restored is not None:
         _, widget = viewer.window.add_plugin_dock_widget("emdiffuse", "Restore")
         widget.choose(restored.decision.request)
-        widget.show_restored(added[0], restored)
+        widget.show_restored(napari_images[0], restored)
         for message in messages:
             widget.show_message(message)
     napari.run()

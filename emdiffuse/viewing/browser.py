@@ -26,14 +26,16 @@ from emdiffuse.imaging.voxels import LazyVoxels
 from emdiffuse.readers.measured import Uncorrected
 from emdiffuse.restoration.planning.plan import REMOVED, is_denoising, restored_origin, restored_voxel_size
 from emdiffuse.runtime.errors import DataError
-from emdiffuse.viewing.layers import viewed_layers
-from emdiffuse.viewing.levels import Levels, LiveLevels, refresh
-from emdiffuse.viewing.live import REMOVED_CONTRAST, LiveView, close_all
+from emdiffuse.viewing.layers import layers_with_raw
+from emdiffuse.viewing.levels import Levels, LiveLevels, reload_buffers
+from emdiffuse.viewing.live import REMOVED_DISPLAY_FRACTION, LiveView, close_all_views
 
-WINDOW = (700, 1360)
+PANEL_AREA_SHAPE = (700, 1360)
 """Height and width available to the panels in a typical browser window, in pixels."""
-LINE_HEIGHT, LINE_LENGTH = 22, 160
-"""Height of a status line in pixels, and its typical number of characters; scale bars lie above them."""
+STATUS_LINE_HEIGHT = 22
+"""Height of a status line, in pixels; scale bars are drawn above these lines."""
+STATUS_LINE_LENGTH = 160
+"""Typical number of characters in a status line."""
 
 
 @contextmanager
@@ -52,7 +54,7 @@ def browser(host: str, port: int) -> Iterator[tuple[neuroglancer.Viewer, str]]:
         name = f"[{host}]" if ":" in host else host
         yield viewer, f"http://{name}:{web.global_server.port}/v/{viewer.token}/"
     finally:
-        close_all()
+        close_all_views()
         neuroglancer.stop()
 
 
@@ -82,7 +84,7 @@ def show(
         restored = Restored(str(source), settings).for_viewing()
         show_restored(viewer, restored)
         return restored
-    layers = viewed_layers(source, settings)
+    layers = layers_with_raw(source, settings)
     with viewer.txn() as state:
         for number, layer in enumerate(layers):
             units = ["nm" if unit == "nanometer" else "" for unit in layer["units"]]
@@ -90,13 +92,13 @@ def show(
             on_error = partial(_set_status, viewer, "reading")
             volume = Levels(layer["data"], layer["scale"], units, names, layer["translate"], on_error)
             if number == 0:
-                state.dimensions = _axes(volume)
+                state.dimensions = _view_axes(volume)
             contrast = layer["contrast_limits"] or volume.contrast()
             _add_layer(state, layer["name"], contrast, [volume], visible=layer["visible"])
         # side views of a plain file would read every slice
-        finest = layers[0]["data"][0]
-        flat = isinstance(finest, Scan) and bool(finest.source.files)
-        state.layout = "xy" if flat else "4panel"
+        finest_level = layers[0]["data"][0]
+        is_plain_file = isinstance(finest_level, Scan) and bool(finest_level.source.files)
+        state.layout = "xy" if is_plain_file else "4panel"
     return None
 
 
@@ -105,15 +107,17 @@ def show_restored(viewer: neuroglancer.Viewer, restored: Restored) -> None:
     volume = restored.volume
     plan = volume.plan
     shape = plan.shape
+    # Centre the view on a generated slice in the middle of the volume.
     gap = plan.grid.z.gaps // 2
     generated = plan.grid.z.restored(gap)  # between two measured slices
     centre = ((generated.start + generated.stop) // 2, shape[1] // 2, shape[2] // 2)
     scan = volume.source.measured_around(gap, gap)
-    size = restored_voxel_size(plan, scan)
+    voxel_size = restored_voxel_size(plan, scan)
     origin = restored_origin(plan, scan)
     units = ["nm" if restored.voxel_size else ""] * 3
-    corner = np.divide(origin, size)
+    corner = np.divide(origin, voxel_size)
     assert isinstance(volume.source, SourceVolume)
+    # The raw layer has the measured values, without any correction.
     uncorrected = Uncorrected(volume.source.source, restored.measured.source)
     cached = SourceVolume(uncorrected, scan.voxel_size, scan.made, images=True).header.array
     raw = Levels(
@@ -125,23 +129,25 @@ def show_restored(viewer: neuroglancer.Viewer, restored: Restored) -> None:
     )
     if restored.command:
         _set_status(viewer, "command", f"To write what you see: {restored.command}")
-    copies = _live_levels(viewer, LiveView(volume), size, units, origin)
-    extras = [*([REMOVED] if is_denoising(plan) else []), *plan.quantities[1:]]
-    names = ["raw", "restored", *extras]
+    # Add the layers, with one column of panels for each.
+    buffers = _live_levels(viewer, LiveView(volume), voxel_size, units, origin)
+    extra_outputs = [*([REMOVED] if is_denoising(plan) else []), *plan.quantities[1:]]
+    names = ["raw", "restored", *extra_outputs]
     contrast = (scan.intensity.low, scan.intensity.high)
     planes = ["xy"] if restored.ndim == 2 or plan.images else ["xy", "xz"]
     with viewer.txn() as state:
-        state.dimensions = _axes(copies[0])
+        state.dimensions = _view_axes(buffers[0])
         state.position = np.add(centre, corner)[::-1]
-        state.cross_section_scale = _fit_zoom(shape[-1 - len(planes) :], len(planes), len(names))
+        state.cross_section_scale = _fit_zoom(shape[-1 - len(planes) :], rows=len(planes), columns=len(names))
         state.title = "emdiffuse"
-        state.show_axis_lines = state.show_default_annotations = False
+        state.show_axis_lines = False
+        state.show_default_annotations = False
         _add_layer(state, "raw", contrast, [raw])
         # the scan shows through while the restoration loads
-        _add_layer(state, "restored", contrast, [*([raw] if plan.images else _inner_slices(raw)), *copies])
-        for name in extras:
-            limit = REMOVED_CONTRAST * scan.intensity.span
-            levels = _live_levels(viewer, LiveView(volume, name), size, units, origin)
+        _add_layer(state, "restored", contrast, [*([raw] if plan.images else _inner_slices(raw)), *buffers])
+        for name in extra_outputs:
+            limit = REMOVED_DISPLAY_FRACTION * scan.intensity.span
+            levels = _live_levels(viewer, LiveView(volume, name), voxel_size, units, origin)
             _add_layer(state, name, (-limit, limit) if name == REMOVED else (0, limit / 2), levels)
         state.layout = neuroglancer.column_layout([_side_by_side(names, plane) for plane in planes])
 
@@ -149,7 +155,7 @@ def show_restored(viewer: neuroglancer.Viewer, restored: Restored) -> None:
 def _inner_slices(raw: Levels) -> list[Levels]:
     """Return a scan without its first and last slice, whose thick voxels would protrude from the result."""
     array = raw.levels[0]
-    (z, y, x) = raw.position
+    z, y, x = raw.position
     if array.shape[0] < 3:
         return []
     inner = LazyVoxels(
@@ -168,17 +174,17 @@ def _live_levels(
     units: Sequence[str],
     origin: Sequence[float],
 ) -> list[LiveLevels]:
-    """Connect a live view to the viewer, and return its two buffers; see `levels.refresh`."""
-    copies = [LiveLevels(live, voxel_size, units, origin) for _ in range(2)]
+    """Connect a live view to the viewer, and return its two buffers; see `levels.reload_buffers`."""
+    buffers = [LiveLevels(live, voxel_size, units, origin) for _ in range(2)]
 
     def update() -> None:
         if live.output == "restored":
             _set_status(viewer, "restoring", live.status())
-        refresh(copies)
+        reload_buffers(buffers)
 
     live.centre = lambda: np.subtract(viewer.state.position[::-1], np.divide(origin, voxel_size)).tolist()
     live.on_change = update
-    return copies
+    return buffers
 
 
 def _side_by_side(names: Sequence[str], plane: str) -> neuroglancer.StackLayout:
@@ -191,7 +197,7 @@ def _side_by_side(names: Sequence[str], plane: str) -> neuroglancer.StackLayout:
 def _fit_zoom(shape: Sequence[int], rows: int, columns: int) -> float:
     """Return the voxels per screen pixel at which a volume fits its panels, but at most 1."""
     *heights, width = shape
-    return min(1.0, max(width * columns / WINDOW[1], max(heights) * rows / WINDOW[0]))
+    return min(1.0, max(width * columns / PANEL_AREA_SHAPE[1], max(heights) * rows / PANEL_AREA_SHAPE[0]))
 
 
 def show_message(viewer: neuroglancer.Viewer, text: str) -> None:
@@ -203,9 +209,10 @@ def _set_status(viewer: neuroglancer.Viewer, subject: str, text: str) -> None:
     """Show a text below the panels, in place of an earlier one on the same subject."""
     with viewer.config_state.txn() as config:
         # a new map, because Neuroglancer turns an entry that is replaced and then read into "None"
-        config.status_messages = messages = {**config.status_messages, subject: text}
-        lines = sum(1 + len(message) // LINE_LENGTH for message in messages.values())
-        config.scale_bar_options.bottom_pixel_offset = LINE_HEIGHT * max(lines, 3)
+        messages = {**config.status_messages, subject: text}
+        config.status_messages = messages
+        lines = sum(1 + len(message) // STATUS_LINE_LENGTH for message in messages.values())
+        config.scale_bar_options.bottom_pixel_offset = STATUS_LINE_HEIGHT * max(lines, 3)
 
 
 def _add_layer(
@@ -228,6 +235,6 @@ def _add_layer(
     state.layers.append(name=name, layer=layer, visible=visible)
 
 
-def _axes(volume: Levels) -> neuroglancer.CoordinateSpace:
-    """Return the axes of a view, for those of an array."""
+def _view_axes(volume: Levels) -> neuroglancer.CoordinateSpace:
+    """Return the axes of the view, which are those of the array in reverse order."""
     return neuroglancer.CoordinateSpace(dict(reversed(volume.dimensions.to_json().items())))

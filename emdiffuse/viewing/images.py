@@ -1,4 +1,4 @@
-"""The former home of `find_images`, which other programs import from here."""
+"""Re-export `find_images`, which other programs import from here."""
 
 from emdiffuse.readers.ome_images import StoredImage, find_images
 

@@ -28,9 +28,9 @@ from emdiffuse.runtime.errors import DataError, StoreError
 from emdiffuse.runtime.mentions import announce
 from emdiffuse.viewing.raw import raw_in_store, raw_on_grid, registered_input
 
-PYRAMIDS = ("image", "zarr", "n5", "precomputed", "webknossos")
+PYRAMID_FORMATS = ("image", "zarr", "n5", "precomputed", "webknossos")
 """Formats that may have coarser levels."""
-OPENED_FROM = "emdiffuse source"
+SOURCE_METADATA_KEY = "emdiffuse source"
 """Key in the metadata of a napari layer: the path and the settings with which it was opened."""
 
 
@@ -40,11 +40,12 @@ class StoredLevel:
     def __init__(self, path: Path) -> None:
         self.path = str(path)
         with read_errors(self.path, "Zarr array"):
-            facts = node_at(self.path)[1]
-            if facts is None:
+            metadata = node_at(self.path)[1]
+            if metadata is None:
                 raise StoreError(f"{path}: this level is missing; copy the store again")
-            self._array = open_array(self.path, facts)
-        self.shape, self.dtype = tuple(self._array.shape), np.dtype(self._array.dtype)
+            self._array = open_array(self.path, metadata)
+        self.shape = tuple(self._array.shape)
+        self.dtype = np.dtype(self._array.dtype)
         self.ndim = len(self.shape)
         self.chunks = portions(self.shape, self._array.block, self.dtype.itemsize)
 
@@ -65,45 +66,51 @@ def layers_of(source: Path | str | Scan, settings: Enhancement | None = None) ->
     """Return the layers of a source, without reading voxels: the images of an OME-Zarr store, or one scan."""
     if isinstance(source, Scan):
         return [_scan_layer([source])]
-    customised = settings is not None and (settings.reading != Reading() or settings.voxel_size is not None)
-    if not customised and parse_source(str(source)).kind == "zarr" and Path(source).is_dir():
+    is_customised = settings is not None and (
+        settings.reading != Reading() or settings.voxel_size is not None
+    )
+    if not is_customised and parse_source(str(source)).kind == "zarr" and Path(source).is_dir():
         try:
             images = find_images(Path(source))
         except StoreError:  # an array without OME-Zarr's metadata
             images = []
         if images:
-            return [_image_layer(Path(source), image) | {"visible": not n} for n, image in enumerate(images)]
-    return [_scan_layer(list(_levels_of(source, settings or Enhancement(None))))]
+            return [
+                _image_layer(Path(source), image) | {"visible": index == 0}
+                for index, image in enumerate(images)
+            ]
+    return [_scan_layer(list(_open_levels(source, settings or Enhancement(None))))]
 
 
-def viewed_layers(source: Path | str | Scan, settings: Enhancement | None = None) -> list[dict[str, Any]]:
-    """Return the layers of a source; if it is a whole result, its raw data are the second one, and hidden."""
-    first, *others = layers = layers_of(source, settings)
+def layers_with_raw(source: Path | str | Scan, settings: Enhancement | None = None) -> list[dict[str, Any]]:
+    """Return the layers of a source; for a whole result, its raw data follow as a hidden second layer."""
+    layers = layers_of(source, settings)
+    first, *others = layers
     is_whole = settings is None or settings.reading == Reading()
     if isinstance(source, Scan) or not (is_whole and is_result(Path(source))):
         return layers
-    raw = first | {"name": "raw", "visible": False, "metadata": {}}
+    raw_layer = first | {"name": "raw", "visible": False, "metadata": {}}
     store = registered_input(Path(source))
     # A store is quicker to read from the side, but an alignment has interpolated its slices.
-    files = raw_on_grid(Path(source)) if store is None or store.facts.slices_moved else None
-    if store and not files:
-        files = raw_in_store(store)
-        stored = layers_of(store.path)[0]
-        raw |= {key: stored[key] for key in ("scale", "translate")}
-    if not files:
+    raw_source = raw_on_grid(Path(source)) if store is None or store.facts.slices_moved else None
+    if store and not raw_source:
+        raw_source = raw_in_store(store)
+        store_layer = layers_of(store.path)[0]
+        raw_layer |= {key: store_layer[key] for key in ("scale", "translate")}
+    if not raw_source:
         announce("%s: its raw data were not found, so it is shown alone", source)
         return layers
-    files.flat = len(raw["scale"]) == 2
-    raw["data"] = [Scan(files.name, Enhancement(None), files)]
+    raw_source.flat = len(raw_layer["scale"]) == 2
+    raw_layer["data"] = [Scan(raw_source.name, Enhancement(None), raw_source)]
     announce("%s: the second layer has the raw data; switch it on to compare", source)
-    return [first, raw, *others]
+    return [first, raw_layer, *others]
 
 
-def _levels_of(source: Path | str, settings: Enhancement) -> Iterator[Scan]:
+def _open_levels(source: Path | str, settings: Enhancement) -> Iterator[Scan]:
     """Yield the resolution levels of a source, the chosen or finest one first."""
     scan = Scan(str(source), settings)
     yield scan
-    if parse_source(str(source)).kind not in PYRAMIDS or len(scan.source.files) > 1:
+    if parse_source(str(source)).kind not in PYRAMID_FORMATS or len(scan.source.files) > 1:
         return
     reading = settings.reading
     while reading.crop is None:  # a crop refers to a single level
@@ -120,13 +127,13 @@ def _scan_layer(levels: list[Scan]) -> dict[str, Any]:
     return {
         "data": levels,
         "name": Path(scan.source.name).stem,
-        **geometry_of(scan),
+        **scan_geometry(scan),
         "contrast_limits": scan.source.display_range,
         "visible": True,
     }
 
 
-def geometry_of(scan: Scan) -> dict[str, tuple[Any, ...]]:
+def scan_geometry(scan: Scan) -> dict[str, tuple[Any, ...]]:
     """Return the scale, position and units of a scan; if its voxel size is unknown, pixels are the unit."""
     size = scan.voxel_size or (float(scan.settings.factor or 1), 1.0, 1.0)[-scan.ndim :]
     return {
@@ -152,10 +159,10 @@ def napari_layers(
     source: Path | str | Scan, settings: Enhancement | None = None, with_raw: bool = False
 ) -> list[dict[str, Any]]:
     """Return the layers as dask arrays: napari crops to the view before it selects a slice."""
-    layers = viewed_layers(source, settings) if with_raw else layers_of(source, settings)
-    opened = (source.given, source.settings) if isinstance(source, Scan) else (str(source), settings)
+    layers = layers_with_raw(source, settings) if with_raw else layers_of(source, settings)
+    origin = (source.given, source.settings) if isinstance(source, Scan) else (str(source), settings)
     for layer in layers:
         levels = [level.dask for level in layer["data"]]
         layer |= {"data": levels, "multiscale": True}
-        layer.setdefault("metadata", {OPENED_FROM: opened})
+        layer.setdefault("metadata", {SOURCE_METADATA_KEY: origin})
     return layers

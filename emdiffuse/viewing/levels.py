@@ -24,23 +24,23 @@ from emdiffuse.runtime.errors import DataError, EmdiffuseError
 from emdiffuse.stores.array import Box
 from emdiffuse.viewing.live import LiveView
 
-CHUNK_LOG2 = 16
+CHUNK_PIXELS_LOG2 = 16
 """Binary logarithm of the pixels of a part, 256 x 256: small enough to appear one by one."""
-MAX_AVERAGED = 64
+MAX_AVERAGED_VOXELS = 64
 """Largest number of voxels that are averaged when a part is read."""
-MAX_RESTORED_FACTOR = 4
+MAX_RESTORED_DOWNSAMPLING = 4
 """Largest number of voxels in a pixel of the screen for which voxels are restored."""
 PREVIEW_TIMEOUT = 0.3
 """Seconds that a request waits for the preview of a part."""
 RELOAD_TIMEOUT = 3.0
 """Seconds to wait for Neuroglancer to request the visible parts again."""
-DRAW_TIME = 0.1
+DRAW_SECONDS = 0.1
 """Seconds allowed for drawing a response."""
-DTYPES = {"bool": "uint8", "float16": "float32", "float64": "float32", "int64": "float32"} | {
+DISPLAY_DTYPES = {"bool": "uint8", "float16": "float32", "float64": "float32", "int64": "float32"} | {
     name: name for name in ("uint8", "int8", "uint16", "int16", "uint32", "int32", "uint64", "float32")
 }
 """Types that Neuroglancer decodes, by the type of an array."""
-SAMPLE_SIZE = 512
+CONTRAST_SAMPLE_SIDE = 512
 """Side in pixels of the part from which the contrast is estimated."""
 
 
@@ -48,8 +48,9 @@ class Levels(neuroglancer.LocalVolume):
     """An image whose resolution levels Neuroglancer reads in flat parts.
 
     * levels: finest first; anything that slices like a numpy array.
-    * voxel_size, units, names: size of the finest voxels along each axis, its unit ("" for axes that are no
-      lengths), and the name of the axis.
+    * voxel_size: size of the finest voxels along each axis.
+    * units: unit of each axis; "" if it is not a length.
+    * names: name of each axis.
     * position: centre of the first voxel.
     * on_error: called with the reason why a part cannot be read.
     """
@@ -65,24 +66,28 @@ class Levels(neuroglancer.LocalVolume):
     ) -> None:
         self.levels = levels
         self.voxel_size = voxel_size
-        finest = levels[0].shape
-        self.position = position or [0.0] * len(finest)
+        finest_shape = levels[0].shape
+        self.position = position or [0.0] * len(finest_shape)
         self.on_error = on_error
-        stored = np.dtype(levels[0].dtype).name
-        if stored not in DTYPES:
-            raise DataError(f"values of type {stored} cannot be shown; convert them to float32")
-        self.dtype = np.dtype(DTYPES[stored])
+        stored_dtype = np.dtype(levels[0].dtype).name
+        if stored_dtype not in DISPLAY_DTYPES:
+            raise DataError(f"values of type {stored_dtype} cannot be shown; convert them to float32")
+        self.dtype = np.dtype(DISPLAY_DTYPES[stored_dtype])
         self.factors = [
-            tuple(max(round(n / m), 1) for n, m in zip(finest, level.shape, strict=True)) for level in levels
+            tuple(
+                max(round(full_length / length), 1)
+                for full_length, length in zip(finest_shape, level.shape, strict=True)
+            )
+            for level in levels
         ]
         super().__init__(
-            np.broadcast_to(np.zeros((), self.dtype), finest),  # only its shape and type are used
+            np.broadcast_to(np.zeros((), self.dtype), finest_shape),  # only its shape and type are used
             neuroglancer.CoordinateSpace(names=names, units=units, scales=voxel_size),
             "image",
-            downsampling="2d" if len(finest) == 3 else "3d",
-            max_voxels_per_chunk_log2=CHUNK_LOG2,
-            max_downsampling=MAX_AVERAGED * max(map(prod, self.factors)),
-            max_downsampled_size=2**CHUNK_LOG2,
+            downsampling="2d" if len(finest_shape) == 3 else "3d",
+            max_voxels_per_chunk_log2=CHUNK_PIXELS_LOG2,
+            max_downsampling=MAX_AVERAGED_VOXELS * max(map(prod, self.factors)),
+            max_downsampled_size=2**CHUNK_PIXELS_LOG2,
             max_downsampling_scales=inf,
         )
 
@@ -91,8 +96,10 @@ class Levels(neuroglancer.LocalVolume):
     ) -> tuple[bytes, str]:
         """Return a part of an image that is coarsened by factors such as "1,2,2"."""
         factor = tuple(int(n) for n in scale_key.split(","))
-        shape = [-(-n // f) for n, f in zip(self.shape, factor, strict=True)]
-        inside = all(0 <= a < b <= n for a, b, n in zip(start, end, shape, strict=True))
+        shape = [-(-length // step) for length, step in zip(self.shape, factor, strict=True)]
+        inside = all(
+            0 <= first < stop <= length for first, stop, length in zip(start, end, shape, strict=True)
+        )
         if not inside or prod(factor) > self.max_downsampling:
             raise ValueError("there is no such part")
         try:
@@ -103,19 +110,27 @@ class Levels(neuroglancer.LocalVolume):
         return encode_npz(values), "application/octet-stream"
 
     def part(self, start: list[int], end: list[int], factor: tuple[int, ...]) -> NDArray[Any]:
-        """Return a part from the coarsest level that is fine enough, averaged further if need be."""
-        level, stored = next(
-            (level, stored)
-            for level, stored in zip(self.levels[::-1], self.factors[::-1], strict=True)
-            if not np.any(np.mod(factor, stored))
+        """Return a part from the coarsest level that is fine enough, averaged further if need be.
+
+        * start, end: corners of the part, in downsampled voxels.
+        * factor: downsampling factor along each axis.
+        """
+        level, level_factor = next(
+            (level, level_factor)
+            for level, level_factor in zip(self.levels[::-1], self.factors[::-1], strict=True)
+            if not np.any(np.mod(factor, level_factor))
         )
-        remaining = tuple(f // s for f, s in zip(factor, stored, strict=True))
+        remaining = tuple(
+            wanted_step // level_step for wanted_step, level_step in zip(factor, level_factor, strict=True)
+        )
         sides = [
-            slice(min(a * r, n - 1), min(b * r, n))
-            for a, b, r, n in zip(start, end, remaining, level.shape, strict=True)
+            slice(min(first * step, length - 1), min(stop * step, length))
+            for first, stop, step, length in zip(start, end, remaining, level.shape, strict=True)
         ]
-        values = _averaged(np.asarray(level[tuple(sides)]).astype(self.dtype, copy=False), remaining)
-        padding = [(0, b - a - n) for a, b, n in zip(start, end, values.shape, strict=True)]
+        values = _downsample(np.asarray(level[tuple(sides)]).astype(self.dtype, copy=False), remaining)
+        padding = [
+            (0, stop - first - length) for first, stop, length in zip(start, end, values.shape, strict=True)
+        ]
         return np.pad(values, padding, mode="edge")  # a level whose last voxel was left out
 
     def contrast(self) -> tuple[float, float] | None:
@@ -128,7 +143,7 @@ class Levels(neuroglancer.LocalVolume):
             return values.reshape(1, *values.shape[-2:])
 
         middle = LazyVoxels((1, *level.shape[-2:]), np.dtype(np.float64), read)
-        low, high = display_range(read(tissue_field(middle, SAMPLE_SIZE)))
+        low, high = display_range(read(tissue_field(middle, CONTRAST_SAMPLE_SIDE)))
         return (low, high) if low < high else None
 
 
@@ -147,37 +162,38 @@ class LiveLevels(Levels):
     def part(self, start: list[int], end: list[int], factor: tuple[int, ...]) -> NDArray[Any]:
         """Schedule a part for restoration, and return the best values available now."""
         z, *sides = (
-            slice(a * f, min(b * f, n)) for a, b, f, n in zip(start, end, factor, self.shape, strict=True)
+            slice(first * step, min(stop * step, length))
+            for first, stop, step, length in zip(start, end, factor, self.shape, strict=True)
         )
-        if prod(factor) <= MAX_RESTORED_FACTOR:
-            values = _averaged(self.live.request((z, *sides), PREVIEW_TIMEOUT), factor)
+        if prod(factor) <= MAX_RESTORED_DOWNSAMPLING:
+            values = _downsample(self.live.request((z, *sides), PREVIEW_TIMEOUT), factor)
             self.requested.append((z, *sides))
             return values
         planes = [  # subsampled along z
             self.live.volume.preview(self.live.output, (slice(n, n + 1), *sides))
             for n in range(z.start, z.stop, factor[0])
         ]
-        return _averaged(np.concatenate(planes), (1, *factor[1:]))
+        return _downsample(np.concatenate(planes), (1, *factor[1:]))
 
 
-def refresh(copies: Sequence[LiveLevels]) -> None:
+def reload_buffers(buffers: Sequence[LiveLevels]) -> None:
     """Make Neuroglancer reload the visible parts, and cancel the work on all others.
 
     A source is blank while it reloads, so the restoration is double-buffered: two superimposed copies reload
     in turn.
     """
     requested: list[Box] = []
-    for copy in copies:
-        count = len(copy.requested)
-        copy.requested = []
-        copy.invalidate()
+    for buffer in buffers:
+        previous_count = len(buffer.requested)
+        buffer.requested = []
+        buffer.invalidate()
         deadline = time.monotonic() + RELOAD_TIMEOUT
-        while len(copy.requested) < count and time.monotonic() < deadline:
-            time.sleep(DRAW_TIME)
-        time.sleep(DRAW_TIME)
-        requested += copy.requested
-    copies[0].live.retain(requested)
+        while len(buffer.requested) < previous_count and time.monotonic() < deadline:
+            time.sleep(DRAW_SECONDS)
+        time.sleep(DRAW_SECONDS)
+        requested += buffer.requested
+    buffers[0].live.retain(requested)
 
 
-def _averaged(values: NDArray[Any], factor: tuple[int, ...]) -> NDArray[Any]:
+def _downsample(values: NDArray[Any], factor: tuple[int, ...]) -> NDArray[Any]:
     return downsample_with_averaging(values, factor) if prod(factor) > 1 else values

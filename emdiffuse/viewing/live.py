@@ -31,17 +31,20 @@ from emdiffuse.runtime.progress import Stopped, logger
 from emdiffuse.runtime.threads import thread_count
 from emdiffuse.runtime.wording import plural
 
-PART_SIZE = 256
+PART_SIDE = 256
 """Side of a part, in pixels."""
-REDRAW_INTERVAL = 0.25
+REDRAW_SECONDS = 0.25
 """Seconds between updates of the view."""
-REMOVED_CONTRAST = 0.25
+REMOVED_DISPLAY_FRACTION = 0.25
 """Display range of the removed part on either side of 0, as a fraction of the scan's display range."""
 
 
 @dataclass(eq=False)
 class ViewRegion:
-    """A part of the view, with its preview or its final values once they are computed."""
+    """A part of the view, with its preview or its final values once they are computed.
+
+    * claimed: whether a thread is computing it, or has finished it.
+    """
 
     box: Box
     values: NDArray[Any] | None = None
@@ -67,11 +70,11 @@ class LiveView:
         self.dtype = volume.source.header.array.dtype if output == "restored" else np.dtype(np.float32)
         self.centre: Callable[[], Sequence[float]] = lambda: [n / 2 for n in self.shape]
         self.on_change: Callable[[], object] = lambda: None
-        self._part_shape = (ceil(volume.plan.grid.z.factor), PART_SIZE, PART_SIZE)
+        self._part_shape = (ceil(volume.plan.grid.z.factor), PART_SIDE, PART_SIDE)
         self._visible: dict[Bounds, ViewRegion] = {}
-        self._threads: Counter[tuple[Any, ...]] = Counter()
+        self._thread_counts: Counter[tuple[Any, ...]] = Counter()
         self._error = ""
-        self._dirty = False
+        self._needs_redraw = False
         self._condition = threading.Condition()
         _OPEN_VIEWS.add(self)
 
@@ -79,10 +82,12 @@ class LiveView:
         """Schedule a box, and return the best values available within `timeout` seconds."""
         boxes = self._split(box)
         with self._condition:
-            if new := {key: ViewRegion(part) for key, part in boxes.items() if key not in self._visible}:
-                self._visible |= new
-                self._error, self._dirty = "", True
-                self._spawn(self._work, True)
+            new_parts = {key: ViewRegion(part) for key, part in boxes.items() if key not in self._visible}
+            if new_parts:
+                self._visible |= new_parts
+                self._error = ""
+                self._needs_redraw = True
+                self._spawn(self._compute_parts, True)  # previews
                 self._spawn(self._redraw)
             parts = [self._visible[key] for key in boxes]
             self._condition.wait_for(lambda: all(part.values is not None for part in parts), timeout)
@@ -103,14 +108,14 @@ class LiveView:
         """Cancel all work, and wait for the running network evaluations."""
         self.retain([])
         with self._condition:
-            self._condition.wait_for(lambda: not self._threads.total(), timeout)
+            self._condition.wait_for(lambda: not self._thread_counts.total(), timeout)
 
     def status(self) -> str:
         """Return a message about the progress of the current view."""
         with self._condition:
-            left = sum(not part.final for part in self._visible.values())
-        if left:
-            return f"Restoring what you see: {plural(left, 'part')} left"
+            remaining = sum(not part.final for part in self._visible.values())
+        if remaining:
+            return f"Restoring what you see: {plural(remaining, 'part')} left"
         return self._error or "What you see is restored."
 
     def _split(self, box: Box) -> dict[Bounds, Box]:
@@ -125,18 +130,18 @@ class LiveView:
             return np.zeros(shape_of(box), self.dtype)
         plan = self.volume.plan
         source = self.volume.source.header.array
-        slices = np.array(list(map(plan.grid.z.nearest, range(box[0].start, box[0].stop))))
+        slices = np.array([plan.grid.z.nearest(z) for z in range(box[0].start, box[0].stop)])
         indices = [slices, *(np.arange(side.start, side.stop) // plan.scale for side in box[1:])]
         values = source[tuple(slice(int(index[0]), int(index[-1]) + 1) for index in indices)]
         return values[np.ix_(*(index - index[0] for index in indices))]
 
     def _spawn(self, target: Callable[..., None], *arguments: Any, limit: int = 1) -> None:
         """Start a thread unless `limit` of its kind are running; the caller holds the lock."""
-        if self._threads[target, *arguments] < limit:
-            self._threads[target, *arguments] += 1
+        if self._thread_counts[target, *arguments] < limit:
+            self._thread_counts[target, *arguments] += 1
             threading.Thread(target=target, args=arguments, daemon=True).start()
 
-    def _work(self, preview: bool) -> None:
+    def _compute_parts(self, preview: bool) -> None:
         """Compute previews or final values of the visible parts, nearest to the centre first."""
         while True:
             centre = self.centre()
@@ -144,21 +149,21 @@ class LiveView:
                 unclaimed = (part for part in self._visible.values() if not part.claimed)
                 waiting = [part for part in unclaimed if (part.values is None) == preview]
                 if not waiting:
-                    self._threads[self._work, preview] -= 1
+                    self._thread_counts[self._compute_parts, preview] -= 1
                     self._condition.notify_all()
                     return
-                part = min(waiting, key=partial(ViewRegion.distance_to, point=centre))
+                part = min(waiting, key=lambda region: region.distance_to(centre))
                 part.claimed = True
             values, final = self._compute(part, preview)
             with self._condition:
                 part.values = values
                 part.final = final
                 part.claimed = final
-                self._dirty = True
+                self._needs_redraw = True
                 self._condition.notify_all()
                 self._spawn(self._redraw)
                 if not final:
-                    self._spawn(self._work, False, limit=thread_count(4))
+                    self._spawn(self._compute_parts, False, limit=thread_count(4))  # final values
 
     def _compute(self, part: ViewRegion, preview: bool) -> tuple[NDArray[Any] | None, bool]:
         """Return new values for a part, and whether they are final."""
@@ -183,13 +188,13 @@ class LiveView:
     def _redraw(self) -> None:
         """Call `on_change`, at a limited rate, for as long as new values arrive."""
         while True:
-            time.sleep(REDRAW_INTERVAL)
+            time.sleep(REDRAW_SECONDS)
             with self._condition:
-                if not self._dirty:
-                    self._threads[self._redraw,] -= 1
+                if not self._needs_redraw:
+                    self._thread_counts[self._redraw,] -= 1
                     self._condition.notify_all()
                     return
-                self._dirty = False
+                self._needs_redraw = False
             self.on_change()
 
 
@@ -197,7 +202,7 @@ _OPEN_VIEWS: WeakSet[LiveView] = WeakSet()
 
 
 @atexit.register
-def close_all() -> None:
+def close_all_views() -> None:
     """Stop all background threads; PyTorch aborts the process if one is still computing at exit."""
     for view in list(_OPEN_VIEWS):
         view.close()

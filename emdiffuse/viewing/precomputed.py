@@ -1,4 +1,4 @@
-"""Earlier name of the export as Neuroglancer precomputed; now `export` writes it, like every format."""
+"""Keep `export_precomputed` available to other programs; `export` writes this format like any other."""
 
 from __future__ import annotations
 

@@ -12,7 +12,7 @@ from emdiffuse.config import layout
 from emdiffuse.config.reading import Reading
 from emdiffuse.readers import open_stack
 from emdiffuse.readers.base import Source
-from emdiffuse.readers.measured import measured
+from emdiffuse.readers.measured import measured_values
 from emdiffuse.runtime.errors import EmdiffuseError
 from emdiffuse.runtime.files.manifest import Manifest
 from emdiffuse.stores.volume import Volume, open_volume
@@ -22,12 +22,15 @@ _FIRST_SOURCE = re.compile(r"; sources: (.+?) SHA-256 ")
 
 
 def registered_input(result: Path) -> Volume | None:
-    """Return the store of a project from which a result was made, unless its slices were corrected."""
+    """Return the project's store from which a result was restored, unless its slices were corrected."""
     with suppress(EmdiffuseError, IndexError):
         restored = open_volume(result)
         store = open_volume(layout.registered(result.resolve().parents[3], str(restored.facts.dataset)))
         is_corrected = store.facts.corrected or store.facts.destriped or store.facts.evened
-        if store.made.hash in {link.hash for _, link in restored.made.chain()} and not is_corrected:
+        if (
+            store.made.hash in {provenance.hash for _, provenance in restored.made.chain()}
+            and not is_corrected
+        ):
             return store
     return None
 
@@ -36,7 +39,7 @@ def raw_in_store(store: Volume) -> Source:
     """Return the slices of a store, without those that it has filled in."""
     source = open_stack(store.path, Reading())
     source.missing = store.facts.missing
-    return measured(source)
+    return measured_values(source)
 
 
 def raw_on_grid(result: Path) -> Source | None:
@@ -46,21 +49,21 @@ def raw_on_grid(result: Path) -> Source | None:
             placement = open_stack(result, Reading()).placement.of_copy()
             raw = open_stack(path, _recorded_reading(result), repair=True, canvas=True)
             if raw.shape == placement.raw.shape:
-                return measured(raw, placement.steps)
+                return measured_values(raw, placement.steps)
     return None
 
 
 def _recorded_reading(store: Path) -> Reading:
     """Return the keys that chose the series or the channel of a result, if it records them."""
     with suppress(EmdiffuseError):
-        for _, link in open_volume(store).made.chain():
-            if link.stage == "acquire":
-                return Reading.model_validate(link.settings.get("reading", {}))
+        for _, provenance in open_volume(store).made.chain():
+            if provenance.stage == "acquire":
+                return Reading.model_validate(provenance.settings.get("reading", {}))
     return Reading()
 
 
 def _recorded_sources(store: Path) -> Iterator[Path]:
-    """Yield the file or the folder that a store names, as seen from any folder around it."""
+    """Yield candidates for a store's raw data, by resolving its recorded path against each parent folder."""
     with suppress(EmdiffuseError, OSError, IndexError):
         sources = open_volume(store).facts.sources
         for folder in store.resolve().parents:
@@ -71,11 +74,14 @@ def _recorded_sources(store: Path) -> Iterator[Path]:
 
 
 def _stamped_sources(result: Path) -> Iterator[Path]:
-    """Yield the input of a file, which records no path, if it lies beside it or in the working directory."""
+    """Yield candidates for the input of a result file, which records only its name and stamp.
+
+    They are searched for beside the result, in the working directory, and in the subfolders of both.
+    """
     history = Manifest(result).history
     for name in _FIRST_SOURCE.findall(history):
         for folder in (result.parent, Path()):
-            holders = [path.parent for path in folder.glob(f"*/{glob.escape(Path(name).name)}")]
-            for path in (folder / name, *holders, *(holder / name for holder in holders)):
+            subfolders = [path.parent for path in folder.glob(f"*/{glob.escape(Path(name).name)}")]
+            for path in (folder / name, *subfolders, *(subfolder / name for subfolder in subfolders)):
                 if path.exists() and stamp(path, result).place in history:
                     yield path
