@@ -17,11 +17,11 @@ from superqt.utils import ensure_main_thread
 
 from emdiffuse.enhance.arrays import LazyArray
 from emdiffuse.enhance.lazy import Restored
-from emdiffuse.napari.inputs import regrid, spacing_of
+from emdiffuse.napari.inputs import layer_anisotropy, set_geometry
 from emdiffuse.restoration.planning.plan import REMOVED, is_denoising, restored_origin, restored_voxel_size
 from emdiffuse.stores.array import Box
 from emdiffuse.stores.grids import whole_box
-from emdiffuse.viewing.live import REMOVED_CONTRAST, LiveView
+from emdiffuse.viewing.live import REMOVED_DISPLAY_FRACTION, LiveView
 
 MIN_DOWNSAMPLING = 4
 """From this downsampling on, the source's own levels are shown: restored detail would be invisible."""
@@ -38,7 +38,8 @@ class LiveArray(LazyArray):
     def __init__(self, restored: Restored, output: str) -> None:
         self.restored = restored
         self.live = LiveView(restored.volume, output)
-        self.shape, self.dtype = restored.shape, self.live.dtype
+        self.shape = restored.shape
+        self.dtype = self.live.dtype
 
     def __getitem__(self, key: Any) -> Any:
         """Return voxels; an index of slices only gives a lazy crop.
@@ -66,7 +67,7 @@ class _LazyCrop(LazyArray):
         ranges = [range(n)[key] for n, key in zip(parent.shape, keys, strict=True)]
         self.parent = parent
         self.dtype = parent.dtype
-        self.shape = tuple(map(len, ranges))
+        self.shape = tuple(len(indices) for indices in ranges)
         self.origin = (0,) * (3 - len(ranges)) + tuple(indices.start for indices in ranges)
 
     def _read(self, box: Box) -> NDArray[Any]:
@@ -80,8 +81,9 @@ def add_restored(viewer: napari.Viewer, layer: Image, restored: Restored) -> Ima
     source = restored.volume.source.header
     if not plan.images:  # the options of `view` may give another spacing
         spacing = source.voxel_size[0] / source.voxel_size[1]
-        if not np.isclose(spacing, spacing_of(layer)):
-            regrid(viewer, layer, scale=layer.scale * (spacing / spacing_of(layer), 1, 1))
+        if not np.isclose(spacing, layer_anisotropy(layer)):
+            set_geometry(viewer, layer, scale=layer.scale * (spacing / layer_anisotropy(layer), 1, 1))
+    # Express the restored grid in voxels of the source layer, and inherit that layer's transform.
     relative_size = np.divide(restored_voxel_size(plan, source), source.voxel_size)[-layer.ndim :]
     shift = np.subtract(restored_origin(plan, source), source.translation)
     origin = np.divide(shift, source.voxel_size)[-layer.ndim :]
@@ -93,7 +95,7 @@ def add_restored(viewer: napari.Viewer, layer: Image, restored: Restored) -> Ima
     }
     low, high = layer.contrast_limits
     if is_denoising(plan):
-        limit = REMOVED_CONTRAST * (high - low)
+        limit = REMOVED_DISPLAY_FRACTION * (high - low)
         appearance = {"contrast_limits": (-limit, limit), "gamma": 1, "visible": False}
         _add_output(viewer, layer, restored, REMOVED, inherited | appearance)
     if "uncertainty" in plan.outputs:
@@ -108,32 +110,30 @@ def _add_output(
 ) -> Image:
     """Add an output as a layer, with coarse levels if its source has some."""
     array = LiveArray(restored, output)
-    levels = (
-        [level for level in layer.data if MIN_DOWNSAMPLING * level.shape[-1] <= array.shape[-1]]
-        if layer.multiscale
-        else []
-    )
+    levels = []
+    if layer.multiscale:
+        levels = [level for level in layer.data if MIN_DOWNSAMPLING * level.shape[-1] <= array.shape[-1]]
     if output != "restored":
         levels = [np.broadcast_to(np.zeros((), array.dtype), level.shape) for level in levels]
     data = [array, *levels] if levels else array
-    facts = {"emdiffuse": restored.volume.plan.facts.as_json()}
-    added = viewer.add_image(
-        data, name=f"{layer.name} {output}", multiscale=bool(levels), metadata=facts, **appearance
+    metadata = {"emdiffuse": restored.volume.plan.facts.as_json()}
+    output_layer = viewer.add_image(
+        data, name=f"{layer.name} {output}", multiscale=bool(levels), metadata=metadata, **appearance
     )
-    array.live.centre = lambda: added.corner_pixels.mean(0)
-    array.live.on_change = ensure_main_thread(partial(added.refresh, extent=False))
-    added.refresh(extent=False)  # parts may have finished before the callback was set
-    return added
+    array.live.centre = lambda: output_layer.corner_pixels.mean(axis=0)
+    array.live.on_change = ensure_main_thread(partial(output_layer.refresh, extent=False))
+    output_layer.refresh(extent=False)  # parts may have finished before the callback was set
+    return output_layer
 
 
-def live_of(layer: Layer) -> Any:
+def live_array(layer: Layer) -> Any:
     """Return the restoration that a layer shows; None if it shows none."""
     data = layer.data[0] if getattr(layer, "multiscale", False) else layer.data
     return data if isinstance(data, LiveArray) else None
 
 
 def translation_at(layer: Layer, pixel: NDArray[np.float64]) -> NDArray[np.float64]:
-    """Return the translation of a layer whose first pixel lies on a pixel of another one."""
+    """Return the translation for a new layer whose first pixel lies at the given pixel of this layer."""
     shift = np.subtract(layer.data_to_world(pixel), layer.data_to_world(np.zeros_like(pixel)))
     translation: NDArray[np.float64] = layer.translate + np.linalg.solve(layer.affine.linear_matrix, shift)
     return translation

@@ -17,43 +17,49 @@ INSTRUMENTS = {
     "Block-face SEM (SBF-SEM)": Instrument.sbf_sem,
     "Serial sections": Instrument.serial_sections,
 }
-CLOSEST = "Closest to the truth"
-SHARPER = "Sharper"
-UNCERTAIN = "With uncertainty"
-SAMPLES = 8
-LONGEST = 100_000
+CLOSEST_LABEL = "Closest to the truth"
+SHARPER_LABEL = "Sharper"
+UNCERTAINTY_LABEL = "With uncertainty"
+ENSEMBLE_SAMPLES = 8
+MAX_LENGTH_NM = 100_000
 """Largest side of a voxel that can be typed, in nanometers."""
 
 
-def choices_of(model: Description) -> dict[str, dict[str, float]]:
+def sampler_presets(model: Description) -> dict[str, dict[str, float]]:
     """Return the sampler settings of each result that a model offers, the default first."""
     if model.mean_only:
-        return {CLOSEST: {}}
+        return {CLOSEST_LABEL: {}}
     if model.native:
-        uncertain: dict[str, float] = {"uncertainty": True} if model.has_variance else {"samples": SAMPLES}
-        return {CLOSEST: {}, SHARPER: {"sharpen": 0.3}, UNCERTAIN: uncertain}
-    return {CLOSEST: {"samples": SAMPLES}, SHARPER: {"samples": 1}, UNCERTAIN: {"samples": SAMPLES}}
+        uncertain: dict[str, float] = (
+            {"uncertainty": True} if model.has_variance else {"samples": ENSEMBLE_SAMPLES}
+        )
+        return {CLOSEST_LABEL: {}, SHARPER_LABEL: {"sharpen": 0.3}, UNCERTAINTY_LABEL: uncertain}
+    return {
+        CLOSEST_LABEL: {"samples": ENSEMBLE_SAMPLES},
+        SHARPER_LABEL: {"samples": 1},
+        UNCERTAINTY_LABEL: {"samples": ENSEMBLE_SAMPLES},
+    }
 
 
 class LengthBox(qt.QDoubleSpinBox):
     """A length in nanometers, which may be unknown."""
 
     def __init__(self) -> None:
-        super().__init__(maximum=LONGEST, suffix=" nm", specialValueText="unknown")
-        self._stated: float | None = None
-        self._rounded = 0.0
+        super().__init__(maximum=MAX_LENGTH_NM, suffix=" nm", specialValueText="unknown")
+        self._exact_length: float | None = None
+        self._displayed_length = 0.0
 
     def show_length(self, length: float | None) -> None:
         """Show the length that a layer states."""
-        self._stated = length
+        self._exact_length = length
         self.setValue(length or 0)
-        self._rounded = self.value()
+        self._displayed_length = self.value()
 
     @property
     def length(self) -> float | None:
         """The length that the user has typed, or else the stated one with all its digits."""
-        if self.value() == self._rounded:
-            return self._stated
+        if self.value() == self._displayed_length:
+            return self._exact_length
         return self.value() or None
 
     def focusInEvent(self, event: Any) -> None:
@@ -62,7 +68,7 @@ class LengthBox(qt.QDoubleSpinBox):
         QTimer.singleShot(0, self.selectAll)  # after the click, which would clear the selection
 
 
-class Options(qt.QFormLayout):
+class OptionsForm(qt.QFormLayout):
     """A form that shows only the settings which apply to a layer and a model."""
 
     def __init__(self) -> None:
@@ -99,11 +105,11 @@ class Options(qt.QFormLayout):
         self.addRow(self.even)
         self.addRow(self.repair)
 
-    def offer(self, model: Description) -> None:
+    def show_model_options(self, model: Description) -> None:
         """Show the results and settings of a model."""
         self._fills_gaps = model.fills_gaps
         self.choices.clear()
-        for name, settings in choices_of(model).items():
+        for name, settings in sampler_presets(model).items():
             self.choices.addItem(name, settings)
         self._show_rows()
 
@@ -153,13 +159,13 @@ class Options(qt.QFormLayout):
     def settings(self) -> dict[str, Any]:
         """Return the settings other than the voxel size, as keywords of `emdiffuse.restore`."""
         defaults = defaults_of(self.instrument)
-        aligns = self._is_volume and self.align.isChecked()
+        should_align = self._is_volume and self.align.isChecked()
         method = defaults.align or True  # that of the instrument, if there is one
         return self.choices.currentData() | {
             "strength": self.strength.value(),
             "instrument": self.instrument,
             "thickness": self.thickness.value() if self._fills_gaps else defaults.thickness,
-            "align": method if aligns else False,
+            "align": method if should_align else False,
             "even": self._fills_gaps and self.even.isChecked(),
             "repair": self._is_volume and self.repair.isChecked(),
         }

@@ -28,30 +28,30 @@ def get_reader(path: str | list[str]) -> Callable[[str | list[str]], list[LayerD
 def read(path: str | list[str]) -> list[LayerData]:
     """Return layers in napari's form: data, arguments and kind. A list of images becomes one stack."""
     paths = [path] if isinstance(path, str) else path
-    layers = [layer for source in paths for layer in _layers(source)]
+    layers = [layer for source in paths for layer in _channel_layers(source)]
     shapes = {layer["data"][0].shape for layer in layers}
     if len(layers) == len(paths) > 1 and len(shapes) == 1 and len(shapes.pop()) == 2:
-        layers = [_stacked(layers)]
+        layers = [_stack_layers(layers)]
     return [(layer.pop("data"), layer, "image") for layer in layers]
 
 
-def _layers(source: str) -> list[dict[str, Any]]:
+def _channel_layers(source: str) -> list[dict[str, Any]]:
     """Return the layers of a source, one for each channel if it has several."""
     try:
         return napari_layers(source)
     except DataError as error:
         try:
-            count = open_source(source, reading=Reading(channel=0), images=True).channel_count
+            channel_count = open_source(source, reading=Reading(channel=0), images=True).channel_count
         except DataError:
             raise error from None
     return [
         layer | {"name": f"{layer['name']} channel {channel}", "visible": channel == 0}
-        for channel in range(count)
+        for channel in range(channel_count)
         for layer in napari_layers(source, Enhancement(None, reading=Reading(channel=channel)))
     ]
 
 
-def _stacked(images: list[dict[str, Any]]) -> dict[str, Any]:
+def _stack_layers(images: list[dict[str, Any]]) -> dict[str, Any]:
     """Return the layer of a stack of images, whose spacing is unknown."""
     import dask.array
 

@@ -16,7 +16,7 @@ def image() -> list[LayerData]:
 
 
 def volume() -> list[LayerData]:
-    """Return thin slices that are six pixels apart."""
+    """Return a volume of thin slices with an anisotropy factor of 6."""
     size = (FACTOR * VOXEL_SIZE, VOXEL_SIZE, VOXEL_SIZE)
     return [_layer(isotropic_volume().values[::FACTOR], "simulated volume", size)]
 

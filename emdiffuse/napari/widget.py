@@ -26,29 +26,35 @@ from emdiffuse.decision.decision import DENOISER, default_model
 from emdiffuse.enhance.lazy import Restored
 from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.models.description import Description, read_description
-from emdiffuse.napari.inputs import calibrate, in_nanometers, resize, restore_layer, spacing_of
-from emdiffuse.napari.layers import add_restored, live_of
-from emdiffuse.napari.options import Options
+from emdiffuse.napari.inputs import (
+    adopt_file_voxel_size,
+    geometry_in_nanometers,
+    layer_anisotropy,
+    restore_layer,
+    set_voxel_size,
+)
+from emdiffuse.napari.layers import add_restored, live_array
+from emdiffuse.napari.options import OptionsForm
 from emdiffuse.runtime.errors import EmdiffuseError
 from emdiffuse.runtime.mentions import forwarded, python_wording
 from emdiffuse.runtime.progress import Stopped, clock, followed
 from emdiffuse.stores.survey import Survey
 
-OTHER = "Another model …"
-WIDTH = 420
+OTHER_MODEL_LABEL = "Another model …"
+MAX_WIDGET_WIDTH = 420
 """Maximum width of the widget in screen pixels, since model names are long."""
-MODEL_LETTERS = 24
+MODEL_MENU_CHARACTERS = 24
 """Width of the menu of models, in characters."""
-KEY = "B"
+COMPARE_KEY = "B"
 """Key that switches between before and after."""
-PURPOSES = {
+MODEL_PURPOSES = {
     "emdiffuse-n": "denoising",
     "emdiffuse-r": "super-resolution (2x)",
     "vemdiffuse": "isotropic volumes",
     "linear": "plain interpolation, for comparison",
 }
-SIDE_VIEW = "Side view"
-TOP_VIEW = "Top view"
+SIDE_VIEW_LABEL = "Side view"
+TOP_VIEW_LABEL = "Top view"
 
 
 class RestoreWidget(qt.QWidget):
@@ -63,15 +69,15 @@ class RestoreWidget(qt.QWidget):
         self._pair: tuple[Image, Image] | None = None  # before and after
         self._worker: FunctionWorker[Any] | None = None
         self._cancelled = False
-        self._preselected: str | None = str(DENOISER.folder)  # None once the user has chosen a model
+        self._preselected_model: str | None = str(DENOISER.folder)  # None once the user has chosen a model
 
         self.layers = qt.QComboBox()
         self.models = qt.QComboBox()
-        self.options = Options()
+        self.options = OptionsForm()
         self.start = qt.QPushButton("Restore")
         self.save = qt.QPushButton("Save …")
-        self.compare = qt.QPushButton(f"Before / after ({KEY})")
-        self.side_view = qt.QPushButton(SIDE_VIEW)
+        self.compare = qt.QPushButton(f"Before / after ({COMPARE_KEY})")
+        self.side_view = qt.QPushButton(SIDE_VIEW_LABEL)
         self.bar = qt.QProgressBar()
         self.cancel = qt.QPushButton("Cancel")
         self.state = qt.QLabel()
@@ -81,12 +87,12 @@ class RestoreWidget(qt.QWidget):
         self._connect_signals()
 
         for name in SHIPPED:
-            self.models.addItem(f"{name}: {PURPOSES[name]}", str(model_folder(name)))
-        self.models.addItem(OTHER, "")
+            self.models.addItem(f"{name}: {MODEL_PURPOSES[name]}", str(model_folder(name)))
+        self.models.addItem(OTHER_MODEL_LABEL, "")
         self._list_layers()
 
     def _build_layout(self) -> None:
-        self.setMaximumWidth(WIDTH)
+        self.setMaximumWidth(MAX_WIDGET_WIDTH)
         for label in (self.state, self.messages):
             label.setWordWrap(True)
             label.setTextFormat(Qt.TextFormat.PlainText)
@@ -96,7 +102,7 @@ class RestoreWidget(qt.QWidget):
         self.command.setPlaceholderText("No command writes this result, as its input is no file. Use Save.")
         for menu in (self.layers, self.models):  # whose entries may be long
             menu.setSizeAdjustPolicy(qt.QComboBox.SizeAdjustPolicy.AdjustToMinimumContentsLengthWithIcon)
-        self.models.setMinimumContentsLength(MODEL_LETTERS)
+        self.models.setMinimumContentsLength(MODEL_MENU_CHARACTERS)
         self.options.insertRow(0, "Layer", self.layers)
         self.options.insertRow(2, "Model", self.models)
 
@@ -135,17 +141,18 @@ class RestoreWidget(qt.QWidget):
             (self.options.instruments.currentIndexChanged, self.update_controls),
             (self.start.clicked, self.restore),
             (self.compare.clicked, self.switch),
-            (self.side_view.clicked, self.turn),
+            (self.side_view.clicked, self.toggle_side_view),
             (self.save.clicked, self._choose_file),
             (self.cancel.clicked, self.stop),
             (self.logged, self.show_message),
         ):
             signal.connect(slot)
-        viewer.bind_key(KEY, self.switch, overwrite=True)
+        viewer.bind_key(COMPARE_KEY, self.switch, overwrite=True)
 
-        listening = ExitStack()  # the warnings of the terminal, from any thread, while the widget exists
-        listening.enter_context(forwarded(self.logged.emit))
-        self.destroyed.connect(lambda: listening.close())
+        # Show the warnings of the terminal, from any thread, for as long as the widget exists.
+        log_forwarding = ExitStack()
+        log_forwarding.enter_context(forwarded(self.logged.emit))
+        self.destroyed.connect(lambda: log_forwarding.close())
 
     def add_model(self, folder: Path) -> None:
         """Add a model folder to the list and choose it, or show why it is not a model."""
@@ -163,12 +170,12 @@ class RestoreWidget(qt.QWidget):
     def choose(self, settings: Enhancement) -> None:
         """Set the model and the options to those of a restoration."""
         if settings.named_model:
-            self._preselected = None
+            self._preselected_model = None
             self.add_model(settings.named_model.folder)
         self.options.choose(settings)
 
     def _on_model_activated(self, index: int) -> None:
-        self._preselected = None
+        self._preselected_model = None
         if self.models.itemData(index) == "":
             folder = qt.QFileDialog.getExistingDirectory(self, "Folder of a model (with model.json)")
             if folder:
@@ -179,7 +186,7 @@ class RestoreWidget(qt.QWidget):
         folder = self.models.currentData()
         self.description = read_description(folder) if folder else None
         if self.description is not None:
-            self.options.offer(self.description)
+            self.options.show_model_options(self.description)
         self.update_controls()
 
     def _list_layers(self, event: Any = None) -> None:
@@ -187,10 +194,12 @@ class RestoreWidget(qt.QWidget):
         chosen = self.layers.currentText()
         layers = self.viewer.layers
         if self._pair is not None and not all(layer in layers for layer in self._pair):
-            live_of(self._pair[1]).live.retain([])
+            live_array(self._pair[1]).live.retain([])
             self._pair = None
         scans = [
-            layer for layer in layers if isinstance(layer, Image) and not layer.rgb and live_of(layer) is None
+            layer
+            for layer in layers
+            if isinstance(layer, Image) and not layer.rgb and live_array(layer) is None
         ]
         self.layers.blockSignals(True)
         self.layers.clear()
@@ -210,7 +219,7 @@ class RestoreWidget(qt.QWidget):
         """Take the voxel size from the layer's scale, or from its file."""
         layer = self.layer
         if layer is not None:
-            calibrate(self.viewer, layer)
+            adopt_file_voxel_size(self.viewer, layer)
             layer.events.scale.connect(self._show_size)
             layer.events.units.connect(self._show_size)
         self._show_size()
@@ -218,7 +227,7 @@ class RestoreWidget(qt.QWidget):
     def _show_size(self, event: Any = None) -> None:
         layer = self.layer
         if layer is not None:
-            size, _ = in_nanometers(layer) or (None, None)
+            size, _ = geometry_in_nanometers(layer) or (None, None)
             self.options.show_size(size, is_stack=layer.ndim > 2)
         self._on_size_changed()
 
@@ -229,12 +238,12 @@ class RestoreWidget(qt.QWidget):
     def _preselect_model(self) -> None:
         """Select the shipped model that suits the layer, unless the user has chosen a model."""
         layer = self.layer
-        if layer is None or self.models.currentData() != self._preselected:
+        if layer is None or self.models.currentData() != self._preselected_model:
             return
         is_stack = layer.ndim > 2 and layer.data.shape[-3] > 1
-        factor = self.options.factor or spacing_of(layer)
-        self._preselected = str(default_model(Survey(is_stack, factor)).folder)
-        self.models.setCurrentIndex(self.models.findData(self._preselected))
+        factor = self.options.factor or layer_anisotropy(layer)
+        self._preselected_model = str(default_model(Survey(is_stack, factor)).folder)
+        self.models.setCurrentIndex(self.models.findData(self._preselected_model))
 
     @property
     def layer(self) -> Image | None:
@@ -247,27 +256,25 @@ class RestoreWidget(qt.QWidget):
         """Whether a restoration is being aligned or saved."""
         return self._worker is not None
 
-    def _obstacle(self) -> str:
+    def _required_action(self) -> str:
         """Return what the user must do before the layer can be restored; empty if nothing."""
         layer = self.layer
         if layer is None:
             return "Open an image or a volume; there are examples in File → Open Sample → emdiffuse."
         fills_gaps = self.description is not None and self.description.fills_gaps
         if layer.ndim < 3:
-            return (
-                "This model fills gaps between slices: choose a volume, or another model."
-                if fills_gaps
-                else ""
-            )
+            if fills_gaps:
+                return "This model fills gaps between slices: choose a volume, or another model."
+            return ""
 
         options = self.options
         if options.factor is not None:
             is_cubic = np.isclose(options.factor, 1)
             return "The voxels are cubic, so there are no gaps to fill." if is_cubic and fills_gaps else ""
         is_half_entered = bool(options.pixel_size.length or options.spacing.length)
-        instrument_chooses_model = bool(options.instrument and self._preselected)
+        instrument_chooses_model = bool(options.instrument and self._preselected_model)
         # a scale without a unit still tells the ratio
-        lacks_ratio = spacing_of(layer) == 1
+        lacks_ratio = layer_anisotropy(layer) == 1
         needs_ratio = fills_gaps or instrument_chooses_model
         if is_half_entered or (needs_ratio and lacks_ratio):
             return "Enter the pixel size and the slice spacing."
@@ -275,21 +282,21 @@ class RestoreWidget(qt.QWidget):
 
     def update_controls(self, event: Any = None) -> None:
         """Enable the applicable controls, and show a hint or the progress."""
-        obstacle = self._obstacle()
-        self.start.setEnabled(not obstacle and self.description is not None and not self.running)
+        required_action = self._required_action()
+        self.start.setEnabled(not required_action and self.description is not None and not self.running)
         self.compare.setEnabled(self._pair is not None)
         self.side_view.setEnabled(self.viewer.dims.ndim > 2)
-        self.side_view.setText(SIDE_VIEW if self._is_top_view else TOP_VIEW)
+        self.side_view.setText(SIDE_VIEW_LABEL if self._is_top_view else TOP_VIEW_LABEL)
         self.save.setEnabled(self._pair is not None and not self.running)
         self.cancel.setVisible(self.running)
         self.bar.setVisible(self.running)
         self.command.setVisible(self._pair is not None)
         if self.running:
             return
-        if obstacle or self._pair is None:
-            self.state.setText(obstacle)
+        if required_action or self._pair is None:
+            self.state.setText(required_action)
         else:
-            self.state.setText(live_of(self._pair[1]).live.status())
+            self.state.setText(live_array(self._pair[1]).live.status())
 
     def restore(self) -> None:
         """Add a live restoration of the selected layer."""
@@ -298,10 +305,10 @@ class RestoreWidget(qt.QWidget):
         if layer is None or not model:
             return
         settings = self.options.settings()
-        default = self._preselected if self.options.instrument else str(DENOISER.folder)
+        default = self._preselected_model if self.options.instrument else str(DENOISER.folder)
         if model != default:  # an unnamed denoiser may also use neighbouring slices
             settings["model"] = model
-        resize(self.viewer, layer, self.options.pixel_size.length, self.options.spacing.length)
+        set_voxel_size(self.viewer, layer, self.options.pixel_size.length, self.options.spacing.length)
 
         def prepare() -> Restored:
             restored = restore_layer(layer, **settings)
@@ -311,7 +318,7 @@ class RestoreWidget(qt.QWidget):
 
         self.messages.clear()
         if settings["align"]:  # which reads many slices
-            self._run(prepare, partial(self.show_restored, layer), "Cancelled.")
+            self._run_in_background(prepare, partial(self.show_restored, layer), "Cancelled.")
             return
         try:
             self.show_restored(layer, prepare())
@@ -342,7 +349,7 @@ class RestoreWidget(qt.QWidget):
         order = self.viewer.dims.order
         return set(order[-2:]) == {len(order) - 2, len(order) - 1}
 
-    def turn(self, event: Any = None) -> None:
+    def toggle_side_view(self, event: Any = None) -> None:
         """Toggle between the xy plane and the xz plane."""
         dims = self.viewer.dims
         *others, z, y, x = range(dims.ndim)
@@ -360,15 +367,21 @@ class RestoreWidget(qt.QWidget):
         """Finish the restoration and save it in the background; saving to the same path again resumes."""
         if self._pair is None or self.running:
             return
-        restored = live_of(self._pair[1]).restored
-        self._run(
+        restored = live_array(self._pair[1]).restored
+        self._run_in_background(
             lambda: restored.save(path, overwrite=path.is_file()),  # confirmed in the dialog
             lambda _: self.state.setText(f"Saved: {path}"),
             "Cancelled. Save to the same path to resume.",
         )
 
-    def _run(self, work: Callable[[], Any], finish: Callable[[Any], None], cancelled: str) -> None:
-        """Do some work in the background, with a progress bar, and pass its result to `finish`."""
+    def _run_in_background(
+        self, work: Callable[[], Any], finish: Callable[[Any], None], cancel_message: str
+    ) -> None:
+        """Run a task in a worker, with a progress bar.
+
+        * finish: called in the main thread with the result of the task.
+        * cancel_message: the message to show if the user cancels.
+        """
         show = ensure_main_thread(self._show_progress)
 
         def on_progress(stage: str, fraction: float, seconds_left: float) -> None:
@@ -381,7 +394,7 @@ class RestoreWidget(qt.QWidget):
                 with followed(on_progress):
                     return partial(finish, work())
             except Stopped:
-                return partial(self.state.setText, cancelled)
+                return partial(self.state.setText, cancel_message)
             except EmdiffuseError as error:
                 return partial(self.state.setText, str(error))
 
@@ -392,7 +405,7 @@ class RestoreWidget(qt.QWidget):
         }
         self._worker = create_worker(run, _connect=callbacks)
         self.update_controls()
-        self._show_progress("Preparing", 0, 0)
+        self._show_progress("Preparing", fraction=0, seconds_left=0)
 
     def _show_progress(self, stage: str, fraction: float, seconds_left: float) -> None:
         if self.running and not self._cancelled:
