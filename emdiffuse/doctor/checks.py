@@ -31,15 +31,18 @@ from emdiffuse.runtime.system import NO_WORKFLOW, WINDOWS
 from emdiffuse.runtime.wording import plural
 from emdiffuse.version import __version__
 
-OLDEST, NEWEST = (3, 11), (3, 13)
-"""Python versions that the tests run with."""
+# The range of Python versions that the tests run with.
+OLDEST_PYTHON = (3, 11)
+NEWEST_PYTHON = (3, 13)
 TRIAL_BYTES = 64 * 2**20
 """Bytes that are written to measure the speed of a disk."""
 TRIAL_FILES = 200
 """Small files that are created for the same purpose."""
-SLOW_BYTES, SLOW_FILES = 50e6, 200
-"""Bytes and small files per second below which a disk slows workers down."""
-LONGEST_POLL = 240
+SLOW_BYTES = 50e6
+"""Write rate below which a disk slows workers down."""
+MIN_FILES_PER_SECOND = 200
+"""Rate of creating small files below which a disk slows workers down."""
+MAX_POLL_SECONDS = 240
 """Snakemake's longest polling interval plus a margin, in seconds."""
 BROWSERS = ("chromium", "chromium-browser", "google-chrome", "firefox", "safari", "microsoft-edge")
 PURPOSES = {
@@ -75,7 +78,11 @@ LIBRARIES = {
 
 @dataclass(frozen=True)
 class Check:
-    """A finding. `advice` is empty if all is well; `fatal` means that nothing works or results are wrong."""
+    """The result of one check.
+
+    * advice: what to change; empty if all is well.
+    * fatal: whether nothing works, or results are wrong.
+    """
 
     subject: str
     finding: str
@@ -86,24 +93,24 @@ class Check:
 def examine(folder: Path) -> Iterator[Check]:
     """Yield all checks; `folder` will contain the results, and the speed of its disk is measured."""
     yield Check("emdiffuse", __version__)
-    yield _python()
-    yield from _torch()
+    yield _check_python()
+    yield from _check_torch()
     size = f"{machine.cores()} cores, {machine.memory() / 2**30:.0f} GiB of memory"
     yield Check("machine", f"{size}, {platform.platform(terse=True)}")
     if machine.has_native_bfloat16():
         advice = "on it, `--precision bfloat16` is up to twice as fast, for 0.1 grey levels RMS of change"
         yield Check("processor", "supports bfloat16", advice)
-    yield from _disk(folder)
-    yield from _slurm()
-    yield _browser()
-    yield from _extras()
-    if _installed("napari") and sys.platform == "linux":
+    yield from _check_disk(folder)
+    yield from _check_slurm()
+    yield _check_browser()
+    yield from _check_extras()
+    if _is_installed("napari") and sys.platform == "linux":
         yield _libraries()
 
 
 def try_models(device: str = "auto") -> Iterator[Check]:
     """Yield the speed of each shipped model on a device, and how well it agrees with the CPU."""
-    from emdiffuse.doctor.model_trials import TOLERANCE, TRIALS, run_trial
+    from emdiffuse.doctor.model_trials import MAX_GREY_DIFFERENCE, TRIALS, run_trial
     from emdiffuse.models.devices import resolve_device
 
     device = resolve_device(device)
@@ -118,13 +125,13 @@ def try_models(device: str = "auto") -> Iterator[Check]:
             yield Check(name, f"fails on {device}: {type(error).__name__}: {reason}", advice, fatal=True)
             continue
         finding = f"{rate / 1e6:.3g} Mvoxel/s on {device}"
-        wrong = False
+        is_wrong = False
         if differences is not None:
             largest = int(differences.max())
-            wrong = largest > TOLERANCE
+            is_wrong = largest > MAX_GREY_DIFFERENCE
             finding += f"; {(differences > 0).mean():.1%} of the voxels differ from the CPU's"
             finding += f", by up to {largest} of 255 grey levels" if largest else ""
-        yield Check(name, finding, advice if wrong else "", fatal=wrong)
+        yield Check(name, finding, advice if is_wrong else "", fatal=is_wrong)
 
 
 def text(checks: list[Check]) -> str:
@@ -140,13 +147,15 @@ def text(checks: list[Check]) -> str:
     return "\n".join(lines)
 
 
-def _python() -> Check:
+def _check_python() -> Check:
     finding = f"{platform.python_version()} ({sys.executable})"
-    advice = f"the tests run with {OLDEST[0]}.{OLDEST[1]} to {NEWEST[0]}.{NEWEST[1]} only"
-    return Check("Python", finding, advice if sys.version_info[:2] > NEWEST else "")
+    oldest = ".".join(map(str, OLDEST_PYTHON))
+    newest = ".".join(map(str, NEWEST_PYTHON))
+    advice = f"the tests run with {oldest} to {newest} only"
+    return Check("Python", finding, advice if sys.version_info[:2] > NEWEST_PYTHON else "")
 
 
-def _torch() -> Iterator[Check]:
+def _check_torch() -> Iterator[Check]:
     """Check PyTorch, and the GPUs that it finds or should find."""
     try:
         import torch
@@ -157,15 +166,15 @@ def _torch() -> Iterator[Check]:
     yield Check(
         "PyTorch", f"{torch.__version__} (CUDA {cuda})" if cuda else f"{torch.__version__} (CPU only)"
     )
-    yield from _gpus(machine.gpus())
-    if _installed("torchvision"):
+    yield from _check_gpus(machine.gpus())
+    if _is_installed("torchvision"):
         try:
             require_torchvision("Registering pairs")
         except ConfigError as error:
             yield Check("torchvision", "built for another PyTorch", str(error))
 
 
-def _gpus(driver_gpus: list[str]) -> Iterator[Check]:
+def _check_gpus(driver_gpus: list[str]) -> Iterator[Check]:
     """Check the GPUs that PyTorch finds, or should find because the driver lists them."""
     import torch
 
@@ -195,23 +204,23 @@ def _gpus(driver_gpus: list[str]) -> Iterator[Check]:
         yield Check("cuDNN", str(error).partition("\n")[0], "unload CUDA modules, or unset LD_LIBRARY_PATH")
 
 
-def _disk(folder: Path) -> Iterator[Check]:
+def _check_disk(folder: Path) -> Iterator[Check]:
     """Measure the disk of the results by writing a large and many small files."""
     try:
         with tempfile.TemporaryDirectory(dir=folder, prefix=".emdiffuse-doctor-") as name:
-            rate = _write_rate(Path(name))
-            files = _file_rate(Path(name))
+            byte_rate = _write_rate(Path(name))
+            file_rate = _file_rate(Path(name))
     except OSError as error:
         reason = error.strerror or str(error)
         yield Check("disk", f"{folder} is not writable ({reason})", "choose a writable folder: --folder")
         return
     free = shutil.disk_usage(folder).free
     finding = (
-        f"{folder}: {free / 1e9:.0f} GB free, writes {rate / 1e6:.0f} MB and {files:.0f} "
+        f"{folder}: {free / 1e9:.0f} GB free, writes {byte_rate / 1e6:.0f} MB and {file_rate:.0f} "
         "small files per second"
     )
-    slow = rate < SLOW_BYTES or files < SLOW_FILES
-    yield Check("disk", finding, "slow: keep the results on a faster disk" if slow else "")
+    is_slow = byte_rate < SLOW_BYTES or file_rate < MIN_FILES_PER_SECOND
+    yield Check("disk", finding, "slow: keep the results on a faster disk" if is_slow else "")
 
 
 def _write_rate(folder: Path) -> float:
@@ -234,7 +243,7 @@ def _file_rate(folder: Path) -> float:
     return TRIAL_FILES / (time.perf_counter() - start)
 
 
-def _slurm() -> Iterator[Check]:
+def _check_slurm() -> Iterator[Check]:
     """Check the cluster, if this machine belongs to one."""
     if WINDOWS:
         yield Check("workflow", "none: this machine runs the commands for single files", NO_WORKFLOW)
@@ -247,45 +256,45 @@ def _slurm() -> Iterator[Check]:
         advice = "sinfo does not respond; ask your administrator, or see `systemctl status slurmctld`"
         yield Check("SLURM", "installed, but it lists no partition", advice)
         return
-    yield _chosen_partitions(site)
-    yield from _partitions(site)
+    yield _check_default_partitions(site)
+    yield from _check_partitions(site)
     cancelling = [name for name, partition in site.partitions.items() if partition.cancels_preempted]
     if cancelling:
         finding = f"{', '.join(cancelling)}: preempted jobs are cancelled"
         yield Check("preemption", finding, "use it only for training: other jobs are not submitted again")
-    yield _accounting(site)
+    yield _check_accounting(site)
 
 
-def _chosen_partitions(site: Site) -> Check:
+def _check_default_partitions(site: Site) -> Check:
     """Say where jobs go if the profile names no partition."""
     trials = Trials()
-    plain = completed(site, Request(), trials)
-    if obstacle := find_obstacle(site, plain):
+    without_gpu = completed(site, Request(), trials)
+    if obstacle := find_obstacle(site, without_gpu):
         advice = (
             f"set the {obstacle.key} to {obstacle.values}" if obstacle.values else "ask your administrator"
         )
         return Check("SLURM", obstacle.reason, advice)
-    routed = "a partition that the site chooses"
-    finding = f"by default, jobs run in {plain.named_partition or routed}"
+    site_choice = "a partition that the site chooses"
+    finding = f"by default, jobs run in {without_gpu.named_partition or site_choice}"
     with_gpu = completed(site, Request(gpus=1), trials)
     if with_gpu.partition:
-        finding += f", and those with a GPU in {with_gpu.named_partition or routed}"
+        finding += f", and those with a GPU in {with_gpu.named_partition or site_choice}"
     return Check("SLURM", finding)
 
 
-def _partitions(site: Site) -> Iterator[Check]:
+def _check_partitions(site: Site) -> Iterator[Check]:
     """Say what each partition allows, for every account and QOS."""
     for name, partition in site.partitions.items():
-        by_allowance: dict[str, list[Access]] = defaultdict(list)
+        by_limits: dict[str, list[Access]] = defaultdict(list)
         for access in site.accesses(name):
-            by_allowance[_allowance(access)].append(access)
-        if not (by_allowance or partition.is_special):
+            by_limits[_describe_limits(access)].append(access)
+        if not (by_limits or partition.is_special):
             yield Check("partition", f"{name}: not open to you")
-        for allowance, accesses in by_allowance.items():
-            yield Check("partition", f"{name}: {allowance}{_holders(accesses)}")
+        for limits, accesses in by_limits.items():
+            yield Check("partition", f"{name}: {limits}{_describe_accounts(accesses)}")
 
 
-def _holders(accesses: list[Access]) -> str:
+def _describe_accounts(accesses: list[Access]) -> str:
     """Return the accounts and QOS of some accesses in parentheses, or "" if they are unknown."""
     parts = []
     if accounts := sorted({access.account for access in accesses} - {""}):
@@ -295,7 +304,7 @@ def _holders(accesses: list[Access]) -> str:
     return f" ({'; '.join(parts)})" if parts else ""
 
 
-def _allowance(access: Access) -> str:
+def _describe_limits(access: Access) -> str:
     parts = ["no time limit" if access.minutes is None else f"up to {round(access.minutes / 60, 1):g} h"]
     if gpus := access.most(GPU):
         parts.append(f"{plural(gpus, 'GPU')} per node")
@@ -304,9 +313,9 @@ def _allowance(access: Access) -> str:
     return ", ".join(parts)
 
 
-def _accounting(site: Site) -> Check:
-    age = re.match(r"\d+", site.settings.get("MinJobAge", ""))
-    forgets_soon = age is not None and 0 < int(age[0]) < LONGEST_POLL
+def _check_accounting(site: Site) -> Check:
+    min_job_age = re.match(r"\d+", site.settings.get("MinJobAge", ""))
+    forgets_soon = min_job_age is not None and 0 < int(min_job_age[0]) < MAX_POLL_SECONDS
     if site.has_accounting:
         finding = "yes: sacct lists finished jobs"
         advice = "set `slurm-status-command: sacct` in the profile: squeue forgets finished jobs too soon"
@@ -316,7 +325,7 @@ def _accounting(site: Site) -> Check:
     return Check("accounting", finding, advice if forgets_soon else "")
 
 
-def _browser() -> Check:
+def _check_browser() -> Check:
     browsers = [name for name in BROWSERS if shutil.which(name)]
     if browsers:
         return Check("browser", browsers[0])
@@ -326,10 +335,10 @@ def _browser() -> Check:
     return Check("browser", "none on this machine", advice)
 
 
-def _extras() -> Iterator[Check]:
+def _check_extras() -> Iterator[Check]:
     """Check which extras are installed."""
     for extra, modules in EXTRAS.items():
-        missing = [module for module in modules if not _installed(module)]
+        missing = [module for module in modules if not _is_installed(module)]
         finding = f"[{extra}] {'missing: ' + ', '.join(missing) if missing else 'installed'}"
         advice = f"for {PURPOSES[extra]}: {install_advice(extra)}" if missing else ""
         yield Check("extra", finding, advice)
@@ -349,7 +358,7 @@ def _libraries() -> Check:
     return Check("napari", f"cannot open windows: {len(missing)} system libraries are missing", advice)
 
 
-def _installed(module: str) -> bool:
+def _is_installed(module: str) -> bool:
     try:
         return importlib.util.find_spec(module) is not None
     except ModuleNotFoundError:  # the parent package is missing

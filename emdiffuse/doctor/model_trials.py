@@ -18,12 +18,17 @@ SIDES = (128, 288, 576, 1152)
 """Sides of the slices in pixels: the first is compared, and the others are timed if the device is fast."""
 SECONDS = 0.2
 """Time of a restoration from which no larger one is tried."""
-TOLERANCE = 4
+MAX_GREY_DIFFERENCE = 4
 """Largest difference from the CPU that is put down to rounding, in grey levels of 255."""
 
 
-class Trial(NamedTuple):
-    """A shipped model, the number of slices that it is given, their noise in grey levels, and its options."""
+class ModelTrial(NamedTuple):
+    """A test run of a shipped model.
+
+    * slices: number of input slices.
+    * noise: sigma of their noise, in grey levels.
+    * options: keywords of `emdiffuse.restore`.
+    """
 
     model: str
     slices: int
@@ -31,45 +36,50 @@ class Trial(NamedTuple):
     options: Mapping[str, Any]
 
 
-GAPS = {"factor": 6, "denoise_first": False}
+GAP_FILLING_OPTIONS = {"factor": 6, "denoise_first": False}
 TRIALS = {
-    "linear": Trial("linear", 3, 3, {"factor": 6}),
-    "vemdiffuse": Trial("vemdiffuse", 3, 3, GAPS),
-    "texture": Trial("vemdiffuse", 2, 3, {**GAPS, "texture": 1.0, "steps": 2}),
-    "emdiffuse-n": Trial("emdiffuse-n", 1, 15, {}),
-    "stack": Trial("emdiffuse-n", 3, 15, {"neighbours": True}),
-    "emdiffuse-r": Trial("emdiffuse-r", 1, 15, {}),
+    "linear": ModelTrial("linear", slices=3, noise=3, options={"factor": 6}),
+    "vemdiffuse": ModelTrial("vemdiffuse", slices=3, noise=3, options=GAP_FILLING_OPTIONS),
+    "texture": ModelTrial(
+        "vemdiffuse", slices=2, noise=3, options={**GAP_FILLING_OPTIONS, "texture": 1.0, "steps": 2}
+    ),
+    "emdiffuse-n": ModelTrial("emdiffuse-n", slices=1, noise=15, options={}),
+    "stack": ModelTrial("emdiffuse-n", slices=3, noise=15, options={"neighbours": True}),
+    "emdiffuse-r": ModelTrial("emdiffuse-r", slices=1, noise=15, options={}),
 }
 
 
-def run_trial(trial: Trial, device: str) -> tuple[NDArray[np.int16] | None, float]:
-    """Restore a specimen; return its differences from the CPU's, None on a CPU, and voxels per second."""
-    first, _ = _restore(trial, SIDES[0], device)  # also loads the model
+def run_trial(trial: ModelTrial, device: str) -> tuple[NDArray[np.int16] | None, float]:
+    """Restore a simulated specimen on a device.
+
+    Return the absolute differences from the CPU's result (None on a CPU), and the voxels restored per second.
+    """
+    first, _ = _timed_restore(trial, SIDES[0], device)  # also loads the model
     differences = None
     if device != "cpu":
-        differences = np.abs(first.astype(np.int16) - _restore(trial, SIDES[0], "cpu")[0])
+        differences = np.abs(first.astype(np.int16) - _timed_restore(trial, SIDES[0], "cpu")[0])
     for side in SIDES:
         if side != SIDES[0] and device != "cpu":
-            _restore(trial, side, device)  # a GPU chooses its kernels for each new shape
-        result, seconds = _restore(trial, side, device)
+            _timed_restore(trial, side, device)  # a GPU chooses its kernels for each new shape
+        result, seconds = _timed_restore(trial, side, device)
         if seconds >= SECONDS:
             break
     return differences, result.size / seconds
 
 
-def _restore(trial: Trial, side: int, device: str) -> tuple[NDArray[np.uint8], float]:
+def _timed_restore(trial: ModelTrial, side: int, device: str) -> tuple[NDArray[np.uint8], float]:
     """Return a restored specimen, and the seconds that it took."""
-    slices = _scan(trial, side)
+    slices = _noisy_scan(trial, side)
     with filtered(lambda record: record.module == "engine"):  # advice on the specimen would confuse
         start = time.perf_counter()
         result = np.asarray(emdiffuse.restore(slices, trial.model, device=device, **trial.options))
     return result, time.perf_counter() - start
 
 
-def _scan(trial: Trial, side: int) -> NDArray[np.uint8]:
+def _noisy_scan(trial: ModelTrial, side: int) -> NDArray[np.uint8]:
     """Return noisy slices of tissue beside bright resin, on which rounding errors do the most harm."""
-    missing = (0, side - SIDES[0])
-    slices = np.pad(_tissue()[: trial.slices], [(0, 0), missing, missing], "symmetric")
+    padding = (0, side - SIDES[0])
+    slices = np.pad(_tissue()[: trial.slices], [(0, 0), padding, padding], "symmetric")
     slices[..., 2 * side // 3 :] = 215
     return np.random.default_rng(0).normal(slices, trial.noise).clip(1, 254).astype(np.uint8)
 
