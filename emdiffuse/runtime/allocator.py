@@ -13,8 +13,11 @@ import os
 from emdiffuse.runtime.system import c_function
 
 # constants of <malloc.h>
-M_TRIM_THRESHOLD, M_TOP_PAD, M_MMAP_MAX, M_ARENA_MAX = -1, -2, -4, -8
-TOP_PAD = 64 * 2**20
+M_TRIM_THRESHOLD = -1
+M_TOP_PAD = -2
+M_MMAP_MAX = -4
+M_ARENA_MAX = -8
+TOP_PAD_BYTES = 64 * 2**20
 """Bytes allocated from the kernel beyond each request."""
 
 
@@ -23,5 +26,5 @@ def keep_freed_memory() -> bool:
     if any(name.startswith("MALLOC_") for name in os.environ):
         return False
     mallopt = c_function("mallopt")
-    settings = {M_MMAP_MAX: 0, M_TRIM_THRESHOLD: 2**31 - 1, M_TOP_PAD: TOP_PAD, M_ARENA_MAX: 1}
+    settings = {M_MMAP_MAX: 0, M_TRIM_THRESHOLD: 2**31 - 1, M_TOP_PAD: TOP_PAD_BYTES, M_ARENA_MAX: 1}
     return mallopt is not None and all(mallopt(name, value) == 1 for name, value in settings.items())

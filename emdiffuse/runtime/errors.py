@@ -21,10 +21,16 @@ class ConfigError(EmdiffuseError):
 
 
 class SettingError(ConfigError):
-    """An invalid value. The `keys` that lead to it and the `problem` let an interface word it its own way."""
+    """An invalid value, with its parts kept separately so that each interface can reword the message.
+
+    * where: the file or object that holds the setting; may be empty.
+    * keys: the path to the setting in the nested configuration.
+    * problem: what is wrong with the value.
+    """
 
     def __init__(self, where: str, keys: Sequence[int | str], problem: str) -> None:
-        super().__init__(": ".join(filter(None, [where, ".".join(map(str, keys)), problem])))
+        key_path = ".".join(map(str, keys))
+        super().__init__(": ".join(part for part in (where, key_path, problem) if part))
         self.keys = tuple(keys)
         self.problem = printable(problem)
 
@@ -45,7 +51,7 @@ class ReplacedError(StoreError):
 
 
 class LostPartsError(StoreError):
-    """A `store` of which some files are missing or corrupt, as a `finding` says."""
+    """A store with missing or corrupt files; `finding` describes them and begins the message."""
 
     def __init__(self, finding: str, store: Path, path: Path | None = None) -> None:
         super().__init__(
@@ -53,7 +59,8 @@ class LostPartsError(StoreError):
             "recompute the lost parts",
             path,
         )
-        self.finding, self.store = finding, store
+        self.finding = finding
+        self.store = store
 
 
 class DamagedError(LostPartsError):
@@ -61,7 +68,8 @@ class DamagedError(LostPartsError):
 
     def __init__(self, path: Path, chunk: Path, damage: str, store: Path) -> None:
         super().__init__(f"{chunk}: this part of {store} is {damage}", store, path)
-        self.chunk, self.damage = chunk, damage
+        self.chunk = chunk
+        self.damage = damage
 
 
 class AccessError(EmdiffuseError):

@@ -1,4 +1,4 @@
-"""Processes that take over a part of a job's work, report its progress and warnings, and end with the job."""
+"""Helper processes, which do part of a job's work, report their progress and warnings, and end with it."""
 
 from __future__ import annotations
 
@@ -25,14 +25,15 @@ PATIENCE = 20.0
 MAX_SILENCE = 60.0
 """Seconds without progress after which a job that waits for a helper takes over; on a GPU, a step takes less
 than one."""
-TAKEN_OVER = "an extra process %s, so the job does its work"
+TAKEOVER_WARNING = "an extra process %s, so the job does its work"
 Advance = Callable[[float], None]
 
 
 class Helper:
-    """A process that calls `work` with a function that counts progress; `advance` receives the counts.
+    """A child process that does part of a job's work.
 
-    `reported` is their sum so far.
+    * work: runs in the child, and is given a callback with which it reports its progress.
+    * advance: receives each of those reports in this process. The attribute `reported` is their sum so far.
     """
 
     def __init__(self, work: Callable[[Advance], None], advance: Advance) -> None:
@@ -40,11 +41,11 @@ class Helper:
         self._last_report = time.monotonic()
         self._is_closing = False
         context = multiprocessing.get_context("spawn")  # neither CUDA nor tensorstore survives a fork
-        own_end, other_end = context.Pipe()
-        self._process = context.Process(target=_help, args=(other_end,))
-        with other_end:
+        parent_end, child_end = context.Pipe()
+        self._process = context.Process(target=_run_helper, args=(child_end,))
+        with child_end:
             self._process.start()
-        arguments = (own_end, pickle.dumps(work), advance)
+        arguments = (parent_end, pickle.dumps(work), advance)
         self._listener = threading.Thread(target=self._listen, args=arguments, daemon=True)
         self._listener.start()
 
@@ -52,10 +53,10 @@ class Helper:
         """Wait until the process has finished or failed, and end it if it hangs."""
         while self._listener.is_alive():
             if time.monotonic() - self._last_report > MAX_SILENCE:
-                logger.warning(TAKEN_OVER, f"has not advanced for {MAX_SILENCE:g} s", extra=FOR_THE_RUN)
+                logger.warning(TAKEOVER_WARNING, f"has not advanced for {MAX_SILENCE:g} s", extra=FOR_THE_RUN)
                 self.close()
                 return
-            self._listener.join(1)
+            self._listener.join(timeout=1)
 
     def close(self) -> None:
         """End the process, after giving it time to save its work."""
@@ -66,7 +67,7 @@ class Helper:
         self._process.join(PATIENCE)
 
     def _listen(self, connection: Connection, work: bytes, advance: Advance) -> None:
-        """Send the work, which blocks until the process reads it, and pass on its messages up to None."""
+        """Send the pickled work, which blocks until the child reads it, and relay messages until None."""
         with connection, suppress(EOFError, OSError):
             connection.send_bytes(work)
             while (message := connection.recv()) is not None:
@@ -78,10 +79,10 @@ class Helper:
                     advance(message)
             return
         if not self._is_closing:
-            logger.warning(TAKEN_OVER, "was killed or has crashed", extra=FOR_THE_RUN)
+            logger.warning(TAKEOVER_WARNING, "was killed or has crashed", extra=FOR_THE_RUN)
 
 
-def _help(connection: Connection) -> None:
+def _run_helper(connection: Connection) -> None:
     """Do the work of a helper, in its own process."""
     lock = threading.Lock()
 
@@ -91,7 +92,7 @@ def _help(connection: Connection) -> None:
 
     threading.Thread(target=_end_with_parent, daemon=True).start()
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # the parent answers Ctrl-C with SIGTERM
-    signal.signal(signal.SIGTERM, _stop)
+    signal.signal(signal.SIGTERM, _exit_on_signal)
     queue: Any = SimpleNamespace(put_nowait=send)
     logger.addHandler(logging.handlers.QueueHandler(queue))
     keep_freed_memory()
@@ -99,7 +100,7 @@ def _help(connection: Connection) -> None:
         work = pickle.loads(connection.recv_bytes())
         work(send)
     except Exception as error:
-        logger.warning(f"{TAKEN_OVER}: %s", "stopped", str(error).partition("\n")[0], extra=FOR_THE_RUN)
+        logger.warning(f"{TAKEOVER_WARNING}: %s", "stopped", str(error).partition("\n")[0], extra=FOR_THE_RUN)
     send(None)
 
 
@@ -110,6 +111,6 @@ def _end_with_parent() -> None:
     os._exit(1)
 
 
-def _stop(number: int, frame: object) -> None:
-    signal.signal(number, signal.SIG_IGN)  # SLURM and the parent may both send it
-    sys.exit(128 + number)
+def _exit_on_signal(signal_number: int, frame: object) -> None:
+    signal.signal(signal_number, signal.SIG_IGN)  # SLURM and the parent may both send it
+    sys.exit(128 + signal_number)

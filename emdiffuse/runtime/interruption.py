@@ -23,7 +23,7 @@ from emdiffuse.runtime.slurm.jobs import requeue_if_preempted
 
 REPEAT_SECONDS = 0.5
 """Interval at which a SIGTERM is repeated until the process exits."""
-_REPEATING = threading.Event()
+_IS_REPEATING_SIGTERM = threading.Event()
 
 
 class Interrupted(EmdiffuseError):
@@ -36,21 +36,21 @@ class Interrupted(EmdiffuseError):
 
 
 class Stop:
-    """Records the `number` of the first signal that arrives; 0 until then."""
+    """Holds the `number` of the first signal that arrives, or 0 until then."""
 
     number = 0
 
-    def note(self, number: int, frame: FrameType | None = None) -> None:
+    def record(self, number: int, frame: FrameType | None = None) -> None:
         """Record a signal, and restore the default action for the next one of its kind."""
         self.number = self.number or number
         signal.signal(number, signal.SIG_DFL)
 
 
 @contextmanager
-def caught(*numbers: int) -> Iterator[Stop]:
-    """Record signals during a `with` statement, in the main thread."""
+def caught(*signal_numbers: int) -> Iterator[Stop]:
+    """Record the given signals instead of acting on them, within a `with` block of the main thread."""
     stop = Stop()
-    previous_handlers = {number: signal.signal(number, stop.note) for number in numbers}
+    previous_handlers = {number: signal.signal(number, stop.record) for number in signal_numbers}
     try:
         yield stop
     finally:
@@ -66,34 +66,34 @@ def exit_on_sigterm() -> None:
     only while its exception is being handled.
     """
 
-    def on_first(number: int, frame: FrameType | None) -> None:
+    def on_first_signal(number: int, frame: FrameType | None) -> None:
         signal.signal(number, signal.SIG_IGN)
         requeue_if_preempted()
-        signal.signal(number, on_later)
-        _REPEATING.set()
-        _thread.start_new_thread(repeat, ())  # `threading` takes locks that the main thread may hold
+        signal.signal(number, on_repeated_signal)
+        _IS_REPEATING_SIGTERM.set()
+        _thread.start_new_thread(repeat_signal, ())  # `threading` takes locks that the main thread may hold
         raise SystemExit(128 + number)
 
-    def on_later(number: int, frame: FrameType | None) -> None:
+    def on_repeated_signal(number: int, frame: FrameType | None) -> None:
         if not _is_exiting():
             raise SystemExit(128 + number)
 
-    def repeat() -> None:
+    def repeat_signal() -> None:
         while True:
             time.sleep(REPEAT_SECONDS)
             _thread.interrupt_main(signal.SIGTERM)
 
-    def report(lost: sys.UnraisableHookArgs) -> None:
-        if lost.exc_type is not SystemExit:
-            sys.__unraisablehook__(lost)
+    def report_unraisable(unraisable: sys.UnraisableHookArgs) -> None:
+        if unraisable.exc_type is not SystemExit:
+            sys.__unraisablehook__(unraisable)
 
-    signal.signal(signal.SIGTERM, on_first)
-    sys.unraisablehook = report
+    signal.signal(signal.SIGTERM, on_first_signal)
+    sys.unraisablehook = report_unraisable
 
 
 def accept_sigterm() -> None:
     """Stop repeating a SIGTERM that was received, because the process is ending in an orderly way."""
-    if _REPEATING.is_set():
+    if _IS_REPEATING_SIGTERM.is_set():
         signal.signal(signal.SIGTERM, signal.SIG_IGN)
 
 

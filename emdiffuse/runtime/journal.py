@@ -1,14 +1,15 @@
-"""Share long loops among processes, and resume them after an interruption.
+"""Distribute long loops over several processes, and resume them after an interruption.
 
-* All processes run the same program. Each of its long loops is a *step*, which `Journal.map` cuts into
-  *tasks*: ranges of slices, shards or files. The cuts do not depend on the number of processes.
+* All processes run the same program. Each of its long loops is a *step*, which `Journal.map` splits into
+  *tasks*: ranges of slices, shards or files. The split does not depend on the number of processes.
 * The results of a task are written to its *record*, atomically. The process that holds the task's lock
   computes it. A lock ends with its process, so the others take over the task of a killed one.
-* Where locks do not work across nodes, several processes may compute a task, and the first record counts. A
+* Where locks do not work across nodes, several processes may compute a task, and the first record is used. A
   task must therefore write the same files whenever it runs, and must remove none.
 * A step returns all results to every process, and so waits only for tasks that are running. Processes may
-  start at any time, and one alone does everything.
-* Records serve one run. What should outlast a change of the input is `Journal.recalled`; see `memory`.
+  start at any time, and a single process can do all the work.
+* Records are valid for one run. Results that should outlive a change of the input are cached with
+  `Journal.recalled`; see the module `memory`.
 * A later version may resume the run, so a step needs a new name when the form of its results changes.
 """
 
@@ -41,9 +42,10 @@ MAX_TASKS = 1024
 """Number of tasks into which a step is cut by default."""
 TASK_VOXELS = 2**32
 """Voxels of a task that works on whole slices."""
-MIN_SLICES = 64
+MIN_TASK_SLICES = 64
+"""Smallest depth of such a task. Every depth is a multiple of it, so that tasks cover whole shards."""
 MAX_SLICES = 512
-"""Limits of the depth of such a task; it is a multiple of the smaller, to cover whole shards."""
+"""Largest depth of such a task."""
 Result = TypeVar("Result")
 Share = tuple[int, int]
 """The number of a worker, counted from 1, and the number of workers."""
@@ -51,15 +53,18 @@ Share = tuple[int, int]
 
 def slices_per_task(shape: tuple[int, ...]) -> int:
     """Return the depth of the tasks for a stack of this shape (z, y, x)."""
-    depth = TASK_VOXELS // (shape[1] * shape[2]) // MIN_SLICES * MIN_SLICES
-    return min(max(depth, MIN_SLICES), MAX_SLICES)
+    depth = TASK_VOXELS // (shape[1] * shape[2]) // MIN_TASK_SLICES * MIN_TASK_SLICES
+    return min(max(depth, MIN_TASK_SLICES), MAX_SLICES)
 
 
 @dataclass(frozen=True)
 class Journal:
-    """The records of a piece of work in an existing `folder`; without one, nothing is recorded or shared.
+    """Records the finished tasks of a job, so that several processes can divide and resume the work.
 
-    A worker has a `share`, which decides where it begins. The process that finishes the work has none.
+    * folder: an existing folder for the records. If None, nothing is recorded, and this process works alone.
+    * share: the slot of this worker, which decides at which task it begins; None in the process that finishes
+      the work.
+    * memory: the cache of results that outlive the run, if any.
     """
 
     folder: Path | None = None
@@ -80,25 +85,30 @@ class Journal:
     ) -> list[Result]:
         """Return the results of `count` items, computing those that are not recorded.
 
-        `compute` yields one result for each of up to `size` consecutive items: numbers, text and arrays, in
-        tuples and dictionaries. If it also writes files, `is_intact` tells whether those of an item are still
-        there; only the finishing process asks. `step` names the records, and `label` the progress.
+        * step: the name under which the records are stored.
+        * compute: yields one result for each index in a range. Results consist of numbers, text and arrays,
+          in tuples and dictionaries.
+        * label, unit: the name of the work and of one item, for the progress display.
+        * size: the maximum number of items in a task.
+        * threads: the number of tasks that this process runs at once.
+        * is_intact: if `compute` also writes files, checks that those of an item still exist, given its index
+          and result. Only the finishing process calls it.
         """
         size = size or max(-(-count // MAX_TASKS), 1)
         tasks = [range(start, min(start + size, count)) for start in range(0, count, size)]
-        records = _Records(self, step, None if self.share else is_intact)
+        records = _StepRecords(self, step, None if self.share else is_intact)
         results = {task: records.read(task) for task in tasks}
         worker, workers = self.share or (1, 1)
-        # Each worker begins with its own share, and then helps with what the others have left.
+        # Each worker begins at its own part of the tasks, and then helps with what the others have left.
         first = len(tasks) * (worker - 1) // workers
         pending = [task for task in tasks[first:] + tasks[:first] if results[task] is None]
-        tracker = Progress(count, label, unit, count - sum(map(len, pending)))
+        tracker = Progress(count, label, unit, done=count - sum(len(task) for task in pending))
         cancelled = threading.Event()
 
-        def run(task: range, wait: bool = False) -> list[Result] | None:
+        def run_task(task: range, wait: bool = False) -> list[Result] | None:
             computed: list[Result] = []
 
-            def run_here() -> list[Result]:
+            def compute_here() -> list[Result]:
                 for result in compute(task):
                     if cancelled.is_set():
                         raise Stopped
@@ -106,7 +116,7 @@ class Journal:
                     tracker.advance()
                 return computed
 
-            values = records.obtain(task, run_here, wait)
+            values = records.read_or_compute(task, compute_here, wait)
             if values is not None and not computed:
                 tracker.advance(len(task))
             return values
@@ -114,25 +124,28 @@ class Journal:
         with tracker.bar:
             with ThreadPoolExecutor(threads) as pool:
                 try:
-                    outcomes = in_order(pool, run, pending, threads) if threads > 1 else map(run, pending)
+                    if threads > 1:
+                        outcomes = in_order(pool, run_task, pending, threads)
+                    else:
+                        outcomes = (run_task(task) for task in pending)
                     results.update(zip(pending, outcomes, strict=True))
                 finally:
                     cancelled.set()
             cancelled.clear()
-            in_sequence: list[Result] = []
+            ordered_results: list[Result] = []
             for task in tasks:
                 # A task without results was being computed by another process.
-                in_sequence += results[task] or run(task, wait=True) or ()
-            return in_sequence
+                ordered_results += results[task] or run_task(task, wait=True) or ()
+            return ordered_results
 
     def once(self, step: str, compute: Callable[[], Result]) -> Result:
         """Return a result that is the same in all processes, and that usually only one of them computes."""
-        records = _Records(self, step)
-        results: list[Result] = records.obtain(range(1), lambda: [compute()], wait=True) or []
+        records = _StepRecords(self, step)
+        results: list[Result] = records.read_or_compute(range(1), lambda: [compute()], wait=True) or []
         return results[0]
 
     def recalled(self, inputs: object, compute: Callable[[], Result]) -> Result:
-        """Return what an earlier run has computed from the same inputs, or compute it; see `Memory`."""
+        """Return the result that an earlier run cached for the same inputs, or compute it; see `Memory`."""
         if self.memory is None:
             return compute()
         return self.memory.recalled(inputs, compute, self.require_current)
@@ -147,8 +160,8 @@ NO_JOURNAL = Journal()
 
 
 @dataclass(frozen=True)
-class _Records:
-    """The records of one step. One that is not complete JSON is unfinished."""
+class _StepRecords:
+    """The records of one step. A record that is not valid JSON counts as unfinished."""
 
     journal: Journal
     step: str
@@ -168,10 +181,13 @@ class _Records:
             results = list(decode(json.loads((self.folder / f"{task.start}.json").read_bytes())))
         except (OSError, ValueError, TypeError, KeyError):
             return None
-        intact = len(results) == len(task) and (not self.is_intact or all(map(self.is_intact, task, results)))
-        return results if intact else None
+        if len(results) != len(task):
+            return None
+        if self.is_intact and not all(self.is_intact(*item) for item in zip(task, results, strict=True)):
+            return None
+        return results
 
-    def obtain(self, task: range, compute: Callable[[], list[Any]], wait: bool) -> list[Any] | None:
+    def read_or_compute(self, task: range, compute: Callable[[], list[Any]], wait: bool) -> list[Any] | None:
         """Return the recorded or computed results of a task; None if another process is computing them."""
         if self.folder is None:
             return compute()
@@ -182,15 +198,15 @@ class _Records:
                     lock(file, "sharing work among jobs", wait)
                 except BlockingIOError:
                     return None
-                return self.read(task) or self._record(task, compute(), self.folder / f"{task.start}.json")
+                return self.read(task) or self._write(task, compute(), self.folder / f"{task.start}.json")
         except FileNotFoundError:
             self.journal.require_current()
             raise
 
-    def _record(self, task: range, results: list[Any], path: Path) -> list[Any]:
+    def _write(self, task: range, results: list[Any], path: Path) -> list[Any]:
         """Record the results of a task and return them, or those of a process that was faster."""
-        if first := self.read(task):  # later steps may since have changed what this process read
-            return first
+        if recorded := self.read(task):  # later steps may since have changed what this process read
+            return recorded
         with replaced_file(path, self.journal.require_current) as temporary:
             temporary.write_bytes(json.dumps(encode(results)).encode())
         return results
@@ -206,7 +222,7 @@ class PartialStore:
 
     def finish(self) -> None:
         """Move the store to its final path."""
-        # first away from its records, which must never be applied to the store that it replaces
+        # Move it away from its records first, which must never be applied to the store that it replaces.
         folder = self.path.parent
         finished = folder.with_name("finished")
         move(folder, finished, self.out)
@@ -222,10 +238,10 @@ class PartialStore:
 
 def record_folders(out: Path, activity: str) -> list[Path]:
     """Return the folders with the records of the `partial_store` that will replace `out`."""
-    return list(work_folder(_sibling(out.resolve()), activity).glob("*/steps"))
+    return list(work_folder(_with_short_name(out.resolve()), activity).glob("*/steps"))
 
 
-def _sibling(out: Path) -> Path:
+def _with_short_name(out: Path) -> Path:
     return out.with_name(short(out.name)) if out.name else out
 
 
@@ -238,16 +254,21 @@ def partial_store(
     builds_on: Path | None = None,
     outlasts: Callable[[Exception], bool] = lambda error: False,
 ) -> Iterator[PartialStore]:
-    """Yield the store that will replace `out`: a new one, or what processes with the same `key` have built.
+    """Yield the store that will replace `out`, which is either new or partly built by other processes.
 
-    It lies in a hidden work folder, which the finishing process removes. The folder is kept after an
-    interruption, after the errors that it `outlasts`, and after any error if workers have contributed to it.
-    Workers leave the stores of other keys alone, since they may themselves be late jobs of an earlier run.
-    `builds_on` is the store whose `Memory` may be used.
+    The store lies in a hidden work folder, which the finishing process removes. The folder is kept after an
+    interruption, and after any error if workers have contributed to it. Workers leave the stores of other
+    keys alone, since they may themselves be late jobs of an earlier run.
+
+    * activity: a word that names the work folder, such as "acquiring".
+    * key: a hash of the inputs and settings; processes with the same key build the same store.
+    * share: the slot of this worker; None in the finishing process.
+    * builds_on: an earlier store whose cached results may be reused; see `Memory`.
+    * outlasts: returns whether the partial store should also be kept after a given error.
     """
     out = out.resolve()
     key = key[:12]  # paths are short on Windows
-    sibling = _sibling(out)
+    sibling = _with_short_name(out)
 
     def is_resumable(work: Path) -> bool:
         error = sys.exception()
@@ -263,7 +284,8 @@ def partial_store(
             if other.is_dir() and other.name != key and not share:
                 discard(other)
         folder = work / key
-        store, steps = folder / "store", folder / "steps"
+        store = folder / "store"
+        steps = folder / "steps"
         try:
             store.mkdir(parents=True, exist_ok=True)
             steps.mkdir(exist_ok=True)

@@ -2,7 +2,7 @@
 
 Conventions
 -----------
-* Commands that may hang time out after `PATIENCE` seconds.
+* Commands that may hang time out after `TIMEOUT_SECONDS` seconds.
 * Memory is in bytes.
 """
 
@@ -13,8 +13,8 @@ import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
-PATIENCE = 10.0
-"""Seconds after which a command that may hang is given up."""
+TIMEOUT_SECONDS = 10.0
+"""Timeout of a command that may hang."""
 BFLOAT16_GAIN = "this processor is about 1.3 times as fast, and the result changes by about 0.1 grey levels"
 """Measured for whole runs of `enhance` on a Xeon with AMX; the networks alone gain more."""
 
@@ -22,7 +22,7 @@ BFLOAT16_GAIN = "this processor is about 1.3 times as fast, and the result chang
 def command_output(*command: str) -> str | None:
     """Return the output of a command, or None if it is missing, fails, or takes too long."""
     try:
-        process = subprocess.run(command, capture_output=True, errors="replace", timeout=PATIENCE)
+        process = subprocess.run(command, capture_output=True, errors="replace", timeout=TIMEOUT_SECONDS)
     except (OSError, subprocess.TimeoutExpired):
         return None
     return process.stdout if process.returncode == 0 else None
@@ -47,19 +47,19 @@ def memory_limits(root: Path = Path("/")) -> Iterator[int]:
 
     SLURM sets the limit on the group of the job, whose tasks run in subgroups.
     """
-    for line in _text_of(root / "proc/self/cgroup").splitlines():
+    for line in _read_text(root / "proc/self/cgroup").splitlines():
         _, controllers, name = line.split(":", 2)
         if controllers and "memory" not in controllers.split(","):
             continue
-        limit = "memory.limit_in_bytes" if controllers else "memory.max"
+        limit_file = "memory.limit_in_bytes" if controllers else "memory.max"
         group = Path(name.lstrip("/"))
         for folder in (group, *group.parents):  # in a container, only the topmost one may exist
-            text = _text_of(root / "sys/fs/cgroup" / controllers / folder / limit)
+            text = _read_text(root / "sys/fs/cgroup" / controllers / folder / limit_file)
             if text.isdecimal():
                 yield int(text)
 
 
-def _text_of(path: Path) -> str:
+def _read_text(path: Path) -> str:
     try:
         return path.read_text(encoding="utf-8", errors="surrogateescape").strip()
     except OSError:
@@ -68,7 +68,7 @@ def _text_of(path: Path) -> str:
 
 def has_native_bfloat16(cpuinfo: Path = Path("/proc/cpuinfo")) -> bool:
     """Return whether the processor multiplies bfloat16 in hardware; known only for x86 on Linux."""
-    return not {"avx512_bf16", "amx_bf16"}.isdisjoint(_text_of(cpuinfo).split())
+    return not {"avx512_bf16", "amx_bf16"}.isdisjoint(_read_text(cpuinfo).split())
 
 
 def gpus() -> list[str]:

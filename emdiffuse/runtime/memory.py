@@ -1,8 +1,8 @@
-"""What the making of a store remembers, so that making it again after a local change repeats little.
+"""A cache of results inside a store, so that rebuilding the store after a local change repeats little.
 
-* A result is filed under a digest of all that it was computed from, and of the code that computed it. It is
-  therefore right whenever it is found, and it is computed again if it is missing or damaged.
-* The results lie in a hidden folder of the store. A new store takes over only those that it uses.
+* A result is stored under a digest of all its inputs and of the code that computed it. A cached result is
+  therefore always valid, and one that is missing or damaged is computed again.
+* The results lie in a hidden folder of the store. A new store inherits only those that it uses.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from emdiffuse.runtime.files.leftovers import TEMPORARY
 from emdiffuse.runtime.files.links import link_file
 from emdiffuse.version import build_digest
 
-FOLDER = ".memory"
+CACHE_FOLDER = ".memory"
 Result = TypeVar("Result")
 
 this_build = cache(build_digest)
@@ -33,39 +33,45 @@ this_build = cache(build_digest)
 
 @dataclass(frozen=True)
 class Memory:
-    """The memory of a `store` that is being built, and of the `earlier` one that it will replace, if any."""
+    """The cached results of a store.
+
+    * store: the store that is being built, into which results are written.
+    * earlier: the store that it will replace, if any, from which results are read.
+    """
 
     store: Path
     earlier: Path | None = None
 
     def recalled(self, inputs: object, compute: Callable[[], Result], check: Check = None) -> Result:
-        """Return the result that was computed from the same `inputs` before, or compute it.
+        """Return the result that was cached for the same `inputs`, or compute it.
 
-        Inputs and results consist of numbers, text and arrays, in tuples, lists and dictionaries. A result
-        that is recalled has tuples in place of lists and named tuples.
+        Inputs and results consist of numbers, text and arrays, in tuples, lists and dictionaries. A cached
+        result has tuples in place of lists and named tuples. `check` is passed to `replaced_file`.
         """
         key = fingerprint([this_build(), inputs])
-        name = Path(FOLDER, key[:2], f"{key}.json.gz")  # there may be one for each shard
-        content = _read(self.earlier / name) if self.earlier else None
+        name = Path(CACHE_FOLDER, key[:2], f"{key}.json.gz")  # there may be one for each shard
+        content = _read_compressed(self.earlier / name) if self.earlier else None
         if content is None:
             result = compute()
             content = json.dumps(encode(result)).encode()
         else:
             result = decode(json.loads(content))
-        # The first result counts, as later steps may since have changed what a slow process read.
+        # The first result is kept, as later steps may since have changed what a slow process read.
         if not (self.store / name).exists():
             with replaced_file(self.store / name, check) as temporary:
-                temporary.write_bytes(gzip.compress(content, 1, mtime=0))
+                temporary.write_bytes(gzip.compress(content, compresslevel=1, mtime=0))
         return result
 
     def hand_over(self, store: Path) -> None:
-        """Give the results to another store, which takes the place of the one that is being built."""
-        if (self.store / FOLDER).exists():
+        """Copy the cached results to another store, which supersedes the one that is being built."""
+        if (self.store / CACHE_FOLDER).exists():
             ignored = shutil.ignore_patterns(TEMPORARY)
-            shutil.copytree(self.store / FOLDER, store / FOLDER, ignore=ignored, copy_function=link_file)
+            shutil.copytree(
+                self.store / CACHE_FOLDER, store / CACHE_FOLDER, ignore=ignored, copy_function=link_file
+            )
 
 
-def _read(file: Path) -> bytes | None:
+def _read_compressed(file: Path) -> bytes | None:
     try:
         return gzip.decompress(file.read_bytes()) or None
     except (OSError, EOFError, zlib.error):
@@ -74,10 +80,10 @@ def _read(file: Path) -> bytes | None:
 
 def fingerprint(value: object) -> str:
     """Return 32 hexadecimal digits that identify plain values, which may include arrays and ranges."""
-    return hashlib.sha256(json.dumps(value, default=_identity).encode()).hexdigest()[:32]
+    return hashlib.sha256(json.dumps(value, default=_as_json).encode()).hexdigest()[:32]
 
 
-def _identity(value: object) -> object:
+def _as_json(value: object) -> object:
     if isinstance(value, range | slice):
         return [value.start, value.stop, value.step]
     if isinstance(value, np.ndarray | np.generic):
@@ -100,4 +106,6 @@ def decode(value: Any) -> Any:
         if "items" in value:
             return dict(decode(value["items"]))
         return np.array(value["array"], value["dtype"]).reshape(value["shape"])[()]
-    return tuple(map(decode, value)) if isinstance(value, list) else value
+    if isinstance(value, list):
+        return tuple(decode(item) for item in value)
+    return value

@@ -18,13 +18,13 @@ import yaml
 
 from emdiffuse.runtime.errors import EmdiffuseError
 
-_MENTION = re.compile(
+_MENTION_PATTERN = re.compile(
     r"`(?:--(?P<option>[a-z][a-z-]*)|(?:sampler\.)?(?P<key>[a-z_]+))"  # an option, or a key or keyword
     r"(?:(?(option) |(?:: |=))(?P<value>[^`]+))?`"  # its value, after a space, a colon or an equals sign
     r"(?: of the dataset| to it\b)?"  # words that apply only to a configuration
     r"|^--(?P<subject>[a-z][a-z-]*)(?=[: ])"  # or an option without backticks that starts the message
 )
-_RENAMED = {"slice_thickness": "thickness"}
+_OPTION_NAMES = {"slice_thickness": "thickness"}
 """Configuration keys whose option and keyword have another name."""
 logger = logging.getLogger("emdiffuse")
 
@@ -37,15 +37,15 @@ class Mention(NamedTuple):
 
 
 def respell(message: str, spell: Callable[[Mention], str | None]) -> str:
-    """Replace each mention by its spelling; keep those for which `spell` returns None."""
+    """Replace each setting that a message mentions by the result of `spell`, unless that is None."""
 
     def replacement(match: re.Match[str]) -> str:
         key = (match["option"] or match["key"] or match["subject"]).replace("-", "_")
-        spelling = spell(Mention(_RENAMED.get(key, key), _parse_value(match["value"])))
+        spelling = spell(Mention(_OPTION_NAMES.get(key, key), _parse_value(match["value"])))
         unchanged = spelling is None or (match["key"] is None and spelling.startswith("--"))
         return match[0] if unchanged else f"`{spelling}`"
 
-    return _MENTION.sub(replacement, message)
+    return _MENTION_PATTERN.sub(replacement, message)
 
 
 def _parse_value(text: str | None) -> Any:
@@ -61,7 +61,11 @@ def _parse_value(text: str | None) -> Any:
 def rewritten(
     rewrite: Callable[[str], str], keep: Callable[[logging.LogRecord], bool] = lambda record: True
 ) -> Iterator[None]:
-    """Rewrite emdiffuse's errors and log messages in a block. The outermost rewrite is applied last."""
+    """Rewrite emdiffuse's errors and log messages within a `with` block.
+
+    Log records for which `keep` returns False are dropped. In nested blocks, the outermost rewrite is applied
+    last.
+    """
 
     def log_filter(record: logging.LogRecord) -> bool:
         if record.name.partition(".")[0] != "emdiffuse":  # of the calling program, or of a library
@@ -71,7 +75,8 @@ def rewritten(
         return keep(record)
 
     handlers = [*logger.handlers, *logging.getLogger().handlers]
-    handlers += [logging.lastResort] if logging.lastResort else []
+    if logging.lastResort:
+        handlers.append(logging.lastResort)
     for handler in handlers:
         handler.filters.insert(0, log_filter)
     try:
@@ -128,12 +133,12 @@ def with_user_paths(names: Mapping[Path, Path | str], quiet: bool = False) -> Ab
 
 
 def announce(message: str, *values: object) -> None:
-    """Log a decision or a doubt that bears on the result, even where routine messages are hidden."""
+    """Log a decision or a doubt that affects the result, even where routine messages are hidden."""
     logger.info(message, *values, extra={"announcement": True})
 
 
 def warn_no_effect(keys: Iterable[str], reason: str) -> None:
-    """Warn that each of some settings has no effect, because of `reason`."""
+    """Warn that each of the given settings has no effect, because of `reason`."""
     for key in keys:
         logger.warning("`--%s` has no effect, because %s", key.replace("_", "-"), reason)
 

@@ -1,4 +1,4 @@
-"""The meaning of a path as people type it.
+"""Interpret the paths that users type.
 
 Conventions
 -----------
@@ -21,27 +21,27 @@ from emdiffuse.runtime.system import WINDOWS
 
 PathLike = str | os.PathLike[str]
 
-_URL = re.compile(r"(s3|gs|gcs|az|https?|s?ftp|smb|file):[/\\]+(.*)", re.IGNORECASE)
+_URL_PATTERN = re.compile(r"(s3|gs|gcs|az|https?|s?ftp|smb|file):[/\\]+(.*)", re.IGNORECASE)
 """A URL, also after `Path` has removed one of its slashes."""
 _COPY_COMMANDS = {"s3": "aws s3 cp", "gs": "gcloud storage cp"}
 
 
 def local_path(path: PathLike) -> Path:
-    """Return a path that a user gave, with ``~`` expanded and ``..`` folded; refuse a URL."""
+    """Return a path that a user gave, with ``~`` expanded and ``..`` collapsed; refuse a URL."""
     text = os.fspath(path)
-    if url := _URL.match(text):
+    if url := _URL_PATTERN.match(text):
         raise ConfigError(
             f"{url[1]}://{url[2]}: only images that are read can be at a URL; give a local path, and copy "
             f"the files with `{_COPY_COMMANDS.get(url[1].lower(), 'rclone copy')}`"
         )
     expanded = text if os.path.lexists(text) else os.path.expanduser(text)  # noqa: PTH111 (never raises)
-    folded = _folded(Path(expanded))
-    return absolute(folded) if folded.name in ("", "..") else folded
+    collapsed = _collapse_parents(Path(expanded))
+    return absolute(collapsed) if collapsed.name in ("", "..") else collapsed
 
 
 def absolute(path: PathLike) -> Path:
     """Return an absolute path without ``..``."""
-    return _folded(Path(path).absolute())
+    return _collapse_parents(Path(path).absolute())
 
 
 def files_below(folder: Path) -> Iterator[Path]:
@@ -50,20 +50,20 @@ def files_below(folder: Path) -> Iterator[Path]:
         yield from (Path(parent, name) for name in names)
 
 
-def _folded(path: Path) -> Path:
+def _collapse_parents(path: Path) -> Path:
     """Remove each ``..`` that follows a name."""
     if ".." not in path.parts:
         return path
-    if WINDOWS:  # which folds the text before it follows links
+    if WINDOWS:  # which collapses `..` before it follows links
         return Path(os.path.normpath(path))
-    folded = Path()
+    collapsed = Path()
     for part in path.parts:
         if part != "..":
-            folded /= part
-        elif os.path.islink(folded):  # noqa: PTH114 (never raises)
-            folded = Path(os.path.realpath(folded)).parent
-        elif folded.is_absolute() or folded.name not in ("", ".."):
-            folded = folded.parent
+            collapsed /= part
+        elif os.path.islink(collapsed):  # noqa: PTH114 (never raises)
+            collapsed = Path(os.path.realpath(collapsed)).parent
+        elif collapsed.is_absolute() or collapsed.name not in ("", ".."):
+            collapsed = collapsed.parent
         else:
-            folded /= ".."
-    return folded
+            collapsed /= ".."
+    return collapsed

@@ -1,8 +1,8 @@
 """Logging and progress: a bar in a terminal or notebook, plain lines in a log.
 
 All messages go through the ``emdiffuse`` logger, to standard error and the rule's log file, and appear above
-any bar. A bar appears after `BAR_SECONDS`; a line is logged every `LINE_SECONDS` and at the end. Networks
-report each evaluation, so that progress also advances within one long item.
+any bar. A bar appears after `BAR_DELAY_SECONDS`; a line is logged every `LOG_INTERVAL_SECONDS` and at the
+end. Networks report each evaluation, so that progress also advances within one long item.
 """
 
 from __future__ import annotations
@@ -26,13 +26,15 @@ from emdiffuse.runtime.status import SNAPSHOT_VARIABLE, Status, earlier_log, sta
 from emdiffuse.runtime.wording import plural
 from emdiffuse.version import __version__
 
-BAR_SECONDS, LINE_SECONDS = 1.0, 10.0
-"""Time before a bar appears, and between two lines of progress in a log."""
+BAR_DELAY_SECONDS = 1.0
+"""Delay before a progress bar appears."""
+LOG_INTERVAL_SECONDS = 10.0
+"""Interval between two lines of progress in a log."""
 logger = logging.getLogger("emdiffuse")
 Item = TypeVar("Item")
 
 
-class _AboveBars(logging.StreamHandler[TextIO]):
+class _ConsoleHandler(logging.StreamHandler[TextIO]):
     """Writes messages to standard error, above the progress bars."""
 
     def emit(self, record: logging.LogRecord) -> None:
@@ -42,57 +44,57 @@ class _AboveBars(logging.StreamHandler[TextIO]):
             super().emit(record)
 
 
-class _LogFile(logging.FileHandler):
+class _LogFileHandler(logging.FileHandler):
     """Appends messages to a log, and keeps the latest progress or error in the status file beside it."""
 
     def __init__(self, log: Path) -> None:
         with suppress(FileNotFoundError):
             earlier_log(log).replace(log)
         super().__init__(log, mode="a", encoding="utf-8", errors="backslashreplace")
-        self._status = status_file(log) if SNAPSHOT_VARIABLE in os.environ else None
-        self._warnings = warnings_file(log)
-        if self._status:
-            Status().write(self._status)  # a requeued job has left one
+        self._status_file = status_file(log) if SNAPSHOT_VARIABLE in os.environ else None
+        self._warnings_file = warnings_file(log)
+        if self._status_file:
+            Status().write(self._status_file)  # a requeued job has left one
 
     def emit(self, record: logging.LogRecord) -> None:
         super().emit(record)
         failed = record.levelno >= logging.ERROR
         status = Status(error=record.getMessage()) if failed else getattr(record, "status", None)
-        if status and self._status:
-            status.write(self._status)
-        if self._status and getattr(record, "for_the_run", False):
-            with suppress(OSError), self._warnings.open("a", encoding="utf-8", errors="replace") as file:
+        if status and self._status_file:
+            status.write(self._status_file)
+        if self._status_file and getattr(record, "for_the_run", False):
+            with suppress(OSError), self._warnings_file.open("a", encoding="utf-8", errors="replace") as file:
                 file.write(f"{record.getMessage()}\n")
 
 
-class _Bar:
+class _ProgressBar:
     """A bar that appears at its first update, ends at 100 %, and is then cleared from a terminal."""
 
     def __init__(self, label: str) -> None:
         self._label = label
         self._tqdm: Any = None
-        self._notebook = "ipykernel" in sys.modules
+        self._in_notebook = "ipykernel" in sys.modules
         # standard error is None in some GUI processes
-        self.enabled = self._notebook or (sys.stderr is not None and sys.stderr.isatty())
+        self.enabled = self._in_notebook or (sys.stderr is not None and sys.stderr.isatty())
 
-    def show(self, share: float, status: str) -> None:
+    def show(self, fraction: float, status: str) -> None:
         text = f"{self._label}: {status}"
         if self._tqdm is None:
             layout = "{desc} |{bar}| {percentage:3.0f} %"
             self._tqdm = tqdm(
-                total=1.0, initial=share, desc=text, bar_format=layout, leave=self._notebook, miniters=0
+                total=1.0, initial=fraction, desc=text, bar_format=layout, leave=self._in_notebook, miniters=0
             )
-        self._tqdm.n = share
+        self._tqdm.n = fraction
         self._tqdm.set_description_str(text, refresh=False)
         self._tqdm.update(0)  # redraws at a limited rate
 
     def __enter__(self) -> None:
         pass
 
-    def __exit__(self, kind: object, error: object, trace: object) -> None:
+    def __exit__(self, error_type: object, error: object, traceback: object) -> None:
         if self._tqdm is None:
             return
-        if kind is None:
+        if error_type is None:
             self.show(1.0, "done")
             self._tqdm.refresh()
         self._tqdm.close()
@@ -103,10 +105,10 @@ def setup(log: Path | None = None) -> None:
     logger.handlers.clear()
     logger.setLevel(logging.INFO)
     logger.propagate = False
-    handlers: list[logging.Handler] = [_AboveBars(sys.stderr)]
+    handlers: list[logging.Handler] = [_ConsoleHandler(sys.stderr)]
     if log is not None:
         log.parent.mkdir(parents=True, exist_ok=True)
-        handlers.append(_LogFile(log))
+        handlers.append(_LogFileHandler(log))
     for handler in handlers:
         handler.setFormatter(logging.Formatter("%(asctime)s %(levelname)s %(message)s", "%H:%M:%S"))
         logger.addHandler(handler)
@@ -135,12 +137,12 @@ def restoring_logger() -> Iterator[None]:
 @contextmanager
 def silenced() -> Iterator[None]:
     """Suppress all log messages."""
-    before = logging.root.manager.disable
+    previous_level = logging.root.manager.disable
     logging.disable()
     try:
         yield
     finally:
-        logging.disable(before)
+        logging.disable(previous_level)
 
 
 def fail(error: BaseException) -> None:
@@ -156,9 +158,10 @@ def fail(error: BaseException) -> None:
 
 def duration(seconds: float) -> str:
     """Return a duration in a suitable unit."""
-    for limit, unit, name in ((90, 1, "s"), (5400, 60, "min"), (172800, 3600, "h")):
+    for limit, unit_seconds, unit in ((90, 1, "s"), (5400, 60, "min"), (172800, 3600, "h")):
         if seconds < limit:
-            return f"{max(seconds / unit, 1):.{1 if name == 'h' else 0}f} {name}"
+            decimals = 1 if unit == "h" else 0
+            return f"{max(seconds / unit_seconds, 1):.{decimals}f} {unit}"
     return f"{seconds / 86400:.1f} days"
 
 
@@ -174,10 +177,13 @@ class Stopped(Exception):
 
 
 class Progress:
-    """Thread-safe progress of a task with a `label`, with `total` items of the given `unit`.
+    """Thread-safe tracker of a task's progress.
 
-    `done` items were finished by an earlier run and do not enter the time estimate. `seconds` is the task's
-    time limit. The file `note` receives the latest `Status`, for `emdiffuse progress`.
+    * total: the number of items.
+    * label, unit: the name of the task and of one item.
+    * done: the number of items that an earlier run finished, which do not enter the time estimate.
+    * seconds: the task's time limit.
+    * note: a file that receives the latest `Status`, for `emdiffuse progress`.
     """
 
     def __init__(
@@ -195,44 +201,54 @@ class Progress:
         self.unit = unit
         self.initial = done
         self.seconds = seconds
-        self.completed, self.fractional = 0.0, False
-        self.start = self.last_line = time.monotonic()
+        self.completed = 0.0
+        self.is_fractional = False
+        self.start = self.last_line_time = time.monotonic()
         self._lock = threading.Lock()
-        self._follower = getattr(_THREAD_STATE, "follower", None)
-        self.bar = _Bar(label)
-        self._finished = False
+        self._observer = getattr(_THREAD_STATE, "follower", None)
+        self.bar = _ProgressBar(label)
+        self._is_finished = False
 
     def advance(self, items: float = 1) -> None:
         """Count items that are done, or a fraction of one."""
         with self._lock:
             self.completed += items
-            self.fractional |= items != int(items)
+            self.is_fractional |= items != int(items)
             now = time.monotonic()
+
+            # Estimate the time left from the rate so far. A time limit may end the task sooner.
             elapsed = max(now - self.start, 1e-9)
             pending = self.total - self.initial - self.completed
             finished = pending < 1e-6 * self.total
-            share = 1.0 if finished else (self.initial + self.completed) / self.total
-            remaining = max(min(pending * elapsed / max(self.completed, 1e-9), self.seconds - elapsed), 0)
-            timed = not finished and elapsed / self.seconds > share  # the time limit will end the task
-            share = min(elapsed / self.seconds, 1.0) if timed else share
-            status = "done" if finished else f"{duration(remaining)} left"
-            if self.bar.enabled and elapsed >= BAR_SECONDS:
-                self.bar.show(share, status)
-            if not self._finished and (finished or now - self.last_line >= LINE_SECONDS):
-                self.last_line = now
-                self._finished = finished
-                self._write_line(share, remaining, status, counted=not (timed or self.fractional))
-        if self._follower is not None:
-            self._follower(self.label, share, remaining)
+            fraction = 1.0 if finished else (self.initial + self.completed) / self.total
+            estimate = pending * elapsed / max(self.completed, 1e-9)
+            seconds_left = max(min(estimate, self.seconds - elapsed), 0)
+            is_time_limited = not finished and elapsed / self.seconds > fraction
+            if is_time_limited:
+                fraction = min(elapsed / self.seconds, 1.0)
 
-    def _write_line(self, share: float, remaining: float, status: str, counted: bool) -> None:
+            # Update the bar, and log a line if one is due.
+            status = "done" if finished else f"{duration(seconds_left)} left"
+            if self.bar.enabled and elapsed >= BAR_DELAY_SECONDS:
+                self.bar.show(fraction, status)
+            if not self._is_finished and (finished or now - self.last_line_time >= LOG_INTERVAL_SECONDS):
+                self.last_line_time = now
+                self._is_finished = finished
+                self._write_line(
+                    fraction, seconds_left, status, show_count=not (is_time_limited or self.is_fractional)
+                )
+        if self._observer is not None:
+            self._observer(self.label, fraction, seconds_left)
+
+    def _write_line(self, fraction: float, seconds_left: float, status: str, show_count: bool) -> None:
         """Write a line with the count or the percentage, unless a bar shows the same."""
-        done = f"{self.initial + self.completed:.0f} of {plural(self.total, self.unit)}"
-        text = f"{self.label}: {done if counted else f'{share:.0%}'}, {status}"
-        latest = Status(self.label, share, None if self._finished else remaining)
+        count = f"{self.initial + self.completed:.0f} of {plural(self.total, self.unit)}"
+        amount = count if show_count else f"{fraction:.0%}"
+        text = f"{self.label}: {amount}, {status}"
+        latest = Status(self.label, fraction, None if self._is_finished else seconds_left)
         if self.note is not None:
             latest.write(self.note)
-        extra = {"share": share, "status": latest}  # `enhance` hides finished steps
+        extra = {"share": fraction, "status": latest}  # `enhance` hides finished steps
         record = logger.makeRecord(logger.name, logging.INFO, __file__, 0, text, (), None, extra=extra)
         for handler in logger.handlers:
             if not self.bar.enabled or isinstance(handler, logging.FileHandler):
@@ -257,16 +273,16 @@ def progress(
 
 
 _THREAD_STATE = threading.local()
-Follower = Callable[[str, float, float], None]
+ProgressObserver = Callable[[str, float, float], None]
 
 
 @contextmanager
-def followed(follower: Follower) -> Iterator[None]:
+def followed(observer: ProgressObserver) -> Iterator[None]:
     """Report the progress of tasks started in this thread to a callback, which may raise to cancel them.
 
     It receives the label, the completed fraction and the remaining seconds, from any thread.
     """
-    _THREAD_STATE.follower = follower
+    _THREAD_STATE.follower = observer
     try:
         yield
     finally:

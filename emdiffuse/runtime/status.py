@@ -1,4 +1,4 @@
-"""What a job shares with the workflow: its latest progress or error, and whether it is still wanted."""
+"""What a job and the workflow tell each other: progress, errors, and whether the job is still needed."""
 
 from __future__ import annotations
 
@@ -14,13 +14,19 @@ SNAPSHOT_VARIABLE = "EMDIFFUSE_SNAPSHOT"
 """Environment variable that names, for the jobs of the workflow, a file that the next run removes."""
 SUPERSEDED = "the workflow was started again, so this job of an earlier run is no longer needed"
 TRAINING_STATUS = "progress.json"
-"""Name of the status file in the folder of a training, which may run in a job of its own."""
+"""Name of the status file in the folder of a training run, which may be a job of its own."""
 FOR_THE_RUN = {"for_the_run": True}
-"""The `extra` of a warning that the run repeats, as nobody reads the log of a cluster job that succeeds."""
+"""The logging `extra` of a warning that the workflow repeats, as nobody reads a successful job's log."""
 
 
 class Status(NamedTuple):
-    """The `label` of a task, its finished `share` and remaining time, or the `error` that ended it."""
+    """The latest state of a task, as stored in a status file.
+
+    * label: the name of the task.
+    * share: the completed fraction, from 0 to 1.
+    * seconds_left: the estimated time until it ends.
+    * error: the message of the error that ended it, if any.
+    """
 
     label: str = ""
     share: float | None = None
@@ -53,7 +59,7 @@ def require_latest_run() -> None:
 
 
 def earlier_log(log: Path) -> Path:
-    """Return where the log of a requeued job waits for its command, as Snakemake would remove it."""
+    """Return where a requeued job keeps its log until its command starts, as Snakemake would remove it."""
     return log.with_name(f".{log.name}.earlier")
 
 
@@ -63,5 +69,5 @@ def status_file(log: Path) -> Path:
 
 
 def warnings_file(log: Path) -> Path:
-    """Return the file with the warnings `FOR_THE_RUN` of the command that writes a log, one in each line."""
+    """Return the file that lists a command's warnings marked `FOR_THE_RUN`, one per line."""
     return log.with_name(f".{log.name}.warnings")

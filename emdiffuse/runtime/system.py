@@ -75,7 +75,8 @@ def lock_descriptor(descriptor: int, wait: bool, shared: bool = False) -> None:
     else:  # filelock would poll, and GPU images often come with a version that lacks this function
         import fcntl
 
-        fcntl.flock(descriptor, (fcntl.LOCK_SH if shared else fcntl.LOCK_EX) | (0 if wait else fcntl.LOCK_NB))
+        mode = fcntl.LOCK_SH if shared else fcntl.LOCK_EX
+        fcntl.flock(descriptor, mode if wait else mode | fcntl.LOCK_NB)
 
 
 def errno_of(code: int) -> int:

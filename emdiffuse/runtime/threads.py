@@ -28,13 +28,14 @@ def thread_count(limit: int) -> int:
     """Return the size of a thread pool: ``--threads`` or the number of cores, up to `limit`."""
     # OpenMP allows a list, one number per nesting level
     requested = os.environ.get("OMP_NUM_THREADS", "").split(",")[0]
-    return min(int(requested) if requested.isdecimal() and int(requested) else os.cpu_count() or 1, limit)
+    count = int(requested) if requested.isdecimal() else 0
+    return min(count or os.cpu_count() or 1, limit)
 
 
 def in_order(
     pool: Executor, work: Callable[[Item], Result], items: Iterable[Item], ahead: int
 ) -> Generator[Result, None, None]:
-    """Yield the results of `work` in the order of the items, running up to `ahead` in advance."""
+    """Yield the results of `work` in the order of the items, submitting up to `ahead` in advance."""
     pending: deque[Future[Result]] = deque()
     try:
         for item in items:
@@ -51,7 +52,7 @@ def in_order(
 @contextmanager
 def ahead(items: Iterable[Item], depth: int = 2) -> Iterator[Iterator[Item]]:
     """Produce items in a thread, up to `depth` ahead of their use, and yield them in order."""
-    with ThreadPoolExecutor(1) as pool:
+    with ThreadPoolExecutor(max_workers=1) as pool:
         results = in_order(pool, lambda source: next(source, _END), repeat(iter(items)), depth)
         with closing(results):
             yield takewhile(lambda item: item is not _END, results)
@@ -59,16 +60,19 @@ def ahead(items: Iterable[Item], depth: int = 2) -> Iterator[Iterator[Item]]:
 
 @contextmanager
 def background_writer(function: Callable[..., None]) -> Iterator[Callable[..., None]]:
-    """Run calls of a function in a thread, at most one call behind; all are done at the end."""
-    pending: deque[Future[None]] = deque()
-    with ThreadPoolExecutor(1) as pool:
+    """Yield a function that submits calls of `function` to a background thread.
 
-        def put(*arguments: Any) -> None:
+    Each submission waits for the previous call, and the last call is awaited at the end of the block.
+    """
+    pending: deque[Future[None]] = deque()
+    with ThreadPoolExecutor(max_workers=1) as pool:
+
+        def submit(*arguments: Any) -> None:
             while pending:
                 pending.popleft().result()
             pending.append(pool.submit(function, *arguments))
 
-        yield put
+        yield submit
         for future in pending:
             future.result()
 
@@ -77,9 +81,9 @@ Value = TypeVar("Value")
 
 
 class Memo(Generic[Value]):
-    """The values of the `capacity` most recently used keys; different keys are computed in parallel.
+    """A least-recently-used cache of `capacity` values, in which different keys are computed in parallel.
 
-    Unlike with `cachetools.cached`, a thread can see that another is computing a key, and turn to other work.
+    Unlike with `cachetools.cached`, a thread can see that another is computing a key, and do other work.
     """
 
     def __init__(self, capacity: int) -> None:
@@ -94,8 +98,8 @@ class Memo(Generic[Value]):
     def get(self, key: Hashable, compute: Callable[[], Value]) -> Value:
         """Return the value of a key, computing it or waiting for it if necessary."""
         with self._lock:
-            computing, result = self._entries.setdefault(key, (threading.Lock(), []))
-        with computing:
+            key_lock, result = self._entries.setdefault(key, (threading.Lock(), []))
+        with key_lock:
             if not result:
                 result.append(compute())
         return result[0]

@@ -1,4 +1,4 @@
-"""Phrases that messages share, and the order in which people list names."""
+"""Phrases that several messages use, and the natural sort order of names."""
 
 import re
 from collections.abc import Iterable, Sequence
@@ -11,13 +11,13 @@ def plural(count: int, noun: str) -> str:
 
 
 def in_letters(count: int) -> str:
-    """Return a count as running text has it: up to nine as a word."""
+    """Return a count for running text: a word up to nine, and digits above."""
     words = ("zero", "one", "two", "three", "four", "five", "six", "seven", "eight", "nine")
     return words[count] if count < len(words) else str(count)
 
 
 def first_few(names: Sequence[object], most: int = 20) -> str:
-    """Return a list of at most so many names, such as "a, b and 3 more"."""
+    """Join the first `most` names and count the rest, as in "a, b and 3 more"."""
     more = f" and {len(names) - most} more" if len(names) > most else ""
     return ", ".join(map(str, names[:most])) + more
 

@@ -1,1 +1,1 @@
-"""Ask SLURM what this user may do, and what has become of jobs."""
+"""Query SLURM about the user's permissions and the states of jobs."""

@@ -14,10 +14,10 @@ import time
 from emdiffuse.runtime.errors import ConfigError
 
 PATIENCE = 10.0
-"""Seconds after which a command counts as silent."""
-DISPLAY_VARIABLES = ("SINFO_", "SQUEUE_", "SCANCEL_", "SLURM_TIME_FORMAT")
-"""The beginnings of environment variables with which users filter or format the output."""
-MEGABYTES = {"K": 2**-10, "M": 1, "G": 2**10, "T": 2**20, "P": 2**30}
+"""Timeout of a SLURM command."""
+DISPLAY_VARIABLE_PREFIXES = ("SINFO_", "SQUEUE_", "SCANCEL_", "SLURM_TIME_FORMAT")
+"""Prefixes of the environment variables with which users filter or format the output."""
+MEGABYTES_PER_UNIT = {"K": 2**-10, "M": 1, "G": 2**10, "T": 2**20, "P": 2**30}
 
 
 def require_slurm() -> None:
@@ -33,8 +33,10 @@ def require_slurm() -> None:
 def run(
     *command: str, cluster: str = "", seconds: float = PATIENCE
 ) -> subprocess.CompletedProcess[str] | None:
-    """Run a command for this or another `cluster`; return None if it is missing or silent."""
-    environment = {key: value for key, value in os.environ.items() if not key.startswith(DISPLAY_VARIABLES)}
+    """Run a command for this or another `cluster`; return None if it is missing or times out."""
+    environment = {
+        key: value for key, value in os.environ.items() if not key.startswith(DISPLAY_VARIABLE_PREFIXES)
+    }
     if cluster:
         environment["SLURM_CLUSTERS"] = cluster
     try:
@@ -51,7 +53,7 @@ def run(
 
 
 def output(*command: str, cluster: str = "", seconds: float = PATIENCE) -> str | None:
-    """Return the output of a command, or None if it is missing, fails or is silent."""
+    """Return the output of a command, or None if it is missing, fails or times out."""
     process = run(*command, cluster=cluster, seconds=seconds)
     if process is None or process.returncode:
         return None
@@ -59,7 +61,7 @@ def output(*command: str, cluster: str = "", seconds: float = PATIENCE) -> str |
 
 
 def insist(*command: str) -> str | None:
-    """Return the output of one of three attempts, since a busy controller briefly refuses requests."""
+    """Return the output of a command, trying three times, as a busy controller briefly refuses requests."""
     for pause in (1, 1, 0):
         answer = output(*command)
         if answer is not None:
@@ -82,13 +84,13 @@ def parse_settings(text: str) -> dict[str, str]:
 
 
 def parse_table(text: str, columns: tuple[str, ...]) -> list[dict[str, str]]:
-    """Parse lines of fields between bars, and skip others, such as those that name a cluster."""
+    """Parse lines of fields separated by ``|``, and skip others, such as those that name a cluster."""
     rows = [line.strip().split("|", len(columns) - 1) for line in text.splitlines()]
     return [dict(zip(columns, row, strict=True)) for row in rows if len(row) == len(columns)]
 
 
 def parse_names(text: str) -> tuple[str, ...]:
-    """Parse a list with commas. SLURM has several words for a list that restricts nothing."""
+    """Parse a comma-separated list. SLURM has several words for a list that restricts nothing."""
     if text in ("", "ALL", "N/A", "(null)", "none"):
         return ()
     return tuple(text.split(","))
@@ -115,8 +117,8 @@ def parse_amounts(text: str) -> dict[str, int]:
     """Parse trackable resources, such as ``cpu=4,mem=62.50G,gres/gpu:a100=1``. Memory is in megabytes."""
     amounts = {}
     for name, number, unit in re.findall(r"([^,=\s]+)=(\d+(?:\.\d+)?)([KMGTP]?)", text):
-        factor = MEGABYTES[unit] if unit else 1
-        if unit and name != "mem":  # a count, in which K stands for 1024
+        factor = MEGABYTES_PER_UNIT[unit] if unit else 1
+        if unit and name != "mem":  # a count, in which K means 1024
             factor *= 2**20
         amounts[name] = int(float(number) * factor)
     return amounts

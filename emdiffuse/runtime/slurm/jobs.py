@@ -1,4 +1,4 @@
-"""The states of jobs.
+"""Query the states of SLURM jobs, and requeue jobs.
 
 Conventions
 -----------
@@ -20,7 +20,7 @@ from emdiffuse.runtime.slurm import commands
 FULL_QUEUE = re.compile(r"\w*(?:Max|Grp)SubmitJob\w*")
 """The reasons with which sbatch refuses a job while too many are in the queue."""
 OWN_JOBS = re.compile(r"QOSMax\w+PerUser|AssocMax(Submit)?Job")
-"""The reasons that only the end of the user's own jobs removes."""
+"""The reasons for waiting that last until some of the user's own jobs end."""
 
 
 class JobState(NamedTuple):
@@ -84,7 +84,7 @@ def own_state(job: str) -> JobState:
 
 
 def queued_jobs(cluster: str = "", states: str = "") -> list[Queued]:
-    """Return the user's unfinished jobs, or those in some `states`."""
+    """Return the user's unfinished jobs, or those in the given comma-separated `states`."""
     options = [f"--states={states}"] if states else []
     text = commands.output(
         "squeue", "--me", "--noheader", "--format=%i|%T|%P|%r|%Z|%k", *options, cluster=cluster

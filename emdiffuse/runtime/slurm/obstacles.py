@@ -1,7 +1,8 @@
-"""The partitions that suit a request, and what may keep it from starting.
+"""Find the partitions that suit a job request, and the obstacles that may keep it from starting.
 
-All this follows from our reading of the site, so it only advises; `trials` asks SLURM itself. A trial alone
-would not do: SLURM accepts some jobs that it never starts, such as those for the partition of another group.
+This is inferred from the cluster's configuration, so it is only advice; `trials` asks SLURM itself. A test
+submission alone would not do: SLURM accepts some jobs that it never starts, such as those for the partition
+of another group.
 """
 
 from __future__ import annotations
@@ -23,7 +24,12 @@ Key = Literal[
 
 
 class Obstacle(NamedTuple):
-    """The `reason` why a job cannot start, the `key` to change, and the `values` that would work, if any."""
+    """Something that keeps a job from starting.
+
+    * key: the field of the request to change.
+    * reason: why the job cannot start.
+    * values: the values that would work, as text; empty if there are none.
+    """
 
     key: Key
     reason: str
@@ -37,7 +43,7 @@ def suitable_partitions(site: Site, request: Request) -> list[str]:
     def rank(access: Access) -> tuple[object, ...]:
         partition = access.partition
         is_usual = partition.name == usual_name
-        # Where all nodes have GPUs, the one that is named after them is still meant for them.
+        # Where all nodes have GPUs, the partition named "gpu" is still the one meant for GPU jobs.
         preferred = (is_usual, partition.is_default) if request.gpus else (partition.is_default, is_usual)
         wastes_gpus = not request.gpus and bool(partition.gpu_models)
         unpreferred = [not is_preferred for is_preferred in preferred]
@@ -57,19 +63,19 @@ def granted(site: Site, request: Request) -> list[Access]:
     account = request.account or site.default_account
     if site.associations and not account:
         return []
-    found = []
+    granted_so_far = []
     for name in _partition_names(site, request):
         accesses = site.accesses(name, account, request.qos)
-        found += [access for access in accesses if request.qos or access.has_default_qos]
-    return found
+        granted_so_far += [access for access in accesses if request.qos or access.has_default_qos]
+    return granted_so_far
 
 
 def cores_per_gpu(site: Site, request: Request) -> int | None:
-    """Return the cores that a job may have beside one GPU, if that is known."""
-    cores = [access.most("cpu") for access in granted(site, request)]
-    if first := site.partitions.get(request.partition.split(",")[0]):
-        cores.append(first.cores_per_gpu)
-    return min(filter(None, cores), default=None)
+    """Return the maximum number of cores for a job with one GPU, if that is known."""
+    limits = [access.most("cpu") for access in granted(site, request)]
+    if partition := site.partitions.get(request.partition.split(",")[0]):
+        limits.append(partition.cores_per_gpu)
+    return min((limit for limit in limits if limit), default=None)
 
 
 def find_obstacle(site: Site, request: Request) -> Obstacle | None:
@@ -79,7 +85,7 @@ def find_obstacle(site: Site, request: Request) -> Obstacle | None:
     names = _partition_names(site, request)
     unknown = [name for name in names if name not in site.partitions]
     if unknown:
-        return _other_partition(site, request, f"this cluster has no partition {unknown[0]}")
+        return _partition_obstacle(site, request, f"this cluster has no partition {unknown[0]}")
     reserved = site.reservations.get(request.reservation)
     if reserved and reserved not in names:
         return Obstacle(
@@ -87,13 +93,13 @@ def find_obstacle(site: Site, request: Request) -> Obstacle | None:
         )
     if request.reservation and site.reservations.keys().isdisjoint(request.reservation.split(",")):
         reason = f"this cluster shows no reservation {request.reservation}"
-        return Obstacle("reservation", reason, _names(site.reservations))
+        return Obstacle("reservation", reason, _sorted_alternatives(site.reservations))
     if not names and site.rewrites_jobs:
         return None
     accesses = [access for access in granted(site, request) if access.suits(bool(request.gpus))]
     if not accesses:
-        return _refusal(site, request, names)
-    obstacles = [next(_misfits(request, access), None) for access in accesses]
+        return _access_obstacle(site, request, names)
+    obstacles = [next(_resource_obstacles(request, access), None) for access in accesses]
     return obstacles[0] if all(obstacles) else None
 
 
@@ -103,30 +109,33 @@ def _partition_names(site: Site, request: Request) -> list[str]:
 
 
 def suitable_accesses(site: Site, request: Request) -> list[Access]:
-    """Return what the user may combine with the names in a request, for a job with or without GPUs."""
+    """Return the accesses that match a request's partition, account and QOS, and suit its use of GPUs."""
     accesses = site.accesses(request.partition, request.account or site.default_account, request.qos)
     return [access for access in accesses if access.suits(bool(request.gpus))]
 
 
-def _refusal(site: Site, request: Request, names: list[str]) -> Obstacle:
-    """Return why none of some partitions admits a request, or suits it."""
+def _access_obstacle(site: Site, request: Request, names: list[str]) -> Obstacle:
+    """Return why none of the named partitions admits or suits a request."""
     account = request.account or site.default_account
     if site.associations and account.lower() not in site.accounts:
         reason = f"you cannot charge the account {account}" if account else "you have no default account"
         return Obstacle("account", reason, either(site.accounts))
     if not names:
-        return _other_partition(site, request, "this cluster has no default partition")
+        return _partition_obstacle(site, request, "this cluster has no default partition")
 
     name = names[0]
     where = f"the partition {name}"
-    others: dict[Key, list[Access]] = {"qos": site.accesses(name, account), "account": site.accesses(name)}
+    alternatives: dict[Key, list[Access]] = {
+        "qos": site.accesses(name, account),
+        "account": site.accesses(name),
+    }
     is_admitted = bool(granted(site, request))
     if is_admitted:
         reason = f"{where} offers you no GPU" if request.gpus else f"{where} is only for jobs with a GPU"
-    elif others["qos"]:
+    elif alternatives["qos"]:
         qos = f"the QOS {request.qos}" if request.qos else "your default QOS"
         reason = f"you cannot use {qos} in {where}"
-    elif others["account"]:
+    elif alternatives["account"]:
         reason = f"{where} is not open to the account {account}"
     else:
         reason = (
@@ -136,54 +145,58 @@ def _refusal(site: Site, request: Request, names: list[str]) -> Obstacle:
         )
 
     # The partition is kept if another QOS or account opens it.
-    for key, accesses in others.items():
+    for key, accesses in alternatives.items():
         if values := [getattr(access, key) for access in accesses if access.suits(bool(request.gpus))]:
-            return Obstacle(key, reason, _names(values))
+            return Obstacle(key, reason, _sorted_alternatives(values))
     if is_admitted and request.gpus and not suitable_partitions(site, request):
         return Obstacle("gpus", reason, "0")
-    return _other_partition(site, request, reason)
+    return _partition_obstacle(site, request, reason)
 
 
-def _misfits(request: Request, access: Access) -> Iterator[Obstacle]:
-    """Yield the hardware that an access lacks, and the sizes of a request that lie outside its limits."""
+def _resource_obstacles(request: Request, access: Access) -> Iterator[Obstacle]:
+    """Yield an obstacle for hardware that the partition lacks, and for each amount outside its limits."""
     partition = access.partition
     where = f"the partition {partition.name}"
-    named = re.findall(r"[^][&|,*()]+", request.constraint)  # whichever way they are combined
-    if named and set(named).isdisjoint(partition.features):
+    features = re.findall(r"[^][&|,*()]+", request.constraint)  # whichever way they are combined
+    if features and set(features).isdisjoint(partition.features):
         yield Obstacle(
-            "constraint", f"{where} has no node with {request.constraint}", _names(partition.features)
+            "constraint",
+            f"{where} has no node with {request.constraint}",
+            _sorted_alternatives(partition.features),
         )
     models = [model for model in partition.gpu_models if model and access.most(f"{GPU}:{model}")]
     if request.gpus and request.gpu_model and request.gpu_model not in models:
         reason = f"{where} offers you no GPU of the type {request.gpu_model}"
         yield Obstacle("gpu_model", reason, either(models))
 
-    totals: list[tuple[Key, int | None, str]] = [
+    # Check the limits on the whole job.
+    job_limits: list[tuple[Key, int | None, str]] = [
         ("nodes", access.most_nodes, "node"),
         ("minutes", access.minutes or None, "minute"),
     ]
-    for key, most, unit in totals:
-        if most is not None and getattr(request, key) > most:
-            yield Obstacle(key, f"{where} allows you {plural(most, unit)}", f"at most {most}")
+    for key, maximum, unit in job_limits:
+        if maximum is not None and getattr(request, key) > maximum:
+            yield Obstacle(key, f"{where} allows you {plural(maximum, unit)}", f"at most {maximum}")
 
-    sizes: list[tuple[Key, str, str]] = [
+    # Check the limits on each node.
+    node_resources: list[tuple[Key, str, str]] = [
         ("gpus", GPU, "GPU"),
         ("cores", "cpu", "core"),
         ("megabytes", "mem", "megabyte"),
     ]
     if request.gpu_model:
-        sizes.append(("gpus", f"{GPU}:{request.gpu_model}", "GPU"))
-    for key, resource, unit in sizes:
+        node_resources.append(("gpus", f"{GPU}:{request.gpu_model}", "GPU"))
+    for key, resource, unit in node_resources:
         amount = getattr(request, key)
-        most = access.most(resource, request.nodes)
-        least = ceil(access.least(resource) / request.nodes)
-        if most is not None and amount > most:
-            yield Obstacle(key, f"{where} allows you {plural(most, unit)} per node", f"at most {most}")
-        if 0 < amount < least:
-            yield Obstacle(key, f"{where} requires {plural(least, unit)} per node", f"at least {least}")
+        maximum = access.most(resource, request.nodes)
+        minimum = ceil(access.least(resource) / request.nodes)
+        if maximum is not None and amount > maximum:
+            yield Obstacle(key, f"{where} allows you {plural(maximum, unit)} per node", f"at most {maximum}")
+        if 0 < amount < minimum:
+            yield Obstacle(key, f"{where} requires {plural(minimum, unit)} per node", f"at least {minimum}")
 
 
-def _other_partition(site: Site, request: Request, reason: str) -> Obstacle:
+def _partition_obstacle(site: Site, request: Request, reason: str) -> Obstacle:
     names = suitable_partitions(site, request)
     if not names and request.gpus:
         names = suitable_partitions(site, replace(request, gpus=0))
@@ -196,5 +209,5 @@ def either(names: Iterable[str]) -> str:
     return " or ".join(", ".join(names).rsplit(", ", 1))
 
 
-def _names(names: Iterable[str]) -> str:
+def _sorted_alternatives(names: Iterable[str]) -> str:
     return either(sorted(set(names)))

@@ -8,22 +8,24 @@ import shlex
 from dataclasses import dataclass, replace
 from typing import Any
 
-SAME_NAME = ("account", "qos", "constraint", "reservation", "exclude", "gres", "nodes")
-"""The parts of a request that sbatch knows by the same name."""
+SBATCH_FIELDS = ("account", "qos", "constraint", "reservation", "exclude", "gres", "nodes")
+"""The fields of a request whose sbatch options have the same name."""
 TRIAL_MB = 1000
-"""The memory with which a job is tried while its own is not known."""
+"""The memory of a test submission, if that of the real job is not known yet."""
 
 
 @dataclass(frozen=True)
 class Request:
-    """What a job requests. Sizes are per node, and what is empty or 0 is left to SLURM.
+    """The resources that a job requests. Amounts are per node, and what is empty or 0 is left to SLURM.
 
-    * is_routed: whether the job names no partition; `partition` is then where we expect the site to send it.
-    * is_training: whether we submit it, with a task for each GPU. Snakemake's plugin submits the others,
-      with some `tasks` in all, or for each GPU.
-    * cpus: the cores of each task, or of each GPU if the job `has_cpus_per_gpu`.
+    * extra: further sbatch options from the user, as they would be typed in a shell.
+    * cpus: the cores per task, or per GPU if `has_cpus_per_gpu` is set.
     * memory_mb: None while it is not known.
-    * extra: further options of the user, as a shell would get them.
+    * minutes: the time limit.
+    * is_routed: whether the job names no partition; `partition` is then where we expect the site to send it.
+    * is_training: whether we submit the job ourselves, with one task per GPU. Snakemake's plugin submits all
+      other jobs.
+    * tasks: for those other jobs, the number of tasks per GPU, or in total if there is no GPU.
     """
 
     partition: str = ""
@@ -60,7 +62,9 @@ class Request:
     @property
     def cores(self) -> int:
         """The cores on each node."""
-        return self.cpus * max(self.gpus, 1) if self.is_training or self.has_cpus_per_gpu else self.cpus
+        if self.is_training or self.has_cpus_per_gpu:
+            return self.cpus * max(self.gpus, 1)
+        return self.cpus
 
     @property
     def megabytes(self) -> int:
@@ -69,7 +73,7 @@ class Request:
 
     def options(self) -> dict[str, object]:
         """Return the options for sbatch, without those in `extra`."""
-        values = {name: getattr(self, name) for name in SAME_NAME}
+        values = {name: getattr(self, name) for name in SBATCH_FIELDS}
         values |= {"partition": self.named_partition, "clusters": self.cluster, "time": self.minutes or 1}
         if self.gpus and not self.names_gpus:
             gpus = f"{self.gpu_model}:{self.gpus}".removeprefix(":")
@@ -88,7 +92,7 @@ class Request:
         return {name: value for name, value in values.items() if value}  # --mem=0 would mean all memory
 
     def extra_words(self) -> list[str]:
-        """Return the words that a shell makes of `extra`."""
+        """Split `extra` into arguments, as a shell would."""
         try:
             return shlex.split(os.path.expandvars(self.extra))
         except ValueError:  # a profile's text has lost its outer quotes; the planned job has the whole value

@@ -1,9 +1,9 @@
-"""What this user may do on a cluster: its partitions, the accounts, the QOS, and their limits.
+"""Read what this user may do on a cluster: its partitions, accounts and QOS, and their limits.
 
 Conventions
 -----------
-* Every query is open to ordinary users, and all of them together take at most `PATIENCE` seconds.
-* What we read chooses defaults and explains SLURM's refusals. It never refuses a job itself.
+* Every query is open to ordinary users, and all of them together take at most `commands.PATIENCE` seconds.
+* The answers are used to choose defaults and to explain SLURM's refusals, but never to refuse a job.
 * The rules are those of https://slurm.schedmd.com/resource_limits.html.
 """
 
@@ -22,11 +22,11 @@ from emdiffuse.runtime.slurm.commands import parse_minutes, parse_names
 from emdiffuse.runtime.system import own_groups
 
 GPU = "gres/gpu"
-Scope = Literal["job", "node", "user", "account", "group", "minimum"]
-Limits = Mapping[tuple[Scope, str], int]
-"""Amounts by scope and resource. Besides SLURM's own resources, there are minutes, queued and running."""
-Ask = Callable[..., str]
-COMMON_LIMITS: dict[str, tuple[Scope, str]] = {
+LimitScope = Literal["job", "node", "user", "account", "group", "minimum"]
+Limits = Mapping[tuple[LimitScope, str], int]
+"""Limits by scope and resource: one of SLURM's, or "minutes", "queued" (jobs) or "running" (jobs)."""
+Query = Callable[..., str]
+COMMON_LIMITS: dict[str, tuple[LimitScope, str]] = {
     "MaxWall": ("job", "minutes"),
     "MaxTRES": ("job", ""),
     "MaxTRESPerNode": ("node", ""),
@@ -35,12 +35,12 @@ COMMON_LIMITS: dict[str, tuple[Scope, str]] = {
     "GrpSubmitJobs": ("group", "queued"),
 }
 """Columns of sacctmgr, with their scope and resource. Those without a resource list several."""
-ASSOCIATION_LIMITS: dict[str, tuple[Scope, str]] = {
+ASSOCIATION_LIMITS: dict[str, tuple[LimitScope, str]] = {
     **COMMON_LIMITS,
     "MaxJobs": ("user", "running"),
     "MaxSubmitJobs": ("user", "queued"),
 }
-QOS_LIMITS: dict[str, tuple[Scope, str]] = {
+QOS_LIMITS: dict[str, tuple[LimitScope, str]] = {
     **COMMON_LIMITS,
     "MaxJobsPerUser": ("user", "running"),
     "MaxSubmitJobsPerUser": ("user", "queued"),
@@ -55,16 +55,18 @@ ASSOCIATION_COLUMNS = (
 SINFO_FORMAT = "%P|%l|%G|%c|%m|%f"
 QOS_COLUMNS = ("Name", "Flags", *QOS_LIMITS)
 NODE_LIMITS = {"cpu": "MaxCPUsPerNode", "mem": "MaxMemPerNode"}
-NESTED_ACCOUNTS_SINCE = 23
+NESTED_ACCOUNTS_VERSION = 23
 """The version of SLURM from which a partition that admits an account also admits those below it."""
 
 
 @dataclass(frozen=True)
 class Partition:
-    """A partition, whose time limit is None if there is none.
+    """A SLURM partition.
 
-    `nodes` has the resources of each kind of node, of which 0 cores or megabytes are unknown. A constraint
-    can name their `features`. `record` is the partition as scontrol shows it.
+    * minutes: its time limit, or None if it has none.
+    * nodes: the resources of each kind of node; 0 cores or megabytes mean that the amount is unknown.
+    * features: the features of its nodes, which a constraint can name.
+    * record: its fields as scontrol shows them.
     """
 
     name: str
@@ -76,13 +78,13 @@ class Partition:
 
     @property
     def gpu_models(self) -> list[str]:
-        """The types of its GPUs; "" stands for those without a name."""
+        """The types of its GPUs; "" denotes those without a name."""
         return sorted({name.partition(":")[2] for nodes in self.nodes for name in nodes if ":" in name})
 
     @property
     def cores_per_gpu(self) -> int | None:
-        """The smallest ratio among its nodes with GPUs."""
-        return _lowest(
+        """The smallest number of cores per GPU among its nodes with GPUs."""
+        return _tightest_limit(
             max(nodes["cpu"] // nodes[GPU], 1) for nodes in self.nodes if nodes[GPU] and nodes["cpu"]
         )
 
@@ -99,38 +101,38 @@ class Partition:
     @property
     def is_special(self) -> bool:
         """Whether it is hidden or reserved, and therefore used only if the user names it."""
-        return "YES" in map(self.record.get, ("Hidden", "RootOnly", "ReqResv"))
+        return any(self.record.get(key) == "YES" for key in ("Hidden", "RootOnly", "ReqResv"))
 
     @property
     def preempts(self) -> bool:
-        """Whether its jobs may be ended for others."""
+        """Whether its jobs may be preempted by other jobs."""
         return not {"CANCEL", "REQUEUE"}.isdisjoint(self.names("PreemptMode"))
 
     @property
     def cancels_preempted(self) -> bool:
-        """Whether such jobs have no time to requeue themselves."""
+        """Whether preempted jobs are cancelled without a grace period in which to requeue themselves."""
         return "CANCEL" in self.names("PreemptMode") and self.record.get("GraceTime") == "0"
 
     def names(self, key: str) -> tuple[str, ...]:
-        """Return a list in its record."""
+        """Return the comma-separated names in a field of its record."""
         return parse_names(self.record.get(key, ""))
 
     def size(self, key: str) -> int | None:
-        """Return a number in its record, if it is limited."""
-        return _size(self.record.get(key, "")) or None
+        """Return the limit in a field of its record, or None if there is none."""
+        return _parse_size(self.record.get(key, "")) or None
 
     def admits(self, kind: Literal["Accounts", "Qos"], names: Collection[str]) -> bool:
-        """Return whether something that goes by any of these names, in lower case, is admitted."""
+        """Return whether it admits an account or QOS that is known by any of these lower-case names."""
         allowed = self.names(f"Allow{kind}")
         is_listed = any(name.lower() in names for name in allowed or self.names(f"Deny{kind}"))
         return is_listed == bool(allowed)
 
     def largest(self, resource: str) -> int | None:
-        """Return the most that one of its nodes has of a resource, if that is known."""
-        most = max(nodes[resource] for nodes in self.nodes)
+        """Return the largest amount of a resource that one of its nodes offers, if that is known."""
+        amount = max(nodes[resource] for nodes in self.nodes)
         if resource in NODE_LIMITS:
-            return _lowest([most or None, self.size(NODE_LIMITS[resource])])
-        return most
+            return _tightest_limit([amount or None, self.size(NODE_LIMITS[resource])])
+        return amount
 
 
 class Qos(NamedTuple):
@@ -142,9 +144,12 @@ class Qos(NamedTuple):
 
 @dataclass(frozen=True)
 class Association:
-    """The user's right to charge an account, in one `partition` or in all.
+    """The user's right to charge an account.
 
-    `lineage` has the names under which partitions admit the account, or none if they are unknown.
+    * is_default: whether this is the user's default account.
+    * partition: the partition in which it applies; empty for all.
+    * qualities: the names of the QOS that may be used with it.
+    * lineage: the account and those of its parents through which partitions admit it; empty if unknown.
     """
 
     account: str
@@ -160,7 +165,9 @@ class Association:
 class Access:
     """A partition, an account and a QOS that the user may combine, with the limits and flags that apply.
 
-    It `is_doubtful` if the partition is restricted, and it is unknown whether that concerns the user.
+    * has_default_qos: whether `qos` is the one that a job gets if it names none.
+    * flags: the flags of the QOS.
+    * is_doubtful: whether the partition has a restriction that may or may not exclude the user.
     """
 
     partition: Partition
@@ -173,31 +180,33 @@ class Access:
 
     @property
     def minutes(self) -> int | None:
-        """The longest time of a job, if it is limited."""
+        """The time limit of a job, if there is one."""
         minutes = self.limits.get(("job", "minutes"))
         if minutes is not None and "PartitionTimeLimit" in self.flags:
             return minutes
-        return _lowest([minutes, self.partition.minutes])
+        return _tightest_limit([minutes, self.partition.minutes])
 
     @property
     def most_nodes(self) -> int | None:
-        """The most nodes of a job, if they are limited."""
+        """The maximum number of nodes of a job, if there is one."""
         if "PartitionMaxNodes" in self.flags:
             return self.total("node")
-        return _lowest([*map(self.partition.size, ("MaxNodes", "TotalNodes")), self.total("node")])
+        return _tightest_limit(
+            [self.partition.size("MaxNodes"), self.partition.size("TotalNodes"), self.total("node")]
+        )
 
     def most(self, resource: str, nodes: int = 1) -> int | None:
-        """Return the most of a resource that a job gets on each of its nodes, if that is limited."""
+        """Return the maximum amount of a resource per node for a job on `nodes` nodes, if it is limited."""
         bounds = [self.partition.largest(resource), self.limits.get(("node", resource))]
         total = self.total(resource)
         if total is not None:
             bounds.append(total // nodes)
-        return _lowest(bounds)
+        return _tightest_limit(bounds)
 
     def total(self, resource: str) -> int | None:
-        """Return the limit on a resource, which no single job can exceed either."""
-        scopes: tuple[Scope, ...] = ("job", "user", "account", "group")
-        return _lowest(self.limits.get((scope, resource)) for scope in scopes)
+        """Return the tightest limit on the total amount of a resource, which also binds a single job."""
+        scopes: tuple[LimitScope, ...] = ("job", "user", "account", "group")
+        return _tightest_limit(self.limits.get((scope, resource)) for scope in scopes)
 
     def least(self, resource: str) -> int:
         """Return the amount of a resource that each job must request."""
@@ -210,10 +219,14 @@ class Access:
 
 @dataclass(frozen=True)
 class Site:
-    """A cluster as this user finds it. Without `partitions` there is none, or it does not answer.
+    """A cluster as this user sees it.
 
-    `associations` is empty unless SLURM enforces them. `groups` are the user's own, and None for root.
-    `reservations` has the partition of each, or "" if it is bound to none.
+    * partitions: empty if there is no cluster, or if it does not answer.
+    * settings: the output of ``scontrol show config``.
+    * associations: empty unless SLURM enforces them.
+    * qualities: the QOS by name.
+    * groups: the user's Unix groups; None for root.
+    * reservations: the partition of each reservation, or "" if it is bound to none.
     """
 
     partitions: Mapping[str, Partition] = field(default_factory=dict)
@@ -248,18 +261,18 @@ class Site:
         """The accounts that the user may charge somewhere."""
         return sorted({access.account for access in self.accesses() if access.account})
 
-    def enforces(self, what: str) -> bool:
-        """Return whether SLURM enforces its associations, its qos or its limits."""
-        return what in parse_names(self.settings.get("AccountingStorageEnforce", ""))
+    def enforces(self, policy: str) -> bool:
+        """Return whether SLURM enforces a policy: "associations", "qos" or "limits"."""
+        return policy in parse_names(self.settings.get("AccountingStorageEnforce", ""))
 
     def accesses(self, partition: str = "", account: str = "", qos: str = "") -> list[Access]:
-        """Return all that the user may combine with the given names. A partition's default QOS is first."""
-        found: list[Access] = []
+        """Return all accesses that match the given names, with each partition's default QOS first."""
+        matches: list[Access] = []
         for candidate in self.partitions.values():
             if partition in ("", candidate.name) and self._is_open(candidate):
                 for association in self._associations_in(candidate, account.lower()):
-                    found += self._accesses(candidate, association, qos.lower())
-        return found
+                    matches += self._accesses(candidate, association, qos.lower())
+        return matches
 
     def _is_open(self, partition: Partition) -> bool:
         groups = partition.names("AllowGroups")
@@ -283,105 +296,110 @@ class Site:
         if association.lineage and not is_admitted:
             return
         is_doubtful = not is_admitted or (bool(partition.names("AllowGroups")) and self.groups is None)
-        for name in self._qualities_of(association, qos):
+        for name in self._usable_qos_names(association, qos):
             if name and not partition.admits("Qos", [name]):
                 continue
             limits = self._limits(partition, association, name)
-            flags = self._quality(name).flags
+            flags = self._qos_named(name).flags
             is_default = name == association.default_qos
             access = Access(partition, association.account, name, is_default, limits, flags, is_doubtful)
             # Sites close an account or a QOS by allowing it no jobs or cores.
             if all(access.total(resource) != 0 for resource in ("queued", "running", "cpu")):
                 yield access
 
-    def _qualities_of(self, association: Association, wanted: str) -> list[str]:
-        if not wanted:
+    def _usable_qos_names(self, association: Association, requested: str) -> list[str]:
+        if not requested:
             names = association.qualities or ("",)
             return sorted(names, key=lambda name: name != association.default_qos)
         is_checked = bool(association.qualities) and self.enforces("qos")
-        if is_checked and wanted not in association.qualities:
+        if is_checked and requested not in association.qualities:
             return []
-        return [wanted]
+        return [requested]
 
     def _limits(self, partition: Partition, association: Association, qos: str) -> Limits:
         """Return the limits in force. Where one is defined several times, the order of precedence decides."""
         if not self.enforces("limits"):
             return {}
-        of_job = self._quality(qos)
-        of_partition = self._quality(partition.record.get("QoS", ""))
-        if "OverPartQOS" in of_job.flags:
-            return {**association.limits, **of_partition.limits, **of_job.limits}
-        return {**association.limits, **of_job.limits, **of_partition.limits}
+        job_qos = self._qos_named(qos)
+        partition_qos = self._qos_named(partition.record.get("QoS", ""))
+        if "OverPartQOS" in job_qos.flags:
+            return {**association.limits, **partition_qos.limits, **job_qos.limits}
+        return {**association.limits, **job_qos.limits, **partition_qos.limits}
 
-    def _quality(self, name: str) -> Qos:
+    def _qos_named(self, name: str) -> Qos:
         return self.qualities.get(name.lower(), Qos({}, ()))
 
 
 def most_minutes(accesses: Iterable[Access]) -> int | None:
-    """Return the time that all of some accesses allow a job, if it is limited."""
-    return _lowest(access.minutes or None for access in accesses)
+    """Return the tightest time limit among the given accesses, in minutes, if there is one."""
+    return _tightest_limit(access.minutes or None for access in accesses)
 
 
 def ask_site(cluster: str = "") -> Site:
     """Ask SLURM about this machine's cluster, or about another one of the site."""
-    ask = _inquiry(cluster)
-    partitions = parse_partitions(ask("sinfo", "--all", "--noheader", "--exact", "-o", SINFO_FORMAT))
+    query = _query_with_deadline(cluster)
+
+    # Read the partitions.
+    partitions = parse_partitions(query("sinfo", "--all", "--noheader", "--exact", "-o", SINFO_FORMAT))
     if not partitions:
         return Site()
-    records = parse_records(ask("scontrol", "--all", "--oneliner", "show", "partition"), "PartitionName")
-    if records and not all(_agree(entry, records) for entry in partitions.values()):
+    records = parse_records(query("scontrol", "--all", "--oneliner", "show", "partition"), "PartitionName")
+    if records and not all(_matches_record(entry, records) for entry in partitions.values()):
         return Site(partitions)  # the two commands have answered for different clusters
     partitions = {name: replace(entry, record=records.get(name, {})) for name, entry in partitions.items()}
-    settings = commands.parse_settings(ask("scontrol", "show", "config"))
-    records = parse_records(ask("scontrol", "--oneliner", "show", "reservation"), "ReservationName")
+
+    # Read the settings and the reservations.
+    settings = commands.parse_settings(query("scontrol", "show", "config"))
+    records = parse_records(query("scontrol", "--oneliner", "show", "reservation"), "ReservationName")
     reservations = {
-        name: "".join(parse_names(each.get("PartitionName", ""))) for name, each in records.items()
+        name: "".join(parse_names(record.get("PartitionName", ""))) for name, record in records.items()
     }
     site = Site(partitions, settings, groups=own_groups(), reservations=reservations)
     if not (site.has_accounting and site.enforces("associations")):
         return site  # without accounting, sacctmgr would wait for a database
 
-    rows = _ask_database(ask, ASSOCIATION_COLUMNS, "user", getpass.getuser(), "withassoc")
-    own_rows = [row for row in rows if row["Cluster"] == settings.get("ClusterName", "").lower()]
-    qualities = {row["Name"]: parse_qos(row) for row in _ask_database(ask, QOS_COLUMNS, "qos")}
+    # Read the user's accounts and QOS from the accounting database.
+    rows = _query_database(query, ASSOCIATION_COLUMNS, "user", getpass.getuser(), "withassoc")
+    cluster_rows = [row for row in rows if row["Cluster"] == settings.get("ClusterName", "").lower()]
+    qualities = {row["Name"]: parse_qos(row) for row in _query_database(query, QOS_COLUMNS, "qos")}
     associations = tuple(
-        parse_association(row, _lineage(row["Account"].lower(), site, ask)) for row in own_rows
+        parse_association(row, _account_lineage(row["Account"].lower(), site, query)) for row in cluster_rows
     )
     return replace(site, associations=associations, qualities=qualities)
 
 
 def ask_clusters() -> list[str]:
     """Return the names of all clusters of a site with accounting."""
-    return [row["Cluster"] for row in _ask_database(_inquiry(""), ("Cluster",), "cluster")]
+    return [row["Cluster"] for row in _query_database(_query_with_deadline(""), ("Cluster",), "cluster")]
 
 
-def _inquiry(cluster: str) -> Ask:
-    """Return a function for a series of queries, which share their patience."""
+def _query_with_deadline(cluster: str) -> Query:
+    """Return a function that runs SLURM commands and caches their output, with one deadline for all."""
     deadline = time.monotonic() + commands.PATIENCE
 
     @cache
-    def ask(*command: str) -> str:
+    def query(*command: str) -> str:
         seconds = deadline - time.monotonic()
         if seconds <= 0:
             return ""
         return commands.output(*command, cluster=cluster, seconds=seconds) or ""
 
-    return ask
+    return query
 
 
-def _ask_database(ask: Ask, columns: tuple[str, ...], *subject: str) -> list[dict[str, str]]:
-    text = ask("sacctmgr", "--noheader", "--parsable2", "show", *subject, f"format={','.join(columns)}")
+def _query_database(query: Query, columns: tuple[str, ...], *subject: str) -> list[dict[str, str]]:
+    text = query("sacctmgr", "--noheader", "--parsable2", "show", *subject, f"format={','.join(columns)}")
     return commands.parse_table(text, columns)
 
 
 def parse_partitions(text: str) -> dict[str, Partition]:
-    """Parse the lines of sinfo in `SINFO_FORMAT`; a partition with unlike nodes has several."""
+    """Parse the lines of sinfo in `SINFO_FORMAT`; a partition with different kinds of nodes has several."""
     partitions: dict[str, Partition] = {}
     for line in text.splitlines():
         if line.count("|") < 2:  # it names a cluster
             continue
         label, limit, resources, cores, megabytes, features = (*line.strip().split("|"), "", "", "")[:6]
-        nodes = Counter(cpu=_size(cores), mem=_size(megabytes))
+        nodes = Counter(cpu=_parse_size(cores), mem=_parse_size(megabytes))
         for model, count in commands.parse_gpus(resources).items():
             nodes.update({GPU: count, f"{GPU}:{model}": count})
         name = label.removesuffix("*")
@@ -392,21 +410,23 @@ def parse_partitions(text: str) -> dict[str, Partition]:
     return partitions
 
 
-def _size(text: str) -> int:
-    """Read a size of nodes; ``32+`` stands for 32 or more."""
+def _parse_size(text: str) -> int:
+    """Parse a number of cores or megabytes, where ``32+`` means 32 or more; return 0 for other text."""
     number = text.removesuffix("+")
     return int(number) if number.isdecimal() else 0
 
 
 def parse_records(text: str, key: str) -> dict[str, dict[str, str]]:
     """Parse the output of ``scontrol --oneliner`` into records by the value of a key."""
-    return {record[key]: record for record in map(commands.parse_record, text.splitlines()) if key in record}
+    records = [commands.parse_record(line) for line in text.splitlines()]
+    return {record[key]: record for record in records if key in record}
 
 
-def _agree(partition: Partition, details: Mapping[str, Mapping[str, str]]) -> bool:
-    if partition.name not in details:
+def _matches_record(partition: Partition, records: Mapping[str, Mapping[str, str]]) -> bool:
+    """Return whether scontrol's records agree with what sinfo reported of a partition."""
+    if partition.name not in records:
         return False
-    limit = details[partition.name].get("MaxTime")
+    limit = records[partition.name].get("MaxTime")
     return limit is None or parse_minutes(limit) == partition.minutes
 
 
@@ -435,8 +455,8 @@ def parse_qos(row: Mapping[str, str]) -> Qos:
     return Qos(_parse_limits(row, columns), flags)
 
 
-def _parse_limits(row: Mapping[str, str], columns: Mapping[str, tuple[Scope, str]]) -> Limits:
-    limits: dict[tuple[Scope, str], int] = {}
+def _parse_limits(row: Mapping[str, str], columns: Mapping[str, tuple[LimitScope, str]]) -> Limits:
+    limits: dict[tuple[LimitScope, str], int] = {}
     for column, (scope, resource) in columns.items():
         text = row[column]
         if not resource:
@@ -448,17 +468,18 @@ def _parse_limits(row: Mapping[str, str], columns: Mapping[str, tuple[Scope, str
     return limits
 
 
-def _lineage(account: str, site: Site, ask: Ask) -> tuple[str, ...]:
-    """Return an account, and those above it if they open partitions; nothing if the site hides any."""
-    version = _size(site.settings.get("SLURM_VERSION", "").partition(".")[0])
+def _account_lineage(account: str, site: Site, query: Query) -> tuple[str, ...]:
+    """Return an account, followed by its parents if they matter for access; nothing if one is hidden."""
+    version = _parse_size(site.settings.get("SLURM_VERSION", "").partition(".")[0])
     is_restricted = any(
-        each.names("AllowAccounts") or each.names("DenyAccounts") for each in site.partitions.values()
+        partition.names("AllowAccounts") or partition.names("DenyAccounts")
+        for partition in site.partitions.values()
     )
     lineage = [account]
-    while version >= NESTED_ACCOUNTS_SINCE and is_restricted and account != "root":
+    while version >= NESTED_ACCOUNTS_VERSION and is_restricted and account != "root":
         # The accounts are asked for one by one, as the whole tree may be huge.
         subject = ("assoc", f"cluster={site.settings['ClusterName']}", f"account={account}")
-        rows = _ask_database(ask, ("Account", "ParentName"), *subject)
+        rows = _query_database(query, ("Account", "ParentName"), *subject)
         parents = {row["ParentName"] for row in rows if row["Account"] == account} - {"", *lineage}
         if not parents:
             return ()
@@ -467,5 +488,5 @@ def _lineage(account: str, site: Site, ask: Ask) -> tuple[str, ...]:
     return tuple(lineage)
 
 
-def _lowest(bounds: Iterable[int | None]) -> int | None:
+def _tightest_limit(bounds: Iterable[int | None]) -> int | None:
     return min((bound for bound in bounds if bound is not None), default=None)

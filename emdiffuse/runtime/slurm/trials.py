@@ -1,4 +1,4 @@
-"""Ask SLURM whether it would accept a job. Nothing else refuses one before it is submitted."""
+"""Ask SLURM whether it would accept a job. Only this test refuses a job before it is submitted."""
 
 from __future__ import annotations
 
@@ -11,17 +11,21 @@ from emdiffuse.runtime.slurm.jobs import FULL_QUEUE
 from emdiffuse.runtime.slurm.obstacles import Obstacle
 from emdiffuse.runtime.slurm.requests import Request
 
-NO_ANSWER = re.compile(
+INCONCLUSIVE_ERRORS = re.compile(
     r"fatal:|Unable to contact|Communication \w+ failure|Connection refused|timed out|Zero Bytes|standby mode"
     r"|temporarily|try again$|nodes are busy|test-only|--wrap"
 )
-"""Errors that concern the moment or the trial itself, and not the request."""
-NO_NODES = re.compile(r"Requested \w+ configuration (is )?not available|Required node not available")
+"""Errors that are temporary or caused by the test submission itself, and say nothing about the request."""
+NO_NODES_ERRORS = re.compile(r"Requested \w+ configuration (is )?not available|Required node not available")
 """Errors that a trial also gets while the nodes are drained, although a submitted job would wait for them."""
 
 
-class Verdict(NamedTuple):
-    """SLURM's answer, with its `words` if it objects, and else the `partition` that the job would get."""
+class TrialVerdict(NamedTuple):
+    """SLURM's answer to a test submission.
+
+    * words: SLURM's error message, if it objects.
+    * partition: the partition that the job would get, if it is accepted.
+    """
 
     outcome: Literal["accepted", "refused", "no nodes", "unknown"]
     words: str = ""
@@ -33,36 +37,36 @@ class Verdict(NamedTuple):
 
 
 class Trials:
-    """Tries each request once, and none after SLURM has been silent."""
+    """Makes one test submission per request, and none after SLURM has failed to answer."""
 
     def __init__(self) -> None:
-        self.verdict = cache(self._ask)
-        self._is_silent = False
+        self.verdict = cache(self._submit_trial)
+        self._is_unresponsive = False
 
-    def _ask(self, request: Request) -> Verdict:
+    def _submit_trial(self, request: Request) -> TrialVerdict:
         """Return what ``sbatch --test-only`` says about a request."""
-        if self._is_silent:
-            return Verdict("unknown")
-        # The trial has all that a real job has, as a site's script may require any of it.
+        if self._is_unresponsive:
+            return TrialVerdict("unknown")
+        # The trial has all the options of a real job, as a site's script may require any of them.
         values = {"job-name": "emdiffuse", "comment": "emdiffuse", **request.options()}
         options = [f"--{name}={value}" for name, value in values.items()]
         trial = commands.run("sbatch", "--test-only", *options, *request.extra_words(), "--wrap=true")
         if trial is None:
-            self._is_silent = True
-            return Verdict("unknown")
+            self._is_unresponsive = True
+            return TrialVerdict("unknown")
         return parse_verdict(trial.returncode, f"{trial.stderr}\n{trial.stdout}")
 
 
-def parse_verdict(exit_code: int, text: str) -> Verdict:
+def parse_verdict(exit_code: int, text: str) -> TrialVerdict:
     """Parse the outcome of ``sbatch --test-only``."""
     if exit_code == 0:
         start = re.search(r"to start at .* in partition (\S+)", text)
-        return Verdict("accepted", partition=start[1] if start else "")
+        return TrialVerdict("accepted", partition=start[1] if start else "")
     text = re.sub(r"sbatch: (error: )?|allocation failure: (Unspecified error)?", "", text)
     lines = [line.strip() for line in text.splitlines()]
-    words = "; ".join(filter(None, lines))
-    if not words or NO_ANSWER.search(words) or FULL_QUEUE.search(words):
-        return Verdict("unknown", words)
-    if NO_NODES.search(words):
-        return Verdict("no nodes", words)
-    return Verdict("refused", words)
+    message = "; ".join(line for line in lines if line)
+    if not message or INCONCLUSIVE_ERRORS.search(message) or FULL_QUEUE.search(message):
+        return TrialVerdict("unknown", message)
+    if NO_NODES_ERRORS.search(message):
+        return TrialVerdict("no nodes", message)
+    return TrialVerdict("refused", message)

@@ -10,7 +10,7 @@ from emdiffuse.runtime.slurm import commands
 from emdiffuse.runtime.slurm.jobs import JobState, Queued
 from emdiffuse.runtime.wording import plural
 
-LASTING_REASONS = {
+PERSISTENT_REASONS = {
     r"(QOS|Assoc)Max(WallDuration|\w+Minutes)PerJob|PartitionTimeLimit": "lower `time_limit` or `runtime`",
     r"(QOS|Assoc)MaxGRESPer(Job|Node)|QOSMinGRES": "change `gpu` or `slurm_partition`",
     r"(QOS|Assoc)MaxCpuPer(Job|Node)|QOSMinCpu": "change `set-threads`",
@@ -24,33 +24,34 @@ LASTING_REASONS = {
     r"DependencyNeverSatisfied": "remove the dependency from `slurm_extra`",
     r"launch.failed.requeued.held|JobHoldMaxRequeue": "list faulty nodes in `slurm-exclude-failed-nodes`",
 }
-"""The beginnings of reasons that waiting seldom ends, with the remedy in a profile."""
+"""Patterns of the pending reasons that seldom go away by waiting, each with what to change in a profile."""
 STUCK_MINUTES = 5
-"""Time for which such a reason must last. By default, SLURM looks at every waiting job once a minute."""
+"""How long such a reason must last before a job is cancelled. By default, SLURM checks once a minute."""
 NEVER_STARTS = "can never start"
 NOT_REQUEUED = "was preempted, and SLURM does not run it again"
 
 
 class Watch:
-    """Remembers since when each job has been as it is, and gives each warning once."""
+    """Tracks how long each job has been in its current situation, and gives each warning once."""
 
     def __init__(self, warn: Callable[[str], object]) -> None:
         self.warn_once = cache(warn)
         self._enforces_accounts = cache(_enforces_accounts)
-        self._seen: dict[str, tuple[Hashable, float]] = {}
+        self._situations: dict[str, tuple[Hashable, float]] = {}
 
     def lasted(self, job: str, situation: Hashable, now: float) -> float:
-        """Note the situation of a job at a time in seconds, and return for how long it has been in it."""
-        previous, since = self._seen.get(job, (situation, now))
+        """Record the situation of a job at time `now`, and return for how many seconds it has been in it."""
+        previous, since = self._situations.get(job, (situation, now))
         if situation != previous:
             since = now
-        self._seen[job] = situation, since
+        self._situations[job] = situation, since
         return now - since
 
     def gives_up(self, problem: str, remedy: str, seconds: float, minutes: int) -> bool:
-        """Warn of a problem that has lasted some `seconds`; return whether the `minutes` for it are over.
+        """Warn of a problem, and return whether it has lasted long enough to cancel the job.
 
-        With 0 minutes they never are.
+        * seconds: how long the problem has lasted.
+        * minutes: how long it may last; 0 for no limit.
         """
         if minutes:
             duration = plural(minutes, "minute")
@@ -61,7 +62,10 @@ class Watch:
         return 0 < 60 * minutes <= seconds
 
     def hopeless(self, job: JobState | Queued, seconds: float, minutes: int, cluster: str = "") -> str:
-        """Return why a job that has been as it is for some `seconds` is to be cancelled, or else ""."""
+        """Return why a pending job should be cancelled, or "" if it may still start.
+
+        `seconds` is how long the job has been in its situation, and `minutes` is the limit, as in `gives_up`.
+        """
         remedy = remedy_for(job.reason, job.partition)
         if job.state != "PENDING" or remedy is None:
             return ""
@@ -77,7 +81,7 @@ def remedy_for(reason: str, partition: str) -> str | None:
     """Return what to change if the reason of a pending job lasts, or None if waiting will do."""
     if "," in partition:  # the reason may concern only one of them
         return None
-    return next((remedy for pattern, remedy in LASTING_REASONS.items() if re.match(pattern, reason)), None)
+    return next((remedy for pattern, remedy in PERSISTENT_REASONS.items() if re.match(pattern, reason)), None)
 
 
 def _enforces_accounts(cluster: str) -> bool:
