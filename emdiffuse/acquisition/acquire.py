@@ -168,7 +168,7 @@ def acquire(
 
 
 def convert(
-    slices: Source,
+    source: Source,
     conversion: Conversion,
     out: Path,
     name: str,
@@ -177,54 +177,64 @@ def convert(
     workers: int | None = None,
     consecutive: bool = False,
 ) -> None:
-    """Convert an opened source; see `acquire`."""
+    """Convert an opened source. For the parameters see `acquire`."""
     reading = conversion.reading
-    slices.repair = conversion.repair
+    source.repair = conversion.repair
     if conversion.float32:
-        slices.dtype = slices.stored = np.dtype(np.float32)
+        source.dtype = source.stored = np.dtype(np.float32)
     # earlier versions did not flip bottom-up files, so their stores must not be reused
-    changes = {"turned": not slices.upright, "altered": slices.altered}
-    slices, size = canonical_source(
-        slices, conversion.voxel_size, conversion.images, reading, conversion.override
+    reader_changes = {"turned": not source.upright, "altered": source.altered}
+    source, size = canonical_source(
+        source, conversion.voxel_size, conversion.images, reading, conversion.override
     )
     conversion = replace(conversion, voxel_size=size)
-    settings = conversion.settings() | {key: value for key, value in changes.items() if value}
-    require_apart(out, slices.files)
-    state = state_of(slices)
+    settings = conversion.settings() | {key: value for key, value in reader_changes.items() if value}
+    require_apart(out, source.files)
+
+    # Work in a partial store that is specific to this code, these settings and the state of the files.
+    state = state_of(source)
     key = digest(this_build(), settings, state)
     with partial_store(out, "acquiring", key, share, to_build_on(out)) as store:
-        files = cache(
-            lambda: tuple(f.but(crop=reading.crop) for f in checksums(slices, name, store.journal, out))
+        source_files = cache(
+            lambda: tuple(file.but(crop=reading.crop) for file in checksums(source, name, store.journal, out))
         )
         if reuse(
             out,
-            lambda: made_by("acquire", name, settings | recorded_corrections(out), raw(files())),
-            lambda: {"dataset": name, "sources": sources_as_json(files())},
+            lambda: made_by("acquire", name, settings | recorded_corrections(out), raw(source_files())),
+            lambda: {"dataset": name, "sources": sources_as_json(source_files())},
         ):
-            require_state(slices.files, state, slices.name)
+            require_state(source.files, state, source.name)
             return
         require_own_folder(out)
-        array = shared_array(store.path / "0", slices.shape, slices.dtype, store.journal)
+
+        # Copy and measure the voxels; several workers can divide this.
+        array = shared_array(store.path / "0", source.shape, source.dtype, store.journal)
         threads = workers or default_workers()
         is_stack = bool(consecutive or conversion.aligned_by or not conversion.images)
         has_record = is_stack and not conversion.is_aligned_later
         journal = store.journal
-        facts, corrections = _convert(slices, array, conversion, name, files, journal, threads, has_record)
+        metadata, corrections = _copy_and_measure(
+            source, array, conversion, name, source_files, journal, threads, has_record
+        )
+
+        # The finishing process writes the metadata, and moves the store to its final path.
         if share is None:
-            provenance = made_by("acquire", name, settings | corrections, raw(facts.sources))
-            facts = facts.but(made=provenance, survey=survey)
+            provenance = made_by("acquire", name, settings | corrections, raw(metadata.sources))
+            metadata = metadata.but(made=provenance, survey=survey)
             if is_stack:
-                facts = examined(Volume(store.path, array, size, facts), slices, has_record)
-            if slices.archived:  # only the earlier pictures show their findings as they were measured
+                metadata = examined(Volume(store.path, array, size, metadata), source, has_record)
+            if source.archived:  # only the earlier pictures show their findings as they were measured
                 pictures = load_arrays(store.path / PICTURES) | load_arrays(out / PICTURES)
                 save_arrays(store.path / PICTURES, pictures)
-            write_image(store.path, name, size, facts, _origin(slices, size, reading))
-            require_state(slices.files, state, slices.name)
+            write_image(store.path, name, size, metadata, _first_voxel_position(source, size, reading))
+            require_state(source.files, state, source.name)
             require_same_tissue(out, store.path)
             store.finish()
 
 
-def _origin(source: Source, size: Sequence[float], reading: Reading) -> tuple[float, float, float]:
+def _first_voxel_position(
+    source: Source, size: Sequence[float], reading: Reading
+) -> tuple[float, float, float]:
     """Return the position of the first voxel; the positions of slices that were cropped off count too."""
     spacing = size[0]
     skipped = reading.first_slice
@@ -233,30 +243,40 @@ def _origin(source: Source, size: Sequence[float], reading: Reading) -> tuple[fl
     return source.translation_at((spacing, *size[1:]))
 
 
-def _convert(
+def _copy_and_measure(
     source: Source,
     array: Array,
     conversion: Conversion,
     name: str,
-    files: Callable[[], tuple[SourceFile, ...]],
+    source_files: Callable[[], tuple[SourceFile, ...]],
     journal: Journal,
     threads: int,
     has_record: bool,
 ) -> tuple[VolumeFacts, dict[str, Any]]:
-    """Copy a source into an array; return its facts, and the corrections to record in the provenance."""
+    """Copy a source into an array, and return its metadata and the corrections to record in the provenance.
+
+    * source_files: returns the source's files with their checksums, which are computed on first use.
+    * has_record: whether the noise and sharpness of the slices are measured and stored too.
+    """
     images = conversion.images
     if source.separate:  # a last file that is still being written must not end hours of work
         source.require_last_row()
     positions = conversion.reading.slice_positions(source.shape[0], source.name)
+
+    # Chain the corrections, which are applied as the voxels are read.
     corrected = source if images else correct_odd_slices(source, journal)
     artefacts = find_artefacts(corrected)
     destripe = conversion.stripes and bool(artefacts)
     filtered = Destriped(corrected, artefacts) if destripe else corrected
     if conversion.brightness:
         filtered = Evened(filtered, threads, journal)
+
+    # Copy the voxels, and measure their intensities on the way.
     read = filtered.voxels.read
     statistics = stream(array, read, source.valid, f"acquire {name}", journal, threads, filtered.block)
     statistics.extremes(source.name)
+
+    # Find the unusable slices, and fill them in if this is a volume.
     missing = list(source.missing)
     findings = list(corrected.findings)
     if images:
@@ -274,18 +294,21 @@ def _convert(
     if has_record:
         record = StoredRecord(array, source.valid, missing, statistics.digests)
         record.write(f"acquire {name}: noise and sharpness", journal, threads)
-    if rescaled := [] if images else statistics.locally_changed(missing):
+
+    # Choose the intensity range of each slice.
+    rescaled = [] if images else statistics.locally_changed(missing)
+    if rescaled:
         message = "%s: a part of the field is much darker or brighter in %s, so the neighbours set the scale"
         announce(message, source.name, source.with_file_names(in_words(rescaled)))
     with rewritten(source.with_file_names):
         intensity = statistics.intensity(
             source.name, images=images, missing=missing, invert=conversion.invert
         )
-    facts = VolumeFacts(
+    metadata = VolumeFacts(
         stage="acquire",
         kind="images" if images else "volume",
         dataset=name,
-        sources=files(),
+        sources=source_files(),
         thickness=0.0 if images else conversion.thickness,
         missing=tuple(missing),
         positions=positions,
@@ -299,7 +322,7 @@ def _convert(
         placement=source.placement,
         findings=tuple(findings) or None,
     )
-    return facts, corrections_to_record(corrected, statistics.doubtful(source.missing), rescaled)
+    return metadata, corrections_to_record(corrected, statistics.doubtful(source.missing), rescaled)
 
 
 def warn_of_lost_tilt_angles(volume: Path) -> None:
@@ -314,7 +337,7 @@ def warn_of_lost_tilt_angles(volume: Path) -> None:
 
 
 def canonical_source(
-    slices: Source,
+    source: Source,
     voxel_size: Sequence[float | None] | None,
     images: bool,
     reading: Reading,
@@ -323,40 +346,42 @@ def canonical_source(
 ) -> tuple[Source, tuple[float, float, float]]:
     """Return a source as the pipeline sees it (upright, with square pixels), and its voxel size.
 
-    For parameters and errors see `acquire`.
+    `states_shape` says whether the shape is logged. For the other parameters and errors see `acquire`.
     """
     leaves_out_slices = reading.without and not reading.frames
     if images and (reading.damage_mask or leaves_out_slices):
-        raise ConfigError(f"{slices.name}: `without` and `damage_mask` are for volumes; remove them")
-    slices = upright(slices)
+        raise ConfigError(f"{source.name}: `without` and `damage_mask` are for volumes; remove them")
+    source = upright(source)
     if reading.data_bar == "auto":
-        slices.look_for_data_bar()
+        source.look_for_data_bar()
     if states_shape:
-        _log_shape(slices, images)
-    if slices.dtype != slices.stored:
-        logger.info("%s: %s is stored as %s, with unchanged values", slices.name, slices.stored, slices.dtype)
-    size = agreed_voxel_size(slices, voxel_size, override, images, not reading.square_pixels)
-    slices.placement = sized_placement(slices, size, images, reading)
+        _log_shape(source, images)
+    if source.dtype != source.stored:
+        logger.info("%s: %s is stored as %s, with unchanged values", source.name, source.stored, source.dtype)
+    size = agreed_voxel_size(source, voxel_size, override, images, not reading.square_pixels)
+    source.placement = sized_placement(source, size, images, reading)
     if square_size(size) != size:
-        size, slices = square_size(size), SquarePixels(slices, size)
-        logger.info("%s: resampled to square pixels of %.4g nm", slices.name, size[1])
-    if slices.shape[0] < 2 and not images:
+        source = SquarePixels(source, size)
+        size = square_size(size)
+        logger.info("%s: resampled to square pixels of %.4g nm", source.name, size[1])
+    if source.shape[0] < 2 and not images:
         raise DataError(
-            f"{slices.name}: there is only one slice, but a volume needs two or more; for separate "
+            f"{source.name}: there is only one slice, but a volume needs two or more; for separate "
             "images set `images: true`"
         )
-    return slices, size
+    return source, size
 
 
-def _log_shape(slices: Source, images: bool) -> None:
-    depth, height, width = slices.shape
+def _log_shape(source: Source, images: bool) -> None:
+    depth, height, width = source.shape
     count = plural(depth, "image" if images else "slice")
-    logger.info("%s: found %s of %d x %d pixels, %s", slices.name, count, height, width, slices.dtype.name)
+    logger.info("%s: found %s of %d x %d pixels, %s", source.name, count, height, width, source.dtype.name)
 
 
 def sized_placement(source: Source, size: Sequence[float], images: bool, reading: Reading) -> Placement:
-    """Return the placement of a source with the voxel size that is used, whose spacing may be a dummy."""
-    return source.placement.with_voxel_size((None if images or reading.positions else size[0], *size[1:]))
+    """Return a source's placement with the given voxel size, omitting a z spacing that is only a dummy."""
+    spacing = None if images or reading.positions else size[0]
+    return source.placement.with_voxel_size((spacing, *size[1:]))
 
 
 def keep_every(
@@ -380,14 +405,16 @@ def keep_every(
     provenance = thinning_link(name, factor, thickness, original.made, disturbances)
     sources = tuple(source.but(kept_every=factor) for source in original.facts.sources)
     parent = original.facts.dataset or volume.name
-    names = {"dataset": name, "derived_from": parent, "sources": sources_as_json(sources)}
-    if reuse(out, lambda: provenance, lambda: names):
+    labels = {"dataset": name, "derived_from": parent, "sources": sources_as_json(sources)}
+    if reuse(out, lambda: provenance, lambda: labels):
         return
+
+    # Each kept slice is the weighted mean of a slab of original slices.
     depth, height, width = original.array.shape
-    slab = window(factor, thickness)
-    weights = slab_weights(slab)
-    kept = (depth - len(weights)) // factor + 1
-    if kept < 2:
+    slab_thickness = window(factor, thickness)
+    weights = slab_weights(slab_thickness)
+    kept_count = (depth - len(weights)) // factor + 1
+    if kept_count < 2:
         raise DataError(
             f"{volume}: a factor of {factor} keeps only one of {depth} slices; choose a smaller factor"
         )
@@ -395,20 +422,24 @@ def keep_every(
     require_own_folder(out, [volume])
     key = digest(this_build(), provenance.hash)
     with partial_store(out, "acquiring", key, share, to_build_on(out)) as store:
-        array = shared_array(store.path / "0", (kept, height, width), original.array.dtype, store.journal)
+        array = shared_array(
+            store.path / "0", (kept_count, height, width), original.array.dtype, store.journal
+        )
         read = partial(_read_thinned, original, factor, weights, disturbances)
         threads = default_workers()
         block = (1, height, width) if disturbances else (1, 1, 1)
         statistics = stream(array, read, original.valid, f"keep-every {name}", store.journal, threads, block)
+
+        # A kept slice is missing if its slab contains a missing slice.
         missing_positions = [divmod(z, factor) for z in original.facts.missing]
-        missing = sorted({z for z, rest in missing_positions if rest < len(weights) and z < kept})
+        missing = sorted({z for z, offset in missing_positions if offset < len(weights) and z < kept_count})
         record = StoredRecord(array, original.valid, missing, statistics.digests)
         record.write(f"keep-every {name}: noise and sharpness", store.journal, threads)
         if share:
             return
         # measured on the kept slices only: the others are ground truth and must not leak
         intensity = statistics.intensity(str(volume), missing=missing, invert=original.intensity.invert)
-        facts = VolumeFacts(
+        metadata = VolumeFacts(
             stage="acquire",
             dataset=name,
             made=provenance,
@@ -417,7 +448,7 @@ def keep_every(
             thickness=thickness if len(weights) > 1 else 0.0,
             sources=sources,
             missing=tuple(missing),
-            positions=original.facts.positions[::factor][:kept],
+            positions=original.facts.positions[::factor][:kept_count],
             artefacts=original.facts.artefacts,
             display=original.facts.display,
             destriped=original.facts.destriped,
@@ -425,13 +456,15 @@ def keep_every(
             intensity=intensity,
             valid=original.facts.valid,
             placement=original.facts.placement_after(
-                Step(shape=array.shape, start=((slab - 1) / 2, 0, 0), scale=(factor, 1, 1))
+                Step(shape=array.shape, start=((slab_thickness - 1) / 2, 0, 0), scale=(factor, 1, 1))
             ),
         )
+
+        # The first kept slice lies at the centre of its slab.
         z, y, x = original.voxel_size
         first, *corner = original.translation
-        position = (first + z * (slab - 1) / 2, *corner)
-        write_image(store.path, name, (z * factor, y, x), facts, position)
+        position = (first + z * (slab_thickness - 1) / 2, *corner)
+        write_image(store.path, name, (z * factor, y, x), metadata, position)
         require_same_tissue(out, store.path)
         store.finish()
 

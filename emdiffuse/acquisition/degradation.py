@@ -40,29 +40,29 @@ from emdiffuse.stores.placement import Step
 from emdiffuse.stores.provenance import digest, reuse, sources_as_json
 from emdiffuse.stores.volume import Volume, open_volume, write_image
 
-Facts = dict[str, Any]
-"""The facts that degraded images and pairs have in common."""
+CommonMetadata = dict[str, Any]
+"""The metadata that degraded images and pairs have in common."""
 
 
 def degrade(
     volume: Path, settings: Degrade, out: Path, name: str, images: bool, share: Share | None = None
 ) -> None:
-    """Make pairs (degraded, clean) from a volume's slices, or only the degraded images.
+    """Make pairs (degraded, clean) from a volume's slices, or only the degraded slices if `images` is set.
 
-    For `share` see `acquire`.
+    `share` is the slot of this worker, as in `acquire`.
     """
-    origin = open_volume(volume)
-    provenance = degradation_link(name, settings, images, origin.made)
-    parent = origin.facts.dataset or origin.path.name
+    original = open_volume(volume)
+    provenance = degradation_link(name, settings, images, original.made)
+    parent = original.facts.dataset or original.path.name
     labels = {"dataset": name, "derived_from": parent, "degraded": settings.model_dump(mode="json")}
-    if reuse(out, lambda: provenance, lambda: {**labels, "sources": sources_as_json(origin.facts.sources)}):
+    if reuse(out, lambda: provenance, lambda: {**labels, "sources": sources_as_json(original.facts.sources)}):
         return
-    missing = origin.facts.missing
-    slices = [z for z in range(0, origin.array.shape[0], settings.every) if images or z not in missing]
+    missing = original.facts.missing
+    slices = [z for z in range(0, original.array.shape[0], settings.every) if images or z not in missing]
     require_own_folder(out, [volume])
     with partial_store(out, "acquiring", digest(this_build(), provenance.hash), share) as store:
         write = _write_images if images else _write_pairs
-        write(origin, slices, settings, store, name, {**labels, "stage": "acquire", "made": provenance})
+        write(original, slices, settings, store, name, {**labels, "stage": "acquire", "made": provenance})
         if share is None:
             store.finish()
 
@@ -72,111 +72,131 @@ def degraded(image: NDArray[Any], settings: Degrade, scaling: Scaling, number: i
     low = float(scaling.low)
     span = float(scaling.high - scaling.low)
     values = image.astype(np.float64)
-    random = np.random.default_rng([settings.seed, number])
-    if blur := _drawn(settings.blur, random):
+    rng = np.random.default_rng([settings.seed, number])
+    if blur := _draw_from_range(settings.blur, rng):
         values = gaussian_filter(values, blur)
     signal = (block_means(values, settings.bin) - low) / span
-    return cast_to((signal + _noise(signal, settings.noise, random)) * span + low, image.dtype)
+    return cast_to((signal + _draw_noise(signal, settings.noise, rng)) * span + low, image.dtype)
 
 
-def _noise(signal: NDArray[np.float64], settings: Noise, random: np.random.Generator) -> NDArray[np.float64]:
+def _draw_noise(
+    signal: NDArray[np.float64], settings: Noise, rng: np.random.Generator
+) -> NDArray[np.float64]:
     """Draw the noise of an image (y, x), whose range is 0 to 1."""
     noise = np.zeros_like(signal)
+
+    # Poisson noise, with a dose that is drawn on a logarithmic scale, and then Gaussian noise
     if settings.electrons is not None:
         low, high = np.log(ends(settings.electrons))
-        electrons = float(np.exp(_drawn((low, high), random)))
+        electrons = float(np.exp(_draw_from_range((low, high), rng)))
         expected = np.maximum(signal, 0)
-        noise = random.poisson(expected * electrons) / electrons - expected
-    noise += _drawn(settings.gaussian, random) * random.standard_normal(signal.shape)
-    if rho := _drawn(settings.correlation, random):
+        noise = rng.poisson(expected * electrons) / electrons - expected
+    noise += _draw_from_range(settings.gaussian, rng) * rng.standard_normal(signal.shape)
+
+    # Correlate the noise along x.
+    if rho := _draw_from_range(settings.correlation, rng):
         # the first column keeps unit variance, so that the process is stationary from the start
         noise[:, 1:] *= np.sqrt(1 - rho**2)
         for previous, column in pairwise(noise.T):
             column += rho * previous
-    return noise + _drawn(settings.lines, random) * random.standard_normal((len(signal), 1))
+
+    # Add a random offset to each scan line.
+    return noise + _draw_from_range(settings.lines, rng) * rng.standard_normal((len(signal), 1))
 
 
-def _drawn(value: Range, random: np.random.Generator) -> float:
+def _draw_from_range(value: Range, rng: np.random.Generator) -> float:
     """Draw a number from a range; return a single number without drawing."""
     low, high = ends(value)
-    return low if low == high else float(random.uniform(low, high))
+    return low if low == high else float(rng.uniform(low, high))
 
 
 def _write_images(
-    origin: Volume, slices: list[int], settings: Degrade, store: PartialStore, name: str, common: Facts
+    original: Volume,
+    slices: list[int],
+    settings: Degrade,
+    store: PartialStore,
+    name: str,
+    common: CommonMetadata,
 ) -> None:
     """Write the degraded slices as separate images, in one stack."""
     depth = len(slices)
-    height, width = (side // settings.bin for side in origin.array.shape[1:])
-    array = shared_array(store.path / "0", (depth, height, width), origin.array.dtype, store.journal)
+    height, width = (side // settings.bin for side in original.array.shape[1:])
+    array = shared_array(store.path / "0", (depth, height, width), original.array.dtype, store.journal)
 
     def read(box: Box) -> NDArray[Any]:
         images = []
         for z in slices[box[0]]:  # whole slices, because noise is drawn per slice
-            clean = _whole_slice(origin, z, settings.bin)
-            images.append(degraded(clean, settings, origin.intensity.at(z), z)[box[1:]])
+            clean = _read_cropped_slice(original, z, settings.bin)
+            images.append(degraded(clean, settings, original.intensity.at(z), z)[box[1:]])
         return np.stack(images)
 
-    rows, columns = (slice(0, side.stop // settings.bin) for side in origin.valid)
+    rows, columns = (slice(0, side.stop // settings.bin) for side in original.valid)
     label = f"degrade {name}"
     block = (1, height, width)
     statistics = stream(array, read, (rows, columns), label, store.journal, default_workers(), block)
     if store.journal.share:
         return
+
+    # Each binned pixel lies at the centre of the pixels that it averages.
     centre = (settings.bin - 1) / 2
     step = Step(
         shape=array.shape, start=(0, centre, centre), scale=(settings.every, settings.bin, settings.bin)
     )
-    facts = VolumeFacts(
+    metadata = VolumeFacts(
         **common,
         kind="images",
-        sources=tuple(file.but(seen_as="degraded") for file in origin.facts.sources),
-        intensity=statistics.intensity(name, images=True, invert=origin.intensity.invert),
-        valid=None if origin.facts.valid is None else (0, rows.stop, 0, columns.stop),
-        placement=origin.facts.placement_after(step),
+        sources=tuple(file.but(seen_as="degraded") for file in original.facts.sources),
+        intensity=statistics.intensity(name, images=True, invert=original.intensity.invert),
+        valid=None if original.facts.valid is None else (0, rows.stop, 0, columns.stop),
+        placement=original.facts.placement_after(step),
     )
-    z, y, x = origin.voxel_size
+    z, y, x = original.voxel_size
     size = (z, y * settings.bin, x * settings.bin)
-    front, top, left = origin.translation
-    write_image(store.path, name, size, facts, (front, top + y * centre, left + x * centre))
+    front, top, left = original.translation
+    write_image(store.path, name, size, metadata, (front, top + y * centre, left + x * centre))
 
 
 def _write_pairs(
-    origin: Volume, slices: list[int], settings: Degrade, store: PartialStore, name: str, common: Facts
+    original: Volume,
+    slices: list[int],
+    settings: Degrade,
+    store: PartialStore,
+    name: str,
+    common: CommonMetadata,
 ) -> None:
-    """Write each slice as a field of pairs: see `emdiffuse.stores.pairs`."""
-    n = settings.bin
-    z_size, y, x = origin.voxel_size
-    sizes = {"moving": (z_size, y * n, x * n), "fixed": (z_size, y, x)}
+    """Write each slice as one pair of a degraded and a clean image; see `emdiffuse.stores.pairs`."""
+    binning = settings.bin
+    z_size, y, x = original.voxel_size
+    sizes = {"moving": (z_size, y * binning, x * binning), "fixed": (z_size, y, x)}
     fields = [PairField(group=f"{number:04d}", name=f"slice {z}") for number, z in enumerate(slices)]
 
-    def write(numbers: range) -> Iterator[dict[str, Any]]:
+    def write_and_measure(numbers: range) -> Iterator[dict[str, Any]]:
         for number in numbers:
             z = slices[number]
-            clean = _whole_slice(origin, z, n)[origin.valid]
-            clean = clean[: len(clean) // n * n]
-            pair = {"moving": degraded(clean, settings, origin.intensity.at(z), z), "fixed": clean}
+            clean = _read_cropped_slice(original, z, binning)[original.valid]
+            clean = clean[: len(clean) // binning * binning]
+            pair = {"moving": degraded(clean, settings, original.intensity.at(z), z), "fixed": clean}
             for role, image in pair.items():
                 write_plane(
                     store.path / fields[number].group / role / "0", image, store.journal.require_current
                 )
             yield {role: (astuple(measure_image(image)), *extremes_of(image)) for role, image in pair.items()}
 
-    measured = store.journal.map("pairs", write, len(slices), f"degrade {name}", "slice")
+    measurements = store.journal.map("pairs", write_and_measure, len(slices), f"degrade {name}", "slice")
     if store.journal.share:
         return
     statistics = {}
     for role in sizes:
-        rows, lowest, highest = zip(*(pair[role] for pair in measured), strict=True)
+        rows, lowest, highest = zip(*(pair[role] for pair in measurements), strict=True)
         images = [SliceStatistics(*row) for row in rows]
-        statistics[role] = Statistics(origin.array.dtype, images, (min(lowest), max(highest)))
-    write_fields(store.path, fields, sizes, name, statistics, origin.intensity.invert)
-    facts = PairsFacts(**common, scale=n, sources=origin.facts.sources, fields=tuple(fields))
-    finish_pairs(store.path, facts)
+        statistics[role] = Statistics(original.array.dtype, images, (min(lowest), max(highest)))
+    write_fields(store.path, fields, sizes, name, statistics, original.intensity.invert)
+    metadata = PairsFacts(**common, scale=binning, sources=original.facts.sources, fields=tuple(fields))
+    finish_pairs(store.path, metadata)
 
 
-def _whole_slice(volume: Volume, z: int, multiple: int) -> NDArray[Any]:
-    """Read a slice, cropped to a multiple of pixels a side."""
+def _read_cropped_slice(volume: Volume, z: int, multiple: int) -> NDArray[Any]:
+    """Read a slice, cropped so that its height and width are multiples of `multiple`."""
     height, width = (side // multiple * multiple for side in volume.array.shape[1:])
     if not height or not width:
         raise DataError(f"{volume.array.path}: the slices are too small to be binned")

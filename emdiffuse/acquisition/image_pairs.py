@@ -41,9 +41,9 @@ from emdiffuse.stores.placement import UNKNOWN_PIXEL
 from emdiffuse.stores.provenance import made_by, raw, reuse
 from emdiffuse.stores.volume import write_image
 
-MAX_NAMED = 20
+MAX_NAMES_IN_MESSAGE = 20
 """Maximum number of images or pairs that a message names."""
-MEASURED = 9
+SAMPLED_PAIRS = 9
 """Number of pairs from which the scale and the type are taken."""
 
 
@@ -113,25 +113,27 @@ def acquire_pairs(
         require_state(files, state, folder)
         return
 
-    skipped = _unpaired(folder, listing.alone, keep_going)
+    # Take the scale and the type from a sample of the pairs.
+    skipped = _skip_unpaired(folder, listing.alone, keep_going)
     log_partners(folder, listing.pairs)
     check_sides(folder, listing, reading)
     typical = typical_pair(listing, reading, scale)
-    whole = scale or typical.scale
+    integer_scale = scale or typical.scale
     dtype = typical.moving.dtype
-    if typical.ratio != whole:
+    if typical.ratio != integer_scale:
         announce(
             "%s: the pixel sizes differ by %.3g, so the targets are resampled to a ratio of %d",
             folder,
             typical.ratio,
-            whole,
+            integer_scale,
         )
 
+    # Convert the pairs one by one.
     fields: list[PairField] = []
     pages: dict[Path, list[int]] = defaultdict(list)
     first_groups: dict[str | bytes, str] = {}
     statistics = {role: Statistics(dtype) for role in ("moving", "fixed")}
-    with replaced(out, [folder, *listing.files()]) as partial:
+    with replaced(out, [folder, *listing.files()]) as temporary:
         for pair in progress(listing.pairs, len(listing.pairs), f"acquire {name}", "pair"):
             try:
                 images = _read_pair(pair, typical, scale, reading, None if override else voxel_size)
@@ -143,44 +145,49 @@ def acquire_pairs(
                 continue
             group = f"{len(fields):04d}"
             for role, image in images.items():
-                write_plane(partial / group / role / "0", image)
+                write_plane(temporary / group / role / "0", image)
                 statistics[role].add_image(image)
-            fields.append(_field(pair, group, images["fixed"], first_groups))
+            fields.append(_pair_field(pair, group, images["fixed"], first_groups))
             for path in (pair.moving, pair.fixed):
-                pages[path] += [] if pair.page is None else [pair.page]
+                file_pages = pages[path]  # also records that the file is used
+                if pair.page is not None:
+                    file_pages.append(pair.page)
         if not fields:
             raise DataError(f"{folder}: none of the {len(listing.pairs)} pairs can be used; see the warnings")
         logger.info("%s: %d of %d pairs can be used", name, len(fields), len(listing.pairs))
 
-        sizes = _voxel_sizes(voxel_size, typical.ratio, whole)
-        write_fields(partial, fields, sizes, name, statistics, invert)
-        used = [file for file in sources() if Path(file.path) in pages]
-        facts = PairsFacts(
+        # Write the metadata.
+        sizes = _voxel_sizes(voxel_size, typical.ratio, integer_scale)
+        write_fields(temporary, fields, sizes, name, statistics, invert)
+        used_files = [file for file in sources() if Path(file.path) in pages]
+        metadata = PairsFacts(
             stage="acquire",
             dataset=name,
             made=made_by("acquire", name, settings, raw(sources())),
-            scale=whole,
-            sources=tuple(file.but(pages=tuple(pages[Path(file.path)])) for file in used),
+            scale=integer_scale,
+            sources=tuple(file.but(pages=tuple(pages[Path(file.path)])) for file in used_files),
             skipped=skipped,
             scans=tuple(scans) if scans else None,
             fields=tuple(fields),
         )
-        finish_pairs(partial, facts)
+        finish_pairs(temporary, metadata)
         require_state(files, state, folder)
 
 
-def _voxel_sizes(stated: Sequence[float], ratio: float, scale: int) -> dict[str, tuple[float, float, float]]:
-    """Return the voxel size of each role, once the fixed images are resampled from a `ratio` to a `scale`."""
-    z, y, x = stated
+def _voxel_sizes(
+    voxel_size: Sequence[float], ratio: float, scale: int
+) -> dict[str, tuple[float, float, float]]:
+    """Return the voxel sizes of the moving and fixed images, once their `ratio` is resampled to `scale`."""
+    z, y, x = voxel_size
     if x != UNKNOWN_PIXEL:
         y, x = (side * (ratio / scale) for side in (y, x))
     return {"moving": (z, y * scale, x * scale), "fixed": (z, y, x)}
 
 
-def _unpaired(folder: str, names: Sequence[str], keep_going: bool) -> dict[str, str]:
+def _skip_unpaired(folder: str, names: Sequence[str], keep_going: bool) -> dict[str, str]:
     """Refuse images without a partner, or return them with the reason for which they are skipped."""
     if names:
-        message = f"{folder}: there is no partner for {first_few(names, MAX_NAMED)}"
+        message = f"{folder}: there is no partner for {first_few(names, MAX_NAMES_IN_MESSAGE)}"
         if not keep_going:
             raise DataError(f"{message}; add the missing images, remove these, or set `keep_going: true`")
         logger.warning("%s; skipped", message)
@@ -195,27 +202,36 @@ def write_fields(
     statistics: Mapping[str, Statistics],
     invert: bool,
 ) -> None:
-    """Write the metadata of the images of all fields, each with its intensity range."""
+    """Write the metadata of the images of all fields, each with its intensity range.
+
+    `sizes` (the voxel sizes) and `statistics` have the keys "moving" and "fixed".
+    """
     for role, role_statistics in statistics.items():
         intensity = role_statistics.intensity(f"{name}, {role} images", images=True, invert=invert)
         for number, field in enumerate(fields):
-            facts = VolumeFacts(
+            metadata = VolumeFacts(
                 stage="acquire", kind="images", dataset=name, intensity=intensity.only(number)
             )
-            write_image(out / field.group / role, field.name, sizes[role], facts)
+            write_image(out / field.group / role, field.name, sizes[role], metadata)
 
 
 def log_partners(folder: str, pairs: Sequence[Pair]) -> None:
-    """Say what was paired with what."""
+    """Log which files were paired."""
     partners = list(dict.fromkeys((pair.moving, pair.fixed) for pair in pairs))
-    for paths in partners[:MAX_NAMED]:
+    for paths in partners[:MAX_NAMES_IN_MESSAGE]:
         logger.info("input %s, target %s", *(path.relative_to(folder) for path in paths))
-    if len(partners) > MAX_NAMED:
-        logger.info("and %d more like these", len(partners) - MAX_NAMED)
+    if len(partners) > MAX_NAMES_IN_MESSAGE:
+        logger.info("and %d more like these", len(partners) - MAX_NAMES_IN_MESSAGE)
 
 
-def _field(pair: Pair, group: str, target: NDArray[Any], first_groups: dict[str | bytes, str]) -> PairField:
-    """Describe a pair, and note its field, which is recognised by its name or by an identical target."""
+def _pair_field(
+    pair: Pair, group: str, target: NDArray[Any], first_groups: dict[str | bytes, str]
+) -> PairField:
+    """Return the metadata of a pair, which say whether an earlier pair shows the same field of view.
+
+    A field is recognised by its name or by an identical target. `first_groups` maps both to the group of its
+    first pair, and is updated.
+    """
     keys: list[str | bytes] = [pair.field, hashlib.sha256(target.tobytes()).digest()]
     first = next((first_groups[key] for key in keys if key in first_groups), None)
     first_groups |= dict.fromkeys(keys, first or group)
@@ -223,11 +239,11 @@ def _field(pair: Pair, group: str, target: NDArray[Any], first_groups: dict[str 
 
 
 def typical_pair(listing: PairListing, reading: Reading = AS_STORED, scale: int | None = None) -> PairImages:
-    """Return a pair with the scale and the type of most, preferably one of the given `scale`."""
+    """Return a pair with the most common scale and data type, preferably one of the given `scale`."""
     counts: Counter[tuple[int, np.dtype[Any]]] = Counter()
     examples = {}
     errors = []
-    for pair in listing.sample(MEASURED):
+    for pair in listing.sample(SAMPLED_PAIRS):
         try:
             images = PairImages.read((pair.moving, pair.fixed), pair.page, pair.wide, reading)
             images.at_scale(scale or images.scale, reading.crop)

@@ -30,29 +30,40 @@ from emdiffuse.stores.intensity import Scaling, cast_to
 
 Image = NDArray[np.uint8]
 
-SLOW = Degrade(dataset="sample", noise=Noise(gaussian=0.012))
-FAST = Degrade(dataset="sample", noise=Noise(electrons=200, gaussian=0.03, correlation=0.2))
-STREAKY = Degrade(dataset="sample", noise=Noise(gaussian=0.12, correlation=0.8))
+SLOW_SCAN = Degrade(dataset="sample", noise=Noise(gaussian=0.012))
+FAST_SCAN = Degrade(dataset="sample", noise=Noise(electrons=200, gaussian=0.03, correlation=0.2))
+STREAKY_SCAN = Degrade(dataset="sample", noise=Noise(gaussian=0.12, correlation=0.8))
 """A detector that lags behind the scan, whose noise the shipped denoiser does not know."""
-COARSE = Degrade(dataset="sample", bin=2, noise=Noise(electrons=800, gaussian=0.01))
-SECTIONING = Disturbances(noise=0.025, correlation=0.3, flicker=0.015, contrast=0.04, warp=0.5)
-BLOCK_FACE = SECTIONING.but(warp=0)
+COARSE_SCAN = Degrade(dataset="sample", bin=2, noise=Noise(electrons=800, gaussian=0.01))
+SECTIONING_DISTURBANCES = Disturbances(noise=0.025, correlation=0.3, flicker=0.015, contrast=0.04, warp=0.5)
+BLOCK_FACE_DISTURBANCES = SECTIONING_DISTURBANCES.but(warp=0)
 FACTOR = 6
 """Anisotropy factor of the thick slices."""
-BLOCK_FACTOR, BLURRED_SLICE, DEFOCUS = 4, 9, 3.0
-"""Anisotropy factor of the folder of slices, the one that is out of focus, and its blur in pixels."""
-JOLTS = {3: (2, -9), 6: (-4, 8), 12: (3, 7)}
+BLOCK_FACE_FACTOR = 4
+"""Anisotropy factor of the block-face sample, which is a folder of slices."""
+BLURRED_SLICE = 9
+"""The slice of that folder that is out of focus."""
+DEFOCUS_SIGMA = 3.0
+"""Sigma of its blur, in pixels."""
+SLICE_SHIFTS = {3: (2, -9), 6: (-4, 8), 12: (3, 7)}
 """The slices of that folder that are displaced, and by how many pixels (y, x)."""
-ISLET_PACKAGE, ISLET_FILE = "napari-quantem", "napari_quantem/resources/islet_mito_5nm.png"
-ISLET_PIXEL = 5.0
+ISLET_PACKAGE = "napari-quantem"
+ISLET_FILE = "napari_quantem/resources/islet_mito_5nm.png"
+ISLET_PIXEL_SIZE = 5.0
 """Pixel size of the real sample, in nanometers."""
-ISLET_HELD_OUT = 704
+ISLET_FIRST_HELD_OUT_ROW = 704
 """The shipped models were trained on the rows above this one."""
 
 
 @dataclass(frozen=True)
-class Sample:
-    """An image (y, x) or a stack (z, y, x), with its sizes in nm. Only a volume has a `spacing`."""
+class SampleImage:
+    """A sample image (y, x) or stack (z, y, x).
+
+    * pixel: the pixel size, in nanometers.
+    * spacing: the distance between slices in nanometers; None unless it is a volume.
+    * simulated: which of its aspects are simulated, as recorded in the file.
+    * credit: the copyright notice of real data.
+    """
 
     values: Image
     pixel: float = VOXEL_SIZE
@@ -63,23 +74,23 @@ class Sample:
 
 def write_samples(folder: Path) -> list[Path]:
     """Write all samples into a folder and return their paths. Files of other programs are not replaced."""
-    samples = {folder / name: sample for name, sample in (*_images(), *_volumes(), *_islet())}
+    samples = {folder / name: sample for name, sample in (*_images(), *_volumes(), *_islet_samples())}
     for path in samples:
         require_free(path)
     for path, sample in samples.items():
-        _write(path, sample)
+        _write_sample(path, sample)
     return list(samples)
 
 
-def fast_scan() -> Sample:
+def fast_scan() -> SampleImage:
     """Return a noisy image of the specimen."""
-    return Sample(_scanned(_section((256, 384), 1), FAST, 1))
+    return SampleImage(_simulate_scan(_section((256, 384), seed=1), FAST_SCAN, seed=1))
 
 
-def isotropic_volume(seed: int = 0) -> Sample:
+def isotropic_volume(seed: int = 0) -> SampleImage:
     """Return a region of the specimen as thin slices with little noise, like those of FIB-SEM."""
-    slices = [_scanned(image, SLOW, 100 * (seed + 1) + z) for z, image in enumerate(_block(seed))]
-    return Sample(np.stack(slices), spacing=VOXEL_SIZE)
+    slices = [_simulate_scan(image, SLOW_SCAN, 100 * (seed + 1) + z) for z, image in enumerate(_block(seed))]
+    return SampleImage(np.stack(slices), spacing=VOXEL_SIZE)
 
 
 def islet() -> Image | None:
@@ -91,53 +102,65 @@ def islet() -> Image | None:
     return np.asarray(imagecodecs.png_decode(Path(str(file)).read_bytes()))
 
 
-def _images() -> Iterator[tuple[str, Sample]]:
+def _images() -> Iterator[tuple[str, SampleImage]]:
     """Yield single images, and pairs of them."""
-    field = _section((256, 384), 1)
+    field = _section((256, 384), seed=1)
     yield "scan.tif", fast_scan()
-    yield "slow_scan.tif", Sample(_scanned(field, SLOW, 2))
-    yield "coarse.tif", Sample(_scanned(field, COARSE, 3), 2 * VOXEL_SIZE)
-    frames = [_scanned(ndimage.shift(field, (n, -0.6 * n), mode="mirror"), FAST, 4 + n) for n in range(4)]
-    yield "frames.tif", Sample(np.stack(frames))
+    yield "slow_scan.tif", SampleImage(_simulate_scan(field, SLOW_SCAN, seed=2))
+    yield "coarse.tif", SampleImage(_simulate_scan(field, COARSE_SCAN, seed=3), pixel=2 * VOXEL_SIZE)
+    frames = [
+        _simulate_scan(ndimage.shift(field, (n, -0.6 * n), mode="mirror"), FAST_SCAN, 4 + n) for n in range(4)
+    ]
+    yield "frames.tif", SampleImage(np.stack(frames))
     for seed, name in enumerate(("scans/a", "scans/b", "incoming/c"), 10):
-        yield f"{name}.tif", Sample(_scanned(_section((256, 256), seed), FAST, seed))
+        yield f"{name}.tif", SampleImage(_simulate_scan(_section((256, 256), seed), FAST_SCAN, seed))
     for number in range(4):
         clean = _section((192, 192), 20 + number)
-        yield f"pairs/noisy/{number}.tif", Sample(_scanned(_drifted(clean, 20 + number), FAST, 20 + number))
-        yield f"pairs/clean/{number}.tif", Sample(_scanned(clean, SLOW, 30 + number))
+        yield (
+            f"pairs/noisy/{number}.tif",
+            SampleImage(_simulate_scan(_simulate_drift(clean, 20 + number), FAST_SCAN, 20 + number)),
+        )
+        yield f"pairs/clean/{number}.tif", SampleImage(_simulate_scan(clean, SLOW_SCAN, 30 + number))
 
 
-def _volumes() -> Iterator[tuple[str, Sample]]:
+def _volumes() -> Iterator[tuple[str, SampleImage]]:
     """Yield two isotropic regions, and thick slices of them: aligned, displaced, and partly blurred."""
     first = isotropic_volume()
     yield "fib.tif", first
-    other = isotropic_volume(2)
+    other = isotropic_volume(seed=2)
     yield "fib_other.tif", other
-    sections = _sectioned(first.values, FACTOR, SECTIONING)
+    sections = _simulate_sectioning(first.values, FACTOR, SECTIONING_DISTURBANCES)
     yield "sbf.tif", sections
     shifts = np.random.default_rng(0).normal(0, 4, (len(sections.values), 2))
-    shifted = [ndimage.shift(*both, mode="mirror") for both in zip(sections.values, shifts, strict=True)]
-    yield "stack.tif", Sample(np.stack(shifted), spacing=sections.spacing)
-    block = _sectioned(other.values, BLOCK_FACTOR, BLOCK_FACE, blurred=BLURRED_SLICE)
+    shifted = [
+        ndimage.shift(image, shift, mode="mirror")
+        for image, shift in zip(sections.values, shifts, strict=True)
+    ]
+    yield "stack.tif", SampleImage(np.stack(shifted), spacing=sections.spacing)
+    block = _simulate_sectioning(
+        other.values, BLOCK_FACE_FACTOR, BLOCK_FACE_DISTURBANCES, blurred=BLURRED_SLICE
+    )
     for z, image in enumerate(block.values):
-        displaced = ndimage.shift(image, JOLTS.get(z, 0), order=0, mode="mirror")
-        yield f"block/{z:02}.tif", Sample(displaced)
+        displaced = ndimage.shift(image, SLICE_SHIFTS.get(z, 0), order=0, mode="mirror")
+        yield f"block/{z:02}.tif", SampleImage(displaced)
 
 
-def _islet() -> Iterator[tuple[str, Sample]]:
+def _islet_samples() -> Iterator[tuple[str, SampleImage]]:
     """Yield a pair to train on, and two sets of six fields that no shipped model was trained on."""
     image = islet()
     if image is None:
         return
 
-    def sample(values: Image, *simulated: str) -> Sample:
-        return Sample(values, ISLET_PIXEL, simulated=simulated, credit=ISLET_CREDIT)
+    def sample(values: Image, *simulated: str) -> SampleImage:
+        return SampleImage(values, ISLET_PIXEL_SIZE, simulated=simulated, credit=ISLET_CREDIT)
 
-    clean = image[ISLET_HELD_OUT - 352 : ISLET_HELD_OUT - 32, :384]
-    noisy = degraded(_drifted(clean, 40), STREAKY, Scaling(*np.percentile(clean, (0.5, 99.5))), 40)
+    clean = image[ISLET_FIRST_HELD_OUT_ROW - 352 : ISLET_FIRST_HELD_OUT_ROW - 32, :384]
+    noisy = degraded(
+        _simulate_drift(clean, seed=40), STREAKY_SCAN, Scaling(*np.percentile(clean, (0.5, 99.5))), 40
+    )
     yield "islet/pairs/noisy/0.tif", sample(noisy, DEGRADATION)
     yield "islet/pairs/clean/0.tif", sample(clean)
-    fields = image[ISLET_HELD_OUT:][:256, :768].reshape(2, 128, 6, 128).swapaxes(1, 2)
+    fields = image[ISLET_FIRST_HELD_OUT_ROW:][:256, :768].reshape(2, 128, 6, 128).swapaxes(1, 2)
     chequered = np.indices((2, 6)).sum(0) % 2 == 1
     yield "islet/test.tif", sample(fields[chequered])
     yield "islet/calibration.tif", sample(fields[~chequered])
@@ -150,31 +173,33 @@ def _block(seed: int) -> Image:
 
 
 def _section(shape: tuple[int, int], seed: int) -> Image:
-    """Return the middle of a few slices, which shows membranes that are cut obliquely as such."""
+    """Return the middle slice of a thin volume, so that obliquely cut membranes look realistic."""
     return np.asarray(simulate_specimen((5, *shape), seed).image[2])
 
 
-def _scanned(image: Image, settings: Degrade, seed: int) -> Image:
+def _simulate_scan(image: Image, settings: Degrade, seed: int) -> Image:
     return degraded(image, settings, Scaling(np.array(0.0), np.array(255.0)), seed)
 
 
-def _sectioned(volume: Image, factor: int, disturbances: Disturbances, blurred: int | None = None) -> Sample:
+def _simulate_sectioning(
+    volume: Image, factor: int, disturbances: Disturbances, blurred: int | None = None
+) -> SampleImage:
     """Return an isotropic volume as thick, noisy and imperfect slices, like those of SBF-SEM."""
-    slabs = volume[: len(volume) // factor * factor].reshape(-1, factor, *volume.shape[1:]).mean(1)
+    slabs = volume[: len(volume) // factor * factor].reshape(-1, factor, *volume.shape[1:]).mean(axis=1)
     if blurred is not None:
-        slabs[blurred] = ndimage.gaussian_filter(slabs[blurred], DEFOCUS)
+        slabs[blurred] = ndimage.gaussian_filter(slabs[blurred], DEFOCUS_SIGMA)
     slices = np.stack([disturbed_slice(slab, disturbances, 255, z) for z, slab in enumerate(slabs)])
-    return Sample(cast_to(slices, volume.dtype), spacing=factor * VOXEL_SIZE)
+    return SampleImage(cast_to(slices, volume.dtype), spacing=factor * VOXEL_SIZE)
 
 
-def _drifted(field: Image, seed: int) -> Image:
+def _simulate_drift(field: Image, seed: int) -> Image:
     """Return a field that has drifted by a few pixels and is slightly distorted."""
     y, x = np.indices(field.shape, float)
     positions = [y + 3 + 1.5 * np.sin(x / 50 + seed), x - 2 + 1.5 * np.sin(y / 40 + seed)]
     return np.asarray(ndimage.map_coordinates(field, positions, mode="mirror"))
 
 
-def _write(path: Path, sample: Sample) -> None:
+def _write_sample(path: Path, sample: SampleImage) -> None:
     """Write a sample as an ImageJ TIFF with its calibration, in the unit that Bio-Formats assumes."""
     calibration = {"unit": "micron", "axes": "ZYX"[-sample.values.ndim :]}
     credit = [(COPYRIGHT, "s", 0, sample.credit, True)] if sample.credit else []

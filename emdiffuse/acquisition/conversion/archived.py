@@ -33,9 +33,9 @@ CACHE_BYTES = 2**29
 def open_continued(
     dataset: Dataset, files: Sequence[Path], archived: Collection[Path], store: Path
 ) -> Source:
-    """Open the present `files` of a dataset together with the `archived` ones, which its `store` holds."""
-    facts = parse_facts(VolumeFacts, read_record(metadata_file(store)), store)
-    names = facts.slice_files or [Path(source.path).name for source in facts.sources]
+    """Open a dataset's present `files` together with the `archived` ones, whose slices its `store` holds."""
+    metadata = parse_facts(VolumeFacts, read_record(metadata_file(store)), store)
+    names = metadata.slice_files or [Path(source.path).name for source in metadata.sources]
     counts = Counter(names)
     depths = {file: counts[file.name] for file in archived}
 
@@ -45,45 +45,49 @@ def open_continued(
     stack = open_series(location, present, dataset.reading, dataset.repairs_slices, dataset.images, depths)
     stack = apply_reading(stack, dataset.reading)
 
-    # The archived slices must keep their numbers and their field.
+    # The archived slices must keep their numbers and their size.
     array = Array(store / "0", CACHE_BYTES)
-    lost = {file.name for file in archived}
-    before = {z for z, name in enumerate(names) if name in lost}
-    now = {z for z in range(stack.shape[0]) if stack.file_of(z) in lost and names[z : z + 1] != ("",)}
-    if before != now or array.shape[1:] != stack.shape[1:]:
+    archived_names = {file.name for file in archived}
+    earlier_indices = {z for z, name in enumerate(names) if name in archived_names}
+    current_indices = {
+        z for z in range(stack.shape[0]) if stack.file_of(z) in archived_names and names[z : z + 1] != ("",)
+    }
+    if earlier_indices != current_indices or array.shape[1:] != stack.shape[1:]:
         raise DataError(
             f"{name}: the new files do not continue the slices in {store}; bring back {min(archived)} and "
             "any other archived files"
         )
-    return Continued(stack, array, facts, before, archived)
+    return PartlyArchivedSource(stack, array, metadata, earlier_indices, archived)
 
 
-class Continued(SourceView):
+class PartlyArchivedSource(SourceView):
     """A stack whose `stored` slices are read from the `array` of its earlier conversion."""
 
     def __init__(
-        self, stack: Source, array: Array, facts: VolumeFacts, stored: set[int], archived: Collection[Path]
+        self, stack: Source, array: Array, metadata: VolumeFacts, stored: set[int], archived: Collection[Path]
     ) -> None:
         self.wrap(stack)
         self._array = array
         self._stored = stored
-        recorded = {Path(source.path): source for source in facts.sources}
+        recorded = {Path(source.path): source for source in metadata.sources}
         self.archived = {
             number: recorded[file] for number, file in enumerate(stack.files) if file in archived
         }
         self.files = [file for file in stack.files if file not in archived]
 
-        # What was corrected in these slices cannot be found in them again.
-        self.missing = tuple(sorted({*stack.missing, *stored.intersection(facts.missing)}))
-        self.corrected = dict(facts.corrected)
+        # The defects that were corrected in the stored slices cannot be detected in them again.
+        self.missing = tuple(sorted({*stack.missing, *stored.intersection(metadata.missing)}))
+        self.corrected = dict(metadata.corrected)
         corrections = (
-            each for each in facts.findings or () if each.action != "kept" and each.first in stored
+            finding
+            for finding in metadata.findings or ()
+            if finding.action != "kept" and finding.first in stored
         )
         self.findings += tuple(finding for finding in corrections if finding not in stack.findings)
 
     def _read(self, z0: int, z1: int, y: slice, x: slice) -> NDArray[Any]:
         slabs = []
-        for is_stored, run in groupby(range(z0, z1), self._stored.__contains__):
+        for is_stored, run in groupby(range(z0, z1), key=lambda z: z in self._stored):
             zs = list(run)
             read = self._read_store if is_stored else self._source.read
             slabs.append(read(zs[0], zs[-1] + 1, y, x))

@@ -2,7 +2,7 @@
 
 * A file is identified by the SHA-256 of its bytes, a folder of chunks by the names and bytes of all its
   files, and a URL by its metadata, so that its pixels are read only once.
-* SHA-256 is sequential, so a file of more than `MAX_WHOLE` bytes is hashed in pieces, which jobs can share.
+* SHA-256 is sequential, so a file of more than `MAX_WHOLE` bytes is hashed in pieces, by several jobs.
   A store that recorded the checksum of such a file as a whole keeps it.
 * Sources that are gone or have shrunk count as unchanged: their store may be the only complete copy.
 """
@@ -22,11 +22,13 @@ from emdiffuse.stores.pairs import holds_pairs, open_pairs
 from emdiffuse.stores.provenance import SourceFile, kept_copy, read_record
 from emdiffuse.stores.volume import open_volume
 
-THREADS = 4
+HASHING_THREADS = 4
 """Files that are hashed at once; hashlib releases the GIL."""
-MAX_WHOLE, PIECE = 2**37, 2**32
-"""Bytes of the largest file that is hashed as a whole (a few minutes), and of the pieces of a larger one."""
-BUFFER = 2**20
+MAX_WHOLE = 2**37
+"""Size of the largest file that is hashed as a whole, which takes a few minutes."""
+PIECE = 2**32
+"""Size of the pieces in which a larger file is hashed."""
+BUFFER_BYTES = 2**20
 """Bytes that are read at once."""
 
 
@@ -41,17 +43,21 @@ class _Piece(NamedTuple):
 def checksums(
     source: Source, name: str, journal: Journal = NO_JOURNAL, store: Path | None = None
 ) -> tuple[SourceFile, ...]:
-    """Return path, size in bytes and SHA-256 of all files of a source, comparable with those of a `store`."""
+    """Return the path, size in bytes and SHA-256 of all files of a source.
+
+    Large files are hashed in the same way as for the existing `store`, so that the checksums can be compared.
+    `name` labels the progress.
+    """
     if not source.files:
         return (SourceFile(path=source.name, bytes=len(source.metadata), sha256=state_of(source)),)
-    whole = store is not None and _hashed_whole(store)
+    whole = store is not None and _was_hashed_whole(store)
     files = list(file_checksums(source.files, name, source.checksums, journal, whole))
     for position, file in source.archived.items():
         files.insert(position, file)
     return tuple(files)
 
 
-def _hashed_whole(store: Path) -> bool:
+def _was_hashed_whole(store: Path) -> bool:
     """Return whether a store has the checksum of a file of more than `MAX_WHOLE` bytes as a whole."""
     try:
         sources = read_record(kept_copy(store / "zarr.json"))["sources"]
@@ -67,11 +73,18 @@ def file_checksums(
     journal: Journal = NO_JOURNAL,
     whole: bool = False,
 ) -> tuple[SourceFile, ...]:
-    """Return path, size in bytes and SHA-256 of files and folders; with `whole`, none is hashed in pieces."""
+    """Return the path, size in bytes and SHA-256 of files and folders.
+
+    * name: the dataset's name, for the progress display.
+    * known: the size and SHA-256 of files that need not be read again.
+    * whole: whether even very large files are hashed as a whole, instead of in pieces.
+    """
     contents = {path: sorted(files_in(path)) for path in paths}
     sizes = {file: status_of(file).st_size for files in contents.values() for file in files}
     large = set() if whole else {path for path in paths if sizes.get(path, 0) > MAX_WHOLE}
-    pieces = [piece for file, size in sizes.items() for piece in _pieces_of(file, size, file in large)]
+    pieces = [
+        piece for file, size in sizes.items() for piece in _split_into_pieces(file, size, file in large)
+    ]
 
     def hash_pieces(numbers: range) -> Iterator[str]:
         for number in numbers:
@@ -80,10 +93,10 @@ def file_checksums(
                 _, sha256 = known[piece.file]
                 yield sha256
             else:
-                yield _sha256(*piece)
+                yield _hash_piece(*piece)
 
     step, unit = ("checksums", "piece") if large else ("whole checksums", "file")
-    results = journal.map(step, hash_pieces, len(pieces), f"checksums {name}", unit, threads=THREADS)
+    results = journal.map(step, hash_pieces, len(pieces), f"checksums {name}", unit, threads=HASHING_THREADS)
     hashes: dict[Path, str] = dict.fromkeys(sizes, "")
     for piece, sha256 in zip(pieces, results, strict=True):
         hashes[piece.file] += sha256
@@ -91,32 +104,32 @@ def file_checksums(
     def describe(path: Path) -> SourceFile:
         size = sum(sizes[file] for file in contents[path])
         if path in large:
-            return SourceFile(path=str(path), bytes=size, sha256=_of_text(hashes[path]), piece_bytes=PIECE)
+            return SourceFile(path=str(path), bytes=size, sha256=_hash_text(hashes[path]), piece_bytes=PIECE)
         if path in hashes:
             return SourceFile(path=str(path), bytes=size, sha256=hashes[path])
         listing = "".join(f"{file.relative_to(path).as_posix()}\0{hashes[file]}\n" for file in contents[path])
-        return SourceFile(path=str(path), bytes=size, sha256=_of_text(listing))
+        return SourceFile(path=str(path), bytes=size, sha256=_hash_text(listing))
 
-    return tuple(map(describe, paths))
+    return tuple(describe(path) for path in paths)
 
 
-def _pieces_of(file: Path, size: int, is_divided: bool) -> list[_Piece]:
+def _split_into_pieces(file: Path, size: int, is_divided: bool) -> list[_Piece]:
     if not is_divided:
         return [_Piece(file, 0, size)]
     return [_Piece(file, start, min(PIECE, size - start)) for start in range(0, size, PIECE)]
 
 
-def _of_text(text: str) -> str:
+def _hash_text(text: str) -> str:
     return hashlib.sha256(text.encode()).hexdigest()
 
 
-def _sha256(file: Path, start: int, length: int) -> str:
+def _hash_piece(file: Path, start: int, length: int) -> str:
     checksum = hashlib.sha256()
     try:
         with file.open("rb") as content:
             content.seek(start)
-            for done in range(0, length, BUFFER):
-                checksum.update(content.read(min(BUFFER, length - done)))
+            for offset in range(0, length, BUFFER_BYTES):
+                checksum.update(content.read(min(BUFFER_BYTES, length - offset)))
     except OSError as error:
         raise unreadable(file, error) from None
     return checksum.hexdigest()
@@ -130,10 +143,10 @@ def state_of(source: Source) -> str:
 
 
 def require_state(paths: Sequence[Path], state: str, name: str) -> None:
-    """Refuse files that left the `state` in which their conversion began.
+    """Refuse files that have changed since their conversion began, when they were in the given `state`.
 
     Pixels and checksums are read at different times, so a store could otherwise record the checksum of a new
-    file beside the pixels of the old one, and would never be found out of date.
+    file with the pixels of the old one, and would never be recognised as out of date.
     """
     if paths and state_of_files(paths) != state:
         raise DataError(f"{name}: modified during its conversion; start again when nothing writes to it")
@@ -141,7 +154,7 @@ def require_state(paths: Sequence[Path], state: str, name: str) -> None:
 
 def has_lost_sources(sources: Iterable[SourceFile]) -> bool:
     """Return whether any raw file is no longer where it was, or has shrunk."""
-    return any(map(_may_be_lost, sources))
+    return any(_may_be_lost(source) for source in sources)
 
 
 def _may_be_lost(source: SourceFile) -> bool:
@@ -155,14 +168,15 @@ def require_unchanged(store: Path) -> None:
     Files not touched since the store was made are not read again. This is judged by the time of status change
     (ctime), which also covers renaming and, unlike the modification time, cannot be set back.
     """
-    since = (store / "zarr.json").stat().st_mtime
-    facts = open_pairs(store).facts if holds_pairs(store) else open_volume(store).facts
-    if has_lost_sources(facts.sources):
+    store_time = (store / "zarr.json").stat().st_mtime
+    metadata = open_pairs(store).facts if holds_pairs(store) else open_volume(store).facts
+    if has_lost_sources(metadata.sources):
         return
-    for source in facts.sources:
+    for source in metadata.sources:
         path = Path(source.path)
-        times = (max(status.st_mtime, status.st_ctime) for status in map(Path.stat, files_in(path)))
-        was_touched = any(time > since for time in times)
+        statuses = (file.stat() for file in files_in(path))
+        times = (max(status.st_mtime, status.st_ctime) for status in statuses)
+        was_touched = any(time > store_time for time in times)
         if not was_touched:
             continue
         (current,) = file_checksums([path], path.name, whole=not source.piece_bytes)

@@ -12,16 +12,18 @@ from emdiffuse.config.reading import Reading
 from emdiffuse.config.sources import parse_source
 from emdiffuse.stores.provenance import Link, made_by
 
-FROM_FILES = ("corrections", "turned", "altered")
+SETTINGS_FROM_FILES = ("corrections", "turned", "altered")
 """Recorded settings that follow from the raw files and the other settings."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class Conversion:
-    """How a volume or a stack of images is converted; see `acquire` for the fields.
+    """How a volume or a stack of images is converted; see `acquire` for most fields.
 
-    `within` is the part of a source's name that selects data inside a file; files are identified by content.
-    The record of a stack that `is_aligned_later` is left to its alignment, which changes the measures.
+    * within: the part of a source's name that selects data inside a file. The file itself is identified by
+      its content.
+    * is_aligned_later: whether the stack will be aligned. Its noise and sharpness are then measured after the
+      alignment, which changes them.
     """
 
     within: str = ""
@@ -105,8 +107,8 @@ def conversion_link(dataset: Dataset, recorded: Link) -> Link:
     """
     conversion = Conversion.of(dataset)
     given = conversion.voxel_size or ()
-    found: Any = recorded.settings.get("voxel_size") or given
-    size = [side or of_files for side, of_files in zip(given, found, strict=False)]
+    recorded_size: Any = recorded.settings.get("voxel_size") or given
+    size = [side or recorded_side for side, recorded_side in zip(given, recorded_size, strict=False)]
     if pairs := dataset.pairs:
         scale = 1 if pairs.scans else pairs.scale
         settings = pairs_settings(
@@ -123,7 +125,9 @@ def conversion_link(dataset: Dataset, recorded: Link) -> Link:
     else:
         float32 = "float32" in recorded.settings if dataset.float32 == "auto" else bool(dataset.float32)
         settings = replace(conversion, voxel_size=size, float32=float32).settings()
-    from_files = (*FROM_FILES, "voxel_size") if not size or dataset.square_pixels else FROM_FILES
+    from_files = (
+        (*SETTINGS_FROM_FILES, "voxel_size") if not size or dataset.square_pixels else SETTINGS_FROM_FILES
+    )
     settings |= {key: value for key, value in recorded.settings.items() if key in from_files}
     return made_by("acquire", recorded.name, settings, *recorded.inputs)
 

@@ -1,4 +1,4 @@
-"""The voxel size of a dataset: those of the source and of the user must agree.
+"""Determine the voxel size of a dataset, on which its files and the user must agree.
 
 * Sizes are (z, y, x) in nanometers; None for an unknown axis. Nothing is invented.
 * Pixels are square, or resampled to be, because networks are trained on square pixels.
@@ -67,9 +67,9 @@ def _size_from_source(
 
 
 def unknown_size(name: str, known: Size, alternative: str = "") -> DataError:
-    """Return the error for a volume of whose voxel size only some sides are `known`.
+    """Return the error for a volume whose file states only the `known` sides of its voxel size.
 
-    `alternative` is another remedy that the user has.
+    `alternative` is another remedy to offer to the user.
     """
     if None in known[1:]:
         problem = "voxel size"
@@ -93,10 +93,12 @@ def _require_square(source: Source, y: float, x: float) -> None:
 
 def _require_agreement(name: str, stated_size: Size, given: Sequence[float], images: bool) -> None:
     """Refuse a given size that disagrees with that of the source."""
-    sides = list(zip(given, stated_size, strict=True))[1 if images else 0 :]
+    sides = list(zip(given, stated_size, strict=True))
+    if images:
+        sides = sides[1:]
     if not all(stated is None or abs(side - stated) <= SIZE_TOLERANCE * stated for side, stated in sides):
-        in_file = " x ".join("?" if v is None else f"{v:.5g}" for v in stated_size)
-        in_settings = " x ".join(f"{v:.5g}" for v in given)
+        in_file = " x ".join("?" if side is None else f"{side:.5g}" for side in stated_size)
+        in_settings = " x ".join(f"{side:.5g}" for side in given)
         raise DataError(
             f"{name}: the file states a voxel of {in_file} nm (z, y, x), but `voxel_size` is "
             f"{in_settings} nm; correct it, remove it, or add `override: true` to it if the file is wrong"

@@ -1,4 +1,4 @@
-"""Copy pixels into an image array and measure them, in tasks that jobs can share (`runtime.journal`).
+"""Copy pixels into an image array and measure them, in tasks for several jobs (`runtime.journal`).
 
 * The array is cut into *slabs*: the fewest whole shards that cover a block of the source, which it decodes at
   once. A slab is written by one process, and each of its shards by one thread.
@@ -35,15 +35,15 @@ from emdiffuse.stores.grids import grid_boxes
 
 SLAB_MEMORY = 2**28
 """Largest slab that is kept in memory, in bytes."""
-DECODING_MEMORY = 2**28
+MAX_DECODING_BYTES = 2**28
 """Bytes of the blocks that are decoded at a time; a decoder needs about three times as much."""
-Valid = tuple[slice, slice]
-Reader = Callable[[Box], NDArray[Any]]
+ValidRegion = tuple[slice, slice]
+BoxReader = Callable[[Box], NDArray[Any]]
 
 
 def default_workers() -> int:
     """Return the default number of threads for converting a volume."""
-    return thread_count(8)
+    return thread_count(limit=8)
 
 
 def shared_array(path: Path, shape: Sequence[int], dtype: DTypeLike, journal: Journal) -> Array:
@@ -56,42 +56,50 @@ def shared_array(path: Path, shape: Sequence[int], dtype: DTypeLike, journal: Jo
 
 def stream(
     array: Array,
-    read: Reader,
-    valid: Valid,
+    read: BoxReader,
+    valid: ValidRegion,
     label: str,
     journal: Journal,
     threads: int,
     block: Sequence[int] = (1, 1, 1),
 ) -> Statistics:
-    """Fill an array with the boxes that `read` returns, and return the statistics of its `valid` part.
+    """Fill an array with the boxes that `read` returns, and return its intensity statistics.
 
-    `block` is the shape (z, y, x) that `read` decodes at once.
+    * valid: the rows and columns that are measured, which exclude any data bar.
+    * label: the name of the work, for the progress display.
+    * block: the shape (z, y, x) that `read` decodes at once.
     """
-    block = list(map(min, block, array.shape))
+    block = [min(side, limit) for side, limit in zip(block, array.shape, strict=False)]
     depth, height, width = array.chunk
     slab_shape = (depth, ceil_to(block[1], height), ceil_to(block[2], width))
     slabs = grid_boxes(array.shape, slab_shape)
-    direct = slab_shape == array.chunk
+    is_single_shard = slab_shape == array.chunk
 
-    def write(shard: Box, values: NDArray[Any]) -> tuple[float, float]:
+    def write_shard(shard: Box, values: NDArray[Any]) -> tuple[float, float]:
         array[shard] = values
         return extremes_of(values[:, : max(valid[0].stop - shard[1].start, 0)])  # above the data bar
 
-    def copy(numbers: range) -> Iterator[NDArray[np.float64]]:
+    def copy_slabs(numbers: range) -> Iterator[NDArray[np.float64]]:
         for slab in (slabs[number] for number in numbers):
-            if direct:
-                yield np.array(write(slab, read(slab)))
+            if is_single_shard:
+                yield np.array(write_shard(slab, read(slab)))
             else:
-                lows, highs = np.transpose(_copy_slab(array, slab, read, write, block, threads))
+                lows, highs = np.transpose(_copy_slab(array, slab, read, write_shard, block, threads))
                 yield np.array([lows.min(), highs.max()])
 
     def is_intact(number: int, _: object) -> bool:
         return all(array.is_complete(shard) for _, shard in cells_in(slabs[number], array.chunk, array.shape))
 
-    ends = journal.map(
-        "copy", copy, len(slabs), label, "block", threads=threads if direct else 1, is_intact=is_intact
+    extremes = journal.map(
+        "copy",
+        copy_slabs,
+        len(slabs),
+        label,
+        "block",
+        threads=threads if is_single_shard else 1,
+        is_intact=is_intact,
     )
-    lowest, highest = np.transpose(ends)
+    lowest, highest = np.transpose(extremes)
     slices, digests = measure_slices(array, valid, f"{label}: intensities", journal, threads)
     return Statistics(array.dtype, slices, (float(lowest.min()), float(highest.max())), digests)
 
@@ -99,7 +107,7 @@ def stream(
 def _copy_slab(
     array: Array,
     slab: Box,
-    read: Reader,
+    read: BoxReader,
     write: Callable[[Box, NDArray[Any]], tuple[float, float]],
     block: Sequence[int],
     threads: int,
@@ -111,21 +119,21 @@ def _copy_slab(
     zs, rows, columns = slab
     depth = block[0]
     layer_bytes = depth * prod(shape_of((rows, columns))) * itemsize
-    decoders = min(max(DECODING_MEMORY // layer_bytes, 1), threads)
-    turn = threading.Lock()
+    decoders = min(max(MAX_DECODING_BYTES // layer_bytes, 1), threads)
+    buffer_lock = threading.Lock()
 
-    def collect(z: int) -> None:
+    def buffer_layer(z: int) -> None:
         values = read((slice(z, min(z + depth, zs.stop)), rows, columns))
         for shard, offset in zip(shards, offsets, strict=False):
             _, y, x = relative_to(shard, slab)
             part = np.ascontiguousarray(values[:, y, x], array.dtype)
-            with turn:
+            with buffer_lock:
                 buffer.seek(offset + (z - zs.start) * part[0].nbytes)
                 buffer.write(part.data)
 
-    def emit(number: int) -> tuple[float, float]:
+    def flush_shard(number: int) -> tuple[float, float]:
         values = np.empty(shape_of(shards[number]), array.dtype)
-        with turn:
+        with buffer_lock:
             buffer.seek(offsets[number])
             buffer.readinto(values.data)
         return write(shards[number], values)
@@ -133,26 +141,26 @@ def _copy_slab(
     size = offsets[-1]
     with io.BytesIO(bytes(size)) if size <= SLAB_MEMORY else tempfile.TemporaryFile(dir=array.path) as buffer:
         with ThreadPoolExecutor(decoders) as pool:
-            list(in_order(pool, collect, range(zs.start, zs.stop, depth), decoders))
+            list(in_order(pool, buffer_layer, range(zs.start, zs.stop, depth), decoders))
         with ThreadPoolExecutor(threads) as pool:
-            return list(in_order(pool, emit, range(len(shards)), threads))
+            return list(in_order(pool, flush_shard, range(len(shards)), threads))
 
 
 def measure_slices(
-    array: Array, valid: Valid, label: str, journal: Journal, threads: int
+    array: Array, valid: ValidRegion, label: str, journal: Journal, threads: int
 ) -> tuple[list[SliceStatistics], list[str]]:
     """Return the intensities and the digest of every slice of an array, and record the digests in it."""
     digests = record_pixel_digests(array, f"{label} (digests)", journal, threads)
 
     def measure_row(zs: range) -> list[tuple[Any, ...]]:
         measured = measure(lambda y, x: array[slice(zs.start, zs.stop), y, x], array.shape, valid)
-        return list(map(astuple, measured))
+        return [astuple(statistics) for statistics in measured]
 
-    def recall_row(zs: range) -> list[tuple[Any, ...]]:
+    def cached_row(zs: range) -> list[tuple[Any, ...]]:
         inputs = ("intensities", array.dtype.name, array.shape[1:], valid, digests[zs.start : zs.stop])
         return journal.recalled(inputs, partial(measure_row, zs))
 
     rows = journal.map(
-        "intensities", recall_row, array.shape[0], label, "slice", size=array.chunk[0], threads=threads
+        "intensities", cached_row, array.shape[0], label, "slice", size=array.chunk[0], threads=threads
     )
     return [SliceStatistics(*row) for row in rows], digests

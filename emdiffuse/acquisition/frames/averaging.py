@@ -38,22 +38,25 @@ from emdiffuse.imaging.noise import TINY, laplacian_noise_variance
 from emdiffuse.imaging.warping import Image, smoothed
 from emdiffuse.runtime.progress import progress
 
-PROBES = 5
+ANCHOR_PROBE_FRAMES = 5
 """Number of frames with which a candidate for the anchor is compared."""
 BLANK_SIDE = 15
 """A square of this side with a single value, such as part of an aborted scan, holds no data."""
-BLURRED = 0.85
+MIN_SHARPNESS = 0.85
 """A frame is blurred if the contrast of its fine detail is below this fraction of the others'."""
-DEFECT = 8.0
+DEFECT_THRESHOLD = 8.0
 """Local squared deviation, as a multiple of the frame's median, at which a pixel's weight is halved."""
 
 
 @dataclass(frozen=True)
 class Average:
-    """The averaged image, the weights and rejections by frame number, and the largest drift in pixels.
+    """The result of averaging frames.
 
-    `bad_pixels` is the number of the camera's pixels that were ignored, and `patterned` says whether its
-    fixed pattern allowed only a rigid alignment.
+    * weights: the weight of each frame that was used, by its number.
+    * rejected: the reason for which each other frame was left out.
+    * drift: the largest shift of a frame from the anchor, in pixels.
+    * bad_pixels: the number of hot or dead camera pixels that were ignored.
+    * patterned: whether the camera's fixed pattern allowed only a rigid alignment.
     """
 
     image: Image
@@ -65,7 +68,7 @@ class Average:
 
 
 @dataclass(frozen=True)
-class _Fit:
+class _FrameFit:
     """The geometry and intensities of a frame relative to the anchor."""
 
     displacement: Displacement = STATIONARY
@@ -95,11 +98,12 @@ class _WeightedMean:
         return np.divide(self.total - image, self.weight - 1, out=image.copy(), where=overlap), overlap
 
 
-class _Frames:
+class _FrameReader:
     """Reads frames together with the mask of their measured pixels; rejects blank and duplicate ones."""
 
     def __init__(self, read: Callable[[int], Image], numbers: Sequence[int], correct: bool) -> None:
-        self._read, self.correct = read, correct
+        self._read = read
+        self.correct = correct
         self.rejected: dict[int, str] = {}
         digests: set[bytes] = set()
         lowest = np.full_like(read(numbers[0]), np.inf)
@@ -116,8 +120,10 @@ class _Frames:
                 lowest = np.fmin(lowest, frame)
                 highest = np.fmax(highest, frame)
         # Burnt-in labels and scale bars are identical in all frames, and must not move with the tissue.
-        self.overlay = _solid(lowest == highest, 3)
-        self.bad = bad_pixels(lowest, highest) & ~self.overlay & correct
+        self.overlay = _uniform_regions(lowest == highest, side=3)
+        self.bad_pixel_mask = bad_pixels(lowest, highest) & ~self.overlay
+        if not correct:
+            self.bad_pixel_mask[:] = False
         self.coarse_pattern: CoarsePattern | None = None
         self.usable = [number for number in numbers if number not in self.rejected]
 
@@ -141,16 +147,17 @@ class _Frames:
     def read(self, number: int) -> tuple[Image, Mask]:
         """Return a frame, with unmeasured pixels set to its mean, and the mask of the measured ones."""
         frame = self._read(number)
-        blank = _solid(frame == np.roll(frame, (1, 1), (0, 1)), BLANK_SIDE)
-        measured = np.isfinite(frame) & ~blank & ~self.overlay & ~self.bad
+        blank = _uniform_regions(frame == np.roll(frame, (1, 1), (0, 1)), BLANK_SIDE)
+        measured = np.isfinite(frame) & ~blank & ~self.overlay & ~self.bad_pixel_mask
         return np.where(measured, frame, frame[measured].mean() if measured.any() else 0), measured
 
-    def aligned(self, number: int, fit: _Fit) -> tuple[Image, Mask]:
+    def read_aligned(self, number: int, fit: _FrameFit) -> tuple[Image, Mask]:
+        """Return a frame and its mask, mapped to the geometry and intensities of the anchor."""
         image, mask = fit.displacement.apply(*self.read(number))
         return (image - fit.offset) / fit.gain, mask
 
 
-def _solid(equal: Mask, side: int) -> Mask:
+def _uniform_regions(equal: Mask, side: int) -> Mask:
     """Return the squares that a mask of equal values fills, with a margin for interpolation.
 
     In frames of a few electron counts, values are equal by chance; the result is then empty.
@@ -167,18 +174,21 @@ def average_frames(
     `read` returns a frame as float32, with NaN where it has no data. Without `correct`, no defects are
     looked for, and only frames that cannot be aligned are rejected.
     """
-    frames = _Frames(read, numbers, correct)
+    frames = _FrameReader(read, numbers, correct)
     usable = frames.usable
     anchor = _find_anchor(frames, usable)
     if anchor is None:
         return None
-    fits, mean = _align(frames, usable, anchor)
+
+    # Align the frames, and again if a coarse fixed pattern may have misled the alignment.
+    fits, mean = _align_frames(frames, usable, anchor)
     if correct and not frames.patterned:
         pattern = _find_coarse_pattern(frames, fits, mean.image)
         if pattern:
             frames.coarse_pattern = pattern
-            fits, mean = _align(frames, sorted(fits), anchor)
+            fits, mean = _align_frames(frames, sorted(fits), anchor)
 
+    # Leave out the frames that are blurred or match no others.
     blurred = [number for number, fit in fits.items() if correct and _is_blurred(frames, number, fit, mean)]
     if frames.patterned or len(blurred) == len(fits):  # there is nothing sharper to compare them with
         blurred = []
@@ -188,31 +198,34 @@ def average_frames(
     if blurred:  # start again, since they took part in the template and may have been the anchor
         sharp = [number for number in fits if number not in blurred]
         anchor = sharp[0]
-        fits, mean = _align(frames, sharp, anchor)
+        fits, mean = _align_frames(frames, sharp, anchor)
     if len(fits) == 1:
         return Average(read(anchor), {anchor: 1.0}, rejected, 0.0)
 
-    weights, trust = _weigh(frames, fits, mean)
+    # Average them, with less weight for noisy frames and at local defects.
+    weights, defect_weights = _frame_weights(frames, fits, mean)
     result = _WeightedMean(read(anchor))
     for number, fit in fits.items():
-        image, mask = frames.aligned(number, fit)
-        local = enlarge(trust[number], image.shape) if correct else np.ones_like(image)
-        result.add(image, weights[number] * local * mask)
+        image, mask = frames.read_aligned(number, fit)
+        local_weight = enlarge(defect_weights[number], image.shape) if correct else np.ones_like(image)
+        result.add(image, weights[number] * local_weight * mask)
     drift = max(float(np.hypot(*fit.displacement.shift)) for fit in fits.values())
+
+    # Remove the traces of a fixed pattern, and put burnt-in labels back.
     image = result.image
     if frames.patterned:
         motion = [(weights[number], fit.displacement.shift) for number, fit in fits.items()]
         image = without_streaks(image, frames.read(min(fits))[0], frames.read(max(fits))[0], motion)
     image = np.where(frames.overlay, result.fallback, image)
-    return Average(image, weights, rejected, drift, int(frames.bad.sum()), frames.patterned)
+    return Average(image, weights, rejected, drift, int(frames.bad_pixel_mask.sum()), frames.patterned)
 
 
-def _find_anchor(frames: _Frames, numbers: Sequence[int]) -> int | None:
+def _find_anchor(frames: _FrameReader, numbers: Sequence[int]) -> int | None:
     """Return the first frame that matches half of those that follow it, or else any of them."""
     fallback = None
     for index, number in enumerate(numbers[:-1]):
         candidate = frames.read(number)[0]
-        probes = numbers[index + 1 :][:PROBES]
+        probes = numbers[index + 1 :][:ANCHOR_PROBE_FRAMES]
         matches = sum(find_shift(candidate, frames.read(probe)[0]) is not None for probe in probes)
         if 2 * matches >= len(probes):
             return number
@@ -221,23 +234,28 @@ def _find_anchor(frames: _Frames, numbers: Sequence[int]) -> int | None:
     return fallback
 
 
-def _find_coarse_pattern(frames: _Frames, fits: dict[int, _Fit], mean: Image) -> CoarsePattern | None:
+def _find_coarse_pattern(
+    frames: _FrameReader, fits: dict[int, _FrameFit], mean: Image
+) -> CoarsePattern | None:
     """Return a pattern that explains a sample of the frames better than their alignment does, if any."""
     if len(fits) < MIN_FRAMES:
         return None
-    fields, aligned = [], []
+    fields = []
+    aligned_fields = []
     for index in np.linspace(0, len(fits) - 1, min(len(fits), MAX_FRAMES), dtype=int):
         number = sorted(fits)[index]
-        image, mask = frames.aligned(number, fits[number])
+        image, mask = frames.read_aligned(number, fits[number])
         fields.append(central_field(frames.read(number)[0]))
-        aligned.append(central_field(np.where(mask, image, mean)))
-    return find_coarse_pattern(np.stack(fields), np.stack(aligned), mean.shape)
+        aligned_fields.append(central_field(np.where(mask, image, mean)))
+    return find_coarse_pattern(np.stack(fields), np.stack(aligned_fields), mean.shape)
 
 
-def _align(frames: _Frames, numbers: Sequence[int], anchor: int) -> tuple[dict[int, _Fit], _WeightedMean]:
+def _align_frames(
+    frames: _FrameReader, numbers: Sequence[int], anchor: int
+) -> tuple[dict[int, _FrameFit], _WeightedMean]:
     """Fit each frame to the mean of those before it; return the fits that succeeded, and the plain mean."""
     image, mask = frames.read(anchor)
-    fits = {anchor: _Fit()}
+    fits = {anchor: _FrameFit()}
     mean = _WeightedMean(image)
     mean.add(image, mask)
     first = image
@@ -246,6 +264,8 @@ def _align(frames: _Frames, numbers: Sequence[int], anchor: int) -> tuple[dict[i
     for number in progress(others, len(others), "aligning frames", "frame"):
         template = mean.image
         frame, measured = frames.read(number)
+
+        # Align the frame with the mean so far.
         if frames.patterned:  # the mean holds shifted copies of the pattern, so it cannot be the template
             coarse = frames.coarse_pattern
             shift = coarse.shift(first, frame) if coarse else find_shift_beside_pattern(first, frame)
@@ -255,11 +275,13 @@ def _align(frames: _Frames, numbers: Sequence[int], anchor: int) -> tuple[dict[i
         if displacement is None:
             continue
         expected = displacement.shift
+
+        # Match its brightness and contrast, and add it to the mean.
         image, mask = displacement.apply(frame, measured)
         overlap = mask & (mean.weight > 0)
         gain, offset = _match_intensities(image, template, overlap, fit_gain=not frames.patterned)
         if gain > 0:
-            fits[number] = _Fit(displacement, gain, offset)
+            fits[number] = _FrameFit(displacement, gain, offset)
             mean.add((image - offset) / gain, mask)
     return fits, mean
 
@@ -273,29 +295,30 @@ def _match_intensities(image: Image, template: Image, overlap: Mask, fit_gain: b
         gain = relative_gain(centred[0], centred[1], overlap) if fit_gain else 1.0
         difference = image - gain * template
         offset = float(difference[overlap].mean())
-        deviation = smoothed(difference, 4.0)
+        # Exclude outlying regions from the next round.
+        deviation = smoothed(difference, sigma=4.0)
         deviation = np.abs(deviation - np.median(deviation[overlap]))
         overlap = overlap & (deviation <= 6 * np.median(deviation[overlap]))
     return gain, offset
 
 
-def _is_blurred(frames: _Frames, number: int, fit: _Fit, mean: _WeightedMean) -> bool:
+def _is_blurred(frames: _FrameReader, number: int, fit: _FrameFit, mean: _WeightedMean) -> bool:
     """Return whether the fine detail of a frame has less power than its covariance with the other frames.
 
     In an equally sharp frame the two are equal once the noise is subtracted; underestimating the noise errs
     on the side of keeping the frame.
     """
-    image, mask = frames.aligned(number, fit)
+    image, mask = frames.read_aligned(number, fit)
     others, overlap = mean.excluding(image, mask)
     impulse = np.pad(np.ones((1, 1), np.float32), 16)
     band, reference, kernel = (detail(smoothed(part, 1.2), 1.5) for part in (image, others, impulse))
     noise = 0.8 * laplacian_noise_variance(frames.read(number)[0] / fit.gain) * float(np.sum(kernel**2))
-    shared = mean_product(band, reference, overlap)
-    return shared > noise and mean_product(band, band, overlap) - noise < BLURRED * shared
+    covariance = mean_product(band, reference, overlap)
+    return covariance > noise and mean_product(band, band, overlap) - noise < MIN_SHARPNESS * covariance
 
 
-def _weigh(
-    frames: _Frames, fits: dict[int, _Fit], mean: _WeightedMean
+def _frame_weights(
+    frames: _FrameReader, fits: dict[int, _FrameFit], mean: _WeightedMean
 ) -> tuple[dict[int, float], dict[int, Image]]:
     """Return each frame's weight, and a thumbnail of factors that fall from 1 to 0 at its local defects.
 
@@ -305,19 +328,25 @@ def _weigh(
     thumbnails = {}
     tolerances = {}
     for number, fit in fits.items():
-        image, mask = frames.aligned(number, fit)
+        image, mask = frames.read_aligned(number, fit)
         others, overlap = mean.excluding(image, mask)
+
+        # The noise variance gives the weight of the frame.
         residual = detail(image - others, 2.0)
         variance = mean_product(detail(image, 2.0), residual, overlap)
         precisions[number] = 1 / max(variance, 0.02 * mean_product(residual, residual, overlap), TINY)
+
+        # The typical local deviation from the other frames sets the tolerance for defects.
         thumbnails[number] = shrink(np.where(mask, image, mean.image))
         energy = smoothed(shrink(image - others) ** 2, 1.5)
-        tolerances[number] = DEFECT * float(np.median(enlarge(energy, image.shape)[overlap])) + TINY
+        tolerances[number] = DEFECT_THRESHOLD * float(np.median(enlarge(energy, image.shape)[overlap])) + TINY
+
+    # Reduce the weight where a frame deviates from the median of all frames.
     votes = list(thumbnails.values())
     median = np.median(votes if len(votes) % 2 else [votes[0], *votes], axis=0)  # the anchor breaks ties
-    trust = {
+    defect_weights = {
         number: 1 / (1 + np.minimum(smoothed((thumbnail - median) ** 2, 1.5) / tolerances[number], 100) ** 4)
         for number, thumbnail in thumbnails.items()
     }
     total = sum(precisions.values())
-    return {number: precision / total for number, precision in precisions.items()}, trust
+    return {number: precision / total for number, precision in precisions.items()}, defect_weights

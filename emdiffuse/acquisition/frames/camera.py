@@ -1,4 +1,4 @@
-"""What a camera adds to every frame (y, x) in the same position: bad pixels and a fixed pattern.
+"""Detect what a camera adds to every frame (y, x) in the same position: bad pixels and a fixed pattern.
 
 Both stand still while the specimen drifts, so an alignment that trusts them finds no drift at all.
 
@@ -28,28 +28,30 @@ from emdiffuse.imaging.noise import TINY
 from emdiffuse.imaging.phase_correlation import peak, spectrum_of
 from emdiffuse.imaging.warping import Image, correlation, identity, inside, smoothed, warp
 
-BAD_PIXEL = 4.0
+BAD_PIXEL_THRESHOLD = 4.0
 """Distance of a bad pixel from its surroundings, as a multiple of their own spread."""
-MIN_PATTERN = 0.1
+MIN_PATTERN_CORRELATION = 0.1
 """Correlation of the finest detail of two frames above which they may share a fixed pattern."""
-MARGIN = 32
+MIRROR_MARGIN = 32
 """Pixels by which an image is mirrored before it is filtered."""
-SPECTRAL_BINS = 2.5
+SPECTRUM_SMOOTHING_SIGMA = 2.5
 """Sigma of the Gaussian that smooths a power spectrum, in frequency bins."""
-Motion = Sequence[tuple[float, Shift]]
+WeightedShifts = Sequence[tuple[float, Shift]]
 """The weight and the shift of each frame."""
 
-MIN_FRAMES, MAX_FRAMES = 4, 8
-"""Number of frames from which a pattern is estimated."""
-SIDE = 384
+MIN_FRAMES = 4
+"""Fewest frames from which a coarse pattern can be estimated."""
+MAX_FRAMES = 8
+"""Number of frames that are sampled for it from a longer series."""
+CENTRAL_FIELD_SIDE = 384
 """Largest side of the central field that is examined, in pixels."""
-PERIODS = (7.0, 40.0)
+PERIOD_RANGE = (7.0, 40.0)
 """Range of the periods that are compared, in pixels."""
-RINGS = 10
+RINGS_PER_RADIAN = 10
 """Number of rings per radian in which the spectrum is averaged."""
-RIDGE = 0.05
+RIDGE_PENALTY = 0.05
 """Damps the frequencies at which the specimen moves too little to be separated from the pattern."""
-EVIDENCE = 0.93
+MAX_ERROR_RATIO = 0.93
 """Largest ratio of the model's prediction error to that of the better alternative."""
 Spectra = NDArray[np.complexfloating[Any, Any]]
 Shifts = NDArray[np.float64]
@@ -60,23 +62,28 @@ def bad_pixels(lowest: Image, highest: Image) -> Mask:
     lowest, highest = (np.nan_to_num(part, posinf=0, neginf=0) for part in (lowest, highest))
     floor, ceiling = (cv2.medianBlur(part, 5) for part in (lowest, highest))
     spread = highest - lowest + 2 * np.abs(highest - ceiling)  # over the frames, and among the pixels
-    tolerance = BAD_PIXEL * np.maximum(cv2.medianBlur(spread, 5), np.median(spread))
+    tolerance = BAD_PIXEL_THRESHOLD * np.maximum(cv2.medianBlur(spread, 5), np.median(spread))
     return np.asarray((tolerance > 0) & ((lowest > ceiling + tolerance) | (highest < floor - tolerance)))
 
 
 def share_pattern(first: Image, second: Image, measured: Mask) -> bool:
     """Return whether the finest detail of two frames stands still although the specimen has moved."""
-    details = [(_finest(first, axis), _finest(second, axis)) for axis in (0, 1)]
-    unmoved = [correlation(*pair, measured) for pair in details]
-    if max(unmoved) < MIN_PATTERN or (shift := find_shift_beside_pattern(first, second)) is None:
+    details = [(_finest_detail(first, axis), _finest_detail(second, axis)) for axis in (0, 1)]
+    static_correlations = [correlation(*pair, measured) for pair in details]
+    if (
+        max(static_correlations) < MIN_PATTERN_CORRELATION
+        or (shift := find_shift_beside_pattern(first, second)) is None
+    ):
         return False
-    fixed, moving = details[int(np.argmax(unmoved))]
+    fixed, moving = details[int(np.argmax(static_correlations))]
     positions = identity(first.shape) + np.rint(shift)[:, None, None]
-    moved = correlation(fixed, warp(moving, positions), measured & inside(positions, first.shape))
-    return max(unmoved) > moved + MIN_PATTERN / 2
+    aligned_correlation = correlation(
+        fixed, warp(moving, positions), measured & inside(positions, first.shape)
+    )
+    return max(static_correlations) > aligned_correlation + MIN_PATTERN_CORRELATION / 2
 
 
-def _finest(image: Image, axis: int) -> Image:
+def _finest_detail(image: Image, axis: int) -> Image:
     """Return the fourth differences along an axis, clipped so that a few edges cannot dominate."""
     padding = [(2, 2) if side == axis else (0, 0) for side in (0, 1)]
     differences = np.diff(np.pad(image, padding, mode="reflect"), 4, axis)
@@ -84,18 +91,19 @@ def _finest(image: Image, axis: int) -> Image:
     return np.asarray(np.clip(differences, -limit, limit), np.float32)
 
 
-def without_streaks(average: Image, first: Image, last: Image, motion: Motion) -> Image:
+def without_streaks(average: Image, first: Image, last: Image, motion: WeightedShifts) -> Image:
     """Suppress the streaks into which drift smears a pattern of columns, rows or single pixels.
 
-    A denoiser would take them for fibres. The pattern's variance is measured in the `first` and `last` frame.
+    A denoiser would mistake them for fibres. The pattern's variance is measured in the `first` and `last`
+    frame.
     """
-    known = np.isfinite(average)
-    mean = average[known].mean()
-    image = np.where(known, average - mean, 0)
+    is_finite = np.isfinite(average)
+    mean = average[is_finite].mean()
+    image = np.where(is_finite, average - mean, 0)
     for axes in (0, 1, ()):
-        part, *frames = (each.mean(axes, keepdims=True) for each in (image, first, last))
-        image = image - _streaks(part, _shared_variance(*frames), motion)
-    return np.where(known, image + mean, average).astype(np.float32)
+        part, *frames = (values.mean(axes, keepdims=True) for values in (image, first, last))
+        image = image - _estimate_streaks(part, _shared_variance(*frames), motion)
+    return np.where(is_finite, image + mean, average).astype(np.float32)
 
 
 def _shared_variance(first: Image, second: Image) -> float:
@@ -105,27 +113,31 @@ def _shared_variance(first: Image, second: Image) -> float:
     return max(float(np.mean(first * second)), 0.0)
 
 
-def _streaks(image: Image, variance: float, motion: Motion) -> Image:
+def _estimate_streaks(image: Image, variance: float, motion: WeightedShifts) -> Image:
     """Estimate smeared white noise with a Wiener filter, which spares the frequencies of the specimen."""
-    margins = [MARGIN * (side > 1) for side in image.shape]
+    margins = [MIRROR_MARGIN if side > 1 else 0 for side in image.shape]
     spectrum = scipy.fft.fft2(np.pad(image, [(n, n) for n in margins], mode="reflect"), norm="ortho")
+
+    # The drift acts on the pattern as a filter: the weighted sum of the frames' shifts.
     y, x = (-2j * np.pi * np.fft.fftfreq(side) for side in spectrum.shape)
     transfer = sum(np.outer(weight * np.exp(y * dy), np.exp(x * dx)) for weight, (dy, dx) in motion)
-    power = np.fft.ifftshift(smoothed(np.fft.fftshift(np.abs(spectrum) ** 2), SPECTRAL_BINS))
+
+    # Compare the expected power of the streaks with the image's own.
+    power = np.fft.ifftshift(smoothed(np.fft.fftshift(np.abs(spectrum) ** 2), SPECTRUM_SMOOTHING_SIGMA))
     wiener_gain = np.minimum(variance * np.abs(transfer) ** 2 / (power + TINY), 1)
     inner = tuple(slice(n, n + side) for n, side in zip(margins, image.shape, strict=True))
     return np.asarray(scipy.fft.ifft2(wiener_gain * spectrum, norm="ortho").real[inner], np.float32)
 
 
-class _Band:
+class _FrequencyBand:
     """The compared frequencies (2, N) of the central field of frames, in radians per pixel."""
 
     def __init__(self, shape: tuple[int, ...]) -> None:
-        self.box = central_box(shape, SIDE)
+        self.box = central_box(shape, CENTRAL_FIELD_SIDE)
         self.shape = height, width = shape_of(self.box)
         grid = np.stack(np.meshgrid(np.fft.fftfreq(height), np.fft.rfftfreq(width), indexing="ij"))
         radius = np.hypot(*grid)
-        shortest, longest = PERIODS
+        shortest, longest = PERIOD_RANGE
         self.mask = (radius < 1 / shortest) & (radius > 1 / longest)
         self.frequencies = 2 * np.pi * grid[:, self.mask]
         self.weights = np.ones(self.mask.sum())
@@ -135,7 +147,9 @@ class _Band:
 
     def suppress_noise(self, fields: Image) -> None:
         """Weight the frequencies by how much more the frames differ there than at the quietest ones."""
-        rings = np.unique((RINGS * np.hypot(*self.frequencies)).astype(int), return_inverse=True)[1]
+        rings = np.unique((RINGS_PER_RADIAN * np.hypot(*self.frequencies)).astype(int), return_inverse=True)[
+            1
+        ]
         power = np.bincount(rings, self.spectrum(fields).var(0)) / np.bincount(rings) + TINY
         self.weights = np.sqrt(1 - 0.95 * power.min() / power)[rings]
 
@@ -152,7 +166,7 @@ class _Band:
 class CoarsePattern:
     """The spectra of a specimen and of the fixed pattern beneath which it drifts."""
 
-    band: _Band
+    band: _FrequencyBand
     specimen: Spectra
     pattern: Spectra
 
@@ -165,25 +179,35 @@ class CoarsePattern:
 
 def central_field(frame: Image) -> Image:
     """Return a copy of the part of a frame that is examined."""
-    return frame[central_box(frame.shape, SIDE)].copy()
+    return frame[central_box(frame.shape, CENTRAL_FIELD_SIDE)].copy()
 
 
 def find_coarse_pattern(fields: Image, aligned: Image, shape: tuple[int, ...]) -> CoarsePattern | None:
-    """Look for a pattern in the central fields (k, y, x) of frames of a `shape`, as read and as aligned."""
-    band = _Band(shape)
+    """Look for a coarse fixed pattern, and return None if there is none.
+
+    * fields: the central fields (k, y, x) of the frames, as they were read.
+    * aligned: the same fields after the ordinary alignment.
+    * shape: the shape of a whole frame.
+    """
+    band = _FrequencyBand(shape)
     band.suppress_noise(fields)
     spectra = band.spectrum(fields)
+
+    # Find the shifts that best explain how the frames differ, from three starting points.
     changes = spectra - spectra.mean(0)  # free of the pattern
     changes /= np.sqrt(np.mean(np.abs(changes) ** 2) * changes.size) or 1
     time = np.linspace(0, 1, len(fields))[:, None]
     measured = np.array([band.shift(changes[0], change) for change in changes])
     starts = (measured, time * measured[-1], time * measured[-1] / 2)
     fits = [
-        minimize(_loss, start.ravel(), (band, changes), "L-BFGS-B", jac=True, tol=1e-5) for start in starts
+        minimize(_regression_loss, start.ravel(), (band, changes), "L-BFGS-B", jac=True, tol=1e-5)
+        for start in starts
     ]
     phases = band.phases(min(fits, key=lambda fit: fit.fun).x.reshape(-1, 2))
+
+    # Accept the pattern only if it predicts the frames better than both alternatives do.
     alternatives = _prediction_error(band.spectrum(aligned), 0 * time), _prediction_error(spectra, 2 * time)
-    if not _prediction_error(spectra, phases) < EVIDENCE * min(alternatives):
+    if not _prediction_error(spectra, phases) < MAX_ERROR_RATIO * min(alternatives):
         return None
     specimen = _regress(spectra, phases)[0]
     return CoarsePattern(band, specimen, spectra.mean(0) - specimen * phases.mean(0))
@@ -193,7 +217,7 @@ def _regress(spectra: Spectra, regressor: NDArray[Any]) -> tuple[Spectra, Spectr
     """Fit a line over the frames at each frequency; return its slope, the residuals and their leverages."""
     centred = regressor - regressor.mean(0)
     power = np.abs(centred) ** 2
-    damped_total = power.sum(0) + RIDGE
+    damped_total = power.sum(0) + RIDGE_PENALTY
     slope = (centred.conj() * spectra).sum(0) / damped_total
     leverages = 1 / len(spectra) + power / damped_total
     return slope, spectra - spectra.mean(0) - slope * centred, leverages
@@ -208,9 +232,11 @@ def _prediction_error(spectra: Spectra, regressor: NDArray[Any]) -> float:
     return float(np.sum(np.abs(residuals / (1 - leverages)) ** 2, axis=1).max())
 
 
-def _loss(shifts: Shifts, band: _Band, spectra: Spectra) -> tuple[float, Shifts]:
+def _regression_loss(shifts: Shifts, band: _FrequencyBand, spectra: Spectra) -> tuple[float, Shifts]:
     """Return the penalised residual of the regression for flattened shifts, and its gradient."""
     phases = band.phases(shifts.reshape(-1, 2))
     specimen, residuals, _ = _regress(spectra, phases)
     gradient = -2 * (residuals.conj() * specimen * phases).imag @ band.frequencies.T
-    return float(np.sum(np.abs(residuals) ** 2) + RIDGE * np.sum(np.abs(specimen) ** 2)), gradient.ravel()
+    return float(
+        np.sum(np.abs(residuals) ** 2) + RIDGE_PENALTY * np.sum(np.abs(specimen) ** 2)
+    ), gradient.ravel()

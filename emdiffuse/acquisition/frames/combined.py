@@ -26,16 +26,20 @@ from emdiffuse.runtime.mentions import announce
 from emdiffuse.runtime.progress import logger
 from emdiffuse.stores.intensity import cast_to
 
-SWITCH = "; `auto_correct: false` switches this off"
-SMALLEST_SIDE = 32
+AUTO_CORRECT_HINT = "; `auto_correct: false` switches this off"
+MIN_IMAGE_SIDE = 32
 """Pixels below which images are too small to be compared."""
-FEWEST_LEVELS = 4.0
+MIN_INTEGER_STD = 4.0
 """An average with a smaller standard deviation, as of electron counts, is not rounded but kept as float32."""
-PATCH, PATCHES_PER_SIDE, SAMPLED_SLICES = 64, 6, 4
-"""Side in pixels and number of the patches in which detectors are compared."""
+PATCH_SIDE = 64
+"""Side of the patches in which detectors are compared, in pixels."""
+PATCHES_PER_SIDE = 6
+"""Maximum number of these patches along each side of a slice."""
+SAMPLED_SLICES = 4
+"""Maximum number of slices from which they are taken."""
 
 
-class _Combination(SourceView):
+class _CombinedSource(SourceView):
     """A source computed from several parts, with the metadata of one of them."""
 
     def __init__(self, primary: Source, parts: Sequence[Source], reading: Reading) -> None:
@@ -44,18 +48,18 @@ class _Combination(SourceView):
         self.wrap(primary)
         self.files = list(dict.fromkeys(file for part in parts for file in part.files))
         self.identify = lambda: b"".join(part.metadata for part in parts)
-        _require_size(primary)
+        _require_min_size(primary)
 
 
-def _require_size(source: Source) -> None:
-    if min(side.stop for side in source.valid) < SMALLEST_SIDE:
+def _require_min_size(source: Source) -> None:
+    if min(side.stop for side in source.valid) < MIN_IMAGE_SIDE:
         raise DataError(
-            f"{source.name}: the images are too small to be compared; give at least {SMALLEST_SIDE} x "
-            f"{SMALLEST_SIDE} pixels"
+            f"{source.name}: the images are too small to be compared; give at least {MIN_IMAGE_SIDE} x "
+            f"{MIN_IMAGE_SIDE} pixels"
         )
 
 
-class AveragedFrames(_Combination):
+class AveragedFrames(_CombinedSource):
     """A single image: the aligned average of all slices of the stacks, computed on opening."""
 
     def __init__(self, stacks: Sequence[Source], reading: Reading) -> None:
@@ -67,20 +71,24 @@ class AveragedFrames(_Combination):
             stack, z = frames[number]
             return np.asarray(stack.plane(z), np.float32)
 
-        numbers = self._select(len(frames), reading)
+        numbers = self._select_frames(len(frames), reading)
         average = average_frames(lambda number: read(number)[self.valid], numbers, self.auto_correct)
         if average is None:
             raise DataError(
                 f"{self.name}: no two frames are recognisable as separate scans of the same field; restore "
                 "them one by one, without `frames`"
             )
-        self._log(average, [stack.name for stack, _ in frames])
+
+        # Keep the data bar of the first frame that was used, and avoid rounding a few counts.
+        self._log_average(average, [stack.name for stack, _ in frames])
         image = read(next(iter(average.weights)))
         image[self.valid] = average.image
-        if self.auto_correct and self.dtype.kind != "f" and average.image.std() < FEWEST_LEVELS:
+        if self.auto_correct and self.dtype.kind != "f" and average.image.std() < MIN_INTEGER_STD:
             announce_float32(self.name)
             self.dtype = self.stored = np.dtype(np.float32)
         self._image = cast_to(image, self.dtype)[None]
+
+        # The metadata now describe a single image.
         self.shape = self.block = (1, *self.shape[1:])
         self.placement = self.placement.of_one_slice()
         if self.voxel_size is not None:
@@ -91,7 +99,7 @@ class AveragedFrames(_Combination):
         self.missing = ()
         self.altered += f"frames averaged {hashlib.sha256(self._image.tobytes()).hexdigest()[:16]} "
 
-    def _select(self, count: int, reading: Reading) -> list[int]:
+    def _select_frames(self, count: int, reading: Reading) -> list[int]:
         if reading.without and max(reading.without) >= count:
             raise ConfigError(
                 f"{self.name}: `without` names frame {max(reading.without)}, but the last one is {count - 1}"
@@ -101,19 +109,21 @@ class AveragedFrames(_Combination):
             raise DataError(f"{self.name}: `frames` needs two or more frames; give a stack, or several files")
         return numbers
 
-    def _log(self, average: Average, names: Sequence[str]) -> None:
+    def _log_average(self, average: Average, names: Sequence[str]) -> None:
         for number, reason in sorted(average.rejected.items()):
-            remedy = SWITCH if reason in ("duplicate", "blurred") else ""  # the others cannot be aligned
+            remedy = (
+                AUTO_CORRECT_HINT if reason in ("duplicate", "blurred") else ""
+            )  # the others cannot be aligned
             warn_once(
                 "%s: frame %d (counted from 0) is left out: %s%s", names[number], number, reason, remedy
             )
         if average.bad_pixels:
             message = "%s: %d hot or dead pixels of the camera are ignored where other frames cover them"
-            announce(message + SWITCH, self.name, average.bad_pixels)
+            announce(message + AUTO_CORRECT_HINT, self.name, average.bad_pixels)
         if average.patterned:
             warn_once(
                 "%s: the camera has a fixed pattern, so the frames are aligned only rigidly, and traces of "
-                "it may remain unless you apply a gain reference first" + SWITCH,
+                "it may remain unless you apply a gain reference first" + AUTO_CORRECT_HINT,
                 self.name,
             )
         weights = average.weights.values()
@@ -146,7 +156,7 @@ def _require_compatible(stacks: Sequence[Source]) -> None:
             )
 
 
-class FusedDetectors(_Combination):
+class FusedDetectors(_CombinedSource):
     """The first channel that shows structure, with its noise reduced by the others.
 
     Weights are estimated once, from patches spread over the stack. Voxels are computed when they are read,
@@ -154,9 +164,9 @@ class FusedDetectors(_Combination):
     """
 
     def __init__(self, channels: Sequence[Source], reading: Reading) -> None:
-        _require_size(channels[0])
+        _require_min_size(channels[0])
         region = tissue_region(channels[0].voxels, channels[0].valid)
-        samples = [_sample(channel, region) for channel in channels]
+        samples = [_sample_patches(channel, region) for channel in channels]
         primary = next((number for number, patches in enumerate(samples) if shows_structure(patches)), 0)
         super().__init__(channels[primary], channels, reading)
         self.altered += "detectors fused "
@@ -175,7 +185,9 @@ class FusedDetectors(_Combination):
             self._matches[channel] = match
             if any(match.offset):
                 message = "%s: channel %s is moved by %.1f pixels to match channel %s"
-                announce(message + SWITCH, self.name, name, np.hypot(*match.offset), names[primary])
+                announce(
+                    message + AUTO_CORRECT_HINT, self.name, name, np.hypot(*match.offset), names[primary]
+                )
             inverted = ", inverted," if match.gain < 0 else ""
             logger.info(
                 "%s: channel %s%s is added to channel %s where they agree, with a relative weight of %.2f",
@@ -192,15 +204,17 @@ class FusedDetectors(_Combination):
         return primary[:, *relative_to((y, x), window)].copy()
 
 
-def _sample(source: Source, region: Box) -> list[Image]:
+def _sample_patches(source: Source, region: Box) -> list[Image]:
     """Read patches on a regular grid in a region (y, x) of a few slices."""
     depth = source.shape[0]
     tops, lefts = (
-        side.start + np.linspace(0, max(n - PATCH, 0), min(-(-n // PATCH), PATCHES_PER_SIDE), dtype=int)
+        side.start
+        + np.linspace(0, max(n - PATCH_SIDE, 0), min(-(-n // PATCH_SIDE), PATCHES_PER_SIDE), dtype=int)
         for side, n in zip(region, shape_of(region), strict=True)
     )
     boxes = [
-        np.s_[top : top + PATCH, left : left + PATCH] for top, left in product(tops.tolist(), lefts.tolist())
+        np.s_[top : top + PATCH_SIDE, left : left + PATCH_SIDE]
+        for top, left in product(tops.tolist(), lefts.tolist())
     ]
     patches = []
     for z in np.linspace(0, depth - 1, min(depth, SAMPLED_SLICES), dtype=int).tolist():

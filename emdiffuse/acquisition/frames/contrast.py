@@ -12,21 +12,21 @@ from numpy.typing import NDArray
 from emdiffuse.imaging.warping import Image, smoothed
 
 Mask = NDArray[np.bool_]
-NOISE_REACH = 3
+NOISE_CORRELATION_ROWS = 3
 """Distance in rows at which scan noise is taken to be uncorrelated."""
-SHADING = 12.0
+SHADING_SIGMA = 12.0
 """Sigma, in pixels, of the Gaussian that separates shading from structure."""
 
 
-def detail(image: Image, sigma: float = SHADING) -> Image:
+def detail(image: Image, sigma: float = SHADING_SIGMA) -> Image:
     """Return the high-pass filtered image."""
     return image - smoothed(image, sigma)
 
 
 def surroundings(image: Image) -> Image:
-    """Predict each pixel from the rows `NOISE_REACH` above and below it."""
-    padded = np.pad(image, ((NOISE_REACH, NOISE_REACH), (0, 0)))
-    return (padded[: -2 * NOISE_REACH] + padded[2 * NOISE_REACH :]) / np.float32(2)
+    """Predict each pixel from the rows `NOISE_CORRELATION_ROWS` above and below it."""
+    padded = np.pad(image, ((NOISE_CORRELATION_ROWS, NOISE_CORRELATION_ROWS), (0, 0)))
+    return (padded[: -2 * NOISE_CORRELATION_ROWS] + padded[2 * NOISE_CORRELATION_ROWS :]) / np.float32(2)
 
 
 def mean_product(first: Image, second: Image, mask: Mask | bool = True) -> float:
@@ -36,7 +36,8 @@ def mean_product(first: Image, second: Image, mask: Mask | bool = True) -> float
 
 def relative_gain(image: Image, reference: Image, mask: Mask | bool = True) -> float:
     """Return the contrast of an image relative to a reference; negative if it is inverted."""
-    image, reference = detail(image), detail(reference)
+    image = detail(image)
+    reference = detail(reference)
     instrument = surroundings(reference)
     signal = mean_product(reference, instrument, mask)
     if signal <= 0.02 * mean_product(reference, reference, mask):  # no structure that spans several rows

@@ -22,36 +22,44 @@ from emdiffuse.imaging.phase_correlation import peak, phase_correlation, spectru
 from emdiffuse.imaging.resampling import TAPS, keys_weights
 from emdiffuse.imaging.warping import Image, correlation
 
-SCALES = (1.0, 2.0, 4.0)
+BAND_SIGMAS = (1.0, 2.0, 4.0)
 """Sigmas, in pixels, of the Gaussians between the bands. Coarser structure is the primary detector's."""
-WINDOW = 5.0
+WINDOW_SIGMA = 5.0
 """Sigma, in pixels, of the window in which detectors are compared."""
 TRUNCATE = 3.0
 """Radius of the Gaussian filters in sigmas; `HALO` must cover it."""
-FEATURE_WINDOWS = (2.0, 2.0, 3.0)
+FEATURE_WINDOW_SIGMAS = (2.0, 2.0, 3.0)
 """Sigmas of the windows, per band, in which small features are looked for."""
-MIN_EXCESS, MAX_EXCESS = 2.5, 4.0
-"""Energy of the difference, relative to its noise, at which the weight starts to fall and reaches zero."""
-SPREAD = 3
+MIN_EXCESS_ENERGY = 2.5
+"""Energy of the difference between detectors, relative to its noise, at which the weight starts to fall."""
+MAX_EXCESS_ENERGY = 4.0
+"""The relative energy at which the weight reaches zero."""
+DISAGREEMENT_RADIUS = 3
 """Distance in pixels by which a disagreement is widened."""
-MIN_OFFSET, MAX_OFFSET = 0.2, 8
-"""Smallest and largest offset between detectors that is corrected, in pixels."""
-HALO = int(TRUNCATE * (SCALES[-1] + WINDOW)) + MAX_OFFSET + 2
+MIN_OFFSET = 0.2
+"""Offset between detectors, in pixels, below which it is not corrected."""
+MAX_OFFSET = 8
+"""Offset, in pixels, beyond which a detector is not used."""
+HALO = int(TRUNCATE * (BAND_SIGMAS[-1] + WINDOW_SIGMA)) + MAX_OFFSET + 2
 """Distance in pixels beyond which a pixel has no influence on the result."""
-LEAST_AGREEMENT = 0.25
+MIN_CORRELATION = 0.25
 """Smallest correlation, in the coarsest band, of a detector that is used."""
-NEARLY_BEST = 0.8
+MIN_RELATIVE_CORRELATION = 0.8
 """Fraction of the best correlation from which a patch shows the same contrast in both detectors."""
-NOISE_MARGIN, MAX_PRIMARY_NOISE = 1.3, 0.98
-"""Factor by which the noise of a band may exceed its prediction from the finest detail, and the largest
-fraction of the difference that is the primary detector's noise, so that the weights stay finite."""
+NOISE_MARGIN = 1.3
+"""Factor by which the noise of a band may exceed its prediction from the finest detail."""
+MAX_PRIMARY_NOISE_FRACTION = 0.98
+"""Largest fraction of the difference that is the primary detector's noise, so that weights stay finite."""
 
 
 @dataclass(frozen=True)
 class Match:
-    """A secondary detector's gain, and per band the noise variance of the primary and of their difference.
+    """How a secondary detector relates to the primary one.
 
-    `offset` (y, x) leads from a pixel of the primary detector to the same point in the secondary one.
+    * offset: the shift (y, x) from a pixel of the primary detector to the same point in the secondary one.
+    * gain: its contrast relative to the primary detector; negative if it is inverted.
+    * primary_noise: the noise variance of the primary detector in each band.
+    * difference_noise: the noise variance of the difference between the two in each band.
     """
 
     offset: tuple[float, float]
@@ -70,13 +78,15 @@ def _blur(image: Image, sigma: float) -> Image:
     return np.asarray(ndimage.gaussian_filter(image, sigma, truncate=TRUNCATE))
 
 
-def _bands(image: Image) -> list[Image]:
-    return [fine - coarse for fine, coarse in pairwise([image, *(_blur(image, sigma) for sigma in SCALES)])]
+def _frequency_bands(image: Image) -> list[Image]:
+    blurred = [_blur(image, sigma) for sigma in BAND_SIGMAS]
+    return [fine - coarse for fine, coarse in pairwise([image, *blurred])]
 
 
 def shows_structure(patches: Sequence[Image]) -> bool:
     """Return whether a detector recorded more than noise."""
-    return bool(np.mean([correlation(patch, surroundings(patch)) for patch in map(detail, patches)]) > 0.03)
+    details = (detail(patch) for patch in patches)
+    return bool(np.mean([correlation(patch, surroundings(patch)) for patch in details]) > 0.03)
 
 
 def match_detector(primary: Sequence[Image], secondary: Sequence[Image], align: bool = True) -> Match | None:
@@ -87,29 +97,33 @@ def match_detector(primary: Sequence[Image], secondary: Sequence[Image], align: 
     if margin > MAX_OFFSET:
         return None
     inner = (slice(margin, -margin or None),) * 2
-    pairs = [(a[inner], _shifted(b, offset)[inner]) for a, b in zip(primary, secondary, strict=True)]
+    pairs = [(a[inner], _shift_image(b, offset)[inner]) for a, b in zip(primary, secondary, strict=True)]
 
     # Keep the patches that correlate best in the coarsest band. The contrast may be inverted.
-    agreement = np.array([correlation(_bands(first)[-1], _bands(second)[-1]) for first, second in pairs])
+    agreement = np.array(
+        [correlation(_frequency_bands(first)[-1], _frequency_bands(second)[-1]) for first, second in pairs]
+    )
     agreement *= np.sign(agreement.sum())
     best = np.quantile(agreement, 0.75)
-    if best < LEAST_AGREEMENT:
+    if best < MIN_CORRELATION:
         return None
-    pairs = [pair for pair, score in zip(pairs, agreement, strict=True) if score >= NEARLY_BEST * best]
+    pairs = [
+        pair for pair, score in zip(pairs, agreement, strict=True) if score >= MIN_RELATIVE_CORRELATION * best
+    ]
 
     # At the same gain, the variance that a detector does not share is its noise.
     gain = float(np.median([relative_gain(second, first) for first, second in pairs]))
-    first, second = np.median([_unshared(first, second / gain) for first, second in pairs], axis=0).T
+    variances = [_independent_variances(first, second / gain) for first, second in pairs]
+    primary_variance, secondary_variance = np.median(variances, axis=0).T
 
     # Detail that only the primary detector resolves is unshared too, but is not noise. Noise has a similar
     # spectrum in both detectors, so its ratio at the highest frequencies bounds that in each band.
     ratio = np.median(
         [laplacian_noise_variance(first) / laplacian_noise_variance(second / gain) for first, second in pairs]
     )
-    difference = np.maximum(first + second, TINY)
-    primary_noise = np.clip(
-        np.minimum(first, NOISE_MARGIN * ratio * second), 0, MAX_PRIMARY_NOISE * difference
-    )
+    difference = np.maximum(primary_variance + secondary_variance, TINY)
+    bounded_variance = np.minimum(primary_variance, NOISE_MARGIN * ratio * secondary_variance)
+    primary_noise = np.clip(bounded_variance, 0, MAX_PRIMARY_NOISE_FRACTION * difference)
     return Match(offset, gain, primary_noise, difference)
 
 
@@ -122,7 +136,7 @@ def _find_offset(primary: Sequence[Image], secondary: Sequence[Image]) -> tuple[
     return y, x
 
 
-def _shifted(image: Image, offset: Sequence[float]) -> Image:
+def _shift_image(image: Image, offset: Sequence[float]) -> Image:
     """Sample an image at an offset (y, x) from each pixel, by cubic interpolation."""
     for axis, distance in enumerate(offset):
         if distance:
@@ -133,55 +147,58 @@ def _shifted(image: Image, offset: Sequence[float]) -> Image:
     return image
 
 
-def _unshared(first: Image, second: Image) -> list[tuple[float, float]]:
+def _independent_variances(first: Image, second: Image) -> list[tuple[float, float]]:
     """Return, for each band, the variance of each image that the other does not share."""
-    bands = zip(_bands(first), _bands(second), strict=True)
+    bands = zip(_frequency_bands(first), _frequency_bands(second), strict=True)
     return [(mean_product(a, a - b), mean_product(b, b - a)) for a, b in bands]
 
 
 def fuse(primary: Image, secondaries: Sequence[Image], matches: Sequence[Match]) -> Image:
     """Return the primary image with less noise. It stays unchanged near NaN."""
-    corrections = np.zeros((len(SCALES), *primary.shape))
+    corrections = np.zeros((len(BAND_SIGMAS), *primary.shape))
     weights = np.ones_like(corrections)
-    alone = np.ones_like(primary)
+    disagreement = np.ones_like(primary)
     for image, match in zip(secondaries, matches, strict=True):
         # The secondary detector counts only where it differs by no more than noise.
-        differences = _bands(_shifted(image, match.offset) / match.gain - primary)
-        agreement = _agreement(differences, match)
-        alone = np.minimum(alone, 1 - agreement)
+        differences = _frequency_bands(_shift_image(image, match.offset) / match.gain - primary)
+        agreement = _agreement_map(differences, match)
+        disagreement = np.minimum(disagreement, 1 - agreement)
 
         # In each band, the local Wiener gain of the difference gives an inverse-variance weight.
         for band, difference in enumerate(differences):
-            energy = np.maximum(_blur(difference**2, WINDOW), match.difference_noise[band])
+            energy = np.maximum(_blur(difference**2, WINDOW_SIGMA), match.difference_noise[band])
             wiener_gain = agreement * match.primary_noise[band] / energy
             weight = np.nan_to_num(wiener_gain / (1 - wiener_gain))
             corrections[band] += weight * np.nan_to_num(difference)
             weights[band] += weight
 
-    # Take the weighted mean, and filter the primary image where it is left alone.
+    # Take the weighted mean, and filter the primary image where no other detector agrees with it.
     fused = primary + (corrections / weights).sum(0)
-    return np.asarray(fused - alone * _excess_noise(primary, matches) if matches else fused, np.float32)
+    if matches:
+        fused = fused - disagreement * _excess_noise(primary, matches)
+    return np.asarray(fused, np.float32)
 
 
 def _excess_noise(primary: Image, matches: Sequence[Match]) -> Image:
     """Estimate the noise that the primary image has beyond that of the fused one, with a local Wiener filter.
 
-    A denoiser would take a small patch of stronger noise for structure, and keep it.
+    A denoiser would mistake a small patch of stronger noise for structure, and keep it.
     """
     noise = matches[0].primary_noise
     # Fusion divides the noise's amplitude by the root of the total weight, which limits what is removed.
     weight = 1 + sum(match.weights for match in matches)
     excess = np.zeros_like(primary)
-    for band, variance, limit in zip(_bands(primary), noise, 1 - weight**-0.5, strict=True):
-        energy = _blur(band**2, FEATURE_WINDOWS[-1]) + TINY
+    for band, variance, limit in zip(_frequency_bands(primary), noise, 1 - weight**-0.5, strict=True):
+        energy = _blur(band**2, FEATURE_WINDOW_SIGMAS[-1]) + TINY
         excess += np.nan_to_num(band * np.minimum(variance / energy, limit))
     return excess
 
 
-def _agreement(differences: Sequence[Image], match: Match) -> Image:
+def _agreement_map(differences: Sequence[Image], match: Match) -> Image:
     """Return a map that falls from 1 to 0 around what only one of two detectors shows."""
-    bands = zip(differences, FEATURE_WINDOWS, match.difference_noise, strict=True)
+    bands = zip(differences, FEATURE_WINDOW_SIGMAS, match.difference_noise, strict=True)
     excesses = [_blur(np.nan_to_num(band) ** 2, window) / noise for band, window, noise in bands]
     # The worst band decides, also for the pixels around it.
-    excess = ndimage.maximum_filter(np.max(excesses, axis=0), 2 * SPREAD + 1)
-    return np.asarray(np.clip((MAX_EXCESS - excess) / (MAX_EXCESS - MIN_EXCESS), 0, 1), np.float32)
+    excess = ndimage.maximum_filter(np.max(excesses, axis=0), 2 * DISAGREEMENT_RADIUS + 1)
+    agreement = (MAX_EXCESS_ENERGY - excess) / (MAX_EXCESS_ENERGY - MIN_EXCESS_ENERGY)
+    return np.asarray(np.clip(agreement, 0, 1), np.float32)

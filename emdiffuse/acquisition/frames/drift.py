@@ -21,27 +21,31 @@ from emdiffuse.imaging.phase_correlation import peak, spectrum_of
 from emdiffuse.imaging.refinement import refined
 from emdiffuse.imaging.warping import Image, Map, correlation, identity, inside, smoothed, warp
 
-SIGNIFICANCE = 6.0
+MIN_PEAK_SIGNIFICANCE = 6.0
 """Height that a correlation peak must reach, in standard deviations of the correlation at other shifts."""
-PERIODIC, BRAGG_SHARE = 30.0, 0.005
-"""The same height for a periodic specimen, once this fraction of the spectrum, its peaks, is set aside."""
-IN_PHASE = 0.6
+MIN_PERIODIC_SIGNIFICANCE = 30.0
+"""The same height for a periodic specimen, once the Bragg peaks of the spectrum are set aside."""
+BRAGG_FRACTION = 0.005
+"""Fraction of the frequencies, the strongest ones, that count as Bragg peaks."""
+MIN_PHASE_COHERENCE = 0.6
 """Fraction of the height with perfectly matching phases that these peaks must reach; stripes do not."""
-BANDS = (0.7, 1.5, 4.0)
+BAND_SIGMAS = (0.7, 1.5, 4.0)
 """Sigmas of the bands that are compared, in pixels; coarser ones tolerate more noise and distortion."""
-LARGEST_DRIFT = 1 / 3
+MAX_DRIFT_FRACTION = 1 / 3
 """Search range, as a fraction of the frame's size."""
-GRID = 4
+GRID_SPACING = 4
 """Spacing, in pixels, at which displacements are stored."""
-NARROWEST_WINDOW, WINDOW_PER_NOISE = 12.0, 28.0
-"""Sigma in pixels over which distortion is measured: the minimum, and per unit of noise-to-signal ratio."""
+MIN_WINDOW_SIGMA = 12.0
+"""Smallest sigma of the window in which distortion is measured, in pixels."""
+WINDOW_SIGMA_PER_NOISE = 28.0
+"""Sigma of that window per unit of noise-to-signal ratio, in pixels."""
 Shift = NDArray[np.float32]
-Cross = NDArray[np.complex64]
+CrossSpectrum = NDArray[np.complex64]
 
 
 @dataclass(frozen=True)
 class Displacement:
-    """A smooth displacement field (2, rows, columns), sampled every `GRID` pixels."""
+    """A smooth displacement field (2, rows, columns), sampled every `GRID_SPACING` pixels."""
 
     field: Map
 
@@ -63,8 +67,8 @@ STATIONARY = Displacement(np.zeros((2, 1, 1), np.float32))
 
 
 def shrink(image: Image) -> Image:
-    """Average an image over blocks of `GRID` pixels."""
-    height, width = (-(-side // GRID) for side in image.shape)
+    """Average an image over blocks of `GRID_SPACING` pixels."""
+    height, width = (-(-side // GRID_SPACING) for side in image.shape)
     return np.asarray(cv2.resize(image, (width, height), interpolation=cv2.INTER_AREA), np.float32)
 
 
@@ -79,13 +83,13 @@ def find_shift(template: Image, frame: Image, expected: ArrayLike = (0, 0)) -> S
     A periodic specimen matches at many shifts, of which the nearest to the `expected` one is returned.
     """
     periodic = None
-    for sigma in BANDS:
-        cross, shape = _cross_spectrum(_band(template, sigma), _band(frame, sigma), taper=0)
-        surface = _surface(cross, shape, frame.shape)
-        if surface.max() > SIGNIFICANCE * _spread(surface):
-            return _nearest_peak(surface, expected, 0.8)
-        if periodic is None and _share_lattice(cross, shape, frame.shape):
-            periodic = _nearest_peak(surface, expected, 0.5)
+    for sigma in BAND_SIGMAS:
+        cross, shape = _cross_spectrum(_band_pass(template, sigma), _band_pass(frame, sigma), taper=0)
+        surface = _correlation_surface(cross, shape, frame.shape)
+        if surface.max() > MIN_PEAK_SIGNIFICANCE * _robust_std(surface):
+            return _nearest_peak(surface, expected, height=0.8)
+        if periodic is None and _have_common_lattice(cross, shape, frame.shape):
+            periodic = _nearest_peak(surface, expected, height=0.5)
     return periodic
 
 
@@ -99,39 +103,44 @@ def find_shift_beside_pattern(template: Image, frame: Image) -> Shift | None:
     cross, shape = _cross_spectrum(fixed, moving, taper=0.25)
     frequency = np.hypot(np.fft.fftfreq(shape[0])[:, None], np.fft.rfftfreq(shape[1]))
     cross -= cross[frequency > 0.35].real.mean()
-    for sigma in BANDS[1:]:
+    for sigma in BAND_SIGMAS[1:]:
         low_pass = np.exp(-2 * (np.pi * sigma * frequency) ** 2)
-        surface = _surface(cross * (low_pass * (1 - low_pass**9)) ** 2, shape, frame.shape)
-        if surface.max() > SIGNIFICANCE * _spread(surface):
+        surface = _correlation_surface(cross * (low_pass * (1 - low_pass**9)) ** 2, shape, frame.shape)
+        if surface.max() > MIN_PEAK_SIGNIFICANCE * _robust_std(surface):
             return peak(surface).astype(np.float32)
     return None
 
 
-def _cross_spectrum(fixed: Image, moving: Image, taper: float) -> tuple[Cross, list[int]]:
+def _cross_spectrum(fixed: Image, moving: Image, taper: float) -> tuple[CrossSpectrum, list[int]]:
     """Return the cross-power spectrum of two images, and their shape after padding."""
     shape = [scipy.fft.next_fast_len(side, real=True) for side in fixed.shape]
     first, second = (spectrum_of(image, shape, taper).values for image in (fixed, moving))
     return first.conj() * second, shape
 
 
-def _surface(cross: Cross, padded: Sequence[int], shape: Sequence[int]) -> Image:
+def _correlation_surface(cross: CrossSpectrum, padded: Sequence[int], shape: Sequence[int]) -> Image:
     """Return the correlation at the shifts that are searched, with zero shift at the centre."""
-    reach = [int(LARGEST_DRIFT * side) for side in shape]
+    reach = [int(MAX_DRIFT_FRACTION * side) for side in shape]
     searched = tuple(slice(n // 2 - side, n // 2 + side + 1) for n, side in zip(padded, reach, strict=True))
     return np.asarray(np.fft.fftshift(scipy.fft.irfft2(cross, padded))[searched])
 
 
-def _spread(surface: Image) -> float:
+def _robust_std(surface: Image) -> float:
     """Return a robust standard deviation."""
     return 1.4826 * float(np.median(np.abs(surface))) + TINY
 
 
-def _share_lattice(cross: Cross, padded: Sequence[int], shape: Sequence[int]) -> bool:
+def _have_common_lattice(cross: CrossSpectrum, padded: Sequence[int], shape: Sequence[int]) -> bool:
     """Return whether a few frequencies dominate the correlation, and are in phase at some shift."""
     magnitude = np.abs(cross)
-    bragg = magnitude > np.quantile(magnitude, 1 - BRAGG_SHARE)
-    height, ideal = (float(_surface(part * bragg, padded, shape).max()) for part in (cross, magnitude))
-    return height > max(PERIODIC * _spread(_surface(cross * ~bragg, padded, shape)), IN_PHASE * ideal)
+    bragg = magnitude > np.quantile(magnitude, 1 - BRAGG_FRACTION)
+    height, ideal = (
+        float(_correlation_surface(part * bragg, padded, shape).max()) for part in (cross, magnitude)
+    )
+    return height > max(
+        MIN_PERIODIC_SIGNIFICANCE * _robust_std(_correlation_surface(cross * ~bragg, padded, shape)),
+        MIN_PHASE_COHERENCE * ideal,
+    )
 
 
 def _nearest_peak(surface: Image, expected: ArrayLike, height: float) -> Shift:
@@ -142,7 +151,7 @@ def _nearest_peak(surface: Image, expected: ArrayLike, height: float) -> Shift:
     return np.asarray(shifts[np.hypot(*(shifts - expected).T).argmin()], np.float32)
 
 
-def _band(image: Image, sigma: float) -> Image:
+def _band_pass(image: Image, sigma: float) -> Image:
     """Band-pass an image, and clip it so that a few bright particles cannot dominate a correlation."""
     band = detail(smoothed(image - image.mean(), sigma), 3 * sigma)
     return np.asarray(np.clip(band / (band.std() + TINY), -2, 2), np.float32)
@@ -158,10 +167,14 @@ def find_displacement(template: Image, frame: Image, expected: ArrayLike = (0, 0
         return None
     template, frame = ((image - image.mean()) / image.std() for image in (template, frame))
     flow = np.zeros((2, *frame.shape), np.float32) + shift[:, None, None]
-    structure = _band(template, 1.0)
-    for narrowest in (4 * NARROWEST_WINDOW, 2 * NARROWEST_WINDOW, NARROWEST_WINDOW):
+
+    # Refine the displacement field with ever narrower windows.
+    structure = _band_pass(template, sigma=1.0)
+    for narrowest in (4 * MIN_WINDOW_SIGMA, 2 * MIN_WINDOW_SIGMA, MIN_WINDOW_SIGMA):
         positions = identity(frame.shape) + flow
-        agreement = correlation(structure, _band(warp(frame, positions), 1.0), inside(positions, frame.shape))
+        agreement = correlation(
+            structure, _band_pass(warp(frame, positions), 1.0), inside(positions, frame.shape)
+        )
         noise_to_signal = np.sqrt(1 / np.clip(agreement, 0.05, 1) - 1)
-        flow = refined(template, frame, flow, [max(narrowest, WINDOW_PER_NOISE * noise_to_signal)])
+        flow = refined(template, frame, flow, [max(narrowest, WINDOW_SIGMA_PER_NOISE * noise_to_signal)])
     return Displacement(np.stack([shrink(axis) for axis in flow]))

@@ -20,9 +20,9 @@ def open_combined(
 
     `repair`, `images` and `canvas` are those of `readers.open_source`.
     """
-    several = isinstance(data, list | tuple)
+    is_list = isinstance(data, list | tuple)
     if not reading.frames:
-        if several:
+        if is_list:
             raise DataError(
                 f"a {type(data).__name__} is neither a path nor an array; give one array, or set "
                 "`frames: true` to average scans of one field"
@@ -32,10 +32,12 @@ def open_combined(
         return source
     from emdiffuse.acquisition.frames.combined import AveragedFrames  # imports OpenCV
 
-    if several and not data:
+    if is_list and not data:
         raise DataError("the list of frames is empty; give two or more")
     as_stored = reading.but(frames=False, without=())
-    stacks = [_open_channels(item, as_stored, False, True) for item in (data if several else [data])]
+    stacks = [
+        _open_channels(item, as_stored, repair=False, images=True) for item in (data if is_list else [data])
+    ]
     return AveragedFrames(stacks, reading)
 
 
@@ -53,10 +55,10 @@ def open_side(path: Path, reading: Reading) -> Source:
 
 def _open_channels(data: Any, reading: Reading, repair: bool, images: bool, canvas: bool = False) -> Source:
     def open_channel(channel: int | str | None) -> Source:
-        choice = reading.but(channel=channel)
+        channel_reading = reading.but(channel=channel)
         if isinstance(data, str | Path):
-            return open_source(data, repair, choice, images, canvas)
-        return open_array(data, choice)
+            return open_source(data, repair, channel_reading, images, canvas)
+        return open_array(data, channel_reading)
 
     if reading.channel != ALL_CHANNELS:
         return open_channel(reading.channel)
@@ -68,4 +70,5 @@ def _open_channels(data: Any, reading: Reading, repair: bool, images: bool, canv
             f"{first.name}: there is only one channel; remove `channel`, or name the axis of the detectors, "
             "such as `axes: cyx`"
         )
-    return FusedDetectors([first, *map(open_channel, range(1, first.channel_count))], reading)
+    others = [open_channel(number) for number in range(1, first.channel_count)]
+    return FusedDetectors([first, *others], reading)

@@ -26,26 +26,26 @@ from emdiffuse.runtime.journal import NO_JOURNAL, Journal
 from emdiffuse.stores.grids import whole_box
 from emdiffuse.stores.intensity import cast_to, firm_threshold
 
-MAX_CELLS = 16
+MAX_CELLS_PER_SIDE = 16
 """Maximum number of cells along a side of a slice."""
-MIN_CELL = 128
+MIN_CELL_SIDE = 128
 """Minimum side of a cell, in pixels: wide enough for tissue to average out."""
-OUTLIERS = (0.5, 99.5)
+CLIP_PERCENTILES = (0.5, 99.5)
 """Percentiles at which values are clipped, to ignore particles."""
-SAMPLED = 256
+MAX_SAMPLES_PER_SIDE = 256
 """Maximum number of pixels sampled along a side of a cell."""
-NEIGHBOURS = 5
+NEIGHBOUR_SLICES = 5
 """Number of slices on each side that a cell is compared with."""
 TISSUE_VARIATION = 0.15
 """Deviations up to this fraction of the contrast are attributed to tissue and kept."""
-RESIN = 0.15
+MAX_RESIN_STRUCTURE = 0.15
 """Fraction of the strongest structure in the volume below which a slice is plain resin."""
 BAND_PIXELS = 2**22
 """Number of pixels of a slice that are measured or adjusted at a time."""
 Levels = NDArray[np.float64]
 
 
-class Adjustment(NamedTuple):
+class BrightnessAdjustment(NamedTuple):
     """The mapping ``(value - mean) * gain + target`` for each cell (rows, columns) of a slice."""
 
     mean: Levels
@@ -62,13 +62,13 @@ class Evened(SourceView):
         present = [z for z in range(source.shape[0]) if z not in source.missing]
 
         def measure(numbers: range) -> Iterator[tuple[Levels, float]]:
-            return (self._levels(present[n]) for n in numbers)
+            return (self._measure_levels(present[n]) for n in numbers)
 
         label = f"measure the brightness of {source.name}"
         rows = journal.map("levels", measure, len(present), label, "slice", threads=threads)
         measured, structure = (np.array(column) for column in zip(*rows, strict=True))
-        measured[structure < RESIN * structure.max()] = np.nan
-        self.changes = dict(zip(present, changes(measured), strict=True))
+        measured[structure < MAX_RESIN_STRUCTURE * structure.max()] = np.nan
+        self.adjustments = dict(zip(present, slice_adjustments(measured), strict=True))
 
     def _read_with_fill(self, z: int, box: Box) -> tuple[NDArray[Any], NDArray[np.bool_]]:
         """Return a box (y, x) of a slice, and the mask of its padding and its data bar."""
@@ -79,63 +79,67 @@ class Evened(SourceView):
         unchanged[:rows] = fill(values[:rows])
         return values[relative_to(box, around)], unchanged[relative_to(box, around)]
 
-    def _levels(self, z: int) -> tuple[Levels, float]:
+    def _measure_levels(self, z: int) -> tuple[Levels, float]:
         """Measure a slice's levels and strongest structure on a grid of pixels, which is read in bands."""
         height, width = (side.stop for side in self.valid)
-        down, across = (-(-side // (MAX_CELLS * SAMPLED)) for side in (height, width))
-        band = -(-max(self.block[1], BAND_PIXELS // width) // down) * down
+        row_step, column_step = (
+            -(-side // (MAX_CELLS_PER_SIDE * MAX_SAMPLES_PER_SIDE)) for side in (height, width)
+        )
+        band_height = -(-max(self.block[1], BAND_PIXELS // width) // row_step) * row_step
         samples = []
-        for top in range(0, height, band):
-            parts = self._read_with_fill(z, (slice(top, min(top + band, height)), slice(0, width)))
-            values, padding = (part[::down, ::across] for part in parts)
+        for top in range(0, height, band_height):
+            parts = self._read_with_fill(z, (slice(top, min(top + band_height, height)), slice(0, width)))
+            values, padding = (part[::row_step, ::column_step] for part in parts)
             samples.append(np.where(padding, np.nan, values))
         grid = np.concatenate(samples)
+
+        # If much of the slice is resin, measure its tissue as one cell.
         survey = Survey.of(grid[None], 0, whole_box(grid.shape))
-        measured = levels(grid, (height, width))
+        measured = cell_levels(grid, (height, width))
         tissue = survey.tissue(survey.highest)
         if tissue.any() and (
             tissue.sum() < MOSTLY * np.isfinite(survey.contrast).sum() or np.isnan(measured).all()
         ):
             pixels = grid[survey.pixels(survey.inner(tissue))]
-            measured[:] = levels(pixels[np.isfinite(pixels)][None], (1, 1))
+            measured[:] = cell_levels(pixels[np.isfinite(pixels)][None], (1, 1))
         return measured, float(np.nan_to_num(survey.contrast).max())
 
     def _read(self, z0: int, z1: int, y: slice, x: slice) -> NDArray[Any]:
-        """Return evened slices; padding, blank slices and the data bar are unchanged."""
+        """Return equalised slices; padding, blank slices and the data bar are unchanged."""
         planes = []
         band = max(BAND_PIXELS // max(x.stop - x.start, 1), 1)
         for z in range(z0, z1):
             plane, unchanged = self._read_with_fill(z, (y, x))
-            change = self.changes.get(z)
-            if change is not None and not np.isnan(change.mean).any():
+            adjustment = self.adjustments.get(z)
+            if adjustment is not None and not np.isnan(adjustment.mean).any():
                 for top in range(0, len(plane), band):
                     part = plane[top : top + band]
                     box = (slice(y.start + top, y.start + top + len(part)), x)
-                    mean, gain, target = (_interpolated(cells, self.valid, box) for cells in change)
+                    mean, gain, target = (_interpolate_cells(cells, self.valid, box) for cells in adjustment)
                     adjusted = cast_to((part - mean) * gain + target, self.dtype)
                     np.copyto(part, adjusted, where=~unchanged[top : top + band])
             planes.append(plane)
         return np.stack(planes)
 
 
-def levels(values: NDArray[Any], size: tuple[int, int]) -> Levels:
+def cell_levels(values: NDArray[Any], size: tuple[int, int]) -> Levels:
     """Return the mean and contrast (2, rows, columns) of cells, from samples of a slice of `size` pixels.
 
     Padding among the samples is NaN, and so are the levels of empty cells.
     """
-    rows, columns = (min(max(side // MIN_CELL, 1), MAX_CELLS) for side in size)
+    rows, columns = (min(max(side // MIN_CELL_SIDE, 1), MAX_CELLS_PER_SIDE) for side in size)
     if np.isfinite(values).any():
-        values = np.clip(values, *np.nanpercentile(values, OUTLIERS))
+        values = np.clip(values, *np.nanpercentile(values, CLIP_PERCENTILES))
     moments = np.full((2, rows, columns), np.nan)
-    for row, lines in enumerate(np.array_split(values, rows)):
-        for column, part in enumerate(np.array_split(lines, columns, 1)):
+    for row, cell_row in enumerate(np.array_split(values, rows)):
+        for column, part in enumerate(np.array_split(cell_row, columns, 1)):
             known = part[np.isfinite(part)]
             if 2 * known.size > part.size:
                 moments[:, row, column] = known.mean(), known.std()
     return moments
 
 
-def changes(measured: Levels) -> list[Adjustment]:
+def slice_adjustments(measured: Levels) -> list[BrightnessAdjustment]:
     """Return the adjustment of each slice, given all levels (slices, 2, rows, columns)."""
     with warnings.catch_warnings():
         warnings.simplefilter("ignore", RuntimeWarning)  # slices and parts that are empty
@@ -143,27 +147,33 @@ def changes(measured: Levels) -> list[Adjustment]:
         contrast = np.maximum(measured[:, 1], np.finfo(np.float32).tiny)
         per_slice = np.nanmedian(measured, (2, 3), keepdims=True)
         typical_mean, typical_contrast = np.nanmedian(per_slice, 0)
+
+        # Shading is how a cell's brightness and contrast differ from those of its slice.
         shading = np.stack(
             [(mean - per_slice[:, 0]) / per_slice[:, 1], np.log(contrast / per_slice[:, 1])], 1
         )
-        windows = [slice(max(z - NEIGHBOURS, 0), z + NEIGHBOURS + 1) for z in range(len(shading))]
+
+        # Only the shading that nearby slices do not have is removed.
+        windows = [slice(max(z - NEIGHBOUR_SLICES, 0), z + NEIGHBOUR_SLICES + 1) for z in range(len(shading))]
         excess = firm_threshold(
             shading - np.stack([np.nanmedian(shading[window], 0) for window in windows]), TISSUE_VARIATION
         )
+
+        # Bring each slice to the typical levels, and fill empty cells with the median of their slice.
         gain = typical_contrast / per_slice[:, 1] * np.exp(-excess[:, 1])
         target = typical_mean + (shading[:, 0] - excess[:, 0]) * typical_contrast
         return [
-            Adjustment(*(np.where(np.isnan(part), np.nanmedian(part), part) for part in change))
-            for change in zip(mean, gain, target, strict=True)
+            BrightnessAdjustment(*(np.where(np.isnan(part), np.nanmedian(part), part) for part in adjustment))
+            for adjustment in zip(mean, gain, target, strict=True)
         ]
 
 
-def _interpolated(cells: Levels, image: Box, box: Box) -> Levels:
+def _interpolate_cells(cells: Levels, image_box: Box, box: Box) -> Levels:
     """Interpolate linearly between the centres of an image's cells, at the pixels of a box (y, x)."""
     for axis in (1, 0):
         count = cells.shape[axis]
         side = box[axis]
-        positions = (np.arange(side.start, side.stop) + 0.5) * count / image[axis].stop - 0.5
+        positions = (np.arange(side.start, side.stop) + 0.5) * count / image_box[axis].stop - 0.5
         first, weight = np.divmod(np.expand_dims(positions.clip(0, count - 1), 1 - axis), 1)
         before, after = (cells.take(first.ravel().astype(int) + n, axis, mode="clip") for n in (0, 1))
         cells = before + weight * (after - before)

@@ -9,7 +9,7 @@ import numpy as np
 from emdiffuse.readers.base import Source
 from emdiffuse.runtime.mentions import announce
 
-MAX_COUNTS = 10
+MAX_COUNT_RANGE = 10
 """Largest range of values for which rounding costs a noticeable part of the gain."""
 WINDOW = 128
 """Side of the windows that are examined, in pixels."""
@@ -20,15 +20,18 @@ def has_few_counts(source: Source) -> bool:
     if source.dtype.kind == "f":
         return False
     depth = source.shape[0]
-    (height, width) = (side.stop for side in source.valid)
+    height, width = (side.stop for side in source.valid)
+
+    # Windows lie at the centre and at both ends of each axis.
     tops, lefts = (dict.fromkeys(max(n - WINDOW, 0) * k // 2 for k in (1, 0, 2)) for n in (height, width))
     low = np.inf
     high = -np.inf
     for z, top, left in product(dict.fromkeys((0, depth // 2, depth - 1)), tops, lefts):
         window = source.read(z, z + 1, slice(top, min(top + WINDOW, height)), slice(left, left + WINDOW))
         darkest, brightest = np.percentile(window, (0.05, 99.95))  # without hot pixels
-        low, high = min(low, darkest), max(high, brightest)
-        if high - low > MAX_COUNTS:
+        low = min(low, darkest)
+        high = max(high, brightest)
+        if high - low > MAX_COUNT_RANGE:
             return False
     return bool(high > low)
 

@@ -4,12 +4,12 @@
 2. These changes show the flicker of each slice (`slice_flicker`).
 3. The *steady* range of a slice is that without flicker. It follows jumps of brightness or contrast at once.
    Otherwise it covers the content of the nearby slices, and changes so slowly that a network does not notice.
-   A slice whose range is `locally_changed`, as by charging, has no say in it.
+   A slice whose range is `locally_changed`, as by charging, does not affect it.
 4. The *matched* range is the steady range with the flicker of the slice.
 
 A network sees each slice scaled by its matched range, in training as in a restoration. Mapping the result
 back by the steady range removes the flicker. Missing and uniform slices are skipped; both ranges depend on
-`REACH` of the others on each side.
+`REACH` usable slices on each side.
 """
 
 from __future__ import annotations
@@ -44,17 +44,20 @@ from emdiffuse.acquisition.intensities.slice_flicker import (
 from emdiffuse.imaging.same_tissue import Cells, Change, change_between
 from emdiffuse.stores.intensity import firm_threshold
 
-OUTLIER_REACH, BLEND_REACH = 2, 6
-"""Slices on each side that outvote an unusual range, and that a range covers."""
-REACH = FLICKER_REACH + COMPARED + OUTLIER_REACH + 2 * BLEND_REACH + 2
-CERTAIN = 3.0
+OUTLIER_RADIUS = 2
+"""Radius, in slices, of the median filter that removes unusual ranges."""
+BLEND_RADIUS = 6
+"""Number of slices on each side whose content a range covers, and over which it is smoothed."""
+REACH = FLICKER_REACH + COMPARED + OUTLIER_RADIUS + 2 * BLEND_RADIUS + 2
+"""Number of usable slices on each side that can affect the ranges of a slice."""
+MIN_JUMP_SIGNIFICANCE = 3.0
 """Standard errors up to which a jump is ignored; it counts in full from twice as many."""
-SMALLEST_JUMP = 0.08
+MIN_RELATIVE_JUMP = 0.08
 """Lower limit for jumps of the contrast, and of the brightness relative to it. Tissue itself changes."""
 
 
 class MatchedRanges(NamedTuple):
-    """Low and high of each slice (2, N), with its flicker and without."""
+    """The low and high ends (2, N) of each slice's range: `matched` with its flicker, `steady` without."""
 
     matched: Values
     steady: Values
@@ -67,27 +70,30 @@ def usable_slices(slices: Sequence[SliceStatistics], missing: Collection[int]) -
 
 
 def matched_ranges(slices: Sequence[SliceStatistics], missing: Collection[int] = ()) -> MatchedRanges:
-    """Return the ranges of consecutive slices, into which `missing` indexes."""
-    numbers = usable_slices(slices, missing)
-    if not numbers:
+    """Return the ranges of consecutive slices; `missing` holds indices into `slices`."""
+    indices = usable_slices(slices, missing)
+    if not indices:
         lows, highs = ranges_of(slices)
         extremes = np.repeat([[lows.min()], [highs.max()]], len(slices), axis=1)
         return MatchedRanges(extremes, extremes)
-    usable = [slices[z] for z in numbers]
-    own = np.array([(plane.low, plane.high) for plane in usable]).T
+
+    # Compare each usable slice with the preceding one.
+    usable = [slices[z] for z in indices]
+    measured_ranges = np.array([(plane.low, plane.high) for plane in usable]).T
     contrast = CONTRAST * np.array([plane.width for plane in usable])
-    rows = [_no_change(usable[0]), *(_change(*pair) for pair in pairwise(usable))]
+    rows = [_no_change(usable[0]), *(_measure_change(*pair) for pair in pairwise(usable))]
     changes = Changes(*np.array(rows).T)
 
+    # Remove the flicker, smooth the ranges between the jumps, and put the flicker back.
     structure = np.array([Cells(*plane.cells).contrast for plane in usable])
     correction = flicker_correction(changes, contrast, structure)
-    jumps = _jumps(changes, correction, contrast)
-    is_changed = locally_changed(slices, numbers)[numbers]
-    steady = _slowly_changing(correction(own), is_changed, jumps)
+    jumps = _find_jumps(changes, correction, contrast)
+    is_changed = locally_changed(slices, indices)[indices]
+    steady = _smooth_ranges(correction(measured_ranges), is_changed, jumps)
     matched = correction.undo(steady)
 
     def for_all_slices(ranges: Values) -> Values:
-        return rounded(np.interp(np.arange(len(slices)), numbers, side) for side in ranges)
+        return rounded(np.interp(np.arange(len(slices)), indices, side) for side in ranges)
 
     return MatchedRanges(for_all_slices(matched), for_all_slices(steady))
 
@@ -98,7 +104,7 @@ def _no_change(plane: SliceStatistics) -> Change:
 
 
 @lru_cache(8 * REACH)  # a volume that is read on demand asks for overlapping parts
-def _change(first: SliceStatistics, second: SliceStatistics) -> Change:
+def _measure_change(first: SliceStatistics, second: SliceStatistics) -> Change:
     """Return the change between two slices; without common tissue, there is none that could be measured."""
     change = change_between(Cells(*first.cells), Cells(*second.cells))
     if change is not None:
@@ -111,38 +117,43 @@ def _change(first: SliceStatistics, second: SliceStatistics) -> Change:
     return Change(before, after, second.width / first.width, 0.0, 0.0)
 
 
-def _jumps(changes: Changes, correction: LinearMap, contrast: Values) -> LinearMap:
-    """Return the large and certain changes that remain between slices without flicker."""
-    of_preceding = LinearMap(*(around_each(values, 1)[0] for values in correction))
-    before = of_preceding(changes.before)
+def _find_jumps(changes: Changes, correction: LinearMap, contrast: Values) -> LinearMap:
+    """Return the large and significant changes that remain between slices once flicker is removed."""
+    preceding_correction = LinearMap(*(around_each(values, 1)[0] for values in correction))
+    before = preceding_correction(changes.before)
     shift = correction(changes.after) - before
-    gain = changes.gain * correction.gain / of_preceding.gain
-    level_tolerance = np.maximum(CERTAIN * changes.level_error, SMALLEST_JUMP * contrast)
-    gain_tolerance = np.maximum(CERTAIN * changes.gain_error, SMALLEST_JUMP)
+    gain = changes.gain * correction.gain / preceding_correction.gain
+
+    # Ignore the changes that are small or uncertain.
+    level_tolerance = np.maximum(MIN_JUMP_SIGNIFICANCE * changes.level_error, MIN_RELATIVE_JUMP * contrast)
+    gain_tolerance = np.maximum(MIN_JUMP_SIGNIFICANCE * changes.gain_error, MIN_RELATIVE_JUMP)
     shift = firm_threshold(shift, level_tolerance)
     gain = as_gain(firm_threshold(as_excess(gain), gain_tolerance))
     return LinearMap(gain, (1 - gain) * before + shift)
 
 
-def _mapped(ranges: Values, jumps: LinearMap, reach: int) -> Values:
+def _neighbour_ranges(ranges: Values, jumps: LinearMap, reach: int) -> Values:
     """Return the ranges of the neighbours (2, 2 * reach + 1, N) of each slice, in its own intensities."""
     return from_neighbours(jumps, reach)(around_each(ranges, reach).swapaxes(0, 1))
 
 
-def _slowly_changing(ranges: Values, is_changed: NDArray[np.bool_], jumps: LinearMap) -> Values:
+def _smooth_ranges(ranges: Values, is_changed: NDArray[np.bool_], jumps: LinearMap) -> Values:
     """Return ranges (2, N) that cover the usual ones nearby, and change slowly except at the jumps."""
     # A locally changed slice takes the narrowest range nearby.
-    nearby = _mapped(ranges, jumps, COMPARED)
+    nearby = _neighbour_ranges(ranges, jumps, COMPARED)
     narrowest = np.diff(nearby, axis=0).argmin(1, keepdims=True)
     ranges = np.where(is_changed, np.take_along_axis(nearby, narrowest, 1)[:, 0], ranges)
 
-    usual = np.median(_mapped(ranges, jumps, OUTLIER_REACH), 1)
+    # A median filter removes unusual ranges.
+    usual = np.median(_neighbour_ranges(ranges, jumps, OUTLIER_RADIUS), 1)
 
-    lows, highs = _mapped(usual, jumps, BLEND_REACH)
+    # Widen each range to cover those nearby.
+    lows, highs = _neighbour_ranges(usual, jumps, BLEND_RADIUS)
     covering = np.stack([lows.min(0), highs.max(0)])
 
-    weights = np.bartlett(2 * BLEND_REACH + 3)[1:-1]
-    candidates = _mapped(covering, jumps, BLEND_REACH)
+    # Smooth the result with a triangular window.
+    weights = np.bartlett(2 * BLEND_RADIUS + 3)[1:-1]
+    candidates = _neighbour_ranges(covering, jumps, BLEND_RADIUS)
     total = np.zeros_like(ranges)
     # The order of the sum is fixed, so that a part of a volume gets the same bits.
     for index, weight in enumerate(weights):

@@ -5,8 +5,8 @@
   (`locally_changed`).
 * A *doubtful* slice is identical to the previous one, uniform between slices that are not, or faint or
   saturated between slices that show the specimen. Elsewhere, such a slice may be plain resin or padding.
-* Verdicts depend only on the slices nearby (`PART`), so any part of a volume can be processed alone
-  (`on_demand`).
+* These decisions depend only on the slices nearby (`SLICES_PER_PART`), so any part of a volume can be
+  processed alone (`on_demand`).
 """
 
 from __future__ import annotations
@@ -25,22 +25,23 @@ from emdiffuse.runtime.progress import logger
 from emdiffuse.runtime.wording import first_few
 from emdiffuse.stores.intensity import INPUT_LIMIT
 
-TYPICAL = 16
+TYPICAL_SLICE_COUNT = 16
 """Number of evenly spaced slices that represent a volume, or a part of it."""
-PART = 64
+SLICES_PER_PART = 64
 """Slices are judged in parts of this length, by the typical slices of that part and the adjacent ones."""
-BLANK = 0.05
+BLANK_RANGE_FRACTION = 0.05
 """A slice whose range is at most this fraction of the median slice's is blank."""
 FAINT = 0.2
 """A slice whose range is below this fraction of the median slice's is faint."""
-SATURATED = 0.5
+MAX_EXTRA_CLIPPING = 0.5
 """A slice is saturated if its clipped fraction exceeds the median slice's by this much."""
-LEVELS = 24
+MIN_GREY_LEVELS = 24
 """Number of grey levels between low and high below which a warning is given."""
-LOPSIDED, COMPARED = 1.3, 3
-"""Factor by which one side of a range must grow beyond the other, and the slices on each side that a slice is
-compared with."""
-WIDEST = 2.5
+MIN_ASYMMETRY = 1.3
+"""Factor by which one side of a range must grow more than the other for the change to count as local."""
+COMPARED = 3
+"""Number of slices on each side with which a slice is compared."""
+MAX_RANGE_GROWTH = 2.5
 """A range that grows by more than this factor marks the beginning of the specimen in its resin."""
 ENDS = "ends"
 """Key of the uniform slices before and after the specimen, which are kept."""
@@ -50,12 +51,13 @@ ENDS = "ends"
 class SliceStatistics:
     """Intensity statistics of a slice.
 
-    * low, high: the intensity range; NaN if too few pixels show specimen. `tissue` excludes particles, and
-      `extent` includes even the rarest.
-    * lowest, highest: extremes of the sampled pixels; 0 if there are none.
+    * low, high: the intensity range; NaN if too few pixels show specimen.
+    * lowest, highest: the extremes of the sampled pixels; 0 if there are none.
     * clipped: the fraction of pixels at the more frequent extreme.
     * digest: a fingerprint of the values.
-    * median: that of the pixels that show specimen; NaN in a small field.
+    * tissue: the intensity range without particles.
+    * extent: the intensity range including even the rarest particles.
+    * median: the median of the pixels that show specimen; NaN in a small field.
     * cells: the fields of `same_tissue.Cells`, (3, cells).
     """
 
@@ -93,27 +95,30 @@ class TypicalSlice:
         width, clipped = np.median([(plane.width, plane.clipped) for plane in sampled.values()], axis=0)
         return cls(float(width), float(clipped), sampled)
 
-    def around(self, z: int) -> list[SliceStatistics]:
-        """Return the nearest sampled slices that are not uniform; none unless both sides have one."""
+    def flanking_slices(self, z: int) -> list[SliceStatistics]:
+        """Return the nearest non-uniform sampled slices before and after `z`, or none if one is lacking."""
         usable = [number for number, plane in self.sampled.items() if plane.width]
         sides = [n for n in usable if n < z][-1:] + [n for n in usable if n > z][:1]
         return [self.sampled[n] for n in sides] if len(sides) == 2 else []
 
     def is_inside_specimen(self, z: int) -> bool:
-        """Return whether the slices `around` one show the specimen."""
-        sides = self.around(z)
+        """Return whether the sampled slices on both sides of slice `z` show the specimen."""
+        sides = self.flanking_slices(z)
         return bool(sides) and all(
             plane.width >= FAINT * self.width and not self.is_saturated(plane) for plane in sides
         )
 
     def is_saturated(self, plane: SliceStatistics) -> bool:
         """Return whether much more of a slice is clipped than is usual."""
-        return plane.clipped > SATURATED + self.clipped
+        return plane.clipped > MAX_EXTRA_CLIPPING + self.clipped
 
 
 def typical_slices(slices: range) -> list[int]:
-    """Return the numbers of the slices that represent these."""
-    return [slices[int(index)] for index in np.unique(np.linspace(0, len(slices) - 1, TYPICAL).round())]
+    """Return the indices of evenly spaced slices that represent a range of slices."""
+    return [
+        slices[int(index)]
+        for index in np.unique(np.linspace(0, len(slices) - 1, TYPICAL_SLICE_COUNT).round())
+    ]
 
 
 def doubtful(
@@ -122,40 +127,47 @@ def doubtful(
     typical_of: Callable[[range], TypicalSlice],
     missing: Collection[int] = (),
 ) -> dict[str, list[int]]:
-    """Return the numbers of blank, repeated and saturated slices, and of uniform ones at the `ENDS`.
+    """Return the indices of the doubtful slices by reason: "blank", "repeated", "saturated" or `ENDS`.
 
-    The volume has `count` slices, and `typical_of` describes a part of it.
+    * slices: the statistics of the slices to judge, by index.
+    * count: the number of slices in the whole volume.
+    * typical_of: returns the typical statistics of a range of slices.
+    * missing: the slices to skip.
     """
 
     @cache
     def typical_around(part: int) -> TypicalSlice:
-        return typical_of(range(max((part - 1) * PART, 0), min((part + 2) * PART, count)))
+        return typical_of(
+            range(max((part - 1) * SLICES_PER_PART, 0), min((part + 2) * SLICES_PER_PART, count))
+        )
 
     by_reason: dict[str, list[int]] = {ENDS: [], "blank": [], "repeated": [], "saturated": []}
-    last = None
+    previous_digest = None
     for z, plane in slices.items():
         if z in missing:
             continue
-        typical = typical_around(z // PART)
-        if not plane.width and not typical.around(z):
+        typical = typical_around(z // SLICES_PER_PART)
+        if not plane.width and not typical.flanking_slices(z):
             by_reason[ENDS].append(z)
-        elif not plane.width or (plane.width <= BLANK * typical.width and typical.is_inside_specimen(z)):
+        elif not plane.width or (
+            plane.width <= BLANK_RANGE_FRACTION * typical.width and typical.is_inside_specimen(z)
+        ):
             by_reason["blank"].append(z)
-        elif plane.digest == last:
+        elif plane.digest == previous_digest:
             by_reason["repeated"].append(z)
         elif typical.is_saturated(plane) and typical.is_inside_specimen(z):
             by_reason["saturated"].append(z)
-        last = plane.digest
+        previous_digest = plane.digest
     return by_reason
 
 
 def ranges_of(images: Sequence[SliceStatistics]) -> NDArray[np.float64]:
     """Return the scaling range (2, N) of separate images."""
     raw = raw_ranges(images, images=True)
-    ends = np.array([(s.lowest, s.highest) for s in images]).T
+    extremes = np.array([(image.lowest, image.highest) for image in images]).T
     # a uniform image has nothing to scale, but needs a range that its digits can express
-    padding = np.where(ends[0] == ends[1], np.maximum(0.5, 1e-6 * np.abs(ends[0])), 0.0)
-    return rounded(np.where(np.isnan(raw), ends + padding * [[-1], [1]], raw))
+    padding = np.where(extremes[0] == extremes[1], np.maximum(0.5, 1e-6 * np.abs(extremes[0])), 0.0)
+    return rounded(np.where(np.isnan(raw), extremes + padding * [[-1], [1]], raw))
 
 
 def rounded(ranges: Iterable[NDArray[np.float64]]) -> NDArray[np.float64]:
@@ -183,20 +195,20 @@ def locally_changed(slices: Sequence[SliceStatistics], usable: Sequence[int]) ->
 
     # One half must have grown more than the other, and by moving its own end.
     moved = np.abs(own - others)[::2]
-    wider = (growth > LOPSIDED * np.maximum(growth[::-1], 1)) & (moved > 2 * moved[::-1])
-    wider &= own[2] - own[0] < WIDEST * (others[2] - others[0])
+    wider = (growth > MIN_ASYMMETRY * np.maximum(growth[::-1], 1)) & (moved > 2 * moved[::-1])
+    wider &= own[2] - own[0] < MAX_RANGE_GROWTH * (others[2] - others[0])
     return np.asarray((wider.sum(2) >= 2).any(0))
 
 
 def raw_ranges(slices: Sequence[SliceStatistics], images: bool = False) -> NDArray[np.float64]:
     """Return each slice's own range, (2, N); NaN where almost all pixels are equal, or fill."""
-    raw = np.array([s.tissue if images else (s.low, s.high) for s in slices]).T
+    raw = np.array([plane.tissue if images else (plane.low, plane.high) for plane in slices]).T
     raw[:, ~(raw[0] < raw[1])] = np.nan
     return raw
 
 
 def with_particles(slices: Sequence[SliceStatistics], restored: bool, where: str) -> list[SliceStatistics]:
-    """Return the statistics of images whose particles are to be `restored`; otherwise warn about any."""
+    """Widen each image's range to include its particles if they are `restored`; otherwise warn of any."""
     if restored:
         return [replace(plane, tissue=plane.extent) for plane in slices]
     tissue, extent = np.array([(plane.tissue, plane.extent) for plane in slices]).transpose(1, 2, 0)
@@ -212,9 +224,14 @@ def with_particles(slices: Sequence[SliceStatistics], restored: bool, where: str
 def warn_low_contrast(
     where: str, raw: NDArray[np.float64], used: NDArray[np.float64], dtype: np.dtype[Any]
 ) -> None:
-    """Warn about slices whose `raw` ranges are faint beside the widths `used`, or have few grey levels."""
+    """Warn about slices that have little contrast or few grey levels.
+
+    * where: the name of the data, for the message.
+    * raw: each slice's own range, (2, N).
+    * used: the width of the range by which each slice is scaled, (N,).
+    """
     widths = raw[1] - raw[0]
-    few_levels = dtype.kind in "iu" and used < LEVELS
+    few_levels = dtype.kind in "iu" and used < MIN_GREY_LEVELS
     faint = np.flatnonzero((widths < FAINT * used) | few_levels)
     if len(faint):
         widest = float(np.nan_to_num(widths[faint]).max())

@@ -16,23 +16,24 @@ from numpy.typing import NDArray
 from emdiffuse.stores.intensity import firm_threshold
 
 FLICKER_REACH = 4
-"""Slices on each side that define the flicker."""
-NEAREST = 2
-"""Slices on each side from which a single flickering slice must differ."""
-RESTLESS = (2.0, 8.0)
-"""Usual second difference along z, in standard errors, over which slices begin to count as flickering."""
-TREND_WIDTH = 2.0
+"""Number of slices on each side whose trend defines the flicker."""
+NEAREST_RADIUS = 2
+"""Number of slices on each side from which a single flickering slice must differ."""
+FLICKER_SIGNIFICANCE_RANGE = (2.0, 8.0)
+"""Median second difference along z, in standard errors, at which slices begin to count as flickering, and at
+which they fully do."""
+TREND_SIGMA = 2.0
 """Standard deviation of the weights with which a line is fitted to flickering slices."""
-RIDGE = 1.0
+SLOPE_PENALTY = 1.0
 """Penalty on the slope of that line, which the few slices at an end of the stack leave uncertain."""
-FARTHEST_FLICKER = 1.8
+FLICKER_LIMIT_FACTOR = 1.8
 """Multiple of the usual second difference beyond which a slice differs by more than flicker. It equals three
 standard deviations of the flicker."""
-OTHER_STRUCTURE = (1.9, 2.4)
-"""Ratio of the contrasts of nearby slices over which less and less of their flicker is removed."""
-SIGNIFICANT = 2.0
+STRUCTURE_RATIO_RANGE = (1.9, 2.4)
+"""Ratio of the structure in nearby slices from which less flicker is removed, and from which none is."""
+MIN_SIGNIFICANCE = 2.0
 """Standard errors up to which flicker is ignored; it counts in full from twice as many."""
-SMALLEST_ERROR = 0.005
+MIN_RELATIVE_ERROR = 0.005
 """Lower limit for errors of the contrast, and of the brightness relative to it. Tissue itself changes."""
 CONTRAST = 0.2
 """Standard deviation of a slice, as a fraction of its range."""
@@ -97,13 +98,14 @@ def from_neighbours(steps: LinearMap, reach: int) -> LinearMap:
     return LinearMap(gains, offsets)
 
 
-def _sameness(structure: Values) -> Values:
+def _structure_similarity(structure: Values) -> Values:
     """Return 1 where the slices around each show a similar amount of structure, falling to 0 elsewhere.
 
     Where a specimen begins, it fades in over the whole field, which looks like flicker.
     """
     nearby = around_each(structure, FLICKER_REACH)
-    return np.nan_to_num(np.interp(np.fmax.reduce(nearby) / np.fmin.reduce(nearby), OTHER_STRUCTURE, (1, 0)))
+    ratio = np.fmax.reduce(nearby) / np.fmin.reduce(nearby)
+    return np.nan_to_num(np.interp(ratio, STRUCTURE_RATIO_RANGE, (1, 0)))
 
 
 def flicker_correction(changes: Changes, contrast: Values, structure: Values) -> LinearMap:
@@ -111,42 +113,50 @@ def flicker_correction(changes: Changes, contrast: Values, structure: Values) ->
 
     `contrast` is in the units of the changes, and `structure` is any measure of the detail in each slice.
     """
-    share = _sameness(structure)
+    weight = _structure_similarity(structure)
     neighbours = from_neighbours(changes.mapping, FLICKER_REACH)
     level = changes.after
-    level_error = np.maximum(changes.level_error, SMALLEST_ERROR * contrast)
-    shift = share * _flicker(neighbours.undo(level) - level, level_error)
-    gain_error = np.maximum(changes.gain_error, SMALLEST_ERROR)
-    gain = as_gain(share * _flicker(as_excess(1 / neighbours.gain), gain_error))
+    level_error = np.maximum(changes.level_error, MIN_RELATIVE_ERROR * contrast)
+    shift = weight * _estimate_flicker(neighbours.undo(level) - level, level_error)
+    gain_error = np.maximum(changes.gain_error, MIN_RELATIVE_ERROR)
+    gain = as_gain(weight * _estimate_flicker(as_excess(1 / neighbours.gain), gain_error))
     return LinearMap(gain, (1 - gain) * level + shift)
 
 
-def _flicker(differences: Values, errors: Values) -> Values:
-    """Return by how much each slice must change, from the `differences` of its neighbours to it.
+def _estimate_flicker(differences: Values, errors: Values) -> Values:
+    """Return by how much each slice must change to remove its flicker.
 
-    `errors` are those of the steps between slices. Among steady slices, one must differ significantly
-    from most of the nearest ones. Where all slices flicker, each is brought to their `_trend`.
+    Among steady slices, one must differ significantly from most of the nearest ones. Where all slices
+    flicker, each is brought to their `_local_trend`.
+
+    * differences: how each neighbour differs from the slice, (2 * `FLICKER_REACH` + 1, ..., N).
+    * errors: the standard errors of the steps between consecutive slices, (..., N).
     """
     if errors.shape[-1] < 3:
         return np.zeros_like(errors)
-    own = FLICKER_REACH
-    nearest = slice(own - NEAREST, own + NEAREST + 1)
+    centre = FLICKER_REACH
+    nearest = slice(centre - NEAREST_RADIUS, centre + NEAREST_RADIUS + 1)
+
+    # Estimate the flicker as if the neighbours were steady.
     # Errors are added in full, since a growing structure biases consecutive steps in the same way.
-    totals = np.cumsum(around_each(errors, FLICKER_REACH), 0)
-    tolerance = SIGNIFICANT * np.maximum(np.abs(totals - totals[own]), errors)
+    cumulative_errors = np.cumsum(around_each(errors, FLICKER_REACH), 0)
+    tolerance = MIN_SIGNIFICANCE * np.maximum(np.abs(cumulative_errors - cumulative_errors[centre]), errors)
     isolated = np.median(firm_threshold(differences, tolerance)[nearest], 0)
 
-    bends = np.abs(differences[own - 1] + differences[own + 1])
-    general = _trend(differences, FARTHEST_FLICKER * np.median(around_each(bends, FLICKER_REACH), 0))
+    # Estimate it as if all slices flickered.
+    second_differences = np.abs(differences[centre - 1] + differences[centre + 1])
+    limits = FLICKER_LIMIT_FACTOR * np.median(around_each(second_differences, FLICKER_REACH), axis=0)
+    trend = _local_trend(differences, limits)
 
-    significance = bends / around_each(errors, 1)[1:].max(0)
+    # Blend the two by how significantly the nearby slices flicker.
+    significance = second_differences / around_each(errors, 1)[1:].max(0)
     significance[..., [0, -1]] = np.nan
-    usual = np.nanmedian(around_each(significance, FLICKER_REACH), 0)
-    share = np.interp(usual, RESTLESS, (0, 1))
-    return np.asarray(isolated + share * (general - isolated))
+    typical_significance = np.nanmedian(around_each(significance, FLICKER_REACH), 0)
+    trend_weight = np.interp(typical_significance, FLICKER_SIGNIFICANCE_RANGE, (0, 1))
+    return np.asarray(isolated + trend_weight * (trend - isolated))
 
 
-def _trend(differences: Values, limits: Values) -> Values:
+def _local_trend(differences: Values, limits: Values) -> Values:
     """Return the value at each slice of a line through the `differences` of its neighbours to it.
 
     Unlike a median, a line also tells flicker from drift at the ends of the stack. Differences count only
@@ -154,16 +164,17 @@ def _trend(differences: Values, limits: Values) -> Values:
     """
     count = differences.shape[-1]
     distances = np.arange(-FLICKER_REACH, FLICKER_REACH + 1).reshape(-1, *[1] * limits.ndim)
-    numbers = np.arange(count) + distances
-    in_stack = (numbers >= 0) & (numbers < count)
+    indices = np.arange(count) + distances
+    in_stack = (indices >= 0) & (indices < count)
     median = np.nanmedian(np.where(in_stack & in_stack[::-1], differences, np.nan), 0)
     values = differences.clip(median - limits, median + limits)
 
-    weights = in_stack * np.exp(-0.5 * (distances / TREND_WIDTH) ** 2) * np.ones_like(values)
+    # Fit the line by weighted ridge regression, and evaluate it at distance 0.
+    weights = in_stack * np.exp(-0.5 * (distances / TREND_SIGMA) ** 2) * np.ones_like(values)
     centre = np.average(np.broadcast_to(distances, weights.shape), 0, weights)
     offsets = distances - centre
     variance = np.average(offsets**2, 0, weights)
-    slope = np.average(offsets * values, 0, weights) / (variance + RIDGE)
+    slope = np.average(offsets * values, 0, weights) / (variance + SLOPE_PENALTY)
     return np.asarray(np.average(values, 0, weights) - slope * centre)
 
 

@@ -1,7 +1,7 @@
 """Measure the intensities of every slice of a dataset, in one pass.
 
-* A slice is measured in parts (`_parts_of`): all of a small slice, evenly spaced windows of a large one. Only
-  the pixels on a regular grid are kept: at most about `SAMPLES`.
+* A slice is measured in parts (`_measured_parts`): all of a small slice, evenly spaced windows of a large
+  one. Only the pixels on a regular grid are kept: at most about `MAX_SAMPLES`.
 * Pixels without specimen are ignored: values that are not finite, fill (`imaging.fill`), and pixels outside
   the rectangle of the image (a data bar).
 * The range of a slice is that between the 0.5 and 99.5 percentiles of the rest. These depend on which
@@ -42,30 +42,39 @@ from emdiffuse.runtime.errors import DataError
 from emdiffuse.stores.array import CHUNK, SHARD, Box, shard_shape
 from emdiffuse.stores.intensity import Intensity
 
-LOW, HIGH = 0.5, 99.5
-SAMPLES = 2**16
-PARTS = 4
+LOW = 0.5
+"""Percentile at the low end of an intensity range."""
+HIGH = 99.5
+"""Percentile at its high end."""
+MAX_SAMPLES = 2**16
+"""Approximate maximum number of pixels that are sampled from a slice."""
+MEASURED_SHARDS_PER_SIDE = 4
 """Slices of up to this many shards a side are measured in full, larger ones in windows of equal area."""
-MIN_SPECIMEN = 0.01
+MIN_SPECIMEN_FRACTION = 0.01
 """Fraction of specimen pixels from which a slice is measured."""
-FEWEST_SAMPLES, COMMONEST = 64, 0.2
-"""A smaller specimen needs so many samples. In lettering, one value makes up more than this share of them."""
-STEADY_SAMPLES = 112**2
-"""In fewer pixels, ordinary structures move one end of the range from slice to slice."""
-PARTICLES = 5.0
+MIN_SPECIMEN_SAMPLES = 64
+"""Number of samples that a smaller specimen needs to be measured."""
+MAX_MODE_FRACTION = 0.2
+"""If one value makes up this fraction of those samples or more, they show lettering rather than tissue."""
+MIN_MEDIAN_SAMPLES = 112**2
+"""Fewest samples for a median; in fewer, ordinary structures move one end of the range between slices."""
+PARTICLE_PERCENT = 5.0
 """Percentage of the darkest and of the brightest pixels of an image that may be particles."""
-FAR = 4.0
+PARTICLE_DISTANCE_FACTOR = 4.0
 """Particles are further from the median than the other pixels on their side by more than this factor."""
-BLOCK, STRUCTURE = 8, 2.5
-"""Side of blocks, and how much more their means vary on tissue than they would with white noise alone."""
-EDGE = 8
+BLOCK_SIDE = 8
+"""Side of the blocks whose means are compared to detect structure, in pixels."""
+MIN_TISSUE_STRUCTURE = 2.5
+"""Factor by which these means vary more on tissue than they would with white noise alone."""
+FILL_EDGE_WIDTH = 8
 """Width of the zone beside fill in which an alignment may have mixed it with the tissue, in pixels."""
 
 
-class _Sample(NamedTuple):
-    """What is kept of one part of a slice.
+class _PartSample(NamedTuple):
+    """The samples from one part of a slice.
 
-    * values, fill, edge: the finite pixels on the sampling grid, which are fill, and which lie near fill.
+    * values: the finite pixels on the sampling grid.
+    * fill, edge: masks of those values that are fill, and of those that lie near fill.
     * structure: how much neighbouring blocks differ, relative to white noise.
     * cells: see `same_tissue`.
     * digest: a fingerprint of values and positions; parts are combined by exclusive or.
@@ -79,17 +88,20 @@ class _Sample(NamedTuple):
     digest: int
 
 
-def _parts_of(shape: Sequence[int]) -> list[tuple[slice, slice]]:
+def _measured_parts(shape: Sequence[int]) -> list[tuple[slice, slice]]:
     """Return the parts (y, x) of every slice that are measured, for a volume of this shape (z, y, x).
 
     Each is a shard of a small slice, or the first corner of one of the evenly spaced shards of a large one.
     """
     sides = []
     for length, step in zip(shape[1:], shard_shape(shape)[1:], strict=True):
-        count = ceil(length / step)
-        most = min(count, 4 * PARTS)
-        size = step if count <= PARTS else PARTS * step // most // CHUNK[1] * CHUNK[1]
-        starts = [(2 * i + 1) * count // (2 * most) * step for i in range(most)]
+        shard_count = ceil(length / step)
+        part_count = min(shard_count, 4 * MEASURED_SHARDS_PER_SIDE)
+        if shard_count <= MEASURED_SHARDS_PER_SIDE:
+            size = step
+        else:
+            size = MEASURED_SHARDS_PER_SIDE * step // part_count // CHUNK[1] * CHUNK[1]
+        starts = [(2 * i + 1) * shard_count // (2 * part_count) * step for i in range(part_count)]
         sides.append([slice(start, min(start + size, length)) for start in starts])
     return [(y, x) for y in sides[0] for x in sides[1]]
 
@@ -99,15 +111,16 @@ def measure(
 ) -> list[SliceStatistics]:
     """Measure the `valid` part of some slices of a stack; `read` returns their given rows and columns."""
     parts = [
-        [_sample(plane, (y.start, x.start), shape[1:], valid) for plane in read(y, x)]
-        for y, x in _parts_of(shape)
+        [_sample_part(plane, (y.start, x.start), shape[1:], valid) for plane in read(y, x)]
+        for y, x in _measured_parts(shape)
     ]
-    return [_measured(samples) for samples in zip(*parts, strict=True)]
+    return [_statistics_from_samples(samples) for samples in zip(*parts, strict=True)]
 
 
 def measure_image(image: NDArray[Any]) -> SliceStatistics:
     """Measure an image (y, x) in one part."""
-    return _measured([_sample(image, (0, 0), image.shape, tuple(map(slice, image.shape)))])
+    whole = tuple(slice(side) for side in image.shape)
+    return _statistics_from_samples([_sample_part(image, corner=(0, 0), size=image.shape, valid=whole)])
 
 
 def extremes_of(plane: NDArray[Any]) -> tuple[float, float]:
@@ -116,71 +129,92 @@ def extremes_of(plane: NDArray[Any]) -> tuple[float, float]:
     return (float(finite.min()), float(finite.max())) if finite.size else (np.inf, -np.inf)
 
 
-def _sample(plane: NDArray[Any], corner: tuple[int, int], size: Sequence[int], valid: Box) -> _Sample:
-    """Sample the part of a slice of a `size` (y, x) that begins at a `corner`."""
-    step = ceil(sqrt(prod(map(min, size, (PARTS * side for side in SHARD[1:]))) / SAMPLES))
+def _sample_part(
+    plane: NDArray[Any], corner: tuple[int, int], size: Sequence[int], valid: Box
+) -> _PartSample:
+    """Sample one part of a slice.
+
+    * plane: the pixels (y, x) of the part.
+    * corner: the position (y, x) of its first pixel in the slice.
+    * size: the shape of the whole slice.
+    * valid: the region of the slice without its data bar.
+    """
+    measured_sides = [
+        min(side, MEASURED_SHARDS_PER_SIDE * shard_side)
+        for side, shard_side in zip(size, SHARD[1:], strict=False)
+    ]
+    step = ceil(sqrt(prod(measured_sides) / MAX_SAMPLES))
     digest = xxhash.xxh3_128(repr(list(corner)).encode())
     digest.update(np.ascontiguousarray(plane).data)
     rows, columns = (max(side.stop - start, 0) for side, start in zip(valid, corner, strict=True))
     plane = plane[:rows, :columns]  # the data bar follows the image
     grid = tuple(slice(-start % step, None, step) for start in corner)
     filled = fill(plane)
-    near_fill = _near(filled)
+    near_fill = _near_fill(filled)
     finite = np.isfinite(plane[grid])
-    return _Sample(
+    return _PartSample(
         values=plane[grid][finite],
         fill=filled[grid][finite],
         edge=near_fill[grid][finite],
-        structure=_structure(plane, step),
+        structure=_structure_ratios(plane, step),
         cells=measure_cells(plane, near_fill, step),
         digest=digest.intdigest(),
     )
 
 
-def _near(filled: NDArray[np.bool_]) -> NDArray[np.bool_]:
-    """Return the mask of the pixels within `EDGE` of fill."""
+def _near_fill(filled: NDArray[np.bool_]) -> NDArray[np.bool_]:
+    """Return the mask of the pixels within `FILL_EDGE_WIDTH` of fill."""
     if not filled.any():
         return filled
     from emdiffuse.imaging.morphology import dilate  # loads OpenCV, which few images need
 
-    return dilate(filled, EDGE)
+    return dilate(filled, FILL_EDGE_WIDTH)
 
 
-def _structure(plane: NDArray[Any], step: int) -> NDArray[np.float64]:
+def _structure_ratios(plane: NDArray[Any], step: int) -> NDArray[np.float64]:
     """Return how much neighbouring blocks differ, in every `step`-th row; the median is 1 for white noise."""
-    rows, columns = (side // BLOCK for side in plane.shape)
-    blocks = plane[: rows * BLOCK, : columns * BLOCK].reshape(rows, BLOCK, columns, BLOCK)[::step]
+    rows, columns = (side // BLOCK_SIDE for side in plane.shape)
+    blocks = plane[: rows * BLOCK_SIDE, : columns * BLOCK_SIDE].reshape(
+        rows, BLOCK_SIDE, columns, BLOCK_SIDE
+    )[::step]
     pixels = blocks.transpose(1, 3, 0, 2).astype(np.float64, "C")  # sums over the first axes are fastest
     with np.errstate(all="ignore"):
         means = pixels.mean((0, 1))
         noise = pixels.std((0, 1))
-        ratios = BLOCK * np.abs(np.diff(means)) / (0.954 * np.minimum(noise[:, 1:], noise[:, :-1]))
+        ratios = BLOCK_SIDE * np.abs(np.diff(means)) / (0.954 * np.minimum(noise[:, 1:], noise[:, :-1]))
     return np.asarray(ratios[np.isfinite(ratios)])
 
 
-def _measured(samples: Sequence[_Sample]) -> SliceStatistics:
+def _statistics_from_samples(samples: Sequence[_PartSample]) -> SliceStatistics:
     """Measure a slice from the samples of all its parts."""
     *arrays, digests = zip(*samples, strict=True)
     values, fill, edge, structure, cells = (np.concatenate(parts, -1) for parts in arrays)
-    tissue = extent = low, high = np.nan, np.nan
-    clipped = 1.0
-    ends = (0.0, 0.0)
-    specimen = _specimen(values, fill, edge)
-    if len(specimen) > MIN_SPECIMEN * len(values) or _is_small_specimen(specimen):
+
+    # Find the range of the specimen. Rare objects are particles on tissue, but specimen on an empty ground.
+    low = high = np.nan
+    tissue = extent = (np.nan, np.nan)
+    specimen = _specimen_values(values, fill, edge)
+    if len(specimen) > MIN_SPECIMEN_FRACTION * len(values) or _is_small_specimen(specimen):
         low, high = np.percentile(specimen, [LOW, HIGH], method="inverted_cdf").astype(float)
-        extent = _extent(specimen, low, high)
-        if not structure.size or np.median(structure) > STRUCTURE:
-            tissue = _without_particles(specimen, low, high)
+        extent = _range_with_particles(specimen, low, high)
+        if not structure.size or np.median(structure) > MIN_TISSUE_STRUCTURE:
+            tissue = _range_without_particles(specimen, low, high)
         else:
-            tissue = low, high = extent if extent[1] - extent[0] > 2 * (high - low) else (low, high)
+            if extent[1] - extent[0] > 2 * (high - low):
+                low, high = extent
+            tissue = (low, high)
+
+    # Find the extremes, and how many pixels are clipped at them.
+    extremes = (0.0, 0.0)
+    clipped = 1.0
     if len(values):
-        ends = (float(values.min()), float(values.max()))
-        clipped = max(float(np.mean(values == end)) for end in ends)
-    median = float(np.median(specimen)) if len(specimen) >= STEADY_SAMPLES else np.nan
-    return SliceStatistics(low, high, *ends, clipped, reduce(xor, digests), tissue, extent, median, cells)
+        extremes = (float(values.min()), float(values.max()))
+        clipped = max(float(np.mean(values == extreme)) for extreme in extremes)
+    median = float(np.median(specimen)) if len(specimen) >= MIN_MEDIAN_SAMPLES else np.nan
+    return SliceStatistics(low, high, *extremes, clipped, reduce(xor, digests), tissue, extent, median, cells)
 
 
-def _specimen(values: NDArray[Any], fill: NDArray[np.bool_], edge: NDArray[np.bool_]) -> NDArray[Any]:
+def _specimen_values(values: NDArray[Any], fill: NDArray[np.bool_], edge: NDArray[np.bool_]) -> NDArray[Any]:
     """Return the samples that are neither fill, nor evidently a mixture of fill and tissue at its edge."""
     inner = values[~edge]
     if 2 * len(inner) <= np.count_nonzero(~fill):  # the fill is scattered, as in an image of few counts
@@ -194,36 +228,40 @@ def _specimen(values: NDArray[Any], fill: NDArray[np.bool_], edge: NDArray[np.bo
 
 def _is_small_specimen(values: NDArray[Any]) -> bool:
     """Return whether the few samples on a blank canvas show tissue, rather than lettering or hot pixels."""
-    if len(values) < FEWEST_SAMPLES:
+    if len(values) < MIN_SPECIMEN_SAMPLES:
         return False
-    return bool(np.unique(values, return_counts=True)[1].max() < COMMONEST * len(values))
+    return bool(np.unique(values, return_counts=True)[1].max() < MAX_MODE_FRACTION * len(values))
 
 
-def _extent(specimen: NDArray[Any], low: float, high: float) -> tuple[float, float]:
-    """Widen an intensity range to all that covers two consecutive samples, which a hot pixel does not."""
+def _range_with_particles(specimen: NDArray[Any], low: float, high: float) -> tuple[float, float]:
+    """Widen an intensity range to every object that covers two consecutive samples, unlike a hot pixel."""
     pairs = specimen[1:], specimen[:-1]
     darkest = np.maximum(*pairs).astype(float)
     brightest = np.minimum(*pairs).astype(float)
     return float(darkest.min(initial=low)), float(brightest.max(initial=high))
 
 
-def _without_particles(specimen: NDArray[Any], low: float, high: float) -> tuple[float, float]:
+def _range_without_particles(specimen: NDArray[Any], low: float, high: float) -> tuple[float, float]:
     """Narrow an intensity range to exclude particles."""
-    dark, middle, bright = np.percentile(specimen, [PARTICLES, 50, 100 - PARTICLES]).astype(float)
-    least = middle - FAR * (middle - dark)
-    most = middle + FAR * (bright - middle)
-    if not (dark < middle < bright) or (least <= low and high <= most):
+    dark, middle, bright = np.percentile(specimen, [PARTICLE_PERCENT, 50, 100 - PARTICLE_PERCENT]).astype(
+        float
+    )
+    lower_limit = middle - PARTICLE_DISTANCE_FACTOR * (middle - dark)
+    upper_limit = middle + PARTICLE_DISTANCE_FACTOR * (bright - middle)
+    if not (dark < middle < bright) or (lower_limit <= low and high <= upper_limit):
         return low, high
-    kept = specimen[(specimen >= least) & (specimen <= most)]
+    kept = specimen[(specimen >= lower_limit) & (specimen <= upper_limit)]
     low, high = np.percentile(kept, [LOW, HIGH], method="inverted_cdf").astype(float).tolist()
     return low, high
 
 
 @dataclass
 class Statistics:
-    """The measured `slices` of a volume or a stack of images, and their lowest and highest finite values.
+    """The intensity statistics of a volume or a stack of images.
 
-    Slices that are stored have `digests`.
+    * slices: the statistics of each slice.
+    * ends: the lowest and highest finite value of all slices.
+    * digests: the digest of each slice, if the slices are stored.
     """
 
     dtype: np.dtype[Any]
@@ -240,19 +278,19 @@ class Statistics:
     @property
     def typical(self) -> TypicalSlice:
         """The reference statistics of the volume."""
-        return self._typical_of(range(len(self.slices)))
+        return self._typical_slice(range(len(self.slices)))
 
-    def _typical_of(self, slices: range) -> TypicalSlice:
+    def _typical_slice(self, slices: range) -> TypicalSlice:
         return TypicalSlice.of({z: self.slices[z] for z in typical_slices(slices)})
 
     def doubtful(self, missing: Collection[int] = ()) -> dict[str, list[int]]:
-        """Return the numbers of blank, repeated and saturated slices, by reason; see the function."""
-        return doubtful(dict(enumerate(self.slices)), len(self.slices), self._typical_of, missing)
+        """Return the indices of blank, repeated and saturated slices by reason; see `ranges.doubtful`."""
+        return doubtful(dict(enumerate(self.slices)), len(self.slices), self._typical_slice, missing)
 
     def locally_changed(self, missing: Collection[int]) -> list[int]:
-        """Return the numbers of the slices whose range is set by a part of their field; see the function."""
-        least = FAINT * self.typical.width
-        usable = [z for z in usable_slices(self.slices, missing) if self.slices[z].width >= least]
+        """Return the indices of the slices with a one-sided range; see `ranges.locally_changed`."""
+        min_width = FAINT * self.typical.width
+        usable = [z for z in usable_slices(self.slices, missing) if self.slices[z].width >= min_width]
         return np.flatnonzero(locally_changed(self.slices, usable)).tolist()
 
     def extremes(self, where: str) -> tuple[float, float]:
@@ -267,7 +305,13 @@ class Statistics:
     def intensity(
         self, where: str, *, images: bool = False, missing: Collection[int] = (), invert: bool = False
     ) -> Intensity:
-        """Return the intensity facts of all slices."""
+        """Return the intensity ranges of all slices, as they are stored in the metadata.
+
+        * where: the name of the data, for messages.
+        * images: whether each slice is a separate image with its own range, rather than part of a volume.
+        * missing: the slices that are ignored in a volume.
+        * invert: whether networks see the contrast inverted.
+        """
         lowest, highest = self.extremes(where)
         raw = raw_ranges(self.slices, images)
         if images:

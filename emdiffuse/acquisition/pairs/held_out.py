@@ -16,32 +16,34 @@ from emdiffuse.config import Config, Dataset
 from emdiffuse.config.sources import source_files
 from emdiffuse.runtime.errors import ConfigError, DataError
 
-SAMPLE_BYTES = 256
+FINGERPRINT_BYTES = 256
+"""Number of bytes from the middle of a file that serve as its fingerprint."""
 
 
 def require_held_out(config: Config) -> None:
     """Raise `ConfigError` if a restoration is scored on a file from the training pairs of its model."""
-    files_of = cache(lambda name: _by_fingerprint(_files(config.datasets[config.origin(name)])))
-    for index, item in enumerate(config.restorations):
-        truth = config.truth(item)
+    files_of = cache(lambda name: _group_by_fingerprint(_raw_files(config.datasets[config.origin(name)])))
+    for index, restoration in enumerate(config.restorations):
+        truth = config.truth(restoration)
         if truth is None:
             continue
-        for trained in _training_pairs(config, item.model):
-            for scored in (item.dataset, truth):
-                if file := _first_common(files_of(scored), files_of(trained)):
+        for trained in _training_pairs(config, restoration.model):
+            for scored in (restoration.dataset, truth):
+                if file := _first_common_file(files_of(scored), files_of(trained)):
                     raise ConfigError(
-                        f"restorations.{index}: model '{item.model}' is trained on {file} of '{scored}' and "
-                        f"cannot be evaluated on it; leave it out of '{trained}' with `pairs.without`"
+                        f"restorations.{index}: model '{restoration.model}' is trained on {file} of "
+                        f"'{scored}' and cannot be evaluated on it; leave it out of '{trained}' with "
+                        "`pairs.without`"
                     )
 
 
 def _training_pairs(config: Config, model: str) -> list[str]:
-    """Return the datasets of pairs whose clean images a model, or one that it starts from, learns from."""
+    """Return the datasets of pairs whose clean images a model, or one that it starts from, is trained on."""
     models = [config.models[name] for name in config.lineage(model) if not config.learns_from_noisy(name)]
     return [name for model in models for name in model.datasets if config.datasets[name].pairs]
 
 
-def _files(dataset: Dataset) -> list[Path]:
+def _raw_files(dataset: Dataset) -> list[Path]:
     """Return the raw files of a dataset; none if they are archived or unusable, which its stage reports."""
     try:
         if dataset.pairs is None:
@@ -53,21 +55,21 @@ def _files(dataset: Dataset) -> list[Path]:
         return []
 
 
-Groups = dict[tuple[int, bytes], list[Path]]
+FilesByFingerprint = dict[tuple[int, bytes], list[Path]]
 
 
-def _by_fingerprint(files: Iterable[Path]) -> Groups:
+def _group_by_fingerprint(files: Iterable[Path]) -> FilesByFingerprint:
     """Group files by their size and a few bytes from their middle."""
-    groups: Groups = defaultdict(list)
+    groups: FilesByFingerprint = defaultdict(list)
     for path in files:
         size = path.stat().st_size
         with path.open("rb") as file:
             file.seek(size // 2)
-            groups[size, file.read(SAMPLE_BYTES)].append(path)
+            groups[size, file.read(FINGERPRINT_BYTES)].append(path)
     return groups
 
 
-def _first_common(first: Groups, second: Groups) -> Path | None:
+def _first_common_file(first: FilesByFingerprint, second: FilesByFingerprint) -> Path | None:
     """Return a file of the first groups whose content is also in the second."""
     for fingerprint, files in first.items():
         for file in files:

@@ -8,7 +8,7 @@
   the input, unless the user names the `roles`. Two stacks are paired page by page.
 * In a dwell-time series (``<region>/<stem>_<number>.tif``) all numbers but the highest are noisy images of
   one field, and the highest is the clean one. The images must confirm this, since slices are numbered too.
-* If no scan is clean, the names of the noisy scans (`scans`) stand for ``{role}``.
+* If no scan is clean, the names of the noisy scans (`scans`) take the place of ``{role}``.
 * If the stems of a region end in magnifications (``Brain__2w``, ``Brain__4w``), the clean image has the
   highest. For denoising, the noisy images have the same magnification; for super-resolution, half of it: they
   show twice the field, with the clean one in the middle.
@@ -43,14 +43,15 @@ from emdiffuse.runtime.files.outputs import is_own
 from emdiffuse.runtime.files.own_files import DERIVED_NAME, without_own_files
 from emdiffuse.runtime.wording import natural_key, plural
 
-PATTERNS = ("{specimen}/{level}/{role}_{field}.tif", "{role}/{field}.tif", "{role}_{field}.tif")
-MAGNIFIED = re.compile(r"(?P<field>.*?)(?P<magnification>\d+)w")
-NUMBERED = re.compile(r"[\W_]*\d+$")
-SERIES = re.compile(r"(?P<stem>.+)_(?P<number>\d+)")
-PUBLISHED = re.compile(r"\dw_\d+$")
-LONGEST_SERIES = 20
+KNOWN_PATTERNS = ("{specimen}/{level}/{role}_{field}.tif", "{role}/{field}.tif", "{role}_{field}.tif")
+MAGNIFICATION_NAME = re.compile(r"(?P<field>.*?)(?P<magnification>\d+)w")
+TRAILING_NUMBER = re.compile(r"[\W_]*\d+$")
+SERIES_NAME = re.compile(r"(?P<stem>.+)_(?P<number>\d+)")
+PUBLISHED_NAME_ENDING = re.compile(r"\dw_\d+$")
+"""A magnification followed by the number of a scan, as in the published data."""
+MAX_SERIES_LENGTH = 20
 """Most scans of a field, on average, that still count as a series of dwell times."""
-MOST_TRIED = 6
+MAX_LAYOUTS_TRIED = 6
 """Number of possible layouts whose images are compared."""
 SAMPLES = 3
 """Number of pairs that are compared for each layout."""
@@ -65,7 +66,7 @@ class TwoMagnificationsError(DataError):
 
 
 class EqualScansError(DataError):
-    """Raised if the images of the roles `scans` show the same fields, with the same pixels and noise."""
+    """Raised if the roles in `scans` show the same fields with the same pixel size and noise level."""
 
     def __init__(self, folder: Path, scans: Sequence[str]) -> None:
         super().__init__(
@@ -84,7 +85,7 @@ class DetectorsError(DataError):
 
 
 def detectors_message(folder: Path, listing: PairListing, roles: Sequence[str]) -> str:
-    """Say that a listing may come from two detectors, and how to select one."""
+    """Return a message that a listing may come from two detectors, which explains how to select one."""
     first = listing.pairs[0]
     one, other = first.moving.parent, first.fixed.parent
     if one != other and len({pair.fixed.parent for pair in listing.pairs}) == 1:
@@ -100,7 +101,15 @@ def detectors_message(folder: Path, listing: PairListing, roles: Sequence[str]) 
 
 @dataclass(frozen=True)
 class Pair:
-    """Two images of a `field`, which other pairs may show at other levels; or a `page` of two stacks."""
+    """The two files of an image pair.
+
+    * specimen, level: the specimen, and the noise or zoom level; empty if the names do not state them.
+    * moving: the input, which is the noisy or coarse image.
+    * fixed: the target, which is the clean image.
+    * field: the name of the field of view, which other pairs may show at other levels.
+    * page: the index of the images, if both files are stacks.
+    * wide: whether the moving image may show twice the field, with the fixed one in the middle.
+    """
 
     name: str
     specimen: str
@@ -110,14 +119,15 @@ class Pair:
     field: str
     page: int | None = None
     wide: bool = False
-    """Whether the moving image may show twice the field, with the fixed one in the middle."""
 
 
 @dataclass(frozen=True)
 class PairListing:
-    """The pairs of a folder, images without a partner, and the `roles` unless they are known words.
+    """The image pairs that were found in a folder.
 
-    If there are no clean images, `scans` holds the roles of the noisy ones instead.
+    * alone: the images without a partner.
+    * roles: the words that mark the inputs and the targets; None if they are known words.
+    * scans: the roles of the noisy scans, if there are no clean images.
     """
 
     pairs: tuple[Pair, ...]
@@ -134,26 +144,26 @@ class PairListing:
         return sorted({str(path) for pair in self.pairs for path in (pair.moving, pair.fixed)})
 
     def select(self, selection: Mapping[str, Sequence[str]], folder: Path | str) -> PairListing:
-        """Return the pairs that the lists ``only`` and ``without`` of a selection leave."""
+        """Return the pairs that match the selection's list ``only``, and not its list ``without``."""
         pairs = self.pairs
         for key, patterns in selection.items():
             for pattern in patterns:
-                if not any(_is_named(pair.name, [pattern]) for pair in self.pairs):
+                if not any(_matches_any(pair.name, [pattern]) for pair in self.pairs):
                     raise DataError(
                         f"{folder}: `pairs.{key}` names '{pattern}', but there is no such pair; their names "
                         f"are like '{self.pairs[0].name}'"
                     )
             keep_named = key == "only"
-            pairs = tuple(pair for pair in pairs if _is_named(pair.name, patterns) == keep_named)
+            pairs = tuple(pair for pair in pairs if _matches_any(pair.name, patterns) == keep_named)
         if not pairs:
             raise DataError(f"{folder}: `pairs.without` leaves no pair; shorten it")
         return replace(self, pairs=pairs)
 
     def summary(self) -> str:
         """Summarise the numbers of specimens, levels and pairs."""
-        specimens = _counted({pair.specimen for pair in self.pairs}, "specimen")
-        levels = _counted({pair.level for pair in self.pairs}, "level")
-        groups = " x ".join(filter(None, [specimens, levels]))
+        specimens = _describe_count({pair.specimen for pair in self.pairs}, "specimen")
+        levels = _describe_count({pair.level for pair in self.pairs}, "level")
+        groups = " x ".join(count for count in (specimens, levels) if count)
         text = plural(len(self.pairs), "pair")
         if groups:
             text = f"{groups}, {text}"
@@ -162,18 +172,18 @@ class PairListing:
         return f"found {text}"
 
 
-def _counted(names: set[str], noun: str) -> str:
+def _describe_count(names: set[str], noun: str) -> str:
     """Count names in their own terms, such as "2 cells" for cell_1 and cell_2, or else as `noun`."""
     names = names - {""}
     if not names:
         return ""
-    stems = {NUMBERED.sub("", name.rpartition("/")[2]) for name in names}
+    stems = {TRAILING_NUMBER.sub("", name.rpartition("/")[2]) for name in names}
     if len(stems) == 1 and stems.isdisjoint(names):
         noun = stems.pop().replace("_", " ") or noun
     return plural(len(names), noun)
 
 
-def _is_named(name: str, patterns: Sequence[str]) -> bool:
+def _matches_any(name: str, patterns: Sequence[str]) -> bool:
     """Return whether a pair's name is one of `patterns`, lies below one, or matches one as a glob."""
     return any(f"{name}/".startswith(f"{pattern}/") or fnmatchcase(name, pattern) for pattern in patterns)
 
@@ -196,10 +206,10 @@ def _images_below(folder: Path) -> Iterator[Path]:
 
 def is_numbered_stack(folder: Path, names: list[str], reading: Reading) -> bool:
     """Return whether the images in a folder are named like the slices of a volume."""
-    if len(names) < 2 or not _are_slices(names) or PUBLISHED.search(Path(names[0]).stem):
+    if len(names) < 2 or not _are_slices(names) or PUBLISHED_NAME_ENDING.search(Path(names[0]).stem):
         return False
     # two stacks, such as 1us.tif and 30us.tif, may be a pair
-    return len(names) > 2 or _depth(folder / names[0], reading) == 1
+    return len(names) > 2 or _page_count(folder / names[0], reading) == 1
 
 
 def pairs_of(dataset: Dataset) -> PairListing:
@@ -224,9 +234,13 @@ def find_pairs(
 ) -> PairListing:
     """Find the image pairs below a folder, sorted by name.
 
-    In series with several magnifications, `scale` selects denoising (1) or super-resolution (2) pairs.
-    Without `pair_detectors`, roles that name two detectors are not tried. Without `pair_numbers`, names
-    that differ in a bare number are slices, and no scans of one field.
+    * pattern: how the files are named; by default the layout is detected.
+    * scale: in series with several magnifications, 1 for denoising pairs and 2 for super-resolution pairs.
+    * scans: the names of the noisy scans of each field, if there are no clean images.
+    * roles: the folder or word that marks the inputs, and that of the targets.
+    * reading: how the files are read.
+    * pair_detectors: whether roles that name two detectors may be paired.
+    * pair_numbers: whether names that differ only in a bare number may be paired; otherwise they are slices.
     """
     if not folder.is_dir():
         raise DataError(f"{folder}: there is no such folder of image pairs; check the path")
@@ -234,28 +248,28 @@ def find_pairs(
     if not files:
         raise NoPairsError(f"{folder}: there are no images here; check the path")
     if scans is not None:
-        listing = _repeated(folder, files, pattern, scans)
+        listing = _pair_repeated_scans(folder, files, pattern, scans)
     elif pattern is not None:
-        words = _as_words(roles) if roles else (MOVING, FIXED)
-        listing = _by_pattern(folder, files, pattern, words)
+        words = _role_words(roles) if roles else (MOVING, FIXED)
+        listing = _pair_by_pattern(folder, files, pattern, words)
         if not listing.pairs:
             raise DataError(
                 f"{folder}: no pair of images matches the pattern '{pattern}'; the first file is {files[0]}, "
                 f"and {{role}} is one of {', '.join(words[0])} or {', '.join(words[1])}"
             )
     elif roles:
-        listing = _by_roles(folder, files, roles)
+        listing = _pair_by_roles(folder, files, roles)
         if not listing.pairs:
             raise NoPairsError(
                 f"{folder}: no two names differ only in '{roles[0]}' and '{roles[1]}' (the first is "
                 f"{files[0]}); correct `roles`"
             )
     else:
-        listing = _detected(folder, files, scale, reading, pair_detectors, pair_numbers)
-    return _page_by_page(listing, reading)
+        listing = _detect_layout(folder, files, scale, reading, pair_detectors, pair_numbers)
+    return _split_into_pages(listing, reading)
 
 
-def _detected(
+def _detect_layout(
     folder: Path,
     files: list[str],
     scale: int | None,
@@ -264,54 +278,62 @@ def _detected(
     pair_numbers: bool,
 ) -> PairListing:
     """Return the pairs of a known layout, or else those that the images confirm."""
-    candidates = [_by_pattern(folder, files, pattern) for pattern in PATTERNS]
+    candidates = [_pair_by_pattern(folder, files, pattern) for pattern in KNOWN_PATTERNS]
     known = max(candidates, key=lambda listing: len(listing.pairs))
     if known.pairs:
         # "high" and "low" may describe the speed or the noise, rather than the quality
-        flipped = _by_roles(folder, files, ("high", "low"))
+        flipped = _pair_by_roles(folder, files, ("high", "low"))
         if flipped.files() == known.files() and _input_side(flipped, reading) is Side.FIRST:
             return flipped
         return known
-    series = _by_series(folder, files, scale)
-    published = bool(series.pairs) and all(PUBLISHED.search(pair.name) for pair in series.pairs)
-    if published or (pair_numbers and _is_dwell_series(series, reading)):
+    series = _pair_by_series(folder, files, scale)
+    is_published_layout = bool(series.pairs) and all(
+        PUBLISHED_NAME_ENDING.search(pair.name) for pair in series.pairs
+    )
+    if is_published_layout or (pair_numbers and _is_dwell_series(series, reading)):
         return series
-    return _by_content(folder, files, reading, pair_detectors, pair_numbers)
+    return _pair_by_content(folder, files, reading, pair_detectors, pair_numbers)
 
 
 def _is_dwell_series(series: PairListing, reading: Reading) -> bool:
     """Return whether short series begin noisier than they end, and are not pairs of each other."""
-    fastest = tuple({pair.field: pair for pair in reversed(series.pairs)}.values())
-    if not 0 < len(series.pairs) <= LONGEST_SERIES * len(fastest):
+    fastest_scans = tuple({pair.field: pair for pair in reversed(series.pairs)}.values())
+    if not 0 < len(series.pairs) <= MAX_SERIES_LENGTH * len(fastest_scans):
         return False
-    if _input_side(PairListing(fastest, ()), reading) is not Side.FIRST:
+    if _input_side(PairListing(fastest_scans, ()), reading) is not Side.FIRST:
         return False
-    across = tuple(replace(one, fixed=other.moving) for one, other in pairwise(fastest))
-    if not across:
+    across_fields = tuple(replace(one, fixed=other.moving) for one, other in pairwise(fastest_scans))
+    if not across_fields:
         return True
-    return _input_side(PairListing(across, ()), reading) in (Side.UNCLEAR, Side.UNRELATED)
+    return _input_side(PairListing(across_fields, ()), reading) in (Side.UNCLEAR, Side.UNRELATED)
 
 
-def _by_content(
+def _pair_by_content(
     folder: Path, files: list[str], reading: Reading, pair_detectors: bool, pair_numbers: bool
 ) -> PairListing:
     """Return the one way of pairing the files in which one side is noisier or coarser."""
     nested = all("/" in file for file in files)
     if not nested:  # a result beside its input is no target
-        raw = without_own_files([folder / file for file in files])
-        files = [path.relative_to(folder).as_posix() for path in raw]
+        input_files = without_own_files([folder / file for file in files])
+        files = [path.relative_to(folder).as_posix() for path in input_files]
 
-    candidates = _candidates(folder, files, nested)
+    # List the possible pairings, except those of detectors or slices if these are ruled out.
+    candidates = _candidate_layouts(folder, files, nested)
     detectors = {
-        roles: each for roles, each in candidates.items() if names_detectors(roles) and not pair_detectors
+        roles: listing
+        for roles, listing in candidates.items()
+        if names_detectors(roles) and not pair_detectors
     }
-    slices = [] if pair_numbers else list(filter(differ_in_bare_number, candidates))
-    candidates = {roles: each for roles, each in candidates.items() if roles not in (*detectors, *slices)}
+    slices = [] if pair_numbers else [roles for roles in candidates if differ_in_bare_number(roles)]
+    candidates = {
+        roles: listing for roles, listing in candidates.items() if roles not in (*detectors, *slices)
+    }
 
     clear, unclear = _judge_candidates(candidates, len(files), reading)
     if len(clear) == 1:
-        return _by_roles(folder, files, clear[0])
+        return _pair_by_roles(folder, files, clear[0])
 
+    # No single pairing stands out, so explain why.
     if clear:
         names = dict.fromkeys(role for roles in clear for role in roles)
         raise DataError(
@@ -339,10 +361,10 @@ def _by_content(
 def _judge_candidates(
     candidates: dict[Roles, PairListing], file_count: int, reading: Reading
 ) -> tuple[list[Roles], list[Roles]]:
-    """Return the roles that show the same fields: those with a clear input, named first, and the others."""
+    """Return the roles that show the same fields: those with a clear input (first), and those without."""
     clear: list[Roles] = []
     unclear: list[Roles] = []
-    for (first, second), listing in islice(candidates.items(), MOST_TRIED):
+    for (first, second), listing in islice(candidates.items(), MAX_LAYOUTS_TRIED):
         side = _input_side(listing, reading)
         if side is Side.UNCLEAR:
             unclear.append((first, second))
@@ -354,19 +376,19 @@ def _judge_candidates(
     return clear, unclear
 
 
-def _candidates(folder: Path, files: list[str], nested: bool) -> dict[Roles, PairListing]:
+def _candidate_layouts(folder: Path, files: list[str], nested: bool) -> dict[Roles, PairListing]:
     """Return the different ways in which the names could be paired, the likeliest first."""
     # among the files of one folder, a few names may match by chance
     fewest_pairs = 1 if nested else len(files) / 3
     candidates = {}
     seen = set()
-    for roles in possible_roles(files)[: MOST_TRIED**2]:
-        listing = _by_roles(folder, files, roles)
+    for roles in possible_roles(files)[: MAX_LAYOUTS_TRIED**2]:
+        listing = _pair_by_roles(folder, files, roles)
         partners = frozenset(frozenset((pair.moving, pair.fixed)) for pair in listing.pairs)
         if len(partners) >= fewest_pairs and partners not in seen:
             seen.add(partners)
             candidates[roles] = listing
-        if len(candidates) == 2 * MOST_TRIED:  # some may be detectors
+        if len(candidates) == 2 * MAX_LAYOUTS_TRIED:  # some may be detectors
             break
     return candidates
 
@@ -381,20 +403,20 @@ def _are_slices(files: list[str]) -> bool:
 
 
 def _input_side(listing: PairListing, reading: Reading) -> Side:
-    """Return the side that a clear majority of some pairs show as the input."""
+    """Return the side that is the input in a clear majority of the sampled pairs."""
     from emdiffuse.acquisition.pairs.pixels import compare_files  # imports OpenCV
 
     sides = [compare_files((pair.moving, pair.fixed), reading).side for pair in listing.sample(SAMPLES)]
     related = len(sides) - sides.count(Side.UNRELATED)
     if related < len(sides) / 2:
         return Side.UNRELATED
-    lead = sides.count(Side.FIRST) - sides.count(Side.SECOND)
-    if abs(lead) <= related / 2:
+    margin = sides.count(Side.FIRST) - sides.count(Side.SECOND)
+    if abs(margin) <= related / 2:
         return Side.UNCLEAR
-    return Side.FIRST if lead > 0 else Side.SECOND
+    return Side.FIRST if margin > 0 else Side.SECOND
 
 
-def _by_roles(folder: Path, files: list[str], roles: Roles) -> PairListing:
+def _pair_by_roles(folder: Path, files: list[str], roles: Roles) -> PairListing:
     """Pair the files whose names differ only in two roles."""
     moving, fixed = files_by_field(files, roles)
     fields = sorted(moving.keys() & fixed.keys())
@@ -403,7 +425,7 @@ def _by_roles(folder: Path, files: list[str], roles: Roles) -> PairListing:
     return PairListing(tuple(pairs), tuple(sorted(alone)), roles)
 
 
-def _depth(path: Path, reading: Reading) -> int:
+def _page_count(path: Path, reading: Reading) -> int:
     """Return the number of pages of a file; 1 if it is unreadable, which is reported when it is read."""
     from emdiffuse.acquisition.frames.sources import open_side
 
@@ -413,12 +435,12 @@ def _depth(path: Path, reading: Reading) -> int:
         return 1
 
 
-def _page_by_page(listing: PairListing, reading: Reading) -> PairListing:
+def _split_into_pages(listing: PairListing, reading: Reading) -> PairListing:
     """Replace each pair of stacks by the pairs of its pages."""
 
     def pages(pair: Pair) -> list[Pair]:
-        depth = _depth(pair.moving, reading)
-        if depth == 1 or depth != _depth(pair.fixed, reading):
+        depth = _page_count(pair.moving, reading)
+        if depth == 1 or depth != _page_count(pair.fixed, reading):
             return [pair]
         chosen = range(depth)
         if reading.crop and reading.crop.z:
@@ -435,18 +457,21 @@ def _page_by_page(listing: PairListing, reading: Reading) -> PairListing:
     return replace(listing, pairs=tuple(page for pair in listing.pairs for page in pages(pair)))
 
 
-def _repeated(folder: Path, files: list[str], pattern: str | None, scans: Sequence[str]) -> PairListing:
+def _pair_repeated_scans(
+    folder: Path, files: list[str], pattern: str | None, scans: Sequence[str]
+) -> PairListing:
     """Pair successive scans of each field: first and second, second and third, and so on."""
-    patterns = PATTERNS if pattern is None else (pattern,)
-    steps = list(pairwise(scans))
+    patterns = KNOWN_PATTERNS if pattern is None else (pattern,)
+    scan_pairs = list(pairwise(scans))
     candidates = [
-        [_by_pattern(folder, files, each, _as_words(roles)) for roles in steps] for each in patterns
+        [_pair_by_pattern(folder, files, layout, _role_words(roles)) for roles in scan_pairs]
+        for layout in patterns
     ]
     best = max(candidates, key=lambda parts: sum(len(part.pairs) for part in parts))
     if pattern is None and not any(part.pairs for part in best):
-        best = [_by_roles(folder, files, roles) for roles in steps]
+        best = [_pair_by_roles(folder, files, roles) for roles in scan_pairs]
     pairs = []
-    for part, (first, second) in zip(best, steps, strict=True):
+    for part, (first, second) in zip(best, scan_pairs, strict=True):
         pairs += [replace(pair, name=f"{pair.name}/{first}-{second}") for pair in part.pairs]
     if not pairs:
         raise DataError(
@@ -457,59 +482,59 @@ def _repeated(folder: Path, files: list[str], pattern: str | None, scans: Sequen
     return PairListing(tuple(pairs), tuple(alone), scans=tuple(scans))
 
 
-def _as_words(roles: Roles) -> Sequence[Sequence[str]]:
-    """Return the words that may stand for each role in a pattern."""
+def _role_words(roles: Roles) -> Sequence[Sequence[str]]:
+    """Return the words that may denote each role in a pattern."""
     return [(role.lower(),) for role in roles]
 
 
-class _Place(NamedTuple):
-    """What a pattern says about a file, apart from its role."""
+class _FieldKey(NamedTuple):
+    """The parts of a file's name that identify its pair: everything in the pattern but the role."""
 
     specimen: str = ""
     level: str = ""
     field: str = ""
 
 
-def _by_pattern(
+def _pair_by_pattern(
     folder: Path,
     files: list[str],
     pattern: str,
     roles: Sequence[Sequence[str]] = (MOVING, FIXED),
 ) -> PairListing:
     """Match files against a pattern, and pair the two roles of each field."""
-    expression = _expression(pattern)
+    expression = _compile_pattern(pattern)
     moving_words, fixed_words = roles
-    moving: dict[_Place, str] = {}
-    fixed: dict[_Place, str] = {}
+    moving: dict[_FieldKey, str] = {}
+    fixed: dict[_FieldKey, str] = {}
     for file in files:
         match = expression.fullmatch(file)
         if match is None:
             continue
         parts = match.groupdict()
         role = parts.pop("role").lower()
-        place = _Place(**parts)
+        key = _FieldKey(**parts)
         if role in fixed_words:
-            fixed[place] = file
+            fixed[key] = file
         elif role in moving_words:
-            moving[place] = file
+            moving[key] = file
 
     complete = moving.keys() & fixed.keys()
     pairs = [
         Pair(
-            name="/".join(filter(None, place)),
-            specimen=place.specimen,
-            level=place.level,
-            moving=folder / moving[place],
-            fixed=folder / fixed[place],
-            field=f"{place.specimen}/{place.field}",
+            name="/".join(part for part in key if part),
+            specimen=key.specimen,
+            level=key.level,
+            moving=folder / moving[key],
+            fixed=folder / fixed[key],
+            field=f"{key.specimen}/{key.field}",
         )
-        for place in sorted(complete)
+        for key in sorted(complete)
     ]
-    alone = [side[place] for side in (moving, fixed) for place in sorted(side.keys() - complete)]
+    alone = [side[key] for side in (moving, fixed) for key in sorted(side.keys() - complete)]
     return PairListing(tuple(pairs), tuple(alone))
 
 
-def _expression(pattern: str) -> re.Pattern[str]:
+def _compile_pattern(pattern: str) -> re.Pattern[str]:
     """Turn a pattern into a regular expression."""
     names = re.findall(r"\{(\w*)\}", pattern)
     repeated = len(set(names)) < len(names)
@@ -523,15 +548,16 @@ def _expression(pattern: str) -> re.Pattern[str]:
         text = text.replace(rf"\{{{name}\}}", f"(?P<{name}>[^/]+?)")
     suffix = Path(pattern).suffix
     endings = [suffix.lower()]
-    if pattern in PATTERNS:  # the known layouts match all image formats
+    if pattern in KNOWN_PATTERNS:  # the known layouts match all image formats
         endings = [*SUFFIXES, *PICTURES]
     elif suffix.lower() in SUFFIXES:  # a TIFF pattern matches all TIFF extensions
         endings = [*SUFFIXES]
     stem = text.removesuffix(re.escape(suffix))
-    return re.compile(f"{stem}(?i:{'|'.join(map(re.escape, endings))})")
+    alternatives = "|".join(re.escape(ending) for ending in endings)
+    return re.compile(f"{stem}(?i:{alternatives})")
 
 
-def _by_series(folder: Path, files: list[str], scale: int | None) -> PairListing:
+def _pair_by_series(folder: Path, files: list[str], scale: int | None) -> PairListing:
     """Pair images of dwell-time series; the highest number at the highest magnification is clean."""
     pairs = []
     alone = []
@@ -566,12 +592,12 @@ def _series_of_fields(files: list[str]) -> dict[str, dict[int, dict[int, str]]]:
     """Return the files of dwell-time series by field, magnification (0 if unstated) and number."""
     fields: dict[str, dict[int, dict[int, str]]] = {}
     for file in files:
-        numbered = SERIES.fullmatch(file.rpartition(".")[0])
+        numbered = SERIES_NAME.fullmatch(file.rpartition(".")[0])
         if numbered is None:
             continue
         field = numbered["stem"]
         magnification = 0
-        if magnified := MAGNIFIED.fullmatch(field):
+        if magnified := MAGNIFICATION_NAME.fullmatch(field):
             field = magnified["field"].rstrip("_")
             magnification = int(magnified["magnification"])
         series = fields.setdefault(field, {}).setdefault(magnification, {})

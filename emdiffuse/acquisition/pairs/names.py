@@ -22,10 +22,10 @@ Roles = tuple[str, str]
 FilesByField = dict[str, str]
 WORD = re.compile(r"[^\W\d_]+|\d+")
 SEPARATORS = "_-. "
-MOST_WORDS = 4
-"""Most words of a role within a name."""
-MOST_ROLES = 4
-"""Most roles of one field; more are likely the numbers of slices."""
+MAX_WORDS_PER_ROLE = 4
+"""Maximum number of words that a role takes up in a name."""
+MAX_ROLES_PER_FIELD = 4
+"""Maximum number of roles of one field; more are probably the numbers of slices."""
 
 
 class Side(Enum):
@@ -40,19 +40,19 @@ class Side(Enum):
 
 
 def possible_roles(files: Sequence[str]) -> list[Roles]:
-    """Return the roles by which some files could be paired, those that pair most first."""
+    """Return the roles by which the files could be paired, beginning with those that yield most pairs."""
     roles_of_field: dict[tuple[int, str], set[str]] = defaultdict(set)
     for file in files:
         depth = file.count("/")
         for role in _roles_in(file):
-            roles_of_field[depth, _field(file, role)].add(role)
+            roles_of_field[depth, _field_name(file, role)].add(role)
 
     counts: Counter[Roles] = Counter()
     for roles in roles_of_field.values():
-        if len(roles) <= MOST_ROLES:
+        if len(roles) <= MAX_ROLES_PER_FIELD:
             counts.update(combinations(sorted(roles), 2))
-    most = max(counts.values(), default=0)
-    common = [roles for roles, count in counts.items() if 2 * count > most]
+    highest_count = max(counts.values(), default=0)
+    common = [roles for roles, count in counts.items() if 2 * count > highest_count]
     common.sort(key=lambda roles: (-counts[roles], -len("".join(roles)), roles))
 
     folders = sorted({dirname(file) for file in files})
@@ -67,18 +67,18 @@ def files_by_field(files: Sequence[str], roles: Roles) -> list[FilesByField]:
     for file in files:
         role = _role_of(file, roles)
         if role is not None:
-            sides[roles.index(role)][_field(file, role)] = file
+            sides[roles.index(role)][_field_name(file, role)] = file
     if sides[0].keys() & sides[1].keys():
         return sides
 
     folders = [_files_in(role, files) for role in roles]
     if not all(folders):
         return sides
-    return _by_number(folders) or _in_order(folders) or sides
+    return _pair_by_number(folders) or _pair_in_order(folders) or sides
 
 
 def _role_of(file: str, roles: Roles) -> str | None:
-    """Return which of two roles a path has. If it has both, a folder counts first, and then the longer."""
+    """Return which of two roles a path has. If it has both, prefer a folder, and then the longer one."""
     present = set(roles) & {dirname(file) or "/", *_roles_in(file)}
     return max(present, key=lambda role: (_is_folder_of(role, file), len(role), role), default=None)
 
@@ -95,7 +95,7 @@ def _files_in(folder: str, files: Sequence[str]) -> list[str]:
     return sorted(inside, key=lambda file: natural_key(splitext(file)[0]))
 
 
-def _by_number(folders: Sequence[Sequence[str]]) -> list[FilesByField] | None:
+def _pair_by_number(folders: Sequence[Sequence[str]]) -> list[FilesByField] | None:
     """Pair the sorted files of two folders by their last numbers; None if these do not name the fields."""
     first, second = ([_last_number(file) for file in files] for files in folders)
     unique = len(set(first)) == len(first) and len(set(second)) == len(second)
@@ -106,13 +106,13 @@ def _by_number(folders: Sequence[Sequence[str]]) -> list[FilesByField] | None:
     return [{str(_last_number(file)): file for file in files} for files in folders]
 
 
-def _in_order(folders: Sequence[Sequence[str]]) -> list[FilesByField] | None:
+def _pair_in_order(folders: Sequence[Sequence[str]]) -> list[FilesByField] | None:
     """Pair the sorted files of two folders in order; None if their counts differ."""
     first, second = folders
     if len(first) != len(second):
         return None
     # the fields get the same names, whichever folder holds the inputs
-    fields = [splitext(file)[0] for file in min(map(list, folders))]
+    fields = [splitext(file)[0] for file in min(list(first), list(second))]
     return [dict(zip(fields, files, strict=True)) for files in folders]
 
 
@@ -129,11 +129,11 @@ def _roles_in(file: str) -> Iterator[str]:
     yield from folders
     words = list(WORD.finditer(name))
     for number, first in enumerate(words):
-        for last in words[number : number + MOST_WORDS]:
+        for last in words[number : number + MAX_WORDS_PER_ROLE]:
             yield name[first.start() : last.end()]
 
 
-def _field(file: str, role: str) -> str:
+def _field_name(file: str, role: str) -> str:
     """Return a path without its extension, the folder of a role, and the last mention of that role."""
     path = f"/{splitext(file)[0]}".replace(f"/{role}/", "/", 1)
     folder, _, name = path.rpartition("/")

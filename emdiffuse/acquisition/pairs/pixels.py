@@ -1,7 +1,7 @@
 """Read the two images of a pair, tell which is the input, and bring them onto matching pixels.
 
-* The input is only ever cropped, because a model must be trained on the noise that it will meet.
-* The target is cropped to the field of both, resampled if the ratio of the pixel sizes is not whole, and
+* The input is only ever cropped, because a model must be trained on the noise that it will restore.
+* The target is cropped to the field of both, resampled if the ratio of the pixel sizes is not an integer, and
   given the type of the input. Registration does the rest.
 """
 
@@ -32,11 +32,11 @@ SIZE_TOLERANCE = 0.02
 """Relative difference up to which two images have the same size."""
 COARSER = 1.2
 """Ratio of the pixel sizes from which two images clearly differ in them."""
-NOISIER = 1.15
+DISTINCT_NOISE_RATIO = 1.15
 """Ratio of the noise from which two images clearly differ in it."""
-SHARPER = 1.15
+DISTINCT_SHARPNESS_RATIO = 1.15
 """Ratio of fine to coarse contrast from which one image is clearly sharper than another."""
-SAME_GRAIN = 0.8
+MIN_SHARED_NOISE = 0.8
 """Fraction of their finest variation that two images share if they stem from one scan."""
 TINY = 1e-20
 """Guards a division against zero."""
@@ -45,7 +45,7 @@ WINDOW = 4096
 
 
 class Likeness(NamedTuple):
-    """How two images compare. `side` is the input, and the other fields give the evidence."""
+    """The result of comparing two images: `side` says which is the input, and the rest is the evidence."""
 
     side: Side
     coarser: bool = False
@@ -86,11 +86,11 @@ def read_middle(source: Source, page: int, side: int) -> NDArray[Any]:
 
 
 def _compare_noise(first: NDArray[Any], second: NDArray[Any], corner: NDArray[Any]) -> Likeness:
-    """Compare images with the same pixels. The `corner` (y, x) of the second is in pixels of the first."""
+    """Compare images with one pixel size. The `corner` (y, x) of the second is in pixels of the first."""
     start = np.maximum(corner, 0)
     stop = np.minimum(first.shape, corner + second.shape)
-    first = first[tuple(map(slice, start, stop))].astype(np.float32)
-    second = second[tuple(map(slice, start - corner, stop - corner))].astype(np.float32)
+    first = first[_box(start, stop)].astype(np.float32)
+    second = second[_box(start - corner, stop - corner)].astype(np.float32)
 
     # In resin, the only contrast is the noise itself.
     windows = tissue_windows((first + second)[None], [0], WINDOW, 1)
@@ -98,36 +98,45 @@ def _compare_noise(first: NDArray[Any], second: NDArray[Any], corner: NDArray[An
     first_noise = row_difference_noise_ratio([first[tissue]])
     second_noise = row_difference_noise_ratio([second[tissue]])
     side = Side.UNCLEAR
-    if first_noise > NOISIER * second_noise:
+    if first_noise > DISTINCT_NOISE_RATIO * second_noise:
         side = Side.FIRST
-    elif second_noise > NOISIER * first_noise:
+    elif second_noise > DISTINCT_NOISE_RATIO * first_noise:
         side = Side.SECOND
 
     # Noise in the second image leaves these gains equal, whereas detail that the first lacks raises one.
-    fine_gain = _gain(_band(first, 1, 2), _band(second, 1, 2))
-    coarse_gain = _gain(_band(first, 4, 8), _band(second, 4, 8))
+    fine_gain = _regression_slope(_band_pass(first, fine=1, coarse=2), _band_pass(second, fine=1, coarse=2))
+    coarse_gain = _regression_slope(_band_pass(first, fine=4, coarse=8), _band_pass(second, fine=4, coarse=8))
     one, other = np.diff([first, second], 2, axis=1)
-    shared_grain = _gain(one, other) * _gain(other, one)  # their correlation, squared
+    shared_noise = _regression_slope(one, other) * _regression_slope(other, one)  # their correlation, squared
     return Likeness(
         side,
         noise_ratio=second_noise / max(first_noise, TINY),
-        first_is_blurred=fine_gain > SHARPER * coarse_gain,
-        copies=shared_grain > SAME_GRAIN,
+        first_is_blurred=fine_gain > DISTINCT_SHARPNESS_RATIO * coarse_gain,
+        copies=shared_noise > MIN_SHARED_NOISE,
     )
 
 
-def _band(image: NDArray[np.float32], fine: float, coarse: float) -> NDArray[Any]:
+def _box(starts: NDArray[Any], stops: NDArray[Any]) -> tuple[slice, ...]:
+    return tuple(slice(start, stop) for start, stop in zip(starts, stops, strict=True))
+
+
+def _band_pass(image: NDArray[np.float32], fine: float, coarse: float) -> NDArray[Any]:
     """Return the structure between two scales, in pixels."""
     return smoothed(image, fine) - smoothed(image, coarse)
 
 
-def _gain(image: NDArray[Any], other: NDArray[Any]) -> float:
+def _regression_slope(image: NDArray[Any], other: NDArray[Any]) -> float:
     """Return the factor by which an image of zero mean best predicts another."""
     return float(np.mean(image * other)) / max(float(np.mean(image**2)), TINY)
 
 
 class PairImages(NamedTuple):
-    """The input and the target (y, x) of a pair, their sources, and how they match, if that was found."""
+    """The pixels of an image pair.
+
+    * moving, fixed: the input and the target, (y, x).
+    * sources: the two opened files.
+    * match: the position and scale of the target in the input; None if they were not found.
+    """
 
     moving: NDArray[Any]
     fixed: NDArray[Any]
@@ -142,7 +151,7 @@ class PairImages(NamedTuple):
         # both lose the larger of their data bars, so that they still show the same field
         bar = max(source.bar / source.shape[1] for source in sources)
         moving, fixed = (image[: floor(len(image) * (1 - bar))] for image in images)
-        if wide and _fits(moving, fixed, 1):
+        if wide and _sizes_match(moving, fixed, scale=1):
             moving = moving[tuple(central_slice(length, length // 2) for length in moving.shape)]
         coarse, fine = (source.voxel_size[2] if source.voxel_size else None for source in sources)
         expected = coarse / fine if coarse and fine else fixed.shape[1] / moving.shape[1]
@@ -153,13 +162,13 @@ class PairImages(NamedTuple):
         """Pixel size of the input over that of the target; small deviations are left to registration."""
         ratio = self.match.ratio if self.match else self.fixed.shape[1] / self.moving.shape[1]
         for scale in SCALES:
-            if 1 / COARSER <= ratio / scale <= COARSER and _fits(self.moving, self.fixed, scale):
+            if 1 / COARSER <= ratio / scale <= COARSER and _sizes_match(self.moving, self.fixed, scale):
                 return scale
         return ratio
 
     @property
     def scale(self) -> int:
-        """The whole ratio that suits the pair."""
+        """The integer ratio of pixel sizes that suits the pair."""
         if self.ratio <= COARSER:
             return 1
         nearest = floor(self.ratio + 0.5)
@@ -169,16 +178,16 @@ class PairImages(NamedTuple):
         """Return input and target, the latter with `scale` times the pixels; `crop` is in input pixels."""
         moving = self.moving
         fixed = self._resampled_target(scale)
-        if crop or not _fits(moving, fixed, scale):
+        if crop or not _sizes_match(moving, fixed, scale):
             moving, fixed = self._common_field(fixed, scale, crop)
         if fixed.dtype != moving.dtype:
-            fixed = _with_type_of(moving, fixed, scale)
+            fixed = _match_type_and_intensity(moving, fixed, scale)
         return moving, fixed
 
     def _resampled_target(self, scale: int) -> NDArray[Any]:
         """Return the target with pixels that are `scale` times as fine as those of the input."""
         if self.match is None:  # only the sizes can vouch for the pair
-            if not _fits(self.moving, self.fixed, scale):
+            if not _sizes_match(self.moving, self.fixed, scale):
                 raise self.misfit(scale)
             return self.fixed
         same_task = (scale > 1) == (self.scale > 1)
@@ -196,17 +205,17 @@ class PairImages(NamedTuple):
         corner = np.rint(self.match.corner if self.match else (0, 0)).astype(int)
         far_corner = corner + np.array(fixed.shape) // scale
         whole = (0, max(self.moving.shape))
-        wanted = np.array([getattr(crop, axis, None) or whole for axis in "yx"])
-        start = np.maximum(corner, wanted[:, 0])
-        stop = np.min([far_corner, self.moving.shape, wanted[:, 1]], axis=0)
+        crop_limits = np.array([getattr(crop, axis, None) or whole for axis in "yx"])
+        start = np.maximum(corner, crop_limits[:, 0])
+        stop = np.min([far_corner, self.moving.shape, crop_limits[:, 1]], axis=0)
         if (stop <= start).any():
             raise DataError(f"{self.sources[0].name}: `crop` lies outside this pair's field; correct it")
-        in_moving = tuple(map(slice, start, stop))
-        in_fixed = tuple(map(slice, scale * (start - corner), scale * (stop - corner)))
+        in_moving = _box(start, stop)
+        in_fixed = _box(scale * (start - corner), scale * (stop - corner))
         return self.moving[in_moving], fixed[in_fixed]
 
     def misfit(self, scale: int) -> DataError:
-        """Return the error for a pair that does not have a scale."""
+        """Return the error for a pair whose images do not match at the given scale."""
         sizes = [" x ".join(map(str, image.shape)) for image in (self.moving, self.fixed)]
         return DataError(
             f"{self.sources[0].name}: it has {sizes[0]} pixels and {self.sources[1].name} has {sizes[1]}, "
@@ -230,13 +239,13 @@ def _read_page(source: Source, page: int | None, reading: Reading) -> NDArray[An
     return image
 
 
-def _fits(moving: NDArray[Any], fixed: NDArray[Any], scale: int) -> bool:
+def _sizes_match(moving: NDArray[Any], fixed: NDArray[Any], scale: int) -> bool:
     return bool(np.allclose(np.divide(fixed.shape, moving.shape), scale, rtol=SIZE_TOLERANCE))
 
 
-def _with_type_of(moving: NDArray[Any], fixed: NDArray[Any], scale: int) -> NDArray[Any]:
-    """Return a target with the type, brightness and contrast of its input, whose noise does not count."""
-    wanted = smoothed(moving.astype(np.float32), 4)
-    actual = smoothed(resized(fixed, 1 / scale), 4)
-    gain = wanted.std() / actual.std()
-    return cast_to((fixed - actual.mean()) * gain + wanted.mean(), moving.dtype)
+def _match_type_and_intensity(moving: NDArray[Any], fixed: NDArray[Any], scale: int) -> NDArray[Any]:
+    """Return a target with the type, brightness and contrast of its input, measured without the noise."""
+    smooth_input = smoothed(moving.astype(np.float32), 4)
+    smooth_target = smoothed(resized(fixed, 1 / scale), 4)
+    gain = smooth_input.std() / smooth_target.std()
+    return cast_to((fixed - smooth_target.mean()) * gain + smooth_input.mean(), moving.dtype)

@@ -37,9 +37,9 @@ from emdiffuse.runtime.mentions import announce
 from emdiffuse.runtime.progress import logger
 from emdiffuse.runtime.wording import natural_key
 
-FAR_NOISIER = 1.4
+MAX_TARGET_NOISE_RATIO = 1.4
 """Ratio of the noise of the targets to that of the inputs from which their order is questioned."""
-FEWEST_SLICES = 3
+MIN_VOLUME_SLICES = 3
 """Number of related fields from which they count as the slices of a volume."""
 
 
@@ -47,9 +47,12 @@ FEWEST_SLICES = 3
 class PairSearch:
     """How to look for pairs at a path that may also hold volumes or separate images.
 
-    Only a project can train on repeated scans, or on both magnifications of a series. If the user has
-    `described` the data as something else, they are pairs only if both their names and their images say so.
-    If an option implies that they have slices, the numbers in their names are taken to count these.
+    * roles: the folder or word that marks the inputs, and that of the targets, if the user gave them.
+    * for_project: whether the pairs are for a project; only a project can train on repeated scans, or on both
+      magnifications of a series.
+    * described: whether the user has described the data as something else. They are then pairs only if both
+      their names and their images say so.
+    * has_slices: whether an option implies that the data have slices. Numbers in the names then count these.
     """
 
     roles: Roles | None = None
@@ -74,7 +77,7 @@ def kinds_of_pairs_in(folder: Path, search: PairSearch) -> list[PairListing]:
     if is_numbered_stack(folder, own_images, reading):
         return []
     try:
-        listings = _detect(folder, search, nested=not own_images)
+        listings = _detect_listings(folder, search, nested=not own_images)
     except NoPairsError:
         return []
     except DataError as error:
@@ -86,24 +89,24 @@ def kinds_of_pairs_in(folder: Path, search: PairSearch) -> list[PairListing]:
         if own_images or isinstance(error, DetectorsError):
             logger.warning("%s; they are not taken for pairs", error)
         return []
-    if search.described and not _are_plainly_pairs(listings[0], reading):
+    if search.described and not _are_clearly_pairs(listings[0], reading):
         roles = listings[0].roles or listings[0].scans or ("INPUT", "TARGET")
         message = "%s: taken as the options describe it; if it holds training pairs instead, add `roles: %s`"
         announce(message, folder, list(roles[:2]))
         return []
-    _question_detectors(folder, listings[0], reading)
+    _warn_if_detectors(folder, listings[0], reading)
     return listings
 
 
-def _are_plainly_pairs(listing: PairListing, reading: Reading) -> bool:
+def _are_clearly_pairs(listing: PairListing, reading: Reading) -> bool:
     """Return whether the names of pairs say how they were scanned, and their images show the same fields."""
     roles = listing.roles or listing.scans
     if roles and not names_scans(roles):
         return False
-    return listing.pairs[0].wide or not _show_other_fields(_compare_some(listing, reading))
+    return listing.pairs[0].wide or not _show_different_fields(_compare_sample(listing, reading))
 
 
-def _detect(folder: Path, search: PairSearch, nested: bool) -> list[PairListing]:
+def _detect_listings(folder: Path, search: PairSearch, nested: bool) -> list[PairListing]:
     reading = search.reading
     for_project = search.for_project
     pair_numbers = not (search.described or search.has_slices)
@@ -117,29 +120,29 @@ def _detect(folder: Path, search: PairSearch, nested: bool) -> list[PairListing]
         if not for_project:
             raise
         listing = find_pairs(folder, scans=error.scans, reading=reading)
-        if any(likeness.copies for likeness in _compare_some(listing, reading)):
+        if any(comparison.copies for comparison in _compare_sample(listing, reading)):
             raise DataError(
                 f"{folder}: '{error.scans[0]}' and '{error.scans[1]}' are copies of the same scans, so "
                 "nothing can be learned from them as pairs; give only one of them"
             ) from None
         # within one folder, equally noisy images that match are more often the slices of a volume
         several_fields = len({pair.field for pair in listing.pairs}) > 1
-        if not nested and (not several_fields or _are_consecutive(listing, reading, fewest=2)):
+        if not nested and (not several_fields or _are_consecutive(listing, reading, min_fields=2)):
             raise
         return [listing]
 
 
-def _question_detectors(folder: Path, listing: PairListing, reading: Reading) -> None:
+def _warn_if_detectors(folder: Path, listing: PairListing, reading: Reading) -> None:
     """Warn if both sides are volumes, and their names do not say that they were scanned differently."""
     roles = listing.roles or listing.scans
     if roles and not names_scans(roles) and _are_consecutive(listing, reading):
         logger.warning("%s; they are taken for pairs", detectors_message(folder, listing, roles))
 
 
-def _are_consecutive(listing: PairListing, reading: Reading, fewest: int = FEWEST_SLICES) -> bool:
+def _are_consecutive(listing: PairListing, reading: Reading, min_fields: int = MIN_VOLUME_SLICES) -> bool:
     """Return whether each field resembles the next, as the slices of a volume do."""
     one_per_field = {pair.field: pair for pair in listing.pairs}
-    if len(one_per_field) < fewest:
+    if len(one_per_field) < min_fields:
         return False
     fields = sorted(one_per_field, key=natural_key)
     first = max(len(fields) // 2 - SAMPLES // 2 - 1, 0)
@@ -157,31 +160,33 @@ def check_sides(folder: Path | str, listing: PairListing, reading: Reading = AS_
     """Refuse inputs with finer pixels than their targets, and warn unless the targets are cleaner."""
     if listing.scans or listing.pairs[0].wide:
         return
-    likenesses = _compare_some(listing, reading)
+    comparisons = _compare_sample(listing, reading)
     first = listing.pairs[0]
     moving, fixed = (path.relative_to(folder).as_posix() for path in (first.moving, first.fixed))
     remedy = "swap their names"
     if listing.roles:
         remedy = f"name the input first, as in `roles: {list(listing.roles[::-1])}`"
 
-    if _most([each.coarser and each.side is Side.SECOND for each in likenesses]):
+    if _is_majority([pair.coarser and pair.side is Side.SECOND for pair in comparisons]):
         raise DataError(
             f"{folder}: the targets, such as {fixed}, have larger pixels than the inputs, such as {moving}; "
             f"{remedy}"
         )
-    if _show_other_fields(likenesses):
+    if _show_different_fields(comparisons):
         logger.warning(
             "%s: the targets, such as %s, seem to show other fields than the inputs, such as %s; if these "
             "are separate data, give each folder or pattern on its own",
             folder, fixed, moving,
         )  # fmt: skip
-    elif _most([each.noise_ratio > FAR_NOISIER and not each.first_is_blurred for each in likenesses]):
+    elif _is_majority(
+        [pair.noise_ratio > MAX_TARGET_NOISE_RATIO and not pair.first_is_blurred for pair in comparisons]
+    ):
         logger.warning(
             "%s: the targets, such as %s, are far noisier than the inputs, such as %s; if they are in the "
             "wrong order, %s",
             folder, fixed, moving, remedy,
         )  # fmt: skip
-    elif _most([_are_equal_scans(each) for each in likenesses]):
+    elif _is_majority([_are_equal_scans(pair) for pair in comparisons]):
         logger.warning(
             "%s: the targets, such as %s, are as noisy as the inputs, so their noise will count as error; "
             "name repeated scans with `pairs.scans` in a project instead",
@@ -189,24 +194,24 @@ def check_sides(folder: Path | str, listing: PairListing, reading: Reading = AS_
         )  # fmt: skip
 
 
-def _show_other_fields(likenesses: Sequence[Likeness]) -> bool:
-    return _most([each.side is Side.UNRELATED for each in likenesses])
+def _show_different_fields(comparisons: Sequence[Likeness]) -> bool:
+    return _is_majority([pair.side is Side.UNRELATED for pair in comparisons])
 
 
-def _are_equal_scans(likeness: Likeness) -> bool:
-    return likeness.side is Side.UNCLEAR and not (likeness.first_is_blurred or likeness.copies)
+def _are_equal_scans(comparison: Likeness) -> bool:
+    return comparison.side is Side.UNCLEAR and not (comparison.first_is_blurred or comparison.copies)
 
 
-def _compare_some(listing: PairListing, reading: Reading) -> list[Likeness]:
+def _compare_sample(listing: PairListing, reading: Reading) -> list[Likeness]:
     """Compare the files of a few pairs; unreadable ones are reported when they are converted."""
-    likenesses = []
+    comparisons = []
     for paths in dict.fromkeys((pair.moving, pair.fixed) for pair in listing.sample(SAMPLES)):
         try:
-            likenesses.append(compare_files(paths, reading))
+            comparisons.append(compare_files(paths, reading))
         except DataError:
             continue
-    return likenesses
+    return comparisons
 
 
-def _most(votes: Sequence[bool]) -> bool:
+def _is_majority(votes: Sequence[bool]) -> bool:
     return 2 * sum(votes) > len(votes)

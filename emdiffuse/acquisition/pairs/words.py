@@ -1,4 +1,4 @@
-"""What the words in the names of matching images say about their purpose."""
+"""Infer the purpose of matching images from the words in their names."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ SCAN_WORDS = (
     "repeat", "even", "odd",
 )  # fmt: skip
 """Further words that say how an image was scanned."""
-DETECTOR = re.compile(
+DETECTOR_PATTERN = re.compile(
     r"(?<![a-z])"
     r"(?:se|sed|sei|sesi|bse|bsd|bsed|bed|bei|secondary|backscatter(?:ed)?"  # the signal
     r"|in[ _-]?lens|esb|asb|etd|tld|icd|cbs|abs|ued|led|onpoint"  # Zeiss, Thermo Fisher, JEOL and Gatan
@@ -24,19 +24,21 @@ DETECTOR = re.compile(
     r"|(?:ch|chan|channel|det|detector)(?:[ _-]?(?:[a-d]|\d+))?)"
     r"\d*(?![a-z])"
 )
-TEST = re.compile(r"(?:test|testing|val|valid|validation|eval|evaluation|holdout|heldout)(?:s|set|data)?")
-TRAINING = re.compile(r"train(?:ing)?(?:set|data)?")
+TEST_PATTERN = re.compile(
+    r"(?:test|testing|val|valid|validation|eval|evaluation|holdout|heldout)(?:s|set|data)?"
+)
+TRAINING_PATTERN = re.compile(r"train(?:ing)?(?:set|data)?")
 
 
 def names_detectors(roles: Roles) -> bool:
     """Return whether two roles are different detectors, such as ESB and SE2, or ch0 and ch1."""
-    first, second = (DETECTOR.findall(role.lower()) for role in roles)
+    first, second = (DETECTOR_PATTERN.findall(role.lower()) for role in roles)
     return bool(first) and bool(second) and first != second
 
 
 def names_scans(roles: Sequence[str]) -> bool:
     """Return whether some role says how its images were scanned, or how good they are."""
-    return not set(_words(" ".join(roles))).isdisjoint([*MOVING, *FIXED, *SCAN_WORDS])
+    return not set(_split_words(" ".join(roles))).isdisjoint([*MOVING, *FIXED, *SCAN_WORDS])
 
 
 def differ_in_bare_number(roles: Roles) -> bool:
@@ -47,38 +49,38 @@ def differ_in_bare_number(roles: Roles) -> bool:
 
 def distinguishing_words(names: Sequence[str]) -> list[str]:
     """Return the words that only some of the names have."""
-    counts = Counter(word for name in names for word in set(_words(name)))
+    counts = Counter(word for name in names for word in set(_split_words(name)))
     return sorted(word for word, count in counts.items() if count < len(names))
 
 
 def names_test(text: str) -> bool:
     """Return whether a name says that its data are for testing or validation, and not for training."""
-    return any(map(TEST.fullmatch, _words(text))) and not names_training(text)
+    return any(TEST_PATTERN.fullmatch(word) for word in _split_words(text)) and not is_training_name(text)
 
 
-def names_training(text: str) -> bool:
+def is_training_name(text: str) -> bool:
     """Return whether a name says that its data are for training."""
-    return any(map(TRAINING.fullmatch, _words(text)))
+    return any(TRAINING_PATTERN.fullmatch(word) for word in _split_words(text))
 
 
 def kept_for_testing(names: Sequence[str]) -> dict[str, str]:
-    """Return the names that their owner keeps for testing, each with the folder or name that marks it.
+    """Return the names that are marked as test data, each with the folder or name that marks it.
 
-    A word such as "test" counts in the name of a folder. In that of a file, it counts only if other files
-    say "train". If all names have it, it distinguishes none.
+    A word such as "test" counts in the name of a folder. In that of a file, it counts only if other files say
+    "train". If all names are marked, none is returned.
     """
-    divided = any(map(names_training, names))
+    has_training_names = any(is_training_name(name) for name in names)
     marks = {}
     for name in names:
         parts = name.split("/")
-        telling = parts if divided else parts[:-1]
-        for depth, part in enumerate(telling, 1):
+        relevant_parts = parts if has_training_names else parts[:-1]
+        for depth, part in enumerate(relevant_parts, start=1):
             if names_test(part):
                 marks[name] = "/".join(parts[:depth])
                 break
     return marks if len(marks) < len(set(names)) else {}
 
 
-def _words(text: str) -> list[str]:
+def _split_words(text: str) -> list[str]:
     spaced = re.sub(r"(?<=[a-z])(?=[A-Z])", " ", text)  # TestImages
     return WORD.findall(spaced.lower())
