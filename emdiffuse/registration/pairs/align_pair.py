@@ -33,7 +33,7 @@ from emdiffuse.runtime.files.replacing import set_aside
 from emdiffuse.runtime.progress import logger
 from emdiffuse.writers.stamps import if_stamped, stamp
 
-SIDECARS = ("flow.tif", "mask.tif", "json", "png")
+SIDECAR_SUFFIXES = ("flow.tif", "mask.tif", "json", "png")
 """Suffixes of the files written beside the warped image."""
 
 
@@ -47,16 +47,21 @@ def align(
 ) -> None:
     """Register one image to another, and write the warped TIFF and its sidecar files.
 
-    `scale` is the moving image's pixel size in pixels of the fixed image. `voxel_size` replaces that of the
-    moving image. On failure nothing is written.
+    Nothing is written if the registration fails.
+
+    * scale: the moving image's pixel size, in pixels of the fixed image.
+    * weights: the weights of RAFT: "shipped", "torchvision" or a path.
+    * voxel_size: replaces the voxel size of the moving image.
     """
     if out.suffix.lower() not in (".tif", ".tiff"):
         raise ConfigError(f"{out}: the aligned image is written as TIFF; choose a name that ends in .tif")
-    sidecars = [f"{out.stem}.{ending}" for ending in SIDECARS]
+    sidecars = [f"{out.stem}.{ending}" for ending in SIDECAR_SUFFIXES]
     flow_name, mask_name, report_name, figure_name = sidecars
     input_stamp = stamp(moving, out, kind="alignment")
-    for file in (out, *map(out.with_name, sidecars)):
+    for file in (out, *(out.with_name(name) for name in sidecars)):
         require_free(file, [moving, fixed], if_stamped(file, input_stamp))
+
+    # Register the images.
     source, _ = _read_image(moving)
     reference, reference_size = _read_image(fixed)
     target = averaged(reference, scale)
@@ -66,12 +71,18 @@ def align(
         raise DataError(f"{moving}: cannot be aligned to {fixed}: {error}") from None
     displacement = result.quality["displacement"]
     ncc = result.quality["ncc"]
+
+    # Write all files in a scratch folder, and then move them to their final paths.
     with scratch(out) as folder:
         tiff_options: dict[str, Any] = {
             "compression": "zlib",
             "software": PROGRAM,
             "extratags": [(IMAGE_HISTORY, 2, None, UNSEALED, True)],
-            **(_resolution(voxel_size, 1) if voxel_size else _resolution(reference_size, scale)),
+            **(
+                _resolution_options(voxel_size, scale=1)
+                if voxel_size
+                else _resolution_options(reference_size, scale)
+            ),
         }
         tifffile.imwrite(folder / out.name, result.moving, **tiff_options)
         tifffile.imwrite(folder / flow_name, result.displacement, **tiff_options)
@@ -105,7 +116,7 @@ def align(
     logger.info("written beside it: %s", ", ".join(sidecars))
 
 
-def _resolution(size: Size | None, scale: int) -> dict[str, Any]:
+def _resolution_options(size: Size | None, scale: int) -> dict[str, Any]:
     """Return the pixel size of the result, that of the fixed image, as options of tifffile."""
     _, height, width = size or (None, None, None)
     if height is None or width is None:
@@ -116,7 +127,7 @@ def _resolution(size: Size | None, scale: int) -> dict[str, Any]:
 
 def _read_image(path: Path) -> tuple[NDArray[Any], Size | None]:
     """Read one image (y, x), and its voxel size."""
-    slices = upright(open_source(str(path)))
-    if slices.shape[0] != 1:
-        raise DataError(f"{path}: expected one image, but the file contains {slices.shape[0]}")
-    return slices.read(0, 1)[0], slices.voxel_size
+    source = upright(open_source(str(path)))
+    if source.shape[0] != 1:
+        raise DataError(f"{path}: expected one image, but the file contains {source.shape[0]}")
+    return source.read(0, 1)[0], source.voxel_size

@@ -18,16 +18,16 @@ from numpy.typing import NDArray
 from emdiffuse.imaging.phase_correlation import integer_peak, phase_correlation, spectrum_of
 from emdiffuse.imaging.warping import Image, Map, Matrix, binned, mapped, normalised, smoothed
 
-FEATURES = 4000
-"""Most ORB features that are taken from an image."""
+MAX_FEATURES = 4000
+"""Maximum number of ORB features that are taken from an image."""
 MIN_INLIERS = 16
 """Minimum number of matches for a homography; below it only the shift is used."""
-TOLERANCE = 3.0
+INLIER_TOLERANCE = 3.0
 """Largest distance, in pixels, at which a match agrees with a homography."""
 MAX_STRETCH = 1.2
 """Largest ratio by which a homography may stretch opposite sides; beyond it a similarity is fitted."""
-SMOOTHING = 2.0
-"""Width of the Gaussian applied before ORB, in pixels."""
+SMOOTHING_SIGMA = 2.0
+"""Sigma of the Gaussian applied before ORB, in pixels."""
 
 
 @dataclass(frozen=True)
@@ -52,39 +52,45 @@ def shift_of(fixed: Image, moving: Image, binning: int = 2) -> NDArray[np.float6
 
 
 def homography_of(
-    fixed: Image, moving: Image, around: Matrix | None = None, reach: float = np.inf
+    fixed: Image, moving: Image, prior: Matrix | None = None, max_distance: float = np.inf
 ) -> Homography | None:
     """Fit a homography to ORB features; return None if there are too few inliers.
 
-    Matches more than `reach` pixels from the expected homography `around` are dropped.
+    Matches more than `max_distance` pixels from where the homography `prior` expects them are dropped.
     """
+    # Detect features in both images.
     orb = cv2.ORB.create(
-        nfeatures=FEATURES, scaleFactor=1.3, nlevels=6, patchSize=47, edgeThreshold=24, fastThreshold=4
+        nfeatures=MAX_FEATURES, scaleFactor=1.3, nlevels=6, patchSize=47, edgeThreshold=24, fastThreshold=4
     )
     features = []
     for image in (fixed, moving):
-        grey = np.clip(128 + 127 * normalised(smoothed(image, SMOOTHING)), 0, 255).astype(np.uint8)
+        grey = np.clip(128 + 127 * normalised(smoothed(image, SMOOTHING_SIGMA)), 0, 255).astype(np.uint8)
         features.append(orb.detectAndCompute(grey, None))
     if any(len(points) < MIN_INLIERS for points, _ in features):
         return None
-    (in_fixed, in_moving), descriptors = zip(*features, strict=True)
+
+    # Match them, and drop the matches that are far from their expected position.
+    (fixed_keypoints, moving_keypoints), descriptors = zip(*features, strict=True)
     matches = cv2.BFMatcher(cv2.NORM_HAMMING, crossCheck=True).match(*descriptors)
-    source = np.array([in_fixed[match.queryIdx].pt for match in matches])
-    target = np.array([in_moving[match.trainIdx].pt for match in matches])
-    if around is not None and len(source):
-        expected = mapped(around, source[:, ::-1].T)[::-1].T
-        near = np.hypot(*(target - expected).T) <= reach
-        source, target = source[near], target[near]
+    source = np.array([fixed_keypoints[match.queryIdx].pt for match in matches])
+    target = np.array([moving_keypoints[match.trainIdx].pt for match in matches])
+    if prior is not None and len(source):
+        expected = mapped(prior, source[:, ::-1].T)[::-1].T
+        near = np.hypot(*(target - expected).T) <= max_distance
+        source = source[near]
+        target = target[near]
     if len(source) < MIN_INLIERS:
         return None
+
+    # Fit a homography, or a similarity if that is implausible.
     cv2.setRNGSeed(0)
-    homography, inliers = cv2.findHomography(source, target, cv2.RANSAC, TOLERANCE, maxIters=5000)
-    if homography is None or not _plausible(homography, fixed.shape):
+    homography, inliers = cv2.findHomography(source, target, cv2.RANSAC, INLIER_TOLERANCE, maxIters=5000)
+    if homography is None or not _is_plausible(homography, fixed.shape):
         similarity, inliers = cv2.estimateAffinePartial2D(
-            source, target, method=cv2.RANSAC, ransacReprojThreshold=TOLERANCE, maxIters=5000
+            source, target, method=cv2.RANSAC, ransacReprojThreshold=INLIER_TOLERANCE, maxIters=5000
         )
         homography = None if similarity is None else np.vstack([similarity, [0, 0, 1]])
-    if homography is None or inliers.sum() < MIN_INLIERS or not _plausible(homography, fixed.shape):
+    if homography is None or inliers.sum() < MIN_INLIERS or not _is_plausible(homography, fixed.shape):
         return None
     return Homography(np.asarray(homography, np.float64), int(inliers.sum()))
 
@@ -95,7 +101,7 @@ def _corners(shape: tuple[int, ...]) -> Map:
     return np.array([[0, 0, height, height], [0, width, width, 0]], np.float32)
 
 
-def _plausible(matrix: NDArray[Any], shape: tuple[int, ...]) -> bool:
+def _is_plausible(matrix: NDArray[Any], shape: tuple[int, ...]) -> bool:
     """Return whether a homography keeps a rectangle nearly rectangular, by its angles and sides."""
     corners = mapped(matrix, _corners(shape)).astype(np.float64)
     sides = np.roll(corners, -1, axis=1) - corners

@@ -8,7 +8,7 @@
 * Tiles overlap; their maps are blended with weights that fall towards the edges. A tile whose flow cannot be
   trusted is dropped, with a reason. Pixels that no tile covers, or where forward and backward flow disagree,
   are masked.
-* Only the tissue is judged. In resin the flow is arbitrary, so that follows the tissue around it.
+* Only the tissue is judged. In resin the flow is arbitrary, so it is taken from the nearby tissue.
 * A pair that is already aligned, within the accuracy of this method, stays bit-identical. The global
   shift is known better than local displacements: if these are too small to measure, only the shift is
   corrected.
@@ -49,27 +49,29 @@ from emdiffuse.stores.intensity import cast_to
 if TYPE_CHECKING:
     from emdiffuse.registration.pairs.raft import Flow
 
-SIGMA = 1.5
-"""Width of the Gaussian before cross-correlation, in pixels, so that it compares structure, not noise."""
-BROAD = 8.0
-"""The same before comparing brightness and contrast."""
-TILE, OVERLAP = 384, 96
-"""Side of the tiles in which the flow is found, and their overlap, in pixels."""
-REACH = 60.0
+CORRELATION_SIGMA = 1.5
+"""Sigma of the Gaussian before cross-correlation, in pixels, so that it compares structure, not noise."""
+BROAD_SIGMA = 8.0
+"""Sigma of the Gaussian before comparing brightness and contrast, and at the tissue's edge, in pixels."""
+TILE_SIDE = 384
+"""Side of the tiles in which the flow is computed, in pixels."""
+TILE_OVERLAP = 96
+"""Overlap of neighbouring tiles, in pixels."""
+MAX_MATCH_DISTANCE = 60.0
 """Largest distance of matched features from their position after the shift, in pixels."""
-TILE_REACH = 15.0
-"""The same as `REACH` within a tile, after the homography of the whole image."""
-MAGNIFICATION = 1.2
+MAX_TILE_MATCH_DISTANCE = 15.0
+"""The same as `MAX_MATCH_DISTANCE` within a tile, after the homography of the whole image."""
+MAX_MAGNIFICATION_RATIO = 1.2
 """Largest factor between magnifications that is attributed to the microscope's inaccuracy."""
-MIN_OVERLAP = 0.25
+MIN_OVERLAP_FRACTION = 0.25
 """Fraction of the fixed image that the moving one must cover."""
-WORST_DISAGREEMENT = 1.5
+MAX_TILE_DISAGREEMENT = 1.5
 """Largest median disagreement of forward and backward flow in a trusted tile, in pixels."""
-DISAGREEMENT = 2.0
+MAX_PIXEL_DISAGREEMENT = 2.0
 """Disagreement of forward and backward flow above which a pixel is masked, in pixels."""
-ACCURACY = 4.0
+NOISE_DISPLACEMENT_FACTOR = 4.0
 """Displacements caused by noise alone are at most this multiple of the forward-backward disagreement."""
-GAIN = 2e-4
+MIN_CORRELATION_GAIN = 2e-4
 """Smallest significant increase of the correlation."""
 MIN_DISPLACEMENT = 0.4
 """Displacement (95th percentile, in pixels) below which a pair is not warped, however little noise it has."""
@@ -115,7 +117,8 @@ class Registered:
 
     def likeness_to(self, fixed: NDArray[Any]) -> tuple[float, float]:
         """Return the gain and the offset that match the warped image to the fixed one."""
-        return fit_intensity(self.moving, fixed[*map(slice, self.mask.shape)], self.mask)
+        region = tuple(slice(side) for side in self.mask.shape)
+        return fit_intensity(self.moving, fixed[region], self.mask)
 
 
 def register_pair(
@@ -125,61 +128,69 @@ def register_pair(
 
     Types and ranges are arbitrary, and sizes may differ slightly.
     """
-    target, source = _checked(fixed), _checked(moving)
+    target = _as_valid_image(fixed)
+    source = _as_valid_image(moving)
     positions = identity(target.shape)
     everywhere = np.ones(target.shape, np.bool_)
-    before = _correlation(target, source, positions)
+    before = _warped_correlation(target, source, positions)
 
     # Fit one homography, which tells whether the images show the same field.
     coarse = coarse_homography(target, source)
     coarse_map = mapped(coarse.matrix, positions)
     magnification = coarse.magnification(target.shape)
-    after_coarse = _correlation(target, source, coarse_map)
+    after_coarse = _warped_correlation(target, source, coarse_map)
     factor = max(magnification, 1 / magnification)
-    if coarse.inliers and factor > MAGNIFICATION:
+    if coarse.inliers and factor > MAX_MAGNIFICATION_RATIO:
         raise NotRegistered(f"the images differ in magnification by a factor of {factor:.2f}")
     if after_coarse < limits.correlation:
         raise NotRegistered(f"the images do not show the same field (correlation at most {after_coarse:.2f})")
 
     # Refine it by the flow in the tissue, unless that makes the images less alike.
     tissue = tissue_mask(target) & tissue_mask(warp(source, coarse_map))
-    tissue |= not tissue.any()
-    final, covered, quality = _by_tiles(target, source, tissue, coarse, flow)
-    reasons = _reasons(quality["tiles"])
+    if not tissue.any():
+        tissue[:] = True
+    final_map, covered, quality = _register_tiles(target, source, tissue, coarse, flow)
+    reasons = _describe_dropped_tiles(quality["tiles"])
     if not covered[tissue].any():
         raise NotRegistered(f"no part can be registered ({reasons})")
-    after = _correlation(target, source, final, covered)
+    after = _warped_correlation(target, source, final_map, covered)
     if after < after_coarse:
-        final, covered, after = coarse_map, everywhere, after_coarse
-    mask = covered & inside(final, source.shape)
+        final_map = coarse_map
+        covered = everywhere
+        after = after_coarse
+    mask = covered & inside(final_map, source.shape)
     ncc = {"before": before, "homography": after_coarse, "after": after}
     quality |= {
         "ncc": ncc,
-        **_extent(final - positions, mask, tissue),
+        **_displacement_summary(final_map - positions, mask, tissue),
         "inliers": coarse.inliers,
         "magnification": magnification,
     }
 
-    # Of displacements that noise could explain, correct at most the mean.
-    measurable = max(MIN_DISPLACEMENT, ACCURACY * (quality["forward_backward"] or 0))
-    negligible = quality["displacement"]["percentile_95"] < measurable or after < before + GAIN
-    if negligible and target.shape == source.shape:
-        shift = (final - positions)[:, mask].mean(1) if mask.any() else np.zeros(2)
-        final = positions + shift.astype(np.float32)[:, None, None]
-        ncc["after"] = after = _correlation(target, source, final)
+    # If noise could explain the displacements, correct at most their mean.
+    min_measurable = max(MIN_DISPLACEMENT, NOISE_DISPLACEMENT_FACTOR * (quality["forward_backward"] or 0))
+    is_negligible = (
+        quality["displacement"]["percentile_95"] < min_measurable or after < before + MIN_CORRELATION_GAIN
+    )
+    if is_negligible and target.shape == source.shape:
+        shift = (final_map - positions)[:, mask].mean(1) if mask.any() else np.zeros(2)
+        final_map = positions + shift.astype(np.float32)[:, None, None]
+        ncc["after"] = after = _warped_correlation(target, source, final_map)
         if np.hypot(*shift) < MIN_SHIFT or after < before:
             ncc["after"] = before
             quality |= {"changed": False, "rejected": 0.0}
             return Registered(moving.copy(), everywhere, np.zeros_like(positions), quality)
-        mask = inside(final, source.shape)
-        quality |= _extent(final - positions, mask, tissue)
+        mask = inside(final_map, source.shape)
+        quality |= _displacement_summary(final_map - positions, mask, tissue)
     if quality["rejected"] > limits.rejected:
         raise NotRegistered(f"{quality['rejected']:.0%} of the pixels cannot be registered ({reasons})")
-    warped = cast_to(warp(source, final), moving.dtype)
-    return Registered(warped, mask, final - positions, {**quality, "changed": True})
+    warped = cast_to(warp(source, final_map), moving.dtype)
+    return Registered(warped, mask, final_map - positions, {**quality, "changed": True})
 
 
-def _extent(displacement: Map, mask: NDArray[np.bool_], tissue: NDArray[np.bool_]) -> dict[str, Any]:
+def _displacement_summary(
+    displacement: Map, mask: NDArray[np.bool_], tissue: NDArray[np.bool_]
+) -> dict[str, Any]:
     """Return how far a map moves pixels, and the fraction of the tissue that is masked."""
     sizes = np.hypot(*displacement)[mask] if mask.any() else np.zeros(1)
     median, percentile_95 = np.percentile(sizes, (50, 95)).tolist()
@@ -192,13 +203,17 @@ def _extent(displacement: Map, mask: NDArray[np.bool_], tissue: NDArray[np.bool_
 def check_pair(
     fixed: NDArray[Any], moving: NDArray[Any], tolerance: float, least_correlation: float
 ) -> Registered:
-    """Measure a pair without warping it; raise `NotRegistered` if it is shifted or uncorrelated."""
-    box = tuple(map(slice, np.minimum(fixed.shape, moving.shape)))
-    target = _checked(fixed[box])
-    source = _checked(moving[box])
+    """Measure a pair without warping it; raise `NotRegistered` if it is shifted or uncorrelated.
+
+    `tolerance` is the largest shift that is accepted, in pixels.
+    """
+    box = tuple(slice(side) for side in np.minimum(fixed.shape, moving.shape))
+    target = _as_valid_image(fixed[box])
+    source = _as_valid_image(moving[box])
     positions = identity(target.shape)
-    ncc = _correlation(target, source, positions)
-    distance = float(np.hypot(*peak(correlate_patches(patch_spectra(target), patch_spectra(source)).sum(0))))
+    ncc = _warped_correlation(target, source, positions)
+    surface = correlate_patches(patch_spectra(target), patch_spectra(source)).sum(axis=0)
+    distance = float(np.hypot(*peak(surface)))
     if ncc < least_correlation:
         raise NotRegistered(f"the images do not show the same field (correlation {ncc:.2f})")
     if distance > tolerance:
@@ -210,7 +225,7 @@ def check_pair(
     return Registered(moving[box], np.ones(target.shape, np.bool_), np.zeros_like(positions), quality)
 
 
-def _checked(image: NDArray[Any]) -> Image:
+def _as_valid_image(image: NDArray[Any]) -> Image:
     """Return an image as float32, refusing blank and non-finite ones."""
     values = image.astype(np.float32)
     if not np.isfinite(values).all() or np.ptp(values) == 0:
@@ -218,82 +233,92 @@ def _checked(image: NDArray[Any]) -> Image:
     return values
 
 
-def _reasons(tiles: dict[str, Any]) -> str:
+def _describe_dropped_tiles(tiles: dict[str, Any]) -> str:
     dropped = ", ".join(f"{count} tile(s): {reason}" for reason, count in tiles["dropped"].items())
     return dropped or "too little overlap"
 
 
-def _correlation(
+def _warped_correlation(
     fixed: Image, moving: Image, positions: Map, valid: NDArray[np.bool_] | None = None
 ) -> float:
     """Return the correlation of the smoothed images where they overlap; 0 if the overlap is too small."""
     known = inside(positions, moving.shape)
     if valid is not None:
         known &= valid
-    if known.mean() < MIN_OVERLAP:
+    if known.mean() < MIN_OVERLAP_FRACTION:
         return 0.0
-    return correlation(smoothed(fixed, SIGMA), smoothed(warp(moving, positions), SIGMA), known)
+    return correlation(
+        smoothed(fixed, CORRELATION_SIGMA), smoothed(warp(moving, positions), CORRELATION_SIGMA), known
+    )
 
 
 def coarse_homography(fixed: Image, moving: Image) -> Homography:
     """Return the best of no movement, the shift, and the homography near the shift or anywhere."""
     positions = identity(fixed.shape)
     shift = translation(shift_of(fixed, moving))
-    candidates = [Homography(np.eye(3), 0), Homography(shift, 0)]
-    if fitted := homography_of(fixed, moving, shift, REACH) or homography_of(fixed, moving):
+    candidates = [Homography(np.eye(3), inliers=0), Homography(shift, inliers=0)]
+    if fitted := homography_of(fixed, moving, shift, MAX_MATCH_DISTANCE) or homography_of(fixed, moving):
         candidates.append(fitted)
-    scores = [_correlation(fixed, moving, mapped(candidate.matrix, positions)) for candidate in candidates]
+    scores = [
+        _warped_correlation(fixed, moving, mapped(candidate.matrix, positions)) for candidate in candidates
+    ]
     return candidates[int(np.argmax(scores))]
 
 
-def _by_tiles(
+def _register_tiles(
     fixed: Image, moving: Image, tissue: NDArray[np.bool_], coarse: Homography, flow: Flow
 ) -> tuple[Map, NDArray[np.bool_], dict[str, Any]]:
     """Return the map, the mask of trusted pixels, and counts of tiles."""
     positions = mapped(coarse.matrix, identity(fixed.shape))
-    moved, total, disagreement = (np.zeros(shape) for shape in (positions.shape, fixed.shape, fixed.shape))
+    displacement = np.zeros(positions.shape)
+    total_weight = np.zeros(fixed.shape)
+    disagreement = np.zeros(fixed.shape)
     dropped: Counter[str] = Counter()
-    boxes = list(product(*map(_tile_ranges, fixed.shape)))
+    boxes = list(product(*(_tile_ranges(length) for length in fixed.shape)))
+
+    # Sum the weighted maps of the tiles that can be registered.
     for box in boxes:
         corner = np.array([side.start for side in box], np.float64)
         try:
-            tile_map, mismatch = _tile(
+            tile_map, mismatch = _register_tile(
                 fixed[box], moving, tissue[box], coarse.matrix @ translation(corner), flow
             )
         except NotRegistered as error:
             dropped[str(error)] += 1
             continue
-        weight = _weight(mismatch.shape)
-        moved[:, *box] += weight * (tile_map - positions[:, *box])
+        weight = _blending_weights(mismatch.shape)
+        displacement[:, *box] += weight * (tile_map - positions[:, *box])
         disagreement[box] += weight * mismatch
-        total[box] += weight
-    covered = total > 0
-    total = np.where(covered, total, 1)
-    disagreement /= total
-    judged = disagreement[covered & tissue]
+        total_weight[box] += weight
+
+    # Divide by the total weight.
+    covered = total_weight > 0
+    total_weight = np.where(covered, total_weight, 1)
+    disagreement /= total_weight
+    tissue_disagreement = disagreement[covered & tissue]
     quality = {
-        "forward_backward": float(np.median(judged)) if judged.size else None,
+        "forward_backward": float(np.median(tissue_disagreement)) if tissue_disagreement.size else None,
         "tiles": {"count": len(boxes), "dropped": dict(dropped)},
     }
-    final = (positions + moved / total).astype(np.float32)
-    return final, covered & (disagreement <= DISAGREEMENT), quality
+    final = (positions + displacement / total_weight).astype(np.float32)
+    return final, covered & (disagreement <= MAX_PIXEL_DISAGREEMENT), quality
 
 
 def _tile_ranges(length: int) -> list[slice]:
     """Return evenly spaced ranges that cover an axis."""
-    count = max(ceil((length - OVERLAP) / (TILE - OVERLAP)), 1)
-    starts = np.linspace(0, max(length - TILE, 0), count).round().astype(int).tolist()
-    return [slice(start, min(start + TILE, length)) for start in starts]
+    count = max(ceil((length - TILE_OVERLAP) / (TILE_SIDE - TILE_OVERLAP)), 1)
+    starts = np.linspace(0, max(length - TILE_SIDE, 0), count).round().astype(int).tolist()
+    return [slice(start, min(start + TILE_SIDE, length)) for start in starts]
 
 
-def _weight(shape: tuple[int, ...]) -> NDArray[np.float64]:
+def _blending_weights(shape: tuple[int, ...]) -> NDArray[np.float64]:
     """Return weights that rise from the edges of a tile over half of the overlap."""
     distances = (np.arange(length) + 1.0 for length in shape)
-    ramps = [np.minimum(each, each[::-1]).clip(max=OVERLAP / 2) for each in distances]
+    ramps = [np.minimum(distance, distance[::-1]).clip(max=TILE_OVERLAP / 2) for distance in distances]
     return np.outer(*ramps)
 
 
-def _tile(
+def _register_tile(
     fixed: Image, moving: Image, tissue: NDArray[np.bool_], matrix: Matrix, flow: Flow
 ) -> tuple[Map, Image]:
     """Return the map of a tile and its forward-backward disagreement, or raise `NotRegistered`.
@@ -302,11 +327,13 @@ def _tile(
     """
     positions = identity(fixed.shape)
     valid = inside(mapped(matrix, positions), moving.shape)
-    if valid.mean() < MIN_OVERLAP:
+    if valid.mean() < MIN_OVERLAP_FRACTION:
         raise NotRegistered("outside the other image")
-    judged = valid & tissue
-    if not judged.any():
+    valid_tissue = valid & tissue
+    if not valid_tissue.any():
         return mapped(matrix, positions), np.zeros(fixed.shape, np.float32)
+
+    # Compute the flow in both directions, whose sum should vanish.
     matrix, before = _refit_homography(fixed, moving, matrix)
     warped = warp(moving, mapped(matrix, positions))
     if min(np.ptp(fixed), np.ptp(warped)) == 0:
@@ -314,16 +341,16 @@ def _tile(
     forward = refined(fixed, warped, flow(fixed, warped))
     backward = refined(warped, fixed, flow(warped, fixed))
     mismatch = np.hypot(*(forward + composed(positions + forward, backward)))
-    mismatch = np.where(judged, mismatch, 0).astype(np.float32)
-    if np.median(mismatch[judged]) > WORST_DISAGREEMENT:
+    mismatch = np.where(valid_tissue, mismatch, 0).astype(np.float32)
+    if np.median(mismatch[valid_tissue]) > MAX_TILE_DISAGREEMENT:
         raise NotRegistered("forward and backward flow disagree")
 
     # Beyond the edge of the tissue, the flow fades into its median.
-    weight = np.minimum(2 * smoothed(tissue.astype(np.float32), BROAD), 1)
-    typical = np.median(forward[:, judged], axis=1)[:, None, None]
-    faded = (weight * forward + (1 - weight) * typical).astype(np.float32)
+    weight = np.minimum(2 * smoothed(tissue.astype(np.float32), BROAD_SIGMA), 1)
+    median_flow = np.median(forward[:, valid_tissue], axis=1)[:, None, None]
+    faded = (weight * forward + (1 - weight) * median_flow).astype(np.float32)
     tile_map = mapped(matrix, positions + faded)
-    if _correlation(fixed, moving, tile_map) < before - GAIN:
+    if _warped_correlation(fixed, moving, tile_map) < before - MIN_CORRELATION_GAIN:
         raise NotRegistered("the flow does not make the images more similar")
     return tile_map, mismatch
 
@@ -331,13 +358,13 @@ def _tile(
 def _refit_homography(fixed: Image, moving: Image, matrix: Matrix) -> tuple[Matrix, float]:
     """Return the better of the given and the tile's own homography, and the correlation with it."""
     positions = identity(fixed.shape)
-    score = _correlation(fixed, moving, mapped(matrix, positions))
-    local = homography_of(fixed, warp(moving, mapped(matrix, positions)), np.eye(3), TILE_REACH)
+    score = _warped_correlation(fixed, moving, mapped(matrix, positions))
+    local = homography_of(fixed, warp(moving, mapped(matrix, positions)), np.eye(3), MAX_TILE_MATCH_DISTANCE)
     if local is not None:
         refitted = matrix @ local.matrix
-        better = _correlation(fixed, moving, mapped(refitted, positions))
-        if better > score + GAIN:
-            return refitted, better
+        refitted_score = _warped_correlation(fixed, moving, mapped(refitted, positions))
+        if refitted_score > score + MIN_CORRELATION_GAIN:
+            return refitted, refitted_score
     return matrix, score
 
 
@@ -346,7 +373,9 @@ def fit_intensity(
 ) -> tuple[float, float]:
     """Fit the gain and offset that match an image to a registered one, smoothed to ignore noise."""
     valid = slice(None) if mask is None or not mask.any() else mask
-    broad, target = (smoothed(values.astype(np.float32), BROAD)[valid].ravel() for values in (image, other))
+    broad, target = (
+        smoothed(values.astype(np.float32), BROAD_SIGMA)[valid].ravel() for values in (image, other)
+    )
     contrast, brightness = np.polyfit(broad, target, 1)
     return float(contrast), float(brightness)
 

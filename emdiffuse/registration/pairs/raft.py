@@ -27,11 +27,12 @@ from emdiffuse.registration.provenance import file_of_weights
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.extras import require_torchvision
 
-SMALLEST = 128
+MIN_IMAGE_SIDE = 128
 """Minimum height and width for the network's coarsest level; smaller images are padded."""
 UPDATES = 12
 """Number of flow iterations."""
-RAFT = "The optical flow that aligns images"
+RAFT_PURPOSE = "The optical flow that aligns images"
+"""The subject of the error message if torchvision is missing."""
 
 
 class Flow:
@@ -46,7 +47,7 @@ class Flow:
         """Return the flow (2, y, x) from one image (y, x) to another of the same shape."""
         height, width = fixed.shape
         pair = as_input(np.stack([normalised(image) for image in (fixed, moving)])).to(self.device)
-        below, right = (max(SMALLEST, ceil_to(n, 8)) - n for n in fixed.shape)
+        below, right = (max(MIN_IMAGE_SIDE, ceil_to(n, 8)) - n for n in fixed.shape)
         pair = torch.nn.functional.pad(pair, (0, right, 0, below), mode="replicate")
         with torch.inference_mode():
             flow = self.network(pair[:1], pair[1:], num_flow_updates=UPDATES)[-1]
@@ -61,7 +62,7 @@ def as_input(images: NDArray[np.float32]) -> Tensor:
 def load(weights: str) -> torch.nn.Module:
     """Return the network with the given weights; see the module for their names."""
     if weights == "torchvision":
-        require_torchvision(RAFT)
+        require_torchvision(RAFT_PURPOSE)
         from torchvision.models.optical_flow import Raft_Small_Weights
 
         try:
@@ -70,14 +71,14 @@ def load(weights: str) -> torch.nn.Module:
             raise DataError(
                 f"weights 'torchvision' cannot be downloaded ({error}); use 'shipped', or the path of a file"
             ) from None
-        return _network_from(dict(state), weights)
+        return _network_from_state(dict(state), weights)
     path = file_of_weights(weights)
-    return _network_from(_read_weights(path), str(path))
+    return _network_from_state(_read_weights(path), str(path))
 
 
 def build(large: bool = False) -> torch.nn.Module:
     """Return RAFT, small or large, with random weights."""
-    require_torchvision(RAFT)
+    require_torchvision(RAFT_PURPOSE)
     from torchvision.models.optical_flow import raft_large, raft_small
 
     network: torch.nn.Module = (raft_large if large else raft_small)(weights=None)
@@ -99,7 +100,7 @@ def _read_weights(path: Path) -> dict[str, Tensor]:
     return state
 
 
-def _network_from(state: Mapping[str, Tensor], where: str) -> torch.nn.Module:
+def _network_from_state(state: Mapping[str, Tensor], where: str) -> torch.nn.Module:
     """Build the network that a state dictionary belongs to."""
     state = {name: value.float() for name, value in state.items()}
     network = build(large=any(name.startswith("mask_predictor") for name in state))
@@ -108,7 +109,7 @@ def _network_from(state: Mapping[str, Tensor], where: str) -> torch.nn.Module:
     except RuntimeError:
         expected = network.state_dict()
         mismatched = sorted(expected.keys() ^ state.keys()) or [
-            n for n in expected if expected[n].shape != state[n].shape
+            name for name in expected if expected[name].shape != state[name].shape
         ]
         raise DataError(
             f"{where}: not weights of RAFT (small or large): {len(mismatched)} names or shapes differ, "

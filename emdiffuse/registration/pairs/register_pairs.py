@@ -1,7 +1,7 @@
 """Register the image pairs of a store, and exclude from training those that fail.
 
 * The clean image is warped onto the noisy or coarse one, which stays as it was measured. Interpolation would
-  weaken and correlate its noise, and a model would be trained and scored on images that it never meets.
+  weaken and correlate its noise, and a model would be trained and scored on images that it never sees in use.
 * If the input has larger pixels (`scale` above 1), the clean image is binned for the comparison.
 * All lengths are in pixels of the input.
 * A field whose images cannot be registered, or still disagree, is excluded with the reason, and copied
@@ -41,15 +41,18 @@ from emdiffuse.stores.pairs import PairStore, finish_pairs, open_pairs
 from emdiffuse.stores.provenance import Link, made_by
 from emdiffuse.stores.volume import write_image
 
-PREVIEWS = 4
-"""Pairs that the figure of a dataset shows."""
-Register = Callable[[NDArray[Any], NDArray[Any]], Registered]
+PREVIEW_PAIRS = 4
+"""Number of pairs in the figure of a dataset."""
+RegistrationMethod = Callable[[NDArray[Any], NDArray[Any]], Registered]
 
 
 def register_pairs(store: Path, alignment: Alignment, out: Path, quality: Path, figure: Path) -> None:
     """Register every pair of a store, excluding those that fail; at least one must remain.
 
-    `figure` shows the fields that moved most; a folder of the same name receives one figure per field.
+    * out: the store of registered pairs to write.
+    * quality: the JSON report to write.
+    * figure: the picture of the fields that moved most; a folder of the same name receives one for each
+      field.
     """
     pairs = open_pairs(store)
     register = registration_method(alignment)
@@ -59,7 +62,8 @@ def register_pairs(store: Path, alignment: Alignment, out: Path, quality: Path, 
         require_free(path)
     fields: list[PairField] = []
     previews: list[tuple[float, list[tuple[str, Colors]]]] = []
-    with replaced(out, [store]) as partial:
+    with replaced(out, [store]) as temporary:
+        # Register, write and draw each pair.
         for field in progress(pairs.fields, len(pairs.fields), "registration", "pair"):
             scan, clean = (pairs.image(field, role).array[:, :, :][0] for role in ("moving", "fixed"))
             target = averaged(clean, pairs.scale)
@@ -72,22 +76,26 @@ def register_pairs(store: Path, alignment: Alignment, out: Path, quality: Path, 
             except NotRegistered as error:
                 entry = field.but(excluded=str(error))
                 logger.warning("%s: %s: %s; excluded from training", store, field.name, error)
-            _write(partial / field.group, pairs, entry, result)
+            _write_field(temporary / field.group, pairs, entry, result)
             fields.append(entry)
-            pictures = _draw(pairs, entry, target, scan, result, figures[field.group])
+            pictures = _draw_overlays(pairs, entry, target, scan, result, figures[field.group])
             previews.append((result.quality["displacement"]["percentile_95"] if result else np.inf, pictures))
+
+        # Write the gallery and the report, even if no pair could be registered.
         previews.sort(key=lambda item: -item[0])
-        draw_gallery([picture for _, both in previews[:PREVIEWS] for picture in both], figure)
+        draw_gallery(
+            [picture for _, pair_pictures in previews[:PREVIEW_PAIRS] for picture in pair_pictures], figure
+        )
         used = [entry for entry in fields if not entry.excluded]
         skipped = pairs.facts.skipped.items()  # at acquisition
-        listed = [*fields, *(PairField(group="", name=name, excluded=reason) for name, reason in skipped)]
+        all_fields = [*fields, *(PairField(group="", name=name, excluded=reason) for name, reason in skipped)]
         report = {
             "program": PROGRAM,
             "dataset": pairs.facts.dataset,
-            "conclusion": _conclusion(listed, used),
+            "conclusion": _conclusion(all_fields, used),
             "weights": alignment.weights,
             "fields": [
-                entry.model_dump(mode="json", exclude={"group"}, exclude_none=True) for entry in listed
+                entry.model_dump(mode="json", exclude={"group"}, exclude_none=True) for entry in all_fields
             ],
         }
         write_json(quality, report)
@@ -97,10 +105,10 @@ def register_pairs(store: Path, alignment: Alignment, out: Path, quality: Path, 
                 "these images really of the same fields?"
             )
         logger.info("%s: %s", report["dataset"], report["conclusion"])
-        finish_pairs(partial, pairs.facts.but(stage="register", made=provenance, fields=tuple(fields)))
+        finish_pairs(temporary, pairs.facts.but(stage="register", made=provenance, fields=tuple(fields)))
 
 
-def registration_method(alignment: Alignment) -> Register:
+def registration_method(alignment: Alignment) -> RegistrationMethod:
     """Return the function that registers or checks a pair."""
     if alignment.method == "check":
         return lambda fixed, moving: check_pair(
@@ -119,10 +127,10 @@ def _provenance(pairs: PairStore, alignment: Alignment) -> Link:
     if alignment.equal_brightness:
         settings["equal_brightness"] = True
     name = pairs.facts.dataset or ""
-    before = require_made(pairs.facts, pairs.path)
+    input_provenance = require_made(pairs.facts, pairs.path)
     if alignment.method == "check":
-        return made_by("register", name, {**settings, "tolerance": alignment.tolerance}, before)
-    return made_by("register", name, settings, before, link_of_weights(alignment.weights))
+        return made_by("register", name, {**settings, "tolerance": alignment.tolerance}, input_provenance)
+    return made_by("register", name, settings, input_provenance, link_of_weights(alignment.weights))
 
 
 def averaged(image: NDArray[Any], scale: int) -> NDArray[Any]:
@@ -130,7 +138,7 @@ def averaged(image: NDArray[Any], scale: int) -> NDArray[Any]:
     return image if scale == 1 else block_means(image.astype(np.float32), scale)
 
 
-def _write(group: Path, pairs: PairStore, field: PairField, result: Registered | None) -> None:
+def _write_field(group: Path, pairs: PairStore, field: PairField, result: Registered | None) -> None:
     """Write the images of a field, unchanged ones by hard links, and the mask if any."""
     moved = result if result is not None and result.quality["changed"] else None
     for role in ("moving", "fixed"):
@@ -140,17 +148,17 @@ def _write(group: Path, pairs: PairStore, field: PairField, result: Registered |
             write_plane(group / role / "0", cast_to(warp(clean, moved.positions(pairs.scale)), clean.dtype))
         else:
             link(image.array.path, group / role / "0")
-        facts = image.facts.but(stage="register")
-        write_image(group / role, field.name, image.voxel_size, facts, image.translation)
+        metadata = image.facts.but(stage="register")
+        write_image(group / role, field.name, image.voxel_size, metadata, image.translation)
     if moved:
         fixed = pairs.image(field, "fixed")
         mask = moved.mask.repeat(pairs.scale, 0).repeat(pairs.scale, 1).astype(np.uint8)
         write_plane(group / "mask" / "0", mask)
-        facts = VolumeFacts(stage="register", kind="images", dataset=pairs.facts.dataset)
-        write_image(group / "mask", field.name, fixed.voxel_size, facts, fixed.translation)
+        metadata = VolumeFacts(stage="register", kind="images", dataset=pairs.facts.dataset)
+        write_image(group / "mask", field.name, fixed.voxel_size, metadata, fixed.translation)
 
 
-def _draw(
+def _draw_overlays(
     pairs: PairStore,
     field: PairField,
     clean: NDArray[Any],

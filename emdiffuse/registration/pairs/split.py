@@ -39,14 +39,15 @@ def split_pairs(store: Path, alignment: Alignment, inputs: Path, truths: Path) -
     """Write the inputs of an acquired store of pairs, and their registered clean images, as two stacks."""
     pairs = open_pairs(store)
     name = pairs.facts.dataset or ""
-    input_link, truth_link = split_links(name, alignment, require_made(pairs.facts, store))
-    if reuse(inputs, lambda: input_link) and reuse(truths, lambda: truth_link):
+    input_provenance, truth_provenance = split_links(name, alignment, require_made(pairs.facts, store))
+    if reuse(inputs, lambda: input_provenance) and reuse(truths, lambda: truth_provenance):
         return
     with (
         replaced(inputs, [store]) as new_inputs,
         replaced(truths, [store]) as new_truths,
         TemporaryDirectory(dir=new_truths) as scratch,
     ):
+        # Register each pair, and keep its images on disk.
         names = []
         distances = []
         covered = np.ones((1, 1), np.bool_)
@@ -64,16 +65,18 @@ def split_pairs(store: Path, alignment: Alignment, inputs: Path, truths: Path) -
                 f"{store}: these pairs cannot be registered, or have no region in common; check that the two "
                 "images of each pair show the same field"
             )
+
+        # Write the two stacks.
         conclusion = _conclusion(len(names), len(pairs.fields), distances, overlap, alignment)
         logger.info("%s: %s", name, conclusion)
-        shared: dict[str, Any] = {"stage": "register", "kind": "images", "dataset": name}
-        shared |= {"sources": pairs.facts.sources, "alignment": {"conclusion": conclusion, "pairs": names}}
-        for role, out, facts in (
-            ("moving", new_inputs, VolumeFacts(**shared, made=input_link)),
-            ("fixed", new_truths, VolumeFacts(**shared, made=truth_link, overlap=overlap)),
+        common: dict[str, Any] = {"stage": "register", "kind": "images", "dataset": name}
+        common |= {"sources": pairs.facts.sources, "alignment": {"conclusion": conclusion, "pairs": names}}
+        for role, out, metadata in (
+            ("moving", new_inputs, VolumeFacts(**common, made=input_provenance)),
+            ("fixed", new_truths, VolumeFacts(**common, made=truth_provenance, overlap=overlap)),
         ):
             files = [Path(scratch, f"{role}{number}.npy") for number in range(len(names))]
-            _write_stack(out, files, pairs.image(pairs.fields[0], role), facts)
+            _write_stack(out, files, pairs.image(pairs.fields[0], role), metadata)
 
 
 def _registered_pairs(
@@ -112,15 +115,15 @@ def _conclusion(
     )
 
 
-def _write_stack(out: Path, files: list[Path], like: Volume, facts: VolumeFacts) -> None:
+def _write_stack(out: Path, files: list[Path], template: Volume, metadata: VolumeFacts) -> None:
     """Write saved images as one stack, with the voxel size and contrast of one of them."""
-    statistics = Statistics(like.array.dtype)
+    statistics = Statistics(template.array.dtype)
     for file in files:
         image = np.load(file)
         statistics.add_image(image)
     array = create_image_array(out / "0", (len(files), *image.shape), image.dtype)
     for box in array.boxes():
         array[box] = np.stack([np.array(np.load(file, mmap_mode="r")[box[1:]]) for file in files[box[0]]])
-    name = facts.dataset or ""
-    intensity = statistics.intensity(name, images=True, invert=like.intensity.invert)
-    write_image(out, name, like.voxel_size, facts.but(intensity=intensity))
+    name = metadata.dataset or ""
+    intensity = statistics.intensity(name, images=True, invert=template.intensity.invert)
+    write_image(out, name, template.voxel_size, metadata.but(intensity=intensity))
