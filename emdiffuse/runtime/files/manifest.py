@@ -24,9 +24,8 @@ from collections.abc import Collection, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import cached_property, lru_cache
-from itertools import product
 from pathlib import Path
-from typing import TypeVar
+from typing import Any, TypeVar
 
 import xxhash
 
@@ -224,45 +223,57 @@ def _compute_checksum(file: Path, recorded: str | None, state: object) -> str:
     """Read a file once for each `state`, as it is checked both before and after the work on its successor."""
     checksum = xxhash.xxh3_64()
     is_hdf5 = recorded is not None and true_suffix(file) in HDF5
-    for block in _dataset_blocks(file) if is_hdf5 else _file_blocks(file, recorded):
+    blocks = _dataset_blocks(file) if is_hdf5 else _read_spans(file, _spans_of_file(file, recorded))
+    for block in blocks:
         checksum.update(block)
     return checksum.hexdigest()
 
 
-def _file_blocks(path: Path, recorded: str | None) -> Iterator[bytes]:
-    """Yield the content of a file without the `recorded` checksum; threads read a large file ahead."""
-
-    def read(offset: int, size: int = BLOCK) -> bytes:
-        with path.open("rb") as file:
-            file.seek(offset)
-            return file.read(size)
-
-    start = 0
+def _spans_of_file(path: Path, recorded: str | None) -> list[range]:
+    """Return the bytes of a file without those of the `recorded` checksum."""
+    size = path.stat().st_size
     if recorded and (position := _position_of(path, recorded)) >= 0:
-        yield read(0, position)
-        start = position + len(UNSEALED) + CRC_BYTES
-    offsets = range(start, path.stat().st_size, BLOCK)
-    threads = thread_count(MAX_READERS)
-    with ThreadPoolExecutor(threads) as pool:
-        parts = _with_progress(offsets, path)
-        yield from in_order(pool, read, parts, threads) if len(offsets) > 1 else map(read, parts)
+        return [range(position), range(position + len(UNSEALED) + CRC_BYTES, size)]
+    return [range(size)]
 
 
 def _dataset_blocks(path: Path) -> Iterator[bytes]:
-    """Yield the grid and the compressed chunks of the dataset in an HDF5 file."""
+    """Yield the grid and the stored chunks of the dataset in an HDF5 file.
+
+    The library would read them one by one, and in a single thread, so it only says where they lie.
+    """
     import h5py
+
+    spans: list[range] = []
+
+    def add(chunk: Any) -> None:
+        follows = spans and spans[-1].stop == chunk.byte_offset
+        start = spans.pop().start if follows else chunk.byte_offset
+        spans.append(range(start, chunk.byte_offset + chunk.size))
 
     with h5py.File(path) as file, suppress(KeyError, TypeError, RuntimeError):  # the user has replaced it
         data = file["raw"]
         yield from (bytes(data.attrs.get(key, b"")) for key in ("element_size_um", "resolution", "offset"))
-        if data.chunks is None:
-            return
-        layers, *others = (
-            range(0, length, side) for length, side in zip(data.shape, data.chunks, strict=True)
-        )
-        read_chunk = data.id.read_direct_chunk
-        for z in _with_progress(layers, path):
-            yield from (read_chunk((z, *corner))[1] for corner in product(*others))
+        if data.chunks is not None:
+            data.id.chunk_iter(add)
+    yield from _read_spans(path, spans)
+
+
+def _read_spans(path: Path, spans: Iterable[range]) -> Iterator[bytes]:
+    """Yield some bytes of a file in blocks, which threads read ahead."""
+
+    def read(block: range) -> bytes:
+        with path.open("rb") as file:
+            file.seek(block.start)
+            return file.read(len(block))
+
+    blocks = [span[start : start + BLOCK] for span in spans for start in range(0, len(span), BLOCK)]
+    if sum(map(len, blocks)) <= BLOCK:
+        yield from map(read, blocks)
+        return
+    threads = thread_count(MAX_READERS)
+    with ThreadPoolExecutor(threads) as pool:
+        yield from in_order(pool, read, _with_progress(blocks, path), threads)
 
 
 def _position_of(path: Path, recorded: str) -> int:

@@ -10,6 +10,7 @@ import mrcfile
 import numpy as np
 import pytest
 import tifffile
+import xxhash
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -17,6 +18,7 @@ import emdiffuse
 from emdiffuse.readers.chunked import StoredArray
 from emdiffuse.readers.formats.tiff_transform import PixelTransform
 from emdiffuse.runtime.errors import DataError, EmdiffuseError
+from emdiffuse.runtime.files import manifest
 from emdiffuse.runtime.files.manifest import Manifest
 from emdiffuse.writers import bands, hdf5, write
 from emdiffuse.writers.export import export_volume
@@ -201,3 +203,19 @@ def test_edit_of_an_uncompressed_hdf5_file_is_noticed(tmp_path):
         assert file["raw"].compression is None
         file["raw"][-1, -1, -1] = 255
     assert Manifest(tmp_path / "a.h5").changed()
+
+
+@pytest.mark.parametrize("objects", [False, True], ids=["uncompressed", "compressed"])
+def test_checksum_of_hdf5_is_that_of_the_chunks_as_the_library_reads_them(tmp_path, monkeypatch, objects):
+    """Earlier versions sealed their files with this checksum."""
+    monkeypatch.setattr(manifest, "BLOCK", 10_000)
+    values = np.random.default_rng(0).integers(1, 250, (70, 330, 330), np.uint8)  # an index of several nodes
+    write(tmp_path / "a.h5", replace(IMAGE, voxels=values, objects=objects))
+    checksum = xxhash.xxh3_64()
+    with h5py.File(tmp_path / "a.h5") as file:
+        data = file["raw"]
+        for key in ("element_size_um", "resolution", "offset"):
+            checksum.update(bytes(data.attrs[key]))
+        for box in data.iter_chunks():
+            checksum.update(data.id.read_direct_chunk([side.start for side in box])[1])
+        assert checksum.hexdigest() in file.attrs["manifest"]
