@@ -312,6 +312,7 @@ def _adapting(out: Path, state: dict[str, Any]) -> Iterator[Path]:
         write_json(work / STATE, numbered("adaptation", state))
         yield work
         best = work / "model" / "best"
+        _require_free(out, inputs=[])  # the user may have added to it meanwhile
         if (out / DESCRIPTION_FILE).exists() and _data_of(out) != _data_of(best):
             set_aside(out)
         if out.exists():

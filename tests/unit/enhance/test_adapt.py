@@ -146,6 +146,21 @@ def test_foreign_folder_is_refused_and_stays(thin, small_model, tmp_path, foreig
     assert (out / (foreign or "")).read_text() in ("{}", "mine") and not list(tmp_path.glob(".*"))
 
 
+def test_file_that_is_added_during_the_training_stays(thin, small_model, tmp_path, monkeypatch):
+    out = tmp_path / "mine"
+    shutil.copytree(small_model, out)
+
+    def train_while_the_user_writes(job, *more):
+        shutil.copytree(small_model, job.experiment / "best")
+        (out / "notes.txt").write_text("mine")
+
+    monkeypatch.setattr("emdiffuse.enhance.adapt._train", train_while_the_user_writes)
+    with pytest.raises(OutputError, match=r"notes\.txt: .*move it"):
+        adapt(thin, out, Enhancement(small_model, voxel_size=(60, 10, 10), device="cpu"))
+    assert (out / "notes.txt").read_text() == "mine"
+    assert (tmp_path / ".mine.adapting/model/best/model.json").exists()
+
+
 def recipe_of(monkeypatch, *arguments):
     """Return the stores and the settings with which `adapt` would cut its patches."""
 
