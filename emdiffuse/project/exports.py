@@ -92,7 +92,6 @@ def reason_to_export(restored: Path, out: Path, format: str, marker: Path) -> st
     manifest = Manifest(out)
     lost = manifest.missing() if out.is_file() or manifest.is_ours else out
     return describe_loss(lost) if lost else None
-    return f"{lost} was deleted" if lost else None
 
 
 def unit_notice(config: Config, results: Path) -> str | None:

@@ -9,8 +9,9 @@ import direct_project
 import numpy as np
 import pytest
 import tifffile
-from direct_project import ACQUIRED, RESTORED, file_of, measured_slices, save, scan, settings
+from direct_project import ACQUIRED, REGISTERED, RESTORED, file_of, measured_slices, save, scan, settings
 from helpers import snapshot
+from restoring import flip
 from small_project import Project
 
 from emdiffuse.cli import stages
@@ -78,3 +79,18 @@ def test_forced_run_spares_a_cleaned_and_archived_dataset_and_restores_the_other
     assert done.returncode and "error: datasets.a: its raw data are missing" in done.stderr
     assert snapshot(RESTORED) == before
     assert project.pending() == {"report"}
+
+
+def test_giving_up_the_files_of_one_dataset_spares_the_result_of_another(project):
+    shutil.copytree("stack", "other")
+    project.config["datasets"]["b"] = project.config["datasets"]["a"] | {"source": "other"}
+    project.config["restorations"].append({"dataset": "b", "model": "m"})
+    project.run(*UNTIL)
+    file_of(0).unlink()
+    Path("other/00.tif").unlink()
+    (ACQUIRED / "0/c/0/0/0").unlink()  # which may be a hard link
+    flip(REGISTERED / "0/c/0/0/0")
+    before = snapshot(RESTORED)
+    done = project.run("--forcerun", "results/acquired/b.ome.zarr/zarr.json", "restore", *UNTIL, check=False)
+    assert done.returncode and "cannot be made again" in done.stderr
+    assert snapshot(RESTORED) == before

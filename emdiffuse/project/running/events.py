@@ -323,17 +323,19 @@ class MainProcess(Listener):
 
         run = self.run
         blocked = jobs_behind(run, set(self._refusals))
-        forced = []
+        forced = {}
+        confirmed = set()
         for number, job in jobs.items():
             if number in blocked or not self.invocation.forces(run.planned[number]):
                 continue
             if job.rule not in CONVERSIONS or not run.raw(job.name).loss:
-                forced.append(job)
+                forced[number] = job
             elif run.confirms_loss(job.name):  # the store stays whole until its replacement is finished
                 run.raw(job.name).confirm_loss()
-        if forced and not any(map(run.confirms_loss, run.raw_names)):
-            require_remakable(forced, run.config, run.folder)
-        for notice in discard_forced(forced, run.config, run.folder):
+                confirmed.add(number)
+        given_up = jobs_behind(run, confirmed)
+        require_remakable([job for n, job in forced.items() if n not in given_up], run.config, run.folder)
+        for notice in discard_forced(list(forced.values()), run.config, run.folder):
             logger.warning(notice)
 
     def _start(self) -> None:

@@ -406,7 +406,7 @@ class Staleness:
 
     @cached_property
     def _remaking(self) -> Remaking:
-        return Remaking(self.config, self.folder)
+        return Remaking(self.config, self.folder, decode=False)  # every run asks, and deletes nothing
 
     @cached_property
     def _remembered(self) -> dict[str, Link]:

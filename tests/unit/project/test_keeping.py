@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import shutil
 from contextlib import chdir
 from pathlib import Path
@@ -39,7 +40,7 @@ from emdiffuse.project.completion import complete
 from emdiffuse.project.running.data import losses, raw_inputs
 from emdiffuse.project.running.data.cleaning import TRASH, Cleaning
 from emdiffuse.project.running.data.remaking import Remaking, obstacle_to_repair
-from emdiffuse.project.running.forcing import discard_forced
+from emdiffuse.project.running.forcing import discard_forced, require_remakable
 from emdiffuse.project.running.staleness import Staleness
 from emdiffuse.project.running.status.jobs import Job
 from emdiffuse.registration.stacks.saved_transforms import SavedTransforms
@@ -530,6 +531,43 @@ def test_repair_unfinishes_only_what_can_be_made_again(store):
     save(3)
     stages.verify(store, repair=True)
     assert not (store / "zarr.json").exists()
+
+
+def jobs_of(*rules):
+    """Return some jobs of the project, with the outputs that forcing them discards."""
+    outputs = {"acquire": [ACQUIRED / "zarr.json"], "register": [REGISTERED / "zarr.json", QUALITY]}
+    of_dataset = [Job(rule, {"dataset": "a"}, outputs[rule], "log", []) for rule in rules if rule in outputs]
+    wildcards = {"dataset": "a", "model": "m"}
+    return of_dataset + [Job(rule, wildcards, [], "log", []) for rule in rules if rule not in outputs]
+
+
+def test_nothing_relies_on_a_last_copy_with_a_changed_byte():
+    Path("config.yaml").write_text(json.dumps(settings()), encoding="utf-8")
+    Path("logs").mkdir()
+    layout.job_record(Path()).touch()
+    purge(3)
+    flip(ACQUIRED / SHARD)
+    assert "03.tif is gone" in kept()[REGISTERED]
+    assert obstacle_to_repair(RESTORED) is None  # since the registered store is a sound copy
+
+    flip(REGISTERED / SHARD)
+    assert "03.tif is gone" in obstacle_to_repair(RESTORED)
+    for rule in ("register", "restore", "stitch", "pyramid"):
+        with pytest.raises(StoreError, match="cannot be made again"):
+            require_remakable(jobs_of(rule), configured(), Path())
+
+
+CHANGELOG = (Path(__file__).parents[3] / "CHANGELOG.md").read_text(encoding="utf-8")
+
+
+@pytest.mark.parametrize("rules", sorted(set(re.findall(r"`--forcerun (acquire[\w ]*)`", CHANGELOG))))
+def test_remedy_of_the_changelog_brings_a_corrected_conversion_into_the_result(rules):
+    for store in (ACQUIRED, REGISTERED, RESTORED / "restored"):
+        array = Array(store / "0")
+        array[:, :, :] = 255 - array[:, :, :]  # a fault that the provenance does not show
+    discard_forced(jobs_of(*rules.split()), configured(), Path())
+    run()
+    np.testing.assert_array_equal(measured_slices(), list(map(scan, SLICES)))
 
 
 @pytest.mark.parametrize("has_labels", [False, True])

@@ -7,7 +7,7 @@ describes that to the rule in `runtime.files.replacing`. Its answers rest on `Ra
 from __future__ import annotations
 
 from contextlib import suppress
-from functools import cache
+from functools import cache, partial
 from pathlib import Path
 
 from emdiffuse.config import Config, layout
@@ -21,6 +21,7 @@ from emdiffuse.runtime.paths import absolute
 from emdiffuse.stores.array import Array
 from emdiffuse.stores.metadata import is_finished
 from emdiffuse.stores.provenance import file_or_copy, metadata_file, read_link, read_record
+from emdiffuse.stores.verification import losses
 
 NO_TRANSFORMS = "the transforms of its alignment are not saved anywhere else"
 
@@ -29,10 +30,12 @@ class Remaking:
     """The stores of the run in a `folder`, and what each is made from.
 
     Unless they must come out `exactly` as they are, changed raw files and a new alignment are acceptable.
+    A store that is the last copy of its slices is read to the end, unless `decode` is false.
     """
 
-    def __init__(self, config: Config, folder: Path, exactly: bool = True) -> None:
+    def __init__(self, config: Config, folder: Path, exactly: bool = True, decode: bool = True) -> None:
         self._exactly = exactly
+        self._is_whole = cache(partial(_is_whole, decode=decode))
         results = folder / layout.RESULTS
         self._raw = cache(lambda name: RawInput.of(config, folder, name))
         self._converted: dict[Path, str] = {}
@@ -83,7 +86,7 @@ class Remaking:
             if not parse_source(file).exists:
                 return f"{file} is gone"
         for earlier in self._inputs.get(store, ()):
-            if self.obstacle(earlier) and not _is_complete(earlier):
+            if self.obstacle(earlier) and not self._is_whole(earlier):
                 return self.obstacle(earlier)
         return None
 
@@ -145,6 +148,11 @@ def _has_transforms(store: Path, quality: Path) -> bool:
     return SavedTransforms(quality).read(alignment, (depth, height, width)) is not None
 
 
-def _is_complete(store: Path) -> bool:
-    """Return whether a store is finished and has all its shards; a purge may have reached it too."""
-    return is_finished(store) and not Manifest(store).missing()
+def _is_whole(store: Path, decode: bool) -> bool:
+    """Return whether a store is finished and has all its shards; only `decode` finds a changed byte."""
+    if not is_finished(store) or Manifest(store).missing():
+        return False
+    if not decode:
+        return True
+    lost, _ = losses(store)
+    return not lost
