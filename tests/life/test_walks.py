@@ -10,6 +10,8 @@ CHOSEN = [
     "tiff:trained copy:visible cut:weights run",
     "mrc:aligned cut:transforms cut:plan cut:metadata cut:weights append run",
     "hdf5 label:export archive:99 purge:95 append run",
+    "tiff archive:6 corrupt force:restore run",
+    "tiff:trained retrain kill:1 run",
     "tiff:workers purge:55 run",
     "tiff single:enhance:ome-zarr trial append repeat archive:2 repeat",
 ]

@@ -24,10 +24,12 @@ from life.machine import Machine, Violation
 from life.stacks import KEYS
 from life.story import COMMANDS, FILES, SUFFIXES, Life
 
+SHORTCUTS = Path(__file__).with_name("shortcuts.py")
 FEATURES = {"two": 0.2, "workers": 0.2, "aligned": 0.25, "trained": 0.08, "report": 0.05}
 """The share of the projects that have each."""
+FORCED_RULES = ("acquire", "register", "decide", "plan", "restore", "stitch", "pyramid", "export_result")
 EVENTS = {
-    "switch": (2, [""]),
+    "switch": (4, [""]),
     "append": (5, [""]),
     "rescan": (2, [1, 6]),
     "displace": (1, [""]),
@@ -36,7 +38,7 @@ EVENTS = {
     "bring_back": (1, [""]),
     "key": (3, [*KEYS]),
     "retile": (3, [""]),
-    "retrain": (1, [""]),
+    "retrain": (6, [""]),
     "format": (1, [*SUFFIXES]),
     "label": (3, ["result", "export", "single"]),
     "edit": (2, ["export", "single"]),
@@ -48,11 +50,13 @@ EVENTS = {
     "copy": (1, ["all", "visible"]),
     "move": (1, [""]),
     "clean": (2, [""]),
-    "kill": (2, range(1, 30)),
+    "kill": (3, range(1, 20)),
     "quota": (1, [5_000, 12_000, 60_000, 150_000]),
-    "force": (1, ["all", "acquire", "register", "restore", "pyramid"]),
+    "force": (2, ["all", *FORCED_RULES]),
 }
 """How often each event is drawn, and its arguments."""
+NEEDS = {"switch": "two", "retrain": "trained"}
+"""The events that would do nothing in a project without some feature."""
 INTERRUPTED_RUNS = ("kill", "quota", "force")
 SINGLE_SHARE = 0.35
 """The share of the walks in which a single command is run, and repeated after each round."""
@@ -66,8 +70,9 @@ def draw(seed, rounds=2):
     has_single = dice.random() < SINGLE_SHARE
     if has_single:
         steps.append(f"single:{dice.choice([*COMMANDS])}:{dice.choice([*SUFFIXES])}")
+    possible = [name for name in EVENTS if name not in NEEDS or NEEDS[name] in features]
     for _ in range(rounds):
-        names = dice.choices([*EVENTS], [weight for weight, _ in EVENTS.values()], k=dice.randint(3, 5))
+        names = dice.choices(possible, [EVENTS[name][0] for name in possible], k=dice.randint(3, 5))
         names.sort(key=INTERRUPTED_RUNS.__contains__)  # these need work to interrupt
         steps += [f"{name}:{dice.choice(EVENTS[name][1])}".rstrip(":") for name in names]
         steps += [dice.choice(["repeat", "trial"]), "run"] if has_single else ["run"]
@@ -125,7 +130,7 @@ def main():
     if options.keep:
         options.keep.mkdir(parents=True, exist_ok=True)
     wrong = 0
-    with tempfile.TemporaryDirectory() as folder, forked_commands(Path(folder)) as environment:
+    with tempfile.TemporaryDirectory() as folder, forked_commands(Path(folder), SHORTCUTS) as environment:
         machine = Machine((options.keep or Path(folder)).resolve(), environment, options.verbose)
         for name, steps in walks:
             start = cpu_seconds()

@@ -14,6 +14,7 @@ import logging
 import marshal
 import os
 import pkgutil
+import runpy
 import signal
 import socket
 import subprocess
@@ -24,14 +25,16 @@ from pathlib import Path
 import emdiffuse
 
 CLIENT = """#!{python} -SEs
-import marshal, os, socket, sys
-with socket.socket(socket.AF_UNIX) as server:
-    server.connect({address!r})
-    request = marshal.dumps([[{name!r}, *sys.argv[1:]], os.getcwd(), dict(os.environ), os.getpgrp()])
-    socket.send_fds(server, [len(request).to_bytes(4, "big")], [0, 1, 2])
-    server.sendall(request)
-    sys.exit(int(server.recv(8) or b"1"))
+import _socket, marshal, os, sys
+server = _socket.socket(_socket.AF_UNIX)
+server.connect({address!r})
+request = marshal.dumps([[{name!r}, *sys.argv[1:]], os.getcwd(), dict(os.environ), os.getpgrp()])
+files = b"".join(number.to_bytes(4, sys.byteorder) for number in (0, 1, 2))
+server.sendmsg([len(request).to_bytes(4, "big")], [(_socket.SOL_SOCKET, _socket.SCM_RIGHTS, files)])
+server.sendall(request)
+os._exit(int(server.recv(8) or b"1"))
 """
+"""What stands in for a command. Importing `socket` instead of `_socket` would double its time."""
 PYTHON = """#!/bin/sh
 if [ "$1 $2" = "-m snakemake" ]; then shift 2; exec "{folder}/snakemake" "$@"; fi
 exec "{python}" "$@"
@@ -42,11 +45,14 @@ MODULES = {"emdiffuse": "emdiffuse.cli", "snakemake": "snakemake.cli"}
 """The commands that are forked, and the module whose `main` each runs."""
 LAZY_IMPORTS = (
     "matplotlib.pyplot",
+    "multiprocessing.synchronize",
     "skimage.filters.thresholding",
     "skimage.morphology",
     "smart_open",
     "snakemake.api",
+    "snakemake.benchmark",
     "snakemake.executors.local",
+    "snakemake.storage",
     "snakemake.workflow",
     "torch._dynamo",
     "torch.utils.tensorboard",
@@ -57,8 +63,11 @@ LAZY_IMPORTS = (
 
 
 @contextlib.contextmanager
-def forked_commands(folder: Path) -> Iterator[dict[str, str]]:
-    """Serve until the end of the context; yield the environment in which the two commands are forked."""
+def forked_commands(folder: Path, *scripts: Path) -> Iterator[dict[str, str]]:
+    """Serve until the end of the context; yield the environment in which the two commands are forked.
+
+    The server runs the `scripts` before its first fork.
+    """
     address = folder / "socket"
     folders = [folder / "bin", Path(sys.executable).parent]
     folders[0].mkdir(parents=True)
@@ -69,7 +78,7 @@ def forked_commands(folder: Path) -> Iterator[dict[str, str]]:
         )
         command.chmod(0o755)
     # a separate process: this one may have threads, such as tensorstore's, which do not survive a fork
-    server = subprocess.Popen([sys.executable, __file__, str(address)], stdout=subprocess.PIPE)
+    server = subprocess.Popen([sys.executable, __file__, address, *scripts], stdout=subprocess.PIPE)
     try:
         assert server.stdout is not None
         assert server.stdout.read(1), "the server did not start"
@@ -79,7 +88,7 @@ def forked_commands(folder: Path) -> Iterator[dict[str, str]]:
         server.wait()
 
 
-def _serve(address: str) -> None:
+def _serve(address: str, *scripts: str) -> None:
     """Load everything, then fork a process for each command."""
     gc.set_threshold(100_000)
     for module in pkgutil.walk_packages(emdiffuse.__path__, "emdiffuse."):
@@ -89,6 +98,8 @@ def _serve(address: str) -> None:
         importlib.import_module(name)
     logging.getLogger().handlers.clear()  # neuroglancer's handler would duplicate Snakemake's output
     _warm_up()
+    for script in scripts:
+        runpy.run_path(script)
     gc.collect()
     gc.freeze()  # otherwise garbage collection in a fork copies every page
     listener = socket.socket(socket.AF_UNIX)
@@ -198,4 +209,4 @@ def _run() -> int:
 
 
 if __name__ == "__main__":
-    _serve(sys.argv[1])
+    _serve(*sys.argv[1:])
