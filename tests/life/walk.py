@@ -113,18 +113,19 @@ def cpu_seconds():
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
-    parser.add_argument("--seeds", nargs="+", default=["0-19"], help="seeds, or ranges of them")
+    parser.add_argument("--seeds", nargs="+", default=[], help="seeds, or ranges of them")
     parser.add_argument("--rounds", type=int, default=2, help="whole runs in each walk")
-    parser.add_argument("--steps", nargs="+", help="walks to take instead of random ones")
+    parser.add_argument("--steps", nargs="+", default=[], help="walks to take before the random ones")
     parser.add_argument("--shrink", action="store_true", help="shorten each walk that violates a law")
     parser.add_argument("--verbose", action="store_true", help="print what the commands print")
     parser.add_argument("--keep", type=Path, help="a folder that keeps the fresh projects for later calls")
     options = parser.parse_args()
     ranges = [list(map(int, text.split("-"))) for text in options.seeds]
     seeds = [seed for ends in ranges for seed in range(ends[0], ends[-1] + 1)]
-    walks = [(f"seed {seed}", draw(seed, options.rounds)) for seed in seeds]
-    if options.steps:
-        walks = [("given", steps.split()) for steps in options.steps]
+    walks = [("given", steps.split()) for steps in options.steps]
+    walks += [(f"seed {seed}", draw(seed, options.rounds)) for seed in seeds]
+    if not walks:
+        parser.error("give --seeds or --steps")
 
     os.environ.update(OMP_NUM_THREADS="1", TESTS_LEAVE_FIGURES_BLANK="1")
     if options.keep:
