@@ -40,7 +40,13 @@ class Patches(Section):
     size: int = Field(
         64, ge=16, le=4096, multiple_of=8, description="Height and width of a patch, in pixels."
     )
-    overlap: float = Field(0.5, ge=0, lt=1, description="Fraction of a patch that overlaps its neighbour.")
+    overlap: float = Field(
+        0.5,
+        ge=0,
+        lt=1,
+        description="Overlap of the few fixed training patches from which statistics are taken. Training "
+        "itself crops at every offset.",
+    )
     axes: tuple[Literal["z", "y", "x"], ...] = Field(
         ("z",),
         min_length=1,
@@ -88,7 +94,12 @@ class Patches(Section):
         description="Number of neighbouring slices on each side that a native volume denoiser "
         "(emdiffuse-n) is shown with the slice that it restores.",
     )
-    limit: int = Field(20000, ge=1, description="Maximum number of patches, drawn evenly from all patches.")
+    limit: int = Field(
+        20000,
+        ge=1,
+        description="The amount of training data: the stored blocks hold about as many pixels as this many "
+        "patches, and are drawn evenly from all the data.",
+    )
 
 
 Shares = dict[Name, Annotated[float, Field(gt=0)]]
@@ -251,8 +262,7 @@ class Training(Section):
     validate_every: int = Field(500, ge=1, description="Steps between validations.")
     feed: Literal["auto", "device", "workers"] = Field(
         "auto",
-        description="Where batches are prepared. `device` keeps all patches in the device's memory, and "
-        "`workers` uses CPU threads. `auto` chooses `device` on a GPU with enough memory.",
+        description="No longer has an effect: batches are always prepared on the device.",
     )
     checkpoint_minutes: float = Field(2.0, gt=0, description="Minutes between saved states.")
     precision: Literal["auto", "float32", "tf32", "bfloat16", "float16"] = Field(
@@ -331,7 +341,7 @@ class Model(Section):
     examples: Examples | None = added_field(
         None,
         description="Simulated examples, and the share of each dataset, for a model that must work on many "
-        "kinds of data. By default, training goes through the patches.",
+        "kinds of data. By default, training crops from all datasets.",
     )
     augmentation: Augmentation = Field(
         default_factory=Augmentation, description="Random changes to the training examples."
@@ -469,8 +479,6 @@ class Model(Section):
             raise ValueError("`examples.heavy` and `examples.teacher` are for single images; remove them")
         if teacher and not teacher.startswith(self.task):
             raise ValueError(f"`examples.teacher` has another task; name a version of {self.task}")
-        if self.training.feed == "device":
-            raise ValueError("`examples` are drawn on the CPU; remove `training.feed`")
         return self
 
     @model_validator(mode="after")

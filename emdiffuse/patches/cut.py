@@ -1,19 +1,22 @@
-"""The patch store: patches cut from volumes and image pairs, on which a model is trained.
+"""The patch store: what a model is trained and validated on, cut from volumes and image pairs.
 
 Conventions
 -----------
-* A row is one patch: its `condition` and its `target`, both float16, scaled to [-1, 1] by the range of their
-  slice or image (`stores.intensity`), or by that of the authors (`published`).
+* Training crops its patches anew at every step, from the store's blocks (`patches.blocks`).
+* The store also has rows of fixed patches: those for validation, and a sample of training patches, from which
+  statistics are taken. A row has a `condition` and a `target`.
+* All values are float16, scaled to [-1, 1] by the range of their slice or image (`stores.intensity`), or by
+  that of the authors (`published`).
 * For volumes a patch is a gap: the condition is the real slices at `tasks.CONDITION_OFFSETS`, the target the
   slices inside the gap with their `positions`. The target has the depth of the deepest gap; missing slices
   are NaN. See `patches.gaps`, and `patches.images` for patches of image pairs, with a single target image.
-* Patches are drawn from each dataset and factor in proportion to the square root of the number of positions,
+* Patches and blocks are drawn from each dataset and factor in proportion to the square root of their number,
   so that small volumes and large factors, with fewer gaps per volume, are not underrepresented.
-* Validation patches never share a voxel with training patches; both are cut on regular grids. The store
-  also holds larger regions of the validation part (`held_out`).
+* Validation patches never share a voxel with a block. The store also holds larger
+  regions of the validation part (`held_out`).
 * A patch whose standard deviation is below `origins.BLANK` is blank, and is discarded, as is one that
   reaches into padding or beyond a tissue mask.
-* Gaps that are simulated during training (`training.examples`) need whole blocks of a volume. Those of
+* Gaps that are simulated during training (`training.examples`) need whole cubes of a volume. Those of
   dataset n are in the array ``blocks_n``.
 """
 
@@ -22,6 +25,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from contextlib import nullcontext
 from functools import cached_property
+from itertools import islice
 from pathlib import Path
 from typing import Any, Literal
 
@@ -30,18 +34,27 @@ from numpy.typing import NDArray
 
 from emdiffuse.config import Model
 from emdiffuse.config.tasks import TASKS
+from emdiffuse.patches.blocks import Blocks, write_blocks
 from emdiffuse.patches.correlation import noise_correlation
 from emdiffuse.patches.gaps import BLOCK_SCALES, GapSource
 from emdiffuse.patches.held_out import write_regions
 from emdiffuse.patches.images import NoisySource, PairSource
 from emdiffuse.patches.lateral import RestoredSource, keeping_blocks
-from emdiffuse.patches.origins import ORIGIN_COLUMNS, TRAINING, VALIDATION, Origin, PatchSource
+from emdiffuse.patches.origins import (
+    ORIGIN_COLUMNS,
+    TRAINING,
+    VALIDATION,
+    Origin,
+    PatchSource,
+    balanced_order,
+)
 from emdiffuse.patches.provenance import datasets_with_blocks, patches_link, validated
 from emdiffuse.patches.published import settings_of_store
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.files.atomic import replaced
 from emdiffuse.runtime.paths import local_path
 from emdiffuse.runtime.progress import logger, progress
+from emdiffuse.runtime.threads import Memo
 from emdiffuse.stores.array import Array, create_array
 from emdiffuse.stores.facts import LateralPlanes, NoiseCorrelation, PatchFacts, parse_facts
 from emdiffuse.stores.pairs import holds_pairs
@@ -50,6 +63,8 @@ from emdiffuse.stores.volume import read_facts, write_group
 
 PATCHES_PER_SHARD = 64
 """Patches in one file of the store."""
+FIXED_PATCHES = 256
+"""Largest number of fixed patches of each split."""
 CORRELATION_IMAGES = 16
 """Images per dataset in which the noise correlation is measured."""
 Noisy = Literal["hidden pixels", "second scan"]
@@ -67,8 +82,9 @@ def cut_patches(
     model : Model
         The model, with its task, factors and patch settings.
     out : Path
-        The store: arrays ``condition`` (N, C, H, W) and ``target`` (N, D, H, W), float16, ``positions`` (N,
-        D), float32, and ``origin`` (N, 9), int64, with the columns `ORIGIN_COLUMNS`.
+        The store: the group ``blocks``, and for fixed patches the arrays ``condition`` (N, C, H, W) and
+        ``target`` (N, D, H, W), float16, ``positions`` (N, D), float32, and ``origin`` (N, 9), int64, with
+        the columns `ORIGIN_COLUMNS`.
     tissue_masks : mapping, optional
         For some of ``model.datasets``, a mask (a path or an array) within which all patches lie.
 
@@ -95,19 +111,17 @@ def cut_patches(
         return
     restored = [source for source in sources if isinstance(source, RestoredSource)]
     with keeping_blocks(restored, out) if restored else nullcontext(), replaced(out, stores) as partial:
-        chosen, candidates = _draw(sources, model)
-        size = model.patches.size
+        chosen = _draw(sources, model)
         lateral = _lateral_planes(restored) if restored else None
-        logger.info(
-            "cutting %d patches of %d x %d pixels, from %d positions", len(chosen), size, size, candidates
-        )
         _write_patches(partial, sources, chosen)
         write_regions(partial, sources, chosen)
-        _write_blocks(partial, sources, model)
+        _write_cubes(partial, sources, model)
+        planes = sum(Array(partial / name).shape[1] for name in ("condition", "target"))
+        factors = write_blocks(partial, sources, budget=model.patches.limit * planes * model.patches.size**2)
         facts = PatchFacts(
             made=provenance,
             task=model.task,
-            factors=tuple(sorted({o.factor for o in chosen})),
+            factors=tuple(sorted(factors)),
             datasets=model.datasets,
             columns=ORIGIN_COLUMNS,
             sources=training_files,
@@ -117,6 +131,7 @@ def cut_patches(
             pixels=_pixel_range(sources, model),
             lateral=lateral,
             zoom=zoom,
+            blocks=True,
             published_range=bool(model.patches.published_range),
         )
         write_group(partial, {"emdiffuse": facts.as_json()})
@@ -141,8 +156,8 @@ def _write_patches(store: Path, sources: list[PatchSource], chosen: list[Origin]
         create_array(store / name, table.shape, table.dtype, chunk=table.shape)[:, :] = table
 
 
-def _write_blocks(store: Path, sources: list[PatchSource], model: Model) -> None:
-    """Write the blocks of the volumes in which gaps are simulated."""
+def _write_cubes(store: Path, sources: list[PatchSource], model: Model) -> None:
+    """Write the cubes of the volumes in which gaps are simulated."""
     for number in datasets_with_blocks(model):
         source = sources[number]
         assert isinstance(source, GapSource)
@@ -237,31 +252,24 @@ def _correlation(sources: list[PatchSource]) -> NoiseCorrelation:
     return correlation
 
 
-def _draw(sources: list[PatchSource], model: Model) -> tuple[list[Origin], int]:
-    """Discard blank patches, and draw at most `limit` of the rest; see the module."""
+def _draw(sources: list[PatchSource], model: Model) -> list[Origin]:
+    """Draw the fixed patches of both splits, without blank or flawed ones; see the module."""
     origins = [o for number, source in enumerate(sources) for o in source.origins(number)]
     paths = ", ".join(str(source.path) for source in sources)
     _require_factors(paths, origins, model)
-    order = _balanced_order(origins, np.random.default_rng(0))
+    order = balanced_order(origins).tolist()
     accepted: list[int] = []
-    discarded = 0
-    for i in order:
-        if not sources[origins[i].dataset].usable(origins[i]):
-            discarded += 1
-            continue
-        accepted.append(int(i))
-        if len(accepted) == model.patches.limit:
-            break
-    if discarded:
-        logger.info("discarding %d blank or invalid patches", discarded)
-    chosen = [origins[i] for i in sorted(accepted)]
     for split, name in ((TRAINING, "training"), (VALIDATION, "validation")):
-        if not any(o.split == split for o in chosen):
+        candidates = (i for i in order if origins[i].split == split)
+        usable = (i for i in candidates if sources[origins[i].dataset].usable(origins[i]))
+        drawn = list(islice(usable, min(model.patches.limit, FIXED_PATCHES)))
+        if not drawn:
             raise DataError(
                 f"{paths}: no patch is left for {name}: all are blank, padded or beyond the tissue mask, or "
                 "the data are too small; lower `patches.size`"
             )
-    return chosen, len(origins)
+        accepted += drawn
+    return [origins[i] for i in sorted(accepted)]
 
 
 def _require_factors(paths: str, origins: list[Origin], model: Model) -> None:
@@ -275,18 +283,6 @@ def _require_factors(paths: str, origins: list[Origin], model: Model) -> None:
         raise DataError(f"{paths}: too small for {subject}; use larger data, or a smaller {keys}")
 
 
-def _balanced_order(origins: list[Origin], random: np.random.Generator) -> NDArray[np.int64]:
-    """Return a random order whose prefixes sample each dataset and factor by the root of its share.
-
-    Weighted sampling without replacement by exponential keys (Efraimidis and Spirakis 2006,
-    doi 10.1016/j.ipl.2005.11.003).
-    """
-    kinds = np.array([(o.dataset, o.factor, o.split) for o in origins])
-    _, kind, counts = np.unique(kinds, axis=0, return_inverse=True, return_counts=True)
-    keys = random.exponential(size=len(origins)) * np.sqrt(counts)[kind.ravel()]
-    return np.argsort(keys)
-
-
 class PatchStore:
     """A finished patch store, opened for reading.
 
@@ -295,6 +291,7 @@ class PatchStore:
     * factor, thickness: (N,), anisotropy factor (1 for images) and slice thickness.
     * origins: (N, 9), with the columns `ORIGIN_COLUMNS`.
     * training, validation: row indices of each split.
+    * pool: holds the blocks that training crops from at present; see `training.crops`.
     """
 
     def __init__(self, path: Path) -> None:
@@ -311,10 +308,18 @@ class PatchStore:
         self.thickness = (permille / 1000).astype(np.float32)
         self.training = np.flatnonzero(split == TRAINING)
         self.validation = np.flatnonzero(split == VALIDATION)
+        self.pool: Memo[Any] = Memo(1)
 
     @cached_property
-    def blocks(self) -> dict[int, NDArray[np.float32]]:
-        """The blocks (N, z, y, x) that the store has of some volumes, by the number of the dataset."""
+    def blocks(self) -> Blocks:
+        """The blocks from which training crops; in a store of an earlier version, its training patches."""
+        if self.facts.blocks:
+            return Blocks.open(self.path)
+        return Blocks.of_patches(self.condition, self.target, self.origins, self.positions)
+
+    @cached_property
+    def cubes(self) -> dict[int, NDArray[np.float32]]:
+        """The cubes (N, z, y, x) that the store has of some volumes, by the number of the dataset."""
         paths = enumerate(self.path / f"blocks_{number}" for number in range(len(self.facts.datasets)))
         return {number: Array(path)[:, :, :, :].astype(np.float32) for number, path in paths if path.exists()}
 

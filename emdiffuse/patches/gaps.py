@@ -30,7 +30,7 @@ from __future__ import annotations
 import itertools
 from collections.abc import Iterator, Sequence
 from functools import cached_property
-from math import ceil, floor, prod
+from math import ceil, floor
 from pathlib import Path
 from typing import Any
 
@@ -44,13 +44,13 @@ from emdiffuse.imaging.fill import inner_rectangle
 from emdiffuse.imaging.slabs import slab_weights, window
 from emdiffuse.patches.origins import (
     BLANK,
-    MAX_POSITIONS,
+    PADDED,
     TRAINING,
-    VALIDATION,
     Cut,
+    Grid,
     Origin,
     VolumeSource,
-    is_imaged,
+    flaws_of,
     padding,
     tissue_range,
     training_length,
@@ -83,6 +83,7 @@ class GapSource(VolumeSource):
             )
         else:
             self.stretch = 1.0
+        self.rows_per_slice = 1.0 if model.patches.measured_planes else self.stretch
         thin = window(self.stretch, self.facts.thickness) == 1
         doubled = left_out_factor(self.stretch)
         self.left_out = doubled if model.patches.left_out_slices and thin and depth >= 3 else None
@@ -90,7 +91,7 @@ class GapSource(VolumeSource):
     def extent(self, origin: Origin) -> Sequence[int]:
         """Return the extent (z, y, x) of a patch in voxels; a left-out slice includes its two neighbours."""
         size = self.size
-        if self._leaves_out(origin):
+        if leaves_out(origin, self.model):
             return 3, size, size
         sides = [self.length(origin.factor) if i == origin.axis else size for i in range(3)]
         if self.stretch > 1:
@@ -105,46 +106,45 @@ class GapSource(VolumeSource):
         first, last = tissue_range(self.volume, 0)
         return min(self.size, last - first)
 
-    def box(self, origin: Origin) -> Box:
-        """Return the box (z, y, x) of a patch, which may extend beyond the last slice of a short volume."""
-        corner = (origin.z, origin.y, origin.x)
-        return tuple(slice(start, start + n) for start, n in zip(corner, self.extent(origin), strict=True))
-
     def length(self, factor: int) -> int:
         """Return the number of isotropic slices needed for a gap with the thickest slices."""
         return gap_length(factor, self.model.thicknesses[1])
 
     def origins(self, number: int) -> Iterator[Origin]:
-        """Yield the positions of all gaps: regular grids in the region of each split."""
+        """Yield the positions of fixed gaps, each with a slice thickness."""
         random = np.random.default_rng([0, number])
-        for split in (TRAINING, VALIDATION) if self.validated else (TRAINING,):
-            complete = False
-            for factor in self.model.factors:
-                for origin in self._grid(number, factor, split):
-                    complete = True
-                    permille, end = draw_thickness(self.model, factor, random)
-                    yield origin._replace(permille=permille, end=end)
-            if complete and self.left_out is not None:
-                yield from self._grid(number, self.left_out, split, left_out=True)
-            if not complete:
-                shape = " x ".join(map(str, self.shape))
-                missing = self._missing.sum()
-                note = f" ({missing} of its slices are missing)" if missing else ""
-                if self.volume.tissue_mask:
-                    note += ", as far as the tissue mask marks them,"
-                raise DataError(
-                    f"{self.path}: {shape} voxels{note} are too few for gaps of "
-                    f"{self.length(min(self.model.factors))} slices of {self.size} x "
-                    f"{self.size} pixels in both training and validation; use a larger volume, "
-                    "or a smaller `patches.size` or `factor`"
-                )
+        return (with_thickness(origin, self.model, random) for origin in super().origins(number))
+
+    def grids(self, number: int, split: int) -> Iterator[Grid]:
+        """Yield a grid for each factor, axis, and run of intact slices."""
+        if split != TRAINING and not self.validated:
+            return
+        kinds = itertools.product(self.model.factors, self._gap_axes(split))
+        grids = [grid for f, axis in kinds for grid in self._grids(Origin(number, axis, 0, 0, 0, f, split))]
+        if not grids:
+            shape = " x ".join(map(str, self.shape))
+            missing = self._missing.sum()
+            note = f" ({missing} of its slices are missing)" if missing else ""
+            if self.volume.tissue_mask:
+                note += ", as far as the tissue mask marks them,"
+            raise DataError(
+                f"{self.path}: {shape} voxels{note} are too few for gaps of "
+                f"{self.length(min(self.model.factors))} slices of {self.size} x "
+                f"{self.size} pixels in both training and validation; use a larger volume, "
+                "or a smaller `patches.size` or `factor`"
+            )
+        yield from grids
+        if self.left_out is not None:
+            yield from self._grids(Origin(number, 0, 0, 0, 0, self.left_out, split))
 
     def blocks(self) -> NDArray[np.float16]:
         """Return blocks of tissue (N, z, y, x) from the training region, in which gaps are simulated."""
         blocks = []
         for box in map(self._without_margins, self._divided(TRAINING, (BLOCK_SIDE,) * 3)):
             intact = not self._overlaps_missing(box[0].start, box[0].stop)
-            if not (intact and is_imaged(self.volume, box)):
+            if not (intact and self.volume.is_tissue(box)):
+                continue
+            if padding(self.volume, box).mean((1, 2)).max() > PADDED:
                 continue
             block = self._read(box)
             if block.std() >= BLANK:
@@ -173,17 +173,13 @@ class GapSource(VolumeSource):
         sides = [
             (high - low) // ceil((high - low) / n) for (low, high), n in zip(ranges, longest, strict=True)
         ]
-        zs, ys, xs = (range(low, high - n + 1, n) for (low, high), n in zip(ranges, sides, strict=True))
-        for corner in np.random.default_rng(0).permutation(list(_sample_grid(zs, ys, xs, [0]))).tolist():
+        starts = (range(low, high - n + 1, n) for (low, high), n in zip(ranges, sides, strict=True))
+        for corner in np.random.default_rng(0).permutation(list(itertools.product(*starts))).tolist():
             yield tuple(slice(start, start + n) for start, n in zip(corner, sides, strict=True))
 
     def _parts(self, split: int) -> list[Box]:
         """Return the boxes within which the patches of a split lie."""
         return [tuple(slice(*ends) for ends in self._region(split))]
-
-    def _leaves_out(self, origin: Origin) -> bool:
-        """Return whether the target of a patch is a left-out real slice."""
-        return self.stretch > 1 and origin.axis == 0
 
     def _region(self, split: int) -> list[tuple[int, int]]:
         """Return start and stop of the region of a split, along z, y and x."""
@@ -201,65 +197,74 @@ class GapSource(VolumeSource):
             ranges[split_axis] = (low, low + end) if split == TRAINING else (low + begin, high)
         return ranges
 
-    def _gap_axes(self, split: int, left_out: bool) -> list[int]:
+    def _gap_axes(self, split: int) -> list[int]:
         """Return the axes of the volume along which gaps are made."""
-        if left_out:
-            return [0]
         if self.stretch > 1:  # only the lateral axes are sampled finely enough
             return [1] if self.model.patches.measured_planes else [1, 2]
         if split == TRAINING:
             return ["zyx".index(axis) for axis in self.model.patches.axes]
         return [0]
 
-    def _depth_step(self, factor: int, left_out: bool) -> int:
-        """Return the distance between two patches along their gaps."""
-        if left_out:
-            return 1
-        if self.model.patches.restored_planes:  # which are few, so their slabs begin at every offset
-            return factor - 1
-        return factor
+    def _strides(self, grid: Grid) -> list[int]:
+        strides = super()._strides(grid)
+        strides[grid.kind.axis] = grid.kind.factor  # so that their targets adjoin
+        return strides
 
-    def _grid(self, number: int, factor: int, split: int, left_out: bool = False) -> Iterator[Origin]:
-        """Yield the origins of patches on a regular grid; those for validation do not overlap."""
+    def _grids(self, kind: Origin) -> Iterator[Grid]:
+        """Yield the grids of a kind of gap, if it fits; each left-out slice has its own."""
+        extent = self.extent(kind)
+        left_out = leaves_out(kind, self.model)
         lateral = self.stretch > 1 and not left_out
-        stride = 1 - self.model.patches.overlap if split == TRAINING else 1.0
-        for part, axis in itertools.product(self._parts(split), self._gap_axes(split, left_out)):
-            extent = self.extent(Origin(number, axis, 0, 0, 0, factor, split))
-            steps = [max(round(length * stride), 1) for length in extent]
-            steps[axis] = self._depth_step(factor, left_out)
+        for part in self._parts(kind.split):
             stops = [side.stop for side in part]
             if lateral:
                 stops[0] = max(stops[0], extent[0])
-            starts = [
-                range(side.start, stop - length + 1, step)
-                for side, stop, length, step in zip(part, stops, extent, steps, strict=True)
-            ]
-            intact: Sequence[int] = starts[0]
-            if not (lateral and self.model.patches.measured_planes):
-                intact = [z for z in intact if not self._overlaps_missing(z, z + extent[0])]
-            seed = [0, number, axis, factor, split]
-            for z, y, x in _sample_grid(intact, starts[1], starts[2], seed):
-                yield Origin(number, axis, z, y, x, factor, split)
+            zs, ys, xs = (
+                range(side.start, stop - length + 1)
+                for side, stop, length in zip(part, stops, extent, strict=True)
+            )
+            may_repeat = lateral and self.model.patches.measured_planes
+            intact = [z for z in zs if may_repeat or not self._overlaps_missing(z, z + extent[0])]
+            if intact and ys and xs:
+                breaks = np.flatnonzero((np.diff(intact) > 1) | left_out) + 1
+                yield from (
+                    Grid(kind, (range(run[0], run[-1] + 1), ys, xs)) for run in np.split(intact, breaks)
+                )
 
     def _overlaps_missing(self, start: int, stop: int) -> bool:
         return bool(self._missing[start:stop].any())
 
-    def stack(self, origin: Origin) -> NDArray[np.float32]:
-        """Return the slices of a gap, (depth, H, W), float32 in [-1, 1], with the gap's axis as depth.
+    def flaws(self, origin: Origin, box: Box) -> NDArray[np.uint8]:
+        """See `PatchSource`."""
+        return flaws_of(self.volume, box)
+
+    def planes(self, origin: Origin, box: Box) -> NDArray[np.float32]:
+        """Return the slices of the gaps in a box, with the gaps' axis as depth.
 
         For a left-out slice: the seven slices around it; absent or untrusted ones are replaced by the nearest
         trusted slice.
         """
-        if self._leaves_out(origin):
-            return self._neighbourhood(origin)
-        values = self._read(expand(self.box(origin), 0, self.shape))
+        if leaves_out(origin, self.model):
+            return self._neighbourhood(origin, box)
+        values = self._read(expand(box, 0, self.shape))
         if self.model.patches.measured_planes:
-            values = _mirrored(values, self.size)
+            values = mirrored(values, self._rows(box))
         elif self.stretch > 1:
-            values = stretched(_mirrored(values, self._slices_in_plane), self.stretch, self.size)
+            values = stretched(mirrored(values, shape_of(box)[0]), self.stretch, self._rows(box))
         return np.moveaxis(values, origin.axis, 0)
 
-    def _neighbourhood(self, origin: Origin) -> NDArray[np.float32]:
+    def _rows(self, box: Box) -> int:
+        """Return the height of the lateral planes of a box."""
+        return self.size + floor((shape_of(box)[0] - self._slices_in_plane) * self.rows_per_slice)
+
+    def in_planes(self, origin: Origin, offsets: Sequence[range]) -> Sequence[range]:
+        """Convert slices into rows, and put the gaps' axis first."""
+        slices, *others = offsets
+        first, last = (floor(z * self.rows_per_slice) for z in (slices[0], slices[-1]))
+        sides = [range(first, last + 1), *others]
+        return [sides.pop(origin.axis), *sides]
+
+    def _neighbourhood(self, origin: Origin, box: Box) -> NDArray[np.float32]:
         # An absent or missing outer neighbour is replaced by the inner one, as at the ends of a volume.
         before = origin.z
         after = before + 2
@@ -268,23 +273,35 @@ class GapSource(VolumeSource):
             first = before
         if last >= self.shape[0] or self._overlaps_missing(after + 1, last + 1):
             last = after
-        values = self._read((slice(first, last + 1), *self.box(origin)[1:]))
+        values = self._read((slice(first, last + 1), *box[1:]))
         return values[np.arange(before - 2, after + 3).clip(first, last) - first]
 
-    def usable(self, origin: Origin) -> bool:
-        """Return whether a gap lies in the tissue and has contrast."""
-        return is_imaged(self.volume, self.box(origin)) and bool(self.stack(origin).std() >= BLANK)
-
     def cut(self, origin: Origin) -> Cut:
-        """Return condition (4, H, W), target (D, H, W) and positions (D,); D is that of the deepest gap."""
-        stack = self.stack(origin)
-        factor = origin.factor
-        depth = max(
-            len(target_slices(f, window(f, self.model.thicknesses[1]), True)) for f in self.model.factors
-        )
-        if self._leaves_out(origin):
-            return cut_gap(stack, factor=2, window=1, end=False, depth=depth)
-        return cut_gap(stack, factor, window(factor, origin.permille / 1000), bool(origin.end), depth)
+        """See `gap_in`."""
+        return gap_in(self.planes(origin, self.box(origin)), origin, self.model)
+
+
+def leaves_out(origin: Origin, model: Model) -> bool:
+    """Return whether the target of a patch is a left-out real slice."""
+    return model.task == "vemdiffuse-a" and origin.axis == 0
+
+
+def with_thickness(origin: Origin, model: Model, random: np.random.Generator) -> Origin:
+    """Draw the slice thickness of a gap, and whether it is the first of a volume."""
+    if leaves_out(origin, model):
+        return origin
+    permille, end = draw_thickness(model, origin.factor, random)
+    return origin._replace(permille=permille, end=end)
+
+
+def gap_in(planes: NDArray[np.float32], origin: Origin, model: Model) -> Cut:
+    """Return condition (4, H, W), target (D, H, W) and positions (D,); D is that of the deepest gap."""
+    depth = max(len(target_slices(f, window(f, model.thicknesses[1]), end=True)) for f in model.factors)
+    if leaves_out(origin, model):
+        return cut_gap(planes, factor=2, window=1, end=False, depth=depth)
+    return cut_gap(
+        planes, origin.factor, window(origin.factor, origin.permille / 1000), bool(origin.end), depth
+    )
 
 
 def gap_length(factor: int, thickness: float) -> int:
@@ -319,20 +336,6 @@ def cut_gap(stack: NDArray[np.float32], factor: int, window: float, end: bool, d
     return Cut(condition, target, positions)
 
 
-def _sample_grid(
-    zs: Sequence[int], ys: Sequence[int], xs: Sequence[int], seed: list[int]
-) -> Iterator[tuple[int, int, int]]:
-    """Yield the positions of a grid in order, or about `MAX_POSITIONS` of them drawn at random."""
-    shape = (len(zs), len(ys), len(xs))
-    total = prod(shape)
-    if total <= MAX_POSITIONS:
-        yield from itertools.product(zs, ys, xs)
-        return
-    drawn = np.unique(np.random.default_rng(seed).integers(total, size=MAX_POSITIONS))
-    for z, y, x in zip(*np.unravel_index(drawn, shape), strict=True):
-        yield zs[z], ys[y], xs[x]
-
-
 def left_out_factor(ratio: float) -> int | None:
     """Return the factor of gaps in which every second slice is left out, or None if it is too large.
 
@@ -354,7 +357,7 @@ def target_slices(factor: int, window: float, end: bool) -> range:
     return range(factor if end else ceil(factor + half), floor(2 * factor + half) + 1)
 
 
-def _mirrored(values: NDArray[np.float32], length: int) -> NDArray[np.float32]:
+def mirrored(values: NDArray[np.float32], length: int) -> NDArray[np.float32]:
     """Extend slices (z, y, x) to a `length` by mirroring them."""
     return np.pad(values, [(0, length - len(values)), (0, 0), (0, 0)], mode="symmetric")
 

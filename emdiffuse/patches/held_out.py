@@ -112,7 +112,7 @@ def validation_boxes(
             continue
         source = sources[origin.dataset]
         if isinstance(source, PairSource) and not source.model.patches.context:
-            boxes[origin.dataset, origin.axis].append(source.box(origin, source.scale))
+            boxes[origin.dataset, origin.axis].append(source.input_box(source.box(origin)))
         elif isinstance(source, GapSource):
             boxes[origin.dataset, 0].append(expand(source.box(origin), 0, source.shape))
     return boxes

@@ -12,8 +12,8 @@ Conventions
   the target pixels are hidden from the network in training (`training.blind_spot`).
 * A volume denoiser also sees the slices before and after (`patches.context`), in the order before, the slice
   itself, after; see `stores.neighbours`.
-* The grid of patches begins where the registration's mask does. Patches with a pixel outside the mask, and
-  fields that registration excluded, are discarded.
+* A patch begins at a whole pixel of the moving image. Patches with a pixel outside the registration's mask,
+  and fields that registration excluded, are discarded.
 * Whole fields are held out for validation, with all their noise levels; with context, their neighbours are
   not trained on either. With too few fields the lower end is held out, `MARGIN` pixels away from the rest.
 """
@@ -21,30 +21,30 @@ Conventions
 from __future__ import annotations
 
 from abc import abstractmethod
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from functools import lru_cache
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any
 
 import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.config import Model
 from emdiffuse.config.tasks import TASKS
-from emdiffuse.core.boxes import Box, ceil_to
+from emdiffuse.core.boxes import Box, ceil_to, coarsened, shape_of
 from emdiffuse.imaging.fill import inner_rectangle
 from emdiffuse.imaging.resampling import enlarge
 from emdiffuse.imaging.sampling import central_windows
 from emdiffuse.patches.origins import (
-    BLANK,
-    MAX_POSITIONS,
+    EXCLUDED,
     TRAINING,
     VALIDATION,
     Cut,
+    Grid,
     Origin,
     PatchSource,
     VolumeSource,
-    is_imaged,
+    flaws_of,
     tissue_range,
     training_length,
 )
@@ -61,36 +61,10 @@ SAMPLE = 1024
 """Maximum side in pixels of the image part in which the noise correlation is measured."""
 OPEN_IMAGES = 4096
 """Number of images of a store of pairs that stay open, because opening takes longer than cutting a patch."""
-FEWEST_POSITIONS = 2000
-"""Number of candidate positions that a split keeps, however small its share of a large dataset is."""
-
-
-class Grid(NamedTuple):
-    """The positions of the patches of one split in one field."""
-
-    field: int
-    split: int
-    rows: range
-    columns: range
-    directions: tuple[int, ...]
-
-    @property
-    def size(self) -> int:
-        """The number of positions."""
-        return len(self.rows) * len(self.columns) * len(self.directions)
-
-    def origin(self, dataset: int, number: int) -> Origin:
-        """Return the position with this number, counted row by row."""
-        place, direction = divmod(number, len(self.directions))
-        row, column = divmod(place, len(self.columns))
-        y = self.rows[row]
-        x = self.columns[column]
-        end = self.directions[direction]
-        return Origin(dataset, self.field, 0, y, x, 1, self.split, end=end)
 
 
 class FieldSource(PatchSource):
-    """Fields from which patches are cut on regular grids; see the module.
+    """Fields from which patches are cut; see the module.
 
     `count` is the number of fields, and `scale` the target pixels per condition pixel.
     """
@@ -102,19 +76,8 @@ class FieldSource(PatchSource):
     def area(self, field: int) -> tuple[tuple[int, int], tuple[int, int]]:
         """Return start and stop of a field along y and x, without its masked edges."""
 
-    def origins(self, number: int) -> Iterator[Origin]:
-        """Yield the positions of all patches, or a random sample of them if the dataset is large."""
-        grids = list(self._grids())
-        random = np.random.default_rng([0, number])
-        totals = {split: sum(g.size for g in grids if g.split == split) for split in (TRAINING, VALIDATION)}
-        share = max(MAX_POSITIONS, 2 * self.model.patches.limit) / max(sum(totals.values()), 1)
-        for grid in grids:
-            fraction = max(share, FEWEST_POSITIONS / max(totals[grid.split], 1))
-            drawn = random.choice(grid.size, random.binomial(grid.size, min(fraction, 1)), replace=False)
-            yield from (grid.origin(number, position) for position in np.sort(drawn).tolist())
-
-    def _grids(self) -> Iterator[Grid]:
-        """Yield regular grids in the fields, or the region, of each split."""
+    def grids(self, number: int, split: int) -> Iterator[Grid]:
+        """Yield a grid for each field, or part of a field, that belongs to a split."""
         settings = self.model.patches
         size = self.size
         fraction = settings.validation
@@ -133,12 +96,14 @@ class FieldSource(PatchSource):
                 regions = {VALIDATION: (top, bottom)}
             elif self.validated and site >= training_end:
                 continue  # a neighbour of validation fields
-            for split, (low, high) in regions.items():
-                step = size if split == VALIDATION else max(round(size * (1 - settings.overlap)), 1)
-                step = ceil_to(step, self.scale)
-                rows = range(ceil_to(low, self.scale), high - size + 1, step)
-                columns = range(ceil_to(left, self.scale), right - size + 1, step)
-                yield Grid(field, split, rows, columns, self.directions(field))
+            if split not in regions:
+                continue
+            sides = (regions[split], (left, right))
+            rows, columns = (
+                range(ceil_to(low, self.scale), high - size + 1, self.scale) for low, high in sides
+            )
+            for end in self.directions(field):
+                yield Grid(Origin(number, field, 0, 0, 0, 1, split, end=end), (range(1), rows, columns))
 
     def sites(self) -> list[int]:
         """Return a number for each field, from 0, which those that show the same tissue share."""
@@ -148,11 +113,18 @@ class FieldSource(PatchSource):
         """Return which images of a field serve as the condition: 0 the moving, 1 the fixed one."""
         return (0,)
 
-    def box(self, origin: Origin, scale: int = 1, z: int = 0) -> Box:
-        """Return the box of a patch in a slice, in pixels `scale` times as large as those of the target."""
-        size = -(-self.size // scale)
-        y, x = origin.y // scale, origin.x // scale
-        return slice(z, z + 1), slice(y, y + size), slice(x, x + size)
+    def extent(self, origin: Origin) -> Sequence[int]:
+        """See `PatchSource`."""
+        return 1, self.size, self.size
+
+    def has_contrast(self, planes: NDArray[np.float32]) -> bool:
+        """Return whether the target is not blank."""
+        return super().has_contrast(planes[-1])
+
+    def cut(self, origin: Origin) -> Cut:
+        """Return the condition (C, H, W), the target (1, H, W), and the position of an image, 1/2."""
+        planes = self.planes(origin, self.box(origin))
+        return Cut(planes[:-1], planes[-1:])
 
 
 class PairSource(FieldSource):
@@ -217,36 +189,39 @@ class PairSource(FieldSource):
             truth[self.image(field, "mask").array[fine] == 0] = np.nan
         return truth
 
-    def usable(self, origin: Origin) -> bool:
-        """Return whether a patch has contrast and is inside the mask."""
-        field = origin.axis
-        box = self.box(origin)
-        if self.pairs.has_mask(self.fields[field]) and not self.image(field, "mask").array[box].all():
-            return False
-        boxes = {"moving": self.box(origin, self.scale), "fixed": box}
-        imaged = all(is_imaged(self.image(field, role), boxes[role]) for role in boxes)
-        return imaged and bool(self.cut(origin).target.std() >= BLANK)
+    def input_box(self, box: Box) -> Box:
+        """Return the pixels of the moving image that cover a box of the fixed one."""
+        return box[0], *coarsened(box[1:], self.scale)
 
-    def cut(self, origin: Origin) -> Cut:
-        """Return the condition (C, H, W), the target (1, H, W), and the position of an image, 1/2."""
+    def flaws(self, origin: Origin, box: Box) -> NDArray[np.uint8]:
+        """Return the padding of either image, and what lies outside the registration's mask."""
+        field = origin.axis
+        _, height, width = shape_of(box)
+        coarse = flaws_of(self.image(field, "moving"), self.input_box(box))
+        enlarged = coarse.repeat(self.scale, 1).repeat(self.scale, 2)[:, :height, :width]
+        flaws: NDArray[np.uint8] = np.maximum(enlarged, flaws_of(self.image(field, "fixed"), box))
+        if self.pairs.has_mask(self.fields[field]):
+            flaws[self.image(field, "mask").array[box] == 0] = EXCLUDED
+        return flaws
+
+    def planes(self, origin: Origin, box: Box) -> NDArray[np.float32]:
+        """Return the images of the condition, followed by the target."""
         condition_name, target_name = ("fixed", "moving") if origin.end else ("moving", "fixed")
         scaling = self.image(origin.axis, condition_name).intensity.at([0])
-        size = self.size
+        _, height, width = shape_of(box)
         context = self.model.patches.context
         fields = context_slices(origin.axis, self.count) if context else (origin.axis,)
         parts = []
         for field in fields:
             image = self.image(field, condition_name)
-            values = image.array[self.box(origin, self.scale)]
+            values = image.array[self.input_box(box)]
             parts.append(enlarge(network_input(values, image.intensity.at([0])), self.scale))
-        target = self.image(origin.axis, target_name).array[self.box(origin)]
+        target = self.image(origin.axis, target_name).array[box]
         if likeness := self.fields[origin.axis].likeness:
             contrast, brightness = likeness
             target = (target - brightness) / contrast if origin.end else contrast * target + brightness
-        images = np.concatenate(parts)[:, :size, :size], network_input(target, scaling)
-        dtype = self.image(origin.axis, condition_name).array.dtype
-        condition, target = (self._in_range_of_model(each, scaling, dtype) for each in images)
-        return Cut(condition, target)
+        images = np.concatenate([np.concatenate(parts)[:, :height, :width], network_input(target, scaling)])
+        return self._in_range_of_model(images, scaling, self.image(origin.axis, condition_name).array.dtype)
 
 
 class NoisySource(FieldSource, VolumeSource):
@@ -276,17 +251,15 @@ class NoisySource(FieldSource, VolumeSource):
         for number, y, x in central_windows(self.volume.array, self.slices, SAMPLE, count, area):
             yield self._read((slice(number, number + 1), y, x))[0]
 
-    def usable(self, origin: Origin) -> bool:
-        """Return whether a patch lies in the tissue and has contrast."""
+    def flaws(self, origin: Origin, box: Box) -> NDArray[np.uint8]:
+        """See `PatchSource`."""
         z = self.slices[origin.axis]
-        imaged = is_imaged(self.volume, self.box(origin, z=z))
-        return imaged and bool(self.cut(origin).target.std() >= BLANK)
+        return flaws_of(self.volume, (slice(z, z + 1), *box[1:]))
 
-    def cut(self, origin: Origin) -> Cut:
-        """Return the noisy image with its neighbours (C, H, W), and the image itself as target (1, H, W)."""
+    def planes(self, origin: Origin, box: Box) -> NDArray[np.float32]:
+        """Return the noisy image between any neighbours, followed by the image itself as the target."""
         z = self.slices[origin.axis]
         context = self.model.patches.context
         slices = context_slices(z, self.shape[0], self.facts.missing) if context else (z,)
-        condition = np.concatenate([self._read(self.box(origin, z=each)) for each in slices])
-        middle = len(slices) // 2
-        return Cut(condition, condition[middle : middle + 1])
+        condition = [self._read((slice(each, each + 1), *box[1:])) for each in slices]
+        return np.concatenate([*condition, condition[len(slices) // 2]])

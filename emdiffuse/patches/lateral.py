@@ -29,7 +29,7 @@ from emdiffuse.config.shipped import model_folder
 from emdiffuse.core.boxes import Box, overlaps, relative_to, shape_of
 from emdiffuse.core.slice_grid import SliceGrid
 from emdiffuse.imaging.slabs import window
-from emdiffuse.patches.gaps import BLOCK_SIDE, MAX_BLOCKS, GapSource
+from emdiffuse.patches.gaps import BLOCK_SIDE, MAX_BLOCKS, GapSource, mirrored
 from emdiffuse.patches.origins import BLANK, TRAINING, VALIDATION, Origin
 from emdiffuse.runtime.files.atomic import replaced_file
 from emdiffuse.runtime.files.work_folders import resumed
@@ -95,16 +95,14 @@ class RestoredSource(GapSource):
         along_z, sideways = np.average(changes, axis=0, weights=[prod(shape_of(box)) for box in self._boxes])
         return float(along_z / max(sideways, 1e-12))
 
-    def stack(self, origin: Origin) -> Images:
-        """Return the planes of a gap, (depth, z, x or y)."""
-        size = self.size
-        patch = self.box(origin)
-        corner = tuple(slice(side.start, side.start + 1) for side in patch)
-        box, path = next(pair for pair in self._restored if overlaps(pair[0], corner))
-        slices, rows, columns = relative_to(patch, box)
-        values = np.load(path, mmap_mode="r")[floor(slices.start * self.stretch) :, rows, columns][:size]
-        values = np.pad(values, [(0, size - len(values)), (0, 0), (0, 0)], mode="symmetric")
-        return np.asarray(np.moveaxis(values, origin.axis, 0), np.float32)
+    def planes(self, origin: Origin, box: Box) -> Images:
+        """Return the planes of the gaps in a box, (depth, z, x or y)."""
+        corner = tuple(slice(side.start, side.start + 1) for side in box)
+        block, path = next(pair for pair in self._restored if overlaps(pair[0], corner))
+        slices, rows, columns = relative_to(box, block)
+        height = self._rows(box)
+        values = np.load(path, mmap_mode="r")[floor(slices.start * self.stretch) :, rows, columns][:height]
+        return np.asarray(np.moveaxis(mirrored(values, height), origin.axis, 0), np.float32)
 
     def _parts(self, split: int) -> list[Box]:
         return self._blocks[split]

@@ -3,6 +3,7 @@
 Conventions
 -----------
 * An *origin* records where a patch was cut; its first voxel is (z, y, x), in voxels of its dataset.
+* A *grid* holds every origin at which patches of one kind fit into a part of a dataset.
 * A cut consists of condition (C, H, W) and target (D, H, W), float32 in [-1, 1], and the positions (D,) of
   the target's slices in their gap (`core.batch`); absent slices come last, as NaN.
 """
@@ -10,7 +11,8 @@ Conventions
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from math import ceil, prod
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -18,7 +20,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.config import Model
-from emdiffuse.core.boxes import Box, expand, relative_to
+from emdiffuse.core.boxes import Box, expand, relative_to, shape_of
 from emdiffuse.imaging.fill import RUN, fill
 from emdiffuse.readers.tissue import masked
 from emdiffuse.stores.facts import PairsFacts, VolumeFacts
@@ -35,6 +37,8 @@ PADDED = 0.01
 """Largest fraction of any slice of a patch that may be padding; specks of clipped tissue look the same."""
 FEW_COUNTS = 0.05
 """Fraction of scattered zeros from which runs of zeros occur by chance."""
+PADDING, EXCLUDED = 1, 2
+"""The flaws of a voxel: a patch may hold a little padding, but nothing that a mask excludes."""
 MAX_POSITIONS = 200_000
 """Number of candidate positions that are drawn from a larger grid: a terabyte has a billion, most of which
 would never be seen."""
@@ -69,6 +73,49 @@ class Origin(NamedTuple):
 ORIGIN_COLUMNS = Origin._fields
 
 
+class Grid(NamedTuple):
+    """The first voxels (z, y, x) that patches of a `kind` may have; the position of that origin is unused."""
+
+    kind: Origin
+    corners: tuple[range, ...]
+
+    @property
+    def first(self) -> Origin:
+        """The origin of the first patch."""
+        z, y, x = (side.start for side in self.corners)
+        return self.kind._replace(z=z, y=y, x=x)
+
+
+def sample_tiles(
+    grids: Iterable[Grid], tile_shape: Callable[[Grid], Sequence[int]], random: np.random.Generator
+) -> Iterator[Grid]:
+    """Divide grids into tiles of origins, and yield them in order, or about `MAX_POSITIONS` of them."""
+    tilings = []
+    for grid in grids:
+        sides = tile_shape(grid)
+        counts = [ceil(len(corners) / side) for corners, side in zip(grid.corners, sides, strict=True)]
+        tilings.append((grid, sides, counts))
+    share = min(MAX_POSITIONS / max(sum(prod(counts) for *_, counts in tilings), 1), 1)
+    for grid, sides, counts in tilings:
+        drawn = random.choice(prod(counts), random.binomial(prod(counts), share), replace=False)
+        starts = np.transpose(np.unravel_index(np.sort(drawn), counts)) * sides if len(drawn) else drawn
+        for start in starts.tolist():
+            parts = zip(grid.corners, start, sides, strict=True)
+            yield Grid(grid.kind, tuple(corners[i : i + side] for corners, i, side in parts))
+
+
+def balanced_order(origins: Sequence[Origin]) -> NDArray[np.int64]:
+    """Return a random order whose prefixes sample each dataset and factor by the root of its share.
+
+    Weighted sampling without replacement by exponential keys (Efraimidis and Spirakis 2006,
+    doi 10.1016/j.ipl.2005.11.003).
+    """
+    kinds = np.array([(o.dataset, o.factor, o.split) for o in origins])
+    _, kind, counts = np.unique(kinds, axis=0, return_inverse=True, return_counts=True)
+    keys = np.random.default_rng(0).exponential(size=len(origins)) * np.sqrt(counts)[kind.ravel()]
+    return np.argsort(keys)
+
+
 class PatchSource(ABC):
     """A dataset from which patches are cut, with a part held out for validation if `validated`.
 
@@ -88,16 +135,68 @@ class PatchSource(ABC):
         self.size = model.patches.size
 
     @abstractmethod
-    def origins(self, number: int) -> Iterator[Origin]:
-        """Yield the positions of all patches of both splits; `number` is that of the dataset."""
+    def grids(self, number: int, split: int) -> Iterator[Grid]:
+        """Yield the grids of a split; `number` is that of the dataset."""
 
     @abstractmethod
-    def usable(self, origin: Origin) -> bool:
-        """Return whether a patch is neither blank nor invalid, and lies within any tissue mask."""
+    def extent(self, origin: Origin) -> Sequence[int]:
+        """Return the extent (z, y, x) of a patch, in voxels."""
+
+    @abstractmethod
+    def flaws(self, origin: Origin, box: Box) -> NDArray[np.uint8]:
+        """Return `PADDING`, `EXCLUDED` or 0 for each voxel of a box that lies within the dataset."""
+
+    @abstractmethod
+    def planes(self, origin: Origin, box: Box) -> NDArray[np.float32]:
+        """Return the images (depth, H, W) in [-1, 1] from which the patches in a box are made."""
 
     @abstractmethod
     def cut(self, origin: Origin) -> Cut:
         """Return condition, target and positions."""
+
+    def in_planes(self, origin: Origin, offsets: Sequence[range]) -> Sequence[range]:
+        """Convert offsets (z, y, x) within a box into offsets within its `planes`."""
+        return offsets
+
+    def has_contrast(self, planes: NDArray[np.float32]) -> bool:
+        """Return whether the planes of a patch are not blank."""
+        return bool(planes.std() >= BLANK)
+
+    def box(self, origin: Origin) -> Box:
+        """Return the box (z, y, x) of a patch, which may extend beyond the last slice of a short volume."""
+        corner = (origin.z, origin.y, origin.x)
+        return tuple(slice(start, start + n) for start, n in zip(corner, self.extent(origin), strict=True))
+
+    def origins(self, number: int) -> Iterator[Origin]:
+        """Yield the positions of fixed patches in both splits; those for validation do not overlap."""
+        random = np.random.default_rng([0, number])
+        for split in (TRAINING, VALIDATION):
+            yield from (tile.first for tile in sample_tiles(self.grids(number, split), self._strides, random))
+
+    def _strides(self, grid: Grid) -> list[int]:
+        """Return the number of origins from one fixed patch to the next, along each axis."""
+        share = 1 - self.model.patches.overlap if grid.kind.split == TRAINING else 1
+        sides = zip(self.extent(grid.kind), grid.corners, strict=True)
+        return [ceil(max(round(share * length), 1) / corners.step) for length, corners in sides]
+
+    def sound_corners(self, origin: Origin, box: Box) -> NDArray[np.bool_]:
+        """Return at which offsets (z, y, x) in a box a patch is within any mask, and outside the padding."""
+        depth, height, width = self.extent(origin)
+        counts = np.subtract(shape_of(box), (depth, height, width)) + 1
+        flaws = self.flaws(origin, box)
+        if not flaws.any():
+            return np.ones(counts, np.bool_)
+        padded, excluded = (
+            _running_sums(_running_sums(flaws == flaw, height, axis=1), width, axis=2)
+            for flaw in (PADDING, EXCLUDED)
+        )
+        flawed = (padded > PADDED * height * width) | (excluded > 0)
+        return np.asarray(_running_sums(flawed, min(depth, len(flawed)), axis=0) == 0)
+
+    def usable(self, origin: Origin) -> bool:
+        """Return whether a patch is neither blank nor flawed."""
+        box = self.box(origin)
+        return bool(self.sound_corners(origin, box).all()) and self.has_contrast(self.planes(origin, box))
 
     def _in_range_of_model(
         self, unit: NDArray[np.float32], scaling: Scaling, dtype: np.dtype[Any]
@@ -128,6 +227,14 @@ class VolumeSource(PatchSource):
         return self._in_range_of_model(network_input(values, scaling), scaling, values.dtype)
 
 
+def _running_sums(values: NDArray[Any], length: int, axis: int) -> NDArray[np.int32]:
+    """Return the sums of all runs of a length along an axis."""
+    totals = np.cumsum(values, axis, np.int32).swapaxes(0, axis)
+    sums = totals[length - 1 :].copy()
+    sums[1:] -= totals[:-length]
+    return sums.swapaxes(0, axis)
+
+
 def padding(volume: Volume, box: Box) -> NDArray[np.bool_]:
     """Return what was not imaged in a box (z, y, x): NaN, and fill that is 0 or outside the range."""
     shape = volume.array.shape
@@ -141,9 +248,16 @@ def padding(volume: Volume, box: Box) -> NDArray[np.bool_]:
     return np.asarray(np.isnan(unit) | (filled & (black | (np.abs(unit) > 1))))[relative_to(box, around)]
 
 
-def is_imaged(volume: Volume, box: Box) -> bool:
-    """Return whether a box (z, y, x) lies within any tissue mask, and outside the padding."""
-    return volume.is_tissue(box) and bool(padding(volume, box).mean((1, 2)).max() <= PADDED)
+def flaws_of(volume: Volume, box: Box) -> NDArray[np.uint8]:
+    """Return the flaws of the voxels in a box (z, y, x), as far as it lies within the volume."""
+    box = expand(box, 0, volume.array.shape)
+    flaws = np.zeros(shape_of(box), np.uint8)
+    if mask := volume.tissue_mask:
+        cells = (np.arange(side.start, side.stop) // n for side, n in zip(box, mask.cell, strict=True))
+        flaws[~mask.cells[np.ix_(*cells)]] = EXCLUDED
+    if not flaws.all():
+        np.maximum(flaws, np.uint8(PADDING) * padding(volume, box), out=flaws)
+    return flaws
 
 
 def tissue_range(volume: Volume, axis: int) -> tuple[int, int]:

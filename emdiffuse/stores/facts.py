@@ -280,6 +280,7 @@ class PatchFacts(Facts):
 
     `noisy` is the self-supervision scheme, if any; `measured` says whether validation patches have ground
     truth; `pixels` is the range of pixel sizes in nanometers; `zoom` is the scale of the pairs, if above 2.
+    Earlier versions stored no `blocks`, but a grid of training patches.
     """
 
     written_as = "patches"
@@ -297,6 +298,7 @@ class PatchFacts(Facts):
     lateral: LateralPlanes | None = added_field(None)
     published_range: bool = added_field(False)
     zoom: Literal[3, 4] | None = added_field(None)
+    blocks: bool = added_field(False)
 
 
 FactsType = TypeVar("FactsType", bound=Facts)

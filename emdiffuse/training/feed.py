@@ -1,52 +1,47 @@
-"""The examples of each step: choice of patches, augmentation, and where this is done.
+"""The examples of each step: fresh crops, and their augmentation.
 
 Conventions
 -----------
 * The examples of step n depend only on (seed, n), and each one on its position in the batch: neither resuming
   nor the number of processes that share a batch changes them.
-* A store that fits into a GPU's memory is kept there, and examples are drawn and augmented there, because a
-  GPU consumes many times more patches per second than threads can read. Otherwise threads read ahead. Only
-  the noise of augmentation differs between the two, because of the device's generator.
-* With the key `examples`, they are drawn by `training.examples` instead, always in threads.
+* Patches are cropped (`training.crops`) and augmented on the device of the network, whatever the size of the
+  store. Only the noise of augmentation differs between devices, because of their generators.
+* With the key `examples`, threads draw them ahead on the CPU (`training.examples`) instead of cropping.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from itertools import count
-from math import prod
 
 import numpy as np
 import torch
 from numpy.typing import NDArray
 from torch import Tensor
 
-from emdiffuse.config import Augmentation, Model, Training
+from emdiffuse.config import Augmentation, Model
 from emdiffuse.core.batch import Batch
 from emdiffuse.core.process import Draws
-from emdiffuse.models.devices import free_memory, pinned, upload
+from emdiffuse.models.devices import upload
 from emdiffuse.models.microscope import disturbed_gaps
 from emdiffuse.patches.cut import PatchStore
-from emdiffuse.runtime.progress import logger
 from emdiffuse.runtime.threads import in_order, thread_count
-from emdiffuse.stores.array import Array
 from emdiffuse.training.augmentation import CHOICES, add_scan_noise, augment, behind_denoiser
 from emdiffuse.training.blind_spot import blind_spot_of, hide
+from emdiffuse.training.crops import CPU, Crop, Crops
 from emdiffuse.training.examples.mixture import draw_examples
 from emdiffuse.training.lateral import slice_axis
 
 MAX_WORKERS = 16
-"""Largest number of threads that each read and augment a batch while the network works."""
+"""Largest number of threads that each simulate a batch while the network works."""
 DIFFUSION, AUGMENTATION, DROPOUT, VALIDATION, ADDED_NOISE, MASKING, MICROSCOPE = 1, 5, 3, 2, 4, 6, 7
 """Streams of random numbers: levels and noise, augmentation, dropout, validation samples,
 augmentation noise, hidden pixels, and what a microscope adds."""
 EXAMPLES, OTHER_NOISE = 20, 21
 """The streams of `training.examples`, and of the pairs that get simulated noise."""
-TRANSFER_SIZE = 256
-"""Number of patches copied to a device at once."""
-RESIDENT = 0.5
-"""Maximum fraction of a GPU's free memory for keeping a patch store there."""
+CROPS = 8
+"""The stream of the places of crops."""
 
 
 def seed_of(seed: int, step: int, stream: int) -> int:
@@ -54,44 +49,49 @@ def seed_of(seed: int, step: int, stream: int) -> int:
     return int(np.random.SeedSequence([seed, step, stream]).generate_state(1, np.uint64)[0] >> np.uint64(1))
 
 
-def batch_rows(patches: PatchStore, training: Training, step: int) -> NDArray[np.int64]:
-    """Return the patches of a step; each epoch is a new permutation."""
-    size = len(patches.training)
-    epochs, places = divmod(step * training.batch + np.arange(training.batch), size)
-    orders = {
-        epoch: np.random.default_rng([training.seed, int(epoch)]).permutation(size) for epoch in set(epochs)
-    }
-    rows = [orders[epoch][place] for epoch, place in zip(epochs, places, strict=True)]
-    return patches.training[rows]
-
-
-def resident_copy(array: Array, device: torch.device) -> Tensor:
-    """Return an array (N, C, H, W) on a device, in pieces, because it may exceed the machine's memory."""
-    resident = torch.empty(array.shape, dtype=torch.float16, device=device)
-    for begin in range(0, len(resident), TRANSFER_SIZE):
-        part = slice(begin, min(begin + TRANSFER_SIZE, len(resident)))
-        resident[part] = torch.from_numpy(array[part, :, :, :]).to(device)
-    return resident
+def crops_of_step(patches: PatchStore, model: Model, step: int) -> list[Crop]:
+    """Return where the patches of the whole batch of a step lie."""
+    random = np.random.default_rng(seed_of(model.training.seed, step, CROPS))
+    return Crops(patches, model, step).choose(random, model.training.batch)
 
 
 def draw_batch(
-    patches: PatchStore, model: Model, step: int, slots: NDArray[np.int64], resident: Sequence[Tensor] = ()
+    patches: PatchStore, model: Model, step: int, slots: NDArray[np.int64], device: torch.device = CPU
 ) -> tuple[Batch, Tensor]:
-    """Return the augmented batch and target (N, D, H, W) of a step, for these `slots` of the whole batch.
+    """Return the augmented batch and target (N, D, H, W) of a step, for these `slots` of the whole batch."""
+    return _augmented(*_examples(patches, model, step, slots, device), patches, model, step, slots)
 
-    `resident` holds the conditions and the targets of the store, if they are kept on a device.
-    """
-    training = model.training
+
+def batches(
+    patches: PatchStore, model: Model, slots: NDArray[np.int64], step: int, device: torch.device = CPU
+) -> Iterator[tuple[Batch, Tensor]]:
+    """Yield the augmented examples of a process, from a step on."""
+    if not model.examples:
+        yield from (draw_batch(patches, model, number, slots, device) for number in count(step))
+    workers = thread_count(MAX_WORKERS)
+    with ThreadPoolExecutor(workers, "feed") as pool:
+        drawn = in_order(pool, lambda n: _examples(patches, model, n, slots, CPU), count(step), ahead=workers)
+        for number, (batch, target) in enumerate(drawn, step):
+            *parts, target = (upload(part.numpy(), device) for part in (*batch, target))
+            yield _augmented(Batch(*parts), target, patches, model, number, slots)
+
+
+def _examples(
+    patches: PatchStore, model: Model, step: int, slots: NDArray[np.int64], device: torch.device
+) -> tuple[Batch, Tensor]:
+    """Return the examples of some slots before augmentation; simulated ones are on the CPU."""
+    crops = Crops(patches, model, step)
     if model.examples:
-        batch, target = draw_examples(patches, model, seed_of(training.seed, step, EXAMPLES), slots)
-    else:
-        rows = batch_rows(patches, training, step)[slots]
-        if resident:
-            numbers = upload(rows, resident[0].device)
-            condition, target = (images[numbers].float() for images in resident)
-        else:
-            condition, target = map(torch.from_numpy, patches.read(rows))
-        batch = _batch(patches, rows, condition)
+        return draw_examples(crops, model, seed_of(model.training.seed, step, EXAMPLES), slots)
+    chosen = crops_of_step(patches, model, step)
+    return crops.cut([chosen[slot] for slot in slots], device)
+
+
+def _augmented(
+    batch: Batch, target: Tensor, patches: PatchStore, model: Model, step: int, slots: NDArray[np.int64]
+) -> tuple[Batch, Tensor]:
+    """Augment the examples of some slots, on their device."""
+    training = model.training
     condition = batch.condition
     shape = batch.condition.shape[1:]
     settings = model.augmentation
@@ -144,48 +144,9 @@ def read_batch(patches: PatchStore, row: int, settings: Augmentation | None = No
     """
     rows = np.array([row])
     condition, target = (torch.from_numpy(values) for values in patches.read(rows))
-    batch = _batch(patches, rows, condition)
+    columns = (patches.positions, patches.factor, patches.thickness)
+    batch = Batch(condition, *(torch.from_numpy(values[rows]) for values in columns))
     if settings is not None:
         draws = Draws(seed_of(row, 0, MICROSCOPE), 1)
         batch = _recorded(batch, _is_target(condition, target), settings, draws)
     return batch, target
-
-
-def _batch(patches: PatchStore, rows: NDArray[np.int64], condition: Tensor) -> Batch:
-    """Return the batch of rows, with their conditions."""
-    columns = (patches.positions, patches.factor, patches.thickness)
-    return Batch(condition, *(upload(values[rows], condition.device) for values in columns))
-
-
-def batches(
-    patches: PatchStore,
-    model: Model,
-    slots: NDArray[np.int64],
-    step: int,
-    device: torch.device | str = "cpu",
-) -> Iterator[tuple[Batch, Tensor]]:
-    """Yield the examples of a process from a step on, prepared as set by `training.feed`."""
-    target_device = torch.device(device)
-    if not model.examples and _keep_on_device(patches, model.training, target_device):
-        resident = [resident_copy(array, target_device) for array in (patches.condition, patches.target)]
-        for number in count(step):
-            yield draw_batch(patches, model, number, slots, resident)
-
-    def read(number: int) -> tuple[Batch, Tensor]:
-        batch, target = draw_batch(patches, model, number, slots)
-        return Batch(*(pinned(part, target_device) for part in batch)), pinned(target, target_device)
-
-    workers = thread_count(MAX_WORKERS)
-    with ThreadPoolExecutor(workers, "feed") as pool:
-        yield from in_order(pool, read, count(step), ahead=workers)
-
-
-def _keep_on_device(patches: PatchStore, training: Training, device: torch.device) -> bool:
-    """Return whether patches are kept in the memory of a device."""
-    if training.feed != "auto":
-        return training.feed == "device"
-    size = sum(array.dtype.itemsize * prod(array.shape) for array in (patches.condition, patches.target))
-    fits = size <= RESIDENT * free_memory(device)
-    if fits:
-        logger.info("keeping the patches (%.0f MB) on %s", size / 1e6, device)
-    return fits

@@ -23,7 +23,6 @@ from emdiffuse.models.backups import kept_model
 from emdiffuse.models.devices import device_errors
 from emdiffuse.models.saving import require_model_folder
 from emdiffuse.patches.cut import PatchStore
-from emdiffuse.patches.origins import ORIGIN_COLUMNS
 from emdiffuse.runtime.errors import DataError, EmdiffuseError, StoreError
 from emdiffuse.runtime.extras import require
 from emdiffuse.runtime.files.atomic import write_json
@@ -36,7 +35,7 @@ from emdiffuse.stores.provenance import Link
 from emdiffuse.training import checkpoints
 from emdiffuse.training.convergence import Timing
 from emdiffuse.training.curve import STATS_FILE
-from emdiffuse.training.feed import batch_rows, batches
+from emdiffuse.training.feed import batches, crops_of_step
 from emdiffuse.training.parallel import Ranks, process_group
 from emdiffuse.training.provenance import pin_starting_model, record_settings, round_links
 from emdiffuse.training.rounds import keep_round, latest_round, warn_of_raised_steps
@@ -64,6 +63,8 @@ def open_run(
     model = pin_starting_model(model, name, patches_link, experiment)
     for notice in width_notices(model, name):
         logger.warning("%s", notice)
+    if model.training.feed != "auto":
+        logger.info("`training.feed` has no effect, because batches are always prepared on the device")
     initial = model.training.init_from
     folder = experiment / "run"
     require_model_folder(experiment / "best", [store, *([model_folder(initial)] if initial else [])])
@@ -123,10 +124,10 @@ class Run:
             )
         ranks.share_weights(state.network)
         logger.info(
-            "training %s on %s, process %d of %d: %d weights, %d training patches, %d validation patches",
+            "training %s on %s, process %d of %d: %d weights, %d training blocks, %d validation patches",
             self.rounds[0].name, ranks.device, ranks.rank + 1, ranks.size,
             sum(p.numel() for p in state.network.parameters()),
-            len(self.patches.training), len(self.patches.validation),
+            len(self.patches.blocks.origins), len(self.patches.validation),
         )  # fmt: skip
 
     def steps(self) -> Iterator[tuple[tuple[Batch, Tensor], float]]:
@@ -249,9 +250,11 @@ class Run:
         batch = self.folder / "failed_batch.json"
         self._save()
         if self.ranks.first and not self.model.examples:
-            rows = patches.origins[batch_rows(patches, self.model.training, state.step)].tolist()
-            origins = [dict(zip(ORIGIN_COLUMNS, row, strict=True)) for row in rows]
-            named = [origin | {"dataset": patches.facts.datasets[origin["dataset"]]} for origin in origins]
+            named = [
+                crop.block._asdict()
+                | {"dataset": patches.facts.datasets[crop.block.dataset], "offset": crop.offset}
+                for crop in crops_of_step(patches, self.model, state.step)
+            ]
             write_json(batch, {"step": state.step, "loss": str(loss), "patches": named})
         self.ranks.wait()  # until it is saved
         check = f", or check the patches of this batch, whose origins are in {batch}"

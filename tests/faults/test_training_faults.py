@@ -12,7 +12,6 @@ from learning import model_settings, weights
 
 from emdiffuse.config import Augmentation
 from emdiffuse.patches.cut import PatchStore
-from emdiffuse.patches.origins import ORIGIN_COLUMNS
 from emdiffuse.runtime.errors import EmdiffuseError
 from emdiffuse.training import feed
 from emdiffuse.training.train import train
@@ -66,10 +65,10 @@ def test_unusable_checkpoint_is_reported_and_training_restarts(store, tmp_path, 
 
 def test_nan_loss_stops_the_training(store, tmp_path, monkeypatch):
     model = model_settings(validate_every=2)
-    draw, rows = feed.draw_batch, feed.batch_rows(PatchStore(store), model.training, 4)
+    draw, crops = feed.draw_batch, feed.crops_of_step(PatchStore(store), model, 4)
 
-    def broken(patches, model, step, places):
-        batch, target = draw(patches, model, step, places)
+    def broken(patches, model, step, *others):
+        batch, target = draw(patches, model, step, *others)
         return (batch._replace(condition=batch.condition * float("nan")) if step == 4 else batch), target
 
     monkeypatch.setattr(feed, "draw_batch", broken)
@@ -77,8 +76,7 @@ def test_nan_loss_stops_the_training(store, tmp_path, monkeypatch):
         train(store, model, "m", tmp_path, "cpu")
     assert not (tmp_path / "best").exists()
     failed = json.loads((tmp_path / "run/failed_batch.json").read_text())
-    origins = PatchStore(store).origins[rows]
-    assert [p["z"] for p in failed["patches"]] == origins[:, ORIGIN_COLUMNS.index("z")].tolist()
+    assert [(p["z"], *p["offset"]) for p in failed["patches"]] == [(c.block.z, *c.offset) for c in crops]
     assert failed["patches"][0]["dataset"] == "a"
     saved = torch.load(tmp_path / "run/state.pt", weights_only=True)
     assert saved["step"] == 4 and all(value.isfinite().all() for value in saved["network"].values())

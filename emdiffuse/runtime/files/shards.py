@@ -18,6 +18,7 @@ from emdiffuse.runtime.files.truncation import is_shard_cut_short
 
 METADATA = "zarr.json"
 PATCH_ARRAYS = ("condition", "target", "origin")
+BLOCK_ARRAYS = ("blocks/values", "blocks/origin", "blocks/layout", "blocks/cells")
 
 
 def first_missing(node: Path) -> Path | None:
@@ -69,4 +70,6 @@ def members_of(metadata: dict[str, Any]) -> set[str]:
         paths |= {f"{field['group']}/{role}" for role in ("moving", "fixed", *(["mask"] if moved else []))}
     if facts.get("empty"):
         paths.add("empty")
-    return paths | (set(PATCH_ARRAYS) if facts.get("stage") == "patches" else set())
+    if facts.get("stage") == "patches":
+        paths.update(PATCH_ARRAYS, BLOCK_ARRAYS if facts.get("blocks") else ())
+    return paths

@@ -19,9 +19,9 @@ from emdiffuse.config.tasks import TASKS
 from emdiffuse.core.batch import Batch
 from emdiffuse.core.networks.mean import MeanNetwork
 from emdiffuse.models.inference import shared_model
-from emdiffuse.patches.cut import PatchStore
-from emdiffuse.patches.origins import ORIGIN_COLUMNS, Cut
+from emdiffuse.patches.origins import Cut
 from emdiffuse.runtime.errors import ConfigError, DataError
+from emdiffuse.training.crops import Crops
 from emdiffuse.training.examples.gaps import simulated_gap
 from emdiffuse.training.examples.images import CoarseScans, Pair, Scans, choose
 
@@ -32,10 +32,9 @@ TEACHER_WEIGHT = 0.75
 """Share of the teacher's result in a target; without the truth, a network only loses to its teacher."""
 
 
-def draw_examples(
-    patches: PatchStore, model: Model, seed: int, slots: NDArray[np.int64]
-) -> tuple[Batch, Tensor]:
+def draw_examples(crops: Crops, model: Model, seed: int, slots: NDArray[np.int64]) -> tuple[Batch, Tensor]:
     """Return the batch and target (N, D, H, W) of some slots, given the seed of their step."""
+    patches = crops.patches
     if patches.facts.noisy:
         raise DataError(f"{patches.path}: `examples` needs pairs with clean images; remove this key")
     assert model.examples is not None
@@ -48,7 +47,7 @@ def draw_examples(
         for_mean = slot < round(model.training.mean_share * model.training.batch)
         heavy = _is_heavy(model, for_mean, random)
         draw = _heavy_example if heavy else _example
-        examples.append(draw(patches, model, for_mean, random))
+        examples.append(draw(crops, model, for_mean, random))
         if for_mean and not heavy:
             taught.append(row)
     cuts, factors, thicknesses = zip(*examples, strict=True)
@@ -82,25 +81,25 @@ def _is_heavy(model: Model, for_mean: bool, random: np.random.Generator) -> bool
     return choose(random, {True: sum(examples.heavy.values()), False: others})
 
 
-def _heavy_example(patches: PatchStore, model: Model, for_mean: bool, random: np.random.Generator) -> Example:
+def _heavy_example(crops: Crops, model: Model, for_mean: bool, random: np.random.Generator) -> Example:
     assert model.examples is not None
-    _, clean = _pair(patches, _by_number(model, model.examples.heavy), random)
+    _, clean = _pair(crops, _by_number(model, model.examples.heavy), random)
     scans = SCANS[TASKS[model.task].scale](clean, None, random)
     return _of_image(*scans.draw_heavy(for_mean))
 
 
-def _example(patches: PatchStore, model: Model, for_mean: bool, random: np.random.Generator) -> Example:
+def _example(crops: Crops, model: Model, for_mean: bool, random: np.random.Generator) -> Example:
     assert model.examples is not None
     simulated = _by_number(model, model.examples.simulated)
     recorded = _by_number(model, model.examples.recorded)
     if choose(random, {True: sum(recorded.values()), False: sum(simulated.values())}):
-        return _stored(patches, recorded, random)
+        return _stored(crops, recorded, random)
     task = TASKS[model.task]
     if task.volumetric:
-        blocks = patches.blocks[choose(random, simulated)]
-        return simulated_gap(blocks[random.integers(len(blocks))], model, patches.target.shape[1], random)
-    real_pair = partial(_pair, patches, recorded, random) if recorded else None
-    scans = SCANS[task.scale](_pair(patches, simulated, random)[1], real_pair, random)
+        cubes = crops.patches.cubes[choose(random, simulated)]
+        return simulated_gap(cubes[random.integers(len(cubes))], model, crops.patches.target.shape[1], random)
+    real_pair = partial(_pair, crops, recorded, random) if recorded else None
+    scans = SCANS[task.scale](_pair(crops, simulated, random)[1], real_pair, random)
     return _of_image(*scans.draw(for_mean))
 
 
@@ -112,20 +111,13 @@ def _of_image(scan: NDArray[np.float32], target: NDArray[np.float32]) -> Example
     return Cut(scan[None], target[None]), 1, 0
 
 
-def _stored(patches: PatchStore, shares: Mapping[int, float], random: np.random.Generator) -> Example:
-    """Return a training patch from one of the datasets, which are given by their numbers."""
-    dataset = choose(random, shares)
-    rows = patches.training[patches.origins[patches.training, ORIGIN_COLUMNS.index("dataset")] == dataset]
-    if not len(rows):
-        raise DataError(
-            f"{patches.path}: `examples` names {patches.facts.datasets[dataset]}, which has no training "
-            "patch; raise `patches.limit`, or lower `patches.size`"
-        )
-    row = random.choice(rows)
-    condition, target = patches.read(np.array([row]))
-    return Cut(condition[0], target[0], patches.positions[row]), patches.factor[row], patches.thickness[row]
+def _stored(crops: Crops, shares: Mapping[int, float], random: np.random.Generator) -> Example:
+    """Return a crop from one of the datasets, which are given by their numbers."""
+    batch, target = crops.cut(crops.choose(random, count=1, dataset=choose(random, shares)))
+    cut = Cut(batch.condition[0].numpy(), target[0].numpy(), batch.positions[0].numpy())
+    return cut, batch.factor.item(), batch.thickness.item()
 
 
-def _pair(patches: PatchStore, shares: Mapping[int, float], random: np.random.Generator) -> Pair:
-    (condition, target, _), _, _ = _stored(patches, shares, random)
+def _pair(crops: Crops, shares: Mapping[int, float], random: np.random.Generator) -> Pair:
+    (condition, target, _), _, _ = _stored(crops, shares, random)
     return condition[0], target[0]

@@ -7,7 +7,7 @@ import pytest
 from helpers import write_volume
 
 from emdiffuse.config import Model
-from emdiffuse.patches.images import FEWEST_POSITIONS, NoisySource
+from emdiffuse.patches.images import NoisySource
 from emdiffuse.patches.origins import MAX_POSITIONS, VALIDATION
 
 
@@ -34,6 +34,7 @@ def test_small_dataset_has_every_position_in_order(tmp_path):
 @pytest.mark.slow
 def test_terabyte_has_a_bounded_and_even_sample(tmp_path):
     drawn = origins(tmp_path, 50_000, 400)
-    assert 0.98 * MAX_POSITIONS < len(np.unique(drawn, axis=0)) == len(drawn) < 1.02 * MAX_POSITIONS
-    np.testing.assert_allclose(drawn[:, [1, 3, 4]].mean(0), [200, 25_000, 25_000], rtol=0.02)
-    assert (drawn[:, 6] == VALIDATION).sum() > 0.9 * FEWEST_POSITIONS
+    training = drawn[drawn[:, 6] != VALIDATION]
+    assert 0.98 * MAX_POSITIONS < len(np.unique(training, axis=0)) == len(training) < 1.02 * MAX_POSITIONS
+    np.testing.assert_allclose(training[:, [1, 3, 4]].mean(0), [198, 25_000, 25_000], rtol=0.02)
+    assert 0.98 * MAX_POSITIONS < len(drawn) - len(training) < 1.02 * MAX_POSITIONS

@@ -84,6 +84,17 @@ def test_stage_refuses_a_store_with_a_lost_shard(specimen, tmp_path, stage, dama
     assert not list(tmp_path.glob("*.zarr")) and not list(tmp_path.glob("results/patches/*"))
 
 
+def test_lost_blocks_are_found_and_refused(specimen, tmp_path):
+    path = patches(tmp_path, acquired(tmp_path, specimen))
+    blocks = PatchStore(path).blocks
+    Array(path / "blocks/values").chunk_path((0,)).unlink()
+    with pytest.raises(DamagedError, match=f"values.*missing.*verify {path} --repair`"):
+        blocks.read(blocks.layouts[0])
+    shutil.rmtree(path / "blocks")
+    with pytest.raises(StoreError, match="blocks"):
+        verify_store(path)
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("array", ["condition", "target"])
 def test_lost_shard_of_patches_is_refused_in_training(specimen, tmp_path, array):

@@ -92,7 +92,7 @@ def test_simulated_gaps_never_show_validation_voxels(specimen, tmp_path):
     values = specimen[:48, :32, :32] // 4
     values[-12:] += 192
     model = changed(model_settings(), examples={"simulated": {"a": 1}})
-    (block,) = cut([write_volume(tmp_path / "a", values, (10, 10, 10))], model, tmp_path).blocks[0]
+    (block,) = cut([write_volume(tmp_path / "a", values, (10, 10, 10))], model, tmp_path).cubes[0]
     assert block.shape == (33, 32, 32) and block.max() < 0
 
 
@@ -120,7 +120,6 @@ def test_shares_enter_the_provenance_but_names_do_not(store):
         ({"examples": {"recorded": {"b": 1}}}, r"examples.*\bb\b"),
         ({"examples": {"simulated": {"a": 0}}}, r"examples\.simulated"),
         ({"examples": {"simulated": {"a": 1}}, "task": "vemdiffuse-a", "patches": {}}, "examples.*isotropic"),
-        ({"examples": {"simulated": {"a": 1}}, "training": {"feed": "device"}}, "training.feed"),
     ],
 )
 def test_impossible_examples_are_refused(keys, message):

@@ -72,7 +72,7 @@ def write_data(path, kind, specimen):
     ("kind", "card", "training", "waits"),
     [
         ("denoiser", A100, {"optimizer": "muon"}, 1),
-        ("denoiser", A100, {"accumulate": 2, "feed": "workers"}, 1),
+        ("denoiser", A100, {"accumulate": 2}, 1),
         ("denoiser", T4, {"mean_share": 1}, 2),  # the gradient scaler of float16 looks for overflows
         ("gaps", A100, {}, 1),
         ("gaps", T4, {"optimizer": "muon", "accumulate": 2}, 2),

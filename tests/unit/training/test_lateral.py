@@ -82,7 +82,7 @@ def test_patches_come_from_a_few_restored_blocks_of_tissue(tmp_path, monkeypatch
         slices, rows, columns = source.box(origin)
         assert columns.start >= 48 and not slices.start <= 3 < slices.stop
         truth = np.moveaxis(tissue[3 * origin.z :, rows, columns][:32], origin.axis, 0)
-        assert np.corrcoef(source.stack(origin).ravel(), truth.ravel())[0, 1] > 0.97
+        assert np.corrcoef(source.planes(origin, source.box(origin)).ravel(), truth.ravel())[0, 1] > 0.97
 
 
 def test_larger_budget_restores_more_blocks(tmp_path, monkeypatch):

@@ -1,4 +1,4 @@
-"""The threads that prepare batches, and the time that is announced."""
+"""The threads that simulate batches, and the time that is announced."""
 
 import threading
 
@@ -8,23 +8,25 @@ from learning import model_settings
 
 from emdiffuse.config import Training
 from emdiffuse.patches.cut import PatchStore
-from emdiffuse.training import convergence
-from emdiffuse.training.feed import batches
+from emdiffuse.training import convergence, feed
 
 
 @pytest.mark.parametrize("cores", [1, 5])
-def test_loader_reads_with_as_many_threads_as_were_requested(store, monkeypatch, cores):
+def test_loader_draws_with_as_many_threads_as_were_requested(store, monkeypatch, cores):
     monkeypatch.setenv("OMP_NUM_THREADS", str(cores))
     together, threads = threading.Barrier(cores, timeout=60), set()
 
-    class Watched(PatchStore):
-        def read(self, rows):
-            if threading.current_thread() not in threads:
-                threads.add(threading.current_thread())
-                together.wait()
-            return super().read(rows)
+    draw = feed.draw_examples
 
-    examples = batches(Watched(store), model_settings(feed="workers"), np.arange(4), 0)
+    def watched(*arguments):
+        if threading.current_thread() not in threads:
+            threads.add(threading.current_thread())
+            together.wait()
+        return draw(*arguments)
+
+    monkeypatch.setattr(feed, "draw_examples", watched)
+    model = model_settings().but(examples={"recorded": {"a": 1}})
+    examples = feed.batches(PatchStore(store), model, np.arange(4), 0)
     next(examples)
     examples.close()
     assert len(threads) == cores

@@ -20,7 +20,7 @@ from emdiffuse.patches.cut import PatchStore, cut_patches
 from emdiffuse.patches.origins import ORIGIN_COLUMNS, TRAINING, VALIDATION
 from emdiffuse.runtime.errors import DataError, EmdiffuseError
 from emdiffuse.stores.array import Array
-from emdiffuse.training.feed import draw_batch, resident_copy
+from emdiffuse.training.feed import draw_batch
 from emdiffuse.training.train import train
 
 
@@ -269,18 +269,13 @@ def test_published_network_trains_by_its_own_process(store, noisy_store, tmp_pat
         assert mean.shape == batch.shape and mean.abs().max() <= 1 and deviation.max() > 0
 
 
-@pytest.mark.parametrize("noise", [0.0, 0.1])
-def test_device_feed_equals_the_threaded_feed(store, noise):
-    model = model_settings(batch=4).model_copy(update={"augmentation": Augmentation(noise=noise, blur=0.3)})
-    patches, places = PatchStore(store), np.array([1, 3])
-    kept = [resident_copy(array, torch.device("cpu")) for array in (patches.condition, patches.target)]
-    for step in (0, 5):
-        drawn = draw_batch(patches, model, step, places, kept)
-        expected = draw_batch(patches, model, step, places)
-        for one, other in zip((*drawn[0], drawn[1]), (*expected[0], expected[1]), strict=True):
-            torch.testing.assert_close(one, other, rtol=0, atol=0, equal_nan=True)
-    whole = draw_batch(patches, model, 5, np.arange(4))
-    torch.testing.assert_close(whole[0].condition[places], expected[0].condition, rtol=0, atol=0)
+def test_example_depends_only_on_its_place_in_the_batch(store):
+    model = model_settings(batch=4).but(augmentation=Augmentation(noise=0.1, blur=0.3))
+    places = np.array([1, 3])
+    (part, _), (whole, _) = (
+        draw_batch(PatchStore(store), model, 5, slots) for slots in (places, np.arange(4))
+    )
+    torch.testing.assert_close(whole.condition[places], part.condition, rtol=0, atol=0)
 
 
 @pytest.mark.slow

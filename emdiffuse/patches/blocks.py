@@ -1,0 +1,235 @@
+"""Blocks of the training data, from which a patch can be cropped at any offset.
+
+Conventions
+-----------
+* A block holds the `planes` (depth, H, W) of all patches in a tile of a grid, so neighbouring blocks overlap.
+  Gaps run along its depth. For images, its planes are those of the condition, followed by the target.
+* The offsets at which a patch is neither blank nor flawed are listed as boxes, the *cells*. A cell is about
+  half a patch wide, and all cells are equally likely in training.
+* The group ``blocks`` of a patch store has the float16 ``values`` of all blocks in a row, and three tables:
+  ``origin`` (`Origin`) and ``layout`` (`Layout`) for each block, and ``cells``. A row of the cells has the
+  number of its block, its first offset (3), and its number of offsets (3).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, field
+from functools import cached_property, partial
+from itertools import product
+from math import ceil, prod
+from pathlib import Path
+from typing import NamedTuple
+
+import numpy as np
+from numpy.typing import NDArray
+
+from emdiffuse.core.boxes import Box
+from emdiffuse.patches.origins import TRAINING, Grid, Origin, PatchSource, balanced_order, sample_tiles
+from emdiffuse.runtime.progress import Progress, logger
+from emdiffuse.runtime.threads import Memo
+from emdiffuse.stores.array import Array, create_array
+from emdiffuse.stores.volume import write_group
+
+FOLDER = "blocks"
+TILE = 2
+"""Side of the tile of a block, in patches: a larger one stores less overlap, but spreads the blocks less."""
+MAX_TILE = 256
+"""Largest side of a tile in voxels, which bounds the memory."""
+CHUNK, SHARD = 2**16, 2**22
+"""Number of values that are compressed as one, and that share a file."""
+UNKNOWN_LENGTH = 2**50
+"""Length of the array of values while it is written."""
+
+
+class Layout(NamedTuple):
+    """Where a block starts among the values, and its shape.
+
+    A patch takes `depth` of its `planes`, and its offsets along rows and columns are multiples of `step`.
+    """
+
+    start: int
+    planes: int
+    height: int
+    width: int
+    depth: int
+    step: int
+
+    @property
+    def size(self) -> int:
+        """The number of values."""
+        return self.planes * self.height * self.width
+
+
+@dataclass(frozen=True)
+class Blocks:
+    """The blocks of a store; `read` returns the values of one.
+
+    A block with `positions` is a finished patch of an earlier version, whose only offset is zero.
+    """
+
+    origins: list[Origin]
+    layouts: list[Layout]
+    cells: NDArray[np.int64]
+    read: Callable[[Layout], NDArray[np.float16]]
+    positions: NDArray[np.float32] | None = None
+    _shares: Memo[tuple[list[int], NDArray[np.int64]]] = field(default_factory=lambda: Memo(64))
+
+    @cached_property
+    def size(self) -> int:
+        """The number of values in all blocks."""
+        return sum(layout.size for layout in self.layouts)
+
+    def share(self, part: int, parts: int, dataset: int | None) -> tuple[list[int], NDArray[np.int64]]:
+        """Return the blocks in one of several parts, of one dataset or of all, and the rows of their cells.
+
+        The blocks of each dataset are dealt out in turn, and again if they are fewer than the parts.
+        """
+
+        def deal() -> tuple[list[int], NDArray[np.int64]]:
+            datasets = np.array([origin.dataset for origin in self.origins])
+            groups = [
+                np.flatnonzero(datasets == each) for each in np.unique(datasets) if dataset in (None, each)
+            ]
+            numbers = [number for group in groups for number in group[part % len(group) :: parts].tolist()]
+            return numbers, np.flatnonzero(np.isin(self.cells[:, 0], numbers))
+
+        return self._shares.get((part, parts, dataset), deal)
+
+    @classmethod
+    def open(cls, store: Path) -> Blocks:
+        """Open the blocks of a patch store."""
+        origins, layouts, cells = (
+            Array(store / FOLDER / name)[:, :] for name in ("origin", "layout", "cells")
+        )
+        values = Array(store / FOLDER / "values")
+        return cls(
+            [Origin(*row) for row in origins.tolist()],
+            [Layout(*row) for row in layouts.tolist()],
+            cells,
+            lambda layout: values[(slice(layout.start, layout.start + layout.size),)],
+        )
+
+    @classmethod
+    def of_patches(
+        cls, condition: Array, target: Array, origins: NDArray[np.int64], positions: NDArray[np.float32]
+    ) -> Blocks:
+        """Take the training patches among the rows of a store as blocks."""
+        training = {row: Origin(*o) for row, o in enumerate(origins.tolist()) if Origin(*o).split == TRAINING}
+        planes = condition.shape[1] + target.shape[1]
+        height, width = target.shape[2:]
+
+        def read(layout: Layout) -> NDArray[np.float16]:
+            parts = [array[layout.start : layout.start + 1, :, :, :].ravel() for array in (condition, target)]
+            return np.nan_to_num(np.concatenate(parts))
+
+        layouts = [Layout(row, planes, height, width, depth=planes, step=1) for row in training]
+        cells = np.array([(number, 0, 0, 0, 1, 1, 1) for number in range(len(training))])
+        return cls(list(training.values()), layouts, cells, read, positions[list(training)])
+
+
+def write_blocks(store: Path, sources: Sequence[PatchSource], budget: int) -> set[int]:
+    """Write blocks with about `budget` values, but one of each dataset and factor; return the factors."""
+    folder = store / FOLDER
+    create = partial(create_array, folder / "values", dtype=np.float16, chunk=(CHUNK,), shard=(SHARD,))
+    values = create((UNKNOWN_LENGTH,))
+    origins: list[Origin] = []
+    layouts: list[Layout] = []
+    cells: list[list[int]] = []
+    pending = np.empty(0, np.float16)
+    written = 0
+    for origin, layout, their_cells, planes in _usable_blocks(sources, budget):
+        cells += [[len(origins), *cell] for cell in their_cells]
+        origins.append(origin)
+        layouts.append(layout._replace(start=written + len(pending)))
+        pending = np.concatenate([pending, planes.astype(np.float16).ravel()])
+        while len(pending) > SHARD:
+            values[(slice(written, written + SHARD),)] = pending[:SHARD]
+            pending = pending[SHARD:]
+            written += SHARD
+    length = written + len(pending)
+    create((length,), keep_chunks=True)[(slice(written, length),)] = pending
+    for name, rows in (("origin", origins), ("layout", layouts), ("cells", cells)):
+        table = np.array(rows, np.int64)
+        create_array(folder / name, table.shape, table.dtype, chunk=table.shape)[:, :] = table
+    write_group(folder, {})
+    offsets = sum(prod(cell[4:]) for cell in cells)
+    logger.info("stored %d blocks (%.0f MB), with %d places for a patch", len(origins), length / 5e5, offsets)
+    return {origin.factor for origin in origins}
+
+
+def _usable_blocks(
+    sources: Sequence[PatchSource], budget: int
+) -> Iterator[tuple[Origin, Layout, list[list[int]], NDArray[np.float32]]]:
+    """Yield blocks in random order, each with its cells and its planes."""
+    random = np.random.default_rng(0)
+    tiles = [
+        tile
+        for number, source in enumerate(sources)
+        for tile in sample_tiles(source.grids(number, TRAINING), partial(_tile_shape, source), random)
+    ]
+    order = balanced_order([tile.kind for tile in tiles]).tolist()
+    kinds = set()
+    stored = 0
+    tracker = Progress(100, "blocks", "percent")
+    with tracker.bar:
+        for tried, tile in enumerate((tiles[index] for index in order), 1):
+            kind = (tile.kind.dataset, tile.kind.factor)
+            is_wanted = stored < budget or kind not in kinds
+            if is_wanted and (block := _block(sources[tile.kind.dataset], tile)):
+                kinds.add(kind)
+                stored += block[0].size
+                yield tile.first, *block
+            percent = min(100 * max(stored / budget, tried / len(tiles)), 100)
+            if percent > tracker.completed:
+                tracker.advance(percent - tracker.completed)
+
+
+def _tile_shape(source: PatchSource, grid: Grid) -> list[int]:
+    """Return the number of origins in a block along each axis."""
+    longest = (min(TILE * length, MAX_TILE) for length in source.extent(grid.kind))
+    return [_equal_parts(corners, length) for corners, length in zip(grid.corners, longest, strict=True)]
+
+
+def _equal_parts(corners: range, voxels: float) -> int:
+    """Return the number of origins in each of as few equal parts as span at most so many voxels."""
+    count = max(len(corners), 1)
+    return ceil(count / ceil(count * corners.step / voxels))
+
+
+def _block(source: PatchSource, tile: Grid) -> tuple[Layout, list[list[int]], NDArray[np.float32]] | None:
+    """Return the layout, the cells and the planes of a tile, if a patch in it is usable."""
+    origin = tile.first
+    extent = source.extent(origin)
+    box = tuple(slice(corners[0], corners[-1] + n) for corners, n in zip(tile.corners, extent, strict=True))
+    offsets = [range(0, len(corners) * corners.step, corners.step) for corners in tile.corners]
+    sound = source.sound_corners(origin, box)[tuple(slice(None, None, side.step) for side in offsets)]
+    if not sound.any():
+        return None
+    planes = source.planes(origin, box)
+    depth = len(planes) - source.in_planes(origin, offsets)[0][-1]
+    sides = [_equal_parts(side, length / 2) for side, length in zip(offsets, extent, strict=True)]
+    cells = []
+    for part in _sound_boxes(sound, sides):
+        cell = source.in_planes(origin, [side[chosen] for side, chosen in zip(offsets, part, strict=True)])
+        z, y, x = (side[len(side) // 2] for side in cell)
+        if source.has_contrast(planes[z : z + depth, y : y + source.size, x : x + source.size]):
+            cells.append([*(side.start for side in cell), *map(len, cell)])
+    count, height, width = planes.shape
+    return (Layout(0, count, height, width, depth, offsets[2].step), cells, planes) if cells else None
+
+
+def _sound_boxes(sound: NDArray[np.bool_], sides: Sequence[int]) -> Iterator[Box]:
+    """Divide a mask into boxes with these sides, and yield a box within the mask for each that has one."""
+    for corner in product(*(range(0, length, side) for length, side in zip(sound.shape, sides, strict=True))):
+        part = sound[tuple(slice(start, start + side) for start, side in zip(corner, sides, strict=True))]
+        if not part.any():
+            continue
+        box = [slice(int(i), int(i) + 1) for i in np.unravel_index(part.argmax(), part.shape)]
+        for axis, first in enumerate(box):  # grow it along one axis after the other
+            box[axis] = slice(first.start, None)
+            is_sound = np.moveaxis(part[tuple(box)], axis, 0).all((1, 2))
+            box[axis] = slice(first.start, first.start + int(np.cumprod(is_sound).sum()))
+        yield tuple(
+            slice(start + side.start, start + side.stop) for start, side in zip(corner, box, strict=True)
+        )

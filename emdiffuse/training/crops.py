@@ -1,0 +1,128 @@
+"""Crop patches at random from the blocks of a store (`patches.blocks`), on any device.
+
+Conventions
+-----------
+* The blocks of one *pool* at a time are in the memory of the device. Most stores are a single pool. A larger
+  one is dealt out to several, which take turns; each has blocks of every dataset.
+* The pool of a step depends only on the store and the settings, so that all devices see the same crops.
+* The images of an example are weighted sums of the planes of its crop, which also makes thick slices.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import partial
+from itertools import pairwise
+from math import ceil
+from typing import NamedTuple
+
+import numpy as np
+import torch
+from torch import Tensor
+
+from emdiffuse.config import Model
+from emdiffuse.core.batch import Batch
+from emdiffuse.models.devices import upload
+from emdiffuse.patches.cut import PatchStore
+from emdiffuse.patches.gaps import gap_in, with_thickness
+from emdiffuse.patches.origins import Cut, Origin
+from emdiffuse.runtime.errors import DataError
+
+POOL = 2**28
+"""Approximate number of values in a pool, which then takes half a gigabyte."""
+TURN = 2
+"""A pool is replaced when its batches have had this many times as many pixels, which dwarfs its loading."""
+CPU = torch.device("cpu")
+
+
+class Crop(NamedTuple):
+    """The `number` of a block, its origin with the thickness of this crop, and the offset in its planes."""
+
+    number: int
+    block: Origin
+    offset: tuple[int, ...]
+
+
+class Crops:
+    """The crops that a model can be given at a step."""
+
+    def __init__(self, patches: PatchStore, model: Model, step: int) -> None:
+        self.patches = patches
+        self.model = model
+        self.size = patches.target.shape[-1]
+        pools = ceil(patches.blocks.size / POOL)
+        steps_per_turn = ceil(TURN * POOL / (model.training.batch * self.size**2))
+        self.pool = (step // steps_per_turn % pools, pools)
+
+    def choose(self, random: np.random.Generator, count: int, dataset: int | None = None) -> list[Crop]:
+        """Choose crops from one dataset, or from all."""
+        blocks = self.patches.blocks
+        _, rows = blocks.share(*self.pool, dataset)
+        if not len(rows):
+            name = self.patches.facts.datasets[dataset or 0]
+            raise DataError(
+                f"{self.patches.path}: `examples` names {name}, which has no training patch; raise "
+                "`patches.limit`, or lower `patches.size`"
+            )
+        cells = blocks.cells[random.choice(rows, count)]
+        steps = np.array([[blocks.layouts[number].step] for number in cells[:, 0]])
+        offsets = cells[:, 1:4] + steps * random.integers(cells[:, 4:])
+        origins = [blocks.origins[number] for number in cells[:, 0]]
+        if self.model.thicknesses[1] and blocks.positions is None:
+            origins = [with_thickness(origin, self.model, random) for origin in origins]
+        return list(map(Crop, cells[:, 0].tolist(), origins, map(tuple, offsets.tolist())))
+
+    def cut(self, crops: Sequence[Crop], device: torch.device = CPU) -> tuple[Batch, Tensor]:
+        """Return the batch and the target (N, D, H, W) of some crops; absent slices are NaN."""
+        planes = self._planes(crops, device)
+        condition, target, positions = map(np.stack, zip(*self._weights(crops, planes.shape[1]), strict=True))
+        weights = np.nan_to_num(np.concatenate([condition, target], 1)[..., 0])
+        factors, thicknesses = np.transpose(
+            [(crop.block.factor, crop.block.permille / 1000) for crop in crops]
+        )
+        columns = [upload(np.asarray(part, np.float32), device) for part in (positions, factors, thicknesses)]
+        images = (upload(weights, device) @ planes.flatten(2)).unflatten(2, (self.size, self.size))
+        batch = Batch(images[:, : condition.shape[1]], *columns)
+        absent = batch.positions.isnan()[:, :, None, None]
+        return batch, torch.where(absent, torch.nan, images[:, condition.shape[1] :])
+
+    def _planes(self, crops: Sequence[Crop], device: torch.device) -> Tensor:
+        """Return the planes (N, depth, H, W) of crops; a shallower one repeats its last plane."""
+        values, starts = self.patches.pool.get((self.pool, device), partial(self._load, device))
+        table = []
+        for number, _, (z, y, x) in crops:
+            _, _, height, width, depth, _ = self.patches.blocks.layouts[number]
+            table.append((starts[number] + (z * height + y) * width + x, height * width, width, depth - 1))
+        first, per_plane, per_row, last_plane = upload(np.array(table, np.int32).T, device)[
+            ..., None, None, None
+        ]
+        planes = torch.arange(max(row[-1] for row in table) + 1, dtype=torch.int32, device=device)
+        pixels = torch.arange(self.size, dtype=torch.int32, device=device)
+        index = (
+            first + per_plane * planes[:, None, None].minimum(last_plane) + per_row * pixels[:, None] + pixels
+        )
+        selected: Tensor = values.index_select(0, index.flatten())
+        return selected.view(index.shape).float()
+
+    def _weights(self, crops: Sequence[Crop], depth: int) -> list[Cut]:
+        """Return the weight of each plane in the images of each crop, by cutting an identity matrix."""
+        identity = np.eye(depth, dtype=np.float32)[..., None]
+        positions = self.patches.blocks.positions
+        if positions is not None or not self.model.volumetric:
+            cut = Cut(*np.split(identity, [self.patches.condition.shape[1]]))
+            return [
+                cut if positions is None else cut._replace(positions=positions[crop.number]) for crop in crops
+            ]
+        kinds = [crop.block._replace(dataset=0, z=0, y=0, x=0) for crop in crops]
+        gaps = {kind: gap_in(identity, kind, self.model) for kind in set(kinds)}
+        return [gaps[kind] for kind in kinds]
+
+    def _load(self, device: torch.device) -> tuple[Tensor, dict[int, int]]:
+        """Return the values of the pool on a device, and where each block starts among them."""
+        blocks = self.patches.blocks
+        numbers, _ = blocks.share(*self.pool, None)
+        edges = np.cumsum([0, *(blocks.layouts[number].size for number in numbers)]).tolist()
+        values = np.empty(edges[-1], np.float16)
+        for number, (start, stop) in zip(numbers, pairwise(edges), strict=True):
+            values[start:stop] = blocks.read(blocks.layouts[number])
+        return torch.from_numpy(values).to(device), dict(zip(numbers, edges, strict=False))

@@ -1,0 +1,152 @@
+"""Training crops fresh patches from the blocks of a store."""
+
+import json
+from itertools import product
+
+import numpy as np
+import pytest
+import torch
+from helpers import write_pairs, write_volume
+from learning import model_settings
+
+from emdiffuse.config import Model
+from emdiffuse.core.boxes import overlaps
+from emdiffuse.patches.cut import PatchStore, _source, cut_patches
+from emdiffuse.patches.origins import Origin
+from emdiffuse.training import crops
+from emdiffuse.training.crops import Crops
+from emdiffuse.training.feed import crops_of_step, draw_batch
+
+SIZE = 16
+UNET = {"architecture": "unet", "channels": 32}
+KINDS = {
+    "thin": {"task": "vemdiffuse-i", "factor": [2, 4], "patches": {"axes": ["z", "y", "x"]}},
+    "thick": {"task": "vemdiffuse-i", "factor": [3, 4], "thickness": [0.2, 1]},
+    "interpolated": {"task": "vemdiffuse-a", "factor": 3, "patches": {"left_out_slices": True}},
+    "measured": {"task": "vemdiffuse-a", "factor": 3, "patches": {"measured_planes": True}, "network": UNET},
+    "noisy": {"task": "emdiffuse-n", "patches": {"context": 1}},
+    "pairs": {"task": "emdiffuse-n"},
+    "coarse": {"task": "emdiffuse-r"},
+}
+
+
+@pytest.fixture(autouse=True)
+def few_fixed_patches(monkeypatch):
+    monkeypatch.setattr("emdiffuse.patches.cut.FIXED_PATCHES", 16)
+
+
+def settings(kind, datasets=("a",), **patches):
+    keys = KINDS[kind]
+    patches = {"size": SIZE, "validation": 0.25, "limit": 2000, **keys.get("patches", {}), **patches}
+    return Model.model_validate({**keys, "datasets": datasets, "patches": patches})
+
+
+def dataset(kind, values, path, **facts):
+    if kind in ("pairs", "coarse"):
+        scale = 2 if kind == "coarse" else 1
+        return write_pairs(path, [(values[1, ::scale, ::scale], values[0])], scale)
+    if kind in ("interpolated", "measured"):
+        return write_volume(path, values[::3], (30, 10, 10), **facts)
+    return write_volume(path, values, (10, 10, 10), **facts)
+
+
+def origin_of(crop, source):
+    """Return where a crop lies in its dataset, or None if it begins between two slices."""
+    block = crop.block
+    offset = list(crop.offset)
+    if source.model.volumetric:
+        offset.insert(block.axis, offset.pop(0))
+        offset[0] /= source.rows_per_slice
+    z, y, x = np.add((block.z, block.y, block.x), offset).tolist()
+    return None if z % 1 else block._replace(z=int(z), y=int(y), x=int(x))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", KINDS)
+def test_crop_is_the_patch_at_its_place_and_avoids_padding_and_validation(kind, specimen, tmp_path):
+    values = specimen[: 8 if kind == "noisy" else 60, :72, :40].copy()
+    values[:, :, :7] = 0
+    model = settings(kind)
+    path = dataset(kind, values, tmp_path / "a")
+    cut_patches([path], model, tmp_path / "p")
+    patches = PatchStore(tmp_path / "p")
+    source = _source(path, model, validated=True, tissue_mask=None)
+    held_out = [Origin(*row) for row in patches.origins[patches.validation].tolist()]
+    feed = Crops(patches, model, step=0)
+    chosen = [crop for crop in feed.choose(np.random.default_rng(0), 60) if origin_of(crop, source)]
+    batch, target = feed.cut(chosen)
+    inside = np.s_[:, 4:-4, 4:-4] if kind == "coarse" else np.s_[:]  # a block is enlarged as a whole
+    assert len(chosen) > 15
+    for row, origin in enumerate(origin_of(crop, source) for crop in chosen):
+        expected = source.cut(origin)
+        np.testing.assert_allclose(batch.condition[row][inside], expected.condition[inside], atol=2e-3)
+        np.testing.assert_allclose(target[row], expected.target, atol=2e-3)
+        np.testing.assert_allclose(batch.positions[row], expected.positions)
+        assert batch.factor[row] == origin.factor and origin.x >= 7
+        others = [other for other in held_out if model.volumetric or other.axis == origin.axis]
+        assert not any(overlaps(source.box(origin), source.box(other)) for other in others)
+    assert (len(batch.thickness.unique()) > 2) == (kind == "thick")
+
+
+def test_every_offset_is_cropped_except_at_missing_slices_and_beyond_the_mask(specimen, tmp_path):
+    model = settings("thin", axes=["z"]).but(factor=2)
+    mask = np.ones((48, 56, 20), bool)
+    mask[:, 52:] = False
+    path = dataset("thin", specimen[:48, :56, :20], tmp_path / "a", missing=[10])
+    cut_patches([path], model, tmp_path / "p", {"a": mask})
+    chosen = Crops(PatchStore(tmp_path / "p"), model, step=0).choose(np.random.default_rng(0), 80_000)
+    places = {(c.block.z + c.offset[0], c.block.y + c.offset[1], c.block.x + c.offset[2]) for c in chosen}
+    assert places == set(product([*range(4), *range(11, 28)], range(37), range(5)))
+
+
+def test_limit_sets_the_amount_of_data(specimen, tmp_path):
+    path = dataset("thick", specimen[:80, :128, :128], tmp_path / "a")
+    for limit in (100, 400):
+        cut_patches([path], settings("thick", limit=limit), tmp_path / "p")
+        patches = PatchStore(tmp_path / "p")
+        planes = patches.condition.shape[1] + patches.target.shape[1]
+        assert 1 <= patches.blocks.size / (limit * planes * SIZE**2) < 1.4
+
+
+def test_pools_of_a_large_store_take_turns_and_need_no_history(specimen, tmp_path, monkeypatch):
+    model = settings("thick", datasets=("large", "small"), validation_datasets=["large"])
+    volumes = {"large": specimen[:60, :80, :80], "small": specimen[:20, :20, :20]}
+    cut_patches([dataset("thick", v, tmp_path / name) for name, v in volumes.items()], model, tmp_path / "p")
+    patches = PatchStore(tmp_path / "p")
+    monkeypatch.setattr(crops, "POOL", patches.blocks.size // 3 + 1)
+    monkeypatch.setattr(crops, "TURN", 1e-9)
+    model = model.but(training=model.training.but(batch=2000))
+    pools = [{crop.number for crop in crops_of_step(patches, model, step)} for step in range(3)]
+    assert set.union(*pools) == set(range(len(patches.blocks.origins))) and pools[0] != pools[1]
+    assert all({patches.blocks.origins[number].dataset for number in pool} == {0, 1} for pool in pools)
+    slots = np.arange(4)
+    *_, continued = (draw_batch(patches, model, step, slots)[0].condition for step in range(3))
+    assert torch.equal(continued, draw_batch(PatchStore(tmp_path / "p"), model, 2, slots)[0].condition)
+
+
+@pytest.mark.parametrize("kind", ["thick", "pairs"])
+def test_store_without_blocks_gives_its_training_patches(kind, specimen, tmp_path):
+    model = settings(kind, limit=12)
+    cut_patches([dataset(kind, specimen[:60, :72, :40], tmp_path / "a")], model, tmp_path / "p")
+    file = tmp_path / "p/zarr.json"
+    metadata = json.loads(file.read_text())
+    del metadata["attributes"]["emdiffuse"]["blocks"]
+    file.write_text(json.dumps(metadata))
+    patches = PatchStore(tmp_path / "p")
+    feed = Crops(patches, model, step=0)
+    chosen = feed.choose(np.random.default_rng(0), 200)
+    rows = patches.training[[crop.number for crop in chosen]]
+    batch, target = feed.cut(chosen)
+    assert set(rows) == set(patches.training)
+    for found, stored in zip(
+        (batch.condition, target, *batch[1:]),
+        (*patches.read(rows), patches.positions[rows], patches.factor[rows], patches.thickness[rows]),
+        strict=True,
+    ):
+        np.testing.assert_array_equal(found, stored)
+
+
+def test_steps_and_seeds_have_other_crops(store):
+    patches = PatchStore(store)
+    runs = [crops_of_step(patches, model_settings(seed=seed), step) for seed in (0, 1) for step in range(10)]
+    assert len({crop for crops_of_one in runs for crop in crops_of_one}) > 75
