@@ -94,6 +94,12 @@ def init(
         Literal["fine-tune", "published"] | None,
         typer.Option(help="Fine-tune a model (the default), or train the paper's network. Implies --train."),
     ] = None,
+    minutes: Annotated[
+        float | None,
+        typer.Option(
+            min=0.01, help="Training time, which sets the steps and the amount of data. Implies --train."
+        ),
+    ] = None,
     roles: PairRoles = None,
     sheet: Annotated[bool, typer.Option("--sheet", help="List the data in datasets.tsv.")] = False,
     partition: Annotated[str | None, typer.Option(help="SLURM partition for jobs without a GPU.")] = None,
@@ -135,6 +141,7 @@ def init(
         train=train,
         task=task,
         recipe=recipe,
+        minutes=minutes,
         roles=parse_roles(roles),
         sheet=sheet,
         cluster=Cluster(partition, gpu_partition, account),

@@ -40,7 +40,7 @@ from emdiffuse.config.reading import PAIR_KEYS, Reading
 from emdiffuse.config.settings import parse, parse_record
 from emdiffuse.config.shipped import model_ref, shipped_model_for
 from emdiffuse.decision.request import plain_name
-from emdiffuse.enhance.adapt_settings import proposed_model, usable_pairs, within_budget
+from emdiffuse.enhance.adapt_settings import proposed_model, usable_pairs
 from emdiffuse.enhance.adapt_stacks import held_out_pages, prepare_for_stacks
 from emdiffuse.enhance.distillation import FEWEST_SLICES, keep_better, write_pairs
 from emdiffuse.enhance.hints import log_hint
@@ -121,7 +121,7 @@ def adapt(
     recorded = _interrupted(out)
     model = proposed_model(proposal, settings, minutes, seed, has_first_recipe(recorded))
     if not has_first_recipe(recorded):
-        model = _as_begun(within_budget(model, minutes), settings, out)
+        model = _as_begun(model, settings, out)
     state: dict[str, Any] = {
         "settings": ResolvedSettings.of(settings, settings).as_json(),
         "recipe": model.model_dump(mode="json"),
@@ -339,6 +339,8 @@ def _as_begun(proposed: Model, settings: Enhancement, out: Path) -> Model:
     if begun.get("task") != proposed.task:
         return proposed
     recipe = {section: begun[section] for section in SECTIONS}
+    if recipe["training"].get("minutes") != proposed.training.minutes:
+        recipe["training"]["steps"] = proposed.training.steps
     recipe["training"] |= proposed.training.model_dump(include={"minutes", "seed", "init_from"})
     return parse(Model, proposed.model_dump(mode="json") | recipe, str(work / STATE))
 

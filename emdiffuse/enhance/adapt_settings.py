@@ -20,7 +20,7 @@ from emdiffuse.patches.gaps import gap_length, left_out_factor
 from emdiffuse.project.creation.proposal import ModelToTrain, Proposal
 from emdiffuse.project.creation.settings import fine_tuned, fitting_size, smallest_shape
 from emdiffuse.runtime.errors import ConfigError
-from emdiffuse.training.recipes import this_cpu
+from emdiffuse.training.recipes import Device, for_gpu, this_cpu, within_budget
 from emdiffuse.training.starting_model import network_like
 
 PATCHES = Patches(size=64, limit=4000)
@@ -28,12 +28,8 @@ PATCHES = Patches(size=64, limit=4000)
 SCHEDULE = {"learning_rate": 3e-4, "warmup": 50, "ema": 0.99, "validate_every": 50, "checkpoint_minutes": 0.5}
 MARGIN = 16
 """Rows between the training part and the validation part of a slice."""
-USUAL_MINUTES = 10
-"""The time for which a recipe has its patches."""
-BUDGETS = (0.1, 4)
-"""Range of the factor by which another time changes their number."""
-MAX_STEPS = 100_000
-"""So many steps that the time ends a training first."""
+FIRST_STEPS = 100_000
+"""The steps of the first recipe, whatever its time."""
 FEWEST_PAIRS = 8
 """Number of pairs that are taken however short the time is, so that two fields can be held out."""
 SECONDS_PER_PAIR = 4
@@ -51,25 +47,23 @@ def proposed_model(
     start = str(settings.given_model)
     description = read_description(settings.given_model)
     network = network_like(start)
+    device: Device = "gpu" if _has_gpu(settings) else this_cpu()
     if model.noisy:
         keys = _from_noisy_slices(proposal, description, start)
+        if device == "gpu" and not is_first_recipe:
+            keys["training"] |= for_gpu(PATCHES.size)[1]
     elif model.factors and (is_first_recipe or network["architecture"] != "native"):
         keys = _from_interpolated_planes(proposal, model.factors, description, settings.thickness)
     else:
-        keys = fine_tuned(proposal, model, start, "gpu" if _has_gpu(settings) else this_cpu())
+        keys = fine_tuned(proposal, model, start, device)
     if model.factors:
         keys["factor"] = model.factors
     keys["network"] = network | keys.get("network", {})
     keys["training"] |= {"init_from": start, "minutes": minutes, "seed": seed}
-    keys["training"] |= {"steps": MAX_STEPS, "patience": None}
+    keys["training"] |= {"steps": FIRST_STEPS, "patience": None}
+    if not is_first_recipe:
+        keys = within_budget(keys, device, minutes)
     return parse(Model, {"task": model.task, "datasets": model.datasets, **keys})
-
-
-def within_budget(model: Model, minutes: float) -> Model:
-    """Return a recipe whose patches, and so the time to prepare them, are in proportion to its minutes."""
-    least, most = BUDGETS
-    budget = min(max(minutes / USUAL_MINUTES, least), most)
-    return model.but(patches=model.patches.but(limit=round(budget * model.patches.limit)))
 
 
 def usable_pairs(minutes: float, pixels: int, settings: Enhancement) -> int:
@@ -88,7 +82,7 @@ def _has_gpu(settings: Enhancement) -> bool:
 def _from_noisy_slices(proposal: Proposal, start: Description, name: str) -> dict[str, Any]:
     """Return the recipe of a denoiser that goes on predicting hidden pixels, or else of `distillation`."""
     size = fitting_size(PATCHES, smallest_shape(proposal), MARGIN)
-    patches = PATCHES.but(size=size, context=start.context)
+    patches = {"size": size, "limit": PATCHES.limit, "context": start.context}
     if start.learned_from == "hidden pixels":
         blind_spot = getattr(start.network, "blind_spot", None)
         return {"patches": patches, "training": {**SCHEDULE, "blind_spot": blind_spot}}
@@ -96,7 +90,7 @@ def _from_noisy_slices(proposal: Proposal, start: Description, name: str) -> dic
         raise ConfigError(f"--model {name}: it cannot be adapted without ground truth; give image pairs")
     has_own_mean = getattr(start.network, "mean", None) or start.has_variance
     return {
-        "patches": patches.but(overlap=0.0),
+        "patches": patches | {"overlap": 0.0},
         "augmentation": {"transposition": False},  # scan noise has a direction
         "training": {**SCHEDULE, "mean_share": 1.0 if has_own_mean else 0.75},
     }
@@ -113,7 +107,7 @@ def _from_interpolated_planes(
     size = fitting_size(PATCHES, smallest_shape(proposal), max(factors), gap_length(max(factors), thickness))
     return {
         "thickness": thickness,
-        "patches": PATCHES.but(size=size, left_out_slices=leaves_out),
+        "patches": {"size": size, "limit": PATCHES.limit, "left_out_slices": leaves_out},
         "augmentation": {"gain": 0.3, "brightness_jump": 0.03, "disturbances": start.corrects_slices},
         "training": {**SCHEDULE, "mean_share": 0.75},
     }

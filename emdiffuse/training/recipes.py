@@ -1,18 +1,19 @@
-"""The settings with which `init` and `adapt` fine-tune a model, by task and device.
+"""The settings with which `init` and `adapt` train a model, by task, device and time.
 
 On a CPU, time is short: small batches of small patches take the most steps. A GPU gets steps of at least
-0.5 TFLOP, so that it does not wait for launches. Every recipe ends with a mean, a variance and a sampler.
-``python -m benchmarks training`` measures the recipes for a CPU.
+0.5 TFLOP, so that it does not wait for launches. Every fine-tuning ends with a mean, a variance and a
+sampler. ``python -m benchmarks training`` measures the recipes for a CPU.
 """
 
 from __future__ import annotations
 
-from math import sqrt
+from math import ceil, sqrt
 from typing import Any, Literal
 
 import numpy as np
 from numpy.typing import NDArray
 
+from emdiffuse.config import Patches
 from emdiffuse.config.datasets import Disturbances
 from emdiffuse.config.shipped import is_shipped_name, model_folder, newest, shipped_model_for
 from emdiffuse.config.tasks import TASKS
@@ -33,7 +34,13 @@ TYPICAL_SECTIONS = Disturbances(noise=0.04, correlation=0.3, flicker=0.02, contr
 LEFT_OVER = {"flicker": 0.01, "contrast": 0.02, "warp": 0.15}
 """What is typically left of them after alignment and the correction of brightness."""
 COMMON = {"optimizer": "muon", "learning_rate": 1e-3, "ema": 0.99, "uncertainty_share": 0.1}
-"""Training settings of every recipe."""
+"""Training settings of every fine-tuning."""
+CPU_MINUTES, GPU_MINUTES = 10, 20
+"""The usual time of a training, for which a recipe has its amount of data."""
+DATA_SCALES = (0.1, 12)
+"""Range of the factor by which another time changes that amount; the upper end bounds the size of a store."""
+STEPS_PER_MINUTE = 3000
+"""More steps than any device takes with these recipes, so that a training uses all its time."""
 WINDOWS, WINDOW = 8, 256
 """Number and side of the windows in which the noise of a volume is measured."""
 NOISY = 0.2
@@ -58,7 +65,7 @@ def fine_tuning(task: str, start: str, device: Device, side: int = 0) -> Recipe:
             f"--model {start}: it cannot learn from these data; use `--model {shipped_model_for(task)}`"
         )
 
-    patches, training = _for_gpu(side) if device == "gpu" else _for_cpu(task)
+    patches, training = for_gpu(side) if device == "gpu" else _for_cpu(task)
     training = {"init_from": start, **training, **COMMON}
     network = {} if is_shipped_name(start) else inherited
     augmentation: dict[str, Any] = {}
@@ -66,7 +73,7 @@ def fine_tuning(task: str, start: str, device: Device, side: int = 0) -> Recipe:
         training["precision"] = "bfloat16"
     if task == "vemdiffuse-a":
         restorer = f"vemdiffuse@{newest('vemdiffuse')}"
-        patches |= {"restored_planes": True, "restorer": restorer, "overlap": 0.75}
+        patches |= {"restored_planes": True, "restorer": restorer}
         training["learning_rate"] = 4e-4  # it has little to learn, and much to forget
     if not TASKS[task].volumetric:
         has_mean = bool(inherited.get("mean"))  # without it, a reverse process would start from scratch
@@ -78,18 +85,53 @@ def fine_tuning(task: str, start: str, device: Device, side: int = 0) -> Recipe:
     return {"patches": patches, "augmentation": augmentation, "network": network, "training": training}
 
 
+def from_noisy_images(start: str | None, device: Device, side: int = 0) -> Recipe:
+    """Return the sections for a denoiser without clean images, from scratch if there is no `start`."""
+    patches: Section = {"size": 64}
+    training: Section = {"validate_every": 100}
+    network: Section = {"blocks": 1}  # half the blocks take twice the steps
+    if device == "gpu":
+        patches, training = for_gpu(side)
+        network = {}
+    if start is not None:
+        network = {} if is_shipped_name(start) else network_like(start) | {"mean": None}
+        training = {"init_from": start, **training}
+    return {"patches": patches, "network": network, "training": training}
+
+
+def within_budget(recipe: Recipe, device: Device, minutes: float | None = None) -> Recipe:
+    """Return a recipe whose steps and amount of data follow from its time.
+
+    Without `minutes`, a recipe keeps any steps of its own, and otherwise gets the usual time.
+    """
+    usual = GPU_MINUTES if device == "gpu" else CPU_MINUTES
+    patches = dict(recipe["patches"])
+    training = dict(recipe["training"])
+    if minutes or "steps" not in training:
+        minutes = minutes or usual
+        training |= {"steps": steps_in(minutes), "minutes": minutes}
+    scale = float(np.clip((minutes or usual) / usual, *DATA_SCALES))
+    patches["limit"] = round(scale * patches.get("limit", Patches().limit))
+    return recipe | {"patches": patches, "training": training}
+
+
+def steps_in(minutes: float) -> int:
+    """Return a number of steps that outlasts a time."""
+    return ceil(STEPS_PER_MINUTE * minutes)
+
+
 def _for_cpu(task: str) -> tuple[Section, Section]:
-    # A CPU gets little data, of which a smaller held-out part would not show a gain reliably. With an odd
-    # stride, the patches meet the network's grid in every phase.
-    patches: Section = {"size": 48, "validation": 0.25, "overlap": 0.77, "limit": 6000}
+    # A CPU gets little data, of which a smaller held-out part would not show a gain reliably.
+    patches: Section = {"size": 48, "validation": 0.25, "limit": 6000}
     if task == "vemdiffuse-i":  # more patches matter more than samples along z
-        patches |= {"axes": ["z", "y", "x"], "overlap": 0.75}
+        patches["axes"] = ["z", "y", "x"]
     return patches, {"steps": 1000, "batch": 4, "mean_share": 0.75, "warmup": 20, "validate_every": 100}
 
 
-def _for_gpu(side: int) -> tuple[Section, Section]:
+def for_gpu(side: int) -> tuple[Section, Section]:
+    """Return the keys of `patches` and of `training` that keep a GPU busy, given the side of the images."""
     size, batch = (128, 96) if side >= 3 * 128 else (64, 384)  # batches that 2, 3, 4 or 8 GPUs can share
-    return {"size": size}, {"steps": 2000, "minutes": 20, "batch": batch}
+    return {"size": size}, {"batch": batch}
 
 
 def disturbances_of(volume: Voxels, thick: bool, training: Voxels | None = None) -> dict[str, float]:

@@ -65,7 +65,7 @@ def workspace(tmp_path, samples, models, monkeypatch):
         monkeypatch.setattr(f"emdiffuse.{module}.RESTORER", "vemdiffuse")
     monkeypatch.setattr("emdiffuse.decision.decision.FILLER", shipped.model_ref("vemdiffuse"))
     monkeypatch.setitem(CORRECTING, "denoiser", "emdiffuse-n@1")
-    monkeypatch.setattr("emdiffuse.enhance.adapt_settings.MAX_STEPS", 2)
+    monkeypatch.setattr("emdiffuse.training.recipes.steps_in", lambda minutes: 2)
     monkeypatch.chdir(tmp_path)
     return tmp_path
 

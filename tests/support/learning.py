@@ -24,8 +24,8 @@ def train_briefly(monkeypatch, steps=2, samples=False):
     if not samples:
         monkeypatch.setattr("emdiffuse.training.result.sample_errors", lambda model, trials: np.ones(2))
     for name, value in {
-        "enhance.adapt_settings.MAX_STEPS": steps,
-        "enhance.adapt_settings.BUDGETS": (0.005, 0.005),
+        "training.recipes.steps_in": lambda minutes: steps,
+        "training.recipes.DATA_SCALES": (0.005, 0.005),
         "enhance.distillation.TRAINING_WINDOWS": 3,
         "enhance.distillation.TEST_WINDOWS": 1,
         "patches.held_out.MOST_VOLUMES": 1,

@@ -2,10 +2,10 @@
 
 
 rule patches:
-    """Cut the examples on which a model is trained.
+    """Store the data on which a model is trained and validated.
 
-    Patches lie on regular grids, and blank ones are left out. Those for validation share no voxel with those for
-    training.
+    Training crops its patches anew from blocks, wherever they are neither blank nor masked. The patches for
+    validation are fixed, and share no voxel with the blocks.
 
     Output: results/patches/{model}.zarr.
     """

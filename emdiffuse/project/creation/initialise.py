@@ -91,11 +91,12 @@ class InitOptions:
     opening: Opening = PLAINLY
     task: str | None = None
     recipe: str | None = None
+    minutes: float | None = None
 
     @property
     def trains(self) -> bool:
         """Whether the user asks for a training, of which `model` is then the start."""
-        return bool(self.train or self.task or self.recipe)
+        return bool(self.train or self.task or self.recipe or self.minutes)
 
     @property
     def training_factor(self) -> float | None:
@@ -165,6 +166,7 @@ def _wish(options: InitOptions) -> Wish:
         options.recipe,
         options.model if options.trains else None,
         factor=options.training_factor,
+        minutes=options.minutes,
     )
 
 
@@ -175,7 +177,7 @@ def _feasible_proposal(
     try:
         return options, _proposal(datasets, options, device)
     except ConfigError as obstacle:
-        if not (options.train and options.model) or options.task or options.recipe:
+        if not (options.train and options.model) or options.task or options.recipe or options.minutes:
             raise
         without_training = replace(options, train=False)
         proposal = _proposal(datasets, without_training, device)

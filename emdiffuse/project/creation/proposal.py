@@ -73,7 +73,8 @@ class GivenModel:
 class Wish:
     """The user's choices for a training; `start` is the model to fine-tune.
 
-    `factor` is the anisotropy factor for which isotropic volumes are to train a model.
+    `factor` is the anisotropy factor for which isotropic volumes are to train a model, and `minutes` the time
+    of the training.
 
     Outside a project, there is no report to hold out test data for, and a denoiser learns from the
     neighbouring slices of a volume, however clean these are.
@@ -84,11 +85,12 @@ class Wish:
     start: GivenModel | None = None
     for_project: bool = True
     factor: float | None = None
+    minutes: float | None = None
 
     @property
     def is_stated(self) -> bool:
-        """Whether anything was said. The report then compares the model with the shipped one in any case."""
-        return self != Wish()
+        """Whether more than the time was said; the report then always has the shipped model too."""
+        return self != Wish(minutes=self.minutes)
 
     def with_recipe_of_start(self) -> Wish:
         """Add the recipe that the starting model needs, and refuse options that do not suit it."""

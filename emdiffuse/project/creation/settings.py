@@ -8,13 +8,13 @@ from typing import Any
 
 from emdiffuse.config import Patches
 from emdiffuse.config.published import PUBLISHED
-from emdiffuse.config.shipped import is_shipped_name, shipped_model_for
+from emdiffuse.config.shipped import shipped_model_for
 from emdiffuse.patches.gaps import gap_length
 from emdiffuse.patches.origins import training_length
 from emdiffuse.project.creation.proposal import ModelToTrain, Proposal, Wish
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.progress import logger
-from emdiffuse.training.recipes import Device, disturbances_of, fine_tuning
+from emdiffuse.training.recipes import Device, disturbances_of, fine_tuning, from_noisy_images, within_budget
 from emdiffuse.training.starting_model import network_like
 
 SIDES = (128, 64, 48, 32, 16)
@@ -31,10 +31,12 @@ def with_recipe(proposal: Proposal, wish: Wish, device: Device) -> Proposal:
     if wish.recipe == "published":
         keys = _published(proposal, model, wish)
     elif model.noisy:
-        keys = _without_clean_images(start if wish.start or wish.recipe else None)
+        keys = from_noisy_images(
+            start if wish.start or wish.recipe else None, device, min(smallest_shape(proposal)[1:])
+        )
     else:
         keys = fine_tuned(proposal, model, start, device)
-    keys["patches"].setdefault("limit", Patches().limit)  # written out, as it sets the budget
+    keys = within_budget(keys, device, wish.minutes)
     if wish.start:
         keys["training"]["init_from"] = wish.start.weights
     settings = {key: value for key, value in keys.items() if value}
@@ -77,16 +79,6 @@ def fitting_size(patches: Patches, shape: Sequence[int], margin: int, fewest_row
         if size <= min(patches.size, rows, width):
             break
     return size
-
-
-def _without_clean_images(start: str | None) -> dict[str, Any]:
-    """Return the recipe for noisy images; from scratch, half the blocks take twice the steps."""
-    patches = {"size": 64, "overlap": 0.5}
-    training = {"minutes": 10, "validate_every": 100}
-    if start is None:
-        return {"patches": patches, "network": {"blocks": 1}, "training": training}
-    network = {} if is_shipped_name(start) else network_like(start) | {"mean": None}
-    return {"patches": patches, "network": network, "training": {"init_from": start, **training}}
 
 
 def _published(proposal: Proposal, model: ModelToTrain, wish: Wish) -> dict[str, Any]:

@@ -17,6 +17,8 @@ from emdiffuse.config import Dataset, Model
 
 SAMPLED_VOXELS = 64 * 32 * 256**2
 """Most voxels that an evaluation measures; see `evaluation.blocks`, which is slow to import."""
+BLOCK_OVERLAP = 1.4
+"""Typical ratio of the side of a training block to the distance between two blocks."""
 
 
 class Size(NamedTuple):
@@ -60,7 +62,7 @@ RATES = {
     "check_alignment": Rate(70, item=0.002, most=2**30),
     "record": Rate(100),  # of an input that has none yet
     "finish": Rate(6),  # what the workers of a dataset have done
-    "patches": Rate(10, item=0.025),
+    "patches": Rate(10, item=0.003),
     "plan": Rate(restored=0.3),  # 5 ms for each shard, on a network file system
     "pyramid": Rate(restored=0.3),
     "calibrate": Rate(restored=250, most=SAMPLED_VOXELS),
@@ -137,11 +139,13 @@ def alignment(dataset: Dataset) -> tuple[str, ...]:
 
 
 def size_of_patches(model: Model, voxels: float) -> Size:
-    """Return the size of cutting patches from so many voxels, and of restoring the blocks that need it."""
+    """Return the size of storing blocks, in patches, and of restoring the blocks that need it."""
     settings = model.patches
-    orientations = len(settings.axes) if model.volumetric else 1
-    step = max(settings.size * (1 - settings.overlap), 1)
-    patches = min(ceil(orientations * voxels / step**2), settings.limit)
+    copies = BLOCK_OVERLAP**2
+    if model.volumetric:  # each kind of gap has its own blocks, and a patch counts as several slices
+        kinds = 2 * max(model.factors) if model.task == "vemdiffuse-a" else len(settings.axes)
+        copies *= BLOCK_OVERLAP * kinds * len(model.factors) / (max(model.factors) + 3)
+    patches = min(ceil(copies * voxels / settings.size**2), settings.limit)
     if not settings.restored_planes:
         return Size(patches, voxels)
 

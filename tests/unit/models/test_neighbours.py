@@ -322,7 +322,7 @@ def test_even_denoises_thick_slices():
 
 @pytest.mark.slow
 def test_denoiser_adapted_to_a_noisy_volume_is_not_worse(tmp_path, caplog, monkeypatch):
-    monkeypatch.setattr("emdiffuse.enhance.adapt_settings.MAX_STEPS", 3)
+    monkeypatch.setattr("emdiffuse.training.recipes.steps_in", lambda minutes: 3)
     monkeypatch.setattr("emdiffuse.enhance.distillation.TRAINING_WINDOWS", 4)
     monkeypatch.setattr("emdiffuse.enhance.distillation.TEST_WINDOWS", 2)
     truth, settings = TISSUE[:8], Enhancement(model_folder("vemdiffuse"), model_named=False)

@@ -112,7 +112,7 @@ def test_adapting_to_displaced_pairs_states_the_gain_on_new_scans(specimen, tmp_
         for role, image in (("noisy", scan(warp(clean, identity(clean.shape) + 2.5))), ("clean", clean)):
             (tmp_path / "pairs" / role).mkdir(parents=True, exist_ok=True)
             tifffile.imwrite(tmp_path / "pairs" / role / f"{number}.tif", image)
-    monkeypatch.setattr("emdiffuse.enhance.adapt_settings.MAX_STEPS", 30)
+    monkeypatch.setattr("emdiffuse.training.recipes.steps_in", lambda minutes: 30)
     adapt(tmp_path / "pairs", tmp_path / "mine", Enhancement(model_folder("vemdiffuse"), model_named=False))
 
     noisy, models = scan(test), ("emdiffuse-n", tmp_path / "mine")

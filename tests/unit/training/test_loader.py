@@ -7,6 +7,7 @@ import pytest
 from learning import model_settings
 
 from emdiffuse.config import Training
+from emdiffuse.config.models import Examples
 from emdiffuse.patches.cut import PatchStore
 from emdiffuse.training import convergence, feed
 
@@ -25,7 +26,7 @@ def test_loader_draws_with_as_many_threads_as_were_requested(store, monkeypatch,
         return draw(*arguments)
 
     monkeypatch.setattr(feed, "draw_examples", watched)
-    model = model_settings().but(examples={"recorded": {"a": 1}})
+    model = model_settings().but(examples=Examples(recorded={"a": 1}))
     examples = feed.batches(PatchStore(store), model, np.arange(4), 0)
     next(examples)
     examples.close()

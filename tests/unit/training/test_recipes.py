@@ -1,12 +1,16 @@
 """The recipes that `init` and `adapt` propose."""
 
+from dataclasses import replace
+
 import numpy as np
 import pytest
+import tifffile
 import torch
 from helpers import write_pairs
 from torch.utils.flop_counter import FlopCounterMode
 
-from emdiffuse.config import Model
+from emdiffuse.config import Config, Model, read_config
+from emdiffuse.config.settings import parse
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.core.batch import Batch
@@ -15,6 +19,9 @@ from emdiffuse.models.description import read_description
 from emdiffuse.models.networks.build import build_network
 from emdiffuse.models.processes import new_process
 from emdiffuse.patches.cut import PatchStore, cut_patches
+from emdiffuse.project.creation.cluster import Cluster
+from emdiffuse.project.creation.initialise import InitOptions, initialise
+from emdiffuse.project.workflow import WORKFLOW_ROOT
 from emdiffuse.training.feed import draw_batch
 from emdiffuse.training.recipes import disturbances_of, fine_tuning
 from emdiffuse.training.state import network_spec
@@ -49,6 +56,33 @@ def test_step_on_a_gpu_has_half_a_teraflop(task, side):
 def test_precision_suits_the_device(device, precision):
     model = Model(task="emdiffuse-n", datasets=("a",), **fine_tuning("emdiffuse-n", "emdiffuse-n", device))
     assert model.training.precision == precision
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("noise", [0, 40])
+def test_minutes_of_init_set_steps_and_data_on_either_device(specimen, tmp_path, noise):
+    images = np.random.default_rng(0).normal(specimen[:64:8], noise).clip(0, 255).astype(np.uint8)
+    tifffile.imwrite(tmp_path / "scans.tif", images, photometric="minisblack")
+
+    def trained(partition, minutes):
+        folder = tmp_path / f"{partition}-{minutes}"
+        cluster = Cluster(gpu_partition=partition)
+        options = InitOptions((str(tmp_path / "scans.tif"),), images=True, cluster=cluster, minutes=minutes)
+        initialise(folder, replace(options, task="emdiffuse-n"))
+        return next(model for model in read_config(folder / "config.yaml").models.values() if model.datasets)
+
+    on_cpu, on_gpu = ([trained(partition, minutes) for minutes in (5, 50)] for partition in (None, "gpu"))
+    for short, long in (on_cpu, on_gpu):
+        assert (short.training.minutes, long.training.minutes) == (5, 50)
+        assert long.training.steps == 10 * short.training.steps
+        assert long.patches.limit == 10 * short.patches.limit
+    assert on_gpu[0].training.batch > 10 * on_cpu[0].training.batch
+
+
+def test_example_of_a_wider_network_has_twice_the_channels():
+    model = parse(Config, (WORKFLOW_ROOT / "config/wide.yaml").read_text()).models["wide"]
+    shipped = read_description(model_folder("vemdiffuse")).network
+    assert network_spec(model, 0.2).channels == 2 * shipped.channels
 
 
 def test_fine_tuned_denoiser_sees_simulated_noise_in_some_examples(specimen, tmp_path):

@@ -1,0 +1,34 @@
+# A native network for gaps with twice the channels of `vemdiffuse`, trained from scratch for four hours on a GPU.
+# Name your own volumes. More kinds of tissue matter more than the width: in the runs of benchmarks/training.md, on a CPU,
+# it gained about 0.05 dB, and this recipe was not run on a GPU. The report compares it with the shipped model.
+#   emdiffuse estimate config/wide.yaml
+#   snakemake --profile profiles/local --configfile config/wide.yaml
+datasets:
+  isotropic: {source: raw/medulla_training1_250.tif, voxel_size: &ten {z: 10, y: 10, x: 10}}
+  held_out: {source: raw/held_out/medulla_far.tif, voxel_size: *ten}
+  thinned: {keep_every: {dataset: held_out, factor: 6}}
+
+models:
+  shipped: {task: vemdiffuse-i, weights: vemdiffuse}
+  wide:
+    task: vemdiffuse-i
+    datasets: [isotropic]
+    factor: [4, 6, 8]
+    thickness: [0, 1]
+    patches: {size: 64, limit: 240000}  # as `init --minutes 240` sets it
+    augmentation: {gain: 0.3, disturbances: true}
+    network: {channels: 64}
+    training:
+      minutes: 240
+      steps: 720000  # the time ends the training before the steps do
+      batch: 96
+      optimizer: muon
+      mean_share: 0.75
+      uncertainty_share: 0.1
+      validate_every: 2000
+
+restorations:
+  - {dataset: thinned, model: wide}
+  - {dataset: thinned, model: shipped}
+
+title: A wider network beside the shipped one
