@@ -50,7 +50,9 @@ def test_lateral_planes_hold_the_measured_grey_values(tmp_path, specimen, slices
     values = specimen[: 3 * slices : 3, :64, :32]
     store = cut(write_volume(tmp_path / "a", values, (24, 8, 8), missing=(4,)), GAPS, tmp_path / "p")
     planes = np.pad(values, ((0, 16), (0, 0), (0, 0)), "symmetric").swapaxes(0, 1) / 127.5 - 1
-    for origin, condition, target in zip(store.origins, *store.read(np.arange(12)), strict=True):
+    for origin, condition, target in zip(
+        store.origins, *store.read(np.arange(len(store.origins))), strict=True
+    ):
         _, _, z, y, x, *_ = Origin(*origin)
         expected = planes[y : y + 10, z : z + 16, x : x + 16]
         np.testing.assert_allclose(condition, expected[::3], atol=1e-3)
