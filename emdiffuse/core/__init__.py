@@ -1,16 +1,16 @@
-"""The method: diffusion, networks and tiles, on NumPy and PyTorch alone.
+"""The core method: diffusion, networks and tiles, which depend only on NumPy and PyTorch.
 
 ``examples/minimal.py`` trains a model and fills the gaps of a volume with nothing else. The rest of emdiffuse
 feeds this core from files, runs it on large and difficult data, and measures the result.
 
 Read it in this order:
 
-1. `batch`: what a network is shown, and the plain estimate that it improves.
+1. `batch`: the input of a network, and the plain estimate (such as linear interpolation) that it improves.
 2. `schedules`, `objectives` and `samplers`: diffusion, as pure functions.
 3. `process` and `flow`: how our networks are trained, and how they restore.
 4. `networks.native`, which is built from `networks.layers`; denoisers add `networks.mean`.
 5. `uncertainty` and `networks.uncertainty`: the variance of the mean's error, and grain around the mean.
-6. `reverse` and `networks.reverse`: the way from a scan to a sharpened image or a sample.
+6. `reverse` and `networks.reverse`: the iterative steps from a scan to a sharpened image or a sample.
 7. `slice_grid` and `tiles`: where the slices of a result lie, and how it is cut into tiles and blended.
 
 `published` and `networks.unet` are the process and the network of Lu et al. (Nature Communications 2024), and

@@ -1,17 +1,15 @@
-"""What a network is shown, and the plain estimate that it improves.
+"""The input of a network, and the plain estimate that the network improves.
 
 Conventions
 -----------
-* A *batch* is the condition of a network: `condition` (N, C, H, W) in [-1, 1], the real slices at
-  `CONDITION_OFFSETS` of a gap or one image; `positions` (N, D), the slices' positions in the gap, NaN if
-  absent; `factor` (N,); `thickness` (N,), the fraction of the slice spacing that a real slice integrates
-  over. An image has one slice, at position 1/2, factor 1 and thickness 0. The four slices of a gap may be
-  followed by what a denoiser removed from each.
+* A *batch* is the condition of a network: N gaps between real slices, in each of which up to D slices are
+  restored, or N images. An image has one slice, at position 1/2, factor 1 and thickness 0. The four slices of
+  a gap may be followed by what a denoiser removed from each.
 * The *plain estimate* is the linear interpolation of a gap, or the image itself.
 * A *blind spot* is a cross: a pixel, and the `reach` pixels on each side along y and x with which its noise
   is correlated. (0, 0) is a single pixel.
-* For a model that learns from hidden pixels, the plain estimate of a pixel must not contain the pixel itself,
-  whose noise would pass into the output. So it is the Gaussian-weighted mean outside the blind spot.
+* For a model that is trained on hidden pixels, the plain estimate of a pixel must not contain the pixel
+  itself, whose noise would pass into the output. So it is the Gaussian-weighted mean outside the blind spot.
 
 Sources: Krull et al. 2019 (Noise2Void, arXiv 1811.10980); Batson and Royer 2019 (Noise2Self, arXiv
 1901.11365); Broaddus et al. 2020 (structured blind spots, doi 10.1109/ISBI45749.2020.9098336).
@@ -30,17 +28,24 @@ from emdiffuse.core.devices import exact_float, to_device
 from emdiffuse.core.slice_grid import CONDITION_OFFSETS
 
 Reach = tuple[int, int]
+"""The number of pixels that a blind spot extends on each side, along y and x."""
 
-SIGMA = 1.2
+SURROUNDINGS_SIGMA = 1.2
 """Standard deviation of the Gaussian weights of the surroundings, in pixels."""
-RADIUS = 4
-"""Half width of the window, in pixels."""
+SURROUNDINGS_RADIUS = 4
+"""Half width of the window of these weights, in pixels."""
 POSITION_FEATURES = 7
 """Number of features of a slice's position; see `position_features`."""
 
 
 class Batch(NamedTuple):
-    """The condition of a network."""
+    """The condition of a network: N gaps with up to D slices to restore in each, or N images.
+
+    * condition: (N, C, H, W) in [-1, 1]; the real slices at `CONDITION_OFFSETS` of a gap, or one image.
+    * positions: (N, D); the position of each slice to restore in its gap, NaN if the slice is absent.
+    * factor: (N,); the anisotropy factor.
+    * thickness: (N,); the fraction of the slice spacing that a real slice integrates over.
+    """
 
     condition: Tensor
     positions: Tensor
@@ -55,7 +60,7 @@ class Batch(NamedTuple):
 
     @classmethod
     def of_gaps(cls, condition: Tensor, positions: Tensor, factor: float, thickness: float = 0.0) -> Batch:
-        """Return the batch of gaps (N, 4, H, W) of one kind, with positions (D,)."""
+        """Return a batch of gaps (N, 4, H, W) that share their positions (D,), factor and thickness."""
         ones = torch.ones(len(condition), device=condition.device)
         expanded = positions.to(condition.device).expand(len(condition), -1)
         return cls(condition, expanded, factor * ones, thickness * ones)
@@ -76,12 +81,13 @@ def position_features(positions: Tensor, factor: Tensor, thickness: Tensor) -> T
     Maps (N, D) to (N, D, `POSITION_FEATURES`): three powers of the centred position, the log distances to
     both real slices, the factor and the thickness.
     """
-    middle = 2 * positions - 1
-    to_before, to_after = positions * factor[:, None], (1 - positions) * factor[:, None]
+    centred = 2 * positions - 1
+    to_before = positions * factor[:, None]
+    to_after = (1 - positions) * factor[:, None]
     features = [
-        middle,
-        middle.square(),
-        middle**3,
+        centred,
+        centred.square(),
+        centred**3,
         (1 + to_before.square()).log2() / 4,
         (1 + to_after.square()).log2() / 4,
         (factor.log2() / 2)[:, None].expand_as(positions),
@@ -108,7 +114,8 @@ def linear_interpolation(condition: Tensor, positions: Tensor) -> Tensor:
 
     Positions are clamped to [0, 1]; NaN gives the slice before the gap.
     """
-    before, after = condition[:, 1:2], condition[:, 2:3]
+    before = condition[:, 1:2]
+    after = condition[:, 2:3]
     t = positions.nan_to_num(0.0).clamp(0, 1)[:, :, None, None]
     return torch.addcmul(before, t, after - before)
 
@@ -116,7 +123,7 @@ def linear_interpolation(condition: Tensor, positions: Tensor) -> Tensor:
 def cubic_interpolation(batch: Batch) -> Tensor:
     """Interpolate the gaps of a batch by the Catmull-Rom spline through their four slices.
 
-    Averaging over a thickness T adds T^2 / 24 times the second derivative to a slice, which is taken away.
+    Averaging over a thickness T adds T^2 / 24 times the second derivative to a slice, which is subtracted.
     """
     a, b, c, d, *_ = batch.condition.split(1, dim=1)
     t = batch.positions.nan_to_num(0.0).clamp(0, 1)[:, :, None, None]
@@ -126,16 +133,17 @@ def cubic_interpolation(batch: Batch) -> Tensor:
 
 
 def cross(reach: Reach, radius: int) -> Tensor:
-    """Return the blind spot in a window (2 radius + 1, 2 radius + 1), bool."""
+    """Return the mask of a blind spot in a square window of side ``2 * radius + 1``."""
     y, x = torch.meshgrid(*(torch.arange(-radius, radius + 1),) * 2, indexing="ij")
     return ((x == 0) & (y.abs() <= reach[0])) | ((y == 0) & (x.abs() <= reach[1]))
 
 
 @functools.cache
-def _kernel(reach: Reach, device: torch.device, dtype: torch.dtype) -> Tensor:
-    offsets = torch.arange(-RADIUS, RADIUS + 1, dtype=torch.float64)
-    line = torch.exp(-0.5 * (offsets / SIGMA) ** 2)
-    weights = torch.outer(line, line).masked_fill(cross(reach, RADIUS), 0.0)
+def _surroundings_kernel(reach: Reach, device: torch.device, dtype: torch.dtype) -> Tensor:
+    """Return normalised Gaussian weights that are zero in the blind spot."""
+    offsets = torch.arange(-SURROUNDINGS_RADIUS, SURROUNDINGS_RADIUS + 1, dtype=torch.float64)
+    profile = torch.exp(-0.5 * (offsets / SURROUNDINGS_SIGMA) ** 2)
+    weights = torch.outer(profile, profile).masked_fill(cross(reach, SURROUNDINGS_RADIUS), 0.0)
     return (weights / weights.sum())[None, None].to(device, dtype)
 
 
@@ -145,7 +153,7 @@ def surroundings(images: Tensor, reach: Reach) -> Tensor:
     Autocast and TF32 are avoided, because no network corrects the rounding of this estimate.
     """
     exact = images.to(torch.promote_types(images.dtype, exact_float(images.device)))
-    kernel = _kernel(reach, exact.device, exact.dtype)
+    kernel = _surroundings_kernel(reach, exact.device, exact.dtype)
     with torch.autocast(images.device.type, enabled=False):
-        weights = F.conv2d(torch.ones_like(exact[:1]), kernel, padding=RADIUS)
-        return (F.conv2d(exact, kernel, padding=RADIUS) / weights).to(images.dtype)
+        weights = F.conv2d(torch.ones_like(exact[:1]), kernel, padding=SURROUNDINGS_RADIUS)
+        return (F.conv2d(exact, kernel, padding=SURROUNDINGS_RADIUS) / weights).to(images.dtype)

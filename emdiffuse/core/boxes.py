@@ -34,7 +34,11 @@ def hull(boxes: Iterable[Box]) -> Box:
 
 
 def cells_in(box: Box, cell: Sequence[int], shape: Sequence[int]) -> Iterator[tuple[tuple[int, ...], Box]]:
-    """Yield the position and the box of each cell that overlaps a box, in a regular grid over an array."""
+    """Yield the grid index and the box of each cell of a regular grid that overlaps a box.
+
+    * cell: the shape of a cell.
+    * shape: the shape of the array that the grid covers, to which the last cells are clipped.
+    """
     ranges = (range(side.start // n, -(-side.stop // n)) for side, n in zip(box, cell, strict=True))
     for index in itertools.product(*ranges):
         sides = zip(index, cell, shape, strict=True)
@@ -60,7 +64,7 @@ def expand_axes(box: Box, margins: Sequence[int], shape: Sequence[int]) -> Box:
 
 
 def with_bounds(index: Sequence[slice], shape: Sequence[int]) -> Box:
-    """Return the box that some slices, which may be open or too long, select from an array."""
+    """Turn slices that may be open-ended or too long into a box within an array of the given shape."""
     return tuple(slice(*side.indices(length)) for side, length in zip(index, shape, strict=True))
 
 
@@ -70,13 +74,13 @@ def coarsened(box: Sequence[slice], scale: int) -> Box:
 
 
 def slice_around(centre: int, size: int, limits: slice) -> slice:
-    """Return at most `size` indices within some limits, as nearly around a centre as these allow."""
+    """Return a range of at most `size` indices, centred on `centre` as far as the limits allow."""
     start = max(min(centre - size // 2, limits.stop - size), limits.start)
     return slice(start, min(start + size, limits.stop))
 
 
 def central_slice(length: int, size: int, offset: int = 0) -> slice:
-    """Return the central `size` of the `length` indices that begin at `offset`, or all if there are fewer."""
+    """Return the central part, at most `size` long, of the range from `offset` to ``offset + length``."""
     start = offset + max((length - size) // 2, 0)
     return slice(start, start + min(size, length))
 

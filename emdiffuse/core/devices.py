@@ -1,4 +1,4 @@
-"""What differs between the devices of PyTorch."""
+"""Choose data types and copy tensors in the way that suits each PyTorch device."""
 
 from __future__ import annotations
 

@@ -18,11 +18,11 @@ from emdiffuse.core.schedules import log_snr_levels, q_sample
 GAMMA_LAST = 0.998
 """Highest level at which a native network is evaluated; the remaining noise is below that of the data."""
 
-GAMMA_SHARP = 0.99
-"""Highest starting level of a flow from the mean, so that steps remain."""
+MAX_STARTING_GAMMA = 0.99
+"""Highest level from which sharpening starts, so that some noise is left to remove."""
 
 POWER_FLOOR = 0.1
-"""Power of the flow, in units of the residual's variance, below which examples have less weight."""
+"""Mean square of the target, in units of the residual's variance, below which an example has less weight."""
 
 ERROR_EXPONENT = 0.65
 """Exponent with which a denoiser's error grows with the noise variance."""
@@ -32,15 +32,17 @@ MIN_VARIANCE = 0.004
 
 def starting_level(time: float) -> float:
     """Return the level at which sampling starts, for a time of the flow from 0 (data) to 1 (noise)."""
-    return min((1 - time) ** 2 / ((1 - time) ** 2 + time**2), GAMMA_SHARP)
+    return min((1 - time) ** 2 / ((1 - time) ** 2 + time**2), MAX_STARTING_GAMMA)
 
 
 def _error_and_power(output: Tensor, wanted: Tensor) -> tuple[Tensor, Tensor]:
-    """Return the mean squares of the error and of the target on the present slices of each example."""
+    """Return the mean squared error and the mean squared target of each example, without absent slices."""
     present = ~wanted[:, :, :1, :1].isnan()
     target = wanted.nan_to_num(0.0)
-    errors = ((output.float() - target).square() * present).mean((2, 3)).sum(1) / present.sum((1, 2, 3))
-    return errors, (target.square() * present).mean((2, 3)).sum(1) / present.sum((1, 2, 3))
+    slice_counts = present.sum((1, 2, 3))
+    errors = ((output.float() - target).square() * present).mean((2, 3)).sum(1) / slice_counts
+    power = (target.square() * present).mean((2, 3)).sum(1) / slice_counts
+    return errors, power
 
 
 def even_loss(output: Tensor, wanted: Tensor) -> Tensor:
@@ -60,7 +62,7 @@ class NativeProcess:
     mean_share : float
         Fraction of a training batch at pure noise, where the network learns the posterior mean.
     blind_spot : tuple of int, optional
-        For a network that learns from hidden pixels: extent of the blind spot along y and x.
+        For a network that is trained on hidden pixels: extent of the blind spot along y and x.
     even : bool
         Whether light and heavy noise have equal weight in the loss.
     """
@@ -88,12 +90,16 @@ class NativeProcess:
             The arguments of `NativeNetwork.forward`, and the flow (N, D, H, W).
         """
         x0 = (target - self.plain(batch)) / self.scale
+
+        # Draw a time and noise for each example. Those that train the mean get the time 1, and no noise.
         pure_noise = draws.first(self.mean_share)
-        means = to_device(pure_noise, x0.device)
+        trains_mean = to_device(pure_noise, x0.device)
         time = torch.sigmoid(draws.normal()).to(x0.device)
-        time[means] = 1.0
+        time[trains_mean] = 1.0
         eps = draws.normal(*x0.shape[1:]).to(x0.device)
-        eps[means] = 0.0
+        eps[trains_mean] = 0.0
+
+        # Convert the time of the flow to a level, and add the noise to the residual.
         gamma = (1 - time) ** 2 / ((1 - time) ** 2 + time**2)
         x = q_sample(x0.nan_to_num(0.0), gamma, eps)
         return (x, gamma, *batch, pure_noise), training_target("flow", x0, eps)
@@ -105,7 +111,7 @@ class NativeProcess:
         small changes between slices are learned as well as others; `POWER_FLOOR` prevents empty examples from
         dominating. If pixels were hidden, only these count.
         """
-        if self.blind_spot is not None:  # equal weights: the power of few noisy pixels is itself noise
+        if self.blind_spot is not None:  # equal weights: the power of a few noisy pixels is unreliable
             return masked_mse(output, wanted)
         if self.even:
             return even_loss(output, wanted)
@@ -124,9 +130,9 @@ class NativeProcess:
         """Return the posterior mean (N, D, H, W) in one evaluation: at pure noise, it is minus the flow."""
         base = self.plain(batch)
         gamma = torch.zeros(len(base), device=base.device)
-        flow = _bound(network, batch)(base.new_zeros(()).expand_as(base), gamma)
-        reusable = base.shape[1] > 1 and not torch.is_grad_enabled()  # an image is the condition itself
-        return torch.add(base, flow.to(base.dtype), alpha=-self.scale, out=base if reusable else None)
+        flow = _bind_network(network, batch)(base.new_zeros(()).expand_as(base), gamma)
+        can_overwrite = base.shape[1] > 1 and not torch.is_grad_enabled()  # for an image, it is the condition
+        return torch.add(base, flow.to(base.dtype), alpha=-self.scale, out=base if can_overwrite else None)
 
     def plain(self, batch: Batch) -> Tensor:
         """Return the plain estimate to which the residual is added, (N, D, H, W)."""
@@ -135,11 +141,12 @@ class NativeProcess:
     def sharpen(
         self, network: nn.Module, batch: Batch, sampler: Sampler, mean: Tensor, white: White
     ) -> Tensor:
-        """Sharpen the posterior mean: add noise of the level `sampler.sharpen` (0 to 1), and follow the flow.
+        """Sharpen the posterior mean by adding noise and following the flow back to the data.
 
-        The closer to 1, the more noise becomes texture; at 1 the mean is forgotten, and the result is a
-        sample. At equal PSNR the result is sharper than a weighted mean of mean and sample. After Ohayon et
-        al. 2024 (arXiv 2410.00418), who train a separate flow; here the sampling flow is used.
+        `sampler.sharpen` (0 to 1) sets the amount of noise. The closer it is to 1, the more noise becomes
+        texture; at 1 the mean is forgotten, and the result is a sample. At equal PSNR the result is sharper
+        than a weighted mean of mean and sample. After Ohayon et al. 2024 (arXiv 2410.00418), who train a
+        separate flow; here the sampling flow is used.
 
         Parameters
         ----------
@@ -167,16 +174,16 @@ class NativeProcess:
     @staticmethod
     def denoiser(network: nn.Module, batch: Batch) -> Denoiser:
         """Bind a network to its condition, and return a denoiser of the residual in units of `scale`."""
-        flow = as_denoiser(_bound(network, batch), "flow")
+        flow = as_denoiser(_bind_network(network, batch), "flow")
 
         def denoise(x: Tensor, gamma: Tensor) -> Tensor:
-            visible = (gamma > 0).to(x.dtype)[:, None, None, None]
-            return flow(x * visible, gamma)
+            has_signal = (gamma > 0).to(x.dtype)[:, None, None, None]
+            return flow(x * has_signal, gamma)
 
         return denoise
 
 
-def _bound(network: nn.Module, batch: Batch) -> Callable[[Tensor, Tensor], Tensor]:
+def _bind_network(network: nn.Module, batch: Batch) -> Callable[[Tensor, Tensor], Tensor]:
     """Return ``flow(x, gamma)`` of a network for a batch; a compiled network cannot precompute anything."""
     if isinstance(network, NativeNetwork):
         return network.bind(*batch)

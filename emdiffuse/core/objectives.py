@@ -26,7 +26,7 @@ from torch import Tensor
 
 from emdiffuse.core.schedules import Level, alpha_sigma
 
-Prediction = Literal["epsilon", "flow", "velocity"]
+PredictionType = Literal["epsilon", "flow", "velocity"]
 NetworkFunction = Callable[[Tensor, Tensor], Tensor]
 Denoiser = Callable[[Tensor, Tensor], Tensor]
 
@@ -35,7 +35,7 @@ SMALLEST_DIFFICULTY = 1e-3
 
 
 def as_denoiser(
-    network: NetworkFunction, prediction: Prediction, clip: tuple[float, float] | None = None
+    network: NetworkFunction, prediction: PredictionType, clip: tuple[float, float] | None = None
 ) -> Denoiser:
     """Turn a network into a denoiser, so that every sampler works with every prediction.
 
@@ -59,7 +59,7 @@ def as_denoiser(
     return denoise
 
 
-def training_target(prediction: Prediction, x0: Tensor, eps: Tensor, gamma: Level = 0.0) -> Tensor:
+def training_target(prediction: PredictionType, x0: Tensor, eps: Tensor, gamma: Level = 0.0) -> Tensor:
     """Return the target of a network for the input ``q_sample(x0, gamma, eps)``."""
     _require_prediction(prediction)
     if prediction == "velocity":
@@ -98,5 +98,5 @@ def difficulty_aware(target: Tensor, output: Tensor) -> Tensor:
 
 
 def _require_prediction(prediction: str) -> None:
-    if prediction not in get_args(Prediction):
+    if prediction not in get_args(PredictionType):
         raise ValueError(f"a network predicts 'velocity', 'epsilon' or 'flow', not {prediction!r}")

@@ -1,11 +1,11 @@
-"""A process says how a network is trained and how it restores; this is what all processes share.
+"""What all processes share. A process defines how a network is trained and how it restores.
 
 Conventions
 -----------
 * ``process.example(batch, target, draws)`` draws levels and noise, and returns the network's arguments and
   its target output, each with N first, so that a batch can be processed in parts.
-* Random numbers are drawn for a whole batch, of which each worker uses its rows (`Draws`), so sharing a
-  batch changes nothing.
+* Random numbers are drawn for a whole batch, of which each worker uses its rows (`Draws`), so splitting a
+  batch among workers changes nothing.
 * ``process.sample(network, batch, sampler, white)`` draws one image of each slice, (N, D, H, W) in [-1, 1];
   ``white(step)`` is standard normal noise of that shape.
 """
@@ -31,7 +31,7 @@ White = Callable[[int], Tensor]
 
 
 class Sampler(Protocol):
-    """What a process reads of the settings of a sampler, such as `emdiffuse.config.Sampler`."""
+    """The settings of a sampler that a process reads; `emdiffuse.config.Sampler` provides them."""
 
     @property
     def name(self) -> str | None:
@@ -70,27 +70,30 @@ def run_sampler(sampler: Sampler, denoise: Denoiser, levels: Levels, noise: Whit
     """Draw a sample along the levels with the sampler's method."""
     assert sampler.name is not None
 
-    def counted(x: Tensor, gamma: Tensor) -> Tensor:
+    def denoise_and_report(x: Tensor, gamma: Tensor) -> Tensor:
         image = denoise(x, gamma)
         evaluated()
         return image
 
     if sampler.name == "ddpm":
-        return ddpm(counted, noise(0), levels, noise)
-    return SAMPLERS[sampler.name](counted, noise(0), levels)
+        return ddpm(denoise_and_report, noise(0), levels, noise)
+    return SAMPLERS[sampler.name](denoise_and_report, noise(0), levels)
 
 
 class Draws:
-    """Random numbers of a whole batch, from which a process takes its rows.
+    """Random numbers for a whole batch, of which each worker takes its own rows.
 
-    `count` is the size of the whole batch. Numbers are drawn on `device`, because a CPU cannot keep up with a
-    GPU; they differ between device types.
+    * count: the size of the whole batch.
+    * rows: the indices of this worker's N examples; all by default.
+    * device: where the numbers are drawn, because a CPU cannot keep up with a GPU. They differ between device
+      types.
     """
 
     def __init__(
         self, seed: int, count: int, rows: Tensor | None = None, device: torch.device | str = "cpu"
     ) -> None:
-        self.count, self.device = count, device
+        self.count = count
+        self.device = device
         self._rows_on_cpu = torch.arange(count) if rows is None else rows
         self.rows = to_device(self._rows_on_cpu, torch.device(device))
         self._generator = torch.Generator(device).manual_seed(seed)
@@ -129,4 +132,6 @@ def after_each_evaluation(callback: Callable[[], None]) -> Iterator[None]:
 
 def evaluated() -> None:
     """Report a network evaluation; see `after_each_evaluation`."""
-    getattr(_THREAD_STATE, "call", lambda: None)()
+    callback = getattr(_THREAD_STATE, "call", None)
+    if callback is not None:
+        callback()

@@ -37,16 +37,21 @@ class PublishedProcess:
 
     def example(self, batch: Batch, target: Tensor, draws: Draws) -> tuple[tuple[Tensor, ...], Tensor]:
         """See `Process`; one slice of each gap is drawn, and the target is the noise, (N, 1, H, W)."""
+        # Choose one of the present slices of each gap.
         count = len(target)
         present = ~batch.positions.isnan()
         fraction = draws.uniform().to(target.device)
         index = (fraction * present.sum(1)).long()
         x0 = target[torch.arange(count, device=target.device), index][:, None]
-        gamma = _trained_levels(draws, target.device)
+        gamma = _draw_training_levels(draws, target.device)
         eps = draws.normal(*x0.shape[1:]).to(target.device)
+
+        # Show the network the condition and the noisy slice, and for a gap the slice's index.
         x = torch.cat([_published_condition(batch.condition), q_sample(x0, gamma, eps)], 1)
         level = gamma.to(x.dtype)
-        return ((x, level) if batch.condition.shape[1] == 1 else (x, level, index)), eps
+        is_image = batch.condition.shape[1] == 1
+        arguments = (x, level) if is_image else (x, level, index)
+        return arguments, eps
 
     def loss(self, output: Tensor, wanted: Tensor) -> Tensor:
         """Return the squared error, or the difficulty-aware loss."""
@@ -112,7 +117,7 @@ class PublishedProcess:
         return slices.reshape(-1, 1, *slices.shape[-2:])
 
     def _bind(self, network: nn.Module, batch: Batch) -> NetworkFunction:
-        """Bind the network to its condition; the result takes slices that were arranged."""
+        """Bind the network to its condition; the result takes slices in the layout of `_arrange`."""
         count, depth = batch.positions.shape
         condition = _published_condition(batch.condition).repeat_interleave(depth, 0)
         if condition.shape[1] == 1:
@@ -133,7 +138,7 @@ class JointProcess(PublishedProcess):
 
     def example(self, batch: Batch, target: Tensor, draws: Draws) -> tuple[tuple[Tensor, ...], Tensor]:
         """See `Process`; the target is the noise of every slice, (N, 1, D, H, W), NaN if absent."""
-        gamma = _trained_levels(draws, target.device)
+        gamma = _draw_training_levels(draws, target.device)
         eps = draws.normal(*target.shape[1:]).to(target.device)
         noisy = q_sample(target.nan_to_num(0.0), gamma, eps)[:, None]
         x = torch.cat([_joint_condition(batch), noisy], 1)
@@ -160,12 +165,12 @@ def published_levels(sampler: Sampler) -> Levels:
     return log_snr_levels(step_count(sampler), *PUBLISHED_GAMMAS)
 
 
-def _trained_levels(draws: Draws, device: torch.device) -> Tensor:
+def _draw_training_levels(draws: Draws, device: torch.device) -> Tensor:
     """Draw levels (N,) between neighbouring ones of the published training schedule."""
-    number = draws.integers(1, len(PUBLISHED_TRAIN))
+    step = draws.integers(1, len(PUBLISHED_TRAIN))
     fraction = draws.uniform(dtype=torch.float64)
-    levels = to_device(torch.from_numpy(PUBLISHED_TRAIN), number.device)
-    gamma = levels[number - 1] + fraction * (levels[number] - levels[number - 1])
+    levels = to_device(torch.from_numpy(PUBLISHED_TRAIN), step.device)
+    gamma = levels[step - 1] + fraction * (levels[step] - levels[step - 1])
     return gamma.to(device, widest_float(device))
 
 

@@ -33,25 +33,28 @@ from emdiffuse.core.networks.mean import TINY, binomial
 from emdiffuse.core.networks.periodic import periodic_part
 from emdiffuse.core.process import Draws, Sampler, White, evaluated, step_count
 
-FIRST_TIME, LAST_TIME = 1 / 2, 1 / 32
-"""Times of the state after the first step, and of the result."""
-FRESH_POWER = 0.6
-"""Share of the power of the noise that a sample exchanges. With 0.3, samples differ too little."""
+FIRST_TIME = 1 / 2
+"""Time of the state after the first step."""
+LAST_TIME = 1 / 32
+"""Time of the result."""
+FRESH_NOISE_POWER = 0.6
+"""Fraction of the noise power that a sample replaces by fresh noise. With 0.3, samples differ too little."""
 TEMPERATURE = 0.8
 """Distance of a sample from the mean, in predicted errors. With 1, it has 1.5 times the true fine power."""
-OVERSTATED = 1.2
+NOISE_LEVEL_FACTOR = 1.2
 """Factor on the noise level that later steps receive. With 1, they keep too much correlated noise."""
-FULL_SHARPENING = 3.1
+SHARPENING_GAIN = 3.1
 """Factor of the change to the mean at `sharpen: 1`; with it, 0.3 costs up to 0.8 dB."""
-FRESH_SHARE = 0.4
-"""Share of the later states of the training that have fresh noise."""
-SIGMA_ERROR = 0.12
-"""Relative error of the noise level that the network is told in training, as restoration estimates it."""
+FRESH_NOISE_PROBABILITY = 0.4
+"""Fraction of the later states in training that have fresh noise."""
+NOISE_LEVEL_JITTER = 0.12
+"""Relative error that is added to the noise level in training, because a restoration only estimates that
+level."""
 
 
 @dataclass(frozen=True)
 class ReverseProcess(NativeProcess):
-    """The process of a `ReverseNetwork`; `mean_share` of a batch trains its first step."""
+    """The process of a `ReverseNetwork`; the fraction `mean_share` of a batch trains its first step."""
 
     def example(self, batch: Batch, target: Tensor, draws: Draws) -> tuple[tuple[Tensor, ...], Tensor]:
         """See `Process`; the target is the difference of a state from the clean image."""
@@ -61,14 +64,16 @@ class ReverseProcess(NativeProcess):
         # early times are drawn more often, since they decide on the structure
         time = (2 * LAST_TIME) ** (draws.uniform(1, 1, 1).to(device) ** 1.5)
 
+        # Form the state at that time, in some examples with partly fresh noise.
         noise = (scan - target).nan_to_num(0.0)
         sigma = noise.square().mean((1, 2, 3), keepdim=True).sqrt()
-        is_fresh = draws.uniform(1, 1, 1).to(device) < FRESH_SHARE
-        fresh = _refreshed(noise, sigma * draws.normal(*scan.shape[1:]).to(device))
+        is_fresh = draws.uniform(1, 1, 1).to(device) < FRESH_NOISE_PROBABILITY
+        fresh = _mix_in_fresh_noise(noise, sigma * draws.normal(*scan.shape[1:]).to(device))
         state = scan - noise + time * torch.where(is_fresh, fresh, noise)
         state = torch.where(to_device(is_scan, device)[:, None, None, None], scan, state)
 
-        level = time * sigma * (SIGMA_ERROR * draws.normal(1, 1, 1).to(device)).exp()
+        # Give the network a slightly wrong noise level.
+        level = time * sigma * (NOISE_LEVEL_JITTER * draws.normal(1, 1, 1).to(device)).exp()
         return (state, time.flatten(), level.expand_as(state), is_scan), (state - target) / self.scale
 
     def mean(self, network: nn.Module, batch: Batch) -> Tensor:
@@ -84,36 +89,42 @@ class ReverseProcess(NativeProcess):
         sampler: Sampler,
         white: White | None,
     ) -> Tensor:
-        """Take the steps after the first; return a sample, or without `white` noise the sharpened image.
+        """Take the steps after the first, and return a sample or the sharpened image.
 
-        `deviation` is the standard deviation of the error of the `mean`. All images are (N, 1, H, W).
+        * scan, mean: the input and its posterior mean, (N, 1, H, W).
+        * deviation: the standard deviation of the mean's error, of the same shape.
+        * white: the source of noise for a sample; None to sharpen the mean.
         """
+        # Estimate the noise of the scan, and its local standard deviation.
         noise = scan - mean
         noise = noise - periodic_part(noise)  # or an interference that the mean removed would partly return
-        first_removed = _local_rms(noise)
-        error = _local_rms(deviation)
-        sigma = torch.hypot(first_removed, error)
+        noise_rms = _local_rms(noise)
+        error_rms = _local_rms(deviation)
+        sigma = torch.hypot(noise_rms, error_rms)
         if white is not None:
-            noise = _refreshed(noise, sigma * white(0))
+            noise = _mix_in_fresh_noise(noise, sigma * white(0))
 
+        # Remove the remaining noise step by step.
         state = mean + FIRST_TIME * noise
         times = np.geomspace(FIRST_TIME, LAST_TIME, step_count(sampler) + 1)
         for time, next_time in pairwise(times.tolist()):
-            level = OVERSTATED * time * sigma
+            level = NOISE_LEVEL_FACTOR * time * sigma
             removed = self.scale * network(state, scan.new_full((len(scan),), time), level).float()
             evaluated()
-            # More than its share of the noise would be tissue, such as the texture that the mean kept.
-            removed = removed * (time * first_removed / _local_rms(removed)).clamp(max=1)
+            # Anything beyond the noise left at this time is tissue, such as texture that the mean kept.
+            removed = removed * (time * noise_rms / _local_rms(removed)).clamp(max=1)
             state = state - (1 - next_time / time) * removed
 
+        # Scale the change from the mean.
         change = state - mean
         if white is None:
-            return mean + FULL_SHARPENING * sqrt(sampler.sharpen) * change
-        return mean + TEMPERATURE * error * change / _local_rms(change)
+            return mean + SHARPENING_GAIN * sqrt(sampler.sharpen) * change
+        return mean + TEMPERATURE * error_rms * change / _local_rms(change)
 
 
-def _refreshed(noise: Tensor, fresh: Tensor) -> Tensor:
-    return sqrt(1 - FRESH_POWER) * noise + sqrt(FRESH_POWER) * fresh
+def _mix_in_fresh_noise(noise: Tensor, fresh: Tensor) -> Tensor:
+    """Replace a part of the noise by fresh noise."""
+    return sqrt(1 - FRESH_NOISE_POWER) * noise + sqrt(FRESH_NOISE_POWER) * fresh
 
 
 def _local_rms(images: Tensor) -> Tensor:

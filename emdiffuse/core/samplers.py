@@ -39,18 +39,18 @@ def ddpm(denoise: Denoiser, x: Tensor, gammas: Gammas, noise: Callable[[int], Te
     for step in range(1, len(levels)):
         level = levels[step - 1]
         next_level = levels[step]
-        mean, variance = posterior(x, denoise(x, _batch(level, x)), level, next_level)
+        mean, variance = posterior(x, denoise(x, _repeat_level(level, x)), level, next_level)
         x = mean + variance.sqrt() * noise(step)
-    return denoise(x, _batch(levels[-1], x))
+    return denoise(x, _repeat_level(levels[-1], x))
 
 
 def ddim(denoise: Denoiser, x: Tensor, gammas: Gammas) -> Tensor:
     """Sample by deterministic first-order DDIM (Song et al., arXiv 2010.02502, eta = 0)."""
     levels = _validate_levels(gammas)
     for level, next_level in pairwise(levels):
-        x0 = denoise(x, _batch(level, x))
+        x0 = denoise(x, _repeat_level(level, x))
         x = _ddim_step(x, x0, level, next_level)
-    return denoise(x, _batch(levels[-1], x))
+    return denoise(x, _repeat_level(levels[-1], x))
 
 
 def dpm_solver_pp_2m(denoise: Denoiser, x: Tensor, gammas: Gammas) -> Tensor:
@@ -84,11 +84,11 @@ def heun(denoise: Denoiser, x: Tensor, gammas: Gammas) -> Tensor:
         scale, time = _straight_path(level)
         next_scale, next_time = _straight_path(next_level)
         start = x / scale
-        velocity = (start - denoise(x, _batch(level, x))) / time
+        velocity = (start - denoise(x, _repeat_level(level, x))) / time
         end = start + (next_time - time) * velocity
-        velocity_end = (end - denoise(end * next_scale, _batch(next_level, x))) / next_time
+        velocity_end = (end - denoise(end * next_scale, _repeat_level(next_level, x))) / next_time
         x = next_scale * (start + 0.5 * (next_time - time) * (velocity + velocity_end))
-    return denoise(x, _batch(levels[-1], x))
+    return denoise(x, _repeat_level(levels[-1], x))
 
 
 SAMPLERS: dict[str, Callable[..., Tensor]] = {
@@ -112,14 +112,14 @@ def _multistep(denoise: Denoiser, x: Tensor, gammas: Gammas, corrected: bool) ->
     levels = _validate_levels(gammas)
     distances = np.diff(0.5 * log_snr(levels)).tolist()
     previous = None
-    x0 = denoise(x, _batch(levels[0], x))
+    x0 = denoise(x, _repeat_level(levels[0], x))
     for step, (level, next_level) in enumerate(pairwise(levels)):
         extrapolated = (
             x0 if previous is None else x0 + 0.5 * distances[step] / distances[step - 1] * (x0 - previous)
         )
         predicted = _ddim_step(x, extrapolated, level, next_level)
         previous = x0
-        x0 = denoise(predicted, _batch(next_level, x))
+        x0 = denoise(predicted, _repeat_level(next_level, x))
         x = _ddim_step(x, 0.5 * (previous + x0), level, next_level) if corrected else predicted
     return x0
 
@@ -131,7 +131,8 @@ def _straight_path(level: float) -> tuple[float, float]:
     return alpha + sigma, sigma / (alpha + sigma)
 
 
-def _batch(level: float, x: Tensor) -> Tensor:
+def _repeat_level(level: float, x: Tensor) -> Tensor:
+    """Return a tensor (N,) with the same level for each image of `x`."""
     return torch.full((x.shape[0],), level, dtype=widest_float(x.device), device=x.device)
 
 

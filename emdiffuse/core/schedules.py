@@ -70,7 +70,7 @@ def log_snr_levels(steps: int, gamma_min: float, gamma_max: float) -> Levels:
     return levels
 
 
-def per_image(value: Level, like: Tensor) -> Tensor:
+def broadcast_per_image(value: Level, like: Tensor) -> Tensor:
     """Return `value` as a tensor (1 or N, 1, ..., 1), broadcastable over images; float64 if supported."""
     column = torch.as_tensor(value, dtype=widest_float(like.device), device=like.device)
     return column.reshape(-1, *(1,) * (like.ndim - 1))
@@ -78,7 +78,7 @@ def per_image(value: Level, like: Tensor) -> Tensor:
 
 def alpha_sigma(gamma: Level, like: Tensor) -> tuple[Tensor, Tensor]:
     """Return the factors of data and noise at a level, broadcastable over `like`, in its dtype."""
-    column = per_image(gamma, like)
+    column = broadcast_per_image(gamma, like)
     return column.sqrt().to(like.dtype), (1 - column).sqrt().to(like.dtype)
 
 
@@ -94,8 +94,8 @@ def posterior(x: Tensor, x0: Tensor, gamma: Level, gamma_prev: Level) -> tuple[T
     Requires ``gamma <= gamma_prev`` and ``gamma < 1``. The variance is the smaller of the two in arXiv
     2006.11239, section 3.2, as in the published process.
     """
-    level = per_image(gamma, x)
-    previous = per_image(gamma_prev, x)
+    level = broadcast_per_image(gamma, x)
+    previous = broadcast_per_image(gamma_prev, x)
     retention = level / previous
     x0_weight = (1 - retention) * previous.sqrt() / (1 - level)
     x_weight = (1 - previous) * retention.sqrt() / (1 - level)

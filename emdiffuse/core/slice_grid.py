@@ -35,6 +35,7 @@ CONDITION_OFFSETS = (-1, 0, 1, 2)
 class SliceGrid:
     """Positions of the output slices relative to two or more real ones.
 
+    * slices: number of real slices.
     * factor: (mean) spacing of the real slices in output voxels; need not be an integer.
     * missing: untrusted real slices, in order. Those at either end of the stack cannot be interpolated, and
       count as good.
@@ -77,7 +78,7 @@ class SliceGrid:
 
     def nearest(self, z: int) -> int:
         """Return the real slice whose centre is closest to an output slice."""
-        return min(max(round(self._index(z)), 0), self.slices - 1)
+        return min(max(round(self._real_position(z)), 0), self.slices - 1)
 
     def centre(self, real: int) -> Fraction:
         """Return the position of a real slice in output slices: the centre of its thickness."""
@@ -85,7 +86,7 @@ class SliceGrid:
 
     @cached_property
     def good(self) -> Sequence[int]:
-        """The real slices that bound the gaps."""
+        """The real slices that bound the gaps: all but the missing ones inside the stack."""
         missing = frozenset(self.missing)
         if not missing:
             return range(self.slices)
@@ -105,7 +106,7 @@ class SliceGrid:
         return floor(self.start(self.slices - 1) + self.window_of(self.slices - 1))
 
     def first(self, gap: int) -> int:
-        """Return the first output slice of a gap; the one after the last gap is the end of the last."""
+        """Return the first output slice of a gap, or the end of the last gap if `gap` is one past it."""
         if self.thick and gap == 0:
             return 0
         if (self.thick or self.restores_real) and gap == self.gaps:
@@ -148,7 +149,7 @@ class SliceGrid:
         return (z - self.centre(self.good[gap])) / self.width(gap)
 
     def around(self, gap: int) -> list[int]:
-        """Return the real slices at `CONDITION_OFFSETS` of a gap; beyond the ends the outermost."""
+        """Return the real slices at `CONDITION_OFFSETS` of a gap, repeating the outermost at the ends."""
         last = len(self.good) - 1
         return [self.good[min(max(gap + offset, 0), last)] for offset in CONDITION_OFFSETS]
 
@@ -161,7 +162,7 @@ class SliceGrid:
         gap = self.gap_of(z)
         return self.good[gap], self.good[gap + 1]
 
-    def _index(self, z: int) -> Fraction:
+    def _real_position(self, z: int) -> Fraction:
         """Return the position of an output slice in real slices, counted from 0."""
         if not self.offsets:
             return (z - (self.window - 1) / 2) / self.factor
@@ -181,17 +182,19 @@ class SliceGrid:
         return self._locate(z)[1]
 
     @cached_property
-    def _located(self) -> dict[int, tuple[int, int | None]]:
+    def _location_cache(self) -> dict[int, tuple[int, int | None]]:
+        """The cache of `_locate`."""
         return {}
 
     def _locate(self, z: int) -> tuple[int, int | None]:
         """Return the gap and the real slice of an output slice; cached, because fractions are slow."""
-        if z not in self._located:
-            index = self._index(z)
+        if z not in self._location_cache:
+            index = self._real_position(z)
             following = bisect_right(self.good, index)
             is_real = not self.thick and self.good[following - 1] == index
-            self._located[z] = min(max(following, 1), self.gaps) - 1, int(index) if is_real else None
-        return self._located[z]
+            gap = min(max(following, 1), self.gaps) - 1
+            self._location_cache[z] = (gap, int(index) if is_real else None)
+        return self._location_cache[z]
 
 
 @dataclass(frozen=True)

@@ -35,10 +35,13 @@ TILE_MULTIPLE = 16
 
 @dataclass(frozen=True)
 class TileAxis:
-    """Tiles along an axis of `length` voxels.
+    """The tiles along one axis. All lengths are in voxels.
 
-    `size` is a multiple of `TILE_MULTIPLE`, `halo` the discarded margin, and `blend` the (even) width of a
-    seam. ``2 * halo + 3 * blend <= size`` ensures that seams never cross.
+    * length: the length of the axis.
+    * size: the requested length of a tile, a multiple of `TILE_MULTIPLE`.
+    * halo: the margin of a tile that is discarded.
+    * blend: the width of a seam, an even number. ``2 * halo + 3 * blend <= size`` ensures that seams never
+      cross.
     """
 
     length: int
@@ -86,7 +89,7 @@ class TileAxis:
 
     def overlapping(self, side: slice) -> range:
         """Return the tiles whose windows are not zero somewhere in a range of voxels."""
-        return _overlapping(len(self.starts), lambda n: slice(*self.support(n, n + 1)), side)
+        return _overlapping_spans(len(self.starts), lambda n: slice(*self.support(n, n + 1)), side)
 
     def window(self, index: int) -> NDArray[np.float32]:
         """Return a tile's weights over its support; at raised-cosine seams, neighbours add up to one."""
@@ -102,7 +105,12 @@ class TileAxis:
 
 @dataclass(frozen=True)
 class Block:
-    """A box of tiles at `index` (z, y, x) in the grid of blocks; `box` is its support."""
+    """A box of tiles.
+
+    * index: its position (z, y, x) in the grid of blocks.
+    * gaps, rows, columns: the indices of its tiles along z, y and x.
+    * box: its support, in voxels.
+    """
 
     index: tuple[int, int, int]
     gaps: range
@@ -113,7 +121,11 @@ class Block:
 
 @dataclass(frozen=True)
 class BlockGrid:
-    """All blocks of a volume, computed on the fly; `block` counts the gaps, rows and columns of each."""
+    """All blocks of a volume, computed on demand.
+
+    * z, y, x: the tiles along each axis.
+    * block: the number of gaps, rows and columns of tiles in a block.
+    """
 
     z: SliceGrid | ImageStack
     y: TileAxis
@@ -139,11 +151,13 @@ class BlockGrid:
     def chunk(self) -> tuple[int, int, int]:
         """Largest support of any block: the shape of a chunk of the tile store."""
         counts = self.counts
-        regular = isinstance(self.z, ImageStack) or not (self.z.missing or self.z.offsets)
-        period = min(counts[0], self.z.factor.denominator + 1) if regular else counts[0]
+
+        # With even spacing, the depths of the blocks repeat, so one period and the last block suffice.
+        is_regular = isinstance(self.z, ImageStack) or not (self.z.missing or self.z.offsets)
+        period = min(counts[0], self.z.factor.denominator + 1) if is_regular else counts[0]
         candidates = ([*range(period), counts[0] - 1], list(range(counts[1])), list(range(counts[2])))
-        spans = ([self._span(axis, i) for i in numbers] for axis, numbers in enumerate(candidates))
-        z, y, x = (max(span.stop - span.start for span in along) for along in spans)
+        spans = ([self._span(axis, i) for i in indices] for axis, indices in enumerate(candidates))
+        z, y, x = (max(span.stop - span.start for span in axis_spans) for axis_spans in spans)
         return (z, y, x)
 
     @cached_property
@@ -163,8 +177,9 @@ class BlockGrid:
 
     def at(self, index: tuple[int, int, int]) -> Block:
         """Return the block at a position (z, y, x) of the grid."""
-        gaps, rows, columns = map(self._tiles, range(3), index)
-        return Block(index, gaps, rows, columns, tuple(map(self._span, range(3), index)))
+        gaps, rows, columns = (self._tiles(axis, i) for axis, i in enumerate(index))
+        box = tuple(self._span(axis, i) for axis, i in enumerate(index))
+        return Block(index, gaps, rows, columns, box)
 
     def __getitem__(self, number: int) -> Block:
         if not 0 <= number < len(self):
@@ -178,13 +193,15 @@ class BlockGrid:
 
     def overlapping(self, box: Box) -> Iterator[Block]:
         """Yield the blocks whose support overlaps a box, in the order of their numbers."""
-        hits = (_overlapping(n, partial(self._span, axis), box[axis]) for axis, n in enumerate(self.counts))
+        hits = (
+            _overlapping_spans(n, partial(self._span, axis), box[axis]) for axis, n in enumerate(self.counts)
+        )
         for z, y, x in itertools.product(*hits):
             yield self.at((z, y, x))
 
 
-def _overlapping(count: int, span: Callable[[int], slice], side: slice) -> range:
-    """Return the numbers of the ordered spans that overlap a range of voxels."""
+def _overlapping_spans(count: int, span: Callable[[int], slice], side: slice) -> range:
+    """Return the indices of the spans that overlap a range of voxels; ``span(n)`` must ascend with n."""
     first = bisect_right(range(count), side.start, key=lambda n: span(n).stop)
     return range(first, bisect_left(range(count), side.stop, key=lambda n: span(n).start))
 
@@ -200,21 +217,23 @@ class Tile(NamedTuple):
 def tiles_of(grid: BlockGrid, block: Block) -> list[Tile]:
     """Return the tiles of a block that have slices to restore, in the order in which they are summed."""
     gaps = [gap for gap in block.gaps if grid.z.restored(gap)]
-    return list(itertools.starmap(Tile, itertools.product(gaps, block.rows, block.columns)))
+    return [Tile(gap, row, column) for gap in gaps for row in block.rows for column in block.columns]
 
 
 def tiles_in(grid: BlockGrid, box: Box) -> list[Tile]:
     """Return the tiles that contribute to a box (z, y, x); those that share slices are consecutive."""
     zs = box[0]
-    candidates = _overlapping(grid.z.gaps, lambda n: slice(grid.z.first(n), grid.z.first(n + 1)), zs)
+    candidates = _overlapping_spans(grid.z.gaps, lambda n: slice(grid.z.first(n), grid.z.first(n + 1)), zs)
     slices = {gap: grid.z.restored(gap) for gap in candidates}
-    gaps = [gap for gap, own in slices.items() if max(own.start, zs.start) < min(own.stop, zs.stop)]
+    gaps = [
+        gap for gap, restored in slices.items() if max(restored.start, zs.start) < min(restored.stop, zs.stop)
+    ]
     tiles = itertools.product(grid.y.overlapping(box[1]), grid.x.overlapping(box[2]), gaps)
     return [Tile(gap, row, column) for row, column, gap in tiles]
 
 
 def in_batches(grid: BlockGrid, tiles: Iterable[Tile], size: int) -> Iterator[list[Tile]]:
-    """Yield tiles in batches of equal depth."""
+    """Yield batches of at most `size` consecutive tiles that have the same number of slices."""
     for _, group in itertools.groupby(tiles, lambda tile: len(grid.z.generated(tile.gap))):
         while batch := list(itertools.islice(group, size)):
             yield batch
@@ -223,12 +242,13 @@ def in_batches(grid: BlockGrid, tiles: Iterable[Tile], size: int) -> Iterator[li
 def support(grid: BlockGrid, tile: Tile) -> Box:
     """Return the box (z, y, x) of the voxels that a tile contributes to."""
     zs = grid.z.restored(tile.gap)
-    y, x = (slice(*axis.support(n, n + 1)) for axis, n in ((grid.y, tile.row), (grid.x, tile.column)))
+    y = slice(*grid.y.support(tile.row, tile.row + 1))
+    x = slice(*grid.x.support(tile.column, tile.column + 1))
     return (slice(zs.start, zs.stop), y, x)
 
 
 def owned(count: int, worker: int, workers: int) -> range:
-    """Return the numbers of the items, of `count` in all, that a worker (from 1) owns."""
+    """Return the indices of the items that one worker processes; workers are counted from 1."""
     require_worker(worker, workers)
     return range(worker - 1, count, workers)
 

@@ -1,11 +1,11 @@
-"""The error of a posterior mean: its variance, and for images a diffusion of what the variance leaves open.
+"""The error of a posterior mean: its variance, and for images a diffusion model of the normalised error.
 
     target = mean + deviation * residual
 
 The standard deviation is learned by the Gaussian likelihood of the error (Nix and Weigend 1994). The residual
 then has a variance near one, so its diffusion model only has to learn the grain, and samples follow every
 improvement of the mean. That model predicts the velocity, which is zero for a white residual; even a short
-training therefore gives samples with the right variance.
+training run therefore gives samples with the right variance.
 """
 
 from __future__ import annotations
@@ -23,13 +23,13 @@ from emdiffuse.core.objectives import as_denoiser, masked_mse, training_target
 from emdiffuse.core.process import Draws, Sampler, White, run_sampler, step_count
 from emdiffuse.core.schedules import log_snr_levels, q_sample
 
-LARGEST_RESIDUAL = 6.0
-"""Bound of the residuals that are learned, so that dirt in a target does not dominate a step."""
+MAX_RESIDUAL = 6.0
+"""Bound to which the residuals are clipped in training, so that dirt in a target does not dominate a step."""
 
 
 @dataclass(frozen=True)
 class UncertaintyProcess:
-    """Trains a network on the errors of a `mean` that stays as it is; see `Process`."""
+    """Trains an uncertainty network on the errors of a frozen estimator of the `mean`; see `Process`."""
 
     mean: Callable[[Batch], Tensor]
     network: UncertaintyNetwork
@@ -39,7 +39,7 @@ class UncertaintyProcess:
         """Return the arguments of the network, and the error and the velocity (N, 2, D, H, W)."""
         mean = self.mean(batch)
         error = target - mean
-        residual = (error / self.network.deviation(batch, mean)).clamp(-LARGEST_RESIDUAL, LARGEST_RESIDUAL)
+        residual = (error / self.network.deviation(batch, mean)).clamp(-MAX_RESIDUAL, MAX_RESIDUAL)
         gamma = (torch.pi / 2 * draws.uniform()).cos().square().to(mean.device)
         eps = draws.normal(*mean.shape[1:]).to(mean.device)
         x = q_sample(residual.nan_to_num(0.0), gamma, eps)
@@ -67,7 +67,10 @@ def gaussian_loss(deviation: Tensor, error: Tensor) -> Tensor:
 def sample_around(
     network: UncertaintyNetwork, batch: Batch, mean: Tensor, sampler: Sampler, white: White, time: float = 1.0
 ) -> Tensor:
-    """Draw an image around its mean (N, 1, H, W); from a `time` below 1, the mean is only sharpened."""
+    """Draw an image around its mean (N, 1, H, W).
+
+    `time` is where the flow starts: 1 gives a sample, and smaller values only sharpen the mean.
+    """
     deviation = network.deviation(batch, mean)
     level = starting_level(time)
 

@@ -1,1 +1,1 @@
-"""The networks: the native one, the one for the mean of images, and the published U-Net."""
+"""The networks: the native (emdiffuse's own) one, the one for the mean of images, and the published U-Net."""

@@ -14,15 +14,15 @@ from torch import Tensor, nn
 from emdiffuse.core.batch import linear_interpolation
 from emdiffuse.core.networks.unet import UNet
 
-TIME_RANGE = 100
-"""Stretches the time of the flow over the periods of the U-Net's sinusoidal embedding."""
+TIME_SCALE = 100
+"""Factor that stretches the time of the flow over the periods of the U-Net's sinusoidal embedding."""
 
 
 class JointNetwork(nn.Module):
-    """A local 3-D `UNet` with the arguments `sizes`, which predicts in units of `residual_scale`.
+    """A 3-D `UNet` without attention, which predicts in units of `residual_scale`.
 
-    Its seven channels are the interpolation, the three differences between the real slices, the position in
-    the gap, the thickness of the slices, and the noisy residual.
+    `sizes` are passed on to the U-Net. Its seven input channels are the interpolation, the three differences
+    between the real slices, the position in the gap, the thickness of the slices, and the noisy residual.
     """
 
     def __init__(self, residual_scale: float, **sizes: Any) -> None:
@@ -50,5 +50,5 @@ class JointNetwork(nn.Module):
             thickness[:, None, None, None],
             x,
         )
-        flow: Tensor = self.unet(torch.stack(channels, 1), TIME_RANGE * gamma.sqrt().asin())
+        flow: Tensor = self.unet(torch.stack(channels, 1), TIME_SCALE * gamma.sqrt().asin())
         return flow[:, 0]

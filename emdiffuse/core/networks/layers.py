@@ -20,12 +20,13 @@ from torch.utils.checkpoint import checkpoint
 from emdiffuse.core.boxes import ceil_to
 
 Layer = TypeVar("Layer", bound=nn.Module)
-CACHED_VALUES = 2**17
-"""Activations that the head computes at a time on a CPU; four times as many took up to a fifth longer."""
+CPU_CHUNK_ACTIVATIONS = 2**17
+"""Number of activations that the head computes at a time on a CPU. Four times as many took up to a fifth
+longer."""
 
 
 def is_cpu_inference(x: Tensor) -> bool:
-    """Return whether work may be skipped by looking at values, as no GPU, gradient or graph is involved."""
+    """Return whether this is eager inference on a CPU, where branching on values is safe and cheap."""
     is_recorded = torch.is_grad_enabled() or torch.compiler.is_compiling() or torch.jit.is_tracing()
     return x.device.type == "cpu" and not is_recorded
 
@@ -54,9 +55,9 @@ def add(x: Tensor, y: Tensor) -> Tensor:
     return x + y if torch.is_grad_enabled() else x.add_(y)
 
 
-def rows(x: Tensor, numbers: Tensor) -> Tensor:
-    """Return ``x[numbers]`` in channels-last layout; plain indexing would copy channel by channel."""
-    return x.permute(0, 2, 3, 1)[numbers].permute(0, 3, 1, 2)
+def select_examples(x: Tensor, indices: Tensor) -> Tensor:
+    """Return ``x[indices]`` in channels-last layout; plain indexing would copy channel by channel."""
+    return x.permute(0, 2, 3, 1)[indices].permute(0, 3, 1, 2)
 
 
 def space_to_depth(x: Tensor) -> Tensor:
@@ -85,10 +86,11 @@ class PixelNorm(nn.Module):
     ) -> Tensor:
         """Normalise (N, C, H, W) to unit mean square, then apply any scale and shift (N, C, 1, 1).
 
-        Trailing channels that are zero may be left out. It is faster if it may `overwrite` x.
+        Trailing channels that are zero may be left out. With `overwrite`, x may be changed in place, which is
+        faster.
         """
-        length = torch.linalg.vector_norm(x, dim=1, keepdim=True, dtype=torch.float32)
-        gain = length.square().div_(len(self.weight)).add_(1e-6).rsqrt_()
+        norm = torch.linalg.vector_norm(x, dim=1, keepdim=True, dtype=torch.float32)
+        gain = norm.square().div_(len(self.weight)).add_(1e-6).rsqrt_()
         h = x.float().mul_(gain) if overwrite and is_cpu_inference(x) else x * gain
         weight = self.weight[: x.shape[1], None, None]
         out = None if torch.is_grad_enabled() else h
@@ -124,7 +126,7 @@ class NativeBlock(nn.Module):
 
 
 def _convolve(layer: nn.Conv2d, x: Tensor) -> Tensor:
-    """Apply a convolution, and take the trailing input channels that are missing for zero."""
+    """Apply a convolution, treating missing trailing input channels as zero."""
     if x.shape[1] < layer.in_channels:
         return F.conv2d(x, layer.weight[:, : x.shape[1]], layer.bias, padding=layer.padding)
     out: Tensor = layer(x)
@@ -132,26 +134,32 @@ def _convolve(layer: nn.Conv2d, x: Tensor) -> Tensor:
 
 
 def _add_pointwise(h: Tensor, layer: nn.Conv2d, x: Tensor) -> Tensor:
-    """Return h plus a 1 x 1 convolution of x, which a CPU adds up in place."""
+    """Return h plus a 1 x 1 convolution of x; in inference on a CPU, the sum is computed in place."""
     if not is_cpu_inference(x) or torch.is_autocast_enabled("cpu"):
         return add(h, _convolve(layer, x))
     assert layer.bias is not None
     h = h.contiguous(memory_format=torch.channels_last)
     weight = layer.weight[:, : x.shape[1], 0, 0]
-    _pixels(h).addmm_(_pixels(x), weight.T).add_(layer.bias)
+    _pixel_matrix(h).addmm_(_pixel_matrix(x), weight.T).add_(layer.bias)
     return h
 
 
-def _pixels(x: Tensor) -> Tensor:
-    """Turn (N, C, H, W) into (N H W, C); this is a view if the channels are last."""
+def _pixel_matrix(x: Tensor) -> Tensor:
+    """Reshape (N, C, H, W) to (N H W, C); this is a view if the channels are last."""
     return x.permute(0, 2, 3, 1).flatten(0, 2)
 
 
 def build_levels(
     widths: Sequence[int], depths: Sequence[int], embedding: int
 ) -> tuple[nn.ModuleList, nn.ModuleList]:
-    """Return the way down and the way up of a U-Net, given the channels and blocks of each level."""
-    down, up = nn.ModuleList(), nn.ModuleList()
+    """Return the encoder and the decoder of a U-Net.
+
+    * widths: the number of channels of each level, finest first.
+    * depths: the number of blocks of each level.
+    * embedding: the size of the embedding that modulates the blocks.
+    """
+    down = nn.ModuleList()
+    up = nn.ModuleList()
     for level, width in enumerate(widths):
         if level:
             down.append(nn.Conv2d(widths[level - 1], width, 2, stride=2))
@@ -182,23 +190,21 @@ def run_levels(
 
 
 class Bypass(nn.Module):
-    """A weighted sum of input images, which takes their finest detail past the trunk; at first it is zero.
+    """A weighted sum of input images, which carries their finest detail past the trunk. It starts at zero.
 
     The weight of an image depends on the position of the slice, and on a gate that the trunk sets locally.
     """
 
     def __init__(self, images: int, channels: int, embedding: int) -> None:
         super().__init__()
-        self.gates, self.weights = (
-            zeroed(nn.Conv2d(channels, images, 1)),
-            zeroed(nn.Linear(embedding, images)),
-        )
+        self.gates = zeroed(nn.Conv2d(channels, images, 1))
+        self.weights = zeroed(nn.Linear(embedding, images))
 
     def forward(self, images: Tensor, features: Tensor, embedding: Tensor) -> Tensor:
         """Mix the first K images (N, K, H, W) into slices (N, D, H, W), given their embedding (N, D, E)."""
         count = images.shape[1]
         assert self.gates.bias is not None
-        # Unlike the convolution, a product yields planes, as the images are.
+        # Unlike the convolution, a matrix product gives the channels-first layout of the images.
         weight = self.gates.weight[:count, :, 0, 0].expand(features.shape[0], -1, -1)
         logits = torch.baddbmm(self.gates.bias[:count, None], weight, features.flatten(2))
         gates = F.interpolate(2 * logits.sigmoid().unflatten(2, features.shape[2:]), scale_factor=2)
@@ -216,32 +222,35 @@ class Head(nn.Module):
         self.exit = zeroed(nn.Conv2d(channels, 4, 1))
 
     def forward(self, features: Tensor, noisy: Tensor | None, embedding: Tensor, gaps: Tensor) -> Tensor:
-        """Return P slices (P, 4, H, W) from the features (N, C, H, W) of N gaps.
+        """Return P slices (P, 4, H, W), whose channels are 2 x 2 pixels, from the features of N gaps.
 
-        `noisy` (P, 4, H, W) is None at pure noise; `embedding` (P, E) encodes level and position; `gaps` (P,)
-        is the gap of each slice.
+        * features: (N, C, H, W), from the trunk.
+        * noisy: (P, 4, H, W), the noisy slices; None at pure noise.
+        * embedding: (P, E), which encodes the level and the position.
+        * gaps: (P,), the index of each slice's gap.
         """
         h = self.norm(features)
         scale, shift = self.affine(embedding)[:, :, None, None].chunk(2, dim=1)
         if len(features) == 1 and noisy is None and is_cpu_inference(h):
-            return self._in_pieces(h, 1 + scale, shift)
+            return self._forward_in_chunks(h, 1 + scale, shift)
         if len(features) == 1 and not torch.jit.is_tracing():  # all slices are of one gap
             h = torch.addcmul(shift, h, 1 + scale)
         else:
-            h = rows(h, gaps)
+            h = select_examples(h, gaps)
             h = torch.addcmul(shift, h, 1 + scale, out=None if torch.is_grad_enabled() else h)
         h = h if noisy is None else add(h, self.own(noisy))
         out: Tensor = self.exit(silu(h))
         return out
 
-    def _in_pieces(self, h: Tensor, gain: Tensor, shift: Tensor) -> Tensor:
+    def _forward_in_chunks(self, h: Tensor, gain: Tensor, shift: Tensor) -> Tensor:
         """Return the slices of one gap, a few pixels at a time, so that their features stay in the cache."""
         assert self.exit.bias is not None
-        gain, shift = gain.flatten(2).mT, shift.flatten(2).mT
+        gain = gain.flatten(2).mT
+        shift = shift.flatten(2).mT
         weight = self.exit.weight.flatten(1).expand(len(gain), -1, -1)
-        count = ceil_to(1 + CACHED_VALUES // gain.numel(), 32)  # whole vectors of any processor
-        pieces = []
-        for pixels in _pixels(h).split(count):
+        chunk_size = ceil_to(1 + CPU_CHUNK_ACTIVATIONS // gain.numel(), 32)  # a multiple of any SIMD width
+        chunks = []
+        for pixels in _pixel_matrix(h).split(chunk_size):
             features = silu(torch.addcmul(shift, pixels, gain))
-            pieces.append(torch.bmm(weight, features.mT))
-        return torch.cat(pieces, 2).add_(self.exit.bias[:, None]).view(len(gain), -1, *h.shape[2:])
+            chunks.append(torch.bmm(weight, features.mT))
+        return torch.cat(chunks, 2).add_(self.exit.bias[:, None]).view(len(gain), -1, *h.shape[2:])

@@ -34,18 +34,20 @@ from emdiffuse.core.networks.periodic import periodic_part
 
 Modulation = tuple[Tensor, Tensor]
 """The scale and the shift of the features within a block."""
-Kernels = Callable[[nn.Module], Tensor]
-"""Returns the kernel that a convolution is to use."""
+KernelLookup = Callable[[nn.Module], Tensor]
+"""A function that returns the kernel that a convolution is to use."""
 
 INITIAL_GAIN = 0.1
 """Size of the output of a new block, relative to its input."""
 
 CELL = 16
-"""Side of the cells in which the fit is made, in pixels. Each also uses the cells around it."""
-THRESHOLD = 0.08
-"""Amplitude, relative to the removed noise, below which the network's own detail is taken out."""
-BANDS, RIDGE = 4, 1e-3
-"""Number of octaves in the fit, and the fraction of their power that is added to make it stable."""
+"""Side of the cells in which the fit is made, in pixels. Each fit also uses the adjacent cells."""
+FAINT_DETAIL_THRESHOLD = 0.08
+"""Amplitude, relative to the removed noise, below which the network's own detail is removed."""
+FIT_OCTAVES = 4
+"""Number of frequency bands in the fit."""
+FIT_RIDGE = 1e-3
+"""Fraction of each band's power that is added to it, to make the fit stable."""
 TINY = 1e-12
 """Keeps divisions and solutions finite on flat images."""
 
@@ -60,14 +62,15 @@ class PlainBlock(nn.Module):
 
     def __init__(self, channels: int) -> None:
         super().__init__()
-        self.conv1, self.conv2 = (nn.Conv2d(channels, channels, 3, padding=1, bias=False) for _ in range(2))
+        self.conv1 = nn.Conv2d(channels, channels, 3, padding=1, bias=False)
+        self.conv2 = nn.Conv2d(channels, channels, 3, padding=1, bias=False)
         if self.conv1.weight.is_meta:  # random initialisation would import the compiler, taking seconds
             return
         nn.init.kaiming_normal_(self.conv1.weight, nonlinearity="relu")
         nn.init.normal_(self.conv2.weight, std=INITIAL_GAIN / (9 * channels) ** 0.5)
 
     def forward(
-        self, x: Tensor, modulation: Modulation | None = None, kernel: Kernels = own_kernel
+        self, x: Tensor, modulation: Modulation | None = None, kernel: KernelLookup = own_kernel
     ) -> Tensor:
         """Map x (N, C, H, W) to the same shape."""
         h = F.conv2d(x, kernel(self.conv1), padding=1)
@@ -81,10 +84,16 @@ class PlainBlock(nn.Module):
 class MeanNetwork(nn.Module):
     """U-Net without biases or norms that predicts the noise of an image.
 
-    Level i has ``channels * multipliers[i]`` channels; the first is at half resolution. With
-    `keep_periodic`, periodic structure in the predicted noise stays in the image (`networks.periodic`). With
-    `drop_faint`, faint detail that the network adds is taken out, except in training (`faint_part`).
-    `block_sizes` lists the stride and the channels of each block, in the order in which they run.
+    * channels, multipliers: level i has ``channels * multipliers[i]`` channels; the first is at half
+      resolution.
+    * blocks: the number of blocks per level, in both the encoder and the decoder.
+    * inputs: the number of input images.
+    * keep_periodic: whether periodic structure in the predicted noise stays in the image
+      (`networks.periodic`).
+    * drop_faint: whether faint detail that the network adds is removed, except in training (`faint_part`).
+
+    The attribute `block_sizes` lists the stride and the channels of each block, in the order in which they
+    run.
     """
 
     def __init__(
@@ -100,17 +109,17 @@ class MeanNetwork(nn.Module):
         self.keep_periodic = keep_periodic
         self.drop_faint = drop_faint
         widths = [channels * m for m in multipliers]
-        steps = list(pairwise(widths))
-        way_down = [(2 << level, width) for level, width in enumerate(widths) for _ in range(blocks)]
-        self.block_sizes = way_down + way_down[::-1]
+        width_pairs = list(pairwise(widths))
+        encoder_sizes = [(2 << level, width) for level, width in enumerate(widths) for _ in range(blocks)]
+        self.block_sizes = encoder_sizes + encoder_sizes[::-1]
         self.entry = nn.Conv2d(4 * inputs, widths[0], 3, bias=False)
         self.down, self.up = (
             nn.ModuleList(nn.Sequential(*(PlainBlock(w) for _ in range(blocks))) for w in widths)
             for _ in range(2)
         )
-        self.narrow = nn.ModuleList(nn.Conv2d(fine, coarse, 2, 2, bias=False) for fine, coarse in steps)
+        self.narrow = nn.ModuleList(nn.Conv2d(fine, coarse, 2, 2, bias=False) for fine, coarse in width_pairs)
         self.widen = nn.ModuleList(
-            nn.ConvTranspose2d(coarse, fine, 2, 2, bias=False) for fine, coarse in steps
+            nn.ConvTranspose2d(coarse, fine, 2, 2, bias=False) for fine, coarse in width_pairs
         )
         self.exit = zeroed(nn.Conv2d(widths[0], 4, 3, padding=1, bias=False))
         self.to(memory_format=torch.channels_last)
@@ -123,14 +132,22 @@ class MeanNetwork(nn.Module):
         return image - noise + periodic_part(noise) if self.keep_periodic else image - noise
 
     def residual(
-        self, image: Tensor, modulations: Iterable[Modulation] = (), kernel: Kernels = own_kernel
+        self, image: Tensor, modulations: Iterable[Modulation] = (), kernel: KernelLookup = own_kernel
     ) -> Tensor:
-        """Map images (N, inputs, H, W) to what is to be subtracted (N, 1, H, W)."""
+        """Return the noise (N, 1, H, W) that is to be subtracted from images (N, inputs, H, W).
+
+        * modulations: a scale and a shift for each block, in the order in which they run.
+        * kernel: returns the kernel of each convolution, so that the caller can adapt it.
+        """
         remaining = iter(modulations)
+
+        # An entry kernel with a mean of zero ignores the brightness.
         entry = kernel(self.entry)
         entry = entry - entry.mean((1, 2, 3), keepdim=True)
         # zero padding would look like an edge
         h = F.conv2d(F.pad(space_to_depth(image), (1, 1, 1, 1), mode="replicate"), entry)
+
+        # Run the encoder.
         skips = []
         for level, blocks in enumerate(self.down):
             for block in blocks.children():
@@ -138,16 +155,18 @@ class MeanNetwork(nn.Module):
             if level < len(self.narrow):
                 skips.append(h)
                 h = F.conv2d(h, kernel(self.narrow[level]), stride=2)
+
+        # Run the decoder.
         for level in reversed(range(len(self.up))):
             for block in self.up[level].children():
                 h = block(h, next(remaining, None), kernel)
             if level:
                 h = add(F.conv_transpose2d(h, kernel(self.widen[level - 1]), stride=2), skips.pop())
-        return depth_to_space(_convolve_to_few(h, kernel(self.exit)))
+        return depth_to_space(_output_convolution(h, kernel(self.exit)))
 
 
-def _convolve_to_few(h: Tensor, kernel: Tensor) -> Tensor:
-    """Apply a 3 x 3 kernel with four outputs. A CPU computes 2 x 2 pixels at once, to fill its vectors."""
+def _output_convolution(h: Tensor, kernel: Tensor) -> Tensor:
+    """Apply a 3 x 3 kernel with four outputs; a CPU computes 2 x 2 pixels at once, for SIMD."""
     if not is_cpu_inference(h) or h.shape[2] % 2 or h.shape[3] % 2:
         return F.conv2d(h, kernel, padding=1)
     shifted = [F.pad(kernel, (x, 1 - x, y, 1 - y)) for y in (0, 1) for x in (0, 1)]
@@ -155,26 +174,30 @@ def _convolve_to_few(h: Tensor, kernel: Tensor) -> Tensor:
 
 
 def faint_part(images: Tensor, noise: Tensor) -> Tensor:
-    """Return the faint part of the `noise` removed from images (N, 1, H, W) that no linear filter gives."""
+    """Return the faint part of the noise removed from images (N, 1, H, W) that no linear filter gives."""
     height, width = images.shape[2:]
     padding = (0, -width % CELL, 0, -height % CELL)
-    images, noise = (F.pad(each.float(), padding, mode="replicate") for each in (images, noise))
-    signals = torch.cat([*octaves(images, BANDS), noise], 1)
+    images, noise = (F.pad(tensor.float(), padding, mode="replicate") for tensor in (images, noise))
+
+    # Fit the noise around each cell as a mixture of the image's octaves, by ridge regression.
+    signals = torch.cat([*octaves(images, FIT_OCTAVES), noise], 1)
     with torch.autocast(images.device.type, enabled=False):
-        moments = _moments(signals)
-        gram = moments[..., :BANDS, :BANDS]
-        cross = moments[..., :BANDS, BANDS:]
-        gram = gram + torch.diag_embed(RIDGE * gram.diagonal(dim1=-2, dim2=-1) + TINY)
+        moments = _second_moments(signals)
+        gram = moments[..., :FIT_OCTAVES, :FIT_OCTAVES]
+        cross = moments[..., :FIT_OCTAVES, FIT_OCTAVES:]
+        gram = gram + torch.diag_embed(FIT_RIDGE * gram.diagonal(dim1=-2, dim2=-1) + TINY)
         inverse, _ = torch.linalg.inv_ex(gram.contiguous())  # otherwise wrong on MPS (PyTorch issue 165850)
         weights = (inverse @ cross)[..., 0].permute(0, 3, 1, 2)
-    rest = noise - (_to_pixels(weights) * signals[:, :BANDS]).sum(1, keepdim=True)
-    power = binomial(binomial(binomial(rest * rest, 1), 2), 4)
-    limit = THRESHOLD**2 * _to_pixels(moments[:, None, ..., BANDS, BANDS])
-    return (rest * (limit / (power + TINY)).clamp(max=1))[..., :height, :width]
+
+    # Select what the fit leaves unexplained, where its local power is low compared with the noise.
+    unexplained = noise - (_upsample_cells(weights) * signals[:, :FIT_OCTAVES]).sum(1, keepdim=True)
+    power = binomial(binomial(binomial(unexplained * unexplained, 1), 2), 4)
+    limit = FAINT_DETAIL_THRESHOLD**2 * _upsample_cells(moments[:, None, ..., FIT_OCTAVES, FIT_OCTAVES])
+    return (unexplained * (limit / (power + TINY)).clamp(max=1))[..., :height, :width]
 
 
 def octaves(images: Tensor, count: int) -> list[Tensor]:
-    """Return the finest `count` octaves of images."""
+    """Return the finest `count` bands of a Laplacian pyramid of images, all at full resolution."""
     bands = []
     for octave in range(count):
         smooth = binomial(images, 2**octave)
@@ -192,12 +215,13 @@ def binomial(images: Tensor, step: int) -> Tensor:
     return (x[..., :-step, :] + x[..., step:, :]) / 16
 
 
-def _moments(signals: Tensor) -> Tensor:
+def _second_moments(signals: Tensor) -> Tensor:
     """Return the mean products (N, row, column, C, C) of signals (N, C, H, W) around each cell."""
     cells = signals.unfold(2, CELL, CELL).unfold(3, CELL, CELL).permute(0, 2, 3, 1, 4, 5).flatten(4)
     products = (cells @ cells.mT / CELL**2).permute(0, 3, 4, 1, 2)
     return binomial(products.flatten(1, 2), 1).view(products.shape).permute(0, 3, 4, 1, 2)
 
 
-def _to_pixels(cells: Tensor) -> Tensor:
+def _upsample_cells(cells: Tensor) -> Tensor:
+    """Interpolate values of cells bilinearly to the pixels."""
     return F.interpolate(cells.contiguous(), scale_factor=CELL, mode="bilinear")

@@ -10,10 +10,10 @@ Conventions
   from the trunk's features, scaled and shifted by smooth features of its position. So one set of weights
   serves every factor, integer or not, and training on any factor trains all weights. An image is a slice at
   position 1/2.
-* Noisy slices enter the trunk as a set: learned smooth functions of their positions mix them into `MIXED`
-  images (one, for an image). The head also sees each slice's own noisy image: at low noise the output depends
-  on its finest detail, which would not pass through the few channels of the trunk. The last block sees the
-  condition and the mixed images again for the same reason.
+* Noisy slices enter the trunk as a set: learned smooth functions of their positions mix them into
+  `MIXED_IMAGE_COUNT` images (one, for an image). The head also sees each slice's own noisy image: at low
+  noise the output depends on its finest detail, which would not pass through the few channels of the trunk.
+  The last block sees the condition and the mixed images again for the same reason.
 * If the slices of a gap were denoised, a network may also see what was removed from them, and so learn how
   much of that is tissue. A `Bypass` lets it put that back, and reproduce clean thick slices closely.
 * Factors and thicknesses are clamped to the training range, because the nearest known value is a better guess
@@ -62,24 +62,24 @@ from emdiffuse.core.networks.mean import MeanNetwork, binomial
 from emdiffuse.core.networks.uncertainty import UncertaintyNetwork
 from emdiffuse.core.slice_grid import CONDITION_OFFSETS
 
-MIXED = 6
+MIXED_IMAGE_COUNT = 6
 """Number of images into which the noisy slices of a gap are mixed."""
-TIME_FEATURES = 16
+TIME_FREQUENCY_COUNT = 16
 """Number of frequencies that embed the time of the flow."""
-FINE_TISSUE = 0.06
+FINE_TISSUE_AMPLITUDE = 0.06
 """Typical amplitude of what a denoiser removes from clean tissue."""
 
 
 def blocks_per_level(blocks: int | Sequence[int], levels: int) -> tuple[int, ...]:
-    """Return the number of blocks of each level, finest first, where one number may stand for all."""
+    """Return the number of blocks of each level, finest first; a single number applies to all levels."""
     return (blocks,) * levels if isinstance(blocks, int) else tuple(blocks)
 
 
-def _likely_tissue(removed: Tensor) -> tuple[Tensor, Tensor]:
+def _estimate_removed_tissue(removed: Tensor) -> tuple[Tensor, Tensor]:
     """Return the Wiener estimate of the tissue in what was removed, and its gain at half resolution."""
     power = binomial(binomial(binomial(F.avg_pool2d(removed.square(), 2), 1), 2), 4)
-    share = FINE_TISSUE**2 / (FINE_TISSUE**2 + power)
-    return removed * F.interpolate(share, scale_factor=2), share
+    gain = FINE_TISSUE_AMPLITUDE**2 / (FINE_TISSUE_AMPLITUDE**2 + power)
+    return removed * F.interpolate(gain, scale_factor=2), gain
 
 
 class NativeNetwork(nn.Module):
@@ -92,7 +92,7 @@ class NativeNetwork(nn.Module):
     * blind_spot: extent (y, x) that the plain estimate excludes, for self-supervised models.
     * mean: arguments of a separate `MeanNetwork`, for images.
     * uncertainty: whether it carries an `UncertaintyNetwork`, which `forward` does not use.
-    * sees_removed: whether the condition of a gap may go on with what a denoiser removed from its slices.
+    * sees_removed: whether the slices of a gap may be followed by what a denoiser removed from them.
     * checkpointing: recompute activations in the backward pass.
     """
 
@@ -116,30 +116,44 @@ class NativeNetwork(nn.Module):
         self.blind_spot = blind_spot
         self.checkpointing = checkpointing
         self.residual_scale = residual_scale
-        self.factors, self.thickness = factors, thickness
+        self.factors = factors
+        self.thickness = thickness
         self.stride = 2 ** len(multipliers)
-        width = 4 * channels
+        embedding_size = 4 * channels
+
+        # Embeddings of the noise level and of the slice positions.
         self.embed = nn.Sequential(
-            nn.Linear(2 * TIME_FEATURES + 2, width), nn.SiLU(), nn.Linear(width, width)
+            nn.Linear(2 * TIME_FREQUENCY_COUNT + 2, embedding_size),
+            nn.SiLU(),
+            nn.Linear(embedding_size, embedding_size),
         )
-        self.place = nn.Sequential(nn.Linear(POSITION_FEATURES, width), nn.SiLU(), nn.Linear(width, width))
-        gap = conditions == len(CONDITION_OFFSETS)
-        mixed = MIXED if gap else 1
-        self.mix = nn.Linear(width, mixed)
+        self.place = nn.Sequential(
+            nn.Linear(POSITION_FEATURES, embedding_size), nn.SiLU(), nn.Linear(embedding_size, embedding_size)
+        )
+        fills_gaps = conditions == len(CONDITION_OFFSETS)
+        mixed_images = MIXED_IMAGE_COUNT if fills_gaps else 1
+        self.mix = nn.Linear(embedding_size, mixed_images)
+
+        # The trunk, and the head that derives each slice from it.
         widths = [channels * m for m in multipliers]
-        condition_channels = 4 * (conditions + (1 if gap else 0))
-        noisy_channels = 4 * mixed
+        condition_images = conditions + 1 if fills_gaps else conditions  # with the difference across the gap
+        condition_channels = 4 * condition_images
+        noisy_channels = 4 * mixed_images
         self.entry = nn.Conv2d(condition_channels, widths[0], 3, padding=1)
         self.noisy_entry = nn.Conv2d(noisy_channels, widths[0], 3, padding=1, bias=False)
-        self.down, self.up = build_levels(widths, blocks_per_level(blocks, len(widths)), width)
-        last = 3 * channels // 2
-        self.last = NativeBlock(widths[0] + condition_channels + noisy_channels, last, width)
-        self.head = Head(last, width)
+        self.down, self.up = build_levels(widths, blocks_per_level(blocks, len(widths)), embedding_size)
+        last_channels = 3 * channels // 2
+        self.last = NativeBlock(
+            widths[0] + condition_channels + noisy_channels, last_channels, embedding_size
+        )
+        self.head = Head(last_channels, embedding_size)
+
+        # Optional parts.
         self.removed_entry = self.bypass = None
         if sees_removed:
             self.removed_entry = zeroed(nn.Conv2d(5 * conditions, widths[0], 3, padding=1, bias=False))
-            self.bypass = Bypass(2 * conditions - 1, last, width)
-        self.uncertainty = UncertaintyNetwork(images=not gap) if uncertainty else None
+            self.bypass = Bypass(2 * conditions - 1, last_channels, embedding_size)
+        self.uncertainty = UncertaintyNetwork(images=not fills_gaps) if uncertainty else None
         self.to(memory_format=torch.channels_last)
 
     def forward(
@@ -154,22 +168,24 @@ class NativeNetwork(nn.Module):
     ) -> Tensor:
         """Predict the flow eps - x0 of the noisy residual `x` (N, D, H, W) at levels `gamma` (N,).
 
-        The next arguments form a `Batch`. The output is minus the posterior mean at gamma = 0 (Liu et al.
-        2022, arXiv 2209.03003), and has no meaning for absent slices. `pure_noise` is ``gamma == 0`` on the
-        CPU, which spares a training step the wait for a GPU.
+        `condition`, `positions`, `factor` and `thickness` are the fields of a `Batch`. The output is minus
+        the posterior mean at gamma = 0 (Liu et al. 2022, arXiv 2209.03003), and has no meaning for absent
+        slices. `pure_noise` is ``gamma == 0`` on the CPU, so that a training step need not wait for the GPU.
         """
         batch = (condition, positions, factor, thickness)
         if self.mean is None or not self.training:
             return self.bind(*batch)(x, gamma)
-        # each example trains one of the two networks
+        # Each example trains one of the two networks.
         pure_noise = gamma == 0 if pure_noise is None else pure_noise
-        means, samples = (to_device(rows.nonzero()[:, 0], x.device) for rows in (pure_noise, ~pure_noise))
+        mean_rows, sample_rows = (
+            to_device(mask.nonzero()[:, 0], x.device) for mask in (pure_noise, ~pure_noise)
+        )
         out = torch.zeros_like(x)
-        if len(means):
-            out[means] = self._flow_to_mean(condition[means]).to(x.dtype)
-        if len(samples):
-            flow = self._bind(*(part[samples] for part in batch))
-            out[samples] = flow(x[samples], gamma[samples]).to(x.dtype)
+        if len(mean_rows):
+            out[mean_rows] = self._flow_to_mean(condition[mean_rows]).to(x.dtype)
+        if len(sample_rows):
+            flow = self._bind(*(part[sample_rows] for part in batch))
+            out[sample_rows] = flow(x[sample_rows], gamma[sample_rows]).to(x.dtype)
         return out
 
     def bind(
@@ -200,6 +216,8 @@ class NativeNetwork(nn.Module):
         """Bind the network that draws samples, which also gives the mean unless there is a mean network."""
         factor = factor.clamp(*self.factors)
         thickness = thickness.clamp(*self.thickness)
+
+        # Encode the real slices, their difference across the gap, and what a denoiser removed from them.
         condition, removed = condition.tensor_split([len(CONDITION_OFFSETS)], 1)
         inputs = [condition]
         if condition.shape[1] == len(CONDITION_OFFSETS):
@@ -207,16 +225,19 @@ class NativeNetwork(nn.Module):
         context = space_to_depth(torch.cat(inputs, 1))
         encoded = self.entry(context)
         if self.removed_entry and removed.shape[1]:
-            removed, share = _likely_tissue(removed)
-            features = torch.cat([space_to_depth(removed / FINE_TISSUE), 1 - share], 1)
+            removed, tissue_gain = _estimate_removed_tissue(removed)
+            features = torch.cat([space_to_depth(removed / FINE_TISSUE_AMPLITUDE), 1 - tissue_gain], 1)
             encoded = add(encoded, self.removed_entry(4 * features))
         detail = self.bypass and torch.cat([condition.diff(dim=1), removed], 1) / self.residual_scale
+
+        # Embed the positions, and derive the weights that mix the noisy slices.
         present = ~positions.isnan()
         position_embedding = self.place(position_features(positions.nan_to_num(0.5), factor, thickness))
-        # the root keeps the noise variance independent of the number of slices
+        # The square root keeps the noise variance independent of the number of slices.
         weights = present / present.sum(1, keepdim=True).clamp(min=1).sqrt()
         mixing = self.mix(F.silu(position_embedding)) * weights[:, :, None]
-        # shapes in a graph must not depend on values, and counting slices would wait for a GPU
+        # List the slices to compute. Absent ones are included when compiling, as shapes must not depend on
+        # values, and in training on a GPU, as counting the slices would wait for it.
         if torch.compiler.is_compiling() or (self.training and present.is_cuda):
             grid = torch.meshgrid(
                 *(torch.arange(n, device=present.device) for n in present.shape), indexing="ij"
@@ -226,36 +247,41 @@ class NativeNetwork(nn.Module):
             gaps, slices = present.nonzero(as_tuple=True)
 
         def flow(x: Tensor, gamma: Tensor) -> Tensor:
+            # Add the noisy slices to the input of the trunk, unless all are pure noise.
             h = encoded
-            seen_again = [context]
+            skip_inputs = [context]
             noisy = None
             if not is_cpu_inference(gamma) or gamma.any():
                 x = x * (gamma > 0).to(x.dtype)[:, None, None, None]
                 mixed = space_to_depth(torch.einsum("ndm,ndhw->nmhw", mixing, x))
                 h = self.noisy_entry(mixed) + encoded
-                seen_again.append(mixed)
+                skip_inputs.append(mixed)
                 noisy = space_to_depth(x[gaps, slices][:, None])
-            level = self.embed(self._features(gamma, factor, thickness))
-            embedding = F.silu(level)
+            # Run the trunk once for each gap.
+            level_embedding = self.embed(self._level_features(gamma, factor, thickness))
+            embedding = F.silu(level_embedding)
             h = run_levels(self.down, self.up, h, embedding, self.checkpointing)
-            h = run(self.last, self.checkpointing, torch.cat([h, *seen_again], 1), embedding)
-            slice_embedding = F.silu(level[gaps] + position_embedding[gaps, slices])
+            h = run(self.last, self.checkpointing, torch.cat([h, *skip_inputs], 1), embedding)
+            # Run the head once for each slice, and leave absent slices at zero.
+            slice_embedding = F.silu(level_embedding[gaps] + position_embedding[gaps, slices])
             out = depth_to_space(run(self.head, self.checkpointing, h, noisy, slice_embedding, gaps))
             if len(gaps) < present.numel():
                 out = out.new_zeros(x.shape).index_put((gaps, slices), out[:, 0])
             out = out.view_as(x)
             if self.bypass:
-                return add(out, self.bypass(detail, h, F.silu(level[:, None] + position_embedding)))
+                return add(out, self.bypass(detail, h, F.silu(level_embedding[:, None] + position_embedding)))
             return out
 
         return flow
 
     @staticmethod
-    def _features(gamma: Tensor, factor: Tensor, thickness: Tensor) -> Tensor:
+    def _level_features(gamma: Tensor, factor: Tensor, thickness: Tensor) -> Tensor:
         """Embed the time of the flow by cosines and sines; append factor and thickness."""
         alpha = gamma.sqrt()
         sigma = (1 - gamma).clamp(min=0).sqrt()
         time = sigma / (alpha + sigma)
-        rates = torch.exp(torch.arange(TIME_FEATURES, device=gamma.device) * (math.log(100) / TIME_FEATURES))
-        angles = time[:, None] * math.pi * rates
+        frequencies = torch.exp(
+            torch.arange(TIME_FREQUENCY_COUNT, device=gamma.device) * (math.log(100) / TIME_FREQUENCY_COUNT)
+        )
+        angles = time[:, None] * math.pi * frequencies
         return torch.cat([angles.cos(), angles.sin(), factor.log2()[:, None] / 2, thickness[:, None]], 1)

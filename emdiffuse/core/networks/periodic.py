@@ -19,83 +19,88 @@ from emdiffuse.core.networks.layers import is_cpu_inference
 
 HOP = 16
 """Distance between windows, in pixels. They are twice as wide."""
-SIGNIFICANT = (5.0, 8.0)
+PEAK_RATIO_RANGE = (5.0, 8.0)
 """Power, relative to the background, from which a peak starts to pass, and from which it passes in full."""
 SHORTEST_PERIOD = 2.2
-"""In pixels, along either axis. Alternating lines or columns come from the instrument, not the specimen."""
+"""Shortest period that passes along either axis, in pixels. Alternating lines or columns come from the
+instrument, not the specimen."""
 
 
 def periodic_part(images: Tensor, guides: Tensor | None = None) -> Tensor:
     """Return the part of images (N, 1, H, W) that forms significant peaks in their local spectra.
 
-    With `guides`, which show the same structure with less noise, the peaks are looked for in those.
+    `guides` are images that show the same structure with less noise. If given, the peaks are located in them.
     """
     height, width = images.shape[2:]
+
+    # Compute the power spectra of overlapping, tapered windows.
     taper = torch.sin(torch.pi * (torch.arange(2 * HOP, device=images.device) + 0.5) / (2 * HOP))
     taper = taper[:, None] * taper  # its squares add up to one where windows overlap
-    windows = _windows(images)
-    searched = torch.fft.rfft2(_windows(images if guides is None else guides) * taper)
-    real, imaginary = torch.view_as_real(searched.detach()).unbind(-1)
-    power = _pooled(torch.addcmul(real * real, imaginary, imaginary))
+    windows = _sliding_windows(images)
+    guide_spectra = torch.fft.rfft2(_sliding_windows(images if guides is None else guides) * taper)
+    real, imaginary = torch.view_as_real(guide_spectra.detach()).unbind(-1)
+    power = _average_adjacent_windows(torch.addcmul(real * real, imaginary, imaginary))
 
-    def peaks_in(chosen: Tensor | slice) -> Tensor:
-        spectra = searched[chosen] if guides is None else torch.fft.rfft2(windows[chosen] * taper)
-        filtered: Tensor = torch.fft.irfft2(_gain(power[chosen]) * spectra)
+    def filter_windows(chosen: Tensor | slice) -> Tensor:
+        spectra = guide_spectra[chosen] if guides is None else torch.fft.rfft2(windows[chosen] * taper)
+        filtered: Tensor = torch.fft.irfft2(_peak_gains(power[chosen]) * spectra)
         return filtered * taper
 
+    # Keep only the peaks of each window.
     if is_cpu_inference(images):  # few windows have a peak
         peaks = windows.new_zeros(windows.shape)
         candidates = _may_have_peak(power)
         if candidates.any():
-            peaks[candidates] = peaks_in(candidates)
+            peaks[candidates] = filter_windows(candidates)
     else:
-        peaks = peaks_in(slice(None))
-    # each square of HOP pixels is covered by four windows
+        peaks = filter_windows(slice(None))
+    # Add up the four windows that cover each square of the grid.
     rows = peaks[:, :-1, :, HOP:] + peaks[:, 1:, :, :HOP]
     squares = rows[:, :, :-1, :, HOP:] + rows[:, :, 1:, :, :HOP]
     return squares.transpose(2, 3).flatten(3).flatten(1, 2)[:, None, :height, :width]
 
 
-def _windows(images: Tensor) -> Tensor:
+def _sliding_windows(images: Tensor) -> Tensor:
     """Return the overlapping windows (N, row, column, y, x) of images (N, 1, H, W)."""
     height, width = images.shape[2:]
     padded = F.pad(images.float(), (HOP, HOP + -width % HOP, HOP, HOP + -height % HOP))
     return padded[:, 0].unfold(1, 2 * HOP, HOP).unfold(2, 2 * HOP, HOP)
 
 
-def _pooled(power: Tensor) -> Tensor:
+def _average_adjacent_windows(power: Tensor) -> Tensor:
     """Average power spectra (N, row, column, fy, fx) over 3 x 3 windows."""
     pooled = F.avg_pool2d(power.flatten(3).contiguous().permute(0, 3, 1, 2), 3, stride=1, padding=1)
     return pooled.permute(0, 2, 3, 1).reshape(power.shape)
 
 
 def _may_have_peak(power: Tensor) -> Tensor:
-    """Return which power spectra (..., fy, fx) stand out anywhere from their background along fy alone."""
+    """Return which power spectra (..., fy, fx) pass a quick test for peaks, which looks only along fy."""
     identity = torch.eye(2 * HOP, device=power.device)
-    excess_filter = identity - SIGNIFICANT[0] / 6 * _sums_along_y(identity)
+    excess_filter = identity - PEAK_RATIO_RANGE[0] / 6 * _sums_along_y(identity)
     with torch.autocast("cpu", enabled=False):
         excess = excess_filter @ power  # twice as fast as the sums of all spectra
     return excess.flatten(-2).amax(-1) > 0
 
 
-def _gain(power: Tensor) -> Tensor:
+def _peak_gains(power: Tensor) -> Tensor:
     """Map power spectra (..., fy, fx >= 0) to Wiener gains around their peaks, and to zero elsewhere."""
-    ratio = power / (_background(power) + 1e-20)
-    resolved = torch.fft.fftfreq(2 * HOP, device=power.device).abs() < 1 / SHORTEST_PERIOD
-    low, high = SIGNIFICANT
-    peaks = (ratio.clamp(low, high) - low) * ((resolved[:, None] & resolved[: HOP + 1]) / (high - low))
+    ratio = power / (_background_power(power) + 1e-20)
+    is_resolved = torch.fft.fftfreq(2 * HOP, device=power.device).abs() < 1 / SHORTEST_PERIOD
+    low, high = PEAK_RATIO_RANGE
+    peaks = (ratio.clamp(low, high) - low) * ((is_resolved[:, None] & is_resolved[: HOP + 1]) / (high - low))
     # the taper spreads a peak over its neighbours
     peaks = F.pad(peaks.maximum(peaks.roll(1, -2)).maximum(peaks.roll(-1, -2)), (1, 1))
     peaks = peaks[..., :-2].maximum(peaks[..., 1:-1]).maximum(peaks[..., 2:])
     return peaks - peaks / ratio.clamp(min=1)
 
 
-def _background(power: Tensor) -> Tensor:
+def _background_power(power: Tensor) -> Tensor:
     """Return the mean power 2 to 4 frequencies away on both sides, along the axis where it is larger.
 
     Streaks and curtaining are ridges along an axis of the spectrum, and so count as background.
     """
-    below, above = (power[..., part].flip(-2, -1).roll(1, -2) for part in (slice(1, 5), slice(-5, -1)))
+    below = power[..., 1:5].flip(-2, -1).roll(1, -2)
+    above = power[..., -5:-1].flip(-2, -1).roll(1, -2)
     wide = torch.cat([below, power, above], -1)  # the spectrum of a real image is symmetric
     wide = wide[..., :-2] + wide[..., 1:-1] + wide[..., 2:]
     return torch.maximum(wide[..., :-6] + wide[..., 6:], _sums_along_y(power)) / 6

@@ -1,4 +1,4 @@
-"""The network of the reverse process: the mean network, told how far the process has come.
+"""The network of the reverse process: the mean network, conditioned on the time of the process.
 
 Conventions
 -----------
@@ -23,14 +23,16 @@ from emdiffuse.core.networks.layers import zeroed
 from emdiffuse.core.networks.mean import MeanNetwork, Modulation, own_kernel
 from emdiffuse.core.networks.uncertainty import UncertaintyNetwork
 
-TIME_FEATURES = 3
-FEATURE_GAIN = 4.0
-"""Size of the features of the time, so that their few weights keep up at the low rates of fine-tuning."""
+TIME_FEATURE_COUNT = 3
+"""Number of features that encode the time: a constant, the time, and its logarithm."""
+TIME_FEATURE_GAIN = 4.0
+"""Scale of these features, so that their few weights adapt quickly at the low learning rates of
+fine-tuning."""
 ADAPTER_RANK = 32
 """Rank of the adapters of a new network: full at its finest level, and about a third more weights in all."""
 
 
-class Adapter(nn.Module):
+class LowRankAdapter(nn.Module):
     """A correction of low rank to a kernel; its factors have four axes, so that Muon trains them."""
 
     def __init__(self, kernel: Tensor, rank: int) -> None:
@@ -48,7 +50,7 @@ class Adapter(nn.Module):
 
 
 class ReverseNetwork(nn.Module):
-    """A `MeanNetwork` with the arguments `mean`, which takes every step of `core.reverse`.
+    """A `MeanNetwork` that takes every step of `core.reverse`; `mean` holds its arguments.
 
     With an `adapter_rank` of 0, all steps use and train the same kernels. The network carries a variance
     head, which `forward` does not use.
@@ -60,13 +62,13 @@ class ReverseNetwork(nn.Module):
         self.residual_scale = residual_scale
         self.stride = 2 ** len(self.mean.down)
         self.timing = nn.ModuleList(
-            zeroed(nn.Linear(TIME_FEATURES, 2 * width, bias=False)) for _, width in self.mean.block_sizes
+            zeroed(nn.Linear(TIME_FEATURE_COUNT, 2 * width, bias=False)) for _, width in self.mean.block_sizes
         )
         self.uncertainty = UncertaintyNetwork(images=False)
         layers = [layer for layer in self.mean.modules() if isinstance(layer, nn.Conv2d | nn.ConvTranspose2d)]
         self.adapter_of: dict[nn.Module, nn.Module] = {}
         if adapter_rank:
-            self.adapter_of = {layer: Adapter(layer.weight, adapter_rank) for layer in layers}
+            self.adapter_of = {layer: LowRankAdapter(layer.weight, adapter_rank) for layer in layers}
         self.adapters = nn.ModuleList(self.adapter_of.values())
 
     def forward(self, state: Tensor, *progress: Tensor) -> Tensor:
@@ -79,20 +81,21 @@ class ReverseNetwork(nn.Module):
         return removed / self.residual_scale
 
     def removed(self, state: Tensor, time: Tensor, noise: Tensor, is_scan: Tensor | None = None) -> Tensor:
-        """Return the noise of states; see `modulations`.
+        """Return the predicted noise of states (N, 1, H, W).
 
-        A batch of the training begins with scans. `is_scan` (N,) marks them, and is on the CPU.
+        * time, noise: see `modulations`.
+        * is_scan: (N,), on the CPU; marks the unprocessed scans, with which a training batch begins.
         """
-        scans = 0 if is_scan is None else int(is_scan.sum())
+        scan_count = 0 if is_scan is None else int(is_scan.sum())
         parts = []
-        if scans:
-            parts.append(self.mean.residual(state[:scans]))
-        if scans < len(state):
-            modulations = self.modulations(time[scans:], noise[scans:])
-            parts.append(self.mean.residual(state[scans:], modulations, self.later_kernel))
+        if scan_count:
+            parts.append(self.mean.residual(state[:scan_count]))
+        if scan_count < len(state):
+            modulations = self.modulations(time[scan_count:], noise[scan_count:])
+            parts.append(self.mean.residual(state[scan_count:], modulations, self.adapted_kernel))
         return torch.cat(parts)
 
-    def later_kernel(self, layer: nn.Module) -> Tensor:
+    def adapted_kernel(self, layer: nn.Module) -> Tensor:
         """Return the kernel of a convolution in the steps after the first."""
         kernel = own_kernel(layer)
         return self.adapter_of[layer](kernel) if self.adapter_of else kernel
@@ -100,9 +103,9 @@ class ReverseNetwork(nn.Module):
     def modulations(self, time: Tensor, noise: Tensor) -> Iterator[Modulation]:
         """Yield the scale and shift of each block in a later step.
 
-        `time` is (N,), and `noise` (N, 1, H, W) is the standard deviation of the noise that is left.
+        `time` is (N,), and `noise` (N, 1, H, W) is the standard deviation of the remaining noise.
         """
-        features = FEATURE_GAIN * torch.stack([torch.ones_like(time), time, time.log2() / 4], 1)
+        features = TIME_FEATURE_GAIN * torch.stack([torch.ones_like(time), time, time.log2() / 4], 1)
         for layer, (stride, _) in zip(self.timing, self.mean.block_sizes, strict=True):
             scale, shift = layer(features)[:, None, None].chunk(2, dim=3)
             shift = shift * F.avg_pool2d(noise, stride)[:, 0, :, :, None]  # channels last, like the features

@@ -22,13 +22,13 @@ from emdiffuse.core.networks.layers import add, depth_to_space, space_to_depth, 
 from emdiffuse.core.networks.mean import binomial, octaves
 from emdiffuse.core.slice_grid import CONDITION_OFFSETS
 
-CELL = 4
+VARIANCE_CELL_SIZE = 4
 """Side of the cells for which the variance is predicted, in pixels."""
-SMALLEST_ERROR = 1e-3
-"""Lower bound of the unit of the error, which matters only in blank regions."""
-FAINT = 1e-3
+MIN_ERROR_UNIT = 1e-3
+"""Lower bound of the local unit in which the error is predicted; it matters only in blank regions."""
+MIN_RELATIVE_POWER = 1e-3
 """Power, relative to the square of that unit, below which a signal counts as absent."""
-LARGEST_LOG = 5.0
+MAX_LOG_DEVIATION = 5.0
 """Bound of the logarithm of the standard deviation in that unit."""
 
 
@@ -51,9 +51,9 @@ class DilatedNetwork(nn.Module):
 
 
 class UncertaintyNetwork(nn.Module):
-    """The variance head and, for `images`, the network that draws residuals.
+    """The variance head and, in models for single images, the network that draws residuals.
 
-    `gain` scales the standard deviation; it is set on held-out data after the training.
+    `gain` scales the standard deviation; it is calibrated on held-out data after training.
     """
 
     gain: Tensor
@@ -78,23 +78,30 @@ class UncertaintyNetwork(nn.Module):
         # Take the slices as measured: some of what a denoiser removed was tissue, which the mean lacks.
         slices = torch.stack(batch.condition.split(len(CONDITION_OFFSETS), 1)).sum(0)
         middle = slices.shape[1] // 2
-        before, after = slices[:, -middle - 1, None], slices[:, middle, None]
+        before = slices[:, -middle - 1, None]
+        after = slices[:, middle, None]
 
         # Measure local powers: of the correction by the network, the change across the gap, and fine detail.
         removed = plain_estimate(slices, batch.positions) - mean
         signals = [removed, after - before, binomial(removed, 1), *octaves(mean, 2), *octaves(after, 1)]
-        powers = [F.avg_pool2d(x * x, CELL, ceil_mode=True).expand(-1, depth, -1, -1) for x in signals]
+        powers = [
+            F.avg_pool2d(x * x, VARIANCE_CELL_SIZE, ceil_mode=True).expand(-1, depth, -1, -1) for x in signals
+        ]
 
         # The first two give the unit of the variance, so that the network sees only ratios.
-        unit = binomial(binomial(powers[0] + powers[1] / 16, 1), 2) + SMALLEST_ERROR**2
-        ratios = (torch.stack(powers, 2) / unit[:, :, None] + FAINT).log() / 3
+        unit = binomial(binomial(powers[0] + powers[1] / 16, 1), 2) + MIN_ERROR_UNIT**2
+        ratios = (torch.stack(powers, 2) / unit[:, :, None] + MIN_RELATIVE_POWER).log() / 3
 
         # From these and its position in the gap, predict the deviation of each cell in that unit.
-        places = position_features(batch.positions.nan_to_num(0.5), batch.factor, batch.thickness)
-        inputs = torch.cat([ratios, places[..., None, None].expand(-1, -1, -1, *unit.shape[2:])], 2)
-        logarithm = self.variance(inputs.flatten(0, 1)).view_as(unit).clamp(-LARGEST_LOG, LARGEST_LOG)
-        cells = self.gain * unit.sqrt() * logarithm.exp()
-        return F.interpolate(cells, scale_factor=CELL, mode="bilinear")[..., :height, :width]
+        features = position_features(batch.positions.nan_to_num(0.5), batch.factor, batch.thickness)
+        inputs = torch.cat([ratios, features[..., None, None].expand(-1, -1, -1, *unit.shape[2:])], 2)
+        log_deviation = (
+            self.variance(inputs.flatten(0, 1)).view_as(unit).clamp(-MAX_LOG_DEVIATION, MAX_LOG_DEVIATION)
+        )
+        cell_deviations = self.gain * unit.sqrt() * log_deviation.exp()
+        return F.interpolate(cell_deviations, scale_factor=VARIANCE_CELL_SIZE, mode="bilinear")[
+            ..., :height, :width
+        ]
 
     def bind(self, batch: Batch, mean: Tensor, deviation: Tensor) -> Callable[[Tensor, Tensor], Tensor]:
         """Return ``velocity(x, gamma)`` of the noisy residuals (N, 1, H, W) around a mean."""

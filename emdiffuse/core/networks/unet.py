@@ -34,9 +34,13 @@ Resampling = Literal["none", "down", "up"]
 class UNet(nn.Module):
     """U-Net with residual blocks, conditioned on the noise level and, optionally, on the index of a slice.
 
-    `in_channels` counts the condition and the noisy image; a second output channel is the difficulty map.
-    Level i has ``base_channels * multipliers[i]`` channels and `blocks` residual blocks, plus one on the way
-    up. Only the middle block has attention. A `local` network has none, and normalises each pixel by itself.
+    * in_channels: counts the condition and the noisy image.
+    * out_channels: a second channel is the difficulty map.
+    * base_channels, multipliers: level i has ``base_channels * multipliers[i]`` channels.
+    * blocks: residual blocks per level; the decoder has one more.
+    * head_channels: smallest width of an attention head. Only the middle block has attention.
+    * checkpointing: whether activations are recomputed in the backward pass.
+    * local: whether to omit attention, and to normalise each pixel by itself.
     """
 
     def __init__(
@@ -74,9 +78,10 @@ class UNet(nn.Module):
         self.cond_embed = embedding()
         self.channel_embed = embedding() if slice_index else None
 
+        # The encoder.
         channels = base_channels * multipliers[0]
         skips = [channels]
-        self.input_blocks = nn.ModuleList([nn.ModuleList([convolution(dims, in_channels, channels, 3)])])
+        self.input_blocks = nn.ModuleList([nn.ModuleList([make_convolution(dims, in_channels, channels, 3)])])
         for level, multiplier in enumerate(multipliers):
             for _ in range(blocks):
                 self.input_blocks.append(nn.ModuleList([residual(channels, base_channels * multiplier)]))
@@ -86,10 +91,12 @@ class UNet(nn.Module):
                 self.input_blocks.append(nn.ModuleList([residual(channels, channels, "down")]))
                 skips.append(channels)
 
+        # The bottleneck.
         first = residual(channels, channels)
         attention = nn.Identity() if local else AttentionBlock(channels, head_channels, groups)
         self.middle_block = nn.ModuleList([first, attention, residual(channels, channels)])
 
+        # The decoder.
         self.output_blocks = nn.ModuleList()
         for level, multiplier in reversed(list(enumerate(multipliers))):
             for block in range(blocks + 1):
@@ -100,7 +107,7 @@ class UNet(nn.Module):
                 self.output_blocks.append(stage)
 
         self.out = nn.Sequential(
-            norm(channels), nn.SiLU(), zeroed(convolution(dims, channels, out_channels, 3))
+            norm(channels), nn.SiLU(), zeroed(make_convolution(dims, channels, out_channels, 3))
         )
 
     def forward(self, x: Tensor, gamma: Tensor, index: Tensor | None = None) -> Tensor:
@@ -120,11 +127,11 @@ class UNet(nn.Module):
         h = x
         skips = []
         for stage in self.input_blocks:
-            h = self._run(stage, h, embedding)
+            h = self._run_stage(stage, h, embedding)
             skips.append(h)
-        h = self._run(self.middle_block, h, embedding)
+        h = self._run_stage(self.middle_block, h, embedding)
         for stage in self.output_blocks:
-            h = self._run(stage, torch.cat([h, skips.pop()], dim=1), embedding)
+            h = self._run_stage(stage, torch.cat([h, skips.pop()], dim=1), embedding)
         norm, _, convolve = self.out
         return convolve(silu(norm(h)))
 
@@ -140,17 +147,17 @@ class UNet(nn.Module):
             [embedding, self.channel_embed(sinusoidal_embedding(index, self.base_channels))], dim=1
         )
 
-    def _run(self, stage: nn.Module, h: Tensor, embedding: Tensor) -> Tensor:
+    def _run_stage(self, stage: nn.Module, h: Tensor, embedding: Tensor) -> Tensor:
         for layer in stage.children():
             arguments = (h, embedding) if isinstance(layer, ResidualBlock) else (h,)
             h = run(layer, self.checkpointing, *arguments)
         return h
 
 
-def convolution(dims: int, in_channels: int, out_channels: int, size: int) -> nn.Conv2d | nn.Conv3d:
+def make_convolution(dims: int, in_channels: int, out_channels: int, size: int) -> nn.Conv2d | nn.Conv3d:
     """Return a convolution of the given number of dimensions that keeps the image size."""
-    kind = nn.Conv2d if dims == 2 else nn.Conv3d
-    return kind(in_channels, out_channels, size, padding=size // 2)
+    layer_class = nn.Conv2d if dims == 2 else nn.Conv3d
+    return layer_class(in_channels, out_channels, size, padding=size // 2)
 
 
 def sinusoidal_embedding(value: Tensor, channels: int) -> Tensor:
@@ -180,10 +187,12 @@ class GroupNorm(nn.GroupNorm):
                 return h
             scale, shift = (factor.unflatten(1, (-1, *ones)).to(h.dtype) for factor in modulation)
             return torch.addcmul(shift, h, 1 + scale)
+
+        # Fold the normalisation and the modulation into one weight and bias per channel.
         h = x.float()
-        mean = self._pooled(h).unflatten(1, (-1, *ones))
+        mean = self._group_means(h).unflatten(1, (-1, *ones))
         squares = F.mse_loss(h, mean.expand_as(h), reduction="none")
-        weight = self.weight * torch.rsqrt(self._pooled(squares) + self.eps)
+        weight = self.weight * torch.rsqrt(self._group_means(squares) + self.eps)
         bias = self.bias - weight * mean.flatten(1)
         if modulation is not None:
             weight = weight * (1 + modulation[0])
@@ -192,7 +201,7 @@ class GroupNorm(nn.GroupNorm):
         bias = bias.unflatten(1, (-1, *ones))
         return torch.addcmul(bias, h, weight, out=squares).to(x.dtype)
 
-    def _pooled(self, x: Tensor) -> Tensor:
+    def _group_means(self, x: Tensor) -> Tensor:
         """Return the mean over the group of each channel, (N, C)."""
         channels = x.mean(tuple(range(2, x.ndim))).unflatten(1, (self.num_groups, -1))
         return channels.mean(2, keepdim=True).expand_as(channels).flatten(1)
@@ -227,17 +236,19 @@ class ResidualBlock(nn.Module):
         super().__init__()
         self.resampling = resampling
         self.in_layers = nn.Sequential(
-            norm(in_channels), nn.SiLU(), convolution(dims, in_channels, out_channels, 3)
+            norm(in_channels), nn.SiLU(), make_convolution(dims, in_channels, out_channels, 3)
         )
         self.emb_layers = nn.Sequential(nn.SiLU(), nn.Linear(embedding_channels, 2 * out_channels))
         self.out_layers = nn.Sequential(
             norm(out_channels),
             nn.SiLU(),
             nn.Dropout(dropout),
-            zeroed(convolution(dims, out_channels, out_channels, 3)),
+            zeroed(make_convolution(dims, out_channels, out_channels, 3)),
         )
         self.skip_connection = (
-            nn.Identity() if in_channels == out_channels else convolution(dims, in_channels, out_channels, 1)
+            nn.Identity()
+            if in_channels == out_channels
+            else make_convolution(dims, in_channels, out_channels, 1)
         )
 
     def forward(self, x: Tensor, embedding: Tensor) -> Tensor:
@@ -245,8 +256,8 @@ class ResidualBlock(nn.Module):
         norm, _, convolve = self.in_layers
         h = silu(norm(x))
         if self.resampling == "down":
-            h = convolve(halve(h))
-            x = halve(x)
+            h = convolve(downsample_by_two(h))
+            x = downsample_by_two(x)
         elif self.resampling == "up":
             h = upsampled_convolution(h, convolve)
             x = double(x)
@@ -283,7 +294,7 @@ class AttentionBlock(nn.Module):
         return x + attended.transpose(1, 2).reshape(x.shape)
 
 
-def halve(x: Tensor) -> Tensor:
+def downsample_by_two(x: Tensor) -> Tensor:
     """Average 2x2 pixels of (N, C, H, W) or (N, C, D, H, W)."""
     return F.avg_pool2d(x, 2) if x.ndim == 4 else F.avg_pool3d(x, (1, 2, 2))
 
