@@ -2,9 +2,9 @@
 
 Conventions
 -----------
-* The copy of ``experiments/NAME/best`` is ``experiments/NAME/.best.kept``. Its files are hard links, which
+* The backup of ``experiments/NAME/best`` is ``experiments/NAME/.best.kept``. Its files are hard links, which
   need no space, or copies on file systems without them.
-* A job whose model would come out the same puts it back, instead of computing it again.
+* A job that would produce the same model restores the backup instead of computing it again.
 """
 
 from __future__ import annotations
@@ -23,12 +23,12 @@ FILES = (WEIGHTS_FILE, SOURCES_FILE, "metrics.json", "batch.png", DESCRIPTION_FI
 
 
 def kept_model(model: Path) -> Path:
-    """Return the folder of a model's copy."""
+    """Return the folder of a model's backup."""
     return model.parent / f".{model.name}.kept"
 
 
 def has_whole_weights(model: Path) -> bool:
-    """Return whether the weights of a model are neither gone nor cut short."""
+    """Return whether the weights of a model exist and are not truncated."""
     try:
         with safe_open(model / WEIGHTS_FILE, "np"):
             return True
@@ -41,20 +41,20 @@ def _is_usable(model: Path) -> bool:
 
 
 def keep_model(model: Path) -> None:
-    """Copy a finished model of the workflow, unless its copy is up to date."""
+    """Back up a finished model of the workflow, unless its backup is up to date."""
     original = model / DESCRIPTION_FILE
-    copy = kept_model(model) / DESCRIPTION_FILE
-    is_kept = copy.exists() and original.samefile(copy)
-    if model.name == "best" and not is_kept and has_whole_weights(model):
-        link_files(model, copy.parent)
+    backup = kept_model(model) / DESCRIPTION_FILE
+    is_backed_up = backup.exists() and original.samefile(backup)
+    if model.name == "best" and not is_backed_up and has_whole_weights(model):
+        link_files(model, backup.parent)
 
 
 def restore_backup(model: Path, is_current: Callable[[Path], bool]) -> bool:
     """Restore a deleted model if `is_current` accepts its backup folder; return whether it was restored."""
-    copy = kept_model(model)
-    if (model / DESCRIPTION_FILE).exists() or not _is_usable(copy) or not is_current(copy):
+    backup = kept_model(model)
+    if (model / DESCRIPTION_FILE).exists() or not _is_usable(backup) or not is_current(backup):
         return False
-    link_files(copy, model)
+    link_files(backup, model)
     for name in FILES:  # newer than the inputs of the job, as Snakemake expects
         if (model / name).exists():
             (model / name).touch()
@@ -64,7 +64,8 @@ def restore_backup(model: Path, is_current: Callable[[Path], bool]) -> bool:
 def keep_previous(model: Path, copy: Path) -> bool:
     """Keep a finished model usable while its successor is trained; return whether there is one.
 
-    It is put back in place, and also linked to `copy`, because Snakemake removes it again if the job fails.
+    It is restored from its backup, and also linked to `copy`, because Snakemake removes it again if the job
+    fails.
     """
     if not _is_usable(kept_model(model)):
         return False
@@ -74,7 +75,7 @@ def keep_previous(model: Path, copy: Path) -> bool:
 
 
 def discard_training(model: Path) -> None:
-    """Remove the state of a training. Its finished model stays usable in ``run/previous``."""
+    """Remove the state of a training run. Its finished model stays usable in ``run/previous``."""
     state = model.with_name("run")
     if kept_model(model).exists() or not (state / "previous").exists():
         shutil.rmtree(state, ignore_errors=True)
@@ -84,7 +85,10 @@ def discard_training(model: Path) -> None:
 
 
 def link_files(source: Path, target: Path, names: Sequence[str] = FILES) -> None:
-    """Replace files of a folder by links to those of another; the last name is absent until all are there."""
+    """Replace the named files of `target` by links to those of `source`.
+
+    The last file is removed first and linked last, so its presence shows that all are in place.
+    """
     target.mkdir(parents=True, exist_ok=True)
     for name in reversed(names):
         (target / name).unlink(missing_ok=True)

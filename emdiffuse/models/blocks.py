@@ -17,15 +17,28 @@ from emdiffuse.models.inference import RestorationModel
 
 @torch.inference_mode()
 def restore_block(folder: Path, slices: NDArray[np.float32], grid: SliceGrid) -> NDArray[np.float32]:
-    """Return the posterior mean that a native model makes of some slices, both in network units."""
+    """Fill the gaps between slices (z, y, x) with the posterior mean of the native model in `folder`.
+
+    The slices and the result are in network units.
+    """
     model = RestorationModel.load(folder)
-    (_, height, width) = slices.shape
+    _, height, width = slices.shape
     assert isinstance(model.process, NativeProcess) and isinstance(model.network, NativeNetwork)
     stride = model.network.stride
-    padded = torch.from_numpy(np.pad(slices, [(0, 0), (0, -height % stride), (0, -width % stride)], "edge"))
+    padding = [(0, 0), (0, -height % stride), (0, -width % stride)]
+    padded = torch.from_numpy(np.pad(slices, padding, "edge"))
+
+    # Start with the nearest real slice everywhere, then replace the generated slices.
     block = slices[[grid.nearest(z) for z in range(grid.length)]]
-    for gap in filter(grid.generated, range(grid.gaps)):
-        kind = torch.from_numpy(grid.positions(gap)), float(grid.width(gap)), float(grid.thickness_of(gap))
-        mean = model.process.mean(model.network, Batch.of_gaps(padded[None, grid.around(gap)], *kind))
+    for gap in range(grid.gaps):
+        if not grid.generated(gap):
+            continue
+        batch = Batch.of_gaps(
+            padded[None, grid.around(gap)],
+            torch.from_numpy(grid.positions(gap)),
+            factor=float(grid.width(gap)),
+            thickness=float(grid.thickness_of(gap)),
+        )
+        mean = model.process.mean(model.network, batch)
         block[grid.generated(gap)] = mean[0, :, :height, :width].numpy()
     return block

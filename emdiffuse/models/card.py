@@ -26,7 +26,7 @@ from emdiffuse.stores.provenance import SourceFile
 
 CARD_FILE = "README.md"
 MAX_LISTED_SOURCES = 10
-TEMPLATE = """\
+CARD_TEMPLATE = """\
 ---
 library_name: emdiffuse
 pipeline_tag: image-to-image
@@ -67,18 +67,18 @@ def card_text(directory: Path, metrics: dict[str, Any] | None) -> str:
     task = TASKS[description.task]
     name = description.name or description.task
     zoom = f" ({description.scale}x)" if description.scale > 1 else ""
-    return TEMPLATE.format(
+    return CARD_TEMPLATE.format(
         name=name,
         task=f"`{description.task}`: {task.title}{zoom}",
-        usage=_usage(description),
-        sources=_sources(training_sources(directory)),
-        results=_quality(description, metrics),
-        limits=_limits(description),
+        usage=_usage_section(description),
+        sources=_sources_section(training_sources(directory)),
+        results=_results_section(description, metrics),
+        limits=_limits_section(description),
     )
 
 
-def _usage(description: Description) -> str:
-    """Return how the model is run."""
+def _usage_section(description: Description) -> str:
+    """Return the section that explains how to run the model."""
     network = description.network.model_dump(exclude={"residual_scale", "mean"})
     factor_option = "--factor N " if description.fills_gaps else ""
     calls = plural(description.sampler.steps, "network evaluation")
@@ -96,8 +96,8 @@ def _usage(description: Description) -> str:
     return f"    {command}\n\nNetwork: {sizes}. {sampling}"
 
 
-def _sources(sources: Sequence[SourceFile]) -> str:
-    """Return the list of training files."""
+def _sources_section(sources: Sequence[SourceFile]) -> str:
+    """Return the section that lists the training files."""
     listed = [
         f"* `{source.path}` (sha256 `{source.sha256[:16]}…`)" for source in sources[:MAX_LISTED_SOURCES]
     ]
@@ -106,7 +106,7 @@ def _sources(sources: Sequence[SourceFile]) -> str:
     return "\n".join(listed) or "The training files are unknown."
 
 
-def _quality(description: Description, metrics: dict[str, Any] | None) -> str:
+def _results_section(description: Description, metrics: dict[str, Any] | None) -> str:
     """Return the validation scores of the weights that were kept, beside their baseline."""
     if metrics is None:
         return "Not measured here: the weights were imported."
@@ -115,22 +115,22 @@ def _quality(description: Description, metrics: dict[str, Any] | None) -> str:
     kept = next((entry for entry in history if entry["step"] == outlook.get("kept_step")), None)
     if "validation_psnr" in history[-1]:
         best = kept or max(history, key=lambda entry: entry["validation_psnr"])
-        scores = _scores(description, best, history[0])
+        scores = _score_table(description, best, history[0])
     else:
         best = kept or min(history, key=lambda entry: entry["validation_loss"])
-        scores = _scores_without_truth(description, best)
+        scores = _noisy_error_table(description, best)
     text = f"{metrics['steps']} steps in {clock(metrics['seconds'])} on {metrics['device']}. {scores}"
     if outlook:
         text += "\n" + "".join(f"\n* {sentence}." for sentence in outlook["sentences"])
     return text
 
 
-def _scores(description: Description, best: dict[str, float], first: dict[str, float]) -> str:
+def _score_table(description: Description, best: dict[str, float], initial: dict[str, float]) -> str:
     """Return the caption and the table of a validation against clean images."""
     baseline = "linear interpolation" if description.fills_gaps else "the (enlarged) input"
     entries = {"this model": best}
-    if first["step"] == 0:
-        entries["the starting model"] = first
+    if initial["step"] == 0:
+        entries["the starting model"] = initial
     text = "On held-out patches of its datasets:\n\n| | PSNR (dB) | SSIM |\n| --- | --- | --- |\n"
     for name, entry in entries.items():
         text += f"| {name} | {entry['validation_psnr']:.2f} | {entry['validation_ssim']:.3f} |\n"
@@ -138,15 +138,16 @@ def _scores(description: Description, best: dict[str, float], first: dict[str, f
     return f"{text}| {baseline} | {best['plain_psnr'] or inf:.2f} | {best['plain_ssim']:.3f} |"
 
 
-def _scores_without_truth(description: Description, best: dict[str, float]) -> str:
+def _noisy_error_table(description: Description, best: dict[str, float]) -> str:
     """Return the caption and the table of the error against noisy pixels, the only available reference."""
-    noisy, baseline = "the second scan", "the first"
+    reference = "the second scan"
+    baseline = "the first"
     if description.learned_from == "hidden pixels":
-        noisy = "hidden noisy pixels"
+        reference = "hidden noisy pixels"
         baseline = "the pixels around them"
     return (
         "There were no clean images to compare with. On held-out patches of its datasets, squared error "
-        f"against {noisy}, which includes the noise variance (intensities in [-1, 1]):\n\n"
+        f"against {reference}, which includes the noise variance (intensities in [-1, 1]):\n\n"
         "| | squared error |\n"
         "| --- | --- |\n"
         f"| this model | {best['validation_loss']:.5f} |\n"
@@ -154,8 +155,8 @@ def _scores_without_truth(description: Description, best: dict[str, float]) -> s
     )
 
 
-def _limits(description: Description) -> str:
-    """Return the limits of the model."""
+def _limits_section(description: Description) -> str:
+    """Return the section on the limits of the model."""
     limits = [
         "* The detail that it adds is typical of such data, not measured: it can be wrong and still look "
         "convincing. Evaluate it on your own data with ground truth (`emdiffuse evaluate`).",

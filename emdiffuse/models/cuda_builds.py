@@ -1,4 +1,4 @@
-"""Which build of PyTorch suits an NVIDIA GPU and its driver.
+"""Find the build of PyTorch that suits an NVIDIA GPU and its driver.
 
 The generations are those of PyTorch's support matrix (RELEASE.md), and the drivers those that NVIDIA requires
 for each major version of CUDA.
@@ -16,27 +16,32 @@ from emdiffuse.runtime import machine
 DEVICE_FILE = Path("/dev/nvidiactl")
 """Exists where NVIDIA's driver is loaded, also in a container that lacks its libraries."""
 DRIVER_FILE = Path("/proc/driver/nvidia/version")
-Capability = tuple[int, int]
+ComputeCapability = tuple[int, int]
+"""The compute capability (major, minor) of a GPU, which identifies its generation."""
 
 
-class Build(NamedTuple):
-    """A build of PyTorch, with the oldest `driver` and the range of compute capabilities that it runs on."""
+class TorchBuild(NamedTuple):
+    """A CUDA build of PyTorch.
+
+    * driver: the oldest major version of the driver that it runs on.
+    * oldest, newest: the range of compute capabilities that it supports.
+    """
 
     name: str
     driver: int
-    oldest: Capability
-    newest: Capability
+    oldest: ComputeCapability
+    newest: ComputeCapability
 
 
-BUILDS = (Build("cu130", 580, (7, 5), (99, 0)), Build("cu126", 525, (5, 0), (9, 0)))
-"""In the order of preference."""
+TORCH_BUILDS = (TorchBuild("cu130", 580, (7, 5), (99, 0)), TorchBuild("cu126", 525, (5, 0), (9, 0)))
+"""The builds that can be recommended, in the order of preference."""
 
 
 class Card(NamedTuple):
-    """An NVIDIA GPU and the version of its `driver`; what is unknown is empty or None."""
+    """An NVIDIA GPU and the version of its driver. Unknown fields are empty or None."""
 
     name: str = ""
-    capability: Capability | None = None
+    capability: ComputeCapability | None = None
     driver: str = ""
 
     def __str__(self) -> str:
@@ -44,22 +49,27 @@ class Card(NamedTuple):
         return f"{self.name or 'NVIDIA GPU'} ({capability}driver {self.driver or 'of unknown version'})"
 
     def remedy(self, installed_cuda: str | None) -> str:
-        """Return what to do if the installed PyTorch, built for some version of CUDA, cannot use it."""
+        """Return advice for when the installed PyTorch, built for `installed_cuda`, cannot use this GPU."""
         capability = self.capability
-        builds = [each for each in BUILDS if not capability or each.oldest <= capability <= each.newest]
+        builds = [
+            option
+            for option in TORCH_BUILDS
+            if not capability or option.oldest <= capability <= option.newest
+        ]
         if not builds:
             return "no build of PyTorch supports it any longer, so use another GPU"
-        driver = int(self.driver.partition(".")[0] or BUILDS[0].driver)
-        build = next((each for each in builds if each.driver <= driver), builds[-1])
+
+        # Prefer a build that the present driver supports.
+        driver = int(self.driver.partition(".")[0] or TORCH_BUILDS[0].driver)
+        build = next((option for option in builds if option.driver <= driver), builds[-1])
         packages = "torch torchvision" if find_spec("torchvision") else "torch"
         index = f"https://download.pytorch.org/whl/{build.name}"
         command = f"pip install --force-reinstall {packages} --index-url {index}"
         install = f"install the build {build.name} with `{command}`"
         is_installed = build.name == f"cu{installed_cuda}".replace(".", "")
         if driver < build.driver:
-            return f"have the driver updated to {build.driver} or later" + (
-                "" if is_installed else f", and {install}"
-            )
+            update = f"have the driver updated to {build.driver} or later"
+            return update if is_installed else f"{update}, and {install}"
         if is_installed:
             return "the build should suit it, so check `nvidia-smi` there, and start a container with `--nv`"
         return install
@@ -70,7 +80,8 @@ def card_of_driver() -> Card | None:
     names = machine.gpus()
     if not (names or DEVICE_FILE.exists()):
         return None
-    capability = re.match(r"(\d+)\.(\d)\b", _query("compute_cap"))  # old drivers do not know this field
+    # Old drivers do not know this field.
+    capability = re.match(r"(\d+)\.(\d)\b", _query_nvidia_smi("compute_cap"))
     return Card(
         names[0] if names else "",
         (int(capability[1]), int(capability[2])) if capability else None,
@@ -80,11 +91,12 @@ def card_of_driver() -> Card | None:
 
 def driver_version() -> str:
     """Return the version of NVIDIA's driver, or "" if it is unknown."""
-    text = _query("driver_version")
+    text = _query_nvidia_smi("driver_version")
     if not text and DRIVER_FILE.exists():
         text = DRIVER_FILE.read_text(encoding="utf-8", errors="replace")
-    return next(iter(re.findall(r"\b\d{3}(?:\.\d+)+", text)), "")
+    match = re.search(r"\b\d{3}(?:\.\d+)+", text)
+    return match[0] if match else ""
 
 
-def _query(field: str) -> str:
+def _query_nvidia_smi(field: str) -> str:
     return machine.command_output("nvidia-smi", f"--query-gpu={field}", "--format=csv,noheader") or ""

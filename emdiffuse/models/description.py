@@ -34,7 +34,9 @@ from emdiffuse.runtime.paths import PathLike
 from emdiffuse.runtime.wording import plural
 from emdiffuse.stores.provenance import Link, SourceFile, file_sha256, made_by
 
-WEIGHTS_FILE, DESCRIPTION_FILE, SOURCES_FILE = "model.safetensors", "model.json", "sources.json"
+WEIGHTS_FILE = "model.safetensors"
+DESCRIPTION_FILE = "model.json"
+SOURCES_FILE = "sources.json"
 MAX_INLINE_SOURCES = 100
 """Longest list of training files that is part of ``model.json``."""
 
@@ -72,10 +74,10 @@ PUBLISHED_SAMPLER = DefaultSampler(name="ddim", steps=8)
 every metric (``benchmarks/README.md``)."""
 
 
-DOMAIN_TOLERANCE = 2.0
+TRAINING_RANGE_TOLERANCE = 2.0
 """Factor by which pixel size or noise may leave the training range before the user is warned."""
-NOISE_TOLERANCE = 1.3
-"""The same for `Description.input_noise`, which is a narrow range."""
+INPUT_NOISE_TOLERANCE = 1.3
+"""The corresponding factor for `Description.input_noise`, which is a narrow range."""
 
 REVISION = 2
 """The `Description.revision` of new models."""
@@ -91,16 +93,16 @@ UNHASHED_KEYS |= {"emdiffuse", "made", "pixels", "noise", "input_noise", "shortf
 class Description(Record):
     """Everything needed to rebuild and run a model, and its provenance.
 
-    * factors: anisotropy factors of the training; empty if unknown.
+    * factors: anisotropy factors that it was trained for; empty if unknown.
     * learned_from: set for self-supervised models, which give the mean and draw no samples.
     * objective, training, augmentation, emdiffuse: for information.
     * pixels: smallest and largest pixel size of the training images, in nanometers.
     * noise: noise of the training slices relative to their contrast; volume models only.
     * input_noise: for a model of one kind of scan, the range of its noise along y, and that along x.
-    * shortfall: by how many dB it was worse than the shipped model on its held-out data; 0 if unclear.
+    * shortfall: how many dB worse it was than the shipped model on its held-out data; 0 if unclear.
     * denoiser: the version of the shipped denoiser for noisy slices.
     * corrects_slices: whether a volume model was trained on disturbed slices; see `corrections.trust`.
-    * prefers_dark_membranes: whether a volume model is shown slices with bright membranes inverted.
+    * prefers_dark_membranes: whether slices with bright membranes are inverted for a volume model.
     * helps_in_narrow_gaps: whether it improves on interpolation even in gaps of less than two pixels.
     * keeps_texture: whether dense texture that the network removed is put back; see `corrections.texture`.
     * neighbours: whether stacks are denoised with their neighbouring slices by default.
@@ -108,7 +110,7 @@ class Description(Record):
     * untrained_sampler: whether the native network learned only the mean, and draws no samples itself.
     * published_range: whether it sees intensities as the authors scale them; see `needs_published_range`.
     * zoom: the magnification of a super-resolution model, unless it is 2.
-    * revision: part of the hash by which results know a model; it has no effect on voxels.
+    * revision: part of the hash that identifies a model in results; it has no effect on voxels.
     * sources: raw training files; empty if they are listed separately (`training_sources`).
     * made: provenance; None for models of earlier versions.
     """
@@ -144,7 +146,7 @@ class Description(Record):
     published_range: bool = added_field(False)
 
     @model_validator(mode="after")
-    def _network_of_the_task(self) -> Description:
+    def _check_consistency(self) -> Description:
         if not self.network.fits(self.fills_gaps):
             raise ValueError(f"`network` does not match the images of {self.task}")
         if self.zoom and self.task != "emdiffuse-r":
@@ -159,8 +161,8 @@ class Description(Record):
             raise ValueError(
                 "`network.blind_spot` is required for, and only for, networks that learned from hidden pixels"
             )
-        trained = not isinstance(self.network, LinearSpec)
-        if trained and self.native and self.fills_gaps and not self.factors:
+        has_weights = not isinstance(self.network, LinearSpec)
+        if has_weights and self.native and self.fills_gaps and not self.factors:
             raise ValueError(
                 "`factors` is missing: give the anisotropy factors that the model was trained for"
             )
@@ -197,14 +199,17 @@ class Description(Record):
 
     @property
     def prefers_scans_along_rows(self) -> bool:
-        """Whether slices that were scanned along columns are transposed; a lab's denoiser knows its own."""
+        """Whether slices that were scanned along columns are transposed for this model.
+
+        They are not for a denoiser that was trained on a lab's own scans, in their own direction.
+        """
         if self.fills_gaps:
             return self.corrects_slices
-        return self.denoises_images and not self._knows_its_scans
+        return self.denoises_images and not self._is_trained_on_recorded_scans
 
     @property
-    def _knows_its_scans(self) -> bool:
-        """Whether a denoiser learned the noise of recorded scans, in their own direction."""
+    def _is_trained_on_recorded_scans(self) -> bool:
+        """Whether a denoiser was trained on the noise of recorded scans, in their own direction."""
         if self.input_noise or self.learned_from:
             return True
         # Not every such model has recorded its `input_noise`.
@@ -214,15 +219,18 @@ class Description(Record):
         return augmentation.get("transposition") is False and not has_simulated_noise
 
     def weighs_thick_slices(self, denoising_step: bool) -> bool:
-        """Return whether the result follows thick slices less, the noisier they are."""
+        """Return whether noisy thick slices constrain the result less than clean ones."""
         return self.corrects_slices or denoising_step
 
     def only_interpolates(self, factor: Fraction | float, sampler: Sampler) -> bool:
-        """Return whether the network has no part in filling the gaps."""
+        """Return whether the gaps are filled by interpolation alone, without the network."""
         return self.interpolates(factor, sampler) and not self.helps_in_narrow_gaps
 
     def interpolates(self, factor: Fraction | float, sampler: Sampler) -> bool:
-        """Return whether slices are so close that interpolation has a part, unless texture is wanted."""
+        """Return whether the gaps are so narrow that interpolation is used, alone or with the network.
+
+        It is not used if the sampler asks for texture.
+        """
         exact = Fraction(factor).limit_denominator(1000)
         wants_texture = bool(sampler.texture or sampler.sharpen)
         return exact < MINIMUM_FACTOR and not self.trained_for(exact) and not wants_texture
@@ -234,12 +242,12 @@ class Description(Record):
 
     @property
     def sees_removed(self) -> bool:
-        """Whether the model was trained behind its denoiser, and judges what that removes from the slices."""
+        """Whether the model was trained on denoised slices, and also sees what the denoiser removed."""
         return isinstance(self.network, NativeSpec) and self.network.sees_removed
 
     @property
     def draws_residuals(self) -> bool:
-        """Whether samples are drawn around the mean, and scaled by that variance."""
+        """Whether samples are drawn around the mean, and scaled by the predicted variance."""
         return self.has_variance and not self.fills_gaps
 
     @property
@@ -250,9 +258,9 @@ class Description(Record):
     @property
     def mean_only(self) -> bool:
         """Whether the model cannot draw samples."""
-        plain = isinstance(self.network, PluginSpec | LinearSpec)
+        is_deterministic = isinstance(self.network, PluginSpec | LinearSpec)
         lacks_sampler = self.untrained_sampler and not self.draws_residuals
-        return plain or lacks_sampler or bool(self.learned_from)
+        return is_deterministic or lacks_sampler or bool(self.learned_from)
 
     @property
     def context(self) -> int:
@@ -264,12 +272,12 @@ class Description(Record):
 
         A native model gives the posterior mean in one evaluation, unless samples are requested.
         """
-        self._require_possible(sampler)
+        self._require_supported(sampler)
         name = sampler.name or self.sampler.name
         if self.has_reverse_process:  # it has only one method
             name = self.sampler.name
         steps = sampler.steps or self._default_steps(sampler, name)
-        texture = self._texture(sampler, steps)
+        texture = self._texture_fraction(sampler, steps)
         resolved = sampler.but(name=name, steps=steps, texture=texture)
         if self.native and steps == 1:  # samples would not differ
             resolved = resolved.but(samples=1)
@@ -281,11 +289,11 @@ class Description(Record):
             resolved = resolved.but(empty="mark" if is_smooth else "plain")
         return resolved
 
-    def _require_possible(self, sampler: Sampler) -> None:
-        """Refuse settings that this model cannot follow."""
+    def _require_supported(self, sampler: Sampler) -> None:
+        """Refuse sampler settings that this model does not support."""
         if self.mean_only and sampler.draws:
             raise ConfigError(
-                f"sampler: {self.name or 'this model'} {self._why_only_mean}, so it gives the mean "
+                f"sampler: {self.name or 'this model'} {self._mean_only_reason}, so it gives the mean "
                 "and draws no samples; remove `samples`, `steps`, `texture` and `sharpen`"
             )
         if sampler.uncertainty and sampler.samples == 1:
@@ -297,7 +305,7 @@ class Description(Record):
             )
 
     @property
-    def _why_only_mean(self) -> str:
+    def _mean_only_reason(self) -> str:
         if isinstance(self.network, LinearSpec):
             return "only interpolates"
         if self.untrained_sampler:
@@ -306,26 +314,26 @@ class Description(Record):
             return "learned from noisy images alone"
         return "has a plug-in network"
 
-    def _default_steps(self, sampler: Sampler, name: str) -> int:
-        """Return the steps of the sampler with a `name`; the mean of a native model takes one."""
+    def _default_steps(self, sampler: Sampler, method: str) -> int:
+        """Return the default number of steps of a sampling method; the mean of a native model takes one."""
         wants_samples = sampler.samples > 1 or bool(sampler.texture or sampler.sharpen)
         if self.native and not wants_samples:
             return 1
-        return TASKS[self.task].published_steps if name == "ddpm" else self.sampler.steps
+        return TASKS[self.task].published_steps if method == "ddpm" else self.sampler.steps
 
-    def _texture(self, sampler: Sampler, steps: int) -> float:
-        """Return the share of a sample's deviation from the mean that the result has."""
+    def _texture_fraction(self, sampler: Sampler, steps: int) -> float:
+        """Return the fraction of a sample's deviation from the mean that is added to the result."""
         sample_is_mean = steps == 1 if self.native else sampler.samples == 1
         if sample_is_mean:
             return 0.0
         if sampler.texture is not None:
             return sampler.texture
-        # Whoever asks a native model for steps alone wants to see the sample.
+        # A user who sets only the steps of a native model wants to see the sample.
         wants_the_sample = self.native and sampler.samples == 1 and not sampler.sharpen
         return 1.0 if wants_the_sample else 0.0
 
     def require_variance(self) -> None:
-        """Refuse an uncertainty without samples, unless the model has a variance head."""
+        """Refuse a request for uncertainty without samples, unless the model has a variance head."""
         if not self.has_variance:
             remedy = "use another model" if self.mean_only else "set `samples` to 2 or more for their spread"
             raise ConfigError(f"`uncertainty`: {self.name or 'this model'} has no variance head; {remedy}")
@@ -339,8 +347,8 @@ class Description(Record):
                 f"sampler.ensemble: {model} is a published network, which does not give the mean directly; "
                 "remove this key"
             )
-        spot = self.network.blind_spot if isinstance(self.network, NativeSpec) else None
-        if spot is not None and spot[0] != spot[1]:
+        blind_spot = self.network.blind_spot if isinstance(self.network, NativeSpec) else None
+        if blind_spot is not None and blind_spot[0] != blind_spot[1]:
             raise ConfigError(
                 f"sampler.ensemble: {model} depends on the direction of the scan, which rotations "
                 "would change; remove this key"
@@ -360,15 +368,19 @@ class Description(Record):
         """Return the number of network evaluations per tile."""
         resolved = self.resolve(sampler)
         trajectories = self.samples_drawn(resolved) + bool(resolved.sharpen)
-        return _calls_per_sample(resolved) * trajectories + resolved.ensemble * self.gives_mean(resolved)
+        return _evaluations_per_sample(resolved) * trajectories + resolved.ensemble * self.gives_mean(
+            resolved
+        )
 
     def estimator(self, sampler: Sampler) -> str:
         """Describe the estimate that a sampler produces, for reports and metadata."""
         sampler = self.resolve(sampler)
         if isinstance(self.network, LinearSpec):
             return "linear interpolation of the measured slices"
+
+        # Results that consist of samples.
         method = "reverse process from the scan" if self.has_reverse_process else sampler.name
-        cost = f"{plural(_calls_per_sample(sampler), 'network evaluation')} ({method})"
+        cost = f"{plural(_evaluations_per_sample(sampler), 'network evaluation')} ({method})"
         samples = f"{sampler.samples} samples" if sampler.samples > 1 else "one sample"
         if not self.native:
             texture = f", plus {sampler.texture:g} of the texture of the first" if sampler.texture else ""
@@ -376,6 +388,8 @@ class Description(Record):
             return f"{mean} of {cost}{texture}"
         if sampler.texture == 1:
             return f"first of {samples} of {cost}" if sampler.samples > 1 else f"one sample of {cost}"
+
+        # Results that are based on the posterior mean.
         text = "posterior mean in one network evaluation"
         if isinstance(self.network, PluginSpec):
             text = f"one evaluation of the network {self.network.name}"
@@ -406,7 +420,7 @@ class Description(Record):
         if self.pixels is None:
             return None
         low, high = self.pixels
-        if low / DOMAIN_TOLERANCE <= size <= high * DOMAIN_TOLERANCE:
+        if low / TRAINING_RANGE_TOLERANCE <= size <= high * TRAINING_RANGE_TOLERANCE:
             return None
         trained_range = f"{low:g}" if low == high else f"{low:g} to {high:g}"
         bin_first = ", bin the images first" if size < low else ""
@@ -419,7 +433,7 @@ class Description(Record):
 
     def noise_warning(self, noise: float) -> str | None:
         """Return a warning if the noise, relative to contrast, far exceeds that of the training data."""
-        if self.noise is None or noise <= self.noise * DOMAIN_TOLERANCE:
+        if self.noise is None or noise <= self.noise * TRAINING_RANGE_TOLERANCE:
             return None
         return (
             f"it is noisier than what {self.name or 'the model'} learned from, so noise may come out as "
@@ -429,13 +443,13 @@ class Description(Record):
     def input_noise_warning(self, noise: Iterable[float]) -> str | None:
         """Return a warning if the noise along y and x is unlike that which the model was trained for."""
         axes = list(zip(noise, self.input_noise or (), strict=False))
-        less = any(value < low / NOISE_TOLERANCE for value, (low, _) in axes)
-        more = any(value > high * NOISE_TOLERANCE for value, (_, high) in axes)
-        if less and more:
+        has_less_noise = any(value < low / INPUT_NOISE_TOLERANCE for value, (low, _) in axes)
+        has_more_noise = any(value > high * INPUT_NOISE_TOLERANCE for value, (_, high) in axes)
+        if has_less_noise and has_more_noise:
             difference = "another kind of"
-        elif less:
+        elif has_less_noise:
             difference = "less"
-        elif more:
+        elif has_more_noise:
             difference = "more"
         else:
             return None
@@ -447,7 +461,7 @@ class Description(Record):
 
     @property
     def deficit_warning(self) -> str | None:
-        """A warning if the model lost to the shipped one."""
+        """A warning if the model was no better than the shipped one on its held-out data."""
         if self.shortfall is None:
             return None
         outcome = f"{self.shortfall:.2f} dB worse" if self.shortfall else "not clearly better"
@@ -461,16 +475,16 @@ class Description(Record):
         return not self.factors or min(self.factors) <= factor <= max(self.factors)
 
 
-def _calls_per_sample(resolved: Sampler) -> int:
+def _evaluations_per_sample(resolved: Sampler) -> int:
     """Return the number of network evaluations for one sample; Heun's method needs one at the last level."""
     steps = resolved.steps or 1
     return 2 * steps - 1 if resolved.name == "heun" else steps
 
 
-def _suggestion(name: str) -> str:
+def _suggest_model(name: str) -> str:
     """Suggest a shipped model for an unknown name, as the end of a message."""
-    if close := difflib.get_close_matches(name.lower(), SHIPPED, 1):
-        return f"; did you mean {close[0]}?"
+    if similar_names := difflib.get_close_matches(name.lower(), SHIPPED, 1):
+        return f"; did you mean {similar_names[0]}?"
     return f"; give a folder with a {DESCRIPTION_FILE}, or a shipped model: {', '.join(SHIPPED)}"
 
 
@@ -481,13 +495,15 @@ def read_description(directory: PathLike) -> Description:
         text = read_regular_file(path)
     except OSError as error:
         if not Path(directory).exists():
-            raise ModelError(f"there is no model '{directory}'{_suggestion(str(directory))}", path) from None
+            raise ModelError(
+                f"there is no model '{directory}'{_suggest_model(str(directory))}", path
+            ) from None
         raise ModelError(f"{path} cannot be read: {error.strerror}", path) from error
-    return _parse(text, path)
+    return _parse_description(text, path)
 
 
 @lru_cache(8)  # most commands read the same description several times
-def _parse(text: bytes, path: Path) -> Description:
+def _parse_description(text: bytes, path: Path) -> Description:
     try:
         content: Any = json.loads(text)
     except (ValueError, RecursionError):
@@ -498,7 +514,7 @@ def _parse(text: bytes, path: Path) -> Description:
 
 
 def training_sources(directory: PathLike) -> tuple[SourceFile, ...]:
-    """Return the raw files that a model learned from."""
+    """Return the raw files that a model was trained on."""
     path = model_file(directory, SOURCES_FILE)
     if not (path.exists() or shipped_file(directory, SOURCES_FILE)):
         return read_description(directory).sources
@@ -515,14 +531,14 @@ def weights_hash(directory: PathLike) -> str:
     return verified_sha256(path, shipped.sha256 if shipped else None)
 
 
-def verified_sha256(path: Path, shipped: str | None) -> str:
-    """Return the SHA-256 of a model's file, which must be that of the `shipped` file if there is one."""
-    remedy = "install emdiffuse again" if shipped else "train or import the model first"
+def verified_sha256(path: Path, expected: str | None) -> str:
+    """Return the SHA-256 of a model's file; for a shipped file, it must equal the `expected` checksum."""
+    remedy = "install emdiffuse again" if expected else "train or import the model first"
     try:
-        checksum = _installed_sha256(path, path.stat().st_mtime_ns) if shipped else file_sha256(path)
+        checksum = _installed_sha256(path, path.stat().st_mtime_ns) if expected else file_sha256(path)
     except OSError as error:
         raise ModelError(f"{path} cannot be read: {error.strerror}; {remedy}", path) from error
-    if shipped and checksum != shipped:
+    if expected and checksum != expected:
         raise ModelError(f"{path} differs from the file that was shipped; {remedy}", path)
     return checksum
 
@@ -533,7 +549,7 @@ def _installed_sha256(path: Path, _modified: int) -> str:
 
 
 def model_link(directory: PathLike) -> Link:
-    """Return the link of a model: its network, weights and provenance."""
+    """Return the provenance of a model, which covers its network, its weights and how it was made."""
     description = read_description(directory)
     settings = description.model_dump(mode="json", exclude=UNHASHED_KEYS, exclude_none=True)
     inputs = () if description.made is None else (description.made,)

@@ -4,9 +4,9 @@ Conventions
 -----------
 * A GPU is used only if the installed PyTorch has kernels for its generation ("compute capability").
 * One thread at a time runs networks on a GPU (`exclusive`).
-* An Apple GPU runs only networks (`RestorationModel.working_device`): two threads that use it at once end the
-  process (PyTorch issue 197805), and it has no float64.
-* Sizes are bytes. Free memory includes the reserve of PyTorch's allocator.
+* An Apple GPU runs only networks (`RestorationModel.working_device`): two threads that use it at once crash
+  the process (PyTorch issue 197805), and it has no float64.
+* Sizes are in bytes. Free memory includes the reserve of PyTorch's allocator.
 """
 
 from __future__ import annotations
@@ -29,21 +29,26 @@ from emdiffuse.runtime.errors import AccessError, ConfigError
 from emdiffuse.runtime.progress import logger
 from emdiffuse.runtime.status import FOR_THE_RUN
 
-_OUT_OF_MEMORY = re.compile(r"out of memory|ALLOC_FAILED|INTERNAL_ERROR_DEVICE_ALLOCATION", re.IGNORECASE)
+_OUT_OF_MEMORY_PATTERN = re.compile(
+    r"out of memory|ALLOC_FAILED|INTERNAL_ERROR_DEVICE_ALLOCATION", re.IGNORECASE
+)
 """Messages with which the CUDA libraries and Metal report a failed allocation."""
-_CUDNN = re.compile(r"unable to find an engine|valid cuDNN algorithm|cuDNN (error|version)|CUDNN_STATUS")
+_CUDNN_FAILURE_PATTERN = re.compile(
+    r"unable to find an engine|valid cuDNN algorithm|cuDNN (error|version)|CUDNN_STATUS"
+)
+"""Messages with which cuDNN reports a failure."""
 GPU_VARIABLES = ("CUDA_VISIBLE_DEVICES", "SLURM_JOB_GPUS", "SLURM_STEP_GPUS")
 """Environment variables that list the GPUs allocated to a job."""
 _warned: set[str | None] = set()
-_GPU = threading.RLock()
+_GPU_LOCK = threading.RLock()
 
 
 def resolve_device(device: str) -> str:
     """Resolve "auto", "cpu", "cuda", "cuda:N" or "mps" to a usable device, or raise `ConfigError`."""
     device = device.lower()
-    apple = torch.backends.mps.is_available()
+    has_apple_gpu = torch.backends.mps.is_available()
     if device == "auto":
-        return _first_gpu() or ("mps" if apple else "cpu")
+        return _first_gpu() or ("mps" if has_apple_gpu else "cpu")
     kind, _, number = device.partition(":")
     if kind not in ("cpu", "cuda", "mps") or (number and not number.isdecimal()):
         raise ConfigError(f"--device: there is no device '{device}'; give auto, cpu, cuda, cuda:0 or mps")
@@ -56,7 +61,7 @@ def resolve_device(device: str) -> str:
             )
         if reason := unusable(int(number or 0)):
             raise ConfigError(f"--device: {reason}; or use `--device cpu`")
-    if kind == "mps" and not apple:
+    if kind == "mps" and not has_apple_gpu:
         raise ConfigError(
             "--device: there is no 'mps' on this machine: PyTorch finds no Apple GPU; use `--device auto`"
         )
@@ -76,7 +81,7 @@ def _first_gpu() -> str | None:
     """Return the first NVIDIA GPU that PyTorch can use; if there is none, log the reason once."""
     if usable := usable_gpus():
         return f"cuda:{usable[0]}" if usable[0] else "cuda"
-    reason = unusable(0) if _gpu_count() else _why_invisible()
+    reason = unusable(0) if _gpu_count() else _explain_invisible_gpu()
     if reason is not None and reason not in _warned:
         _warned.add(reason)
         logger.warning("running without a GPU: %s", reason, extra=FOR_THE_RUN if _holds_real_gpu() else None)
@@ -86,29 +91,31 @@ def _first_gpu() -> str | None:
 def require_usable_gpu() -> None:
     """Raise `AccessError` if this job holds an NVIDIA GPU that PyTorch cannot use."""
     if not usable_gpus() and _holds_real_gpu():
-        reason = unusable(0) if _gpu_count() else _why_invisible()
+        reason = unusable(0) if _gpu_count() else _explain_invisible_gpu()
         raise AccessError(f"{reason}; to compute on the CPU instead, set the resource unusable_gpu to warn")
 
 
 def _was_given_a_gpu() -> bool:
-    return os.environ.get("CUDA_VISIBLE_DEVICES") != "" and any(map(os.environ.get, GPU_VARIABLES))
+    if os.environ.get("CUDA_VISIBLE_DEVICES") == "":
+        return False
+    return any(os.environ.get(name) for name in GPU_VARIABLES)
 
 
 def _holds_real_gpu() -> bool:
-    """Return whether the job was given a GPU that exists; SLURM also hands out some that are only names."""
+    """Return whether the job was given a GPU that exists; SLURM may also allocate merely nominal ones."""
     return bool(_gpu_count()) or (_was_given_a_gpu() and card_of_driver() is not None)
 
 
-def _why_invisible() -> str | None:
+def _explain_invisible_gpu() -> str | None:
     """Explain why PyTorch sees no GPU although the job was allocated one; otherwise return None."""
     if not _was_given_a_gpu():
         return None
     if card := card_of_driver():
-        return _cannot_use(card)
+        return _unusable_gpu_message(card)
     return "this job was given a GPU, but no driver of NVIDIA answers; check `nvidia-smi` there"
 
 
-def _cannot_use(card: Card) -> str:
+def _unusable_gpu_message(card: Card) -> str:
     return f"PyTorch {torch.__version__} cannot use the {card}; {card.remedy(torch.version.cuda)}"
 
 
@@ -118,19 +125,22 @@ def unusable(number: int) -> str | None:
         re.fullmatch(r"(sm|compute)_(\d+)(\d)[a-z]*", name) for name in torch.cuda.get_arch_list()
     ]
     major, minor = torch.cuda.get_device_capability(number)
-    for code in filter(None, architectures):
-        capability = int(code[2]), int(code[3])
-        # machine code runs on its own generation, intermediate code also on all later ones
-        if capability <= (major, minor) and (code[1] == "compute" or capability[0] == major):
+    for architecture in architectures:
+        if architecture is None:
+            continue
+        capability = int(architecture[2]), int(architecture[3])
+        # Machine code runs on its own generation, and intermediate code also on all later ones.
+        is_intermediate = architecture[1] == "compute"
+        if capability <= (major, minor) and (is_intermediate or capability[0] == major):
             return None
     if not any(architectures):  # another vendor's GPU
         return None
-    return _cannot_use(Card(torch.cuda.get_device_name(number), (major, minor), driver_version()))
+    return _unusable_gpu_message(Card(torch.cuda.get_device_name(number), (major, minor), driver_version()))
 
 
 def exclusive(device: torch.device) -> AbstractContextManager[object]:
     """Return the lock that a thread holds while it runs a network on a GPU; a CPU needs none."""
-    return nullcontext() if device.type == "cpu" else _GPU
+    return nullcontext() if device.type == "cpu" else _GPU_LOCK
 
 
 def pinned(tensor: Tensor, device: torch.device) -> Tensor:
@@ -139,8 +149,9 @@ def pinned(tensor: Tensor, device: torch.device) -> Tensor:
 
 
 def upload(array: NDArray[Any], device: torch.device) -> Tensor:
-    """Return an array on a device, without waiting for the work that an NVIDIA GPU has queued."""
-    return to_device(pinned(torch.from_numpy(np.require(array, None, ["C", "W"])), device), device)
+    """Copy an array to a device, without waiting for the work that an NVIDIA GPU has queued."""
+    tensor = torch.from_numpy(np.require(array, requirements=["C", "W"]))  # contiguous and writable
+    return to_device(pinned(tensor, device), device)
 
 
 def free_memory(device: torch.device) -> int:
@@ -182,12 +193,12 @@ def device_errors(remedy: str = "use smaller tiles") -> Iterator[None]:
 
 
 def may_be_full(error: BaseException) -> bool:
-    """Return whether an error may mean that a device is full; cuDNN then only says that it has failed."""
-    return ran_out_of_memory(error) or _CUDNN.search(str(error)) is not None
+    """Return whether an error may mean that a device is out of memory; cuDNN only reports a failure."""
+    return ran_out_of_memory(error) or _CUDNN_FAILURE_PATTERN.search(str(error)) is not None
 
 
 def ran_out_of_memory(error: BaseException) -> bool:
     """Return whether an error of PyTorch means that the memory of a device is full."""
     if isinstance(error, torch.OutOfMemoryError):
         return True
-    return isinstance(error, RuntimeError) and _OUT_OF_MEMORY.search(str(error)) is not None
+    return isinstance(error, RuntimeError) and _OUT_OF_MEMORY_PATTERN.search(str(error)) is not None

@@ -21,10 +21,10 @@ def gaussian(images: Tensor, sigma: float, radius: int | None = None) -> Tensor:
     The taps are added one by one, because a convolution chooses its order of summation by the image's shape.
     """
     radius = round(4 * sigma) if radius is None else radius
-    weights = _taps(sigma, radius)
+    weights = _gaussian_taps(sigma, radius)
     for _ in range(2):  # along y, and along y of the transposed result
         length = images.shape[-2]
-        padded = _mirrored(images, radius)
+        padded = _mirror_pad(images, radius)
         total = padded.narrow(-2, radius, length) * float(weights[radius])
         for offset, weight in enumerate(weights[:radius].tolist()):
             pair = padded.narrow(-2, offset, length) + padded.narrow(-2, 2 * radius - offset, length)
@@ -39,32 +39,32 @@ def blur(images: Tensor, sigma: float) -> Tensor:
     if is_cpu_inference(images):
         import cv2
 
-        taps = _taps(sigma, radius)
+        taps = _gaussian_taps(sigma, radius)
         planes = [
-            cv2.sepFilter2D(each, -1, taps, taps, borderType=cv2.BORDER_REFLECT) for each in images.numpy()
+            cv2.sepFilter2D(image, -1, taps, taps, borderType=cv2.BORDER_REFLECT) for image in images.numpy()
         ]
         return torch.from_numpy(np.stack(planes))
-    kernel = _kernel(sigma, radius, images.device)
+    kernel = _gaussian_kernel(sigma, radius, images.device)
     for _ in range(2):  # each column is a channel
-        columns = _mirrored(images, radius)[:, :, None].permute(0, 3, 1, 2)
+        columns = _mirror_pad(images, radius)[:, :, None].permute(0, 3, 1, 2)
         count = columns.shape[1]
         images = F.conv2d(columns, kernel.expand(count, 1, -1, 1), groups=count)[..., 0]
     return images
 
 
 @lru_cache(16)
-def _taps(sigma: float, radius: int) -> NDArray[np.float64]:
+def _gaussian_taps(sigma: float, radius: int) -> NDArray[np.float64]:
     weights = np.exp(-0.5 * (np.arange(-radius, radius + 1) / sigma) ** 2)
     return np.asarray(weights / weights.sum())
 
 
 @lru_cache(16)
 @torch.inference_mode(False)  # it outlives the call
-def _kernel(sigma: float, radius: int, device: torch.device) -> Tensor:
-    return upload(_taps(sigma, radius)[:, None].astype(np.float32), device)
+def _gaussian_kernel(sigma: float, radius: int, device: torch.device) -> Tensor:
+    return upload(_gaussian_taps(sigma, radius)[:, None].astype(np.float32), device)
 
 
-def _mirrored(images: Tensor, radius: int) -> Tensor:
+def _mirror_pad(images: Tensor, radius: int) -> Tensor:
     """Extend images (..., y, x) along y by their mirror images."""
     return images.contiguous().index_select(-2, _mirrored_rows(images.shape[-2], radius, images.device))
 
@@ -76,21 +76,27 @@ def _mirrored_rows(count: int, radius: int, device: torch.device) -> Tensor:
 
 
 def upsample(cells: NDArray[Any], size: int, sides: tuple[slice, ...], device: torch.device) -> Tensor:
-    """Interpolate linearly between the centres of cells (y, x) of an even `size`, in a box of pixels.
+    """Interpolate linearly between the centres of cells, and return the pixels in a box.
 
-    The rows of cells are widened on the host, and the pixels between them are filled in on the device.
+    * cells: (rows, columns), one value per cell.
+    * size: the side of a cell in pixels, an even number.
+    * sides: the box (y, x) of pixels.
     """
-    rows, height = _between_centres(len(cells), size, sides[0].start, sides[0].stop)
-    columns, width = _between_centres(cells.shape[1], size, sides[1].start, sides[1].stop)
+    rows, row_range = _enclosing_cells(len(cells), size, sides[0].start, sides[0].stop)
+    columns, column_range = _enclosing_cells(cells.shape[1], size, sides[1].start, sides[1].stop)
+
+    # Interpolate along x on the host.
     corners = np.ascontiguousarray(cells.T[columns][:, None, rows], np.float32)
     wide = (corners[1:] - corners[:-1]) * _fractions(size) + corners[:-1]
-    wide = np.ascontiguousarray(wide.reshape(-1, len(rows))[width].T)[:, None]
+    wide = np.ascontiguousarray(wide.reshape(-1, len(rows))[column_range].T)[:, None]
+
+    # Interpolate along y on the device.
     first, steps = upload(np.stack([wide[:-1], wide[1:] - wide[:-1]]), device)
-    return (steps * _fractions_on(size, device)).add_(first).flatten(0, 1)[height]
+    return (steps * _fractions_on_device(size, device)).add_(first).flatten(0, 1)[row_range]
 
 
 @lru_cache(64)
-def _between_centres(count: int, size: int, start: int, stop: int) -> tuple[NDArray[np.intp], slice]:
+def _enclosing_cells(count: int, size: int, start: int, stop: int) -> tuple[NDArray[np.intp], slice]:
     """Return the cells whose centres enclose a range of pixels, and the range counted from the first centre.
 
     The outermost of the `count` cells continue to the edges.
@@ -108,5 +114,5 @@ def _fractions(size: int) -> NDArray[np.float32]:
 
 @cache
 @torch.inference_mode(False)
-def _fractions_on(size: int, device: torch.device) -> Tensor:
+def _fractions_on_device(size: int, device: torch.device) -> Tensor:
     return upload(_fractions(size), device)

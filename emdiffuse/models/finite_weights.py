@@ -2,8 +2,8 @@
 
 Conventions
 -----------
-* A single NaN or infinite weight makes the whole restored volume so, and, rounded to integers, black. Weights
-  must have a floating-point type.
+* A single NaN or infinite weight spreads to the whole restored volume, which is black once it is rounded to
+  integers. Weights must have a floating-point type.
 * A safetensors file consists of 8 bytes with the length of the header, the header (JSON: type, shape and
   offset of every tensor), and the tensors. IEEE 754 numbers whose exponent bits are all set are not finite.
 """
@@ -20,25 +20,26 @@ from safetensors import SafetensorError, safe_open
 
 from emdiffuse.runtime.errors import ModelError
 
-EXPONENTS = {"F16": ("<u2", 0x7C00), "BF16": ("<u2", 0x7F80), "F32": ("<u4", 0x7F800000)}
+EXPONENT_MASKS = {"F16": ("<u2", 0x7C00), "BF16": ("<u2", 0x7F80), "F32": ("<u4", 0x7F800000)}
 """For each type, the integer type of its bits, and the mask of the exponent."""
 BUFFER_TYPES = ("BOOL", "U8", "I8", "I16", "I32", "I64")
+"""The types of counters and masks, which are stored with the weights."""
 
 
 def require_finite_weights(path: Path, buffers: bool = False) -> None:
     """Refuse non-finite weights or an unsupported type; with `buffers`, counters and masks are accepted."""
     with read_errors(path), path.open("rb") as file, safe_open(path, "np"):  # which validates the header
-        length = int.from_bytes(file.read(8), "little")
-        header = json.loads(file.read(length))
+        header_length = int.from_bytes(file.read(8), "little")
+        header = json.loads(file.read(header_length))
         header.pop("__metadata__", None)
         for name, entry in header.items():
             dtype = entry["dtype"]
-            (begin, end) = entry["data_offsets"]
-            if dtype in EXPONENTS:
-                integer, exponent = EXPONENTS[dtype]
-                file.seek(8 + length + begin)
-                bits = np.frombuffer(file.read(end - begin), integer)
-                if count := np.count_nonzero(bits & exponent == exponent):
+            begin, end = entry["data_offsets"]
+            if dtype in EXPONENT_MASKS:
+                integer_type, exponent_mask = EXPONENT_MASKS[dtype]
+                file.seek(8 + header_length + begin)
+                bits = np.frombuffer(file.read(end - begin), integer_type)
+                if count := np.count_nonzero(bits & exponent_mask == exponent_mask):
                     raise invalid_weight(path, name, f"NaN or infinite in {count} of {len(bits)} values")
             elif not (buffers and dtype in BUFFER_TYPES):
                 raise invalid_weight(path, name, f"of type {dtype}")
@@ -46,7 +47,7 @@ def require_finite_weights(path: Path, buffers: bool = False) -> None:
 
 @contextmanager
 def read_errors(path: Path) -> Iterator[None]:
-    """Turn errors in reading weights into one sentence."""
+    """Turn errors in reading weights into a `ModelError`."""
     try:
         yield
     except OSError as error:
@@ -56,7 +57,7 @@ def read_errors(path: Path) -> Iterator[None]:
 
 
 def invalid_weight(path: Path, name: str, problem: str) -> ModelError:
-    """Return the error for a weight."""
+    """Return the error to raise for an unusable weight."""
     return ModelError(
         f"{path}: the weight {name} is {problem}, which would destroy every restored voxel; use an "
         "earlier copy of the model, or train it again",

@@ -1,4 +1,4 @@
-"""Give the restorations and training runs on a workstation different GPUs."""
+"""Assign different GPUs to the restorations and training runs on a workstation."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ import torch
 from emdiffuse.models.devices import usable_gpus
 from emdiffuse.runtime.files.locks import lock_file
 
-SHARES = 16
-"""Number of processes that are counted on one GPU; any further ones take the GPU that they prefer."""
+SLOTS_PER_GPU = 16
+"""Number of worker slots on one GPU. If all are taken, a process uses its preferred GPU without a slot."""
 
 
 @contextmanager
@@ -32,22 +32,22 @@ def claimed_devices(device: str, processes: int, worker: int = 1) -> Iterator[li
     first = (worker - 1) % len(usable)
     remaining = usable[first:] + usable[:first]
     claimed = []
-    with ExitStack() as held:
+    with ExitStack() as locks:
         for _ in range(processes):
-            number = _claim(remaining, held)
+            number = _claim_gpu(remaining, locks)
             remaining.remove(number)
             claimed.append(f"cuda:{number}")
         yield claimed
 
 
-def _claim(numbers: list[int], held: ExitStack) -> int:
-    """Lock the first free share of these GPUs, and return the number of its GPU."""
+def _claim_gpu(numbers: list[int], locks: ExitStack) -> int:
+    """Lock the first free worker slot of these GPUs, and return the number of its GPU."""
     visible = os.environ.get("CUDA_VISIBLE_DEVICES", "").replace("/", "_").split(",")
-    for share, number in itertools.product(range(SHARES), numbers):
+    for slot, number in itertools.product(range(SLOTS_PER_GPU), numbers):
         name = visible[number] if number < len(visible) and visible[number] else number
         with suppress(OSError):  # it is in use
-            held.enter_context(
-                lock_file(Path(tempfile.gettempdir(), f"emdiffuse-gpu-{name}-{share}"), "GPUs")
+            locks.enter_context(
+                lock_file(Path(tempfile.gettempdir(), f"emdiffuse-gpu-{name}-{slot}"), "GPUs")
             )
             return number
     return numbers[0]

@@ -1,4 +1,4 @@
-"""Import of models trained elsewhere: published checkpoints, and model folders."""
+"""Import models that were trained elsewhere: published checkpoints, and model folders."""
 
 from __future__ import annotations
 
@@ -53,15 +53,17 @@ def import_model(model: PathLike, task: str, out: Path) -> None:
     A folder that holds an earlier version of a shipped model keeps this version, unless another is given by
     its number.
     """
-    given = continued_model(model_ref(model), partial(_holds, out), out, "give `{}`")
-    source = given.folder
-    if given.is_shipped:
+    reference = continued_model(model_ref(model), partial(_holds_model, out), out, "give `{}`")
+    source = reference.folder
+    if reference.is_shipped:
         weights_hash(source)  # refuses a damaged installation, whose copy would pass for a lab's own model
     if source.is_dir() and restore_backup(
         out, lambda backup: is_copy(backup, source) and read_description(backup).task == task
     ):
         logger.info("%s: already imported from the same weights; nothing to do", out)
         return
+
+    # Convert a published checkpoint.
     if not source.is_dir():
         # the workflow reads this module, and must not wait for PyTorch
         from emdiffuse.models.networks.weights import import_published, save_model
@@ -69,17 +71,19 @@ def import_model(model: PathLike, task: str, out: Path) -> None:
         published, description = import_published(source, task)
         require_model_folder(out, [source])
         provenance = import_link(description.name or task, task, raw(description.sources))
-        _keep_other_model(out, lambda: read_description(out).sources == description.sources)
+        _set_aside_other_model(out, lambda: read_description(out).sources == description.sources)
         save_model(out, published, description.but(made=provenance))
         write_card(out)
         return
+
+    # Copy a model folder.
     description = _for_task(read_description(source), task)
     if description.task != task:
         raise ModelError(f"{source}: its task is {description.task}, not {task}; correct `task`", source)
     description = description.but(sources=training_sources(source))
-    save = _shipped_saver(source) if given.is_shipped else _checked_saver(source)
+    save = _shipped_saver(source) if reference.is_shipped else _checked_saver(source)
     require_model_folder(out, [source, *source.iterdir()])
-    _keep_other_model(out, lambda: is_copy(out, source))
+    _set_aside_other_model(out, lambda: is_copy(out, source))
     save(out, description=description)
     card = model_file(source, CARD_FILE)
     if card.exists():
@@ -90,7 +94,7 @@ def import_model(model: PathLike, task: str, out: Path) -> None:
 
 
 def _checked_saver(source: Path) -> Callable[..., None]:
-    """Return what saves a copy of a model, once its weights are known to fit its network."""
+    """Check that a model's weights fit its network, and return a function that saves a copy of it."""
     from emdiffuse.models.networks.build import load_network
     from emdiffuse.models.networks.weights import save_model
 
@@ -98,13 +102,16 @@ def _checked_saver(source: Path) -> Callable[..., None]:
 
 
 def _shipped_saver(source: Path) -> Callable[..., None]:
-    """Return the same for a shipped model, whose checksum spares the seconds of importing PyTorch."""
+    """Return a function that saves a copy of a shipped model.
+
+    Its checksum makes loading the network unnecessary, which saves the seconds of importing PyTorch.
+    """
     stored = load_file(model_file(source, WEIGHTS_FILE))
     weights = {name: values.astype(np.float32) for name, values in stored.items()}
     return partial(write_model, save_weights=partial(save_file, weights))
 
 
-def _keep_other_model(out: Path, replaceable: Callable[[], bool]) -> None:
+def _set_aside_other_model(out: Path, replaceable: Callable[[], bool]) -> None:
     """Keep a copy of the model in a folder, unless it is damaged or may be replaced."""
     with suppress(ModelError, SafetensorError):
         if not replaceable():
@@ -113,8 +120,8 @@ def _keep_other_model(out: Path, replaceable: Callable[[], bool]) -> None:
 
 def _for_task(description: Description, task: str) -> Description:
     """Return a description unchanged, except that the baseline `linear` serves any volume task."""
-    serves = isinstance(description.network, LinearSpec) and TASKS[task].volumetric
-    return description.but(task=task) if serves else description
+    is_volume_baseline = isinstance(description.network, LinearSpec) and TASKS[task].volumetric
+    return description.but(task=task) if is_volume_baseline else description
 
 
 def import_link(name: str, task: str, checkpoint: Link) -> Link:
@@ -123,8 +130,8 @@ def import_link(name: str, task: str, checkpoint: Link) -> Link:
 
 
 def imported_version(source: str, out: Path) -> str | None:
-    """Return the version of a shipped model that a folder, or the kept copy of this folder, holds."""
-    return version_used(source, partial(_holds, out))
+    """Return the version of a shipped model that a folder or its backup holds."""
+    return version_used(source, partial(_holds_model, out))
 
 
 def shipped_version(folder: Path) -> str | None:
@@ -136,8 +143,8 @@ def shipped_version(folder: Path) -> str | None:
     return imported_version(name, folder) if is_shipped_name(name) else None
 
 
-def _holds(out: Path, source: Path) -> bool:
-    """Return whether a folder or its kept copy holds a model, rather than another one or none."""
+def _holds_model(out: Path, source: Path) -> bool:
+    """Return whether a folder or its backup holds a copy of the `source` model."""
     folders = (out, kept_model(out))
     return any((folder / DESCRIPTION_FILE).is_file() and is_copy(folder, source) for folder in folders)
 
@@ -145,8 +152,8 @@ def _holds(out: Path, source: Path) -> bool:
 def is_copy(folder: Path, source: Path) -> bool:
     """Return whether a model was imported from another: they agree in all that can change a voxel.
 
-    The kept copy of an import that is forced to run again has no weights, and still tells the version. So
-    does a copy whose weights are cut short.
+    Weights that are missing or truncated are not compared. The backup of an import that is forced to run
+    again has none, but still identifies the version.
     """
     copy = read_description(folder)
     original = _for_task(read_description(source), copy.task)
@@ -162,10 +169,10 @@ def same_weights(folder: Path, source: Path, ignored: str | tuple[()] = ()) -> b
         safe_open(folder / WEIGHTS_FILE, "np") as copied,
         safe_open(model_file(source, WEIGHTS_FILE), "np") as reference,
     ):
-        names, others = (
+        names, reference_names = (
             {name for name in keys if not name.startswith(ignored)}
             for keys in (copied.keys(), reference.keys())
         )
-        return names == others and all(  # the copy may have another precision
+        return names == reference_names and all(  # the copy may have another precision
             np.array_equal(copied.get_tensor(name), reference.get_tensor(name)) for name in names
         )

@@ -41,16 +41,18 @@ from emdiffuse.runtime.errors import ModelError
 from emdiffuse.runtime.threads import Memo
 
 WhiteNoise = Callable[[int, int], Tensor]
+"""``white(sample, step)`` returns standard normal noise with the shape of the restored slices."""
 
-TRANSFORMS = [(rotation, flip) for flip in (False, True) for rotation in range(4)]
-_SHARED: Memo[RestorationModel] = Memo(3)
+SQUARE_SYMMETRIES = [(rotation, flip) for flip in (False, True) for rotation in range(4)]
+"""The eight symmetries of a square, as the number of rotations by 90 degrees and whether to flip."""
+_MODEL_CACHE: Memo[RestorationModel] = Memo(3)
 
 
 @dataclass(frozen=True)
 class RestorationModel:
     """A trained network in eval mode, with its diffusion process and description.
 
-    `memory` is that of its NVIDIA GPU in bytes, and 0 on other devices.
+    `memory` is the total memory of its NVIDIA GPU in bytes, and 0 on other devices.
     """
 
     network: nn.Module
@@ -100,7 +102,7 @@ class RestorationModel:
     @torch.inference_mode()
     def call(self, network: Callable[[Tensor], Tensor], inputs: Tensor) -> Tensor:
         """Run another network that is on the model's device, in the model's precision; return float32."""
-        with self._computing():
+        with self._inference_context():
             result = network(to_device(inputs, self.device)).float()
             self._require_finite(result)
             return result.to(self.working_device)
@@ -111,18 +113,21 @@ class RestorationModel:
     ) -> tuple[Tensor, Tensor]:
         """Return the restored slices and their uncertainty, a standard deviation, each (N, D, H, W).
 
-        The sampler is resolved, like that of a plan (`Description.resolve`). ``white(sample, step)`` returns
-        standard normal noise of that shape; H and W are multiples of the network's stride. The result is the
-        mean, to which `sampler.texture` adds that fraction of the first sample's deviation. A given `mean`
-        stands in for the network's. Raises `ModelError` if the output is not finite.
+        * batch: the condition; H and W are multiples of the network's stride.
+        * sampler: resolved settings, like those of a plan (`Description.resolve`).
+        * white: ``white(sample, step)`` returns standard normal noise (N, D, H, W).
+        * mean: if given, it is used instead of the network's mean.
+
+        The result is the mean, plus the fraction `sampler.texture` of the first sample's deviation from it.
+        Raises `ModelError` if the output is not finite.
         """
-        with self._computing():
+        with self._inference_context():
             mean = mean if mean is None else to_device(mean, self.device)
             restored, deviation = self._restore(batch.to(self.device), sampler, white, mean)
             return restored.to(self.working_device), deviation.to(self.working_device)
 
     @contextmanager
-    def _computing(self) -> Iterator[None]:
+    def _inference_context(self) -> Iterator[None]:
         autocast, _ = autocast_for(self.device, self.precision)
         with device_errors(), arithmetic(self.device, self.precision, reproducible=True), autocast:
             yield
@@ -136,9 +141,11 @@ class RestorationModel:
         deviation = torch.zeros((), device=self.device).expand(batch.shape)
         if sampler.sharpen:
             restored = self._draw(batch, sampler, mean, partial(white, 0), sharpen=True)
+
+        # Draw samples, for the texture and for their spread.
         if samples := self.description.samples_drawn(sampler):
             drawn = (self._draw(batch, sampler, mean, partial(white, number)) for number in range(samples))
-            first, average, deviation = _statistics(drawn)
+            first, average, deviation = _sample_statistics(drawn)
             if self.description.has_reverse_process:
                 deviation = deviation / TEMPERATURE
             restored = average if restored is None else restored
@@ -148,6 +155,8 @@ class RestorationModel:
         if sampler.uncertainty:
             assert self.uncertainty is not None and mean is not None
             deviation = self.uncertainty.deviation(batch, mean)
+
+        # Blend the result with the scan.
         if sampler.strength != 1 and not self.description.fills_gaps:
             scan = batch.condition[:, batch.condition.shape[1] // 2, None]
             deviation = at_strength(deviation, scan - restored, sampler.strength, sampler.uncertainty)
@@ -194,10 +203,10 @@ class RestorationModel:
 def shared_model(folder: Path, device: str, precision: str = "auto", identity: str = "") -> RestorationModel:
     """Load a model once per process; a folder whose model may change needs its hash as `identity`."""
     load = partial(RestorationModel.load, folder, device, precision)
-    return _SHARED.get((folder, device, precision, identity), load)
+    return _MODEL_CACHE.get((folder, device, precision, identity), load)
 
 
-def _statistics(samples: Iterator[Tensor]) -> tuple[Tensor, Tensor, Tensor]:
+def _sample_statistics(samples: Iterator[Tensor]) -> tuple[Tensor, Tensor, Tensor]:
     """Return the first sample, and the mean and standard deviation of all (Welford's method)."""
     first = mean = next(samples)
     squares = torch.zeros_like(first)
@@ -212,15 +221,21 @@ def _statistics(samples: Iterator[Tensor]) -> tuple[Tensor, Tensor, Tensor]:
 def at_strength(deviation: Tensor, removed: Tensor, strength: float | Tensor, predicted: bool) -> Tensor:
     """Return the uncertainty of an image that is restored only in part.
 
-    The error that is `predicted` grows by the noise that is put back, whereas the spread of samples shrinks.
+    * deviation: the uncertainty of the fully restored image.
+    * removed: the scan minus that image.
+    * strength: from 0 (the scan) to 1 (fully restored).
+    * predicted: whether the uncertainty is a predicted error, which grows by the noise that is put back.
+      Otherwise it is the spread of samples, which shrinks.
     """
     return torch.hypot(deviation, (1 - strength) * removed) if predicted else deviation * strength
 
 
 def _has_student(folder: Path) -> bool:
-    """Return whether a denoiser has shipped weights; the student would stand in for any others unnoticed."""
-    shipped = map(model_folder, versions("emdiffuse-n"))
-    return folder.is_relative_to(SHIPPED_FOLDER) or any(same_weights(folder, s, UNCERTAINTY) for s in shipped)
+    """Return whether a denoiser has shipped weights, for only those may be replaced by the student."""
+    shipped = (model_folder(version) for version in versions("emdiffuse-n"))
+    if folder.is_relative_to(SHIPPED_FOLDER):
+        return True
+    return any(same_weights(folder, source, ignored=UNCERTAINTY) for source in shipped)
 
 
 def ensemble_mean(network: Callable[[Tensor], Tensor], images: Tensor, count: int) -> Tensor:
@@ -231,7 +246,7 @@ def ensemble_mean(network: Callable[[Tensor], Tensor], images: Tensor, count: in
     """
     total = network(images).float()
     evaluated()
-    for rotation, flip in TRANSFORMS[1:count]:
+    for rotation, flip in SQUARE_SYMMETRIES[1:count]:
         rotated = torch.rot90(images, rotation, (-2, -1))
         values = network(rotated.flip(-1) if flip else rotated).float()
         evaluated()

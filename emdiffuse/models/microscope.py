@@ -1,4 +1,4 @@
-"""What a microscope does to the slices of a volume, for training, benchmarks and simulated datasets.
+"""Simulate what a microscope does to slices, for training, benchmarks and simulated datasets.
 
 Slices are first averaged over their thickness (`imaging.slabs`) and only then disturbed, because a thick
 slice is scanned once: its noise does not average out. Each slice is disturbed on its own, in this order:
@@ -26,21 +26,26 @@ from torch import Tensor
 from emdiffuse.config.datasets import Disturbances
 from emdiffuse.core.process import Draws
 
-NODE_SPACING, MARGIN = 8, 96
-"""Smooth fields are sums of Gaussians on a grid of this spacing, which extends so far beyond the slice."""
-FLICKER_WIDTH, WARP_WIDTH = 20, 32
-"""Widths of the fields in simulated datasets, in pixels."""
+NODE_SPACING = 8
+"""Spacing of the grid of Gaussians whose sum is a smooth field, in pixels."""
+NODE_MARGIN = 96
+"""Distance by which that grid extends beyond the slice, in pixels."""
+FLICKER_WIDTH = 20
+"""Sigma of the Gaussian that smooths the flicker of simulated datasets, in pixels."""
+WARP_WIDTH = 32
+"""Sigma of the Gaussian that smooths their warp, in pixels."""
 TISSUE_CONTRAST = 0.5
 """Typical standard deviation of tissue in network units."""
 
 
-class Strengths(NamedTuple):
+class DisturbanceStrengths(NamedTuple):
     """The strength of each disturbance in N volumes, as tensors (N,) or numbers.
 
-    Noise, jump and flicker are standard deviations in the units of the slices, and contrast is that of the
-    logarithm of the gain. Warp is the RMS displacement along each axis, in pixels. The widths are the
-    standard deviations of the Gaussians that smooth the fields, from 6 to 48 pixels. The correlations are
-    those of the noise in adjacent pixels, at most 0.7.
+    * noise, jump, flicker: standard deviations, in the units of the slices.
+    * correlation_y, correlation_x: of the noise in adjacent pixels, at most 0.7.
+    * contrast: the standard deviation of the logarithm of the gain.
+    * warp: the RMS displacement along each axis, in pixels.
+    * flicker_width, warp_width: the sigmas of the Gaussians that smooth the fields, from 6 to 48 pixels.
     """
 
     noise: Tensor | float
@@ -57,8 +62,12 @@ class Strengths(NamedTuple):
 def disturbed_slice(
     image: NDArray[Any], settings: Disturbances, unit: float, number: int
 ) -> NDArray[np.float32]:
-    """Return slice `number` (y, x) of a stack, disturbed; noise and flicker are multiples of `unit`."""
-    strengths = Strengths(
+    """Return a slice (y, x) with simulated disturbances.
+
+    * unit: the intensity by which the noise and the flicker of the settings are multiplied.
+    * number: the index of the slice in its stack, which seeds the random numbers.
+    """
+    strengths = DisturbanceStrengths(
         noise=unit * settings.noise,
         correlation_y=0,
         correlation_x=settings.correlation,
@@ -71,7 +80,7 @@ def disturbed_slice(
     )
     seed = int(np.random.SeedSequence([settings.seed, number]).generate_state(1)[0])
     slices = torch.from_numpy(image.astype(np.float32))[None, None]
-    return _disturb(slices, strengths, Draws(seed, 1))[0, 0].numpy()
+    return _disturb(slices, strengths, Draws(seed, count=1))[0, 0].numpy()
 
 
 def disturbed_gaps(
@@ -79,14 +88,14 @@ def disturbed_gaps(
 ) -> Tensor:
     """Return the slices (N, 4, H, W) around gaps, in network units, with random disturbances.
 
-    They are about as strong as `stated`, or else like those of any stack. An outer slice that repeats the
-    inner one, as at the end of a volume, still does so afterwards.
+    They are about as strong as the `stated` ones, if given, or else vary as widely as those of real stacks.
+    An outer slice that repeats the inner one, as at the end of a volume, still does so afterwards.
     """
-    strengths = _strengths_around(stated, draws) if stated else _random_strengths(draws, thickness > 0)
-    return _with_repeats(_disturb(condition, strengths, draws), condition)
+    strengths = _similar_strengths(stated, draws) if stated else _random_strengths(draws, thickness > 0)
+    return _repeat_end_slices(_disturb(condition, strengths, draws), condition)
 
 
-def _with_repeats(slices: Tensor, condition: Tensor) -> Tensor:
+def _repeat_end_slices(slices: Tensor, condition: Tensor) -> Tensor:
     """Repeat the inner slices of gaps in place of the outer ones, wherever the condition does so."""
     for outer, inner in ((0, 1), (3, 2)):
         repeated = (condition[:, outer] == condition[:, inner]).all((1, 2), keepdim=True)
@@ -94,26 +103,26 @@ def _with_repeats(slices: Tensor, condition: Tensor) -> Tensor:
     return slices
 
 
-def _strengths_around(stated: Disturbances, draws: Draws) -> Strengths:
+def _similar_strengths(stated: Disturbances, draws: Draws) -> DisturbanceStrengths:
     """Draw disturbances in network units, from 0.7 to 1.3 times as strong as those of a stack."""
 
-    def around(strength: float) -> Tensor:
+    def vary(strength: float) -> Tensor:
         return strength * (0.7 + 0.6 * draws.uniform())
 
-    return Strengths(
-        noise=around(2 * stated.noise),
-        correlation_y=around(0),
-        correlation_x=around(stated.correlation).clamp(max=0.7),
-        jump=around(0),
-        flicker=around(2 * stated.flicker),
-        flicker_width=around(FLICKER_WIDTH),
-        contrast=around(stated.contrast),
-        warp=around(stated.warp),
-        warp_width=around(WARP_WIDTH),
+    return DisturbanceStrengths(
+        noise=vary(2 * stated.noise),
+        correlation_y=vary(0),
+        correlation_x=vary(stated.correlation).clamp(max=0.7),
+        jump=vary(0),
+        flicker=vary(2 * stated.flicker),
+        flicker_width=vary(FLICKER_WIDTH),
+        contrast=vary(stated.contrast),
+        warp=vary(stated.warp),
+        warp_width=vary(WARP_WIDTH),
     )
 
 
-def _random_strengths(draws: Draws, thick: Tensor) -> Strengths:
+def _random_strengths(draws: Draws, thick: Tensor) -> DisturbanceStrengths:
     """Draw the disturbances of training examples in network units; `thick` (N,) says which have thick slices.
 
     Many examples stay undisturbed, or get noise alone: a network that always expects flicker and warps takes
@@ -122,8 +131,8 @@ def _random_strengths(draws: Draws, thick: Tensor) -> Strengths:
     disturbed = draws.uniform() < torch.where(thick, 0.7, 0.35)
     unsteady = disturbed & (draws.uniform() < 0.6)
 
-    def sometimes(share: float, highest: float, among: Tensor = unsteady) -> Tensor:
-        return (among & (draws.uniform() < share)) * highest * draws.uniform()
+    def sometimes(probability: float, highest: float, among: Tensor = unsteady) -> Tensor:
+        return (among & (draws.uniform() < probability)) * highest * draws.uniform()
 
     def log_uniform(lowest: float, highest: float) -> Tensor:
         return lowest * torch.exp(draws.uniform() * log(highest / lowest))
@@ -131,7 +140,7 @@ def _random_strengths(draws: Draws, thick: Tensor) -> Strengths:
     heavy = draws.uniform() < 0.2
     noise = disturbed * torch.where(heavy, log_uniform(0.3, 1.2), log_uniform(0.1, 0.4))
     along_scan = sometimes(0.35, 0.65, disturbed)
-    return Strengths(
+    return DisturbanceStrengths(
         noise=TISSUE_CONTRAST * noise,
         correlation_y=along_scan * sometimes(0.5, 1.0, disturbed),
         correlation_x=along_scan,
@@ -144,27 +153,33 @@ def _random_strengths(draws: Draws, thick: Tensor) -> Strengths:
     )
 
 
-def _disturb(slices: Tensor, strengths: Strengths, draws: Draws) -> Tensor:
+def _disturb(slices: Tensor, strengths: DisturbanceStrengths, draws: Draws) -> Tensor:
     """Return slices (N, S, H, W) as a microscope would record them."""
     count, height, width = slices.shape[1:]
     noise, along_y, along_x, jump, flicker, flicker_width, contrast, warp, warp_width = (
         torch.as_tensor(strength).view(-1, 1, 1, 1) for strength in strengths
     )
+
+    # Warp the slices.
     shifts = [warp * _smooth_field(slices, warp_width, draws) for _ in "yx"]
-    slices = torch.where(warp > 0, _warped(slices, *shifts), slices)
+    slices = torch.where(warp > 0, _warp_slices(slices, *shifts), slices)
+
+    # Change their contrast and brightness.
     gain = torch.expm1(contrast * draws.normal(count, 1, 1))
     slices = slices + gain * (slices - slices.mean((2, 3), keepdim=True))
     slices = slices + jump * draws.normal(count, 1, 1)
     slices = slices + flicker * _smooth_field(slices, flicker_width, draws)
+
+    # Add noise, correlated along x and then along y.
     white = draws.normal(count, height + 2, width + 2)
-    return slices + noise * _correlated(_correlated(white, along_x).mT, along_y).mT
+    return slices + noise * _correlate_noise(_correlate_noise(white, along_x).mT, along_y).mT
 
 
 def _smooth_field(like: Tensor, sigma: Tensor, draws: Draws) -> Tensor:
     """Return a smooth random field of unit variance for each slice; `sigma` (N, 1, 1, 1) is in pixels."""
 
     def gaussians(side: int) -> Tensor:
-        nodes = torch.arange(-MARGIN, side + MARGIN, NODE_SPACING, device=like.device)
+        nodes = torch.arange(-NODE_MARGIN, side + NODE_MARGIN, NODE_SPACING, device=like.device)
         distances = torch.arange(side, device=like.device)[:, None] - nodes
         weights = torch.exp(-0.5 * (distances / sigma).square().clamp(max=60))
         return F.normalize(weights, dim=-1)
@@ -173,7 +188,7 @@ def _smooth_field(like: Tensor, sigma: Tensor, draws: Draws) -> Tensor:
     return rows @ draws.normal(like.shape[1], rows.shape[-1], columns.shape[-1]) @ columns.mT
 
 
-def _warped(slices: Tensor, shift_y: Tensor, shift_x: Tensor) -> Tensor:
+def _warp_slices(slices: Tensor, shift_y: Tensor, shift_x: Tensor) -> Tensor:
     """Resample slices at displaced positions, by cubic interpolation."""
     height, width = slices.shape[2:]
     y = torch.arange(height, device=slices.device)[:, None] + shift_y
@@ -183,7 +198,7 @@ def _warped(slices: Tensor, shift_y: Tensor, shift_x: Tensor) -> Tensor:
     return F.grid_sample(images, grid, "bicubic", "reflection", align_corners=False).view_as(slices)
 
 
-def _correlated(white: Tensor, correlation: Tensor) -> Tensor:
+def _correlate_noise(white: Tensor, correlation: Tensor) -> Tensor:
     """Filter white noise along x with (a, 1, a), which shortens it by two pixels and keeps its variance.
 
     The correlation of adjacent pixels is then 2 a / (1 + 2 a^2).

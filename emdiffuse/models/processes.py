@@ -40,32 +40,33 @@ Loss = Callable[[Tensor, Tensor], Tensor]
 
 def process_of(description: Description) -> Process:
     """Return the process of a model, given its description."""
-    network = description.network
-    if isinstance(network, PluginSpec):
+    spec = description.network
+    if isinstance(spec, PluginSpec):
         return DirectProcess()
-    if isinstance(network, NativeSpec) and network.reverse_process:
-        return ReverseProcess(network.residual_scale)
-    if isinstance(network, NativeSpec):
-        return NativeProcess(network.residual_scale, blind_spot=network.blind_spot)
-    if isinstance(network, Unet3dSpec) and network.residual_scale:
-        return NativeProcess(network.residual_scale)
-    kind = JointProcess if isinstance(network, Unet3dSpec) else PublishedProcess
-    return kind(network.out_channels == 2)
+    if isinstance(spec, NativeSpec) and spec.reverse_process:
+        return ReverseProcess(spec.residual_scale)
+    if isinstance(spec, NativeSpec):
+        return NativeProcess(spec.residual_scale, blind_spot=spec.blind_spot)
+    if isinstance(spec, Unet3dSpec) and spec.residual_scale:
+        return NativeProcess(spec.residual_scale)
+    process_class = JointProcess if isinstance(spec, Unet3dSpec) else PublishedProcess
+    return process_class(difficulty_map=spec.out_channels == 2)
 
 
 def new_process(network: nn.Module, training: Training, noisy: bool = False) -> Process:
-    """Return the process for training a new network; from `noisy` data it learns only the mean."""
+    """Return the process for training a new network; with `noisy` targets, it trains only the mean."""
     if isinstance(network, PluginNetwork):
         return DirectProcess()
-    share = 1.0 if noisy else training.mean_share
+    mean_fraction = 1.0 if noisy else training.mean_share
+    is_even = training.loss == "even"
     if isinstance(network, ReverseNetwork):
-        return ReverseProcess(network.residual_scale, share, even=training.loss == "even")
+        return ReverseProcess(network.residual_scale, mean_fraction, even=is_even)
     if isinstance(network, NativeNetwork):
-        return NativeProcess(network.residual_scale, share, network.blind_spot, training.loss == "even")
+        return NativeProcess(network.residual_scale, mean_fraction, network.blind_spot, even=is_even)
     if isinstance(network, JointNetwork):
-        return NativeProcess(network.residual_scale, share)
-    kind = JointProcess if isinstance(network, UNet) and network.dims == 3 else PublishedProcess
-    return kind(training.loss == "difficulty")
+        return NativeProcess(network.residual_scale, mean_fraction)
+    process_class = JointProcess if isinstance(network, UNet) and network.dims == 3 else PublishedProcess
+    return process_class(difficulty_map=training.loss == "difficulty")
 
 
 class DirectProcess:
@@ -90,7 +91,7 @@ class DirectProcess:
 
 
 def loss_function(name: str, process: Process) -> Loss:
-    """Return the loss of a training: the process's own version of a built-in loss, or that of a plug-in.
+    """Return the training loss: the process's own version of a built-in loss, or that of a plug-in.
 
     A plug-in receives output and target as float32 images (N, 1, H, W). Absent slices are left out, and
     pixels without a target are zero in both.
@@ -99,11 +100,11 @@ def loss_function(name: str, process: Process) -> Loss:
         return process.loss
     function = LOSSES.load(name)
 
-    def loss(output: Tensor, wanted: Tensor) -> Tensor:
-        output, wanted = (images.flatten(0, -3)[:, None].float() for images in (output, wanted))
-        known = ~wanted.isnan()
+    def loss(output: Tensor, target: Tensor) -> Tensor:
+        output, target = (images.flatten(0, -3)[:, None].float() for images in (output, target))
+        known = ~target.isnan()
         present = known.flatten(1).any(1)
-        value = function((output * known)[present], wanted.nan_to_num(0.0)[present])
+        value = function((output * known)[present], target.nan_to_num(0.0)[present])
         if not isinstance(value, Tensor) or value.ndim:
             raise ConfigError(f"the loss '{name}' must return a tensor with a single number; take its mean")
         return value

@@ -32,10 +32,10 @@ def write_model(directory: Path, save_weights: Callable[..., None], description:
         sources = ",\n".join(json.dumps(source.as_json()) for source in description.sources)
         write_atomically(directory / SOURCES_FILE, f"[\n{sources}\n]\n")
         description = description.but(sources=())
-    keys = (f"  {json.dumps(key)}: {json.dumps(value)}" for key, value in description.as_json().items())
-    text = "{\n" + ",\n".join(keys) + "\n}\n"
-    with replaced_file(directory / DESCRIPTION_FILE) as new_text:  # renamed last
-        new_text.write_text(text, encoding="utf-8")
+    lines = (f"  {json.dumps(key)}: {json.dumps(value)}" for key, value in description.as_json().items())
+    text = "{\n" + ",\n".join(lines) + "\n}\n"
+    with replaced_file(directory / DESCRIPTION_FILE) as new_description:  # renamed last
+        new_description.write_text(text, encoding="utf-8")
         with replaced_file(directory / WEIGHTS_FILE) as new_weights:
             save_weights(new_weights, metadata={"program": PROGRAM})
     if not separate_sources:
@@ -45,7 +45,7 @@ def write_model(directory: Path, save_weights: Callable[..., None], description:
 def require_model_folder(directory: Path, inputs: Iterable[Path] = ()) -> None:
     """Refuse a folder in which a model's files would replace an input or foreign files."""
     inputs = list(inputs)
-    is_ours = is_own(directory / DESCRIPTION_FILE)  # the files beside it are then ours too
-    with overwriting(is_allowed=True) if is_ours else nullcontext():
+    is_own_model = is_own(directory / DESCRIPTION_FILE)  # then emdiffuse wrote the other files too
+    with overwriting(is_allowed=True) if is_own_model else nullcontext():
         for name in (WEIGHTS_FILE, DESCRIPTION_FILE, CARD_FILE):
             require_free(directory / name, inputs)

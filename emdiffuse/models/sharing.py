@@ -43,16 +43,16 @@ from emdiffuse.runtime.files.embedded import PROGRAM
 from emdiffuse.runtime.files.outputs import require_free
 from emdiffuse.runtime.files.replacing import may_overwrite, overwriting, set_aside
 
-HALO = 48
+PACKAGE_HALO = 48
 """Input pixels at each side of a tile that a package tells other programs to discard."""
-SIDE = 2 * HALO + CELL
+TEST_IMAGE_SIDE = 2 * PACKAGE_HALO + CELL
 """Height and width of the test image in a package, and minimum image size of a package."""
-LARGEST_SIDE = 8192
+MAX_GRAPH_SIDE = 8192
 """Maximum height and width of the images of a graph."""
-WINDOW = 49
+CONTRAST_WINDOW = 49
 """Side of the region from which a package takes the brightness and the contrast at a pixel."""
-HALF_RANGE = 3.0
-"""Half the range of tissue that a network expects, in mean absolute deviations."""
+TISSUE_HALF_RANGE = 3.0
+"""Half the intensity range of tissue that a network expects, in mean absolute deviations."""
 
 
 class PosteriorMean(nn.Module):
@@ -88,11 +88,12 @@ class PosteriorMean(nn.Module):
         return mean
 
 
-class InGreyValues(nn.Module):
+class GreyValueWrapper(nn.Module):
     """A posterior mean that takes and returns any grey values.
 
-    The zoo cannot undo its own scaling of an input, and a range for each tile would leave seams. So each
-    pixel is scaled by its surroundings, unless the network is equivariant to brightness and contrast.
+    The Model Zoo cannot undo its own scaling of an input, and a range for each tile would leave seams. Each
+    pixel is therefore normalised by the brightness and contrast around it, unless the network is equivariant
+    to brightness and contrast.
     """
 
     def __init__(self, mean: PosteriorMean) -> None:
@@ -104,19 +105,22 @@ class InGreyValues(nn.Module):
         if self.mean.network.mean is not None:
             restored: Tensor = self.mean(images)
             return restored
-        level = _local_mean(images)
-        contrast = HALF_RANGE * _local_mean((images - level).abs()) + torch.finfo(images.dtype).tiny
-        restored = self.mean((images - level) / contrast)
-        level, contrast = (
-            F.interpolate(each, scale_factor=self.mean.scale, mode="bilinear") for each in (level, contrast)
+        brightness = _local_mean(images)
+        contrast = (
+            TISSUE_HALF_RANGE * _local_mean((images - brightness).abs()) + torch.finfo(images.dtype).tiny
         )
-        return level + contrast * restored
+        restored = self.mean((images - brightness) / contrast)
+        brightness, contrast = (
+            F.interpolate(values, scale_factor=self.mean.scale, mode="bilinear")
+            for values in (brightness, contrast)
+        )
+        return brightness + contrast * restored
 
 
 def _local_mean(images: Tensor) -> Tensor:
-    """Return the mean (N, 1, H, W) of all channels in the `WINDOW` around each pixel."""
-    padded = F.pad(images.mean(1, keepdim=True), (WINDOW // 2,) * 4, mode="reflect")
-    return F.avg_pool2d(F.avg_pool2d(padded, (WINDOW, 1), 1), (1, WINDOW), 1)
+    """Return the mean (N, 1, H, W) of all channels in the `CONTRAST_WINDOW` around each pixel."""
+    padded = F.pad(images.mean(1, keepdim=True), (CONTRAST_WINDOW // 2,) * 4, mode="reflect")
+    return F.avg_pool2d(F.avg_pool2d(padded, (CONTRAST_WINDOW, 1), 1), (1, CONTRAST_WINDOW), 1)
 
 
 def load_mean(model: Path, factor: int | None = None) -> PosteriorMean:
@@ -142,21 +146,21 @@ def load_mean(model: Path, factor: int | None = None) -> PosteriorMean:
 
 
 def export_torch(model: Path, out: Path, factor: int | None = None, side: int = 256) -> None:
-    """Write the one-evaluation mean as a `torch.export` graph (.pt2), for a fixed image size."""
+    """Write the one-evaluation mean as a `torch.export` graph (.pt2), for square images of a fixed side."""
     require_free(out, [model])
     mean = load_mean(model, factor)
-    if not 1 <= side <= LARGEST_SIDE or side % mean.multiple:
-        raise ConfigError(f"--side: {side} is not a multiple of {mean.multiple} up to {LARGEST_SIDE}")
+    if not 1 <= side <= MAX_GRAPH_SIDE or side % mean.multiple:
+        raise ConfigError(f"--side: {side} is not a multiple of {mean.multiple} up to {MAX_GRAPH_SIDE}")
     with torch.no_grad():
         graph = torch.export.export(mean, (example(mean, side),))
     with replaced_file(out) as partial:
         partial.write_bytes(_serialize(torch.export.save, graph))
-        _sign(partial, model, out)
+        _stamp_archive(partial, model, out)
 
 
-def _sign(new: Path, model: Path, out: Path) -> None:
+def _stamp_archive(zip_file: Path, model: Path, out: Path) -> None:
     """Record the model in a new ZIP file, and set aside an export of another model that it would replace."""
-    with ZipFile(new, "a") as archive:
+    with ZipFile(zip_file, "a") as archive:
         archive.comment = signature = f"{PROGRAM} {model_link(model).hash}".encode()
     if out.exists() and not may_overwrite():
         with ZipFile(out) as archive:
@@ -172,7 +176,7 @@ def _serialize(save: Callable[[Any, io.BytesIO], None], graph: Any) -> bytes:
     return buffer.getvalue()
 
 
-def example(mean: PosteriorMean, side: int = SIDE) -> Tensor:
+def example(mean: PosteriorMean, side: int = TEST_IMAGE_SIDE) -> Tensor:
     """Return an example condition (1, C, side, side): smooth noise in [-1, 1]."""
     channels = len(CONDITION_OFFSETS) if mean.factor > 1 else 1
     coarse = torch.rand((1, channels, 8, 8), generator=torch.Generator().manual_seed(0)) * 2 - 1
@@ -195,7 +199,7 @@ def _write_package(model: Path, out: Path, factor: int | None, license_id: str) 
     from pydantic import ValidationError
 
     mean = load_mean(model, factor)
-    in_grey_values = InGreyValues(mean).eval()
+    in_grey_values = GreyValueWrapper(mean).eval()
     condition = (example(mean) + 1) / 2
     with torch.no_grad(), warnings.catch_warnings():
         # the zoo supports no newer graph format; fixed branches on the number of channels are intended
@@ -203,6 +207,8 @@ def _write_package(model: Path, out: Path, factor: int | None, license_id: str) 
         warnings.simplefilter("ignore", torch.jit.TracerWarning)
         restored = in_grey_values(condition)
         graph = _serialize(torch.jit.save, torch.jit.trace(in_grey_values, condition))
+
+    # Write the files of the package into a temporary folder, then describe and zip them.
     with scratch(out.absolute()) as folder:
         (folder / "weights.pt").write_bytes(graph)
         np.save(folder / "test_input.npy", condition.numpy())
@@ -214,18 +220,18 @@ def _write_package(model: Path, out: Path, factor: int | None, license_id: str) 
         try:
             package = _describe(model, mean, folder, license_id)
         except ValidationError as error:
-            first = error.errors()[0]
-            if first["loc"][:1] == ("license",):
+            first_error = error.errors()[0]
+            if first_error["loc"][:1] == ("license",):
                 raise ConfigError(
                     f"--license: {license_id!r} is not an SPDX identifier such as MIT or CC-BY-4.0"
                 ) from None
-            field = ".".join(str(part) for part in first["loc"])
+            field = ".".join(str(part) for part in first_error["loc"])
             raise ConfigError(
-                f"{out}: bioimageio.spec refused the package: {field}: {first['msg']}"
+                f"{out}: bioimageio.spec refused the package: {field}: {first_error['msg']}"
             ) from None
         with replaced_file(out) as partial:
             save_bioimageio_package(package, output_path=partial)
-            _sign(partial, model, out)
+            _stamp_archive(partial, model, out)
 
 
 def _describe(model: Path, mean: PosteriorMean, folder: Path, license_id: str) -> Any:
@@ -261,7 +267,7 @@ def _describe_input(mean: PosteriorMean, channels: list[str], example: Any) -> A
     """Return the description of the input tensor, whose tiles lie on the grids that the network uses."""
     from bioimageio.spec.model import v0_5
 
-    size = v0_5.ParameterizedSize(min=SIDE, step=lcm(mean.multiple, CELL))
+    size = v0_5.ParameterizedSize(min=TEST_IMAGE_SIDE, step=lcm(mean.multiple, CELL))
     space = [v0_5.SpaceInputAxis(id=axis, size=size) for axis in "yx"]
     return v0_5.InputTensorDescr(
         id="input",
@@ -276,7 +282,7 @@ def _describe_output(mean: PosteriorMean, channels: list[str], example: Any) -> 
 
     sizes = {axis: v0_5.SizeReference(tensor_id="input", axis_id=axis) for axis in "yx"}
     space = [
-        v0_5.SpaceOutputAxisWithHalo(id=axis, size=size, scale=1 / mean.scale, halo=HALO * mean.scale)
+        v0_5.SpaceOutputAxisWithHalo(id=axis, size=size, scale=1 / mean.scale, halo=PACKAGE_HALO * mean.scale)
         for axis, size in sizes.items()
     ]
     return v0_5.OutputTensorDescr(

@@ -2,7 +2,7 @@
 
 Conventions
 -----------
-* Each is a folder in ``weights``: ``model.safetensors``, ``model.json`` and the card, ``README.md``.
+* Each model is a folder in ``weights``: ``model.safetensors``, ``model.json`` and the card, ``README.md``.
   The earlier versions share one card, which lies in ``weights`` itself.
 * `emdiffuse.config.shipped` reads the table of these files, and finds a model by its name. Nothing is ever
   downloaded.
@@ -24,8 +24,8 @@ def licences(folder: Path) -> tuple[str, list[str]]:
     card = folder / CARD_FILE
     parts = card.read_text(encoding="utf-8").split("---\n", 2) if card.is_file() else []
     front_matter = yaml.safe_load(parts[1]) if len(parts) == 3 else {}
-    of_data = {str(data["license"]) for data in front_matter.get("training_data", [])}
-    return str(front_matter.get("license", "not stated")), sorted(of_data)
+    data_licences = {str(data["license"]) for data in front_matter.get("training_data", [])}
+    return str(front_matter.get("license", "not stated")), sorted(data_licences)
 
 
 def verify_shipped(folder: Path = SHIPPED_FOLDER) -> int:

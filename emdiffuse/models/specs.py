@@ -1,4 +1,4 @@
-"""The networks of models, as ``model.json`` names them: everything needed to build one."""
+"""Network specifications, as ``model.json`` stores them: everything needed to build a network."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ TrainedFactor = Annotated[float, Field(ge=1, le=MAXIMUM_FACTOR)]
 FILTERS = {"keep_periodic", "drop_faint"}
 """The fields of `MeanSpec` that switch on filters of its result."""
 UNCERTAINTY = "uncertainty."
-"""The beginning of the names of the weights that describe the error of the mean."""
+"""Prefix of the names of the uncertainty network's weights."""
 
 
 class MeanSpec(Record):
@@ -52,7 +52,7 @@ class NativeSpec(Record):
     adapter_rank: int = added_field(0, ge=0, le=1024)
 
     @model_validator(mode="after")
-    def _ordered(self) -> NativeSpec:
+    def _check_consistency(self) -> NativeSpec:
         if self.mean and (self.conditions > 1 or self.blind_spot):
             raise ValueError("`mean` is for networks that see one whole image")
         if self.reverse_process and not (self.mean and self.uncertainty):
@@ -86,7 +86,7 @@ class FirstNativeSpec(NativeSpec):
 
 
 class LinearSpec(NativeSpec):
-    """The baseline without weights, `networks.linear`; its sizes give it the tiles of `vemdiffuse`."""
+    """Linear interpolation, the baseline without weights; its sizes give it the tiles of `vemdiffuse`."""
 
     architecture: Literal["linear"] = "linear"  # type: ignore[assignment]
 
@@ -127,7 +127,7 @@ class Unet3dSpec(PublishedSpec):
     residual_scale: float | None = added_field(None, gt=0, le=100)
 
     @model_validator(mode="after")
-    def _channels_of_its_process(self) -> Unet3dSpec:
+    def _check_channels(self) -> Unet3dSpec:
         if (self.in_channels == 7) != (self.residual_scale is not None):
             raise ValueError("`in_channels` must be 7 with a `residual_scale`, and 4 without")
         return self

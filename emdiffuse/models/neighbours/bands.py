@@ -26,7 +26,10 @@ Floats = NDArray[np.floating[Any]]
 
 
 class Bands:
-    """The frequency bands of images of one shape (y, x), row by row; the last is the finest."""
+    """The frequency bands of images of one shape (y, x), row by row; the last is the finest.
+
+    `sizes` (band,) is the effective number of coefficients in each band.
+    """
 
     def __init__(self, shape: tuple[int, ...], device: torch.device | str = "cpu") -> None:
         self.device = torch.device(device)
@@ -41,25 +44,27 @@ class Bands:
         """Return the covariances (band, n, n) among n spectra."""
         rows, columns = np.triu_indices(len(spectra))
         matrices = np.empty((len(self.sizes), len(spectra), len(spectra)))
-        if self.device.type == "cpu":  # one by one, for its cache
-            means = self._means(spectra[n] * spectra[m, None] for n, m in zip(rows, columns, strict=True))
+        if self.device.type == "cpu":  # one product at a time fits the CPU's cache
+            means = self._band_means(
+                spectra[n] * spectra[m, None] for n, m in zip(rows, columns, strict=True)
+            )
         else:
-            means = self._means([torch.cat([spectra[n] * spectra[n:] for n in range(len(spectra))])])
+            means = self._band_means([torch.cat([spectra[n] * spectra[n:] for n in range(len(spectra))])])
         matrices[:, rows, columns] = matrices[:, columns, rows] = means
         return matrices
 
     def covariance(self, spectrum: Tensor, others: Tensor) -> Floats:
         """Return the covariances (band, n) of a spectrum with n others."""
-        return self._means([spectrum * others])
+        return self._band_means([spectrum * others])
 
-    def _means(self, products: Iterable[Tensor]) -> Floats:
+    def _band_means(self, products: Iterable[Tensor]) -> Floats:
         """Return the means (band, n) of n products of spectra, which come in groups."""
         # neighbouring slices are so alike that their covariances become indefinite in TF32
         exact = exact_float(self.device)
         wide = widest_float(self.device)
-        shares = self._x.shares.to(exact)
-        along_x = torch.cat([shares @ group.to(exact) for group in products]).to(wide)
-        sums = F.linear(along_x, self._y.shares.to(wide)).mT.flatten(1).cpu().numpy()
+        sum_weights = self._x.sum_weights.to(exact)
+        along_x = torch.cat([sum_weights @ group.to(exact) for group in products]).to(wide)
+        sums = F.linear(along_x, self._y.sum_weights.to(wide)).mT.flatten(1).cpu().numpy()
         return np.asarray(sums.T / self.sizes[:, None])
 
     def mix(self, spectra: Tensor, weights: Floats) -> Tensor:
@@ -90,19 +95,27 @@ class _CosineTransform:
 
     def __init__(self, length: int, device: torch.device) -> None:
         self.length = length
+
+        # Makhoul's method reorders the samples, and multiplies their FFT by twiddle factors.
         k = np.arange(length // 2 + 1)
         twiddle = np.exp(-0.5j * np.pi * k / length) * np.sqrt(np.where(k, 2, 1) / length)
         order = np.concatenate([np.arange(0, length, 2), np.arange(1, length, 2)[::-1]])
-        self._twiddle, self._untwiddle, self._order, self._unorder = (
+        self._twiddle, self._inverse_twiddle, self._order, self._inverse_order = (
             torch.as_tensor(array, device=device)
             for array in (np.complex64(twiddle), np.complex64(1 / twiddle), order, np.argsort(order))
         )
+
+        # Each band is a triangle around its centre frequency.
         frequencies = np.stack([k, length - k], 1).ravel()
         gains = np.stack([np.interp(frequencies / length, CENTRES, peak) for peak in np.eye(len(CENTRES))], 1)
-        shares = gains * (np.arange(len(frequencies)) <= length)[:, None] * (frequencies < length)[:, None]
-        self.sizes = shares.sum(0)
-        self.gains, self.shares = (as_tensor(each.T.copy(), device) for each in (gains, shares))
-        """Weights (band, coefficient) for filtering, and for sums, which leave out the zero and the copy."""
+        sum_weights = (
+            gains * (np.arange(len(frequencies)) <= length)[:, None] * (frequencies < length)[:, None]
+        )
+        self.sizes = sum_weights.sum(0)
+        self.gains = as_tensor(gains.T.copy(), device)
+        """Weights (band, coefficient) for filtering."""
+        self.sum_weights = as_tensor(sum_weights.T.copy(), device)
+        """Weights (band, coefficient) for sums, which leave out the zero and the copy."""
 
     def forward(self, x: Tensor) -> Tensor:
         """Return the coefficients of signals (..., length)."""
@@ -111,9 +124,9 @@ class _CosineTransform:
 
     def inverse(self, coefficients: Tensor) -> Tensor:
         """Return the signals of coefficients, which may be overwritten."""
-        half = coefficients.contiguous().view(torch.complex64).mul_(self._untwiddle)
+        half = coefficients.contiguous().view(torch.complex64).mul_(self._inverse_twiddle)
         shuffled = torch.fft.irfft(half, self.length)
-        return shuffled.gather(-1, self._unorder.expand_as(shuffled))
+        return shuffled.gather(-1, self._inverse_order.expand_as(shuffled))
 
 
 def as_tensor(values: Tensor | Floats, device: torch.device | str | None = None) -> Tensor:

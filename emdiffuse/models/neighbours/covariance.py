@@ -9,36 +9,43 @@ from torch import Tensor
 
 from emdiffuse.models.neighbours.bands import CENTRES, Floats, as_tensor, bands_of
 
-COPY = 0.9
-"""Correlation in the finest band above which two slices have the same noise."""
-MIXED, SOURCE = 0.1, 0.3
-"""A slice is interpolated if the others predict all but this fraction of its power in one of `DIAGONAL`.
-It was made from those that have at least this correlation with it."""
-HALF_MIXED = 0.6
-"""A neighbour with one source in the stack has less than this times the unpredictable share of the slice."""
-DIAGONAL = [n * (len(CENTRES) + 1) for n, centre in enumerate(CENTRES) if centre > 0.4]
+COPY_CORRELATION = 0.9
+"""Correlation in the finest band above which one slice counts as a copy of another."""
+MIN_UNPREDICTABLE_FRACTION = 0.1
+"""A slice counts as interpolated if the others leave less of its power unpredicted, in one of
+`DIAGONAL_BANDS`."""
+MIN_SOURCE_CORRELATION = 0.3
+"""An interpolated slice was made from the slices that have at least this correlation with it."""
+MIN_UNPREDICTABLE_RATIO = 0.6
+"""Unpredictable fraction of a neighbour, relative to that of the slice, below which the neighbour counts as
+interpolated with only one of its sources in the stack."""
+DIAGONAL_BANDS = [n * (len(CENTRES) + 1) for n, centre in enumerate(CENTRES) if centre > 0.4]
 """Bands in which measured slices differ much; noise with a wide grain is absent from the finest of them."""
-BLANK = 1e-4
-"""Power of a neighbour, relative to that of the slice, below which it shows nothing."""
+BLANK_POWER_RATIO = 1e-4
+"""Power of a neighbour, relative to that of the slice, below which it counts as blank."""
 RIDGE = 1e-6
 """Fraction of the variances that is added to them, so that covariances can be inverted."""
-FINE = np.add.outer(CENTRES, CENTRES).ravel() > 1.1
+FINE_BANDS = np.add.outer(CENTRES, CENTRES).ravel() > 1.1
 """The bands in which noise outweighs tissue."""
-LEVELLING = 0.75
+MAX_FALLOFF_RATIO = 0.75
 """Largest fall of a recorded spectrum towards the finest band, relative to that towards the band before."""
-SPILL = 0.15
+ADJACENT_DAMPING_RATIO = 0.15
 """Damping of the second finest band by Lanczos interpolation, relative to that of the finest, in dB."""
-FEATURES, DENOISER_FEATURES = 9, 2
-"""Numbers of features that come from the covariance, and from a denoiser."""
+FEATURES = 9
+"""Number of features that come from the covariance."""
+DENOISER_FEATURES = 2
+"""Number of features that come from a denoiser."""
 TINY = 1e-20
+"""Guards divisions against zero."""
 
 
 class Evidence(NamedTuple):
-    """What the noise of a slice is estimated from.
+    """The input of the network that estimates the noise of a slice.
 
-    `features` (feature, band) do not depend on the contrast, nor on the order of the neighbours. `precision`
-    (band, n, n) is the inverse covariance. `coupling` (n,) is how each slice's noise would follow that of
-    the first, if all that they share in the fine bands were noise.
+    * features: (feature, band); they depend neither on the contrast nor on the order of the neighbours.
+    * precision: (band, n, n), the inverse covariance.
+    * coupling: (n,), how each slice's noise would follow that of the first, if all that they share in the
+      fine bands were noise.
     """
 
     features: Floats
@@ -57,12 +64,12 @@ class StackCovariance:
             spectra = self.bands.spectra(stack)
         covariance = self.bands.covariances(spectra)
         covariance += np.eye(len(stack)) * (RIDGE * covariance + TINY)
-        usable = _independent(covariance, _unmixed(covariance))
+        usable = _drop_blanks_and_copies(covariance, _drop_interpolated(covariance))
         rows = slice(None) if len(usable) == len(stack) else usable  # a list would copy them
         self.slices = stack[rows]
         self.spectra = spectra[rows]
         self.covariance = covariance[:, usable][:, :, usable]
-        self.precision = _precision(self.covariance, self.bands.sizes)
+        self.precision = _regularised_inverse(self.covariance, self.bands.sizes)
 
     def as_recorded(self, power: Floats) -> Floats:
         """Return a power spectrum (band,) as it was before any alignment damped its finest bands.
@@ -74,11 +81,11 @@ class StackCovariance:
         for rows in (grid, grid.T):
             # The columns are those in which noise is strong, without the other axis's damped one.
             middle, fine, finest = np.log(rows[-3:, -3:-1]).mean(1)
-            lowest = fine + LEVELLING * min(fine - middle, 0)
+            lowest = fine + MAX_FALLOFF_RATIO * min(fine - middle, 0)
             # The band that predicts the finest one was damped too.
-            damping = max(lowest - finest, 0) / (1 - (1 + LEVELLING) * SPILL)
+            damping = max(lowest - finest, 0) / (1 - (1 + MAX_FALLOFF_RATIO) * ADJACENT_DAMPING_RATIO)
             rows[-1] *= np.exp(damping)
-            rows[-2] *= np.exp(SPILL * damping)
+            rows[-2] *= np.exp(ADJACENT_DAMPING_RATIO * damping)
         return grid.ravel()
 
     def shared(self, image: Tensor | Floats) -> Floats:
@@ -86,30 +93,36 @@ class StackCovariance:
         return self.bands.covariance(self.bands.spectra(as_tensor(image)[None]), self.spectra)
 
     def evidence(self, alone: Tensor | Floats | None = None) -> Evidence:
-        """Return the evidence about the noise of the first slice, which may be given denoised `alone`.
+        """Return the features from which the noise of the first slice is estimated.
 
-        Two estimates are among the features. The smallest eigenvalues are the power that the slices do not
-        share, and include tissue that changes quickly. The covariance of a slice with what a denoiser removes
-        is exact for the posterior mean, but includes fine tissue that the denoiser does not know.
+        `alone` is that slice, denoised without its neighbours. Two estimates of the noise are among the
+        features. The smallest eigenvalues are the power that the slices do not share, and include tissue that
+        changes quickly. The covariance of a slice with what a denoiser removes is exact for the posterior
+        mean, but includes fine tissue that the denoiser does not know.
         """
+        # Describe the spectrum of the slice, and how well its neighbours predict it.
         power = self.covariance[:, 0, 0]
         unpredictable = 1 / self.precision[:, 0, 0]
         spectrum = self.as_recorded(unpredictable)
         correlation = _correlation(self.covariance)
         eigenvalues = np.linalg.eigvalsh(correlation) * (power / unpredictable)[:, None]
-        ranked = np.sort(np.hstack([np.zeros((len(power), 3)), np.abs(correlation[:, 0, 1:])]))
+        sorted_correlations = np.sort(np.hstack([np.zeros((len(power), 3)), np.abs(correlation[:, 0, 1:])]))
         features = [
             np.log(spectrum / _quantiles(np.sort(spectrum), [0.5])),
             np.log(power / unpredictable),
             *2 * np.log(_quantiles(eigenvalues.T, [0, 0.2, 0.5])),
-            *2 * ranked[:, -3:].T,
+            *2 * sorted_correlations[:, -3:].T,
         ]
+
+        # Add what the denoiser removed, and the number of slices.
         if alone is not None:
             removed = self.shared(self.image - as_tensor(alone))[:, 0] / unpredictable
             features += [2 * np.clip(removed, -1, 3) - 1, np.log(np.clip(removed, 0.02, 20))]
         features.append(np.full_like(power, self.covariance.shape[1] / 3 - 2))
-        slopes = self.covariance[FINE, 0] / power[FINE, None]
-        coupling = self.bands.sizes[FINE] @ slopes / self.bands.sizes[FINE].sum()
+
+        # Regress each slice on the first, in the fine bands.
+        slopes = self.covariance[FINE_BANDS, 0] / power[FINE_BANDS, None]
+        coupling = self.bands.sizes[FINE_BANDS] @ slopes / self.bands.sizes[FINE_BANDS].sum()
         return Evidence(np.clip(features, -8, 8), self.precision, coupling)
 
 
@@ -125,11 +138,11 @@ def _correlation(covariance: Floats) -> Floats:
     return covariance / (deviation[:, :, None] * deviation[:, None, :])
 
 
-def _precision(covariance: Floats, samples: Floats) -> Floats:
-    """Return the inverses of covariances (band, n, n) that were measured on so many `samples` (band,).
+def _regularised_inverse(covariance: Floats, samples: Floats) -> Floats:
+    """Return the inverses of covariances (band, n, n), given the number of samples (band,) of each.
 
     Sampling spreads equal eigenvalues by about ``sqrt(n / samples)`` (Marchenko and Pastur), and a filter
-    would follow these accidents. Eigenvalues that are as close as that are therefore averaged.
+    would fit these chance differences. Eigenvalues that are as close as that are therefore averaged.
     """
     values, vectors = np.linalg.eigh(_correlation(covariance))
     distances = np.log(values[:, :, None] / values[:, None])
@@ -139,35 +152,38 @@ def _precision(covariance: Floats, samples: Floats) -> Floats:
     return np.asarray(np.einsum("bnk,bk,bmk->bnm", vectors, 1 / smoothed, vectors))
 
 
-def _unmixed(covariance: Floats) -> list[int]:
+def _drop_interpolated(covariance: Floats) -> list[int]:
     """Return the first slice, and those that remain when none is interpolated from the others.
 
     An interpolated slice repeats the noise of its sources, which would pass for tissue. If it is the first
     slice, its sources are left out instead.
     """
-    correlation = _correlation(covariance[DIAGONAL])
+    correlation = _correlation(covariance[DIAGONAL_BANDS])
     kept = list(range(covariance.shape[1]))
     while True:
         unpredictable = 1 / np.einsum("bnn->bn", np.linalg.inv(correlation[:, kept][:, :, kept]))
-        (band, worst) = divmod(int(unpredictable.argmin()), len(kept))
+        band, worst = divmod(int(unpredictable.argmin()), len(kept))
         finest = unpredictable[-1]
-        if unpredictable.min() < MIXED and worst == 0:
-            likeness = np.abs(correlation[band, 0, kept[1:]])
-            kept = [0, *np.compress(likeness < min(SOURCE, likeness.max()), kept[1:]).tolist()]
-        elif unpredictable.min() < MIXED:
+        if unpredictable.min() < MIN_UNPREDICTABLE_FRACTION and worst == 0:
+            similarity = np.abs(correlation[band, 0, kept[1:]])
+            kept = [
+                0,
+                *np.compress(similarity < min(MIN_SOURCE_CORRELATION, similarity.max()), kept[1:]).tolist(),
+            ]
+        elif unpredictable.min() < MIN_UNPREDICTABLE_FRACTION:
             del kept[worst]
-        elif finest.min() < HALF_MIXED * finest[0]:
+        elif finest.min() < MIN_UNPREDICTABLE_RATIO * finest[0]:
             del kept[finest.argmin()]
         else:
             return kept
 
 
-def _independent(covariance: Floats, slices: list[int]) -> list[int]:
+def _drop_blanks_and_copies(covariance: Floats, slices: list[int]) -> list[int]:
     """Return the first of some slices, and those that are neither blank nor a copy of another."""
     power = covariance[-1].diagonal()
     correlation = np.abs(_correlation(covariance)[-1])
     usable = [0]
     for n in slices[1:]:
-        if power[n] > BLANK * power[0] and correlation[n, usable].max() < COPY:
+        if power[n] > BLANK_POWER_RATIO * power[0] and correlation[n, usable].max() < COPY_CORRELATION:
             usable.append(n)
     return usable

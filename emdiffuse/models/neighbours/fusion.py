@@ -23,28 +23,41 @@ from emdiffuse.models.neighbours.wiener import WienerFilter
 
 AVERAGING = 0.7
 """Strength of the average that the denoiser sees; at 1, what is left of the noise no longer looks like it."""
-NONLINEAR = 0.8
+NONLINEAR_WEIGHT = 0.8
 """Weight of the nonlinear part of the denoiser's result."""
 GAINS = (0.08, 0.2)
-"""Expected gains in dB from which neighbours are used at all, and in full."""
-EXCESS = (2.0, 3.5)
-"""Local power of the removed part, relative to that of noise, at which neighbours fade out, and are gone."""
-DETAIL, WINDOW = 1.0, 3.0
-"""Gaussians that suppress noise in the removed part, and that average its power, in pixels."""
+"""Expected gains in dB at which the weight of the neighbours starts to rise from 0, and reaches 1."""
+EXCESS_POWER_RAMP = (2.0, 3.5)
+"""Local power of the removed part, relative to that of noise, at which the weight of the neighbours starts to
+fall, and reaches 0."""
+DETAIL = 1.0
+"""Sigma of the Gaussian that suppresses noise in the removed part, in pixels."""
+WINDOW = 3.0
+"""Sigma of the Gaussian that averages the power of that part, in pixels."""
 Operator = Callable[[Tensor], Tensor]
-Image = TypeVar("Image", Tensor, Floats)
+ImageType = TypeVar("Image", Tensor, Floats)
 
 
-class Fusion(NamedTuple, Generic[Image]):
-    """A denoised slice (y, x), the average of the slices that went into it, and the neighbours' share."""
+class Fusion(NamedTuple, Generic[ImageType]):
+    """A slice that was denoised with its neighbours.
 
-    denoised: Image
-    average: Image
+    * denoised: the result (y, x).
+    * average: the average (y, x) of the slices that contributed to it.
+    * share: the weight of the neighbours, from 0 (not used) to 1.
+    """
+
+    denoised: ImageType
+    average: ImageType
     share: float
 
 
 class Draft(NamedTuple):
-    """An estimate of a slice (y, x), the average of the slices, and a network's input (channel, y, x)."""
+    """An estimate of a slice, before a network corrects it.
+
+    * estimate: (y, x).
+    * average: the average (y, x) of the slices.
+    * context: the input (channel, y, x) of that network.
+    """
 
     estimate: Tensor
     average: Tensor
@@ -54,30 +67,40 @@ class Draft(NamedTuple):
 def fuse_by_refiner(
     wiener: WienerFilter, alone: Tensor, denoise: Operator, refine: Operator
 ) -> Fusion[Tensor]:
-    """Denoise the first slice of a stack, given its filter, the slice denoised `alone`, and two networks."""
+    """Denoise the first slice of a stack with a denoiser of images and the refiner.
+
+    * wiener: the filter of the stack.
+    * alone: the slice (y, x), denoised without its neighbours.
+    * denoise: the denoiser of images.
+    * refine: maps the context of a draft to its predicted error.
+    """
     image = wiener.image
-    share = float(np.interp(wiener.gain, GAINS, (0, 1)))
-    if not share:
+    neighbour_weight = float(np.interp(wiener.gain, GAINS, (0, 1)))
+    if not neighbour_weight:
         return Fusion(alone, image, 0.0)
     estimate, average, context = draft(wiener, alone, denoise)
-    together = estimate - refine(context)
-    weight = share * agreement(image - together, image - alone)
-    return Fusion(torch.lerp(alone, together, weight), torch.lerp(image, average, weight), share)
+    fused = estimate - refine(context)
+    weight = neighbour_weight * agreement(image - fused, image - alone)
+    return Fusion(torch.lerp(alone, fused, weight), torch.lerp(image, average, weight), neighbour_weight)
 
 
 def draft(wiener: WienerFilter, alone: Tensor, denoise: Operator) -> Draft:
-    """Combine the linear estimate with the denoiser's, and collect what shows where the result is wrong."""
+    """Combine the linear estimate with the denoiser's, and assemble the input of the refiner."""
     linear, average = wiener.estimates(AVERAGING)
     denoised = denoise(average)
-    estimate = linear + NONLINEAR * wiener.unexplained(denoised - linear)
+    estimate = linear + NONLINEAR_WEIGHT * wiener.nonlinear_part(denoised - linear)
     tissue = linear - linear.mean()
     # the factors give all channels similar amplitudes
-    own = torch.stack([tissue / 2, torch.full_like(tissue, wiener.level / 2), wiener.image - linear])
-    results = torch.stack([estimate, denoised, alone]).sub_(linear).mul_(3)
-    return Draft(estimate, average, torch.cat([own, results, _compare(tissue, wiener)]))
+    slice_channels = torch.stack(
+        [tissue / 2, torch.full_like(tissue, wiener.level / 2), wiener.image - linear]
+    )
+    estimate_channels = torch.stack([estimate, denoised, alone]).sub_(linear).mul_(3)
+    return Draft(
+        estimate, average, torch.cat([slice_channels, estimate_channels, _neighbour_channels(tissue, wiener)])
+    )
 
 
-def _compare(tissue: Tensor, wiener: WienerFilter) -> Tensor:
+def _neighbour_channels(tissue: Tensor, wiener: WienerFilter) -> Tensor:
     """Return how each of the nearest neighbours differs at equal contrast, and its noise.
 
     Both are weighted by the neighbour's correlation with the tissue, and are zero if it is missing.
@@ -86,7 +109,8 @@ def _compare(tissue: Tensor, wiener: WienerFilter) -> Tensor:
     count = min(len(wiener.slices) - 1, NEAREST)
     if count:
         neighbours, noise = wiener.split(slice(1, count + 1))
-        covariance, variance = ((neighbours * each).mean((1, 2), True) for each in (tissue, neighbours))
+        covariance = (neighbours * tissue).mean((1, 2), keepdim=True)
+        variance = (neighbours * neighbours).mean((1, 2), keepdim=True)
         slope = covariance / (variance + TINY)
         correlation = covariance.abs() / ((variance * tissue.square().mean()).sqrt() + TINY)
         torch.addcmul(neighbours.mul_(slope), correlation, tissue, value=-1, out=pairs[:count, 0])
@@ -98,4 +122,6 @@ def agreement(removed: Tensor, removed_alone: Tensor) -> Tensor:
     """Return 1 where no more than noise was removed, and 0 where the neighbours add or erase structure."""
     power, power_alone = blur(blur(torch.stack([removed, removed_alone]), DETAIL).square(), WINDOW)
     noise = torch.maximum(power.median(), power_alone) + TINY  # noise may vary with the brightness
-    return ((EXCESS[1] - power / noise) / (EXCESS[1] - EXCESS[0])).clamp(0, 1)
+    return ((EXCESS_POWER_RAMP[1] - power / noise) / (EXCESS_POWER_RAMP[1] - EXCESS_POWER_RAMP[0])).clamp(
+        0, 1
+    )

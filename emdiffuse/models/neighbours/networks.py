@@ -27,7 +27,7 @@ NEAREST = 4
 """Number of neighbours that the refiner and the student see."""
 
 
-class GridBlock(nn.Module):
+class BandGridBlock(nn.Module):
     """A residual block in which each band sees its row, its column and the whole grid of bands."""
 
     def __init__(self, channels: int) -> None:
@@ -49,7 +49,9 @@ class NoiseNetwork(nn.Module):
         super().__init__()
         self.entry = nn.Conv2d(features, channels, 1)
         self.position = nn.Parameter(torch.zeros(1, channels, len(CENTRES), len(CENTRES)))
-        self.body = nn.Sequential(*(GridBlock(channels) for _ in range(blocks)), nn.Conv2d(channels, 2, 1))
+        self.body = nn.Sequential(
+            *(BandGridBlock(channels) for _ in range(blocks)), nn.Conv2d(channels, 2, 1)
+        )
 
     def forward(self, features: Tensor, precision: Tensor, coupling: Tensor) -> tuple[Tensor, Tensor]:
         """Map a batch of `Evidence` to the noise power (N, band) and its coupling (N, band, slice).
@@ -63,7 +65,7 @@ class NoiseNetwork(nn.Module):
 
 
 class Refiner(MeanNetwork):
-    """Predicts the error of a draft from its context; the student is one too."""
+    """Predicts the error of a draft from its context; the student has the same architecture."""
 
     def forward(self, image: Tensor) -> Tensor:
         """Map contexts (N, channel, H, W) to errors (N, 1, H, W)."""
@@ -82,22 +84,22 @@ NETWORKS: dict[str, Callable[[], nn.Module]] = {
 def estimate_noise(evidence: Evidence) -> tuple[Floats, Floats]:
     """Return the noise power (band,) of a slice, and the coupling (band, n) of each slice's noise to it."""
     name = "student_noise" if len(evidence.features) == FEATURES else "noise"
-    network = _load(name, torch.device("cpu"), torch.float64)
+    network = _load_network(name, torch.device("cpu"), torch.float64)
     power, coupling = network(*(torch.from_numpy(array)[None] for array in evidence))
     return power[0].numpy(), coupling[0].numpy()
 
 
 def estimate_error(model: RestorationModel, name: str, context: Tensor) -> Tensor:
-    """Return the error (y, x) that the refiner or the student expects, given its context (channel, y, x).
+    """Return the error (y, x) that a network predicts from its context (channel, y, x).
 
-    The network runs on the device and in the precision of `model`.
+    `name` is "refiner" or "student". The network runs on the device and in the precision of `model`.
     """
-    return model.call(_load(name, model.device, torch.float32), context[None])[0, 0]
+    return model.call(_load_network(name, model.device, torch.float32), context[None])[0, 0]
 
 
 @cache
 @torch.inference_mode(False)  # it outlives the call that loads it
-def _load(name: str, device: torch.device, dtype: torch.dtype) -> nn.Module:
+def _load_network(name: str, device: torch.device, dtype: torch.dtype) -> nn.Module:
     network = NETWORKS[name]()
     network.load_state_dict(load_file(FOLDER / f"{name}.safetensors"))
     with exclusive(device):

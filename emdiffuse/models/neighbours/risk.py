@@ -23,6 +23,7 @@ Method = Callable[[Floats], Floats]
 
 def error_estimator(stack: Floats, wiener: WienerFilter) -> Callable[[Method], float]:
     """Return the function that gives the mean squared error of a method on the first slice of a stack."""
+    # Perturb the slice with a little noise of its own spectrum.
     bands = wiener.bands
     signs = np.random.default_rng(0).choice([-1.0, 1.0], (1, *stack[0].shape))
     white = bands.spectra(as_tensor(signs, bands.device))
@@ -33,7 +34,7 @@ def error_estimator(stack: Floats, wiener: WienerFilter) -> Callable[[Method], f
 
     def error(method: Method) -> float:
         denoised = method(stack)
-        passed = (method(perturbed) - denoised) / PROBE
-        return float(np.mean((denoised - stack[0]) ** 2) - variance + 2 * np.mean(noise * passed))
+        response = (method(perturbed) - denoised) / PROBE
+        return float(np.mean((denoised - stack[0]) ** 2) - variance + 2 * np.mean(noise * response))
 
     return error

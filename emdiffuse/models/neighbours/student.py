@@ -17,14 +17,16 @@ from emdiffuse.models.neighbours.fusion import AVERAGING, DETAIL, WINDOW, Draft,
 from emdiffuse.models.neighbours.networks import NEAREST
 from emdiffuse.models.neighbours.wiener import WienerFilter
 
-LEAST_GAIN = 0.03
+MIN_GAIN_DB = 0.03
 """Expected gain in dB below which a slice may be denoised alone."""
-USUALLY_REMOVED = 0.63
-"""Share of the power of the noise from which the denoiser of images has certainly recognised it."""
-LEAST_REMOVED = 0.75
-"""Power that it must otherwise remove, relative to the student. It usually reaches 0.85 or more."""
-EXCESS = (2.5, 4.0)
-"""Local power of the removed part, relative to that of noise, from which it is put back, and in full."""
+TRUSTED_REMOVED_FRACTION = 0.63
+"""Fraction of the noise power that the denoiser of images must remove to be trusted without comparison."""
+MIN_REMOVED_RATIO = 0.75
+"""Power that it must otherwise remove, relative to what the student removes. It usually reaches 0.85 or
+more."""
+EXCESS_POWER_RAMP = (2.5, 4.0)
+"""Local power of the removed part, relative to that of noise, at which it starts to be put back, and at which
+it is put back in full."""
 
 
 def fuse_by_student(wiener: WienerFilter, denoise: Operator, student: Operator) -> Fusion[Tensor]:
@@ -34,35 +36,38 @@ def fuse_by_student(wiener: WienerFilter, denoise: Operator, student: Operator) 
     Its result is therefore dropped if it removes much less than the student. The same holds if it takes
     tissue for noise, as when chromatin fills the whole field.
     """
-    if wiener.gain >= LEAST_GAIN:
-        return _by_student(wiener, student)
+    if wiener.gain >= MIN_GAIN_DB:
+        return _denoise_with_student(wiener, student)
     image = wiener.image
     alone = Fusion(denoise(image), image, 0.0)
+
+    # The neighbours promise little, so use them only if the denoiser of images has failed.
     has_neighbours = len(wiener.slices) > 1
     if not has_neighbours:
         return alone
     if _erases_tissue(wiener, image - alone.denoised):
-        return _by_student(wiener, student)
-    removed = (image - alone.denoised).var()
-    if removed > USUALLY_REMOVED * wiener.level**2:
+        return _denoise_with_student(wiener, student)
+    removed_variance = (image - alone.denoised).var()
+    if removed_variance > TRUSTED_REMOVED_FRACTION * wiener.level**2:
         return alone
-    together = _by_student(wiener, student)
-    has_failed = removed < LEAST_REMOVED * (image - together.denoised).var()
-    return together if has_failed else alone
+    fused = _denoise_with_student(wiener, student)
+    has_failed = removed_variance < MIN_REMOVED_RATIO * (image - fused.denoised).var()
+    return fused if has_failed else alone
 
 
 def _erases_tissue(wiener: WienerFilter, removed: Tensor) -> bool:
-    """Return whether a neighbour shares more of the removed part (y, x) than the slice has noise."""
+    """Return whether the removed part (y, x) covaries with a neighbour by more than the noise variance."""
     shared = np.average(wiener.shared(removed), axis=0, weights=wiener.bands.sizes)
     return bool(shared[1:].max() > wiener.level**2)
 
 
-def _by_student(wiener: WienerFilter, student: Operator) -> Fusion[Tensor]:
+def _denoise_with_student(wiener: WienerFilter, student: Operator) -> Fusion[Tensor]:
+    """Correct the Wiener estimate by the student, and put back periodic and strong structure."""
     image = wiener.image
     linear, average, context = linear_draft(wiener)
     denoised = linear - student(context)
     denoised += periodic_part((image - denoised)[None, None], (average - denoised)[None, None])[0, 0]
-    return Fusion(denoised + _structure(image - denoised), average, 1.0)
+    return Fusion(denoised + _removed_structure(image - denoised), average, 1.0)
 
 
 def linear_draft(wiener: WienerFilter) -> Draft:
@@ -88,7 +93,7 @@ def linear_draft(wiener: WienerFilter) -> Draft:
     return Draft(linear, average, context)
 
 
-def _structure(removed: Tensor) -> Tensor:
+def _removed_structure(removed: Tensor) -> Tensor:
     """Return what is too strong to be noise in the removed part (y, x), so that it can be put back.
 
     Noise may vary with the brightness, so its local power is measured in the finest detail.
@@ -96,4 +101,6 @@ def _structure(removed: Tensor) -> Tensor:
     coarse = blur(removed[None], DETAIL)[0]
     power, fine = blur(torch.stack([coarse, removed - coarse]).square_(), WINDOW)
     noise = power.mean() * (fine / (fine.mean() + TINY)).clamp_(min=1) + TINY
-    return coarse * ((power / noise - EXCESS[0]) / (EXCESS[1] - EXCESS[0])).clamp_(0, 1)
+    return coarse * (
+        (power / noise - EXCESS_POWER_RAMP[0]) / (EXCESS_POWER_RAMP[1] - EXCESS_POWER_RAMP[0])
+    ).clamp_(0, 1)

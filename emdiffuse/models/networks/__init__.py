@@ -1,1 +1,1 @@
-"""The networks: the published U-Net and the native network."""
+"""Build, load, save and compile networks; our own architectures are in `emdiffuse.core.networks`."""

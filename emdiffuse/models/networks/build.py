@@ -1,4 +1,4 @@
-"""Building networks, loading them from models, and deepening them.
+"""Build networks, load them from models, and deepen them.
 
 A network is called as ``network(x, gamma)``, some with more conditions; images are (N, C, ...), float32 and
 scaled to [-1, 1], with the condition first and the noisy image last (see `emdiffuse.core` for gamma).
@@ -70,12 +70,12 @@ def load_network(model_dir: Path | str, device: torch.device | str = "cpu") -> n
 
 def channels_last(network: nn.Module) -> nn.Module:
     """Convert a network to the channels-last layout, which is fastest in half precision on a GPU."""
-    volumes = any(parameter.ndim == 5 for parameter in network.parameters())
-    return network.to(memory_format=torch.channels_last_3d if volumes else torch.channels_last)
+    is_3d = any(parameter.ndim == 5 for parameter in network.parameters())
+    return network.to(memory_format=torch.channels_last_3d if is_3d else torch.channels_last)
 
 
 class NoDetail(nn.Module):
-    """Stands in for a native network, and adds nothing to the linear interpolation of a gap."""
+    """A substitute for a native network, which adds nothing to the linear interpolation of a gap."""
 
     def forward(self, x: Tensor, gamma: Tensor, *batch: Tensor) -> Tensor:
         """Return a flow of zero for the residual `x` (N, D, H, W)."""
@@ -87,12 +87,15 @@ def grow(small: NativeNetwork, large: NativeNetwork, with_mean: bool = True) -> 
     """Copy the weights of a network into one with more blocks per level, which then gives the same output.
 
     Both must have the same channels and levels; `large` is modified in place. Their separate networks for the
-    mean must be alike too, unless these are left out. This is the identity transfer of Chen et al. 2016
+    mean must be alike too, unless `with_mean` is false. This is the identity transfer of Chen et al. 2016
     (Net2Net, arXiv 1511.05641), with blocks whose residual is 0.
     """
-    others = ("down.", "up.") if with_mean else ("down.", "up.", "mean.")
-    shared = {name: tensor for name, tensor in small.state_dict().items() if not name.startswith(others)}
+    # Copy everything but the encoder and the decoder.
+    excluded = ("down.", "up.") if with_mean else ("down.", "up.", "mean.")
+    shared = {name: tensor for name, tensor in small.state_dict().items() if not name.startswith(excluded)}
     large.load_state_dict(shared, strict=False)
+
+    # Copy their blocks level by level, and make each added block the identity.
     for shallow, deep in ((small.down, large.down), (small.up, large.up)):
         for stage, deeper in zip(_stages(shallow), _stages(deep), strict=True):
             for source, target in zip(stage, deeper, strict=False):

@@ -1,4 +1,4 @@
-"""Compilation of a network by PyTorch for its device.
+"""Compile a network for its device with PyTorch.
 
 Conventions
 -----------
@@ -26,7 +26,7 @@ class CompiledNetwork(nn.Module):
         super().__init__()
         self.original = network
         self.compiled = torch.compile(network, mode=mode)
-        self.graphs = mode != "default"
+        self.uses_cuda_graphs = mode != "default"
 
     def forward(self, *inputs: Tensor) -> Tensor:
         """Call the network."""
@@ -34,7 +34,7 @@ class CompiledNetwork(nn.Module):
 
         config = torch._dynamo.config  # whose settings apply to the calling thread alone
         config.recompile_limit = max(RECOMPILE_LIMIT, config.recompile_limit)
-        if self.graphs:
+        if self.uses_cuda_graphs:
             torch.compiler.cudagraph_mark_step_begin()
         try:
             output: Tensor = self.compiled(*inputs)
@@ -45,4 +45,4 @@ class CompiledNetwork(nn.Module):
                 "Triton, for a GPU), or omit --compile"
             ) from None
         # the next graph replay overwrites the same memory
-        return output.clone() if self.graphs else output
+        return output.clone() if self.uses_cuda_graphs else output

@@ -30,7 +30,8 @@ class PluginNetwork(nn.Module):
 
     def __init__(self, spec: PluginSpec) -> None:
         super().__init__()
-        self.name, self.stride = spec.name, spec.stride
+        self.name = spec.name
+        self.stride = spec.stride
         constructor = NETWORKS.load(spec.name)
         try:
             self.body = constructor(spec.in_channels, **spec.options)
@@ -49,11 +50,13 @@ class PluginNetwork(nn.Module):
         plain = plain_estimate(condition, positions)
         if condition.shape[1] == 1:
             return self._restore(plain)
-        gap, row = (~positions.isnan()).nonzero(as_tuple=True)
-        numbers = torch.stack([positions[gap, row], 1 / factor[gap]], 1)
-        planes = numbers[:, :, None, None].expand(-1, -1, *plain.shape[2:])
-        restored = self._restore(torch.cat([plain[gap, row, None], condition[gap], planes], 1))
-        return plain.index_put((gap, row), restored[:, 0])
+
+        # Make each present slice a separate image, with its position and factor as constant planes.
+        gap, index = (~positions.isnan()).nonzero(as_tuple=True)
+        scalars = torch.stack([positions[gap, index], 1 / factor[gap]], 1)
+        planes = scalars[:, :, None, None].expand(-1, -1, *plain.shape[2:])
+        restored = self._restore(torch.cat([plain[gap, index, None], condition[gap], planes], 1))
+        return plain.index_put((gap, index), restored[:, 0])
 
     def _restore(self, images: Tensor) -> Tensor:
         """Call the network on images that are padded to a multiple of its stride."""
@@ -71,7 +74,7 @@ class PluginNetwork(nn.Module):
 
 
 def warn_if_edited(spec: PluginSpec, training: Link | None, model: Path | str) -> None:
-    """Warn if the file of a network differs from the files that the training of a model recorded."""
+    """Warn if the source file of a plug-in network has changed since the model was trained."""
     file = NETWORKS.tracked_file(spec.name)
     recorded = {link.hash for link in training.inputs if link.stage == "raw"} if training else set()
     if file and recorded and raw_file(file).hash not in recorded:

@@ -23,7 +23,7 @@ import torch
 
 from emdiffuse.models.devices import exclusive
 
-DTYPES = {
+PRECISION_DTYPES = {
     "float32": torch.float32,
     "tf32": torch.float32,
     "bfloat16": torch.bfloat16,
@@ -40,20 +40,22 @@ def autocast_for(
     "auto" is half precision on CUDA and float32 elsewhere: emulated bfloat16 is six times slower on a CPU.
     """
     dtype = dtype_for(device, precision, training)
-    kind = torch.device(device).type
+    device_type = torch.device(device).type
     # autocast has no float32: its dtype is irrelevant when disabled
-    mixed = dtype is not torch.float32
-    autocast = torch.autocast(kind, dtype=dtype if mixed else torch.bfloat16, enabled=mixed)
-    return autocast, torch.amp.GradScaler(kind, enabled=dtype is torch.float16)
+    is_mixed = dtype is not torch.float32
+    autocast = torch.autocast(device_type, dtype=dtype if is_mixed else torch.bfloat16, enabled=is_mixed)
+    return autocast, torch.amp.GradScaler(device_type, enabled=dtype is torch.float16)
 
 
 def dtype_for(device: torch.device | str, precision: str = "auto", training: bool = False) -> torch.dtype:
     """Return the type of the products of a precision; see `autocast_for`."""
     target = torch.device(device)
-    if precision in DTYPES:
-        return DTYPES[precision]
+    if precision in PRECISION_DTYPES:
+        return PRECISION_DTYPES[precision]
     if precision != "auto":
-        raise ValueError(f"the precision must be 'auto' or one of {', '.join(DTYPES)}, not {precision!r}")
+        raise ValueError(
+            f"the precision must be 'auto' or one of {', '.join(PRECISION_DTYPES)}, not {precision!r}"
+        )
     if target.type != "cuda" or "GTX 16" in torch.cuda.get_device_name(target):
         return torch.float32  # cuDNN's float16 convolutions return NaN on the GTX 16 series
     if training and torch.cuda.is_bf16_supported(including_emulation=False):
@@ -63,7 +65,7 @@ def dtype_for(device: torch.device | str, precision: str = "auto", training: boo
 
 @contextmanager
 def arithmetic(device: torch.device, precision: str = "auto", reproducible: bool = False) -> Iterator[None]:
-    """Take a GPU for this thread, and set how it computes in float32 until the block ends.
+    """Lock a GPU for this thread, and set how it computes in float32 until the block ends.
 
     Matrix products are exact. Convolutions use TF32 or not if `precision` says so, and with `reproducible`
     only algorithms that give the same bits in every run.
@@ -85,7 +87,7 @@ def _use_exact_products(undo: ExitStack) -> None:
     backends: Any = torch.backends
     matmul = backends.cuda.matmul
     if matmul.fp32_precision == "tf32":
-        _remember(undo, matmul, backends.mkldnn.matmul)
+        _restore_on_exit(undo, matmul, backends.mkldnn.matmul)
         with suppress(RuntimeError):  # the caller uses the newer interface
             undo.callback(torch.set_float32_matmul_precision, torch.get_float32_matmul_precision())
         matmul.allow_tf32 = False
@@ -94,7 +96,7 @@ def _use_exact_products(undo: ExitStack) -> None:
 def _set_convolutions(undo: ExitStack, tf32: bool) -> None:
     cudnn: Any = torch.backends.cudnn
     if (cudnn.conv.fp32_precision == "tf32") != tf32:
-        _remember(undo, cudnn.conv, cudnn.rnn)
+        _restore_on_exit(undo, cudnn.conv, cudnn.rnn)
         allowed = True
         with suppress(RuntimeError):  # the caller uses the newer interface
             allowed = cudnn.allow_tf32
@@ -103,8 +105,11 @@ def _set_convolutions(undo: ExitStack, tf32: bool) -> None:
         cudnn.conv.fp32_precision = cudnn.rnn.fp32_precision = "tf32" if tf32 else "ieee"
 
 
-def _remember(undo: ExitStack, *operations: Any) -> None:
-    """Restore the `fp32_precision` of operations at the end; by inheritance, if that gives the same."""
+def _restore_on_exit(undo: ExitStack, *operations: Any) -> None:
+    """Arrange for `undo` to restore the present `fp32_precision` of some operations.
+
+    An operation is reset to inherit its setting, if that gives the same value.
+    """
 
     def restore(operation: Any, precision: str) -> None:
         operation.fp32_precision = "none"

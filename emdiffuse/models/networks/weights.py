@@ -1,4 +1,4 @@
-"""Reading and writing of model weights, and reading of published checkpoints.
+"""Read and write model weights, and read published checkpoints.
 
 Nothing that is read is executed: weights are safetensors, and checkpoints are read with
 ``weights_only=True``. See `models.description` for the files of a model.
