@@ -30,38 +30,46 @@ from emdiffuse.imaging.morphology import Mask, close, components, coverage, dila
 
 MAX_PIXELS = 2**25
 """Largest slice that is searched, in pixels; scanning microscopes write annotations into smaller ones."""
-MIN_SIDE = 3
+MIN_BOX_SIDE = 3
 """Smallest side of a box, in pixels."""
 MIN_SOLIDITY = 0.7
 """Fraction of a box that must be flat once short gaps are closed; the rest may be dense text."""
-MIN_FLAT_INSIDE, MAX_FLAT_OUTSIDE = 0.9, 0.2
-"""Limits on the fraction of flat pixels just inside and just outside the sides of a box."""
+MIN_FLAT_INSIDE = 0.9
+"""Smallest fraction of flat pixels just inside the sides of a box."""
+MAX_FLAT_OUTSIDE = 0.2
+"""Largest fraction of flat pixels just outside them."""
 MAX_COVERAGE = 0.9
 """An image with a larger flat fraction is noise-free rather than annotated."""
 JPEG_BLOCK = 8
-"""Side of the blocks of a JPEG."""
-MIN_FLAT = 1e-3
+"""Side of the blocks of a JPEG, in pixels."""
+MIN_FLAT_FRACTION = 1e-3
 """Fraction of flat pixels above which boxes blurred by JPEG compression are searched for."""
 BLUR_RATIO = 1.1
 """Ratio of nearly flat to exactly flat pixels that indicates such blurring."""
 
 JPEG_TOLERANCE = 0.03
 """Deviation of originally equal pixels in a JPEG, as a fraction of the image's range."""
-MIN_SIZE, LARGE_SIZE, MAX_HEIGHT = 6, 24, 150
-"""Smallest glyph, smallest one that may stand alone, and tallest glyph, in pixels."""
-MIN_DENSITY = 0.15
+MIN_GLYPH_SIZE = 6
+"""Size of the smallest glyph, in pixels."""
+LARGE_GLYPH_SIZE = 24
+"""Size of the smallest glyph that counts as text by itself, in pixels."""
+MAX_GLYPH_HEIGHT = 150
+"""Height of the tallest glyph, in pixels."""
+MIN_GLYPH_DENSITY = 0.15
 """Fraction of its bounding box that a glyph must fill, unless it is a bar."""
-MAX_STROKE = 0.35
+MAX_STROKE_FRACTION = 0.35
 """Widest stroke, as a fraction of the longer side of its glyph."""
-MIN_EXACT, MIN_SHARPNESS = (0.8, 0.5), (0.8, 0.98)
-"""Required fraction of pixels equal to the ink, and required sharpness: (lossless image, JPEG)."""
+MIN_INK_FRACTION = (0.8, 0.5)
+"""Fraction of a glyph's pixels that must equal the ink: (lossless image, JPEG)."""
+MIN_SHARPNESS = (0.8, 0.98)
+"""Sharpness that a glyph must have: (lossless image, JPEG)."""
 MIN_HEADROOM = 0.3
 """Distance from the tissue's extreme to the ink, relative to the median's, at which the ink is distinct."""
 MAX_STRAY_INK = 0.1
 """Largest density of ink around a line of text, relative to that within it."""
-CELL = 32
+CELL_SIZE = 32
 """Side of the cells in which the tissue's extremes are measured, in pixels."""
-MARGIN = 2
+ANTIALIASING_MARGIN = 2
 """Pixels of anti-aliasing around a glyph."""
 
 
@@ -71,20 +79,26 @@ def find_annotations(plane: NDArray[Any]) -> Mask | None:
     Beside zeros, 16-bit tissue with a narrow range looks flat itself. Flatness is therefore
     judged by the range of the pixels that are not fill.
     """
-    if not _is_searched(plane):
+    if not _is_searchable(plane):
         return None
     annotated = np.zeros(plane.shape, np.bool_)
     flat = fill(plane)
     margin = 0
-    boxes = list(_boxes(flat, 1))
+
+    # Find boxes of exactly equal pixels.
+    boxes = list(_find_flat_boxes(flat, depth=1))
     if any(np.count_nonzero(mask) > MAX_COVERAGE * plane.size for _, mask in boxes):
         return None  # little tissue on a blank canvas: as below, but without searching all of it
-    if coverage(flat) >= MIN_FLAT:
+
+    # Add boxes that JPEG compression has blurred.
+    if coverage(flat) >= MIN_FLAT_FRACTION:
         imaged = plane if flat.all() else plane[~flat]
         nearly_flat = _nearly_flat(plane, float(imaged.max()) - float(imaged.min()))
         if not boxes or coverage(nearly_flat) > BLUR_RATIO * coverage(flat):
-            boxes = [*boxes, *_boxes(nearly_flat, JPEG_BLOCK)]
-            margin = MARGIN
+            boxes = [*boxes, *_find_flat_boxes(nearly_flat, depth=JPEG_BLOCK)]
+            margin = ANTIALIASING_MARGIN
+
+    # Mark the boxes, then the text outside them.
     for box, mask in boxes:
         annotated[box] |= mask
     annotated = dilate(annotated, margin)
@@ -94,26 +108,29 @@ def find_annotations(plane: NDArray[Any]) -> Mask | None:
 
 
 def inside_frame(plane: NDArray[Any]) -> Box:
-    """Return the part (y, x) of a slice within the blank lines along its edges, and read little else.
+    """Return the box (y, x) inside the blank lines along the edges of a slice, reading few other pixels.
 
     Only lines that end at a straight edge count. `find_annotations` finds them too, but much more slowly.
     """
-    whole = tuple(map(slice, (0, 0), plane.shape))
-    if not _is_searched(plane):
+    whole = tuple(slice(0, length) for length in plane.shape)
+    if not _is_searchable(plane):
         return whole
     tolerance = JPEG_TOLERANCE * np.ptp(plane[::RUN, ::RUN].astype(np.float64))
 
-    def blank(lines: NDArray[Any]) -> int:
+    def count_blank_lines(lines: NDArray[Any]) -> int:
         value = lines[0, 0]
         count = next((n for n, line in enumerate(lines) if (line != value).any()), 0)
         is_straight = np.mean(np.abs(lines[count] - np.float64(value)) <= tolerance) <= MAX_FLAT_OUTSIDE
-        return count if is_straight and count >= MIN_SIDE else 0
+        return count if is_straight and count >= MIN_BOX_SIDE else 0
 
-    inside = tuple(slice(blank(lines), len(lines) - blank(lines[::-1])) for lines in (plane, plane.T))
+    inside = tuple(
+        slice(count_blank_lines(lines), len(lines) - count_blank_lines(lines[::-1]))
+        for lines in (plane, plane.T)
+    )
     return inside if plane[inside].size >= (1 - MAX_COVERAGE) * plane.size else whole
 
 
-def _is_searched(plane: NDArray[Any]) -> bool:
+def _is_searchable(plane: NDArray[Any]) -> bool:
     if plane.size > MAX_PIXELS or min(plane.shape) < 2 * RUN:
         return False
     return plane.dtype.kind != "f" or bool(np.isfinite(plane).all())
@@ -133,21 +150,23 @@ def _nearly_flat(plane: NDArray[Any], span: float) -> Mask:
     return flat
 
 
-def _boxes(flat: Mask, depth: int) -> Iterator[tuple[Box, Mask | np.bool_]]:
+def _find_flat_boxes(flat: Mask, depth: int) -> Iterator[tuple[Box, Mask | np.bool_]]:
     """Yield boxes that are filled with runs of equal pixels, and padding around an image.
 
     `depth` is the number of lines along a side of which one must be flat.
     """
     if not flat.any():
         return
-    for box, mask in components(close(flat, RUN // 2), 2 * RUN):  # text on a flat ground has runs around it
-        frame = _frame(mask, box, flat.shape)
+    closed = close(flat, RUN // 2)  # text on a flat background has runs around it
+    for box, mask in components(closed, min_size=2 * RUN):
+        frame = _find_frame(mask, box, flat.shape)
         if frame is not None:
             yield box, frame
         elif mask.mean() >= MIN_SOLIDITY:
-            # without flat parts of the image that adjoin it
+            # Trim off flat parts of the image that adjoin the box.
             rows, columns = (np.flatnonzero(mask.mean(axis) >= 0.5) for axis in (1, 0))
-            top, left = box[0].start, box[1].start
+            top = box[0].start
+            left = box[1].start
             inner = (
                 slice(top + rows[0], top + rows[-1] + 1),
                 slice(left + columns[0], left + columns[-1] + 1),
@@ -159,7 +178,7 @@ def _boxes(flat: Mask, depth: int) -> Iterator[tuple[Box, Mask | np.bool_]]:
 def _has_straight_sides(flat: Mask, box: Box, depth: int) -> bool:
     """Return whether runs of equal pixels end along straight sides, apart from the edges of the image."""
     short, long = sorted(shape_of(box))
-    if long < 2 * RUN or short < (MIN_SIDE if depth == 1 else JPEG_BLOCK):
+    if long < 2 * RUN or short < (MIN_BOX_SIDE if depth == 1 else JPEG_BLOCK):
         return False
     sides = []
     for mask, along, across in ((flat, box[0], box[1]), (flat.T, box[1], box[0])):
@@ -172,7 +191,7 @@ def _has_straight_sides(flat: Mask, box: Box, depth: int) -> bool:
     return bool(sides) and all(sides)
 
 
-def _frame(mask: Mask, box: Box, shape: tuple[int, ...]) -> Mask | None:
+def _find_frame(mask: Mask, box: Box, shape: tuple[int, ...]) -> Mask | None:
     """Return padding that surrounds an image on two sides or more; None if it is something else."""
     touched = [side.start == 0 or side.stop == n for side, n in zip(box, shape, strict=True)]
     if not all(touched):
@@ -184,7 +203,11 @@ def _frame(mask: Mask, box: Box, shape: tuple[int, ...]) -> Mask | None:
 
 
 class Glyph(NamedTuple):
-    """A bounding box, the pixels in it, and the fraction of its surroundings that is not ink-like."""
+    """A connected component of ink.
+
+    * box, mask: its bounding box, and its pixels in that box.
+    * sharpness: the fraction of the pixels around it that clearly differ from the ink.
+    """
 
     box: Box
     mask: Mask
@@ -198,18 +221,23 @@ class Glyph(NamedTuple):
     @property
     def is_bar(self) -> bool:
         """Whether a straight horizontal line spans it, as in a scale bar with or without end marks."""
-        return self.mask.shape[1] >= max(2 * LARGE_SIZE, 3 * self.height) and bool(self.mask.all(1).any())
+        return self.mask.shape[1] >= max(2 * LARGE_GLYPH_SIZE, 3 * self.height) and bool(
+            self.mask.all(1).any()
+        )
 
     def follows(self, other: Glyph) -> bool:
         """Return whether this glyph is the right-hand neighbour of another on the same baseline."""
         short, tall = sorted((self.height, other.height))
         gap = self.box[1].start - other.box[1].stop
         aligned = abs(self.box[0].stop - other.box[0].stop) <= 1
-        return aligned and 0 <= gap <= tall and short >= max(MIN_SIZE, tall / 2)
+        return aligned and 0 <= gap <= tall and short >= max(MIN_GLYPH_SIZE, tall / 2)
 
 
 class Ink(NamedTuple):
-    """The darkest or brightest value of a slice (y, x). Distances from it are 1 at the slice's median."""
+    """The darkest or brightest `value` of a slice (y, x), in which text may be drawn.
+
+    Distances from it are differences in intensity, scaled to be 1 at the slice's `median`.
+    """
 
     plane: NDArray[Any]
     value: float
@@ -222,33 +250,35 @@ class Ink(NamedTuple):
     def within(self, distance: float) -> Mask:
         """Return the mask of the pixels within a distance."""
         limit = self.value + distance * (self.median - self.value)
-        dark = self.value < self.median
+        is_dark = self.value < self.median
         if self.plane.dtype.kind != "f":  # comparing with a float would convert every pixel
-            limit = floor(limit) if dark else ceil(limit)
-        return self.plane <= limit if dark else self.plane >= limit
+            limit = floor(limit) if is_dark else ceil(limit)
+        return self.plane <= limit if is_dark else self.plane >= limit
 
     def headroom(self) -> float:
-        """Return how close the tissue comes, ignoring the fifth of the cells that comes closest."""
-        rows, columns = (side // CELL for side in self.plane.shape)
-        cells = self.plane[: rows * CELL, : columns * CELL].reshape(rows, CELL, columns, CELL)
+        """Return the distance of the tissue from the ink, ignoring the closest fifth of the cells."""
+        rows, columns = (side // CELL_SIZE for side in self.plane.shape)
+        cells = self.plane[: rows * CELL_SIZE, : columns * CELL_SIZE].reshape(
+            rows, CELL_SIZE, columns, CELL_SIZE
+        )
         closest = cells.min(1).min(-1) if self.value < self.median else cells.max(1).max(-1)
         return float(np.quantile((closest - self.value) / (self.median - self.value), 0.2))
 
 
-def _text_in(ink: Ink, tolerance: float) -> tuple[Mask, list[Glyph]]:
-    """Return the pixels that have the value of an ink, and those of their glyphs that are text."""
+def _find_text(ink: Ink, tolerance: float) -> tuple[Mask, list[Glyph]]:
+    """Return the mask of the pixels that have the value of the ink, and the glyphs that are text."""
     headroom = ink.headroom()
     inked = ink.within(tolerance)
-    glyphs = [glyph for glyph in _glyphs(inked, ink) if _is_crisp(glyph, ink)]
+    glyphs = [glyph for glyph in _find_glyphs(inked, ink) if _is_crisp(glyph, ink)]
     sharp = [glyph for glyph in glyphs if glyph.sharpness >= MIN_SHARPNESS[1]]
-    large = [glyph for glyph in sharp if max(glyph.mask.shape) >= LARGE_SIZE]
-    text = _in_lines(glyphs) + [glyph for glyph in large if headroom > tolerance or glyph.is_bar]
+    large = [glyph for glyph in sharp if max(glyph.mask.shape) >= LARGE_GLYPH_SIZE]
+    text = _glyphs_in_lines(glyphs) + [glyph for glyph in large if headroom > tolerance or glyph.is_bar]
 
     # If no tissue comes near the ink, pixels that have only part of it are text too.
     if headroom >= MIN_HEADROOM:
         inked |= ink.within(min(0.8 * headroom, 0.5))
-        sharp = [glyph for glyph in _glyphs(inked, ink) if glyph.sharpness >= MIN_SHARPNESS[1]]
-        text += _in_lines(sharp) + [glyph for glyph in sharp if glyph.is_bar]
+        sharp = [glyph for glyph in _find_glyphs(inked, ink) if glyph.sharpness >= MIN_SHARPNESS[1]]
+        text += _glyphs_in_lines(sharp) + [glyph for glyph in sharp if glyph.is_bar]
     return inked, text
 
 
@@ -257,7 +287,8 @@ def find_lettering(plane: NDArray[Any], covered: Mask) -> Iterator[tuple[Box, Ma
     visible = plane[~covered] if covered.any() else plane.ravel()
     if not visible.size:
         return
-    low, high = float(visible.min()), float(visible.max())
+    low = float(visible.min())
+    high = float(visible.max())
     median = float(np.median(visible[::16]))
     if visible.size < plane.size:
         plane = np.where(covered, np.float32(median), plane)
@@ -265,12 +296,12 @@ def find_lettering(plane: NDArray[Any], covered: Mask) -> Iterator[tuple[Box, Ma
     for value in {low, high} - {median}:
         ink = Ink(plane, value, median)
         tolerance = JPEG_TOLERANCE * (high - low) / abs(median - value)
-        inked, text = _text_in(ink, tolerance)
-        for line in _clear_lines(inked, text):
-            yield line, dilate(inked[line], MARGIN)
+        inked, text = _find_text(ink, tolerance)
+        for line in _isolated_lines(inked, text):
+            yield line, dilate(inked[line], ANTIALIASING_MARGIN)
 
 
-def _clear_lines(inked: Mask, text: Sequence[Glyph]) -> list[Box]:
+def _isolated_lines(inked: Mask, text: Sequence[Glyph]) -> list[Box]:
     """Return the lines of text that have hardly any ink around them, unlike specks of clipped tissue."""
     lines = [_line_box(inked, glyph) for glyph in text]
     outside = np.ones(inked.shape, np.bool_)
@@ -278,38 +309,41 @@ def _clear_lines(inked: Mask, text: Sequence[Glyph]) -> list[Box]:
         outside[line] = False
 
     def is_clear(line: Box) -> bool:
-        around = expand(line, CELL // 2, inked.shape)
+        around = expand(line, CELL_SIZE // 2, inked.shape)
         neighbours = inked[around][outside[around]]
         return bool(neighbours.size and neighbours.mean() <= MAX_STRAY_INK * inked[line].mean())
 
-    return list(filter(is_clear, lines))
+    return [line for line in lines if is_clear(line)]
 
 
-def _glyphs(inked: Mask, ink: Ink) -> Iterator[Glyph]:
+def _find_glyphs(inked: Mask, ink: Ink) -> Iterator[Glyph]:
     """Yield the connected components that have the size and the thin strokes of a glyph."""
-    for box, pixels in components(inked, MIN_SIZE):
+    for box, pixels in components(inked, MIN_GLYPH_SIZE):
         glyph = Glyph(box, pixels)
-        if glyph.height > MAX_HEIGHT or (pixels.mean() < MIN_DENSITY and not glyph.is_bar):
+        if glyph.height > MAX_GLYPH_HEIGHT or (pixels.mean() < MIN_GLYPH_DENSITY and not glyph.is_bar):
             continue
         if shape_of(expand(box, 1, inked.shape)) != tuple(side + 2 for side in pixels.shape):
             continue  # what runs off the image is part of the scene
-        padded = expand(box, 2 * MARGIN, inked.shape)
+
+        # Measure the sharpness in a ring around the component.
+        padded = expand(box, 2 * ANTIALIASING_MARGIN, inked.shape)
         mask = np.zeros(shape_of(padded), np.bool_)
         mask[relative_to(box, padded)] = glyph.mask
-        ring = dilate(mask, MARGIN) & ~dilate(inked[padded], MARGIN - 1)
+        ring = dilate(mask, ANTIALIASING_MARGIN) & ~dilate(inked[padded], ANTIALIASING_MARGIN - 1)
         if not ring.any() or (sharpness := (ink.distance(padded)[ring] > 0.5).mean()) < MIN_SHARPNESS[0]:
             continue
-        if widest_stroke(pixels) <= MAX_STROKE * max(pixels.shape):
+        if widest_stroke(pixels) <= MAX_STROKE_FRACTION * max(pixels.shape):
             yield glyph._replace(sharpness=float(sharpness))
 
 
 def _is_crisp(glyph: Glyph, ink: Ink) -> bool:
     """Return whether a glyph is uniform and sharp enough to be drawn rather than imaged."""
     exact = (ink.distance(glyph.box)[glyph.mask] == 0).mean()
-    return any(exact >= a and glyph.sharpness >= b for a, b in zip(MIN_EXACT, MIN_SHARPNESS, strict=True))
+    limits = zip(MIN_INK_FRACTION, MIN_SHARPNESS, strict=True)
+    return any(exact >= min_exact and glyph.sharpness >= min_sharpness for min_exact, min_sharpness in limits)
 
 
-def _in_lines(glyphs: Sequence[Glyph]) -> list[Glyph]:
+def _glyphs_in_lines(glyphs: Sequence[Glyph]) -> list[Glyph]:
     """Return the glyphs that belong to a run of at least three."""
     on_baseline = defaultdict(list)  # large slices have thousands, too many to compare each with all
     for n, glyph in enumerate(glyphs):
@@ -318,16 +352,18 @@ def _in_lines(glyphs: Sequence[Glyph]) -> list[Glyph]:
     successors = [[n for n in on_baseline[glyph.box[0].stop] if glyphs[n].follows(glyph)] for glyph in glyphs]
     members: set[int] = set()
     for first, seconds in enumerate(successors):
-        members |= {n for second in seconds for third in successors[second] for n in (first, second, third)}
+        for second in seconds:
+            for third in successors[second]:
+                members.update((first, second, third))
     return [glyphs[n] for n in sorted(members)]
 
 
 def _line_box(inked: Mask, glyph: Glyph) -> Box:
     """Return the box of a glyph's line of text, including punctuation and glyphs that were not detected."""
-    rows, columns = expand(glyph.box, max(glyph.height // 2, MARGIN), inked.shape)
+    rows, columns = expand(glyph.box, max(glyph.height // 2, ANTIALIASING_MARGIN), inked.shape)
     occupied = np.flatnonzero(inked[rows].any(0))
     words = np.split(occupied, np.flatnonzero(np.diff(occupied) > 2 * glyph.height) + 1)
     word = next(word for word in words if word[-1] >= glyph.box[1].start)
-    first = min(columns.start, word[0] - MARGIN)
-    last = max(columns.stop, word[-1] + 1 + MARGIN)
+    first = min(columns.start, word[0] - ANTIALIASING_MARGIN)
+    last = max(columns.stop, word[-1] + 1 + ANTIALIASING_MARGIN)
     return rows, slice(max(int(first), 0), min(int(last), inked.shape[1]))

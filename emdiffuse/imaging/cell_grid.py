@@ -14,14 +14,18 @@ from numpy.typing import NDArray
 
 from emdiffuse.core.boxes import Box, expand
 
-CELL = 256
+CELL_SIZE = 256
 """Side of a cell, in pixels: a quarter of a small stitched tile, and wider than most organelles."""
 Values = NDArray[np.float32]
 
 
 @dataclass(frozen=True)
 class CellGrid:
-    """The cells of the `field` (y, x) of a slice. A box of `cells` has ranges of rows and columns."""
+    """The grid of cells that covers a box (y, x) of a slice, its `field`.
+
+    Methods take and return boxes of pixels, or boxes of cells, which are ranges of the grid's rows and
+    columns.
+    """
 
     field: Box
 
@@ -30,7 +34,7 @@ class CellGrid:
         """The borders of the cells along y and x, in pixels."""
         edges = []
         for side in self.field:
-            inner = range(side.start + CELL, side.stop - CELL // 2 + 1, CELL)
+            inner = range(side.start + CELL_SIZE, side.stop - CELL_SIZE // 2 + 1, CELL_SIZE)
             edges.append(np.array([side.start, *inner, side.stop]))
         return edges
 
@@ -41,7 +45,7 @@ class CellGrid:
 
     @property
     def whole(self) -> Box:
-        """All cells."""
+        """The box of all cells."""
         return tuple(slice(0, count) for count in self.shape)
 
     def box(self, row: int, column: int) -> Box:
@@ -62,7 +66,10 @@ class CellGrid:
         return expand(tuple(cells), margin, self.shape)
 
     def between_centres(self, values: Values, cells: Box, *positions: NDArray[Any]) -> Values:
-        """Interpolate the values of some cells linearly at ascending rows and columns of pixels.
+        """Interpolate linearly between the centres of cells.
+
+        * values: (rows, columns), one for each cell of the box `cells`.
+        * positions: the ascending y and the ascending x coordinates of the pixels.
 
         A pixel gets the same bits whichever cells around it are given.
         """
@@ -70,12 +77,12 @@ class CellGrid:
             edges = self.edges[axis]
             centres = (edges[:-1] + edges[1:] - 1) / 2
             position = np.interp(positions[axis], centres, np.arange(len(centres)))
-            values = _between_rows(values.T, position - cells[axis].start)
+            values = _interpolate_rows(values.T, position - cells[axis].start)
         return values
 
 
-def _between_rows(rows: Values, positions: NDArray[np.float64]) -> Values:
-    """Interpolate rows linearly at ascending positions; the outer rows continue."""
+def _interpolate_rows(rows: Values, positions: NDArray[np.float64]) -> Values:
+    """Interpolate rows linearly at ascending positions; the outermost rows are repeated."""
     index, fractions = np.divmod(positions.clip(0, len(rows) - 1), 1)
     weights = fractions.astype(np.float32)[:, None]
     steps = np.diff(rows, axis=0, append=rows[-1:])

@@ -75,14 +75,17 @@ def draw_scale_bar(axis: Axes, width: int, pixel_size: float | None) -> None:
 
     bar = scale_bar(width, pixel_size)
     style: dict[str, Any] = {"color": "white", "transform": axis.transAxes}
-    line, text = ([withStroke(linewidth=outline, foreground="black")] for outline in (5, 2))
+    bar_outline = [withStroke(linewidth=5, foreground="black")]
+    text_outline = [withStroke(linewidth=2, foreground="black")]
     axis.plot(
         [0.04, 0.04 + bar.fraction],
         [0.05, 0.05],
         linewidth=3,
         solid_capstyle="butt",
-        path_effects=line,
+        path_effects=bar_outline,
         **style,
     )
-    above: dict[str, Any] = {"xycoords": "axes fraction", "textcoords": "offset points"}
-    axis.annotate(bar.label, (0.04, 0.05), (0, 5), color="white", fontsize=8, path_effects=text, **above)
+    coordinates: dict[str, Any] = {"xycoords": "axes fraction", "textcoords": "offset points"}
+    axis.annotate(
+        bar.label, (0.04, 0.05), (0, 5), color="white", fontsize=8, path_effects=text_outline, **coordinates
+    )

@@ -1,4 +1,4 @@
-"""Fill: pixels without image content, in runs of equal values.
+"""Detect fill: pixels without image content, which lie in runs of equal values.
 
 * Padding, the black of a data bar and saturated regions are runs of equal pixels. Elsewhere, detector noise
   prevents such runs.
@@ -15,13 +15,13 @@ from numpy.typing import NDArray
 RUN = 16
 """Length of a run of equal pixels, along y or x, that counts as fill."""
 OPEN = 48
-"""Distance in pixels beyond which the tissue no longer changes what a network makes of a canvas."""
-BLOCK = RUN // 2
+"""Distance in pixels beyond which tissue no longer affects a network's output on blank canvas."""
+BLOCK_LENGTH = RUN // 2
 """Length of the aligned blocks that are tested first: every run includes a whole one."""
-ALL_TRUE = np.ones(BLOCK, np.bool_).view(np.uint64)[0]
+ALL_TRUE = np.ones(BLOCK_LENGTH, np.bool_).view(np.uint64)[0]
 """A block of true values, read as one integer, so that a block takes one comparison."""
-FEW = 0.1
-"""Fraction of the lines up to which it pays to pick out those that may have runs."""
+MAX_CANDIDATE_FRACTION = 0.1
+"""Fraction of the lines up to which it is faster to search only those that may have runs."""
 
 
 def fill(plane: NDArray[Any]) -> NDArray[np.bool_]:
@@ -30,13 +30,16 @@ def fill(plane: NDArray[Any]) -> NDArray[np.bool_]:
     The result at a pixel depends only on pixels within `RUN` of it.
     """
     plane, mask = np.ascontiguousarray(plane), np.zeros(plane.shape, np.bool_)
-    for values, view, search in ((plane, mask, _likely_columns), (plane.T, mask.T, _likely_rows)):
+    for values, view, find_candidates in (
+        (plane, mask, _candidate_columns),
+        (plane.T, mask.T, _candidate_rows),
+    ):
         if not plane.size or len(values) < RUN:
             continue
-        lines = search(plane)
+        lines = find_candidates(plane)
         if lines.size:
-            part = slice(None) if len(lines) > FEW * values.shape[1] else lines
-            view[:, part] |= _in_runs(values[:, part])
+            part = slice(None) if len(lines) > MAX_CANDIDATE_FRACTION * values.shape[1] else lines
+            view[:, part] |= _run_mask(values[:, part])
     return mask
 
 
@@ -49,9 +52,10 @@ def without_padding(image: NDArray[Any]) -> NDArray[Any]:
 def inner_rectangle(
     valid: NDArray[np.bool_], tolerance: float = 0.1, step: int = 1
 ) -> tuple[tuple[int, int], tuple[int, int]]:
-    """Return start and stop along y and x, as multiples of `step`, of a rectangle in a mask; it may be empty.
+    """Return start and stop along y and x of a rectangle that lies mostly inside a mask.
 
-    The worst edge is trimmed until none has more than the fraction `tolerance` outside the mask.
+    The worst edge is trimmed until none has more than the fraction `tolerance` outside the mask. The bounds
+    are multiples of `step`, and the rectangle may be empty.
     """
     edges = [0, valid.shape[0] // step * step, 0, valid.shape[1] // step * step]
     while edges[0] < edges[1] and edges[2] < edges[3]:
@@ -74,20 +78,20 @@ def open_canvas(plane: NDArray[Any]) -> NDArray[np.bool_]:
     return np.asarray(~maximum_filter(edges, 2 * OPEN - 1) if edges.any() else ~edges)
 
 
-def _likely_columns(plane: NDArray[Any]) -> NDArray[np.intp]:
+def _candidate_columns(plane: NDArray[Any]) -> NDArray[np.intp]:
     """Return the columns with a block in which every pixel equals the next."""
-    equal = (plane[1:] == plane[:-1])[: (len(plane) - 1) // BLOCK * BLOCK].view(np.uint8)
-    return np.flatnonzero(np.bitwise_and.reduce(equal.reshape(-1, BLOCK, plane.shape[1]), 1).max(0))
+    equal = (plane[1:] == plane[:-1])[: (len(plane) - 1) // BLOCK_LENGTH * BLOCK_LENGTH].view(np.uint8)
+    return np.flatnonzero(np.bitwise_and.reduce(equal.reshape(-1, BLOCK_LENGTH, plane.shape[1]), 1).max(0))
 
 
-def _likely_rows(plane: NDArray[Any]) -> NDArray[np.intp]:
+def _candidate_rows(plane: NDArray[Any]) -> NDArray[np.intp]:
     """Return the rows with such a block, perhaps several times; its comparisons fill one word of memory."""
     flat = plane.ravel()
-    equal = (flat[1:] == flat[:-1])[: (flat.size - 1) // BLOCK * BLOCK].view(np.uint64)
-    return np.flatnonzero(equal == ALL_TRUE) * BLOCK // plane.shape[1]
+    equal = (flat[1:] == flat[:-1])[: (flat.size - 1) // BLOCK_LENGTH * BLOCK_LENGTH].view(np.uint64)
+    return np.flatnonzero(equal == ALL_TRUE) * BLOCK_LENGTH // plane.shape[1]
 
 
-def _in_runs(values: NDArray[Any]) -> NDArray[np.bool_]:
+def _run_mask(values: NDArray[Any]) -> NDArray[np.bool_]:
     """Return the mask of pixels in runs along the first axis."""
     runs = values[1:] == values[:-1]  # runs[i]: pixels from i on are equal; first 2, then 3, 5, 9, 16
     for shift in (1, 2, 4, 7):

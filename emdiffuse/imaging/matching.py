@@ -12,22 +12,30 @@ import cv2
 import numpy as np
 from numpy.typing import NDArray
 
-SIDE = 256
+BINNED_SIDE = 256
 """Side to which the coarse image is binned, in pixels."""
-MIDDLE, SMALLEST = 0.7, 16
-"""Side of the part that is searched for, relative to the field, and at least in pixels."""
-RATIOS = np.geomspace(1, 8, 71)
+TEMPLATE_FRACTION = 0.7
+"""Side of the central part that is searched for, as a fraction of the field."""
+MIN_TEMPLATE_SIDE = 16
+"""Smallest side of that part, in pixels."""
+CANDIDATE_RATIOS = np.geomspace(1, 8, 71)
 """Ratios of pixel sizes that are tried first, 3 % apart; the best is then refined."""
-SPECKLE = 14
+PIXELS_PER_INDEPENDENT_VALUE = 14
 """Number of band-passed pixels that count as one independent value."""
-LEAST_SCORE, LEAST_CORRELATION, CERTAIN = 6.5, 0.35, 0.95
-"""Score and correlation that a match needs, and the correlation at which no other ratio is tried."""
+MIN_SCORE = 6.5
+"""Score that a match needs, in standard deviations of a chance correlation."""
+MIN_CORRELATION = 0.35
+"""Correlation that a match needs."""
+CERTAIN_CORRELATION = 0.95
+"""Correlation at the expected ratio from which no other ratio is tried."""
 
 
 class Match(NamedTuple):
-    """Where a fine image lies in a coarse one, whose pixels are `ratio` times as large.
+    """Where a fine image lies in a coarse one.
 
-    `score` is the `correlation` in standard deviations of chance, and `corner` (y, x) is in coarse pixels.
+    * score: the correlation, in standard deviations of a chance correlation.
+    * ratio: the coarse pixel size divided by the fine one.
+    * corner: the position (y, x) of the fine image's corner, in coarse pixels.
     """
 
     score: float
@@ -37,30 +45,37 @@ class Match(NamedTuple):
 
 
 def match_field(coarse: NDArray[Any], fine: NDArray[Any], expected: float) -> Match | None:
-    """Return how two images (y, x) match, or None; the `expected` ratio and whole ones are preferred."""
-    binning = max(min(coarse.shape) // SIDE, 1)
+    """Locate a fine image (y, x) in a coarse one; return None if they do not match.
+
+    The `expected` ratio of their pixel sizes, and whole numbers, are preferred to similar ratios.
+    """
+    binning = max(min(coarse.shape) // BINNED_SIDE, 1)
     searched = _band_pass(resized(coarse, 1 / binning))
     fine = resized(fine, 1 / binning)
 
-    def at(ratio: float) -> Match:
-        sides = (MIDDLE * np.minimum(np.divide(fine.shape, ratio), searched.shape)).astype(int)
-        if sides.min() < SMALLEST:
+    def match_at(ratio: float) -> Match:
+        sides = (TEMPLATE_FRACTION * np.minimum(np.divide(fine.shape, ratio), searched.shape)).astype(int)
+        if sides.min() < MIN_TEMPLATE_SIDE:
             return Match(0, 0, ratio, ())
         reduced = _band_pass(resized(fine, 1 / ratio))
         top, left = (reduced.shape - sides) // 2
-        middle = reduced[top : top + sides[0], left : left + sides[1]]
-        _, peak, _, (x, y) = cv2.minMaxLoc(cv2.matchTemplate(searched, middle, cv2.TM_CCOEFF_NORMED))
-        peak = min(peak, 0.999) if np.ptp(middle) else 0
-        score = np.arctanh(peak) * np.sqrt(middle.size / SPECKLE)
+        template = reduced[top : top + sides[0], left : left + sides[1]]
+        _, peak, _, (x, y) = cv2.minMaxLoc(cv2.matchTemplate(searched, template, cv2.TM_CCOEFF_NORMED))
+        peak = min(peak, 0.999) if np.ptp(template) else 0
+        score = np.arctanh(peak) * np.sqrt(template.size / PIXELS_PER_INDEPENDENT_VALUE)
         return Match(score, peak, float(ratio), (binning * (y - top), binning * (x - left)))
 
-    best = at(expected)
-    if best.correlation < CERTAIN:
-        best = max(map(at, max(best, *map(at, RATIOS)).ratio * np.linspace(0.98, 1.02, 9)))
-    near = [ratio for ratio in (round(best.ratio), expected) if abs(ratio / best.ratio - 1) < 0.015]
-    if best.score < LEAST_SCORE or best.correlation < LEAST_CORRELATION:
+    # Try the expected ratio first, then all others, and refine the best.
+    best = match_at(expected)
+    if best.correlation < CERTAIN_CORRELATION:
+        best = max(best, *(match_at(ratio) for ratio in CANDIDATE_RATIOS))
+        best = max(match_at(ratio) for ratio in best.ratio * np.linspace(0.98, 1.02, 9))
+    preferred_ratios = [
+        ratio for ratio in (round(best.ratio), expected) if abs(ratio / best.ratio - 1) < 0.015
+    ]
+    if best.score < MIN_SCORE or best.correlation < MIN_CORRELATION:
         return None
-    return best._replace(ratio=near[0]) if near else best
+    return best._replace(ratio=preferred_ratios[0]) if preferred_ratios else best
 
 
 def resized(image: NDArray[Any], factor: float) -> NDArray[np.float32]:

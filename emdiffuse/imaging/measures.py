@@ -16,22 +16,25 @@ from emdiffuse.imaging.noise import BLOCK, Spectra, noise_power
 from emdiffuse.imaging.polarity import membrane_darkness
 from emdiffuse.imaging.same_tissue import Cells, Change, change_between
 
-STRUCTURE = 3.0
+MIN_STRUCTURE_RATIO = 3.0
 """Ratio of coarse to fine diagonal detail from which blocks show tissue. White noise has 1, and tissue under
 as much noise as contrast about 5."""
-SMALL_SPECIMEN, FEWEST_BLOCKS = 0.4, 9
-"""Fraction of tissue below which only its blocks are measured, and the number that this needs."""
-PART = 8
+SMALL_SPECIMEN_FRACTION = 0.4
+"""Fraction of tissue in a cell below which only the blocks of tissue are measured."""
+MIN_TISSUE_BLOCKS = 9
+"""Number of blocks of tissue that this needs."""
+PART_SIDE_BLOCKS = 8
 """Side of the parts of a cell whose median contrast counts, in blocks; shading and seams add little to it."""
-COARSE = 4
-"""Frequencies of a block, along each axis, by which its contrast is compared between slices."""
-RARE = 0.005
+COARSE_FREQUENCY_COUNT = 4
+"""Number of a block's lowest frequencies, along each axis, by which its contrast is compared between
+slices."""
+OUTLIER_FRACTION = 0.005
 """Fraction of the pixels that lies beyond each end of a range, as for whole slices."""
-LIMIT = 5.0
-"""Pixels are clipped to so many contrasts before they are filtered, so that hot ones do not dominate."""
-SHARPNESS_SIDE = 48
+CLIP_CONTRASTS = 5.0
+"""Multiple of the contrast to which pixels are clipped before filtering, so that hot ones do not dominate."""
+MIN_SHARPNESS_SIDE = 48
 """Side of the smallest cell that has a sharpness, in pixels."""
-PASSED_NOISE = 0.0313
+BAND_NOISE_FRACTION = 0.0313
 """Fraction of the variance of white noise that lies between Gaussians of 1 and 2 pixels."""
 Values = NDArray[np.float32]
 Mask = NDArray[np.bool_]
@@ -43,11 +46,11 @@ class Measures(NamedTuple):
     * tissue: the fraction of its imaged part in which structure stands out from the noise.
     * brightness, contrast: the mean and the standard deviation, in intensities.
     * noise: the standard deviation of the fine detail that the adjacent slices do not share.
-    * grain: that of all fine detail.
-    * finest: that of the finest detail across the rows.
+    * grain: the standard deviation of all fine detail.
+    * finest: the standard deviation of the finest detail across the rows.
     * sharpness: the contrast of fine structures relative to coarse ones; NaN if noise hides the latter.
     * darkness: the `membrane_darkness`; in a wide slice, only some cells have it.
-    * low, high: the range of all imaged pixels, without the `RARE` ones at either end.
+    * low, high: the range of all imaged pixels, without the fraction `OUTLIER_FRACTION` at either end.
     * before, after, gain, level_error, gain_error: the `Change` of the same tissue from the preceding slice.
     * padding: the value of its padding, if it has any.
     """
@@ -71,33 +74,43 @@ class Measures(NamedTuple):
 
 
 UNMEASURED = (np.nan,) * len(Measures._fields)
-UNRELATED = (np.nan,) * len(Change._fields)
+UNKNOWN_CHANGE = (np.nan,) * len(Change._fields)
 
 
 def measure_cell(
     own: Spectra, preceding: Spectra | None, following: Spectra | None, with_polarity: bool
 ) -> tuple[float, ...]:
-    """Return the fields of `Measures` of a cell, given the same cell in the adjacent slices."""
+    """Return the fields of `Measures` for one cell.
+
+    * own: the spectra of the cell.
+    * preceding, following: those of the same cell in the adjacent slices, if there are any.
+    * with_polarity: whether to measure the darkness of membranes.
+    """
     blank = (*UNMEASURED[:-1], own.padding_value)
     if not own.imaged.any():
         return blank
-    structured = _structured(own)
+
+    # Choose the blocks to measure.
+    structured = _structured_blocks(own)
     blocks = own.without_featureless()
-    if FEWEST_BLOCKS <= (blocks & structured).sum() < SMALL_SPECIMEN * blocks.sum():
+    if MIN_TISSUE_BLOCKS <= (blocks & structured).sum() < SMALL_SPECIMEN_FRACTION * blocks.sum():
         blocks = blocks & structured
+
+    # Measure their brightness, contrast and noise.
     brightness, contrast = _brightness_and_contrast(own, blocks)
     if not 0 < contrast < np.inf:
         return blank
-    neighbours = [each for each in (preceding, following) if each is not None]
+    neighbours = [spectra for spectra in (preceding, following) if spectra is not None]
     noise, grain = np.sqrt(noise_power(own, neighbours, blocks))
 
+    # Measure sharpness and polarity in the normalised image.
     scaled = (own.image - brightness) / contrast
-    image = scaled.clip(-LIMIT, LIMIT).astype(np.float32, copy=False)
+    image = scaled.clip(-CLIP_CONTRASTS, CLIP_CONTRASTS).astype(np.float32, copy=False)
     image[own.padding] = 0
-    diagonal = own.values[..., -COARSE:, -COARSE:][blocks] / contrast
+    diagonal = own.values[..., -COARSE_FREQUENCY_COUNT:, -COARSE_FREQUENCY_COUNT:][blocks] / contrast
     sharpness = _sharpness(image, blocks, float(np.mean(diagonal**2)))
     darkness = _darkness(image, blocks) if with_polarity else np.nan
-    change = change_between(_statistics(preceding), _statistics(own)) if preceding else None
+    change = change_between(_block_statistics(preceding), _block_statistics(own)) if preceding else None
     return (
         structured[own.imaged].mean(),
         brightness,
@@ -107,41 +120,47 @@ def measure_cell(
         own.finest_across_rows(blocks),
         sharpness,
         darkness,
-        *_range(own),
-        *(change or UNRELATED),
+        *_intensity_range(own),
+        *(change or UNKNOWN_CHANGE),
         own.padding_value,
     )
 
 
-def _range(spectra: Spectra) -> tuple[float, float]:
+def _intensity_range(spectra: Spectra) -> tuple[float, float]:
+    """Return the lowest and the highest intensity of a cell, without outliers and padding."""
     values = np.sort(spectra.image[::4, ::4][~spectra.padding[::4, ::4]])
-    rare = int(RARE * len(values))
-    return values[rare], values[-1 - rare]
+    outliers = int(OUTLIER_FRACTION * len(values))
+    return values[outliers], values[-1 - outliers]
 
 
-def _statistics(spectra: Spectra) -> Cells:
+def _block_statistics(spectra: Spectra) -> Cells:
     """Return the statistics of the blocks by which slices are compared, from their coarsest frequencies."""
-    coarse = spectra.values[..., :COARSE, :COARSE].reshape(-1, COARSE**2).astype(np.float64) / BLOCK
+    coarse = (
+        spectra.values[..., :COARSE_FREQUENCY_COUNT, :COARSE_FREQUENCY_COUNT]
+        .reshape(-1, COARSE_FREQUENCY_COUNT**2)
+        .astype(np.float64)
+        / BLOCK
+    )
     variance = np.sum(coarse[:, 1:] ** 2, 1)
     variance[~spectra.imaged.ravel()] = np.nan
-    noise = (COARSE**2 - 1) * spectra.powers[..., 0].ravel() / BLOCK**2
+    noise = (COARSE_FREQUENCY_COUNT**2 - 1) * spectra.powers[..., 0].ravel() / BLOCK**2
     return Cells(coarse[:, 0], variance, noise)
 
 
 def _darkness(image: Values, blocks: Mask) -> float:
-    """Return the `membrane_darkness` in the `PART` consecutive rows that hold most of some blocks."""
-    first = int(np.convolve(blocks.sum(1), np.ones(PART), "valid").argmax())
-    tissue = blocks[first : first + PART].repeat(BLOCK, 1).repeat(BLOCK, 0)
-    return membrane_darkness(image[first * BLOCK : (first + PART) * BLOCK], tissue)
+    """Return the `membrane_darkness` in the band of rows that holds the most of the given blocks."""
+    first = int(np.convolve(blocks.sum(1), np.ones(PART_SIDE_BLOCKS), "valid").argmax())
+    tissue = blocks[first : first + PART_SIDE_BLOCKS].repeat(BLOCK, 1).repeat(BLOCK, 0)
+    return membrane_darkness(image[first * BLOCK : (first + PART_SIDE_BLOCKS) * BLOCK], tissue)
 
 
-def _structured(spectra: Spectra) -> Mask:
-    """Return the blocks that show structure, as most around them do. Stripes have no diagonal detail."""
+def _structured_blocks(spectra: Spectra) -> Mask:
+    """Return the blocks that show structure, by majority of 3 x 3. Stripes have no diagonal detail."""
     import cv2
 
     bands = (spectra.values[..., 1:3, 1:3], spectra.values[..., 4:8, 4:8])
     coarse, fine = (np.einsum("rcyx,rcyx->rc", band, band) / band[0, 0].size for band in bands)
-    stands_out = spectra.imaged & (coarse > STRUCTURE * fine)
+    stands_out = spectra.imaged & (coarse > MIN_STRUCTURE_RATIO * fine)
     return np.asarray(spectra.imaged & (cv2.medianBlur(stands_out.view(np.uint8), 3) > 0))
 
 
@@ -150,7 +169,9 @@ def _brightness_and_contrast(spectra: Spectra, blocks: Mask) -> tuple[float, flo
     coefficients = spectra.values[blocks].reshape(-1, BLOCK**2)
     means = coefficients[:, 0].astype(np.float64) / BLOCK
     variances = np.einsum("bc,bc->b", coefficients[:, 1:], coefficients[:, 1:]) / BLOCK**2
-    rows, columns = (np.arange(count) * round(count / PART) // count for count in blocks.shape)
+
+    # Group the blocks into parts, and measure each part that has at least half as many as the fullest.
+    rows, columns = (np.arange(count) * round(count / PART_SIDE_BLOCKS) // count for count in blocks.shape)
     parts = np.add.outer(rows * len(columns), columns)[blocks]
     brightness = float(means.mean())
     means -= brightness
@@ -160,10 +181,13 @@ def _brightness_and_contrast(spectra: Spectra, blocks: Mask) -> tuple[float, flo
 
 
 def _sharpness(image: Values, blocks: Mask, noise_variance: float) -> float:
-    """Return the contrast between Gaussians of 1 and 2 pixels, without the noise, relative to 3 and 6."""
+    """Return the ratio of fine contrast, without the noise, to coarse contrast.
+
+    Both are differences of Gaussians: of 1 and 2 pixels, and of 3 and 6.
+    """
     import cv2
 
-    if min(image.shape) < SHARPNESS_SIDE:
+    if min(image.shape) < MIN_SHARPNESS_SIDE:
         return np.nan
     # Each level has half the resolution, and each Gaussian adds to the smoothing of the one before.
     fine = cv2.pyrDown(image)
@@ -173,12 +197,13 @@ def _sharpness(image: Values, blocks: Mask, noise_variance: float) -> float:
     tissue = blocks.repeat(BLOCK // 2, 1).repeat(BLOCK // 2, 0)
     detail = _robust_variance((fine - medium)[tissue])
     structure = _robust_variance((coarse - broad)[tissue[::2, ::2]])
-    noise = PASSED_NOISE * noise_variance
+    noise = BAND_NOISE_FRACTION * noise_variance
     if structure <= 2 * noise:
         return np.nan
     return float(np.sqrt(max(detail - noise, 0) / structure))
 
 
 def _robust_variance(values: NDArray[Any]) -> float:
+    """Estimate the variance of values with a mean of zero from their median absolute value."""
     middle = len(values) // 2
     return float(1.4826 * np.partition(np.abs(values), middle)[middle]) ** 2

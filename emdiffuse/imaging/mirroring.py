@@ -1,8 +1,9 @@
 """Hide annotations from networks by mirroring the tissue across their nearest edge.
 
-This covers what `annotations` detects and everything outside `Volume.valid`, such as a data bar of
-stated height. Models for single images are also shown noise on a clipped `ground`. A slice is searched
-when it is first read. A frame around it is mirrored as strips, whose cost follows their area.
+This covers what `annotations` detects and everything outside `Volume.valid`, such as a data bar of stated
+height. Models for single images are also shown noise on a clipped background (`ground`). A slice is searched
+when it is first read. A frame around it is mirrored as separate strips, so that the cost is proportional to
+their area.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ CACHED_SLICES = 80
 Mask = NDArray[np.bool_]
 
 
-class Patch(NamedTuple):
+class AnnotationPatch(NamedTuple):
     """Connected annotated pixels of a slice: their box (y, x), mask, and the tissue shown instead."""
 
     box: Box
@@ -35,9 +36,12 @@ class Patch(NamedTuple):
 
 
 class Annotations:
-    """The annotations of a stack (z, y, x); `valid` selects the rows and columns outside its data bar.
+    """The annotations of a stack, which are detected slice by slice and cached.
 
-    With `ground`, a clipped ground counts as an annotation too.
+    * array: the stack (z, y, x).
+    * valid: the rows and columns outside its data bar.
+    * name: what messages call the stack.
+    * ground: whether a clipped background counts as an annotation too.
     """
 
     def __init__(
@@ -51,8 +55,8 @@ class Annotations:
         self.valid = valid
         self.name = name
         self.ground = ground
-        self._patches: Memo[list[Patch]] = Memo(CACHED_SLICES)
-        self._plain: set[int] = set()  # slices without annotations, which are never searched again
+        self._patches: Memo[list[AnnotationPatch]] = Memo(CACHED_SLICES)
+        self._unannotated: set[int] = set()  # slices without annotations, which are never searched again
 
     def reading(self, array: Voxels) -> Annotations:
         """Return the annotations of another view of the same stack, which share this cache."""
@@ -60,14 +64,14 @@ class Annotations:
         shared.array = array
         return shared
 
-    def patches(self, z: int) -> list[Patch]:
+    def patches(self, z: int) -> list[AnnotationPatch]:
         """Return the annotations of a slice."""
-        patches = [] if z in self._plain else self._patches.get(z, partial(self._find, z))
+        patches = [] if z in self._unannotated else self._patches.get(z, partial(self._find_patches, z))
         if not patches:
-            self._plain.add(z)
+            self._unannotated.add(z)
         return patches
 
-    def _find(self, z: int) -> list[Patch]:
+    def _find_patches(self, z: int) -> list[AnnotationPatch]:
         from emdiffuse.imaging.annotations import MAX_PIXELS, find_annotations, inside_frame  # loads OpenCV
         from emdiffuse.imaging.ground import with_noisy_ground
         from emdiffuse.imaging.morphology import components
@@ -75,11 +79,14 @@ class Annotations:
         def read(box: Box) -> NDArray[Any]:
             return self.array[slice(z, z + 1), *box][0]
 
+        # In a very large slice, only what lies outside the valid box is hidden.
         whole = tuple(slice(0, length) for length in self.array.shape[1:])
         if prod(shape_of(whole)) > MAX_PIXELS:
-            return list(_frame(read, self.valid, whole))
+            return list(_frame_patches(read, self.valid, whole))
+
+        # Find the frame, the annotations inside it, and any clipped background.
         plane = read(whole)
-        inside = _placed(inside_frame(plane[self.valid]), self.valid)
+        inside = _offset_box(inside_frame(plane[self.valid]), self.valid)
         mask = find_annotations(plane[inside])
         if mask is not None or inside != self.valid:
             _announce_once(self.name)
@@ -87,32 +94,34 @@ class Annotations:
         hidden[inside] = False if mask is None else mask
         noisy = with_noisy_ground(plane, hidden, seed=z) if self.ground else None
         if mask is None and noisy is None:
-            return list(_frame(plane.__getitem__, inside, whole))
+            return list(_frame_patches(plane.__getitem__, inside, whole))
 
         # Lines that are annotated from end to end join the frame, so that no box spans the slice.
         lines = (np.flatnonzero(~hidden.all(axis)).tolist() for axis in (1, 0))
-        inside = tuple(slice(shown[0], shown[-1] + 1) for shown in lines)
-        filled, ground = noisy or (plane.copy(), np.zeros_like(hidden))
-        replaced = hidden[inside] | ground[inside]
-        for box, _ in components(hidden[inside].copy(), 1):
-            _mirror(filled[inside], hidden[inside], box)
+        inside = tuple(slice(indices[0], indices[-1] + 1) for indices in lines)
+
+        # Mirror the tissue into each annotation, and cut out the replaced parts.
+        filled, background = noisy or (plane.copy(), np.zeros_like(hidden))
+        replaced = hidden[inside] | background[inside]
+        for box, _ in components(hidden[inside].copy(), min_size=1):
+            _fill_by_mirroring(filled[inside], hidden[inside], box)
         parts = [
-            Patch(_placed(box, inside), part, filled[inside][box].copy())
-            for box, part in components(replaced, 1)
+            AnnotationPatch(_offset_box(box, inside), part, filled[inside][box].copy())
+            for box, part in components(replaced, min_size=1)
         ]
-        return [*parts, *_frame(filled.__getitem__, inside, whole)]
+        return [*parts, *_frame_patches(filled.__getitem__, inside, whole)]
 
     def hide(self, values: NDArray[Any], box: Box) -> NDArray[Any]:
         """Return a box (z, y, x) of the image with tissue in place of annotations."""
-        hidden = values
+        result = values
         for z in range(box[0].start, box[0].stop):  # threads that need the same slices share the search
             if z not in self._patches:
                 self.patches(z)
         for number, z in enumerate(range(box[0].start, box[0].stop)):
             for patch, in_patch, in_box in self._overlapping(z, box[1:]):
-                hidden = values.copy() if hidden is values else hidden
-                np.copyto(hidden[number][in_box], patch.tissue[in_patch], where=patch.mask[in_patch])
-        return hidden
+                result = values.copy() if result is values else result
+                np.copyto(result[number][in_box], patch.tissue[in_patch], where=patch.mask[in_patch])
+        return result
 
     def mask(self, z: int, y: slice, x: slice) -> Mask:
         """Return the mask of annotated pixels in a part (y, x) of a slice."""
@@ -121,7 +130,7 @@ class Annotations:
             mask[in_box] |= patch.mask[in_patch]
         return mask
 
-    def _overlapping(self, z: int, box: Box) -> Iterator[tuple[Patch, Box, Box]]:
+    def _overlapping(self, z: int, box: Box) -> Iterator[tuple[AnnotationPatch, Box, Box]]:
         """Yield the patches that overlap a box (y, x), with the common part in the patch and in the box."""
         for patch in self.patches(z):
             if overlaps(patch.box, box):
@@ -135,12 +144,12 @@ def _announce_once(name: str) -> None:
     announce(message, name)
 
 
-def _placed(box: Box, outer: Box) -> Box:
-    """Return the position in the slice of a box that is counted from the corner of another."""
+def _offset_box(box: Box, outer: Box) -> Box:
+    """Convert a box from coordinates relative to an outer box to those of the slice."""
     return tuple(slice(b.start + a.start, b.start + a.stop) for a, b in zip(box, outer, strict=True))
 
 
-def _frame(read: Callable[[Box], NDArray[Any]], inside: Box, whole: Box) -> Iterator[Patch]:
+def _frame_patches(read: Callable[[Box], NDArray[Any]], inside: Box, whole: Box) -> Iterator[AnnotationPatch]:
     """Yield the strips of a slice that surround a box, with the mirror image of its pixels."""
     rows, columns = inside
     height, width = shape_of(whole)
@@ -149,16 +158,17 @@ def _frame(read: Callable[[Box], NDArray[Any]], inside: Box, whole: Box) -> Iter
         for side, length in ((rows, height), (columns, width))
     ]
     above_and_below = [(side, whole[1]) for side in (slice(0, rows.start), slice(rows.stop, height))]
-    beside = [(rows, side) for side in (slice(0, columns.start), slice(columns.stop, width))]
-    for strip in above_and_below + beside:
+    left_and_right = [(rows, side) for side in (slice(0, columns.start), slice(columns.stop, width))]
+    for strip in above_and_below + left_and_right:
         if all(shape_of(strip)):
-            y, x = sources[0][strip[0]], sources[1][strip[1]]
+            y = sources[0][strip[0]]
+            x = sources[1][strip[1]]
             pixels = read(tuple(slice(int(lines.min()), int(lines.max()) + 1) for lines in (y, x)))
             tissue = pixels[y - y.min()][:, x - x.min()]
-            yield Patch(strip, np.broadcast_to(True, tissue.shape), tissue)
+            yield AnnotationPatch(strip, np.broadcast_to(True, tissue.shape), tissue)
 
 
-def _mirror(filled: NDArray[Any], hidden: Mask, box: Box) -> None:
+def _fill_by_mirroring(filled: NDArray[Any], hidden: Mask, box: Box) -> None:
     """Replace the hidden pixels of a box by their mirror images beyond the nearest visible one, in place."""
     from scipy.ndimage import distance_transform_edt
 
@@ -167,6 +177,8 @@ def _mirror(filled: NDArray[Any], hidden: Mask, box: Box) -> None:
     corner = [side.start for side in padded]
     while hidden[padded].any():
         remaining = hidden[padded]
+
+        # Reflect each hidden pixel across its nearest visible one.
         indices = np.nonzero(remaining)
         nearest = distance_transform_edt(remaining, return_distances=False, return_indices=True)[:, *indices]
         steps = nearest - indices  # one less, as the nearest pixel itself comes first
@@ -174,10 +186,13 @@ def _mirror(filled: NDArray[Any], hidden: Mask, box: Box) -> None:
             np.clip(near + step - np.sign(step) + first, 0, n - 1)
             for near, step, first, n in zip(nearest, steps, corner, filled.shape, strict=True)
         ]
+
+        # Fill in those whose mirror images are visible; the others wait for the next round.
         visible = ~hidden[*mirrored]
         if not visible.any():  # less tissue is left than is hidden
             mirrored = [near + first for near, first in zip(nearest, corner, strict=True)]
             visible[:] = True
-        targets, origins = (tuple(index[visible] for index in each) for each in (indices, mirrored))
+        targets = tuple(index[visible] for index in indices)
+        origins = tuple(index[visible] for index in mirrored)
         filled[padded][targets] = filled[origins]
         remaining[targets] = False

@@ -1,4 +1,4 @@
-"""Operations on masks (y, x), by OpenCV: SciPy's take ten times as long to import, and on large slices."""
+"""Operations on masks (y, x) with OpenCV; SciPy takes ten times as long to import and on large slices."""
 
 from __future__ import annotations
 
@@ -24,8 +24,10 @@ def dilate(mask: Mask, margin: int) -> Mask:
 
 
 def close(mask: Mask, margin: int) -> Mask:
-    """Return a mask without gaps of up to twice `margin` pixels; it continues beyond its edges."""
-    return ~dilate(~dilate(np.pad(mask, margin, mode="edge"), margin), margin)[margin:-margin, margin:-margin]
+    """Return a mask without gaps of up to twice `margin` pixels; its edges are extended outwards."""
+    padded = np.pad(mask, margin, mode="edge")
+    closed = ~dilate(~dilate(padded, margin), margin)
+    return closed[margin:-margin, margin:-margin]
 
 
 def without_specks(mask: Mask) -> Mask:
@@ -42,9 +44,10 @@ def widest_stroke(mask: Mask) -> float:
 
 
 def components(mask: Mask, min_size: int) -> Iterator[tuple[Box, Mask]]:
-    """Yield the bounding box and pixels of each 8-connected component that is at least so high or wide.
+    """Yield the bounding box and the mask of each 8-connected component that is large enough.
 
-    Tracing outlines is much faster than labelling every pixel, as masks are nearly empty.
+    Its height or its width must be at least `min_size`. Tracing outlines is much faster than labelling every
+    pixel, as masks are nearly empty.
     """
     for outline in cv2.findContours(mask.view(np.uint8), cv2.RETR_LIST, cv2.CHAIN_APPROX_SIMPLE)[0]:
         left, top, width, height = cv2.boundingRect(outline)

@@ -17,26 +17,31 @@ from emdiffuse.imaging.fill import fill
 from emdiffuse.imaging.medians import median
 from emdiffuse.imaging.resampling import block_means
 
-PART = 64
+PART_SIDE = 64
 """Side of the parts of an image whose noise is compared with their contrast, in pixels."""
-ORDER = 4
+DIFFERENCE_ORDER = 4
 """Order of the differences between rows; they multiply the variance of white noise by 70."""
 BLOCK = 16
 """Side of the blocks whose spectra are measured, in pixels."""
-FINEST = 0.7
+FINEST_BAND_START = 0.7
 """Frequency from which the finest band begins, in multiples of the Nyquist frequency."""
-BANDS = {(FINEST, np.inf): 1.0, (0.4, FINEST): 0.6, (0.2, 0.4): 0.14}
+WEIGHTED_BANDS = {(FINEST_BAND_START, np.inf): 1.0, (0.4, FINEST_BAND_START): 0.6, (0.2, 0.4): 0.14}
 """Bands of frequencies, in multiples of the Nyquist frequency, and their weights. Coarse ones count less,
 because more of their power is tissue."""
-SHARED, LEAST_NOISE = 0.2, 0.3
-"""Fraction of the tissue's fine detail that adjacent slices share, and fraction of a band that always counts
-as noise, because an interpolated or resampled slice shares its noise too."""
-GRAINY, GRAIN_WEIGHT = 3.0, 1.5
-"""Ratio of the middle band's amplitude to the finest band's at which it counts in full, and its largest
-weight. Clean tissue has a ratio of 1 to 2.3, and the coarse grain of a real block face 7."""
-ACROSS_SCAN = 1.5
-"""Ratio of the finest detail across the scan lines to that along them, from which they are recognised."""
-FEWEST_BLOCKS = 4
+SHARED_DETAIL_FRACTION = 0.2
+"""Fraction of the tissue's fine detail that adjacent slices have in common."""
+MIN_NOISE_FRACTION = 0.3
+"""Fraction of a band that always counts as noise, because an interpolated or resampled slice shares its noise
+too."""
+FULL_GRAIN_RATIO = 3.0
+"""Ratio of the middle band's amplitude to the finest band's at which the middle band counts in full. Clean
+tissue has a ratio of 1 to 2.3, and the coarse grain of a real block face 7."""
+MAX_GRAIN_WEIGHT = 1.5
+"""Largest weight of the middle band."""
+SCAN_DIRECTION_RATIO = 1.5
+"""Ratio of the finest detail across the scan lines to that along them, from which the scan direction is
+recognised."""
+MIN_TISSUE_BLOCKS = 4
 """Number of blocks of tissue below which featureless regions are measured too."""
 TINY = 1e-30
 """Guards a division against zero."""
@@ -64,7 +69,8 @@ def haar_noise_ratio(images: NDArray[Any]) -> NDArray[np.float64]:
 
 def median_haar_noise_ratio(images: Iterable[NDArray[Any]]) -> float:
     """Return the median `haar_noise` relative to the contrast, in the parts of some images (y, x)."""
-    return float(np.median(list(map(haar_noise, _parts(images))) or 0))
+    ratios = [haar_noise(part) for part in _normalised_parts(images)]
+    return float(np.median(ratios or 0))
 
 
 def row_difference_noise_ratio(images: Iterable[NDArray[Any]]) -> float:
@@ -73,36 +79,38 @@ def row_difference_noise_ratio(images: Iterable[NDArray[Any]]) -> float:
     Differences between rows also detect noise that is correlated along the scan lines, which the diagonal
     Haar detail misses; the larger of the two estimates counts.
     """
-    ratios = [max(_difference_noise(part, 0), float(haar_noise(part))) for part in _parts(images)]
+    ratios = [max(_difference_noise(part, 0), float(haar_noise(part))) for part in _normalised_parts(images)]
     return float(np.median(ratios or 0))
 
 
 def directional_noise_ratios(images: Iterable[NDArray[Any]]) -> NDArray[np.float64]:
     """Return the ratios (part, 2) of noise to contrast along y and x, in the parts of some images (y, x)."""
-    return np.reshape([_difference_noise(part, axis) for part in _parts(images) for axis in (0, 1)], (-1, 2))
+    return np.reshape(
+        [_difference_noise(part, axis) for part in _normalised_parts(images) for axis in (0, 1)], (-1, 2)
+    )
 
 
 def _difference_noise(image: NDArray[np.float64], axis: int) -> float:
     """Return the standard deviation of the noise, from the differences along an axis."""
-    return float(np.median(np.abs(np.diff(image, ORDER, axis))) / (0.6745 * 70**0.5))
+    return float(np.median(np.abs(np.diff(image, DIFFERENCE_ORDER, axis))) / (0.6745 * 70**0.5))
 
 
 def is_scanned_along_columns(image: NDArray[np.float32]) -> bool:
     """Return whether the finest detail of an image (y, x), mostly noise, is clearly smoother along y."""
-    if min(image.shape) <= ORDER:
+    if min(image.shape) <= DIFFERENCE_ORDER:
         return False
-    step = max(min(image.shape) // PART, 4)  # some of the lines are enough
-    along_y = np.abs(np.diff(image[:, ::step], ORDER, axis=0)).mean()
-    along_x = np.abs(np.diff(image[::step], ORDER, axis=1)).mean()
-    return bool(along_x > ACROSS_SCAN * along_y)
+    step = max(min(image.shape) // PART_SIDE, 4)  # some of the lines are enough
+    along_y = np.abs(np.diff(image[:, ::step], DIFFERENCE_ORDER, axis=0)).mean()
+    along_x = np.abs(np.diff(image[::step], DIFFERENCE_ORDER, axis=1)).mean()
+    return bool(along_x > SCAN_DIRECTION_RATIO * along_y)
 
 
-def _parts(images: Iterable[NDArray[Any]]) -> Iterator[NDArray[np.float64]]:
+def _normalised_parts(images: Iterable[NDArray[Any]]) -> Iterator[NDArray[np.float64]]:
     """Yield the parts of images (y, x) that are not blank, scaled to a contrast of 1."""
     for image in images:
-        for strip in np.array_split(image.astype(np.float64), max(len(image) // PART, 1)):
-            for part in np.array_split(strip, max(strip.shape[1] // PART, 1), axis=1):
-                if min(part.shape) > ORDER and part.std() > 0:
+        for strip in np.array_split(image.astype(np.float64), max(len(image) // PART_SIDE, 1)):
+            for part in np.array_split(strip, max(strip.shape[1] // PART_SIDE, 1), axis=1):
+                if min(part.shape) > DIFFERENCE_ORDER and part.std() > 0:
                     yield part / part.std()
 
 
@@ -110,26 +118,33 @@ def tissue_pixels(image: NDArray[Any]) -> NDArray[np.bool_]:
     """Return the mask (y, x) of an image without padding, and without featureless regions if any is left."""
     imaged = np.isfinite(image) & ~fill(image)
     tissue = imaged & ~featureless(image)
-    if _blocks(tissue[None]).all((2, 3)).sum() < FEWEST_BLOCKS:
+    if _blocks(tissue[None]).all((2, 3)).sum() < MIN_TISSUE_BLOCKS:
         return np.asarray(imaged)
     return np.asarray(tissue)
 
 
 class Spectra:
-    """The cosine transforms (row, column, y, x) of the whole blocks of an image, and which are `imaged`."""
+    """The cosine transforms of the whole blocks of an image.
+
+    * image: the image (y, x), cropped to whole blocks.
+    * padding, padding_value: the mask of its padding, and the value of that; NaN if there is none.
+    * imaged: (row, column), which blocks are free of padding.
+    * values: (row, column, y, x), the coefficients of each block.
+    * powers: (row, column, band), their mean squares in the bands of `_band_weights`.
+    """
 
     def __init__(self, image: NDArray[Any]) -> None:
         rows, columns = (side // BLOCK for side in image.shape)
         image = np.ascontiguousarray(image[: rows * BLOCK, : columns * BLOCK])
         self.padding = fill(image)
         self.padding_value = float(image.flat[self.padding.argmax()]) if self.padding.any() else np.nan
-        if image.dtype.kind == "f":  # which may be far from 0, or tiny
+        if image.dtype.kind == "f":  # its values may be far from 0, or tiny, so use float64
             self.padding |= ~np.isfinite(image)
             self.image = np.nan_to_num(image.astype(np.float64), posinf=0, neginf=0)
         else:
             self.image = image.astype(np.float32)
         self.imaged = ~_any_in_blocks(self.padding)
-        basis = _cosines().astype(self.image.dtype)
+        basis = _cosine_basis().astype(self.image.dtype)
         blocks = self.image.reshape(rows, BLOCK, columns, BLOCK).swapaxes(1, 2)
         self.values = basis @ blocks @ basis.T.copy()
         self.powers = _band_powers(self.values)
@@ -142,7 +157,7 @@ class Spectra:
     def without_featureless(self) -> NDArray[np.bool_]:
         """Return the imaged blocks, without those of featureless regions if enough are left."""
         tissue = self.imaged & ~_any_in_blocks(featureless(self.image))
-        return tissue if tissue.sum() >= FEWEST_BLOCKS else self.imaged
+        return tissue if tissue.sum() >= MIN_TISSUE_BLOCKS else self.imaged
 
 
 def _any_in_blocks(mask: NDArray[np.bool_]) -> NDArray[np.bool_]:
@@ -154,7 +169,7 @@ def _any_in_blocks(mask: NDArray[np.bool_]) -> NDArray[np.bool_]:
 
 
 @cache
-def _cosines() -> NDArray[np.float64]:
+def _cosine_basis() -> NDArray[np.float64]:
     """Return the orthonormal basis (frequency, pixel) of the cosine transform of a block."""
     basis = np.cos(np.pi / BLOCK * np.outer(np.arange(BLOCK), np.arange(BLOCK) + 0.5))
     return np.asarray(basis / np.linalg.norm(basis, axis=1, keepdims=True))
@@ -163,7 +178,7 @@ def _cosines() -> NDArray[np.float64]:
 def noise_power(
     own: Spectra, neighbours: Sequence[Spectra], blocks: NDArray[np.bool_]
 ) -> tuple[float, float]:
-    """Return the variance of the noise in some blocks of a slice, as judged with its neighbours and alone.
+    """Return two estimates of the noise variance in some blocks of a slice: with and without neighbours.
 
     In each band, noise is the power that is left without the tissue, which is estimated from what the slices
     share.
@@ -177,27 +192,29 @@ def noise_power(
             covariances.append((first + second - difference) / 2)
     shared = np.min(covariances, 0) if covariances else 0.0
     power = median(own.powers[blocks])
-    return _noisiest_band(power, shared), _noisiest_band(power, 0.0)
+    return _highest_band_noise(power, shared), _highest_band_noise(power, 0.0)
 
 
-def _noisiest_band(power: NDArray[Any], shared: NDArray[Any] | float) -> float:
-    """Return the most noise of any band, which also finds a wide grain, and streaks along the scan lines."""
-    unshared = np.clip(power - shared / SHARED, 0, power)
-    fine, middle, coarse, along_y, along_x = np.maximum(unshared, LEAST_NOISE * power)
-    _, middle_weight, coarse_weight = BANDS.values()
+def _highest_band_noise(power: NDArray[Any], shared: NDArray[Any] | float) -> float:
+    """Return the highest noise power of any band, which also detects coarse grain and scan streaks."""
+    unshared = np.clip(power - shared / SHARED_DETAIL_FRACTION, 0, power)
+    fine, middle, coarse, along_y, along_x = np.maximum(unshared, MIN_NOISE_FRACTION * power)
+    _, middle_weight, coarse_weight = WEIGHTED_BANDS.values()
     # Coarse grain hardly reaches the finest band. Nor does tissue without noise, but the slices share that.
-    grain_weight = min(np.sqrt(middle / (fine + TINY)) / GRAINY, GRAIN_WEIGHT)
+    grain_weight = min(np.sqrt(middle / (fine + TINY)) / FULL_GRAIN_RATIO, MAX_GRAIN_WEIGHT)
     grain = grain_weight**2 * unshared[1]
     return float(max(fine, along_y, along_x, middle_weight**2 * middle, coarse_weight**2 * coarse, grain))
 
 
 @cache
 def _band_weights() -> NDArray[np.float64]:
-    """Return weights (coefficient, band) that average each of `BANDS`, and the finest along y and along x."""
+    """Return weights (coefficient, band) that average each band, then the finest along y and along x."""
     along_y, along_x = np.indices((BLOCK, BLOCK)) / BLOCK
     frequency = np.hypot(along_y, along_x)
-    rings = [(low < frequency) & (frequency <= high) for low, high in BANDS]
-    masks = np.stack([*rings, along_y > FINEST, along_x > FINEST], -1).reshape(BLOCK**2, -1)
+    rings = [(low < frequency) & (frequency <= high) for low, high in WEIGHTED_BANDS]
+    masks = np.stack([*rings, along_y > FINEST_BAND_START, along_x > FINEST_BAND_START], -1).reshape(
+        BLOCK**2, -1
+    )
     return np.asarray(masks / masks.sum(0))
 
 
@@ -220,7 +237,7 @@ def excess_over_white(images: Iterable[NDArray[Any]]) -> float:
     if not len(blocks):
         return 0.0
     power = dctn(blocks, axes=(1, 2), norm="ortho") ** 2
-    quarters = np.median([each.reshape(len(power), 4, -1).mean(2) for each in (power, power.mT)], 1)
+    quarters = np.median([axis.reshape(len(power), 4, -1).mean(2) for axis in (power, power.mT)], axis=1)
     return max(float((quarters[:, 2] / (quarters[:, 3] + TINY)).min()) - 1, 0.0)
 
 
@@ -239,6 +256,6 @@ def laplacian_noise_variance(image: NDArray[np.float32]) -> float:
 def two_scale_haar_noise(plane: NDArray[Any]) -> float:
     """Return the standard deviation of the noise, the larger estimate of the two finest scales.
 
-    Registration or the microscope may have smoothed the finest.
+    Registration or the microscope may have smoothed the finest scale.
     """
     return max(float(haar_noise(plane)), 2 * float(haar_noise(block_means(plane, 2))), 1e-6)

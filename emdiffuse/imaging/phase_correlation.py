@@ -19,7 +19,7 @@ BAND = (1.5, 12.0)
 """Sigmas of the difference of Gaussians that removes noise and shading, in pixels."""
 FAR_PENALTY = 1.3
 """Divisor for the height of a peak at a large shift, which is less likely."""
-PATCH = 64
+PATCH_SIZE = 64
 """Side of a patch, in pixels."""
 SEARCH_RADIUS = 8
 """Search radius for the jitter of a slice, and for the additional motion of a patch, in pixels."""
@@ -60,7 +60,7 @@ def _band_pass(shape: tuple[int, ...], fine: float, broad: float) -> NDArray[np.
 
 
 def around_centre(surface: NDArray[np.float32], radii: NDArray[np.floating[Any]]) -> NDArray[np.float32]:
-    """Crop a surface to the shifts of at most some `radii` (y, x)."""
+    """Crop a correlation surface to the shifts within `radii` (y, x) of zero."""
     sides = zip(surface.shape, radii.astype(int), strict=True)
     return surface[tuple(slice(n // 2 - radius, n // 2 + radius + 1) for n, radius in sides)]
 
@@ -80,6 +80,8 @@ def peaks(surfaces: NDArray[np.floating[Any]]) -> tuple[NDArray[np.float64], NDA
     batch = np.arange(count)
     positions = indices.astype(np.float64)
     heights = surfaces[batch, *indices.T].astype(np.float64)
+
+    # Refine each maximum that lies inside the surface, by the parabola through it and its neighbours.
     for axis, step in enumerate(np.eye(2, dtype=int)):
         below, above = (surfaces[batch, *((indices + sign * step) % sides).T] for sign in (-1, 1))
         curvature = below - 2 * heights + above
@@ -95,7 +97,7 @@ def peak(surface: NDArray[np.floating[Any]]) -> NDArray[np.float64]:
 
 def patch_spectra(image: NDArray[np.float32]) -> Spectrum:
     """Transform a grid of at most 16 x 16 patches, which overlap by half or more if the image is small."""
-    size = [min(PATCH, n) for n in image.shape]
+    size = [min(PATCH_SIZE, n) for n in image.shape]
     ys, xs = (
         np.linspace(0, n - side, min(-(-2 * (n - side) // side) + 1, 16)).astype(int)
         for n, side in zip(image.shape, size, strict=True)

@@ -15,13 +15,13 @@ from numpy.typing import NDArray
 from emdiffuse.imaging.fill import fill
 
 BRIGHT = -0.1
-"""The `membrane_darkness` below which membranes count as bright; in doubt, they are taken for dark. Where
+"""The `membrane_darkness` below which membranes count as bright; in case of doubt, they count as dark. Where
 fine pixels resolve the pale clefts between dark membranes, as in hippocampus, the score falls to -0.08."""
-SIGMAS = (1.2, 2.0)
+LINE_SIGMAS = (1.2, 2.0)
 """Scales at which lines are looked for, in pixels."""
-MARGIN = 4
+BORDER_MARGIN = 4
 """Pixels along the borders of the image that are left out, because smoothing mirrors the image there."""
-FEWEST = 256
+MIN_TISSUE_PIXELS = 256
 """Number of pixels below which nothing is measured."""
 
 
@@ -30,23 +30,26 @@ def membrane_darkness(image: NDArray[Any], tissue: NDArray[np.bool_]) -> float:
 
     Dark membranes mostly score 0.04 to 0.3. Inverting the contrast negates the score.
     """
-    counted = tissue[MARGIN:-MARGIN, MARGIN:-MARGIN]
-    if np.count_nonzero(counted) < FEWEST:
+    inner_tissue = tissue[BORDER_MARGIN:-BORDER_MARGIN, BORDER_MARGIN:-BORDER_MARGIN]
+    if np.count_nonzero(inner_tissue) < MIN_TISSUE_PIXELS:
         return 0.0
     values = image.astype(np.float32)
     padding = ~np.isfinite(values) | fill(values)
-    if padding.any():  # whose edge would outweigh all membranes
+    if padding.any():  # its edge would outweigh all membranes
         values[padding] = values[tissue].mean()
-    return float(np.mean([_score(values, sigma, counted) for sigma in SIGMAS]))
+    return float(np.mean([_ridge_polarity(values, sigma, inner_tissue) for sigma in LINE_SIGMAS]))
 
 
-def _score(image: NDArray[np.float32], sigma: float, counted: NDArray[np.bool_]) -> float:
+def _ridge_polarity(image: NDArray[np.float32], sigma: float, inner_tissue: NDArray[np.bool_]) -> float:
     """Return the correlation of the sum and the difference of the Hessian's eigenvalues within the margin."""
-    import cv2  # which a plan does not need
+    import cv2  # imported here, because planning does not need it
 
     from emdiffuse.imaging.warping import correlation, smoothed
 
     smooth = smoothed(image, sigma)
     orders = ((2, 0), (0, 2), (1, 1))
-    xx, yy, xy = (cv2.Sobel(smooth, -1, *order, ksize=1)[MARGIN:-MARGIN, MARGIN:-MARGIN] for order in orders)
-    return correlation(xx + yy, np.hypot(xx - yy, xy / 2), counted)
+    xx, yy, xy = (
+        cv2.Sobel(smooth, -1, *order, ksize=1)[BORDER_MARGIN:-BORDER_MARGIN, BORDER_MARGIN:-BORDER_MARGIN]
+        for order in orders
+    )
+    return correlation(xx + yy, np.hypot(xx - yy, xy / 2), inner_tissue)

@@ -12,7 +12,7 @@ from numpy.typing import NDArray
 
 TAPS = np.arange(-1, 3)
 """Offsets of the four pixels on which a cubic interpolation depends."""
-PROJECTIONS = 4
+BACK_PROJECTION_ROUNDS = 4
 """Rounds of back-projection. Each reaches two input pixels further, and more change little."""
 
 
@@ -52,7 +52,7 @@ def back_projected(image: NDArray[Any], scale: int) -> NDArray[np.float32]:
     This is the iterative back-projection of Irani and Peleg 1991 (doi 10.1016/1049-9652(91)90045-L).
     """
     enlarged = enlarge(image, scale)
-    for _ in range(PROJECTIONS):
+    for _ in range(BACK_PROJECTION_ROUNDS):
         enlarged += enlarge(image - block_means(enlarged, scale), scale)
     return enlarged
 

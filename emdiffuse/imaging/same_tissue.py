@@ -14,17 +14,21 @@ from numpy.typing import NDArray
 
 from emdiffuse.imaging.medians import median
 
-BLOCK, BLOCKS = 4, 4
-"""Side of the blocks that are averaged to suppress noise, in pixels, and rows of blocks in a cell."""
-FEWEST_CELLS, SMALLEST_SHARE = 8, 0.5
-"""Number and fraction of the cells that must show the same tissue in both slices."""
-OTHER_CONTENT = 1.6
-"""Factor by which the contrast of a cell changes if it shows something else."""
-LIKE_THE_NOISE = 1.3
-"""Factor within which contrast and noise change alike if the gain of the detector has changed."""
-OUTLIER = 2.5
+BLOCK_SIZE = 4
+"""Side of the blocks that are averaged to suppress noise, in pixels."""
+BLOCK_ROWS_PER_CELL = 4
+"""Number of rows of blocks that are measured in a cell."""
+MIN_CELLS = 8
+"""Number of cells that must show the same tissue in both slices."""
+MIN_CELL_FRACTION = 0.5
+"""Fraction of the usable cells that must do so."""
+MAX_CONTRAST_CHANGE = 1.6
+"""Factor by which the contrast of a cell may change before it counts as showing something else."""
+GAIN_AGREEMENT_FACTOR = 1.3
+"""Factor within which the changes of contrast and noise must agree to count as a change of detector gain."""
+OUTLIER_SIGMAS = 2.5
 """Deviation from the other cells at which a cell is left out, in standard deviations."""
-VISIBLE = 3.0
+MIN_STRUCTURE_TO_NOISE = 3.0
 """Variance of the structure, relative to that of the noise, from which its contrast can be measured."""
 CELLS_PER_STRUCTURE = 2
 """Number of cells whose contrast changes together, because one structure spans them."""
@@ -60,8 +64,10 @@ class Cells(NamedTuple):
 class Change(NamedTuple):
     """How the same tissue differs from one slice to the next.
 
-    Its mean goes from `before` to `after`, and its contrast is multiplied by `gain`. The standard error of
-    `after` is in intensities, and that of `gain` is a fraction of it.
+    * before, after: its mean intensity in the first and in the second slice.
+    * gain: the factor by which its contrast changes.
+    * level_error: the standard error of `after`, in intensities.
+    * gain_error: the standard error of `gain`, as a fraction of it.
     """
 
     before: float
@@ -73,23 +79,23 @@ class Change(NamedTuple):
 
 def measure_cells(plane: NDArray[Any], padding: NDArray[np.bool_], step: int) -> Values:
     """Return the fields of `Cells` (3, cells) of an image (y, x), from every `step`-th row of blocks."""
-    side = BLOCK * BLOCKS * step
+    side = BLOCK_SIZE * BLOCK_ROWS_PER_CELL * step
     rows, columns = (length // side for length in plane.shape)
 
     def sampled(image: NDArray[Any]) -> NDArray[Any]:
         """Return the axes (y in a block, x in a block, row, column, row of blocks, column of blocks)."""
-        shape = (rows, BLOCKS, step, BLOCK, columns, BLOCKS * step, BLOCK)
+        shape = (rows, BLOCK_ROWS_PER_CELL, step, BLOCK_SIZE, columns, BLOCK_ROWS_PER_CELL * step, BLOCK_SIZE)
         bands = image[: rows * side, : columns * side].reshape(shape)[:, :, 0]
         return bands.transpose(2, 5, 0, 3, 1, 4)
 
-    within = (2, 3)
+    block_axes = (2, 3)
     with np.errstate(all="ignore"):
         pixels = sampled(plane).astype(np.float64, "C")
         blocks = pixels.mean((0, 1))
-        mean = blocks.mean(within)
-        variance = blocks.var(within)
+        mean = blocks.mean(block_axes)
+        variance = blocks.var(block_axes)
         diagonal = pixels[0, 0] - pixels[0, 1] - pixels[1, 0] + pixels[1, 1]
-        noise = np.mean(diagonal**2, within) / (4 * BLOCK**2)
+        noise = np.mean(diagonal**2, block_axes) / (4 * BLOCK_SIZE**2)
     cells = np.stack([mean, variance, noise])
     if padding.any():
         cells[:, sampled(padding).any((0, 1, 4, 5))] = np.nan
@@ -100,54 +106,61 @@ def change_between(first: Cells, second: Cells) -> Change | None:
     """Return how the same tissue differs in two slices; None if they have too little in common."""
     if len(first.mean) != len(second.mean):
         return None
+
+    # Keep the cells that are imaged in both slices.
     usable = first.usable & second.usable
-    needed = max(FEWEST_CELLS, SMALLEST_SHARE * usable.sum())
-    if usable.sum() < needed:
+    min_cells = max(MIN_CELLS, MIN_CELL_FRACTION * usable.sum())
+    if usable.sum() < min_cells:
         return None
     first = first.where(usable)
     second = second.where(usable)
 
+    # Keep those whose contrast changes as most do.
     rough_gain = _rough_gain(first, second)
     contrast_ratio = np.sqrt(second.variance / first.variance) / rough_gain
-    alike = (contrast_ratio < OTHER_CONTENT) & (contrast_ratio > 1 / OTHER_CONTENT)
-    if alike.sum() < needed:
+    alike = (contrast_ratio < MAX_CONTRAST_CHANGE) & (contrast_ratio > 1 / MAX_CONTRAST_CHANGE)
+    if alike.sum() < min_cells:
         return None
     first = first.where(alike)
     second = second.where(alike)
 
-    agreeing = _agreeing(first, second, rough_gain)
+    # Keep those whose brightness changes as most do, and measure the change in them.
+    agreeing = _inlier_cells(first, second, rough_gain)
     first = first.where(agreeing)
     second = second.where(agreeing)
-    gain, gain_error = _gain(first, second)
+    gain, gain_error = _contrast_gain(first, second)
     level_error = np.std(second.mean - gain * first.mean, ddof=1) / np.sqrt(len(first.mean))
     return Change(float(first.mean.mean()), float(second.mean.mean()), gain, float(level_error), gain_error)
 
 
 def _rough_gain(first: Cells, second: Cells) -> float:
-    """Return the usual ratio of the contrasts, or 1 if the noise shows that the content has changed."""
-    of_contrast = float(np.sqrt(median(second.variance / first.variance)))
-    of_noise = float(np.sqrt(median(second.noise / first.noise)))
-    if 1 / LIKE_THE_NOISE < of_contrast / of_noise < LIKE_THE_NOISE:
-        return of_contrast
+    """Return the median ratio of the contrasts, or 1 if the noise shows that the content has changed."""
+    contrast_ratio = float(np.sqrt(median(second.variance / first.variance)))
+    noise_ratio = float(np.sqrt(median(second.noise / first.noise)))
+    if 1 / GAIN_AGREEMENT_FACTOR < contrast_ratio / noise_ratio < GAIN_AGREEMENT_FACTOR:
+        return contrast_ratio
     return 1.0
 
 
-def _agreeing(first: Cells, second: Cells, gain: float) -> NDArray[np.bool_]:
+def _inlier_cells(first: Cells, second: Cells, gain: float) -> NDArray[np.bool_]:
     """Return which cells change their brightness as most do; those with more contrast may deviate more."""
     difference = second.mean - gain * first.mean
     contrast = np.sqrt(np.minimum(second.variance, gain**2 * first.variance))
-    # The edge of a growing structure has more contrast than tissue, but must not be excused by it.
-    of_tissue = np.average(contrast, weights=contrast)
-    deviation = np.abs(difference - median(difference)) / np.minimum(contrast, of_tissue)
-    return np.asarray(deviation <= OUTLIER * 1.4826 * median(deviation))
+    # The edge of a growing structure has more contrast than tissue, but must not gain tolerance from that.
+    tissue_contrast = np.average(contrast, weights=contrast)
+    deviation = np.abs(difference - median(difference)) / np.minimum(contrast, tissue_contrast)
+    return np.asarray(deviation <= OUTLIER_SIGMAS * 1.4826 * median(deviation))
 
 
-def _gain(first: Cells, second: Cells) -> tuple[float, float]:
+def _contrast_gain(first: Cells, second: Cells) -> tuple[float, float]:
     """Return the ratio of the contrasts without the noise, and its relative error; 1 in plain resin."""
     before, after = (
         cells.variance - cells.noise + (cells.mean - cells.mean.mean()) ** 2 for cells in (first, second)
     )
-    if before.sum() < VISIBLE * first.noise.sum() or after.sum() < VISIBLE * second.noise.sum():
+    if (
+        before.sum() < MIN_STRUCTURE_TO_NOISE * first.noise.sum()
+        or after.sum() < MIN_STRUCTURE_TO_NOISE * second.noise.sum()
+    ):
         return 1.0, 0.0
     ratio = after.sum() / before.sum()
     ratio_error = np.sqrt(CELLS_PER_STRUCTURE * np.sum((after - ratio * before) ** 2)) / after.sum()

@@ -19,7 +19,8 @@ class FlowInterpolator:
     """
 
     def __init__(self, first: NDArray[np.float32], second: NDArray[np.float32]) -> None:
-        self.first, self.second = first, second
+        self.first = first
+        self.second = second
 
     @cached_property
     def _flows(self) -> tuple[NDArray[np.float32], NDArray[np.float32]]:
@@ -29,6 +30,8 @@ class FlowInterpolator:
         """Return the slice at t, from 0 (the first) to 1 (the second)."""
         if t in (0, 1):
             return self.second if t else self.first
+
+        # Convert the flows from OpenCV's layout to (2, y, x), with y first.
         forward, backward = (flow.transpose(2, 0, 1)[::-1] for flow in self._flows)
         positions = identity(self.first.shape)
         to_first = t * (t * backward - (1 - t) * forward)

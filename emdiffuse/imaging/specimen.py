@@ -16,7 +16,7 @@ from numpy.typing import NDArray
 from scipy import ndimage
 from scipy.spatial import KDTree
 
-Field = NDArray[np.floating[Any]]
+ScalarField = NDArray[np.floating[Any]]
 Shape = tuple[int, int, int]
 
 VOXEL_SIZE = 10.0
@@ -25,10 +25,12 @@ CELL_SPACING = 44.0
 """Mean distance between the centres of cells."""
 VESICLE_RADIUS = 2.6
 """Mean radius of a vesicle, in voxels."""
-RESOLUTION = 0.9
+BLUR_SIGMA = 0.9
 """Standard deviation of the blur of the whole image."""
-WHITE, BLACK = 200.0, 50.0
-"""Grey levels of unstained and of fully stained material."""
+UNSTAINED_LEVEL = 200.0
+"""Grey level of unstained material."""
+STAINED_LEVEL = 50.0
+"""Grey level of fully stained material."""
 
 
 class Structure(IntEnum):
@@ -57,30 +59,33 @@ def simulate_specimen(shape: Shape, seed: int = 0) -> Specimen:
     if len(shape) != 3 or min(shape) < 1:
         raise ValueError(f"The shape of a specimen must be three positive numbers (z, y, x), not {shape}.")
     random = np.random.default_rng(seed)
-    cells = _cells(shape, random)
-    depth = _depth(cells)
-    stain = _per_cell(cells, random, 0.1, 0.55) + 0.05 * _field(shape, 3.5, random)
+    cells = _voronoi_cells(shape, random)
+    depth = _depth_in_cell(cells)
+    stain = _random_per_cell(cells, random, 0.1, 0.55) + 0.05 * _smooth_noise(shape, 3.5, random)
     structures = np.zeros(shape, np.uint8)
 
-    def paint(structure: Structure, inside: Field, density: Field | float) -> None:
+    def paint(structure: Structure, inside: ScalarField, density: ScalarField | float) -> None:
         """Paint over the voxels where the signed distance `inside` is positive, with soft edges."""
         stain[...] += np.clip(inside + 0.5, 0, 1) * (density - stain)
         structures[inside > 0] = structure
 
-    mitochondria = ndimage.gaussian_filter(np.minimum(9 * (_field(shape, 12, random) - 0.2), depth - 6), 2.5)
+    # Paint the organelles, and last the membranes.
+    mitochondria = ndimage.gaussian_filter(
+        np.minimum(9 * (_smooth_noise(shape, 12, random) - 0.2), depth - 6), 2.5
+    )
     paint(Structure.TUBULE, np.minimum(_tubules(shape, random), depth - 3), 0.65)
     vesicles = _vesicles(cells, np.minimum(depth - 2, -mitochondria), random)
-    paint(Structure.VESICLE, vesicles, 0.35 + 0.4 * _sheet(vesicles - 0.5, 0.7))
-    folds = np.maximum(_cristae(cells, random), _sheet(mitochondria - 0.5, 1.0))
+    paint(Structure.VESICLE, vesicles, 0.35 + 0.4 * _gaussian_profile(vesicles - 0.5, 0.7))
+    folds = np.maximum(_cristae(cells, random), _gaussian_profile(mitochondria - 0.5, 1.0))
     paint(Structure.MITOCHONDRION, mitochondria, 0.66 + 0.27 * folds)
-    paint(Structure.MEMBRANE, 1.7 + 0.15 * _field(shape, 6, random) - depth, 0.8)
+    paint(Structure.MEMBRANE, 1.7 + 0.15 * _smooth_noise(shape, 6, random) - depth, 0.8)
 
-    stain += 0.075 * _field(shape, 1.1, random)  # grain
-    image = WHITE + (BLACK - WHITE) * ndimage.gaussian_filter(stain, RESOLUTION)
+    stain += 0.075 * _smooth_noise(shape, 1.1, random)  # grain
+    image = UNSTAINED_LEVEL + (STAINED_LEVEL - UNSTAINED_LEVEL) * ndimage.gaussian_filter(stain, BLUR_SIGMA)
     return Specimen(image.round().clip(0, 255).astype(np.uint8), cells, structures)
 
 
-def _field(shape: Shape, scale: float, random: np.random.Generator) -> Field:
+def _smooth_noise(shape: Shape, scale: float, random: np.random.Generator) -> ScalarField:
     """Return white noise that is smoothed by a Gaussian of sigma `scale`, with a variance of 1.
 
     The noise lies on a grid with that spacing, which extends beyond the volume, so that borders and thin
@@ -89,38 +94,41 @@ def _field(shape: Shape, scale: float, random: np.random.Generator) -> Field:
     knots = [np.arange(-3 * scale, side + 3 * scale, scale) for side in shape]
     field = random.standard_normal([len(positions) for positions in knots], np.float32)
     for side, positions in zip(shape, knots, strict=True):
-        weights = _sheet(np.subtract.outer(positions, np.arange(side)).astype(np.float32), scale)
+        weights = _gaussian_profile(np.subtract.outer(positions, np.arange(side)).astype(np.float32), scale)
         field = np.tensordot(field, weights / np.linalg.norm(weights, axis=0), (0, 0))
     return field
 
 
-def _sheet(distance: Field, width: float) -> Field:
+def _gaussian_profile(distance: ScalarField, width: float) -> ScalarField:
     """Return a Gaussian profile across the surface on which `distance` is 0."""
     return np.exp(-0.5 * np.minimum(np.abs(distance) / width, 6) ** 2)  # the limit avoids slow denormals
 
 
-def _per_cell(cells: NDArray[np.int32], random: np.random.Generator, low: float, high: float) -> Field:
+def _random_per_cell(
+    cells: NDArray[np.int32], random: np.random.Generator, low: float, high: float
+) -> ScalarField:
     """Return a field that has one uniformly distributed value in each cell."""
     return random.uniform(low, high, cells.max() + 1).astype(np.float32)[cells]
 
 
-def _cells(shape: Shape, random: np.random.Generator) -> NDArray[np.int32]:
+def _voronoi_cells(shape: Shape, random: np.random.Generator) -> NDArray[np.int32]:
     """Return the Voronoi diagram of random centres, in coordinates that are warped to stretch and bend it."""
     warped = np.stack(
         [
-            axis + 17 * _field(shape, 27, random) + 2 * _field(shape, 7, random)
+            axis + 17 * _smooth_noise(shape, 27, random) + 2 * _smooth_noise(shape, 7, random)
             for axis in np.indices(shape, np.float32, sparse=True)
         ],
         axis=-1,
     ).reshape(-1, 3)
-    low, high = warped.min() - CELL_SPACING, warped.max(0) + CELL_SPACING
+    low = warped.min() - CELL_SPACING
+    high = warped.max(0) + CELL_SPACING
     centres = random.uniform(low, high, (round(np.prod((high - low) / CELL_SPACING)), 3))
     nearest = KDTree(centres).query(warped)[1]
     numbers = np.cumsum(np.bincount(nearest) > 0, dtype=np.int32)
     return numbers[nearest].reshape(shape)
 
 
-def _depth(cells: NDArray[np.int32]) -> Field:
+def _depth_in_cell(cells: NDArray[np.int32]) -> ScalarField:
     """Return the distance from the surface of the cells, smoothed so that their corners are round."""
     cross = ndimage.generate_binary_structure(3, 1)
     interior = ndimage.grey_dilation(cells, footprint=cross) == ndimage.grey_erosion(cells, footprint=cross)
@@ -129,24 +137,25 @@ def _depth(cells: NDArray[np.int32]) -> Field:
     return ndimage.gaussian_filter(ndimage.distance_transform_edt(interior) + 0.5, 1.2, output=np.float32)
 
 
-def _tubules(shape: Shape, random: np.random.Generator) -> Field:
+def _tubules(shape: Shape, random: np.random.Generator) -> ScalarField:
     """Return the signed distance into tubes around the curves on which two random fields are both 0."""
-    return 1.5 - 8 * np.hypot(_field(shape, 8, random), _field(shape, 8, random))
+    return 1.5 - 8 * np.hypot(_smooth_noise(shape, 8, random), _smooth_noise(shape, 8, random))
 
 
-def _cristae(cells: NDArray[np.int32], random: np.random.Generator) -> Field:
+def _cristae(cells: NDArray[np.int32], random: np.random.Generator) -> ScalarField:
     """Return wavy, parallel sheets between 0 and 1, whose direction differs from cell to cell."""
     normals = random.standard_normal((3, cells.max() + 1), np.float32)
     normals /= np.linalg.norm(normals, axis=0)
-    height = 1.5 * _field(cells.shape, 4, random)
-    axes: tuple[Field, ...] = np.indices(cells.shape, np.float32, sparse=True)
+    height = 1.5 * _smooth_noise(cells.shape, 4, random)
+    axes: tuple[ScalarField, ...] = np.indices(cells.shape, np.float32, sparse=True)
     for normal, axis in zip(normals, axes, strict=True):
         height += normal[cells] * axis
     return 0.5 + 0.5 * np.cos(2 * np.pi / 6 * height)
 
 
-def _vesicles(cells: NDArray[np.int32], room: Field, random: np.random.Generator) -> Field:
+def _vesicles(cells: NDArray[np.int32], room: ScalarField, random: np.random.Generator) -> ScalarField:
     """Return the signed distance into spheres that fit the `room` around them. Some cells have many."""
+    # Try random centres, and keep each vesicle that has room and overlaps no other.
     inside = np.full(cells.shape, -np.inf, np.float32)
     abundance = random.random(cells.max() + 1) ** 2.5
     reach = round(3 * VESICLE_RADIUS)
@@ -156,9 +165,11 @@ def _vesicles(cells: NDArray[np.int32], room: Field, random: np.random.Generator
         if random.random() > abundance[cells[voxel]] or min(room[voxel], -inside[voxel]) < radius:
             continue
         box = tuple(
-            slice(max(at - reach, 0), min(at + reach + 1, side))
-            for at, side in zip(voxel, cells.shape, strict=True)
+            slice(max(coordinate - reach, 0), min(coordinate + reach + 1, side))
+            for coordinate, side in zip(voxel, cells.shape, strict=True)
         )
-        distance = np.sqrt(sum((axis - at) ** 2 for axis, at in zip(np.ogrid[box], centre, strict=True)))
+        distance = np.sqrt(
+            sum((axis - coordinate) ** 2 for axis, coordinate in zip(np.ogrid[box], centre, strict=True))
+        )
         inside[box] = np.maximum(inside[box], radius - distance)
     return inside

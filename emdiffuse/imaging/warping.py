@@ -22,13 +22,13 @@ Map = NDArray[np.float32]
 Matrix = NDArray[np.float64]
 MAX_REMAP_SIDE = 2**15 - 2
 """Largest side of an image that OpenCV can warp, in pixels."""
-TILE = 2**12
+WARP_TILE_SIZE = 2**12
 """Side of the tiles in which larger images are warped."""
 STEPS = cv2.INTER_TAB_SIZE
-"""Positions between two pixels that `resample` tells apart."""
+"""Number of sub-pixel positions between two pixels that `resample` distinguishes."""
 TAPS = 4
 """Upper bound on the radius of the interpolation kernel, in pixels."""
-CLIP = 3.0
+CLIP_SPREADS = 3.0
 """Multiple of the spread at which intensities are clipped; it is mapped to -1 and 1."""
 
 
@@ -39,11 +39,11 @@ def normalised(image: NDArray[np.floating]) -> NDArray[np.float32]:
     """
     low, middle, high = np.percentile(np.sort(image, None), (16, 50, 84))  # sorting first halves the time
     spread = max((high - low) / 2, 1e-6)
-    return np.clip((image - middle) / (CLIP * spread), -1, 1).astype(np.float32)
+    return np.clip((image - middle) / (CLIP_SPREADS * spread), -1, 1).astype(np.float32)
 
 
 def identity(shape: tuple[int, ...]) -> Map:
-    """Return the identity map of an image of a shape (y, x)."""
+    """Return the identity map of an image of the given shape (y, x)."""
     return np.indices(shape, np.float32)
 
 
@@ -68,7 +68,12 @@ def about_centre(size: Sequence[int], linear: Matrix, shift: ArrayLike = 0.0) ->
 def warp_linearly(
     image: Image, linear: Matrix, shift: ArrayLike = 0.0, kernel: int = cv2.INTER_LINEAR, beyond: float = 0.0
 ) -> Image:
-    """Sample an image by the map of `about_centre`; it has the value `beyond` outside."""
+    """Warp an image by an affine map about its centre.
+
+    * linear, shift: the 2 x 2 matrix and the shift (x, y); see `about_centre`.
+    * kernel: an interpolation flag of OpenCV.
+    * beyond: the value outside the image.
+    """
     matrix = about_centre(image.shape, linear, shift)[:2]
     flags = kernel | cv2.WARP_INVERSE_MAP
     return np.asarray(cv2.warpAffine(image, matrix, image.shape[::-1], flags=flags, borderValue=[beyond]))
@@ -84,8 +89,10 @@ def warp(image: NDArray[np.floating], positions: Map, cubic: bool = True) -> Ima
         return resample(image, positions, cv2.INTER_CUBIC if cubic else cv2.INTER_LINEAR)
     warped = np.empty(shape, np.float32)
     ends = np.array(image.shape, np.float32)
-    for _, box in cells_in(tuple(slice(0, n) for n in shape), (TILE, TILE), shape):
+    for _, box in cells_in(tuple(slice(0, n) for n in shape), (WARP_TILE_SIZE, WARP_TILE_SIZE), shape):
         clipped = np.clip(positions[:, *box], -TAPS, ends[:, None, None] + TAPS)  # the edge is repeated there
+
+        # Warp the tile from only the part of the image that it needs.
         first = np.clip(np.floor(clipped.min((1, 2))) - TAPS, 0, ends - 1).astype(int)
         last = np.clip(np.ceil(clipped.max((1, 2))) + TAPS, first + 1, ends).astype(int)
         if max(last - first) > MAX_REMAP_SIDE:
@@ -102,17 +109,19 @@ def resample(image: NDArray[np.generic], positions: Map, kernel: int = cv2.INTER
 
 
 def shifted(image: NDArray[np.generic], first: NDArray[np.float64], shape: Sequence[int]) -> Image:
-    """Return `resample` at the pixels of a `shape` that begins at the position `first` (y, x).
+    """Return the region of a `shape` whose first pixel lies at the sub-pixel position `first` (y, x).
 
-    Two filters take a fifth of the time. Those of OpenCV round differently at the ends of a row, so that a
-    region would differ from the whole.
+    This computes `resample` by two 1-D filters, in a fifth of the time. OpenCV's own filters round
+    differently at the ends of a row, so that a region would differ from the whole.
     """
     taps = np.arange(2 * TAPS)
     values = image.astype(np.float32)
+
+    # Filter along y, then transpose to do the same along x.
     for start, length in zip(first, shape, strict=True):
-        whole, fraction = divmod(start, 1)
+        integer_part, fraction = divmod(start, 1)
         weights = resample(np.eye(2 * TAPS), np.stack(np.meshgrid(TAPS - 1 + fraction, taps)))
-        rows = values.take(np.arange(1 - TAPS, length + TAPS) + int(whole), 0, mode="clip")
+        rows = values.take(np.arange(1 - TAPS, length + TAPS) + int(integer_part), 0, mode="clip")
         values = np.zeros_like(rows[:length])
         for tap in np.flatnonzero(weights):
             values += weights[tap] * rows[tap : tap + length]
@@ -121,8 +130,9 @@ def shifted(image: NDArray[np.generic], first: NDArray[np.float64], shape: Seque
 
 
 def inside(positions: Map, shape: tuple[int, ...]) -> NDArray[np.bool_]:
-    """Return which positions are within an image of a shape (y, x)."""
-    (y, x), (height, width) = positions, shape
+    """Return which positions (2, ...) lie within an image of the given shape (y, x)."""
+    y, x = positions
+    height, width = shape
     return (y >= 0) & (y <= height - 1) & (x >= 0) & (x <= width - 1)
 
 
@@ -151,7 +161,8 @@ def correlation(
     )
     if a.size < 2:
         return 0.0
-    a, b = a - a.mean(), b - b.mean()
+    a = a - a.mean()
+    b = b - b.mean()
     deviations = np.sqrt([np.mean(a * a), np.mean(b * b)])
     return 0.0 if deviations.min() < 1e-9 else float(np.mean(a * b) / deviations.prod())
 
