@@ -24,7 +24,7 @@ __all__ = ["__version__", "check", "open", "register_loss", "register_network", 
 
 
 def __getattr__(name: str) -> Any:
-    """Look up the version when it is asked for, which takes longer than all else here."""
+    """Look up the version only on demand, because that takes longer than importing this module."""
     if name != "__version__":
         raise AttributeError(f"module 'emdiffuse' has no attribute {name!r}")
     from emdiffuse.version import __version__
@@ -153,7 +153,7 @@ def check(
 
     A model that fills gaps restores slices that were left out, and is compared with the best interpolation.
     For a denoiser, the test measures how much noise is removed, and how much structure is lost or invented.
-    A model that enlarges images does so with a binned copy, beside cubic interpolation and back-projection.
+    A model that enlarges images is tested on a binned copy, against cubic interpolation and back-projection.
 
     Parameters
     ----------

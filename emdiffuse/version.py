@@ -1,6 +1,6 @@
-"""Which emdiffuse this is. Imports nothing from the package, so any module may import it.
+"""The version of emdiffuse. This module imports nothing from the package, so any module may import it.
 
-The version stands in ``pyproject.toml``, from where pip copies it into every installation.
+The version is defined in ``pyproject.toml``, from where pip copies it into every installation.
 """
 
 import hashlib
@@ -8,14 +8,14 @@ import tomllib
 import zlib
 from pathlib import Path
 
-PACKAGE = Path(__file__).resolve().parent
-CONTENTS = ("**/*.py", "**/*.j2", "**/*.css", "**/*.js", "**/model.json", "**/*.safetensors")
+PACKAGE_FOLDER = Path(__file__).resolve().parent
+DIGEST_PATTERNS = ("**/*.py", "**/*.j2", "**/*.css", "**/*.js", "**/model.json", "**/*.safetensors")
 """The files on which results depend. A clone may hold others, such as the backups of an editor."""
-MOVED_IN = ("workflow", "profiles")
+BUNDLED_FOLDERS = ("workflow", "profiles")
 """Folders that lie inside an installed package, but beside that of a clone. No job reads them."""
 
 
-def find_version(package: Path = PACKAGE) -> str:
+def find_version(package: Path = PACKAGE_FOLDER) -> str:
     """Return the version of the package in a folder, whatever other copies are installed."""
     # The metadata of an editable installation keep their version when the clone is updated.
     project_file = package.parent / "pyproject.toml"
@@ -31,13 +31,13 @@ def find_version(package: Path = PACKAGE) -> str:
     return "0+unknown"
 
 
-def build_digest(package: Path = PACKAGE) -> str:
+def build_digest(package: Path = PACKAGE_FOLDER) -> str:
     """Return a digest of the code and the shipped models, which tells two builds of one version apart."""
-    names = {file.relative_to(package) for pattern in CONTENTS for file in package.glob(pattern)}
+    names = {file.relative_to(package) for pattern in DIGEST_PATTERNS for file in package.glob(pattern)}
     digest = hashlib.sha256()
     for name in sorted(names):
         is_hidden = any(part.startswith(".") for part in name.parts)
-        if is_hidden or name.parts[0] in MOVED_IN:
+        if is_hidden or name.parts[0] in BUNDLED_FOLDERS:
             continue
         digest.update(name.as_posix().encode())
         checksum = zlib.crc32((package / name).read_bytes())  # SHA-256 of all weights would delay every job

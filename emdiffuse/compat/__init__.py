@@ -2,8 +2,9 @@
 
 * `model_versions` finds the version of a shipped model with which earlier work began.
 * `unrecorded` recognises folders that do not record their settings, and results without a stamp.
-* `checks`, `training_states` and `adaptations` translate the records of these names.
-* `run_folders` protects the results in a workflow folder that lack a kept copy or a provenance.
+* `checks`, `training_states` and `adaptations` translate old records of checks, training runs and
+  adaptations.
+* `run_folders` protects the results in a workflow folder that lack a backup or provenance.
 
 Changes of file formats are in `config.migrations`, and the old ways of restoring in `restoration.compat`.
 New work records what it needs (`enhance.resuming`, `training.provenance`), so a new model version or default

@@ -1,4 +1,4 @@
-"""The recipe of an `adapt` that an earlier version began, and did not store."""
+"""Recover the recipe of an `adapt` run that an earlier version began without storing it."""
 
 from __future__ import annotations
 
@@ -16,10 +16,10 @@ def has_first_recipe(recorded: Container[str] | None) -> bool:
 
 
 def recipe_as_begun(provenance: Path) -> dict[str, Any]:
-    """Return the recipe in the file of `provenance` of a training; it is empty if that had not begun."""
+    """Read the recipe from the provenance file of a training run; it is empty if the run had not begun."""
     if not provenance.is_file():
         return {}
     training = read_link(provenance)
-    cutting = training.inputs[0].settings
-    patches = {key: value for key, value in cutting.items() if key in Patches.model_fields}
+    patch_settings = training.inputs[0].settings
+    patches = {key: value for key, value in patch_settings.items() if key in Patches.model_fields}
     return {**training.settings, "patches": patches}

@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 WORSE_THAN_GAUSSIAN = "worse than a Gaussian"
-"""The verdict of such a check of a denoiser, which stored no figures for it."""
-INTERPOLATIONS = {
+"""The verdict of such a check of a denoiser, which stored no numbers for that comparison."""
+BASELINE_NAMES = {
     "spline": "the average-preserving spline",
     "flow": "interpolation along the optical flow",
 }
@@ -14,10 +14,10 @@ INTERPOLATIONS = {
 
 
 def current_check(check: dict[str, Any]) -> dict[str, Any]:
-    """Return a check with today's keys.
+    """Return the result of a check with the current keys.
 
-    That of gaps drew its conclusion by another rule. It loses its sentences, and `outcome_in_picture` tells
-    what its picture still claims.
+    An old check of gaps drew its conclusion by another rule. Its sentences are therefore dropped, and
+    `outcome_in_picture` records the outcome that its picture still shows.
     """
     if "comparisons" in check:
         return check
@@ -29,7 +29,7 @@ def current_check(check: dict[str, Any]) -> dict[str, Any]:
     low, high = check["interval"] or (None, None)
     psnr = {
         "measure": "PSNR",
-        "rival": INTERPOLATIONS.get(baseline, f"{baseline} interpolation"),
+        "rival": BASELINE_NAMES.get(baseline, f"{baseline} interpolation"),
         "mean": check["gain"],
         "low": low,
         "high": high,

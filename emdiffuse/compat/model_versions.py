@@ -10,8 +10,9 @@ from emdiffuse.runtime.progress import logger
 
 IsRecorded = Callable[[Path], bool]
 """Tells whether existing work was made with the model in a folder."""
-LAST_TO_RUN_ALONE = {"emdiffuse-n": 6, "emdiffuse-r": 3, "vemdiffuse": 4}
-"""Commands that name one of these versions, or an earlier one, ask for it alone. The numbers are final."""
+LAST_STANDALONE_VERSIONS = {"emdiffuse-n": 6, "emdiffuse-r": 3, "vemdiffuse": 4}
+"""The last version of each model to which an instrument adds no steps if it is named. The numbers are
+final."""
 FAULTS = {
     **{f"vemdiffuse@{number}": "erases vesicles and other detail in real sections" for number in (5, 6, 7)},
     "emdiffuse-r@5": "oversharpens some clean images",
@@ -23,7 +24,7 @@ def runs_alone(model: ModelRef) -> bool:
     """Return whether an instrument adds no steps to a model."""
     if model.version is None or not model.pinned:
         return False
-    return model.version <= LAST_TO_RUN_ALONE.get(model.name, 0)
+    return model.version <= LAST_STANDALONE_VERSIONS.get(model.name, 0)
 
 
 def version_used(model: ModelRef | str, is_recorded: IsRecorded) -> str | None:
@@ -32,22 +33,34 @@ def version_used(model: ModelRef | str, is_recorded: IsRecorded) -> str | None:
 
 
 def offer(version: str | None, instruction: str) -> str | None:
-    """Return a notice that a newer version exists, or None. ``{}`` in `instruction` stands for its name."""
+    """Return a notice that a newer version exists, or None.
+
+    ``{}`` in `instruction` is replaced by the name of that version.
+    """
     model = str(version).partition("@")[0]
-    if version is None or version == (latest := f"{model}@{newest(model)}"):
+    if version is None:
+        return None
+    latest = f"{model}@{newest(model)}"
+    if version == latest:
         return None
     remedy = instruction.format(latest)
     return f"continues with {version}, which it started with; {remedy} to use the newer version"
 
 
 def announce(version: str, work: Path | str, instruction: str) -> bool:
-    """Return whether some `work` continues with an older version of a model, and if so, say so."""
+    """Warn if existing work continues with an older version of a model; return whether it does."""
     if notice := offer(version, instruction):
         logger.warning("%s: %s", work, notice)
     return bool(notice)
 
 
 def continued_model(model: ModelRef, is_recorded: IsRecorded, work: Path | str, instruction: str) -> ModelRef:
-    """Return the model with which some `work` continues, and say so if it is an older one."""
+    """Return the model with which existing work continues, and warn if it is an older version.
+
+    * model: the requested model.
+    * is_recorded: tells whether the work was made with the model in a folder.
+    * work: what the warning calls the work.
+    * instruction: how to get the newer version; see `offer`.
+    """
     version = version_used(model, is_recorded)
     return model_ref(version) if version and announce(version, work, instruction) else model

@@ -1,4 +1,4 @@
-"""Results of earlier versions in a workflow folder, which Snakemake would delete before a job sees them."""
+"""Protect results of earlier versions, which Snakemake would delete before a job sees them."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What earlier versions did not record, and how it is found out. These rules never change."""
+"""Infer what earlier versions did not record. These rules never change."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from emdiffuse.stores.provenance import Link, made_by, read_link
 RESTORED_PHRASE = "restored from the dataset"
 """The words by which a result without a stamp is recognised; converted and aligned files lack them."""
 CONVERTED_PHRASE = "converted from "
-"""The words by which those are recognised; the name of their input follows."""
+"""The words by which converted and aligned files are recognised; the name of their input follows."""
 
 
 def unstamped_kind(history: str) -> str:
@@ -41,35 +41,39 @@ def watch_hashes(settings: Any, model: Link) -> list[str]:
     later_keys = keys | {"model_named": settings.model_named, "align": settings.align}
     if settings.tiling.fit:
         later_keys["tile"] = "fit"
-    return [made_by("enhance", "", each, model).hash for each in (keys, later_keys)]
+    return [made_by("enhance", "", recorded_keys, model).hash for recorded_keys in (keys, later_keys)]
 
 
 def was_planned_for(settings: Any, resolved: Sampler, sampler: Sampler, tiling: Tiling) -> bool:
-    """Return whether the `sampler` and `tiling` of a plan without a recorded request suit an `Enhancement`.
+    """Return whether a plan that did not record its request matches an `Enhancement`.
 
-    What the user leaves open may have any value. `resolved` has the user's keys as the model reads them.
+    * settings: the `Enhancement`. Sampler keys that the user left unset may have any value.
+    * resolved: the user's sampler, as the model resolves it.
+    * sampler, tiling: those of the plan.
     """
-    left_open = {key: getattr(sampler, key) for key, value in settings.sampler if value is None}
-    same_sampler = resolved.but(**left_open) == sampler and resolved.draws == sampler.draws
+    unset_keys = {key: getattr(sampler, key) for key, value in settings.sampler if value is None}
+    same_sampler = resolved.but(**unset_keys) == sampler and resolved.draws == sampler.draws
     same_tiling = settings.tiling.fit or settings.tiling == tiling
     has_further_steps = settings.instrument or settings.denoiser
     return same_sampler and same_tiling and not has_further_steps
 
 
 def denoiser_as_typed(recorded: str) -> str:
-    """Return the name of a shipped denoiser that a request has recorded by its path, or else the text."""
-    _, inside, name = recorded.replace("\\", "/").rpartition("emdiffuse/models/weights/")
-    if pinned := re.fullmatch(r"(.+)@(\d+)/\.\./\1", name):  # the newest, by way of the one before
+    """Return the name of a shipped denoiser that was recorded by its path; other text is unchanged."""
+    _, separator, name = recorded.replace("\\", "/").rpartition("emdiffuse/models/weights/")
+    if pinned := re.fullmatch(r"(.+)@(\d+)/\.\./\1", name):  # the newest, reached via its predecessor
         return f"{pinned[1]}@{int(pinned[2]) + 1}"
-    return name if inside else recorded
+    return name if separator else recorded
 
 
 def start_of_checkpoint(
     model: str, identity: str | None, identities: Callable[[str], list[str]]
 ) -> str | None:
-    """Return the version of a shipped starting model with which a training has the `identity` of its state.
+    """Return the version of a shipped model from which a checkpoint was trained, or None.
 
-    `identities` returns the hashes that the training would have with a version.
+    * model: the name of the shipped model.
+    * identity: the hash that the checkpoint records.
+    * identities: returns the hashes that the training run would have if it started from a given version.
     """
     return next((name for name in versions(model) if identity and identity in identities(name)), None)
 
@@ -77,7 +81,8 @@ def start_of_checkpoint(
 def measured_voxel_size(store: Path) -> tuple[float, float, float] | None:
     """Return the voxel size of the raw data of a restored store that does not record its placement.
 
-    There is none if its slices were aligned or unevenly spaced, since it then does not place them.
+    Returns None if its slices were aligned or unevenly spaced, since the voxel size does not then locate
+    them.
     """
     with suppress(StoreError, StopIteration, KeyError):
         chain = [link for _, link in read_link(store if store.is_dir() else store / "zarr.json").chain()]
