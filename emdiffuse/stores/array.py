@@ -48,19 +48,19 @@ from emdiffuse.stores.metadata import read_attributes, read_metadata
 from emdiffuse.stores.provenance import file_sha256
 
 CHUNK = (32, 64, 64)
-"""The part (z, y, x) that is compressed and read as one."""
+"""Shape (z, y, x) of a chunk, which is compressed and read as a whole."""
 SHARD = (64, 512, 512)
-"""The part (z, y, x) that is one file, and so the unit of writing and of resuming."""
+"""Shape (z, y, x) of a shard, which is one file, and so the unit of writing and of resuming."""
 
-EVERY_CHUNK = {"store_data_equal_to_fill_value": True, "fill_missing_data_reads": False}
+NO_FILL_OPTIONS = {"store_data_equal_to_fill_value": True, "fill_missing_data_reads": False}
 """tensorstore options: write chunks of zeros, and do not read missing chunks as zeros."""
 
-LARGEST_CHUNK = 2**32
+MAX_CHUNK_BYTES = 2**32
 """Maximum bytes of a chunk (or shard), which is in memory as a whole while written."""
 READ_BYTES = 2**26
-"""Size of the chunks that a read of a few slices decodes at once."""
-BLANK_RATIO = 32
-"""A chunk (or shard) of one value is compressed by more than this."""
+"""Maximum bytes that are decoded at once when only a few slices are read."""
+BLANK_COMPRESSION_RATIO = 32
+"""A chunk (or shard) that holds a single value is compressed by more than this ratio."""
 
 _CONTEXT = ts.Context(
     {"data_copy_concurrency": {"limit": thread_count(16)}, "file_io_concurrency": {"limit": 4}}
@@ -70,11 +70,11 @@ _CONTEXT = ts.Context(
 class Array:
     """An array on disk, read and written through tensorstore.
 
-    `chunk` is the unit of writing: the shard, if the array is sharded. `read_chunk` is that of decoding.
-    Up to `cache_bytes` of decoded chunks are kept for the next reads, which suits an unchanging array.
-
-    `earlier` is the path of an array that this one will replace. Chunks that come out the same are
-    hard-linked to it, so that they take no space twice.
+    * cache_bytes: memory for decoded chunks, which are kept for later reads; this suits an unchanging array.
+    * chunk: shape of the unit of writing, which is the shard if the array is sharded.
+    * read_chunk: shape of the unit of decoding.
+    * earlier: path of an array that this one will replace. Chunks that come out the same are hard-linked to
+      it, so that they do not take space twice.
     """
 
     earlier: Path | None = None
@@ -84,7 +84,7 @@ class Array:
         self.path = path
         self._metadata = metadata = read_metadata(path, "array")
         self._uniform_chunks: Memo[bytes] = Memo(16)
-        spec = {"driver": "zarr3", "kvstore": local_store(path), **EVERY_CHUNK}
+        spec = {"driver": "zarr3", "kvstore": local_store(path), **NO_FILL_OPTIONS}
         if cache_bytes:
             spec |= {"cache_pool": {"total_bytes_limit": cache_bytes}, "recheck_cached_data": False}
         try:
@@ -102,7 +102,7 @@ class Array:
         self.chunk: tuple[int, ...] = layout.write_chunk.shape or ()
         self.read_chunk: tuple[int, ...] = layout.read_chunk.shape or ()
         self._chunk_bytes = prod(self.chunk) * self.dtype.itemsize
-        if 0 in self.shape or not 0 < self._chunk_bytes <= LARGEST_CHUNK:
+        if 0 in self.shape or not 0 < self._chunk_bytes <= MAX_CHUNK_BYTES:
             raise StoreError(
                 f"{path}: emdiffuse does not write arrays of this size or with such chunks; recreate it"
             )
@@ -115,26 +115,27 @@ class Array:
         except ValueError as error:
             raise self._diagnose(box, error) from None
 
-    def _bands(self, part: Any) -> list[Any]:
-        """Divide a few wide slices into bands of rows, since a read holds the chunks of all their depth."""
-        if part.ndim != 3 or part.shape[0] >= self.read_chunk[0] or not part.size:
-            return [part]
-        (depth, rows, _) = self.read_chunk
-        (_, top, _) = part.origin
-        (_, height, width) = part.shape
-        rows *= max(READ_BYTES // (depth * rows * width * self.dtype.itemsize), 1)
+    def _bands(self, view: Any) -> list[Any]:
+        """Split a view of a few wide slices into bands of rows, since a read decodes whole chunks."""
+        if view.ndim != 3 or view.shape[0] >= self.read_chunk[0] or not view.size:
+            return [view]
+        depth, rows, _ = self.read_chunk
+        _, top, _ = view.origin
+        _, height, width = view.shape
+        chunk_row_bytes = depth * rows * width * self.dtype.itemsize
+        rows *= max(READ_BYTES // chunk_row_bytes, 1)
         edges = [top, *range(top // rows * rows + rows, top + height, rows), top + height]
-        return [part[:, start:stop] for start, stop in itertools.pairwise(edges)] if height > rows else [part]
+        return [view[:, start:stop] for start, stop in itertools.pairwise(edges)] if height > rows else [view]
 
     def _diagnose(self, box: Box, error: ValueError) -> Exception:
         """Return the exception for a failed read: `DamagedError` if a chunk is lost, else `AccessError`."""
         if is_usage_error(error):
             return error
         self.require_current()
-        omitted = whole_box(self.shape[len(box) :])
-        for index, _ in cells_in(with_bounds((*box, *omitted), self.shape), self.chunk, self.shape):
+        trailing_axes = whole_box(self.shape[len(box) :])
+        for index, _ in cells_in(with_bounds((*box, *trailing_axes), self.shape), self.chunk, self.shape):
             if problem := self.loss(index):
-                return DamagedError(self.path, self.chunk_path(index), problem, store_of(self.path))
+                return DamagedError(self.path, self.chunk_path(index), problem, enclosing_store(self.path))
         return AccessError(describe_failure(self.path, "read", os_error(error), first_line(error)))
 
     def __setitem__(self, box: Box, values: NDArray[Any]) -> None:
@@ -154,7 +155,7 @@ class Array:
             raise AccessError(failure) from None
 
     def _write_chunk(self, index: Sequence[int], values: NDArray[Any]) -> None:
-        content = self._encoded(index, values)
+        content = self._encode_cached(index, values)
         try:
             if content == self.earlier_chunk(index) and self._link_earlier(index, content):
                 return
@@ -163,14 +164,14 @@ class Array:
             raise AccessError(describe_failure(self.path, "written", error.errno or 0, str(error))) from None
 
     def earlier_chunk(self, index: Sequence[int]) -> bytes | None:
-        """Return the file of a chunk (or shard) in the `earlier` array, if it has one."""
+        """Return the bytes of a chunk (or shard) in the `earlier` array, if it has one."""
         if self.earlier is not None:
             with suppress(OSError):
-                return self._in_earlier(index).read_bytes()
+                return self._earlier_chunk_path(index).read_bytes()
         return None
 
     def take_over(self, index: Sequence[int], checksum: str) -> bool:
-        """Link a chunk (or shard) of the `earlier` array if it has this `checksum`; return whether it has."""
+        """Hard-link a chunk (or shard) of the `earlier` array if its checksum matches; return success."""
         content = self.earlier_chunk(index)
         if content is None or hashlib.sha256(content).hexdigest() != checksum:
             return False
@@ -181,23 +182,23 @@ class Array:
         return file_sha256(self.chunk_path(index))
 
     def _link_earlier(self, index: Sequence[int], content: bytes) -> bool:
-        """Link a chunk of the earlier array, unless it has lost this content or links are not possible."""
+        """Hard-link a chunk of the earlier array; return False if its content differs or linking fails."""
         try:
             with replaced_file(self.chunk_path(index), self.require_current) as path:
                 path.unlink()
-                os.link(self._in_earlier(index), path)
+                os.link(self._earlier_chunk_path(index), path)
                 if path.read_bytes() != content:
                     raise FileNotFoundError
         except OSError:
             return False
         return True
 
-    def _in_earlier(self, index: Sequence[int]) -> Path:
+    def _earlier_chunk_path(self, index: Sequence[int]) -> Path:
         assert self.earlier is not None
         return self.earlier / self.chunk_path(index).relative_to(self.path)
 
-    def _encoded(self, index: Sequence[int], values: NDArray[Any]) -> bytes:
-        """Return the file of a chunk (or shard); those of blank canvas are all alike, and encoded once."""
+    def _encode_cached(self, index: Sequence[int], values: NDArray[Any]) -> bytes:
+        """Return the bytes of a chunk (or shard); those of a single value are encoded once and cached."""
         value = uniform_value(values)
         if value is None:
             return self._encode(index, values)
@@ -205,7 +206,12 @@ class Array:
         return self._uniform_chunks.get(key, partial(self._encode, index, values))
 
     def _encode(self, index: Sequence[int], values: NDArray[Any]) -> bytes:
-        spec = {"driver": "zarr3", "kvstore": {"driver": "memory"}, "metadata": self._metadata, **EVERY_CHUNK}
+        spec = {
+            "driver": "zarr3",
+            "kvstore": {"driver": "memory"},
+            "metadata": self._metadata,
+            **NO_FILL_OPTIONS,
+        }
         context = ts.Context({"memory_key_value_store": {}}, parent=_CONTEXT)
         store = ts.open(spec, create=True, context=context).result()
         self._write(store, self.box(index), values, copy=False)
@@ -217,9 +223,9 @@ class Array:
         path = self.chunk_path(index)
         box = self.box(index)
         with suppress(OSError):  # reading its voxels will report this
-            if path.stat().st_size * BLANK_RATIO < self._chunk_bytes:
+            if path.stat().st_size * BLANK_COMPRESSION_RATIO < self._chunk_bytes:
                 first = self[_first_voxel(box)]
-                if path.read_bytes() == self._encoded(index, np.broadcast_to(first, shape_of(box))):
+                if path.read_bytes() == self._encode_cached(index, np.broadcast_to(first, shape_of(box))):
                     return first.flat[0]
         return None
 
@@ -228,7 +234,7 @@ class Array:
         require_hash(self.path, self.attributes.get("hash"))
 
     def loss(self, index: Sequence[int]) -> str | None:
-        """Return what is wrong with a chunk (or shard): missing or damaged; None if it can be decoded."""
+        """Describe how a chunk (or shard) is missing or damaged; return None if it can be decoded."""
         path = self.chunk_path(index)
         if not path.exists():
             return MISSING
@@ -241,13 +247,12 @@ class Array:
 
     def box(self, index: Sequence[int]) -> Box:
         """Return the box of the chunk (or shard) at a grid position, cropped to the array."""
-        return tuple(
-            slice(i * c, min((i + 1) * c, n)) for i, c, n in zip(index, self.chunk, self.shape, strict=True)
-        )
+        sides = zip(index, self.chunk, self.shape, strict=True)
+        return tuple(slice(i * size, min((i + 1) * size, length)) for i, size, length in sides)
 
     def boxes(self) -> Iterator[Box]:
         """Iterate over the boxes of all chunks (or shards), in the order of the grid."""
-        return map(self.box, np.ndindex(*self.grid))
+        return (self.box(index) for index in np.ndindex(*self.grid))
 
     def exists(self, index: Sequence[int]) -> bool:
         """Return whether the chunk (or shard) at a grid position was written."""
@@ -280,7 +285,7 @@ class Array:
         if lost := first_missing(self.path):
             self.require_current()
             raise DamagedError(
-                self.path, lost, "cut short" if lost.exists() else MISSING, store_of(self.path)
+                self.path, lost, "cut short" if lost.exists() else MISSING, enclosing_store(self.path)
             )
 
     def written(self) -> dict[tuple[int, ...], float]:
@@ -289,10 +294,11 @@ class Array:
         times = {}
         for path in files_below(root):
             if path.name.isdigit():
-                times[tuple(map(int, path.relative_to(root).parts))] = path.stat().st_mtime
+                index = tuple(int(name) for name in path.relative_to(root).parts)
+                times[index] = path.stat().st_mtime
         return times
 
-    def tidy(self) -> None:
+    def remove_temporary_files(self) -> None:
         """Remove the temporary files of killed writers; no writer may be active."""
         for path in files_below(self.path / "c"):
             if not path.name.isdigit():
@@ -326,7 +332,7 @@ def local_store(path: Path) -> dict[str, Any]:
 
 
 def require_hash(path: Path, expected: str | None) -> None:
-    """Raise `ReplacedError` unless an array exists, and has the attribute ``hash`` that it had before."""
+    """Raise `ReplacedError` unless an array exists and its attribute ``hash`` has the expected value."""
     try:
         attributes = read_attributes(path, "array")
     except StoreError:
@@ -337,7 +343,7 @@ def require_hash(path: Path, expected: str | None) -> None:
         raise ReplacedError(path)
 
 
-def store_of(path: Path) -> Path:
+def enclosing_store(path: Path) -> Path:
     """Return the store of an array: the outermost group around it, or the array itself."""
     while any((path.parent / name).exists() for name in ("zarr.json", KEPT)):
         path = path.parent
@@ -358,8 +364,11 @@ def create_array(
 ) -> Array:
     """Create an array, replacing an earlier one made by emdiffuse, if any.
 
-    `chunk` is the unit of reading; `shard`, a multiple of it, is the unit of writing. With `keep_chunks`
-    only the metadata are written, so several workers may create the same array. For `check` see `atomic`.
+    * chunk: shape of the unit of reading.
+    * shard: shape of the unit of writing, a multiple of `chunk`.
+    * axes: names of the dimensions.
+    * keep_chunks: write only the metadata, so that several workers may create the same array.
+    * check: called before the metadata are renamed into place, and may raise to prevent that; see `atomic`.
     """
     if path.exists() and not keep_chunks:
         prepare_output_folder(path)
@@ -368,8 +377,8 @@ def create_array(
     metadata = {
         "shape": [int(n) for n in shape],
         "data_type": dtype.name,
-        "chunk_grid": _named("regular", chunk_shape=[int(n) for n in shard or chunk]),
-        "chunk_key_encoding": _named("default", separator="/"),
+        "chunk_grid": _extension_spec("regular", chunk_shape=[int(n) for n in shard or chunk]),
+        "chunk_key_encoding": _extension_spec("default", separator="/"),
         "fill_value": dtype.type(0).item(),
         "codecs": _codecs(dtype.itemsize, None if shard is None else [int(n) for n in chunk]),
         "attributes": attributes or {},
@@ -386,21 +395,21 @@ def create_array(
 
 
 def _codecs(itemsize: int, inner_chunk: list[int] | None) -> list[dict[str, Any]]:
-    """Return Zstandard with a checksum, within shards if they have an `inner_chunk`."""
-    little_endian = _named("bytes", endian="little")
-    checksum = _named("crc32c")
+    """Return the codecs: Zstandard with a checksum, wrapped in shards if there is an `inner_chunk`."""
+    little_endian = _extension_spec("bytes", endian="little")
+    checksum = _extension_spec("crc32c")
     # on noisy EM voxels, level 1 is four times as fast as level 3, and its output 0.4 % larger
     shuffle = "shuffle" if itemsize > 1 else "noshuffle"
-    blosc = _named("blosc", typesize=itemsize, cname="zstd", clevel=1, shuffle=shuffle, blocksize=0)
-    codecs = [little_endian if itemsize > 1 else _named("bytes"), blosc, checksum]
+    blosc = _extension_spec("blosc", typesize=itemsize, cname="zstd", clevel=1, shuffle=shuffle, blocksize=0)
+    codecs = [little_endian if itemsize > 1 else _extension_spec("bytes"), blosc, checksum]
     if inner_chunk is None:
         return codecs
     index = {"index_codecs": [little_endian, checksum], "index_location": "end"}
-    return [_named("sharding_indexed", chunk_shape=inner_chunk, codecs=codecs, **index)]
+    return [_extension_spec("sharding_indexed", chunk_shape=inner_chunk, codecs=codecs, **index)]
 
 
-def _named(name: str, **configuration: Any) -> dict[str, Any]:
-    """Return an extension point of Zarr's metadata."""
+def _extension_spec(name: str, **configuration: Any) -> dict[str, Any]:
+    """Return the name and configuration of an extension, such as a codec, in Zarr's metadata."""
     return {"name": name, "configuration": configuration} if configuration else {"name": name}
 
 
@@ -408,7 +417,8 @@ def shard_shape(
     shape: Sequence[int], chunk: Sequence[int] = CHUNK, shard: Sequence[int] = SHARD
 ) -> tuple[int, ...]:
     """Return the shard shape of an array: whole chunks, no larger than the array needs."""
-    return tuple(min(s, ceil_to(n, c)) for n, c, s in zip(shape, chunk, shard, strict=True))
+    sides = zip(shape, chunk, shard, strict=True)
+    return tuple(min(shard_side, ceil_to(length, chunk_side)) for length, chunk_side, shard_side in sides)
 
 
 def slab_depth(shape: Sequence[int]) -> int:
@@ -429,7 +439,10 @@ def create_image_array(
     keep_chunks: bool = False,
     check: Check = None,
 ) -> Array:
-    """Create one level (z, y, x) of an OME-Zarr image, sharded, with the standard chunks."""
+    """Create one level (z, y, x) of an OME-Zarr image, sharded, with the standard chunks.
+
+    For the parameters see `create_array`.
+    """
     chunk = _image_chunk(shape)
     return create_array(
         path,

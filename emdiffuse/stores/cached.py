@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from functools import partial
 from math import prod
 from typing import Any
 
@@ -21,21 +20,21 @@ CACHE_BYTES = 2**28
 
 
 class UnchangedArray:
-    """An array whose reads raise `ReplacedError` once another run has put a new one in its place."""
+    """An array whose reads raise `ReplacedError` once another run has replaced it."""
 
     def __init__(self, array: Array) -> None:
         self.array = array
         self.shape = array.shape
         self.dtype = array.dtype
-        self._written = self._written_at()
+        self._opened_mtime = self._metadata_mtime()
 
     def __getitem__(self, box: Box) -> NDArray[Any]:
         values = self.array[box]
-        if self._written_at() != self._written:
+        if self._metadata_mtime() != self._opened_mtime:
             raise ReplacedError(self.array.path)
         return values
 
-    def _written_at(self) -> int:
+    def _metadata_mtime(self) -> int:
         return (self.array.path / "zarr.json").stat().st_mtime_ns
 
 
@@ -43,31 +42,33 @@ class CachedArray:
     """An array (z, y, x) that is read in whole cells, of which the most recent ones are kept.
 
     A chunk is 32 slices deep, so reading slice by slice would decode each chunk 32 times. The cache holds
-    `CACHE_BYTES`, or `fewest` cells if these need more.
+    `CACHE_BYTES`, or `min_cells` cells if these need more.
+
+    * cell: shape (z, y, x) of the blocks that are read and cached.
     """
 
-    def __init__(self, array: Voxels, cell: Sequence[int], fewest: int = 1) -> None:
+    def __init__(self, array: Voxels, cell: Sequence[int], min_cells: int = 1) -> None:
         self.array = array
         self.shape = array.shape
         self.dtype = array.dtype
-        self.cell = tuple(map(min, cell, array.shape))
-        self.capacity = max(CACHE_BYTES // (prod(self.cell) * self.dtype.itemsize), fewest)
+        self.cell = tuple(min(side, length) for side, length in zip(cell, array.shape, strict=False))
+        self.capacity = max(CACHE_BYTES // (prod(self.cell) * self.dtype.itemsize), min_cells)
         self._cells: Memo[NDArray[Any]] = Memo(self.capacity)
 
     def __getitem__(self, box: Box) -> NDArray[Any]:
-        """Return a box, which must not be changed: within one cell it is a view."""
+        """Return the voxels of a box. Do not modify them: within a single cell, they are a view."""
         box = with_bounds(box, self.shape)
         cells = list(cells_in(box, self.cell, self.shape))
         if len(cells) == 1:
             ((index, cell),) = cells
-            return self._decoded(index, cell)[relative_to(box, cell)]
+            return self._read_cell(index, cell)[relative_to(box, cell)]
         values = np.empty(shape_of(box), self.dtype)
         for index, cell in cells:
             overlap = intersect(cell, box)
-            values[relative_to(overlap, box)] = self._decoded(index, cell)[relative_to(overlap, cell)]
+            values[relative_to(overlap, box)] = self._read_cell(index, cell)[relative_to(overlap, cell)]
         return values
 
-    def _decoded(self, index: tuple[int, ...], cell: Box) -> NDArray[Any]:
-        values = self._cells.get(index, partial(self.array.__getitem__, cell)).view()
+    def _read_cell(self, index: tuple[int, ...], cell: Box) -> NDArray[Any]:
+        values = self._cells.get(index, lambda: self.array[cell]).view()
         values.flags.writeable = False
         return values

@@ -1,4 +1,7 @@
-"""Measure the cells of a volume. `record` says when that is done, and where the measures are kept."""
+"""Measure statistics, such as noise and contrast, in a grid of cells on each slice of a volume.
+
+The module `record` decides when they are measured, and where they are stored.
+"""
 
 from __future__ import annotations
 
@@ -19,14 +22,18 @@ from emdiffuse.imaging.voxels import Voxels
 from emdiffuse.runtime.threads import Memo
 from emdiffuse.stores.array import SHARD
 
-POLARITY_EVERY = 7
-"""Of a wide slice, one in so many cells gets a polarity, which is costly and is pooled widely."""
+POLARITY_STRIDE = 7
+"""In a wide slice, polarity is measured in every n-th cell: it is costly, and is averaged widely."""
 LEAST_TISSUE = 0.1
-"""Fraction of tissue from which a cell counts as showing some."""
+"""Smallest fraction of tissue for which a cell counts as tissue."""
 
 
 class Record(ABC):
-    """The record of the `valid` part of some voxels, of which some slices are `missing`."""
+    """The statistics of a volume in a grid of cells (z, row, column).
+
+    * valid: rows and columns of the image, without a data bar.
+    * missing: slices that are not measured.
+    """
 
     def __init__(self, voxels: Voxels, valid: Box, missing: Collection[int]) -> None:
         self.voxels = voxels
@@ -35,41 +42,41 @@ class Record(ABC):
         self.shape = (voxels.shape[0], *self.grid.shape)
 
     def read(self, zs: range, cells: Box | None = None) -> Measures:
-        """Return the measures (z, row, column) of some cells in some slices, or of all their cells."""
+        """Return the measures (z, row, column) of a range of slices, in the given cells or in all."""
         box = (slice(zs.start, zs.stop), *(cells or self.grid.whole))
         return Measures(*np.moveaxis(self._values(box), -1, 0))
 
     def curves(self) -> Measures:
-        """Return the mean tissue of each slice, and the medians of the other measures in its tissue."""
+        """Return each slice's mean tissue fraction, and the medians of the other measures in its tissue."""
         slabs = []
         for start in range(0, self.shape[0], SHARD[0]):
             cells = self.read(range(start, min(start + SHARD[0], self.shape[0])))
             has_tissue = cells.tissue >= LEAST_TISSUE
-            counted = has_tissue | ~has_tissue.any((1, 2), keepdims=True)
+            included = has_tissue | ~has_tissue.any(axis=(1, 2), keepdims=True)
             with warnings.catch_warnings(action="ignore", category=RuntimeWarning):  # of missing slices
-                medians = Measures(*np.nanmedian(np.where(counted, cells, np.nan), (2, 3)))
-            slabs.append(medians._replace(tissue=np.nan_to_num(cells.tissue).mean((1, 2))))
-        return Measures(*np.concatenate(slabs, 1))
+                medians = Measures(*np.nanmedian(np.where(included, cells, np.nan), axis=(2, 3)))
+            slabs.append(medians._replace(tissue=np.nan_to_num(cells.tissue).mean(axis=(1, 2))))
+        return Measures(*np.concatenate(slabs, axis=1))
 
     @abstractmethod
     def _values(self, box: Box) -> Values:
         """Return the measures (z, row, column, measure) of a box of cells."""
 
-    def _in_groups(self, box: Box, group: Sequence[int], read: Callable[[Box], Values]) -> Values:
-        """Return the measures of a box of cells, which are read in the groups of a fixed grid."""
-        values = unmeasured(box)
-        for _, cells in cells_in(box, group, self.shape):
-            common = intersect(cells, box)
-            values[relative_to(common, box)] = read(common)
+    def _read_in_groups(self, box: Box, group_shape: Sequence[int], read: Callable[[Box], Values]) -> Values:
+        """Return the measures of a box of cells, calling `read` once for each group of a fixed grid."""
+        values = nan_measures(box)
+        for _, cells in cells_in(box, group_shape, self.shape):
+            overlap = intersect(cells, box)
+            values[relative_to(overlap, box)] = read(overlap)
         return values
 
     def _compared(self, zs: slice) -> range:
-        """Return some slices and the two that adjoin them."""
+        """Return a range of slices, extended by one slice on each side."""
         return range(max(zs.start - 1, 0), min(zs.stop + 1, self.shape[0]))
 
-    def _measure(self, box: Box, wanted: NDArray[np.bool_] | None = None) -> Values:
-        """Read a box of cells at once, and measure all of them, or those that are `wanted`."""
-        values = unmeasured(box)
+    def _measure(self, box: Box, selected: NDArray[np.bool_] | None = None) -> Values:
+        """Read the pixels of a box of cells at once, and measure the selected cells, or all of them."""
+        values = nan_measures(box)
         zs = self._compared(box[0])
         area = self.grid.pixels(box[1:])
         pixels = self.voxels[(slice(zs.start, zs.stop), *area)]
@@ -79,25 +86,27 @@ class Record(ABC):
             images = {z: image[cell] for z, image in zip(zs, pixels, strict=True) if z not in self.missing}
             spectra: Memo[Spectra] = Memo(3)
             for n, z in enumerate(range(box[0].start, box[0].stop)):
-                if z in images and (wanted is None or wanted[n, row, column]):
-                    values[n, row, column] = _measure_among(images, spectra, z, self._has_polarity(z, *index))
+                if z in images and (selected is None or selected[n, row, column]):
+                    values[n, row, column] = _measure_with_neighbours(
+                        images, spectra, z, self._measures_polarity(z, *index)
+                    )
         return values
 
-    def _has_polarity(self, z: int, row: int, column: int) -> bool:
-        """Return whether it is the turn of a cell, which comes sooner if there are few."""
+    def _measures_polarity(self, z: int, row: int, column: int) -> bool:
+        """Return whether polarity is measured in a cell; slices with few cells use a shorter stride."""
         _, rows, columns = self.shape
-        return (z + 2 * row + column) % min(rows * columns, POLARITY_EVERY) == 0
+        return (z + 2 * row + column) % min(rows * columns, POLARITY_STRIDE) == 0
 
 
-def unmeasured(box: Box) -> Values:
-    """Return the values of a box of cells before they are measured."""
+def nan_measures(box: Box) -> Values:
+    """Return an array of NaN for the measures of a box of cells."""
     return np.full((*shape_of(box), len(UNMEASURED)), np.nan, np.float32)
 
 
 @np.errstate(all="ignore")  # floating-point images may hold any value
-def _measure_among(
+def _measure_with_neighbours(
     images: dict[int, NDArray[Any]], spectra: Memo[Spectra], z: int, with_polarity: bool
 ) -> Values:
-    """Measure one of the images of a cell; the `spectra` of each are computed once."""
+    """Measure a cell of slice z against the adjacent slices; `spectra` caches the spectra by slice."""
     nearby = {n: spectra.get(n, partial(Spectra, images[n])) for n in (z - 1, z, z + 1) if n in images}
     return np.array(measure_cell(nearby[z], nearby.get(z - 1), nearby.get(z + 1), with_polarity), np.float32)

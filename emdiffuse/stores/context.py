@@ -13,12 +13,12 @@ from emdiffuse.runtime.errors import DataError
 from emdiffuse.stores.volume import Volume
 
 
-def context_slices(z: int, slices: int, missing: Sequence[int] = ()) -> tuple[int, ...]:
-    """Return the slice before, the slice itself, and the slice after."""
+def context_slices(z: int, slice_count: int, missing: Sequence[int] = ()) -> tuple[int, ...]:
+    """Return the numbers of the trusted slice before z, of z itself, and of the trusted slice after it."""
     untrusted = frozenset(missing)
-    sides = range(z - 1, -1, -1), range(z + 1, slices)
-    found = (next((s for s in side if s not in untrusted), None) for side in sides)
-    nearest = [s for s in found if s is not None]
+    sides = range(z - 1, -1, -1), range(z + 1, slice_count)
+    candidates = (next((n for n in side if n not in untrusted), None) for side in sides)
+    nearest = [n for n in candidates if n is not None]
     if not nearest:
         raise DataError(
             "this model needs neighbouring slices, but there is only one slice; at least two are needed"
@@ -29,13 +29,13 @@ def context_slices(z: int, slices: int, missing: Sequence[int] = ()) -> tuple[in
 def require_neighbours(volume: Volume) -> None:
     """Refuse images that have no neighbouring slices."""
     degraded = volume.facts.degraded or {}
-    separate = volume.facts.kind == "images" and degraded.get("every") != 1
-    require_several(1 if separate else volume.array.shape[0], volume.path)
+    is_separate = volume.facts.kind == "images" and degraded.get("every") != 1
+    require_several(1 if is_separate else volume.array.shape[0], volume.path)
 
 
-def require_several(slices: int, path: Path | str) -> None:
+def require_several(slice_count: int, path: Path | str) -> None:
     """Refuse a single image."""
-    if slices < 2:
+    if slice_count < 2:
         raise DataError(
             f"{path}: this model needs the neighbouring slices of a volume, but separate images "
             "have none; use a model without `patches.context`",

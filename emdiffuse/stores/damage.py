@@ -1,7 +1,7 @@
 """Distinguish damaged chunks from failures of the machine in the errors of tensorstore.
 
 * A chunk is damaged if all its bytes were read and cannot be decoded. Too many open files, no memory, no
-  permission, or an unresponsive disk or share prove nothing about it.
+  permission, or an unresponsive disk or network drive prove nothing about it.
 """
 
 from __future__ import annotations
@@ -20,25 +20,30 @@ from emdiffuse.runtime.system import errno_of
 MISSING = "missing"
 
 
-def damage_of(path: Path, metadata: Path, box: Box, size: int) -> str | None:
-    """Return what is wrong with a chunk (or shard) that holds a `box` of `size` bytes; None if nothing is.
+def damage_of(path: Path, metadata: Path, box: Box, chunk_bytes: int) -> str | None:
+    """Describe the damage of a chunk (or shard); return None if it can be decoded.
 
     All its bytes are read first and then decoded in memory, so that file errors are not mistaken for damage.
     Memory for the result is allocated first, because a decoder without memory fails as on damaged data.
+
+    * path: the file of the chunk.
+    * metadata: the ``zarr.json`` of its array.
+    * box: the voxels that the chunk holds.
+    * chunk_bytes: its size when decoded.
     """
     try:
         content = path.read_bytes()
-        text = metadata.read_bytes()
-        bytearray(2 * size)
+        metadata_content = metadata.read_bytes()
+        bytearray(2 * chunk_bytes)
     except OSError as error:
         raise AccessError(describe_failure(path, "read", error.errno or 0, str(error))) from None
     except MemoryError:
         raise AccessError(describe_failure(path, "read", errno.ENOMEM)) from None
     index = path.parts[-len(box) :]
     context = ts.Context()
-    copy = ts.KvStore.open({"driver": "memory"}, context=context).result()
-    copy["zarr.json"] = text
-    copy["/".join(("c", *index))] = content
+    memory_store = ts.KvStore.open({"driver": "memory"}, context=context).result()
+    memory_store["zarr.json"] = metadata_content
+    memory_store["/".join(("c", *index))] = content
     try:
         spec = {"driver": "zarr3", "kvstore": {"driver": "memory"}, "fill_missing_data_reads": False}
         ts.open(spec, context=context).result()[box].read().result()

@@ -1,10 +1,10 @@
-"""Digests of the slices of an image, by which a later run finds what a change has left alone.
+"""Digests of the slices of an image, by which a later run finds the parts that have not changed.
 
 * The provenance of a store (`provenance.Link`) changes as a whole. Its digests change only where its voxels
   may: equal digests mean equal voxels, also between stores of different provenance.
 * A converted or aligned image records a digest of the pixels of each slice. A restored image records a digest
-  of all that each of its *slabs*, the slices of one row of shards, was computed from.
-* Digests are an attribute of the array. They follow it when it is linked, and end when it is created anew.
+  of the inputs of each *slab* (the slices of one layer of shards).
+* Digests are an attribute of the array. Linking the array keeps them, and recreating it drops them.
 """
 
 from __future__ import annotations
@@ -26,17 +26,19 @@ from emdiffuse.stores.metadata import read_attributes, read_metadata
 from emdiffuse.stores.volume import Volume
 
 ATTRIBUTE = "digests"
-LENGTH = 16
+DIGEST_LENGTH = 16
 """Hexadecimal digits of the digest of a slice."""
 UNKNOWN = ""
-"""Stands for the digest of voxels whose origin is in doubt."""
+"""Placeholder for the digest of voxels whose origin is uncertain."""
 
 
 class Digests(Record):
-    """The digests of an array: each of the `values` covers `depth` consecutive slices.
+    """The digests of an array.
 
-    `settings` has a digest of each thing that all values depend on, under a name that a message can show.
-    `inputs` has the digests of the slices that a restored image was made from.
+    * depth: number of consecutive slices that each value covers.
+    * values: the digests, in the order of the slices.
+    * settings: a digest of each setting that all values depend on, under a name that a message can show.
+    * inputs: the digests of the slices that a restored image was made from.
     """
 
     depth: int = Field(ge=1)
@@ -49,7 +51,7 @@ class Digests(Record):
         """The digests of the pixels of the measured slices, if they are recorded."""
         return self.inputs if self.settings else self.values
 
-    def of_slice(self, z: int) -> str:
+    def digest_at(self, z: int) -> str:
         """Return the digest that covers a slice; `UNKNOWN` beyond the end."""
         number = z // self.depth
         return self.values[number] if number < len(self.values) else UNKNOWN
@@ -72,13 +74,17 @@ def write_digests(array: Path, digests: Digests, check: Check = None) -> None:
 
 
 def slice_digests(volume: Volume) -> list[str]:
-    """Return a digest of each slice of a volume; where it records none, that is its provenance."""
+    """Return a digest of each slice of a volume, falling back on the hash of its provenance."""
     digests = read_digests(volume.array.path) or Digests(depth=1, values=())
-    return [digests.of_slice(z) or volume.made.hash for z in range(volume.array.shape[0])]
+    return [digests.digest_at(z) or volume.made.hash for z in range(volume.array.shape[0])]
 
 
 def record_pixel_digests(array: Array, label: str, journal: Journal, threads: int) -> list[str]:
-    """Record a digest of the pixels of each slice in an array, and return them; workers may share this."""
+    """Record a digest of the pixels of each slice in an array, and return the digests.
+
+    * label: text of the progress bar.
+    * journal: lets several workers divide the work, and resume it.
+    """
     slices, height, width = array.shape
 
     def digest_slab(zs: range) -> Iterator[str]:
@@ -87,7 +93,7 @@ def record_pixel_digests(array: Array, label: str, journal: Journal, threads: in
         for _, shard in cells_in(slab, array.chunk, array.shape):
             for checksum, plane in zip(checksums, array[shard], strict=True):
                 checksum.update(np.ascontiguousarray(plane).data)
-        return (checksum.hexdigest()[:LENGTH] for checksum in checksums)
+        return (checksum.hexdigest()[:DIGEST_LENGTH] for checksum in checksums)
 
     values = journal.map("digests", digest_slab, slices, label, "slice", size=array.chunk[0], threads=threads)
     if journal.share is None:
@@ -96,8 +102,8 @@ def record_pixel_digests(array: Array, label: str, journal: Journal, threads: in
 
 
 def record_copies(array: Array, sources: Mapping[int, int], journal: Journal) -> None:
-    """Update the digests of an array in which some slices were overwritten with their `sources`."""
+    """Update the digests of an array after slices were copied; `sources` maps each copy to its original."""
     digests = read_digests(array.path)
     if digests is not None and sources and journal.share is None:
-        values = tuple(digests.of_slice(sources.get(z, z)) for z in range(array.shape[0]))
+        values = tuple(digests.digest_at(sources.get(z, z)) for z in range(array.shape[0]))
         write_digests(array.path, Digests(depth=1, values=values), journal.require_current)

@@ -1,6 +1,6 @@
 """What is wrong with some slices of a stack, what was done about it, and what the user can do instead.
 
-A converted volume keeps its findings among its facts. Warnings, the report, `progress` and the table of
+A converted volume keeps its findings among its metadata. Warnings, the report, `progress` and the table of
 slices all take their words from here. Slices are counted from 0 within any crop, as `without` counts them.
 """
 
@@ -42,23 +42,27 @@ KINDS = {
 }
 """What each kind of finding says about its slices."""
 CHANGES = ("blurred", "noisy", "brighter", "darker")
-"""Kinds that the record shows. In a stack that is aligned, they refer to the aligned slices."""
+"""Kinds that the cell statistics reveal. In a stack that is aligned, they refer to the aligned slices."""
 TURNS = ("mirrored", "rotated")
 """Kinds that the alignment finds and corrects."""
 HARMLESS = ("noisy", "brighter", "darker")
 """Kinds that leave the tissue as it is, and that a restoration allows for."""
 MAX_BRIDGED = 3
-"""Most consecutive slices for which leaving them out is proposed."""
-MAX_PLACES = 3
-"""Most places in a slice that a statement names."""
+"""Maximum number of consecutive slices that the user is advised to leave out."""
+MAX_NAMED_REGIONS = 3
+"""Maximum number of regions of a slice that a message names."""
 
 
 class Finding(Record):
-    """One defect of the slices `first` to `last`, or of a `region` of them.
+    """One defect of a run of slices, or of a region of them.
 
-    `files` names the files of these two slices, if the stack has several. `rest` is the largest part of the
-    source without a lasting defect. A slice that is damaged in several places has the smaller ones
-    `elsewhere`. Damage is `uncertain` if the adjacent slices do not show that it cannot be tissue.
+    * first, last: the first and the last slice, inclusive.
+    * action: what was done about the defect.
+    * region: the damaged region, or the largest if there are several.
+    * files: the files of the first and the last slice, if the stack has several.
+    * rest: the largest part of the source without a lasting defect.
+    * elsewhere: the smaller damaged regions.
+    * uncertain: whether the damage could also be tissue, judging by the adjacent slices.
     """
 
     kind: str = Field(pattern=f"^({'|'.join(KINDS)})$")
@@ -91,9 +95,10 @@ class Finding(Record):
         """Whether the defect reaches the result, so that the user has to judge it."""
         return self.action == "kept" and self.kind not in HARMLESS
 
-    def named(self, file_of: Callable[[int], str]) -> Finding:
+    def named(self, file_name: Callable[[int], str]) -> Finding:
         """Return the finding with the names of its files."""
-        return self.but(files=tuple(filter(None, map(file_of, (self.first, self.last)))))
+        names = [file_name(z) for z in (self.first, self.last)]
+        return self.but(files=tuple(name for name in names if name))
 
     @property
     def statement(self) -> str:
@@ -103,9 +108,9 @@ class Finding(Record):
             subject += f" ({' to '.join(dict.fromkeys(self.files))})"
         verb = "is" if self.first == self.last else "are"
         statement = f"{subject} {verb} {KINDS[self.kind]}"
-        for top, bottom, left, right in self.regions[:MAX_PLACES]:
+        for top, bottom, left, right in self.regions[:MAX_NAMED_REGIONS]:
             statement += f", around x = {(left + right) // 2} and y = {(top + bottom) // 2}"
-        return f"{statement}, and elsewhere" if len(self.regions) > MAX_PLACES else statement
+        return f"{statement}, and elsewhere" if len(self.regions) > MAX_NAMED_REGIONS else statement
 
     @property
     def treatment(self) -> str:
@@ -120,7 +125,7 @@ class Finding(Record):
         return f"{subject} {self.action}."
 
     def advice(self, findings: Sequence[Finding]) -> str:
-        """Return the setting for another treatment, as a sentence; `findings` are all those of the stack."""
+        """Return a sentence on how to treat the defect differently; `findings` are all those of the stack."""
         them = "it" if self.first == self.last else "them"
         if self.kind in ("excluded", "missing", "masked", "noisy"):
             return ""
@@ -158,7 +163,7 @@ class Finding(Record):
 
 
 def slices_of(findings: Iterable[Finding]) -> set[int]:
-    """Return the numbers of all slices that some findings are about."""
+    """Return the numbers of all slices that the findings affect."""
     return {z for finding in findings for z in finding.slices}
 
 

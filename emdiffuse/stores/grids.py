@@ -14,12 +14,14 @@ def whole_box(shape: Sequence[int]) -> Box:
 
 def covering_cells(box: Box, cell: Sequence[int]) -> Box:
     """Return the part of the grid whose cells overlap a box."""
-    return tuple(slice(side.start // n, -(-side.stop // n)) for side, n in zip(box, cell, strict=True))
+    return tuple(
+        slice(side.start // size, -(-side.stop // size)) for side, size in zip(box, cell, strict=True)
+    )
 
 
 def grid_shape(shape: Sequence[int], cell: Sequence[int]) -> tuple[int, ...]:
     """Return the number of cells along each axis."""
-    return tuple(-(-length // n) for length, n in zip(shape, cell, strict=True))
+    return tuple(-(-length // size) for length, size in zip(shape, cell, strict=True))
 
 
 def grid_boxes(shape: Sequence[int], cell: Sequence[int]) -> list[Box]:

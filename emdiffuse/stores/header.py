@@ -39,4 +39,4 @@ class LazyVolume(Protocol):
         """What is known without measuring."""
 
     def measured_around(self, first: int, last: int) -> Volume:
-        """Return a volume whose facts are valid for slices `first` to `last` and their neighbours."""
+        """Return a volume whose metadata are valid for slices `first` to `last` and their neighbours."""

@@ -2,13 +2,13 @@
 
 * Every slice has its own range, `low` to `high`, which is mapped to -1 to 1 (or 1 to -1 for inverted
   contrast): separate images independently, slices of a volume with ranges that vary smoothly along z (see
-  `intensities.matched_ranges`). Ranges are measured once, at acquisition, and stored as facts, so that every
-  tile and worker scales alike.
+  `intensities.matched_ranges`). Ranges are measured once, at acquisition, and stored as metadata, so that
+  every tile and worker scales alike.
 * Between two slices the range is interpolated by cubics (`interpolated`), which follow wave-like changes of
   brightness; generated slices are mapped back to intensities by it. Beyond the ends it is that of the
   outermost slice.
 * Nothing is clipped, but outliers and padding are hidden from networks.
-* The authors' networks know another range. Only the network sees it; see `to_published_range`.
+* The authors' networks were trained on another range. Only the network sees it; see `to_published_range`.
 """
 
 from __future__ import annotations
@@ -30,14 +30,14 @@ MEDIAN_RADIUS = 2
 """Half width in pixels of the neighbourhood whose median replaces a hidden pixel."""
 INPAINT_PASSES = 4
 """Number of median passes that fill a particle from the outside in."""
-PUBLISHED_WIDTH = 2.5
+PUBLISHED_RANGE_RATIO = 2.5
 """Ratio of the whole range of 8 bits to the measured one in the authors' scans; it varies from 2.3 to 2.8."""
 Ranges = tuple[tuple[float, ...], tuple[float, ...]]
 """The low and the high end of the range of each slice."""
 
 
 class Intensity(BaseModel):
-    """The intensity facts of a store.
+    """The intensity ranges of the slices of a store.
 
     * minimum, maximum: extremes of all finite values.
     * low, high: the median range of the slices.
@@ -72,7 +72,10 @@ class Intensity(BaseModel):
         ranges = zip((self.low, *self.lows), (self.high, *self.highs), strict=True)
         if self.distance <= 0 or any(low >= high for low, high in ranges):
             raise ValueError("the intensity range is empty")
-        for lows, highs in filter(None, (self.matched, self.steady)):
+        for ends in (self.matched, self.steady):
+            if not ends:
+                continue
+            lows, highs = ends
             if not lows or any(low >= high for low, high in zip(lows, highs, strict=True)):
                 raise ValueError("the intensity range is empty")
         return self
@@ -88,7 +91,10 @@ class Intensity(BaseModel):
         return self.high - self.low
 
     def at(self, slices: ArrayLike | Iterable[float] | None = None) -> Scaling:
-        """Return the scaling of several slices, of one, or of a typical one; numbers may be fractional."""
+        """Return the scaling of several slices, of one, or by default of a typical one.
+
+        Slice numbers may be fractional.
+        """
         sign = -1 if self.invert else 1
         if slices is None:
             return Scaling(np.array(self.low), np.array(self.high), sign)
@@ -100,38 +106,38 @@ class Intensity(BaseModel):
         if self.centres:
             positions = np.interp(positions, self.centres, np.arange(len(self.centres)))
         if self.linear:
-            low, high = _linearly_interpolated(self.ranges, positions)
+            low, high = _interpolate_linearly(self.ranges, positions)
         else:
             low, high = interpolated(self.ranges, positions)
         shape = (-1, 1, 1) if positions.ndim else ()
         return Scaling(np.reshape(low, shape), np.reshape(high, shape), sign)
 
     def only(self, entry: int) -> Intensity:
-        """Return the facts of one of the images."""
+        """Return the intensity range of a single image of the stack."""
         low, high = self.ranges[:, min(entry, self.ranges.shape[1] - 1)].tolist()
         return Intensity(low=low, high=high, invert=self.invert)
 
     def with_ranges(self, ranges: ArrayLike) -> Intensity:
-        """Return the facts with other `lows` and `highs`, (2, entries)."""
+        """Return a copy with other `lows` and `highs`, given as (2, entries)."""
         lows, highs = _as_tuples(ranges)
         return self._replace(lows=lows, highs=highs)
 
     def with_matched(self, matched: ArrayLike, steady: ArrayLike) -> Intensity:
-        """Return the facts with these ranges (2, entries); the matched ones are also `lows` and `highs`."""
+        """Return a copy with these ranges (2, entries); the matched ones also become `lows` and `highs`."""
         flickers = not np.array_equal(matched, steady)
         scaled = self.with_ranges(matched)
         return scaled._replace(matched=_as_tuples(matched), steady=_as_tuples(steady) if flickers else None)
 
     def without_matched(self) -> Intensity:
-        """Return the facts without `matched` and `steady`."""
+        """Return a copy without `matched` and `steady`."""
         return self._replace(matched=None, steady=None)
 
     def centred_at(self, centres: tuple[float, ...]) -> Intensity:
-        """Return the facts of a volume in which the entries lie at these positions."""
+        """Return a copy whose entries lie at these positions along z."""
         return self._replace(centres=centres)
 
     def as_linear(self) -> Intensity:
-        """Return the facts with ranges that are interpolated linearly."""
+        """Return a copy whose ranges are interpolated linearly."""
         return self._replace(linear=True)
 
     def _replace(self, **changes: Any) -> Intensity:
@@ -140,7 +146,7 @@ class Intensity(BaseModel):
         return Intensity.model_construct(**(fields | changes))
 
     def stretched(self, factor: float, start: float = 0.0) -> Intensity:
-        """Return the facts of a volume with `factor` slices from one entry to the next, after `start`."""
+        """Return a copy for a volume with `factor` times as many slices, shifted by `start` slices."""
         return self._replace(distance=self.distance * factor, start=self.start * factor + start)
 
     def as_facts(self) -> dict[str, Any]:
@@ -153,9 +159,7 @@ def _as_tuples(ranges: ArrayLike) -> Ranges:
     return tuple(lows), tuple(highs)
 
 
-def _linearly_interpolated(
-    ranges: NDArray[np.float64], positions: NDArray[np.float64]
-) -> NDArray[np.float64]:
+def _interpolate_linearly(ranges: NDArray[np.float64], positions: NDArray[np.float64]) -> NDArray[np.float64]:
     return np.stack([np.interp(positions, np.arange(len(ends)), ends) for ends in ranges])
 
 
@@ -173,25 +177,41 @@ def interpolated(ranges: NDArray[np.float64], positions: NDArray[np.float64]) ->
     if not np.any(positions % 1):
         return ranges[:, positions.astype(int)]
     if last < 2:
-        return _linearly_interpolated(ranges, positions)
-    lowest = max(min(int(positions.min()), last - 1) - 2, 0)  # slopes depend on two slices on each side
-    ranges = ranges[:, lowest : int(positions.max()) + 4]
-    positions = positions - lowest
+        return _interpolate_linearly(ranges, positions)
+
+    # Keep only the slices that the positions depend on.
+    window_start = max(min(int(positions.min()), last - 1) - 2, 0)  # slopes depend on two slices on each side
+    ranges = ranges[:, window_start : int(positions.max()) + 4]
+    positions = positions - window_start
     last = ranges.shape[1] - 1
-    steps = np.diff(ranges)
-    before = 2 * steps[:, :1] - steps[:, 1:2]
-    after = 2 * steps[:, -1:] - steps[:, -2:-1]
-    steps = np.concatenate([2 * before - steps[:, :1], before, steps, after, 2 * after - steps[:, -1:]], 1)
-    roughness = np.abs(np.diff(steps)) + np.abs(steps[:, 1:] + steps[:, :-1]) / 2
-    left, right = roughness[:, 2:], roughness[:, :-2]
-    weights = np.where(left + right > 0, left + right, 1)
-    slopes = (left * steps[:, 1:-2] + right * steps[:, 2:-1]) / weights
+
+    # Extrapolate two further secants beyond each end.
+    secants = np.diff(ranges)
+    before = 2 * secants[:, :1] - secants[:, 1:2]
+    after = 2 * secants[:, -1:] - secants[:, -2:-1]
+    secants = np.concatenate(
+        [2 * before - secants[:, :1], before, secants, after, 2 * after - secants[:, -1:]], 1
+    )
+
+    # Weight the two secants at each slice to get its slope.
+    roughness = np.abs(np.diff(secants)) + np.abs(secants[:, 1:] + secants[:, :-1]) / 2
+    left = roughness[:, 2:]
+    right = roughness[:, :-2]
+    total_weight = np.where(left + right > 0, left + right, 1)
+    slopes = (left * secants[:, 1:-2] + right * secants[:, 2:-1]) / total_weight
+
+    # Evaluate the cubic Hermite polynomial as a straight line plus a correction.
     start = np.minimum(positions.astype(int), last - 1)
     t = positions - start
-    first, second = ranges[:, start], ranges[:, start + 1]
+    first = ranges[:, start]
+    second = ranges[:, start + 1]
     linear = np.where(first == second, first, (1 - t) * first + t * second)  # exact at both ends
-    bend = (1 - t) * (slopes[:, start] - (second - first)) - t * (slopes[:, start + 1] - (second - first))
-    cubic = linear + t * (1 - t) * bend
+    curvature = (1 - t) * (slopes[:, start] - (second - first)) - t * (
+        slopes[:, start + 1] - (second - first)
+    )
+    cubic = linear + t * (1 - t) * curvature
+
+    # Fall back on the straight line where the range would become too narrow.
     min_span = np.minimum(first[1] - first[0], second[1] - second[0]) / 2
     result: NDArray[np.float64] = np.where(cubic[1] - cubic[0] >= min_span, cubic, linear)
     return result
@@ -232,27 +252,27 @@ def to_unit(values: ArrayLike, scaling: Scaling) -> NDArray[np.float32]:
     """Map intensities from [low, high] to [-1, 1], or [1, -1] if inverted, without clipping."""
     values = np.asarray(values)
     # floats may be far from 0, or tiny: their differences need float64 precision
-    exact = np.float64 if values.dtype.kind == "f" else np.float32
-    factor = (scaling.sign * 2 / scaling.span).astype(exact)
-    unit: NDArray[Any] = values.astype(exact)
-    unit -= scaling.low.astype(exact)
-    unit *= factor
-    result: NDArray[np.float32] = unit.astype(np.float32, copy=False)
+    working_dtype = np.float64 if values.dtype.kind == "f" else np.float32
+    factor = (scaling.sign * 2 / scaling.span).astype(working_dtype)
+    scaled: NDArray[Any] = values.astype(working_dtype)
+    scaled -= scaling.low.astype(working_dtype)
+    scaled *= factor
+    result: NDArray[np.float32] = scaled.astype(np.float32, copy=False)
     result -= np.float32(scaling.sign)
     return result
 
 
 def from_unit(values: ArrayLike, scaling: Scaling) -> NDArray[np.float32]:
     """Map -1 to `low` and 1 to `high`: the inverse of `to_unit`, as float32, neither rounded nor clipped."""
-    unit: NDArray[np.float32] = np.asarray(values, np.float32) + np.float32(scaling.sign)
-    return unit * (scaling.sign * scaling.span / 2).astype(np.float32) + scaling.low.astype(np.float32)
+    shifted: NDArray[np.float32] = np.asarray(values, np.float32) + np.float32(scaling.sign)
+    return shifted * (scaling.sign * scaling.span / 2).astype(np.float32) + scaling.low.astype(np.float32)
 
 
 def to_published_range(scaling: Scaling, dtype: np.dtype[Any]) -> NDArray[np.float32]:
-    """Return the gain and the offset, (2, ...), that take values from a scaling to the authors' range.
+    """Return the gain and the offset, (2, ...), that convert network units to the authors' range.
 
-    They map the ends of 8 bits to -1 and 1. Other types have no natural ends, since a detector may fill any
-    part of them, so their measured range gets the contrast of the authors' scans.
+    The authors map the ends of 8 bits to -1 and 1. Other types have no natural ends, since a detector may
+    fill any part of them, so their measured range gets the contrast of the authors' scans.
     """
     middle = (scaling.low + scaling.high) / 2
     if dtype.itemsize == 1:
@@ -261,7 +281,7 @@ def to_published_range(scaling: Scaling, dtype: np.dtype[Any]) -> NDArray[np.flo
         gain = scaling.span / width
         offset = scaling.sign * (middle - (limits.min + limits.max) / 2) / (width / 2)
     else:
-        gain = np.full_like(middle, 1 / PUBLISHED_WIDTH)
+        gain = np.full_like(middle, 1 / PUBLISHED_RANGE_RATIO)
         offset = np.zeros_like(middle)
     return np.array([gain, offset], np.float32)
 
@@ -289,28 +309,38 @@ def network_input(values: ArrayLike, scaling: Scaling) -> NDArray[np.float32]:
     padding and NaN become 0.
     """
     with np.errstate(over="ignore", invalid="ignore"):
-        unit = to_unit(values, scaling)
-    fills = [fill(plane) for plane in np.asarray(values)]
-    if not any(map(np.any, fills)) and unit.min() >= -INPUT_LIMIT and unit.max() <= INPUT_LIMIT:
-        return unit
-    magnitude = np.abs(unit)
-    padding = np.stack(fills) & (magnitude > 1)
+        scaled = to_unit(values, scaling)
+
+    # Find the voxels that must be hidden.
+    fill_masks = [fill(plane) for plane in np.asarray(values)]
+    if (
+        not any(mask.any() for mask in fill_masks)
+        and scaled.min() >= -INPUT_LIMIT
+        and scaled.max() <= INPUT_LIMIT
+    ):
+        return scaled
+    magnitude = np.abs(scaled)
+    padding = np.stack(fill_masks) & (magnitude > 1)
     hidden = padding | ~(magnitude <= INPUT_LIMIT)
     if not hidden.any():
-        return unit
-    valid = np.where(hidden, np.nan, unit)
+        return scaled
+
+    # Inpaint them from the outside in. Padding and NaN get only the first pass.
+    valid = np.where(hidden, np.nan, scaled)
     for _ in range(INPAINT_PASSES):
-        indices, medians = _medians(valid, hidden)
+        indices, medians = _neighbourhood_medians(valid, hidden)
         valid[indices] = medians
         hidden[indices] = False
-        hidden &= ~(padding | np.isnan(unit))
+        hidden &= ~(padding | np.isnan(scaled))
         if not hidden.any():
             break
-    clipped = np.clip(np.nan_to_num(np.where(padding, np.nan, unit), nan=0.0), -INPUT_LIMIT, INPUT_LIMIT)
+
+    # Clip the outliers that remain, and set the remaining padding to 0.
+    clipped = np.clip(np.nan_to_num(np.where(padding, np.nan, scaled), nan=0.0), -INPUT_LIMIT, INPUT_LIMIT)
     return np.where(np.isnan(valid), clipped, valid)
 
 
-def _medians(
+def _neighbourhood_medians(
     valid: NDArray[np.float32], hidden: NDArray[np.bool_]
 ) -> tuple[tuple[NDArray[np.int64], ...], NDArray[np.float32]]:
     """Return the indices of hidden pixels with valid (not NaN) neighbours, and the medians of these."""
@@ -323,7 +353,7 @@ def _medians(
     margin = (MEDIAN_RADIUS, MEDIAN_RADIUS)
     padded = np.pad(valid, ((0, 0), margin, margin), constant_values=np.nan)
     for start in range(0, len(medians), 2**16):
-        part = slice(start, start + 2**16)
-        z, y, x = (axis[part, None, None] for axis in indices)
-        medians[part] = np.nanmedian(padded[z, y + offsets[:, None], x + offsets], (1, 2))
+        batch = slice(start, start + 2**16)
+        z, y, x = (axis[batch, None, None] for axis in indices)
+        medians[batch] = np.nanmedian(padded[z, y + offsets[:, None], x + offsets], (1, 2))
     return indices, medians

@@ -17,11 +17,13 @@ from emdiffuse.core.boxes import Box, shape_of
 from emdiffuse.stores.array import Array
 from emdiffuse.stores.grids import covering_cells, grid_shape, whole_box
 
-DECODED_VOXELS = 2**27
+MAX_DECODED_VOXELS = 2**27
 """Largest number of voxels, in chunks that are not blank, that are decoded."""
-HEADER_BYTES, BLANK_RATIO = 64, 512
+HEADER_BYTES = 64
+"""Allowance for the headers of a compressed chunk."""
+BLANK_COMPRESSION_RATIO = 512
 """A chunk counts as blank if, without its headers, it is compressed by this ratio."""
-STEP = 4
+PIXEL_STRIDE = 4
 """Distance between the decoded pixels that are compared."""
 Mask = NDArray[np.bool_]
 
@@ -30,23 +32,27 @@ def occupied_chunks(array: Array, decode: bool) -> Iterator[tuple[slice, Mask]]:
     """Yield ranges of slices, and which chunks (y, x) are not blank in them."""
     depth = array.read_chunk[0]
     occupied = np.ones(grid_shape(array.shape, array.read_chunk), np.bool_)
-    limit = HEADER_BYTES + prod(array.read_chunk) * array.dtype.itemsize / BLANK_RATIO
+
+    # Judge each chunk by its compressed size.
+    max_blank_bytes = HEADER_BYTES + prod(array.read_chunk) * array.dtype.itemsize / BLANK_COMPRESSION_RATIO
     if array.read_chunk != array.chunk:
         for index in np.ndindex(*array.grid):
             chunks = covering_cells(array.box(index), array.read_chunk)
-            occupied[chunks] = _stored_bytes(array, index)[whole_box(shape_of(chunks))] > limit
+            occupied[chunks] = _stored_bytes(array, index)[whole_box(shape_of(chunks))] > max_blank_bytes
     voxels = occupied.sum() * min(depth, array.shape[0]) * prod(array.read_chunk[1:])
-    if not decode or voxels > DECODED_VOXELS:
+    if not decode or voxels > MAX_DECODED_VOXELS:
         yield from ((slice(n * depth, (n + 1) * depth), chunks) for n, chunks in enumerate(occupied))
         return
-    for row in range(array.grid[0]):
-        zs = array.box((row, 0, 0))[0]
+
+    # Decode the shards that are not blank, to judge each slice separately.
+    for slab in range(array.grid[0]):
+        zs = array.box((slab, 0, 0))[0]
         planes = np.zeros((zs.stop - zs.start, *occupied.shape[1:]), np.bool_)
         for position in np.ndindex(*array.grid[1:]):
-            box = array.box((row, *position))
+            box = array.box((slab, *position))
             chunks = covering_cells(box, array.read_chunk)
             if occupied[chunks].any():
-                planes[:, *chunks[1:]] = _varying(array, box)
+                planes[:, *chunks[1:]] = _non_uniform_mask(array, box)
         yield from ((slice(z, z + 1), plane) for z, plane in enumerate(planes, zs.start))
 
 
@@ -61,11 +67,11 @@ def _stored_bytes(array: Array, index: tuple[int, ...]) -> NDArray[np.uint64]:
         return np.full(shape, np.iinfo(np.uint64).max)
 
 
-def _varying(array: Array, box: Box) -> Mask:
+def _non_uniform_mask(array: Array, box: Box) -> Mask:
     """Return in which slices and chunks (z, y, x) of a box the pixels differ."""
-    lowest = highest = array[box][:, ::STEP, ::STEP].view(f"u{array.dtype.itemsize}")
+    lowest = highest = array[box][:, ::PIXEL_STRIDE, ::PIXEL_STRIDE].view(f"u{array.dtype.itemsize}")
     for axis in (1, 2):
-        starts = np.arange(0, lowest.shape[axis], array.read_chunk[axis] // STEP)
+        starts = np.arange(0, lowest.shape[axis], array.read_chunk[axis] // PIXEL_STRIDE)
         lowest = np.minimum.reduceat(lowest, starts, axis)
         highest = np.maximum.reduceat(highest, starts, axis)
     return np.asarray(lowest != highest)

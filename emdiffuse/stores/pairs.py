@@ -1,4 +1,4 @@
-"""Stores of image pairs: the same fields imaged twice, from which emdiffuse-n and emdiffuse-r learn.
+"""Stores of image pairs: the same fields imaged twice, on which emdiffuse-n and emdiffuse-r are trained.
 
 * A store is one folder; each field is a group in it with two OME-Zarr images, ``moving`` (noisy, or of low
   resolution) and ``fixed`` (clean, or of high resolution), (z, y, x) with one slice; after registration also
@@ -50,7 +50,7 @@ class PairStore:
 
 
 def finish_pairs(path: Path, facts: PairsFacts) -> None:
-    """Write the metadata of the fields' groups, and finally that of the store, with its facts."""
+    """Write the metadata of the fields' groups, and finally those of the store, which hold `facts`."""
     for field in facts.fields:
         write_group(path / field.group, {"emdiffuse": {"name": field.name}})
     write_group(path, {"emdiffuse": facts.as_json()})

@@ -26,33 +26,37 @@ from emdiffuse.config.voxel_sizes import UNKNOWN_SIZE
 Coordinates = NDArray[np.float64]
 Position = tuple[Any, Any, Any]
 """Coordinates along z, y and x: numbers, or arrays that broadcast."""
-Side = Annotated[float, Field(gt=0)] | None
+VoxelSide = Annotated[float, Field(gt=0)] | None
 
 UNKNOWN_PIXEL = 1.0
-"""Pixel size, in nanometers, that stands for an unknown one in a store."""
+"""Placeholder, in nanometers, that a store records if its pixel size is unknown."""
 TOLERANCE = 0.01
 """Relative difference up to which two voxel sizes are the same."""
 RECORD = "placement"
-"""Name of the attribute that holds the record in an output."""
-TIFF_TAG, MRC_MARK = 65420, b"emdiffuse placement: "
-"""The private tag that holds it in a TIFF, and its beginning in the extended header of an MRC file."""
-_FAR = 1e9
+"""Name of the attribute that holds the placement in an output."""
+TIFF_TAG = 65420
+"""The private tag that holds the placement in a TIFF file."""
+MRC_MARK = b"emdiffuse placement: "
+"""The bytes that precede the placement in the extended header of an MRC file."""
+_EXTRAPOLATION_DISTANCE = 1e9
 """Distance in slices of two added knots, by which an interpolation extends beyond the ends."""
 
 
 def known_size(pixel: float) -> float | None:
-    """Return the pixel size of a store, or None if it only stands for an unknown one."""
+    """Return the pixel size of a store, or None if it is the placeholder for an unknown one."""
     return None if pixel == UNKNOWN_PIXEL else pixel
 
 
 class VoxelGrid(Record):
-    """A shape, with any stated voxel size and centre of the first voxel, in nanometers.
+    """A grid of voxels in physical space; all tuples are (z, y, x).
 
-    `upright` is false if the position along y refers to the lowest row, as in MRC files.
+    * voxel_size: in nanometers; None along the axes for which it is not stated.
+    * origin: centre of the first voxel, in nanometers.
+    * upright: false if the position along y refers to the lowest row, as in MRC files.
     """
 
     shape: tuple[PositiveInt, PositiveInt, PositiveInt]
-    voxel_size: tuple[Side, Side, Side] = added_field(UNKNOWN_SIZE)
+    voxel_size: tuple[VoxelSide, VoxelSide, VoxelSide] = added_field(UNKNOWN_SIZE)
     origin: tuple[float, float, float] = added_field((0.0, 0.0, 0.0))
     upright: bool = added_field(True)
 
@@ -68,7 +72,7 @@ class VoxelGrid(Record):
         return any(first and not isclose(first, (size or 0.0) / 2) for first, size in sides)
 
     def after(self, step: Step) -> VoxelGrid:
-        """Return the grid that a step makes of this one."""
+        """Return the grid that results from applying a step to this one."""
         sides = list(zip(self.voxel_size, self.origin, step.start, step.scale, strict=True))
         return VoxelGrid(
             shape=step.shape,
@@ -78,7 +82,7 @@ class VoxelGrid(Record):
 
 
 class Step(Record):
-    """How a grid of some `shape` is made from an earlier one.
+    """The mapping from a voxel grid of the given `shape` to the earlier grid that it was made from.
 
     Its voxel p lies at ``start + scale * p`` in the earlier grid, unless one of these is given:
 
@@ -97,21 +101,22 @@ class Step(Record):
         """Return the step to voxels that are `scale` times as large, and begin at the same corner."""
         return cls(shape=shape, start=[(side - 1) / 2 for side in scale], scale=scale)
 
-    def back(self, z: Any, y: Any, x: Any) -> Position:
-        """Return where positions lie in the earlier grid."""
+    def backward(self, z: Any, y: Any, x: Any) -> Position:
+        """Map positions in this grid to the earlier grid."""
         if self.alignment:
-            return self._aligned(z, y, x, back=True)
+            return self._map_through_alignment(z, y, x, back=True)
         sides = zip((z, y, x), self.start, self.scale, strict=True)
-        even, y, x = (start + scale * position for position, start, scale in sides)
-        return np.interp(z, *self._slice_positions()) if self.knots else even, y, x
+        linear_z, y, x = (start + scale * position for position, start, scale in sides)
+        z = np.interp(z, *self._slice_positions()) if self.knots else linear_z
+        return z, y, x
 
     def forward(self, z: Any, y: Any, x: Any) -> Position:
-        """Return where positions of the earlier grid lie in this one."""
+        """Map positions in the earlier grid to this grid."""
         if self.alignment:
-            return self._aligned(z, y, x, back=False)
+            return self._map_through_alignment(z, y, x, back=False)
         sides = zip((z, y, x), self.start, self.scale, strict=True)
-        even, y, x = ((position - start) / scale for position, start, scale in sides)
-        z = np.interp(z, *self._slice_positions()[::-1]) if self.knots else even
+        linear_z, y, x = ((position - start) / scale for position, start, scale in sides)
+        z = np.interp(z, *self._slice_positions()[::-1]) if self.knots else linear_z
         if self.scale[0] < 1:  # with a fractional factor, the last measured slice lies just beyond the end
             z = np.where(z < self.shape[0], np.minimum(z, self.shape[0] - 1), z)
         return z, y, x
@@ -120,29 +125,33 @@ class Step(Record):
         """Return corresponding new and earlier positions along z, continued far beyond both ends."""
         new = np.array(self.knots)
         earlier = np.arange(len(self.knots)) / 2 - 0.5
-        far = _FAR * self.scale[0]
-        return np.r_[new[0] - _FAR, new, new[-1] + _FAR], np.r_[-0.5 - far, earlier, earlier[-1] + far]
+        far = _EXTRAPOLATION_DISTANCE * self.scale[0]
+        return np.r_[new[0] - _EXTRAPOLATION_DISTANCE, new, new[-1] + _EXTRAPOLATION_DISTANCE], np.r_[
+            -0.5 - far, earlier, earlier[-1] + far
+        ]
 
-    def _aligned(self, z: float, y: Any, x: Any, back: bool) -> Position:
-        """Move positions in the plane z as the nearest slice was moved."""
+    def _map_through_alignment(self, z: float, y: Any, x: Any, back: bool) -> Position:
+        """Map positions in the plane z through the transform of the nearest slice."""
         from emdiffuse.stores.transforms import unpacked  # which loads OpenCV
 
         transforms = unpacked(self.alignment, self.shape)
-        number = int(np.clip(nearest(z), 0, self.shape[0] - 1))
+        nearest_z = int(np.clip(nearest(z), 0, self.shape[0] - 1))
         positions = np.stack(np.broadcast_arrays(*np.atleast_2d(y, x))).astype(np.float64)
         if back:
-            other = transforms.order[number]
-            y, x = transforms.origin(number, positions)
+            mapped_z = transforms.order[nearest_z]
+            y, x = transforms.origin(nearest_z, positions)
         else:
-            other = transforms.order.index(number) if number in transforms.order else number
-            y, x = transforms.destination(other, positions)
-        return z + other - number, y, x
+            mapped_z = transforms.order.index(nearest_z) if nearest_z in transforms.order else nearest_z
+            y, x = transforms.destination(mapped_z, positions)
+        return z + mapped_z - nearest_z, y, x
 
 
 class Placement(Record):
-    """The `steps` that lead from the grid of a `raw` file to a volume.
+    """Where a volume lies in the raw file that it was made from.
 
-    `earlier` is the placement that this file records, if emdiffuse made it from another one.
+    * raw: the grid of the raw file.
+    * steps: the steps that lead from that grid to the volume.
+    * earlier: the placement that the raw file itself records, if emdiffuse made it from another file.
     """
 
     raw: VoxelGrid
@@ -166,7 +175,7 @@ class Placement(Record):
 
     @property
     def text(self) -> str:
-        """The record in an output file; a file on the grid of its raw data needs none."""
+        """The JSON that an output file records; empty if the file is on the grid of its raw data."""
         return self.model_dump_json(exclude_none=True) if self.all_steps else ""
 
     def then(self, step: Step) -> Placement:
@@ -201,9 +210,10 @@ class Placement(Record):
 
 @dataclass(frozen=True)
 class Mapping:
-    """Takes positions in a volume to those in labels or a mask: each move is a step, taken back or forward.
+    """Maps positions in a volume to those in labels or a mask.
 
-    `rounded` says that the last move joins two grids of the same region, whose ends may have been rounded.
+    * moves: the steps to apply, each with a flag that is true if it is applied backwards.
+    * rounded: whether the last move joins two grids of the same region, whose ends may have been rounded.
     """
 
     moves: tuple[tuple[Step, bool], ...] = ()
@@ -215,14 +225,14 @@ class Mapping:
         return cls(tuple((step, True) for step in reversed(steps)))
 
     def then(self, steps: Sequence[Step]) -> Mapping:
-        """Return the mapping that goes on to the grid after some steps."""
+        """Return this mapping, continued forwards through further steps."""
         moves = self.moves + tuple((step, False) for step in steps)
         return Mapping(moves, self.rounded and not steps)
 
     def __call__(self, z: Any, y: Any, x: Any) -> Position:
-        """Map positions; if it `aligns`, z is a single number, and y and x have two axes."""
+        """Map positions. If the mapping `aligns` slices, z must be a number, and y and x have two axes."""
         for step, back in self.moves:
-            z, y, x = step.back(z, y, x) if back else step.forward(z, y, x)
+            z, y, x = step.backward(z, y, x) if back else step.forward(z, y, x)
         return z, y, x
 
     @property
@@ -232,10 +242,10 @@ class Mapping:
 
     def along_axes(self, shape: Sequence[int]) -> list[Coordinates]:
         """Return the positions of a volume's slices, rows and columns, without any alignment."""
-        straight = Mapping(tuple((step, back) for step, back in self.moves if not step.alignment))
-        return list(straight(*(np.arange(n, dtype=np.float64) for n in shape)))
+        unaligned = Mapping(tuple((step, back) for step, back in self.moves if not step.alignment))
+        return list(unaligned(*(np.arange(n, dtype=np.float64) for n in shape)))
 
 
 def nearest(positions: Any) -> NDArray[np.intp]:
-    """Return the voxels that contain some positions; one between two voxels belongs to the second."""
+    """Return the indices of the voxels that contain the positions; ties are rounded up."""
     return np.asarray(np.floor(positions + 0.5 + 1e-6), np.intp)

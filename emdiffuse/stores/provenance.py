@@ -1,12 +1,12 @@
 """Provenance: a chain of hashes from the raw files to every result.
 
-* Every store, model and result records how it was *made*: a `Link`, whose hash covers its stage, the settings
-  that can change a voxel, and the hashes of its inputs. The first links are the raw files, identified by the
-  checksums of their content; paths and names of data are not part of a hash.
+* Every store, model and result records how it was *made*: its `Link`, whose hash covers its stage, the
+  settings that can change a voxel, and the hashes of its inputs. The chain begins with the raw files,
+  identified by the checksums of their content; paths and names of data are not part of a hash.
 * Resuming, reusing, comparing and refusing depend only on this hash.
-* Snakemake removes declared outputs before a job runs again. Therefore a copy of the file that identifies a
+* Snakemake removes declared outputs before a job runs again. Therefore a backup of the file that identifies a
   store or result is *kept* beside it (``.NAME.kept``): if it has the right hash, the stage restores the file
-  from the copy, and does nothing else.
+  from the backup, and does nothing else.
 """
 
 from __future__ import annotations
@@ -36,10 +36,13 @@ Sha256 = Annotated[str, Field(pattern="^[0-9a-f]{64}$")]
 class SourceFile(Record):
     """A raw file, a folder of chunks or a URL that data were made from.
 
-    `kept_every` is the slice step of a thinned volume. `seen_as` is set if a model was trained only on the
-    noisy pixels of the file or on degraded copies, never on the clean image. A very large file is hashed in
-    pieces of `piece_bytes`, and `sha256` is then that of their checksums. `pages` are those of a stack that
-    served as image pairs, and `crop` is the part that was read.
+    * kept_every: the slice step of a thinned volume.
+    * seen_as: set if a model was trained only on the noisy pixels of the file or on degraded copies, and
+      never on the clean image.
+    * piece_bytes: the size of the pieces in which a very large file is hashed; `sha256` is then the hash of
+      their checksums.
+    * pages: the pages of a stack that served as image pairs.
+    * crop: the part that was read.
     """
 
     path: str
@@ -52,7 +55,7 @@ class SourceFile(Record):
     crop: Crop | None = added_field(None)
 
     def overlaps(self, other: SourceFile) -> bool:
-        """Return whether two records may share pixels."""
+        """Return whether two sources may have pixels in common."""
         if self.sha256 != other.sha256 or are_apart(self.crop, other.crop):
             return False
         return not (self.pages and other.pages and set(self.pages).isdisjoint(other.pages))
@@ -67,7 +70,7 @@ def digest(*values: object) -> str:
 
 
 class Link(Record):
-    """How something was made: the stage, its settings, and the links of its inputs.
+    """How something was made: the stage, its settings, and the provenance of its inputs.
 
     `hash` covers all three and is verified on reading. `name` is for display only; input order matters.
     """
@@ -80,23 +83,25 @@ class Link(Record):
 
     @model_validator(mode="after")
     def _verify_hash(self) -> Link:
-        expected = digest(self.stage, self.settings, [link.hash for link in self.inputs])
+        expected = digest(self.stage, self.settings, [provenance.hash for provenance in self.inputs])
         if self.hash not in ("", expected):
             raise ValueError("the hash does not match stage, settings and inputs: the record was edited")
         object.__setattr__(self, "hash", expected)  # bypass the frozen model
         return self
 
     def chain(self, depth: int = 0) -> Iterator[tuple[int, Link]]:
-        """Yield this link and all its inputs, recursively, each with its depth."""
+        """Yield this provenance and that of all its inputs, recursively, each with its depth."""
         yield depth, self
-        for link in self.inputs:
-            yield from link.chain(depth + 1)
+        for provenance in self.inputs:
+            yield from provenance.chain(depth + 1)
 
     def describe(self) -> str:
-        """Return the chain as text: one line per link, indented by depth, inputs below."""
-        return "\n".join(f"{'    ' * depth}{link._line()}" for depth, link in self.chain())
+        """Return the chain as text: one line per stage, indented by depth, inputs below."""
+        return "\n".join(
+            f"{'    ' * depth}{provenance._summary_line()}" for depth, provenance in self.chain()
+        )
 
-    def _line(self) -> str:
+    def _summary_line(self) -> str:
         settings = ", ".join(f"{key} {_abbreviate(value)}" for key, value in self.settings.items())
         return f"{self.hash[:12]}  {self.stage} {self.name}{f'  ({settings})' if settings else ''}"
 
@@ -107,13 +112,13 @@ def _abbreviate(value: JsonValue) -> str:
 
 
 def made_by(stage: str, name: str, settings: Section | dict[str, Any], *inputs: Link) -> Link:
-    """Return the link of a stage, from its settings and the links of its inputs."""
+    """Return the provenance of a stage's output, from its settings and the provenance of its inputs."""
     serialised = settings.model_dump(mode="json") if isinstance(settings, Section) else settings
     return Link(stage=stage, name=name, settings=serialised, inputs=inputs)
 
 
 def raw(sources: Sequence[SourceFile]) -> Link:
-    """Return the link of raw files: their content and, if there are several, their names."""
+    """Return the provenance of raw files: their content and, if there are several, their names."""
     paths = [PurePath(source.path) for source in sources]
     if len({path.anchor for path in paths}) > 1:
         paths = [absolute(path) for path in paths]
@@ -131,17 +136,17 @@ def file_sha256(path: Path) -> str:
 
 
 def raw_file(path: Path) -> Link:
-    """Return the link of one raw file."""
+    """Return the provenance of one raw file."""
     return raw([SourceFile(path=str(path), sha256=file_sha256(path))])
 
 
 def kept_copy(path: Path) -> Path:
-    """Return the path of a file's kept copy."""
+    """Return the path of a file's backup."""
     return path.with_name(f".{path.name}.kept")
 
 
 def file_or_copy(path: Path) -> Path:
-    """Return a file, or its kept copy if Snakemake has removed it."""
+    """Return a file, or its backup if Snakemake has removed it."""
     return path if path.exists() else kept_copy(path)
 
 
@@ -151,7 +156,7 @@ def metadata_file(store: Path) -> Path:
 
 
 def write_and_keep(path: Path, content: dict[str, Any], check: Check = None) -> None:
-    """Write the JSON file that identifies a store or result, and its kept copy.
+    """Write the JSON file that identifies a store or result, and its backup.
 
     Attributes that others added to a store remain.
     """
@@ -163,23 +168,23 @@ def write_and_keep(path: Path, content: dict[str, Any], check: Check = None) -> 
     (path.parent / ADDED).unlink(missing_ok=True)
 
 
-def restore_from_copy(path: Path, link: Link, **names: Any) -> dict[str, Any] | None:
-    """Restore a file from its kept copy if that has the right hash; return its content, or None.
+def restore_from_copy(path: Path, provenance: Link, **names: Any) -> dict[str, Any] | None:
+    """Restore a file from its backup if that has the right hash; return its content, or None.
 
     `names` updates the fields that are not hashed, such as the names and paths of data.
     """
     try:
         text = kept_copy(path).read_text(encoding="utf-8")
         content: dict[str, Any] = json.loads(text)
-        facts = _facts_in(content)
-        stored_hash = facts["made"]["hash"]
+        metadata = _metadata_in(content)
+        stored_hash = metadata["made"]["hash"]
     except (OSError, ValueError, KeyError, TypeError):
         return None
-    if stored_hash != link.hash:
+    if stored_hash != provenance.hash:
         return None
-    current = {"made": link.model_dump(mode="json"), **names}
-    if any(facts.get(key) != value for key, value in current.items()):
-        facts.update(current)
+    current = {"made": provenance.model_dump(mode="json"), **names}
+    if any(metadata.get(key) != value for key, value in current.items()):
+        metadata.update(current)
         write_and_keep(path, content)
     elif not path.exists():
         write_atomically(path, text)
@@ -187,13 +192,13 @@ def restore_from_copy(path: Path, link: Link, **names: Any) -> dict[str, Any] | 
 
 
 def forget(path: Path) -> None:
-    """Remove the file that identifies a store or result, and its copy, so that it is recomputed."""
+    """Remove the file that identifies a store or result, and its backup, so that it is recomputed."""
     for file in (kept_copy(path), path):
         file.unlink(missing_ok=True)
 
 
 def discard_record(path: Path) -> None:
-    """Like `forget`, but the copy of a store's ``zarr.json`` keeps everything except the provenance."""
+    """Remove the file like `forget`, but let a store's backup keep everything except the provenance."""
     if path.name != "zarr.json":
         forget(path)
     elif file_or_copy(path).exists():
@@ -203,16 +208,18 @@ def discard_record(path: Path) -> None:
         path.unlink(missing_ok=True)
 
 
-def reuse(path: Path, current_link: Callable[[], Link], names: Callable[[], dict[str, Any]] = dict) -> bool:
+def reuse(
+    path: Path, current_provenance: Callable[[], Link], names: Callable[[], dict[str, Any]] = dict
+) -> bool:
     """Return whether a store is complete and up to date; if so, restore its ``zarr.json``.
 
-    `current_link` may read all raw files, so it is called only if a store exists.
+    `current_provenance` may read all raw files, so it is called only if a store exists.
     For `names` see `restore_from_copy`.
     """
     file = path / "zarr.json"
     if not kept_copy(file).exists() or Manifest(path).missing():
         return False
-    if restore_from_copy(file, current_link(), **names()) is None:
+    if restore_from_copy(file, current_provenance(), **names()) is None:
         logger.info("%s: made from other data or with other settings; recomputing it", path)
         return False
     logger.info("%s: already made from the same data with the same settings; nothing to do", path)
@@ -220,7 +227,7 @@ def reuse(path: Path, current_link: Callable[[], Link], names: Callable[[], dict
 
 
 def to_build_on(path: Path) -> Path | None:
-    """Return a store whose unchanged parts its replacement may take over: one that was finished.
+    """Return the path of a store if it was finished, so that its replacement may reuse unchanged parts.
 
     A store that is forced to be made again, or was found damaged, has lost that record.
     """
@@ -231,29 +238,29 @@ def to_build_on(path: Path) -> Path | None:
     return path
 
 
-def _facts_in(content: Any) -> Any:
-    """Return the facts in the JSON file that identifies a store or result."""
+def _metadata_in(content: Any) -> Any:
+    """Return the metadata in the JSON file that identifies a store or result."""
     return content["attributes"]["emdiffuse"] if "node_type" in content else content
 
 
 def sources_as_json(sources: Sequence[SourceFile]) -> list[dict[str, JsonValue]]:
-    """Return raw files as JSON, in the form of a store's facts."""
+    """Return raw files as JSON, in the form of a store's metadata."""
     return [file.model_dump(mode="json", exclude_none=True) for file in sources]
 
 
-FILES = ("zarr.json", "best/model.json", "model.json", "plan.json")
+IDENTIFYING_FILES = ("zarr.json", "best/model.json", "model.json", "plan.json")
 """Files that identify a folder, in order of priority."""
 
 
 def _identifying_file(path: Path) -> Path:
-    return next((path / name for name in FILES if (path / name).is_file()), path)
+    return next((path / name for name in IDENTIFYING_FILES if (path / name).is_file()), path)
 
 
 def read_record(path: Path) -> dict[str, Any]:
-    """Return the facts that a store, model or result records about itself, without validating them."""
+    """Return the metadata that a store, model or result records about itself, without validating them."""
     file = _identifying_file(path)
     try:
-        return dict(_facts_in(json.loads(file.read_text(encoding="utf-8"))))
+        return dict(_metadata_in(json.loads(file.read_text(encoding="utf-8"))))
     except OSError as error:
         raise StoreError(
             f"{file}: cannot be read ({error.strerror}); give a store, a model or a result", path
@@ -264,16 +271,16 @@ def read_record(path: Path) -> dict[str, Any]:
 
 def recorded_sources(path: Path) -> list[SourceFile]:
     """Return the raw files that a store was made from."""
-    return list(map(SourceFile.model_validate, read_record(path)["sources"]))
+    return [SourceFile.model_validate(source) for source in read_record(path)["sources"]]
 
 
 def read_link(path: Path) -> Link:
     """Return how a store, model or result was made."""
     file = _identifying_file(path)
-    record = read_record(path)
-    if "made" not in record:
+    metadata = read_record(path)
+    if "made" not in metadata:
         raise StoreError(f"{file}: its provenance is not recorded; create it again", file)
     try:
-        return Link.model_validate(record["made"])
+        return Link.model_validate(metadata["made"])
     except ValidationError as error:
         raise StoreError(f"{file}: {error.errors()[0]['msg'].removeprefix('Value error, ')}", file) from None

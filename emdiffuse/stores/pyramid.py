@@ -21,21 +21,24 @@ from emdiffuse.stores.array import CHUNK, Array, Box, create_image_array
 from emdiffuse.stores.grids import covering_cells, grid_shape
 from emdiffuse.stores.intensity import cast_to
 
-SMALLEST_LEVEL = 64
+MAX_COARSEST_SIDE = 64
 """The last level is the first whose lateral sides are at most this, in pixels."""
-SHARDS_PER_WORKER = 4
-"""Fewest shards of a coarse level that a worker should own, so that the shares are about equal."""
-CACHED_SLICES = 2
+MIN_SHARDS_PER_WORKER = 4
+"""Minimum number of shards of a coarse level per worker, so that the workloads are about equal."""
+SLICES_PER_PASS = 2
 """Slices of a row of chunks that are averaged at a time, so that they stay in a CPU's cache."""
 Index = tuple[int, ...]
 
 
 class Pyramid:
-    """The levels 0, 1, 2, ... of an image, whose coarser levels are created if necessary.
+    """The resolution levels 0, 1, 2, ... of an image; the coarser ones are created if necessary.
 
     An axis is halved while its voxel is at most twice the smallest, so that anisotropic volumes become
-    isotropic first; axes of one voxel are ignored. Levels with `image_hash` are completed, not replaced.
-    `scales` holds the downsampling (z, y, x) of every level.
+    isotropic first. Axes of one voxel are ignored.
+
+    * image: the folder that holds the levels.
+    * image_hash: existing levels with this hash are completed instead of replaced.
+    * scales: the downsampling factors (z, y, x) of every level.
     """
 
     def __init__(self, image: Path, voxel_size: Sequence[float], image_hash: str = "") -> None:
@@ -44,22 +47,24 @@ class Pyramid:
         self.scales = level_scales(finest.shape, voxel_size)
         for number, scale in enumerate(self.scales[1:], 1):
             self.levels.append(
-                _level(image / str(number), grid_shape(finest.shape, scale), finest, image_hash)
+                _open_or_create_level(
+                    image / str(number), grid_shape(finest.shape, scale), finest, image_hash
+                )
             )
 
-    def shared_level(self, workers: int) -> int:
-        """Return the coarsest level whose shards are numerous enough to be shared among workers."""
-        wanted = 1 if workers == 1 else SHARDS_PER_WORKER * workers
-        suitable = [n for n, level in enumerate(self.levels) if prod(level.grid) >= wanted]
+    def level_to_divide(self, workers: int) -> int:
+        """Return the coarsest level that has enough shards to divide them among the workers."""
+        min_shards = 1 if workers == 1 else MIN_SHARDS_PER_WORKER * workers
+        suitable = [n for n, level in enumerate(self.levels) if prod(level.grid) >= min_shards]
         return min(max([1, *suitable]), len(self.levels) - 1)
 
-    def below(self, level: int, index: Index) -> Iterator[tuple[int, Index]]:
-        """Yield level and position of the shards that a shard depends on, sources first, and then itself."""
+    def dependencies(self, level: int, index: Index) -> Iterator[tuple[int, Index]]:
+        """Yield level and index of the shards that a shard depends on, sources first, and then its own."""
         if level:
             source = self.levels[level - 1]
-            box = _finer(self.levels[level].box(index), self._step(level), source.shape)
+            box = _finer_box(self.levels[level].box(index), self._factors(level), source.shape)
             for child, _ in cells_in(box, source.chunk, source.shape):
-                yield from self.below(level - 1, child)
+                yield from self.dependencies(level - 1, child)
         yield level, index
 
     def build(self, level: int, index: Index) -> None:
@@ -67,12 +72,13 @@ class Pyramid:
         target = self.levels[level]
         while not target.exists(index):
             try:
-                target[target.box(index)] = self._averaged(level, target.box(index))
+                target[target.box(index)] = self._downsample(level, target.box(index))
             except DamagedError as error:
                 if level == 1:
                     raise
                 error.chunk.unlink(missing_ok=True)
-                self.build(level - 1, tuple(map(int, error.chunk.parts[-3:])))
+                damaged_index = tuple(int(name) for name in error.chunk.parts[-3:])
+                self.build(level - 1, damaged_index)
 
     def complete(self) -> None:
         """Write all missing shards of the coarser levels."""
@@ -80,19 +86,20 @@ class Pyramid:
             for index in np.ndindex(*level.grid):
                 self.build(number, index)
 
-    def _averaged(self, level: int, box: Box) -> NDArray[Any]:
+    def _downsample(self, level: int, box: Box) -> NDArray[Any]:
         """Return a box of a level, averaged from the shards below it; blank ones are not decoded."""
         source = self.levels[level - 1]
-        step = self._step(level)
+        step = self._factors(level)
         values = np.empty(shape_of(box), source.dtype)
-        for index, shard in cells_in(_finer(box, step, source.shape), source.chunk, source.shape):
+        for index, shard in cells_in(_finer_box(box, step, source.shape), source.chunk, source.shape):
             part = intersect(covering_cells(shard, step), box)
             value = source.uniform_value(index)
             values[relative_to(part, box)] = average_box(source, part, step) if value is None else value
         return values
 
-    def _step(self, level: int) -> tuple[int, ...]:
-        return tuple(a // b for a, b in zip(self.scales[level], self.scales[level - 1], strict=True))
+    def _factors(self, level: int) -> tuple[int, ...]:
+        pairs = zip(self.scales[level], self.scales[level - 1], strict=True)
+        return tuple(coarse // fine for coarse, fine in pairs)
 
 
 def build_pyramid(image: Path, voxel_size: Sequence[float]) -> list[tuple[int, int, int]]:
@@ -114,14 +121,16 @@ def level_scales(shape: Sequence[int], voxel_size: Sequence[float]) -> list[tupl
 
 def halving(shape: Sequence[int], voxel_size: Sequence[float]) -> tuple[int, int, int] | None:
     """Return how many voxels along (z, y, x) the next coarser level averages; None after the last level."""
-    if max(shape[1:]) <= SMALLEST_LEVEL:
+    if max(shape[1:]) <= MAX_COARSEST_SIDE:
         return None
-    smallest = min(size for n, size in zip(shape, voxel_size, strict=True) if n > 1)
-    z, y, x = (2 if n > 1 and s < 2 * smallest else 1 for n, s in zip(shape, voxel_size, strict=True))
+    smallest = min(size for length, size in zip(shape, voxel_size, strict=True) if length > 1)
+    z, y, x = (
+        2 if length > 1 and size < 2 * smallest else 1 for length, size in zip(shape, voxel_size, strict=True)
+    )
     return (z, y, x)
 
 
-def _level(path: Path, shape: Sequence[int], finest: Array, image_hash: str) -> Array:
+def _open_or_create_level(path: Path, shape: Sequence[int], finest: Array, image_hash: str) -> Array:
     """Open an unfinished level of the same image, or create one."""
     with contextlib.suppress(StoreError):
         level = Array(path)
@@ -133,36 +142,45 @@ def _level(path: Path, shape: Sequence[int], finest: Array, image_hash: str) -> 
     )
 
 
-def _finer(box: Box, step: Sequence[int], shape: Sequence[int]) -> Box:
+def _finer_box(box: Box, step: Sequence[int], shape: Sequence[int]) -> Box:
     """Return the box of the level below, of the given shape, that a box averages."""
     sides = zip(box, step, shape, strict=True)
-    return tuple(slice(side.start * s, min(side.stop * s, n)) for side, s, n in sides)
+    return tuple(
+        slice(side.start * factor, min(side.stop * factor, length)) for side, factor, length in sides
+    )
 
 
 def average_box(source: Any, box: Box, step: tuple[int, ...]) -> NDArray[Any]:
-    """Return a box (z, y, x) of the level above a source (any array), row of chunks by row of chunks."""
+    """Downsample a source array by `step`, and return a box (z, y, x) of the result.
+
+    The source is read one row of chunks at a time.
+    """
     values = np.empty(shape_of(box), source.dtype)
     for _, cell in cells_in(box, (*CHUNK[:2], box[2].stop), [side.stop for side in box]):
         row = intersect(cell, box)
-        finer = source[_finer(row, step, source.shape)]
+        finer = source[_finer_box(row, step, source.shape)]
         out = values[relative_to(row, box)]
-        for z in range(0, len(out), CACHED_SLICES):
-            out[z : z + CACHED_SLICES] = _average(finer[z * step[0] : (z + CACHED_SLICES) * step[0]], step)
+        for z in range(0, len(out), SLICES_PER_PASS):
+            out[z : z + SLICES_PER_PASS] = _average(
+                finer[z * step[0] : (z + SLICES_PER_PASS) * step[0]], step
+            )
     return values
 
 
 def _average(values: NDArray[Any], step: tuple[int, ...]) -> NDArray[Any]:
     """Average boxes of `step` voxels; at odd ends the last voxel is repeated."""
     dtype = values.dtype
-    padding = [(0, -n % s) for n, s in zip(values.shape, step, strict=True)]
+    padding = [(0, -length % factor) for length, factor in zip(values.shape, step, strict=True)]
     if any(after for _, after in padding):
         values = np.pad(values, padding, mode="edge")
     scale = np.float32(1 / prod(step))
     if dtype.kind == "f":  # the sum of two spikes may be infinite
         values = values * scale
         scale = np.float32(1)
-    wide = np.int16 if dtype.itemsize == 1 else np.float32  # holds sums of eight integers exactly
-    values = values.astype(wide, copy=False)
+    sum_dtype = np.int16 if dtype.itemsize == 1 else np.float32  # holds sums of eight integers exactly
+    values = values.astype(sum_dtype, copy=False)
+
+    # Add pairs of voxels along each axis that is halved.
     for axis in np.flatnonzero(np.equal(step, 2)):
         even, odd = (values[(*[slice(None)] * axis, slice(first, None, 2))] for first in (0, 1))
         values = even + odd

@@ -1,11 +1,11 @@
-"""The record of an acquisition: the `Measures` of every slice, in cells of a fixed size.
+"""The cell statistics of an acquisition: the `Measures` of every slice, in cells of a fixed size.
 
 * A cell depends only on its own pixels in its slice and the two adjacent ones, so a region that is measured
   on demand gets the same numbers as a whole volume.
 * A stack is measured once: by its conversion, or by its alignment if it has one. Separate images are not.
-* A stored image keeps its record in a hidden folder of its array, in *parts* that workers share. A part is
-  named by a digest of all that it is computed from. It is therefore right whenever it is found, and it is
-  measured when it is read if it is missing or damaged, as in the stores of earlier versions.
+* A stored image keeps its statistics in a hidden folder of its array, in *parts* that workers divide. A part
+  is named by a digest of all its inputs, so a part that exists is never out of date. It is measured when it
+  is read if it is missing or damaged, as in the stores of earlier versions.
 """
 
 from __future__ import annotations
@@ -14,7 +14,6 @@ import io
 import threading
 from collections.abc import Collection, Iterator, Sequence
 from contextlib import suppress
-from functools import partial
 from itertools import product
 from pathlib import Path
 from zipfile import BadZipFile, ZipFile
@@ -41,77 +40,82 @@ METHOD = 5
 """Version of the measures. Raise it when they change, so that stored parts are measured again."""
 PART = (64, 8, 8)
 """Slices, rows and columns of the cells in a part, which takes 250 kB."""
-READ_FROM_STORE, READ_ON_DEMAND = (64, 2, 2), (16, 8, 8)
-"""The cells whose pixels are read at once: a shard, or fewer slices of a file that may decode them whole."""
-CACHED_PARTS, CACHED_CELLS = 256, 2**17
-"""Parts and single cells that are kept in memory; either takes about 60 MB."""
+STORE_READ_SHAPE = (64, 2, 2)
+"""Slices, rows and columns of the cells whose pixels are read at once from a store: one shard."""
+LAZY_READ_SHAPE = (16, 8, 8)
+"""The same for a raw file. It has fewer slices, because the reader may have to decode them whole."""
+MAX_CACHED_PARTS = 256
+"""Number of parts that are kept in memory, which take about 60 MB."""
+MAX_CACHED_CELLS = 2**17
+"""Number of single cells that are kept in memory, which also take about 60 MB."""
 
 
 class MeasuredCells:
-    """The cells that were measured on demand. The records of one source share them, from any thread."""
+    """A cache of the cells that were measured on demand, shared by all threads that read one source."""
 
     def __init__(self) -> None:
-        self.values: LRUCache[tuple[int, ...], Values] = LRUCache(CACHED_CELLS)
+        self.values: LRUCache[tuple[int, ...], Values] = LRUCache(MAX_CACHED_CELLS)
         self.lock = threading.Lock()
 
 
 class LazyRecord(Record):
-    """A record whose cells are measured when they are first read."""
+    """Cell statistics that are measured when they are first read."""
 
-    def __init__(self, voxels: Voxels, valid: Box, missing: Collection[int], known: MeasuredCells) -> None:
+    def __init__(self, voxels: Voxels, valid: Box, missing: Collection[int], cache: MeasuredCells) -> None:
         super().__init__(voxels, valid, missing)
-        self._known = known
+        self._cache = cache
 
     def _values(self, box: Box) -> Values:
-        with self._known.lock:
-            return self._in_groups(box, READ_ON_DEMAND, self._recall_or_measure)
+        with self._cache.lock:
+            return self._read_in_groups(box, LAZY_READ_SHAPE, self._recall_or_measure)
 
     def _recall_or_measure(self, box: Box) -> Values:
-        known = self._known.values
+        cached = self._cache.values
         keys = []
         for z, row, column in product(*(range(side.start, side.stop) for side in box)):
             # Missing slices are discovered as a source is read.
             keys.append((z, row, column, *(n in self.missing for n in (z - 1, z, z + 1))))
-        cells = [known.get(key) for key in keys]
-        wanted = np.array([cell is None for cell in cells])
-        if wanted.any():
-            measured = self._measure(box, wanted.reshape(shape_of(box))).reshape(len(keys), -1)
-            for n in np.flatnonzero(wanted):
-                cells[n] = known[keys[n]] = measured[n].copy()
+        cells = [cached.get(key) for key in keys]
+        is_unmeasured = np.array([cell is None for cell in cells])
+        if is_unmeasured.any():
+            measured = self._measure(box, is_unmeasured.reshape(shape_of(box))).reshape(len(keys), -1)
+            for n in np.flatnonzero(is_unmeasured):
+                cells[n] = cached[keys[n]] = measured[n].copy()
         return np.array(cells).reshape(*shape_of(box), -1)
 
 
 class StoredRecord(Record):
-    """The record of a stored array, whose slices have the given `digests`."""
+    """The cell statistics of a stored array; `digests` holds the digest of each of its slices."""
 
     def __init__(self, array: Array, valid: Box, missing: Collection[int], digests: Sequence[str]) -> None:
         super().__init__(array, valid, missing)
         self._array = array
         self._digests = digests
-        self._parts: Memo[Values] = Memo(CACHED_PARTS)
+        self._parts: Memo[Values] = Memo(MAX_CACHED_PARTS)
 
     def write(self, label: str, journal: Journal = NO_JOURNAL, threads: int = 1) -> None:
-        """Store the absent parts; those that a change has left alone come from the earlier array."""
+        """Store the absent parts, copying the unchanged ones from the earlier array."""
         parts = self._all_parts()
         earlier = self._array.earlier
 
         def write_parts(numbers: range) -> Iterator[None]:
             for number in numbers:
-                name = self._name(parts[number])
+                name = self._part_path(parts[number])
                 if not (self._array.path / name).exists():
-                    values = _load(earlier / name) if earlier else None
+                    values = _load_part(earlier / name) if earlier else None
                     if values is None:
                         values = self._measure_part(parts[number])
-                    _save(self._array.path / name, values, journal.require_current)
+                    _save_part(self._array.path / name, values, journal.require_current)
                 yield None
 
         journal.map("record", write_parts, len(parts), label, "block", threads=threads)
 
     def complete(self, label: str) -> None:
         """Measure the parts that are not stored, and show the progress."""
-        if absent := [
-            part for part in self._all_parts() if not (self._array.path / self._name(part)).exists()
-        ]:
+        absent = [
+            part for part in self._all_parts() if not (self._array.path / self._part_path(part)).exists()
+        ]
+        if absent:
             for part in progress(absent, len(absent), label, "block"):
                 self._values(part)
 
@@ -120,32 +124,33 @@ class StoredRecord(Record):
         return [part for _, part in cells_in(whole, PART, self.shape)]
 
     def _values(self, box: Box) -> Values:
-        return self._in_groups(box, PART, self._within_part)
+        return self._read_in_groups(box, PART, self._read_within_part)
 
-    def _within_part(self, box: Box) -> Values:
+    def _read_within_part(self, box: Box) -> Values:
         ((index, part),) = cells_in(box, PART, self.shape)
-        return self._parts.get(index, partial(self._load_or_measure, part))[relative_to(box, part)]
+        values = self._parts.get(index, lambda: self._load_or_measure(part))
+        return values[relative_to(box, part)]
 
     def _load_or_measure(self, part: Box) -> Values:
-        file = self._array.path / self._name(part)
-        values = _load(file)
+        file = self._array.path / self._part_path(part)
+        values = _load_part(file)
         if values is None:
             values = self._measure_part(part)
             with suppress(OSError, EmdiffuseError):  # the store may be read-only
-                _save(file, values)
+                _save_part(file, values)
         return values
 
     def _measure_part(self, part: Box) -> Values:
-        return self._in_groups(part, READ_FROM_STORE, self._measure)
+        return self._read_in_groups(part, STORE_READ_SHAPE, self._measure)
 
-    def _name(self, part: Box) -> Path:
+    def _part_path(self, part: Box) -> Path:
         """Return the path of a part within the array."""
         pixels = [(z, self._digests[z]) for z in self._compared(part[0]) if z not in self.missing]
         key = fingerprint([METHOD, part, self.grid.field, self.voxels.dtype.name, pixels])
         return Path(RECORD, f"{key}.npz")
 
 
-def _load(file: Path) -> Values | None:
+def _load_part(file: Path) -> Values | None:
     """Return a stored part, unless it is missing or fails the checksum of its archive."""
     with (
         suppress(OSError, EOFError, ValueError, KeyError, RuntimeError, BadZipFile),
@@ -155,13 +160,13 @@ def _load(file: Path) -> Values | None:
     return None
 
 
-def _save(file: Path, values: Values, check: Check = None) -> None:
+def _save_part(file: Path, values: Values, check: Check = None) -> None:
     with replaced_file(file, check) as temporary, temporary.open("wb") as stream:
         np.savez(stream, measures=values)
 
 
 def record_of(volume: Volume) -> Record:
-    """Return the record of a volume."""
+    """Return the cell statistics of a volume."""
     if volume.record is not None:
         return volume.record
     if isinstance(volume.array, Array) and volume.facts.made:

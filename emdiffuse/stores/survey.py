@@ -1,4 +1,7 @@
-"""What the decision knows about an input. A converted volume keeps it, since raw data may be archived."""
+"""The properties of an input from which its restoration steps are chosen.
+
+A converted volume stores them, since its raw data may be archived.
+"""
 
 from __future__ import annotations
 

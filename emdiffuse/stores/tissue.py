@@ -28,7 +28,12 @@ Mask = NDArray[np.bool_]
 
 @dataclass(frozen=True, eq=False)
 class TissueMask:
-    """The `cells` (z, y, x) that hold tissue, each of the shape `cell`; `made` identifies the user's mask."""
+    """A tissue mask on a coarse grid.
+
+    * cells: which cells (z, y, x) hold tissue.
+    * cell: the shape of a cell, in voxels.
+    * made: the provenance of the user's mask.
+    """
 
     cells: Mask
     cell: tuple[int, ...]
@@ -48,7 +53,7 @@ class TissueMask:
 
     @cached_property
     def _profiles(self) -> list[NDArray[np.int64]]:
-        return [self.cells.sum(others) for others in ((1, 2), (0, 2), (0, 1))]
+        return [self.cells.sum(other_axes) for other_axes in ((1, 2), (0, 2), (0, 1))]
 
     def save(self, path: Path) -> None:
         """Write the cells to an ``.npz`` file."""

@@ -1,7 +1,8 @@
 """Per-slice transforms of a stack, and their JSON file.
 
 * See `imaging.warping`. The transform of a slice maps a pixel p of the aligned stack to its origin in the
-  stack as stored: first a bend, given on an even grid over the slice including its corners, then a matrix::
+  stack as stored: first a *bend* (an elastic displacement), given on a regular mesh over the slice including
+  its corners, then a matrix::
 
       aligned(z, p) = slice(order[z], matrix[z] (p + bend[z](p)))
 
@@ -34,18 +35,20 @@ from emdiffuse.runtime.files.embedded import PROGRAM
 from emdiffuse.runtime.wording import plural
 from emdiffuse.stores.array import Array, create_array
 
-MAX_NODES = 257
+MAX_MESH_NODES = 257
 """Largest number of nodes along a side of a bend that is extended to a larger slice."""
-MAX_LISTED, MAX_PLACED = 2**15, 2**22
-"""Most numbers of the bends in a JSON file, and in a placement, which has coarser ones beyond that."""
-NEGLIGIBLE = 0.02
+MAX_JSON_MESH_VALUES = 2**15
+"""Maximum number of values of the bends in a JSON file; larger bends are stored in a Zarr array."""
+MAX_PLACED = 2**22
+"""Maximum number of values of the bends in a placement; larger bends are downsampled."""
+MIN_DISPLACEMENT = 0.02
 """Slices that would move by less than this many pixels are not resampled."""
 BEND_STEP = 1 / 16
 """Precision of the bends in a placement, in pixels."""
-INVERSION_ROUNDS = 6
+INVERSION_ITERATIONS = 6
 """Fixed-point iterations that invert the bend of a slice."""
-MAX_PACKED = 2**30
-"""Most bytes that packed transforms may expand to, so that a damaged record cannot fill the memory."""
+MAX_UNPACKED_BYTES = 2**30
+"""Maximum bytes that packed transforms may expand to, so that a damaged file cannot fill the memory."""
 Lines = slice | NDArray[Any]
 """Rows or columns: a range, or their positions in pixels."""
 
@@ -71,30 +74,33 @@ class Transforms:
         return cls(size, np.tile(np.eye(3), (depth, 1, 1)), bends, tuple(range(depth)))
 
     def origins(self, z: int, rows: Lines, columns: Lines) -> Map:
-        """Return `origin` for each pixel (2, rows, columns) of some rows and columns of an aligned slice.
+        """Return the position (2, rows, columns) in the stored slice of a grid of aligned pixels.
 
-        It is a sum of a few products of a function of y and a function of x. A sparse product adds these in
-        a fixed order, so that, unlike with BLAS, a position does not depend on the size of the region.
+        This equals `origin`, written as a sum of a few products of a function of y and a function of x. A
+        sparse product adds these in a fixed order, so that, unlike with BLAS, a position does not depend on
+        the size of the region.
         """
         bend = self.bends[z].astype(np.float64) if self.bends[z].any() else np.zeros((2, 0, 0))
-        lines = (tuple(np.r_[each].tolist()) for each in (rows, columns))
-        of_y, of_x = map(_basis, bend.shape[1:], self.size, lines)
-        origins = np.empty((2, of_y.shape[0], of_x.shape[0]), np.float32)
-        factors = np.zeros((of_y.shape[1], of_x.shape[1]))
-        for axis, (per_x, per_y, shift) in enumerate(self.matrices[z, 1::-1]):
-            factors[:2, :2] = [[shift, per_x], [per_y, 0]]
-            factors[2:, 2:] = per_y * bend[0] + per_x * bend[1]
-            origins[axis] = of_y @ (of_x @ factors.T).T.astype(np.float32, "C")
+        row_positions = tuple(np.r_[rows].tolist())
+        column_positions = tuple(np.r_[columns].tolist())
+        y_basis = _basis(bend.shape[1], self.size[0], row_positions)
+        x_basis = _basis(bend.shape[2], self.size[1], column_positions)
+        origins = np.empty((2, y_basis.shape[0], x_basis.shape[0]), np.float32)
+        coefficients = np.zeros((y_basis.shape[1], x_basis.shape[1]))
+        for axis, (x_coefficient, y_coefficient, shift) in enumerate(self.matrices[z, 1::-1]):
+            coefficients[:2, :2] = [[shift, x_coefficient], [y_coefficient, 0]]
+            coefficients[2:, 2:] = y_coefficient * bend[0] + x_coefficient * bend[1]
+            origins[axis] = y_basis @ (x_basis @ coefficients.T).T.astype(np.float32, "C")
         return origins
 
     def origin(self, z: int, positions: NDArray[np.float64]) -> NDArray[np.float64]:
         """Map positions (2, ...) in an aligned slice to the stored slice."""
-        return _affine(self.matrices[z], positions + bend_at(self.bends[z], self.size, positions))
+        return _apply_affine(self.matrices[z], positions + bend_at(self.bends[z], self.size, positions))
 
     def destination(self, z: int, origins: NDArray[np.float64]) -> NDArray[np.float64]:
         """Map positions (2, ...) in the stored slice to the aligned slice z; the inverse of `origin`."""
-        positions = bent = _affine(np.linalg.inv(self.matrices[z]), origins)
-        for _ in range(INVERSION_ROUNDS if self.bends[z].any() else 0):
+        positions = bent = _apply_affine(np.linalg.inv(self.matrices[z]), origins)
+        for _ in range(INVERSION_ITERATIONS if self.bends[z].any() else 0):
             positions = bent - bend_at(self.bends[z], self.size, positions)
         return positions
 
@@ -113,13 +119,13 @@ class Transforms:
         """Return the transforms as compressed text, for a placement; it is empty if nothing moves."""
         bends = self.bends
         while bends.size > MAX_PLACED and max(bends.shape[2:]) > 2:
-            bends = _on_grid(bends, *(n // 2 + 1 for n in bends.shape[2:]))
+            bends = _resample_meshes(bends, *(n // 2 + 1 for n in bends.shape[2:]))
         bends = (np.rint(bends / BEND_STEP) * BEND_STEP).astype("<f4")
         in_order = [*self.order] == [*range(len(bends))]
         if in_order and not bends.any() and np.allclose(self.matrices, np.eye(3)):
             return ""
-        numbers = np.array([*bends.shape[2:], *self.order], "<i4")
-        content = numbers.tobytes() + self.matrices.astype("<f8").tobytes() + bends.tobytes()
+        header = np.array([*bends.shape[2:], *self.order], "<i4")
+        content = header.tobytes() + self.matrices.astype("<f8").tobytes() + bends.tobytes()
         return base64.b64encode(zlib.compress(content)).decode()
 
     def displacement(self, z: int, count: int = 9) -> NDArray[np.float64]:
@@ -129,12 +135,16 @@ class Transforms:
         return self.origin(z, positions) - positions
 
     def extended(self, corner: tuple[int, int], size: tuple[int, int]) -> Transforms:
-        """Return the transforms of larger slices of a `size`, in which these begin at a `corner` (y, x)."""
+        """Return the transforms for larger slices, of which the present ones are a crop.
+
+        * corner: position (y, x) of the crop in the larger slices.
+        * size: height and width of the larger slices.
+        """
         offset = matrix_of(size, corner[::-1])
         bends = self.bends
         if bends.any():
             axes = [
-                np.clip(np.linspace(0, n - 1, min(nodes * n // side, MAX_NODES)) - start, 0, side - 1)
+                np.clip(np.linspace(0, n - 1, min(nodes * n // side, MAX_MESH_NODES)) - start, 0, side - 1)
                 for n, side, start, nodes in zip(size, self.size, corner, bends.shape[2:], strict=True)
             ]
             positions = np.stack(np.meshgrid(*axes, indexing="ij"))
@@ -144,12 +154,12 @@ class Transforms:
     def moves(self, z: int) -> bool:
         """Return whether a slice changes at all."""
         largest = max(np.abs(self.displacement(z)).max(), np.abs(self.bends[z]).max())
-        return self.order[z] != z or float(largest) > NEGLIGIBLE
+        return self.order[z] != z or float(largest) > MIN_DISPLACEMENT
 
     @property
     def moved(self) -> list[int]:
         """The slices that change."""
-        return list(filter(self.moves, range(len(self.order))))
+        return [z for z in range(len(self.order)) if self.moves(z)]
 
     def largest_move(self, z: int) -> float:
         """Return by how many pixels a slice moves at most."""
@@ -162,7 +172,7 @@ class Transforms:
 
     def write(self, path: Path, **metadata: Any) -> None:
         """Write the transforms and additional metadata as JSON, without rounding."""
-        is_large = self.bends.size > MAX_LISTED and self.bends.any()
+        is_large = self.bends.size > MAX_JSON_MESH_VALUES and self.bends.any()
         if is_large:
             with replaced(meshes_of(path)) as folder:
                 chunk = (32, *self.bends.shape[1:])
@@ -192,46 +202,46 @@ def _checksum(*arrays: NDArray[Any]) -> str:
     return checksum.hexdigest()
 
 
-def _read_meshes(path: Path, record: Any, depth: int) -> NDArray[np.float32]:
-    """Return the bends that a file of transforms names."""
+def _read_meshes(path: Path, reference: Any, depth: int) -> NDArray[np.float32]:
+    """Read the bends from the Zarr array that a file of transforms refers to."""
     with suppress(StoreError, TypeError, KeyError, ValueError):
-        array = Array(path.with_name(record["path"]))
+        array = Array(path.with_name(reference["path"]))
         if len(array.shape) == 4 and array.shape[:2] == (depth, 2):
             bends = np.empty(array.shape, np.float32)
             for box in array.boxes():
                 bends[box] = array[box]
-            if _checksum(bends) == record["sha256"]:
+            if _checksum(bends) == reference["sha256"]:
                 return bends
     raise DataError(f"{path}: its meshes are missing or were changed; put their .meshes.zarr beside it")
 
 
 @lru_cache(4)
 def unpacked(text: str, shape: tuple[int, int, int]) -> Transforms:
-    """Return the transforms that `Transforms.packed` wrote for a stack of a shape."""
+    """Decode the text that `Transforms.packed` wrote for a stack of the given shape."""
     depth, height, width = shape
     try:
-        content = zlib.decompressobj().decompress(base64.b64decode(text), MAX_PACKED)
-        numbers = np.frombuffer(content, "<i4", 2 + depth)
-        matrices = np.frombuffer(content, "<f8", 9 * depth, numbers.nbytes).reshape(depth, 3, 3)
-        bends = np.frombuffer(content, "<f4", -1, numbers.nbytes + matrices.nbytes)
-        bends = bends.reshape(depth, 2, *numbers[:2])
+        content = zlib.decompressobj().decompress(base64.b64decode(text), MAX_UNPACKED_BYTES)
+        header = np.frombuffer(content, "<i4", 2 + depth)
+        matrices = np.frombuffer(content, "<f8", 9 * depth, header.nbytes).reshape(depth, 3, 3)
+        bends = np.frombuffer(content, "<f4", -1, header.nbytes + matrices.nbytes)
+        bends = bends.reshape(depth, 2, *header[:2])
     except (ValueError, zlib.error):
         raise DataError("the alignment that a result records is damaged; restore it again") from None
-    return Transforms((height, width), matrices, bends, tuple(numbers[2:].tolist()))
+    return Transforms((height, width), matrices, bends, tuple(header[2:].tolist()))
 
 
-def _affine(matrix: NDArray[Any], positions: NDArray[np.float64]) -> NDArray[np.float64]:
+def _apply_affine(matrix: NDArray[Any], positions: NDArray[np.float64]) -> NDArray[np.float64]:
     y, x = positions
     return np.stack([row[0] * x + row[1] * y + row[2] for row in matrix[1::-1]])
 
 
-def bend_at(grid: Map, size: tuple[int, int], positions: NDArray[np.floating]) -> NDArray[np.float32]:
+def bend_at(mesh: Map, size: tuple[int, int], positions: NDArray[np.floating]) -> NDArray[np.float32]:
     """Interpolate a grid of displacements at positions (2, ...) of a slice."""
-    if not grid.any():
+    if not mesh.any():
         return np.zeros(positions.shape, np.float32)
-    scale = [(k - 1) / max(n - 1, 1) for k, n in zip(grid.shape[1:], size, strict=True)]
+    scale = [(nodes - 1) / max(length - 1, 1) for nodes, length in zip(mesh.shape[1:], size, strict=True)]
     points = np.stack([positions[0] * scale[0], positions[1] * scale[1]]).astype(np.float32)
-    return np.stack([warp(part, points) for part in grid])
+    return np.stack([warp(component, points) for component in mesh])
 
 
 @lru_cache(16)  # all slices of a shard have the same
@@ -265,6 +275,8 @@ def from_entries(path: Path, content: Any, shape: tuple[int, int, int]) -> Trans
             f"{path}: the transforms are for {plural(len(entries), 'slice')} of {stated[0]} x {stated[1]} "
             f"pixels, but the stack has {depth} of {height} x {width}"
         )
+
+    # Read the matrix, the bend and the source of each slice.
     meshes = _read_meshes(path, content["meshes"], depth) if "meshes" in content else None
     matrices = []
     bends = []
@@ -274,11 +286,11 @@ def from_entries(path: Path, content: Any, shape: tuple[int, int, int]) -> Trans
             matrix = matrix_of(size, entry.get("shift", (0, 0)), float(entry.get("turn", 0)))
             if "matrix" in entry:
                 matrix = np.vstack([np.array(entry["matrix"], np.float64).reshape(2, 3), [0, 0, 1]])
-            listed = entry.get("bend", np.zeros((2, 2, 2)))
+            listed_bend = entry.get("bend", np.zeros((2, 2, 2)))
             if meshes is not None and entry.get("bend") == "meshes":
                 bend = meshes[z]
             else:
-                bend = np.array(listed, np.float32, ndmin=1)[::-1]
+                bend = np.array(listed_bend, np.float32, ndmin=1)[::-1]
             source = int(entry.get("slice", z))
             valid = np.isfinite(matrix).all() and np.isfinite(bend).all() and 0 <= source < depth
             if not valid or bend.ndim != 3 or min(bend.shape) < 2 or abs(np.linalg.det(matrix)) < 1e-6:
@@ -288,11 +300,13 @@ def from_entries(path: Path, content: Any, shape: tuple[int, int, int]) -> Trans
         matrices.append(matrix)
         bends.append(bend)
         order.append(source)
+
+    # Resample all bends to the finest mesh among them.
     _, *finest_grid = np.max([bend.shape for bend in bends], 0)
-    return Transforms(size, np.stack(matrices), _on_grid(bends, *finest_grid), tuple(order))
+    return Transforms(size, np.stack(matrices), _resample_meshes(bends, *finest_grid), tuple(order))
 
 
-def _on_grid(bends: list[Map] | Map, rows: int, columns: int) -> NDArray[np.float32]:
+def _resample_meshes(bends: list[Map] | Map, rows: int, columns: int) -> NDArray[np.float32]:
     nodes = np.indices((rows, columns), np.float32)
     resampled = np.empty((len(bends), 2, rows, columns), np.float32)
     for z, bend in enumerate(bends):

@@ -32,8 +32,13 @@ Index = tuple[int, ...]
 
 
 @dataclass(frozen=True)
-class Loss:
-    """A missing or damaged `file` of a Zarr `node`: the chunk at `index`, or its metadata if that is None."""
+class LostFile:
+    """A missing or damaged file of a store.
+
+    * node: the Zarr array or group that the file belongs to.
+    * index: the grid position of the chunk; None if the file holds metadata.
+    * problem: what is wrong, in words.
+    """
 
     node: Path
     index: Index | None
@@ -52,8 +57,8 @@ def verify_store(store: Path, repair: bool = False, share: tuple[int, int] = (1,
     """
     lost, total = losses(store, share=share)
     if not any(loss.file.parent == store and loss.index is None for loss in lost):
-        facts = _metadata(store).get("attributes", {}).get("emdiffuse", {})
-        if facts.get("stage") not in ("acquire", "register", "patches"):
+        metadata = _read_node_metadata(store).get("attributes", {}).get("emdiffuse", {})
+        if metadata.get("stage") not in ("acquire", "register", "patches"):
             raise StoreError(
                 f"{store}: not a store of the workflow, so chunks may be missing on purpose; give a store in "
                 "results/, or the plan.json of a restoration"
@@ -67,7 +72,7 @@ def verify_store(store: Path, repair: bool = False, share: tuple[int, int] = (1,
             logger.info("%s: marked as unfinished: the next run of the workflow recomputes it", damaged)
 
 
-def report_losses(store: Path, lost: list[Loss], total: int, repair: bool) -> None:
+def report_losses(store: Path, lost: list[LostFile], total: int, repair: bool) -> None:
     """Report what is lost, and refuse the store unless it is repaired."""
     for loss in lost:
         logger.warning("%s", loss)
@@ -79,33 +84,33 @@ def report_losses(store: Path, lost: list[Loss], total: int, repair: bool) -> No
         raise LostPartsError(f"{first}{suffix} of the {total} chunks and metadata files of {store}", store)
 
 
-def _linked_stores(store: Path, lost: Sequence[Loss]) -> list[Path]:
+def _linked_stores(store: Path, lost: Sequence[LostFile]) -> list[Path]:
     """Return the stores of other stages that share a lost chunk with a store, by hard links."""
 
-    def shares(other: Path, loss: Loss) -> bool:
+    def has_same_loss(other: Path, loss: LostFile) -> bool:
         node = other / loss.node.relative_to(store)
         return bool(loss.index is not None and (node / METADATA).exists() and Array(node).loss(loss.index))
 
     stores = sorted(store.absolute().parent.parent.glob(f"*/{store.name}"))
     others = [other for other in stores if other != store.absolute() and (other / METADATA).exists()]
-    return [other for other in others if any(shares(other, loss) for loss in lost)]
+    return [other for other in others if any(has_same_loss(other, loss) for loss in lost)]
 
 
 def losses(
     store: Path,
     expected: Iterable[str] = (),
     share: tuple[int, int] = (1, 1),
-) -> tuple[list[Loss], int]:
-    """Return the lost parts of a store, and the number of files checked.
+) -> tuple[list[LostFile], int]:
+    """Return the lost files of a store, and the number of files checked.
 
-    `expected` lists nodes that must exist besides those in the metadata. With the `share` (i, n), only the
-    i-th of every n chunks is read.
+    * expected: nodes that must exist besides those in the metadata.
+    * share: the worker slot (i, n); only the i-th of every n chunks is read.
     """
-    lost: list[Loss] = []
+    lost: list[LostFile] = []
     chunks: list[tuple[Array, Index]] = []
-    nodes = list(_nodes(store, set(expected)))
+    nodes = list(_walk_nodes(store, set(expected)))
     for node, problem in nodes:
-        if problem is None and _metadata(node)["node_type"] == "array":
+        if problem is None and _read_node_metadata(node)["node_type"] == "array":
             try:
                 array = Array(node)
             except StoreError as error:
@@ -113,17 +118,19 @@ def losses(
             else:
                 chunks += [(array, index) for index in np.ndindex(*array.grid)]
         if problem is not None:
-            lost.append(Loss(node, None, node / METADATA, problem))
-    chunks = chunks[share[0] - 1 :: share[1]]
+            lost.append(LostFile(node, None, node / METADATA, problem))
+    worker, workers = share
+    chunks = chunks[worker - 1 :: workers]
     threads = thread_count(8)
     with ThreadPoolExecutor(threads) as pool:
-        checked = in_order(pool, lambda chunk: _loss_of(*chunk), chunks, threads)
-        lost += filter(None, progress(checked, len(chunks), f"verifying {store}", "chunk"))
+        checked = in_order(pool, lambda chunk: _check_chunk(*chunk), chunks, threads)
+        results = progress(checked, len(chunks), f"verifying {store}", "chunk")
+        lost += [loss for loss in results if loss]
     return lost, len(nodes) + len(chunks)
 
 
 def first_loss(array: Array, decode: bool) -> DamagedError | None:
-    """Return the error for a shard that is gone or cut short, or else one that fails if it is decoded."""
+    """Return the error for the first missing or truncated shard; with `decode`, also for a corrupt one."""
     try:
         array.require_whole()
         boxes = list(array.boxes()) if decode else []
@@ -134,20 +141,20 @@ def first_loss(array: Array, decode: bool) -> DamagedError | None:
     return None
 
 
-def _loss_of(array: Array, index: Index) -> Loss | None:
+def _check_chunk(array: Array, index: Index) -> LostFile | None:
     try:
         array[array.box(index)]
     except DamagedError as error:
-        return Loss(array.path, index, error.chunk, error.damage)
+        return LostFile(array.path, index, error.chunk, error.damage)
     return None
 
 
-def _nodes(path: Path, expected: set[str]) -> Iterator[tuple[Path, str | None]]:
+def _walk_nodes(path: Path, expected: set[str]) -> Iterator[tuple[Path, str | None]]:
     """Yield a node and the groups and arrays below it, with what is wrong with their metadata."""
     members = set(expected)
     problem = None
     try:
-        metadata = _metadata(path)
+        metadata = _read_node_metadata(path)
     except FileNotFoundError:
         problem = MISSING
     except (ValueError, KeyError, TypeError):
@@ -162,10 +169,10 @@ def _nodes(path: Path, expected: set[str]) -> Iterator[tuple[Path, str | None]]:
         members |= {child.name for child in path.iterdir() if child.is_dir() and child.name[0] != "."}
     for name in sorted({member.split("/")[0] for member in members} - {"c"}):
         below = {member.partition("/")[2] for member in members if member.startswith(f"{name}/")}
-        yield from _nodes(path / name, below)
+        yield from _walk_nodes(path / name, below)
 
 
-def _metadata(path: Path) -> dict[str, Any]:
+def _read_node_metadata(path: Path) -> dict[str, Any]:
     metadata: dict[str, Any] = json.loads((path / METADATA).read_text(encoding="utf-8"))
     if metadata["node_type"] not in ("array", "group"):
         raise ValueError(metadata["node_type"])

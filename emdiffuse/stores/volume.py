@@ -7,7 +7,7 @@
   stored as the translation of each level, and is not part of any hash.
 * The pixel at index i covers [i, i + 1) voxels; OME coordinates are those of pixel centres, so level n, whose
   pixels average 2**n voxels, is translated by another (2**n - 1) / 2 voxels along each reduced axis.
-* The facts of a store are in its attributes, under ``emdiffuse``.
+* The metadata of a store are in its attributes, under ``emdiffuse``.
 * A group's ``zarr.json`` is written last: a store without it is unfinished, and cannot be opened.
 """
 
@@ -40,7 +40,7 @@ ORIGIN = (0.0, 0.0, 0.0)
 
 
 def read_facts(path: Path) -> dict[str, Any]:
-    """Return the facts of a finished group as JSON; empty for a foreign one."""
+    """Return the metadata of a finished group as JSON; empty for a foreign one."""
     return dict(read_attributes(path, "group").get("emdiffuse", {}))
 
 
@@ -68,13 +68,17 @@ def multiscale(
 ) -> dict[str, Any]:
     """Return the OME-Zarr 0.5 metadata of one multiscale image.
 
-    `voxel_size` and `origin` are those of level 0, in nanometers. Each level has a relative path and a
-    downsampling factor (z, y, x) in `scales`.
+    * voxel_size, origin: those of level 0, (z, y, x) in nanometers.
+    * paths: the relative path of each level.
+    * scales: the downsampling factors (z, y, x) of each level.
     """
     datasets = []
     for path, scale in zip(paths, scales, strict=True):
-        size = [float(v * s) for v, s in zip(voxel_size, scale, strict=True)]
-        centre = [float(p + v * (s - 1) / 2) for p, v, s in zip(origin, voxel_size, scale, strict=True)]
+        size = [float(side * factor) for side, factor in zip(voxel_size, scale, strict=True)]
+        centre = [
+            float(start + side * (factor - 1) / 2)
+            for start, side, factor in zip(origin, voxel_size, scale, strict=True)
+        ]
         steps = [{"type": "scale", "scale": size}, {"type": "translation", "translation": centre}]
         datasets.append({"path": path, "coordinateTransformations": steps})
     axes = [{"name": axis, "type": "space", "unit": "nanometer"} for axis in "zyx"]
@@ -82,7 +86,7 @@ def multiscale(
 
 
 def as_frames(image: dict[str, Any], interval: float | None) -> None:
-    """Turn the z axis of multiscale metadata into time, with `interval` seconds per frame."""
+    """Relabel the z axis of multiscale metadata as time, in place, with `interval` seconds per frame."""
     image["axes"][0] = {"name": "t", "type": "time"} | ({"unit": "second"} if interval is not None else {})
     for level in image["datasets"]:
         for step in level["coordinateTransformations"]:
@@ -105,9 +109,13 @@ def omero(display: Display, dtype: np.dtype[Any]) -> dict[str, Any]:
 class Volume:
     """An opened, finished OME-Zarr image.
 
-    `array` is level 0, and `translation` the position (z, y, x) of its first voxel in nanometers.
-    `annotations` is set if they are to be hidden from networks, and `tissue_mask` if the user gave one.
-    `record` is set if it has been opened; see `record_of`.
+    * array: level 0.
+    * voxel_size: (z, y, x) in nanometers.
+    * facts: the metadata that emdiffuse stored with it.
+    * translation: position (z, y, x) of the first voxel, in nanometers.
+    * annotations: set if they are to be hidden from networks.
+    * tissue_mask: set if the user gave one.
+    * record: the cell statistics, if they have been opened; see `record_of`.
     """
 
     path: Path
@@ -135,7 +143,7 @@ class Volume:
         return self.tissue_mask is None or self.tissue_mask.contains(box)
 
     def tissue(self, box: Box) -> NDArray[Any]:
-        """Return a box (z, y, x) as networks are shown it: with tissue in place of annotations."""
+        """Return a box (z, y, x) as networks see it, with annotations replaced by tissue."""
         values = self.array[box]
         return values if self.annotations is None else self.annotations.hide(values, box)
 
@@ -148,7 +156,7 @@ class Volume:
 
     @property
     def restoration(self) -> RestoredFacts:
-        """Facts of its restoration; empty if it was not restored by emdiffuse."""
+        """Metadata of its restoration; empty if it was not restored by emdiffuse."""
         return self.facts if isinstance(self.facts, RestoredFacts) else RestoredFacts()
 
     @property
@@ -185,7 +193,7 @@ def open_volume(path: Path) -> Volume:
     array = Array(path / level_path)
     if len(array.shape) != 3:
         raise StoreError(f"{array.path}: expected three axes (z, y, x), not {len(array.shape)}")
-    content = attributes.get("emdiffuse", {})  # a foreign image has no facts
+    content = attributes.get("emdiffuse", {})  # a foreign image has none
     facts = parse_facts(RestoredFacts if content.get("stage") == "restored" else VolumeFacts, content, path)
     return Volume(path, array, (z, y, x), facts, origin)
 
