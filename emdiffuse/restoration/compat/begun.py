@@ -1,4 +1,4 @@
-"""Recognise a restoration that an earlier version began in another way than today's."""
+"""Recognise a restoration that an earlier version started with other defaults or another layout."""
 
 from __future__ import annotations
 
@@ -14,14 +14,14 @@ from emdiffuse.runtime.files.moving import move, remove
 from emdiffuse.runtime.files.outputs import prepare_output_folder
 from emdiffuse.stores.array import Array
 
-EARLIER_TILE_MEMORY = 6e8
-"""The memory to which tiles were fitted up to commit 3dacf897."""
+EARLIER_TILE_BYTES = 6e8
+"""The memory in bytes to which tiles were fitted up to commit 3dacf897."""
 
 
-def tiling_as_begun(plan: Plan, asked: Tiling, model: Description) -> Tiling:
-    """Return the tiling that a stored plan has if it was made for this request."""
-    earlier = fit_tiling(asked, plan.shape[1:], model.network, EARLIER_TILE_MEMORY)
-    return earlier if earlier == plan.tiling else fit_tiling(asked, plan.shape[1:], model.network)
+def tiling_as_begun(plan: Plan, requested: Tiling, model: Description) -> Tiling:
+    """Fit the requested tiling as an earlier version did, if that gives the tiling of the stored plan."""
+    earlier = fit_tiling(requested, plan.shape[1:], model.network, memory=EARLIER_TILE_BYTES)
+    return earlier if earlier == plan.tiling else fit_tiling(requested, plan.shape[1:], model.network)
 
 
 def with_earlier_defaults(sampler: Sampler, settings: Restoration, model: Description, plan: Plan) -> Sampler:
@@ -31,14 +31,14 @@ def with_earlier_defaults(sampler: Sampler, settings: Restoration, model: Descri
     """
     if plan.matched_ranges:
         return sampler
-    asked = model.resolve(settings.sampler)
-    sampler = sampler.but(samples=asked.samples, uncertainty=asked.uncertainty)
+    requested = model.resolve(settings.sampler)
+    sampler = sampler.but(samples=requested.samples, uncertainty=requested.uncertainty)
     if model.corrects_slices or not settings.denoiser:
         return sampler
-    if not asked.denoise_first:
-        sampler = sampler.but(empty=asked.empty)
-    if asked.consistent is None:
-        sampler = sampler.but(consistent=plan.grid.z.thick and not asked.denoise_first)
+    if not requested.denoise_first:
+        sampler = sampler.but(empty=requested.empty)
+    if requested.consistent is None:
+        sampler = sampler.but(consistent=plan.grid.z.thick and not requested.denoise_first)
     return sampler
 
 
@@ -50,8 +50,8 @@ def has_tile_store(plan: Plan) -> bool:
 def work_of_blocks(plan: Plan) -> NDArray[np.float64]:
     """Return 1 for each chunk of a tile store that has to be computed, and 0 for the others."""
     grid = plan.grid
-    busy = [float(not grid.idle(grid.at((z, 0, 0)))) for z in range(grid.counts[0])]
-    return np.broadcast_to(np.reshape(busy, (-1, 1, 1)), (1, *grid.counts))
+    is_busy = [float(not grid.idle(grid.at((z, 0, 0)))) for z in range(grid.counts[0])]
+    return np.broadcast_to(np.reshape(is_busy, (-1, 1, 1)), (1, *grid.counts))
 
 
 def remove_other_tile_store(plan: Plan) -> None:

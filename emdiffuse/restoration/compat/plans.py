@@ -17,10 +17,13 @@ def without_retired_fields(content: dict[str, Any]) -> dict[str, Any]:
 
 
 def had_denoising_step(restored_by: Link) -> bool:
-    """Return whether a plan denoises in a step of its own; up to commit 8981ede4, only this link shows it."""
-    return any(link.stage == "model" for link in restored_by.inputs[2:])
+    """Return whether a plan has a separate denoising step, judging by its provenance.
+
+    Up to commit 8981ede4, the plan recorded this nowhere else.
+    """
+    return any(provenance.stage == "model" for provenance in restored_by.inputs[2:])
 
 
 def first_checksum(plan: Record) -> str:
-    """Return the checksum of a plan before files had versions: also of the fields without a value."""
+    """Return a plan's checksum from before files had versions, which also covers fields without a value."""
     return digest({"version": 2, **plan.model_dump(mode="json")})

@@ -43,10 +43,10 @@ class TileStore:
             block for block in blocks if not (grid.idle(block) or self._array.intact((0, *block.index)))
         ]
         for block in progress(pending, len(pending), label, "block"):
-            self._restore(block, engine)
+            self._restore_block(block, engine)
 
     def write_shards(self, indices: Iterable[Index]) -> None:
-        """Assemble those of some shards that are missing, and whose blocks are all intact."""
+        """Assemble and write the given shards, except those that exist or depend on a damaged block."""
         for index, (name, array) in product(indices, Shards(self.plan).outputs.items()):
             if not array.exists(index):
                 with suppress(DamagedError):  # a later stage reports the shard as missing
@@ -54,21 +54,24 @@ class TileStore:
                         self.plan, self.volume, self._read_sums, name, array.box(index)
                     )
 
-    def _restore(self, block: Block, engine: Engine) -> None:
+    def _restore_block(self, block: Block, engine: Engine) -> None:
         tiles = tiles_of(self.plan.grid, block)
         chunk = np.zeros(self._array.chunk, np.float32)
         with closing(engine.compute(self.plan, self.volume, tiles, lambda _: None)) as parts:
-            read = partial(blend, self.plan.grid, dict(zip(tiles, parts, strict=True)))
+            read_sums = partial(blend, self.plan.grid, dict(zip(tiles, parts, strict=True)))
         for quantity, sums in enumerate(chunk):
-            sums[tuple(map(slice, shape_of(block.box)))] = read(quantity, block.box).cpu().numpy()
+            filled = tuple(slice(length) for length in shape_of(block.box))
+            sums[filled] = read_sums(quantity, block.box).cpu().numpy()
         self._array[self._array.box((0, *block.index))] = chunk
 
     def _read_sums(self, quantity: int, box: Box) -> Tensor:
         grid = self.plan.grid
-        parts = (self._read(block, quantity, box) for block in grid.overlapping(box) if not grid.idle(block))
+        parts = (
+            self._read_block(block, quantity, box) for block in grid.overlapping(box) if not grid.idle(block)
+        )
         return add_parts(torch.zeros(shape_of(box)), box, parts)
 
-    def _read(self, block: Block, quantity: int, box: Box) -> Part:
+    def _read_block(self, block: Block, quantity: int, box: Box) -> Part:
         overlap = intersect(block.box, box)
         sides = zip(self._array.box((0, *block.index))[1:], relative_to(overlap, block.box), strict=True)
         stored = (slice(chunk.start + side.start, chunk.start + side.stop) for chunk, side in sides)

@@ -13,42 +13,46 @@ from numpy.typing import NDArray
 
 from emdiffuse.core.slice_grid import SliceGrid
 
-Profile = tuple[int, NDArray[np.float64]]
-"""The first of some consecutive output slices, and the share of a residual that each of them gets."""
+ResidualProfile = tuple[int, NDArray[np.float64]]
+"""The first of a run of output slices, and the fraction of a residual that each of them gets."""
 
 
 def reached_slices(grid: SliceGrid, real: int) -> range:
-    """Return the output slices that the residual of a real slice reaches."""
-    adjacent = _adjacent(grid, real)
+    """Return the output slices over which the residual of a real slice is spread."""
+    adjacent = _with_adjacent(grid, real)
     start, _ = grid.integrated(adjacent[0])
     last, weights = grid.integrated(adjacent[-1])
     return range(start, last + len(weights))
 
 
-def smooth_profile(grid: SliceGrid, real: int) -> Profile:
+def smooth_profile(grid: SliceGrid, real: int) -> ResidualProfile:
     """Return a profile without steps that averages to 1 in a real slice, and to 0 in the adjacent ones."""
-    adjacent = _adjacent(grid, real)
-    reached = reached_slices(grid, real)
+    adjacent = _with_adjacent(grid, real)
+    affected = reached_slices(grid, real)
+
+    # Interpolate linearly between the centres of the sections.
     centres = [float(grid.centre(z)) for z in adjacent]
     averages = [float(z == real) for z in adjacent]
-    linear = np.interp(reached, centres, averages)
-    shares = linear.copy()
+    linear = np.interp(affected, centres, averages)
+
+    # Add a parabola in each section, so that the section has the required average.
+    fractions = linear.copy()
     for z, average in zip(adjacent, averages, strict=True):
         first, weights = grid.integrated(z)
-        section = slice(first - reached.start, first - reached.start + len(weights))
+        section = slice(first - affected.start, first - affected.start + len(weights))
         position = np.cumsum(weights) - weights / 2
         parabola = weights * position * (1 - position)
         shortfall = average - np.sum(weights * linear[section])
-        shares[section] += shortfall * parabola / np.sum(weights * parabola)
-    return reached.start, shares
+        fractions[section] += shortfall * parabola / np.sum(weights * parabola)
+    return affected.start, fractions
 
 
-def flat_profile(grid: SliceGrid, real: int) -> Profile:
-    """Return the profile with steps, with which a restoration that version 0.4.0 began is completed."""
+def flat_profile(grid: SliceGrid, real: int) -> ResidualProfile:
+    """Return a profile with steps. It completes restorations that version 0.4.0 began."""
     first, weights = grid.integrated(real)
     return first, weights / np.sum(weights**2)
 
 
-def _adjacent(grid: SliceGrid, real: int) -> range:
+def _with_adjacent(grid: SliceGrid, real: int) -> range:
     """Return a real slice and those on either side of it."""
     return range(max(real - 1, 0), min(real + 2, grid.slices))

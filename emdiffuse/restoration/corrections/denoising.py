@@ -28,7 +28,12 @@ from emdiffuse.restoration.planning.plan import Plan
 
 
 class NoisyStack(NamedTuple):
-    """A slice followed by its neighbours (n, y, x), their spectra if known, and the bound of its noise."""
+    """The input of a denoiser.
+
+    * slices: the slice to denoise, followed by its neighbours, (n, y, x).
+    * spectra: their spectra, if they are already computed.
+    * bound: the upper bound of the noise in the first slice, if there is one.
+    """
 
     slices: Tensor
     spectra: Tensor | None
@@ -37,7 +42,7 @@ class NoisyStack(NamedTuple):
 
 def denoise(model: RestorationModel, image: Tensor, ensemble: int = 1) -> Tensor:
     """Return the posterior mean of an image by a native model, on the model's working device."""
-    return _run(model, image, _mean_sampler(ensemble), _no_noise)[0]
+    return _restore_image(model, image, _mean_sampler(ensemble), _no_noise)[0]
 
 
 def posterior_mean(model: RestorationModel, image: Floats) -> Floats:
@@ -48,17 +53,22 @@ def posterior_mean(model: RestorationModel, image: Floats) -> Floats:
 def means_with_texture(
     model: RestorationModel, batch: Batch, ensemble: int, bounds: Sequence[NoiseBound | None]
 ) -> Tensor:
-    """Return the posterior means (N, 1, H, W) of a batch of images, each with its dense texture."""
+    """Return the posterior means (N, 1, H, W) of a batch of images, with their dense texture put back.
+
+    * ensemble: number of flipped and rotated copies that are averaged.
+    * bounds: the upper bound of the noise in each image.
+    """
     means, _ = model.restore(batch, _mean_sampler(ensemble), _no_noise)
-    keep = keep_texture if model.description.scale == 1 else keep_coarse_texture
-    images = map(keep, batch.condition[:, 0], means[:, 0], bounds)
-    return torch.stack(list(images))[:, None]
+    restore_texture = keep_texture if model.description.scale == 1 else keep_coarse_texture
+    triples = zip(batch.condition[:, 0], means[:, 0], bounds, strict=False)
+    images = [restore_texture(scan, mean, bound) for scan, mean, bound in triples]
+    return torch.stack(images)[:, None]
 
 
 def fuse(model: RestorationModel, stack: Floats) -> Fusion[Floats]:
     """Apply `fuse_tensors` to an array."""
-    denoised, average, share = fuse_tensors(model, as_tensor(stack, model.working_device))
-    return Fusion(denoised.cpu().numpy(), average.cpu().numpy(), share)
+    denoised, average, fraction = fuse_tensors(model, as_tensor(stack, model.working_device))
+    return Fusion(denoised.cpu().numpy(), average.cpu().numpy(), fraction)
 
 
 @torch.inference_mode()
@@ -72,13 +82,13 @@ def fuse_tensors(
     if model.description.student:
         student = partial(ensemble_mean, partial(estimate_error, model, "student"), count=ensemble)
         return fuse_by_student(WienerFilter(stack, spectra=spectra), denoise_image, student)
-    alone = denoise_image(stack[0])
+    single_slice = denoise_image(stack[0])
     refiner = partial(estimate_error, model, "refiner")
-    return fuse_by_refiner(WienerFilter(stack, alone, spectra), alone, denoise_image, refiner)
+    return fuse_by_refiner(WienerFilter(stack, single_slice, spectra), single_slice, denoise_image, refiner)
 
 
 def restore_with_neighbours(
-    model: RestorationModel, noisy: NoisyStack, sampler: Sampler, white: WhiteNoise
+    model: RestorationModel, noisy: NoisyStack, sampler: Sampler, white_noise: WhiteNoise
 ) -> tuple[Tensor, Tensor]:
     """Return the first slice of a stack (n, y, x) restored with the others, and its standard deviation.
 
@@ -87,14 +97,18 @@ def restore_with_neighbours(
     stack, spectra, bound = noisy
     restored, average, _ = fuse_tensors(model, stack, sampler.ensemble, spectra)
     restored = keep_texture(stack[0], restored, bound)
+
+    # Add sampled detail and estimate the uncertainty, if the sampler asks for them.
     deviation = torch.zeros_like(restored)
-    in_full = sampler.but(strength=1.0)
+    full_strength = sampler.but(strength=1.0)
     if model.description.draws_residuals:
-        restored, deviation = _run(model, average, in_full, white, restored)
+        restored, deviation = _restore_image(model, average, full_strength, white_noise, restored)
     elif sampler.draws:
-        sample, deviation = _run(model, average, in_full, white)
+        sample, deviation = _restore_image(model, average, full_strength, white_noise)
         if sampler.texture or sampler.sharpen:
             restored = restored + sample - denoise(model, average, sampler.ensemble)
+
+    # At less than full strength, put a part of what was removed back.
     strength = sampler.strength
     if strength == 1:
         return restored, deviation
@@ -103,26 +117,30 @@ def restore_with_neighbours(
 
 
 def denoise_in_part(
-    model: RestorationModel, noisy: NoisyStack, share: Tensor, uncertainty: bool
+    model: RestorationModel, noisy: NoisyStack, weight: Tensor, uncertainty: bool
 ) -> list[Tensor]:
-    """Return the first slice of a stack with a `share` of its denoising, and the uncertainty of that.
+    """Return the first slice of a stack, partially denoised, and its standard deviation.
 
-    It is 0 unless the `uncertainty` is asked for, and the denoiser has a variance head.
+    * weight: the weight of the denoised slice at each pixel (y, x), from 0 to 1.
+    * uncertainty: whether to estimate the standard deviation. It is 0 without this, or if the denoiser has no
+      variance head.
     """
     stack, spectra, bound = noisy
     denoised, average, _ = fuse_tensors(model, stack, spectra=spectra)
     denoised = keep_texture(stack[0], denoised, bound)
-    image = torch.lerp(stack[0], denoised, share)
+    image = torch.lerp(stack[0], denoised, weight)
     if not (uncertainty and model.uncertainty):
         return [image, image.new_zeros(()).expand_as(image)]
-    _, deviation = _run(model, average, Sampler(steps=1, uncertainty=True), _no_noise, denoised)
-    return [image, at_strength(deviation, stack[0] - denoised, share, predicted=True)]
+    _, deviation = _restore_image(model, average, Sampler(steps=1, uncertainty=True), _no_noise, denoised)
+    return [image, at_strength(deviation, stack[0] - denoised, weight, predicted=True)]
 
 
-def load_denoiser(plan: Plan, like: RestorationModel) -> RestorationModel:
+def load_denoiser(plan: Plan, reference_model: RestorationModel) -> RestorationModel:
     """Return the denoiser of a plan, on the device and in the precision of another model."""
     identity = plan.denoiser_link.hash if plan.denoiser_link else ""
-    return shared_model(model_folder(str(plan.denoiser)), str(like.device), like.precision, identity)
+    return shared_model(
+        model_folder(str(plan.denoiser)), str(reference_model.device), reference_model.precision, identity
+    )
 
 
 def _mean_sampler(ensemble: int) -> Sampler:
@@ -133,10 +151,16 @@ def _no_noise(sample: int, step: int) -> Tensor:
     return torch.empty(0)
 
 
-def _run(
-    model: RestorationModel, image: Tensor, sampler: Sampler, white: WhiteNoise, mean: Tensor | None = None
+def _restore_image(
+    model: RestorationModel,
+    image: Tensor,
+    sampler: Sampler,
+    white_noise: WhiteNoise,
+    mean: Tensor | None = None,
 ) -> tuple[Tensor, Tensor]:
     """Return one restored image and its standard deviation."""
     batch = Batch.of_images(image[None, None])
-    restored, deviation = model.restore(batch, sampler, white, mean if mean is None else mean[None, None])
+    restored, deviation = model.restore(
+        batch, sampler, white_noise, mean if mean is None else mean[None, None]
+    )
     return restored[0, 0], deviation[0, 0]

@@ -5,9 +5,9 @@
   estimated from diagonal differences (Donoho and Johnstone 1994, doi 10.1093/biomet/81.3.425). Measuring N
   after binning keeps it valid for correlated noise. In tissue N includes structure, so it is capped at
   ``MAX_NOISE ** 2``.
-* A block is *empty* if V is at most ``CONTRAST ** 2 + NOISE_FACTOR * N``, and *structured* from `STRUCTURED`
-  times that, with a linear transition. A window that touches tissue is structured, so the transition lies
-  inside the empty region. Between two slices, a block must be empty in both.
+* A block is *empty* if V is at most ``CONTRAST ** 2 + NOISE_FACTOR * N``, and *structured* from
+  `STRUCTURE_FACTOR` times that, with a linear transition. A window that touches tissue is structured, so the
+  transition lies inside the empty region. Between two slices, a block must be empty in both.
 * Empty regions get a fallback with an uncertainty of 0: the linear interpolation of the two slices, or the
   interpolated block means of an image. Slices that are denoised are also replaced by their block means.
 * By default the posterior mean of an image is only marked: in real resin it is as smooth as the block means
@@ -32,7 +32,7 @@ from emdiffuse.stores.volume import Volume
 
 BLOCK = 4
 """Side of a block of averaged pixels."""
-RADIUS = 4
+WINDOW_RADIUS = 4
 """Half width of a window, in blocks; `_window_means` is written for this value."""
 CONTRAST = 0.05
 """Standard deviation of the means that counts as structure, without noise: 2.5 % of the range. In real resin
@@ -41,33 +41,38 @@ NOISE_FACTOR = 1.5
 """Multiple of the noise variance that must be exceeded: noise alone gives 1, with an error of 18 %."""
 MAX_NOISE = 0.05
 """Upper limit of the standard deviation of the noise of means."""
-STRUCTURED = 2.0
+STRUCTURE_FACTOR = 2.0
 """Multiple of the threshold at which the transition ends."""
-HALO = BLOCK * (RADIUS + 3)
+HALO = BLOCK * (WINDOW_RADIUS + 3)
 """Input pixels needed around a box: the window, plus blocks for differences and interpolation."""
 Blocks = NDArray[np.float64]
 Image = NDArray[np.float32]
 
 
-def detect_structure(unit: Image) -> tuple[Blocks, Blocks]:
+def detect_structure(pixels: Image) -> tuple[Blocks, Blocks]:
     """Return the structure score (0 if empty, 1 if structured) and the mean of each block.
 
-    `unit` (y, x) is in network units, and must begin at a block boundary.
+    `pixels` (y, x) is in network units, and must begin at a block boundary.
     """
-    rows, columns = (-n % BLOCK for n in unit.shape)  # incomplete blocks are padded with the slice's edge
-    padded = np.pad(unit, ((0, rows), (0, columns)), mode="edge") if rows or columns else unit
+    # Bin the slice.
+    rows, columns = (-n % BLOCK for n in pixels.shape)  # incomplete blocks are padded with the slice's edge
+    padded = np.pad(pixels, ((0, rows), (0, columns)), mode="edge") if rows or columns else pixels
     strips = reduce(np.add, (padded[i::BLOCK] for i in range(BLOCK)))  # in an order that no shape changes
     means = reduce(np.add, (strips[:, i::BLOCK] for i in range(BLOCK))).astype(np.float64) / BLOCK**2
+
+    # Compare the local variance of the bins with the variance that noise alone would give.
     extended = np.pad(means, ((0, 1), (0, 1)), mode="edge")
     diagonal = (extended[:-1, :-1] - extended[1:, :-1] - extended[:-1, 1:] + extended[1:, 1:]) ** 2 / 4
-    squares, centres, noise = _window_means(np.stack([means**2, means, diagonal]))
-    ratio = (squares - centres**2) / (CONTRAST**2 + NOISE_FACTOR * np.minimum(noise, MAX_NOISE**2))
-    return np.clip((ratio - 1) / (STRUCTURED - 1), 0, 1), means
+    mean_square, local_mean, noise = _window_means(np.stack([means**2, means, diagonal]))
+    ratio = (mean_square - local_mean**2) / (CONTRAST**2 + NOISE_FACTOR * np.minimum(noise, MAX_NOISE**2))
+    return np.clip((ratio - 1) / (STRUCTURE_FACTOR - 1), 0, 1), means
 
 
 def _window_means(blocks: Blocks) -> Blocks:
     """Return means over windows (n, y, x), mirrored at the edges, identical in any part of a slice."""
-    padded = np.ascontiguousarray(np.pad(blocks, [(0, 0), *[(RADIUS, RADIUS)] * 2], mode="reflect"))
+    padded = np.ascontiguousarray(
+        np.pad(blocks, [(0, 0), *[(WINDOW_RADIUS, WINDOW_RADIUS)] * 2], mode="reflect")
+    )
     width = padded.shape[2]
     for plane in padded:
         sums = flat = plane.ravel()  # one long row is added fastest; what wraps around is cut off below
@@ -76,11 +81,11 @@ def _window_means(blocks: Blocks) -> Blocks:
             last = sums[2 * step :]
             sums = sums[: -2 * step] + sums[step:-step]
             sums += last
-        np.divide(sums, (2 * RADIUS + 1) ** 2, out=flat[: len(sums)])
-    return padded[:, : -2 * RADIUS, : -2 * RADIUS]
+        np.divide(sums, (2 * WINDOW_RADIUS + 1) ** 2, out=flat[: len(sums)])
+    return padded[:, : -2 * WINDOW_RADIUS, : -2 * WINDOW_RADIUS]
 
 
-class Analysis(NamedTuple):
+class StructureAnalysis(NamedTuple):
     """The structure scores and the means of the blocks of a slice, and its pixels in network units."""
 
     structure: Blocks
@@ -91,32 +96,33 @@ class Analysis(NamedTuple):
 class EmptyRegions:
     """The empty regions of the input slices around a box (y, x) of the output.
 
-    `size` is the side of a block, and `sides` the position of the box among the blocks, in output pixels.
+    * size: the side of a block, in output pixels.
+    * yx_box: the position of the box among the blocks, in output pixels.
     """
 
-    def __init__(self, plan: Plan, volume: Volume, sides: Box) -> None:
+    def __init__(self, plan: Plan, volume: Volume, yx_box: Box) -> None:
         self.volume = volume
         self.size = BLOCK * plan.scale
         scale = plan.scale
         self._area = [
             slice(max(side.start // scale - HALO, 0) // BLOCK * BLOCK, min(side.stop // scale + HALO, length))
-            for side, length in zip(sides, volume.array.shape[1:], strict=True)
+            for side, length in zip(yx_box, volume.array.shape[1:], strict=True)
         ]
-        self.sides = relative_to(sides, tuple(slice(side.start * scale, None) for side in self._area))
-        self._recent: Memo[Analysis] = Memo(3)
+        self.yx_box = relative_to(yx_box, tuple(slice(side.start * scale, None) for side in self._area))
+        self._recent: Memo[StructureAnalysis] = Memo(3)
 
-    def analyse(self, z: int) -> Analysis:
+    def analyse(self, z: int) -> StructureAnalysis:
         """Return the analysis of an input slice."""
 
-        def compute() -> Analysis:
-            (unit,) = network_input(self._pixels(z), self.volume.intensity.at(z))
-            return Analysis(*detect_structure(unit), unit)
+        def compute() -> StructureAnalysis:
+            (pixels,) = network_input(self._pixels(z), self.volume.intensity.at(z))
+            return StructureAnalysis(*detect_structure(pixels), pixels)
 
         return self._recent.get(z, compute)
 
     def weights(self, slices: Sequence[int]) -> Blocks:
         """Return the highest structure score of each block over one or two slices."""
-        return reduce(np.maximum, map(self._structure, slices))
+        return reduce(np.maximum, (self._structure(z) for z in slices))
 
     def _structure(self, z: int) -> Blocks:
         if z in self._recent or uniform_value(self._pixels(z)) is None:

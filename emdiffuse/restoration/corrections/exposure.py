@@ -1,4 +1,4 @@
-"""Show the network for gaps each region of a wide slice in the range that a crop of it would have.
+"""Rescale each region of a wide slice to its own intensity range before gaps are filled.
 
 Under shading, a region fills only a part of its slice's range. With half the contrast and far from the
 middle, `vemdiffuse` loses 1.4 dB. The denoisers lose nothing, and need no such step.
@@ -25,20 +25,23 @@ from emdiffuse.stores.intensity import to_unit
 from emdiffuse.stores.record import record_of
 from emdiffuse.stores.volume import Volume
 
-FILLED = (0.65, 0.85)
-"""Fractions of the range of its slice over which a region is stretched less and less."""
-NARROWEST = 0.15
-"""Smallest fraction that is stretched to the whole range."""
+STRETCH_FADE_RANGE = (0.65, 0.85)
+"""The stretch fades out as a region's range grows between these fractions of its slice's range."""
+MIN_RANGE_FRACTION = 0.15
+"""Smallest fraction of the slice's range that is stretched to the whole range."""
 
 
 class Exposure(NamedTuple):
-    """The `middle` of the local range at each pixel (y, x), and half its width."""
+    """The local intensity range at each pixel (y, x): its `middle`, and half its width (`radius`)."""
 
     middle: Tensor
     radius: Tensor
 
     def stretch(self, condition: Tensor, slices: int) -> Tensor:
-        """Map a condition to the local range; the channels after its `slices` hold differences."""
+        """Map a network input to the local range.
+
+        Its first `slices` channels are slices. The others are differences, which are only scaled.
+        """
         return torch.cat([condition[:slices] - self.middle, condition[slices:]]).div_(self.radius)
 
     def undo(self, values: Tensor, deviation: Tensor) -> tuple[Tensor, Tensor]:
@@ -47,24 +50,30 @@ class Exposure(NamedTuple):
 
 
 def local_exposure(
-    volume: Volume, slices: Sequence[int], sides: Box, device: torch.device
+    volume: Volume, slices: Sequence[int], yx_box: Box, device: torch.device
 ) -> Exposure | None:
-    """Return the exposure of a tile of some slices, or None if it fills their range."""
-    record = record_of(volume)
-    cells = record.grid.cells(sides, 1)
-    measures = Measures(*np.concatenate([record.read(range(z, z + 1), cells) for z in slices], 1))
-    ends = np.concatenate(
+    """Return the local intensity range in a tile, or None if the tile fills the range of its slices."""
+    statistics = record_of(volume)
+    cells = statistics.grid.cells(yx_box, 1)
+    measures = Measures(*np.concatenate([statistics.read(range(z, z + 1), cells) for z in slices], 1))
+
+    # Find the range of each cell over all the slices.
+    extremes = np.concatenate(
         [to_unit(end, volume.intensity.at(slices)) for end in (measures.low, measures.high)]
     )
-    low = np.fmin.reduce(ends)
-    high = np.fmax.reduce(ends)
-    radius = np.maximum((high - low) / 2, NARROWEST)
-    share = np.interp(radius, FILLED, (1, 0)) * (np.fmax.reduce(measures.tissue) >= LEAST_TISSUE)
+    low = np.fmin.reduce(extremes)
+    high = np.fmax.reduce(extremes)
+    radius = np.maximum((high - low) / 2, MIN_RANGE_FRACTION)
+    has_tissue = np.fmax.reduce(measures.tissue) >= LEAST_TISSUE
+    weight = np.interp(radius, STRETCH_FADE_RANGE, (1, 0)) * has_tissue
 
-    def at_pixels(change: NDArray[Any]) -> NDArray[Any]:
-        of_cells = np.nan_to_num(share * change).astype(np.float32)
-        return record.grid.between_centres(of_cells, cells, *(np.r_[side] for side in sides))
+    def interpolate_to_pixels(change: NDArray[Any]) -> NDArray[Any]:
+        cell_values = np.nan_to_num(weight * change).astype(np.float32)
+        return statistics.grid.between_centres(cell_values, cells, *(np.r_[side] for side in yx_box))
 
-    if not (share > 0).any():
+    if not (weight > 0).any():
         return None
-    return Exposure(upload(at_pixels((low + high) / 2), device), upload(1 + at_pixels(radius - 1), device))
+    return Exposure(
+        upload(interpolate_to_pixels((low + high) / 2), device),
+        upload(1 + interpolate_to_pixels(radius - 1), device),
+    )

@@ -23,20 +23,23 @@ Fade = EmptyRegions | TissueBorder
 
 
 class Fades(NamedTuple):
-    """The fades that a plan applies in a box (y, x) of the output; None stands for one that it does not."""
+    """The fades that a plan applies in a box (y, x) of the output; each is None if it is not applied."""
 
     empty: EmptyRegions | None
     border: TissueBorder | None
 
     @classmethod
-    def of(cls, plan: Plan, volume: Volume, sides: Box) -> Fades:
+    def of(cls, plan: Plan, volume: Volume, yx_box: Box) -> Fades:
         """Return the fades of a plan, whose input is `volume`."""
-        empty = EmptyRegions(plan, volume, sides) if plan.sampler.empty == "plain" else None
-        border = TissueBorder(plan, volume.tissue_mask, sides) if volume.tissue_mask else None
+        empty = EmptyRegions(plan, volume, yx_box) if plan.sampler.empty == "plain" else None
+        border = TissueBorder(plan, volume.tissue_mask, yx_box) if volume.tissue_mask else None
         return cls(empty, border)
 
-    def mixed(self, slices: Sequence[int]) -> Tensor:
-        """Return which pixels between some input slices are computed from unrounded results."""
+    def blended_mask(self, slices: Sequence[int]) -> Tensor:
+        """Return the mask of pixels between the given input slices at which a fade blends the result.
+
+        These must be computed from unrounded values.
+        """
         mixed = torch.tensor(False)
         cpu = torch.device("cpu")
         weights = pixel_weights(self.empty, slices, cpu)
@@ -55,4 +58,4 @@ def pixel_weights(fade: Fade | None, slices: Sequence[int], device: torch.device
     cells = fade.weights(slices)
     if cells.min() >= 1:
         return None
-    return upsample(cells, fade.size, fade.sides, device)
+    return upsample(cells, fade.size, fade.yx_box, device)

@@ -25,18 +25,18 @@ from emdiffuse.stores.intensity import Intensity, to_unit
 from emdiffuse.stores.volume import Volume
 
 REACH = 2
-"""Slices, and cells, on each side that a median is taken over."""
+"""Number of slices, and of cells, on each side that a median is taken over."""
 
 
 def reference_slices(z: int, count: int) -> list[int]:
-    """Return the slices whose median brightness slice z gets; it is in their middle."""
+    """Return the window of slices around z whose median brightness that slice is given."""
     return [min(max(n, 0), count - 1) for n in range(z - REACH, z + REACH + 1)]
 
 
 def with_steady_ranges(plan: Plan, volume: Volume) -> Volume:
-    """Return the input with the ranges by which the network sees it."""
+    """Return the input volume with the intensity ranges that scale it for the network."""
     if plan.matched_ranges and volume.intensity.matched:
-        return plan.scaled(volume)
+        return plan.with_network_ranges(volume)
     if not plan.corrects_slices:
         return volume
     ranges = volume.intensity.ranges
@@ -48,27 +48,31 @@ def with_steady_ranges(plan: Plan, volume: Volume) -> Volume:
 
 
 def result_intensity(plan: Plan, volume: Volume) -> Intensity:
-    """Return the ranges by which the result is mapped back at the input slices."""
+    """Return the intensity ranges, at the input slices, that map the result back to intensities."""
     intensity = with_steady_ranges(plan, volume).intensity
     if _removes_flicker(plan, intensity):
-        intensity = intensity.with_ranges(_steady(plan, intensity))
+        intensity = intensity.with_ranges(_steady_ranges(plan, intensity))
     if plan.matched_ranges:  # They follow each slice's flicker, which a cubic would exaggerate.
         return intensity.as_linear()
     return intensity
 
 
-def without_flicker(plan: Plan, volume: Volume, z: int, sides: Box) -> NDArray[Any]:
-    """Return pixels of a slice with the brightness and contrast that the result has there."""
-    values: NDArray[Any] = volume.array[(slice(z, z + 1), *sides)][0]
-    share = removed_share(plan)
-    if share and (local := local_flicker(plan, volume, z, sides)):
+def without_flicker(plan: Plan, volume: Volume, z: int, yx_box: Box) -> NDArray[Any]:
+    """Read a box (y, x) of slice z, with the brightness and contrast that the result has there."""
+    values: NDArray[Any] = volume.array[(slice(z, z + 1), *yx_box)][0]
+
+    # Remove the flicker of single cells.
+    fraction = removed_share(plan)
+    if fraction and (cell_flicker := local_flicker(plan, volume, z, yx_box)):
         scaling = volume.intensity.at(z)
-        correction = local.correction(to_unit(values, scaling), *(np.r_[side] for side in sides))
-        values = values + correction * (share * scaling.sign * scaling.span / 2)
+        correction = cell_flicker.correction(to_unit(values, scaling), *(np.r_[side] for side in yx_box))
+        values = values + correction * (fraction * scaling.sign * scaling.span / 2)
+
+    # Remove the flicker of the whole slice.
     if not _removes_flicker(plan, volume.intensity):
         return values
     low, high = volume.intensity.ranges[:, z]
-    steady_low, steady_high = _steady(plan, volume.intensity, slice(z, z + 1))[:, 0]
+    steady_low, steady_high = _steady_ranges(plan, volume.intensity, slice(z, z + 1))[:, 0]
     if (low, high) == (steady_low, steady_high):
         return values
     gain = (steady_high - steady_low) / (high - low)
@@ -80,9 +84,9 @@ def _removes_flicker(plan: Plan, intensity: Intensity) -> bool:
 
 
 def removed_share(plan: Plan) -> float:
-    """Return the share of the flicker that is removed; none if slices must be reproduced as measured.
+    """Return the fraction of the flicker that is removed; none if slices must be reproduced as measured.
 
-    Cubic voxels keep their flicker, so the share grows with the width of narrow gaps.
+    Cubic voxels keep their flicker, so the fraction grows with the width of narrow gaps.
     """
     if not plan.matched_ranges:
         return 0.0
@@ -93,8 +97,8 @@ def removed_share(plan: Plan) -> float:
     return 0.0
 
 
-def _steady(plan: Plan, intensity: Intensity, slices: slice = slice(None)) -> NDArray[np.float64]:
-    """Return the ranges (2, N) without the `removed_share` of the flicker."""
+def _steady_ranges(plan: Plan, intensity: Intensity, slices: slice = slice(None)) -> NDArray[np.float64]:
+    """Return the ranges (2, N) after the `removed_share` of the flicker has been removed."""
     assert intensity.steady is not None
     matched = intensity.ranges[:, slices]
     steady = np.array([side[slices] for side in intensity.steady])

@@ -1,14 +1,13 @@
 """Remove the flicker of a part of a slice, such as that of one stitched tile.
 
 The matched ranges remove what a whole slice has in common (`intensities.matched_ranges`). The same method
-then finds what is left in each cell, from the record. Gain and offset are interpolated between the centres
-of the cells, and are in network units. As with whole slices, the network never sees this flicker, and it
-returns to the result as far as slices must stay as they were measured.
+then finds what is left in each cell, from the cell statistics. Gain and offset are interpolated between the
+centres of the cells, and are in network units. As with whole slices, the network never sees this flicker, and
+it returns to the result as far as slices must stay as they were measured.
 """
 
 from __future__ import annotations
 
-from functools import partial
 from typing import Any, NamedTuple
 from weakref import WeakKeyDictionary
 
@@ -33,14 +32,18 @@ from emdiffuse.stores.record import StoredRecord, record_of
 from emdiffuse.stores.volume import Volume
 
 REACH = FLICKER_REACH + 1
-"""Slices on each side whose changes the flicker of a slice depends on."""
-SLAB = 16
-"""Slices of a stored record that are solved at once, which takes little longer than one."""
-_SOLVED: WeakKeyDictionary[Record, Memo[LinearMap]] = WeakKeyDictionary()
+"""Number of slices on each side that the flicker of a slice depends on."""
+SLAB_DEPTH = 16
+"""Number of slices of a stored volume that are solved at once, which takes little longer than one."""
+_SOLUTION_CACHE: WeakKeyDictionary[Record, Memo[LinearMap]] = WeakKeyDictionary()
 
 
 class LocalFlicker(NamedTuple):
-    """The gain and offset (row, column) that remove the flicker from some cells of a slice."""
+    """The correction of the flicker in some cells of a slice.
+
+    * cells: the rows and columns of the grid that are covered.
+    * gain, offset: the linear map that removes the flicker from each cell, (row, column).
+    """
 
     grid: CellGrid
     cells: Box
@@ -49,43 +52,46 @@ class LocalFlicker(NamedTuple):
 
     def correction(self, values: NDArray[Any], rows: NDArray[Any], columns: NDArray[Any]) -> NDArray[Any]:
         """Return what must be added to the values at some rows and columns of the slice."""
-        excess, offset = self._at(rows, columns)
-        excess *= values
-        excess += offset
-        return excess
+        gain_minus_one, offset = self._at_pixels(rows, columns)
+        gain_minus_one *= values
+        gain_minus_one += offset
+        return gain_minus_one
 
     def inverse(self, rows: NDArray[Any], columns: NDArray[Any]) -> NDArray[np.float32]:
         """Return a factor and an offset (2, y, x) that give what must be added to undo the correction."""
-        excess, offset = self._at(rows, columns)
-        return np.asarray(np.stack([excess, offset]) / -(1 + excess))
+        gain_minus_one, offset = self._at_pixels(rows, columns)
+        return np.asarray(np.stack([gain_minus_one, offset]) / -(1 + gain_minus_one))
 
-    def _at(self, *positions: NDArray[Any]) -> list[NDArray[np.float32]]:
+    def _at_pixels(self, *positions: NDArray[Any]) -> list[NDArray[np.float32]]:
         return [
-            self.grid.between_centres(each, self.cells, *positions) for each in (self.gain - 1, self.offset)
+            self.grid.between_centres(values, self.cells, *positions)
+            for values in (self.gain - 1, self.offset)
         ]
 
 
-def local_flicker(plan: Plan, volume: Volume, z: int, sides: Box) -> LocalFlicker | None:
-    """Return the flicker around some pixels, if there is any; the volume has the network's ranges."""
+def local_flicker(plan: Plan, volume: Volume, z: int, yx_box: Box) -> LocalFlicker | None:
+    """Return the flicker around a box (y, x) of slice z, or None if there is none.
+
+    The volume must have the intensity ranges that scale it for the network.
+    """
     if not (plan.by_cell and volume.intensity.matched):
         return None
-    record = record_of(volume)
-    cells = record.grid.cells(sides, 1)
+    statistics = record_of(volume)
+    cells = statistics.grid.cells(yx_box, 1)
     # A slice gets the same bits in any window that covers its reach. On demand, each further one is measured.
-    depth = SLAB if isinstance(record, StoredRecord) else 1
+    depth = SLAB_DEPTH if isinstance(statistics, StoredRecord) else 1
     first = z // depth * depth
-    zs = range(max(first - REACH, 0), min(first + depth + REACH, record.shape[0]))
-    solved = _SOLVED.setdefault(record, Memo(256))
-    mapping = solved.get(
-        (zs, *((side.start, side.stop) for side in cells)), partial(_solve, volume, zs, cells)
-    )
-    gain, offset = (each[..., z - zs.start].astype(np.float32) for each in mapping)
+    zs = range(max(first - REACH, 0), min(first + depth + REACH, statistics.shape[0]))
+    solutions = _SOLUTION_CACHE.setdefault(statistics, Memo(256))
+    key = (zs, *((side.start, side.stop) for side in cells))
+    mapping = solutions.get(key, lambda: _solve_flicker(volume, zs, cells))
+    gain, offset = (values[..., z - zs.start].astype(np.float32) for values in mapping)
     if (gain == 1).all() and not offset.any():
         return None
-    return LocalFlicker(record.grid, cells, gain, offset)
+    return LocalFlicker(statistics.grid, cells, gain, offset)
 
 
-def _solve(volume: Volume, zs: range, cells: Box) -> LinearMap:
+def _solve_flicker(volume: Volume, zs: range, cells: Box) -> LinearMap:
     """Return the mapping (row, column, z) that removes the flicker from some cells of some slices."""
     measures = record_of(volume).read(zs, cells)
     earlier = volume.intensity.at(max(n - 1, zs.start) for n in zs)
@@ -95,12 +101,16 @@ def _solve(volume: Volume, zs: range, cells: Box) -> LinearMap:
 
 
 def _in_network_units(measures: Measures, earlier: Scaling, own: Scaling) -> Changes:
-    """Return the changes (row, column, z) that are left between slices with these ranges."""
+    """Return the changes (row, column, z) between consecutive slices that remain after scaling.
+
+    `own` is the scaling of each slice, and `earlier` that of the slice before it.
+    """
     before = to_unit(measures.before, earlier)
     after = to_unit(measures.after, own)
     gain = measures.gain * earlier.span / own.span
     changes = np.stack([before, after, gain, 2 * measures.level_error / own.span, measures.gain_error])
 
+    # Assume no change where none was measured, and in the first slice.
     level = np.nan_to_num(to_unit(measures.brightness, own))
     no_change = np.stack(np.broadcast_arrays(level, level, 1, 0, 0))
     is_known = np.isfinite(changes).all(0)

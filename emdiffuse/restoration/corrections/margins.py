@@ -1,10 +1,11 @@
-"""What a slice lacks: its annotations, and the margin where it no longer covers the field after an alignment.
+"""Find the unmeasured pixels of a slice: annotations, and the margin that an alignment leaves.
 
 The volume repeats the slice's edge there, and is blank further out. Its placement records the transforms, so
 the margins are known exactly, in slices of any size. Like annotations, they need `hide_annotations`. Only
 restorations with a denoising step use them, since a model on its own keeps its earlier results.
 
-Around a gap, the nearest slices that show such pixels stand in for them. All work follows their area.
+Around a gap, the nearest slices that show such pixels are used instead. The cost is proportional to the area
+of these pixels.
 """
 
 from __future__ import annotations
@@ -23,31 +24,31 @@ if TYPE_CHECKING:
     from emdiffuse.stores.transforms import Transforms
 
 TOLERATED = 2
-"""Pixels of a repeated edge that still count as measured."""
+"""Width in pixels up to which a repeated edge still counts as measured."""
 Mask = NDArray[np.bool_]
 
 
-def lacking(plan: Plan, volume: Volume, z: int, sides: Box) -> Mask:
+def lacking(plan: Plan, volume: Volume, z: int, yx_box: Box) -> Mask:
     """Return the mask of the pixels of a box (y, x) that are annotated in a slice, or lie in its margin."""
     if volume.annotations is None:
-        return np.zeros(shape_of(sides), np.bool_)
-    return volume.annotations.mask(z, *sides) | in_margins(plan, volume, [z], sides)
+        return np.zeros(shape_of(yx_box), np.bool_)
+    return volume.annotations.mask(z, *yx_box) | in_margins(plan, volume, [z], yx_box)
 
 
-def in_margins(plan: Plan, volume: Volume, slices: Sequence[int], sides: Box) -> Mask:
+def in_margins(plan: Plan, volume: Volume, slices: Sequence[int], yx_box: Box) -> Mask:
     """Return which pixels of a box (y, x) of the output lie in the margins of all slices."""
     steps = volume.placement.all_steps
     if not (plan.denoising_step and volume.annotations and steps and steps[-1].alignment):
-        return np.zeros(shape_of(sides), np.bool_)
+        return np.zeros(shape_of(yx_box), np.bool_)
     from emdiffuse.stores.transforms import unpacked  # which loads OpenCV
 
     transforms = unpacked(steps[-1].alignment, steps[-1].shape)
-    lines = [np.r_[side].clip(0, n - 1) for side, n in zip(sides, transforms.size, strict=True)]
-    common = np.ones(shape_of(sides), np.bool_)
+    lines = [np.r_[side].clip(0, n - 1) for side, n in zip(yx_box, transforms.size, strict=True)]
+    in_all = np.ones(shape_of(yx_box), np.bool_)
     for z in slices:
-        if common.any():
-            common &= _margin(transforms, z, *lines)
-    return common
+        if in_all.any():
+            in_all &= _margin(transforms, z, *lines)
+    return in_all
 
 
 def _margin(transforms: Transforms, z: int, rows: NDArray[np.intp], columns: NDArray[np.intp]) -> Mask:
@@ -66,6 +67,7 @@ def _margin(transforms: Transforms, z: int, rows: NDArray[np.intp], columns: NDA
         for axis, lines in enumerate((rows, columns))
     )
 
+    # Transform only these lines.
     margin = np.zeros((len(rows), len(columns)), np.bool_)
     if near_rows.any():
         margin[near_rows] = is_outside(transforms.origins(z, rows[near_rows], columns)[0], 0)
@@ -75,21 +77,26 @@ def _margin(transforms: Transforms, z: int, rows: NDArray[np.intp], columns: NDA
 
 
 def stand_ins(slices: Sequence[int], masks: Sequence[Mask]) -> list[NDArray[np.generic]]:
-    """Return how to fill what each of some slices is `lacking` from the nearest ones that show it.
+    """Return how to fill the unmeasured pixels of each slice from the nearest slices that show them.
 
-    The result holds the flat indices of the pixels, their patterns, whose bits say which slices lack them,
-    and the weights (to, from, pattern). It is empty if all slices lack the same pixels. Those pass through
-    from the input, so that the tissue which is mirrored into them reaches no result.
+    `masks` marks the unmeasured pixels (y, x) of each slice. The result holds the flat indices of the pixels,
+    their patterns, whose bits say which slices lack them, and the weights (to, from, pattern). It is empty if
+    all slices lack the same pixels. Those pass through from the input, so that the tissue which is mirrored
+    into them reaches no result.
     """
-    if not any(map(np.any, masks)):
+    if not any(mask.any() for mask in masks):
         return []
+
+    # Encode at each pixel which slices lack it, with one bit per slice.
     count = len(slices)
     patterns = np.ravel(sum(mask * np.uint8(2**n) for n, mask in enumerate(masks)))
     pixels = np.flatnonzero((patterns > 0) & (patterns < 2**count - 1))
     if not pixels.size:
         return []
+
+    # For each possible pattern, give equal weights to the nearest slices that have the pixel.
     is_hidden = np.indices([2] * count).reshape(count, -1)[::-1]
-    apart = np.abs(np.subtract.outer(slices, slices))
-    distance = apart[:, :, None] + is_hidden * (apart.max() + 1)
+    slice_distance = np.abs(np.subtract.outer(slices, slices))
+    distance = slice_distance[:, :, None] + is_hidden * (slice_distance.max() + 1)
     nearest = (distance == distance.min(1, keepdims=True)).astype(np.float32)
     return [pixels, patterns[pixels], nearest / nearest.sum(1, keepdims=True)]

@@ -1,4 +1,4 @@
-"""Which blended voxels a box of the output depends on.
+"""Find the blended voxels that a box of the output depends on.
 
 Three settings of the sampler reach beyond the box itself:
 
@@ -18,8 +18,10 @@ from emdiffuse.restoration.planning.plan import Plan
 
 EVEN_REACH = 2
 """Slices on each side that a real slice may be interpolated from."""
-UNCERTAINTY_SIGMA, UNCERTAINTY_RADIUS = 8, 24
-"""Standard deviation and cut-off, in pixels, of the Gaussian that smooths the variance of the samples."""
+UNCERTAINTY_SIGMA = 8
+"""Standard deviation, in pixels, of the Gaussian that smooths the variance of the samples."""
+UNCERTAINTY_RADIUS = 24
+"""Distance in pixels at which that Gaussian is cut off."""
 
 
 def required_box(plan: Plan, box: Box) -> Box:
@@ -31,7 +33,8 @@ def required_box(plan: Plan, box: Box) -> Box:
         zs = with_even_neighbours(grid, zs)
     if plan.has_consistency:
         zs = with_thick_slices(grid, zs)
-    return (zs, *expand(box[1:], UNCERTAINTY_RADIUS if sampler.smooths_map else 0, plan.shape[1:]))
+    margin = UNCERTAINTY_RADIUS if sampler.smooths_map else 0
+    return (zs, *expand(box[1:], margin, plan.shape[1:]))
 
 
 def even_weights(grid: SliceGrid | ImageStack, z: int) -> dict[int, float]:
@@ -59,13 +62,13 @@ def thick_slices(grid: SliceGrid, zs: slice) -> list[int]:
     candidates = range(
         max(grid.preceding(zs.start - 1) - 1, 0), min(grid.preceding(zs.stop) + 2, grid.slices)
     )
-    reached = {z: reached_slices(grid, z) for z in candidates if z not in grid.missing}
-    return [z for z, span in reached.items() if span.start < zs.stop and zs.start < span.stop]
+    affected = {z: reached_slices(grid, z) for z in candidates if z not in grid.missing}
+    return [z for z, span in affected.items() if span.start < zs.stop and zs.start < span.stop]
 
 
 def with_thick_slices(grid: SliceGrid | ImageStack, zs: slice) -> slice:
     """Extend a range of output slices to the whole thickness of its `thick_slices`."""
     assert isinstance(grid, SliceGrid)
-    windows = map(grid.integrated, thick_slices(grid, zs))
+    windows = [grid.integrated(z) for z in thick_slices(grid, zs)]
     ends = [end for first, weights in windows for end in (first, first + len(weights))]
     return slice(min([zs.start, *ends]), max([zs.stop, *ends]))

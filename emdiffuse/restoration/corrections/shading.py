@@ -24,65 +24,75 @@ from emdiffuse.stores.volume import Volume
 
 CELL = 32
 """Side of a cell, in pixels."""
-SIGMA, RADIUS = 1.5, 4
-"""Standard deviation and cut-off of the Gaussian, in cells: wide enough for tissue to average out."""
-MARGIN = RADIUS + REACH + 1
+SMOOTHING_SIGMA = 1.5
+"""Standard deviation of the smoothing Gaussian, in cells: wide enough for tissue to average out."""
+SMOOTHING_RADIUS = 4
+"""Distance in cells at which that Gaussian is cut off."""
+MARGIN_CELLS = SMOOTHING_RADIUS + REACH + 1
 """Cells around a tile from which its shading is measured."""
-SURROUNDINGS = (MARGIN + 1) * CELL
+SURROUNDINGS = (MARGIN_CELLS + 1) * CELL
 """Pixels around a tile that these cells may cover."""
-STRIDE = 4
+PIXEL_STRIDE = 4
 """Every n-th row and column is measured."""
-CLIP = 1.5
+MAX_MAGNITUDE = 1.5
 """Values are clipped to this before measuring, so that bright particles do not dominate."""
-TOLERANCE = 0.03
+BRIGHTNESS_TOLERANCE = 0.03
 """Difference in local brightness that is attributed to the tissue."""
-Cells = NDArray[np.float64]
+CellValues = NDArray[np.float64]
 
 
-def cell_means(volume: Volume, z: int, sides: Box, local: LocalFlicker | None) -> Cells:
-    """Return the means of a slice in the cells of a tile and its `MARGIN`; outer cells are repeated."""
-    (rows, row_cells), (columns, column_cells) = map(_samples, sides, volume.valid)
+def cell_means(volume: Volume, z: int, yx_box: Box, cell_flicker: LocalFlicker | None) -> CellValues:
+    """Return the means of a slice in the cells of a tile and its `MARGIN_CELLS`; outer cells are repeated."""
+    rows, row_cells = _sampled_lines(yx_box[0], volume.valid[0])
+    columns, column_cells = _sampled_lines(yx_box[1], volume.valid[1])
     box = (slice(z, z + 1), slice(rows[0], rows[-1] + 1), slice(columns[0], columns[-1] + 1))
-    unit = to_unit(volume.tissue(box)[0, ::STRIDE, ::STRIDE], volume.intensity.at(z))
-    if local:
-        unit += local.correction(unit, rows, columns)
-    is_known = ~np.isnan(unit)
-    sums = np.stack([is_known, np.where(is_known, unit.clip(-CLIP, CLIP), 0)], dtype=np.float64)
+    pixels = to_unit(volume.tissue(box)[0, ::PIXEL_STRIDE, ::PIXEL_STRIDE], volume.intensity.at(z))
+    if cell_flicker:
+        pixels += cell_flicker.correction(pixels, rows, columns)
+
+    # Count and sum the known pixels of each cell.
+    is_known = ~np.isnan(pixels)
+    sums = np.stack(
+        [is_known, np.where(is_known, pixels.clip(-MAX_MAGNITUDE, MAX_MAGNITUDE), 0)], dtype=np.float64
+    )
     for axis, lines in ((2, columns), (1, rows)):
         sums = np.add.reduceat(sums, np.unique(lines // CELL, return_index=True)[1], axis)
     count, total = sums
     return np.asarray(total / np.maximum(count, 1))[np.ix_(row_cells, column_cells)]
 
 
-def _samples(side: slice, valid: slice) -> tuple[NDArray[np.intp], NDArray[np.intp]]:
-    """Return the lines that are measured along an axis, and which of their cells each wanted one is."""
-    wanted = np.arange(side.start // CELL - MARGIN, -(-side.stop // CELL) + MARGIN)
-    lines = np.arange(wanted[0] * CELL, (wanted[-1] + 1) * CELL, STRIDE)
+def _sampled_lines(side: slice, valid: slice) -> tuple[NDArray[np.intp], NDArray[np.intp]]:
+    """Return the lines that are measured along an axis, and which measured cell each cell uses."""
+    cell_indices = np.arange(side.start // CELL - MARGIN_CELLS, -(-side.stop // CELL) + MARGIN_CELLS)
+    lines = np.arange(cell_indices[0] * CELL, (cell_indices[-1] + 1) * CELL, PIXEL_STRIDE)
     lines = lines[(lines >= valid.start) & (lines < valid.stop)]
     first, last = lines[[0, -1]] // CELL
-    return lines, wanted.clip(first, last) - first
+    return lines, cell_indices.clip(first, last) - first
 
 
-def shading(volume: Volume, means: Sequence[Cells]) -> Cells:
+def shading(volume: Volume, means: Sequence[CellValues]) -> CellValues:
     """Return by how much the middle one of some slices is too bright, from their `cell_means`.
 
     The result has the cells of the tile, and one more on each side.
     """
+    # Compare the slice with the median along z, and take the median across cells.
     excess = means[REACH] - median(np.stack(means))
     windows = sliding_window_view(excess, (2 * REACH + 1,) * 2)
     smooth = median(windows.reshape(*windows.shape[:2], -1).T).T
-    weights = np.exp(-((np.arange(-RADIUS, RADIUS + 1) / SIGMA) ** 2) / 2)
+
+    # Smooth with a separable Gaussian.
+    weights = np.exp(-((np.arange(-SMOOTHING_RADIUS, SMOOTHING_RADIUS + 1) / SMOOTHING_SIGMA) ** 2) / 2)
     for _ in range(2):  # along y, and along y of the transposed result
-        length = len(smooth) - 2 * RADIUS
-        smooth = sum(w * smooth[i : i + length] for i, w in enumerate(weights / weights.sum())).T
-    # a field with fewer cells than the median takes gives less evidence
-    filled = [min((side.stop - side.start) / (CELL * (2 * REACH + 1)), 1) for side in volume.valid]
-    return firm_threshold(smooth, TOLERANCE / np.sqrt(np.prod(filled)))
+        length = len(smooth) - 2 * SMOOTHING_RADIUS
+        smooth = sum(weight * smooth[i : i + length] for i, weight in enumerate(weights / weights.sum())).T
+    # Ignore small differences. A field with fewer cells than the median takes gives less evidence.
+    coverage = [min((side.stop - side.start) / (CELL * (2 * REACH + 1)), 1) for side in volume.valid]
+    return firm_threshold(smooth, BRIGHTNESS_TOLERANCE / np.sqrt(np.prod(coverage)))
 
 
-def among_cells(sides: Box) -> Box:
-    """Return the position of a tile in the pixels of its `shading`."""
-    corners = ((side.start // CELL - 1) * CELL for side in sides)
+def among_cells(yx_box: Box) -> Box:
+    """Return the box of a tile in pixels, relative to the corner of the result of `shading`."""
+    corners = ((side.start // CELL - 1) * CELL for side in yx_box)
     return tuple(
-        slice(side.start - corner, side.stop - corner) for side, corner in zip(sides, corners, strict=True)
+        slice(side.start - corner, side.stop - corner) for side, corner in zip(yx_box, corners, strict=True)
     )

@@ -16,35 +16,43 @@ from emdiffuse.core.batch import Batch, linear_interpolation
 from emdiffuse.core.networks.layers import is_cpu_inference
 from emdiffuse.models.filters import blur
 
-BIN = 8
+BIN_SIZE = 8
 """Side of the bins in which brightness is measured, in pixels."""
-WIDE, COARSE = 4.0, 1.5
-"""Gaussians, in bins, that average out organelles, and that define the brightness which is corrected."""
-SURFACE = (0.15, 0.3)
+DETECTION_SIGMA = 4.0
+"""Standard deviation, in bins, of the Gaussian that averages out organelles to detect a surface."""
+CORRECTION_SIGMA = 1.5
+"""Standard deviation, in bins, of the Gaussian that smooths the correction."""
+SURFACE_CONTRAST_RANGE = (0.15, 0.3)
 """Difference in brightness over which the correction sets in; tissue has a contrast of about 0.4."""
 
 
 def with_measured_brightness(restored: Tensor, gap: Batch) -> Tensor:
     """Return the generated slices (D, H, W) of a single gap, corrected near the surfaces of structures."""
-    slices = _binned(gap.condition[0, :4])
-    wide = blur(slices, WIDE)
-    change = wide.amax(0) - wide.amin(0)
-    low, high = SURFACE
-    share = ((change - low) / (high - low)).clamp(0, 1)
-    if is_cpu_inference(share) and not share.any():
+    # Detect surfaces by the change in brightness across the four slices around the gap.
+    slices = _bin_means(gap.condition[0, :4])
+    smoothed = blur(slices, DETECTION_SIGMA)
+    change = smoothed.amax(0) - smoothed.amin(0)
+    low, high = SURFACE_CONTRAST_RANGE
+    weight = ((change - low) / (high - low)).clamp(0, 1)
+    if is_cpu_inference(weight) and not weight.any():
         return restored
+
+    # Give the result there the coarse brightness of the linear interpolation.
     expected = linear_interpolation(slices[None], gap.positions)[0]
-    correction = share * blur(expected - _binned(restored), COARSE)
-    return restored + _enlarged(correction, *restored.shape[1:])
+    correction = weight * blur(expected - _bin_means(restored), CORRECTION_SIGMA)
+    return restored + _upsample(correction, *restored.shape[1:])
 
 
-def _enlarged(bins: Tensor, height: int, width: int) -> Tensor:
+def _upsample(bins: Tensor, height: int, width: int) -> Tensor:
     """Interpolate images bilinearly; one axis at a time, a CPU is twice as fast."""
     wide = F.interpolate(bins, width, mode="linear")
     columns = wide[None].permute(0, 3, 1, 2)  # each is a channel
     return F.interpolate(columns, (len(bins), height), mode="bilinear")[0].permute(1, 2, 0)
 
 
-def _binned(images: Tensor) -> Tensor:
-    """Return the means of bins, rows first, which is fastest. The sides of a tile are multiples of `BIN`."""
-    return F.avg_pool1d(images.unflatten(1, (-1, BIN)).mean(2), BIN)
+def _bin_means(images: Tensor) -> Tensor:
+    """Return the mean of each bin, reducing rows first, which is fastest.
+
+    The sides of a tile are multiples of `BIN_SIZE`.
+    """
+    return F.avg_pool1d(images.unflatten(1, (-1, BIN_SIZE)).mean(2), BIN_SIZE)

@@ -34,28 +34,29 @@ CELL = 16
 """Side of the cells in which spectra are measured, in pixels. Each is pooled with the cells around it."""
 CENTRES = (0.2, 0.4, 0.6, 0.8)
 """Centres of the bands, as fractions of the Nyquist frequency."""
-SPACING = 0.2
+BAND_SPACING = 0.2
 """Distance between these centres."""
-PLAIN = 0.07
+NOISE_ONLY_QUANTILE = 0.07
 """Fraction of the cells that is taken to show only noise, in each band."""
 QUIET = 0.15
 """Level, relative to the upper quartile, below which a cell is a hole or padding, with another noise."""
-EXCESS = (1.4, 1.6)
-"""Power of the removed part, relative to the bound, from which texture is put back, and in full."""
-STEEP = 3.0
+EXCESS_POWER_RANGE = (1.4, 1.6)
+"""Texture is put back increasingly as the removed power, relative to the bound, crosses this range."""
+ENLARGED_POWER_RATIO = 3.0
 """Ratio of the second band to the third above which an image may have been enlarged."""
-MARGIN = 8
+PADDING_PIXELS = 8
 """Pixels by which an image is mirrored before it is split into bands."""
 TINY = 1e-12
+"""Power below which a cell has no noise; it also prevents divisions by zero."""
 
 Floats = NDArray[np.float32]
 
 
 class NoiseBound(NamedTuple):
-    """The most power that noise can have, in each band; a bound from the scan alone lacks the finest.
+    """The maximum power that noise can have in each band; a bound from the scan alone lacks the finest.
 
-    * colour: relative to the level.
-    * least: whatever the level; resampling and clipping lower the level more than the other bands.
+    * colour: the bound relative to the local noise level.
+    * least: the bound at any level, since resampling and clipping lower the level more than the other bands.
     """
 
     colour: Floats
@@ -68,7 +69,7 @@ class NoiseBound(NamedTuple):
 
 
 def band_powers(image: Tensor) -> Tensor:
-    """Return the powers of an image."""
+    """Return the power (band, row, column) of an image in each band and cell."""
     transform, weights = _cell_filters(image.device)
     cells = image.unfold(0, CELL, CELL).unfold(1, CELL, CELL)
     spectra = transform @ cells @ transform.mT
@@ -82,6 +83,7 @@ def pooled(powers: Tensor) -> Tensor:
 
 def noise_bound(powers: Tensor) -> NoiseBound | None:
     """Return the bound that the plainest cells give, or None if none shows noise; `powers` are on the CPU."""
+    # Use only noisy cells whose neighbours are noisy too, which excludes holes and padding.
     level = powers[-1].numpy()
     has_noise = np.isfinite(level) & (level > TINY)
     if not has_noise.any():
@@ -91,21 +93,23 @@ def noise_bound(powers: Tensor) -> NoiseBound | None:
     usable = surroundings.all((2, 3))
     if not usable.any():
         return None
+
+    # Take a low quantile of each band as its noise.
     cells = pooled(powers).numpy()[:, usable]
-    colour = np.quantile(cells[:-1] / cells[-1], PLAIN, axis=1)
-    least = np.quantile(cells[:-1], PLAIN, axis=1)
-    share = _share_of_noise(colour)
-    return NoiseBound((share * colour).astype(np.float32), (share * least).astype(np.float32))
+    colour = np.quantile(cells[:-1] / cells[-1], NOISE_ONLY_QUANTILE, axis=1)
+    least = np.quantile(cells[:-1], NOISE_ONLY_QUANTILE, axis=1)
+    fraction = _noise_fraction(colour)
+    return NoiseBound((fraction * colour).astype(np.float32), (fraction * least).astype(np.float32))
 
 
-def _share_of_noise(spectrum: Floats) -> Floats:
+def _noise_fraction(spectrum: Floats) -> Floats:
     """Return how much of the spectrum of the plainest cells can be noise.
 
     Even these cells may show tissue, mainly in the coarse bands. But the spectrum of noise levels off
     towards them, so it rises by no larger a factor than it did from the band before. That does not hold
     for the noise of an enlarged image, which lies in the coarse bands alone.
     """
-    is_enlarged = spectrum[1] > STEEP * spectrum[2]
+    is_enlarged = spectrum[1] > ENLARGED_POWER_RATIO * spectrum[2]
     if is_enlarged:
         return np.ones_like(spectrum)
     noise = spectrum.copy()
@@ -120,37 +124,40 @@ def keep_texture(scan: Tensor, denoised: Tensor, bound: NoiseBound | None) -> Te
     if bound is None:
         return denoised
     removed = scan - denoised
-    gains = _gains(pooled(band_powers(scan)), pooled(band_powers(removed)), bound)
+    gains = _restoration_gains(pooled(band_powers(scan)), pooled(band_powers(removed)), bound)
     if scan.device.type == "cpu" and not gains.any():  # on a GPU, waiting for the answer would cost more
         return denoised
     gains = F.interpolate(gains[None].contiguous(), scale_factor=CELL, mode="bilinear")[0]
     return denoised + (gains * split_into_bands(removed)).sum(0)
 
 
-def _gains(scan: Tensor, removed: Tensor, bound: NoiseBound) -> Tensor:
-    """Return the share of the removed part that is put back in each band and cell, given pooled powers."""
+def _restoration_gains(scan: Tensor, removed: Tensor, bound: NoiseBound) -> Tensor:
+    """Return the fraction of the removed part that is put back in each band and cell, given pooled powers."""
     noise = bound.at(scan[-1])
-    scan, removed = scan[:-1] + TINY, removed[:-1] + TINY
+    scan = scan[:-1] + TINY
+    removed = removed[:-1] + TINY
     # The coarsest band has too few coefficients to serve as evidence, and would mottle empty resin.
     excess = pooled(removed / noise)[1:].amax(0)
-    certainty = ((excess - EXCESS[0]) / (EXCESS[1] - EXCESS[0])).clamp(0, 1)
-    # Wiener's gain, for a denoiser that takes the same share of the noise as of the whole scan
+    certainty = ((excess - EXCESS_POWER_RANGE[0]) / (EXCESS_POWER_RANGE[1] - EXCESS_POWER_RANGE[0])).clamp(
+        0, 1
+    )
+    # Wiener's gain, for a denoiser that takes the same fraction of the noise as of the whole scan
     removed_noise = noise * (removed / scan).clamp(max=1).sqrt()
     return certainty * (1 - removed_noise / removed).clamp(min=0)
 
 
 def split_into_bands(image: Tensor) -> Tensor:
     """Return the parts (band, y, x) of an image in all bands but the finest."""
-    padded = F.pad(image[None], (MARGIN,) * 4, mode="reflect")[0]
+    padded = F.pad(image[None], (PADDING_PIXELS,) * 4, mode="reflect")[0]
     spectrum = torch.fft.rfft2(padded)
     parts: Tensor = torch.fft.irfft2(spectrum * _image_filters(*padded.shape, image.device), padded.shape)
-    return parts[:, MARGIN:-MARGIN, MARGIN:-MARGIN]
+    return parts[:, PADDING_PIXELS:-PADDING_PIXELS, PADDING_PIXELS:-PADDING_PIXELS]
 
 
 def _band_gains(frequency: NDArray[np.float64]) -> Floats:
     """Return the gains (band, ...) of all bands at some radial frequencies."""
-    gains = [1 - np.abs(frequency - centre) / SPACING for centre in CENTRES]
-    finest = (frequency - CENTRES[-1]) / SPACING
+    gains = [1 - np.abs(frequency - centre) / BAND_SPACING for centre in CENTRES]
+    finest = (frequency - CENTRES[-1]) / BAND_SPACING
     return np.clip([*gains, finest], 0, 1).astype(np.float32)
 
 

@@ -22,66 +22,67 @@ from emdiffuse.restoration.planning.plan import Plan
 from emdiffuse.stores.tissue import TissueMask
 from emdiffuse.stores.volume import Volume
 
-RADIUS = 8
+SMOOTHING_RADIUS = 8
 """Half width of the window that smooths the mask, in input pixels."""
 FADING_SLICES = 3
 """Number of output slices over which the weight falls along z, rounded up to whole gaps."""
-CUBIC_REACH = 2
+CUBIC_RADIUS = 2
 """Input pixels on each side that an enlarged pixel depends on."""
 
 
 def fading_gaps(plan: Plan) -> int:
     """Return the number of gaps, or slices of a stack, over which the weight falls along z."""
-    separate = plan.facts.kind == "images" and not plan.denoising.neighbours
-    return 0 if separate else ceil(FADING_SLICES / plan.factor)
+    is_separate = plan.facts.kind == "images" and not plan.denoising.neighbours
+    return 0 if is_separate else ceil(FADING_SLICES / plan.factor)
 
 
 def reach(tissue: TissueMask) -> int:
     """Return the distance from the mask, in input pixels, beyond which the weight is 0."""
-    return (2 * (RADIUS // tissue.cell[1]) + 2) * tissue.cell[1]
+    return (2 * (SMOOTHING_RADIUS // tissue.cell[1]) + 2) * tissue.cell[1]
 
 
-def is_near_tissue(plan: Plan, tissue: TissueMask, slices: Sequence[int], sides: Box) -> bool:
+def is_near_tissue(plan: Plan, tissue: TissueMask, slices: Sequence[int], yx_box: Box) -> bool:
     """Return whether the weight may exceed 0 between input slices, in a box (y, x) of output pixels."""
     margins = (fading_gaps(plan), reach(tissue), reach(tissue))
-    box = (slice(slices[0], slices[-1] + 1), *in_input_pixels(plan, sides))
+    box = (slice(slices[0], slices[-1] + 1), *in_input_pixels(plan, yx_box))
     padded = tuple(slice(side.start - n, side.stop + n) for side, n in zip(box, margins, strict=True))
     return bool(tissue.cells[tissue.in_cells(padded)].any())
 
 
-def in_input_pixels(plan: Plan, sides: Box) -> Box:
+def in_input_pixels(plan: Plan, yx_box: Box) -> Box:
     """Return the input pixels that a box (y, x) of output pixels covers."""
-    return tuple(slice(side.start // plan.scale, -(-side.stop // plan.scale)) for side in sides)
+    return tuple(slice(side.start // plan.scale, -(-side.stop // plan.scale)) for side in yx_box)
 
 
 class TissueBorder:
     """The weights of the restored voxels around a box (y, x) of the output, on the cells of a mask.
 
-    `size` is the side of a cell, and `sides` the position of the box among the cells, both in output pixels.
+    * size: the side of a cell, in output pixels.
+    * yx_box: the position of the box among the cells, in output pixels.
     """
 
-    def __init__(self, plan: Plan, tissue: TissueMask, sides: Box) -> None:
+    def __init__(self, plan: Plan, tissue: TissueMask, yx_box: Box) -> None:
         self.tissue = tissue
         self.size = tissue.cell[1] * plan.scale
-        self._fading = fading_gaps(plan)
-        cells = tissue.in_cells((slice(0, 1), *in_input_pixels(plan, sides)))[1:]
+        self._fading_gaps = fading_gaps(plan)
+        cells = tissue.in_cells((slice(0, 1), *in_input_pixels(plan, yx_box)))[1:]
         self._area = expand(cells, reach(tissue) // tissue.cell[1], tissue.cells.shape[1:])
-        self.sides = relative_to(sides, tuple(slice(side.start * self.size, None) for side in self._area))
+        self.yx_box = relative_to(yx_box, tuple(slice(side.start * self.size, None) for side in self._area))
 
     def weights(self, slices: Sequence[int]) -> NDArray[np.float64]:
         """Return the weight of each cell (y, x) between the input slices beside a gap, or in an image."""
-        weights = self._smoothed(slices[0], slices[-1])
-        for distance in range(1, self._fading + 1):
-            nearby = self._smoothed(slices[0] - distance, slices[-1] + distance)
-            weights = np.maximum(weights, nearby * (1 - distance / (self._fading + 1)))
+        weights = self._smoothed_mask(slices[0], slices[-1])
+        for distance in range(1, self._fading_gaps + 1):
+            nearby = self._smoothed_mask(slices[0] - distance, slices[-1] + distance)
+            weights = np.maximum(weights, nearby * (1 - distance / (self._fading_gaps + 1)))
         return weights
 
-    def _smoothed(self, first: int, last: int) -> NDArray[np.float64]:
+    def _smoothed_mask(self, first: int, last: int) -> NDArray[np.float64]:
         """Return 1 in the cells with tissue in a range of slices and in those next to them, then a ramp."""
         tissue = self.tissue
         zs = tissue.in_cells((slice(first, last + 1), slice(0, 0), slice(0, 0)))[0]
         marked = np.asarray(tissue.cells[zs, *self._area].any(0))
-        radius = RADIUS // tissue.cell[1]
+        radius = SMOOTHING_RADIUS // tissue.cell[1]
         if marked.all() or not marked.any():
             return marked.astype(np.float64)
         return _window_sums(_window_sums(marked, radius + 1) > 0, radius) / (2 * radius + 1) ** 2
@@ -95,12 +96,13 @@ def _window_sums(cells: NDArray[Any], radius: int) -> NDArray[np.int16]:
     return sums
 
 
-def input_image(plan: Plan, volume: Volume, z: int, sides: Box) -> NDArray[np.float32]:
+def input_image(plan: Plan, volume: Volume, z: int, yx_box: Box) -> NDArray[np.float32]:
     """Return a box (y, x) of an input slice on the output's grid, with a middle grey in place of NaN."""
-    area = expand(in_input_pixels(plan, sides), CUBIC_REACH * (plan.scale > 1), volume.array.shape[1:])
+    margin = CUBIC_RADIUS if plan.scale > 1 else 0
+    area = expand(in_input_pixels(plan, yx_box), margin, volume.array.shape[1:])
     image = volume.array[(slice(z, z + 1), *area)][0]
     if image.dtype.kind == "f":
         scaling = volume.intensity.at(z)
         image = np.where(np.isfinite(image), image, (scaling.low + scaling.high) / 2)
     corner = tuple(slice(side.start * plan.scale, None) for side in area)
-    return enlarge(image, plan.scale)[relative_to(sides, corner)]
+    return enlarge(image, plan.scale)[relative_to(yx_box, corner)]

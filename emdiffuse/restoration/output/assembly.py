@@ -1,8 +1,8 @@
 """Blend tiles and turn them into the outputs of a restoration, on the device that holds the tiles.
 
 * Restored values are mapped back from [-1, 1], then rounded and clipped to the input's type. Real slices,
-  fill and annotations are copied from the input (`passthrough`). The `margins` that all nearby slices share
-  are 0.
+  fill and annotations are copied from the input (`passthrough`). The `margins` that are common to all nearby
+  slices are 0.
 * Thick slices are generated over their whole thickness. The result is corrected towards one that averages to
   the measured slices (`consistency`); this happens after blending, so tile borders do not show.
 * Outside a tissue mask, the result fades to a cheap estimate, and the uncertainty to 0 (`tissue_border`).
@@ -48,7 +48,7 @@ from emdiffuse.restoration.planning.plan import BOUNDS, REMOVED, Plan
 from emdiffuse.stores.intensity import Scaling
 from emdiffuse.stores.volume import Volume, open_volume
 
-SLAB = 16
+SLAB_DEPTH = 16
 """Number of slices that are assembled at a time, so that they stay in a CPU's cache."""
 SMALLER_BATCH = "start again with a smaller `batch`, which resumes the work"
 ReadSums = Callable[[int, Box], Tensor]
@@ -65,7 +65,8 @@ class Part(NamedTuple):
 def blend(grid: BlockGrid, parts: Mapping[Tile, Part], quantity: int, box: Box) -> Tensor:
     """Return the sum of tiles in a box (z, y, x); their windows add up to one.
 
-    The tiles of each block are added first, as in the tile store, so that both give the same bits.
+    `quantity` is an index into `Plan.quantities`. The tiles of each block are added first, as in the tile
+    store, so that both give the same bits.
     """
 
     def block_of(tile: Tile) -> tuple[int, int, int]:
@@ -96,12 +97,21 @@ def add_parts(total: Tensor, box: Box, parts: Iterable[Part]) -> Tensor:
 @torch.inference_mode()
 @device_errors(SMALLER_BATCH)
 def assemble(plan: Plan, volume: Volume, read_sums: ReadSums, name: str, box: Box) -> NDArray[Any]:
-    """Return a box (z, y, x) of the output called `name`; `volume` is the plan's input."""
-    assembly = _Assembly(plan, plan.scaled(volume), read_sums, box[1:])
+    """Return a box (z, y, x) of an output, in its final type.
+
+    * volume: the plan's input.
+    * read_sums: returns the blended tiles.
+    * name: one of `Plan.outputs`, or `REMOVED`.
+    """
+    assembly = _Assembly(plan, plan.with_network_ranges(volume), read_sums, box[1:])
     zs = box[0]
     result = np.empty(shape_of(box), np.float32 if name in ("uncertainty", REMOVED) else volume.array.dtype)
-    for start in range(zs.start, zs.stop, SLAB):
-        result[start - zs.start :][:SLAB] = assembly.output(name, slice(start, min(start + SLAB, zs.stop)))
+    for start in range(zs.start, zs.stop, SLAB_DEPTH):
+        result[start - zs.start :][:SLAB_DEPTH] = assembly.output(
+            name, slice(start, min(start + SLAB_DEPTH, zs.stop))
+        )
+
+    # Blank the pixels that none of the nearby slices has imaged.
     for slices, group in groupby(_indices(zs), plan.grid.z.beside):
         nearby = range(max(slices[0] - 1, 0), min(slices[-1] + 2, plan.slices))
         unimaged = in_margins(plan, volume, nearby, box[1:])
@@ -112,29 +122,29 @@ def assemble(plan: Plan, volume: Volume, read_sums: ReadSums, name: str, box: Bo
 
 
 class _Assembly:
-    """The outputs within `sides` (y, x). Methods take a range `zs` of output slices, and work in place."""
+    """The outputs within `yx_box` (y, x). Methods take a range `zs` of output slices, and work in place."""
 
-    def __init__(self, plan: Plan, volume: Volume, read_sums: ReadSums, sides: Box) -> None:
+    def __init__(self, plan: Plan, volume: Volume, read_sums: ReadSums, yx_box: Box) -> None:
         self.plan = plan
         self.volume = volume
         self.read_sums = read_sums
-        self.sides = sides
+        self.yx_box = yx_box
         self.grid = plan.grid.z
-        self.passthrough = Passthrough(plan, volume, sides)
-        self.fades = Fades.of(plan, volume, sides)
+        self.passthrough = Passthrough(plan, volume, yx_box)
+        self.fades = Fades.of(plan, volume, yx_box)
 
     def output(self, name: str, zs: slice) -> NDArray[Any]:
         """Return slices of the output called `name`."""
         plan = self.plan
         dtype = self.volume.array.dtype
         if name == "uncertainty":
-            return self.evened(self.uncertainty, zs).clamp_(min=0).cpu().numpy()
-        values = self.evened(self.restored, zs)
+            return self.read_evened(self.uncertainty, zs).clamp_(min=0).cpu().numpy()
+        values = self.read_evened(self.restored, zs)
         if plan.sampler.even:
             self._finish_evened(values, zs)
         restored = download(values, dtype)
         if name == REMOVED:
-            return self.volume.array[(zs, *self.sides)].astype(np.float32) - restored.astype(np.float32)
+            return self.volume.array[(zs, *self.yx_box)].astype(np.float32) - restored.astype(np.float32)
         if name not in BOUNDS:
             return restored
         assert plan.calibration is not None
@@ -143,43 +153,51 @@ class _Assembly:
         bound = torch.from_numpy(bounds[BOUNDS.index(name)].astype(np.float32))
         return download(self.copy_unchanged(bound, zs), dtype)
 
-    def evened(self, read: Callable[[slice], Tensor], zs: slice) -> Tensor:
+    def read_evened(self, read: Callable[[slice], Tensor], zs: slice) -> Tensor:
         """Return the slices that `read` gives, with the real ones interpolated if the sampler says so."""
         if not self.plan.sampler.even:
             return read(zs)
         padded = with_even_neighbours(self.grid, zs)
         values = read(padded)
         for z in _indices(zs):
-            if terms := [(values[n - padded.start], w) for n, w in even_weights(self.grid, z).items()]:
-                (first, weight), (second, alpha) = terms  # powers of two, so the products are exact
-                torch.mul(first, weight, out=values[z - padded.start]).add_(second, alpha=alpha)
+            terms = [(values[n - padded.start], weight) for n, weight in even_weights(self.grid, z).items()]
+            if terms:
+                (first, first_weight), (second, second_weight) = terms
+                # The weights are powers of two, so the products are exact.
+                torch.mul(first, first_weight, out=values[z - padded.start]).add_(second, alpha=second_weight)
         return values[relative_to((zs,), (padded,))]
 
     def restored(self, zs: slice) -> Tensor:
         """Return the rounded result, with the real slices as measured."""
         estimate = self._consistent_estimate(zs) if self.plan.has_consistency else self._estimate(zs)
-        for slices, gap, weight in self._faded_gaps(self.fades.border, estimate, zs):
-            images = [_like(estimate, input_image(self.plan, self.volume, z, self.sides)) for z in slices]
-            estimate[gap].mul_(weight).add_(self._interpolated(images, _indices(zs)[gap]).mul_(1 - weight))
+        for slices, gap, weight in self._faded_runs(self.fades.border, estimate, zs):
+            images = [
+                _to_device_of(estimate, input_image(self.plan, self.volume, z, self.yx_box)) for z in slices
+            ]
+            estimate[gap].mul_(weight).add_(self._interpolate_gap(images, _indices(zs)[gap]).mul_(1 - weight))
         return self.copy_unchanged(rounded(estimate, self.volume.array.dtype), zs)
 
     def uncertainty(self, zs: slice) -> Tensor:
         """Return the standard deviation, in intensities."""
         plan = self.plan
-        box = (zs, *self.sides)
+        box = (zs, *self.yx_box)
         if plan.sampler.smooths_map:
-            padded = (zs, *expand(self.sides, UNCERTAINTY_RADIUS, plan.shape[1:]))
+            padded = (zs, *expand(self.yx_box, UNCERTAINTY_RADIUS, plan.shape[1:]))
             values = self.read_sums(1, padded)
             for image in values:
                 image.copy_(gaussian(image * image, UNCERTAINTY_SIGMA, UNCERTAINTY_RADIUS).sqrt_())
             values = values[relative_to(box, padded)].contiguous()
         else:
             values = self.read_sums(1, box)
+
+        # Fade it out where the result fades, and convert it to intensities.
         for fade in self.fades:
-            for _, gap, weight in self._faded_gaps(fade, values, zs):
+            for _, gap, weight in self._faded_runs(fade, values, zs):
                 values[gap].mul_(weight)
-        values *= _like(values, plan.intensity.at(_indices(zs)).span / 2)
-        for slices, gap in self._gaps(zs):
+        values *= _to_device_of(values, plan.intensity.at(_indices(zs)).span / 2)
+
+        # Pixels that are copied from the input have no uncertainty, unless another model restored them.
+        for slices, gap in self._computed_runs(zs):
             mask = self.passthrough.at(slices)[1]
             if mask.any():
                 values[gap].masked_fill_(upload(mask, values.device), 0)
@@ -189,31 +207,33 @@ class _Assembly:
 
     def copy_unchanged(self, values: Tensor, zs: slice) -> Tensor:
         """Copy real slices and the other pass-through pixels from the input."""
-        for slices, gap in self._gaps(zs):
+        for slices, gap in self._computed_runs(zs):
             _copy_where(values[gap], *self.passthrough.at(slices))
         self._copy_real_slices(values, zs, self.volume)
         return values
 
     def _finish_evened(self, values: Tensor, zs: slice) -> None:
-        """Round the real slices, which `evened` has interpolated, and copy their annotations."""
+        """Round the real slices, which `read_evened` has interpolated, and copy their annotations."""
         for z, image in zip(_indices(zs), values, strict=True):
             real = self.grid.real(z)
             if real is not None:
                 rounded(image, self.volume.array.dtype)
                 if annotations := self.volume.annotations:
-                    _copy_where(image, self._slice(self.volume, real), annotations.mask(real, *self.sides))
+                    _copy_where(
+                        image, self._read_slice(self.volume, real), annotations.mask(real, *self.yx_box)
+                    )
 
     def _estimate(self, zs: slice) -> Tensor:
         """Return the generated intensities, before rounding."""
-        values = self.read_sums(0, (zs, *self.sides))
-        for slices, gap, weight in self._faded_gaps(self.fades.empty, values, zs):
+        values = self.read_sums(0, (zs, *self.yx_box))
+        for slices, gap, weight in self._faded_runs(self.fades.empty, values, zs):
             images = values[gap]
             fallbacks = self._fallbacks(slices, _indices(zs)[gap], values)
             images += fallbacks.sub_(images).mul_(1 - weight)
         return to_intensities(values, self.plan.intensity.at(_indices(zs)))
 
     def _consistent_estimate(self, zs: slice) -> Tensor:
-        """Return the estimate, corrected by `Plan.consistency` of what makes it average to thick slices."""
+        """Return the estimate, corrected towards one that averages to the thick slices."""
         grid = self.grid
         assert isinstance(grid, SliceGrid)
         profile = smooth_profile if self.plan.smooth_consistency else flat_profile
@@ -226,30 +246,34 @@ class _Assembly:
             residual = self._residual(z, values[first - padded.start :][: len(weights)], weights)
             if residual is None:
                 continue
-            start, shares = profile(grid, z)
-            for output, share in enumerate(shares.tolist(), start):
+            start, fractions = profile(grid, z)
+            for output, fraction in enumerate(fractions.tolist(), start):
                 if zs.start <= output < zs.stop:
-                    correction[output - zs.start].add_(share * residual)
+                    correction[output - zs.start].add_(fraction * residual)
         return correction.add_(estimate)
 
     def _residual(self, z: int, section: Tensor, weights: NDArray[np.float64]) -> Tensor | None:
-        """Return the trusted part of what a thick slice has beyond the average of its `section`, if any."""
-        consistency = self._verdicts(z).consistency()
+        """Return the trusted part of a thick slice minus the average of its output slices, if any.
+
+        * section: the output slices (z, y, x) that the thick slice covers.
+        * weights: their weights in the average.
+        """
+        consistency = self._pixel_verdicts(z).consistency()
         if not consistency.any():
             return None
-        average = sum(w * image for w, image in zip(weights.tolist(), section, strict=True))
-        measured = without_flicker(self.plan, self.volume, z, self.sides)
-        residual = _like(section, measured) - average
-        hidden = lacking(self.plan, self.volume, z, self.sides) | (consistency == 0)
+        average = sum(weight * image for weight, image in zip(weights.tolist(), section, strict=True))
+        measured = without_flicker(self.plan, self.volume, z, self.yx_box)
+        residual = _to_device_of(section, measured) - average
+        hidden = lacking(self.plan, self.volume, z, self.yx_box) | (consistency == 0)
         if hidden.any():  # nothing was measured there
             residual.masked_fill_(upload(hidden, section.device), 0)
-        return residual.mul_(_like(section, consistency))
+        return residual.mul_(_to_device_of(section, consistency))
 
-    def _faded_gaps(
+    def _faded_runs(
         self, fade: Fade | None, like: Tensor, zs: slice
     ) -> Iterator[tuple[Sequence[int], slice, Tensor]]:
-        """Yield the `_gaps` that a fade changes, and the weight of their own values."""
-        for slices, gap in self._gaps(zs):
+        """Yield the `_computed_runs` that a fade changes, with the weight (y, x) of the result."""
+        for slices, gap in self._computed_runs(zs):
             weights = pixel_weights(fade, slices, like.device)
             if weights is not None:
                 yield slices, gap, weights
@@ -259,28 +283,28 @@ class _Assembly:
         empty = self.fades.empty
         assert empty is not None
         if isinstance(self.grid, ImageStack):
-            return upsample(empty.analyse(slices[0]).means, empty.size, empty.sides, like.device)[None]
+            return upsample(empty.analyse(slices[0]).means, empty.size, empty.yx_box, like.device)[None]
         images = []
         for z in slices:
             analysis = empty.analyse(z)
-            image = _like(like, analysis.pixels)[empty.sides]
-            denoised = self._verdicts(z).denoised_share()
+            image = _to_device_of(like, analysis.pixels)[empty.yx_box]
+            denoised = self._pixel_verdicts(z).denoised_share()
             if denoised.any():
-                share = _like(like, denoised)
-                means = upsample(analysis.means, empty.size, empty.sides, like.device)
-                image = image * (1 - share) + means * share
+                weight = _to_device_of(like, denoised)
+                means = upsample(analysis.means, empty.size, empty.yx_box, like.device)
+                image = image * (1 - weight) + means * weight
             images.append(image)
-        return self._interpolated(images, generated)
+        return self._interpolate_gap(images, generated)
 
-    def _interpolated(self, images: Sequence[Tensor], generated: range) -> Tensor:
+    def _interpolate_gap(self, images: Sequence[Tensor], generated: range) -> Tensor:
         """Return the slices of a gap, interpolated between the two images beside it; or the one image."""
         if isinstance(self.grid, ImageStack):
             return images[0][None].clone()
         before, after = images
         fractions = np.clip([float(self.grid.position(self.grid.gap_of(z), z)) for z in generated], 0, 1)
-        return ((after - before) * _like(before, fractions)[:, None, None]).add_(before)
+        return ((after - before) * _to_device_of(before, fractions)[:, None, None]).add_(before)
 
-    def _gaps(self, zs: slice) -> Iterator[tuple[Sequence[int], slice]]:
+    def _computed_runs(self, zs: slice) -> Iterator[tuple[Sequence[int], slice]]:
         """Yield the real slices that bound each gap, and its computed slices, counted from `zs.start`."""
         generated = (
             z for z in _indices(zs) if (real := self.grid.real(z)) is None or self.plan.replaces(real)
@@ -295,23 +319,23 @@ class _Assembly:
             if real is None:
                 continue
             if self.plan.replaces(real):
-                plane, passed = Passthrough(self.plan, source, self.sides, denoised=True).at([real])
-                _copy_where(image, plane, passed | (self._verdicts(real).replaced_share() == 0))
+                plane, passes_through = Passthrough(self.plan, source, self.yx_box, denoised=True).at([real])
+                _copy_where(image, plane, passes_through | (self._pixel_verdicts(real).replaced_share() == 0))
             else:
-                image.copy_(_like(values, self._slice(source, real)))
+                image.copy_(_to_device_of(values, self._read_slice(source, real)))
 
-    def _verdicts(self, z: int) -> Shares:
-        return Shares(self.plan, self.volume, z, self.sides)
+    def _pixel_verdicts(self, z: int) -> Shares:
+        return Shares(self.plan, self.volume, z, self.yx_box)
 
-    def _slice(self, source: Volume, z: int) -> NDArray[Any]:
-        return source.array[(slice(z, z + 1), *self.sides)][0]
+    def _read_slice(self, source: Volume, z: int) -> NDArray[Any]:
+        return source.array[(slice(z, z + 1), *self.yx_box)][0]
 
 
 def _indices(side: slice) -> range:
     return range(side.start, side.stop)
 
 
-def _like(tensor: Tensor, array: NDArray[Any]) -> Tensor:
+def _to_device_of(tensor: Tensor, array: NDArray[Any]) -> Tensor:
     """Return an array as a float32 tensor on the device of another."""
     return upload(np.asarray(array, np.float32), tensor.device)
 
@@ -319,14 +343,15 @@ def _like(tensor: Tensor, array: NDArray[Any]) -> Tensor:
 def _copy_where(images: Tensor, plane: NDArray[Any], mask: NDArray[np.bool_]) -> None:
     """Copy the masked pixels of a plane (y, x) into images (..., y, x)."""
     if mask.any():
-        images.copy_(torch.where(upload(mask, images.device), _like(images, plane), images))
+        images.copy_(torch.where(upload(mask, images.device), _to_device_of(images, plane), images))
 
 
 def to_intensities(values: Tensor, scaling: Scaling) -> Tensor:
     """Map slices (z, y, x) from network units to intensities in place."""
-    gains, lows = _like(values, np.stack([scaling.sign * scaling.span / 2, scaling.low]).reshape(2, -1, 1, 1))
+    linear_maps = np.stack([scaling.sign * scaling.span / 2, scaling.low]).reshape(2, -1, 1, 1)
+    gains, lows = _to_device_of(values, linear_maps)
     step = 1 if values.is_cpu else len(values)  # one by one for a CPU's cache
-    for images, gain, low in zip(*(each.split(step) for each in (values, gains, lows)), strict=True):
+    for images, gain, low in zip(values.split(step), gains.split(step), lows.split(step), strict=True):
         images.add_(scaling.sign).mul_(gain).add_(low)
     return values
 

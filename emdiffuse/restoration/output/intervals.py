@@ -25,9 +25,11 @@ def interval(
 ) -> tuple[NDArray[Any], NDArray[Any]]:
     """Return ``restored -/+ scale * max(uncertainty, floor)``, rounded outwards to the restored dtype."""
     half_width = np.float32(scale) * np.maximum(uncertainty, floor)
-    lower, upper = restored - half_width, restored + half_width
+    lower = restored - half_width
+    upper = restored + half_width
     if restored.dtype.kind != "f":
-        lower, upper = np.floor(lower), np.ceil(upper)
+        lower = np.floor(lower)
+        upper = np.ceil(upper)
     return cast_to(lower, restored.dtype), cast_to(upper, restored.dtype)
 
 
@@ -39,7 +41,11 @@ def floors(scaling: Scaling) -> NDArray[np.float32]:
 def read_calibration(
     path: Path, weights: str, sampler: Sampler, sources: Sequence[SourceFile]
 ) -> CalibrationFacts:
-    """Read a calibration, and check that it matches the weights and sampler of a plan."""
+    """Read a calibration, and check that it matches the weights and sampler of a plan.
+
+    * weights: the SHA-256 of the plan's weights.
+    * sources: the raw files that are being restored, which must not have served for the calibration.
+    """
     try:
         text = path.read_bytes()
     except FileNotFoundError:

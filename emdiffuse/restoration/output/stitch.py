@@ -1,8 +1,9 @@
 """The stitch and pyramid stages: complete what the restore workers wrote to an OME-Zarr volume.
 
-* A stitch worker builds its share of the coarser levels and of the `Summaries`: the layer of empty regions
+* A stitch worker builds its portion of the coarser levels and of the `Summaries`: the layer of empty regions
   and the reliability scores.
-* A missing or damaged shard removes the marks of the stage that wrote it, so the next run recomputes it.
+* A missing or damaged shard removes the marker files of the stage that wrote it, so the next run recomputes
+  it.
 * The pyramid stage adds the few coarsest levels, and writes the volume's ``zarr.json`` last; without it the
   volume is unfinished.
 
@@ -51,66 +52,79 @@ from emdiffuse.stores.volume import Volume, as_frames, multiscale, omero, write_
 
 SCORE_PERCENTILE = 99
 """Percentile of a slice's uncertainty that is its score."""
-BINS = 1000
+HISTOGRAM_BINS = 1000
 """Number of bins of the uncertainty, between 0 and the intensity range."""
-Summary = dict[str, NDArray[Any]]
+PartSummary = dict[str, NDArray[Any]]
 
 
 def stitch(plan: Plan, worker: int, workers: int, done: Path | None = None) -> None:
-    """Complete the share of `worker` (counted from 1) in the levels and summaries of a plan.
+    """Build one worker's portion of the coarser levels and of the summaries of a plan.
 
-    At the end, the mark `done` is written.
+    * worker, workers: the number of this worker, counted from 1, and the number of all workers.
+    * done: the marker file to write at the end.
     """
-    volume, pyramids = open_input(plan), pyramids_of(plan)
-    first = pyramids["restored"]
-    top = first.shared_level(workers)
-    roots = _share(list(np.ndindex(*first.levels[top].grid)), worker, workers)
-    shards = [shard for root in roots for shard in first.below(top, root)]
+    volume = open_input(plan)
+    pyramids = open_pyramids(plan)
+
+    # Each worker owns some shards of a coarse level, and all the shards below them.
+    restored = pyramids["restored"]
+    root_level = restored.level_to_divide(workers)
+    roots = _assigned_to_worker(list(np.ndindex(*restored.levels[root_level].grid)), worker, workers)
+    shards = [shard for root in roots for shard in restored.dependencies(root_level, root)]
     label = "stitching" if workers == 1 else f"stitching, worker {worker} of {workers}"
     if has_tile_store(plan):
         from emdiffuse.restoration.compat.tile_store import TileStore  # loads PyTorch
 
         TileStore(plan, volume).write_shards(index for level, index in shards if not level)
-    coarser = [(each, level, index) for level, index in shards if level for each in pyramids.values()]
+
+    # Build the coarser levels.
+    coarser = [
+        (image_pyramid, level, index)
+        for level, index in shards
+        if level
+        for image_pyramid in pyramids.values()
+    ]
     lost = []
-    for each, level, index in progress(coarser, len(coarser), f"{label}: coarser levels", "shard"):
+    for image_pyramid, level, index in progress(coarser, len(coarser), f"{label}: coarser levels", "shard"):
         try:
-            each.build(level, index)
+            image_pyramid.build(level, index)
         except DamagedError as error:
             lost.append(error)
     if lost:
-        raise _lost_shards(plan, lost)
+        raise _discard_lost_shards(plan, lost)
+
+    # Summarise the empty regions and the uncertainty.
     if not (has_tile_store(plan) or is_finished(plan.restored)):  # else level 0 may be unfinished
         summaries = Summaries(plan, volume)
-        parts = _share(list(summaries.parts), worker, workers)
+        parts = _assigned_to_worker(list(summaries.parts), worker, workers)
         try:
             for index in progress(parts, len(parts), f"{label}: empty regions and scores", "part"):
                 summaries.of_part(index)
         except DamagedError as error:
-            raise _lost_shards(plan, [error]) from None
+            raise _discard_lost_shards(plan, [error]) from None
     plan.mark_done(done)
 
 
-def pyramids_of(plan: Plan) -> dict[str, Pyramid]:
+def open_pyramids(plan: Plan) -> dict[str, Pyramid]:
     """Return the levels of each output."""
     spacing = level_spacing(plan)
     images = {name: open_array_of(plan, plan.restored / name / "0").path.parent for name in plan.outputs}
     return {name: Pyramid(image, spacing, plan.hash) for name, image in images.items()}
 
 
-def _share(indices: list[Index], worker: int, workers: int) -> list[Index]:
+def _assigned_to_worker(indices: list[Index], worker: int, workers: int) -> list[Index]:
     return [indices[n] for n in owned(len(indices), worker, workers)]
 
 
-def _lost_shards(plan: Plan, errors: list[DamagedError]) -> StoreError:
+def _discard_lost_shards(plan: Plan, errors: list[DamagedError]) -> StoreError:
     """Have the next run recompute lost shards of level 0, and return the error that says so."""
-    if foreign := [error for error in errors if not error.chunk.is_relative_to(plan.restored)]:
-        return foreign[0]  # of the input
+    if input_errors := [error for error in errors if not error.chunk.is_relative_to(plan.restored)]:
+        return input_errors[0]  # of the input
     plan.require_current()
     for error in errors:
         error.chunk.unlink(missing_ok=True)
-    plan.forget("restore")
-    plan.forget("stitch")
+    plan.remove_markers("restore")
+    plan.remove_markers("stitch")
     return StoreError(
         f"{errors[0].chunk}: this shard is {errors[0].damage}; start again; only lost shards are recomputed"
     )
@@ -118,35 +132,45 @@ def _lost_shards(plan: Plan, errors: list[DamagedError]) -> StoreError:
 
 def pyramid(plan: Plan, description: str = "") -> None:
     """Add the coarsest levels and the metadata to the stitched volume of a plan."""
-    pyramids = pyramids_of(plan)
+    pyramids = open_pyramids(plan)
     summaries = Summaries(plan, open_input(plan))
-    for leftover in _leftovers(plan.restored):
+    for leftover in _temporary_files(plan.restored):
         leftover.unlink(missing_ok=True)
+
+    # Complete the levels and the summaries.
     try:
-        for each in pyramids.values():
-            each.levels[0].require_whole()
-            each.complete()
-        facts = plan.facts.but(**summaries.facts())
+        for image_pyramid in pyramids.values():
+            image_pyramid.levels[0].require_whole()
+            image_pyramid.complete()
+        restored_metadata = plan.facts.but(**summaries.facts())
     except DamagedError as error:
-        raise _lost_shards(plan, [error]) from None
+        raise _discard_lost_shards(plan, [error]) from None
+
+    # Write the metadata of each image.
     description = description or describe_origin(plan.facts)
-    images = [_finish_image(plan, name, each, description) for name, each in pyramids.items()]
+    images = [
+        _finish_image(plan, name, image_pyramid, description) for name, image_pyramid in pyramids.items()
+    ]
     if summaries.marks_empty:
-        summaries.layer.tidy()
+        summaries.layer.remove_temporary_files()
         image = _multiscale(plan, EMPTY_LAYER, [(1, summaries.block, summaries.block)])
-        _write_image(plan, EMPTY_LAYER, {"multiscales": [image]})
+        _write_image_metadata(plan, EMPTY_LAYER, {"multiscales": [image]})
+
+    # Remove the intermediate files.
     discard(plan.strips)
     remove_used_tile_store(plan)
     # Many summaries save later runs from reading the whole volume, and `progress` reports the kept slabs.
     if len(summaries.parts) <= 1 and not kept_slabs(plan):
         remove(plan.work)
+
+    # The metadata of the whole volume come last, since they mark it as finished.
     ome = {"version": "0.5", "multiscales": images}
     if len(images) == 1:
-        ome |= _contrast(plan, "restored", pyramids["restored"].levels[0])
-    write_group(plan.restored, {"ome": ome, "emdiffuse": facts.as_json()}, plan.require_current)
+        ome |= _display_metadata(plan, "restored", pyramids["restored"].levels[0])
+    write_group(plan.restored, {"ome": ome, "emdiffuse": restored_metadata.as_json()}, plan.require_current)
 
 
-def _leftovers(store: Path) -> list[Path]:
+def _temporary_files(store: Path) -> list[Path]:
     """Return the temporary files of jobs that were killed while they wrote metadata."""
     files = (file for depth in ("", "*/", "*/[0-9]*/") for file in store.glob(f"{depth}.*zarr.json.*"))
     return [file for file in files if file != kept_copy(file.with_name("zarr.json"))]  # has user attributes
@@ -156,11 +180,13 @@ def _finish_image(plan: Plan, name: str, pyramid: Pyramid, description: str) -> 
     """Write the metadata of an output, and return its entry in those of the whole volume."""
     for level in pyramid.levels:
         level.require_current()
-        level.tidy()
+        level.remove_temporary_files()
         if plan.facts.display.frames:
             _name_time_axis(level)
     image = _multiscale(plan, name, pyramid.scales) | {"metadata": {"description": description}}
-    _write_image(plan, name, {"multiscales": [image]} | _contrast(plan, name, pyramid.levels[0]))
+    _write_image_metadata(
+        plan, name, {"multiscales": [image]} | _display_metadata(plan, name, pyramid.levels[0])
+    )
     return image | {"datasets": [{**level, "path": f"{name}/{level['path']}"} for level in image["datasets"]]}
 
 
@@ -172,7 +198,7 @@ def _multiscale(plan: Plan, name: str, scales: list[tuple[int, int, int]]) -> di
     return image
 
 
-def _write_image(plan: Plan, name: str, ome: dict[str, Any]) -> None:
+def _write_image_metadata(plan: Plan, name: str, ome: dict[str, Any]) -> None:
     attributes = {"ome": {"version": "0.5", **ome}, "emdiffuse": plan.facts.as_json()}
     write_group(plan.restored / name, attributes, plan.require_current)
 
@@ -183,12 +209,13 @@ def _name_time_axis(level: Array) -> None:
     write_json(level.path / "zarr.json", metadata, level.require_current)
 
 
-def _contrast(plan: Plan, name: str, array: Array) -> dict[str, Any]:
+def _display_metadata(plan: Plan, name: str, array: Array) -> dict[str, Any]:
     """Return the metadata that make other viewers show an image with its contrast."""
     if name == "uncertainty":
         return {}
     display = plan.facts.display
-    (low, high) = (plan.intensity.low, plan.intensity.high)
+    low = plan.intensity.low
+    high = plan.intensity.high
     return omero(display.but(window=display.window or (low, high)), array.dtype)
 
 
@@ -207,7 +234,10 @@ def describe_origin(facts: RestoredFacts) -> str:
 
 
 class Summaries:
-    """The summaries of a plan whose level 0 is complete; `volume` is its input."""
+    """Computes the layer of empty regions and the reliability scores of a plan, part by part.
+
+    Level 0 of the plan must be complete. `volume` is its input.
+    """
 
     def __init__(self, plan: Plan, volume: Volume) -> None:
         self.plan = plan
@@ -233,7 +263,7 @@ class Summaries:
         check = self.plan.require_current
         return create_image_array(path, shape, np.uint8, attributes, axes, keep_chunks=True, check=check)
 
-    def of_part(self, index: tuple[int, ...]) -> Summary:
+    def of_part(self, index: tuple[int, ...]) -> PartSummary:
         """Return the summary of a part; compute it, and write its shard of the layer, unless they exist."""
         path = self.plan.summaries / str(index[0]) / f"{index[1]}-{index[2]}.npz"
         if not self.marks_empty or self.layer.exists(index):
@@ -249,33 +279,33 @@ class Summaries:
         return summary
 
     def facts(self) -> dict[str, EmptyFacts | Reliability]:
-        """Return the facts `empty` and `reliability` of the restored volume, as far as it has them."""
+        """Return the fields `empty` and `reliability` of the restored volume, as far as it has them."""
         grid = self.plan.grid.z
         empty = 0.0
-        counts = np.zeros((grid.length * self.has_scores, BINS), np.int64)
+        counts = np.zeros((grid.length if self.has_scores else 0, HISTOGRAM_BINS), np.int64)
         for index, box in self.parts.items():
             summary = self.of_part(index)
             empty += float(summary.get("empty", 0))
             counts[box[0]] += summary.get("histograms", 0)
         generated = [z for gap in range(grid.gaps) for z in grid.generated(gap) or grid.restored(gap)]
-        facts: dict[str, EmptyFacts | Reliability] = {}
+        fields: dict[str, EmptyFacts | Reliability] = {}
         if self.marks_empty:
-            share = empty / max(len(generated) * self.layer.shape[1] * self.layer.shape[2], 1)
-            facts["empty"] = EmptyFacts(
-                share=round(share, 6), block=self.block, contrast=CONTRAST, noisy=NOISE_FACTOR
+            empty_fraction = empty / max(len(generated) * self.layer.shape[1] * self.layer.shape[2], 1)
+            fields["empty"] = EmptyFacts(
+                share=round(empty_fraction, 6), block=self.block, contrast=CONTRAST, noisy=NOISE_FACTOR
             )
         if self.has_scores:
-            facts["reliability"] = _reliability(counts, generated, self.plan.reliable)
-        return facts
+            fields["reliability"] = _reliability(counts, generated, self.plan.reliable)
+        return fields
 
     def _write_layer(self, index: tuple[int, ...]) -> float:
         """Write a shard of the layer, and return the number of its empty blocks."""
         box = self._in_blocks(self.parts[index])
         total = 0.0
         levels = np.zeros(shape_of(box), np.uint8)
-        for piece in self._pieces(self.parts[index]):
-            inside = relative_to(self._in_blocks(piece), box)
-            for images, emptiness in self._emptiness(piece):
+        for shard in self._shards_in(self.parts[index]):
+            inside = relative_to(self._in_blocks(shard), box)
+            for images, emptiness in self._emptiness(shard):
                 levels[inside][images] = np.rint(255 * emptiness)
                 total += len(images) * float(emptiness.sum())
         if not self.layer.exists(index):
@@ -286,7 +316,7 @@ class Summaries:
         """Yield the generated slices of each gap, counted from the start of a box, and their emptiness."""
         grid = self.plan.grid.z
         regions = EmptyRegions(self.plan, self.volume, box[1:])
-        inside = self._in_blocks((box[0], *regions.sides))[1:]
+        inside = self._in_blocks((box[0], *regions.yx_box))[1:]
         generated = (z for z in range(box[0].start, box[0].stop) if grid.real(z) is None)
         for slices, zs in itertools.groupby(generated, grid.beside):
             yield [z - box[0].start for z in zs], 1 - regions.weights(slices)[inside]
@@ -296,16 +326,16 @@ class Summaries:
         array = Array(self.plan.restored / "uncertainty" / "0")
         zs = range(box[0].start, box[0].stop)
         spans = self.plan.intensity.at(zs).span.astype(np.float32)
-        counts = np.zeros((len(zs), BINS), np.int64)
-        for piece in self._pieces(box):
-            for row, image, span in zip(counts, array[piece], spans, strict=True):
-                bins = np.minimum(BINS * (image / span), BINS - 1).astype(np.int64)
-                row += np.bincount(bins.ravel(), minlength=BINS)
+        counts = np.zeros((len(zs), HISTOGRAM_BINS), np.int64)
+        for shard in self._shards_in(box):
+            for row, image, span in zip(counts, array[shard], spans, strict=True):
+                bins = np.minimum(HISTOGRAM_BINS * (image / span), HISTOGRAM_BINS - 1).astype(np.int64)
+                row += np.bincount(bins.ravel(), minlength=HISTOGRAM_BINS)
         return counts
 
-    def _pieces(self, box: Box) -> Iterator[Box]:
+    def _shards_in(self, box: Box) -> Iterator[Box]:
         """Yield the shards of the restored volume in a part, which is too large to hold in memory."""
-        return (piece for _, piece in cells_in(box, SHARD, self.plan.shape))
+        return (shard for _, shard in cells_in(box, SHARD, self.plan.shape))
 
     def _in_blocks(self, box: Box) -> Box:
         return (box[0], *(slice(side.start // self.block, -(-side.stop // self.block)) for side in box[1:]))
@@ -314,6 +344,6 @@ class Summaries:
 def _reliability(counts: NDArray[np.int64], generated: list[int], threshold: float) -> Reliability:
     """Score each generated slice by a percentile of its uncertainty, as a fraction of the intensity range."""
     below = counts.cumsum(axis=1) / counts.sum(axis=1, keepdims=True) < SCORE_PERCENTILE / 100
-    scores = tuple(float(below[z].sum() + 1) / BINS for z in generated)
+    scores = tuple(float(below[z].sum() + 1) / HISTOGRAM_BINS for z in generated)
     reliable = sum(score <= threshold for score in scores)
     return Reliability(slices=tuple(generated), scores=scores, threshold=threshold, reliable=reliable)

@@ -1,7 +1,8 @@
 """Find lost parts of a finished restoration, so that only these are recomputed.
 
-Damaged shards are removed, with the marks of the workers that write them, and the lost metadata of level 0
-are rewritten from the plan. The next run recomputes what is missing, including the metadata of the groups.
+Damaged shards are removed, with the marker files of the workers that write them, and the lost metadata of
+level 0 are rewritten from the plan. The next run recomputes what is missing, including the metadata of the
+groups.
 """
 
 from __future__ import annotations
@@ -14,21 +15,23 @@ from emdiffuse.runtime.progress import logger
 from emdiffuse.stores.verification import losses, report_losses
 from emdiffuse.stores.volume import open_volume
 
-PLAN = "plan.json"
+PLAN_FILE = "plan.json"
 
 
 def plan_of(path: Path) -> Path | None:
-    """Return the ``plan.json`` of a path: itself, in its folder, or beside its store; None if none."""
+    """Return the ``plan.json`` that a path names, contains or lies beside; None if there is none."""
     for folder in (path, path.parent):
-        if (folder / PLAN).is_file():
-            return folder / PLAN
-    return path if path.name == PLAN else None
+        if (folder / PLAN_FILE).is_file():
+            return folder / PLAN_FILE
+    return path if path.name == PLAN_FILE else None
 
 
 def verify_restoration(path: Path, repair: bool = False, share: tuple[int, int] = (1, 1)) -> None:
     """Check all chunks and metadata of the restoration planned at `path`.
 
     Losses raise `StoreError`; with `repair` they are cleared instead, so that the next run recomputes them.
+
+    With the worker slot `share` (i, n), only the i-th of every n chunks is read.
     """
     plan = read_plan(path)
     lost, total = losses(plan.restored, [f"{name}/0" for name in plan.outputs], share=share)
@@ -40,10 +43,10 @@ def verify_restoration(path: Path, repair: bool = False, share: tuple[int, int] 
         name = loss.node.parent.name
         level = loss.node.name
         if level.isdigit():
-            plan.forget("stitch")
+            plan.remove_markers("stitch")
             loss.file.unlink(missing_ok=True)
         if level == "0" and name in plan.outputs:
-            plan.forget("restore")
+            plan.remove_markers("restore")
             if loss.index is None:
                 create_output(plan, name, open_volume(plan.input).array.dtype)
     logger.info("%s: the next run of the workflow recomputes only the lost parts", plan.restored)

@@ -17,8 +17,14 @@ from emdiffuse.stores.array import Array, slab_depth
 from emdiffuse.stores.provenance import discard_record
 
 
-class Completion(NamedTuple):
-    """The `stage` that a restoration has reached, and its finished `share`."""
+class RestorationProgress(NamedTuple):
+    """The progress of an unfinished restoration.
+
+    * stage: "restore" or "stitch".
+    * share: the finished fraction of that stage.
+    * seconds_left: the estimated time until the stage ends, if it is known.
+    * is_active: whether anything was written recently.
+    """
 
     stage: str
     share: float
@@ -26,8 +32,8 @@ class Completion(NamedTuple):
     is_active: bool
 
 
-def completion(plan: Plan, window: float) -> Completion:
-    """Return how far an unfinished restoration has come; its speed is that of the last `window` seconds."""
+def completion(plan: Plan, window_seconds: float) -> RestorationProgress:
+    """Measure the progress of a restoration, and its speed over the last `window_seconds` seconds."""
     now = time.time()
     array = Array(plan.finest_level)
     written = array.written()
@@ -37,21 +43,25 @@ def completion(plan: Plan, window: float) -> Completion:
     if has_tile_store(plan) and len(written) < work.size:
         written = Array(plan.tiles).written()
         work = work_of_blocks(plan)
+
+    # While level 0 is incomplete, weight each shard by its work.
     if len(written) < np.count_nonzero(work):
-        since = max(now - window, (plan.folder / "plan.json").stat().st_mtime)
+        since = max(now - window_seconds, (plan.folder / "plan.json").stat().st_mtime)
         done = float(sum(work[index] for index in written))
         total = float(work.sum())
         recent = float(sum(work[index] for index, mtime in written.items() if mtime > since))
-        left = (total - done) * max(now - since, 1.0) / recent if recent else None
-        return Completion("restore", done / total, left, recent > 0)
+        seconds_left = (total - done) * max(now - since, 1.0) / recent if recent else None
+        return RestorationProgress("restore", done / total, seconds_left, recent > 0)
+
+    # Afterwards, count the shards of the coarser levels.
     levels = [Array(level) for level in _coarse_levels(plan) if (level / "zarr.json").exists()]
     times = [mtime for level in levels for mtime in level.written().values()]
-    share = len(times) / max(sum(prod(level.grid) for level in levels), 1)
-    return Completion("stitch", share, None, max(times, default=now) > now - window)
+    fraction = len(times) / max(sum(prod(level.grid) for level in levels), 1)
+    return RestorationProgress("stitch", fraction, None, max(times, default=now) > now - window_seconds)
 
 
 def describe_kept(plan: Plan) -> str:
-    """Return how much a plan has kept of an earlier result; nothing if it restores the whole volume."""
+    """Describe how much a plan has kept of an earlier result; empty if it restores the whole volume."""
     kept = len(kept_slabs(plan))
     total = ceil(plan.shape[0] / slab_depth(plan.shape))
     return f"{100 * kept // total} % kept from the earlier result" if kept else ""
@@ -65,9 +75,9 @@ def discard_chunks(plan: Plan, stage: str = "restore") -> None:
     discard_record(plan.restored / "zarr.json")
     folders = [level / "c" for level in _coarse_levels(plan)]
     if stage != "pyramid":
-        plan.forget("stitch")
+        plan.remove_markers("stitch")
     if stage == "restore":
-        plan.forget("restore")
+        plan.remove_markers("restore")
         folders += [plan.work, plan.tiles, *(plan.restored / name / "0" / "c" for name in plan.outputs)]
     for chunks in folders:
         remove(chunks)

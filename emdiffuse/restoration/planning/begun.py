@@ -43,12 +43,12 @@ def begun_plan(path: Path) -> Plan | None:
 def settings_as_begun(
     plan: Plan, settings: Restoration, model: Description, denoiser: Description | None
 ) -> Restoration:
-    """Complete settings with the defaults that a stored plan has if it was made for them."""
-    sampler = _sampler_as_begun(plan, settings, model, denoiser)
+    """Complete settings with the defaults under which the stored plan would have been made for them."""
+    sampler = _stored_sampler(plan, settings, model, denoiser)
     return settings.but(sampler=sampler, tiling=tiling_as_begun(plan, settings.tiling, model))
 
 
-def _sampler_as_begun(
+def _stored_sampler(
     plan: Plan, settings: Restoration, model: Description, denoiser: Description | None
 ) -> Sampler:
     if settings.sampler == plan.sampler:
@@ -68,9 +68,9 @@ def range_warning(plan: Plan, model: Description) -> str | None:
     )
 
 
-def with_choices_of(begun: Plan, plan: Plan) -> Plan:
+def with_choices_of(stored: Plan, plan: Plan) -> Plan:
     """Return a plan with the choices of a stored one. Its paths stay, since the folders may have moved."""
-    choices = {name: getattr(begun, name) for name in CHOICES}
+    choices = {name: getattr(stored, name) for name in CHOICES}
     if not plan.denoiser_link:  # a model's own denoiser has a name and no path
-        choices["denoiser"] = begun.denoiser
+        choices["denoiser"] = stored.denoiser
     return plan.but(**choices)

@@ -1,4 +1,4 @@
-"""Judge the noise of a whole volume from its record, for a model that was trained only on clean slices."""
+"""Decide whether a volume is too noisy for a model that was trained only on clean slices."""
 
 from __future__ import annotations
 
@@ -14,42 +14,44 @@ from emdiffuse.stores.cells import LEAST_TISSUE
 from emdiffuse.stores.record import record_of
 from emdiffuse.stores.volume import Volume
 
-NOISIER = 1.4
+MAX_NOISE_RATIO = 1.4
 """Noise, relative to that of a model's training data, from which denoising gains 0.1 dB or more."""
-IN_RECORD = 0.9
-"""Ratio of the record's figure to that of a description; it is 0.8 to 1.05 in 14 noisy stacks of tissue."""
-ENOUGH_CELLS, MOST_CELLS = 7, 128
-"""Cells of tissue that are judged, and cells among which they are sought. A lazy array must measure each."""
+CELL_NOISE_SCALE = 0.9
+"""Noise in the cell statistics over that in a model's description: 0.8 to 1.05 in 14 noisy stacks."""
+TISSUE_CELL_COUNT = 7
+"""Number of tissue cells from which the noise is judged."""
+MAX_SEARCHED_CELLS = 128
+"""Maximum number of cells that are searched for tissue, since a lazy array must measure each."""
 
 
 def is_too_noisy_for(description: Description, volume: Volume) -> bool:
     """Return whether a model needs the whole volume denoised."""
     if description.corrects_slices or description.noise is None:
         return False
-    return _typical_noise(volume) > NOISIER * IN_RECORD * description.noise
+    return _typical_noise(volume) > MAX_NOISE_RATIO * CELL_NOISE_SCALE * description.noise
 
 
 def _typical_noise(volume: Volume) -> float:
     """Return the ratio of noise to contrast in the tissue, or in all cells if the noise hides the tissue."""
-    of_all = []
-    of_tissue = []
-    for cell in islice(_random_cells(volume), MOST_CELLS):
+    all_ratios = []
+    tissue_ratios = []
+    for cell in islice(_random_cells(volume), MAX_SEARCHED_CELLS):
         ratio = (cell.finest / cell.contrast).item()
         if np.isfinite(ratio):
-            of_all.append(ratio)
+            all_ratios.append(ratio)
         if cell.tissue >= LEAST_TISSUE:
-            of_tissue.append(ratio)
-        if len(of_tissue) == ENOUGH_CELLS:
+            tissue_ratios.append(ratio)
+        if len(tissue_ratios) == TISSUE_CELL_COUNT:
             break
-    return float(np.median(of_tissue or of_all or [0]))
+    return float(np.median(tissue_ratios or all_ratios or [0]))
 
 
 def _random_cells(volume: Volume) -> Iterator[Measures]:
     """Yield single cells within any tissue mask, always in the same order."""
-    record = record_of(volume)
-    count = prod(record.shape)
-    for number in np.random.default_rng(0).choice(count, min(count, MOST_CELLS**2), replace=False):
-        z, row, column = map(int, np.unravel_index(number, record.shape))
+    statistics = record_of(volume)
+    count = prod(statistics.shape)
+    for number in np.random.default_rng(0).choice(count, min(count, MAX_SEARCHED_CELLS**2), replace=False):
+        z, row, column = (int(index) for index in np.unravel_index(number, statistics.shape))
         cell = (slice(row, row + 1), slice(column, column + 1))
-        if volume.is_tissue((slice(z, z + 1), *record.grid.pixels(cell))):
-            yield record.read(range(z, z + 1), cell)
+        if volume.is_tissue((slice(z, z + 1), *statistics.grid.pixels(cell))):
+            yield statistics.read(range(z, z + 1), cell)

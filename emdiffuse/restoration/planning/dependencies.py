@@ -1,4 +1,4 @@
-"""What each slab of a restored volume is computed from, as a digest; see `stores.digests`.
+"""Compute a digest of the inputs of each slab of a restored volume; see `stores.digests`.
 
 Two plans that give a slab the same digest give it the same voxels, in all outputs. A digest therefore covers
 
@@ -37,35 +37,35 @@ It is denoised with its neighbours. Their flicker is measured against further sl
 are medians over further ones again.
 """
 MARGIN_BY_CELL = NEIGHBOURS + flicker.REACH + local_flicker.REACH + 1
-"""The same if these further slices lose their local flicker, whose record compares each with the next."""
+"""The same margin if local flicker is removed, which compares each slice with the next."""
 VERDICTS = [
     name for name, field in Plan.model_fields.items() if field.annotation in (PerSlice, PerSlice | None)
 ]
 """Fields of a plan that have a value for each slice."""
-COVERED_SEPARATELY = {
+SEPARATELY_HASHED_FIELDS = {
     *("input", "slices", "missing", "offsets", "shape", *VERDICTS),
     *("model", "denoiser", "tiling", "restored_by", "facts"),
 }
 """Fields of a plan of which the digest covers only the content, or the part that concerns a slab."""
-WITHOUT_EFFECT = {"reliable", "blocks", "memory_mb", "skipped"}
+IGNORED_FIELDS = {"reliable", "blocks", "memory_mb", "skipped"}
 """Fields of a plan that change no voxel."""
 
 
 def slab_digests(plan: Plan, volume: Volume, depth: int) -> Digests:
     """Return the digests of the slabs of a plan, which are `depth` slices deep; `volume` is its input."""
-    settings = {name: digest(value) for name, value in _settings(plan, volume).items()}
+    settings = {name: digest(value) for name, value in _global_settings(plan, volume).items()}
     slices = dict(enumerate(_input_digests(plan, volume)))
     values = []
     for start in range(0, plan.shape[0], depth):
         slab = range(start, min(start + depth, plan.shape[0]))
         scaling = plan.intensity.at(slab)
-        # None stands for a slice beyond an end, near which the volume is restored differently.
-        context = [(z, slices.get(z)) for z in context_of(plan, volume, slab)]
+        # None marks a slice beyond an end, near which the volume is restored differently.
+        context = [(z, slices.get(z)) for z in slab_context(plan, volume, slab)]
         values.append(fingerprint([settings, slab, scaling.low, scaling.high, context]))
     return Digests(depth=depth, values=tuple(values), settings=settings)
 
 
-def context_of(plan: Plan, volume: Volume, slab: range) -> range:
+def slab_context(plan: Plan, volume: Volume, slab: range) -> range:
     """Return the input slices on which some output slices may depend, also those beyond the ends."""
     grid = plan.grid.z
     plane = [slice(0, side) for side in plan.shape[1:]]
@@ -73,25 +73,32 @@ def context_of(plan: Plan, volume: Volume, slab: range) -> range:
     if grid.thick and not plan.has_consistency:
         # Otherwise the context of every slab would grow as soon as any slice of the stack is trusted.
         blended = with_thick_slices(grid, blended)
+
+    # Find the input slices that the network sees for these output slices.
     first_gap = grid.gap_of(blended.start)
     last_gap = grid.gap_of(blended.stop - 1)
     if isinstance(grid, SliceGrid):
-        shown = [*grid.around(first_gap), *grid.around(last_gap)]
+        network_slices = [*grid.around(first_gap), *grid.around(last_gap)]
     else:  # a missing image is interpolated between the nearest others
-        shown = [first_gap, last_gap, *trusted_around(volume, first_gap), *trusted_around(volume, last_gap)]
+        network_slices = [
+            first_gap,
+            last_gap,
+            *trusted_around(volume, first_gap),
+            *trusted_around(volume, last_gap),
+        ]
     if plan.context:
-        shown += [n for z in shown for n in context_slices(z, plan.slices, plan.missing)]
+        network_slices += [n for z in network_slices for n in context_slices(z, plan.slices, plan.missing)]
     margin = max(MARGIN_BY_CELL if plan.by_cell else MARGIN, fading_gaps(plan))
-    return range(min(shown) - margin, max(shown) + margin + 1)
+    return range(min(network_slices) - margin, max(network_slices) + margin + 1)
 
 
-def _settings(plan: Plan, volume: Volume) -> dict[str, Any]:
-    """Return all that holds for every slab, under the names by which a message calls it."""
-    facts = plan.facts
+def _global_settings(plan: Plan, volume: Volume) -> dict[str, Any]:
+    """Return the settings that hold for every slab, under the names that messages use for them."""
+    metadata = plan.facts
     grid = plan.grid.z
     calibration = plan.calibration.scale if plan.calibration else None
     field_of_view = [volume.array.shape[1:], volume.facts.valid]
-    kind_of_input = [facts.kind, facts.display.frames, volume.array.dtype.name, volume.intensity.invert]
+    kind_of_input = [metadata.kind, metadata.display.frames, volume.array.dtype.name, volume.intensity.invert]
     # The mean spacing of uneven slices changes with their number, so their own positions count instead.
     spacing = "uneven" if plan.offsets else str(plan.factor)
     return {
@@ -103,9 +110,11 @@ def _settings(plan: Plan, volume: Volume) -> dict[str, Any]:
         "the calibration": calibration,
         "the field of view": field_of_view,
         "the voxel size": [restored_voxel_size(plan, volume), spacing, grid.thick, fading_gaps(plan)],
-        "the kind of input": [*kind_of_input, facts.real_slices is not None],
+        "the kind of input": [*kind_of_input, metadata.real_slices is not None],
         "the tissue mask": volume.tissue_mask.cell if volume.tissue_mask else None,
-        "the choice of steps": plan.model_dump(mode="json", exclude=COVERED_SEPARATELY | WITHOUT_EFFECT),
+        "the choice of steps": plan.model_dump(
+            mode="json", exclude=SEPARATELY_HASHED_FIELDS | IGNORED_FIELDS
+        ),
     }
 
 
@@ -122,9 +131,9 @@ def _input_digests(plan: Plan, volume: Volume) -> list[str]:
         verdicts = {name: plan.verdict(name, z) for name in VERDICTS}
         # A plan names the model's own denoiser as soon as any slice needs it, which does not concern others.
         verdicts["denoised"] = plan.denoised_share(z)
-        known = {
+        properties = {
             "pixels": pixels,
-            "range": _ranges(plan, volume, z),
+            "range": _range_limits(plan, volume, z),
             "missing": z in missing,
             "bounds a gap": z in bounding_gaps,
             "position": plan.offsets[z] if plan.offsets else None,
@@ -133,11 +142,11 @@ def _input_digests(plan: Plan, volume: Volume) -> list[str]:
             "verdicts": verdicts,
             "denoiser": denoiser if plan.denoised_share(z) else None,
         }
-        digests.append(fingerprint(known))
+        digests.append(fingerprint(properties))
     return digests
 
 
-def _ranges(plan: Plan, volume: Volume, z: int) -> list[float]:
+def _range_limits(plan: Plan, volume: Volume, z: int) -> list[float]:
     """Return the ends of all intensity ranges of a slice that a plan uses."""
     intensity = volume.intensity
     if not (plan.matched_ranges and intensity.matched):

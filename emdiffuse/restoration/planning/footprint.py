@@ -17,20 +17,25 @@ from emdiffuse.stores.array import SHARD
 from emdiffuse.stores.cached import CACHE_BYTES
 
 LIBRARIES = {"restore": 1000, "stitch": 1000, "pyramid": 150}
-"""Imports: 580 to 890 MB were measured with torch, depending on machine and build, mostly library pages;
-without it 100 to 115 MB. Stitching needs torch only for a tile store."""
-FIRST_CALLS = 200
+"""Memory for the imports of each stage.
+
+With torch, 580 to 890 MB were measured, depending on machine and build, mostly library pages; without it, 100
+to 115 MB. Stitching needs torch only for a tile store.
+"""
+WARM_UP_MB = 200
 """Libraries loaded at first calls, and memory kept by allocators: 50 to 100 MB were measured."""
-NATIVE, PUBLISHED = 40, 110
-"""Bytes that a network holds at once, per channel and pixel of a tile (or its slices)."""
+NATIVE = 40
+"""Bytes that a native network holds at once, per channel and pixel of a tile."""
+PUBLISHED_BYTES_PER_VALUE = 110
+"""Bytes that a published network holds at once, per channel and pixel of each slice of a tile."""
 PLUGIN_CHANNELS = 32
 """The network of a plug-in is assumed to need as much as a published one of this width."""
-GPU_SHARE = 0.25
+GPU_MEMORY_FRACTION = 0.25
 """Fraction of a GPU's memory that the tiles of a batch may need."""
 DRIVER_MB = 2000
 """Host memory that the driver of a GPU needs in each process."""
 WORKERS_PER_GPU = 4
-"""Most processes that share a GPU, which they keep busy; see the `host_costs` benchmark."""
+"""Maximum number of processes per GPU, which keeps it busy; see the `host_costs` benchmark."""
 REGION = (16, 8, 4)
 """Shards along (z, y, x) of a region (`shards`). A wider one needs more memory, but fewer strips."""
 SHARDS_AT_ONCE = 4
@@ -38,7 +43,7 @@ SHARDS_AT_ONCE = 4
 CARRIED_SLICES = 3
 """Denoised slices that two consecutive gaps share, and that are kept for each tile of a region."""
 SAMPLED_GAPS = 1000
-"""Number of gaps whose depth is looked at."""
+"""Maximum number of gaps that are examined to find the depth of a tile."""
 
 
 def tile_bytes(grid: BlockGrid, description: Description) -> int:
@@ -48,7 +53,7 @@ def tile_bytes(grid: BlockGrid, description: Description) -> int:
     if isinstance(network, NativeSpec):
         return NATIVE * network.channels * pixels
     channels = PLUGIN_CHANNELS if isinstance(network, PluginSpec) else network.base_channels
-    return PUBLISHED * channels * pixels * _tile_depth(grid)
+    return PUBLISHED_BYTES_PER_VALUE * channels * pixels * _tile_depth(grid)
 
 
 def _tile_depth(grid: BlockGrid) -> int:
@@ -56,7 +61,10 @@ def _tile_depth(grid: BlockGrid) -> int:
 
 
 def held_voxels(grid: BlockGrid) -> int:
-    """Return how many voxels of tiles a region keeps at most: for this shard, the next row, the next slab."""
+    """Return the maximum number of voxels of tiles that a region holds in memory.
+
+    It holds tiles for the current shard, for the next row of shards, and for the next slab.
+    """
     depth = _tile_depth(grid)
     length = grid.volume[0]
     shard = [_extent(axis, side) for axis, side in zip((grid.y, grid.x), SHARD[1:], strict=True)]
@@ -64,15 +72,19 @@ def held_voxels(grid: BlockGrid) -> int:
         _extent(axis, n * side) for axis, n, side in zip((grid.y, grid.x), REGION[1:], SHARD[1:], strict=True)
     ]
     area = min(prod(shard) + grid.y.tile * region[1], prod(region))
-    reach = grid.z.thick * 2 * depth  # thick slices are corrected with the section on either side
-    return min(SHARD[0] + 2 * depth + reach, length) * area + (depth > 1) * (depth + reach) * prod(region)
+    # Thick slices are corrected with the section on either side.
+    reach = 2 * depth if grid.z.thick else 0
+    voxels = min(SHARD[0] + 2 * depth + reach, length) * area
+    if depth > 1:
+        voxels += (depth + reach) * prod(region)
+    return voxels
 
 
 def tiles_per_region(grid: BlockGrid) -> int:
-    """Return the most tiles that a region needs of one gap."""
+    """Return the maximum number of tiles that a region needs in one gap."""
     rows = _needed_tiles(grid.y, REGION[1] * SHARD[1])
     columns = _needed_tiles(grid.x, REGION[2] * SHARD[2])
-    return max(map(len, rows)) * max(map(len, columns))
+    return max(len(tiles) for tiles in rows) * max(len(tiles) for tiles in columns)
 
 
 def _needed_tiles(axis: TileAxis, side: int) -> list[range]:
@@ -81,7 +93,7 @@ def _needed_tiles(axis: TileAxis, side: int) -> list[range]:
 
 
 def _extent(axis: TileAxis, side: int) -> int:
-    """Return the most voxels that the tiles of a shard or region cover along an axis."""
+    """Return the maximum number of voxels that the tiles of a shard or region cover along an axis."""
     needed = _needed_tiles(axis, side)
     return max(end - begin for begin, end in (axis.support(tiles.start, tiles.stop) for tiles in needed))
 
@@ -92,25 +104,29 @@ def tiles_at_once(grid: BlockGrid, description: Description, memory: int) -> int
     It follows the `memory` that the GPU has, not what is free at the moment, because rounding depends on it.
     """
     block = grid[0]
-    fitting = GPU_SHARE * memory / tile_bytes(grid, description)
-    most = min(prod(map(len, (block.gaps, block.rows, block.columns))), fitting)
-    return 1 << max(int(most), 1).bit_length() - 1
+    tiles_that_fit = GPU_MEMORY_FRACTION * memory / tile_bytes(grid, description)
+    max_tiles = min(len(block.gaps) * len(block.rows) * len(block.columns), tiles_that_fit)
+    exponent = max(int(max_tiles), 1).bit_length() - 1
+    return 1 << exponent
 
 
 def memory_mb(grid: BlockGrid, quantities: int, description: Description) -> dict[str, int]:
     """Return the memory in MB that a worker of each stage needs, for a number of quantities per voxel."""
-    shard = prod(map(min, SHARD, grid.volume))
+    shard_voxels = prod(min(side, length) for side, length in zip(SHARD, grid.volume, strict=True))
     voxels = prod(grid.volume)
-    blocks = 4 * 4 * quantities * prod(grid.chunk)  # of a tile store: summed, waiting, written and encoded
-    caches = 2 * min(CACHE_BYTES, 4 * grid.z.slices * prod(grid.volume[1:]))  # of cells, and of whole slices
+    # A tile store holds four blocks of float32: summed, waiting, written and encoded.
+    block_bytes = 4 * 4 * quantities * prod(grid.chunk)
+    # One cache holds cells, and the other whole slices.
+    cache_bytes = 2 * min(CACHE_BYTES, 4 * grid.z.slices * prod(grid.volume[1:]))
     copies = 2 if grid.z.thick or quantities > 1 else 1  # of float32, beside the result and its encoding
-    assembly = (4 * copies + 2) * min(SHARDS_AT_ONCE * shard, 2 * voxels)
-    tiles = max(2 * 4 * quantities * held_voxels(grid), blocks)  # twice, as they fragment the heap
+    assembly_bytes = (4 * copies + 2) * min(SHARDS_AT_ONCE * shard_voxels, 2 * voxels)
+    # Tiles count twice, because they fragment the heap.
+    held_bytes = max(2 * 4 * quantities * held_voxels(grid), block_bytes)
     if description.fills_gaps:
-        tiles += 4 * quantities * CARRIED_SLICES * tiles_per_region(grid) * grid.y.tile * grid.x.tile
+        held_bytes += 4 * quantities * CARRIED_SLICES * tiles_per_region(grid) * grid.y.tile * grid.x.tile
     needed = {
-        "restore": tile_bytes(grid, description) + tiles + caches + assembly,
-        "stitch": blocks + caches + 20 * shard,
-        "pyramid": caches + 20 * shard,
+        "restore": tile_bytes(grid, description) + held_bytes + cache_bytes + assembly_bytes,
+        "stitch": block_bytes + cache_bytes + 20 * shard_voxels,
+        "pyramid": cache_bytes + 20 * shard_voxels,
     }
-    return {stage: LIBRARIES[stage] + FIRST_CALLS + int(size / 1e6) for stage, size in needed.items()}
+    return {stage: LIBRARIES[stage] + WARM_UP_MB + int(size / 1e6) for stage, size in needed.items()}

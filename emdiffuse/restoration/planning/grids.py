@@ -15,9 +15,9 @@ from emdiffuse.stores.intensity import Intensity
 from emdiffuse.stores.placement import Step
 from emdiffuse.stores.volume import Volume
 
-CLOSEST = 0.5
+MIN_MEAN_SPACING = 0.5
 """Smallest mean distance between stated slice positions, in pixels."""
-GAP_LIMITS = (0.01, 10 * LARGEST_FACTOR)
+SPACING_LIMITS = (0.01, 10 * LARGEST_FACTOR)
 """Distances between stated slice positions, in pixels, outside which they are taken for a mistake."""
 
 
@@ -39,25 +39,26 @@ def _stated_spacing(volume: Volume) -> tuple[Fraction, tuple[float, ...]]:
     pixel = volume.voxel_size[1]
     offsets = np.abs(positions - positions[0]) / pixel
     gaps = np.diff(offsets)
-    if not CLOSEST <= round(gaps.mean(), 6) <= LARGEST_FACTOR:
+    if not MIN_MEAN_SPACING <= round(gaps.mean(), 6) <= LARGEST_FACTOR:
         raise ConfigError(
             f"{volume.path}: the positions are {gaps.mean() * pixel:g} nm apart on average, but must be "
-            f"{CLOSEST} to {LARGEST_FACTOR} pixels of {pixel:g} nm apart; give them in nanometers"
+            f"{MIN_MEAN_SPACING} to {LARGEST_FACTOR} pixels of {pixel:g} nm apart; give them in nanometers"
         )
     for z, gap in enumerate(gaps):
-        if not GAP_LIMITS[0] <= gap <= GAP_LIMITS[1]:
+        if not SPACING_LIMITS[0] <= gap <= SPACING_LIMITS[1]:
             slices = volume.facts.with_file_names(f"slices {z} and {z + 1}")
             raise ConfigError(
                 f"{volume.path}: {slices} are {gap * pixel:g} nm apart, with pixels of "
                 f"{pixel:g} nm; correct their positions"
             )
     factor = Fraction(gaps.mean()).limit_denominator(1000)
-    return factor, () if np.allclose(gaps, gaps[0]) else tuple(offsets.tolist())
+    is_even = np.allclose(gaps, gaps[0])
+    return factor, () if is_even else tuple(offsets.tolist())
 
 
-def restoration_step(grid: SliceGrid | ImageStack, sides: Sequence[int], scale: int) -> Step:
-    """Return the step from input slices of a shape (y, x) to the output, which is enlarged by `scale`."""
-    step = Step.resampling((grid.length, *(side * scale for side in sides)), (1, 1 / scale, 1 / scale))
+def restoration_step(grid: SliceGrid | ImageStack, image_shape: Sequence[int], scale: int) -> Step:
+    """Return the step from the input, whose slices have `image_shape`, to the output enlarged by `scale`."""
+    step = Step.resampling((grid.length, *(side * scale for side in image_shape)), (1, 1 / scale, 1 / scale))
     if isinstance(grid, ImageStack):
         return step
     return Step(

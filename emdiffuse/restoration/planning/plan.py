@@ -11,8 +11,8 @@ Conventions
 * Beside the plan lie the restored volume, and a hidden folder of intermediate files.
 * The *input* is a registered volume, or its slices restored by another model (`Restoration.real_slices`).
 * The *outputs* of a calibrated restoration include the bounds of the interval of every voxel.
-* A worker that has finished its share leaves a *mark* (`MARKS`) beside the plan. If a later stage finds
-  damage, it removes the damaged files and the marks, so that the next run recomputes what is missing.
+* A worker that has finished its portion leaves a *marker* file (`MARKS`) beside the plan. If a later stage
+  finds damage, it removes the damaged files and the markers, so that the next run recomputes what is missing.
 """
 
 from __future__ import annotations
@@ -59,18 +59,20 @@ from emdiffuse.stores.tissue import TissueMask
 from emdiffuse.stores.volume import Volume, open_volume
 
 BOUNDS = ("lower", "upper")
+"""Names of the outputs that hold the ends of the calibrated intervals."""
 REMOVED = "removed"
 """An output of denoisers that is viewed but never stored: the scan minus the result, float32."""
-INPUT_CELL = (CHUNK[0], 512, 512)
-INPUT_CELLS = 18
-"""Shape of the cells in which the input is cached, and the fewest of them that a tile needs."""
-SHARED_SLABS = 4
-"""Slabs of whole slices that a shard may need: with so many in the cache, tiles are read from them too."""
+INPUT_CELL_SHAPE = (CHUNK[0], 512, 512)
+"""Shape (z, y, x) of the cells in which the input is cached."""
+MIN_CACHED_CELLS = 18
+"""Minimum number of these cells in the cache, which is what a tile needs."""
+MIN_CACHED_SLABS = 4
+"""Slabs of whole slices that a shard may need. If the cache holds as many, tiles are read from it too."""
 WORK_PREFIX = ".work-"
 MARKS = {"restore": "restored-*.done", "stitch": "stitched-*.done"}
 Share = Annotated[float, Field(ge=0, le=1)]
 PerSlice = Share | tuple[Share, ...]
-"""A share for each input slice, or one for all."""
+"""A value from 0 to 1 for each input slice, or one for all."""
 
 
 class Plan(Record):
@@ -78,15 +80,17 @@ class Plan(Record):
 
     * thickness: fraction of the slice spacing that each slice averages over.
     * images: whether slices are restored, rather than the gaps between them.
-    * scale: output pixels per input pixel; context: slices on each side that the network itself sees.
-    * slices, missing: number of input slices, and those that are damaged; shape: (z, y, x) of the output.
-    * reliable: largest score of a reliable image.
+    * scale: output pixels per input pixel.
+    * context: slices on each side that the network itself sees.
+    * slices, missing: number of input slices, and those that are damaged.
+    * shape: (z, y, x) of the output.
+    * reliable: largest uncertainty score at which a slice counts as reliable.
     * restored_by: provenance of the tiles; that in `facts` also includes the calibration.
     * memory_mb: memory that a worker of each stage needs.
     * denoiser: name or folder of the model that denoises the slices around a gap before it is filled.
-    * replaced: the share with which denoised slices enter the result too, which needs a `denoising_step`.
+    * replaced: the weight with which denoised slices enter the result too, which needs a `denoising_step`.
     * denoising: which slices are denoised, and how; `read_plan` adds it to the plans of earlier versions.
-    * denoised: if there is a denoiser, the share of its result in what the network sees.
+    * denoised: if there is a denoiser, the weight of its result in what the network sees.
     * trust: for thick slices that the model corrects, how far they are trusted; see `corrections.trust`.
     * smooth_consistency: whether that correction is spread without steps, as in every new plan.
     * weakened_by_trust: whether the trust alone applies `sampler.strength`, and not the denoiser as well.
@@ -95,12 +99,13 @@ class Plan(Record):
     * published_range: whether the network sees the authors' range. A stored plan may lack it although its
       model needs it, and then keeps its contrast for the same reason.
     * inverted: 1 for the slices with bright membranes, whose following gap the network sees inverted.
-    * by_cell: whether these verdicts are the means of cells that each have their own; see `shares`.
+    * by_cell: whether each cell has its own verdicts, of which the fields above are the slice means; see
+      `values`.
     * cubic: whether gaps of less than two pixels get cubic interpolation.
-    * blended: whether they get a weighted mean of that and the network's result.
+    * blended: whether these gaps get a weighted mean of that and the network's result.
     * offsets: displacements of unevenly spaced slices; see `SliceGrid`.
-    * skipped: estimated share of the tiles that need no network call; see `skipping`.
-    * folder: that of the plan and its stores; not written.
+    * skipped: estimated fraction of the tiles that need no network call; see `skipping`.
+    * folder: the folder of the plan and its stores; not written.
     """
 
     written_as = "plan"
@@ -159,16 +164,20 @@ class Plan(Record):
     @property
     def tissue(self) -> Link | None:
         """Provenance of the tissue mask, if there is one."""
-        return next((link for link in self.restored_by.inputs[2:] if link.stage != "model"), None)
+        return next(
+            (provenance for provenance in self.restored_by.inputs[2:] if provenance.stage != "model"), None
+        )
 
     @property
     def denoiser_link(self) -> Link | None:
         """Provenance of the denoiser, if denoising is a step of its own and not part of the model."""
-        return next((link for link in self.restored_by.inputs[2:] if link.stage == "model"), None)
+        return next(
+            (provenance for provenance in self.restored_by.inputs[2:] if provenance.stage == "model"), None
+        )
 
     @property
     def denoising_step(self) -> bool:
-        """Whether slices are denoised in a step of their own before their gaps are filled."""
+        """Whether slices are denoised in a separate step before their gaps are filled."""
         return self.denoising.shown_in_result and not self.images
 
     @property
@@ -193,13 +202,13 @@ class Plan(Record):
         return self.facts.sampler
 
     def verdict(self, name: str, z: int) -> float | None:
-        """Return the value for one slice of a field that is `PerSlice`."""
-        shares = getattr(self, name)
-        return None if shares is None else _of_slice(shares, z)
+        """Return the value for slice z of the `PerSlice` field called `name`."""
+        values = getattr(self, name)
+        return None if values is None else _value_at(values, z)
 
     def consistency(self, z: int) -> float:
-        """Return the share of the difference between the result and a thick slice that is put back."""
-        return 1.0 if self.sampler.consistent else _of_slice(self.trust or 0.0, z)
+        """Return the fraction of a thick slice's residual that is added back to the result."""
+        return 1.0 if self.sampler.consistent else _value_at(self.trust or 0.0, z)
 
     @property
     def has_consistency(self) -> bool:
@@ -208,7 +217,7 @@ class Plan(Record):
 
     def corrects(self, z: int) -> bool:
         """Return whether the result may depart from a thick slice, to remove its noise, flicker and warps."""
-        return self.trust is not None and _of_slice(self.trust, z) < 1
+        return self.trust is not None and _value_at(self.trust, z) < 1
 
     @property
     def corrects_slices(self) -> bool:
@@ -216,8 +225,8 @@ class Plan(Record):
         return self.trust not in (None, 1)
 
     def denoised_share(self, z: int) -> float:
-        """Return the share of the denoiser's result in what the network sees of a slice."""
-        return self.denoiser_strength * _of_slice(self.denoised, z) if self.denoiser else 0.0
+        """Return the weight of the denoiser's result in what the network sees of a slice."""
+        return self.denoiser_strength * _value_at(self.denoised, z) if self.denoiser else 0.0
 
     @property
     def denoiser_strength(self) -> float:
@@ -229,14 +238,14 @@ class Plan(Record):
         return bool(self.replaced_share(z) and self.denoised_share(z))
 
     def replaced_share(self, z: int) -> float:
-        """Return how far the result goes from a measured slice to what the network sees of it."""
-        return _of_slice(self.replaced, z)
+        """Return the weight with which the slice that the network sees replaces the measured one."""
+        return _value_at(self.replaced, z)
 
     def inverts(self, z: int) -> bool:
         """Return whether the network sees the gap after a slice with inverted contrast."""
-        return _of_slice(self.inverted, z) > 0.5
+        return _value_at(self.inverted, z) > 0.5
 
-    def scaled(self, volume: Volume) -> Volume:
+    def with_network_ranges(self, volume: Volume) -> Volume:
         """Return the input with the intensity ranges by which the model sees it."""
         measured = volume.intensity
         if not self.matched_ranges or measured.matched in (None, (measured.lows, measured.highs)):
@@ -295,7 +304,7 @@ class Plan(Record):
 
     @property
     def finest_level(self) -> Path:
-        """Path of level 0 of the restored image, whose hash and digests stand for the whole store."""
+        """Path of level 0 of the restored image, whose hash and digests represent the whole store."""
         return self.restored / "restored" / "0"
 
     @property
@@ -312,22 +321,22 @@ class Plan(Record):
     def grid(self) -> BlockGrid:
         """The tiles and blocks."""
         gaps = (self.factor, self.missing, self.thickness, self.offsets, self.denoising_step)
-        return _grid(self.slices, None if self.images else gaps, self.tiling, self.shape)
+        return _block_grid(self.slices, None if self.images else gaps, self.tiling, self.shape)
 
     def require_current(self) -> None:
         """Raise `ReplacedError` if the restored volume no longer belongs to this plan."""
         require_hash(self.finest_level, self.hash)
 
-    def mark_done(self, mark: Path | None) -> None:
-        """Write the mark of a worker that has finished its share, if it was given one."""
-        if mark is not None:
-            write_atomically(mark, f"{self.hash}\n", self.require_current)
+    def mark_done(self, marker: Path | None) -> None:
+        """Write the marker file of a worker that has finished, if it was given one."""
+        if marker is not None:
+            write_atomically(marker, f"{self.hash}\n", self.require_current)
 
-    def forget(self, stage: str) -> None:
-        """Remove the marks of a stage's workers, which then check their shares at the next start."""
+    def remove_markers(self, stage: str) -> None:
+        """Remove the marker files of a stage, so that its workers check their work at the next start."""
         for pattern in (f".{MARKS[stage]}.partial-*", MARKS[stage]):  # first those that are being written
-            for mark in self.folder.glob(pattern):
-                mark.unlink(missing_ok=True)
+            for marker in self.folder.glob(pattern):
+                marker.unlink(missing_ok=True)
 
 
 def work_folder(folder: Path, plan_hash: str) -> Path:
@@ -336,18 +345,20 @@ def work_folder(folder: Path, plan_hash: str) -> Path:
 
 
 def kept_slabs(plan: Plan) -> list[int]:
-    """Return the slabs that a plan found finished by an earlier one, so that workers share only the rest."""
+    """Return the slabs that were kept from an earlier plan, so that workers divide only the rest."""
     with suppress(FileNotFoundError, ValueError):
         return list(json.loads(plan.kept_file.read_bytes()))
     return []
 
 
-def _of_slice(shares: PerSlice, z: int) -> float:
-    return shares[z] if isinstance(shares, tuple) else shares
+def _value_at(values: PerSlice, z: int) -> float:
+    return values[z] if isinstance(values, tuple) else values
 
 
 @lru_cache(16)  # a grid caches the positions of its slices and tiles
-def _grid(slices: int, gaps: tuple[Any, ...] | None, tiling: Tiling, shape: tuple[int, ...]) -> BlockGrid:
+def _block_grid(
+    slices: int, gaps: tuple[Any, ...] | None, tiling: Tiling, shape: tuple[int, ...]
+) -> BlockGrid:
     z = ImageStack(slices) if gaps is None else SliceGrid(slices, *gaps)
     return BlockGrid(z, *tile_axes(tiling, shape[1:]), tiling.block)
 
@@ -367,17 +378,17 @@ def open_input(plan: Plan) -> Volume:
         )
     array = UnchangedArray(volume.array)
     annotations = None
-    cached = CachedArray(array, INPUT_CELL, INPUT_CELLS)
+    cached = CachedArray(array, INPUT_CELL_SHAPE, MIN_CACHED_CELLS)
     if plan.sampler.hide_annotations:  # which are searched in whole slices
         count, height, width = array.shape
         depth = min(CACHE_BYTES // (height * width * array.dtype.itemsize), CHUNK[0])
         slices = CachedArray(array, (depth, height, width)) if depth else cached
-        if depth >= min(CHUNK[0], count) and slices.capacity >= min(SHARED_SLABS, ceil(count / depth)):
+        if depth >= min(CHUNK[0], count) and slices.capacity >= min(MIN_CACHED_SLABS, ceil(count / depth)):
             cached = slices  # so that no chunk is decoded twice
         annotations = plan.annotations(slices, volume.valid, volume.path)
     tissue = TissueMask.load(plan.tissue_file, plan.tissue) if plan.tissue else None
     return replace(
-        plan.scaled(volume),
+        plan.with_network_ranges(volume),
         array=cast(Array, cached),
         annotations=annotations,
         tissue_mask=tissue,
@@ -463,6 +474,8 @@ def read_plan(path: Path) -> Plan:
         missing = isinstance(error, FileNotFoundError)
         reason = "there is no plan" if missing else f"cannot be read ({error.strerror})"
         raise StoreError(f"{path}: {reason}; run the stage `plan`", path) from None
+
+    # Parse the plan, and verify its checksum.
     try:
         content = json.loads(text)
         checksum = content.pop("checksum", None)
@@ -477,6 +490,8 @@ def read_plan(path: Path) -> Plan:
             "again",
             path,
         )
+
+    # Earlier versions did not record the denoising step.
     if "denoising" not in content:
         denoising = denoising_in_keys(plan.sampler, not plan.images, had_denoising_step(plan.restored_by))
         plan = plan.but(denoising=denoising)

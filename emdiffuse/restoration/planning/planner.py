@@ -4,8 +4,8 @@ Conventions
 -----------
 * `prepare` decides all that the provenance records, and writes nothing. Every restoration begins with it:
   those of stores by a workflow, and those whose voxels are computed when they are read (`on_demand`).
-* The noise of the slices is judged afterwards, from their record: for a store at once (`with_noise`),
-  otherwise when needed.
+* The noise of the slices is judged afterwards, from their cell statistics: for a store at once
+  (`with_noise`), otherwise when needed.
 """
 
 from __future__ import annotations
@@ -80,9 +80,12 @@ def make_plan(
 ) -> Plan:
     """Plan a restoration that a configuration spells out, or whose `denoising` a project has saved.
 
-    `model` and `denoiser` are the folders of the models that the settings name. See `plan_chain`.
+    * dataset: the store of the input volume.
+    * model, denoiser: the folders of the models that the settings name.
+    * tissue_mask: the part of the volume to restore; by default all of it.
+    * out, calibration, temporary: see `plan_chain`.
     """
-    require_free(out, list(filter(None, (dataset, model, calibration, denoiser))))
+    require_free(out, [path for path in (dataset, model, calibration, denoiser) if path])
     volume = masked(open_volume(dataset), tissue_mask)
     chain = chain_of_entry(volume, model, settings, denoiser, denoising)
     return plan_chain(volume, chain, settings, out, calibration, temporary)
@@ -95,14 +98,16 @@ def chain_of_entry(
     denoiser: Path | None = None,
     denoising: DenoisingStep | None = None,
 ) -> Chain:
-    """Return the steps that an entry of a configuration stands for; see `make_plan`."""
+    """Return the steps that an entry of a configuration describes; see `make_plan`."""
     if bool(settings.denoiser) != bool(denoiser):
         raise ConfigError("the key `denoiser` and the folder `--denoiser` belong together; give both")
     survey = Survey()
     if read_description(model).fills_gaps and volume.array.shape[0] > 1:
-        survey = Survey(True, float(slice_grid(volume).factor), uneven=bool(volume.facts.positions))
-    before = model_in(denoiser) if denoiser else None
-    return stated_chain(model_in(model), before, settings.sampler, survey, denoising)
+        survey = Survey(
+            stack=True, factor=float(slice_grid(volume).factor), uneven=bool(volume.facts.positions)
+        )
+    denoiser_model = model_in(denoiser) if denoiser else None
+    return stated_chain(model_in(model), denoiser_model, settings.sampler, survey, denoising)
 
 
 def plan_chain(
@@ -115,17 +120,22 @@ def plan_chain(
 ) -> Plan:
     """Plan the steps that restore a volume, and create the empty stores.
 
-    The volume is a registered one, or its restoration by the model that `real_slices` names. The stores are
-    created beside the plan `out`, unless they exist with the same hash. Unless they are `temporary`, they
-    list the models' training files, which may be thousands, so that evaluations can exclude them.
+    * volume: a registered volume, or its restoration by the model that `real_slices` names.
+    * chain: the steps to apply.
+    * out: the plan's file. The stores are created beside it, unless they exist with the same hash.
+    * calibration: a calibration file, which adds the bounds of intervals to the outputs.
+    * temporary: whether the stores are only temporary. Otherwise they list the models' training files, which
+      may be thousands, so that evaluations can exclude them.
     """
     description = read_description(chain.model)
     if description.fills_gaps and not (volume.facts.missing or volume.facts.positions):
         anisotropy_factor(volume.voxel_size, str(volume.path))  # refuses a volume without gaps
-    begun = begun_plan(out)
-    plan = prepare(volume, chain, settings, calibration, begun).but(folder=out.parent)
-    if begun and (begun.restored_by.hash, begun.shape) == (plan.restored_by.hash, plan.shape):
-        plan = _with_record_of_verdicts(with_choices_of(begun, plan), volume)
+
+    # Keep the choices of a started restoration; otherwise judge the noise of the slices.
+    started = begun_plan(out)
+    plan = prepare(volume, chain, settings, calibration, started).but(folder=out.parent)
+    if started and (started.restored_by.hash, started.shape) == (plan.restored_by.hash, plan.shape):
+        plan = _with_verdict_metadata(with_choices_of(started, plan), volume)
     else:
         plan = with_noise(plan, volume)
     if warning := range_warning(plan, description):
@@ -134,10 +144,13 @@ def plan_chain(
         files = (*training_sources(chain.model), *volume.restoration.training_sources)
         if chain.denoiser and plan.facts.denoising:
             files += training_sources(chain.denoiser)
-        sources = tuple({(f.sha256, f.kept_every, f.seen_as, f.pages, f.crop): f for f in files}.values())
+        unique = {(file.sha256, file.kept_every, file.seen_as, file.pages, file.crop): file for file in files}
+        sources = tuple(unique.values())
         plan = plan.but(facts=plan.facts.but(training_sources=sources))
     _make_stores(plan, volume)
     plan = _with_skipped_tiles(plan, volume)
+
+    # Report the plan, and write it.
     if plan.facts.shown_inverted:
         announce(
             "the membranes are bright in %d of %d slices, which the network therefore sees inverted; "
@@ -164,28 +177,30 @@ def prepare(
 ) -> Plan:
     """Return the plan of a restoration, without a folder; see `plan_chain`.
 
-    If a plan that has `begun` was made for the same request, the new one gets its defaults and its hash.
+    `begun` is the plan of a started restoration. If it was made for the same request, the new one gets its
+    defaults and its hash.
     """
     model = chain.model.folder
     description = read_description(model)
-    grid = _grid_of(volume, chain)
+    grid = _output_slice_grid(volume, chain)
     _check_model(chain.model, volume)
     _check_sampler(settings.sampler, chain, volume, grid)
     slices, height, width = volume.array.shape
     shape = (grid.length, height * description.scale, width * description.scale)
     tiling = fit_tiling(settings.tiling, shape[1:], description.network)
 
-    denoiser = _denoiser_of(chain, volume)
-    of_denoiser = read_description(chain.denoiser) if chain.denoiser else None
+    # Resolve the defaults of the settings, on which the hash depends.
+    denoiser = _choose_denoiser(chain, volume)
+    denoiser_description = read_description(chain.denoiser) if chain.denoiser else None
     only_for_network = bool(denoiser) and not chain.denoiser
-    sampler = complete_sampler(settings, description, of_denoiser, only_for_network, grid.thick)
-    inputs = volume.made, model_link(model), volume.tissue_link, _denoiser_link(chain, sampler)
+    sampler = complete_sampler(settings, description, denoiser_description, only_for_network, grid.thick)
+    inputs = volume.made, model_link(model), volume.tissue_link, _denoiser_provenance(chain, sampler)
     if begun:
-        earlier = settings_as_begun(begun, settings, description, of_denoiser)
+        earlier = settings_as_begun(begun, settings, description, denoiser_description)
         if restoration_link(earlier, *inputs).hash == begun.restored_by.hash:
             sampler, tiling = earlier.sampler, earlier.tiling
     settings = settings.but(sampler=sampler, tiling=tiling)
-    link = restoration_link(settings, *inputs)
+    provenance = restoration_link(settings, *inputs)
 
     trust = None
     if grid.thick and not chain.narrow_gaps and description.weighs_thick_slices(bool(chain.denoiser)):
@@ -202,8 +217,8 @@ def prepare(
         shape=shape,
         tiling=settings.tiling,
         reliable=settings.reliable,
-        restored_by=link,
-        facts=_facts(volume, model, link, settings, grid, calibration, chain.narrow_gaps),
+        restored_by=provenance,
+        facts=_restored_metadata(volume, model, provenance, settings, grid, calibration, chain.narrow_gaps),
         denoiser=denoiser,
         denoising=chain.denoising,
         trust=trust,
@@ -219,7 +234,7 @@ def prepare(
     return with_facts(plan.but(**estimates), volume)
 
 
-def _grid_of(volume: Volume, chain: Chain) -> SliceGrid | ImageStack:
+def _output_slice_grid(volume: Volume, chain: Chain) -> SliceGrid | ImageStack:
     """Return the slices of the result."""
     slices = volume.array.shape[0]
     if not chain.fills_gaps:
@@ -248,35 +263,37 @@ def _check_model(model: ModelRef, volume: Volume) -> None:
         require_finite_weights(model.folder / WEIGHTS_FILE, buffers=is_plugin)
 
 
-def _denoiser_of(chain: Chain, volume: Volume) -> str | None:
+def _choose_denoiser(chain: Chain, volume: Volume) -> str | None:
     """Return the `Plan.denoiser`, as far as it is known before single slices are judged."""
     if chain.denoiser:
         return str(chain.denoiser.folder)
-    own = chain.step(DenoiseForNetwork)
-    if own and is_too_noisy_for(read_description(chain.model), volume):
-        return own.denoiser
+    own_step = chain.step(DenoiseForNetwork)
+    if own_step and is_too_noisy_for(read_description(chain.model), volume):
+        return own_step.denoiser
     return None
 
 
 def with_noise(plan: Plan, volume: Volume) -> Plan:
-    """Return a plan that has judged the noise of all slices of a volume, and records what follows."""
-    return _with_record_of_verdicts(with_verdicts(plan, volume, range(plan.slices)), volume)
+    """Judge the noise of all slices of a volume, and return a plan that records the verdicts."""
+    return _with_verdict_metadata(with_verdicts(plan, volume, range(plan.slices)), volume)
 
 
-def _with_record_of_verdicts(plan: Plan, volume: Volume) -> Plan:
-    """Return a plan with the facts that follow from its verdicts on the slices."""
+def _with_verdict_metadata(plan: Plan, volume: Volume) -> Plan:
+    """Return a plan with the metadata that follow from its verdicts on the slices."""
     plan = with_facts(plan, volume)
-    verdicts = {"denoising": denoising_of(plan), "shown_inverted": sum(map(plan.inverts, range(plan.slices)))}
+    shown_inverted = sum(plan.inverts(z) for z in range(plan.slices))
+    verdicts = {"denoising": denoising_of(plan), "shown_inverted": shown_inverted}
     return plan.but(facts=plan.facts.but(**verdicts))
 
 
 def denoising_of(plan: Plan) -> Denoising | None:
-    """Return what a plan denoises before it fills gaps."""
-    denoised = list(filter(plan.denoised_share, set(range(plan.slices)) - set(plan.missing)))
+    """Summarise what a plan denoises before it fills gaps; None if it denoises nothing."""
+    trusted = set(range(plan.slices)) - set(plan.missing)
+    denoised = [z for z in trusted if plan.denoised_share(z)]
     if not denoised:
         return None
     folder = model_folder(str(plan.denoiser))
-    replaced = list(filter(plan.replaces, denoised))
+    replaced = [z for z in denoised if plan.replaces(z)]
     in_part = sum(plan.replaced_share(z) < 1 for z in replaced)
     version = shipped_version(folder)
     name = version or name_of(folder)
@@ -286,7 +303,7 @@ def denoising_of(plan: Plan) -> Denoising | None:
     )
 
 
-def _denoiser_link(chain: Chain, sampler: Sampler) -> Link | None:
+def _denoiser_provenance(chain: Chain, sampler: Sampler) -> Link | None:
     if chain.denoiser is None:
         return None
     description = read_description(chain.denoiser)
@@ -307,26 +324,26 @@ def with_facts(plan: Plan, volume: Volume) -> Plan:
     return plan.but(facts=plan.facts.but(intensity=intensity))
 
 
-def _facts(
+def _restored_metadata(
     volume: Volume,
     model: Path,
-    link: Link,
+    tile_provenance: Link,
     settings: Restoration,
     grid: SliceGrid | ImageStack,
     calibration: Path | None,
     cubic: bool,
 ) -> RestoredFacts:
-    """Return the facts of the restored volume, whose tiles have the provenance `link`."""
+    """Return the metadata of the restored volume."""
     sampler = settings.sampler
     description = read_description(model)
-    combined = sampler.neighbours and not description.fills_gaps
-    neighbours = ", with neighbouring slices where they agree" if combined else ""
+    uses_neighbours = sampler.neighbours and not description.fills_gaps
+    neighbours = ", with neighbouring slices where they agree" if uses_neighbours else ""
     weights = weights_hash(model)
-    provenance = link
+    provenance = tile_provenance
     calibrated = None
     if calibration is not None:
         intervals = read_calibration(calibration, weights, sampler, volume.facts.sources)
-        provenance = intervals_link(link, require_made(intervals, calibration))
+        provenance = intervals_link(tile_provenance, require_made(intervals, calibration))
         calibrated = intervals.but(made=None)  # already part of `made`
     step = restoration_step(grid, volume.array.shape[1:], description.scale)
     estimator = description.estimator(sampler) + neighbours
@@ -353,25 +370,25 @@ def _facts(
         sampler=sampler,
         weights=None if only_cubic else weights,
         calibration=calibrated,
-        real_slices=_restored_before(volume, settings),
+        real_slices=_earlier_restoration(volume, settings),
     )
 
 
-def _restored_before(volume: Volume, settings: Restoration) -> RealSlices | None:
+def _earlier_restoration(volume: Volume, settings: Restoration) -> RealSlices | None:
     """Return the restoration of the input's real slices, or None if they are as acquired."""
-    facts = volume.restoration
-    if facts.model != settings.real_slices:
+    earlier = volume.restoration
+    if earlier.model != settings.real_slices:
         raise DataError(
-            f"{volume.path}: its slices were restored by {facts.model or 'no model'}, but `real_slices` is "
+            f"{volume.path}: its slices were restored by {earlier.model or 'no model'}, but `real_slices` is "
             f"{settings.real_slices or 'not set'}; give the matching volume",
             volume.path,
         )
-    if facts.model is None:
+    if earlier.model is None:
         return None
     return RealSlices(
-        model=facts.model,
-        estimator=facts.estimator or "",
-        weights=facts.weights or "",
+        model=earlier.model,
+        estimator=earlier.estimator or "",
+        weights=earlier.weights or "",
         hash=volume.made.hash,
     )
 
@@ -409,13 +426,13 @@ def _check_gaps(grid: SliceGrid, volume: Volume, description: Description, cubic
         untrained = [gap for gap in untrained if grid.width(gap) >= MINIMUM_FACTOR]
     if untrained:
         pixel_size = known_size(volume.voxel_size[2])
-        finding = describe_untrained_gaps(grid, untrained, description.factors, pixel_size)
-        logger.warning("%s: %s", volume.path, volume.facts.with_file_names(finding))
-    if kept := sorted(set(grid.missing) & set(grid.good)):
+        message = describe_untrained_gaps(grid, untrained, description.factors, pixel_size)
+        logger.warning("%s: %s", volume.path, volume.facts.with_file_names(message))
+    if end_slices := sorted(set(grid.missing) & set(grid.good)):
         logger.warning(
             "%s: %s cannot be filled in at an end of the volume, so the nearest good slice is copied",
             volume.path,
-            volume.facts.with_file_names(in_words(kept)),
+            volume.facts.with_file_names(in_words(end_slices)),
         )
 
 

@@ -25,11 +25,11 @@ from emdiffuse.restoration.running.conditions import read_condition, stack_slice
 from emdiffuse.stores.tissue import TissueMask
 from emdiffuse.stores.volume import Volume
 
-EMPTY = 0.5
+MAX_PADDING_FRACTION = 0.5
 """Fraction of padding above which a window is skipped."""
 SMALLEST = 48
 """Smallest side of a window within a tissue mask, in pixels."""
-SIDE = 192
+MAX_PROBE_SIDE = 192
 """Largest side of a stack, in pixels."""
 
 
@@ -63,41 +63,50 @@ class Window(NamedTuple):
 def spread_windows(volume: Volume, slices: Sequence[int], side: int, count: int) -> list[Window]:
     """Return up to `count` windows in the tissue, at most `side` pixels wide, ordered by slice."""
     if not volume.tissue_mask:
-        return [Window(*each) for each in tissue_windows(volume.array, slices, side, count, volume.valid)]
+        return [
+            Window(*position) for position in tissue_windows(volume.array, slices, side, count, volume.valid)
+        ]
     windows: list[Window] = []
-    for window in _in_mask(volume, volume.tissue_mask, slices, side, count):
-        if window not in windows and fill(window.read(volume)).mean() < EMPTY:
+    for window in _windows_in_mask(volume, volume.tissue_mask, slices, side, count):
+        if window not in windows and fill(window.read(volume)).mean() < MAX_PADDING_FRACTION:
             windows.append(window)
         if len(windows) == count:
             break
     return sorted(windows, key=lambda window: (window.z, window.y.start, window.x.start))
 
 
-def _in_mask(
+def _windows_in_mask(
     volume: Volume, tissue: TissueMask, slices: Sequence[int], side: int, count: int
 ) -> list[Window]:
     """Return windows within a mask, of the largest size that fits often enough."""
     marked = tissue.profile(0)
-    windows = list[Window]()
+    windows: list[Window] = []
     spread = spread_positions([z for z in slices if marked[z]], count)
     while len(windows) < count and side >= SMALLEST:
-        placed = (_placed(tissue, z, volume.valid, side, share) for z, (share, _) in spread)
-        windows = list(filter(None, placed))
+        placed = (_window_in_mask(tissue, z, volume.valid, side, fraction) for z, (fraction, _) in spread)
+        windows = [window for window in placed if window]
         side = side // 2
     return windows
 
 
-def _placed(tissue: TissueMask, z: int, valid: tuple[slice, slice], side: int, share: float) -> Window | None:
-    """Return the window at a share of the way through all that fit into the mask of a slice, if any does."""
-    size = tissue.cell[1]
-    shape = [min(side, each.stop) for each in valid]
+def _window_in_mask(
+    tissue: TissueMask, z: int, valid: tuple[slice, slice], side: int, fraction: float
+) -> Window | None:
+    """Return a window within the tissue mask of slice z, or None if none fits.
+
+    `fraction`, from 0 to 1, selects it from the list of all positions that fit.
+    """
+    cell_size = tissue.cell[1]
+    shape = [min(side, axis_range.stop) for axis_range in valid]
     fits = tissue.cells[tissue.in_cells((slice(z, z + 1), *valid))][0]
     for axis, length in enumerate(shape):
-        fits = sliding_window_view(fits, -(-length // size), axis).all(-1)
+        fits = sliding_window_view(fits, -(-length // cell_size), axis).all(-1)
     corners = np.argwhere(fits)
     if not len(corners):
         return None
-    stops = np.minimum(corners[int(share * len(corners))] * size + shape, [each.stop for each in valid])
+    stops = np.minimum(
+        corners[int(fraction * len(corners))] * cell_size + shape, [axis_range.stop for axis_range in valid]
+    )
     return Window(
         z, *(slice(stop - length, stop) for stop, length in zip(stops.tolist(), shape, strict=True))
     )
@@ -106,10 +115,13 @@ def _placed(tissue: TissueMask, z: int, valid: tuple[slice, slice], side: int, s
 def probe_stacks(
     volume: Volume, count: int, slices: Sequence[int] | None = None
 ) -> list[NDArray[np.float32]]:
-    """Return up to `count` windows with their `stack_slices` (n, y, x), from some slices or all of them."""
+    """Return up to `count` stacks (n, y, x): windows of a slice, followed by its `stack_slices`.
+
+    The windows are taken from the given `slices`, or from all.
+    """
     usable = [z for z in slices or range(volume.array.shape[0]) if z not in volume.facts.missing]
     stacks = []
-    for z, y, x in spread_windows(volume, usable, SIDE, count):
+    for z, y, x in spread_windows(volume, usable, MAX_PROBE_SIDE, count):
         height, width = (ceil_to(side.stop - side.start, TILE_MULTIPLE) for side in (y, x))  # for networks
         stacks.append(read_condition(volume, stack_slices(volume, z), (y.start, x.start), (height, width)))
     return stacks

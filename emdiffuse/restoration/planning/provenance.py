@@ -7,15 +7,18 @@ from emdiffuse.models.description import Description
 from emdiffuse.stores.provenance import Link, made_by
 
 FEWEST_STEPS = 4
-"""Steps from which the samples of a volume differ about as much as its errors do."""
+"""Minimum number of steps at which the samples of a volume differ about as much as its errors do."""
 
 
 def complete_sampler(
     settings: Restoration, description: Description, denoiser: Description | None, denoised: bool, thick: bool
 ) -> Sampler:
-    """Return a sampler with the defaults for a model, and for slices that are `denoised` first or `thick`.
+    """Return the sampler of the settings, with the defaults filled in.
 
-    `consistent` stays open for thick slices that the model corrects; see `corrections.trust`.
+    * description, denoiser: the model, and the denoiser of a separate denoising step.
+    * denoised: whether the slices are denoised before the network sees them.
+    * thick: whether the slices are thick. If the model corrects them, `consistent` stays None; see
+      `corrections.trust`.
     """
     sampler = settings.sampler
     has_denoising_step = bool(settings.denoiser)
@@ -23,17 +26,19 @@ def complete_sampler(
     replaced_by_evening = denoised and sampler.even
     replaced = replaced_by_step or replaced_by_evening
     weighs_slices = description.weighs_thick_slices(has_denoising_step)
-    cleaned = replaced or denoised or weighs_slices
+    is_cleaned = replaced or denoised or weighs_slices
     gives_mean = description.native and not sampler.draws
-    if cleaned and gives_mean and sampler.empty is None:
+    if is_cleaned and gives_mean and sampler.empty is None:
         sampler = sampler.but(empty="mark")  # interpolated resin would stay noisy
     sampler = description.resolve(sampler)
+
+    # Prefer the variance heads to a spread of samples that would be too small.
     models = [description, denoiser] if denoiser else [description]
-    has_heads = all(model.has_variance for model in models)
-    if has_heads and _understates_error(sampler, description):
+    has_variance_heads = all(model.has_variance for model in models)
+    if has_variance_heads and _understates_error(sampler, description):
         sampler = sampler.but(samples=1, uncertainty=True)
-    weighed = thick and weighs_slices
-    if sampler.consistent is None and not weighed:
+    leaves_consistency_open = thick and weighs_slices
+    if sampler.consistent is None and not leaves_consistency_open:
         # matching the measured slices brings their noise back
         sampler = sampler.but(consistent=thick and not replaced)
     return sampler
@@ -47,7 +52,7 @@ def _understates_error(resolved: Sampler, description: Description) -> bool:
 
 def restoration_link(settings: Restoration, source: Link, model: Link, *optional: Link | None) -> Link:
     """Return the provenance of the restored voxels; sampler and tiling must have their final values."""
-    inputs = (source, model, *filter(None, optional))  # the tissue mask, and the denoiser
+    inputs = (source, model, *(link for link in optional if link))  # the tissue mask, and the denoiser
     parameters = {
         "sampler": settings.sampler.model_dump(mode="json"),
         "tiling": settings.tiling.model_dump(mode="json"),

@@ -53,22 +53,26 @@ from emdiffuse.writers.footprints import Footprint
 
 
 def renew_store(plan: Plan, volume: Volume) -> None:
-    """Make the restored volume that of a plan, whose input is `volume`, unless it already is."""
-    _mend(plan, volume)
-    of_input = read_digests(volume.array.path)
-    pixels = of_input.of_inputs if of_input else ()
+    """Make the restored volume belong to a plan, unless it already does; `volume` is the plan's input."""
+    _repair_finished_store(plan, volume)
+    input_digests = read_digests(volume.array.path)
+    pixels = input_digests.of_inputs if input_digests else ()
     digests = slab_digests(plan, volume, slab_depth(plan.shape)).but(inputs=pixels)
     earlier = read_digests(plan.finest_level)
-    before = Footprint.of_folder(plan.restored)
-    after = Footprint.of_facts(plan.facts.as_json() | {"missing": plan.missing}, pixels)
+    old_footprint = Footprint.of_folder(plan.restored)
+    new_footprint = Footprint.of_facts(plan.facts.as_json() | {"missing": plan.missing}, pixels)
+
+    # A store that already belongs to this plan is resumed.
     has_hash = all(matches_plan(plan, plan.restored / name / "0") for name in plan.outputs)
     # A forced alignment may move the slices in another way under the same hash.
     has_other_pixels = earlier is None or earlier.inputs != pixels
-    may_have_moved = has_other_pixels and volume.facts.slices_moved and before.placement
-    if has_hash and not (may_have_moved and before.displacement(after)):
+    may_have_moved = has_other_pixels and volume.facts.slices_moved and old_footprint.placement
+    if has_hash and not (may_have_moved and old_footprint.displacement(new_footprint)):
         volume.array.require_whole()  # or later jobs would unfinish the result, and then fail
         _revise_digests(plan, earlier, digests)
         return
+
+    # Check that the earlier result may be replaced.
     inputs = (plan.input, plan.model)
     grid = Grid(plan.shape, restored_voxel_size(plan, volume), restored_origin(plan, volume))
     earlier_grid = grid_of(plan.restored)
@@ -76,23 +80,25 @@ def renew_store(plan: Plan, volume: Volume) -> None:
         grid = earlier_grid  # what users have added still lies on the same voxels
     unchanged = _unchanged_slabs(earlier, digests)
     # The result is cleared before its successor exists, and may be the last copy of its slices.
-    is_at_stake = not unchanged and plan.finest_level.exists() and has_lost_sources(volume.facts.sources)
-    loss = first_loss(volume.array, decode=is_at_stake)
+    may_be_last_copy = not unchanged and plan.finest_level.exists() and has_lost_sources(volume.facts.sources)
+    loss = first_loss(volume.array, decode=may_be_last_copy)
     require_replaceable(
-        plan.restored, Successor(is_folder=True, inputs=inputs, loss=loss, grid=grid, tissue=after)
+        plan.restored, Successor(is_folder=True, inputs=inputs, loss=loss, grid=grid, tissue=new_footprint)
     )
 
-    earlier_hash = _hash_of(plan.finest_level)
+    # Steps 1 to 3 of the module's docstring.
+    earlier_hash = _stored_hash(plan.finest_level)
     _remove_hash(plan.finest_level)
-    kept = _withdraw(plan, unchanged, digests.depth) if unchanged else []
+    kept = _release_arrays(plan, unchanged, digests.depth) if unchanged else []
     if grid is earlier_grid:
-        kept += _description(plan)
-    _unfinish(plan)
+        kept += _grid_files(plan)
+    _mark_unfinished(plan)
     prepare_output_folder(plan.restored, inputs, grid, kept)
     _renew_work_folder(plan, earlier_hash, unchanged)
     for stage in MARKS:
-        plan.forget(stage)
+        plan.remove_markers(stage)
 
+    # Step 4.
     finished = _finished_slabs(plan, unchanged)
     if finished:
         write_json(plan.kept_file, finished)
@@ -100,11 +106,11 @@ def renew_store(plan: Plan, volume: Volume) -> None:
         create_output(plan, name, volume.array.dtype)
     create_output(plan, "restored", volume.array.dtype, digests)
     if earlier is not None or earlier_hash is not None:
-        logger.info("%s: %s", plan.restored, _what_is_kept(earlier, digests, len(finished), volume))
+        logger.info("%s: %s", plan.restored, _describe_kept(earlier, digests, len(finished), volume))
 
 
-def _mend(plan: Plan, volume: Volume) -> None:
-    """Write again the manifest and level 0's metadata of a finished result, and drop truncated files."""
+def _repair_finished_store(plan: Plan, volume: Volume) -> None:
+    """Rewrite the lost manifest and level 0 metadata of a finished result, and drop truncated files."""
     try:
         made = read_link(metadata_file(plan.restored))
     except StoreError:
@@ -128,24 +134,27 @@ def _unchanged_slabs(earlier: Digests | None, digests: Digests) -> set[int]:
 
 
 def _revise_digests(plan: Plan, earlier: Digests | None, digests: Digests) -> None:
-    """Keep the digests of a store that is resumed true.
+    """Update the digests of a resumed store, so that they stay true.
 
     The same provenance can have other digests, after an upgrade or if the data at a URL have changed. Shards
     are never discarded for that, but their slab may end up with parts of both.
     """
     if earlier is None or earlier == digests or earlier.depth != digests.depth:
         return
-    begun = {index[0] for name in plan.outputs for index in Array(plan.restored / name / "0").written()}
-    in_doubt = begun - _unchanged_slabs(earlier, digests)
-    values = [UNKNOWN if slab in in_doubt else value for slab, value in enumerate(digests.values)]
-    settings = earlier.settings if in_doubt else digests.settings
+    started = {index[0] for name in plan.outputs for index in Array(plan.restored / name / "0").written()}
+    uncertain = started - _unchanged_slabs(earlier, digests)
+    values = [UNKNOWN if slab in uncertain else value for slab, value in enumerate(digests.values)]
+    settings = earlier.settings if uncertain else digests.settings
     revised = digests.but(values=tuple(values), settings=settings)
     if revised != earlier:
         write_digests(plan.finest_level, revised)
 
 
-def _withdraw(plan: Plan, unchanged: Collection[int], depth: int) -> list[Path]:
-    """Take the arrays from the earlier plan; return their metadata and their folders of unchanged slabs."""
+def _release_arrays(plan: Plan, unchanged: Collection[int], depth: int) -> list[Path]:
+    """Remove the earlier plan's hash from all arrays, and return the paths to keep.
+
+    These are the arrays' metadata, and their folders of `unchanged` slabs, which are `depth` slices deep.
+    """
     scales = level_scales(plan.shape, level_spacing(plan))
     levels = {
         plan.restored / name / str(number): scale[0]
@@ -171,13 +180,13 @@ def _withdraw(plan: Plan, unchanged: Collection[int], depth: int) -> list[Path]:
     return kept
 
 
-def _description(plan: Plan) -> list[Path]:
+def _grid_files(plan: Plan) -> list[Path]:
     """Return the files that state the grid and users' attributes, which must outlast an unfinished run."""
     groups = [plan.restored, *(plan.restored / name for name in plan.outputs)]
     return [plan.finest_level / "zarr.json", *(kept_copy(group / "zarr.json") for group in groups)]
 
 
-def _unfinish(plan: Plan) -> None:
+def _mark_unfinished(plan: Plan) -> None:
     """Remove the metadata of the volume and of its images, each of which can be opened on its own."""
     for group in (plan.restored, *(plan.restored / name for name in (*plan.outputs, EMPTY_LAYER))):
         try:
@@ -186,7 +195,7 @@ def _unfinish(plan: Plan) -> None:
             (group / "zarr.json").unlink(missing_ok=True)
 
 
-def _hash_of(array: Path) -> str | None:
+def _stored_hash(array: Path) -> str | None:
     with suppress(StoreError):
         return Array(array).attributes.get("hash")
     return None
@@ -205,7 +214,7 @@ def _renew_work_folder(plan: Plan, earlier_hash: str | None, unchanged: Collecti
     shutil.rmtree(plan.work, ignore_errors=True)
     if earlier_hash is not None:
         summaries = work_folder(plan.folder, earlier_hash) / plan.summaries.name
-        for slab in map(str, unchanged):
+        for slab in (str(number) for number in unchanged):
             if (summaries / slab).is_dir():
                 plan.summaries.mkdir(parents=True, exist_ok=True)
                 move(summaries / slab, plan.summaries / slab)
@@ -215,7 +224,7 @@ def _renew_work_folder(plan: Plan, earlier_hash: str | None, unchanged: Collecti
 
 
 def _finished_slabs(plan: Plan, slabs: Collection[int]) -> list[int]:
-    """Return those of some slabs that have all their shards, in every output."""
+    """Return those of the given slabs that have all their shards, in every output."""
     try:
         arrays = [Array(plan.restored / name / "0") for name in plan.outputs]
     except StoreError:
@@ -223,7 +232,7 @@ def _finished_slabs(plan: Plan, slabs: Collection[int]) -> list[int]:
     return [slab for slab in sorted(slabs) if all(array.has_slab(slab) for array in arrays)]
 
 
-def _what_is_kept(earlier: Digests | None, digests: Digests, count: int, volume: Volume) -> str:
+def _describe_kept(earlier: Digests | None, digests: Digests, count: int, volume: Volume) -> str:
     """Return a sentence that says how much of an earlier result is kept, or why nothing is."""
     total = len(digests.values)
     if count:

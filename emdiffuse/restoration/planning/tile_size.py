@@ -28,6 +28,8 @@ def fit_tiling(
     """Return the tiling of an image (y, x), with the size of tiles that `tiling.fit` asks for.
 
     Published networks keep `tiling.tile`: they normalise over a whole tile, so their result depends on it.
+
+    `memory` is the number of bytes that the network may need for one tile.
     """
     if isinstance(network, PluginSpec) and network.halo > tiling.halo:
         tiling = _with_halo(tiling, network.halo)
@@ -36,7 +38,9 @@ def fit_tiling(
     height = width = tiling.tile
     if isinstance(network, NativeSpec):
         max_pixels = int(memory / (NATIVE * network.channels))  # pixels of a tile
-        axes = product(*(_axes(tiling, length, max_pixels // tiling.tile) for length in shape))
+
+        # The cost of a tiling is the number of pixels that the network computes, overlaps included.
+        axes = product(*(_candidate_axes(tiling, length, max_pixels // tiling.tile) for length in shape))
         costs = {
             (y.tile * x.tile, y.size, x.size): y.count * y.tile * x.count * x.tile
             for y, x in axes
@@ -45,6 +49,8 @@ def fit_tiling(
         min_cost = min(costs.values(), default=0)
         candidates = (size for size, cost in costs.items() if cost <= TOLERANCE * min_cost)
         _, height, width = min(candidates, default=(0, height, width))
+
+    # Let a block cover about as many pixels as before.
     gaps, rows, columns = tiling.block
     block = (gaps, max(rows * tiling.tile // height, 1), max(columns * tiling.tile // width, 1))
     return tiling.but(fit=False, tile=height, width=None if width == height else width, block=block)
@@ -57,7 +63,7 @@ def _with_halo(tiling: Tiling, halo: int) -> Tiling:
     return tiling.but(halo=halo, tile=tiling.tile + growth, width=width)
 
 
-def _axes(tiling: Tiling, length: int, longest: int) -> list[TileAxis]:
+def _candidate_axes(tiling: Tiling, length: int, longest: int) -> list[TileAxis]:
     """Return, for each possible number of tiles, the shortest tiling that covers an axis."""
     sizes = range(tiling.tile, max(longest, tiling.tile) + 1, TILE_MULTIPLE)
     axes = (TileAxis(length, size, tiling.halo, tiling.blend) for size in reversed(sizes))

@@ -1,4 +1,4 @@
-"""Word the warning about gaps that are wider or narrower than those that a model was trained for."""
+"""Describe gaps that are wider or narrower than those that a model was trained for."""
 
 from __future__ import annotations
 
@@ -12,23 +12,28 @@ from emdiffuse.runtime.wording import distance
 def describe_untrained_gaps(
     grid: SliceGrid, gaps: Sequence[int], factors: Sequence[float], pixel_size: float | None
 ) -> str:
-    """Say how wide some `gaps` are and why, beside the `factors` for which the model was trained."""
-    widths = _span([float(grid.width(gap)) for gap in gaps], pixel_size)
+    """Return a warning that says how wide some gaps are, and why.
+
+    * gaps: the numbers of the gaps that the model was not trained for.
+    * factors: the anisotropy factors that it was trained for.
+    * pixel_size: in nanometers, if it is known.
+    """
+    widths = _describe_range([float(grid.width(gap)) for gap in gaps], pixel_size)
     left_out = [z for gap in gaps for z in range(grid.good[gap] + 1, grid.good[gap + 1])]
-    finding = f"one gap is {widths} wide" if len(gaps) == 1 else f"{len(gaps)} gaps are {widths} wide"
+    message = f"one gap is {widths} wide" if len(gaps) == 1 else f"{len(gaps)} gaps are {widths} wide"
     all_lack_slices = all(grid.good[gap + 1] - grid.good[gap] > 1 for gap in gaps)
     if all_lack_slices:
-        finding = f"without {in_words(left_out)}, {finding}"
+        message = f"without {in_words(left_out)}, {message}"
     elif len(gaps) == grid.gaps:
-        finding = f"the slices are {widths} apart"
+        message = f"the slices are {widths} apart"
 
-    trained = _span(factors, pixel_size)
+    trained = _describe_range(factors, pixel_size)
     if pixel_size:
         trained += " at this pixel size"
-    return f"{finding}, but the model was trained for {trained}, so it may gain less"
+    return f"{message}, but the model was trained for {trained}, so it may gain less"
 
 
-def _span(pixels: Sequence[float], pixel_size: float | None) -> str:
+def _describe_range(pixels: Sequence[float], pixel_size: float | None) -> str:
     """Return the range of some distances, such as "20 to 120 nm"."""
     shortest = distance(min(pixels), pixel_size)
     longest = distance(max(pixels), pixel_size)

@@ -9,7 +9,6 @@ Conventions
 from __future__ import annotations
 
 from collections.abc import Sequence
-from itertools import filterfalse, islice
 
 import numpy as np
 from numpy.typing import NDArray
@@ -29,13 +28,15 @@ def read_condition(
 
     The result is (slice, y, x), each slice scaled by its own range; `origin` and `shape` are (y, x).
     """
-    first, last = min(slices), max(slices)
-    return read_image(volume, first, origin, shape, 1, last + 1 - first)[[z - first for z in slices]]
+    first = min(slices)
+    last = max(slices)
+    images = read_image(volume, first, origin, shape, scale=1, depth=last + 1 - first)
+    return images[[z - first for z in slices]]
 
 
-def neighbourhood(z: int, slices: int) -> range:
+def neighbourhood(z: int, slice_count: int) -> range:
     """Return the slices that slice z of a stack is denoised with, including itself."""
-    return range(max(z - NEIGHBOURS, 0), min(z + NEIGHBOURS + 1, slices))
+    return range(max(z - NEIGHBOURS, 0), min(z + NEIGHBOURS + 1, slice_count))
 
 
 def stack_slices(volume: Volume, z: int) -> list[int]:
@@ -45,10 +46,14 @@ def stack_slices(volume: Volume, z: int) -> list[int]:
 
 
 def trusted_around(volume: Volume, z: int) -> tuple[int, int]:
-    """Return the nearest trusted slices up to and from slice z; at an end of the stack, the same twice."""
+    """Return the nearest trusted slice at or before z, and that at or after z.
+
+    If one side has none, the other's is returned twice.
+    """
     sides = range(z, -1, -1), range(z, volume.array.shape[0])
-    found = [n for side in sides for n in islice(filterfalse(volume.facts.missing.__contains__, side), 1)]
-    return found[0], found[-1]
+    candidates = [next((n for n in side if n not in volume.facts.missing), None) for side in sides]
+    nearest = [n for n in candidates if n is not None]
+    return nearest[0], nearest[-1]
 
 
 def read_image(
@@ -59,11 +64,14 @@ def read_image(
     The result is (depth, y, x); `origin` and `shape` are in output pixels. An enlarged tile equals that of
     the whole input, except for two input pixels along inner borders, which are in the halo.
     """
-    begin = [o // scale for o in origin]
+    # Read the input pixels that the tile covers.
+    begin = [start // scale for start in origin]
     sides = zip(origin, shape, volume.array.shape[1:], strict=True)
-    ends = [min(-(-(o + n) // scale), side) for o, n, side in sides]
+    ends = [min(-(-(start + n) // scale), side) for start, n, side in sides]
     values = volume.tissue((slice(z, z + depth), slice(begin[0], ends[0]), slice(begin[1], ends[1])))
-    unit = enlarge(network_input(values, volume.intensity.at(range(z, z + depth))), scale)
-    unit = unit[:, origin[0] % scale :, origin[1] % scale :][:, : shape[0], : shape[1]]
-    missing = [(0, n - have) for n, have in zip(shape, unit.shape[1:], strict=True)]
-    return unit if unit.shape[1:] == shape else np.pad(unit, [(0, 0), *missing], mode="symmetric")
+
+    # Scale and enlarge them, crop them to the tile, and mirror them beyond the edges.
+    pixels = enlarge(network_input(values, volume.intensity.at(range(z, z + depth))), scale)
+    pixels = pixels[:, origin[0] % scale :, origin[1] % scale :][:, : shape[0], : shape[1]]
+    padding = [(0, n - length) for n, length in zip(shape, pixels.shape[1:], strict=True)]
+    return pixels if pixels.shape[1:] == shape else np.pad(pixels, [(0, 0), *padding], mode="symmetric")

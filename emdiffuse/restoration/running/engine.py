@@ -40,7 +40,8 @@ class Engine:
     """
 
     def __init__(self, load_model: Callable[[], RestorationModel], batch: int | None = None) -> None:
-        self._load_model, self._batch = load_model, batch
+        self._load_model = load_model
+        self._batch = batch
         self._cache: SliceCache | None = None
 
     @cached_property
@@ -57,13 +58,13 @@ class Engine:
         from emdiffuse.models.devices import free_memory
 
         description = self.model.description
-        on_host = memory_mb(plan.grid, len(plan.quantities), description)["restore"] * 10**6
+        host_bytes = memory_mb(plan.grid, len(plan.quantities), description)["restore"] * 10**6
         # What the host would need without a GPU also covers the tiles that are held, and CUDA's context.
-        on_card = on_host + self._batch_size(plan) * tile_bytes(plan.grid, description)
-        return min(free_memory(self.model.device) // on_card, memory() // (on_host + DRIVER_MB * 10**6))
+        gpu_bytes = host_bytes + self._batch_size(plan) * tile_bytes(plan.grid, description)
+        return min(free_memory(self.model.device) // gpu_bytes, memory() // (host_bytes + DRIVER_MB * 10**6))
 
     def in_best_order(self, plan: Plan, tiles: list[Tile]) -> list[Tile]:
-        """Sort tiles by depth if they must fill batches; otherwise those that share slices stay together."""
+        """Sort tiles by depth if they must fill batches; otherwise keep their order, which suits caching."""
         if not tiles or self._batch_size(plan) == 1:
             return tiles
         grid = plan.grid.z
@@ -86,6 +87,8 @@ class Engine:
         """Yield tiles in order, and compute only those that are not stored or fail to load.
 
         `is_stored` is asked as late as possible, since another worker may provide the tile meanwhile.
+
+        * is_stored, load: tell whether a tile is stored, and load it; `load` returns None on failure.
         """
         ahead, current = tee((tile, is_stored(tile)) for tile in tiles)
         missing = (tile for tile, stored in ahead if not stored)
@@ -111,6 +114,7 @@ class Engine:
         source = iter(tiles)
         started: deque[Tile] = deque()
 
+        # After a failure, start again with the tiles that were begun but not yet yielded.
         def remaining() -> Iterator[Tile]:
             yield from list(started)
             for tile in source:

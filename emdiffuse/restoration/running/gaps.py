@@ -17,34 +17,34 @@ from emdiffuse.restoration.running.prediction import ModelInput, batch_of, predi
 from emdiffuse.restoration.running.prepared import Estimate, SliceSource, TileSlices
 from emdiffuse.restoration.running.views import View
 
-NETWORK_SHARE = 2 / 3
+NETWORK_WEIGHT = 2 / 3
 """Weight of the network in a gap that is `Plan.blended`; the benchmark `voxel_sizes` measures its gain."""
 
 
 def restore_gaps(source: SliceSource, tiles: Sequence[TileSlices], batch_size: int) -> Iterator[Estimate]:
     """Yield the restored slices of each tile of a batch."""
     if not source.grid.z.generated(tiles[0].tile.gap):
-        yield from map(_with_measured_slices, tiles)
+        yield from (_with_measured_slices(slices) for slices in tiles)
         return
 
     inputs = [_model_input(slices, batch_size) for slices in tiles]
-    for shown, estimate in zip(inputs, _generate(source, inputs, batch_size), strict=True):
-        gap = batch_of(source, [shown])
-        estimate = _keep_surfaces(estimate, shown.slices, gap)
-        estimate = _blend_narrow_gap(estimate, shown.slices, gap)
-        estimate = _add_errors_of_slices(estimate, shown.slices, gap)
-        yield _with_measured_slices(shown.slices, estimate)
+    for model_input, estimate in zip(inputs, _generate(source, inputs, batch_size), strict=True):
+        gap = batch_of(source, [model_input])
+        estimate = _keep_surfaces(estimate, model_input.slices, gap)
+        estimate = _blend_narrow_gap(estimate, model_input.slices, gap)
+        estimate = _add_input_errors(estimate, model_input.slices, gap)
+        yield _with_measured_slices(model_input.slices, estimate)
 
 
 def _model_input(slices: TileSlices, batch_size: int) -> ModelInput:
     """Return what the model sees of the slices around a gap: denoised, and without margins."""
     source = slices.source
-    condition = slices.completed([slices.denoised(z).values[0] for z in slices.numbers])
+    condition = slices.stack_and_fill([slices.denoised(z).values[0] for z in slices.numbers])
 
     # All tiles of a batch need the same channels, even if nothing was removed from some.
     is_denoised = any(slices.verdicts(z).is_denoised for z in slices.numbers)
-    if _sees_removed(source) and (batch_size > 1 or is_denoised):
-        measured = slices.completed([slices.images[z] for z in slices.numbers])
+    if _sees_removed_noise(source) and (batch_size > 1 or is_denoised):
+        measured = slices.stack_and_fill([slices.images[z] for z in slices.numbers])
         condition = torch.cat([condition, measured - condition])
 
     before = slices.numbers[CONDITION_OFFSETS.index(0)]
@@ -52,32 +52,33 @@ def _model_input(slices: TileSlices, batch_size: int) -> ModelInput:
     return ModelInput(slices, condition, view)
 
 
-def _sees_removed(source: SliceSource) -> bool:
-    """Return whether the network judges what the denoiser removed; a lab's own one is taken at its word."""
-    is_own = source.plan.denoiser and source.denoiser_description.input_noise is not None
-    return source.model.description.sees_removed and not is_own
+def _sees_removed_noise(source: SliceSource) -> bool:
+    """Return whether the network also sees what the denoiser removed; a user's own denoiser is trusted."""
+    is_user_trained = source.plan.denoiser and source.denoiser_description.input_noise is not None
+    return source.model.description.sees_removed and not is_user_trained
 
 
 def _generate(source: SliceSource, inputs: Sequence[ModelInput], batch_size: int) -> list[Estimate]:
     """Return the model's estimates, or zeros if interpolation will replace them altogether."""
     plan = source.plan
-    all_narrow = all(plan.interpolates(each.slices.tile.gap) for each in inputs)
+    all_narrow = all(plan.interpolates(model_input.slices.tile.gap) for model_input in inputs)
     if plan.blended or plan.sampler.draws or plan.sampler.uncertainty or not all_narrow:
-        estimates = predict(source, list(map(_in_local_range, inputs)), batch_size)
-        return list(map(_in_range_of_slices, estimates, inputs))
+        estimates = predict(source, [_to_local_range(model_input) for model_input in inputs], batch_size)
+        pairs = zip(estimates, inputs, strict=True)
+        return [_from_local_range(estimate, model_input) for estimate, model_input in pairs]
     batch = batch_of(source, inputs)
-    return list(map(Estimate.certain, batch.condition.new_zeros(batch.shape)))
+    return [Estimate.certain(zeros) for zeros in batch.condition.new_zeros(batch.shape)]
 
 
-def _in_local_range(shown: ModelInput) -> ModelInput:
-    exposure = shown.slices.exposure
+def _to_local_range(model_input: ModelInput) -> ModelInput:
+    exposure = model_input.slices.exposure
     if exposure is None:
-        return shown
-    return shown._replace(condition=exposure.stretch(shown.condition, len(CONDITION_OFFSETS)))
+        return model_input
+    return model_input._replace(condition=exposure.stretch(model_input.condition, len(CONDITION_OFFSETS)))
 
 
-def _in_range_of_slices(estimate: Estimate, shown: ModelInput) -> Estimate:
-    exposure = shown.slices.exposure
+def _from_local_range(estimate: Estimate, model_input: ModelInput) -> Estimate:
+    exposure = model_input.slices.exposure
     return Estimate(*exposure.undo(*estimate)) if exposure else estimate
 
 
@@ -88,22 +89,22 @@ def _keep_surfaces(estimate: Estimate, slices: TileSlices, gap: Batch) -> Estima
 
 
 def _blend_narrow_gap(estimate: Estimate, slices: TileSlices, gap: Batch) -> Estimate:
-    """Give a gap of less than two pixels its share of cubic interpolation."""
+    """Fill a gap of less than two pixels by cubic interpolation, alone or blended with the network."""
     plan = slices.source.plan
     if not plan.interpolates(slices.tile.gap):
         return estimate
     values = cubic_interpolation(gap)[0]
     if plan.blended:
-        values = torch.lerp(values, estimate.values, NETWORK_SHARE)
+        values = torch.lerp(values, estimate.values, NETWORK_WEIGHT)
     return estimate._replace(values=values)
 
 
-def _add_errors_of_slices(estimate: Estimate, slices: TileSlices, gap: Batch) -> Estimate:
+def _add_input_errors(estimate: Estimate, slices: TileSlices, gap: Batch) -> Estimate:
     """Carry the errors of the slices around a gap over into its uncertainty."""
     plan = slices.source.plan
     errors = []
     # The variance head knows the errors of denoising if it sees what was removed.
-    if plan.sampler.uncertainty and plan.denoiser and not _sees_removed(slices.source):
+    if plan.sampler.uncertainty and plan.denoiser and not _sees_removed_noise(slices.source):
         errors.append(torch.cat([slices.denoised(z).deviation for z in slices.numbers]))
     if plan.sampler.has_map:
         errors.append(torch.stack([slices.filling_error(z) for z in slices.numbers]))
@@ -120,10 +121,10 @@ def _with_measured_slices(slices: TileSlices, generated: Estimate | None = None)
     for z in grid.restored(gap):
         measured = grid.real(z)
         if measured is not None:
-            pieces.append(_with_kept_flicker(_measured_slice(slices, measured), slices, [measured], [[1.0]]))
+            pieces.append(_put_flicker_back(_measured_slice(slices, measured), slices, [measured], [[1.0]]))
         elif generated and z == grid.generated(gap).start:
             after = np.clip(grid.positions(gap), 0, 1)
-            pieces.append(_with_kept_flicker(generated, slices, slices.numbers[1:3], [1 - after, after]))
+            pieces.append(_put_flicker_back(generated, slices, slices.numbers[1:3], [1 - after, after]))
     if len(pieces) == 1:
         return pieces[0]
     values = torch.cat([piece.values for piece in pieces])
@@ -132,18 +133,22 @@ def _with_measured_slices(slices: TileSlices, generated: Estimate | None = None)
     return Estimate(values, torch.cat([piece.deviation for piece in pieces]))
 
 
-def _with_kept_flicker(
+def _put_flicker_back(
     estimate: Estimate, slices: TileSlices, numbers: Sequence[int], weights: Sequence[ArrayLike]
 ) -> Estimate:
-    """Give an estimate the local flicker of some slices back, by their `weights` in each of its slices."""
+    """Put the fraction of the local flicker that the plan keeps back into an estimate.
+
+    * numbers: the input slices whose flicker is put back.
+    * weights: for each of them, its weight in each slice of the estimate.
+    """
     source = slices.source
-    kept = 1 - removed_share(source.plan)
+    kept_fraction = 1 - removed_share(source.plan)
     values = estimate.values
     for z, weight in zip(numbers, weights, strict=True):
-        if kept and (local := source.flicker_of(z, slices.origin)):
-            factor, offset = source.upload(local.inverse(*(np.r_[side] for side in slices.sides)))
-            share = source.upload(kept * np.asarray(weight, np.float32))[:, None, None]
-            values = torch.addcmul(values, share, torch.addcmul(offset, factor, estimate.values))
+        if kept_fraction and (cell_flicker := source.flicker_around(z, slices.origin)):
+            factor, offset = source.upload(cell_flicker.inverse(*(np.r_[side] for side in slices.yx_box)))
+            weight_map = source.upload(kept_fraction * np.asarray(weight, np.float32))[:, None, None]
+            values = torch.addcmul(values, weight_map, torch.addcmul(offset, factor, estimate.values))
     return estimate._replace(values=values)
 
 
@@ -168,7 +173,9 @@ def _denoised_in_result(slices: TileSlices, z: int) -> Estimate:
     replaced = slices.verdicts(z).replaced_share()
     if replaced.min() == 1:
         return denoised
-    share = slices.source.upload(replaced)
+    weight_map = slices.source.upload(replaced)
     measured = slices.images[z][None]
-    deviation = at_strength(denoised.deviation, measured - denoised.values, share, plan.sampler.uncertainty)
-    return Estimate(torch.lerp(measured, denoised.values, share), deviation * (share > 0))
+    deviation = at_strength(
+        denoised.deviation, measured - denoised.values, weight_map, plan.sampler.uncertainty
+    )
+    return Estimate(torch.lerp(measured, denoised.values, weight_map), deviation * (weight_map > 0))

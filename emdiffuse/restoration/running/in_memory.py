@@ -20,5 +20,5 @@ def restore_box(plan: Plan, volume: Volume, model: RestorationModel, box: Box) -
     """Return a box (z, y, x) of the result of a plan, followed by any uncertainty; `volume` is its input."""
     tiles = needed_tiles(plan, volume, box)
     parts = Engine(lambda: model).compute(plan, volume, tiles, lambda count: None)
-    sums = partial(blend, plan.grid, dict(zip(tiles, parts, strict=True)))
-    return [assemble(plan, volume, sums, name, box) for name in plan.quantities]
+    read_sums = partial(blend, plan.grid, dict(zip(tiles, parts, strict=True)))
+    return [assemble(plan, volume, read_sums, name, box) for name in plan.quantities]

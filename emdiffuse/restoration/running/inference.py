@@ -1,4 +1,4 @@
-"""Share tiles among threads, which read them (`prepared`) and restore them (`images` or `gaps`).
+"""Distribute tiles among threads, which read them (`prepared`) and restore them (`images` or `gaps`).
 
 * On a CPU each tile is computed by one thread, and the cores work on different tiles: with several threads in
   one tile, its last bits would depend on their number.
@@ -36,9 +36,9 @@ from emdiffuse.runtime.machine import memory
 from emdiffuse.runtime.progress import Stopped
 from emdiffuse.runtime.threads import in_order, thread_count
 
-GPU_THREADS = (3, 8)
-"""Fewest and most threads that read and write for a GPU."""
-SHARE = 0.5
+GPU_THREAD_RANGE = (3, 8)
+"""Minimum and maximum number of threads that read and write for a GPU."""
+TILE_MEMORY_FRACTION = 0.5
 """Fraction of the memory that tiles may use together."""
 Item = TypeVar("Item")
 Result = TypeVar("Result")
@@ -94,7 +94,8 @@ class Inference:
     def restore(self, inputs: Sequence[TileSlices]) -> list[Part]:
         """Return the plan's quantities of a batch of tiles, windowed."""
         restore = restore_images if self.source.plan.images else restore_gaps
-        return list(map(windowed, inputs, restore(self.source, inputs, self.batch)))
+        estimates = restore(self.source, inputs, self.batch)
+        return [windowed(slices, estimate) for slices, estimate in zip(inputs, estimates, strict=False)]
 
 
 def windowed(slices: TileSlices, estimate: Estimate) -> Part:
@@ -111,7 +112,7 @@ def windowed(slices: TileSlices, estimate: Estimate) -> Part:
     quantities = estimate[: len(source.plan.quantities)]
     weighted = weights.new_empty((len(quantities), *shape_of(box)))
     for values, out in zip(quantities, weighted, strict=True):
-        torch.mul(values[:, *relative_to(box[1:], slices.sides)], weights, out=out)
+        torch.mul(values[:, *relative_to(box[1:], slices.yx_box)], weights, out=out)
     return Part(box, weighted)
 
 
@@ -123,33 +124,33 @@ def batch_for(grid: BlockGrid, model: RestorationModel) -> int:
 def simultaneous(grid: BlockGrid, model: RestorationModel) -> int:
     """Return the number of threads that prepare or compute batches."""
     if model.device.type == "cuda":
-        return max(GPU_THREADS[0], thread_count(GPU_THREADS[1]))
-    fitting = int(SHARE * memory()) // tile_bytes(grid, model.description)
-    return max(1, min(torch.get_num_threads(), fitting))
+        return max(GPU_THREAD_RANGE[0], thread_count(GPU_THREAD_RANGE[1]))
+    tiles_that_fit = int(TILE_MEMORY_FRACTION * memory()) // tile_bytes(grid, model.description)
+    return max(1, min(torch.get_num_threads(), tiles_that_fit))
 
 
 def on_threads(
-    work: Callable[[Item], Result], items: Iterable[Item], threads: int, most: int | None = None
+    work: Callable[[Item], Result], items: Iterable[Item], threads: int, max_ahead: int | None = None
 ) -> Iterator[Result]:
-    """Map items in order on the process's pool of `threads`, with at `most` so many in advance."""
+    """Map items in order on the process's pool of `threads`, at most `max_ahead` items in advance."""
     if threads == 1:
         return map(work, items)
-    return in_order(_pool(os.getpid(), threads), work, items, min(threads, most or threads))
+    return in_order(_thread_pool(os.getpid(), threads), work, items, min(threads, max_ahead or threads))
 
 
 @lru_cache(4)
-def _pool(process: int, count: int) -> ThreadPoolExecutor:
+def _thread_pool(process: int, count: int) -> ThreadPoolExecutor:
     """Return threads of this process in each of which PyTorch uses one core."""
     pool = ThreadPoolExecutor(count, "tiles")
     barrier = threading.Barrier(count)
 
-    def begin() -> None:
+    def initialise_thread() -> None:
         torch.get_num_threads()  # a thread's first call sets its number to the common one
         barrier.wait()
         torch.set_num_threads(1)
 
-    common = torch.get_num_threads()
-    for started in [pool.submit(begin) for _ in range(count)]:
+    default_threads = torch.get_num_threads()
+    for started in [pool.submit(initialise_thread) for _ in range(count)]:
         started.result()
-    torch.set_num_threads(common)  # for this thread and new ones; the others keep theirs
+    torch.set_num_threads(default_threads)  # for this thread and new ones; the others keep theirs
     return pool

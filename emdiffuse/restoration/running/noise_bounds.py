@@ -1,7 +1,7 @@
 """Measure the `NoiseBound` of a tile in the part of its slice that surrounds it.
 
-The surroundings are `REACH` x `REACH` blocks of a grid that is fixed in the slice, or all of a smaller slice.
-The bound thus depends on one slice alone, and not on which other tiles are computed.
+The surroundings are `BLOCKS_PER_SIDE` x `BLOCKS_PER_SIDE` blocks of a grid that is fixed in the slice, or all
+of a smaller slice. The bound thus depends on one slice alone, and not on which other tiles are computed.
 """
 
 from __future__ import annotations
@@ -18,22 +18,25 @@ from emdiffuse.runtime.threads import Memo
 from emdiffuse.stores.intensity import to_unit
 from emdiffuse.stores.volume import Volume
 
-BLOCK, REACH = 512, 3
-"""Side of a block in pixels, which is that of the cells in which the input is cached, and their number."""
-REMEMBERED = 1024
+BLOCK = 512
+"""Side of a block in pixels, which is that of the cells in which the input is cached."""
+BLOCKS_PER_SIDE = 3
+"""Number of blocks along each axis from which a bound is measured."""
+MAX_CACHED_BLOCKS = 1024
 """Number of blocks whose powers are kept, at 20 kB each."""
 
 
 class NoiseBounds:
-    """The bounds of one input, in network units. It remembers what several tiles share."""
+    """Measures the noise bounds of one input, in network units, and caches what tiles have in common."""
 
     def __init__(self) -> None:
-        self._blocks: Memo[Tensor] = Memo(REMEMBERED)
-        self._bounds: Memo[NoiseBound | None] = Memo(REMEMBERED)
+        self._blocks: Memo[Tensor] = Memo(MAX_CACHED_BLOCKS)
+        self._bounds: Memo[NoiseBound | None] = Memo(MAX_CACHED_BLOCKS)
 
-    def around(self, volume: Volume, z: int, sides: Box) -> NoiseBound | None:
+    def around(self, volume: Volume, z: int, yx_box: Box) -> NoiseBound | None:
         """Return the bound for some rows and columns of a slice."""
-        rows, columns = map(_blocks_around, sides, volume.array.shape[1:])
+        rows = _blocks_around(yx_box[0], volume.array.shape[1])
+        columns = _blocks_around(yx_box[1], volume.array.shape[2])
         if not (rows and columns):
             return None
         key = (z, rows[0].start, columns[0].start)
@@ -52,10 +55,10 @@ class NoiseBounds:
         return self._blocks.get((z, y.start, x.start), partial(_read_powers, volume, z, (y, x)))
 
 
-def _read_powers(volume: Volume, z: int, sides: Box) -> Tensor:
+def _read_powers(volume: Volume, z: int, yx_box: Box) -> Tensor:
     """Return the powers of the whole cells in some rows and columns of a slice, in network units."""
-    height, width = (length // CELL * CELL for length in shape_of(sides))
-    pixels = volume.array[(slice(z, z + 1), *sides)][:, :height, :width]
+    height, width = (length // CELL * CELL for length in shape_of(yx_box))
+    pixels = volume.array[(slice(z, z + 1), *yx_box)][:, :height, :width]
     with np.errstate(over="ignore", invalid="ignore"):  # cells that are not finite are ignored
         (image,) = to_unit(pixels, volume.intensity.at(range(z, z + 1)))
     return band_powers(torch.from_numpy(image))
@@ -66,5 +69,5 @@ def _blocks_around(side: slice, length: int) -> list[slice]:
     end = length // CELL * CELL
     starts = range(0, end, BLOCK)
     centre = (side.start + side.stop) // 2 // BLOCK
-    first = max(min(centre - REACH // 2, len(starts) - REACH), 0)
-    return [slice(start, min(start + BLOCK, end)) for start in starts[first : first + REACH]]
+    first = max(min(centre - BLOCKS_PER_SIDE // 2, len(starts) - BLOCKS_PER_SIDE), 0)
+    return [slice(start, min(start + BLOCK, end)) for start in starts[first : first + BLOCKS_PER_SIDE]]

@@ -11,7 +11,6 @@ from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager
 from dataclasses import replace
 from functools import lru_cache, partial
-from itertools import starmap
 from math import prod
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
@@ -58,18 +57,22 @@ if TYPE_CHECKING:
     from emdiffuse.restoration.output.assembly import Part
 
 
-MEMORY = 2**30
+DEFAULT_CACHE_BYTES = 2**30
 """Memory for computed tiles, in bytes."""
 MIN_TILES_FOR_PROGRESS = 4
-DECIDED_TILES = 2**14
+"""Reads of fewer tiles show no progress bar."""
+MAX_CACHED_DECISIONS = 2**14
 """Number of tiles for which it is remembered whether they are skipped."""
 
 
 class RestoredVolume:
     """A restoration whose voxels are computed when they are read, each tile once, from any thread.
 
-    `memory` is the capacity of the tile cache in bytes. A `calibration` adds the outputs ``lower`` and
-    ``upper``. For the rest see `plan_chain`. Boxes are (z, y, x), in restored voxels.
+    Boxes are (z, y, x), in restored voxels.
+
+    * memory: the capacity of the tile cache, in bytes.
+    * calibration: a calibration file, which adds the outputs ``lower`` and ``upper``.
+    * chain, settings, tissue_mask: see `make_plan` and `plan_chain`.
     """
 
     def __init__(
@@ -78,13 +81,13 @@ class RestoredVolume:
         chain: Chain,
         settings: Restoration,
         device: str = "auto",
-        memory: int = MEMORY,
+        memory: int = DEFAULT_CACHE_BYTES,
         calibration: Path | None = None,
         precision: str = "auto",
         tissue_mask: Any = None,
     ) -> None:
         self.source = source
-        self.cache = MemoryCache(memory)
+        self.cache = TileCache(memory)
         header = source.header
         draft = masked(_draft_volume(header), tissue_mask)
         self.plan = prepare(draft, chain, settings, calibration)
@@ -96,9 +99,9 @@ class RestoredVolume:
         annotations = None
         if settings.sampler.hide_annotations:
             annotations = self.plan.annotations(header.array, header.valid, header.path)
-        self._measured = lru_cache(64)(partial(_around, source, self.plan, annotations, tissue))
-        self._judged: Memo[Plan] = Memo(64)
-        self._is_computed: Memo[bool] = Memo(DECIDED_TILES)
+        self._measured = lru_cache(64)(partial(_measure_around, source, self.plan, annotations, tissue))
+        self._plans_with_verdicts: Memo[Plan] = Memo(64)
+        self._is_computed: Memo[bool] = Memo(MAX_CACHED_DECISIONS)
         self._first_read = threading.Lock()
 
     @property
@@ -106,14 +109,15 @@ class RestoredVolume:
         """The model, loaded on first use."""
         return self._engine.model
 
-    def around(self, begin: int, end: int, sides: Box | None = None) -> tuple[Plan, Volume]:
-        """Return the plan and the input of some output slices, or of some of their rows and columns."""
+    def around(self, begin: int, end: int, yx_box: Box | None = None) -> tuple[Plan, Volume]:
+        """Return the plan and the input for output slices `begin` to `end` - 1, or a box (y, x) of them."""
         plan, volume, slices = self._measured(begin, end)
-        seen = _seen_by_tiles(plan, sides) if sides else volume.valid
+        seen = _area_of_tiles(plan, yx_box) if yx_box else volume.valid
         key = (begin, end, key_of(seen))
-        return self._judged.get(
+        judged = self._plans_with_verdicts.get(
             key, lambda: with_facts(with_verdicts(plan, volume, slices, seen), volume)
-        ), volume
+        )
+        return judged, volume
 
     def read(self, name: str, box: Box, on_progress: OnProgress = lambda tiles: None) -> NDArray[np.generic]:
         """Compute a box of an output, in parts whose tiles fit into the cache."""
@@ -188,7 +192,8 @@ class RestoredVolume:
 
     def missing(self, box: Box) -> list[Box]:
         """Return the supports of the tiles that a box needs and the cache lacks."""
-        return [tuple(starmap(slice, key)) for key in self._tiles(box) if key not in self.cache]
+        keys = [key for key in self._tiles(box) if key not in self.cache]
+        return [tuple(slice(start, stop) for start, stop in key) for key in keys]
 
     def _axis_to_split(self, box: Box) -> int | None:
         """Return the axis along which to halve a box, or None if its tiles fit into half of the cache."""
@@ -208,9 +213,9 @@ def _load_model(folder: Path, model_hash: str, device: str, precision: str) -> R
 
 
 def _draft_volume(header: Header) -> Volume:
-    """Return a volume to plan with, as if no slice were missing or needed scaling; see `_around`."""
+    """Return a volume to plan with, as if no slice were missing or needed scaling; see `_measure_around`."""
     rows, columns = header.valid
-    facts = VolumeFacts(
+    metadata = VolumeFacts(
         kind=header.kind,
         made=header.made,
         thickness=header.thickness,
@@ -219,10 +224,10 @@ def _draft_volume(header: Header) -> Volume:
         valid=(rows.start, rows.stop, columns.start, columns.stop),
         intensity=Intensity(low=0.0, high=1.0),
     )
-    return Volume(header.path, cast(Array, header.array), header.voxel_size, facts, header.translation)
+    return Volume(header.path, cast(Array, header.array), header.voxel_size, metadata, header.translation)
 
 
-def _around(
+def _measure_around(
     source: LazyVolume,
     draft: Plan,
     annotations: Annotations | None,
@@ -232,37 +237,42 @@ def _around(
 ) -> tuple[Plan, Volume, range]:
     """Return the plan without verdicts, its input, and the measured slices that output slices depend on."""
     grid = draft.grid.z
-    first, last = grid.preceding(begin), grid.preceding(end - 1)
+    first = grid.preceding(begin)
+    last = grid.preceding(end - 1)
     has_cells = CellGrid(source.header.valid).shape != (1, 1)
     margin = local_flicker.REACH if has_cells and not draft.images else 0
+
+    # Measuring may reveal missing slices, so widen the range until it holds all that is needed.
     while True:
         volume = source.measured_around(max(first - margin, 0), min(last + margin, draft.slices - 1))
         plan = with_facts(draft, volume)
-        needed = _slices_for(plan, volume, begin, end)
+        needed = _required_slices(plan, volume, begin, end)
         if first <= min(needed) and max(needed) <= last:
             hidden = annotations.reading(volume.array) if annotations else None
-            scaled = replace(plan.scaled(volume), annotations=hidden, tissue_mask=tissue)
+            scaled = replace(plan.with_network_ranges(volume), annotations=hidden, tissue_mask=tissue)
             return plan, scaled, range(first, last + 1)
-        first, last = min(first, *needed), max(last, *needed)
+        first = min(first, *needed)
+        last = max(last, *needed)
 
 
-def _seen_by_tiles(plan: Plan, sides: Box) -> Box:
+def _area_of_tiles(plan: Plan, yx_box: Box) -> Box:
     """Return the rows and columns of all tiles that some pixels of the output may need."""
     seen = []
-    reached = expand(sides, UNCERTAINTY_RADIUS, plan.shape[1:])
+    reached = expand(yx_box, UNCERTAINTY_RADIUS, plan.shape[1:])
     for axis, side in zip((plan.grid.y, plan.grid.x), reached, strict=True):
         tiles = axis.overlapping(side)
         seen.append(slice(axis.starts[tiles[0]], axis.starts[tiles[-1]] + axis.tile))
     return tuple(seen)
 
 
-def _slices_for(plan: Plan, volume: Volume, begin: int, end: int) -> list[int]:
+def _required_slices(plan: Plan, volume: Volume, begin: int, end: int) -> list[int]:
     """Return input slices whose span contains all that output slices `begin` to `end` - 1 depend on."""
     grid = plan.grid.z
     if isinstance(grid, ImageStack):
         slices = [*trusted_around(volume, begin), *trusted_around(volume, end - 1), begin, end - 1]
     else:  # `sampler.consistent` and `sampler.even` also read the adjacent output slices
-        (zs,) = expand((slice(begin, end),), EVEN_REACH * plan.sampler.even, (grid.length,))
+        radius = EVEN_REACH if plan.sampler.even else 0
+        (zs,) = expand((slice(begin, end),), radius, (grid.length,))
         if grid.thick:  # whether their tiles are skipped depends on as many slices again
             zs = with_thick_slices(grid, with_thick_slices(grid, zs))
         ends = (zs.start, zs.stop - 1)
@@ -271,7 +281,9 @@ def _slices_for(plan: Plan, volume: Volume, begin: int, end: int) -> list[int]:
         slices = [n for z in slices for n in neighbourhood(z, plan.slices)]
     if plan.context:
         slices = [n for z in slices for n in context_slices(z, plan.slices, volume.facts.missing)]
-    return slices if plan.trust is None else [n for z in slices for n in reference_slices(z, plan.slices)]
+    if plan.trust is not None:
+        slices = [n for z in slices for n in reference_slices(z, plan.slices)]
+    return slices
 
 
 def _interpolate(plan: Plan, volume: Volume, box: Box) -> NDArray[np.float32]:
@@ -286,7 +298,8 @@ def _interpolate(plan: Plan, volume: Volume, box: Box) -> NDArray[np.float32]:
         elif grid.real(z) is None:
             gap = grid.gap_of(z)
             before, after = read_condition(volume, [grid.good[gap], grid.good[gap + 1]], corner, shape)
-            image[:] = before + np.float32(np.clip(float(grid.position(gap, z)), 0, 1)) * (after - before)
+            fraction = np.float32(np.clip(float(grid.position(gap, z)), 0, 1))
+            image[:] = before + fraction * (after - before)
     return total
 
 
@@ -295,7 +308,7 @@ def key_of(support: Box) -> Bounds:
     return tuple((side.start, side.stop) for side in support)
 
 
-class MemoryCache:
+class TileCache:
     """A thread-safe LRU cache of `capacity` bytes, on the model's device, in which no tile is made twice."""
 
     def __init__(self, capacity: int) -> None:

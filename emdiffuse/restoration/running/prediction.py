@@ -24,7 +24,12 @@ from emdiffuse.stores.intensity import to_published_range
 
 
 class ModelInput(NamedTuple):
-    """The condition (C, H, W) that was made from the slices of a tile, and the view in which it is shown."""
+    """The network's input for one tile.
+
+    * slices: the slices that it was made from.
+    * condition: the channels (C, H, W) that the network is conditioned on.
+    * view: whether the network sees them inverted or transposed.
+    """
 
     slices: TileSlices
     condition: Tensor
@@ -36,50 +41,56 @@ def predict(source: SliceSource, inputs: Sequence[ModelInput], batch_size: int) 
     model = source.model
     sampler = source.plan.sampler
     if source.plan.published_range:
-        inputs = list(map(_in_published_range, inputs))
-    padded = [*inputs] + [inputs[-1]] * (batch_size - len(inputs))
-    tiles = [each.slices for each in padded]
-    batch = batch_of(source, padded)
-    corners = [(source.grid.z.generated(each.tile.gap).start, *each.origin) for each in tiles]
-    white = tile_noise(sampler.seed, corners, (batch.shape[1], *source.shape), model.device)
+        inputs = [_in_published_range(model_input) for model_input in inputs]
 
-    def restore(seen: Batch, noise: WhiteNoise) -> tuple[Tensor, Tensor]:
+    # Pad the batch to its full size, and cut the noise of each tile from the global field.
+    padded = [*inputs] + [inputs[-1]] * (batch_size - len(inputs))
+    tiles = [model_input.slices for model_input in padded]
+    batch = batch_of(source, padded)
+    corners = [(source.grid.z.generated(slices.tile.gap).start, *slices.origin) for slices in tiles]
+    white_noise = tile_noise(sampler.seed, corners, (batch.shape[1], *source.shape), model.device)
+
+    def restore(oriented: Batch, noise: WhiteNoise) -> tuple[Tensor, Tensor]:
         mean = None
         # Dense texture returns to the mean first, because the samples and the map are derived from it.
         if model.description.keeps_texture and model.description.gives_mean(sampler):
-            bounds = [each.bounds[each.tile.gap] for each in tiles]
-            mean = means_with_texture(model, seen, sampler.ensemble, bounds)
-        return model.restore(seen, sampler, noise, mean)
+            bounds = [slices.bounds[slices.tile.gap] for slices in tiles]
+            mean = means_with_texture(model, oriented, sampler.ensemble, bounds)
+        return model.restore(oriented, sampler, noise, mean)
 
-    values, deviations = restore_in_views(restore, batch, white, [each.view for each in padded])
+    values, deviations = restore_in_views(
+        restore, batch, white_noise, [model_input.view for model_input in padded]
+    )
     estimates = [Estimate(values[n], deviations[n]) for n in range(len(inputs))]
     if source.plan.published_range:
-        return list(map(_in_range_of_result, estimates, tiles))
+        pairs = zip(estimates, tiles, strict=False)  # without the padding
+        return [_from_published_range(estimate, slices) for estimate, slices in pairs]
     return estimates
 
 
-def _in_published_range(shown: ModelInput) -> ModelInput:
-    grid = shown.slices.source.grid.z
-    gain, offset = _to_published_range(shown.slices.source, map(grid.centre, shown.slices.numbers))
-    return shown._replace(condition=shown.condition * gain + offset)
+def _in_published_range(model_input: ModelInput) -> ModelInput:
+    grid = model_input.slices.source.grid.z
+    centres = [grid.centre(z) for z in model_input.slices.numbers]
+    gain, offset = _published_gain_and_offset(model_input.slices.source, centres)
+    return model_input._replace(condition=model_input.condition * gain + offset)
 
 
-def _in_range_of_result(estimate: Estimate, slices: TileSlices) -> Estimate:
-    gain, offset = _to_published_range(slices.source, slices.source.grid.z.generated(slices.tile.gap))
+def _from_published_range(estimate: Estimate, slices: TileSlices) -> Estimate:
+    gain, offset = _published_gain_and_offset(slices.source, slices.source.grid.z.generated(slices.tile.gap))
     return Estimate((estimate.values - offset) / gain, estimate.deviation / gain)
 
 
-def _to_published_range(source: SliceSource, positions: Iterable[Fraction | int]) -> Tensor:
+def _published_gain_and_offset(source: SliceSource, positions: Iterable[Fraction | int]) -> Tensor:
     """Return the gain and the offset, (2, N, 1, 1), at some positions along z in the result."""
-    scaling = source.plan.intensity.at(map(float, positions))
+    scaling = source.plan.intensity.at([float(position) for position in positions])
     return source.upload(to_published_range(scaling, source.volume.array.dtype))
 
 
 def batch_of(source: SliceSource, inputs: Sequence[ModelInput]) -> Batch:
     """Return the conditions of tiles together with the geometry of their gaps."""
     grid = source.grid.z
-    gaps = [each.slices.tile.gap for each in inputs]
-    conditions = [each.condition for each in inputs]
+    gaps = [model_input.slices.tile.gap for model_input in inputs]
+    conditions = [model_input.condition for model_input in inputs]
     condition = torch.stack(conditions) if len(inputs) > 1 else conditions[0][None]
     positions = source.upload(np.stack([grid.positions(gap) for gap in gaps]))
     geometry = np.array([[grid.width(gap), grid.thickness_of(gap)] for gap in gaps], np.float32)

@@ -54,9 +54,9 @@ from emdiffuse.stores.record import record_of
 from emdiffuse.stores.volume import Volume
 
 Origin = tuple[int, int]
-CACHED_FOR_A_TILE = 52
+CACHE_ENTRIES_PER_TILE = 52
 """Slices, spectra and measurements that are cached for one tile; a gap between noisy slices uses about 44."""
-CACHED_PER_THREAD = 5
+CACHE_ENTRIES_PER_THREAD = 5
 """Further entries for each thread, as each works on a gap of its own."""
 
 
@@ -77,10 +77,10 @@ class Estimate(NamedTuple):
 
 
 class SliceCache:
-    """What the tiles of one restoration share. Its size is bounded by that of a region of shards."""
+    """The values that the tiles of one restoration reuse; a region of shards bounds its size."""
 
     def __init__(self, grid: BlockGrid, threads: int) -> None:
-        self.recent: Memo[Any] = Memo(CACHED_FOR_A_TILE + CACHED_PER_THREAD * threads)
+        self.recent: Memo[Any] = Memo(CACHE_ENTRIES_PER_TILE + CACHE_ENTRIES_PER_THREAD * threads)
         self.verdicts: Memo[Shares] = Memo(self.recent.capacity)
         self._carried: Memo[Memo[Estimate]] = Memo(tiles_per_region(grid))
 
@@ -112,27 +112,27 @@ class SliceSource:
     def read(self, tile: Tile) -> TileSlices:
         """Read and measure all that a tile needs, and send it to the device."""
         origin = (self.grid.y.starts[tile.row], self.grid.x.starts[tile.column])
-        sides = self._sides(origin)
-        numbers = self._seen_slices(tile)
+        yx_box = self._tile_box(origin)
+        numbers = self._input_slice_numbers(tile)
         to_denoise = [z for z in numbers if self.plan.images or self.verdicts(z, origin).is_denoised]
-        needed = set(numbers).union(*map(self.with_neighbours, to_denoise))
+        needed = set(numbers).union(*(self.with_neighbours(z) for z in to_denoise))
 
         images = {}
         along_columns = {}
         for z in sorted(needed):
             read = partial(self._read_slice, z, origin)
             images[z], along_columns[z] = self.recent.get(("image", z, origin), read)
-        fillers = [] if self.plan.images else self._stand_ins(numbers, origin)
-        bounds = self._noise_bounds(to_denoise, sides)
+        substitutions = [] if self.plan.images else self._substitutions(numbers, origin)
+        bounds = self._noise_bounds(to_denoise, yx_box)
         exposure = None
         if self.plan.by_cell and not self.plan.published_range:
-            exposure = local_exposure(self._scaled, numbers, sides, self.model.working_device)
-        return TileSlices(self, tile, sides, numbers, images, along_columns, fillers, bounds, exposure)
+            exposure = local_exposure(self._scaled, numbers, yx_box, self.model.working_device)
+        return TileSlices(self, tile, yx_box, numbers, images, along_columns, substitutions, bounds, exposure)
 
     def verdicts(self, z: int, origin: Origin) -> Shares:
         """Return the verdicts on a slice in a tile."""
-        shares = partial(Shares, self.plan, self.volume, z, self._sides(origin))
-        return self.cache.verdicts.get((z, origin), shares)
+        create_verdicts = partial(Shares, self.plan, self.volume, z, self._tile_box(origin))
+        return self.cache.verdicts.get((z, origin), create_verdicts)
 
     def with_neighbours(self, z: int) -> list[int]:
         """Return a slice, followed by those that it is denoised with."""
@@ -154,10 +154,10 @@ class SliceSource:
             return read_description(model_folder(self.plan.denoiser))
         return self.model.description
 
-    def _sides(self, origin: Origin) -> Box:
+    def _tile_box(self, origin: Origin) -> Box:
         return tuple(slice(start, start + length) for start, length in zip(origin, self.shape, strict=True))
 
-    def _seen_slices(self, tile: Tile) -> Sequence[int]:
+    def _input_slice_numbers(self, tile: Tile) -> Sequence[int]:
         if isinstance(self.grid.z, SliceGrid):
             return self.grid.z.around(tile.gap)
         if self.plan.context:
@@ -167,62 +167,62 @@ class SliceSource:
     def _read_slice(self, z: int, origin: Origin) -> tuple[Tensor, bool]:
         """Return a slice, and whether it was scanned along its columns."""
         (pixels,) = read_image(self._scaled, z, origin, self.shape, self.plan.scale)
-        if local := self.flicker_of(z, origin):
-            rows, columns = self._sides(origin)
-            pixels += local.correction(pixels, np.r_[rows], np.r_[columns])
+        if cell_flicker := self.flicker_around(z, origin):
+            rows, columns = self._tile_box(origin)
+            pixels += cell_flicker.correction(pixels, np.r_[rows], np.r_[columns])
         image = self.upload(pixels)
         if self.verdicts(z, origin).corrects:
             image = self._without_shading(image, z, origin)
         return image, is_scanned_along_columns(pixels)
 
-    def flicker_of(self, z: int, origin: Origin) -> LocalFlicker | None:
+    def flicker_around(self, z: int, origin: Origin) -> LocalFlicker | None:
         """Return the local flicker that is removed from a slice in and around a tile."""
-        sides = expand(self._sides(origin), SURROUNDINGS, self.plan.shape[1:])
-        return local_flicker(self.plan, self._scaled, z, sides)
+        yx_box = expand(self._tile_box(origin), SURROUNDINGS, self.plan.shape[1:])
+        return local_flicker(self.plan, self._scaled, z, yx_box)
 
     def _without_shading(self, image: Tensor, z: int, origin: Origin) -> Tensor:
-        sides = self._sides(origin)
+        yx_box = self._tile_box(origin)
         means = []
         for n in reference_slices(z, self.plan.slices):
-            measure = partial(cell_means, self._scaled, n, sides, self.flicker_of(n, origin))
+            measure = partial(cell_means, self._scaled, n, yx_box, self.flicker_around(n, origin))
             means.append(self.recent.get(("cells", n, origin), measure))
         excess = shading(self.volume, means)
         if not excess.any():
             return image
-        return image - upsample(excess, CELL, among_cells(sides), image.device)
+        return image - upsample(excess, CELL, among_cells(yx_box), image.device)
 
-    def _stand_ins(self, numbers: Sequence[int], origin: Origin) -> list[Tensor]:
+    def _substitutions(self, numbers: Sequence[int], origin: Origin) -> list[Tensor]:
         masks = []
         for z in numbers:
-            find = partial(lacking, self.plan, self.volume, z, self._sides(origin))
+            find = partial(lacking, self.plan, self.volume, z, self._tile_box(origin))
             masks.append(self.recent.get(("lacking", z, origin), find))
-        return list(map(self.upload, stand_ins(numbers, masks)))
+        return [self.upload(array) for array in stand_ins(numbers, masks)]
 
-    def _noise_bounds(self, numbers: Sequence[int], sides: Box) -> dict[int, NoiseBound | None]:
+    def _noise_bounds(self, numbers: Sequence[int], yx_box: Box) -> dict[int, NoiseBound | None]:
         if not self.denoiser_description.keeps_texture:
             return {}
         if self.plan.scale > 1 and self.grid.y.count == self.grid.x.count == 1:
             return dict.fromkeys(numbers)  # the tile shows the whole slice, so it needs no probes
         new_bounds = NoiseBounds if self.plan.scale == 1 else partial(RemovalBounds, self.model)
         bounds: NoiseBounds = self.recent.get("noise bounds", new_bounds)
-        return {z: bounds.around(self._scaled, z, sides) for z in numbers}
+        return {z: bounds.around(self._scaled, z, yx_box) for z in numbers}
 
 
 @dataclass(frozen=True)
 class TileSlices:
-    """The input of one tile, which covers the rows and columns `sides`.
+    """The input of one tile, which covers the rows and columns `yx_box`.
 
     * numbers: the slices that the model sees.
     * images: these slices, and those that they are denoised with.
     * along_columns: whether each image was scanned along its columns.
-    * stand_ins: how these slices fill what one of them lacks; see `margins.stand_ins`.
+    * stand_ins: how the unmeasured pixels of each are filled from the others; see `margins.stand_ins`.
     * bounds: the bounds of the noise of those slices whose dense texture is kept.
     * exposure: the local range in which the model sees them, unless it is that of the whole slices.
     """
 
     source: SliceSource
     tile: Tile
-    sides: Box
+    yx_box: Box
     numbers: Sequence[int]
     images: dict[int, Tensor]
     along_columns: dict[int, bool]
@@ -233,7 +233,7 @@ class TileSlices:
     @property
     def origin(self) -> Origin:
         """The first row and column."""
-        return self.sides[0].start, self.sides[1].start
+        return self.yx_box[0].start, self.yx_box[1].start
 
     def verdicts(self, z: int) -> Shares:
         """Return the verdicts on a slice."""
@@ -243,8 +243,8 @@ class TileSlices:
         """Return whether a model is shown a slice transposed."""
         return self.along_columns[z] and model.description.prefers_scans_along_rows
 
-    def completed(self, images: list[Tensor]) -> Tensor:
-        """Stack an image of each slice that the model sees, with stand-ins for what it lacks."""
+    def stack_and_fill(self, images: list[Tensor]) -> Tensor:
+        """Stack one image for each slice that the model sees, and fill in their unmeasured pixels."""
         stack = torch.stack(images)
         if self.stand_ins:
             pixels, patterns, weights = self.stand_ins
@@ -261,9 +261,9 @@ class TileSlices:
         def denoise() -> Estimate:
             view, stack = self._denoiser_input(z)
             uncertainty = source.plan.sampler.uncertainty
-            share = view.of_map(source.upload(self.verdicts(z).denoised_share()))
-            image, error = denoise_in_part(source.denoiser, stack, share, uncertainty)
-            return Estimate(view.of_image(image)[None], view.of_map(error)[None])
+            weight = view.convert_map(source.upload(self.verdicts(z).denoised_share()))
+            image, error = denoise_in_part(source.denoiser, stack, weight, uncertainty)
+            return Estimate(view.convert_image(image)[None], view.convert_map(error)[None])
 
         return source.cache.denoised(z, self.origin, denoise)
 
@@ -272,12 +272,12 @@ class TileSlices:
         denoiser = self.source.denoiser
         sampler = self.source.plan.sampler
         view, stack = self._denoiser_input(z)
-        white = tile_noise(sampler.seed, [(z, *self.origin)], (1, *self.source.shape), denoiser.device)
-        image, error = restore_with_neighbours(denoiser, stack, sampler, view.of_noise(white))
-        return Estimate(view.of_image(image)[None], view.of_map(error)[None])
+        white_noise = tile_noise(sampler.seed, [(z, *self.origin)], (1, *self.source.shape), denoiser.device)
+        image, error = restore_with_neighbours(denoiser, stack, sampler, view.convert_noise(white_noise))
+        return Estimate(view.convert_image(image)[None], view.convert_map(error)[None])
 
     def filling_error(self, z: int) -> Tensor:
-        """Return the error of what was filled in of a slice; 0 unless the tile has both its neighbours."""
+        """Return the error of the filled-in parts of a slice; 0 unless the tile has both its neighbours."""
         nearby = self.source.with_neighbours(z) if self.source.plan.images else self.numbers
         earlier = [n for n in nearby if n < z]
         later = [n for n in nearby if n > z]
@@ -289,7 +289,7 @@ class TileSlices:
         """Return the denoiser's view of a slice, and the slice with its neighbours in that view."""
         view = View(transposed=self.is_transposed(z, self.source.denoiser))
         numbers = self.source.with_neighbours(z)
-        stack = view.of_image(torch.stack([self.images[n] for n in numbers]))
+        stack = view.convert_image(torch.stack([self.images[n] for n in numbers]))
         if len(numbers) == 1:
             return view, NoisyStack(stack, None, self.bounds.get(z))
 

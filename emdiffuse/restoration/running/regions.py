@@ -41,60 +41,75 @@ class Region:
         self.volume = volume
         self.shards = shards
         self.strips = Strips(plan, volume)
-        self._canvas: dict[Index, Any] = {}
-        self._needs: dict[Index, list[Tile]] = {}
+        self._canvas_values: dict[Index, Any] = {}
+        self._tiles_of_shard: dict[Index, list[Tile]] = {}
         for index in indices:
-            self._canvas[index] = canvas_value(plan, volume, shards.box(index))
-            tiles = needed_tiles(plan, volume, shards.box(index)) if self._canvas[index] is None else []
-            self._needs[index] = tiles
-        self._last_user = {tile: index for index, tiles in self._needs.items() for tile in tiles}
+            self._canvas_values[index] = canvas_value(plan, volume, shards.box(index))
+            tiles = (
+                needed_tiles(plan, volume, shards.box(index)) if self._canvas_values[index] is None else []
+            )
+            self._tiles_of_shard[index] = tiles
+        self._last_shard_of_tile = {
+            tile: index for index, tiles in self._tiles_of_shard.items() for tile in tiles
+        }
         self._held: dict[Tile, Part] = {}
         self._unsaved: set[Tile] = set()
 
-    def restore(self, engine: Engine, known: Mapping[Tile, Part], advance: Callable[[float], None]) -> None:
-        """Write the shards; `known` tiles are reused, and `advance` receives fractions of the region."""
-        for index, needed in self._needs.items():
+    def restore(
+        self, engine: Engine, known_tiles: Mapping[Tile, Part], advance: Callable[[float], None]
+    ) -> None:
+        """Restore and write the shards.
+
+        * known_tiles: tiles that are already computed.
+        * advance: called with each further fraction of the region that is done.
+        """
+        for index, needed in self._tiles_of_shard.items():
             # tiles that lie mostly in another worker's shards come last, so that it has time to store them
-            self._needs[index] = sorted(engine.in_best_order(self.plan, needed), key=self._is_foreign)
-        tiles = list(dict.fromkeys(chain(*self._needs.values())))  # in the order of their first use
+            self._tiles_of_shard[index] = sorted(
+                engine.in_best_order(self.plan, needed), key=self._belongs_elsewhere
+            )
+        tiles = list(dict.fromkeys(chain(*self._tiles_of_shard.values())))  # in the order of their first use
         if not tiles:
-            for index in self._needs:
+            for index in self._tiles_of_shard:
                 self._write((index, {}))
-                advance(1 / len(self._needs))
+                advance(1 / len(self._tiles_of_shard))
             return
         model = engine.model
-        per_tile = 1 / len(tiles)
-        per_call = per_tile / model.description.calls(self.plan.sampler)
+        progress_per_tile = 1 / len(tiles)
+        progress_per_call = progress_per_tile / model.description.calls(self.plan.sampler)
 
         def is_stored(tile: Tile) -> bool:
-            return tile in known or tile in self.strips
+            return tile in known_tiles or tile in self.strips
 
         def load(tile: Tile) -> Part | None:
-            users = [index for index in self.shards.users(tile) if index in self._needs]
-            part = known.get(tile) or self.strips.load(
-                tile, self.shards.part_for(tile, users), model.working_device
+            indices = [index for index in self.shards.shards_needing(tile) if index in self._tiles_of_shard]
+            part = known_tiles.get(tile) or self.strips.load(
+                tile, self.shards.needed_box(tile, indices), model.working_device
             )
-            advance(per_tile if part else 0)
+            advance(progress_per_tile if part else 0)
             return part
 
-        parts = engine.fetch(self.plan, self.volume, tiles, is_stored, load, lambda n: advance(n * per_call))
+        # Compute or load the tiles in order, and write each shard as soon as it has all of its own.
+        parts = engine.fetch(
+            self.plan, self.volume, tiles, is_stored, load, lambda n: advance(n * progress_per_call)
+        )
         threads = simultaneous(self.plan.grid, model)
         with closing(parts), background_writer(self.strips.save) as save:
             try:
-                for _ in on_threads(self._write, self._ready(parts, save), threads, SHARDS_AT_ONCE):
+                for _ in on_threads(self._write, self._ready_shards(parts, save), threads, SHARDS_AT_ONCE):
                     pass
             except (KeyboardInterrupt, SystemExit, Stopped):
                 self._checkpoint(save)
                 raise
 
-    def _is_foreign(self, tile: Tile) -> bool:
-        return self.shards.home(tile) not in self._needs
+    def _belongs_elsewhere(self, tile: Tile) -> bool:
+        return self.shards.home(tile) not in self._tiles_of_shard
 
-    def _ready(
+    def _ready_shards(
         self, parts: Iterator[Part], save: Callable[..., None]
     ) -> Iterator[tuple[Index, dict[Tile, Part]]]:
         """Yield each shard with its tiles, as soon as they are all there."""
-        for index, tiles in self._needs.items():
+        for index, tiles in self._tiles_of_shard.items():
             deadline = time.monotonic() + CHECKPOINT_SECONDS
             for tile in tiles:
                 if tile in self._held:
@@ -104,11 +119,15 @@ class Region:
                 if time.monotonic() > deadline:
                     self._checkpoint(save)
                 elif tile not in self.strips:
-                    others = [user for user in self.shards.users(tile) if user not in self._needs]
+                    others = [
+                        other
+                        for other in self.shards.shards_needing(tile)
+                        if other not in self._tiles_of_shard
+                    ]
                     self._save(save, tile, others)
             yield index, {tile: self._held[tile] for tile in tiles}
             for tile in tiles:
-                if self._last_user[tile] == index:
+                if self._last_shard_of_tile[tile] == index:
                     self._unsaved.discard(tile)
                     del self._held[tile]
 
@@ -116,26 +135,26 @@ class Region:
         """Store all tiles that are in memory."""
         while self._unsaved:
             tile = self._unsaved.pop()
-            self._save(save, tile, self.shards.users(tile))
+            self._save(save, tile, self.shards.shards_needing(tile))
 
-    def _save(self, save: Callable[..., None], tile: Tile, users: Sequence[Index]) -> None:
-        """Store the part of a tile that the unwritten ones of these shards need."""
-        if unwritten := [index for index in users if not self.shards.written(index)]:
-            save(tile, self._held[tile], self.shards.part_for(tile, unwritten))
+    def _save(self, save: Callable[..., None], tile: Tile, indices: Sequence[Index]) -> None:
+        """Store the part of a tile that is needed by those of the given shards that are unwritten."""
+        if unwritten := [index for index in indices if not self.shards.written(index)]:
+            save(tile, self._held[tile], self.shards.needed_box(tile, unwritten))
 
     def _write(self, ready: tuple[Index, dict[Tile, Part]]) -> None:
         """Assemble and write a shard, and delete the strips that are no longer needed."""
         index, parts = ready
         for name, array in self.shards.outputs.items():
             if not array.exists(index):
-                array[array.box(index)] = self._assembled(name, index, parts)
+                array[array.box(index)] = self._assemble(name, index, parts)
         for tile in parts:
-            if tile in self.strips and not self.shards.unwritten_users(tile):
+            if tile in self.strips and not self.shards.unwritten_shards_needing(tile):
                 self.strips.remove(tile)
 
-    def _assembled(self, name: str, index: Index, parts: dict[Tile, Part]) -> NDArray[Any]:
+    def _assemble(self, name: str, index: Index, parts: dict[Tile, Part]) -> NDArray[Any]:
         """Return a shard of the output called `name`, or the one value of its blank canvas."""
-        value = self._canvas[index]
+        value = self._canvas_values[index]
         if value is not None:
             return np.zeros((), np.float32) if name == "uncertainty" else np.asarray(value)
         read_sums = partial(blend, self.plan.grid, parts)

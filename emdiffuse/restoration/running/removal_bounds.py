@@ -1,6 +1,6 @@
 """Measure what super-resolution removes around a tile, which bounds the noise in it (`coarse_texture`).
 
-The network is run on a small probe in each of the blocks of `noise_bounds`. These places are fixed in the
+The network is run on a small probe in each of the blocks of `noise_bounds`. These positions are fixed in the
 slice, so neighbouring tiles get the same or nearly the same bound, whatever their size.
 """
 
@@ -23,23 +23,23 @@ from emdiffuse.restoration.running.noise_bounds import NoiseBounds
 from emdiffuse.runtime.threads import Memo
 from emdiffuse.stores.volume import Volume
 
-PROBE = 96
+PROBE_SIZE = 96
 """Side of a probe, in pixels of the scan. In much smaller ones, the network removes less than in a tile."""
-REMEMBERED = 256
+MAX_CACHED_PROBES = 256
 """Number of probes that are kept, at 74 kB each."""
 
 
 class RemovalBounds(NoiseBounds):
-    """The bounds of one input for a model that enlarges it."""
+    """Measures the noise bounds of one input for a model that enlarges it."""
 
     def __init__(self, model: RestorationModel) -> None:
         super().__init__()
         self.model = model.uncompiled()  # or it would be compiled again for the shape of the probes
-        self._probes: Memo[tuple[Tensor, Tensor]] = Memo(REMEMBERED)
+        self._probes: Memo[tuple[Tensor, Tensor]] = Memo(MAX_CACHED_PROBES)
 
-    def around(self, volume: Volume, z: int, sides: Box) -> NoiseBound | None:
+    def around(self, volume: Volume, z: int, yx_box: Box) -> NoiseBound | None:
         """Return the bound for some rows and columns of the enlarged slice."""
-        return super().around(volume, z, coarsened(sides, SCALE))
+        return super().around(volume, z, coarsened(yx_box, SCALE))
 
     def _of_blocks(
         self, volume: Volume, z: int, rows: list[slice], columns: list[slice]
@@ -52,7 +52,9 @@ class RemovalBounds(NoiseBounds):
     @torch.inference_mode()
     def _probe(self, volume: Volume, z: int, y: int, x: int) -> tuple[Tensor, Tensor]:
         """Return the scan in a probe, and what the model removes from it."""
-        (pixels,) = read_image(volume, z, (SCALE * y, SCALE * x), (SCALE * PROBE, SCALE * PROBE), SCALE)
+        (pixels,) = read_image(
+            volume, z, (SCALE * y, SCALE * x), (SCALE * PROBE_SIZE, SCALE * PROBE_SIZE), SCALE
+        )
         condition = upload(pixels, self.model.working_device)
         return scan_and_removed(condition, denoise(self.model, condition))
 
@@ -63,4 +65,4 @@ def _probe_starts(blocks: list[slice]) -> list[int]:
     centres = [(block.start + block.stop) // 2 for block in blocks]
     if len(blocks) == 1:
         centres = [whole.stop // 4, 3 * whole.stop // 4]
-    return sorted({slice_around(centre, PROBE, whole).start for centre in centres})
+    return sorted({slice_around(centre, PROBE_SIZE, whole).start for centre in centres})

@@ -2,7 +2,7 @@
 
 A *region* is a box of shards that is restored in one pass, slab by slab and row by row, so that a tile stays
 in memory only until the next row or slab. The shards are ordered region by region. Each worker owns a run of
-the *busy* shards, with an equal share of the tiles that are computed, and a run of the others, which are
+the *busy* shards, with an equal number of the tiles that are computed, and a run of the others, which are
 blank or were kept from an earlier plan.
 """
 
@@ -36,7 +36,7 @@ class Shards:
         self._array = self.outputs["restored"]
         self.box = self._array.box
         # the required voxels along each axis depend only on the shard's position along that axis
-        self._required = [
+        self._required_ranges = [
             [required_box(plan, self.box(np.eye(3, dtype=int)[axis] * n))[axis] for n in range(count)]
             for axis, count in enumerate(self._array.grid)
         ]
@@ -54,20 +54,20 @@ class Shards:
 
     def _restored_voxels(self) -> NDArray[np.float64]:
         if not self.plan.skipped:
-            return self._voxels
+            return self._voxel_counts
         array = self._array
         zs = self.grid.z
         expected = expected_tiles(self.plan)
-        rows = _overlaps(self.grid.y, array.chunk[1])
-        columns = _overlaps(self.grid.x, array.chunk[2])
-        shares = []
+        rows = _overlap_fractions(self.grid.y, array.chunk[1])
+        columns = _overlap_fractions(self.grid.x, array.chunk[2])
+        fractions = []
         for side in (self.box((n, 0, 0))[0] for n in range(array.grid[0])):
             gaps = expected[zs.gap_of(side.start) : zs.gap_of(side.stop - 1) + 1]
-            shares.append(rows @ gaps.mean(0) @ columns.T)
-        return np.asarray(np.round(shares, 6) * self._voxels)  # so that all machines agree
+            fractions.append(rows @ gaps.mean(0) @ columns.T)
+        return np.asarray(np.round(fractions, 6) * self._voxel_counts)  # so that all machines agree
 
     @cached_property
-    def _voxels(self) -> NDArray[np.float64]:
+    def _voxel_counts(self) -> NDArray[np.float64]:
         sides = zip(self._array.shape, self._array.chunk, strict=True)
         z, y, x = (np.diff([*range(0, length, size), length]).astype(np.float64) for length, size in sides)
         return z[:, None, None] * y[:, None] * x
@@ -77,10 +77,12 @@ class Shards:
         require_worker(worker, workers)
         indices = np.indices(self._array.grid, np.int32).reshape(3, -1).T  # arrays, as there may be millions
         indices = indices[np.lexsort(region_of(indices.T)[::-1])]
+
+        # Divide the busy shards by their work, and the others by their size.
         work = self.work[*indices.T]
-        voxels = self._voxels[*indices.T]
+        voxels = self._voxel_counts[*indices.T]
         owners = np.where(work > 0, owners_of(work, workers), owners_of(voxels * (work == 0), workers))
-        return list(map(tuple, indices[owners == worker].tolist()))
+        return [tuple(index) for index in indices[owners == worker].tolist()]
 
     def remove_damaged(self) -> None:
         """Read all written shards, and delete those that are damaged."""
@@ -88,31 +90,34 @@ class Shards:
             for index in array.written():
                 array.intact(index)
 
-    def users(self, tile: Tile) -> list[Index]:
+    def shards_needing(self, tile: Tile) -> list[Index]:
         """Return the shards that need a tile."""
         along_axes = (
-            [n for n, side in enumerate(sides) if side.start < own.stop and own.start < side.stop]
-            for sides, own in zip(self._required, support(self.grid, tile), strict=True)
+            [n for n, side in enumerate(sides) if side.start < covered.stop and covered.start < side.stop]
+            for sides, covered in zip(self._required_ranges, support(self.grid, tile), strict=True)
         )
         return list(itertools.product(*along_axes))
 
-    def unwritten_users(self, tile: Tile) -> list[Index]:
+    def unwritten_shards_needing(self, tile: Tile) -> list[Index]:
         """Return the shards that still need a tile."""
-        return [index for index in self.users(tile) if not self.written(index)]
+        return [index for index in self.shards_needing(tile) if not self.written(index)]
 
     def home(self, tile: Tile) -> Index:
         """Return the shard that holds the centre of a tile."""
         sides = zip(support(self.grid, tile), self._array.chunk, strict=True)
         return tuple((side.start + side.stop) // 2 // size for side, size in sides)
 
-    def part_for(self, tile: Tile, users: Iterable[Index]) -> Box:
-        """Return the part of a tile that some of its users need."""
-        boxes = (tuple(sides[n] for sides, n in zip(self._required, index, strict=True)) for index in users)
+    def needed_box(self, tile: Tile, indices: Iterable[Index]) -> Box:
+        """Return the box of a tile that the given shards need."""
+        boxes = (
+            tuple(sides[n] for sides, n in zip(self._required_ranges, index, strict=True))
+            for index in indices
+        )
         return intersect(support(self.grid, tile), hull(boxes))
 
 
-def _overlaps(axis: TileAxis, size: int) -> NDArray[np.float64]:
-    """Return the share (shard, tile) that each tile has in the shards along an axis."""
+def _overlap_fractions(axis: TileAxis, size: int) -> NDArray[np.float64]:
+    """Return the fraction (shard, tile) that each tile contributes to each shard along an axis."""
     starts = np.arange(0, axis.length, size)[:, None]
     begins, ends = axis.supports.T
     lengths = np.maximum(np.minimum(ends, starts + size) - np.maximum(begins, starts), 0)

@@ -5,7 +5,7 @@
 * *Outside the tissue*: the restored voxels have no weight (`tissue_border`).
 
 `is_computed` decides, from the pixels around one tile. `expected_tiles` estimates the same for a whole volume
-without reading it, which serves only to share the work and to predict its time.
+without reading it, which serves only to divide the work and to predict its time.
 """
 
 from __future__ import annotations
@@ -51,10 +51,10 @@ def needed_tiles(plan: Plan, volume: Volume, box: Box) -> list[Tile]:
 
 def is_computed(plan: Plan, volume: Volume, tile: Tile) -> bool:
     """Return whether the result depends on a tile; `volume` is the plan's input."""
-    slices, sides = _surroundings(plan, support(plan.grid, tile))
-    if volume.tissue_mask and not is_near_tissue(plan, volume.tissue_mask, slices, sides):
+    slices, yx_box = _required_input(plan, support(plan.grid, tile))
+    if volume.tissue_mask and not is_near_tissue(plan, volume.tissue_mask, slices, yx_box):
         return False
-    pixels = in_input_pixels(plan, sides)
+    pixels = in_input_pixels(plan, yx_box)
     value = _common_value(volume, slices, pixels)
     if value is None:
         return True
@@ -62,23 +62,23 @@ def is_computed(plan: Plan, volume: Volume, tile: Tile) -> bool:
         return False
     if plan.sampler.empty == "plain":
         return _common_value(volume, slices, expand(pixels, HALO, volume.array.shape[1:])) is None
-    return not Passthrough(plan, volume, sides).at(slices)[1].all()
+    return not Passthrough(plan, volume, yx_box).at(slices)[1].all()
 
 
 def canvas_value(plan: Plan, volume: Volume, box: Box) -> Any:
     """Return the value of a box (z, y, x) of the result if all of it is padding, and otherwise None."""
     if plan.facts.real_slices and "uncertainty" in plan.outputs:  # which is copied from the input, too
         return None
-    slices, sides = _surroundings(plan, box)
-    pixels = in_input_pixels(plan, sides)
+    slices, yx_box = _required_input(plan, box)
+    pixels = in_input_pixels(plan, yx_box)
     value = _common_value(volume, slices, pixels)
     return value if value is not None and _is_padding(value, plan, volume, slices, pixels) else None
 
 
-def _surroundings(plan: Plan, box: Box) -> tuple[list[int], Box]:
+def _required_input(plan: Plan, box: Box) -> tuple[list[int], Box]:
     """Return the input slices and the output pixels (y, x) of all voxels that are assembled with a box."""
-    zs, *sides = required_box(plan, box)
-    return sorted({n for z in range(zs.start, zs.stop) for n in plan.grid.z.beside(z)}), tuple(sides)
+    zs, *yx_box = required_box(plan, box)
+    return sorted({n for z in range(zs.start, zs.stop) for n in plan.grid.z.beside(z)}), tuple(yx_box)
 
 
 def _common_value(volume: Volume, slices: Sequence[int], pixels: Box) -> Any:
@@ -125,12 +125,15 @@ def keep_expected(plan: Plan, tiles: Mask) -> Mask:
 
 def estimate_tiles(plan: Plan, volume: Volume) -> Mask:
     """Estimate which tiles (gap, row, column) of a plan are computed; `volume` is its stored input."""
-    grid, tissue = plan.grid, volume.tissue_mask
+    grid = plan.grid
+    tissue = volume.tissue_mask
     near = tiles_near_tissue(grid, plan.scale, tissue, fading_gaps(plan)) if tissue else np.True_
     occupied = occupied_tiles(grid, plan.scale, open_volume(plan.input).array, decode=False)
+
+    # Test the first and the last blank tile to learn whether the canvas is skipped.
     blank = (near & ~occupied).ravel()
-    for number in (blank.argmax(), len(blank) - 1 - blank[::-1].argmax()):  # the first, and the last
-        tile = Tile(*map(int, np.unravel_index(number, occupied.shape)))
+    for number in (blank.argmax(), len(blank) - 1 - blank[::-1].argmax()):
+        tile = Tile(*(int(index) for index in np.unravel_index(number, occupied.shape)))
         if not (blank[number] and grid.z.restored(tile.gap) and _restores_canvas(plan, volume, tile)):
             return np.asarray(occupied & near)
     return np.asarray(np.ones_like(occupied) & near)  # a canvas of this value is restored like tissue
@@ -138,11 +141,11 @@ def estimate_tiles(plan: Plan, volume: Volume) -> Mask:
 
 @np.errstate(over="ignore", invalid="ignore")
 def _restores_canvas(plan: Plan, volume: Volume, tile: Tile) -> bool:
-    """Return whether a blank tile is computed, judging by the record of its padding."""
-    slices, sides = _surroundings(plan, support(plan.grid, tile))
-    record = record_of(volume)
-    cells = record.grid.cells(in_input_pixels(plan, sides))
-    padding = np.concatenate([record.read(range(z, z + 1), cells).padding for z in slices])
+    """Return whether a blank tile is computed, judging by the padding in its cell statistics."""
+    slices, yx_box = _required_input(plan, support(plan.grid, tile))
+    statistics = record_of(volume)
+    cells = statistics.grid.cells(in_input_pixels(plan, yx_box))
+    padding = np.concatenate([statistics.read(range(z, z + 1), cells).padding for z in slices])
     changes = np.abs(padding - padding[0]).max(0) > 0
     is_in_range = np.abs(to_unit(padding, volume.intensity.at(slices))) <= 1
     return bool(changes.all() or (plan.sampler.empty == "restore" and is_in_range.any()))
@@ -152,19 +155,19 @@ def occupied_tiles(grid: BlockGrid, scale: int, array: Array, decode: bool = Tru
     """Estimate which tiles (gap, row, column) are not blank in the stored input."""
     in_slices = np.empty((array.shape[0], grid.y.count, grid.x.count), np.bool_)
     for zs, chunks in occupied_chunks(array, decode):
-        in_slices[zs] = _in_tiles(chunks, grid, array.read_chunk[1] * scale, 0)
-    return _in_gaps(in_slices, grid, 1, 0)
+        in_slices[zs] = _any_in_tiles(chunks, grid, array.read_chunk[1] * scale, margin=0)
+    return _any_in_gaps(in_slices, grid, depth=1, margin=0)
 
 
 def tiles_near_tissue(grid: BlockGrid, scale: int, tissue: TissueMask, fading: int) -> Mask:
     """Return which tiles (gap, row, column) lie within the border of a mask; see `fading_gaps`."""
     in_cells = [
-        _in_tiles(cells, grid, tissue.cell[1] * scale, reach(tissue) * scale) for cells in tissue.cells
+        _any_in_tiles(cells, grid, tissue.cell[1] * scale, reach(tissue) * scale) for cells in tissue.cells
     ]
-    return _in_gaps(np.stack(in_cells), grid, tissue.cell[0], fading)
+    return _any_in_gaps(np.stack(in_cells), grid, tissue.cell[0], fading)
 
 
-def _in_tiles(cells: Mask, grid: BlockGrid, size: int, margin: int) -> Mask:
+def _any_in_tiles(cells: Mask, grid: BlockGrid, size: int, margin: int) -> Mask:
     """Return which tiles (row, column) lie within `margin` of marked cells that are `size` pixels wide."""
     for number, axis in enumerate((grid.y, grid.x)):
         begins, ends = axis.supports.T
@@ -172,8 +175,9 @@ def _in_tiles(cells: Mask, grid: BlockGrid, size: int, margin: int) -> Mask:
     return cells
 
 
-def _in_gaps(layers: Mask, grid: BlockGrid, depth: int, margin: int) -> Mask:
+def _any_in_gaps(layers: Mask, grid: BlockGrid, depth: int, margin: int) -> Mask:
     """Return for each gap the union of the layers, `depth` slices deep, that lie within `margin` of it."""
     slices = np.array(getattr(grid.z, "good", range(grid.z.slices)))
-    first, last = slices[: grid.z.gaps], slices[-grid.z.gaps :]
+    first = slices[: grid.z.gaps]
+    last = slices[-grid.z.gaps :]
     return any_in_ranges(layers, (first - margin) // depth, (last + margin) // depth + 1, 0)

@@ -5,7 +5,7 @@ small is simply computed again, and no worker ever waits for another.
 
 A strip is packed into little more than the space of its finished voxels, without changing the result.
 Most values of a tile are only scaled and rounded when the volume is assembled, so the rounded intensity can
-stand in for them. Values that are first mixed with others stay float32: those in seams, in empty regions and
+replace them. Values that are first mixed with others stay float32: those in seams, in empty regions and
 at the border of a tissue mask, those that are made consistent with thick slices, and the uncertainty.
 """
 
@@ -31,7 +31,7 @@ from emdiffuse.runtime.files.atomic import replaced_file
 from emdiffuse.stores.intensity import to_unit
 from emdiffuse.stores.volume import Volume
 
-Packed = Mapping[str, NDArray[Any]]
+PackedStrip = Mapping[str, NDArray[Any]]
 
 
 class Strips:
@@ -47,8 +47,8 @@ class Strips:
 
     def has_all(self, tiles: Iterable[Tile]) -> bool:
         """Return whether tiles are all stored; listing their folders bypasses the stale caches of NFS."""
-        paths = set(map(self._path, tiles))
-        folders = filter(Path.exists, {path.parent for path in paths})
+        paths = {self._path(tile) for tile in tiles}
+        folders = [folder for folder in {path.parent for path in paths} if folder.exists()]
         return paths <= {file for folder in folders for file in folder.iterdir()}
 
     def save(self, tile: Tile, part: Part, box: Box) -> None:
@@ -66,8 +66,8 @@ class Strips:
                 part = unpack(self.plan, content, device)
         except (OSError, EOFError, ValueError, KeyError, zipfile.BadZipFile):
             return None
-        complete = intersect(box, part.box) == box and len(part.values) == len(self.plan.quantities)
-        return part if complete else None
+        is_complete = intersect(box, part.box) == box and len(part.values) == len(self.plan.quantities)
+        return part if is_complete else None
 
     def remove(self, tile: Tile) -> None:
         """Delete the strip of a tile, unless another process has it open on Windows."""
@@ -80,13 +80,13 @@ class Strips:
 
 @torch.inference_mode()
 @device_errors(SMALLER_BATCH)
-def pack(plan: Plan, volume: Volume, tile: Tile, part: Part) -> Packed:
+def pack(plan: Plan, volume: Volume, tile: Tile, part: Part) -> PackedStrip:
     """Return the arrays that represent a part of a tile; `volume` is the plan's input."""
-    (box, values) = part
+    box, values = part
     dtype = volume.array.dtype
     packed = {"corner": np.array([side.start for side in box])}
     if dtype.kind != "f" and not plan.has_consistency:
-        mixed = _mixed(plan, volume, tile, box)
+        mixed = _blended_mask(plan, volume, tile, box)
         restored = values[0].clone(memory_format=torch.contiguous_format)
         values = values[1:]
         pixels = upload(np.flatnonzero(mixed), restored.device)
@@ -98,7 +98,7 @@ def pack(plan: Plan, volume: Volume, tile: Tile, part: Part) -> Packed:
 
 
 @device_errors(SMALLER_BATCH)
-def unpack(plan: Plan, packed: Packed, device: torch.device) -> Part:
+def unpack(plan: Plan, packed: PackedStrip, device: torch.device) -> Part:
     """Return a part that is assembled to the same voxels as the one that was packed."""
     values = packed["values"]
     corner = packed["corner"].tolist()
@@ -111,11 +111,13 @@ def unpack(plan: Plan, packed: Packed, device: torch.device) -> Part:
     return Part(box, upload(values, device))
 
 
-def _mixed(plan: Plan, volume: Volume, tile: Tile, box: Box) -> NDArray[np.bool_]:
+def _blended_mask(plan: Plan, volume: Volume, tile: Tile, box: Box) -> NDArray[np.bool_]:
     """Return the mask (y, x) of the pixels of a box that are blended with other values."""
     grid = plan.grid
     mixed = _in_seams(grid.y, tile.row, box[1])[:, None] | _in_seams(grid.x, tile.column, box[2])
-    return np.asarray(mixed | Fades.of(plan, volume, box[1:]).mixed(grid.z.beside(box[0].start)).numpy())
+    return np.asarray(
+        mixed | Fades.of(plan, volume, box[1:]).blended_mask(grid.z.beside(box[0].start)).numpy()
+    )
 
 
 def _in_seams(axis: TileAxis, number: int, side: slice) -> NDArray[np.bool_]:

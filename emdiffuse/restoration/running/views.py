@@ -1,4 +1,4 @@
-"""Show a network its input as it has learned it, and turn its result back.
+"""Show a network its input in the form that it was trained on, and convert its result back.
 
 The shipped networks know dark membranes best, and noise that is correlated along rows. Bright membranes are
 therefore inverted for them, and slices that were scanned along their columns are transposed.
@@ -20,26 +20,26 @@ Restore = Callable[[Batch, WhiteNoise], tuple[Tensor, Tensor]]
 
 
 class View(NamedTuple):
-    """How a network sees a tile."""
+    """Whether a network sees a tile with inverted contrast, and whether it sees it transposed."""
 
     inverted: bool = False
     transposed: bool = False
 
-    def of_image(self, image: Tensor) -> Tensor:
-        """Turn images (..., y, x) into this view, or back."""
-        return self.of_map(-image if self.inverted else image)
+    def convert_image(self, image: Tensor) -> Tensor:
+        """Convert images (..., y, x) to this view, or back."""
+        return self.convert_map(-image if self.inverted else image)
 
-    def of_map(self, values: Tensor) -> Tensor:
-        """Turn values (..., y, x) whose sign does not follow the contrast into this view, or back."""
+    def convert_map(self, values: Tensor) -> Tensor:
+        """Convert maps (..., y, x), such as deviations, to this view or back; they are never inverted."""
         return values.mT.contiguous() if self.transposed else values
 
-    def of_noise(self, white: WhiteNoise) -> WhiteNoise:
+    def convert_noise(self, white_noise: WhiteNoise) -> WhiteNoise:
         """Return noise that stays with its voxels in this view."""
-        return lambda sample, step: self.of_map(white(sample, step))
+        return lambda sample, step: self.convert_map(white_noise(sample, step))
 
 
 def restore_in_views(
-    restore: Restore, batch: Batch, white: WhiteNoise, views: Sequence[View]
+    restore: Restore, batch: Batch, white_noise: WhiteNoise, views: Sequence[View]
 ) -> tuple[Tensor, Tensor]:
     """Restore a batch whose tiles each have a view.
 
@@ -47,9 +47,9 @@ def restore_in_views(
     """
     results = {}
     for view in dict.fromkeys(views):
-        seen = batch._replace(condition=view.of_image(batch.condition))
-        restored, deviation = restore(seen, view.of_noise(white))
-        results[view] = view.of_image(restored), view.of_map(deviation)
+        oriented = batch._replace(condition=view.convert_image(batch.condition))
+        restored, deviation = restore(oriented, view.convert_noise(white_noise))
+        results[view] = view.convert_image(restored), view.convert_map(deviation)
     if len(results) == 1:
         return results[views[0]]
     restored = torch.stack([results[view][0][n] for n, view in enumerate(views)])

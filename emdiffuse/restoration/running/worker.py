@@ -1,7 +1,7 @@
-"""The restore stage: run the network on one worker's share of a plan.
+"""The restore stage: run the network on one worker's portion of a plan.
 
 A worker writes its shards of the restored volume (`regions`); a shard is done if it exists. If there are too
-few shards, the workers share the tiles instead and store them as strips. The worker that stores the last
+few shards, the workers divide the tiles instead and store them as strips. The worker that stores the last
 tile of a shard writes that shard.
 
 One process cannot keep a GPU busy, so a worker divides its shards among several. They use the same batches,
@@ -40,8 +40,8 @@ from emdiffuse.runtime.progress import Progress, logger
 from emdiffuse.runtime.threads import ahead, background_writer
 from emdiffuse.stores.volume import Volume
 
-SHARDS_PER_WORKER = 2
-"""With fewer busy shards than this for each worker, the workers share the tiles."""
+MIN_SHARDS_PER_WORKER = 2
+"""With fewer busy shards than this for each worker, the workers divide the tiles."""
 
 
 def restore(
@@ -57,15 +57,19 @@ def restore(
     done: Path | None = None,
     processes: int = 1,
 ) -> None:
-    """Restore what is unfinished of the share of `worker` (counted from 1) in a plan.
+    """Restore the unfinished shards of one worker of a plan.
 
-    `model` is the plan's model, if it is already loaded; `compilation` is a mode of `torch.compile`. `reuse`
-    holds tiles of the same restoration that were computed on demand. At the end, the mark `done` is written.
-    Up to so many `processes` share an NVIDIA GPU.
+    * worker, workers: the number of this worker, counted from 1, and the number of all workers.
+    * model: the plan's model, if it is already loaded.
+    * batch: number of tiles per network call; by default it depends on the device.
+    * compilation: a mode of `torch.compile`.
+    * reuse: tiles of the same restoration that were computed on demand.
+    * done: the marker file to write at the end.
+    * processes: maximum number of processes per NVIDIA GPU.
     """
     volume = open_input(plan)
-    for folder, link in ((plan.model, plan.restored_by.inputs[1]), (plan.denoiser, plan.denoiser_link)):
-        if link and model_link(str(folder)).hash != link.hash:
+    for folder, provenance in ((plan.model, plan.restored_by.inputs[1]), (plan.denoiser, plan.denoiser_link)):
+        if provenance and model_link(str(folder)).hash != provenance.hash:
             raise StoreError(f"{folder}: changed since the plan was made; run the stage `plan` again")
     if worker == 1 and not plan.facts.denoising:
         warn_if_noisy(volume, read_description(plan.model), range(plan.slices))
@@ -85,25 +89,30 @@ def _load_model(
 def _write_regions(
     plan: Plan,
     engine: Engine,
-    items: Mapping[Index, float],
+    progress_units: Mapping[Index, float],
     advance: Advance,
-    known: Mapping[Tile, Part] | None = None,
+    known_tiles: Mapping[Tile, Part] | None = None,
     volume: Volume | None = None,
 ) -> None:
-    """Write shards, each of which counts as so many `items` of progress; `known` tiles are reused."""
+    """Write shards, region by region.
+
+    * progress_units: the shards to write, each with the amount of progress that it counts for.
+    * advance: called with each further amount of progress.
+    * known_tiles: tiles that are already computed.
+    """
     volume = volume or open_input(plan)
     shards = Shards(plan)
 
-    def advance_region(total: float, share: float) -> None:
-        advance(share * total)
+    def advance_region(total: float, fraction: float) -> None:
+        advance(fraction * total)
 
-    groups = [list(group) for _, group in groupby(items, region_of)]
+    groups = [list(group) for _, group in groupby(progress_units, region_of)]
     # a region reads its input to choose its tiles; a GPU must not wait for that
     regions = (Region(plan, volume, shards, indices) for indices in groups)
     with ahead(regions, 1) if len(groups) > 1 else nullcontext(regions) as prepared:
         for indices, region in zip(groups, prepared, strict=True):
-            total = sum(items[index] for index in indices)
-            region.restore(engine, known or {}, partial(advance_region, total))
+            total = sum(progress_units[index] for index in indices)
+            region.restore(engine, known_tiles or {}, partial(advance_region, total))
 
 
 class _Worker:
@@ -122,76 +131,91 @@ class _Worker:
         self.strips = Strips(plan, volume)
         self.label = "restoring" if count == 1 else f"restoring, worker {number} of {count}"
 
-    def run(self, known: Mapping[Tile, Part]) -> None:
-        """Restore the worker's share; `known` tiles are reused."""
+    def run(self, known_tiles: Mapping[Tile, Part]) -> None:
+        """Restore the worker's shards; `known_tiles` tiles are reused."""
         assigned = self.shards.owned(self.number, self.count)
-        every = self.shards.owned(1, 1)
-        if has_tile_store(self.plan) and not all(map(self.shards.written, every)):
+        all_shards = self.shards.owned(1, 1)
+        if has_tile_store(self.plan) and not all(self.shards.written(index) for index in all_shards):
             store = TileStore(self.plan, self.volume)
             store.restore(self.engine, self.number, self.count, self.label)
             store.write_shards(assigned)
             return
-        busy = [index for index in every if self.shards.work[index]]
-        if self.count > 1 and len(busy) < SHARDS_PER_WORKER * self.count:
-            chosen = set(assigned).difference(busy).union(self._share_tiles(busy))
-            assigned = [index for index in every if index in chosen]
-        self._write_shards(assigned, known)
+        busy = [index for index in all_shards if self.shards.work[index]]
+        if self.count > 1 and len(busy) < MIN_SHARDS_PER_WORKER * self.count:
+            chosen = set(assigned).difference(busy).union(self._compute_own_tiles(busy))
+            assigned = [index for index in all_shards if index in chosen]
+        self._write_shards(assigned, known_tiles)
 
-    def _write_shards(self, assigned: Sequence[Index], known: Mapping[Tile, Part]) -> None:
+    def _write_shards(self, assigned: Sequence[Index], known_tiles: Mapping[Tile, Part]) -> None:
         pending = [index for index in assigned if not self.shards.written(index)]
         if not pending:
             logger.info("%s: no shard is left to write", self.label)
             return
+
+        # Weight the progress of each shard by its work.
         work = {index: 1 + float(self.shards.work[index]) for index in assigned}  # 1, in case all are blank
-        left = sum(work[index] for index in pending)
+        remaining_work = sum(work[index] for index in pending)
         total = len(assigned)
-        done = min(round(total * (1 - left / sum(work.values()))), total - 1)
+        done = min(round(total * (1 - remaining_work / sum(work.values()))), total - 1)
         tracker = Progress(total, self.label, "shard", done)
-        own, *others = self._divided({index: (total - done) * work[index] / left for index in pending})
+
+        # Divide the shards between this process and its helpers, and write what a helper leaves undone.
+        own, *others = self._divide_among_processes(
+            {index: (total - done) * work[index] / remaining_work for index in pending}
+        )
         write = partial(
-            _write_regions, self.plan, self.engine, advance=tracker.advance, known=known, volume=self.volume
+            _write_regions,
+            self.plan,
+            self.engine,
+            advance=tracker.advance,
+            known_tiles=known_tiles,
+            volume=self.volume,
         )
         with tracker.bar, ExitStack() as running:
             helpers = []
-            for share in others:
+            for portion in others:
                 helper = Helper(
-                    partial(_write_regions, self.plan, self.engine.copy(), share), tracker.advance
+                    partial(_write_regions, self.plan, self.engine.copy(), portion), tracker.advance
                 )
                 helpers.append(running.enter_context(closing(helper)))
             write(own)
-            for helper, share in zip(helpers, others, strict=True):
+            for helper, portion in zip(helpers, others, strict=True):
                 helper.wait()
-                if rest := [index for index in share if not self.shards.written(index)]:
-                    write(dict.fromkeys(rest, (sum(share.values()) - helper.reported) / len(rest)))
+                if rest := [index for index in portion if not self.shards.written(index)]:
+                    write(dict.fromkeys(rest, (sum(portion.values()) - helper.reported) / len(rest)))
 
-    def _divided(self, items: dict[Index, float]) -> list[dict[Index, float]]:
-        """Divide shards, with their items of progress, into a run for each process."""
-        busy = sum(bool(self.shards.work[index]) for index in items)
-        count = min(self.processes, busy // SHARDS_PER_WORKER)
+    def _divide_among_processes(self, progress_units: dict[Index, float]) -> list[dict[Index, float]]:
+        """Divide shards, with their units of progress, into a run for each process."""
+        busy = sum(bool(self.shards.work[index]) for index in progress_units)
+        count = min(self.processes, busy // MIN_SHARDS_PER_WORKER)
         if count > 1:
             count = min(count, self.engine.copies_that_fit(self.plan))
         if count <= 1:
-            return [items]
+            return [progress_units]
         logger.info("%s: %d processes share the GPU", self.label, count)
-        shares: dict[int, dict[Index, float]] = defaultdict(dict)
-        for index, owner in zip(items, owners_of(np.array(list(items.values())), count), strict=True):
-            shares[owner][index] = items[index]
-        return list(shares.values())
+        portions: dict[int, dict[Index, float]] = defaultdict(dict)
+        for index, owner in zip(
+            progress_units, owners_of(np.array(list(progress_units.values())), count), strict=True
+        ):
+            portions[owner][index] = progress_units[index]
+        return list(portions.values())
 
-    def _share_tiles(self, indices: Sequence[Index]) -> list[Index]:
-        """Store this worker's share of the tiles of some shards; return the shards that it can now write."""
+    def _compute_own_tiles(self, indices: Sequence[Index]) -> list[Index]:
+        """Store this worker's portion of the shards' tiles, and return the shards that it can now write."""
         needs = {index: needed_tiles(self.plan, self.volume, self.shards.box(index)) for index in indices}
         tiles = list(dict.fromkeys(chain.from_iterable(needs.values())))
         own = tiles[len(tiles) * (self.number - 1) // self.count : len(tiles) * self.number // self.count]
         self._store_tiles(own)
         without_tiles = [index for index in indices if not needs[index]]
-        helped = (index for index in indices if not set(needs[index]).isdisjoint(own))
-        complete = [index for index in helped if self.strips.has_all(needs[index])]
+        served = (index for index in indices if not set(needs[index]).isdisjoint(own))
+        complete = [index for index in served if self.strips.has_all(needs[index])]
         return complete + without_tiles[self.number - 1 :: self.count]
 
     def _store_tiles(self, tiles: Sequence[Tile]) -> None:
         """Store those parts of tiles as strips that unwritten shards need."""
-        users = {tile: self.shards.unwritten_users(tile) for tile in tiles if tile not in self.strips}
+        users = {
+            tile: self.shards.unwritten_shards_needing(tile) for tile in tiles if tile not in self.strips
+        }
         pending = [tile for tile in users if users[tile]]
         if not pending:
             return
@@ -200,4 +224,4 @@ class _Worker:
         parts = self.engine.compute(self.plan, self.volume, pending, lambda n: tracker.advance(n / calls))
         with tracker.bar, closing(parts), background_writer(self.strips.save) as save:
             for tile, part in zip(pending, parts, strict=True):
-                save(tile, part, self.shards.part_for(tile, users[tile]))
+                save(tile, part, self.shards.needed_box(tile, users[tile]))
