@@ -21,13 +21,13 @@ models:
     datasets: [brain, sections, organelles, neuropil, membranes, fly, cells, textures, validation]
     examples:
       simulated: {sections: 9, organelles: 7, neuropil: 22, membranes: 14, fly: 8, cells: 14, textures: 4}
-      heavy: {brain: 19, sections: 8, organelles: 11}
+      heavy: {brain: 22, sections: 6, organelles: 10}
     patches: {size: 128, overlap: 0.73, limit: 4500, validation: 0.9, validation_datasets: [validation]}
     augmentation: {gain: 0.3, inversion: 0.1}
     network: {reverse_process: true}
     training: &training
       init_from: pretraining/stages/emdiffuse-r
-      steps: 2600
+      steps: 4000
       batch: 4
       mean_share: 1
       loss: even
@@ -35,7 +35,7 @@ models:
       learning_rate: 2.5e-4
       warmup: 30
       ema: 0.995
-      validate_every: 250
+      validate_every: 400
 
   r-steps:
     <<: *stage

@@ -19,7 +19,7 @@ import cv2
 import numpy as np
 from numpy.typing import NDArray
 from scipy.fft import fft2, fftfreq, irfft2, rfft2, rfftfreq
-from scipy.ndimage import convolve1d, gaussian_filter
+from scipy.ndimage import gaussian_filter
 
 from emdiffuse.imaging.resampling import block_means, enlarge
 
@@ -305,7 +305,7 @@ class CoarseScans(Scans):
             self.particles: 1,
             self.lattice: 2,
         }
-        return truths, {self.field: 11, self.clean_field: 9, self.mottle: 3, self.coarse_grain: 8}
+        return truths, {self.field: 11, self.clean_field: 14, self.mottle: 3, self.coarse_grain: 8}
 
     def specimen(self) -> Pair:
         """Return the patch with moderate noise, which is mostly nearly white."""
@@ -381,27 +381,27 @@ class CoarseScans(Scans):
         That blurs tissue and noise alike. A network that has not seen it assumes sharp tissue under
         correlated noise, and so weakens the membranes and keeps the noise.
         """
-        interpolations = choose(self.random, {0: 20, 1: 15, 2: 65})
-        beam = self.random.uniform(1.4, 2.4) if interpolations else self.random.uniform(0, 0.8)
+        interpolations = choose(self.random, {0: 15, 1: 30, 2: 55})
+        beam = self.random.uniform(1.7, 2.9) if interpolations else self.random.uniform(0, 0.8)
         coarse = block_means(gaussian_filter(clean, beam), 2)
-        weakest = 0.32 if interpolations else 0.2  # interpolation removes much of the noise
+        weakest = (0.2, 0.25, 0.34)[interpolations]  # interpolation removes much of the noise
         noise = level * self.between(weakest, 0.5) * self.random.standard_normal(coarse.shape)
+        for _ in range(interpolations):
+            noise = self.interpolated(noise)
         # Stain gives more backscattered electrons and thus more noise, whichever way the contrast is shown.
         slope = self.random.uniform(-1.2, 0.6) / GREY_LEVELS
-        scan: Image = coarse + noise * np.sqrt(np.clip(1 + slope * (coarse - coarse.mean()), 0.25, 4))
-        for _ in range(interpolations):
-            scan = self.interpolated(scan)
-        return enlarge(scan, 2), clean
+        noise *= np.sqrt(np.clip(1 + slope * (coarse - coarse.mean()), 0.25, 4))
+        return enlarge(coarse + noise, 2), clean
 
-    def interpolated(self, scan: Image) -> Image:
-        """Blur a scan as linear interpolation does, by an amount that varies with the local displacement."""
-        for axis in (0, 1):
-            displacement = self.random.random() + 0.2 * self.smooth_field(20)[::2, ::2]
-            fraction = displacement % 1
-            # This kernel is centred, and passes as much of the finest period as the interpolation does.
-            weight = np.minimum(fraction, 1 - fraction) / 2
-            scan = scan + weight * convolve1d(scan, [1, -2, 1], axis)
-        return scan
+    def interpolated(self, noise: Image) -> Image:
+        """Warp noise smoothly. It is blurred most where it moves by half a pixel."""
+        bend = self.between(0.1, 0.6)
+        y, x = (
+            (axis + self.random.random() + bend * self.smooth_field(20)[::2, ::2]).astype(np.float32)
+            for axis in np.indices(noise.shape)
+        )
+        method = choose(self.random, {cv2.INTER_LINEAR: 65, cv2.INTER_CUBIC: 35})
+        return cv2.remap(noise, x, y, method, borderMode=cv2.BORDER_REFLECT).astype(float)
 
 
 def choose(random: np.random.Generator, shares: Mapping[Option, float]) -> Option:
