@@ -27,7 +27,7 @@ models:
     network: {reverse_process: true}
     training: &training
       init_from: pretraining/stages/emdiffuse-r
-      steps: 4000
+      steps: 2800
       batch: 4
       mean_share: 1
       loss: even

@@ -305,7 +305,7 @@ class CoarseScans(Scans):
             self.particles: 1,
             self.lattice: 2,
         }
-        return truths, {self.field: 11, self.clean_field: 14, self.mottle: 3, self.coarse_grain: 8}
+        return truths, {self.field: 11, self.clean_field: 7, self.mottle: 3, self.coarse_grain: 10}
 
     def specimen(self) -> Pair:
         """Return the patch with moderate noise, which is mostly nearly white."""
@@ -363,7 +363,7 @@ class CoarseScans(Scans):
 
     def coarse_grain(self) -> Pair:
         """Return a random field under strongly correlated noise, in which a network would draw membranes."""
-        grain = self.smooth_field(self.random.uniform(0.5, 1.2))
+        grain = self.smooth_field(self.random.uniform(0.35, 1.2))
         grain += self.random.uniform(0, 0.15) * self.smooth_field(0)
         field = self.random.uniform(0, 0.8) * self.filtered(self.field_filter())
         kept_grain = 0.2  # such grain may also be texture
@@ -382,7 +382,7 @@ class CoarseScans(Scans):
         correlated noise, and so weakens the membranes and keeps the noise.
         """
         interpolations = choose(self.random, {0: 15, 1: 30, 2: 55})
-        beam = self.random.uniform(1.7, 2.9) if interpolations else self.random.uniform(0, 0.8)
+        beam = self.random.uniform(1, 2.2) if interpolations else self.random.uniform(0, 0.8)
         coarse = block_means(gaussian_filter(clean, beam), 2)
         weakest = (0.2, 0.25, 0.34)[interpolations]  # interpolation removes much of the noise
         noise = level * self.between(weakest, 0.5) * self.random.standard_normal(coarse.shape)
