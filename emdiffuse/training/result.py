@@ -306,6 +306,7 @@ def _description(run: Run) -> Description:
     init_from = model.training.init_from
     start = read_description(model_folder(init_from)) if init_from else None
     objective = Objective(prediction="flow" if native else "epsilon")
+    is_plain_denoiser = model.task == "emdiffuse-n" and not model.patches.context
     return Description(
         name=provenance.name,
         made=provenance,
@@ -329,7 +330,8 @@ def _description(run: Run) -> Description:
         revision=state.revision,
         prefers_dark_membranes=start is not None and _still_prefers_dark_membranes(patches, start),
         helps_in_narrow_gaps=start is not None and start.helps_in_narrow_gaps,
-        keeps_texture=start is not None and start.keeps_texture and not (model.patches.context or zoom),
+        # In super-resolution, that correction would undo the deblurring that real pairs teach.
+        keeps_texture=is_plain_denoiser and start is not None and start.keeps_texture,
         **_slices_known(patches, model, start),
     )
 

@@ -22,7 +22,7 @@ from scipy.ndimage import gaussian_filter
 from emdiffuse.evaluation.checks.removed import ADDED, Denoiser, sample_noise
 from emdiffuse.evaluation.checks.second_scan import Image
 from emdiffuse.imaging.resampling import back_projected, block_means, enlarge
-from emdiffuse.restoration.corrections.coarse_texture import removal_bound, removed_texture
+from emdiffuse.restoration.corrections.coarse_texture import least_removal, removed_texture
 from emdiffuse.restoration.planning.probes import Window
 
 Enlarger = Callable[[Image], NDArray[np.floating]]
@@ -94,7 +94,7 @@ def _means_of_quarters(image: Image) -> NDArray[np.float64]:
 def _lost_contrast(scan: Image, removed: Image) -> Image:
     """Return the fraction of the fine contrast around each pixel that was removed, beyond the noise."""
     tensors = torch.from_numpy(scan).float(), torch.from_numpy(removed).float()
-    bound = removal_bound([tensors])
+    bound = least_removal([tensors])
     if bound is None:
         return np.zeros_like(scan)
     texture = removed_texture(*tensors, bound).numpy()

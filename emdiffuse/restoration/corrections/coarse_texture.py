@@ -4,6 +4,9 @@ In a coarse scan, cristae and vesicles are as fine as noise, and there is rarely
 `texture` could bound the noise. But a network that removes only noise removes the same spectrum everywhere.
 The cells from which it removes least therefore give the bound, and what it removed beyond that is put back.
 
+The bound is wider the noisier the scan is, as real noise varies with the brightness and with any resampling.
+In a nearly clean scan it is close to zero, so the result averages to the measured pixels.
+
 The conventions are those of `texture`, in pixels of the scan. The bound here includes the finest band.
 """
 
@@ -27,28 +30,31 @@ from emdiffuse.restoration.corrections.texture import (
 
 SCALE = 2
 """The enlargement for which this is made."""
-UNHARMED = 0.15
+UNHARMED_FRACTION = 0.25
 """Fraction of the cells that is taken to lose only noise, in each band."""
-TOLERANCE = 1.25
-"""Factor by which the removed power may exceed that of these cells by chance."""
-SHARPENING = (1.1750, -0.1093, 0.0257, -0.0039)
+MAX_TOLERANCE = 3.0
+"""Factor by which the removed power may exceed that of these cells, if the finest band is all noise."""
+DEBLURRING_KERNEL = (1.1750, -0.1093, 0.0257, -0.0039)
 """One side of the filter that undoes the blur of cubic enlargement followed by binning."""
 
 
 def scan_and_removed(condition: Tensor, restored: Tensor) -> tuple[Tensor, Tensor]:
-    """Return the scan (y, x) that was enlarged to a condition, and what its restoration lacks of it."""
-    scan = _binned(condition)
-    reach = len(SHARPENING) - 1
+    """Recover the scan (y, x) from its enlargement, and return it with what the network removed from it."""
+    scan = _bin(condition)
+    reach = len(DEBLURRING_KERNEL) - 1
     for _ in range(2):  # along x, and along x of the transposed result
         padded = F.pad(scan[None], (reach, reach), mode="replicate")[0]
         shifted = padded.unfold(1, scan.shape[1], 1).unbind(1)
-        terms = (SHARPENING[abs(offset)] * values for offset, values in enumerate(shifted, -reach))
+        terms = (DEBLURRING_KERNEL[abs(offset)] * values for offset, values in enumerate(shifted, -reach))
         scan = sum(terms, torch.zeros_like(scan)).mT
-    return scan, scan - _binned(restored)
+    return scan, scan - _bin(restored)
 
 
-def removal_bound(samples: Sequence[tuple[Tensor, Tensor]]) -> NoiseBound | None:
-    """Return the bound from pairs of a scan and what was removed from it; None if none shows noise."""
+def least_removal(samples: Sequence[tuple[Tensor, Tensor]]) -> NoiseBound | None:
+    """Return what the least changed cells lost, or None if no cell shows noise.
+
+    * samples: pairs of a scan (y, x) and what was removed from it.
+    """
     cells = torch.cat([_cell_powers(*sample).flatten(1) for sample in samples], 1).cpu()
     cells = cells[:, cells.isfinite().all(0) & (cells[-1] > TINY)]
     if not cells.numel():
@@ -56,9 +62,19 @@ def removal_bound(samples: Sequence[tuple[Tensor, Tensor]]) -> NoiseBound | None
     # Padding and clipped regions have no noise to lose.
     cells = cells[:, cells[-1] > QUIET * cells[-1].quantile(0.75)]
     removed, level = cells[:-1], cells[-1]
-    colour = (removed / level).quantile(UNHARMED, 1)
-    least = removed.quantile(UNHARMED, 1)
-    return NoiseBound((TOLERANCE * colour).numpy(), (TOLERANCE * least).numpy())
+    colour = (removed / level).quantile(UNHARMED_FRACTION, 1)
+    least = removed.quantile(UNHARMED_FRACTION, 1)
+    return NoiseBound(colour.numpy(), least.numpy())
+
+
+def removal_bound(samples: Sequence[tuple[Tensor, Tensor]]) -> NoiseBound | None:
+    """Return the most that may be removed as noise; see `least_removal`."""
+    removal = least_removal(samples)
+    if removal is None:
+        return None
+    noise_fraction = removal.colour[-1]  # of the power in the finest band
+    tolerance = MAX_TOLERANCE * noise_fraction
+    return NoiseBound(tolerance * removal.colour, tolerance * removal.least)
 
 
 def removed_texture(scan: Tensor, removed: Tensor, bound: NoiseBound) -> Tensor:
@@ -66,7 +82,7 @@ def removed_texture(scan: Tensor, removed: Tensor, bound: NoiseBound) -> Tensor:
     powers = _cell_powers(scan, removed)
     gains = (1 - bound.at(powers[-1]) / (powers[:-1] + TINY)).clamp(min=0)
     gains = F.interpolate(gains[None].contiguous(), scale_factor=CELL, mode="bilinear")[0]
-    padded = _in_whole_cells(removed)
+    padded = _pad_to_cells(removed)
     bands = split_into_bands(padded)
     finest = padded - bands.sum(0)
     texture = (gains[:-1] * bands).sum(0) + gains[-1] * finest
@@ -80,26 +96,26 @@ def keep_coarse_texture(condition: Tensor, restored: Tensor, bound: NoiseBound |
     if bound is None:
         return restored
     texture = removed_texture(scan, removed, bound)
-    enlarged = _enlarged(texture)
-    return restored + enlarged + _enlarged(texture - _binned(enlarged))  # one round of back-projection
+    enlarged = _enlarge(texture)
+    return restored + enlarged + _enlarge(texture - _bin(enlarged))  # one round of back-projection
 
 
 def _cell_powers(scan: Tensor, removed: Tensor) -> Tensor:
     """Return the pooled powers of the removed part, followed by the level of the noise in the scan."""
-    level = band_powers(_in_whole_cells(scan))[-1:]
-    return pooled(torch.cat([band_powers(_in_whole_cells(removed)), level]))
+    level = band_powers(_pad_to_cells(scan))[-1:]
+    return pooled(torch.cat([band_powers(_pad_to_cells(removed)), level]))
 
 
-def _in_whole_cells(image: Tensor) -> Tensor:
+def _pad_to_cells(image: Tensor) -> Tensor:
     """Extend an image by its mirror image to whole cells; it is at least half a cell wide."""
     height, width = image.shape
     rows = torch.cat([image, image.flip(0)[: -height % CELL]])
     return torch.cat([rows, rows.flip(1)[:, : -width % CELL]], 1)
 
 
-def _binned(image: Tensor) -> Tensor:
+def _bin(image: Tensor) -> Tensor:
     return F.avg_pool2d(image[None], SCALE)[0]
 
 
-def _enlarged(image: Tensor) -> Tensor:
+def _enlarge(image: Tensor) -> Tensor:
     return F.interpolate(image[None, None], scale_factor=SCALE, mode="bicubic")[0, 0]
