@@ -3,7 +3,7 @@
     python docs/figures/draw.py sections long-stack image neighbours diffusion uncertainty
     python docs/figures/draw.py check report view napari
 
-Each figure is written beside this file. Measured pixels of other people's data are never shown: the figures
+Each figure is written beside this file. Measured images of other people are never shown: the figures
 use the files of `emdiffuse samples`, except for `sections`, `long-stack`, `diffusion` and `uncertainty`,
 which show only what was computed from real data. For these, set EMDIFFUSE_DATA to the folder of
 `config/pretrained/README.md`.
@@ -30,6 +30,7 @@ from scipy.ndimage import gaussian_filter, shift
 
 import emdiffuse
 from emdiffuse.acquisition.samples import write_samples
+from emdiffuse.evaluation.baselines import interpolate
 from emdiffuse.imaging.figures import display_range, draw_panel, draw_scale_bar
 from emdiffuse.imaging.resampling import enlarge
 
@@ -73,16 +74,45 @@ def closest_gaussian(image: Image, truth: Image) -> Image:
     return min(smoothed, key=lambda result: np.square(result - truth).mean())
 
 
+def equalised(sections: Image) -> Image:
+    """Return sections that all have the same mean and standard deviation."""
+    means = sections.mean(axis=(1, 2), keepdims=True)
+    deviations = sections.std(axis=(1, 2), keepdims=True)
+    return (sections - means) / deviations * deviations.mean() + means.mean()
+
+
+def typical_plane(difference: Image, axis: int) -> int:
+    """Return the index along an axis of the plane whose mean squared difference is the median."""
+    planes = np.moveaxis(difference, axis, 0)
+    order = np.argsort(np.square(planes).mean(axis=(1, 2)))
+    return int(order[len(order) // 2])
+
+
 def draw_sections() -> None:
-    """Draw real serial sections from above and from the side, interpolated and restored."""
-    sections = tifffile.imread(DATA / "more/mouse_cortex_atum_se_63x480.tif")[12:38, 96:384, 64:416]
-    options = {"instrument": "serial-sections", "voxel_size": CORTEX_VOXEL}
-    restored, linear = (emdiffuse.restore(sections, model, **options) for model in ("vemdiffuse", "linear"))
-    volumes = {"Smoothed interpolation": gaussian_filter(np.asarray(linear, np.float32), (0, 1, 1))}
-    volumes["emdiffuse"] = np.asarray(restored, np.float32)
-    above = {f"{name}, one section": each[60:65, 80:210, 16:-16].mean(0) for name, each in volumes.items()}
-    side = {f"{name}, from the side": each[:, 144, 16:-16] for name, each in volumes.items()}
-    figure = panels([above, side], CORTEX_VOXEL[2])
+    """Draw side views of real serial sections: repeated, interpolated and restored.
+
+    The place is not chosen by eye. The block is the centre of a stack that `vemdiffuse` was not trained on,
+    and each view is the plane in which the result differs from the interpolation by the median amount.
+    """
+    stack = tifffile.imread(DATA / "more/mouse_cortex_atum_se_63x480.tif")
+    centre = stack[17:46, 124:-124, 124:-124]
+    restored = emdiffuse.restore(centre, instrument="serial-sections", voxel_size=CORTEX_VOXEL)
+
+    # All panels start from the same aligned sections, and leave out the margins that the alignment empties.
+    aligned = np.asarray(restored.measured, np.float32)
+    grid = restored.volume.plan.grid.z
+    depth = range(restored.shape[0])
+    inside = np.s_[:, 16:-16, 16:-16]
+    repeated = interpolate(aligned[inside], grid, depth, "nearest")
+    cubic = interpolate(equalised(aligned[inside]), grid, depth, "cubic")
+    result = np.asarray(restored, np.float32)[inside]
+
+    volumes = {"Raw sections": repeated, "Cubic, equalised brightness": cubic, "emdiffuse": result}
+    rows = []
+    for view, axis in (("xz", 1), ("yz", 2)):
+        plane = typical_plane(result - cubic, axis)
+        rows.append({f"{name}, {view}": volume.take(plane, axis) for name, volume in volumes.items()})
+    figure = panels(rows, CORTEX_VOXEL[2])
     figure.supxlabel(CORTEX_CREDIT, fontsize=8)
     figure.savefig(HERE / "sections.png")
 
