@@ -16,7 +16,7 @@ from emdiffuse.runtime.errors import DataError
 PURPOSES = {
     "emdiffuse-n": ("Removes noise from images and stacks. The default.", "scan.tif"),
     "emdiffuse-r": (
-        "Doubles the resolution of images scanned with coarse pixels.",
+        "Halves the pixel size of images scanned with coarse pixels.",
         "coarse.tif --model emdiffuse-r",
     ),
     "vemdiffuse": (

@@ -110,9 +110,9 @@ class Reading(Section):
     )
     auto_correct: bool = added_field(
         True,
-        description="Correct what is detected in the input: leave out blank, repeated and other odd slices "
-        "or frames, allow for the defects of a camera and for offsets between detectors, and restore images "
-        "of a few counts as float32.",
+        description="Correct what is detected in the input: leave out blank, repeated and other faulty "
+        "slices or frames, allow for the defects of a camera and for offsets between detectors, and restore "
+        "images of a few counts as float32.",
     )
     odd_slices: Literal["auto", "correct", "keep"] = added_field(
         "auto",

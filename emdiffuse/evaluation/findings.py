@@ -102,11 +102,16 @@ def _worst_region(finding: Finding, quality: Mapping[str, Any]) -> Region | None
 
 
 def tally(findings: Sequence[Finding]) -> str:
-    """Return the number of findings and of the open ones, in a few words."""
+    """Return the number of defects, and how many of them are still in the result, in a few words."""
     if not findings:
-        return "No findings"
-    still_open = sum(finding.is_open for finding in findings)
-    return f"{plural(len(findings), 'finding')}, {still_open or 'none'} open"
+        return "No defects found"
+    defects = plural(len(findings), "defect")
+    uncorrected = sum(finding.is_open for finding in findings)
+    if not uncorrected:
+        return f"{defects}, corrected or harmless"
+    if uncorrected == len(findings):
+        return f"{defects}, not corrected"
+    return f"{defects}, {uncorrected} not corrected"
 
 
 def findings_by_dataset(results: Path, datasets: Iterable[str]) -> dict[str, list[Finding]]:

@@ -154,7 +154,8 @@ class Finding(Record):
         excluded = slices_of(finding for finding in findings if finding.kind == "excluded")
         setting = f"`without: {as_ranges(excluded.union(self.slices))}`"
         if self.kind == "blurred":
-            return f"An estimate is worse than a moderate blur, so use {setting} only if no membrane shows."
+            reason = "An estimate is worse than a moderate blur"
+            return f"{reason}, so use {setting} only if no membranes are visible."
         return f"To leave {them} out, use {setting}."
 
     def describe(self, findings: Sequence[Finding]) -> str:

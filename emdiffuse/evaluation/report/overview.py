@@ -126,9 +126,9 @@ def soundness(findings: dict[str, list[Finding]]) -> str:
     if not findings:
         return ""
     if names := [name for name in findings if any(finding.is_open for finding in findings[name])]:
-        return f"Some defects of {first_few(names, 5)} are still in the result; see the open findings below."
+        return f"Some defects of {first_few(names, 5)} are still in the result; they are listed below."
     if any(findings.values()):
-        return "There are findings about the slices, but none is open."
+        return "The defects that were found in the slices are corrected or harmless."
     return "No defect was found in the slices."
 
 

@@ -259,11 +259,11 @@ def model_origin(model: Model) -> str:
 
 
 def _unseen(item: Restoration, model: Model) -> str:
-    """Return a clause that the model never saw the ground truth, if that is known."""
+    """Return a clause that the model was not trained on the pixels of the ground truth, if that is known."""
     if model.weights is not None:
         return ""
-    subject = "whose slices between the kept ones" if item.dataset in model.datasets else "which"
-    return f", {subject} the model never saw"
+    subject = "whose slices between the kept ones" if item.dataset in model.datasets else "whose pixels"
+    return f", {subject} were not among its training data"
 
 
 def sentence(restored: RestoredFacts, images: bool) -> list[str]:

@@ -118,6 +118,7 @@ class Stack:
         facts = self.facts
         section: dict[str, Any] = {
             "row": self.row,
+            "slices": self.grid.slices,
             "is_corrected": facts.corrected or facts.destriped or facts.evened,
             "has_missing": bool(facts.missing),
             "is_older": facts.findings is None and not self.is_derived,

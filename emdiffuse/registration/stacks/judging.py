@@ -237,7 +237,7 @@ def describe_drift(quality: Quality, pixel_size: float | None) -> str:
     statement = f"The content drifts by {distance:.0f} {unit} ({distance / len(pairs):.2f} per slice)"
     needed = AMONG_DISPLACED if np.any(quality["regions"]["moves"]) else COMMON_DRIFT
     if total / len(pairs) < needed * quality["scatter"]:
-        return f"{statement}, and as unevenly as oblique tissue does."
+        return f"{statement}, probably because the tissue is oblique."
     return (
         f"{statement} as a whole, which oblique tissue may do too; if the microscope has drifted, add "
         "`--drift remove`, or set `alignment.drift` in a project."

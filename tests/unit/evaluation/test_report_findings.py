@@ -83,7 +83,7 @@ def test_findings_are_the_same_everywhere(folder, capsys):
     assert '<span class="outcome open">' in page
     for text in (capsys.readouterr().err, run("progress"), page.replace("&amp;", "&")):
         assert "5 (s&106.tif) is out of focus" in text and "9 (s&110.tif) is blank" in text
-        assert "without: 1,5" in text and "3 findings, 1 open" in text
+        assert "without: 1,5" in text and "3 defects, 1 not corrected" in text
     rows = rows_of(layout.slice_table(RESULTS, "a"))
     assert [(row["file"], row["finding"], row["result_slice"]) for row in rows if row["action"]] == [
         ("s&102.tif", "excluded", "3"),
