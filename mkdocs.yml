@@ -52,6 +52,7 @@ nav:
   - Explanation:
       - The method: explanation/method.md
       - The rules of the workflow: explanation/pipeline.md
+      - The main objects: explanation/objects.md
       - Diffusion samples and uncertainty: explanation/uncertainty.md
       - Coming from EMDiffuse: explanation/coming-from-emdiffuse.md
   - Reference:
@@ -61,13 +62,14 @@ nav:
       - Training data and trained models: reference/training.md
       - Files and guarantees: reference/files.md
       - Python: reference/api.md
-      - The shipped models: reference/models.md
+      - The pretrained models: reference/models.md
   - Benchmarks:
       - Overview: benchmarks/README.md
       - Isotropic reconstruction: benchmarks/isotropic.md
       - Unusual voxel sizes: benchmarks/voxel-sizes.md
       - Denoising: benchmarks/denoising.md
       - Texture and fine detail: benchmarks/texture.md
+      - Diffusion: benchmarks/diffusion.md
       - Uncertainty: benchmarks/uncertainty.md
       - Does a restoration help?: benchmarks/usefulness.md
       - Training: benchmarks/training.md

@@ -54,7 +54,7 @@ def cards() -> str:
     """Return the model cards as one page, without front matter, earlier versions last."""
     paths = [*sorted((ROOT / CARDS).glob("*/README.md")), ROOT / CARDS / "README.md"]
     texts = (path.read_text(encoding="utf-8").split("---\n", 2)[2] for path in paths)
-    return "# The shipped models\n\n" + "\n".join(re.sub(r"(?m)^(#+ )", r"#\1", text) for text in texts)
+    return "# The pretrained models\n\n" + "\n".join(re.sub(r"(?m)^(#+ )", r"#\1", text) for text in texts)
 
 
 def as_page(text: str, source: str, page: str) -> str:
