@@ -5,8 +5,9 @@
     python -m benchmarks export FOLDER --cluster
 
 A project in FOLDER interpolates simulated slices, and is kept for the next call. Its result is exported by
-whole commands, so imports and checksums count. Wall times need a quiet machine. On a busy one, go by the
-serial part, which is the CPU time of the main thread, and by the gain that Amdahl's law gives for it.
+whole commands, so imports and checksums count. Each command is confined to as many cores as it has threads,
+and its speed-up is over the first number of threads. Wall times need a quiet machine. On a busy one, go by
+the serial part, which is the CPU time of the main thread.
 
 With `--cluster`, the project exports its result in jobs of `--minutes`. If the first job is fast enough to
 write half the bands, it is paused, as by a stalled file system, so that it reaches its limit on any machine.
@@ -47,7 +48,9 @@ SIDE, FACTOR = 4096, 12
 """Pixels along each side of a slice, and the anisotropy factor."""
 RESULT = layout.restored(layout.RESULTS, "stack", "linear")
 MEASURED_COMMAND = """
-import json, time
+import json, os, sys, time
+cores = int(sys.argv[sys.argv.index("--threads") + 1])
+os.sched_setaffinity(0, sorted(os.sched_getaffinity(0))[:cores])
 from benchmarks.support.timing import peak_memory
 from emdiffuse.cli import main
 try:
@@ -112,17 +115,18 @@ def compare_speeds(
 ) -> None:
     """Print the cost of each format, with some numbers of threads and in another checkout."""
     voxels = prod(open_source(store).shape)
-    times = ("wall (s)", "CPU (ns per voxel)", "serial part", "gain from two cores, by Amdahl")
+    times = ("wall (s)", "speed-up", "CPU (ns per voxel)", "serial part")
     table = Table(f"{voxels / 1e9:.1f} gigavoxels", "code", "threads", *times, "memory (MB)", "file (GB)")
     runs = [("this", CHECKOUT, count) for count in threads] + ([("other", beside, 2)] if beside else [])
     for format in formats:
-        for name, checkout, count in runs:
-            usage = measure(checkout, store, layout.exported(folder, "timed", format), count)
-            share = usage.serial / usage.cpu
+        out = layout.exported(folder, "timed", format)
+        usages = [measure(checkout, store, out, count) for _, checkout, count in runs]
+        for (name, _, count), usage in zip(runs, usages, strict=True):
             is_shared = name == "this" and count > 1  # otherwise, the other threads take turns
-            parallel = (f"{share:.0%}", 2 / (1 + share)) if is_shared else (None, None)
+            serial = f"{usage.serial / usage.cpu:.0%}" if is_shared else None
+            speeds = (usage.wall, usages[0].wall / usage.wall, 1e9 * usage.cpu / voxels, serial)
             sizes = (round(usage.megabytes), usage.file_bytes / 1e9)
-            table.row(format, name, count, usage.wall, 1e9 * usage.cpu / voxels, *parallel, *sizes)
+            table.row(format, name, count, *speeds, *sizes)
 
 
 def pause_export(project: Path) -> None:
