@@ -168,7 +168,8 @@ def test_denoiser_trains_on_two_noisy_scans(specimen, tmp_path):
     store = write_pairs(tmp_path / "a.ome.zarr", list(zip(first, second, strict=True)), scans=("one", "two"))
     patches = cut(tmp_path, [store], settings())
     assert (patches.facts.noisy, patches.facts.measured) == ("second scan", False)
-    conditions, targets = patches.read(np.arange(2))  # of one place, in both directions
+    rows = np.flatnonzero((patches.origins[:, :-1] == patches.origins[0, :-1]).all(1))
+    conditions, targets = patches.read(rows)  # of one place, in both directions
     assert np.array_equal(conditions[0], targets[1]) and np.array_equal(conditions[1], targets[0])
     train(tmp_path / "p.zarr", settings(steps=2), "scans", tmp_path / "e", "cpu")
     description = read_description(tmp_path / "e" / "best")
