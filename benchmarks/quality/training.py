@@ -51,7 +51,7 @@ from emdiffuse.imaging.specimen import simulate_specimen
 from emdiffuse.patches.cut import PatchStore, cut_patches
 from emdiffuse.runtime.allocator import keep_freed_memory
 from emdiffuse.training import run as bookkeeping
-from emdiffuse.training.feed import read_batch
+from emdiffuse.training.feed import draw_batch
 from emdiffuse.training.recipes import disturbances_of, fine_tuning, this_cpu
 from emdiffuse.training.train import train
 
@@ -217,12 +217,14 @@ def by_unet(problem: Problem, seconds: float, seed: int) -> float:
     """Train the plain U-Net on the patches of our own recipe, and return its PSNR."""
     model = problem.model(None, {})
     store = PatchStore(problem.patches(model))
-    inner = store.training[store.positions[store.training, 0] > 0]  # not the first gaps of volumes
-    rows = np.random.default_rng(seed).permutation(inner)[:UNET_PATCHES].tolist()
-    batches, targets = zip(*(read_batch(store, row, model.augmentation) for row in rows), strict=True)
-    present = ~batches[0].positions[0].isnan()
-    inputs, positions = torch.cat([batch.condition for batch in batches]), batches[0].positions[0, present]
-    network = train_unet(inputs, torch.cat(targets)[:, present], positions, seconds, seed)
+    at_once = model.but(training=model.training.but(batch=UNET_PATCHES, seed=seed))
+    batch, targets = draw_batch(store, at_once, 0, np.arange(UNET_PATCHES))
+    inner = ~((batch.positions < 0) | (batch.positions > 1)).any(1)  # not the first or last gaps of volumes
+    positions = batch.positions[inner][0]
+    present = ~positions.isnan()
+    network = train_unet(
+        batch.condition[inner], targets[inner][:, present], positions[present], seconds, seed
+    )
     return problem.psnr(problem.restored_by_unet(network))
 
 

@@ -26,6 +26,7 @@ from numpy.typing import NDArray
 
 from emdiffuse.core.boxes import Box
 from emdiffuse.patches.origins import TRAINING, Grid, Origin, PatchSource, balanced_order, sample_tiles
+from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.progress import Progress, logger
 from emdiffuse.runtime.threads import Memo
 from emdiffuse.stores.array import Array, create_array
@@ -83,15 +84,14 @@ class Blocks:
     def share(self, part: int, parts: int, dataset: int | None) -> tuple[list[int], NDArray[np.int64]]:
         """Return the blocks in one of several parts, of one dataset or of all, and the rows of their cells.
 
-        The blocks of each dataset are dealt out in turn, and again if they are fewer than the parts.
+        The blocks are dealt out in turn, and again if they are fewer than the parts.
         """
 
         def deal() -> tuple[list[int], NDArray[np.int64]]:
-            datasets = np.array([origin.dataset for origin in self.origins])
-            groups = [
-                np.flatnonzero(datasets == each) for each in np.unique(datasets) if dataset in (None, each)
+            group = [
+                number for number, origin in enumerate(self.origins) if dataset in (None, origin.dataset)
             ]
-            numbers = [number for group in groups for number in group[part % len(group) :: parts].tolist()]
+            numbers = group[part % max(len(group), 1) :: parts]
             return numbers, np.flatnonzero(np.isin(self.cells[:, 0], numbers))
 
         return self._shares.get((part, parts, dataset), deal)
@@ -147,6 +147,8 @@ def write_blocks(store: Path, sources: Sequence[PatchSource], budget: int) -> se
             values[(slice(written, written + SHARD),)] = pending[:SHARD]
             pending = pending[SHARD:]
             written += SHARD
+    if not origins:
+        raise DataError(f"{sources[0].path}: nearly all training patches are blank; raise `patches.size`")
     length = written + len(pending)
     create((length,), keep_chunks=True)[(slice(written, length),)] = pending
     for name, rows in (("origin", origins), ("layout", layouts), ("cells", cells)):

@@ -12,8 +12,8 @@ Conventions
   are NaN. See `patches.gaps`, and `patches.images` for patches of image pairs, with a single target image.
 * Patches and blocks are drawn from each dataset and factor in proportion to the square root of their number,
   so that small volumes and large factors, with fewer gaps per volume, are not underrepresented.
-* Validation patches never share a voxel with a block. The store also holds larger
-  regions of the validation part (`held_out`).
+* Validation patches never share a voxel with a block. The store also holds larger regions of the validation
+  part (`held_out`).
 * A patch whose standard deviation is below `origins.BLANK` is blank, and is discarded, as is one that
   reaches into padding or beyond a tissue mask.
 * Gaps that are simulated during training (`training.examples`) need whole cubes of a volume. Those of

@@ -3,7 +3,7 @@
 Conventions
 -----------
 * The blocks of one *pool* at a time are in the memory of the device. Most stores are a single pool. A larger
-  one is dealt out to several, which take turns; each has blocks of every dataset.
+  one is dealt out to several, which take turns. For the key `examples`, each has blocks of every dataset.
 * The pool of a step depends only on the store and the settings, so that all devices see the same crops.
 * The images of an example are weighted sums of the planes of its crop, which also makes thick slices.
 """
@@ -53,6 +53,7 @@ class Crops:
         pools = ceil(patches.blocks.size / POOL)
         steps_per_turn = ceil(TURN * POOL / (model.training.batch * self.size**2))
         self.pool = (step // steps_per_turn % pools, pools)
+        self.datasets = tuple(range(len(model.datasets))) if model.examples else (None,)
 
     def choose(self, random: np.random.Generator, count: int, dataset: int | None = None) -> list[Crop]:
         """Choose crops from one dataset, or from all."""
@@ -77,9 +78,8 @@ class Crops:
         planes = self._planes(crops, device)
         condition, target, positions = map(np.stack, zip(*self._weights(crops, planes.shape[1]), strict=True))
         weights = np.nan_to_num(np.concatenate([condition, target], 1)[..., 0])
-        factors, thicknesses = np.transpose(
-            [(crop.block.factor, crop.block.permille / 1000) for crop in crops]
-        )
+        factors = [crop.block.factor for crop in crops]
+        thicknesses = [crop.block.permille / 1000 for crop in crops]
         columns = [upload(np.asarray(part, np.float32), device) for part in (positions, factors, thicknesses)]
         images = (upload(weights, device) @ planes.flatten(2)).unflatten(2, (self.size, self.size))
         batch = Batch(images[:, : condition.shape[1]], *columns)
@@ -88,19 +88,18 @@ class Crops:
 
     def _planes(self, crops: Sequence[Crop], device: torch.device) -> Tensor:
         """Return the planes (N, depth, H, W) of crops; a shallower one repeats its last plane."""
-        values, starts = self.patches.pool.get((self.pool, device), partial(self._load, device))
+        key = (self.pool, self.datasets, device)
+        values, starts = self.patches.pool.get(key, partial(self._load, device))
         table = []
         for number, _, (z, y, x) in crops:
             _, _, height, width, depth, _ = self.patches.blocks.layouts[number]
             table.append((starts[number] + (z * height + y) * width + x, height * width, width, depth - 1))
-        first, per_plane, per_row, last_plane = upload(np.array(table, np.int32).T, device)[
-            ..., None, None, None
-        ]
+        columns = upload(np.array(table, np.int32).T, device)
+        first, per_plane, per_row, last_plane = columns[..., None, None, None]
         planes = torch.arange(max(row[-1] for row in table) + 1, dtype=torch.int32, device=device)
         pixels = torch.arange(self.size, dtype=torch.int32, device=device)
-        index = (
-            first + per_plane * planes[:, None, None].minimum(last_plane) + per_row * pixels[:, None] + pixels
-        )
+        corners = first + per_plane * planes[:, None, None].minimum(last_plane)
+        index = corners + per_row * pixels[:, None] + pixels
         selected: Tensor = values.index_select(0, index.flatten())
         return selected.view(index.shape).float()
 
@@ -110,9 +109,9 @@ class Crops:
         positions = self.patches.blocks.positions
         if positions is not None or not self.model.volumetric:
             cut = Cut(*np.split(identity, [self.patches.condition.shape[1]]))
-            return [
-                cut if positions is None else cut._replace(positions=positions[crop.number]) for crop in crops
-            ]
+            if positions is None:
+                return [cut] * len(crops)
+            return [cut._replace(positions=positions[crop.number]) for crop in crops]
         kinds = [crop.block._replace(dataset=0, z=0, y=0, x=0) for crop in crops]
         gaps = {kind: gap_in(identity, kind, self.model) for kind in set(kinds)}
         return [gaps[kind] for kind in kinds]
@@ -120,7 +119,7 @@ class Crops:
     def _load(self, device: torch.device) -> tuple[Tensor, dict[int, int]]:
         """Return the values of the pool on a device, and where each block starts among them."""
         blocks = self.patches.blocks
-        numbers, _ = blocks.share(*self.pool, None)
+        numbers = [number for dataset in self.datasets for number in blocks.share(*self.pool, dataset)[0]]
         edges = np.cumsum([0, *(blocks.layouts[number].size for number in numbers)]).tolist()
         values = np.empty(edges[-1], np.float16)
         for number, (start, stop) in zip(numbers, pairwise(edges), strict=True):

@@ -10,6 +10,7 @@ from helpers import write_pairs, write_volume
 from learning import model_settings
 
 from emdiffuse.config import Model
+from emdiffuse.config.models import Examples
 from emdiffuse.core.boxes import overlaps
 from emdiffuse.patches.cut import PatchStore, _source, cut_patches
 from emdiffuse.patches.origins import Origin
@@ -118,7 +119,9 @@ def test_pools_of_a_large_store_take_turns_and_need_no_history(specimen, tmp_pat
     model = model.but(training=model.training.but(batch=2000))
     pools = [{crop.number for crop in crops_of_step(patches, model, step)} for step in range(3)]
     assert set.union(*pools) == set(range(len(patches.blocks.origins))) and pools[0] != pools[1]
-    assert all({patches.blocks.origins[number].dataset for number in pool} == {0, 1} for pool in pools)
+    assert sum(map(len, pools)) == len(patches.blocks.origins)
+    of_small = model.but(examples=Examples(recorded={"small": 1}))
+    assert all(draw_batch(patches, of_small, step, np.arange(1))[0].condition.std() > 0 for step in range(3))
     slots = np.arange(4)
     *_, continued = (draw_batch(patches, model, step, slots)[0].condition for step in range(3))
     assert torch.equal(continued, draw_batch(PatchStore(tmp_path / "p"), model, 2, slots)[0].condition)
