@@ -48,10 +48,10 @@ RELATIVE = Measure(
     "frc_ratio",
     "Ring correlation (input = 1)",
     "the resolution by ring correlation, relative to that of the input, or of its nearest slice",
-    2,
-    -1,
+    digits=2,
+    better=-1,
 )
-"""Columns that also need the scores of the plain input."""
+"""A column that also needs the scores of the unprocessed input."""
 MEASURES = {measure.name: measure for metric in METRICS for measure in metric.measures} | {
     RELATIVE.name: RELATIVE
 }

@@ -1,10 +1,10 @@
-"""Base class of metrics, which sum over blocks and then score whole planes.
+"""The base class of metrics, which accumulate sums over blocks and then score whole planes.
 
 Conventions
 -----------
 * A metric stores only *sums*, arrays with one entry per plane (or block) along their first axis, so that
   neither the order nor the number of blocks matters, and metrics of different blocks can be added.
-* An orientation is a set of parallel planes: ``xy``, ``xz``, ``yz``; or ``xyz``, the blocks themselves.
+* An orientation is a set of parallel planes: ``xy``, ``xz`` or ``yz``. ``xyz`` denotes the blocks themselves.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ Image = NDArray[Any]
 Vector = NDArray[np.float64]
 Scores = dict[str, dict[str, Vector]]
 """Values of all planes, by orientation and name; NaN where undefined."""
-Derived = TypeVar("Derived")
+DerivedValue = TypeVar("Derived")
 
 
 @dataclass(frozen=True)
@@ -113,37 +113,37 @@ class Piece:
         self.setting = setting
         self._cache: dict[Callable[[Piece], Any], Any] = {}
 
-    def once(self, make: Callable[[Piece], Derived]) -> Derived:
+    def once(self, make: Callable[[Piece], DerivedValue]) -> DerivedValue:
         """Return `make(self)`, cached so that values of the truth are computed once for all methods."""
         if make not in self._cache:
             self._cache[make] = make(self)
-        value: Derived = self._cache[make]
+        value: DerivedValue = self._cache[make]
         return value
 
     @property
     def centred(self) -> NDArray[np.float32]:
         """All voxels minus the middle of the range, to keep precision in float32."""
-        return self.once(_centred)
+        return self.once(_centred_voxels)
 
     @property
     def planes(self) -> NDArray[np.float32]:
         """Counted planes without margin, minus the middle of the range."""
-        return self.once(_planes)
+        return self.once(_counted_planes)
 
     def plane(self, row: int) -> NDArray[Any]:
-        """Return one counted plane, unchanged."""
+        """Return one counted plane with its original intensities."""
         _, y, x = self.block.own
         return self.values[self.block.counted[0][row], y, x]
 
 
-def _centred(piece: Piece) -> NDArray[np.float32]:
+def _centred_voxels(piece: Piece) -> NDArray[np.float32]:
     centre = piece.setting.centre
     if piece.values.dtype.itemsize <= 2:
         return piece.values.astype(np.float32) - np.float32(centre)
     return (piece.values - centre).astype(np.float32)
 
 
-def _planes(piece: Piece) -> NDArray[np.float32]:
+def _counted_planes(piece: Piece) -> NDArray[np.float32]:
     planes: NDArray[np.float32] = piece.centred[np.ix_(*piece.block.counted)]
     return planes
 
@@ -166,7 +166,7 @@ class Metric(ABC):
         self.sums: dict[str, Vector] = {}
 
     def per_plane(self, *names: str, orientation: str = "xy", entries: tuple[int, ...] = ()) -> None:
-        """Create sums of zeros, with `entries` for each plane of an orientation."""
+        """Create named sums that start at zero, with an array of shape `entries` for each plane."""
         for name in names:
             self.sums[name] = np.zeros((self.setting.lengths[orientation], *entries))
 
@@ -185,5 +185,5 @@ class Metric(ABC):
 
 
 def ratio(numerator: Vector, denominator: Vector) -> Vector:
-    """Divide; NaN where the denominator is zero."""
+    """Divide two arrays, with NaN where the denominator is not positive."""
     return np.divide(numerator, denominator, out=np.full(numerator.shape, np.nan), where=denominator > 0)

@@ -1,7 +1,7 @@
 """Continuity along z: how much neighbouring slices differ, relative to the truth.
 
-Steps between two generated slices, and between a generated slice and a real one, are separate: the second
-reveals a restoration that jumps where it meets the real slices.
+Differences between two generated slices are measured separately from those between a generated and a real
+slice. The latter reveal a restoration that jumps where it meets the real slices.
 """
 
 from __future__ import annotations
@@ -15,22 +15,22 @@ from emdiffuse.evaluation.metrics.base import Measure, Metric, Piece, Scores, Se
 
 
 class Continuity(Metric):
-    """Steps between slices, relative to the truth; volumes only."""
+    """The differences between neighbouring slices, relative to those of the truth; for volumes only."""
 
     measures = (
         Measure(
             "step_ratio",
             "Step between slices (truth = 1)",
             "mean absolute difference of neighbouring generated slices, relative to the truth",
-            2,
-            0,
+            digits=2,
+            better=0,
         ),
         Measure(
             "real_step_ratio",
             "Step to real slices (truth = 1)",
             "the same for a generated slice and the real one beside it, relative to the truth",
-            2,
-            0,
+            digits=2,
+            better=0,
         ),
     )
 
@@ -43,10 +43,11 @@ class Continuity(Metric):
         """Add the steps from generated slices to their neighbours, each step once."""
         if self.setting.images:
             return
-        steps = _steps(ours)
-        true_steps = truth.once(_steps)
+        steps = _slice_differences(ours)
+        true_steps = truth.once(_slice_differences)
         for row, index in zip(block.counted[0], block.places[0], strict=True):
             for neighbour in (row - 1, row + 1):
+                # A step between two generated slices is counted from the later one.
                 if neighbour == len(block.generated) or (neighbour > row and block.generated[neighbour]):
                     continue
                 step = min(row, neighbour)
@@ -58,8 +59,8 @@ class Continuity(Metric):
         return {"xy": {name: ratio(*sums.T) for name, sums in self.sums.items()}}
 
 
-def _steps(piece: Piece) -> Vector:
+def _slice_differences(piece: Piece) -> Vector:
     """Sum the absolute differences of each slice and the next over the counted voxels."""
     _, y, x = piece.block.own
     core = piece.centred[:, y, x]
-    return np.array([np.abs(b - a).sum(dtype=np.float64) for a, b in pairwise(core)])
+    return np.array([np.abs(after - before).sum(dtype=np.float64) for before, after in pairwise(core)])

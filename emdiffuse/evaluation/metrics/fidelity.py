@@ -56,21 +56,21 @@ class Fidelity(Metric):
     """PSNR of planes in all orientations, and NRMSE; for images also PSNR after a linear fit."""
 
     measures = (
-        Measure("psnr", "PSNR (dB)", "dB", 2, 1),
+        Measure("psnr", "PSNR (dB)", "dB", digits=2, better=1),
         Measure(
             "psnr_fitted",
             "PSNR after linear fit (dB)",
             "dB, after a linear fit of the intensities to the truth",
-            2,
-            1,
+            digits=2,
+            better=1,
         ),
-        Measure("nrmse", "NRMSE", "fraction of the root mean square of the truth", 3, -1),
+        Measure("nrmse", "NRMSE", "fraction of the root mean square of the truth", digits=3, better=-1),
     )
 
     def __init__(self, setting: Setting) -> None:
         super().__init__(setting)
-        for name in setting.orientations:
-            self.per_plane(f"error {name}", f"voxels {name}", orientation=name)
+        for orientation in setting.orientations:
+            self.per_plane(f"error {orientation}", f"voxels {orientation}", orientation=orientation)
         self.per_plane("energy")
         if setting.images:
             self.per_plane("moments", entries=(5,))
@@ -78,13 +78,15 @@ class Fidelity(Metric):
     def add(self, ours: Piece, truth: Piece, block: EvaluationBlock) -> None:
         """Add squared errors, summed over every plane."""
         squares = np.square(ours.planes - truth.planes)
-        over_x = squares.sum(axis=2, dtype=np.float64)
-        sums = over_x.sum(axis=1), over_x.sum(axis=0), squares.sum(axis=(0, 1), dtype=np.float64)
-        for name, axis in self.setting.orientations.items():
+        row_sums = squares.sum(axis=2, dtype=np.float64)
+        sums = row_sums.sum(axis=1), row_sums.sum(axis=0), squares.sum(axis=(0, 1), dtype=np.float64)
+        for orientation, axis in self.setting.orientations.items():
             index = block.places[axis]
-            self.sums[f"error {name}"][index] += sums[axis]
-            self.sums[f"voxels {name}"][index] += squares.size / len(index)
-        self.sums["energy"][block.places[0]] += truth.once(_energy)
+            self.sums[f"error {orientation}"][index] += sums[axis]
+            self.sums[f"voxels {orientation}"][index] += squares.size / len(index)
+        self.sums["energy"][block.places[0]] += truth.once(_plane_energies)
+
+        # The linear fit needs the first and second moments of both images.
         if self.setting.images:
             for index, a, b in zip(block.places[0], ours.planes, truth.planes, strict=True):
                 a, b = (plane.ravel().astype(np.float64) for plane in (a, b))
@@ -93,13 +95,13 @@ class Fidelity(Metric):
     def score(self) -> Scores:
         """Return PSNR for all orientations, and the other metrics in xy."""
         scores: Scores = {}
-        for name in self.setting.orientations:
-            mean = ratio(self.sums[f"error {name}"], self.sums[f"voxels {name}"])
-            scores[name] = {"psnr": self._psnr(mean)}
+        for orientation in self.setting.orientations:
+            mean_squared_error = ratio(self.sums[f"error {orientation}"], self.sums[f"voxels {orientation}"])
+            scores[orientation] = {"psnr": self._psnr(mean_squared_error)}
         with np.errstate(divide="ignore", invalid="ignore"):
             scores["xy"]["nrmse"] = np.sqrt(self.sums["error xy"] / self.sums["energy"])
         if self.setting.images:
-            scores["xy"]["psnr_fitted"] = self._psnr(self._fitted())
+            scores["xy"]["psnr_fitted"] = self._psnr(self._error_after_linear_fit())
         return scores
 
     def _psnr(self, error: Vector) -> Vector:
@@ -107,7 +109,7 @@ class Fidelity(Metric):
             values: Vector = 10 * np.log10(self.setting.data_range**2 / error)
         return values
 
-    def _fitted(self) -> Vector:
+    def _error_after_linear_fit(self) -> Vector:
         """Return the mean squared error of every image after the best linear fit to its truth."""
         moments = ratio(self.sums["moments"].T, self.sums["voxels xy"])
         mean, true_mean, square, true_square, product = moments
@@ -118,7 +120,7 @@ class Fidelity(Metric):
         return np.maximum(true_variance - explained, 0)
 
 
-def _energy(truth: Piece) -> Vector:
+def _plane_energies(truth: Piece) -> Vector:
     values = truth.planes.astype(np.float64) + truth.setting.centre
     energy: Vector = np.square(values).sum(axis=(1, 2))
     return energy

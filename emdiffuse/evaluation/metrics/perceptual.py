@@ -2,9 +2,9 @@
 
 Conventions
 -----------
-* See `emdiffuse.evaluation.metrics`. Torchmetrics computes LPIPS, with AlexNet as backbone. Its weights are a
-  file of the user, or torchvision fetches them. If it cannot, LPIPS is NaN, and the report says why.
-* The backbone learned from photographs: the distance compares methods, and guarantees nothing about tissue.
+* See `emdiffuse.evaluation.metrics`. Torchmetrics computes LPIPS, with AlexNet as backbone. The user supplies
+  its weights, or torchvision downloads them. If that fails, LPIPS is NaN, and the report says why.
+* The backbone was trained on photographs, so the distance ranks methods but guarantees nothing about tissue.
 * Torch is imported only if LPIPS is requested.
 """
 
@@ -32,7 +32,7 @@ SMALLEST = 31
 """Side in pixels of the smallest plane that has features at every stage of AlexNet."""
 TIMEOUT = 15
 """Seconds without an answer after which the download is given up; a firewall may never refuse it."""
-LEFT_OUT = (
+LPIPS_SKIPPED_MESSAGE = (
     "LPIPS is left out, because its weights could not be downloaded. To measure it without internet access, "
     f"copy {ALEXNET} to this machine, and give its path as `lpips`."
 )
@@ -80,7 +80,7 @@ class Lpips:
         self._lock = Lock()
 
     def distance(self, image: NDArray[Any], truth: NDArray[Any], low: float, data_range: float) -> float:
-        """Return the distance of two planes, clipped to the intensity range; NaN below `SMALLEST` pixels."""
+        """Return the distance of two planes, clipped to the intensity range; NaN if they are too small."""
         import torch
 
         if min(truth.shape) < SMALLEST:
@@ -94,7 +94,7 @@ class Lpips:
 
 
 def _fetch_backbone() -> Path:
-    """Return the file of AlexNet's weights in PyTorch's cache, and download it unless it is there."""
+    """Return the file of AlexNet's weights in PyTorch's cache, after downloading it if necessary."""
     import torch
     from torchvision.models import AlexNet_Weights
 
@@ -114,13 +114,13 @@ def _lpips(backbone: Path) -> Lpips | None:
     try:
         return Lpips(backbone)
     except DownloadError as error:
-        logger.warning("%s The download failed with: %s", LEFT_OUT, error)
+        logger.warning("%s The download failed with: %s", LPIPS_SKIPPED_MESSAGE, error)
         return None
 
 
 def lpips_note(backbone: Path | None) -> str | None:
     """Return a sentence for the report if LPIPS is requested, but cannot be measured."""
-    return LEFT_OUT if backbone and _lpips(backbone) is None else None
+    return LPIPS_SKIPPED_MESSAGE if backbone and _lpips(backbone) is None else None
 
 
 class Perceptual(Metric):
@@ -128,7 +128,11 @@ class Perceptual(Metric):
 
     measures = (
         Measure(
-            "lpips", "LPIPS", "no unit, 0: equal features in AlexNet, which learned from photographs", 3, -1
+            "lpips",
+            "LPIPS",
+            "no unit, 0: equal features in AlexNet, which learned from photographs",
+            digits=3,
+            better=-1,
         ),
     )
 
@@ -141,11 +145,11 @@ class Perceptual(Metric):
         """Add the distance of every tile, weighted by its size."""
         if self.network is None:
             return
-        scale = (self.setting.low, self.setting.data_range)
+        intensity_range = (self.setting.low, self.setting.data_range)
         for row in block.costly:
             index = block.places[0][row]
             size = ours.planes[row].size
-            distance = self.network.distance(ours.plane(row), truth.plane(row), *scale)
+            distance = self.network.distance(ours.plane(row), truth.plane(row), *intensity_range)
             self.sums["lpips"][index] += distance * size, size
 
     def score(self) -> Scores:

@@ -23,47 +23,47 @@ from numpy.typing import NDArray
 from emdiffuse.evaluation.blocks import EvaluationBlock
 from emdiffuse.evaluation.metrics.base import Image, Measure, Metric, Piece, Scores, Setting, Vector, ratio
 
-Map = NDArray[np.float64]
+FloatArray = NDArray[np.float64]
 Spectrum = NDArray[Any]
 
 HIGH_FREQUENCY = 0.25
 """Lower limit of high frequencies, in cycles per pixel: half the Nyquist frequency."""
 RINGS = 64
 """Number of rings between zero and the Nyquist frequency."""
-THRESHOLD = 1 / 7
+CORRELATION_THRESHOLD = 1 / 7
 """Correlation threshold of the resolution (Rosenthal and Henderson 2003, for two half data sets)."""
-_CENTRES = (np.arange(RINGS) + 0.5) / (2 * RINGS)
+_RING_FREQUENCIES = (np.arange(RINGS) + 0.5) / (2 * RINGS)
 """Frequency of each ring, in cycles per voxel."""
-_FALL = 1e-3
-"""Least fall of the correlation after a maximum that makes it a peak."""
+_MIN_PEAK_DROP = 1e-3
+"""A maximum of the correlation counts as a peak if the curve then drops by at least this much."""
 
 
 @lru_cache(maxsize=16)
-def _window(shape: tuple[int, ...]) -> NDArray[np.float32]:
+def _hann_window(shape: tuple[int, ...]) -> NDArray[np.float32]:
     """Return the Hann window of a plane or box; axes of one voxel are not windowed."""
     along_axes = (np.hanning(length + 2)[1:-1] for length in shape)
     return reduce(np.multiply.outer, along_axes).astype(np.float32)
 
 
 @lru_cache(maxsize=16)
-def _radius(shape: tuple[int, ...]) -> NDArray[np.float32]:
+def _radial_frequencies(shape: tuple[int, ...]) -> NDArray[np.float32]:
     """Return the frequency of every Fourier coefficient of a real transform."""
     axes = [fft.fftfreq(n) for n in shape[:-1]] + [fft.rfftfreq(shape[-1])]
     return np.sqrt(sum(f**2 for f in np.ix_(*axes))).astype(np.float32)
 
 
-def _weight(shape: tuple[int, ...]) -> NDArray[np.float32]:
+def _multiplicities(shape: tuple[int, ...]) -> NDArray[np.float32]:
     """Return how often each coefficient of a flat real transform occurs in the full one: once or twice."""
     length = shape[-1]
     columns = np.arange(length)
     weight = np.bincount(np.minimum(columns, length - columns)).astype(np.float32)  # mirror images coincide
-    return np.broadcast_to(weight, _radius(shape).shape).ravel()
+    return np.broadcast_to(weight, _radial_frequencies(shape).shape).ravel()
 
 
 def spectrum(image: Image) -> Spectrum:
     """Return the real Fourier transform (half spectrum) of a plane or box, windowed, without its mean."""
     values = image.astype(np.float32)
-    transform: Spectrum = fft.rfftn((values - values.mean(dtype=np.float64)) * _window(image.shape))
+    transform: Spectrum = fft.rfftn((values - values.mean(dtype=np.float64)) * _hann_window(image.shape))
     return transform
 
 
@@ -83,19 +83,21 @@ def high_frequency_power(transform: Spectrum, shape: tuple[int, ...]) -> float:
         Normalized by the window's mean square, so that white noise of variance v in a plane gives about 0.8
         v.
     """
-    above, weight, normalization = _fine(shape)
-    fine = transform.ravel()[above]
-    return float((_power(fine) * weight).sum(dtype=np.float64)) / normalization
+    indices, multiplicity, normalization = _high_frequency_coefficients(shape)
+    coefficients = transform.ravel()[indices]
+    return float((_power(coefficients) * multiplicity).sum(dtype=np.float64)) / normalization
 
 
 @lru_cache(maxsize=16)
-def _fine(shape: tuple[int, ...]) -> tuple[NDArray[np.int64], NDArray[np.float32], float]:
+def _high_frequency_coefficients(
+    shape: tuple[int, ...],
+) -> tuple[NDArray[np.int64], NDArray[np.float32], float]:
     """Return the coefficients above `HIGH_FREQUENCY`, how often each occurs, and the normalization."""
-    above = np.flatnonzero(_radius(shape) > HIGH_FREQUENCY)
+    indices = np.flatnonzero(_radial_frequencies(shape) > HIGH_FREQUENCY)
     return (
-        above,
-        _weight(shape)[above],
-        float(np.prod(shape) * (_window(shape).astype(np.float64) ** 2).sum()),
+        indices,
+        _multiplicities(shape)[indices],
+        float(np.prod(shape) * (_hann_window(shape).astype(np.float64) ** 2).sum()),
     )
 
 
@@ -112,7 +114,7 @@ def high_frequency_power_ratio(image: Image, truth: Image) -> float:
     return high_frequency_power(spectrum(image), image.shape) / power if power > 0 else float("nan")
 
 
-def ring_sums(transform: Spectrum, truth: Spectrum, shape: tuple[int, ...]) -> Map:
+def ring_sums(transform: Spectrum, truth: Spectrum, shape: tuple[int, ...]) -> FloatArray:
     """Return the sums over rings from which resolutions are computed; they add up over planes or boxes.
 
     Parameters
@@ -129,13 +131,15 @@ def ring_sums(transform: Spectrum, truth: Spectrum, shape: tuple[int, ...]) -> M
         the first, and the number of coefficients. The mean, and frequencies that the window mixes with it,
         are excluded.
     """
-    inside, ring, weight = _rings(shape)
-    image = transform.take(inside)
-    reference = truth.take(inside)
-    cross = image.real * reference.real + image.imag * reference.imag
+    indices, ring, multiplicity = _ring_coefficients(shape)
+    image = transform.take(indices)
+    reference = truth.take(indices)
+    cross_power = image.real * reference.real + image.imag * reference.imag
     power = _power(image)
-    terms = cross, power, _power(reference), np.sqrt(power), 1
-    return np.array([np.bincount(ring, term * weight, RINGS) for term in terms], float)
+    terms = cross_power, power, _power(reference), np.sqrt(power), 1
+    return np.array(
+        [np.bincount(ring, weights=term * multiplicity, minlength=RINGS) for term in terms], float
+    )
 
 
 def _power(coefficients: Spectrum) -> NDArray[Any]:
@@ -143,15 +147,17 @@ def _power(coefficients: Spectrum) -> NDArray[Any]:
 
 
 @lru_cache(maxsize=16)
-def _rings(shape: tuple[int, ...]) -> tuple[NDArray[np.int64], NDArray[np.int64], NDArray[np.float32]]:
+def _ring_coefficients(
+    shape: tuple[int, ...],
+) -> tuple[NDArray[np.int64], NDArray[np.int64], NDArray[np.float32]]:
     """Return the coefficients (of the flat transform) in rings, their ring, and how often each occurs."""
-    radius = _radius(shape)
+    radius = _radial_frequencies(shape)
     ring = (radius * (2 * RINGS)).astype(np.int64)
-    inside = np.flatnonzero((ring < RINGS) & (radius >= 2 / max(shape)))
-    return inside, ring.ravel()[inside], _weight(shape)[inside]
+    indices = np.flatnonzero((ring < RINGS) & (radius >= 2 / max(shape)))
+    return indices, ring.ravel()[indices], _multiplicities(shape)[indices]
 
 
-def correlation_resolution(sums: Map) -> float:
+def correlation_resolution(sums: FloatArray) -> float:
     """Return the resolution at which the Fourier ring (planes) or shell (boxes) correlation falls below 1/7.
 
     The image is correlated with the truth ring by ring; the crossing is interpolated linearly. An image that
@@ -172,22 +178,24 @@ def correlation_resolution(sums: Map) -> float:
     Saxton and Baumeister 1982, doi 10.1111/j.1365-2818.1982.tb00405.x (rings); Harauz and van Heel 1986,
     Optik 73, 146 (shells); Rosenthal and Henderson 2003, doi 10.1016/j.jmb.2003.07.013 (1/7).
     """
-    cross, power, true_power, _, count = sums
+    cross_power, power, true_power, _, count = sums
     occupied = count > 0
     product = np.sqrt(power[occupied] * true_power[occupied])
     if not product.any():
         return float("nan")
-    curve = np.nan_to_num(ratio(cross[occupied], product))
+    curve = np.nan_to_num(ratio(cross_power[occupied], product))
     curve = np.concatenate([[1.0], curve])
-    frequencies = np.concatenate([[0.0], _CENTRES[occupied]])
-    below = np.flatnonzero(curve < THRESHOLD)
+    frequencies = np.concatenate([[0.0], _RING_FREQUENCIES[occupied]])
+
+    # Interpolate between the first ring below the threshold and the one before it.
+    below = np.flatnonzero(curve < CORRELATION_THRESHOLD)
     if not len(below):
         return 2.0
     crossing = [below[0], below[0] - 1]
-    return float(1 / np.interp(THRESHOLD, curve[crossing], frequencies[crossing]))
+    return float(1 / np.interp(CORRELATION_THRESHOLD, curve[crossing], frequencies[crossing]))
 
 
-def decorrelation_resolution(sums: Map) -> float:
+def decorrelation_resolution(sums: FloatArray) -> float:
     """Return the resolution of an image, without reference, by decorrelation analysis.
 
     The image is correlated with its own phases within a growing circle; the correlation peaks where the
@@ -212,19 +220,19 @@ def decorrelation_resolution(sums: Map) -> float:
     _, power, _, amplitude, count = sums
     # Each row is a Gaussian high-pass filter; the first passes everything.
     widths = [np.inf, *np.geomspace(32, 0.5, 24)]
-    passed = 1 - np.exp(-2 * (np.pi * np.outer(widths, _CENTRES)) ** 2)
+    filter_gains = 1 - np.exp(-2 * (np.pi * np.outer(widths, _RING_FREQUENCIES)) ** 2)
 
     # Correlate each filtered image with its phases, up to each ring.
-    norms = np.sqrt(np.outer(passed**2 @ power, count.cumsum()))
-    curves = np.nan_to_num(ratio(np.cumsum(amplitude * passed, axis=1), norms))
-    finest = _peaks(curves).max()
-    return float(1 / _CENTRES[finest]) if finest else np.nan
+    norms = np.sqrt(np.outer(filter_gains**2 @ power, count.cumsum()))
+    curves = np.nan_to_num(ratio(np.cumsum(amplitude * filter_gains, axis=1), norms))
+    finest = _peak_indices(curves).max()
+    return float(1 / _RING_FREQUENCIES[finest]) if finest else np.nan
 
 
-def _peaks(curves: Map) -> NDArray[np.int64]:
-    """Return the highest maximum of each curve after which it falls by `_FALL`, or 0 if there is none."""
+def _peak_indices(curves: FloatArray) -> NDArray[np.int64]:
+    """Return the index of each curve's highest maximum that a drop follows, or 0 if there is none."""
     highest_so_far = np.maximum.accumulate(curves, axis=1)
-    has_fallen = highest_so_far - curves >= _FALL
+    has_fallen = highest_so_far - curves >= _MIN_PEAK_DROP
     heights = (highest_so_far * has_fallen).max(axis=1, keepdims=True)
     peaks: NDArray[np.int64] = (curves >= heights).argmax(axis=1)
     return peaks
@@ -238,29 +246,29 @@ class Resolution(Metric):
             "frc_resolution",
             "Ring correlation (nm)",
             "nm, where Fourier ring correlation with the truth falls below 1/7",
-            1,
-            -1,
+            digits=1,
+            better=-1,
         ),
         Measure(
             "fsc_resolution",
             "Shell correlation (nm)",
             "nm, where Fourier shell correlation with the truth falls below 1/7",
-            1,
-            -1,
+            digits=1,
+            better=-1,
         ),
         Measure(
             "decorrelation_resolution",
             "Decorrelation (nm)",
             "nm, by decorrelation analysis of the image itself",
-            1,
-            0,
+            digits=1,
+            better=0,
         ),
         Measure(
             "high_frequency_ratio",
             "Fine detail (truth = 1)",
             "spectral power above a quarter of the sampling frequency, relative to the truth",
-            2,
-            0,
+            digits=2,
+            better=0,
         ),
     )
 
@@ -278,7 +286,7 @@ class Resolution(Metric):
             spectra = spectrum(plane), true_spectrum
             self.sums["rings"][index] += ring_sums(*spectra, plane.shape)
             self.sums["power"][index] += [
-                high_frequency_power(each, plane.shape) * plane.size for each in spectra
+                high_frequency_power(transform, plane.shape) * plane.size for transform in spectra
             ]
         if not self.setting.images:
             spectra = _block_spectrum(ours), truth.once(_block_spectrum)
@@ -287,8 +295,8 @@ class Resolution(Metric):
     def score(self) -> Scores:
         """Return resolutions and fine detail in xy, and shell correlation of blocks."""
 
-        def in_nanometres(resolution: Callable[[Map], float], sums: Map) -> Vector:
-            return self.setting.voxel * np.array(list(map(resolution, sums)))
+        def in_nanometres(resolution: Callable[[FloatArray], float], sums: FloatArray) -> Vector:
+            return self.setting.voxel * np.array([resolution(entry) for entry in sums])
 
         rings = self.sums["rings"]
         scores: Scores = {
@@ -304,7 +312,7 @@ class Resolution(Metric):
 
 
 def _plane_spectra(piece: Piece) -> list[Spectrum]:
-    return list(map(spectrum, piece.planes))
+    return [spectrum(plane) for plane in piece.planes]
 
 
 def _block_spectrum(piece: Piece) -> Spectrum:

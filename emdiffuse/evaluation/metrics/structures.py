@@ -3,7 +3,7 @@
 Conventions
 -----------
 * Planes are (rows, columns) of any real dtype, dark on bright as heavy metals stain; masks are boolean.
-  Lengths are in nanometers, `voxel` is the side of a pixel.
+  Lengths are in nanometers, and `voxel` is the side of a pixel.
 * Nothing is tuned by hand: Otsu's threshold is computed for each segmented image, as a user would do. These
   are simple segmentations: their agreement between two images shows whether structures survive, not whether
   either is anatomically correct.
@@ -24,13 +24,15 @@ from emdiffuse.evaluation.metrics.base import Measure, Metric, Piece, Scores, Se
 Mask = NDArray[np.bool_]
 
 STRUCTURES = ("membranes", "dark")
-MEMBRANE, REGION = 8.0, 50.0
-"""Half width of a membrane, and minimum radius of a dark region, in nm."""
-FINEST = 1.5
+MEMBRANE_HALF_WIDTH_NM = 8.0
+"""Half width of a membrane, in nm."""
+MIN_DARK_RADIUS_NM = 50.0
+"""Minimum radius of a dark region, in nm."""
+MIN_RIDGE_SIGMA = 1.5
 """Smallest scale at which ridges are detected, in pixels."""
-RIDGE_AREA = 0.25
-"""Fraction of a plane that `membrane_overlap` takes for membranes."""
-SPECKLE = 4
+RIDGE_AREA_FRACTION = 0.25
+"""Fraction of a plane that `membrane_overlap` treats as membranes."""
+MIN_MEMBRANE_AREA = 4
 """Minimum area of a membrane, in squared widths."""
 
 
@@ -39,10 +41,10 @@ def segment(plane: NDArray[Any], voxel: float) -> dict[str, Mask]:
 
     ``membranes`` are dark ridges: the larger eigenvalue of the Hessian, at the scale of a membrane, exceeds
     Otsu's threshold. ``dark`` regions, such as mitochondria, lie below Otsu's threshold after smoothing and
-    contain a disk of radius `REGION`.
+    contain a disk of radius `MIN_DARK_RADIUS_NM`.
     """
     values = plane.astype(np.float32)
-    return {"membranes": _membranes(values, voxel), "dark": _dark(values, voxel)}
+    return {"membranes": _membrane_mask(values, voxel), "dark": _dark_region_mask(values, voxel)}
 
 
 def membrane_overlap(plane: NDArray[Any], reference: NDArray[Any]) -> float:
@@ -51,42 +53,44 @@ def membrane_overlap(plane: NDArray[Any], reference: NDArray[Any]) -> float:
     Both get the same area of ridges. With a threshold for each, as in `segment`, adding grain to a smooth
     plane would enlarge its mask and could raise the overlap.
     """
-    ridges = (_ridges(values.astype(np.float32), FINEST) for values in (plane, reference))
-    shared, union = overlap(*(ridge > np.quantile(ridge, 1 - RIDGE_AREA) for ridge in ridges))
-    return shared / max(union, 1)
+    ridges = (_ridge_strength(values.astype(np.float32), MIN_RIDGE_SIGMA) for values in (plane, reference))
+    intersection, union = overlap(*(ridge > np.quantile(ridge, 1 - RIDGE_AREA_FRACTION) for ridge in ridges))
+    return intersection / max(union, 1)
 
 
-def _ridges(values: NDArray[np.float32], sigma: float) -> NDArray[np.float32]:
+def _ridge_strength(values: NDArray[np.float32], sigma: float) -> NDArray[np.float32]:
     """Return the strength of dark ridges: the larger eigenvalue of the Hessian, where it is positive."""
     yy, yx, xx = (gaussian_filter(values, sigma, order) for order in ((2, 0), (1, 1), (0, 2)))
     return np.asarray(np.maximum((yy + xx) / 2 + np.sqrt((yy - xx) ** 2 / 4 + yx**2), 0))
 
 
-def _membranes(values: NDArray[np.float32], voxel: float) -> Mask:
+def _membrane_mask(values: NDArray[np.float32], voxel: float) -> Mask:
     """Return dark ridges."""
-    sigma = max(MEMBRANE / voxel, FINEST)
-    ridge = _ridges(values, sigma)
+    sigma = max(MEMBRANE_HALF_WIDTH_NM / voxel, MIN_RIDGE_SIGMA)
+    ridge = _ridge_strength(values, sigma)
     from skimage.morphology import remove_small_objects
 
-    membranes: Mask = remove_small_objects(_above(ridge), max_size=round(SPECKLE * sigma**2))
+    membranes: Mask = remove_small_objects(
+        _above_otsu_threshold(ridge), max_size=round(MIN_MEMBRANE_AREA * sigma**2)
+    )
     return membranes
 
 
-def _dark(values: NDArray[np.float32], voxel: float) -> Mask:
+def _dark_region_mask(values: NDArray[np.float32], voxel: float) -> Mask:
     """Return dark regions, opened by a disk."""
-    radius = REGION / voxel
-    dark = _above(-gaussian_filter(values, radius / 3))
-    core = _distance(dark) > radius
-    return _distance(~core) <= radius if core.any() else core
+    radius = MIN_DARK_RADIUS_NM / voxel
+    dark = _above_otsu_threshold(-gaussian_filter(values, radius / 3))
+    core = _distance_transform(dark) > radius
+    return _distance_transform(~core) <= radius if core.any() else core
 
 
-def _distance(mask: Mask) -> NDArray[np.float32]:
+def _distance_transform(mask: Mask) -> NDArray[np.float32]:
     """Return the distance of every pixel to the nearest pixel outside a mask, in pixels."""
     distance = cv2.distanceTransform(mask.astype(np.uint8), cv2.DIST_L2, cv2.DIST_MASK_PRECISE)
     return np.asarray(distance, np.float32)
 
 
-def _above(values: NDArray[np.float32]) -> Mask:
+def _above_otsu_threshold(values: NDArray[np.float32]) -> Mask:
     """Return the pixels above Otsu's threshold (256 bins); none in a constant image."""
     from skimage.filters import threshold_otsu
 
@@ -107,16 +111,16 @@ class Structures(Metric):
             "membranes_iou",
             "Membranes, IoU",
             "intersection over union of the segmented membranes with those of the truth",
-            3,
-            1,
+            digits=3,
+            better=1,
         ),
         Measure(
             "dark_iou",
             "Dark regions, IoU",
             "intersection over union of the segmented dark regions (mitochondria, dark processes) with the "
             "truth",
-            3,
-            1,
+            digits=3,
+            better=1,
         ),
     )
 
@@ -126,7 +130,9 @@ class Structures(Metric):
 
     def add(self, ours: Piece, truth: Piece, block: EvaluationBlock) -> None:
         """Add intersection and union."""
-        for row, masks, true_masks in zip(block.costly, _segments(ours), truth.once(_segments), strict=True):
+        for row, masks, true_masks in zip(
+            block.costly, _segment_planes(ours), truth.once(_segment_planes), strict=True
+        ):
             for name in STRUCTURES:
                 self.sums[name][block.places[0][row]] += overlap(masks[name], true_masks[name])
 
@@ -135,5 +141,5 @@ class Structures(Metric):
         return {"xy": {f"{name}_iou": ratio(*self.sums[name].T) for name in STRUCTURES}}
 
 
-def _segments(piece: Piece) -> list[dict[str, Mask]]:
+def _segment_planes(piece: Piece) -> list[dict[str, Mask]]:
     return [segment(piece.plane(row), piece.setting.voxel) for row in piece.block.costly]
