@@ -1,1 +1,1 @@
-"""Whether a model helps on the user's own data: tests that need no ground truth."""
+"""Tests that need no ground truth, and show whether a model helps on the user's own data."""

@@ -1,4 +1,4 @@
-"""What the answers of all checks have in common: a verdict, the figures behind it, and advice."""
+"""The base class of the results of all checks: a verdict, the numbers behind it, and advice."""
 
 from __future__ import annotations
 
@@ -13,9 +13,9 @@ RESTORE_AS_CHECKED = "Restore it with the same options."
 
 
 class Answer(ABC):
-    """The result of a check; as text, it is the answer.
+    """The result of a check; `str` gives the text that the user reads.
 
-    A model that the user trained has the result of the `shipped` model on the same regions.
+    For a model that the user trained, `shipped` holds the result of the shipped model on the same regions.
     """
 
     model: str
@@ -29,12 +29,12 @@ class Answer(ABC):
     @property
     @abstractmethod
     def conclusion(self) -> str:
-        """The first sentence of the answer."""
+        """The first sentence of the result: whether the model helps."""
 
     @property
     @abstractmethod
     def sentence(self) -> str:
-        """What was measured."""
+        """A sentence that says what was measured."""
 
     @property
     @abstractmethod
@@ -56,16 +56,18 @@ class Answer(ABC):
         return None if self.shipped is None else self.gain_over(self.shipped, SHIPPED_MODEL)
 
     @property
-    def _switch_to_shipped(self) -> str | None:
+    def _shipped_model_advice(self) -> str | None:
         """The advice for a trained model that is no better than the shipped one."""
         if self.shipped and self.over_shipped and self.over_shipped.outcome in ("worse", "same"):
             return f"Restore it with `--model {self.shipped.model}`."
         return None
 
     def __str__(self) -> str:
-        shipped = [f"{against_shipped(self.over_shipped)}."] if self.over_shipped else []
-        figures = [f"  {gain}" for gain in self.comparisons]
-        return "\n".join([self.conclusion, *figures, *shipped, self.sentence, *self.remarks, self.advice])
+        shipped_lines = [f"{against_shipped(self.over_shipped)}."] if self.over_shipped else []
+        gain_lines = [f"  {gain}" for gain in self.comparisons]
+        return "\n".join(
+            [self.conclusion, *gain_lines, *shipped_lines, self.sentence, *self.remarks, self.advice]
+        )
 
     def _common_json(self) -> dict[str, Any]:
         return {

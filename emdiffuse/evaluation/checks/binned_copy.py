@@ -1,10 +1,10 @@
 """Measure a model that enlarges images, without a finer image.
 
 * A binned copy of the scan is enlarged again, and compared with the scan. That alone would reward a method
-  for keeping the noise, which both share. More noise is therefore added, and what a method passes on of it
-  counts against it (see `removed`). The sum estimates the error against a second, independent scan.
+  for keeping the noise, which both contain. More noise is therefore added, and the part of it that a method
+  lets through counts against it (see `removed`). The sum estimates the error against an independent scan.
 * The scan itself is enlarged too. Binning that result should give the scan back, except for its noise. Noise
-  is lost evenly, so a place that loses much more than the others has lost tissue.
+  is lost evenly, so a region that loses much more than the others has lost tissue.
 """
 
 from __future__ import annotations
@@ -28,15 +28,15 @@ from emdiffuse.restoration.planning.probes import Window
 Enlarger = Callable[[Image], NDArray[np.floating]]
 
 BASELINES = {"cubic": enlarge, "back_projection": back_projected}
-FINE = 1.0
+DETAIL_SIGMA = 1.0
 """Standard deviation in pixels of the Gaussian that removes the fine detail of a scan."""
-NEIGHBOURHOOD = 8.0
-"""Standard deviation in pixels of the Gaussian over which the contrast of a place is measured."""
-EDGE = 4
+CONTRAST_SIGMA = 8.0
+"""Standard deviation in pixels of the Gaussian over which local contrast is measured."""
+IGNORED_BORDER = 4
 """Pixels along the edges of a window that are not scored."""
 
 
-class Errors(NamedTuple):
+class QuarterErrors(NamedTuple):
     """The errors of a method in each quarter of a window.
 
     * against_scan: its mean squared difference from the scan.
@@ -49,17 +49,18 @@ class Errors(NamedTuple):
 
 @dataclass(frozen=True)
 class EnlargedRegion:
-    """What a model makes of a window.
+    """The result of enlarging one window of a scan.
 
     * scan, restored: the window (y, x), and its enlargement.
-    * errors: those of "restored" and of the `BASELINES` on the binned copy.
-    * lost_contrast, centre: the largest fraction of fine contrast that is lost, and where in the scan.
+    * errors: the errors on the binned copy, of "restored" and of each baseline.
+    * lost_contrast: the largest fraction of fine contrast that is lost anywhere in the window.
+    * centre: the pixel (y, x) of the scan at which that loss occurs.
     """
 
     window: Window
     scan: Image
     restored: Image
-    errors: dict[str, Errors]
+    errors: dict[str, QuarterErrors]
     lost_contrast: float
     centre: tuple[int, int]
 
@@ -67,19 +68,27 @@ class EnlargedRegion:
 def measure_enlargement(
     window: Window, scan: Image, model: Enlarger, scale: int, reference: Denoiser
 ) -> EnlargedRegion:
-    """Test a model on an image (y, x); the `reference` denoiser tells its noise from its tissue."""
+    """Test a model that enlarges images.
+
+    * window, scan: the position of the tested image, and its pixels (y, x)
+    * scale: the factor by which the model enlarges
+    * reference: a denoiser that separates the noise of the scan from its tissue
+    """
     height, width = (side // scale * scale for side in scan.shape)
     scan = scan[:height, :width]
     noise, usable, removable = sample_noise(scan, reference)
 
-    def errors_of(method: Enlarger) -> Errors:
+    def method_errors(method: Enlarger) -> QuarterErrors:
         result = method(block_means(scan, scale))
-        passed = (method(block_means(scan + ADDED * noise, scale)) - result) / ADDED
-        shared = passed * noise * usable * (1 + 1 / removable)
-        return Errors(_means_of_quarters((result - scan) ** 2), _means_of_quarters(shared))
+        passed_noise = (method(block_means(scan + ADDED * noise, scale)) - result) / ADDED
+        shared_noise = passed_noise * noise * usable * (1 + 1 / removable)
+        return QuarterErrors(_means_of_quarters((result - scan) ** 2), _means_of_quarters(shared_noise))
 
-    errors = {name: errors_of(partial(method, scale=scale)) for name, method in BASELINES.items()}
-    errors["restored"] = errors_of(model)
+    # Score all methods on the binned copy.
+    errors = {name: method_errors(partial(method, scale=scale)) for name, method in BASELINES.items()}
+    errors["restored"] = method_errors(model)
+
+    # Enlarge the scan itself, and find where it loses the most contrast.
     restored = np.asarray(model(scan), float)
     losses = _lost_contrast(scan, scan - block_means(restored, scale))
     row, column = divmod(int(losses.argmax()), width)
@@ -87,7 +96,7 @@ def measure_enlargement(
 
 
 def _means_of_quarters(image: Image) -> NDArray[np.float64]:
-    halves = np.array_split(image[EDGE:-EDGE, EDGE:-EDGE], 2)
+    halves = np.array_split(image[IGNORED_BORDER:-IGNORED_BORDER, IGNORED_BORDER:-IGNORED_BORDER], 2)
     return np.array([quarter.mean() for half in halves for quarter in np.array_split(half, 2, axis=1)])
 
 
@@ -98,8 +107,10 @@ def _lost_contrast(scan: Image, removed: Image) -> Image:
     if bound is None:
         return np.zeros_like(scan)
     texture = removed_texture(*tensors, bound).numpy()
-    detail, lost = (image - gaussian_filter(image, FINE) for image in (scan, texture))
-    power = gaussian_filter(detail**2, NEIGHBOURHOOD)
+    detail, lost = (image - gaussian_filter(image, DETAIL_SIGMA) for image in (scan, texture))
+    power = gaussian_filter(detail**2, CONTRAST_SIGMA)
     # Without this floor, a trace of loss would count for much where there is nothing to lose.
     floor = np.median(power) / 2 + 1e-12
-    return np.asarray(np.clip(gaussian_filter(lost * detail, NEIGHBOURHOOD) / np.maximum(power, floor), 0, 1))
+    return np.asarray(
+        np.clip(gaussian_filter(lost * detail, CONTRAST_SIGMA) / np.maximum(power, floor), 0, 1)
+    )

@@ -1,4 +1,4 @@
-"""Say how much noise a denoiser removed, what was lost, and what it invents."""
+"""Report how much noise a denoiser removes, what structure it loses, and what it invents."""
 
 from __future__ import annotations
 
@@ -22,23 +22,27 @@ from emdiffuse.evaluation.verdict import Gain, conclusion, overall, percent
 from emdiffuse.imaging.noise import excess_over_white
 from emdiffuse.runtime.wording import plural, significant
 
-MIN_STRUCTURE = 0.1
-"""Share of the fine detail that must be more than noise for its loss to be measured."""
-MIN_REMOVED = 0.25
+MIN_STRUCTURE_FRACTION = 0.1
+"""Fraction of the fine detail that must be more than noise for its loss to be measured."""
+MIN_NOISE_REMOVED = 0.25
 """Fraction of the noise below which a denoiser has left it in place."""
-MAX_INVENTED = 0.04
+MAX_INVENTED_CONTRAST = 0.04
 """Invented detail, as a fraction of the contrast, above which it is visible."""
 MAX_LATTICE_LOSS = 0.3
 """Loss of contrast above which a periodic pattern is reported."""
-NOTED_TEXTURE_LOSS, MAX_TEXTURE_LOSS = 0.25, 0.5
-"""Loss of contrast from which dense texture is pointed out, and from which it counts as erased."""
-ACCURACY, STACK_ACCURACY = 5.0, 0.6
-"""Accuracy of the estimates from single images, in percentage points, and from a stack, in dB."""
-OPTIMISM = 5.0
+MIN_REPORTED_TEXTURE_LOSS = 0.25
+"""Loss of contrast from which dense texture is pointed out."""
+MAX_TEXTURE_LOSS = 0.5
+"""Loss of contrast above which dense texture counts as erased."""
+ACCURACY_POINTS = 5.0
+"""Accuracy of the estimates from single images, in percentage points."""
+STACK_ACCURACY_DB = 0.6
+"""Accuracy of the estimates from a stack, in dB."""
+NETWORK_BIAS_POINTS = 5.0
 """Further points by which the error reduction of a network may be overestimated, unlike that of a filter."""
-DOUBTS = (0.1, 0.5)
-"""The `NoiseCheck.doubt` from which an undecided gain is not stated, and its largest value."""
-FAULTS = {
+DOUBT_LIMITS = (0.1, 0.5)
+"""Two values of `NoiseCheck.doubt`: that above which an undecided gain is not stated, and its maximum."""
+FAULT_CONCLUSIONS = {
     "erases": "{model} erases a periodic pattern in {source}.",
     "smooths": "{model} erases dense texture in {source}.",
     "invents": "{model} invents detail in noise like that of {source}.",
@@ -46,17 +50,17 @@ FAULTS = {
     "unclear": "The test cannot tell whether {model} is better than a Gaussian filter on {source}, whose "
     "fine structure it cannot separate from the noise.",
 }
-"""Conclusions that take the place of the comparison with a Gaussian filter."""
+"""Conclusions that replace the comparison with a Gaussian filter, by outcome."""
 
 
 @dataclass(frozen=True)
 class NoiseCheck(Answer):
-    """The result of testing a denoiser; as text, it is the answer.
+    """The result of testing a denoiser; `str` gives the text that the user reads.
 
-    * source, model: names.
-    * removals: the tested regions; at least one.
-    * gains: for a stack of close slices, see `stack_denoising.compare_denoisers`.
-    * neighbours, strength: these settings of the tested restoration.
+    * source, model: the names of the data and of the model.
+    * removals: the measurements in the tested regions; at least one.
+    * gains: the gains in dB for a stack of close slices; see `stack_denoising.compare_denoisers`.
+    * neighbours, strength: the values of these settings in the tested restoration.
     * pixel_size: in nanometres, if it is known.
     * shipped: the result of the shipped model, if the user trained this one.
     * adaptable: whether the data are a stack that `adapt` can train on.
@@ -89,50 +93,57 @@ class NoiseCheck(Answer):
     @property
     def noise(self) -> float:
         """Standard deviation of the removed part, in grey levels."""
-        variances = [np.var(one.scan - one.restored, where=one.usable) for one in self.removals]
+        variances = [
+            np.var(removal.scan - removal.restored, where=removal.usable) for removal in self.removals
+        ]
         return float(np.sqrt(np.mean(variances)))
 
     @property
     def measurable(self) -> bool:
         """Whether there is enough fine structure beside the noise."""
         detail = sum(removal.unchanged.kept for removal in self.removals)
-        structure = _structure(self.removals, [one.unchanged for one in self.removals], strong_noise=True)
-        return bool(self.second_scans) or structure > MIN_STRUCTURE * detail
+        structure = _structure_power(
+            self.removals, [removal.unchanged for removal in self.removals], strong_noise=True
+        )
+        return bool(self.second_scans) or structure > MIN_STRUCTURE_FRACTION * detail
 
     @cached_property
     def doubt(self) -> float:
-        """Fraction of the apparent noise that may be tissue, by which the lower end of a gain is lowered.
+        """Fraction of the apparent noise that may be tissue; it lowers the lower limit of a gain.
 
         Tissue that is as fine as noise deceives the model and this test alike. It shows only in a spectrum
         that still falls at the highest frequencies, as that of coarse grain does too.
         """
-        return min(excess_over_white(removal.scan for removal in self.removals), DOUBTS[1])
+        return min(excess_over_white(removal.scan for removal in self.removals), DOUBT_LIMITS[1])
 
     @property
     def weakening(self) -> float:
         """Estimated loss of contrast in membranes and other fine structure, 0 to 1."""
-        return float(np.clip(np.mean(_weakening_ends(self.removals)), 0, 1))
+        return float(np.clip(np.mean(_contrast_loss_bounds(self.removals)), 0, 1))
 
     @cached_property
     def limits(self) -> tuple[float, float]:
-        """Lower and upper limit of the `weakening`, widened by its spread among the regions."""
-        (low, high) = sorted(_weakening_ends(self.removals))
+        """Lower and upper limit of the loss of contrast, widened by its spread among the regions."""
+        low, high = sorted(_contrast_loss_bounds(self.removals))
         count = len(self.removals)
         if count > 1:
+            # Widen the limits by their jackknife standard errors.
             subsets = combinations(self.removals, count - 1)
-            errors = np.std([sorted(_weakening_ends(s)) for s in subsets], axis=0) * np.sqrt(count - 1)
-            low, high = low - errors[0], high + errors[1]  # jackknife
+            subset_limits = [sorted(_contrast_loss_bounds(subset)) for subset in subsets]
+            errors = np.std(subset_limits, axis=0) * np.sqrt(count - 1)
+            low = low - errors[0]
+            high = high + errors[1]
         return float(np.clip(low, 0, 1)), float(np.clip(high, 0, 1))
 
     @property
     def worst(self) -> Removal:
-        """The region from which the model takes the most fine structure."""
+        """The region in which the model removes the most fine structure."""
         return max(self.removals, key=_lost_structure)
 
     @property
     def lost_texture(self) -> LostTexture | None:
         """The dense texture that loses the most contrast, if it loses much."""
-        if self.texture is None or self.texture.fraction < NOTED_TEXTURE_LOSS:
+        if self.texture is None or self.texture.fraction < MIN_REPORTED_TEXTURE_LOSS:
             return None
         return self.texture
 
@@ -147,17 +158,17 @@ class NoiseCheck(Answer):
 
     @property
     def gaussian_weakening(self) -> float:
-        """The `weakening` by the filter with `gaussian_sigma`."""
-        lost = [0.0, *(float(np.mean(_weakening_ends(self.removals, sigma))) for sigma in SIGMAS)]
+        """The loss of contrast in fine structure that the filter with `gaussian_sigma` causes."""
+        lost = [0.0, *(float(np.mean(_contrast_loss_bounds(self.removals, sigma))) for sigma in SIGMAS)]
         return float(np.clip(np.interp(self.gaussian_sigma, (0, *SIGMAS), lost), 0, 1))
 
     @property
     def invented(self) -> float | None:
         """The most fine detail drawn into structureless noise, as a fraction of its contrast."""
-        return self._invention.fraction if self._invention else None
+        return self._worst_invention.fraction if self._worst_invention else None
 
     @property
-    def _invention(self) -> Invention | None:
+    def _worst_invention(self) -> Invention | None:
         inventions = [removal.invention for removal in self.removals if removal.invention]
         return max(inventions, key=lambda invention: invention.fraction, default=None)
 
@@ -165,8 +176,8 @@ class NoiseCheck(Answer):
     def lattice(self) -> Lattice | None:
         """The periodic pattern that loses the most contrast, if any loses much."""
         lattices = [removal.lattice for removal in self.removals if removal.lattice]
-        worst = max(lattices, key=lambda lattice: lattice.lost, default=None)
-        return worst if worst and worst.lost > MAX_LATTICE_LOSS else None
+        lattice = max(lattices, key=lambda candidate: candidate.lost, default=None)
+        return lattice if lattice and lattice.lost > MAX_LATTICE_LOSS else None
 
     @cached_property
     def resolutions(self) -> tuple[float, float] | None:
@@ -180,10 +191,10 @@ class NoiseCheck(Answer):
         """
         change = sum(
             strength**2 * response.change
-            + strength * (response.passed - one.unchanged.passed) * (1 + 1 / one.removable)
-            for one, response in zip(self.removals, _responses(self.removals, sigma), strict=True)
+            + strength * (response.passed - removal.unchanged.passed) * (1 + 1 / removal.removable)
+            for removal, response in zip(self.removals, _responses(self.removals, sigma), strict=True)
         )
-        noise = sum(one.unchanged.passed * (1 + 1 / one.removable) / 2 for one in self.removals)
+        noise = sum(removal.unchanged.passed * (1 + 1 / removal.removable) / 2 for removal in self.removals)
         return -100 * change / (noise or 1)
 
     @property
@@ -194,31 +205,36 @@ class NoiseCheck(Answer):
     @property
     def better_gaussian(self) -> float | None:
         """The `best_gaussian` if its estimated error is clearly below the model's, or None."""
-        return self.best_gaussian if self.measurable and self._in_error.outcome == "worse" else None
+        return self.best_gaussian if self.measurable and self._error_gain.outcome == "worse" else None
 
     @property
     def better_strength(self) -> float | None:
         """A `strength` whose estimated error is clearly below that of the tested one, or None."""
         if not (self.strength and self.measurable):
             return None
-        reductions = {s: self.error_reduction(strength=s / self.strength) for s in (0.3, 0.5, 0.7, 1.0)}
+        reductions = {
+            strength: self.error_reduction(strength=strength / self.strength)
+            for strength in (0.3, 0.5, 0.7, 1.0)
+        }
         best = max(reductions, key=reductions.__getitem__)
-        return best if reductions[best] > self.error_reduction() + ACCURACY else None
+        return best if reductions[best] > self.error_reduction() + ACCURACY_POINTS else None
 
     @property
-    def _in_error(self) -> Gain:
+    def _error_gain(self) -> Gain:
         gain = self.error_reduction() - self.error_reduction(self.best_gaussian)
         baseline = f"the best Gaussian (sigma = {self.best_gaussian:g})"
-        return _estimate("error reduction", baseline, gain, doubt=OPTIMISM + 100 * self.doubt)
+        return _gain_with_interval(
+            "error reduction", baseline, gain, doubt=NETWORK_BIAS_POINTS + 100 * self.doubt
+        )
 
     @property
-    def _gaussian(self) -> str:
+    def _gaussian_phrase(self) -> str:
         return f"a Gaussian with sigma = {self.gaussian_sigma:.2g}"
 
     @property
     def comparisons(self) -> list[Gain]:
-        """The `estimates` that say something; a large `doubt` leaves only those that are clear despite it."""
-        if self.doubt <= DOUBTS[0]:
+        """The `estimates` that are worth stating; with a large `doubt`, only those that remain clear."""
+        if self.doubt <= DOUBT_LIMITS[0]:
             return self.estimates
         clear = [gain for gain in self.estimates if gain.outcome != "same"]
         is_decided = overall(clear) == "worse" or clear[:1] == self.estimates[:1]
@@ -229,29 +245,34 @@ class NoiseCheck(Answer):
         """The gains over Gaussian filters in error and in contrast; a stack allows 3-D filters too."""
         if not self.measurable:
             return []
-        kept = 100 * (self.gaussian_weakening - self.weakening)
-        contrast = _estimate("contrast of fine structure", self._gaussian, kept, doubt=100 * self.doubt)
+        contrast_gain = 100 * (self.gaussian_weakening - self.weakening)
+        contrast = _gain_with_interval(
+            "contrast of fine structure", self._gaussian_phrase, contrast_gain, doubt=100 * self.doubt
+        )
         if self.gains is None:
-            return [self._in_error, contrast]
+            return [self._error_gain, contrast]
         best = max(("gaussian_2d", "gaussian_3d"), key=self.gains.__getitem__)
         gain = (self.gains["volume"] if self.neighbours else 0) - self.gains[best]
         doubt = float(10 * np.log10(1 + self.doubt))
-        return [_estimate("PSNR", f"the best {best[-2]}-D Gaussian", gain, STACK_ACCURACY, doubt), contrast]
+        return [
+            _gain_with_interval("PSNR", f"the best {best[-2]}-D Gaussian", gain, STACK_ACCURACY_DB, doubt),
+            contrast,
+        ]
 
     def gain_over(self, other: NoiseCheck, baseline: str) -> Gain:
         """Return the gain over another model that denoised the same regions."""
         gain = self.error_reduction() - other.error_reduction()
-        estimate = _estimate("error reduction", baseline, gain)
+        estimate = _gain_with_interval("error reduction", baseline, gain)
         return estimate if self.measurable else replace(estimate, low=None, high=None)
 
     @property
     def outcome(self) -> str:
-        """The most serious of the `FAULTS`, or else the outcome of the `comparisons` together."""
+        """The most serious of the `FAULT_CONCLUSIONS`, or else the outcome of the `comparisons` together."""
         faults = {
             "erases": self.lattice,
             "smooths": self.texture is not None and self.texture.fraction > MAX_TEXTURE_LOSS,
-            "invents": round(self.invented or 0, 3) > MAX_INVENTED,
-            "ineffective": self.noise_removed < MIN_REMOVED,
+            "invents": round(self.invented or 0, 3) > MAX_INVENTED_CONTRAST,
+            "ineffective": self.noise_removed < MIN_NOISE_REMOVED,
             "unclear": not self.comparisons,
         }
         outcome = overall(self.comparisons)
@@ -262,13 +283,13 @@ class NoiseCheck(Answer):
     @property
     def verdict(self) -> str:
         """The `outcome` if it is a fault or "worse", and otherwise "good"."""
-        return self.outcome if self.outcome in (*FAULTS, "worse") else "good"
+        return self.outcome if self.outcome in (*FAULT_CONCLUSIONS, "worse") else "good"
 
     @property
     def conclusion(self) -> str:
         """The first sentence of the answer: whether the model helps."""
-        if self.outcome in FAULTS:
-            return FAULTS[self.outcome].format(model=self.model, source=self.source)
+        if self.outcome in FAULT_CONCLUSIONS:
+            return FAULT_CONCLUSIONS[self.outcome].format(model=self.model, source=self.source)
         return conclusion(self.model, f"a Gaussian filter on {self.source}", self.comparisons)
 
     @property
@@ -277,8 +298,8 @@ class NoiseCheck(Answer):
         if self.interpolator:
             harmful = self.outcome in ("erases", "smooths", "invents", "worse")
             return "Restore it with `denoise_first: false`." if harmful else RESTORE_AS_CHECKED
-        if self._switch_to_shipped:
-            return self._switch_to_shipped
+        if self._shipped_model_advice:
+            return self._shipped_model_advice
         if self.outcome == "erases":
             return "Use the model only if that pattern is an artefact."
         if self.outcome == "smooths":
@@ -287,7 +308,7 @@ class NoiseCheck(Answer):
             return "Do not trust fine texture in the result."
         if self.better_strength is not None:
             return f"Restore it with `strength: {self.better_strength:g}`, whose estimated error is smaller."
-        if self.gains and not self.neighbours and self.gains["volume"] > STACK_ACCURACY / 2:
+        if self.gains and not self.neighbours and self.gains["volume"] > STACK_ACCURACY_DB / 2:
             gain = f"{self.gains['volume']:+.2f} dB"
             return f"Check again with `--neighbours`, which denoises it as a volume (about {gain})."
         if self._meets_unfamiliar_noise:
@@ -297,19 +318,24 @@ class NoiseCheck(Answer):
             return RESTORE_AS_CHECKED
         if not self.comparisons:
             return "Judge by the picture: the removed part should show no membranes or other tissue."
-        if (reduction := self.error_reduction()) > ACCURACY:
+        if (reduction := self.error_reduction()) > ACCURACY_POINTS:
             return f"Judge by the picture; the model lowers the error of the scan by about {reduction:.0f} %."
         return "Judge by the picture; the test cannot confirm that the model lowers the error."
 
     @property
     def _meets_unfamiliar_noise(self) -> bool:
         """Whether the shipped model leaves noise that a Gaussian removes, which is where training gains."""
-        beaten = self.measurable and self.estimates[0].outcome == "worse"
-        return beaten and self.outcome == "ineffective" and self.strength == 1 and self.shipped is None
+        loses_to_gaussian = self.measurable and self.estimates[0].outcome == "worse"
+        return (
+            loses_to_gaussian
+            and self.outcome == "ineffective"
+            and self.strength == 1
+            and self.shipped is None
+        )
 
     @property
     def sentence(self) -> str:
-        """How much noise was removed."""
+        """A sentence that says how much noise was removed."""
         count = plural(len(self.removals), "region")
         return (
             f"{self.model} removes about {percent(self.noise_removed)} of the noise in {self.source} "
@@ -324,16 +350,17 @@ class NoiseCheck(Answer):
             low, high = (round(100 * end) for end in self.limits)
             remarks = [
                 f"Fine structure loses {percent(self.weakening)} of its contrast ({low} to {high} %). "
-                f"Some loss is unavoidable; {self._gaussian} costs {percent(self.gaussian_weakening)}."
+                f"Some loss is unavoidable; {self._gaussian_phrase} costs {percent(self.gaussian_weakening)}."
             ]
         if self.lost_texture is not None:
             remarks.append(
                 f"Dense texture loses at least {percent(self.lost_texture.fraction)} of its contrast in the "
-                f"region that loses most ({self._place(self.lost_texture)}), which the picture marks."
+                f"region that loses most ({self._describe_position(self.lost_texture)}), "
+                "which the picture marks."
             )
         elif self.measurable and len(self.removals) > 1:
-            remarks[0] += f" Look at the region that loses most ({self._place(self.worst)})."
-        if self.measurable and self.doubt > DOUBTS[0]:
+            remarks[0] += f" Look at the region that loses most ({self._describe_position(self.worst)})."
+        if self.measurable and self.doubt > DOUBT_LIMITS[0]:
             remarks.append("The test cannot tell this grain from fine tissue, so more of it may be lost.")
         if self.lattice is not None:
             remarks.append(
@@ -349,8 +376,8 @@ class NoiseCheck(Answer):
         if self.invented is not None:
             remarks.append(
                 f"In pure noise like that of this image, the model invents detail "
-                f"with {percent(self.invented, 1)} of the contrast; up to {percent(MAX_INVENTED)} is "
-                "hardly visible."
+                f"with {percent(self.invented, 1)} of the contrast; "
+                f"up to {percent(MAX_INVENTED_CONTRAST)} is hardly visible."
             )
         if self.interpolator:
             remarks.append(
@@ -361,36 +388,38 @@ class NoiseCheck(Answer):
 
     def save(self, path: str | Path) -> None:
         """Write a PNG of the region that lost most and of the test for invented detail, beside a Gaussian."""
-        row = partial(denoised_row, sigma=self.better_gaussian or self.gaussian_sigma, model=self.model)
+        make_row = partial(denoised_row, sigma=self.better_gaussian or self.gaussian_sigma, model=self.model)
 
-        def row_of(region: Removal | LostTexture) -> list[Panel]:
-            return row(f"Scan ({self._place(region)})", region.scan, region.restored)
+        def region_row(region: Removal | LostTexture) -> list[Panel]:
+            return make_row(f"Scan ({self._describe_position(region)})", region.scan, region.restored)
 
         rows = []
         if lost := self.lost_texture:
-            rows.append(marked(row_of(lost), lost.centre))
+            rows.append(marked(region_row(lost), lost.centre))
         if self.lattice:
-            rows.append(row_of(next(each for each in self.removals if each.lattice == self.lattice)))
-        if not rows:
-            rows.append(row_of(self.worst))
-        if invention := self._invention:
             rows.append(
-                row("Pure noise: shapes in its result are invented", invention.field, invention.restored)
+                region_row(next(removal for removal in self.removals if removal.lattice == self.lattice))
+            )
+        if not rows:
+            rows.append(region_row(self.worst))
+        if invention := self._worst_invention:
+            rows.append(
+                make_row("Pure noise: shapes in its result are invented", invention.field, invention.restored)
             )
         draw(path, self.conclusion, rows, self.pixel_size)
 
-    def _place(self, region: Removal | LostTexture) -> str:
+    def _describe_position(self, region: Removal | LostTexture) -> str:
         """Return where a tested region begins, or where the lost texture lies, in words."""
         z, y, x = region.window
-        place = f"from row {y.start}, column {x.start}"
+        position = f"from row {y.start}, column {x.start}"
         if isinstance(region, LostTexture):
             row, column = region.centre
-            place = f"around row {y.start + row}, column {x.start + column}"
-        in_stack = any(each.window.z for each in self.removals)
-        return f"slice {z}, {place}" if in_stack else place
+            position = f"around row {y.start + row}, column {x.start + column}"
+        in_stack = any(removal.window.z for removal in self.removals)
+        return f"slice {z}, {position}" if in_stack else position
 
     def as_json(self) -> dict[str, Any]:
-        """Return the figures and sentences as JSON data."""
+        """Return the numbers and sentences as JSON data."""
         lost = self.lost_texture
         worst = lost or self.worst
         return {
@@ -415,8 +444,10 @@ class NoiseCheck(Answer):
         }
 
 
-def _estimate(measure: str, baseline: str, gain: float, accuracy: float = ACCURACY, doubt: float = 0) -> Gain:
-    """Return an estimated gain; its interval is the accuracy of its method, and a `doubt` below that."""
+def _gain_with_interval(
+    measure: str, baseline: str, gain: float, accuracy: float = ACCURACY_POINTS, doubt: float = 0
+) -> Gain:
+    """Return an estimated gain whose interval is the `accuracy` on both sides, extended below by `doubt`."""
     return Gain(measure, baseline, gain, gain - accuracy - doubt, gain + accuracy)
 
 
@@ -431,29 +462,35 @@ def _noise_removed(removals: Sequence[Removal], sigma: float | None = None) -> f
     return max(1 - float(np.sqrt(after / before)), 0.0) if before else 0.0
 
 
-def _structure(removals: Sequence[Removal], responses: Sequence[Response], strong_noise: bool) -> float:
+def _structure_power(removals: Sequence[Removal], responses: Sequence[Response], strong_noise: bool) -> float:
     """Return the power of the fine structure in some responses, without that of the noise.
 
-    With `strong_noise`, the noise is taken to be stronger than what the reference removed, by what it leaves.
+    With `strong_noise`, the noise is scaled up to include the part that the reference denoiser leaves.
     """
     pairs = zip(removals, responses, strict=True)
-    return sum(r.kept - r.kept_noise / (removal.removable if strong_noise else 1) for removal, r in pairs)
+    return sum(
+        response.kept - response.kept_noise / (removal.removable if strong_noise else 1)
+        for removal, response in pairs
+    )
 
 
 def _lost_structure(removal: Removal) -> float:
-    """Return the power of the fine structure that the model removes; unlike a share, it is small in resin."""
-    before = _structure([removal], [removal.unchanged], strong_noise=False)
-    after = _structure([removal], [removal.model], strong_noise=False)
+    """Return the power of the fine structure that the model removes.
+
+    Unlike the fraction that is removed, this is small in empty resin.
+    """
+    before = _structure_power([removal], [removal.unchanged], strong_noise=False)
+    after = _structure_power([removal], [removal.model], strong_noise=False)
     return before - after
 
 
-def _weakening_ends(removals: Sequence[Removal], sigma: float | None = None) -> list[float]:
+def _contrast_loss_bounds(removals: Sequence[Removal], sigma: float | None = None) -> list[float]:
     """Return the loss of fine structure for the strongest and the weakest noise that is plausible."""
     if sigma is None and (scans := [removal.second for removal in removals if removal.second]):
         return [weakening(scans)] * 2
     after = _responses(removals, sigma)
     before = [removal.unchanged for removal in removals]
     return [
-        1 - _structure(removals, after, strong) / max(_structure(removals, before, strong), 1e-30)
+        1 - _structure_power(removals, after, strong) / max(_structure_power(removals, before, strong), 1e-30)
         for strong in (True, False)
     ]

@@ -1,7 +1,7 @@
 """Find the region in which a denoiser erased the most dense texture.
 
-The other tests of a denoiser measure the noise in the window that they test, and so take such texture for
-noise, as the denoiser did. This one bounds the noise by the plainest regions of the slice
+The other tests of a denoiser measure the noise in the window that they test, and so mistake such texture for
+noise, as the denoiser did. This test takes an upper bound on the noise from the plainest regions of the slice
 (`corrections.texture`). The loss that it states is a lower limit.
 """
 
@@ -23,16 +23,21 @@ from emdiffuse.restoration.running.noise_bounds import BLOCK, NoiseBounds
 from emdiffuse.stores.intensity import from_unit, to_unit
 from emdiffuse.stores.volume import Volume
 
-DISTINCT = 2.0
-"""Power of the scan, relative to the bound of its noise, from which there is certainly texture."""
-SEARCHED_BLOCKS = 64
-"""Most blocks that are searched for dense texture."""
-FINE = slice(1, len(CENTRES))
+MIN_TEXTURE_POWER_RATIO = 2.0
+"""Ratio of the scan's power to the bound on its noise above which there is certainly texture."""
+MAX_SEARCHED_BLOCKS = 64
+"""Maximum number of blocks that are searched for dense texture."""
+TEXTURE_BANDS = slice(1, len(CENTRES))
 """The bands that count as texture; the coarsest is left out."""
 
 
 class LostTexture(NamedTuple):
-    """A window before and after denoising, and the `fraction` of the contrast that is lost around a pixel."""
+    """The largest loss of dense texture in a window.
+
+    * scan, restored: the window (y, x) before and after denoising
+    * centre: the pixel (y, x) of the window around which the most contrast is lost
+    * fraction: the fraction of the contrast that is lost there
+    """
 
     window: Window
     scan: Image
@@ -42,14 +47,14 @@ class LostTexture(NamedTuple):
 
 
 class TextureTest:
-    """Judges windows of a volume by the noise of their surroundings."""
+    """Finds dense texture in windows of a volume, by comparing them with the noise of their surroundings."""
 
     def __init__(self, volume: Volume) -> None:
         self.volume = volume
         self.bounds = NoiseBounds()
 
     def densest_windows(self, slices: Sequence[int], side: int, count: int) -> list[Window]:
-        """Return up to `count` windows of some slices, around the places with the densest texture."""
+        """Return up to `count` square windows around the densest texture in the given slices."""
         rows, columns = self.volume.valid
         corners = [
             (z, y, x)
@@ -57,17 +62,17 @@ class TextureTest:
             for y in range(0, rows.stop - CELL + 1, BLOCK)
             for x in range(0, columns.stop - CELL + 1, BLOCK)
         ]
-        spread = np.random.default_rng(0).permutation(corners)[:SEARCHED_BLOCKS].tolist()
-        places = sorted((self._densest_place(*corner) for corner in spread), reverse=True)
+        sampled_corners = np.random.default_rng(0).permutation(corners)[:MAX_SEARCHED_BLOCKS].tolist()
+        candidates = sorted((self._densest_point(*corner) for corner in sampled_corners), reverse=True)
         windows = [
             Window(z, slice_around(y, side, rows), slice_around(x, side, columns))
-            for density, z, y, x in places
-            if density > DISTINCT
+            for density, z, y, x in candidates
+            if density > MIN_TEXTURE_POWER_RATIO
             and self.volume.is_tissue((slice(z, z + 1), slice(y, y + 1), slice(x, x + 1)))
         ]
         return windows[:count]
 
-    def _densest_place(self, z: int, y: int, x: int) -> tuple[float, int, int, int]:
+    def _densest_point(self, z: int, y: int, x: int) -> tuple[float, int, int, int]:
         """Return the highest power in a block relative to the noise, and its slice, row and column."""
         _, height, width = self.volume.array.shape
         sides = slice(y, min(y + BLOCK, height)), slice(x, min(x + BLOCK, width))
@@ -75,17 +80,17 @@ class TextureTest:
         if bound is None:
             return 0.0, z, y, x
         powers = self.bounds.powers(self.volume, z, *sides)
-        excess = (powers[:-1] / bound.at(pooled(powers)[-1]))[FINE].nan_to_num(0.0, 0.0)
+        excess = (powers[:-1] / bound.at(pooled(powers)[-1]))[TEXTURE_BANDS].nan_to_num(nan=0.0, posinf=0.0)
         # The weakest of nine cells counts, because a membrane does not fill them all.
-        density = -F.max_pool2d(-excess, 3, stride=1, padding=1).amin(0)
+        density = -F.max_pool2d(-excess, kernel_size=3, stride=1, padding=1).amin(dim=0)
         row, column = _centre_of_highest(density)
         return float(density.max()), z, y + row, x + column
 
     def as_in_the_slice(self, window: Window, scan: Image, restored: Image) -> Image:
-        """Add the texture to the restoration of a bare window that its surroundings would have saved."""
+        """Put back the texture that the window would have kept if its whole slice had been restored."""
         bound = self.bounds.around(self.volume, window.z, (window.y, window.x))
-        before = self._in_units(window, restored)
-        after = keep_texture(self._in_units(window, scan), before, bound)
+        before = self._to_network_units(window, restored)
+        after = keep_texture(self._to_network_units(window, scan), before, bound)
         if torch.equal(before, after):
             return restored
         image = from_unit(after[None].numpy(), self.volume.intensity.at(window.z))[0]
@@ -93,29 +98,34 @@ class TextureTest:
 
     def worst_loss(self, results: Iterable[tuple[Window, Image, Image]]) -> LostTexture | None:
         """Return the largest loss among windows, each with its scan and restoration; None without any."""
-        losses = filter(None, (self._loss(*result) for result in results))
-        return max(losses, key=lambda loss: loss.fraction, default=None)
+        losses = (self._texture_loss(*result) for result in results)
+        return max((loss for loss in losses if loss), key=lambda loss: loss.fraction, default=None)
 
-    def _loss(self, window: Window, scan: Image, restored: Image) -> LostTexture | None:
+    def _texture_loss(self, window: Window, scan: Image, restored: Image) -> LostTexture | None:
         bound = self.bounds.around(self.volume, window.z, (window.y, window.x))
         if bound is None:
             return None
-        images = [self._in_units(window, scan), self._in_units(window, restored)]
+
+        # Measure the local power in each band: of the scan, of the result, and of the removed part.
+        images = [self._to_network_units(window, scan), self._to_network_units(window, restored)]
         images.append(images[0] - images[1])
         before, after, removed = (pooled(pooled(band_powers(image))) for image in images)
-        noise = bound.at(before[-1])[FINE]
-        texture = (before[FINE] - noise).clamp(min=0)
-        # the covariance of the removed part with the scan, of which the noise explains at most its own power
-        lost = ((before - after + removed)[FINE] / 2 - noise).clamp(min=0)
-        sizes = torch.tensor(CENTRES[FINE])[:, None, None]  # a ring grows with its radius
-        fractions = (sizes * lost).sum(0) / (sizes * texture).sum(0)
-        is_distinct = (before[FINE] / noise).amax(0) > DISTINCT
+        noise = bound.at(before[-1])[TEXTURE_BANDS]
+        texture = (before[TEXTURE_BANDS] - noise).clamp(min=0)
+
+        # The loss is the covariance of the removed part with the scan, minus the most that noise can explain.
+        lost = ((before - after + removed)[TEXTURE_BANDS] / 2 - noise).clamp(min=0)
+        band_weights = torch.tensor(CENTRES[TEXTURE_BANDS])[:, None, None]  # a ring grows with its radius
+        fractions = (band_weights * lost).sum(dim=0) / (band_weights * texture).sum(dim=0)
+
+        # Only cells whose texture clearly exceeds the noise count.
+        is_distinct = (before[TEXTURE_BANDS] / noise).amax(dim=0) > MIN_TEXTURE_POWER_RATIO
         fractions = torch.where(is_distinct, fractions, 0).nan_to_num(0.0).clamp(max=1)
         if not fractions.any():
             return None
         return LostTexture(window, scan, restored, _centre_of_highest(fractions), float(fractions.max()))
 
-    def _in_units(self, window: Window, image: Image) -> Tensor:
+    def _to_network_units(self, window: Window, image: Image) -> Tensor:
         """Return an image in network units, mirrored so that it consists of whole cells."""
         padded = np.pad(image, [(0, -length % CELL) for length in image.shape], "symmetric")
         return torch.from_numpy(to_unit(padded[None], self.volume.intensity.at(window.z))[0])

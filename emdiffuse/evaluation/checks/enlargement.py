@@ -1,4 +1,4 @@
-"""Say whether a model enlarges images better than interpolation does, and what it removes from them."""
+"""Report whether a model enlarges images better than interpolation does, and what it removes from them."""
 
 from __future__ import annotations
 
@@ -25,11 +25,11 @@ MAX_LOST_CONTRAST = 0.12
 
 @dataclass(frozen=True)
 class EnlargementCheck(Answer):
-    """The result of testing a model that enlarges images; as text, it is the answer.
+    """The result of testing a model that enlarges images; `str` gives the text that the user reads.
 
-    * source, model: names.
+    * source, model: the names of the data and of the model.
     * regions: the tested regions; at least one.
-    * pixel_size: that of the scan in nanometres, if it is known.
+    * pixel_size: the pixel size of the scan in nanometres, if it is known.
     * shipped: the result of the shipped model, if the user trained this one.
     """
 
@@ -40,9 +40,14 @@ class EnlargementCheck(Answer):
     shipped: EnlargementCheck | None = None
 
     def errors(self, method: str, noise_weight: float = 1.0) -> NDArray[np.float64]:
-        """Return the mean squared errors of a method, if a fraction of the apparent noise is noise."""
+        """Return the mean squared errors of a method in all quarters of the regions.
+
+        `noise_weight` is the fraction of the apparent noise that is assumed to be real noise.
+        """
         errors = [region.errors[method] for region in self.regions]
-        totals = [each.against_scan + noise_weight * each.shared_noise for each in errors]
+        totals = [
+            region_errors.against_scan + noise_weight * region_errors.shared_noise for region_errors in errors
+        ]
         return np.maximum(np.concatenate(totals), 1e-9)
 
     @cached_property
@@ -59,8 +64,8 @@ class EnlargementCheck(Answer):
 
         return min(BASELINES, key=log_error)
 
-    def _gain(self, other: EnlargementCheck, method: str, name: str) -> Gain:
-        """Return the gain over a method of a check; its interval covers the doubt about the noise."""
+    def _gain_over_method(self, other: EnlargementCheck, method: str, name: str) -> Gain:
+        """Return the gain over a method of a check, with an interval that allows for the uncertain noise."""
         gains = []
         for weight in (1, self.certain_noise):
             ratios = other.errors(method, weight) / self.errors("restored", weight)
@@ -72,11 +77,11 @@ class EnlargementCheck(Answer):
     @cached_property
     def comparisons(self) -> list[Gain]:
         """The gain over the best classical method."""
-        return [self._gain(self, self.baseline, phrase(self.baseline))]
+        return [self._gain_over_method(self, self.baseline, phrase(self.baseline))]
 
     def gain_over(self, other: EnlargementCheck, baseline: str) -> Gain:
         """Return the gain over another model that enlarged the same regions."""
-        return self._gain(other, "restored", baseline)
+        return self._gain_over_method(other, "restored", baseline)
 
     @property
     def gain(self) -> float:
@@ -85,12 +90,12 @@ class EnlargementCheck(Answer):
 
     @property
     def worst(self) -> EnlargedRegion:
-        """The region with the place that loses the most fine contrast."""
+        """The region with the largest local loss of fine contrast."""
         return max(self.regions, key=lambda region: region.lost_contrast)
 
     @property
     def lost_contrast(self) -> float:
-        """Lower limit of the fraction of its fine contrast that the worst place loses."""
+        """Lower limit of the largest local loss of fine contrast, as a fraction."""
         return self.worst.lost_contrast
 
     @property
@@ -112,7 +117,7 @@ class EnlargementCheck(Answer):
 
     @property
     def sentence(self) -> str:
-        """What was measured."""
+        """A sentence that says what was measured."""
         return (
             f"A binned copy of {self.source} was enlarged again ({plural(len(self.regions), 'region')}), and "
             "compared with the original; keeping its noise does not count as a gain."
@@ -120,19 +125,21 @@ class EnlargementCheck(Answer):
 
     @property
     def remarks(self) -> list[str]:
-        """The gain over the other classical method, and the loss in the worst place."""
-        others = [self._gain(self, name, phrase(name)) for name in BASELINES if name != self.baseline]
+        """The gain over the other classical method, and the largest local loss of contrast."""
+        others = [
+            self._gain_over_method(self, name, phrase(name)) for name in BASELINES if name != self.baseline
+        ]
         return [
             *(f"The gain over {gain.rival} is {gain.amount} ({gain.interval})." for gain in others),
-            f"When the image itself is enlarged, the worst place ({self._place}) loses at least "
+            f"When the image itself is enlarged, the worst place ({self._worst_position}) loses at least "
             f"{percent(self.lost_contrast)} of its fine contrast; the picture marks it.",
         ]
 
     @property
     def advice(self) -> str:
         """What to do next."""
-        if self._switch_to_shipped:
-            return self._switch_to_shipped
+        if self._shipped_model_advice:
+            return self._shipped_model_advice
         if self.smooths:
             return "Look at the marked region; if its texture is tissue, restore it with `strength: 0.5`."
         if self.verdict == "better":
@@ -144,21 +151,22 @@ class EnlargementCheck(Answer):
         return "Judge by the picture: the removed part should show no membranes or other tissue."
 
     @property
-    def _place(self) -> str:
+    def _worst_position(self) -> str:
         z, y, x = self.worst.window
         row, column = self.worst.centre
-        place = f"around row {y.start + row}, column {x.start + column}"
+        position = f"around row {y.start + row}, column {x.start + column}"
         in_stack = any(region.window.z for region in self.regions)
-        return f"slice {z}, {place}" if in_stack else place
+        return f"slice {z}, {position}" if in_stack else position
 
     def save(self, path: str | Path) -> None:
         """Write a PNG of the worst region beside its back-projection, with what was removed."""
         scale = len(self.worst.restored) // len(self.worst.scan)
-        row = enlarged_row(f"Scan ({self._place})", self.worst, self.model)
-        draw(path, self.conclusion, [row], self.pixel_size and self.pixel_size / scale)
+        row = enlarged_row(f"Scan ({self._worst_position})", self.worst, self.model)
+        pixel_size = self.pixel_size / scale if self.pixel_size else self.pixel_size
+        draw(path, self.conclusion, [row], pixel_size)
 
     def as_json(self) -> dict[str, Any]:
-        """Return the figures and sentences as JSON data."""
+        """Return the numbers and sentences as JSON data."""
         return {
             "kind": "binned copy",
             **self._common_json(),

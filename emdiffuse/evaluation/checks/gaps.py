@@ -1,4 +1,4 @@
-"""Say whether a model fills the gaps of a volume better than interpolation.
+"""Report whether a model fills the gaps of a volume better than interpolation.
 
 * The gain in PSNR is the mean over the windows of the ratio of squared errors against the measured slices,
   in dB. Blur does well in it, so the overlap of membranes with those of the measured slices counts too.
@@ -30,23 +30,25 @@ from emdiffuse.evaluation.verdict import Gain, conclusion, overall, percent
 from emdiffuse.restoration.planning.probes import Window
 from emdiffuse.runtime.wording import plural, significant
 
-SIGNIFICANT = 2.0
+MIN_STANDARD_ERRORS = 2.0
 """Standard errors by which interpolation must be better in a region for the model to have failed there."""
 MARGIN = 0.1
 """Fraction of the error of interpolation by which it must be better there."""
-LARGE, UNEXPLAINED = 2.5, 0.8
-"""Multiple of the typical error, and fraction of the contrast, that the error has where slices are unlike."""
-NARROW = 3
+UNUSUAL_ERROR_RATIO = 2.5
+"""A slice is unlike its neighbours where its error exceeds the typical error by this factor."""
+UNUSUAL_CONTRAST_FRACTION = 0.8
+"""Its error must also exceed this fraction of its own variance there."""
+NARROW_SPACING = 3
 """Slice spacing in pixels below which the test, with its wider gaps, overestimates the gain."""
-HIDDEN = 0.3
+MIN_MASKED_GAIN_DB = 0.3
 """Gain in dB that the noise of the measured slices must hide to be mentioned."""
 
 
 @dataclass(frozen=True)
 class GapCheck(Answer):
-    """The result of a test on left-out slices; as text, it is the answer.
+    """The result of a test on left-out slices; `str` gives the text that the user reads.
 
-    * source, model: names.
+    * source, model: the names of the data and of the model.
     * factor: slice spacing of the volume, in pixels.
     * compared: the left-out slices beside their estimates; at least one.
     * side: a side view at the real spacing, if there are gaps to fill; see `side_view`.
@@ -70,20 +72,23 @@ class GapCheck(Answer):
     def errors(self) -> dict[str, NDArray[np.float64]]:
         """Mean squared error of each method in each window."""
         names = self.compared[0].errors
-        return {name: np.maximum([one.errors[name].mean() for one in self.compared], 1e-9) for name in names}
+        return {
+            name: np.maximum([comparison.errors[name].mean() for comparison in self.compared], 1e-9)
+            for name in names
+        }
 
     @cached_property
     def baseline(self) -> str:
         """The best interpolation for this volume."""
-        return self._best_of(self.errors.keys() - {"restored"})
+        return self._method_with_least_error(self.errors.keys() - {"restored"})
 
-    def _best_of(self, names: set[str]) -> str:
+    def _method_with_least_error(self, names: set[str]) -> str:
         return min(sorted(names), key=lambda name: float(np.log(self.errors[name]).mean()))
 
     @cached_property
     def gains(self) -> NDArray[np.float64]:
         """Gain over the best interpolation in each window, in dB."""
-        return _decibels(self.errors[self.baseline], self.errors["restored"])
+        return _gain_in_decibels(self.errors[self.baseline], self.errors["restored"])
 
     @property
     def gain(self) -> float:
@@ -104,22 +109,27 @@ class GapCheck(Answer):
     @cached_property
     def comparisons(self) -> list[Gain]:
         """The gains in PSNR and in the overlap of membranes, each over the best interpolation in it."""
-        overlaps = {name: np.array([one.overlaps[name] for one in self.compared]) for name in self.errors}
+        overlaps = {
+            name: np.array([comparison.overlaps[name] for comparison in self.compared])
+            for name in self.errors
+        }
         restored = overlaps.pop("restored")
         best = max(overlaps, key=lambda name: overlaps[name].mean())
         return [
-            Gain.of_regions("PSNR", interpolation(self.baseline), self.gains),
-            Gain.of_regions("membrane overlap", interpolation(best), restored - overlaps[best]),
+            Gain.of_regions("PSNR", interpolation_phrase(self.baseline), self.gains),
+            Gain.of_regions("membrane overlap", interpolation_phrase(best), restored - overlaps[best]),
         ]
 
     def gain_over(self, other: GapCheck, baseline: str) -> Gain:
         """Return the gain in PSNR over another model that restored the same slices."""
-        return Gain.of_regions("PSNR", baseline, _decibels(other.errors["restored"], self.errors["restored"]))
+        return Gain.of_regions(
+            "PSNR", baseline, _gain_in_decibels(other.errors["restored"], self.errors["restored"])
+        )
 
     @property
     def over_linear(self) -> Gain:
         """The gain over plain linear interpolation, the only baseline that a command writes."""
-        gains = _decibels(self.errors["linear"], self.errors["restored"])
+        gains = _gain_in_decibels(self.errors["linear"], self.errors["restored"])
         return Gain.of_regions("PSNR", phrase("linear"), gains)
 
     @property
@@ -129,9 +139,11 @@ class GapCheck(Answer):
 
     @property
     def clean_gain(self) -> float | None:
-        """Gain in dB without this noise, from the sums of all windows; None if little else is left."""
-        clean = [float(self.errors[name].mean()) - self.noise**2 for name in (self.baseline, "restored")]
-        return None if min(clean) < 0.1 * self.noise**2 else float(_decibels(*clean))
+        """Gain in dB after subtracting the noise from the mean errors; None if they are nearly all noise."""
+        clean_errors = [
+            float(self.errors[name].mean()) - self.noise**2 for name in (self.baseline, "restored")
+        ]
+        return None if min(clean_errors) < 0.1 * self.noise**2 else float(_gain_in_decibels(*clean_errors))
 
     @cached_property
     def worse(self) -> list[Window]:
@@ -141,9 +153,13 @@ class GapCheck(Answer):
             restored = comparison.errors["restored"]
             interpolated = comparison.errors[self.baseline]
             for window, part in comparison.parts():
-                lost = restored[part] - interpolated[part]
-                error = lost.std(ddof=1) / np.sqrt(lost.size) if lost.size > 1 else 0.0
-                if lost.mean() > max(SIGNIFICANT * error, MARGIN * interpolated[part].mean()):
+                excess_error = restored[part] - interpolated[part]
+                standard_error = (
+                    excess_error.std(ddof=1) / np.sqrt(excess_error.size) if excess_error.size > 1 else 0.0
+                )
+                if excess_error.mean() > max(
+                    MIN_STANDARD_ERRORS * standard_error, MARGIN * interpolated[part].mean()
+                ):
                     windows.append(window)
         return windows
 
@@ -153,14 +169,21 @@ class GapCheck(Answer):
 
         Smoothing does not count: it lowers the error of an unrelated slice merely by erasing the estimate.
         """
-        plain = self._best_of(self.errors.keys() - {"restored", "smoothed"})
-        least = [np.minimum(one.errors["restored"], one.errors[plain]) for one in self.compared]
-        typical = np.median([errors.mean() for errors in least])
+        plain_method = self._method_with_least_error(self.errors.keys() - {"restored", "smoothed"})
+        least_errors = [
+            np.minimum(comparison.errors["restored"], comparison.errors[plain_method])
+            for comparison in self.compared
+        ]
+        typical_error = np.median([errors.mean() for errors in least_errors])
         return [
             window
-            for comparison, errors in zip(self.compared, least, strict=True)
+            for comparison, errors in zip(self.compared, least_errors, strict=True)
             for window, part in comparison.parts()
-            if errors[part].mean() > max(LARGE * typical, UNEXPLAINED * comparison.contrast[part].mean())
+            if errors[part].mean()
+            > max(
+                UNUSUAL_ERROR_RATIO * typical_error,
+                UNUSUAL_CONTRAST_FRACTION * comparison.contrast[part].mean(),
+            )
         ]
 
     @property
@@ -170,12 +193,12 @@ class GapCheck(Answer):
 
     @property
     def verdict(self) -> str:
-        """Return "better", "worse" or "unclear", for the model against interpolation."""
+        """The verdict on the model against interpolation: "better", "worse" or "unclear"."""
         return self.outcome if self.outcome in ("better", "worse") else "unclear"
 
     @property
     def conclusion(self) -> str:
-        """Return the first sentence of the answer: whether the model helps."""
+        """The first sentence of the result: whether the model helps."""
         sentence = conclusion(self.model, f"the best interpolation of {self.source}", self.comparisons)
         if self.section and self.smooths:
             kept = percent(self.section.kept)
@@ -189,7 +212,7 @@ class GapCheck(Answer):
 
     @property
     def sentence(self) -> str:
-        """Return what was measured."""
+        """A sentence that says what was measured."""
         return (
             f"Slices of {self.source} were left out and restored in {plural(len(self.compared), 'region')}, "
             "across gaps twice as wide as the real ones; the ranges are 95 % intervals."
@@ -197,11 +220,11 @@ class GapCheck(Answer):
 
     @property
     def advice(self) -> str:
-        """Return what to do next; `adapt` is never advised, because it gains too little on gaps."""
+        """What to do next; `adapt` is never advised, because it gains too little on gaps."""
         if self.displaced:
             return "The slices are not aligned, which limits all methods: check again with `--instrument`."
-        if self._switch_to_shipped:
-            return self._switch_to_shipped
+        if self._shipped_model_advice:
+            return self._shipped_model_advice
         if self.model == "linear":
             return "This model only interpolates: try `--model vemdiffuse`."
         if self.smooths:
@@ -216,9 +239,9 @@ class GapCheck(Answer):
 
     @property
     def remarks(self) -> list[str]:
-        """Return what else the user should know, one sentence each."""
+        """What else the user should know, one sentence each."""
         remarks = []
-        if self.factor < NARROW and self.verdict == "better":
+        if self.factor < NARROW_SPACING and self.verdict == "better":
             remarks.append(
                 f"The gaps to fill are half as wide as in this test: with slices only {self.factor:.2g} "
                 "pixels apart, expect a much smaller gain."
@@ -228,17 +251,17 @@ class GapCheck(Answer):
                 "The model may look sharper, but across these gaps its detail is not measurably closer to "
                 "the truth. The real gaps are easier, and the side view shows them."
             )
-        if self.clean_gain is not None and abs(self.clean_gain) > abs(self.gain) + HIDDEN:
+        if self.clean_gain is not None and abs(self.clean_gain) > abs(self.gain) + MIN_MASKED_GAIN_DB:
             remarks.append(
                 f"The noise of the measured slices (sigma = {significant(self.noise)}) masks part of the "
                 f"difference; corrected for it, the gain in PSNR is {self.clean_gain:+.2f} dB."
             )
         if self.worse and self.verdict != "worse":
-            remarks.append(f"Interpolation has the smaller error in {_listed(self.worse)}.")
+            remarks.append(f"Interpolation has the smaller error in {_list_windows(self.worse)}.")
         if self.unusual:
             remarks.append(
-                f"No method restores {_listed(self.unusual)}: the slice is unlike its neighbours, as after "
-                "damage or a jump."
+                f"No method restores {_list_windows(self.unusual)}: the slice is unlike its neighbours, "
+                "as after damage or a jump."
             )
         return remarks
 
@@ -255,7 +278,7 @@ class GapCheck(Answer):
         draw(path, heading, rows, self.pixel_size)
 
     def as_json(self) -> dict[str, Any]:
-        """Return the figures and sentences as JSON data."""
+        """Return the numbers and sentences as JSON data."""
         places = [
             {**comparison.window.as_json(), "gain": round(gain, 3)}
             for comparison, gain in zip(self.compared, self.gains.tolist(), strict=True)
@@ -275,16 +298,16 @@ class GapCheck(Answer):
         }
 
 
-def interpolation(baseline: str) -> str:
+def interpolation_phrase(baseline: str) -> str:
     """Return the name of a baseline of this test in a sentence."""
     return "smoothed interpolation" if baseline == "smoothed" else phrase(baseline)
 
 
-def _decibels(baseline: Any, restored: Any) -> NDArray[np.float64]:
+def _gain_in_decibels(baseline: Any, restored: Any) -> NDArray[np.float64]:
     return np.asarray(10 * np.log10(baseline / restored), np.float64)
 
 
-def _listed(windows: Sequence[Window]) -> str:
+def _list_windows(windows: Sequence[Window]) -> str:
     """Return the positions of windows in words, at most three."""
     named = "; ".join(map(str, windows[:3]))
     return f"{named}; and {len(windows) - 3} more regions" if len(windows) > 3 else named

@@ -5,7 +5,7 @@ Conventions
 * Around each window every second slice is kept, so that the gap is twice as wide as the gaps that the model
   is to fill. A slice in the middle is restored and interpolated from the same kept slices.
 * Errors are mean squared differences from the measured slice, in squared grey levels. Its noise is part of
-  each error, but is independent of both estimates; `gaps` states what follows from that.
+  each error, but is independent of both estimates; `gaps` explains the consequences.
 * The model sees the kept slices as the same tissue at half the number of slices (`metrics.left_out`).
 """
 
@@ -34,19 +34,21 @@ from emdiffuse.restoration.planning.grids import slice_grid
 from emdiffuse.restoration.planning.probes import Window
 from emdiffuse.stores.volume import Volume
 
-KEPT = 4
+KEPT_PER_SIDE = 4
 """Kept slices on each side of the left-out one."""
-MARGIN = 16
+IGNORED_BORDER = 16
 """Pixels at the sides of a window that are not compared, because the network sees nothing beyond them."""
-FEWEST = 3
+MIN_QUARTER_BLOCKS = 3
 """Minimum number of blocks along each side of a quarter of a window."""
-WIDEST = 2.8
+MAX_SMOOTHING_SIGMA = 2.8
 """Largest sigma of the smoothing, in pixels; more would lower the error only by erasing the tissue."""
-DEPTH, ROWS = 96, 64
-"""Height of a side view, and rows that the methods see around it, in voxels."""
+SIDE_VIEW_DEPTH = 96
+"""Height of a side view, in voxels."""
+SIDE_VIEW_ROWS = 64
+"""Number of rows around a side view that the methods are given."""
 Image = NDArray[np.float32]
 Restore = Callable[[NDArray[Any], SliceGrid, slice], NDArray[Any]]
-"""Restores the kept slices (z, y, x) on a grid, and returns some slices of the result."""
+"""A function that restores the kept slices (z, y, x) on a grid, and returns the requested output slices."""
 
 
 @dataclass(frozen=True)
@@ -73,7 +75,10 @@ class LeftOutSlice:
 
     def parts(self) -> Iterator[tuple[Window, tuple[slice, slice]]]:
         """Yield the quarters of the window, and their blocks; a small window is not divided."""
-        along_y, along_x = map(_halves, self.contrast.shape, self.measured.shape)
+        along_y, along_x = (
+            _halves(blocks, pixels)
+            for blocks, pixels in zip(self.contrast.shape, self.measured.shape, strict=True)
+        )
         for (rows, y), (columns, x) in product(along_y, along_x):
             yield self.window.part(y, x), (rows, columns)
 
@@ -82,29 +87,30 @@ def compare_with_interpolation(volume: Volume, restore: Restore, window: Window)
     """Leave out the slice of a window, and compare its restoration with plain and smoothed interpolation."""
     # Keep every second slice around the window.
     earlier, later = (
-        _present(range(window.z + sign, window.z + 2 * KEPT * sign, 2 * sign), volume) for sign in (-1, 1)
+        _consecutive_slices(range(window.z + sign, window.z + 2 * KEPT_PER_SIDE * sign, 2 * sign), volume)
+        for sign in (-1, 1)
     )
     kept = np.stack([window._replace(z=z).read(volume) for z in sorted(earlier + later)])
-    grid, with_left_out = leave_out(slice_grid(volume), len(kept))
+    grid, full_grid = leave_out(slice_grid(volume), len(kept))
 
     # Fill the gap, and average each estimate over the thickness of the left-out slice.
-    first, weights = with_left_out.integrated(2 * len(earlier) - 1)
-    zs = range(first, first + len(weights))
+    first, weights = full_grid.integrated(2 * len(earlier) - 1)
+    z_range = range(first, first + len(weights))
     _, *baselines = baselines_of("vemdiffuse-i", grid.thick)  # without the nearest slice
-    estimates = {name: interpolate(kept, grid, zs, name) for name in baselines}
-    estimates["restored"] = restore(kept, grid, slice(zs.start, zs.stop))
+    estimates = {name: interpolate(kept, grid, z_range, name) for name in baselines}
+    estimates["restored"] = restore(kept, grid, slice(z_range.start, z_range.stop))
     images = {name: np.tensordot(weights, slices, 1).astype(np.float32) for name, slices in estimates.items()}
 
     # Tune the smoothing of the interpolations against the slice; on noisy stacks it gains about 1 dB.
-    inner = _inner(window.y, volume.valid[0]), _inner(window.x, volume.valid[1])
+    inner = _compared_range(window.y, volume.valid[0]), _compared_range(window.x, volume.valid[1])
     measured = window.read(volume)[inner].astype(np.float32)
 
     def error(kind: str, sigma: float) -> float:
-        return float(np.mean((_smoothed(images[kind], sigma)[inner] - measured) ** 2))
+        return float(np.mean((_optional_blur(images[kind], sigma)[inner] - measured) ** 2))
 
-    tuned = [(kind, best_sigmas(partial(error, kind), largest=WIDEST)[0]) for kind in baselines]
+    tuned = [(kind, best_sigmas(partial(error, kind), largest=MAX_SMOOTHING_SIGMA)[0]) for kind in baselines]
     kind, sigma = min(tuned, key=lambda smoothing: error(*smoothing))
-    images["smoothed"] = _smoothed(images[kind], sigma)
+    images["smoothed"] = _optional_blur(images[kind], sigma)
 
     # Score all of them away from the edges of the window.
     images = {name: image[inner] for name, image in images.items()}
@@ -118,55 +124,62 @@ def compare_with_interpolation(volume: Volume, restore: Restore, window: Window)
     )
 
 
-def side_view(volume: Volume, restore: Restore, place: LeftOutSlice, baseline: str) -> dict[str, Image]:
-    """Return the xz plane through a tested place: measured (``input``), by the `baseline`, and restored."""
-    z, y, x = place.window
-    strip = Window(z, slice_around((y.start + y.stop) // 2, ROWS, y), x)
-    slices, grid, _ = slices_around(volume, strip, ceil(DEPTH / 2 / slice_grid(volume).factor))
-    zs = range(grid.length)
-    (kind, sigma) = place.smoothing if baseline == "smoothed" else (baseline, 0)
+def side_view(volume: Volume, restore: Restore, left_out: LeftOutSlice, baseline: str) -> dict[str, Image]:
+    """Return the xz plane through a tested slice: as measured (``input``), interpolated, and restored."""
+    z, y, x = left_out.window
+    strip = Window(z, slice_around((y.start + y.stop) // 2, SIDE_VIEW_ROWS, y), x)
+    slices, grid, _ = slices_around(volume, strip, ceil(SIDE_VIEW_DEPTH / 2 / slice_grid(volume).factor))
+    z_range = range(grid.length)
+    kind, sigma = left_out.smoothing if baseline == "smoothed" else (baseline, 0)
     sigma /= 2  # it was tuned on gaps that are twice as wide
-    interpolated = interpolate(slices.astype(np.float32), grid, zs, kind)
+    interpolated = interpolate(slices.astype(np.float32), grid, z_range, kind)
     volumes = {
-        "input": interpolate(slices, grid, zs, "nearest"),
-        baseline: np.stack([_smoothed(plane, sigma) for plane in interpolated]),
+        "input": interpolate(slices, grid, z_range, "nearest"),
+        baseline: np.stack([_optional_blur(plane, sigma) for plane in interpolated]),
         "restored": restore(slices, grid, slice(0, grid.length)),
     }
     return {name: values[:, slices.shape[1] // 2].astype(np.float32) for name, values in volumes.items()}
 
 
-def slices_around(volume: Volume, window: Window, reach: int) -> tuple[NDArray[Any], SliceGrid, int]:
-    """Return a window in up to `reach` slices on each side too, their grid, and the index of its own."""
+def slices_around(volume: Volume, window: Window, radius: int) -> tuple[NDArray[Any], SliceGrid, int]:
+    """Read a window in its slice and in up to `radius` slices on each side.
+
+    Returns the slices (z, y, x), their grid, and the index of the window's own slice among them.
+    """
     z, y, x = window
-    first, last = (_present(range(z, z + sign * (reach + 1), sign), volume)[-1] for sign in (-1, 1))
+    first, last = (
+        _consecutive_slices(range(z, z + sign * (radius + 1), sign), volume)[-1] for sign in (-1, 1)
+    )
     slices = volume.array[(slice(first, last + 1), y, x)]
-    whole = slice_grid(volume)
-    return slices, SliceGrid(len(slices), whole.factor, thickness=whole.thickness), z - first
+    volume_grid = slice_grid(volume)
+    return slices, SliceGrid(len(slices), volume_grid.factor, thickness=volume_grid.thickness), z - first
 
 
-def _smoothed(image: Image, sigma: float) -> Image:
+def _optional_blur(image: Image, sigma: float) -> Image:
     return smoothed(image, sigma) if sigma else image
 
 
-def _halves(blocks: int, pixels: int) -> list[tuple[slice, slice]]:
+def _halves(block_count: int, pixel_count: int) -> list[tuple[slice, slice]]:
     """Return the blocks and the pixels of each half of a side, or of the whole if it is short."""
-    if blocks < 2 * FEWEST:
-        return [(slice(blocks), slice(0, pixels))]
-    half = blocks // 2
+    if block_count < 2 * MIN_QUARTER_BLOCKS:
+        return [(slice(block_count), slice(0, pixel_count))]
+    half = block_count // 2
     middle = half * BLOCK
-    return [(slice(half), slice(0, middle)), (slice(half, blocks), slice(middle, pixels))]
+    return [(slice(half), slice(0, middle)), (slice(half, block_count), slice(middle, pixel_count))]
 
 
-def _present(numbers: range, volume: Volume) -> list[int]:
-    """Return the numbers of slices up to the first that a volume lacks."""
+def _consecutive_slices(numbers: range, volume: Volume) -> list[int]:
+    """Return the given slice numbers, up to the first one that the volume lacks."""
     count = volume.array.shape[0]
     missing = volume.facts.missing
     return list(takewhile(lambda z: 0 <= z < count and z not in missing, numbers))
 
 
-def _inner(side: slice, whole: slice) -> slice:
-    """Return the part of a window that is compared: up to the edges of the image, if it ends there."""
+def _compared_range(side: slice, whole: slice) -> slice:
+    """Return the range of a window's side that is compared: all but its border, except at an image edge."""
     length = side.stop - side.start
-    if length <= 4 * MARGIN:
+    if length <= 4 * IGNORED_BORDER:
         return slice(0, length)
-    return slice(MARGIN * (side.start > whole.start), length - MARGIN * (side.stop < whole.stop))
+    start = IGNORED_BORDER if side.start > whole.start else 0
+    stop = length - IGNORED_BORDER if side.stop < whole.stop else length
+    return slice(start, stop)

@@ -21,21 +21,21 @@ from emdiffuse.imaging.resampling import back_projected, block_means
 from emdiffuse.restoration.planning.probes import Window
 from emdiffuse.runtime.wording import significant
 
-MARKED = 3
+MARKED_BLOCK_COUNT = 3
 """Number of blocks of a window that are marked, where the restoration differs most from the slice."""
-SHOWN = 128
+SHOWN_SIDE = 128
 """Side in pixels of the part of a scan that is shown enlarged."""
 
 
 def left_out_row(comparison: LeftOutSlice, baseline: str, title: str) -> list[Panel]:
-    """Return a left-out slice beside its interpolation, and its restoration under a `title`."""
+    """Return the panels of a left-out slice, its interpolation and its restoration, which gets the title."""
     errors = comparison.errors["restored"]
     limits = display_range(comparison.measured)
-    worst = np.argsort(errors, axis=None)[-MARKED:] if errors.size > MARKED else ()
+    worst = np.argsort(errors, axis=None)[-MARKED_BLOCK_COUNT:] if errors.size > MARKED_BLOCK_COUNT else ()
     blocks = (divmod(int(index), errors.shape[1]) for index in worst)
     marks = [(row * BLOCK, column * BLOCK) for row, column in blocks]
     shown = {
-        f"Measured, left out ({position(comparison.window)})": comparison.measured,
+        f"Measured, left out ({describe_window(comparison.window)})": comparison.measured,
         _baseline_title(baseline): comparison.images[baseline],
         title: comparison.images["restored"],
     }
@@ -52,21 +52,21 @@ def side_row(planes: dict[str, NDArray[Any]], baseline: str, model: str) -> list
 def denoised_row(
     title: str, scan: NDArray[Any], restored: NDArray[Any], sigma: float, model: str
 ) -> list[Panel]:
-    """Return a scan beside a Gaussian filter of it, its restoration, and what that removed."""
+    """Return the panels of a scan, its Gaussian filtering, its restoration, and the removed noise."""
     limits = display_range(scan)
     return [
         Panel(title, scan, limits),
         Panel(f"Gaussian filter (sigma = {significant(sigma)} pixels)", gaussian_filter(scan, sigma), limits),
         Panel(model, restored, limits),
-        _difference("Removed noise", scan - restored),
+        _difference_panel("Removed noise", scan - restored),
     ]
 
 
 def enlarged_row(title: str, region: EnlargedRegion, model: str) -> list[Panel]:
-    """Return the worst place of a region beside its back-projection, its result, and what that removed."""
+    """Return the panels of a region's largest loss: the scan, back-projection, result and removed part."""
     scale = len(region.restored) // len(region.scan)
     box = tuple(
-        slice_around(centre, SHOWN, slice(0, side))
+        slice_around(centre, SHOWN_SIDE, slice(0, side))
         for centre, side in zip(region.centre, region.scan.shape, strict=True)
     )
     fine_box = tuple(slice(scale * side.start, scale * side.stop) for side in box)
@@ -78,23 +78,23 @@ def enlarged_row(title: str, region: EnlargedRegion, model: str) -> list[Panel]:
         Panel(title, np.kron(scan, pixel), limits),
         Panel(label("back_projection"), back_projected(region.scan, scale)[fine_box], limits),
         Panel(model, restored, limits),
-        _difference("Removed from the scan", np.kron(scan - block_means(restored, scale), pixel)),
+        _difference_panel("Removed from the scan", np.kron(scan - block_means(restored, scale), pixel)),
     ]
     y, x = (scale * (centre - side.start) for centre, side in zip(region.centre, box, strict=True))
     return marked(row, (y, x))
 
 
 def section_row(section: RestoredSection, model: str) -> list[Panel]:
-    """Return a measured slice beside the result at its place, and what that lacks."""
+    """Return the panels of a measured slice, the result at the same position, and their difference."""
     limits = display_range(section.measured)
     return [
-        Panel(f"Measured ({position(section.window)})", section.measured, limits),
+        Panel(f"Measured ({describe_window(section.window)})", section.measured, limits),
         Panel(f"{model}, averaged over the thickness of that slice", section.restored, limits),
-        _difference("Removed, which should show no anatomy", section.measured - section.restored),
+        _difference_panel("Removed, which should show no anatomy", section.measured - section.restored),
     ]
 
 
-def _difference(title: str, removed: NDArray[Any]) -> Panel:
+def _difference_panel(title: str, removed: NDArray[Any]) -> Panel:
     spread = 3 * float(np.std(removed)) or 1.0
     return Panel(f"{title} (±{significant(spread)} grey levels)", removed, (-spread, spread))
 
@@ -106,7 +106,7 @@ def marked(row: Sequence[Panel], centre: tuple[int, int]) -> list[Panel]:
     return [panel._replace(marks=[(y, x)]) for panel in row]
 
 
-def position(window: Window) -> str:
+def describe_window(window: Window) -> str:
     """Return where a window begins, in words."""
     z, y, x = window
     return f"slice {z}, from row {y.start}, column {x.start}"

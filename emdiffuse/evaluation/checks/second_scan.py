@@ -1,10 +1,10 @@
 """Evaluate a denoiser against a second scan of the same field, whose noise is independent of the first.
 
-* The fine structure that two scans share is tissue. The fraction of it that is gone from the restored first
-  scan was removed, whatever the noise is like.
-* The resolution is where the Fourier ring correlation of two images falls below 1/7: of the two scans, and of
-  the two restored ones. Detail that a model adds to both counts as real, so that the second one may be too
-  good.
+* The fine structure that two scans have in common is tissue. Whatever part of it is missing from the restored
+  first scan was removed by the denoiser, whatever the noise is like.
+* The resolution is where the Fourier ring correlation of two images falls below 1/7. It is measured for the
+  two scans and for the two restored ones. Detail that a model adds to both counts as real, so the resolution
+  after restoration may be too good.
 """
 
 from __future__ import annotations
@@ -18,18 +18,18 @@ from scipy.ndimage import gaussian_filter
 
 from emdiffuse.evaluation.metrics.spectral import correlation_resolution, ring_sums, spectrum
 
-COARSE = 4.0
+HIGH_PASS_SIGMA = 4.0
 """Standard deviation of the Gaussian that removes fine structure, in pixels."""
 Image = NDArray[np.float64]
 
 
 @dataclass(frozen=True)
 class SecondScan:
-    """A window of two scans, and of their restorations.
+    """A comparison of two scans of one window, and of their restorations.
 
-    * displacement: that of the second scan, in pixels.
-    * kept, shared: mean products of the second scan's fine structure with that of the restored first scan,
-      and of the first scan itself.
+    * displacement: the distance by which the second scan is displaced, in pixels.
+    * kept: the mean product of the fine structures of the second scan and of the restored first scan.
+    * shared: the same for the second scan and the first scan itself.
     * rings: sums for the Fourier ring correlation of the scans, and of the restored ones.
     """
 
@@ -43,14 +43,14 @@ def compare_scans(first: Image, second: Image, restored: tuple[Image, Image]) ->
     """Compare two scans (y, x) of one field, and their restorations."""
     from skimage.registration import phase_cross_correlation
 
-    fine = fine_structure(second)
-    size = first.shape
+    second_detail = fine_structure(second)
+    shape = first.shape
     shift, _, _ = phase_cross_correlation(*restored, upsample_factor=10, normalization=None)
     return SecondScan(
         displacement=np.hypot(*shift),
-        kept=float(np.mean(fine_structure(restored[0]) * fine)),
-        shared=float(np.mean(fine_structure(first) * fine)),
-        rings=[ring_sums(spectrum(a), spectrum(b), size) for a, b in ((first, second), restored)],
+        kept=float(np.mean(fine_structure(restored[0]) * second_detail)),
+        shared=float(np.mean(fine_structure(first) * second_detail)),
+        rings=[ring_sums(spectrum(a), spectrum(b), shape) for a, b in ((first, second), restored)],
     )
 
 
@@ -72,4 +72,4 @@ def resolutions(scans: Sequence[SecondScan]) -> tuple[float, float]:
 
 def fine_structure(image: Image) -> Image:
     """Return an image (y, x) without its coarse structure."""
-    return np.asarray(image - gaussian_filter(image, COARSE))
+    return np.asarray(image - gaussian_filter(image, HIGH_PASS_SIGMA))

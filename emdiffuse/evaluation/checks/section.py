@@ -1,4 +1,4 @@
-"""Compare a measured slice with the result at its place, which should differ from it only by noise.
+"""Compare a measured slice with the result at its position, which should differ from it only by noise.
 
 The result is averaged over the thickness of the slice. Its fine structure is compared with that of the slice
 after denoising, since the noise of the slice would count as lost. On real sections of cortex, `vemdiffuse@7`
@@ -19,14 +19,16 @@ from emdiffuse.imaging.warping import smoothed
 from emdiffuse.restoration.planning.probes import Window
 from emdiffuse.stores.volume import Volume
 
-FINE, COARSE = 1, 3
-"""Sigmas in pixels of the Gaussians whose difference is the fine structure: vesicles and double membranes."""
-LEAST_KEPT = 0.91
-"""Fraction of that contrast below which the loss is visible."""
-LEAST_SIGNAL = 0.8
-"""Fraction of the slice's fine structure that must not be noise, or no loss can be told."""
-NEIGHBOURS = 3
-"""Slices on each side that are restored with it."""
+FINE_SIGMA = 1
+"""Sigma in pixels of the narrow Gaussian; a difference of Gaussians shows vesicles and double membranes."""
+COARSE_SIGMA = 3
+"""Sigma in pixels of the wide Gaussian."""
+MIN_KEPT_CONTRAST = 0.91
+"""The loss is visible if less than this fraction of the contrast of that fine structure is kept."""
+MIN_SIGNAL_FRACTION = 0.8
+"""Fraction of the slice's fine structure that must be signal for a loss to be detectable."""
+NEIGHBOURS_PER_SIDE = 3
+"""Number of slices on each side that are restored with the measured slice."""
 
 
 @dataclass(frozen=True)
@@ -41,19 +43,22 @@ class RestoredSection:
     @property
     def kept(self) -> float:
         """Fraction of the contrast of fine structure that the result keeps."""
-        return _contrast(self.restored, self.denoised)
+        return _relative_contrast(self.restored, self.denoised)
 
     @property
     def is_smoothed(self) -> bool:
         """Whether the result has visibly less fine structure than was measured."""
-        return self.kept < LEAST_KEPT and _contrast(self.denoised, self.measured) > LEAST_SIGNAL
+        return (
+            self.kept < MIN_KEPT_CONTRAST
+            and _relative_contrast(self.denoised, self.measured) > MIN_SIGNAL_FRACTION
+        )
 
 
 def restore_section(
     volume: Volume, restore: Restore, denoise: Callable[[Any], NDArray[Any]], window: Window
 ) -> RestoredSection:
     """Restore the slices around a window at their real spacing, and average the result over its slice."""
-    slices, grid, middle = slices_around(volume, window, NEIGHBOURS)
+    slices, grid, middle = slices_around(volume, window, NEIGHBOURS_PER_SIDE)
     first, weights = grid.integrated(middle)
     restored = np.tensordot(weights, restore(slices, grid, slice(first, first + len(weights))), 1)
     measured = np.nan_to_num(slices[middle])
@@ -61,8 +66,10 @@ def restore_section(
     return RestoredSection(window, *images)
 
 
-def _contrast(image: Image, reference: Image) -> float:
-    """Return the factor by which an image has the fine structure of a reference; 1 if that has none."""
-    fine, wanted = (smoothed(each, FINE) - smoothed(each, COARSE) for each in (image, reference))
-    power = np.sum(wanted**2)
-    return float(np.sum(fine * wanted) / power) if power else 1.0
+def _relative_contrast(image: Image, reference: Image) -> float:
+    """Return the contrast of an image's fine structure relative to a reference, or 1 if that has none."""
+    detail, reference_detail = (
+        smoothed(plane, FINE_SIGMA) - smoothed(plane, COARSE_SIGMA) for plane in (image, reference)
+    )
+    power = np.sum(reference_detail**2)
+    return float(np.sum(detail * reference_detail) / power) if power else 1.0

@@ -15,18 +15,22 @@ from scipy.ndimage import gaussian_filter, maximum_filter, median_filter
 
 from emdiffuse.evaluation.checks.second_scan import Image
 
-MARGIN = 24
+IGNORED_BORDER = 24
 """Pixels along the edges that are ignored, because the linear filter wraps around there."""
-PEAK = 25.0
+MIN_PEAK_RATIO = 25.0
 """Height of a Bragg peak above the median power around it; noise reaches 17 in a window of 256 pixels."""
 LONGEST_PERIOD = 20
 """Longest period that is looked for, in pixels."""
-MIN_FRACTION = 0.01
+MIN_LATTICE_FRACTION = 0.01
 """Smallest fraction of a lattice in the variance of the removed part."""
 
 
 class Invention(NamedTuple):
-    """Structureless noise, its restoration, and the invented fine detail as a fraction of its contrast."""
+    """The result of denoising structureless noise.
+
+    * field, restored: the noise (y, x) before and after denoising
+    * fraction: the contrast of the invented fine detail, relative to that of the noise
+    """
 
     field: Image
     restored: Image
@@ -34,7 +38,7 @@ class Invention(NamedTuple):
 
 
 class Lattice(NamedTuple):
-    """The period in pixels of a pattern in the removed part, and the fraction of it that is lost."""
+    """A periodic pattern in the removed part: its period in pixels, and the fraction of it that is lost."""
 
     period: float
     lost: float
@@ -46,10 +50,10 @@ def random_field(image: Image, seed: int = 0) -> Image:
     Bragg peaks are left out, because a field with them still shows the lattice.
     """
     amplitude = np.abs(np.fft.fft2(image - image.mean()))
-    power = _power(image)
-    peaks = _around_peaks(power)
+    power = _power_spectrum(image)
+    peaks = _peak_neighbourhoods(power)
     if peaks.any():  # without a window, they leak into the whole spectrum
-        amplitude = np.sqrt(np.where(peaks, 0, power)) / np.sqrt(np.mean(_window(image.shape) ** 2))
+        amplitude = np.sqrt(np.where(peaks, 0, power)) / np.sqrt(np.mean(_hann_window(image.shape) ** 2))
     white = np.fft.fft2(np.random.default_rng(seed).normal(size=image.shape))
     spectrum = amplitude * np.exp(1j * np.angle(white))
     return np.asarray(np.fft.ifft2(spectrum).real + image.mean())
@@ -59,53 +63,66 @@ def measure_invention(image: Image, denoise: Callable[[Image], Image]) -> Invent
     """Denoise a `random_field` of an image, and measure the fine detail that no linear filter explains."""
     field = random_field(image)
     restored = denoise(field)
+
+    # Fit the best linear filter from locally averaged spectra, and subtract what it explains.
     before, after = (np.fft.fft2(part - part.mean()) for part in (field, restored))
-    width = [max(side / 64, 1) for side in image.shape]
-    cross, power = (gaussian_filter((s * before.conj()).real, width, mode="wrap") for s in (after, before))
-    unexplained = np.fft.ifft2(after - cross / np.maximum(power, 1e-30) * before).real
-    inner = tuple(slice(min(MARGIN, n // 4), n - min(MARGIN, n // 4)) for n in image.shape)
+    sigmas = [max(side / 64, 1) for side in image.shape]
+    cross_power, power = (
+        gaussian_filter((spectrum * before.conj()).real, sigmas, mode="wrap") for spectrum in (after, before)
+    )
+    unexplained = np.fft.ifft2(after - cross_power / np.maximum(power, 1e-30) * before).real
+
+    # Measure the fine part of the rest, away from the edges.
+    inner = tuple(
+        slice(min(IGNORED_BORDER, length // 4), length - min(IGNORED_BORDER, length // 4))
+        for length in image.shape
+    )
     detail = (unexplained - gaussian_filter(unexplained, 2))[inner]
     return Invention(field, restored, float(detail.std() / (field.std() or 1)))
 
 
 def find_lost_lattice(scan: Image, restored: Image) -> Lattice | None:
     """Return the strongest periodic pattern in what was removed from a scan, if there is one."""
-    removed = _power(scan - restored)
-    peaks = _peaks(removed)
-    if removed[maximum_filter(peaks, 3, mode="wrap")].sum() <= MIN_FRACTION * removed.sum():
+    removed = _power_spectrum(scan - restored)
+    peaks = _peak_mask(removed)
+    if removed[maximum_filter(peaks, size=3, mode="wrap")].sum() <= MIN_LATTICE_FRACTION * removed.sum():
         return None
     strongest = np.unravel_index(np.where(peaks, removed, 0).argmax(), removed.shape)
-    lost = np.sqrt(removed[strongest] / _power(scan)[strongest])
+    lost = np.sqrt(removed[strongest] / _power_spectrum(scan)[strongest])
     return Lattice(1 / float(_frequencies(scan.shape)[strongest]), min(float(lost), 1.0))
 
 
 def without_lattices(image: Image) -> Image:
     """Return an image without the peaks of its spectrum."""
-    peaks = _around_peaks(_power(image))
+    peaks = _peak_neighbourhoods(_power_spectrum(image))
     return np.fft.ifft2(np.fft.fft2(image) * ~peaks).real if peaks.any() else image
 
 
-def _window(shape: tuple[int, ...]) -> Image:
-    return np.outer(*map(np.hanning, shape))
+def _hann_window(shape: tuple[int, ...]) -> Image:
+    height, width = shape
+    return np.outer(np.hanning(height), np.hanning(width))
 
 
-def _power(image: Image) -> Image:
-    return np.abs(np.fft.fft2((image - image.mean()) * _window(image.shape))) ** 2
+def _power_spectrum(image: Image) -> Image:
+    return np.abs(np.fft.fft2((image - image.mean()) * _hann_window(image.shape))) ** 2
 
 
-def _around_peaks(power: Image) -> NDArray[np.bool_]:
-    return np.asarray(maximum_filter(_peaks(power), 5, mode="wrap"))
+def _peak_neighbourhoods(power: Image) -> NDArray[np.bool_]:
+    return np.asarray(maximum_filter(_peak_mask(power), size=5, mode="wrap"))
 
 
-def _peaks(power: Image) -> NDArray[np.bool_]:
-    """Return the isolated peaks of a spectrum; the ridges that scan lines and stripes cause are none."""
+def _peak_mask(power: Image) -> NDArray[np.bool_]:
+    """Return the mask of a spectrum's isolated peaks, without the ridges of scan lines and stripes."""
     background = np.maximum(*(median_filter(power, size, mode="wrap") for size in ((1, 21), (21, 1))))
     background = np.maximum(
         background, gaussian_filter(np.minimum(power, 4 * background), 6, mode="wrap") * 0.7
     )
-    return np.asarray((power > PEAK * background) & (_frequencies(power.shape) > 1 / LONGEST_PERIOD))
+    return np.asarray(
+        (power > MIN_PEAK_RATIO * background) & (_frequencies(power.shape) > 1 / LONGEST_PERIOD)
+    )
 
 
 def _frequencies(shape: tuple[int, ...]) -> Image:
     """Return the spatial frequency of each element of a spectrum, in cycles per pixel."""
-    return np.hypot.outer(*map(np.fft.fftfreq, shape))
+    height, width = shape
+    return np.hypot.outer(np.fft.fftfreq(height), np.fft.fftfreq(width))

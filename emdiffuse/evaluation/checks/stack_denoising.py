@@ -1,4 +1,4 @@
-"""Compare ways to denoise a stack by their errors, which its neighbouring slices allow to estimate."""
+"""Compare ways to denoise a stack by their errors, which are estimated from neighbouring slices."""
 
 from __future__ import annotations
 
@@ -17,20 +17,20 @@ from emdiffuse.models.neighbours.risk import Method, error_estimator
 from emdiffuse.models.neighbours.wiener import WienerFilter
 from emdiffuse.restoration.corrections.denoising import fuse, posterior_mean
 
-Estimator = Callable[[Method], float]
+ErrorEstimator = Callable[[Method], float]
 
 
-def model_errors(estimators: Sequence[Estimator], model: RestorationModel) -> tuple[float, float]:
+def model_errors(estimators: Sequence[ErrorEstimator], model: RestorationModel) -> tuple[float, float]:
     """Return the total errors of a denoiser on some stacks: with neighbouring slices, and without them."""
-    as_volume = _total(estimators, lambda stack: fuse(model, stack).denoised)
-    alone = _total(estimators, lambda stack: posterior_mean(model, stack[0]))
+    as_volume = _total_error(estimators, lambda stack: fuse(model, stack).denoised)
+    alone = _total_error(estimators, lambda stack: posterior_mean(model, stack[0]))
     return as_volume, alone
 
 
 def compare_denoisers(stacks: Sequence[Floats], model: RestorationModel) -> dict[str, float] | None:
-    """Return the gains in dB over denoising slice by slice: of the volume, and of the best Gaussians.
+    """Return the gains in dB of denoising as a volume, and of the best Gaussians, over slice-wise denoising.
 
-    The result is None if the slices differ too much to tell their noise from the tissue.
+    The result is None if the slices differ too much to separate their noise from the tissue.
     """
     estimators = []
     for stack in stacks:
@@ -41,24 +41,24 @@ def compare_denoisers(stacks: Sequence[Floats], model: RestorationModel) -> dict
         return None
 
     def gaussian_error(in_plane: float, along_z: float = 0) -> float:
-        return _total(estimators, partial(_gaussian, in_plane, along_z))
+        return _total_error(estimators, partial(_gaussian, in_plane, along_z))
 
     as_volume, alone = model_errors(estimators, model)
     errors = {"volume": as_volume}
-    for axes, name in enumerate(("gaussian_2d", "gaussian_3d"), 1):
+    for axes, name in enumerate(("gaussian_2d", "gaussian_3d"), start=1):
         errors[name] = gaussian_error(*best_sigmas(gaussian_error, axes))
     if min(alone, *errors.values()) <= 0:
         return None
     return {name: round(10 * log10(alone / error), 2) for name, error in errors.items()}
 
 
-def _total(estimators: Sequence[Estimator], method: Method) -> float:
+def _total_error(estimators: Sequence[ErrorEstimator], method: Method) -> float:
     return sum(error(method) for error in estimators)
 
 
 def _gaussian(in_plane: float, along_z: float, stack: Floats) -> Floats:
     """Return the first slice of a smoothed stack, whose other slices follow in pairs by their distance."""
     distances = (np.arange(len(stack)) + 1) // 2
-    centred = stack - stack.mean((1, 2), keepdims=True) + stack[0].mean()
+    centred = stack - stack.mean(axis=(1, 2), keepdims=True) + stack[0].mean()
     average = np.average(centred, axis=0, weights=np.exp(-0.5 * (distances / max(along_z, 0.01)) ** 2))
     return np.asarray(gaussian_filter(average, in_plane))
