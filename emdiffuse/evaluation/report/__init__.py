@@ -1,1 +1,1 @@
-"""The report: one HTML file."""
+"""The report of a project, which is a single HTML file."""

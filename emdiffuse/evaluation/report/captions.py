@@ -1,4 +1,4 @@
-"""How the report names a model, and says what is real in a picture."""
+"""Captions of the report: the names of models, which data are simulated, and caveats."""
 
 from __future__ import annotations
 
@@ -21,19 +21,25 @@ ISLET = (
 
 
 def model_name(config: Config, key: str) -> str:
-    """Return the name of the weights that a model uses, with its key if that is needed to tell it apart."""
+    """Return the name of the weights that a model uses, with its key if other models use them too."""
     name = _weights_name(config.models[key])
     if name is None:
         return f"{key} (trained here)"
-    shared = sum(_weights_name(model) == name for model in config.models.values()) > 1
-    return f"{name} ({key})" if shared and name != key else name
+    is_ambiguous = sum(_weights_name(model) == name for model in config.models.values()) > 1
+    return f"{name} ({key})" if is_ambiguous and name != key else name
 
 
-def restoration_name(config: Config, item: Restoration) -> str:
-    """Return the model of a restoration, with the name that tells it from others of the same dataset."""
-    model = model_name(config, item.model)
-    is_alone = item.label == DEFAULT_LABEL and len(config.restorations_of(item.dataset)) == 1
-    return model if is_alone or item.label == item.model else f"{model}: {item.label}"
+def restoration_name(config: Config, restoration: Restoration) -> str:
+    """Return the name of a restoration's model, with the label that distinguishes it within its dataset."""
+    model = model_name(config, restoration.model)
+    is_only_restoration = (
+        restoration.label == DEFAULT_LABEL and len(config.restorations_of(restoration.dataset)) == 1
+    )
+    return (
+        model
+        if is_only_restoration or restoration.label == restoration.model
+        else f"{model}: {restoration.label}"
+    )
 
 
 def _weights_name(model: Model) -> str | None:
@@ -50,8 +56,14 @@ def unversioned(weights: object) -> str:
 
 
 def data_kind(config: Config, datasets: Iterable[str], degraded: bool = False) -> str:
-    """Say whether the specimen and the degradation of datasets are real; they may be `degraded` later."""
-    parts = [_simulated(config, name) | ({DEGRADATION} if degraded else set()) for name in datasets]
+    """Say whether the specimen and the degradation of some datasets are real or simulated.
+
+    `degraded` means that a simulated degradation is applied to them later.
+    """
+    parts = [
+        _simulated_parts_of_dataset(config, name) | ({DEGRADATION} if degraded else set())
+        for name in datasets
+    ]
 
     def kind(part: str) -> str:
         return " and ".join(sorted({"simulated" if part in simulated else "real" for simulated in parts}))
@@ -60,7 +72,7 @@ def data_kind(config: Config, datasets: Iterable[str], degraded: bool = False) -
     return f"{kind(SPECIMEN).capitalize()} specimen, {acquisition}"
 
 
-def _simulated(config: Config, name: str) -> set[str]:
+def _simulated_parts_of_dataset(config: Config, name: str) -> set[str]:
     derived = {DEGRADATION} if config.datasets[name].derived else set()
     return simulated_parts(raw_source(config, name)) | derived
 
@@ -72,7 +84,7 @@ def raw_source(config: Config, name: str) -> str:
 
 
 def faulty_versions(restorations: Iterable[tuple[str, str]]) -> list[str]:
-    """Return which results to make again, and how, given the dataset and the model's version of each."""
+    """Return advice on repeating results that a faulty model made, given (dataset, model version) pairs."""
     datasets = defaultdict(list)
     for dataset, version in restorations:
         if version in FAULTS:
@@ -88,9 +100,11 @@ def faulty_versions(restorations: Iterable[tuple[str, str]]) -> list[str]:
 
 
 def caveats(config: Config) -> list[str]:
-    """Return why results on the sample files are better than those on a user's data may be."""
-    sources = {raw_source(config, item.dataset) for item in config.restorations}
-    starts = (model.weights or model.training.init_from for model in config.models.values())
-    uses_shipped = any(unversioned(name) in SHIPPED for name in starts)
+    """Return sentences on why results on the sample files may be better than those on a user's data."""
+    sources = {raw_source(config, restoration.dataset) for restoration in config.restorations}
+    starting_weights = (model.weights or model.training.init_from for model in config.models.values())
+    uses_shipped = any(unversioned(name) in SHIPPED for name in starting_weights)
     sentences = [SIMULATED] if any(SPECIMEN in simulated_parts(source) for source in sources) else []
-    return [*sentences, ISLET] if uses_shipped and any(map(shows_islet, sources)) else sentences
+    if uses_shipped and any(shows_islet(source) for source in sources):
+        sentences.append(ISLET)
+    return sentences

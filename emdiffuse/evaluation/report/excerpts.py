@@ -1,4 +1,4 @@
-"""What the report shows of the intermediate stores, kept so that these can be deleted.
+"""Keep the parts of the intermediate stores that the report shows, so that the stores can be deleted.
 
 Conventions
 -----------
@@ -11,7 +11,6 @@ Conventions
 from __future__ import annotations
 
 import shutil
-from itertools import starmap
 from pathlib import Path
 from typing import Any, cast
 
@@ -35,11 +34,11 @@ from emdiffuse.stores.facts import RestoredFacts, VolumeFacts, parse_facts
 from emdiffuse.stores.volume import Volume
 
 NOT_WRITABLE = (OSError, OutputError)
-"""Errors after which a report does without excerpts; it may be about results that are read-only."""
+"""Errors after which the report is made without saving excerpts, since the results may be read-only."""
 
 
-class Part(Section):
-    """A volume of which an excerpt holds the voxels from a `corner` (z, y, x) on."""
+class ExcerptVolume(Section):
+    """The shape and metadata of a whole volume, and the `corner` (z, y, x) at which its excerpt begins."""
 
     shape: tuple[int, ...]
     corner: tuple[int, ...]
@@ -47,29 +46,29 @@ class Part(Section):
     facts: dict[str, Any]
 
 
-class Header(Section):
+class ExcerptHeader(Section):
     """The fields of a `View` that an excerpt was cut from; `box` has the start and stop of each axis."""
 
     box: tuple[tuple[int, int], ...]
     middle: tuple[int, ...]
     contrast: tuple[float, float]
-    parts: dict[str, Part]
+    parts: dict[str, ExcerptVolume]
 
 
-def keep_excerpt(config: Config, item: Restoration, results: Path, view: View) -> None:
+def keep_excerpt(config: Config, restoration: Restoration, results: Path, view: View) -> None:
     """Save the voxels of the input and the ground truth that a view can show."""
-    in_viewer = view.slices(DEPTH), *view.box[1:]
-    shown = in_viewer if view.images else hull([in_viewer, view.box])  # which the side views show
-    regions = {"input": _input_region(view, shown)}
+    viewer_box = view.slices(DEPTH), *view.box[1:]
+    shown_box = viewer_box if view.images else hull([viewer_box, view.box])  # side views show the whole box
+    regions = {"input": _input_region(view, shown_box)}
     if "truth" in view.volumes:
-        regions["truth"] = shown
+        regions["truth"] = shown_box
 
     arrays: dict[str, Any] = {}
     parts = {}
     for name, region in regions.items():
         volume = view.volumes[name]
         arrays[name] = volume.array[region]
-        parts[name] = Part(
+        parts[name] = ExcerptVolume(
             shape=volume.array.shape,
             corner=tuple(side.start for side in region),
             voxel_size=volume.voxel_size,
@@ -79,31 +78,38 @@ def keep_excerpt(config: Config, item: Restoration, results: Path, view: View) -
         arrays["sample"] = view.sample
 
     box = tuple((side.start, side.stop) for side in view.box)
-    header = Header(box=box, middle=view.middle, contrast=view.contrast, parts=parts)
-    path = layout.excerpt(results, item.dataset, item.label)
+    header = ExcerptHeader(box=box, middle=view.middle, contrast=view.contrast, parts=parts)
+    path = layout.excerpt(results, restoration.dataset, restoration.label)
     with replaced_file(path) as temporary, temporary.open("wb") as file:
-        np.savez(file, hash=excerpt_hash(config, item, results), header=header.canonical().encode(), **arrays)
+        np.savez(
+            file,
+            hash=excerpt_hash(config, restoration, results),
+            header=header.canonical().encode(),
+            **arrays,
+        )
 
 
-def open_excerpt(config: Config, item: Restoration, results: Path, scores: dict[str, Any], side: int) -> View:
+def open_excerpt(
+    config: Config, restoration: Restoration, results: Path, scores: dict[str, Any], side: int
+) -> View:
     """Return the view that an excerpt holds, with at most `side` voxels a side; see `open_view`."""
-    path = layout.excerpt(results, item.dataset, item.label)
+    path = layout.excerpt(results, restoration.dataset, restoration.label)
     with np.load(path) as file:
-        header = Header.model_validate_json(file["header"].item())
-        volumes = {name: _volume(path, part, file[name]) for name, part in header.parts.items()}
+        header = ExcerptHeader.model_validate_json(file["header"].item())
+        volumes = {name: _excerpt_volume(path, part, file[name]) for name, part in header.parts.items()}
         sample = file.get("sample")
 
     # This report may have less room than the one that kept the excerpt.
-    kept = tuple(starmap(slice, header.box))
+    saved_box = tuple(slice(start, stop) for start, stop in header.box)
     box = tuple(
-        slice_around(middle, side, limits) for middle, limits in zip(header.middle, kept, strict=True)
+        slice_around(middle, side, limits) for middle, limits in zip(header.middle, saved_box, strict=True)
     )
     if sample is not None:
-        _, y, x = relative_to(box, kept)
+        _, y, x = relative_to(box, saved_box)
         sample = sample[y, x]
     return View(
-        volumes=volumes | open_results(config, item, results),
-        grid=grid_of(volumes["input"], config.models[item.model].task),
+        volumes=volumes | open_results(config, restoration, results),
+        grid=grid_of(volumes["input"], config.models[restoration.model].task),
         box=box,
         middle=header.middle,
         contrast=header.contrast,
@@ -134,15 +140,16 @@ def _input_region(view: View, shown: Box) -> Box:
     return view.smoothing.support(region, shape) if view.smoothing else region
 
 
-def _volume(path: Path, part: Part, values: NDArray[Any]) -> Volume:
+def _excerpt_volume(path: Path, part: ExcerptVolume, values: NDArray[Any]) -> Volume:
     """Return a volume of the original shape, of which only the kept voxels can be read."""
-    kept = tuple(map(slice, part.corner, np.add(part.corner, values.shape)))
+    stops = np.add(part.corner, values.shape)
+    saved_box = tuple(slice(start, stop) for start, stop in zip(part.corner, stops, strict=True))
 
     def read(box: Box) -> NDArray[Any]:
-        if shape_of(intersect(box, kept)) != shape_of(box):
+        if shape_of(intersect(box, saved_box)) != shape_of(box):
             raise StoreError(f"{path}: it lacks voxels that the report shows; delete it and start again")
-        return values[relative_to(box, kept)]
+        return values[relative_to(box, saved_box)]
 
-    kind = RestoredFacts if part.facts.get("stage") == "restored" else VolumeFacts
+    metadata_class = RestoredFacts if part.facts.get("stage") == "restored" else VolumeFacts
     voxels = LazyVoxels(part.shape, values.dtype, read)
-    return Volume(path, cast(Array, voxels), part.voxel_size, parse_facts(kind, part.facts, path))
+    return Volume(path, cast(Array, voxels), part.voxel_size, parse_facts(metadata_class, part.facts, path))

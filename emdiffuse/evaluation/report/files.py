@@ -47,14 +47,14 @@ def read_result(path: Path) -> dict[str, Any] | None:
     return current_check(migrate("evaluation", result, path))
 
 
-def read_evaluation(results: Path, item: Restoration) -> dict[str, Any] | None:
+def read_evaluation(results: Path, restoration: Restoration) -> dict[str, Any] | None:
     """Return the evaluation of a restoration, or None without ground truth."""
-    path = layout.evaluation(results, item.dataset, item.label)
+    path = layout.evaluation(results, restoration.dataset, restoration.label)
     evaluation = read_result(path)
     if evaluation is not None and (missing := [key for key in REQUIRED_KEYS if key not in evaluation]):
         raise StoreError(f"{path}: {', '.join(missing)} missing; delete it and start again")
-    if evaluation is not None and item.name:
-        evaluation["name"] = item.name
+    if evaluation is not None and restoration.name:
+        evaluation["name"] = restoration.name
     return evaluation
 
 

@@ -1,4 +1,4 @@
-"""A paragraph on the methods, to paste into a paper."""
+"""The report's paragraphs on the methods, to paste into a paper, and their references."""
 
 from __future__ import annotations
 
@@ -21,8 +21,8 @@ from emdiffuse.models.description import WEIGHTS_FILE
 from emdiffuse.models.importing import same_weights
 from emdiffuse.runtime.wording import first_few, listed
 
-NAMED = 5
-"""Most datasets whose tests follow a paragraph that they share."""
+MAX_LISTED_TESTS = 5
+"""A common paragraph is followed by the tests of its restorations only if there are at most this many."""
 REFERENCES = {
     "emdiffuse": ("Lu et al. 2024, Nature Communications", "10.1038/s41467-024-49125-z", "EMDiffuse"),
     "ddpm": ("Ho et al. 2020", "10.48550/arXiv.2006.11239", "the DDPM sampler"),
@@ -52,35 +52,35 @@ REFERENCES = {
     "zarr": ("Zarr developers 2020", "10.5281/zenodo.3773449", "Zarr"),
     "snakemake": ("Mölder et al. 2021", "10.12688/f1000research.29032.2", "Snakemake"),
 }
-"""Citations (text, doi, subject) by the metric, method, sampler or key that is based on them."""
+"""Citations (text, doi, subject), by the name of the metric, method, sampler or key that needs them."""
 
 
 def methods(results: Path, restorations: list[Row]) -> list[tuple[str, str]]:
-    """Return the names of the datasets that were restored alike, with their paragraph and their tests."""
+    """Return each distinct methods paragraph with its tests, after the names of the datasets it describes."""
     groups = defaultdict(list)
     for row in restorations:
-        carried = paragraph_of(layout.restored(results, row.name, row.item.label))
-        groups[carried or row.procedure.paragraph()].append(row)
+        stored_paragraph = paragraph_of(layout.restored(results, row.name, row.item.label))
+        groups[stored_paragraph or row.procedure.paragraph()].append(row)
     paragraphs = []
     for paragraph, rows in groups.items():
         names = list(dict.fromkeys(row.name for row in rows))
-        tests = [_validation(row.result) for row in rows] if len(rows) <= NAMED else []
-        text = " ".join(filter(None, [paragraph, *tests]))
+        tests = [_validation_sentence(row.result) for row in rows] if len(rows) <= MAX_LISTED_TESTS else []
+        text = " ".join(part for part in [paragraph, *tests] if part)
         paragraphs.append((first_few(names), text))
     return paragraphs
 
 
-def procedure_shown(config: Config, item: Restoration, view: View) -> Procedure:
+def procedure_shown(config: Config, restoration: Restoration, view: View) -> Procedure:
     """Return how the result in a view was made."""
     result = view.restored
     model = model_of(result.path, view.facts)
-    named = config.datasets[config.origin(item.dataset)].instrument
-    instrument = Instrument(named) if named else None
+    instrument_name = config.datasets[config.origin(restoration.dataset)].instrument
+    instrument = Instrument(instrument_name) if instrument_name else None
     return Procedure(view.facts, view.input.facts, view.grid, result.voxel_size, model, instrument)
 
 
 def origin_of(name: str, model: Model, folder: Path, metrics: Mapping[str, Any]) -> str:
-    """Say how the model in a folder was trained, or that its training has changed nothing."""
+    """Say how the model in a folder was trained, or that fine-tuning did not change it."""
     start = model.training.init_from
     data = listed(model.datasets)
     if not start:
@@ -92,12 +92,12 @@ def origin_of(name: str, model: Model, folder: Path, metrics: Mapping[str, Any])
     return f"The model {name} equals {start}, which fine-tuning on {data} did not improve."
 
 
-def _validation(result: dict[str, Any]) -> str | None:
+def _validation_sentence(result: dict[str, Any]) -> str | None:
     """Describe the outcome of an evaluation or a check, if it has one."""
     gains = gains_of(result)
     if result.get("kind") == "removed noise":
         return f"The noise that was removed from {result['dataset']} was examined for lost structure."
-    amounts = " and ".join(_amount(gain) for gain in gains if gain.interval)
+    amounts = " and ".join(_describe_gain(gain) for gain in gains if gain.interval)
     if not amounts:
         return None
     if result.get("kind") == "left-out slices":
@@ -113,17 +113,19 @@ def _validation(result: dict[str, Any]) -> str | None:
     return f"With {result['truth']} as ground truth, the gain over the best classical method was {amounts}."
 
 
-def _amount(gain: Gain) -> str:
+def _describe_gain(gain: Gain) -> str:
     return f"{gain.amount} in {gain.measure} (95 % interval {gain.interval})"
 
 
 def references(config: Config, evaluations: list[dict[str, Any]]) -> list[tuple[str, str, str]]:
     """Return the publications that this run is based on."""
-    samplers: list[str] = [item.sampler.name for item in config.restorations if item.sampler.name]
+    samplers: list[str] = [
+        restoration.sampler.name for restoration in config.restorations if restoration.sampler.name
+    ]
     samplers += [
         key for key in REFERENCES if any(f"({key})" in evaluation["estimator"] for evaluation in evaluations)
     ]
-    used = {"calibration" for item in config.restorations if item.calibration}
+    used = {"calibration" for restoration in config.restorations if restoration.calibration}
     for evaluation in evaluations:
         used.update(evaluation, evaluation["methods"])
         for orientations in evaluation["methods"].values():

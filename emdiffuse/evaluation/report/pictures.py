@@ -43,9 +43,9 @@ from emdiffuse.stores.facts import RestoredFacts
 from emdiffuse.stores.placement import known_size
 from emdiffuse.stores.volume import Volume, open_volume
 
-QUALITIES = (None, 98, 96, 94, 92, 90, 87, 84, 80, 75, 68, 60)
+WEBP_QUALITIES = (None, 98, 96, 94, 92, 90, 87, 84, 80, 75, 68, 60)
 """WebP qualities, best first; None is lossless."""
-LOSSLESS: dict[str, Any] = {"lossless": True, "level": 25, "method": 2}
+LOSSLESS_OPTIONS: dict[str, Any] = {"lossless": True, "level": 25, "method": 2}
 """Low encoder effort: on EM images the default takes three times as long and saves 0.3 %."""
 BYTES_PER_PIXEL = 16
 """Bytes per pixel of the region that all images together may take, with few slices in the viewer."""
@@ -59,9 +59,12 @@ CARD_BYTES = 200_000
 class View:
     """The volumes of a restoration, and the region that is shown.
 
-    `box` is the region (z, y, x). The three planes meet at `middle`, whose z lies mid-gap. `contrast` holds
-    the intensities shown as black and white, and `smoothing` the filter that the evaluation tuned.
-    `sample` is the xy plane as one sample of the diffusion model, if that is shown.
+    * volumes: the volumes, by the name of their method
+    * box: the region (z, y, x)
+    * middle: the voxel at which the three planes meet, in the middle of a gap
+    * contrast: the intensities that are shown as black and white
+    * smoothing: the filter that the evaluation tuned
+    * sample: the xy plane as one sample of the diffusion model, if that is shown
     """
 
     volumes: dict[str, Volume]
@@ -94,12 +97,12 @@ class View:
 
     @property
     def pixel_size(self) -> float | None:
-        """The same, or None if the raw data did not state it."""
+        """Side of a restored pixel in nm, or None if the raw data did not state it."""
         is_known = known_size(self.input.voxel_size[2]) is not None
         return self.voxel if is_known else None
 
     def position(self, axis: int, index: int) -> str:
-        """Return where a plane of the result lies."""
+        """Describe the position of a plane of the result."""
         if self.images:
             return f"image {index + 1} of {self.grid.length}"
         if self.pixel_size is None:
@@ -122,7 +125,7 @@ class View:
 
     @property
     def scale(self) -> int:
-        """Output pixels of one input pixel."""
+        """Number of output pixels per input pixel, along y and x."""
         return self.restored.array.shape[1] // self.input.array.shape[1]
 
     @property
@@ -160,20 +163,23 @@ def affordable_side(budget: int) -> int:
     return min(SIDE, math.isqrt(budget // BYTES_PER_PIXEL))
 
 
-def open_view(config: Config, item: Restoration, results: Path, scores: dict[str, Any], side: int) -> View:
+def open_view(
+    config: Config, restoration: Restoration, results: Path, scores: dict[str, Any], side: int
+) -> View:
     """Open the volumes of a restoration, and choose a region in the tissue, at most `side` voxels a side.
 
     The shifts of the truth and the tuned filter are taken from the `scores`, if these are an evaluation.
     """
-    source = layout.registered(results, config.input_store(item))
-    if item.real_slices:
-        source = layout.restored(results, item.dataset, item.real_slices)
-    volumes = {"input": open_volume(source), **open_results(config, item, results)}
-    if config.truth(item):
-        unmoved = open_volume(layout.registered(results, config.truth_store(item)))
-        volumes["truth"] = view_of(unmoved, shifts=np.array(scores.get("truth_shifts", [])))
-    grid = grid_of(volumes["input"], config.models[item.model].task)
+    source = layout.registered(results, config.input_store(restoration))
+    if restoration.real_slices:
+        source = layout.restored(results, restoration.dataset, restoration.real_slices)
+    volumes = {"input": open_volume(source), **open_results(config, restoration, results)}
+    if config.truth(restoration):
+        unshifted_truth = open_volume(layout.registered(results, config.truth_store(restoration)))
+        volumes["truth"] = view_of(unshifted_truth, shifts=np.array(scores.get("truth_shifts", [])))
+    grid = grid_of(volumes["input"], config.models[restoration.model].task)
 
+    # Choose a box that holds a generated slice, and lies within the tissue.
     z = _middle_slice(grid)
     slices = central_slice(grid.length, side)
     if not slices.start <= z < slices.stop:  # the only gaps lie near one end
@@ -181,17 +187,17 @@ def open_view(config: Config, item: Restoration, results: Path, scores: dict[str
     window = tissue_field(volumes["restored"].array, side)
     box = slices, *window
     middle = (z, *((part.start + part.stop) // 2 for part in window))
-    return View(volumes, grid, box, middle, _contrast(volumes, window), smoothing_of(scores))
+    return View(volumes, grid, box, middle, _display_limits(volumes, window), smoothing_of(scores))
 
 
-def open_results(config: Config, item: Restoration, results: Path) -> dict[str, Volume]:
+def open_results(config: Config, restoration: Restoration, results: Path) -> dict[str, Volume]:
     """Open a restored volume, its uncertainty, and the other restorations that are shown beside it."""
-    store = layout.restored(results, item.dataset, item.label)
+    store = layout.restored(results, restoration.dataset, restoration.label)
     restored = open_volume(store)
     volumes = {"restored": replace(restored, facts=restoration_facts(restored))}
     if uncertainty := open_uncertainty(store):
         volumes["uncertainty"] = uncertainty
-    for other in config.beside(item):
+    for other in config.beside(restoration):
         result = open_volume(layout.restored(results, other.dataset, other.label))
         if result.array.shape == restored.array.shape:  # models may enlarge by different factors
             volumes[beside(other.label)] = result
@@ -205,18 +211,18 @@ def smoothing_of(scores: dict[str, Any]) -> Smoothing | None:
 
 def _middle_slice(grid: SliceGrid | ImageStack) -> int:
     """Return the slice in the middle of the middle gap, or the middle slice if none is generated."""
-    gaps = [slices for slices in map(grid.generated, range(grid.gaps)) if slices]
+    gaps = [slices for gap in range(grid.gaps) if (slices := grid.generated(gap))]
     generated = gaps[len(gaps) // 2] if gaps else range(grid.length)
     return generated[len(generated) // 2]
 
 
-def _contrast(volumes: dict[str, Volume], window: Sequence[slice]) -> tuple[float, float]:
+def _display_limits(volumes: dict[str, Volume], window: Sequence[slice]) -> tuple[float, float]:
     """Return the intensities to show as black and white, from the ground truth or else the input."""
     reference = volumes.get("truth", volumes["input"]).array
     scale = volumes["restored"].array.shape[1] // reference.shape[1]
     window = coarsened(window, scale)
-    chosen = np.unique(np.linspace(0, reference.shape[0] - 1, 16).astype(int))
-    sample = [reference[(slice(z, z + 1), *window)] for z in chosen.tolist()]
+    indices = np.unique(np.linspace(0, reference.shape[0] - 1, 16).astype(int))
+    sample = [reference[(slice(z, z + 1), *window)] for z in indices.tolist()]
     return contrast_of(np.concatenate(sample))
 
 
@@ -238,7 +244,7 @@ def side_by_side(view: View, names: Sequence[str], budget: int) -> dict[str, Any
 
 
 def card(view: View, evaluation: dict[str, Any] | None) -> dict[str, Any]:
-    """Return the input, the best baseline or else a usual one, the result, a sample and the truth."""
+    """Return the pictures of the input, the best or usual baseline, the result, a sample and the truth."""
     baseline = evaluation["best"]["psnr"]["method"] if evaluation else view.baseline
     if baseline in ("input", "bm3d"):  # one is shown anyway, and the other may not be installed
         baseline = view.baseline
@@ -250,44 +256,51 @@ def card(view: View, evaluation: dict[str, Any] | None) -> dict[str, Any]:
 def panels(
     view: View, names: list[str], budget: int, hatched: NDArray[np.float32] | None
 ) -> tuple[list[dict[str, Any]], float | None]:
-    """Return rows of images, and the difference from any ground truth that is shown as white.
+    """Return the rows of images of a restoration, and the error that is shown as white, if there is a truth.
 
-    The rows are three planes; with ground truth, the differences and the structures in xy, or else a
-    measured slice; and, if they exist, the restored xy plane with its empty regions `hatched`, and a sample.
+    The rows show the three planes. With ground truth, they also show the errors and the segmented structures
+    in xy, and without it, a measured slice. A diffusion sample gets its own row.
+
+    * names: the methods to show
+    * budget: the total size of the images, in bytes
+    * hatched: the restored xy plane with its empty regions hatched, if it has any
     """
-    lateral = _row_of_plane(view, names, "xy")
-    rows = [lateral]
+    xy_row = _row_of_plane(view, names, "xy")
+    rows = [xy_row]
     if hatched is not None:
-        rows.append(lateral._replace(kind="empty", cells={"restored": hatched}))
+        rows.append(xy_row._replace(kind="empty", cells={"restored": hatched}))
     if view.sample is not None:
-        beside = {name: lateral.cells[name] for name in names if name in ("restored", "truth")}
-        rows.append(lateral._replace(kind="sample", cells={"sample": view.sample, **beside}))
-    top = None
-    if "truth" in lateral.cells:
-        differences = _row_of_differences(view, lateral)
-        _, top = differences.contrast
-        structures = {name: _structures(values, view.voxel) for name, values in lateral.cells.items()}
-        rows += [differences, _Row("structures", lateral.position, structures, (0, 255))]
+        compared = {name: xy_row.cells[name] for name in names if name in ("restored", "truth")}
+        rows.append(xy_row._replace(kind="sample", cells={"sample": view.sample, **compared}))
+    max_error = None
+    if "truth" in xy_row.cells:
+        differences = _row_of_differences(view, xy_row)
+        _, max_error = differences.contrast
+        structures = {
+            name: _segmentation_picture(values, view.voxel) for name, values in xy_row.cells.items()
+        }
+        rows += [differences, _PanelRow("structures", xy_row.position, structures, (0, 255))]
     elif isinstance(view.grid, SliceGrid):
         rows.append(_row_of_section(view, view.grid))
     if not view.images:
         rows += [_row_of_plane(view, names, plane) for plane in ("xz", "yz")]
 
+    # Encode all images together, so that they get the same quality.
     pictures = [to_gray(values, *row.contrast) for row in rows for values in row.cells.values()]
     encoded = iter(encode(pictures, budget))
-    shown = []
+    template_rows = []
     for row in rows:
         height, width = next(iter(row.cells.values())).shape
         cells = {name: next(encoded) for name in row.cells}
         bar = scale_bar(width, view.pixel_size)
-        shown.append(
+        template_rows.append(
             {"kind": row.kind, "at": row.position, "bar": bar, "wide": width >= 2 * height, "cells": cells}
         )
-    return shown, top
+    return template_rows, max_error
 
 
-class _Row(NamedTuple):
-    """Images of one place, by name, and the values that are shown as black and white."""
+class _PanelRow(NamedTuple):
+    """Images of one plane, by name, and the values that are shown as black and white."""
 
     kind: str
     position: str
@@ -295,14 +308,14 @@ class _Row(NamedTuple):
     contrast: tuple[float, float]
 
 
-def _row_of_plane(view: View, names: list[str], plane: str) -> _Row:
+def _row_of_plane(view: View, names: list[str], plane: str) -> _PanelRow:
     """Return the middle plane of an orientation."""
     axis = PLANES[plane]
     cells = {name: view.plane(name, axis) for name in names}
-    return _Row(plane, view.position(axis, view.middle[axis]), cells, view.contrast)
+    return _PanelRow(plane, view.position(axis, view.middle[axis]), cells, view.contrast)
 
 
-def _row_of_section(view: View, grid: SliceGrid) -> _Row:
+def _row_of_section(view: View, grid: SliceGrid) -> _PanelRow:
     """Return a measured slice, the result averaged over its thickness, and their difference on mid-grey."""
     z, _ = grid.beside(view.middle[0])
     window = view.box[1:]
@@ -311,22 +324,22 @@ def _row_of_section(view: View, grid: SliceGrid) -> _Row:
     averaged = np.tensordot(weights, view.read("restored", (slice(first, first + len(weights)), *window)), 1)
     removed = measured - averaged + np.mean(view.contrast)
     cells = {"measured": measured, "averaged": averaged, "removed": removed}
-    return _Row("section", f"slice {z}", cells, view.contrast)
+    return _PanelRow("section", f"slice {z}", cells, view.contrast)
 
 
-def _row_of_differences(view: View, lateral: _Row) -> _Row:
-    """Return the distances of the images of a row from its truth, and the predicted uncertainty if any."""
-    truth = lateral.cells["truth"]
-    errors = {name: np.abs(values - truth) for name, values in lateral.cells.items() if name != "truth"}
+def _row_of_differences(view: View, xy_row: _PanelRow) -> _PanelRow:
+    """Return the absolute errors of a row's images against its truth, and any predicted uncertainty."""
+    truth = xy_row.cells["truth"]
+    errors = {name: np.abs(values - truth) for name, values in xy_row.cells.items() if name != "truth"}
     white = max(float(np.percentile(values, 99)) for values in errors.values())
     if white > 1:
         white = float(np.ceil(white))
     if "uncertainty" in view.volumes:
         errors["uncertainty"] = view.plane("uncertainty", 0)
-    return _Row("difference", lateral.position, errors, (0, white or 1.0))
+    return _PanelRow("difference", xy_row.position, errors, (0, white or 1.0))
 
 
-def _structures(plane: NDArray[np.float32], voxel: float) -> NDArray[np.float32]:
+def _segmentation_picture(plane: NDArray[np.float32], voxel: float) -> NDArray[np.float32]:
     """Return the segmentation of a plane: membranes white, large dark regions grey."""
     masks = segment(plane, voxel)
     return np.where(masks["membranes"], 255, np.where(masks["dark"], 120, 0)).astype(np.float32)
@@ -343,15 +356,15 @@ def encode(pictures: list[NDArray[np.uint8]], budget: int) -> list[str]:
 
     @cache
     def encoded(level: int) -> list[bytes]:
-        quality = QUALITIES[level]
-        options = LOSSLESS if quality is None else {"lossless": False, "level": quality}
+        quality = WEBP_QUALITIES[level]
+        options = LOSSLESS_OPTIONS if quality is None else {"lossless": False, "level": quality}
         colors = (np.dstack([picture] * 3) for picture in pictures)
         return [bytes(imagecodecs.webp_encode(color, **options)) for color in colors]
 
     def fits(level: int) -> bool:
-        return sum(map(len, encoded(level))) <= budget
+        return sum(len(data) for data in encoded(level)) <= budget
 
-    best = 0 if fits(0) else bisect_left(range(len(QUALITIES) - 1), True, lo=1, key=fits)
+    best = 0 if fits(0) else bisect_left(range(len(WEBP_QUALITIES) - 1), True, lo=1, key=fits)
     return [data_uri(data) for data in encoded(best)]
 
 
@@ -359,7 +372,8 @@ def encode_within(pictures: list[NDArray[np.uint8]], budget: int) -> list[str]:
     """Return grey images as `encode` does, but halve their size until they fit."""
     while True:
         encoded = encode(pictures, budget)
-        if sum(map(picture_bytes, encoded)) <= budget or min(min(each.shape) for each in pictures) < 2:
+        size = sum(picture_bytes(uri) for uri in encoded)
+        if size <= budget or min(min(picture.shape) for picture in pictures) < 2:
             return encoded
         pictures = [binned(picture, 2).astype(np.uint8) for picture in pictures]
 

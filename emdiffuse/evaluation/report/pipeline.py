@@ -3,7 +3,7 @@
 * ``results/benchmarks/{stage}/{what}.tsv`` is one job: its wall time in seconds (``s``) and its peak memory
   (``max_rss``, MiB). The time of an interrupted and resumed job counts from its last start.
 * Workers are ``...-1-of-4.tsv``; files of an earlier run with another number of workers are ignored.
-* The time that a training recorded itself, summed over its starts and without queueing, replaces the job's.
+* For a training run, the time that it recorded itself, over all its starts and without queueing, is used.
 """
 
 from __future__ import annotations
@@ -28,38 +28,47 @@ from emdiffuse.runtime.progress import clock
 from emdiffuse.runtime.wording import listed
 from emdiffuse.stores.provenance import read_record
 
-NAMED = 5
+MAX_LISTED_NAMES = 5
 """Maximum number of names in a list."""
 Work = Iterator[tuple[str, str, str]]
-"""A stage, a sentence on what it did, and a name for the placeholder of that sentence."""
+"""Entries of a stage, a sentence on what it did, and a name for the placeholder in that sentence."""
 
 
 def pipeline(config: Config, results: Path, times: list[dict[str, Any]]) -> list[dict[str, Any]]:
     """Return a row for each stage that had any work; `times` are the `stage_times` of the rules."""
     stages: dict[str, dict[str, list[str]]] = {stage: defaultdict(list) for stage in STAGES}
-    for stage, sentence, name in (*_preparation(config, results), *_models(config), *_restorations(config)):
+    for stage, sentence, name in (
+        *_preparation_entries(config, results),
+        *_training_entries(config),
+        *_restoration_entries(config),
+    ):
         stages[stage][sentence].append(name)
     rows = []
     for stage, work in stages.items():
         rules = [row for row in times if row["stage"] in STAGES[stage]]
         time = clock(sum(row["seconds"] for row in rules)) if rules else None
-        memory = max(filter(None, (row["memory"] for row in rules)), default=None)
-        if sentences := [sentence.format(_listing(names)) for sentence, names in work.items()]:
+        memory = max((row["memory"] for row in rules if row["memory"]), default=None)
+        if sentences := [sentence.format(_list_names(names)) for sentence, names in work.items()]:
             rows.append({"stage": stage, "sentences": sentences, "time": time, "memory": memory})
     return rows
 
 
-def _listing(names: list[str]) -> str:
+def _list_names(names: list[str]) -> str:
     names = list(dict.fromkeys(names))
-    if len(names) > NAMED:
-        names = [*names[: NAMED - 1], f"{len(names) - NAMED + 1} more"]
+    if len(names) > MAX_LISTED_NAMES:
+        names = [*names[: MAX_LISTED_NAMES - 1], f"{len(names) - MAX_LISTED_NAMES + 1} more"]
     return listed(names)
 
 
-def _preparation(config: Config, results: Path) -> Work:
-    truths = filter(None, (item.second_scan or config.truth(item) for item in config.restorations))
+def _preparation_entries(config: Config, results: Path) -> Work:
+    references = (restoration.second_scan or config.truth(restoration) for restoration in config.restorations)
+    truths = (name for name in references if name)
     for name in dict.fromkeys([*datasets_of(config), *truths]):
-        yield "Acquire", "Converted the raw data in {} to OME-Zarr.", _short(raw_source(config, name))
+        yield (
+            "Acquire",
+            "Converted the raw data in {} to OME-Zarr.",
+            _short_source_name(raw_source(config, name)),
+        )
         if config.datasets[name].keep_every:
             yield "Acquire", "Simulated anisotropic slices for {}.", name
         elif config.datasets[name].degrade:
@@ -68,26 +77,26 @@ def _preparation(config: Config, results: Path) -> Work:
         if not (store / "zarr.json").exists():
             store = layout.kept_metadata(results, store)
         with suppress(StoreError):  # a ground truth of pairs has no such store
-            yield from _alignment(name, read_record(store))
+            yield from _alignment_entries(name, read_record(store))
 
 
-def _short(source: str) -> str:
+def _short_source_name(source: str) -> str:
     """Return the name of a source with its folder. The rest of an address may be secret."""
     path = Path(urlsplit(source).path if "://" in source else source)
     return Path(path.parent.name, path.name).as_posix()
 
 
-def _alignment(name: str, facts: dict[str, Any]) -> Work:
-    """Yield what became of a registered dataset; separate images need no alignment."""
-    if facts.get("kind") == "pairs":
+def _alignment_entries(name: str, metadata: dict[str, Any]) -> Work:
+    """Yield the entry on the alignment of a dataset; separate images have none."""
+    if metadata.get("kind") == "pairs":
         yield "Register", "Registered the image pairs of {}.", name
-    elif facts.get("slices_moved"):
+    elif metadata.get("slices_moved"):
         yield "Register", "Aligned the slices of {}.", name
-    elif facts.get("kind") != "images":
+    elif metadata.get("kind") != "images":
         yield "Register", "Checked the alignment of {}, and moved no slice.", name
 
 
-def _models(config: Config) -> Work:
+def _training_entries(config: Config) -> Work:
     for name in models_of(config):
         model = config.models[name]
         if model.weights:
@@ -99,32 +108,37 @@ def _models(config: Config) -> Work:
         yield "Train", "Fine-tuned the model {}." if start else "Trained the model {} from scratch.", name
 
 
-def _restorations(config: Config) -> Work:
-    for item in config.restorations:
-        task = TASKS[config.models[item.model].task]
+def _restoration_entries(config: Config) -> Work:
+    for restoration in config.restorations:
+        task = TASKS[config.models[restoration.model].task]
         action = "Enlarged" if task.scale > 1 else "Denoised"
         if task.volumetric:
             action = "Filled the gaps of"
-        yield "Restore", f"{action} {{}}.", item.dataset
-        if item.calibration:
-            names = f"{item.dataset} on {item.calibration.dataset}"
+        yield "Restore", f"{action} {{}}.", restoration.dataset
+        if restoration.calibration:
+            names = f"{restoration.dataset} on {restoration.calibration.dataset}"
             yield "Calibrate", "Calibrated the uncertainty of {}.", names
-        if config.truth(item):
-            yield "Evaluate", "Scored {} against the ground truth, beside classical methods.", item.dataset
-        elif config.is_checked(item):
-            yield "Evaluate", "Checked the result for {} without ground truth.", item.dataset
+        if config.truth(restoration):
+            yield (
+                "Evaluate",
+                "Scored {} against the ground truth, beside classical methods.",
+                restoration.dataset,
+            )
+        elif config.is_checked(restoration):
+            yield "Evaluate", "Checked the result for {} without ground truth.", restoration.dataset
 
 
 def stage_times(results: Path, names: set[str], training: dict[str, float]) -> list[dict[str, Any]]:
     """Return the number of jobs, their time in seconds and their peak memory in MiB, for each rule.
 
-    Only jobs about `names` (datasets, models, ``dataset-model``) count. `training` holds the seconds that
-    each model's training recorded itself.
+    * names: the subjects whose jobs count: datasets, models and ``dataset-model``
+    * training: the seconds that each model's training run recorded itself
     """
     rows = []
     for rule in (rule for rules in STAGES.values() for rule in rules):
-        seconds, memory = [], []
-        for name, job in _jobs(layout.benchmarks(results) / rule, names):
+        seconds = []
+        memory = []
+        for name, job in _benchmarked_jobs(layout.benchmarks(results) / rule, names):
             seconds.append(training[name] if rule == "train" and name in training else float(job["s"]))
             with suppress(ValueError):  # Snakemake writes NA or - for jobs too short to be sampled
                 memory.append(float(job.get("max_rss") or "NA"))
@@ -134,8 +148,8 @@ def stage_times(results: Path, names: set[str], training: dict[str, float]) -> l
     return rows
 
 
-def _jobs(folder: Path, names: set[str]) -> Iterator[tuple[str, dict[str, str]]]:
-    """Yield the subject and the figures of each job of a rule; for workers only those of the newest run."""
+def _benchmarked_jobs(folder: Path, names: set[str]) -> Iterator[tuple[str, dict[str, str]]]:
+    """Yield the subject and the benchmark of each job of a rule; for workers only those of the newest run."""
     newest_run: dict[str, str] = {}
     for path in sorted(folder.glob("*.tsv"), key=os.path.getmtime, reverse=True):
         worker = re.fullmatch(r"(.+)-\d+-of-(\d+)", path.stem)

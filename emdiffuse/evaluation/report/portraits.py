@@ -1,4 +1,4 @@
-"""The *portrait* of a stack: all that the report takes from its converted store.
+"""The *portrait* of a stack: its side view, per-slice curves and pictures of findings, for the report.
 
 It is kept among the excerpts, so that a later report reads no voxel of the store, which may be deleted.
 """
@@ -31,13 +31,19 @@ from emdiffuse.stores.provenance import digest
 from emdiffuse.stores.record import record_of
 from emdiffuse.stores.volume import Volume, open_volume
 
-MEASURES = ("tissue", "brightness", "contrast", "noise", "sharpness")
-MAX_UNRECORDED = 2**32
-"""Most voxels of an earlier version's store that the report measures itself, which takes some minutes."""
+SLICE_MEASURES = ("tissue", "brightness", "contrast", "noise", "sharpness")
+MAX_UNMEASURED_VOXELS = 2**32
+"""Maximum size of an earlier version's store that the report measures itself, which takes some minutes."""
 
 
 class PortraitHeader(Section):
-    """The shape of a stack, where its side view lies, and the `changes` that its conversion did not seek."""
+    """The metadata of a portrait.
+
+    * made: a hash of the metadata of the stores from which it was made
+    * shape: the shape (z, y, x) of the stack
+    * row, columns: the row of the side view, and the start and stop of its columns
+    * changes: findings of the report itself, for a store whose conversion did not look for them
+    """
 
     made: str
     shape: tuple[int, ...]
@@ -66,58 +72,63 @@ def stacks_of(config: Config) -> list[str]:
 
 
 def portrait_of(results: Path, dataset: str) -> Portrait | None:
-    """Return the portrait of a stack, and keep it; None if the stores were deleted without one."""
+    """Return the portrait of a stack, and save it; None if the stores were deleted before one was saved."""
     path = layout.portrait(results, dataset)
     stores = (layout.acquired(results, dataset), layout.registered(results, dataset))
-    facts = filter(None, (stored_facts(results, store) for store in stores))
-    made = digest(*facts)
-    kept = _unpacked(evidence.load_arrays(path))
-    if kept and kept.header.made == made:
-        return kept
+    metadata = [stored_facts(results, store) for store in stores]
+    stores_hash = digest(*(entry for entry in metadata if entry))
+    saved = _portrait_from_arrays(evidence.load_arrays(path))
+    if saved and saved.header.made == stores_hash:
+        return saved
     volumes = [open_volume(store) for store in stores if is_finished(store)]
     if not volumes:
         return None
-    portrait = _take(volumes[0], volumes[-1], findings_of(results, dataset), made)
+    portrait = _make_portrait(volumes[0], volumes[-1], findings_of(results, dataset), stores_hash)
     arrays = {"header": portrait.header.model_dump_json(), "side": portrait.side}
     with suppress(*NOT_WRITABLE):
         evidence.save_arrays(path, arrays | portrait.curves | portrait.pictures)
     return portrait
 
 
-def _unpacked(arrays: dict[str, NDArray[Any]]) -> Portrait | None:
+def _portrait_from_arrays(arrays: dict[str, NDArray[Any]]) -> Portrait | None:
     with suppress(KeyError, ValueError):
         header = PortraitHeader.model_validate_json(arrays.pop("header").item())
-        curves = {name: arrays.pop(name) for name in MEASURES}
+        curves = {name: arrays.pop(name) for name in SLICE_MEASURES}
         return Portrait(header, arrays.pop("side"), curves, arrays)
     return None
 
 
-def _take(acquired: Volume, registered: Volume, findings: list[Finding], made: str) -> Portrait:
+def _make_portrait(
+    acquired: Volume, registered: Volume, findings: list[Finding], stores_hash: str
+) -> Portrait:
+    # Take the curves of the slices. Stores of earlier versions still have to be examined.
     array = acquired.array
     is_examined = acquired.facts.findings is not None
-    curves = dict.fromkeys(MEASURES, np.full(array.shape[0], np.nan, np.float32))
+    curves = dict.fromkeys(SLICE_MEASURES, np.full(array.shape[0], np.nan, np.float32))
     changes = []
-    if is_examined or prod(array.shape) <= MAX_UNRECORDED:
+    if is_examined or prod(array.shape) <= MAX_UNMEASURED_VOXELS:
         record = record_of(registered)
         measures = record.curves()
-        curves = {name: getattr(measures, name) for name in MEASURES}
+        curves = {name: getattr(measures, name) for name in SLICE_MEASURES}
         if not is_examined:
             with suppress(DataError):  # slices with NaN cannot be compared
                 odd, _ = classify(CachedVolume(acquired))
                 changes = findings_of_damage(odd.damage)
             changes += find_changes(record, slices_of(changes))
 
+    # Collect the pictures of all findings.
     tissue = tissue_field(array, evidence.SIDE, acquired.valid)
     kinds = ("displaced", "unrelated", *TURNS, *CHANGES)
-    of_alignment = [finding for finding in findings if finding.kind in kinds]
+    alignment_findings = [finding for finding in findings if finding.kind in kinds]
     pictures = evidence.load_arrays(acquired.path / evidence.FILE)
     pictures |= evidence.take_pictures(array, changes, tissue)
-    pictures |= evidence.take_pictures(registered.array, of_alignment, tissue)
+    pictures |= evidence.take_pictures(registered.array, alignment_findings, tissue)
 
+    # Read the side view through the middle of the tissue.
     row = (tissue[0].start + tissue[0].stop) // 2
     columns = affordable_columns(array)
     side = side_view(array, row, columns)
     side[list(acquired.facts.missing)] = np.nan  # the store has copies of their neighbours
     limits = (columns.start, columns.stop)
-    header = PortraitHeader(made=made, shape=array.shape, row=row, columns=limits, changes=changes)
+    header = PortraitHeader(made=stores_hash, shape=array.shape, row=row, columns=limits, changes=changes)
     return Portrait(header, side, curves, pictures)

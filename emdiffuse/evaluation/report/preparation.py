@@ -22,13 +22,13 @@ from emdiffuse.runtime.progress import duration
 
 LISTED = 12
 """Maximum number of datasets whose alignment is shown."""
-FACTS: dict[str, Callable[[Any], str]] = {
+TRAINING_FORMATTERS: dict[str, Callable[[Any], str]] = {
     "steps": "{} steps".format,
     "seconds": duration,
     "device": "on {}".format,
     "learned": str,
 }
-"""How the line about a training run words each of these metrics."""
+"""Formatters of the metrics that the summary line of a training run states."""
 
 
 def alignable(config: Config) -> list[str]:
@@ -38,7 +38,7 @@ def alignable(config: Config) -> list[str]:
 
 
 def alignments(config: Config, results: Path) -> list[dict[str, Any]]:
-    """Return the sections on the alignment of up to `LISTED` datasets, misaligned ones first."""
+    """Return the sections on the alignment of the first few datasets, misaligned ones first."""
     qualities = {name: read_json(layout.alignment_quality(results, name)) for name in alignable(config)}
     names = sorted(qualities, key=lambda name: (qualities[name] or {}).get("aligned") is not False)
     return [
@@ -46,7 +46,7 @@ def alignments(config: Config, results: Path) -> list[dict[str, Any]]:
             "name": name,
             "data_kind": data_kind(config, [name]),
             "conclusion": quality.get("conclusion"),
-            "image": _embedded(layout.alignment_quality(results, name).with_suffix(".png")),
+            "image": _png_data_uri(layout.alignment_quality(results, name).with_suffix(".png")),
             "fields": field_rows(quality.get("fields", [])),
         }
         for name in names[:LISTED]
@@ -57,9 +57,17 @@ def alignments(config: Config, results: Path) -> list[dict[str, Any]]:
 def training(
     config: Config, experiments: Path, name: str, metrics: dict[str, Any], tested: dict[str, Gain]
 ) -> dict[str, Any]:
-    """Return how a model was trained: its gains on test data, a line of facts, curves, and a batch."""
+    """Return the section on a model's training: its gains on test data, a summary line, curves and a batch.
+
+    * experiments: the folder that holds the training runs
+    * name: the model's key in the configuration
+    * metrics: the metrics that the training run wrote
+    * tested: the gain over the shipped model, by dataset
+    """
     model = config.models[name]
-    facts = [wording(metrics[key]) for key, wording in FACTS.items() if key in metrics]
+    summary_parts = [
+        formatter(metrics[key]) for key, formatter in TRAINING_FORMATTERS.items() if key in metrics
+    ]
     history = [entry for entry in metrics.get("history", []) if "step" in entry]
     charts = [
         chart("Training loss", history, {"loss": "training"}),
@@ -73,16 +81,16 @@ def training(
     ]
     return {
         "name": name,
-        "facts": ", ".join(facts),
+        "facts": ", ".join(summary_parts),
         "tested": [against_shipped(gain) for gain in with_datasets(tested)],
         "shipped": shipped_model_for(model.task),
         "outlook": metrics.get("outlook", {}).get("sentences", []),
         "charts": [curve for curve in charts if curve],
-        "batch": _embedded(experiments / name / "best" / "batch.png"),
+        "batch": _png_data_uri(experiments / name / "best" / "batch.png"),
         "data_kind": data_kind(config, model.datasets, degraded=TASKS[model.task].volumetric),
     }
 
 
-def _embedded(path: Path) -> str | None:
+def _png_data_uri(path: Path) -> str | None:
     """Return a PNG as a data URI, or None if it does not exist."""
     return data_uri(path.read_bytes(), "png") if path.exists() else None

@@ -1,7 +1,7 @@
-"""How far to trust a restoration: sentences and curves for the report, as plain values.
+"""The report's section on how far to trust a restoration: sentences and curves, as plain values.
 
-`evaluation.trust` measures coverage and sparsification, the stage `pyramid` the scores; without ground
-truth only the scores are shown.
+`evaluation.trust` measures coverage and sparsification, and the stage `pyramid` computes the reliability
+scores. Without ground truth, only these scores are shown.
 """
 
 from __future__ import annotations
@@ -13,9 +13,9 @@ from emdiffuse.evaluation.verdict import percent
 from emdiffuse.runtime.wording import first_few
 from emdiffuse.stores.facts import CalibrationFacts, Reliability
 
-LISTED = 12
+MAX_LISTED_SLICES = 12
 """Maximum number of slices or images listed as not reliable."""
-UNCALIBRATED = (
+UNCALIBRATED_MESSAGE = (
     "The intervals are not calibrated: the uncertainty guarantees nothing by itself. "
     "The diagram shows how many true values Gaussian intervals of that width would contain."
 )
@@ -38,13 +38,13 @@ def trust_section(
     if not trust:
         sentences += [_describe_guarantee(calibration.as_json())] if calibration else []
         return {"sentences": sentences, "charts": []}
-    sentences += _describe_coverage(trust, evaluation) if trust["calibration"] else [UNCALIBRATED]
+    sentences += _describe_coverage(trust, evaluation) if trust["calibration"] else [UNCALIBRATED_MESSAGE]
     sentences.append(
         f"Does the uncertainty indicate the errors? The area between the two curves (AUSE) is "
         f"{trust['ause']:.3f}; it would be 0 if the uncertainty ranked voxels by their errors, and "
         f"{trust['ause_random']:.3f} if it ranked them at random."
     )
-    charts = [_diagram(trust["diagram"]), _sparsification(trust["sparsification"])]
+    charts = [_coverage_chart(trust["diagram"]), _sparsification_chart(trust["sparsification"])]
     return {"sentences": sentences, "charts": charts}
 
 
@@ -53,14 +53,16 @@ def _describe_scores(reliability: Reliability, unit: str) -> str:
     scores = reliability.scores
     threshold = reliability.threshold
     slices = reliability.slices
-    first = 1 if unit == "image" else 0  # the viewer numbers images from 1
-    doubtful = [f"{unit} {z + first}" for z, score in zip(slices, scores, strict=True) if score > threshold]
+    first_number = 1 if unit == "image" else 0  # the viewer numbers images from 1
+    unreliable = [
+        f"{unit} {z + first_number}" for z, score in zip(slices, scores, strict=True) if score > threshold
+    ]
     text = (
         f"{reliability.reliable} of {len(slices)} {unit}s count as reliable: "
         "their score, the 99th percentile of the standard deviation as a fraction of the intensity range, is "
         f"at most {threshold:g}. The largest score is {max(scores):.3f}."
     )
-    return f"{text} Not reliable: {first_few(doubtful, LISTED)}." if doubtful else text
+    return f"{text} Not reliable: {first_few(unreliable, MAX_LISTED_SLICES)}." if unreliable else text
 
 
 def _describe_guarantee(calibration: dict[str, Any]) -> str:
@@ -99,7 +101,7 @@ def _describe_coverage(trust: dict[str, Any], evaluation: dict[str, Any]) -> lis
     ]
 
 
-def _diagram(rows: list[dict[str, float]]) -> dict[str, Any]:
+def _coverage_chart(rows: list[dict[str, float]]) -> dict[str, Any]:
     """Return a chart of observed against nominal coverage, in per cent."""
     lines = {
         name: [(100 * row["nominal"], 100 * row[key]) for row in rows if key in row]
@@ -108,7 +110,7 @@ def _diagram(rows: list[dict[str, float]]) -> dict[str, Any]:
     return plot("True values within the intervals (%)", lines, "{:.0f} % promised")
 
 
-def _sparsification(rows: list[dict[str, float]]) -> dict[str, Any]:
-    """Return a chart of the remaining error by the share of voxels removed, in per cent."""
+def _sparsification_chart(rows: list[dict[str, float]]) -> dict[str, Any]:
+    """Return a chart of the remaining error against the percentage of voxels removed."""
     lines = {key: [(100 * row["share"], row[key]) for row in rows] for key in ("uncertainty", "oracle")}
     return plot("Remaining relative error, most uncertain voxels removed", lines, "{:.0f} % removed")

@@ -15,8 +15,8 @@ SMALL_TILES = Tiling(tile=192, halo=16, blend=16)
 
 def diffusion_sample(view: View) -> NDArray[np.float32] | None:
     """Return the xy plane as `texture: 1` restores it, if the result is a mean with a predicted error."""
-    asked = view.facts.sampler
-    if not asked or not asked.uncertainty or asked.texture or asked.sharpen:
+    used_sampler = view.facts.sampler
+    if not used_sampler or not used_sampler.uncertainty or used_sampler.texture or used_sampler.sharpen:
         return None
     from emdiffuse.models.inference import RestorationModel  # loads PyTorch
     from emdiffuse.restoration.running.in_memory import restore_box
@@ -25,11 +25,11 @@ def diffusion_sample(view: View) -> NDArray[np.float32] | None:
         plan = read_plan(view.restored.path.with_name("plan.json"))
         model = RestorationModel.load(plan.model)
         volume = open_input(plan)
-        sampler = model.description.resolve(asked.but(steps=None, texture=1.0))
+        sampler = model.description.resolve(used_sampler.but(steps=None, texture=1.0))
     except EmdiffuseError:  # a report also describes results whose model is gone, or draws no samples
         return None
-    facts = plan.facts.but(sampler=sampler)
-    plan = plan.but(facts=facts, tiling=SMALL_TILES)
+    metadata = plan.facts.but(sampler=sampler)
+    plan = plan.but(facts=metadata, tiling=SMALL_TILES)
     box = view.slices(1), *view.box[1:]
     restored, *_ = restore_box(plan, volume, model, box)
     return restored[0].astype(np.float32)

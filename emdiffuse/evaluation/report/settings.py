@@ -12,9 +12,16 @@ from emdiffuse.config import Config, Restoration
 from emdiffuse.evaluation.report.captions import model_name, restoration_name
 from emdiffuse.version import __version__
 
-PACKAGES = (
-    *("torch", "numpy", "scipy", "zarr", "tensorstore", "ome-zarr", "opencv-python-headless"),
-    *("imagecodecs", "snakemake"),
+REPORTED_PACKAGES = (
+    "torch",
+    "numpy",
+    "scipy",
+    "zarr",
+    "tensorstore",
+    "ome-zarr",
+    "opencv-python-headless",
+    "imagecodecs",
+    "snakemake",
 )
 
 
@@ -22,13 +29,13 @@ def parameters(config: Config, restorations: Sequence[Restoration]) -> list[dict
     """Return the settings of every model, and of the given restorations."""
     groups = []
     for name in models_of(config):
-        # given weights were not trained with the settings that the configuration has for training
+        # The training settings of the configuration do not apply to weights that were given.
         keys = {"task", "weights"} if config.models[name].weights else None
         values = config.models[name].model_dump(mode="json", include=keys)
         groups.append({"name": f"Model {model_name(config, name)}", "values": flatten(values)})
-    for item in restorations:
-        name = f"Restoration of {item.dataset} by {restoration_name(config, item)}"
-        values = item.model_dump(mode="json", exclude={"dataset", "model", "name"})
+    for restoration in restorations:
+        name = f"Restoration of {restoration.dataset} by {restoration_name(config, restoration)}"
+        values = restoration.model_dump(mode="json", exclude={"dataset", "model", "name"})
         groups.append({"name": name, "values": flatten(values)})
     return groups
 
@@ -36,7 +43,7 @@ def parameters(config: Config, restorations: Sequence[Restoration]) -> list[dict
 def versions() -> dict[str, str]:
     """Return the versions of Python and of the libraries that the numbers depend on."""
     installed = {"Python": platform.python_version(), "emdiffuse": __version__}
-    for package in PACKAGES:
+    for package in REPORTED_PACKAGES:
         with suppress(PackageNotFoundError):
             installed[package] = version(package)
     return installed
@@ -44,20 +51,26 @@ def versions() -> dict[str, str]:
 
 def models_of(config: Config) -> list[str]:
     """Return the models that are used, and those they start from."""
-    return list(dict.fromkeys(name for item in config.restorations for name in config.lineage(item.model)))
+    return list(
+        dict.fromkeys(
+            name for restoration in config.restorations for name in config.lineage(restoration.model)
+        )
+    )
 
 
 def datasets_of(config: Config) -> list[str]:
     """Return the datasets that are restored or trained on."""
-    names = [item.dataset for item in config.restorations]
+    names = [restoration.dataset for restoration in config.restorations]
     return list(dict.fromkeys(names + [name for model in config.models.values() for name in model.datasets]))
 
 
 def subjects_of(config: Config) -> set[str]:
     """Return the names that a job of this run can be about: datasets, models, and ``dataset-model``."""
-    pairs = {f"{item.dataset}-{item.label}" for item in config.restorations}
-    pairs |= {f"{item.dataset}-{config.baselines(item)}" for item in config.restorations}
-    return pairs | set(config.datasets) | set(config.models)
+    restoration_names = {f"{restoration.dataset}-{restoration.label}" for restoration in config.restorations}
+    restoration_names |= {
+        f"{restoration.dataset}-{config.baselines(restoration)}" for restoration in config.restorations
+    }
+    return restoration_names | set(config.datasets) | set(config.models)
 
 
 def flatten(values: Any, prefix: str = "") -> dict[str, str]:

@@ -14,17 +14,21 @@ from emdiffuse.core.slice_grid import ImageStack, SliceGrid
 from emdiffuse.stores.array import CHUNK, SHARD, Array
 from emdiffuse.stores.volume import Volume
 
-HEIGHT, WIDTH = 1000, 480
-"""Largest size of a side view, in pixels."""
-ACQUIRED_VOXELS, RESTORED_VOXELS = 2**33, 2**29
-"""Most voxels that are decoded for a plane. The first suffices for a teravoxel, which has no pyramid."""
+MAX_HEIGHT = 1000
+"""Maximum height of a side view, in pixels."""
+MAX_WIDTH = 480
+"""Maximum width of a side view, in pixels."""
+MAX_ACQUIRED_VOXELS = 2**33
+"""Maximum number of voxels decoded for a plane of the input, which has no pyramid; enough for a teravoxel."""
+MAX_RESTORED_VOXELS = 2**29
+"""Maximum number of voxels decoded for a plane of the result."""
 Plane = NDArray[np.float32]
 
 
 def affordable_columns(array: Array) -> slice:
     """Return the columns that the side views show: all, or the central ones of a huge volume."""
     depth, _, width = array.shape
-    return central_slice(width, max(ACQUIRED_VOXELS // (depth * CHUNK[1]), WIDTH))
+    return central_slice(width, max(MAX_ACQUIRED_VOXELS // (depth * CHUNK[1]), MAX_WIDTH))
 
 
 def side_view(array: Array, row: int, columns: slice) -> Plane:
@@ -44,13 +48,15 @@ def restored_side_view(volume: Volume, grid: SliceGrid | ImageStack, y: float, x
     level = _affordable_level(volume.array)
     depth, height, width = level.shape
     plane = side_view(level, int(y * height), slice(int(xs[0] * width), ceil(xs[1] * width)))
-    count = max(depth, HEIGHT) if depth > grid.slices else depth
-    in_slices = (np.arange(count) + 0.5) * grid.slices / count - 0.5
+
+    # Map evenly spaced positions among the measured slices to rows of the plane.
+    row_count = max(depth, MAX_HEIGHT) if depth > grid.slices else depth
+    input_positions = (np.arange(row_count) + 0.5) * grid.slices / row_count - 0.5
     centres = slice_centres(grid)
     spacing = grid.length / grid.slices
     knots = [centres[0] - spacing, *centres, centres[-1] + spacing]
-    in_result = np.interp(in_slices, range(-1, grid.slices + 1), knots)
-    rows = ((in_result + 0.5) * depth / grid.length).astype(int)
+    result_positions = np.interp(input_positions, range(-1, grid.slices + 1), knots)
+    rows = ((result_positions + 0.5) * depth / grid.length).astype(int)
     return fitted(plane[rows.clip(0, depth - 1)])
 
 
@@ -63,7 +69,7 @@ def slice_centres(grid: SliceGrid | ImageStack) -> list[float]:
 
 def _affordable_level(level: Array) -> Array:
     """Return the finest level of a pyramid of which a whole plane can be read quickly."""
-    while level.shape[0] * CHUNK[1] * level.shape[2] > RESTORED_VOXELS:
+    while level.shape[0] * CHUNK[1] * level.shape[2] > MAX_RESTORED_VOXELS:
         coarser = level.path.with_name(str(int(level.path.name) + 1))
         if not coarser.exists():
             break
@@ -72,6 +78,6 @@ def _affordable_level(level: Array) -> Array:
 
 
 def fitted(plane: Plane) -> Plane:
-    """Return a plane that is averaged down to the largest size of a side view."""
-    size = (min(plane.shape[1], WIDTH), min(plane.shape[0], HEIGHT))
+    """Shrink a plane by averaging, so that it is no larger than a side view may be."""
+    size = (min(plane.shape[1], MAX_WIDTH), min(plane.shape[0], MAX_HEIGHT))
     return np.asarray(cv2.resize(plane, size, interpolation=cv2.INTER_AREA), np.float32)

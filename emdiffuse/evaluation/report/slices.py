@@ -18,14 +18,15 @@ from emdiffuse.stores.findings import Finding
 from emdiffuse.stores.placement import Placement
 from emdiffuse.stores.transforms import unpacked
 
-Columns = dict[str, NDArray[Any]]
+SliceColumns = dict[str, NDArray[Any]]
 
 
-def measured_columns(curves: Columns, quality: Mapping[str, Any], placement: Placement) -> Columns:
-    """Return the measures of each slice, and what the alignment has found and done.
+def measured_columns(curves: SliceColumns, quality: Mapping[str, Any], placement: Placement) -> SliceColumns:
+    """Return the measures of each slice, with three more columns on its alignment.
 
-    `match` is the correlation with the next slice, `shift` the distance to it that remains, and `move` the
-    farthest that the alignment has moved a pixel.
+    * match: the correlation with the next slice
+    * shift: the remaining displacement against the next slice
+    * move: the largest distance by which the alignment moved a pixel
     """
     count = len(curves["tissue"])
     match, shift = np.full((2, count), np.nan)
@@ -41,7 +42,7 @@ def measured_columns(curves: Columns, quality: Mapping[str, Any], placement: Pla
 
 
 def damaged_fractions(findings: Sequence[Finding], shape: Sequence[int]) -> NDArray[Any]:
-    """Return the fraction of the cells in each slice that the damaged regions reach."""
+    """Return the fraction of the cells in each slice that damaged regions touch."""
     count, *sides = shape
     grid = CellGrid(tuple(slice(0, length) for length in sides))
     fractions = np.zeros(count)
@@ -55,7 +56,7 @@ def damaged_fractions(findings: Sequence[Finding], shape: Sequence[int]) -> NDAr
 
 
 def slice_table(
-    facts: VolumeFacts, columns: Columns, findings: Sequence[Finding], centres: Sequence[float]
+    metadata: VolumeFacts, columns: SliceColumns, findings: Sequence[Finding], centres: Sequence[float]
 ) -> str:
     """Return the table as CSV; `centres` are the positions of the slices in the result."""
     by_slice = defaultdict(list)
@@ -66,7 +67,7 @@ def slice_table(
     for z, centre in enumerate(centres):
         row = {
             "slice": z,
-            "file": file_name(facts, z),
+            "file": file_name(metadata, z),
             "finding": "; ".join(finding.kind for finding in by_slice[z]),
             "action": "; ".join(finding.action for finding in by_slice[z]),
             "result_slice": round(centre),

@@ -1,7 +1,7 @@
 """The tables of the report, on the page and as files: every metric of every method.
 
-An evaluation is the result of `evaluation.evaluate`. The best of a column is marked if higher, or lower, is
-better by definition; other metrics are not ranked. Values that print the same share the mark.
+An evaluation is the result of `evaluation.evaluate`. The best value of a column is marked if higher or lower
+is better by definition; other metrics are not ranked. Values that print the same are all marked.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ MAIN_METRICS = (
     "step_ratio",
 )
 """Metrics of the short table, in this order; the long table has all."""
-Cell = dict[str, Any]
+TableCell = dict[str, Any]
 
 
 def with_others(evaluation: dict[str, Any], others: list[dict[str, Any]]) -> dict[str, Any]:
@@ -59,7 +59,12 @@ def metric_table(evaluation: dict[str, Any]) -> list[dict[str, Any]]:
     planes = list(dict.fromkeys(plane for plane, _ in keys))
     rank = {measure: index for index, measure in enumerate(MAIN_METRICS)}
     return [
-        {"plane": plane, "measure": name, "main": name in rank, "cells": _column(evaluation, plane, name)}
+        {
+            "plane": plane,
+            "measure": name,
+            "main": name in rank,
+            "cells": _metric_cells(evaluation, plane, name),
+        }
         for plane, name in sorted(keys, key=lambda key: (planes.index(key[0]), rank.get(key[1], len(rank))))
     ]
 
@@ -69,15 +74,17 @@ def heading(measure: str) -> str:
     return MEASURES[measure].heading if measure in MEASURES else measure.replace("_", " ")
 
 
-def _column(evaluation: dict[str, Any], plane: str, measure: str) -> dict[str, Cell]:
+def _metric_cells(evaluation: dict[str, Any], plane: str, measure: str) -> dict[str, TableCell]:
     """Return a metric of every method as text, with the best marked."""
     definition = MEASURES.get(measure)
     digits, direction = (definition.digits, definition.better) if definition else (3, 0)
-    cells: dict[str, Cell] = {}
+    cells: dict[str, TableCell] = {}
     ranks: dict[str, float] = {}
     for name, method in evaluation["methods"].items():
         value = method.get(plane, {}).get(measure, {})
-        mean, low, high = map(value.get, ("mean", "low", "high"))
+        mean = value.get("mean")
+        low = value.get("low")
+        high = value.get("high")
         text = "\u2013"
         if mean is not None:
             text = f"{mean:.{digits}f}"
@@ -106,23 +113,23 @@ def report_table(restorations: list[Row]) -> str:
         }
         for gain in row.gains[:1]:
             _, unit = FORMATS.get(gain.measure, POINTS)
-            cells |= asdict(gain) | _labels(f"gain in {gain.measure}", unit.strip())
+            cells |= asdict(gain) | _label_columns(f"gain in {gain.measure}", unit.strip())
         overview.append(cells)
         if "best" in row.result:
-            scores += [names | score for score in _scores(row.result)]
+            scores += [names | score for score in _score_rows(row.result)]
     return as_csv(REPORT_HEADING, overview + scores)
 
 
-def _scores(evaluation: dict[str, Any]) -> Iterator[dict[str, Any]]:
+def _score_rows(evaluation: dict[str, Any]) -> Iterator[dict[str, Any]]:
     """Yield the `csv_rows` of an evaluation, and rows on its uncertainty."""
     yield from csv_rows(evaluation)
     if trust := evaluation.get("trust"):
         for coverage in trust.get("coverage", []):
-            yield coverage | _labels("coverage", "share of true values inside", coverage["group"])
-        yield {"mean": trust["ause"]} | _labels("ause", "share of the error")
+            yield coverage | _label_columns("coverage", "share of true values inside", coverage["group"])
+        yield {"mean": trust["ause"]} | _label_columns("ause", "share of the error")
 
 
-def _labels(measure: str, unit: str, method: str = "restored") -> dict[str, Any]:
+def _label_columns(measure: str, unit: str, method: str = "restored") -> dict[str, Any]:
     return {"measure": measure, "unit": unit, "method": method, "identical": 0}
 
 

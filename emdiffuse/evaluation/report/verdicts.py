@@ -23,15 +23,15 @@ from emdiffuse.evaluation.verdict import (
 from emdiffuse.runtime.mentions import Mention, respell
 
 MEASURES = {"psnr": "PSNR", "ssim": "SSIM"}
-TESTS = {
+CHECK_SUFFIXES = {
     "left-out slices": " (on left-out slices)",
     "removed noise": " (estimated)",
     "binned copy": " (on a binned copy)",
 }
-"""What a verdict adds for each kind of check."""
-QUALITY = 80
+"""The words that follow the verdict of each kind of check."""
+CHECK_PICTURE_QUALITY = 80
 """WebP quality of the picture of a check."""
-WARNINGS = {
+FAULT_WARNINGS = {
     "invents": "Invents detail in pure noise",
     "erases": "Erases periodic structure",
     "smooths": "Erases dense texture",
@@ -47,8 +47,11 @@ def gains_of(result: dict[str, Any]) -> list[Gain]:
         best = {name: result["best"][key] for key, name in MEASURES.items()}
         if "resolution" in result:
             best["resolution"] = result["resolution"]
-        return [Gain(name, phrase(b["method"]), b["mean"], b["low"], b["high"]) for name, b in best.items()]
-    return [Gain(**figures) for figures in result.get("comparisons", ())]
+        return [
+            Gain(name, phrase(entry["method"]), entry["mean"], entry["low"], entry["high"])
+            for name, entry in best.items()
+        ]
+    return [Gain(**fields) for fields in result.get("comparisons", ())]
 
 
 def warning_of(result: dict[str, Any]) -> str | None:
@@ -57,7 +60,7 @@ def warning_of(result: dict[str, Any]) -> str | None:
         return "Erases measured detail"
     if result.get("kind") != "removed noise":
         return None
-    return WARNINGS.get(result.get("verdict", ""))
+    return FAULT_WARNINGS.get(result.get("verdict", ""))
 
 
 def verdict_of(result: dict[str, Any]) -> str:
@@ -65,7 +68,7 @@ def verdict_of(result: dict[str, Any]) -> str:
     if warning := warning_of(result):
         return warning
     if gains := gains_of(result):
-        return short_verdict(gains) + TESTS.get(result.get("kind", ""), "")
+        return short_verdict(gains) + CHECK_SUFFIXES.get(result.get("kind", ""), "")
     if "noise_removed" in result:
         return f"Removes about {percent(result['noise_removed'])} of the noise; judge by the picture"
     if result.get("weakening") is None:
@@ -76,19 +79,21 @@ def verdict_of(result: dict[str, Any]) -> str:
 def verdict(evaluation: dict[str, Any]) -> str:
     """Return the full verdict from the comparison with the best classical methods."""
     gains = gains_of(evaluation)
-    first = conclusion("the restoration", "the best classical method", gains)
-    return " ".join(filter(None, [capitalized(first), *map(str, gains), evaluation.get("warning")]))
+    opening = conclusion("the restoration", "the best classical method", gains)
+    sentences = [capitalized(opening), *(str(gain) for gain in gains), evaluation.get("warning")]
+    return " ".join(sentence for sentence in sentences if sentence)
 
 
 def surpassing(evaluation: dict[str, Any]) -> str:
-    """Return the methods with a higher printed mean in xy than the restoration, and in which metric."""
+    """Return a sentence that names the methods whose printed mean in xy exceeds that of the restoration."""
     methods = evaluation["methods"]
     winners = []
     for method in methods:
         better = []
         for measure, name in MEASURES.items():
             digits, _ = FORMATS[name]
-            restored, baseline = (methods[m]["xy"][measure]["mean"] for m in ("restored", method))
+            restored = methods["restored"]["xy"][measure]["mean"]
+            baseline = methods[method]["xy"][measure]["mean"]
             if restored is not None and (
                 baseline is None or round(baseline, digits) > round(restored, digits)
             ):
@@ -101,28 +106,35 @@ def surpassing(evaluation: dict[str, Any]) -> str:
 def check_section(
     check: dict[str, Any], picture: Path, dataset: str, model: str, is_trained: bool
 ) -> dict[str, Any]:
-    """Return the sentences and the figure of the check of a model on a dataset."""
+    """Return the sentences and the picture of the check of a model on a dataset.
+
+    * check: the content of the check's JSON file
+    * picture: its PNG, which is left out if it shows another outcome than the text
+    * is_trained: whether the user trained the model
+    """
     gains = gains_of(check)
-    first = check.get("conclusion")
-    if gains and first is None:
-        first = conclusion(model, f"the best interpolation of {dataset}", gains)
-    pictured = check.get("outcome_in_picture")
-    contradicts = pictured is not None and pictured != overall(gains)
-    sentences = [first, *map(str, gains), check["sentence"], *check["remarks"]]
+    opening = check.get("conclusion")
+    if gains and opening is None:
+        opening = conclusion(model, f"the best interpolation of {dataset}", gains)
+    pictured_outcome = check.get("outcome_in_picture")
+    contradicts = pictured_outcome is not None and pictured_outcome != overall(gains)
+    sentences = [opening, *(str(gain) for gain in gains), check["sentence"], *check["remarks"]]
     advice = check.get("advice", "")
     if not is_trained and advice != RESTORE_AS_CHECKED:  # the workflow has already done that
-        sentences.append(respell(advice, _as_key))
+        sentences.append(respell(advice, _spell_as_key))
     return {
         "sentences": [sentence.replace("`", "") for sentence in sentences if sentence],
-        "image": _compressed(picture) if picture.exists() and not contradicts else "",
+        "image": _webp_data_uri(picture) if picture.exists() and not contradicts else "",
     }
 
 
-def _as_key(mention: Mention) -> str | None:
+def _spell_as_key(mention: Mention) -> str | None:
     """Spell an option of `check` as the key of a configuration."""
     return {"model": f"weights: {mention.value}", "neighbours": "neighbours: true"}.get(mention.key)
 
 
-def _compressed(picture: Path) -> str:
+def _webp_data_uri(picture: Path) -> str:
     pixels = imagecodecs.png_decode(picture.read_bytes())[..., :3]
-    return data_uri(bytes(imagecodecs.webp_encode(pixels.copy(), lossless=False, level=QUALITY)))
+    return data_uri(
+        bytes(imagecodecs.webp_encode(pixels.copy(), lossless=False, level=CHECK_PICTURE_QUALITY))
+    )

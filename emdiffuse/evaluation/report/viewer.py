@@ -33,7 +33,7 @@ DEPTH = 61
 """Maximum number of slices in the viewer."""
 SIDE = 16000
 """Longest side of a sheet; WebP allows 16383."""
-INTERPOLATED = ("input", "linear", "cubic")
+BROWSER_METHODS = ("input", "linear", "cubic")
 """Methods that the browser computes from the real slices of a volume."""
 
 
@@ -42,15 +42,19 @@ def viewer(view: View, task: str, white: float | None, budget: int) -> dict[str,
 
     `white` is the difference or uncertainty that is drawn in full colour; None without ground truth.
     """
+    # Choose the methods, and a region that fits into the budget.
     baselines = [name for name in baselines_of(task) if name not in ("input", "nearest", "bm3d")]
     baselines += ["smoothed"] if view.smoothing else []
     stored = [name for name in ("restored", "truth", "uncertainty") if name in view.volumes]
-    names = ["input", *baselines, *filter(is_beside, view.volumes), *stored]
-    embedded = [name for name in names if view.images or name not in INTERPOLATED]
-    region = _region(view, embedded, budget)
+    other_models = [name for name in view.volumes if is_beside(name)]
+    names = ["input", *baselines, *other_models, *stored]
+    embedded = [name for name in names if view.images or name not in BROWSER_METHODS]
+    region = _affordable_region(view, embedded, budget)
     slices = range(view.grid.length)[region[0]]
     origin = [side.start for side in region]
-    low, high = _span(view)
+
+    # Convert the region of each embedded method to grey values, and compress it.
+    low, high = _intensity_span(view)
     stacks: dict[str, NDArray[np.uint8]] = {}
     spans = dict.fromkeys([*embedded, "real"], (low, high))
     for name in embedded:
@@ -60,7 +64,7 @@ def viewer(view: View, task: str, white: float | None, budget: int) -> dict[str,
         stacks[name] = to_gray(values, *spans[name])
     weights: dict[str, Any] = {}
     if isinstance(view.grid, SliceGrid):
-        weights, real = _interpolations(view, view.grid, slices)
+        weights, real = _interpolation_data(view, view.grid, slices)
         stacks["real"] = to_gray(np.nan_to_num(real), low, high)
     sheets, error = _encode_stacks(stacks, spans, budget)
     if white is None and "uncertainty" in names:
@@ -79,7 +83,7 @@ def viewer(view: View, task: str, white: float | None, budget: int) -> dict[str,
         "white": white,
         "error": error,
         "step": (high - low) / 255,
-        "slices": [_title(view, z) for z in slices],
+        "slices": [_slice_title(view, z) for z in slices],
         "volume": not view.images,
         "left": _first_baseline(view),
     }
@@ -87,16 +91,16 @@ def viewer(view: View, task: str, white: float | None, budget: int) -> dict[str,
 
 def _first_baseline(view: View) -> str:
     """Return what the viewer first shows beside the result: without ground truth, another restoration."""
-    others = list(filter(is_beside, view.volumes))
+    others = [name for name in view.volumes if is_beside(name)]
     if others and "truth" not in view.volumes:
         return others[0]
     return "input" if view.images else view.baseline
 
 
-def _interpolations(view: View, grid: SliceGrid, slices: range) -> tuple[dict[str, Any], NDArray[Any]]:
+def _interpolation_data(view: View, grid: SliceGrid, slices: range) -> tuple[dict[str, Any], NDArray[Any]]:
     """Return the sparse weights with which the browser interpolates, and the real slices that they mix."""
     weights = {}
-    for name in INTERPOLATED:
+    for name in BROWSER_METHODS:
         first, matrix = weights_of(grid, slices, name)
         weights[name] = [[[int(i), round(float(row[i]), 6)] for i in np.flatnonzero(row)] for row in matrix]
     return weights, view.input.array[(slice(first, first + matrix.shape[1]), *view.box[1:])]
@@ -106,26 +110,26 @@ def _encode_stacks(
     stacks: dict[str, NDArray[np.uint8]], spans: dict[str, tuple[float, float]], budget: int
 ) -> tuple[dict[str, Any], float]:
     """Return each stack as one compressed sheet of slices, and the largest error of the compression."""
-    sheets = [sheet(stack, _columns(*stack.shape)) for stack in stacks.values()]
+    sheets = [sheet(stack, _sheet_columns(*stack.shape)) for stack in stacks.values()]
     encoded = {}
     errors = []
     for (name, stack), original, image in zip(stacks.items(), sheets, encode(sheets, budget), strict=True):
-        (low, high) = spans[name]
-        columns = _columns(*stack.shape)
+        low, high = spans[name]
+        columns = _sheet_columns(*stack.shape)
         encoded[name] = {"image": image, "low": low, "high": high, "slices": len(stack), "columns": columns}
-        errors.append(_error(image, original) * (high - low) / 255)
+        errors.append(_compression_error(image, original) * (high - low) / 255)
     return encoded, max(errors)
 
 
-def _region(view: View, names: list[str], budget: int) -> Box:
+def _affordable_region(view: View, names: list[str], budget: int) -> Box:
     """Choose as many slices around the middle as fit into the budget at the lowest quality."""
-    probe = to_gray(view.plane(names[-1], 0), *view.contrast)
-    smallest = picture_bytes(encode([probe], 0)[0]) * len(names)
-    count = max(min(DEPTH, budget // smallest), 1)
+    probe = to_gray(view.plane(names[-1], axis=0), *view.contrast)
+    bytes_per_slice = picture_bytes(encode([probe], budget=0)[0]) * len(names)
+    count = max(min(DEPTH, budget // bytes_per_slice), 1)
     return view.slices(count), *view.box[1:]
 
 
-def _span(view: View) -> tuple[float, float]:
+def _intensity_span(view: View) -> tuple[float, float]:
     """Return the intensities of the grey values 0 and 255."""
     if view.restored.array.dtype == np.uint8:
         return 0.0, 255.0
@@ -134,8 +138,8 @@ def _span(view: View) -> tuple[float, float]:
     return black - margin, white + margin
 
 
-def _columns(depth: int, height: int, width: int) -> int:
-    """Return how many slices stand side by side, for a nearly square sheet that is not too large."""
+def _sheet_columns(depth: int, height: int, width: int) -> int:
+    """Return the number of slices per row that makes a sheet nearly square, and not too large."""
     columns = max(round(math.sqrt(depth * height / width)), 1)
     while math.ceil(depth / columns) * height > SIDE:
         columns += 1
@@ -151,13 +155,13 @@ def sheet(stack: NDArray[np.uint8], columns: int) -> NDArray[np.uint8]:
     return grid.reshape(rows * height, columns * width)
 
 
-def _error(picture: str, original: NDArray[np.uint8]) -> float:
+def _compression_error(picture: str, original: NDArray[np.uint8]) -> float:
     """Return the root mean square error, in grey values, of an encoded picture."""
     decoded = imagecodecs.webp_decode(base64.b64decode(picture.partition(",")[2]))
     return float(np.sqrt(np.mean((decoded[..., 0].astype(np.float32) - original) ** 2)))
 
 
-def _title(view: View, z: int) -> str:
+def _slice_title(view: View, z: int) -> str:
     position = view.position(0, z)
     kind = "generated" if view.grid.real(z) is None else "real"
     return position if view.images else f"{position}, {kind} slice"
