@@ -1,1 +1,1 @@
-"""Restored data measured against ground truth, beside classical methods."""
+"""Evaluation of restored data against ground truth, in comparison with classical methods."""

@@ -2,19 +2,19 @@
 
 Conventions
 -----------
-* Axes are (z, y, x). `SliceGrid` places output slices relative to the real ones: thin real slices
-  are output slices, thick ones are at the centre of their thickness.
-* Every kind passes through the real slices. Each output slice depends on at most four real slices (`2 *
-  REACH` for the spline), so a part of a volume needs only the few slices around it. Beyond the ends the
-  outermost slice is repeated.
+* Axes are (z, y, x). `SliceGrid` positions the output slices relative to the real ones: thin real slices
+  are output slices, and thick ones lie at the centre of their thickness.
+* Every interpolation passes through the real slices. An output slice depends on at most four real slices
+  (twice `REACH` for the spline), so a part of a volume needs only the few slices around it.
+  Beyond the ends, the outermost slice is repeated.
 * ``spline``, for thick slices, has the least curvature of all volumes that average to the real slices.
 * ``flow`` moves the two slices of a gap along the optical flow between them, and blends them.
-* For images, ``input`` is the noisy image, ``gaussian`` the same after a Gaussian of `SIGMA` pixels, ``nlm``
-  after non-local means, and ``bm3d`` after BM3D, if that library is installed (its licence is for
-  non-commercial use); ``nearest`` and ``cubic`` enlarge a coarse image to the pixels of the output, and
-  ``back_projection`` also sharpens it.
-* A part equals the same part of the whole, except for ``flow``, ``nlm`` and ``bm3d``, which see only `MARGIN`
-  pixels around it to estimate flow or noise.
+* For images, ``input`` is the noisy image. ``gaussian`` filters it with `GAUSSIAN_SIGMA`, ``nlm`` with
+  non-local means, and ``bm3d`` with BM3D, if that library is installed (its licence is for non-commercial
+  use). ``nearest`` and ``cubic`` enlarge a coarse image to the pixels of the output, and ``back_projection``
+  also sharpens it.
+* Computing a box gives the same values as cropping the whole result. The exceptions are ``flow``, ``nlm`` and
+  ``bm3d``, which estimate the flow or the noise from only `MARGIN` pixels around the box.
 * Values are rounded and clipped to the dtype of the input like those of a restored volume (`cast_to`).
 """
 
@@ -40,19 +40,21 @@ from emdiffuse.stores.intensity import cast_to
 DENOISERS = ("gaussian", "nlm", "bm3d")
 REACH = 6
 """Real slices on each side of a gap that the spline uses; farther ones weigh less than 1/1000."""
-SIGMA = 1.0
+GAUSSIAN_SIGMA = 1.0
 """Width of the Gaussian baseline, in pixels."""
 MARGIN = 32
-"""Pixels around a part from which its flow or noise is estimated."""
-_EVERYTHING = (slice(None), slice(None))
+"""Pixels around a box from which its flow or noise is estimated."""
+_WHOLE_PLANE = (slice(None), slice(None))
 
 
 def compute_baseline(
     name: str, source: Voxels, grid: SliceGrid | ImageStack, box: Sequence[slice], scale: int
 ) -> NDArray[Any]:
-    """Compute a box (z, y, x, in output voxels) of the baseline `name`, in the dtype of `source`.
+    """Compute a box of a baseline, in the dtype of the input.
 
-    `scale` is the number of output pixels per input pixel.
+    * source: the input (z, y, x)
+    * box: the box (z, y, x), in output voxels
+    * scale: the number of output pixels per input pixel
     """
     if isinstance(grid, ImageStack):
         return image_baseline(source, box, name, scale)
@@ -74,14 +76,17 @@ def kernel(kind: str, t: float) -> tuple[float, ...]:
 
 
 def interpolate(
-    slices: Voxels, grid: SliceGrid, z_range: range, kind: str, window: Sequence[slice] = _EVERYTHING
+    slices: Voxels, grid: SliceGrid, z_range: range, kind: str, window: Sequence[slice] = _WHOLE_PLANE
 ) -> NDArray[Any]:
-    """Interpolate the output slices `z_range` (step 1) between the real `slices` (z, y, x), in their dtype.
+    """Interpolate output slices between the real ones, in their dtype.
 
-    `kind` is nearest (or input), linear, cubic, flow or spline. Only what the (y, x) `window` needs is read.
+    * slices: the real slices (z, y, x), of which only the necessary part is read
+    * z_range: the indices of the output slices, with a step of 1
+    * kind: nearest (or input), linear, cubic, flow or spline
+    * window: the part (y, x) of each slice to compute
     """
     if kind == "flow":
-        return _along_flow(slices, grid, z_range, window)
+        return _interpolate_along_flow(slices, grid, z_range, window)
     first, weights = weights_of(grid, z_range, kind)
     real = slices[(slice(first, first + weights.shape[1]), *window)]
     precision = np.float64 if slices.dtype.itemsize > 2 else np.float32
@@ -91,7 +96,7 @@ def interpolate(
 
 def weights_of(grid: SliceGrid, z_range: range, kind: str) -> tuple[int, NDArray[np.float64]]:
     """Return the first real slice used, and the weights (output slices, real slices)."""
-    mixtures = [_mixture(grid, z, kind) for z in z_range]
+    mixtures = [_slice_weights(grid, z, kind) for z in z_range]
     first = min(real[0] for real, _ in mixtures)
     last = max(real[-1] for real, _ in mixtures)
     weights = np.zeros((len(z_range), last + 1 - first))
@@ -100,27 +105,28 @@ def weights_of(grid: SliceGrid, z_range: range, kind: str) -> tuple[int, NDArray
     return first, weights
 
 
-def _mixture(grid: SliceGrid, z: int, kind: str) -> tuple[Sequence[int], Sequence[float]]:
+def _slice_weights(grid: SliceGrid, z: int, kind: str) -> tuple[Sequence[int], Sequence[float]]:
     """Return the real slices that make up an output slice, and their weights."""
     gap = grid.gap_of(z)
     if kind != "spline":
-        return grid.around(gap), kernel(kind, _position(grid, gap, z))
-    real, weights = _spline(grid, gap)
+        return grid.around(gap), kernel(kind, _position_in_gap(grid, gap, z))
+    real, weights = _spline_weights(grid, gap)
     return real, weights[z - grid.first(gap)]
 
 
-def _position(grid: SliceGrid, gap: int, z: int) -> float:
+def _position_in_gap(grid: SliceGrid, gap: int, z: int) -> float:
     return min(max(float(grid.position(gap, z)), 0.0), 1.0)
 
 
 @lru_cache(maxsize=256)
-def _spline(grid: SliceGrid, gap: int) -> tuple[tuple[int, ...], NDArray[np.float64]]:
+def _spline_weights(grid: SliceGrid, gap: int) -> tuple[tuple[int, ...], NDArray[np.float64]]:
     """Return the real slices around a gap, and their weights in each of its output slices.
 
     The slices f minimize the curvature (sum of squared second differences) subject to the averages v, and
     solve ``[[D'D, M'], [M, 0]] [f, multipliers] = [0, v]``, where M averages over each real slice. This is
     the discrete form of a spline through the cumulative sums.
     """
+    # Build M, whose rows average the output slices within each nearby real slice.
     neighbours = grid.good[max(gap + 1 - REACH, 0) : gap + 1 + REACH]
     windows = [grid.integrated(real) for real in neighbours]
     begin = windows[0][0]
@@ -129,6 +135,8 @@ def _spline(grid: SliceGrid, gap: int) -> tuple[tuple[int, ...], NDArray[np.floa
     averages = np.zeros((len(neighbours), count))
     for row, (start, weights) in enumerate(windows):
         averages[row, start - begin : start - begin + len(weights)] = weights
+
+    # Solve the system once for each real slice, which gives that slice's weights.
     curvature = np.diff(np.eye(count), 2, axis=0)
     zeros = np.zeros((len(neighbours), len(neighbours)))
     system = np.block([[curvature.T @ curvature, averages.T], [averages, zeros]])
@@ -136,16 +144,18 @@ def _spline(grid: SliceGrid, gap: int) -> tuple[tuple[int, ...], NDArray[np.floa
     return tuple(neighbours), solution[grid.first(gap) - begin : grid.first(gap + 1) - begin]
 
 
-def _along_flow(slices: Voxels, grid: SliceGrid, z_range: range, window: Sequence[slice]) -> NDArray[Any]:
+def _interpolate_along_flow(
+    slices: Voxels, grid: SliceGrid, z_range: range, window: Sequence[slice]
+) -> NDArray[Any]:
     """Interpolate output slices along the optical flow between the real ones; see `interpolate`."""
     box = with_bounds(window, slices.shape[1:])
     outer = expand(box, MARGIN, slices.shape[1:])
     inner = relative_to(box, outer)
     planes = []
-    for gap, members in itertools.groupby(z_range, grid.gap_of):
+    for gap, gap_slices in itertools.groupby(z_range, grid.gap_of):
         before, after = (slices[(slice(z, z + 1), *outer)][0] for z in grid.around(gap)[1:3])
         interpolator = FlowInterpolator(before.astype(np.float32), after.astype(np.float32))
-        planes += [interpolator.at(_position(grid, gap, z))[inner] for z in members]
+        planes += [interpolator.at(_position_in_gap(grid, gap, z))[inner] for z in gap_slices]
     return cast_to(np.stack(planes), slices.dtype)
 
 
@@ -157,14 +167,15 @@ def denoised(image: NDArray[Any], kind: str) -> NDArray[np.float32]:
     """
     plane = image.astype(np.float32)
     if kind == "gaussian":
-        return np.asarray(gaussian_filter(plane, SIGMA), np.float32)
+        return np.asarray(gaussian_filter(plane, GAUSSIAN_SIGMA), np.float32)
     noise = two_scale_haar_noise(plane)
     if kind == "nlm":
         from skimage.restoration import denoise_nl_means
 
-        return np.asarray(
-            denoise_nl_means(plane, 5, 6, h=0.8 * noise, sigma=noise, fast_mode=True), np.float32
+        result = denoise_nl_means(
+            plane, patch_size=5, patch_distance=6, h=0.8 * noise, sigma=noise, fast_mode=True
         )
+        return np.asarray(result, np.float32)
     from bm3d import bm3d
 
     return np.asarray(bm3d(plane, noise), np.float32)
@@ -178,7 +189,7 @@ def image_baseline(images: Voxels, box: Sequence[slice], kind: str, scale: int) 
     if kind in DENOISERS:
         values = cast_to(np.stack([denoised(plane, kind) for plane in values]), images.dtype)
     elif kind in ("input", "nearest"):
-        values = values.repeat(scale, 1).repeat(scale, 2)
+        values = values.repeat(scale, axis=1).repeat(scale, axis=2)
     elif kind == "cubic":
         values = cast_to(enlarge(values, scale), images.dtype)
     elif kind == "back_projection":

@@ -1,12 +1,12 @@
-"""The blocks that are evaluated: all blocks of a volume, or a stated sample of a large one.
+"""The blocks that are evaluated: all blocks of a volume, or a random sample of a large one.
 
 Conventions
 -----------
-* A block spans some gaps (or images) in depth and a tile of at most `TILE` pixels a side, plus a margin for
-  the windows of SSIM, so that planes divided into blocks are measured as if whole.
-* Of more than `BLOCKS` blocks, `BLOCKS` are drawn with the seed `SEED`, the same for every method. Each block
-  of a sample counts as a separate small volume: its planes are not joined with those of other blocks, and
-  the bootstrap draws blocks.
+* A block spans a few gaps (or images) in depth and a tile of at most `TILE` pixels a side. It has a
+  margin for the windows of SSIM, so that a plane scores the same whether or not it is divided into blocks.
+* If there are more than `BLOCKS` blocks, that number is drawn at random, the same for every method.
+  Each sampled block counts as a separate small volume: its planes are not joined with those of other blocks,
+  and the bootstrap draws whole blocks.
 * Costly metrics (FSIM, structures, LPIPS) use one or more generated slices of each gap, cycling through the
   positions in a gap, so that they cover at least `COSTLY` voxels.
 """
@@ -16,9 +16,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from functools import cached_property
-from itertools import pairwise, starmap
+from itertools import pairwise
 from math import ceil, prod
-from operator import getitem
 
 import numpy as np
 from numpy.typing import NDArray
@@ -30,26 +29,37 @@ Grid = SliceGrid | ImageStack
 
 PLANES = {"xy": 0, "xz": 1, "yz": 2}
 """Orientations, and the axis perpendicular to their planes."""
-TILE, DEPTH = 256, 32
-"""Maximum lateral side and depth of a block, in voxels; a block spans at least one gap."""
-BLOCKS, SEED = 64, 0
-"""Maximum number of blocks measured, and the seed of the draw."""
+TILE = 256
+"""Maximum height and width of a block, in voxels."""
+DEPTH = 32
+"""Maximum depth of a block, in voxels, except that a block spans at least one gap."""
+BLOCKS = 64
+"""Maximum number of blocks that are measured."""
+SAMPLING_SEED = 0
+"""Seed of the random choice of blocks and slices."""
 COSTLY = 500_000
 """Minimum number of voxels that costly metrics use."""
 MARGIN = 5
 """Half width of SSIM's window, in voxels."""
-RUN = 16
+BOOTSTRAP_RUN_LENGTH = 16
 """Number of neighbouring xz or yz planes that the bootstrap draws together."""
 
 
 @dataclass(frozen=True)
 class EvaluationBlock:
-    """A `box` of the volume, including a margin for the SSIM windows.
+    """A block of the volume, and the voxels in it that metrics count.
 
-    Relative to the box, and per axis: `own` excludes the margin, `counted` also excludes real slices, and
-    `windows` also excludes voxels whose window leaves the plane. `generated` masks the slices of the whole
-    box. `places` are the indices of the counted planes in a metric's sums; `costly` selects the counted
-    slices that costly metrics use. User-defined metrics rely on these names.
+    User-defined metrics rely on the names of the fields. `counted`, `windows` and `own` have one entry per
+    axis (z, y, x), and are relative to the box.
+
+    * index: the block's number among the measured blocks
+    * box: its position in the volume, including a margin for the SSIM windows
+    * counted: the indices of the voxels that count, which excludes the margin and the real slices
+    * windows: the counted indices whose SSIM window lies within the plane
+    * own: the block without its margin
+    * generated: whether each slice of the box is generated
+    * places: per axis, the indices of the counted planes in a metric's sums
+    * costly: the slices that costly metrics use, as indices into the counted slices
     """
 
     index: int
@@ -64,18 +74,19 @@ class EvaluationBlock:
 
 @dataclass(frozen=True)
 class BlockLayout:
-    """How a volume is divided into blocks, which are measured, and what the bootstrap draws."""
+    """The division of a volume into blocks, the sample that is measured, and the groups of the bootstrap."""
 
     grid: Grid
     shape: tuple[int, int, int]
 
     @cached_property
-    def _parts(self) -> list[list[slice]]:
+    def _axis_extents(self) -> list[list[slice]]:
         """The extents of the blocks along each axis: whole gaps along z, and equal parts along y and x."""
         grid = self.grid
-        gaps = max(int(DEPTH / grid.factor), 1)
-        starts = map(grid.first, range(0, grid.gaps, gaps))
-        layers = starmap(slice, pairwise([*starts, grid.length]))
+        gaps_per_block = max(int(DEPTH / grid.factor), 1)
+        starts = [grid.first(gap) for gap in range(0, grid.gaps, gaps_per_block)]
+        edges = [*starts, grid.length]
+        layers = [slice(start, stop) for start, stop in pairwise(edges)]
         along_z = [layer for layer in layers if self.generated[layer].any()]
         along_y, along_x = (equal_parts(length, ceil(length / TILE)) for length in self.shape[1:])
         return [along_z, along_y, along_x]
@@ -91,7 +102,7 @@ class BlockLayout:
     @property
     def total(self) -> int:
         """Number of blocks with generated slices."""
-        return prod(map(len, self._parts))
+        return prod(len(extents) for extents in self._axis_extents)
 
     @property
     def sampled(self) -> bool:
@@ -101,17 +112,17 @@ class BlockLayout:
     @cached_property
     def chosen(self) -> list[Box]:
         """The measured blocks without their margins, in order."""
-        return sample_boxes(self._parts, BLOCKS)
+        return sample_boxes(self._axis_extents, BLOCKS)
 
     @cached_property
-    def _sizes(self) -> NDArray[np.int64]:
+    def _block_shapes(self) -> NDArray[np.int64]:
         """The shapes (block, axis) of the measured blocks."""
-        return np.array(list(map(shape_of, self.chosen)))
+        return np.array([shape_of(box) for box in self.chosen])
 
     @property
     def voxels(self) -> int:
         """Number of generated voxels that are measured."""
-        return sum(prod(map(len, block.counted)) for block in self.blocks())
+        return sum(prod(len(indices) for indices in block.counted) for block in self.blocks())
 
     @property
     def lengths(self) -> dict[str, int]:
@@ -124,11 +135,11 @@ class BlockLayout:
         blocks = np.arange(len(self.chosen))
         # The planes of a sampled block are drawn together; otherwise, those of a gap or of a run are.
         if self.sampled:
-            xy, xz, yz = (blocks.repeat(sizes) for sizes in self._sizes.T)
+            xy, xz, yz = (blocks.repeat(sizes) for sizes in self._block_shapes.T)
         else:
             depth, *sides = self.shape
             xy = np.array([z // self.grid.factor for z in range(depth)])
-            xz, yz = (np.arange(side) // RUN for side in sides)
+            xz, yz = (np.arange(side) // BOOTSTRAP_RUN_LENGTH for side in sides)
         if isinstance(self.grid, ImageStack):
             return {"xy": xy}
         return {"xy": xy, "xz": xz, "yz": yz, "xyz": blocks}
@@ -140,7 +151,7 @@ class BlockLayout:
             return "blocks"
         if isinstance(self.grid, ImageStack):
             return "images"
-        return f"gaps (xy), runs of {RUN} planes (xz, yz) and blocks (xyz)"
+        return f"gaps (xy), runs of {BOOTSTRAP_RUN_LENGTH} planes (xz, yz) and blocks (xyz)"
 
     @cached_property
     def costly_per_gap(self) -> int:
@@ -150,17 +161,17 @@ class BlockLayout:
         gaps = sum(bool(self.grid.generated(gap)) for gap in range(self.grid.gaps))
         return max(ceil(COSTLY / max(gaps * self.shape[1] * self.shape[2], 1)), 1)
 
-    def _costly(self, slices: NDArray[np.int64]) -> tuple[int, ...]:
-        """Return the slices that costly metrics use, cycling through the positions in a gap."""
+    def _costly_rows(self, slices: NDArray[np.int64]) -> tuple[int, ...]:
+        """Return the indices of those slices that costly metrics use, cycling through a gap's positions."""
         rows = []
         for row, z in enumerate(slices.tolist()):
             gap = self.grid.gap_of(z)
-            members = self.grid.generated(gap)
+            gap_slices = self.grid.generated(gap)
             # Each gap takes the next positions of one shuffled order, so that all occur equally often.
-            order = np.random.default_rng(SEED).permutation(len(members))
+            order = np.random.default_rng(SAMPLING_SEED).permutation(len(gap_slices))
             begin = gap * self.costly_per_gap
-            taken = order.take(range(begin, begin + self.costly_per_gap), mode="wrap")
-            if z - members.start in taken:
+            selected_positions = order.take(range(begin, begin + self.costly_per_gap), mode="wrap")
+            if z - gap_slices.start in selected_positions:
                 rows.append(row)
         return tuple(rows)
 
@@ -171,20 +182,20 @@ class BlockLayout:
         if self.sampled:
             sentences.append(
                 f"Measured on {len(self.chosen)} of {self.total} blocks of up to {TILE} x {TILE} pixels, "
-                f"drawn at random (seed {SEED}); each counts as a separate small volume."
+                f"drawn at random (seed {SAMPLING_SEED}); each counts as a separate small volume."
             )
-        deepest = max(len(self.grid.generated(gap)) for gap in range(self.grid.gaps))
-        if self.costly_per_gap < deepest:
+        max_gap_slices = max(len(self.grid.generated(gap)) for gap in range(self.grid.gaps))
+        if self.costly_per_gap < max_gap_slices:
             sentences.append(
                 "FSIM and the overlap of structures (and LPIPS), which take longest, are measured on "
-                f"{self.costly_per_gap} of the up to {deepest} generated slices of each gap, cycling "
-                f"through the positions in a gap (seed {SEED})."
+                f"{self.costly_per_gap} of the up to {max_gap_slices} generated slices of each gap, cycling "
+                f"through the positions in a gap (seed {SAMPLING_SEED})."
             )
         return " ".join(sentences)
 
     def blocks(self) -> Iterator[EvaluationBlock]:
         """Yield the measured blocks."""
-        whole_windows = tuple(map(inside, self.shape))
+        valid_box = tuple(inside(length) for length in self.shape)
         for index, core in enumerate(self.chosen):
             # Add the margin that the windows of SSIM need.
             box = expand(core, MARGIN, self.shape)
@@ -195,20 +206,20 @@ class BlockLayout:
             slices, rows, columns = (np.r_[side] for side in own)
             slices = slices[generated[slices]]
             counted = slices, rows, columns
-            _, y, x = relative_to(intersect(core, whole_windows), box)
+            _, y, x = relative_to(intersect(core, valid_box), box)
             windows = slices, np.r_[y], np.r_[x]
 
-            # The sums of a metric list sampled blocks one after another, and others at their position.
+            # In a metric's sums, sampled blocks follow one another, and others keep their position.
             offsets = [side.start for side in box]
             if self.sampled:
-                offsets = self._sizes[:index].sum(0) - [side.start for side in own]
-            places = tuple(map(np.add, counted, offsets))
-            costly = self._costly(slices + box[0].start)
+                offsets = self._block_shapes[:index].sum(axis=0) - [side.start for side in own]
+            places = tuple(indices + offset for indices, offset in zip(counted, offsets, strict=True))
+            costly = self._costly_rows(slices + box[0].start)
             yield EvaluationBlock(index, box, counted, windows, own, generated, places, costly)
 
 
 def inside(length: int) -> slice:
-    """Return the pixels along an axis whose SSIM window is within it; all if it is too short."""
+    """Return the pixels along an axis whose SSIM window fits in it, or all if the axis is too short."""
     return slice(MARGIN, length - MARGIN) if length > 2 * MARGIN else slice(0, length)
 
 
@@ -218,9 +229,16 @@ def equal_parts(length: int, count: int) -> list[slice]:
 
 
 def sample_boxes(parts: Sequence[Sequence[slice]], limit: int) -> list[Box]:
-    """Return the boxes that the parts of each axis form, in order; of more than `limit`, a fixed sample."""
-    counts = list(map(len, parts))
+    """Return the boxes of a grid in order, or a fixed random sample if there are too many.
+
+    * parts: for each axis, the intervals into which it is divided
+    * limit: the maximum number of boxes
+    """
+    counts = [len(intervals) for intervals in parts]
     total = prod(counts)
-    numbers = np.random.default_rng(SEED).choice(total, min(limit, total), replace=False)
+    numbers = np.random.default_rng(SAMPLING_SEED).choice(total, min(limit, total), replace=False)
     positions = (np.unravel_index(number, counts) for number in sorted(numbers))
-    return [tuple(map(getitem, parts, position)) for position in positions]
+    return [
+        tuple(intervals[index] for intervals, index in zip(parts, position, strict=True))
+        for position in positions
+    ]

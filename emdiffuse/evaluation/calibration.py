@@ -38,10 +38,10 @@ from emdiffuse.stores.provenance import restore_from_copy, write_and_keep
 
 SCALES = np.geomspace(0.01, 1000, 2001)
 """Candidate scales, 0.6 % apart."""
-DELTA = 0.1
+FAILURE_PROBABILITY = 0.1
 """Probability that more voxels than promised lie outside their interval."""
-MAX_UNITS = 8192
-"""Of more units, a fixed random sample is used; the bound is then that of the sample."""
+MAX_CALIBRATION_UNITS = 8192
+"""If there are more units, a fixed random sample is used, and the bound is that of the sample."""
 LEVELS = (0.5, 0.4, 0.3, 0.2, 0.1, 0.05)
 """Values of alpha for which the report needs a scale, if there are enough units."""
 
@@ -70,8 +70,9 @@ def units_needed(alpha: float, delta: float) -> int:
 def scale_of(losses: NDArray[np.float64], alpha: float, delta: float) -> float | None:
     """Return the smallest scale whose risk is controlled, or None with too few units.
 
-    `losses` (units, len(SCALES)) is the fraction of each unit's voxels outside their interval. The risk
-    exceeds `alpha` with probability at most `delta`.
+    * losses: the fraction of each unit's voxels outside their interval, (units, candidate scales)
+    * alpha: the highest acceptable risk
+    * delta: the probability with which the risk may exceed alpha
     """
 
     def is_controlled(risk: float) -> bool:
@@ -82,7 +83,7 @@ def scale_of(losses: NDArray[np.float64], alpha: float, delta: float) -> float |
 
 
 def losses_of(ratios: NDArray[Any]) -> NDArray[np.float64]:
-    """Return the fraction of a unit's voxels outside at every scale, from error divided by uncertainty."""
+    """Return the fraction of voxels outside their interval at each scale, given their normalised errors."""
     inside = np.searchsorted(np.sort(ratios, axis=None), SCALES, side="right")
     return 1 - inside / ratios.size
 
@@ -92,25 +93,30 @@ def calibrate(
 ) -> CalibrationFacts:
     """Calibrate the scale of the intervals of a model and sampler on held-out data.
 
-    Writes the result to `out` as JSON. With `second_scan`, `truth` is a second noisy scan of the same fields;
-    `evaluation.second_scan` states the assumptions.
+    * restored, dataset, truth: the stores of the result, its input and the ground truth
+    * out: the JSON file to which the result is written
+    * second_scan: whether the truth is a second noisy scan of the same fields; `evaluation.second_scan`
+      states the assumptions
     """
     require_free(out, [restored, dataset, truth])
     comparison = compare(restored, dataset, truth, move=not second_scan)  # resampling would change its noise
     if comparison.uncertainty is None:
         raise DataError(f"{restored}: no uncertainty to calibrate; restore with `samples` or `uncertainty`")
-    facts = comparison.restored.restoration
-    if facts.sampler is None or facts.weights is None:
+    metadata = comparison.restored.restoration
+    if metadata.sampler is None or metadata.weights is None:
         raise DataError(
             f"{restored}: its metadata do not state how it was restored; run the stage `plan` again", restored
         )
+
+    # Reuse an earlier calibration on the same data.
     inputs = [volume.made for volume in (comparison.restored, comparison.input, comparison.truth)]
-    provenance = calibration_link(facts.dataset or "", settings, second_scan, *inputs)
+    provenance = calibration_link(metadata.dataset or "", settings, second_scan, *inputs)
     if cached := restore_from_copy(out, provenance, **comparison.names()):
         logger.info("%s: already calibrated on the same data; nothing to do", out)
         return parse_record(CalibrationFacts, cached, out, StoreError)
+
     boxes, unit = _choose_units(restored, comparison, settings)
-    estimate_scales = _by_second_scan if second_scan else _by_truth
+    estimate_scales = _scales_from_second_scan if second_scan else _scales_from_truth
     scales = estimate_scales(comparison, boxes, settings)
     if scales["scale"] is None:
         raise DataError(
@@ -123,12 +129,12 @@ def calibrate(
         **scales,
         floor=FLOOR,
         alpha=settings.alpha,
-        delta=DELTA,
+        delta=FAILURE_PROBABILITY,
         unit=unit,
         units=len(boxes),
-        sampler=facts.sampler,
-        weights=facts.weights,
-        sources=facts.sources,
+        sampler=metadata.sampler,
+        weights=metadata.weights,
+        sources=metadata.sources,
     )
     write_and_keep(out, result.as_json())
     logger.info("%s: intervals of %.3g standard deviations, from %d units", out, result.scale, len(boxes))
@@ -137,32 +143,37 @@ def calibrate(
 
 def _choose_units(restored: Path, comparison: Comparison, settings: Calibration) -> tuple[list[Box], str]:
     """Return the boxes to calibrate on, and their kind: whole images if there are enough, else blocks."""
-    needed = units_needed(settings.alpha, DELTA)
+    needed = units_needed(settings.alpha, FAILURE_PROBABILITY)
     whole_images = comparison.images and comparison.shape[0] >= needed
     side = max(comparison.shape) if whole_images else settings.block
-    boxes = units_of(comparison, side, max(needed, MAX_UNITS))
+    boxes = units_of(comparison, side, max(needed, MAX_CALIBRATION_UNITS))
     if len(boxes) < needed:
         raise DataError(
             f"{restored}: {len(boxes)} blocks are too few to calibrate on, alpha {settings.alpha:g} and "
-            f"delta {DELTA:g} need {needed}; take more data, or a smaller `block`"
+            f"delta {FAILURE_PROBABILITY:g} need {needed}; take more data, or a smaller `block`"
         )
     return boxes, "image" if whole_images else f"block of {settings.block} x {settings.block} pixels"
 
 
-def _by_truth(comparison: Comparison, boxes: list[Box], settings: Calibration) -> dict[str, Any]:
+def _scales_from_truth(comparison: Comparison, boxes: list[Box], settings: Calibration) -> dict[str, Any]:
     """Return the scale, its risk, and the scales of other levels, from ground truth."""
-    rows = [losses_of(ratios(comparison, box)) for box in progress(boxes, len(boxes), "calibrate", "unit")]
+    rows = [
+        losses_of(normalised_errors(comparison, box))
+        for box in progress(boxes, len(boxes), "calibrate", "unit")
+    ]
     losses = np.stack(rows)
-    scale = scale_of(losses, settings.alpha, DELTA)
+    scale = scale_of(losses, settings.alpha, FAILURE_PROBABILITY)
     risk = None if scale is None else float(losses.mean(axis=0)[np.searchsorted(SCALES, scale)])
-    levels = [Coverage(alpha=alpha, scale=scale_of(losses, alpha, DELTA)) for alpha in LEVELS]
+    levels = [Coverage(alpha=alpha, scale=scale_of(losses, alpha, FAILURE_PROBABILITY)) for alpha in LEVELS]
     return {"scale": scale, "levels": tuple(levels), "risk": risk}
 
 
-def _by_second_scan(comparison: Comparison, boxes: list[Box], settings: Calibration) -> dict[str, Any]:
+def _scales_from_second_scan(
+    comparison: Comparison, boxes: list[Box], settings: Calibration
+) -> dict[str, Any]:
     """Return the scale, and the scales of other levels, from a second noisy scan."""
     errors, noise = square_errors(comparison, boxes)
-    rms = max(upper_limit(errors, DELTA), 0.0) ** 0.5
+    rms = max(upper_limit(errors, FAILURE_PROBABILITY), 0.0) ** 0.5
     levels = [Coverage(alpha=alpha, scale=max(rms * gauss_factor(alpha), SCALES[0])) for alpha in LEVELS]
     scale = max(rms * gauss_factor(settings.alpha), float(SCALES[0]))
     return {"scale": scale if scale <= SCALES[-1] else None, "levels": tuple(levels), "noise": noise}
@@ -174,12 +185,13 @@ def units_of(comparison: Comparison, side: int, limit: int) -> list[Box]:
     Beyond `limit` units, a fixed random sample is taken.
     """
     grid = comparison.grid
-    gaps = [slice(zs.start, zs.stop) for zs in map(grid.generated, range(grid.gaps)) if zs]
+    gap_slices = [grid.generated(gap) for gap in range(grid.gaps)]
+    gaps = [slice(indices.start, indices.stop) for indices in gap_slices if indices]
     rows, columns = (equal_parts(length, max(round(length / side), 1)) for length in comparison.shape[1:])
     return sample_boxes([gaps, rows, columns], limit)
 
 
-def ratios(comparison: Comparison, box: Box) -> NDArray[np.float32]:
+def normalised_errors(comparison: Comparison, box: Box) -> NDArray[np.float32]:
     """Return the error of every voxel divided by its uncertainty."""
     error = read(comparison.restored, box).astype(np.float32) - read(comparison.truth, box)
     return abs(error) / comparison.floored_uncertainty(box)

@@ -2,9 +2,9 @@
 
 Conventions
 -----------
-* Axes are (z, y, x). Output slice 0 is real slice 0 is truth slice 0; all volumes share the lateral grid of
-  the output (the input of emdiffuse-r has fewer pixels).
-* A displaced truth is moved onto the input, and all volumes are cut to the window that it then covers
+* Axes are (z, y, x). The output, the input and the truth begin at the same slice. All volumes share the
+  lateral grid of the output, except that the input of emdiffuse-r has fewer pixels.
+* A displaced truth is shifted onto the input, and all volumes are cropped to the window that it then covers
   (`truth_alignment`).
 * Training data are never used for evaluation: they are recognized by the checksums of the raw files.
 """
@@ -74,7 +74,7 @@ class Comparison(EvaluationData):
     uncertainty: Volume | None
 
     def floor(self, box: Box) -> NDArray[np.float32]:
-        """Return the least uncertainty in each slice of a box, in intensities."""
+        """Return the lower limit of the uncertainty in each slice of a box, in intensities."""
         return floors(self.restored.intensity.at(range(box[0].start, box[0].stop)))
 
     def floored_uncertainty(self, box: Box) -> NDArray[np.float32]:
@@ -84,32 +84,35 @@ class Comparison(EvaluationData):
 
     def names(self) -> dict[str, str | None]:
         """Return the names of dataset, model and truth."""
-        facts = self.restored.restoration
+        metadata = self.restored.restoration
         return {
-            "dataset": facts.dataset or name_of(self.input),
-            "model": facts.model,
+            "dataset": metadata.dataset or name_of(self.input),
+            "model": metadata.model,
             "truth": name_of(self.truth),
         }
 
 
 def grid_of(source: Volume, task: str) -> Grid:
-    """Return how a task places its output slices among those of an input."""
+    """Return the grid of the slices that a task produces from an input."""
     return slice_grid(source) if TASKS[task].volumetric else ImageStack(source.array.shape[0])
 
 
 def open_evaluation_data(dataset: Path, truth: Path, task: str, move: bool = True) -> EvaluationData:
-    """Open a registered input and its ground truth, which must cover the same field and depth."""
+    """Open a registered input and its ground truth, which must cover the same field and depth.
+
+    With `move`, a displaced truth is shifted onto the input.
+    """
     source = open_volume(dataset)
     target = open_volume(truth)
     grid = grid_of(source, task)
     depth, height, width = target.array.shape
     _, rows, columns = source.array.shape
     scale = max(width // columns, 2) if TASKS[task].scale > 1 else 1
-    sides = rows * scale, columns * scale
-    if (height, width) != sides:
+    expected_sides = rows * scale, columns * scale
+    if (height, width) != expected_sides:
         raise DataError(
             f"{target.path}: its slices have {height} x {width} pixels, but those of "
-            f"{source.path} have {_dimensions(sides)}; the truth must show the same field"
+            f"{source.path} have {_format_dimensions(expected_sides)}; the truth must show the same field"
         )
     if depth < grid.length:
         raise DataError(
@@ -121,17 +124,18 @@ def open_evaluation_data(dataset: Path, truth: Path, task: str, move: bool = Tru
             f"{target.path}: its voxels are {target.array.dtype}, those of {source.path} "
             f"{source.array.dtype}; the truth must have the same intensities"
         )
+
     alignment = align_truth(source, target, grid, scale, move)
-    aligned = view_of(target, alignment.window, alignment.shifts)
-    cut = input_window(source, alignment.window, scale)
-    return EvaluationData(cut, aligned, task, grid, alignment)
+    aligned_truth = view_of(target, alignment.window, alignment.shifts)
+    cropped_input = input_window(source, alignment.window, scale)
+    return EvaluationData(cropped_input, aligned_truth, task, grid, alignment)
 
 
 def compare(restored: Path, dataset: Path, truth: Path, move: bool = True) -> Comparison:
-    """Open a restored volume, its input, and the ground truth, which `move` allows to be shifted."""
+    """Open a restored volume, its input and the ground truth; with `move`, a displaced truth is shifted."""
     result = open_volume(restored)
     data = open_evaluation_data(dataset, truth, result.restoration.task or "vemdiffuse-i", move)
-    _check(result, data, open_volume(truth).array.shape)
+    _require_matching(result, data, open_volume(truth).array.shape)
     window = data.alignment.window
     uncertainty = open_uncertainty(restored)
     if uncertainty:
@@ -153,15 +157,15 @@ def read(volume: Volume, box: Box) -> NDArray[Any]:
     return values
 
 
-def _check(restored: Volume, data: EvaluationData, truth_shape: tuple[int, ...]) -> None:
+def _require_matching(restored: Volume, data: EvaluationData, truth_shape: tuple[int, ...]) -> None:
     """Refuse a restored volume that does not match, or whose model was trained on the evaluation data."""
     truth = data.truth
     source = data.input
     shape = (data.grid.length, *truth_shape[1:])
     if restored.array.shape != shape:
         raise DataError(
-            f"{restored.path}: it has {_dimensions(restored.array.shape)} voxels, but {source.path} "
-            f"restored has {_dimensions(shape)}; run the stage `restore` again"
+            f"{restored.path}: it has {_format_dimensions(restored.array.shape)} voxels, but {source.path} "
+            f"restored has {_format_dimensions(shape)}; run the stage `restore` again"
         )
     if truth.array.dtype != restored.array.dtype:
         raise DataError(
@@ -170,33 +174,35 @@ def _check(restored: Volume, data: EvaluationData, truth_shape: tuple[int, ...])
         )
     if not np.allclose(truth.voxel_size, restored.voxel_size, rtol=0.01):
         raise DataError(
-            f"{truth.path}: its voxel is {_dimensions(truth.voxel_size)} nm, but the restored one is "
-            f"{_dimensions(restored.voxel_size)} nm; the truth must have the same voxel size"
+            f"{truth.path}: its voxel is {_format_dimensions(truth.voxel_size)} nm, but the restored one is "
+            f"{_format_dimensions(restored.voxel_size)} nm; the truth must have the same voxel size"
         )
     _refuse_training_data(restored, source, truth)
 
 
 def _refuse_training_data(restored: Volume, source: Volume, truth: Volume) -> None:
     """Refuse an input or a truth whose files the model was trained on."""
-    # a model may learn from the kept slices of a thinned volume, as only the left-out ones are measured
-    kept = {file.sha256: file.kept_every for file in source.facts.sources if file.kept_every}
+    # A model may be trained on the kept slices of a thinned volume, as only the left-out ones are measured.
+    kept_every = {file.sha256: file.kept_every for file in source.facts.sources if file.kept_every}
     training_sources = restored.restoration.training_sources
-    trained = [file for file in training_sources if kept.get(file.sha256, 0) != file.kept_every]
-    # a model may learn from the noisy images if it never saw the clean ones
-    seen_clean = [file for file in trained if file.seen_as != "degraded"]
-    seen_as_target = [file for file in trained if file.seen_as is None]
+    training_files = [file for file in training_sources if kept_every.get(file.sha256, 0) != file.kept_every]
+    # A model may be trained on the noisy images if it never saw the clean ones.
+    seen_clean = [file for file in training_files if file.seen_as != "degraded"]
+    seen_as_target = [file for file in training_files if file.seen_as is None]
     for volume, files in ((truth, seen_clean), (source, seen_as_target)):
-        scored = {file.sha256: file for file in volume.facts.sources}
-        # or from other pages or another part of the same files
-        if any(file.overlaps(scored[file.sha256]) for file in files if file.sha256 in scored):
+        evaluated_files = {file.sha256: file for file in volume.facts.sources}
+        # It may also be trained on other pages or another part of the same files.
+        if any(
+            file.overlaps(evaluated_files[file.sha256]) for file in files if file.sha256 in evaluated_files
+        ):
             raise DataError(f"{volume.path}: the model was trained on these files; use others")
 
 
 def name_of(volume: Volume) -> str:
-    """Return the name of a volume's folder, without its suffix; for one side of pairs, that of the pairs."""
-    split = volume.facts.made is not None and volume.facts.made.stage == "split"
-    return volume.path.parent.name if split else volume.path.name.removesuffix(".ome.zarr")
+    """Return the name of a volume's folder without its suffix, or the dataset's name for a side of pairs."""
+    is_side_of_pairs = volume.facts.made is not None and volume.facts.made.stage == "split"
+    return volume.path.parent.name if is_side_of_pairs else volume.path.name.removesuffix(".ome.zarr")
 
 
-def _dimensions(numbers: tuple[float, ...]) -> str:
+def _format_dimensions(numbers: tuple[float, ...]) -> str:
     return " x ".join(f"{n:g}" for n in numbers)

@@ -1,4 +1,4 @@
-"""Evaluate restored volumes and images against ground truth, beside baselines on the same voxels.
+"""Evaluate restored volumes and images against ground truth, and their baselines on the same voxels.
 
 Conventions
 -----------
@@ -15,7 +15,7 @@ Conventions
 * Baselines are measured once per input and truth and stored plane by plane; each restoration is measured
   separately, and compared with them on the same planes.
 * Memory depends only on the block size. The numbers do not depend on blocks, except for FSIM, MS-SSIM, LPIPS
-  and the spectra, which are computed on tiles, and the baselines for which the module `baselines` states it.
+  and the spectra, which are computed on tiles, and the exceptions that the module `baselines` names.
 * Each thread takes a block, and reads its ground truth once for all methods. Blocks are summed in order, so
   that the numbers do not depend on the number or timing of threads.
 """
@@ -71,13 +71,15 @@ from emdiffuse.stores.provenance import (
     write_and_keep,
 )
 
-Source = Callable[[Box], NDArray[Any]]
+BoxReader = Callable[[Box], NDArray[Any]]
 """A function that returns the voxels of a method in a box."""
-Baselines = tuple[dict[str, Scores], Smoothing]
+BaselineResults = tuple[dict[str, Scores], Smoothing]
 """The per-plane scores of the classical methods, and the tuned filter."""
-FEWEST_IMAGES, TILES = 5, 4
-"""Images that an interval over whole images needs, and tiles along each side where there are fewer."""
-UNHASHED = ("back_projection",)
+MIN_BOOTSTRAP_IMAGES = 5
+"""Number of images that a bootstrap interval over whole images needs."""
+TILES_PER_SIDE = 4
+"""With fewer images, the bootstrap draws tiles, of which there are this number along each side."""
+UNHASHED_BASELINES = ("back_projection",)
 """Baselines that are left out of the provenance, so that stored baselines without them remain valid."""
 MAX_THREADS = 8
 """Maximum number of threads; each holds one block per method, about 250 MB."""
@@ -91,27 +93,27 @@ def measure_baselines(dataset: Path, truth: Path, task: str, out: Path, lpips: P
     require_free(out, [dataset, truth])
     data = open_evaluation_data(dataset, truth, task)
     names = {"dataset": name_of(data.input), "truth": name_of(data.truth)}
-    link = _baselines_link(data, lpips)
-    if restore_from_copy(out, link, **names):
+    provenance = _provenance_of_baselines(data, lpips)
+    if restore_from_copy(out, provenance, **names):
         logger.info("%s: already measured on the same data; nothing to do", out)
-        _read_baselines(out, link, task)  # refuses a damaged file
+        _read_baselines(out, provenance, task)  # refuses a damaged file
         return
-    scores, smoothing = _baselines(data, lpips)
+    scores, smoothing = _score_baselines(data, lpips)
     planes = map_scores(lambda values, _: scores_to_json(values), scores)
     content = {
         **names,
-        "made": link.model_dump(mode="json"),
+        "made": provenance.model_dump(mode="json"),
         "planes": planes,
         "smoothing": asdict(smoothing),
     }
     write_and_keep(out, numbered("evaluation", content))
 
 
-def _read_baselines(path: Path, link: Link, task: str) -> Baselines | None:
+def _read_baselines(path: Path, expected_provenance: Link, task: str) -> BaselineResults | None:
     """Read a file of `measure_baselines`; return None if an earlier version wrote it with fewer methods."""
     try:
         content = migrate("evaluation", json.loads(path.read_text(encoding="utf-8")), path)
-        made = Link.model_validate(content["made"])
+        stored_provenance = Link.model_validate(content["made"])
         scores = map_scores(lambda values, _: scores_from_json(values), content["planes"])
         is_complete = "smoothing" in content and scores.keys() >= set(baselines_of(task))
         baselines = (scores, Smoothing(**content["smoothing"])) if is_complete else None
@@ -119,7 +121,7 @@ def _read_baselines(path: Path, link: Link, task: str) -> Baselines | None:
         raise
     except (ValueError, KeyError, TypeError, AttributeError):
         raise DataError(f"{path}: not a file of baselines; delete it and start again") from None
-    if made.hash != link.hash:
+    if stored_provenance.hash != expected_provenance.hash:
         raise DataError(f"{path}: these baselines were measured on other data; delete it and start again")
     return baselines
 
@@ -134,22 +136,34 @@ def evaluate(
 ) -> dict[str, Any]:
     """Measure a restored volume and its baselines against ground truth.
 
-    `baselines` is a file from `measure_baselines`; without it they are measured here. The result is also
-    written to `out` as JSON, with a CSV file beside it. It holds the entries of `tables.table`, plus
-    ``sample`` (the part of a large volume that was measured), ``absent`` (methods that could not run),
-    ``smoothing`` (the tuned filter), ``notes`` (sentences for the report),
-    ``warning`` and ``truth_shifts`` (see `truth_alignment`), ``ground`` (a hash shared by restorations
-    measured on the same voxels), ``parts`` (see `_parts`), for pairs ``images`` (see `_by_image`), for
-    super-resolution ``resolution`` and, given an uncertainty, ``trust``.
+    * restored, dataset, truth: the stores of the result, its input and the ground truth
+    * out: the JSON file to which the result is also written, with a CSV file beside it
+    * baselines: a file from `measure_baselines`; without it, the baselines are measured here
+    * lpips: the path of torchvision's AlexNet weights
+
+    The result holds the entries of `tables.table`, and these:
+
+    * ``sample``: the part of a large volume that was measured
+    * ``absent``: the methods that could not run
+    * ``smoothing``: the tuned filter
+    * ``notes``: sentences for the report
+    * ``warning``, ``truth_shifts``: see `truth_alignment`
+    * ``ground``: a hash that is the same for restorations measured on the same voxels
+    * ``parts``: see `_paired_psnr`
+    * ``images``: only for pairs; see `_scores_by_image`
+    * ``resolution``: only for super-resolution
+    * ``trust``: only if there is an uncertainty
     """
     inputs = [path for path in (restored, dataset, truth, baselines) if path is not None]
     require_free(out, inputs)
     require_free(out.with_suffix(".csv"), inputs)
     comparison = compare(restored, dataset, truth)
-    link = _baselines_link(comparison, lpips)
-    provenance = _evaluation_link(comparison, link)
+    baseline_provenance = _provenance_of_baselines(comparison, lpips)
+    provenance = _provenance_of_evaluation(comparison, baseline_provenance)
     alignment = comparison.alignment
     shifts = {"truth_shifts": alignment.shifts.tolist()} if alignment.shifts.any() else {}
+
+    # Reuse an earlier evaluation of the same data, or else measure.
     result = restore_from_copy(out, provenance) if provenance else None
     if result:
         logger.info("%s: already measured on the same data; nothing to do", out)
@@ -161,26 +175,31 @@ def evaluate(
                 kept_copy(out).name,
             )
     else:
-        for sentence in filter(None, [alignment.correction if shifts else "", alignment.warning]):
-            logger.warning("%s: %s", truth, sentence)
-        stored = _read_baselines(baselines, link, comparison.task) if baselines else None
-        classical = stored or _baselines(comparison, lpips)
+        for sentence in (alignment.correction if shifts else "", alignment.warning):
+            if sentence:
+                logger.warning("%s: %s", truth, sentence)
+        stored_baselines = (
+            _read_baselines(baselines, baseline_provenance, comparison.task) if baselines else None
+        )
+        classical = stored_baselines or _score_baselines(comparison, lpips)
         origin = {"made": provenance.model_dump(mode="json")} if provenance else {}
-        ground = digest(link.hash, shifts) if shifts else link.hash
-        content = {**origin, **comparison.names(), "ground": ground, **shifts}
-        result = numbered("evaluation", content | _measurements(comparison, classical, lpips))
+        voxels_hash = digest(baseline_provenance.hash, shifts) if shifts else baseline_provenance.hash
+        content = {**origin, **comparison.names(), "ground": voxels_hash, **shifts}
+        result = numbered("evaluation", content | _measure_restoration(comparison, classical, lpips))
         write_and_keep(out, result)
     write_atomically(out.with_suffix(".csv"), as_csv(HEADINGS[0], csv_rows(result)))
     return result
 
 
-def _measurements(comparison: Comparison, classical: Baselines, lpips: Path | None) -> dict[str, Any]:
-    """Measure a restoration, and return its table beside the baselines, with what a reader needs to know."""
+def _measure_restoration(
+    comparison: Comparison, classical: BaselineResults, lpips: Path | None
+) -> dict[str, Any]:
+    """Measure a restoration, and return its table with the baselines, and the notes that explain it."""
     baselines, smoothing = classical
     scores = baselines | measure(comparison, {"restored": partial(read, comparison.restored)}, lpips)
     layout = BlockLayout(comparison.grid, comparison.shape)
     trust = assess(comparison)
-    images = _by_image(comparison)
+    images = _scores_by_image(comparison)
     resolution = None
     if comparison.scale > 1:
         resolution = resolution_gain(scores, layout.groups["xy"], list(baselines))
@@ -193,20 +212,20 @@ def _measurements(comparison: Comparison, classical: Baselines, lpips: Path | No
         "voxels": layout.voxels,
         "sample": layout.statement,
         "data_range": comparison.data_range,
-        "units": {name: measure.unit for name, measure in MEASURES.items()},
+        "units": {name: column.unit for name, column in MEASURES.items()},
         "interval": f"95 % bootstrap interval over {layout.bootstrap_units}",
         **table(scores, layout.groups, list(baselines), reference_of(comparison.task)),
         **({"resolution": resolution} if resolution else {}),
-        "parts": _parts(comparison, scores["restored"]["xy"]["psnr"], layout),
+        "parts": _paired_psnr(comparison, scores["restored"]["xy"]["psnr"], layout),
         **({"images": images} if images else {}),
         **({"trust": trust} if trust else {}),
     }
 
 
-def _by_image(comparison: Comparison) -> list[dict[str, Any]]:
+def _scores_by_image(comparison: Comparison) -> list[dict[str, Any]]:
     """Return the name of each pair, with the PSNR and SSIM of its whole input and of its restoration."""
     names: Any = (comparison.truth.facts.alignment or {}).get("pairs", ()) if comparison.images else ()
-    unprocessed, *_ = baselines_of(comparison.task)
+    input_method, *_ = baselines_of(comparison.task)
     _, height, width = comparison.shape
     rows = []
     for z, name in enumerate(names):
@@ -214,27 +233,27 @@ def _by_image(comparison: Comparison) -> list[dict[str, Any]]:
         (truth,) = read(comparison.truth, box)
         methods = {
             "input": compute_baseline(
-                unprocessed, comparison.input.array, comparison.grid, box, comparison.scale
+                input_method, comparison.input.array, comparison.grid, box, comparison.scale
             ),
             "restored": read(comparison.restored, box),
         }
         row = {"name": name}
-        for (method, (image,)), measure in product(methods.items(), (psnr, ssim)):
-            value = measure(image, truth, comparison.data_range)
-            row[f"{method}_{measure.__name__}"] = value if np.isfinite(value) else None
+        for (method, (image,)), metric in product(methods.items(), (psnr, ssim)):
+            value = metric(image, truth, comparison.data_range)
+            row[f"{method}_{metric.__name__}"] = value if np.isfinite(value) else None
         rows.append(row)
     return rows
 
 
-def _parts(comparison: Comparison, planes: NDArray[np.float64], layout: BlockLayout) -> dict[str, Any]:
-    """Return the ``psnr`` of the planes and their bootstrap ``groups``, by which restorations are paired.
+def _paired_psnr(comparison: Comparison, planes: NDArray[np.float64], layout: BlockLayout) -> dict[str, Any]:
+    """Return the ``psnr`` of the planes and their bootstrap ``groups``, for paired tests of restorations.
 
-    A few images are too few for an interval, so their tiles take their place.
+    If there are too few images for an interval, their tiles are used instead.
     """
     count, height, width = comparison.shape
-    if not comparison.images or count >= FEWEST_IMAGES:
+    if not comparison.images or count >= MIN_BOOTSTRAP_IMAGES:
         return {"psnr": scores_to_json(planes), "groups": layout.groups["xy"].tolist()}
-    rows, columns = _tiles(height), _tiles(width)
+    rows, columns = _tile_intervals(height), _tile_intervals(width)
     boxes = list(product(equal_parts(count, count), rows, columns))
     restored = comparison.restored
     truth = comparison.truth
@@ -242,13 +261,13 @@ def _parts(comparison: Comparison, planes: NDArray[np.float64], layout: BlockLay
     return {"psnr": scores_to_json(np.array(scores)), "groups": list(range(len(boxes)))}
 
 
-def _tiles(side: int) -> list[slice]:
-    """Return `TILES` evenly spaced parts of the side of an image, each of at most 256 pixels."""
-    starts = (number * side // TILES for number in range(TILES))
-    return [slice(start, start + min(max(side // TILES, 1), 256)) for start in starts]
+def _tile_intervals(side: int) -> list[slice]:
+    """Return `TILES_PER_SIDE` evenly spaced parts of the side of an image, each of at most 256 pixels."""
+    starts = (number * side // TILES_PER_SIDE for number in range(TILES_PER_SIDE))
+    return [slice(start, start + min(max(side // TILES_PER_SIDE, 1), 256)) for start in starts]
 
 
-def _baselines(data: EvaluationData, lpips: Path | None) -> Baselines:
+def _score_baselines(data: EvaluationData, lpips: Path | None) -> BaselineResults:
     for sentence in absent_baselines(data.task):
         logger.warning(sentence)
     array = data.input.array
@@ -262,13 +281,15 @@ def _baselines(data: EvaluationData, lpips: Path | None) -> Baselines:
     return measure(data, sources, lpips), smoothing
 
 
-def _baselines_link(data: EvaluationData, lpips: Path | None) -> Link:
+def _provenance_of_baselines(data: EvaluationData, lpips: Path | None) -> Link:
     """Return the data and settings that methods are measured with."""
     layout = BlockLayout(data.grid, data.shape)
     settings = {
-        # gaps share their baselines, whatever the model learned from
+        # The tasks that fill gaps have the same baselines, whatever the model was trained on.
         "task": "gaps" if TASKS[data.task].volumetric else data.task,
-        "methods": [name for name in baselines_of(data.task, data.grid.thick) if name not in UNHASHED],
+        "methods": [
+            name for name in baselines_of(data.task, data.grid.thick) if name not in UNHASHED_BASELINES
+        ],
         "sample": layout.statement,
         "measures": list(MEASURES),
     }
@@ -279,31 +300,35 @@ def _baselines_link(data: EvaluationData, lpips: Path | None) -> Link:
     return baselines_link(data.input.facts.dataset or "", settings, source, truth, weights)
 
 
-def _evaluation_link(comparison: Comparison, baselines: Link) -> Link | None:
+def _provenance_of_evaluation(comparison: Comparison, baselines: Link) -> Link | None:
     """Return the data and settings of the metrics, or None if the volume lacks its provenance."""
-    facts = comparison.restored.restoration
-    made = comparison.restored.facts.made
-    if made is None or comparison.input.facts.made is None or comparison.truth.facts.made is None:
+    metadata = comparison.restored.restoration
+    restored_provenance = comparison.restored.facts.made
+    if (
+        restored_provenance is None
+        or comparison.input.facts.made is None
+        or comparison.truth.facts.made is None
+    ):
         return None
-    reliable = facts.reliability.threshold if facts.reliability else None
-    return evaluation_link(comparison.names(), reliable, made, baselines)
+    reliability_threshold = metadata.reliability.threshold if metadata.reliability else None
+    return evaluation_link(comparison.names(), reliability_threshold, restored_provenance, baselines)
 
 
 def measure(
-    data: EvaluationData, methods: Mapping[str, Source], lpips: Path | None = None
+    data: EvaluationData, methods: Mapping[str, BoxReader], lpips: Path | None = None
 ) -> dict[str, Scores]:
     """Measure methods against ground truth; return per-plane scores by method, orientation and metric."""
     layout = BlockLayout(data.grid, data.shape)
-    integers = data.truth.array.dtype.kind != "f"
-    setting = Setting(data.data_range, data.low, integers, data.truth.voxel_size[2], layout.lengths, lpips)
-    total = {name: [metric(setting) for metric in METRICS] for name in methods}
+    is_integer = data.truth.array.dtype.kind != "f"
+    setting = Setting(data.data_range, data.low, is_integer, data.truth.voxel_size[2], layout.lengths, lpips)
+    totals = {name: [metric(setting) for metric in METRICS] for name in methods}
 
     def measure_block(block: EvaluationBlock) -> dict[str, list[Metric]]:
         truth = Piece(read(data.truth, block.box), block, setting)
         by_method = {}
-        for name, source in methods.items():
+        for name, read_box in methods.items():
             metrics = [metric(setting) for metric in METRICS]
-            piece = Piece(source(block.box), block, setting)
+            piece = Piece(read_box(block.box), block, setting)
             for metric in metrics:
                 metric.add(piece, truth, block)
             by_method[name] = metrics
@@ -317,14 +342,14 @@ def measure(
         with ThreadPoolExecutor(threads) as pool:
             for by_method in in_order(pool, measure_block, blocks, threads - 1):
                 for name, metrics in by_method.items():
-                    for metric, part in zip(total[name], metrics, strict=True):
-                        metric.merge(part)
+                    for metric, block_metric in zip(totals[name], metrics, strict=True):
+                        metric.merge(block_metric)
     finally:
         cv2.setNumThreads(opencv_threads)
-    return {name: _joined(metrics) for name, metrics in total.items()}
+    return {name: _collect_scores(metrics) for name, metrics in totals.items()}
 
 
-def _joined(metrics: list[Metric]) -> Scores:
+def _collect_scores(metrics: list[Metric]) -> Scores:
     """Return the values of all metrics, by orientation and name."""
     scores: Scores = {}
     for metric in metrics:
@@ -335,7 +360,7 @@ def _joined(metrics: list[Metric]) -> Scores:
 
 def scores_to_json(values: NDArray[np.float64]) -> list[float | str | None]:
     """Return the values of planes for JSON: null for NaN, "identical" for infinity."""
-    return list(map(_score_to_json, values.tolist()))
+    return [_score_to_json(value) for value in values.tolist()]
 
 
 def _score_to_json(value: float) -> float | str | None:
@@ -346,6 +371,5 @@ def _score_to_json(value: float) -> float | str | None:
 
 def scores_from_json(values: list[float | str | None]) -> NDArray[np.float64]:
     """Invert `scores_to_json`."""
-    return np.array(
-        [np.inf if value == "identical" else value for value in values], float
-    )  # None becomes NaN
+    # None becomes NaN.
+    return np.array([np.inf if value == "identical" else value for value in values], float)

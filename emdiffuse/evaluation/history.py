@@ -1,4 +1,4 @@
-"""How a result says where it comes from: in a description, a methods paragraph and a chain of provenance."""
+"""Describe the origin of a result: in its description, its methods paragraph and its chain of provenance."""
 
 from __future__ import annotations
 
@@ -25,8 +25,8 @@ from emdiffuse.stores.volume import open_volume
 from emdiffuse.version import __version__
 from emdiffuse.writers.stamps import methods_entry, split_methods
 
-SHORT = 40
-"""A chain of up to so many links is printed whole."""
+MAX_FULL_CHAIN_LENGTH = 40
+"""A chain of provenance with at most this number of steps is printed in full."""
 
 
 def cited_origin(plan: Plan) -> str:
@@ -36,7 +36,7 @@ def cited_origin(plan: Plan) -> str:
 
 
 def description_of(plan: Plan) -> str:
-    """Return the description of a project's result, which goes wherever it is copied or exported."""
+    """Return the description of a project's result, which is stored with every copy and export of it."""
     paragraph = _earlier_paragraph(plan)  # a repeated job leaves a stored result as it was
     if paragraph == "":
         return describe_origin(plan.facts)
@@ -45,7 +45,7 @@ def description_of(plan: Plan) -> str:
 
 
 def _earlier_paragraph(plan: Plan) -> str | None:
-    """Return the paragraph, perhaps empty, with which an earlier version finished this very result."""
+    """Return the methods paragraph, perhaps empty, that an earlier version stored with this same result."""
     metadata = metadata_file(plan.restored)
     with suppress(EmdiffuseError, OSError, ValueError):
         is_same = plan.facts.made is not None and read_link(metadata).hash == plan.facts.made.hash
@@ -56,7 +56,7 @@ def _earlier_paragraph(plan: Plan) -> str | None:
 
 
 def completed_description(store: Path) -> str:
-    """Return that description for a result of an earlier version, which lacks it; nothing for other paths."""
+    """Return the description that a result of an earlier version lacks, or "" for any other path."""
     with suppress(EmdiffuseError):
         if store.name == "restored.ome.zarr" and not Manifest(store).methods:
             procedure = procedure_of(store.resolve())
@@ -69,8 +69,8 @@ def paragraph_of(path: Path) -> str:
     """Return the methods paragraph that an output carries, or else that of a project's restored store."""
     if path.name == "zarr.json":
         path = path.parent
-    if carried := Manifest(path).methods:
-        return carried
+    if stored_paragraph := Manifest(path).methods:
+        return stored_paragraph
     with suppress(EmdiffuseError):
         if open_volume(path).restoration.made:
             return procedure_of(path.resolve()).paragraph()
@@ -78,32 +78,39 @@ def paragraph_of(path: Path) -> str:
 
 
 def chain_of(path: Path, everything: bool = False) -> str:
-    """Return the provenance of a store, model or result; a long one without the history of its models."""
-    link = read_link(path)
-    if everything or len(list(link.chain())) <= SHORT:
-        return link.describe()
+    """Describe the provenance of a store, model or result.
+
+    A long chain leaves out how its models were trained, unless `everything` is set.
+    """
+    provenance = read_link(path)
+    if everything or len(list(provenance.chain())) <= MAX_FULL_CHAIN_LENGTH:
+        return provenance.describe()
     weights = {}
     with suppress(EmdiffuseError):  # it is not a volume
-        facts = open_volume(path).restoration
-        weights = cited_weights(facts, model_of(path.resolve(), facts))
-    return f"{shortened(link, weights).describe()}\n\nTo see how the models were trained, add --all."
+        metadata = open_volume(path).restoration
+        weights = cited_weights(metadata, model_of(path.resolve(), metadata))
+    return f"{shortened(provenance, weights).describe()}\n\nTo see how the models were trained, add --all."
 
 
-def cited_weights(facts: RestoredFacts, model: CitedModel) -> dict[str, str]:
-    """Return the checksums that the methods paragraph cites, by the hash of their model's link."""
-    chain = [link for _, link in facts.made.chain()] if facts.made else []
-    restoration = next((link for link in chain if link.stage == "restore"), None)
-    links = [link for link in restoration.inputs if link.stage == "model"] if restoration else []
-    cited = (model.weights, facts.denoising.weights if facts.denoising else None)
-    return {link.hash: weights for link, weights in zip(links, cited, strict=False) if weights}
+def cited_weights(metadata: RestoredFacts, model: CitedModel) -> dict[str, str]:
+    """Return the checksums that the methods paragraph cites, by the hash of their model's provenance."""
+    chain = [step for _, step in metadata.made.chain()] if metadata.made else []
+    restoration = next((step for step in chain if step.stage == "restore"), None)
+    model_steps = [step for step in restoration.inputs if step.stage == "model"] if restoration else []
+    cited = (model.weights, metadata.denoising.weights if metadata.denoising else None)
+    return {step.hash: weights for step, weights in zip(model_steps, cited, strict=False) if weights}
 
 
-def shortened(link: Link, weights: Mapping[str, str]) -> Link:
+def shortened(provenance: Link, weights: Mapping[str, str]) -> Link:
     """Return a provenance without unused settings and the history of models; see `cited_weights`."""
-    if link.stage == "model":
-        checksum = {"weights": weights[link.hash]} if link.hash in weights else {}
-        return link.but(settings=checksum, inputs=())
-    settings = {key: value for key, value in link.settings.items() if value not in (None, "", [], {})}
-    name = link.name.rpartition(" by ")[0] if link.stage in ("restore", "intervals") else link.name
-    inputs = tuple(shortened(earlier, weights) for earlier in link.inputs)
-    return link.but(name=name, settings=settings, inputs=inputs)
+    if provenance.stage == "model":
+        checksum = {"weights": weights[provenance.hash]} if provenance.hash in weights else {}
+        return provenance.but(settings=checksum, inputs=())
+    settings = {key: value for key, value in provenance.settings.items() if value not in (None, "", [], {})}
+    name = (
+        provenance.name.rpartition(" by ")[0]
+        if provenance.stage in ("restore", "intervals")
+        else provenance.name
+    )
+    inputs = tuple(shortened(earlier, weights) for earlier in provenance.inputs)
+    return provenance.but(name=name, settings=settings, inputs=inputs)

@@ -17,7 +17,7 @@ from importlib.util import find_spec
 from emdiffuse.evaluation.verdict import capitalized
 from emdiffuse.runtime.extras import install_advice
 
-NAMES = {
+METHOD_NAMES = {
     "input": ("Input", "its input"),
     "nearest": ("Nearest", "nearest-neighbour interpolation"),
     "gaussian": ("Gaussian", "a Gaussian"),
@@ -37,12 +37,12 @@ NAMES = {
     "truth": ("Ground truth", "the ground truth"),
     "uncertainty": ("Uncertainty", "the predicted error, or the spread of the samples"),
 }
-"""The `label` and the `phrase` of each method, by its name in files."""
-WITHOUT_BM3D = (
+"""The label of each method, and its name within a sentence, by its name in files."""
+BM3D_MISSING_MESSAGE = (
     "BM3D is not among the baselines, as its library is licensed for non-commercial use only; to add it, "
     f"{install_advice('bm3d')}."
 )
-_BESIDE = "restored by "
+_OTHER_MODEL_PREFIX = "restored by "
 
 
 def baselines_of(task: str, thick: bool = False) -> tuple[str, ...]:
@@ -56,31 +56,31 @@ def baselines_of(task: str, thick: bool = False) -> tuple[str, ...]:
 
 def absent_baselines(task: str) -> list[str]:
     """Return a sentence on each baseline of a task that is not available here, and how to get it."""
-    return [WITHOUT_BM3D] if task == "emdiffuse-n" and not find_spec("bm3d") else []
+    return [BM3D_MISSING_MESSAGE] if task == "emdiffuse-n" and not find_spec("bm3d") else []
 
 
 def reference_of(task: str) -> str:
-    """Return the name of a task's reference."""
+    """Return the name of a task's standard baseline."""
     return {"emdiffuse-n": "input", "emdiffuse-r": "cubic"}.get(task, "linear")
 
 
 def beside(model: str) -> str:
     """Return the method name of a restoration of the same input by another model."""
-    return f"{_BESIDE}{model}"
+    return f"{_OTHER_MODEL_PREFIX}{model}"
 
 
 def is_beside(name: str) -> bool:
     """Return whether a method is a restoration by another model."""
-    return name.startswith(_BESIDE)
+    return name.startswith(_OTHER_MODEL_PREFIX)
 
 
 def label(name: str, volume: bool = False) -> str:
     """Return the name of a method in tables and below images."""
     if name == "input" and volume:
         return "Input (nearest real slice)"
-    return NAMES[name][0] if name in NAMES else capitalized(name)
+    return METHOD_NAMES[name][0] if name in METHOD_NAMES else capitalized(name)
 
 
 def phrase(name: str) -> str:
     """Return the name of a method in a sentence."""
-    return NAMES[name][1] if name in NAMES else name
+    return METHOD_NAMES[name][1] if name in METHOD_NAMES else name

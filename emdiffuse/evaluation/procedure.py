@@ -34,13 +34,13 @@ from emdiffuse.stores.provenance import read_link, read_record
 from emdiffuse.stores.volume import Volume, open_volume
 
 CITATION = "an independent implementation of EMDiffuse (Lu et al. 2024, doi 10.1038/s41467-024-49125-z)"
-INSTRUMENTS = {
+INSTRUMENT_NAMES = {
     Instrument.fib_sem: "FIB-SEM",
     Instrument.sbf_sem: "SBF-SEM",
     Instrument.serial_sections: "serial-section",
 }
-SAMPLERS = {"ddpm": "DDPM", "ddim": "DDIM", "dpm++": "DPM-Solver++", "unipc": "UniPC", "heun": "Heun"}
-KEPT_DEFECTS = {
+SAMPLER_NAMES = {"ddpm": "DDPM", "ddim": "DDIM", "dpm++": "DPM-Solver++", "unipc": "UniPC", "heun": "Heun"}
+UNCORRECTED_DEFECT_NAMES = {
     "blurred": "A loss of focus",
     "damaged": "Local damage (folds, tears or debris)",
 }
@@ -48,9 +48,10 @@ KEPT_DEFECTS = {
 
 @dataclass(frozen=True)
 class CitedModel:
-    """The name of a model, and the SHA-256 of its weights, unless they had no part in the result.
+    """A model as the methods paragraph cites it.
 
-    `training` has the sentences on how the user trained it.
+    * weights: the SHA-256 of its weights, or None if they did not contribute to the result
+    * training: the sentences on how the user trained it
     """
 
     name: str
@@ -60,7 +61,7 @@ class CitedModel:
 
 @cache
 def cite(folder: Path, name: str, weights: str | None) -> CitedModel:
-    """Cite the model in a folder, of which a result has recorded the `name` and the `weights`.
+    """Cite the model in a folder, given the name and the checksum of the weights that a result recorded.
 
     A copy of a shipped model is cited by its version and the shipped file, since importing saves it anew.
     """
@@ -72,18 +73,18 @@ def cite(folder: Path, name: str, weights: str | None) -> CitedModel:
     return CitedModel(name, weights)
 
 
-def model_of(store: Path, facts: RestoredFacts) -> CitedModel:
+def model_of(store: Path, metadata: RestoredFacts) -> CitedModel:
     """Cite the model of a restored store, whose folder the plan beside it names."""
-    name = str(facts.model)
+    name = str(metadata.model)
     try:
         plan = read_plan(store.with_name("plan.json"))
     except EmdiffuseError:
-        return CitedModel(name, facts.weights)
-    return cite(_project_of(store, plan) / plan.model, name, facts.weights)
+        return CitedModel(name, metadata.weights)
+    return cite(_project_folder(store, plan) / plan.model, name, metadata.weights)
 
 
-def _project_of(store: Path, plan: Plan) -> Path:
-    """Return the folder from which the paths in the plan of a store start."""
+def _project_folder(store: Path, plan: Plan) -> Path:
+    """Return the folder to which the paths in a store's plan are relative."""
     candidates = (folder for folder in store.absolute().parents if (folder / plan.model).is_dir())
     return next(candidates, Path())
 
@@ -92,8 +93,10 @@ def _project_of(store: Path, plan: Plan) -> Path:
 class Procedure:
     """The steps by which a dataset was restored.
 
-    `facts` and `voxel_size` are those of the result, and `source` are the facts of its input. The
-    result was `adjusted` to so many thick slices.
+    * facts: the metadata of the result
+    * source: the metadata of its input
+    * voxel_size: the voxel size (z, y, x) of the result, in nanometers
+    * adjusted: the number of thick slices that the result was adjusted to match
     """
 
     facts: RestoredFacts
@@ -106,7 +109,7 @@ class Procedure:
 
     @property
     def models(self) -> list[CitedModel]:
-        """The models whose weights have a part in the result."""
+        """The models whose weights contributed to the result."""
         models = []
         if step := self.facts.denoising:
             models.append(CitedModel(step.model, step.weights))
@@ -115,31 +118,31 @@ class Procedure:
         return models
 
     def paragraph(self) -> str:
-        """Return the whole text on this one restoration."""
+        """Return the methods paragraph of this restoration."""
         software = f"using emdiffuse {self.facts.version}, {CITATION}"
         return " ".join([f"{self.summary()}, {software}.", *self.details(), *checksums(self.models)])
 
     def summary(self) -> str:
         """Return the first sentence without its full stop."""
         verb = "were" if self._is_images and self.grid.length > 1 else "was"
-        return f"{self._subject()}{self._size()} {verb} {listed(list(self._steps()))}"
+        return f"{self._subject()}{self._voxel_size_phrase()} {verb} {listed(list(self._step_phrases()))}"
 
     def details(self) -> list[str]:
-        """Return the sentences on all that the summary leaves out."""
+        """Return the sentences that follow the summary."""
         return [
-            *self._corrections(),
-            *self._denoising(),
-            *self._network(),
-            *self._adjustments(),
-            *self._uncertainty(),
+            *self._correction_sentences(),
+            *self._denoising_sentences(),
+            *self._network_sentences(),
+            *self._adjustment_sentences(),
+            *self._uncertainty_sentences(),
         ]
 
     def _subject(self) -> str:
         if self._is_images:
             return "The images" if self.grid.length > 1 else "The image"
-        return f"The {INSTRUMENTS[self.instrument]} stack" if self.instrument else "The stack"
+        return f"The {INSTRUMENT_NAMES[self.instrument]} stack" if self.instrument else "The stack"
 
-    def _size(self) -> str:
+    def _voxel_size_phrase(self) -> str:
         """Return the voxel size of the input in brackets, or nothing if it is unknown."""
         z, y, x = self.voxel_size
         scale = self._scale
@@ -153,7 +156,7 @@ class Procedure:
             z *= float(self.grid.factor)
         return f" ({x * scale:.4g} x {y * scale:.4g} x {z:.4g} nm)"
 
-    def _steps(self) -> Iterator[str]:
+    def _step_phrases(self) -> Iterator[str]:
         if self.source.slices_aligned:
             yield "aligned"
         for step in (self.facts.real_slices, self.facts.denoising):
@@ -162,9 +165,9 @@ class Procedure:
         if self._is_unchanged:
             yield "processed without denoising"
         else:
-            yield f"{self._action()} by {self._means()}"
+            yield f"{self._action_phrase()} by {self._method_phrase()}"
 
-    def _action(self) -> str:
+    def _action_phrase(self) -> str:
         side = self.voxel_size[2]
         is_known = side * self._scale != UNKNOWN_PIXEL
         if isinstance(self.grid, ImageStack):
@@ -177,16 +180,16 @@ class Procedure:
             return f"reconstructed to isotropic {side:.4g} nm voxels"
         return f"upsampled {float(self.grid.factor):g}-fold along z"
 
-    def _means(self) -> str:
+    def _method_phrase(self) -> str:
         if self.is_cubic:
             return "cubic interpolation"
         return "linear interpolation" if self._is_linear else f"a neural network ({self.model.name})"
 
-    def _corrections(self) -> Iterator[str]:
+    def _correction_sentences(self) -> Iterator[str]:
         """Describe how the input was combined, corrected and aligned."""
         source = self.source
-        chain = [link for _, link in source.made.chain()] if source.made else []
-        reading = next((link.settings["reading"] for link in chain if "reading" in link.settings), {})
+        chain = [step for _, step in source.made.chain()] if source.made else []
+        reading = next((step.settings["reading"] for step in chain if "reading" in step.settings), {})
         assert isinstance(reading, dict)
         if reading.get("frames"):
             yield "Repeated scans of the field were first aligned and averaged."
@@ -195,39 +198,41 @@ class Procedure:
 
         corrected = Counter(source.corrected)
         if corrected["inverted"]:
-            yield f"The inverted contrast of {_slices(corrected['inverted'])} was corrected."
+            yield f"The inverted contrast of {_slices_phrase(corrected['inverted'])} was corrected."
         if corrected["repaired"] or corrected["marked"]:
             yield "Damaged regions were filled in from adjacent slices."
         if source.missing:
             portion = f"{len(source.missing)} of {self.grid.slices}"
             yield f"Missing or unusable slices ({portion}) were estimated from the adjacent ones."
-        for kind, defect in KEPT_DEFECTS.items():
-            if zs := slices_of(each for each in source.findings or () if each.kind == kind and each.is_open):
-                yield f"{defect} was detected in {_slices(len(zs))}, and was not corrected."
+        for kind, defect in UNCORRECTED_DEFECT_NAMES.items():
+            if affected := slices_of(
+                finding for finding in source.findings or () if finding.kind == kind and finding.is_open
+            ):
+                yield f"{defect} was detected in {_slices_phrase(len(affected))}, and was not corrected."
         if source.destriped:
             yield "Stripes were removed."
         if source.evened:
             yield "The brightness of the slices was equalised."
         if moved := source.slices_moved:
             count = moved.get("slices")
-            slices = _slices(count) if isinstance(count, int) else "the slices"
+            slices = _slices_phrase(count) if isinstance(count, int) else "the slices"
             largest = round(cast(float, moved["largest"]), 1)
-            yield f"The alignment moved {slices} by up to {self._distance(largest)}."
+            yield f"The alignment moved {slices} by up to {self._format_distance(largest)}."
 
-    def _denoising(self) -> Iterator[str]:
-        """Describe the denoising, unless it simply applied to each slice."""
+    def _denoising_sentences(self) -> Iterator[str]:
+        """Describe the denoising, unless it was simply applied to each slice."""
         step = self.facts.denoising
         is_last_step = isinstance(self.grid, ImageStack) and not self._is_unchanged
         if step is None and not is_last_step:
             return
-        measured = self.grid.slices - len(self.source.missing)
-        if step and step.slices < measured:
-            yield f"Only the noisy slices ({step.slices} of {measured}) were denoised."
+        measured_count = self.grid.slices - len(self.source.missing)
+        if step and step.slices < measured_count:
+            yield f"Only the noisy slices ({step.slices} of {measured_count}) were denoised."
         if self._sampler.neighbours and self.grid.slices > 1:
             yield "The denoising also drew on the adjacent slices."
         if step is None:
             return
-        yield from self._strength()
+        yield from self._strength_sentences()
         if self.grid.thick:  # no measured slice is part of the result
             return
         if not step.replaced:
@@ -235,14 +240,15 @@ class Procedure:
         elif step.replaced < step.slices:
             yield f"The denoised slices replaced {step.replaced} of the measured ones in the result."
         if step.in_part:
-            yield f"In {_slices(step.in_part)} with little noise, the denoising was applied only in part."
+            slices = _slices_phrase(step.in_part)
+            yield f"In {slices} with little noise, the denoising was applied only in part."
 
-    def _strength(self) -> Iterator[str]:
+    def _strength_sentences(self) -> Iterator[str]:
         strength = self._sampler.strength
         if 0 < strength < 1:
             yield f"The processed images were blended with {100 * (1 - strength):.3g} % of the original ones."
 
-    def _network(self) -> Iterator[str]:
+    def _network_sentences(self) -> Iterator[str]:
         """Say what the network of the last step was given, and what it computed."""
         if self.source.positions and isinstance(self.grid, SliceGrid):
             yield "The slices were placed at their stated positions along z."
@@ -257,10 +263,10 @@ class Procedure:
         if "learned from noisy images alone" in estimator:
             yield "The network had been trained on noisy images alone."
         if estimator.startswith(("one sample", "first of")):
-            yield f"The result is a single diffusion sample{self._sampling()}."
+            yield f"The result is a single diffusion sample{self._sampler_phrase()}."
             return
         if averaged := re.match(r"mean of (\d+) samples", estimator):
-            yield f"The result is the mean of {averaged[1]} diffusion samples{self._sampling()}."
+            yield f"The result is the mean of {averaged[1]} diffusion samples{self._sampler_phrase()}."
         elif "posterior mean" in estimator:
             yield "The network predicted the expected intensity (the posterior mean) in a single pass."
         if "texture put back" in estimator:
@@ -274,23 +280,23 @@ class Procedure:
         elif sampler.sharpen:
             yield f"Grain was added by diffusion from a noise level of {sampler.sharpen:g}."
 
-    def _sampling(self) -> str:
+    def _sampler_phrase(self) -> str:
         """Return the sampler and its number of steps in brackets, if they were recorded."""
         sampler = self._sampler
         if not (sampler.name and sampler.steps):
             return ""
-        return f" ({SAMPLERS.get(sampler.name, sampler.name)} sampler, {plural(sampler.steps, 'step')})"
+        return f" ({SAMPLER_NAMES.get(sampler.name, sampler.name)} sampler, {plural(sampler.steps, 'step')})"
 
-    def _adjustments(self) -> Iterator[str]:
+    def _adjustment_sentences(self) -> Iterator[str]:
         """Describe what was done with the output of the network."""
         sampler = self._sampler
         estimator = self.facts.estimator
         grid = self.grid
         if isinstance(grid, ImageStack):
-            yield from self._strength()
+            yield from self._strength_sentences()
             return
 
-        narrow_gaps = f"of less than {self._distance(MINIMUM_FACTOR)}"
+        narrow_gaps = f"of less than {self._format_distance(MINIMUM_FACTOR)}"
         if estimator == BLENDED:
             yield f"In gaps {narrow_gaps}, the prediction was averaged with cubic interpolation."
         elif estimator == CUBIC and has_wide_gaps(grid):
@@ -298,17 +304,19 @@ class Procedure:
             if min(widths) < MINIMUM_FACTOR:
                 yield f"Gaps {narrow_gaps} were filled by cubic interpolation."
 
-        measured = grid.slices - len(self.source.missing)
-        adjusted = "The new slices were adjusted so that their average"
+        measured_count = grid.slices - len(self.source.missing)
+        opening = "The new slices were adjusted so that their average"
         if sampler.consistent:
-            yield f"{adjusted} equals the measured slice."
+            yield f"{opening} equals the measured slice."
         elif self.adjusted:
-            portion = f" ({self.adjusted} of {measured} slices)" if self.adjusted < measured else ""
-            yield f"{adjusted} matches the measured slice to within its noise{portion}."
+            portion = (
+                f" ({self.adjusted} of {measured_count} slices)" if self.adjusted < measured_count else ""
+            )
+            yield f"{opening} matches the measured slice to within its noise{portion}."
         if sampler.even and grid.real(0) is not None:
             yield "For an even texture, each measured slice was interpolated from the new ones beside it."
 
-    def _uncertainty(self) -> Iterator[str]:
+    def _uncertainty_sentences(self) -> Iterator[str]:
         """Say where the map of the uncertainty comes from, if there is one."""
         sampler = self._sampler
         if sampler.samples > 1 and not self._is_linear:
@@ -334,8 +342,8 @@ class Procedure:
         """Whether the last step ran a network anywhere."""
         return not (self.is_cubic or self._is_linear or self._is_unchanged)
 
-    def _distance(self, pixels: float) -> str:
-        """Return a distance that is given in pixels of the input."""
+    def _format_distance(self, pixels: float) -> str:
+        """Format a distance that is given in pixels of the input."""
         return distance(pixels, known_size(self.voxel_size[2] * self._scale))
 
     @property
@@ -354,15 +362,15 @@ class Procedure:
 
 def checksums(models: Sequence[CitedModel]) -> list[str]:
     """Return a sentence with the checksums of the weights of some models; none if there are no models."""
-    sums = [f"{model.weights[:12]} ({model.name})" for model in dict.fromkeys(models) if model.weights]
-    if not sums:
+    entries = [f"{model.weights[:12]} ({model.name})" for model in dict.fromkeys(models) if model.weights]
+    if not entries:
         return []
-    if len(sums) == 1:
-        return [f"The SHA-256 checksum of the weights begins with {sums[0]}."]
-    return [f"The SHA-256 checksums of the weights begin with {listed(sums)}."]
+    if len(entries) == 1:
+        return [f"The SHA-256 checksum of the weights begins with {entries[0]}."]
+    return [f"The SHA-256 checksums of the weights begin with {listed(entries)}."]
 
 
-def _slices(count: int) -> str:
+def _slices_phrase(count: int) -> str:
     return "one slice" if count == 1 else f"{in_letters(count)} slices"
 
 
@@ -372,12 +380,12 @@ def methods_paragraph(plan: Plan, instrument: Instrument | None = None) -> str:
     model = cite(plan.model, str(plan.facts.model), plan.facts.weights)
     size = restored_voxel_size(plan, source)
     return Procedure(
-        plan.facts, source.facts, plan.grid.z, size, model, instrument, _adjusted(plan)
+        plan.facts, source.facts, plan.grid.z, size, model, instrument, _count_adjusted_slices(plan)
     ).paragraph()
 
 
-def _adjusted(plan: Plan) -> int:
-    """Return the number of thick slices towards which a plan corrects its result."""
+def _count_adjusted_slices(plan: Plan) -> int:
+    """Return the number of thick slices that a plan adjusts its result to match."""
     if not plan.grid.z.thick:
         return 0
     return sum(plan.consistency(z) > 0 for z in set(range(plan.slices)) - set(plan.missing))
@@ -387,35 +395,43 @@ def procedure_of(store: Path) -> Procedure:
     """Return how a restored store of a project was made; its input may have been deleted."""
     result = open_volume(store)
     plan = read_plan(store.with_name("plan.json"))
-    facts = restoration_facts(result)
-    # the result itself tells of the alignment, but not of all corrections
-    source: VolumeFacts = facts
+    metadata = restoration_facts(result)
+    # The result's own metadata record the alignment, but not all corrections.
+    source: VolumeFacts = metadata
     with suppress(EmdiffuseError, ValueError, IndexError):
-        source = _facts_of_input(_project_of(store, plan) / plan.input, results=store.resolve().parents[3])
-    model = model_of(store, facts)
+        source = _input_metadata(
+            _project_folder(store, plan) / plan.input, results=store.resolve().parents[3]
+        )
+    model = model_of(store, metadata)
     return Procedure(
-        facts, source, plan.grid.z, result.voxel_size, model, decided_instrument(store), _adjusted(plan)
+        metadata,
+        source,
+        plan.grid.z,
+        result.voxel_size,
+        model,
+        decided_instrument(store),
+        _count_adjusted_slices(plan),
     )
 
 
 def restoration_facts(result: Volume) -> RestoredFacts:
-    """Return the facts of a result, with the denoising that earlier versions recorded only in its plan."""
-    facts = result.restoration
+    """Return a result's metadata, with the denoising that earlier versions recorded only in its plan."""
+    metadata = result.restoration
     with suppress(EmdiffuseError):
-        step = facts.denoising or denoising_of(read_plan(result.path.with_name("plan.json")))
-        return facts.but(denoising=step)
-    return facts
+        step = metadata.denoising or denoising_of(read_plan(result.path.with_name("plan.json")))
+        return metadata.but(denoising=step)
+    return metadata
 
 
 def decided_instrument(store: Path) -> Instrument | None:
-    """Return the instrument for which the steps of a restored store were decided, if any."""
+    """Return the instrument that was assumed when the steps of a restored store were chosen, if any."""
     with suppress(EmdiffuseError, ValueError):
         return Instrument(str(read_link(store.with_name("steps.json")).settings.get("instrument")))
     return None
 
 
-def _facts_of_input(store: Path, results: Path) -> VolumeFacts:
+def _input_metadata(store: Path, results: Path) -> VolumeFacts:
     if (store / "zarr.json").exists():
         return open_volume(store).facts
-    kept = layout.kept_metadata(results, store.resolve())
-    return parse_facts(VolumeFacts, read_record(kept), kept)
+    kept_file = layout.kept_metadata(results, store.resolve())
+    return parse_facts(VolumeFacts, read_record(kept_file), kept_file)

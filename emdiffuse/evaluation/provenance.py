@@ -19,8 +19,11 @@ from emdiffuse.stores.provenance import Link, digest, made_by, read_link
 
 def calibration_link(name: str, settings: Calibration, second_scan: bool, *volumes: Link) -> Link:
     """Return the provenance of a calibration on a restored volume, its input and its truth."""
-    hashed = {**settings.model_dump(exclude={"dataset"}), **({"second_scan": True} if second_scan else {})}
-    return made_by("calibrate", name, hashed, *volumes)
+    hashed_settings = {
+        **settings.model_dump(exclude={"dataset"}),
+        **({"second_scan": True} if second_scan else {}),
+    }
+    return made_by("calibrate", name, hashed_settings, *volumes)
 
 
 def baselines_link(
@@ -30,76 +33,81 @@ def baselines_link(
     return made_by("baselines", name, settings, source, truth, *([lpips] if lpips else []))
 
 
-def lpips_link(weights: Path | str | None, of_file: Callable[[Path], Link]) -> Link | None:
+def lpips_link(weights: Path | str | None, file_provenance: Callable[[Path], Link]) -> Link | None:
     """Return the provenance of the weights of LPIPS, if it is measured."""
     if not weights:
         return None
-    return (
-        made_by("raw", str(weights), {"url": ALEXNET}) if Path(weights) == FETCHED else of_file(Path(weights))
-    )
+    if Path(weights) == FETCHED:
+        return made_by("raw", str(weights), {"url": ALEXNET})
+    return file_provenance(Path(weights))
 
 
 def evaluation_link(names: dict[str, Any], reliable: float | None, restored: Link, baselines: Link) -> Link:
-    """Return the provenance of an evaluation; `reliable` is the threshold of the restoration, if any."""
+    """Return the provenance of an evaluation.
+
+    * names: the names of the dataset, the model and the truth
+    * reliable: the reliability threshold of the restoration, if it has one
+    """
     return made_by("evaluate", names["dataset"] or "", {**names, "reliable": reliable}, restored, baselines)
 
 
 def check_link(settings: Restoration, source: Link, *models: Link | None) -> Link:
     """Return the provenance of a check without ground truth."""
     sampler = settings.sampler.model_dump(mode="json")
-    return made_by("check", settings.dataset, {"sampler": sampler}, source, *filter(None, models))
+    used_models = [model for model in models if model]
+    return made_by("check", settings.dataset, {"sampler": sampler}, source, *used_models)
 
 
-def excerpt_hash(config: Config, item: Restoration, results: Path) -> str:
+def excerpt_hash(config: Config, restoration: Restoration, results: Path) -> str:
     """Return a hash of the results that an excerpt for the report belongs to."""
-    paths = [layout.restored(results, item.dataset, item.label)]
-    if config.truth(item):
-        paths.append(layout.evaluation(results, item.dataset, item.label))
-    return digest(_hashes(paths))
+    paths = [layout.restored(results, restoration.dataset, restoration.label)]
+    if config.truth(restoration):
+        paths.append(layout.evaluation(results, restoration.dataset, restoration.label))
+    return digest(_existing_hashes(paths))
 
 
-def has_excerpt(config: Config, item: Restoration, results: Path) -> bool:
+def has_excerpt(config: Config, restoration: Restoration, results: Path) -> bool:
     """Return whether a restoration has an excerpt that belongs to its present results."""
     try:
-        with np.load(layout.excerpt(results, item.dataset, item.label)) as excerpt:
-            return bool(excerpt["hash"] == excerpt_hash(config, item, results))
+        with np.load(layout.excerpt(results, restoration.dataset, restoration.label)) as excerpt:
+            return bool(excerpt["hash"] == excerpt_hash(config, restoration, results))
     except (OSError, EOFError, ValueError, KeyError, BadZipFile):
         return False
 
 
-def has_stores(config: Config, item: Restoration, results: Path) -> bool:
+def has_stores(config: Config, restoration: Restoration, results: Path) -> bool:
     """Return whether the stores of a restoration's input and ground truth exist."""
-    stores = [layout.registered(results, name) for name in config.shown_stores(item)]
+    stores = [layout.registered(results, name) for name in config.shown_stores(restoration)]
     return all(is_finished(store) for store in stores)
 
 
-def needs_excerpt(config: Config, item: Restoration, results: Path) -> bool:
+def needs_excerpt(config: Config, restoration: Restoration, results: Path) -> bool:
     """Return whether the report shows a restoration from its excerpt, because a store was deleted."""
-    return not has_stores(config, item, results) and has_excerpt(config, item, results)
+    return not has_stores(config, restoration, results) and has_excerpt(config, restoration, results)
 
 
-def needs_check(config: Config, item: Restoration, results: Path) -> bool:
+def needs_check(config: Config, restoration: Restoration, results: Path) -> bool:
     """Return whether a run is to check a restoration.
 
     Up to version 0.4.0, super-resolution had no check. A deleted input is not converted again only for that.
     """
-    enlarges = config.task_of(item).scale > 1
-    is_missing = not layout.check(results, item.dataset, item.label).exists()
-    if enlarges and is_missing and needs_excerpt(config, item, results):
+    enlarges = config.task_of(restoration).scale > 1
+    is_missing = not layout.check(results, restoration.dataset, restoration.label).exists()
+    if enlarges and is_missing and needs_excerpt(config, restoration, results):
         return False
-    return config.is_checked(item)
+    return config.is_checked(restoration)
 
 
 def report_hash(config: Config, results: Path) -> str:
     """Return a hash of the configuration and of all results that a report shows."""
     paths = [layout.alignment_quality(results, name) for name in sorted(config.datasets)]
-    for item in config.restorations:
+    for restoration in config.restorations:
         parts = (layout.restored, layout.evaluation, layout.check)
-        paths += [path(results, item.dataset, item.label) for path in parts]
-    return digest(config, _hashes(paths))
+        paths += [path(results, restoration.dataset, restoration.label) for path in parts]
+    return digest(config, _existing_hashes(paths))
 
 
-def _hashes(paths: list[Path]) -> list[str]:
+def _existing_hashes(paths: list[Path]) -> list[str]:
     """Return the hashes of those results that exist."""
     hashes = []
     for path in paths:

@@ -13,8 +13,8 @@ Conventions
 * By 1 and 2 the mean of ``(y2 - r)**2 - s**2`` equals the mean squared error against the clean image, with
   ``s**2`` half the mean of ``(y1 - y2)**2``. This holds for any distribution, even if the noise is much
   larger than the error, where voxels outside an interval could not be counted.
-* The noise depends on intensity: ``s**2`` is measured at each of `LEVELS` intensities of the restored image
-  over all data, and its level for each unit (`calibration.units_of`).
+* The noise depends on intensity. ``s**2`` is measured over all data in `INTENSITY_BINS` bins of the
+  restored intensity, and then scaled for each unit (`calibration.units_of`).
 * The upper confidence limit of the mean over the units is Student's. The width of an interval follows from
   the mean square by the inequality of Gauss (1823): at most a fraction alpha of a unimodal error is beyond
   ``2 / (3 sqrt(alpha))`` times its root mean square, 2.11 for a tenth. A Gaussian error would need 1.64:
@@ -32,10 +32,10 @@ from emdiffuse.evaluation.comparison import Comparison, read
 from emdiffuse.stores.array import Box
 from emdiffuse.stores.intensity import to_unit
 
-LEVELS = 16
-"""Number of intensities at which the noise variance is measured."""
-MIN_VOXELS = 500
-"""Minimum number of voxels of an intensity; below it, the variance of all voxels is used."""
+INTENSITY_BINS = 16
+"""Number of intensity bins in which the noise variance is measured."""
+MIN_BIN_VOXELS = 500
+"""A bin with fewer voxels uses the variance of all voxels."""
 
 
 def gauss_factor(alpha: float) -> float:
@@ -56,34 +56,45 @@ def square_errors(comparison: Comparison, boxes: Sequence[Box]) -> tuple[NDArray
     `comparison.truth` is the second scan. Returns one error per box, which noise may make negative, and the
     standard deviation of the noise in intensities.
     """
-    variances, deviation = _noise(comparison, boxes)
+    variances, noise_std = _noise_variances(comparison, boxes)
     errors = []
     for box in boxes:
-        first, second, restored, level = _read_scans(comparison, box)
+        first, second, restored, bins = _read_scans(comparison, box)
         uncertainty = comparison.floored_uncertainty(box)
-        expected = variances[level]
-        noise_scale = float((0.5 * (first - second) ** 2).mean() / max(expected.mean(), 1e-12))
-        errors.append(float((((second - restored) ** 2 - noise_scale * expected) / uncertainty**2).mean()))
-    return np.array(errors), deviation
+        expected_variance = variances[bins]
+        noise_scale = float((0.5 * (first - second) ** 2).mean() / max(expected_variance.mean(), 1e-12))
+        squared_error = (second - restored) ** 2 - noise_scale * expected_variance
+        errors.append(float((squared_error / uncertainty**2).mean()))
+    return np.array(errors), noise_std
 
 
-def _noise(comparison: Comparison, boxes: Sequence[Box]) -> tuple[NDArray[np.float64], float]:
+def _noise_variances(comparison: Comparison, boxes: Sequence[Box]) -> tuple[NDArray[np.float64], float]:
     """Return the noise variance at each intensity, and the standard deviation over all voxels."""
-    sums, counts = np.zeros(LEVELS), np.zeros(LEVELS)
+    sums = np.zeros(INTENSITY_BINS)
+    counts = np.zeros(INTENSITY_BINS)
     for box in boxes:
-        first, second, _, level = _read_scans(comparison, box)
-        sums += np.bincount(level.ravel(), 0.5 * (first - second).ravel() ** 2, LEVELS)
-        counts += np.bincount(level.ravel(), minlength=LEVELS)
-    overall = sums.sum() / counts.sum()
-    return np.where(counts >= MIN_VOXELS, sums / np.maximum(counts, 1), overall), float(np.sqrt(overall))
+        first, second, _, bins = _read_scans(comparison, box)
+        sums += np.bincount(
+            bins.ravel(), weights=0.5 * (first - second).ravel() ** 2, minlength=INTENSITY_BINS
+        )
+        counts += np.bincount(bins.ravel(), minlength=INTENSITY_BINS)
+    overall_variance = sums.sum() / counts.sum()
+    return np.where(counts >= MIN_BIN_VOXELS, sums / np.maximum(counts, 1), overall_variance), float(
+        np.sqrt(overall_variance)
+    )
 
 
 def _read_scans(comparison: Comparison, box: Box) -> tuple[NDArray[np.float64], ...]:
-    """Return both scans and the restoration in a box, and the level of its intensity, 0 to `LEVELS` - 1."""
+    """Return both scans and the restoration in a box, and the intensity bin of each restored voxel."""
     first, second, restored = (
         read(volume, box).astype(np.float64)
         for volume in (comparison.input, comparison.truth, comparison.restored)
     )
     scaling = comparison.restored.intensity.at(range(box[0].start, box[0].stop))
-    unit = np.clip(to_unit(restored, scaling), -1, 1)
-    return first, second, restored, np.minimum(((unit + 1) / 2 * LEVELS).astype(int), LEVELS - 1)
+    normalised = np.clip(to_unit(restored, scaling), -1, 1)
+    return (
+        first,
+        second,
+        restored,
+        np.minimum(((normalised + 1) / 2 * INTENSITY_BINS).astype(int), INTENSITY_BINS - 1),
+    )

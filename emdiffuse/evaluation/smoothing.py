@@ -31,15 +31,17 @@ from emdiffuse.imaging.voxels import LazyVoxels, Voxels
 from emdiffuse.stores.array import Box
 from emdiffuse.stores.intensity import cast_to
 
-TRUNCATE = 4.0
+TRUNCATE_SIGMAS = 4.0
 """Radius of the filter, in standard deviations."""
-TUNING_BLOCKS, TUNING_SLICES = 4, 12
-"""Number of blocks, and of slices in each, on which the filter is tuned."""
+TUNING_BLOCKS = 4
+"""Number of blocks on which the filter is tuned."""
+TUNING_SLICES = 12
+"""Number of slices that are used in each of these blocks."""
 
 
 @dataclass(frozen=True)
 class Smoothing:
-    """A Gaussian filter of the input, followed by the baseline that is named by `interpolation`."""
+    """A Gaussian filter of the input, followed by an interpolation, which is the name of a baseline."""
 
     interpolation: str
     sigma_xy: float = 0.0
@@ -47,7 +49,7 @@ class Smoothing:
 
     def compute(self, source: Voxels, grid: Grid, box: Sequence[slice], scale: int) -> NDArray[Any]:
         """Compute a box (z, y, x) of the output, in the dtype of `source`."""
-        smoothed = LazyVoxels(source.shape, np.dtype(np.float32), partial(self._filtered, source))
+        smoothed = LazyVoxels(source.shape, np.dtype(np.float32), partial(self._filter_box, source))
         return cast_to(compute_baseline(self.interpolation, smoothed, grid, box, scale), source.dtype)
 
     @property
@@ -56,15 +58,15 @@ class Smoothing:
         return self.sigma_z, self.sigma_xy, self.sigma_xy
 
     def support(self, box: Box, shape: Sequence[int]) -> Box:
-        """Return the voxels of an input of some shape that the filter reads for a box."""
-        return expand_axes(box, [ceil(TRUNCATE * sigma) for sigma in self.sigmas], shape)
+        """Return the box of the input that the filter reads to compute a box, within the input's shape."""
+        return expand_axes(box, [ceil(TRUNCATE_SIGMAS * sigma) for sigma in self.sigmas], shape)
 
-    def _filtered(self, source: Voxels, box: Box) -> NDArray[Any]:
+    def _filter_box(self, source: Voxels, box: Box) -> NDArray[Any]:
         """Return a box of the filtered input, which equals the same box of the whole filtered volume."""
         box = with_bounds(box, source.shape)
         outer = self.support(box, source.shape)
         values: NDArray[Any] = gaussian_filter(
-            source[outer].astype(np.float32), self.sigmas, truncate=TRUNCATE
+            source[outer].astype(np.float32), self.sigmas, truncate=TRUNCATE_SIGMAS
         )
         return values[relative_to(box, outer)]
 
@@ -72,10 +74,12 @@ class Smoothing:
     def sentence(self) -> str:
         """The filter in words, for the report."""
         along_z = f" in the plane and {self.sigma_z:g} slices along z" if self.sigma_z else ""
-        then = "" if self.interpolation == "input" else f", followed by {self.interpolation} interpolation"
+        second_step = (
+            "" if self.interpolation == "input" else f", followed by {self.interpolation} interpolation"
+        )
         return (
             f"Tuned smoothing is a Gaussian filter of the input with sigma = {self.sigma_xy:g} pixels"
-            f"{along_z}{then}. It was tuned against the ground truth, which favours it."
+            f"{along_z}{second_step}. It was tuned against the ground truth, which favours it."
         )
 
 
@@ -84,24 +88,28 @@ def tune_smoothing(data: EvaluationData) -> Smoothing:
     scale = data.scale
     samples = [(box, rows, read(data.truth, box)[rows]) for box, rows in _tuning_boxes(data)]
 
-    def error(interpolation: str, *sigmas: float) -> float:
+    def mean_log_error(interpolation: str, *sigmas: float) -> float:
         smoothing = Smoothing(interpolation, *sigmas)
         errors = []
         for box, rows, truth in samples:
             values = smoothing.compute(data.input.array, data.grid, box, scale)[rows].astype(np.float64)
-            errors.append(np.square((values - truth) / data.data_range).mean((1, 2)))
+            errors.append(np.square((values - truth) / data.data_range).mean(axis=(1, 2)))
         return float(np.log(np.concatenate(errors) + 1e-12).mean())
 
     if data.images:
         interpolations = ["cubic" if scale > 1 else "input"]
     else:
         interpolations = ["linear", "cubic", *(["spline"] if data.grid.thick else [])]
-    facts = data.input.facts
-    has_every_slice = (facts.degraded or {}).get("every") == 1
-    is_stack = facts.kind == "volume" or (has_every_slice and scale == 1)
-    axes = 2 if is_stack and not facts.missing else 1
-    tuned = [Smoothing(kind, *best_sigmas(partial(error, kind), axes)) for kind in interpolations]
-    return min(tuned, key=lambda smoothing: error(*astuple(smoothing)))
+
+    # The filter also works along z if the slices form a complete stack.
+    metadata = data.input.facts
+    has_every_slice = (metadata.degraded or {}).get("every") == 1
+    is_stack = metadata.kind == "volume" or (has_every_slice and scale == 1)
+    sigma_count = 2 if is_stack and not metadata.missing else 1
+    tuned = [
+        Smoothing(kind, *best_sigmas(partial(mean_log_error, kind), sigma_count)) for kind in interpolations
+    ]
+    return min(tuned, key=lambda smoothing: mean_log_error(*astuple(smoothing)))
 
 
 def _tuning_boxes(data: EvaluationData) -> Iterator[tuple[Box, NDArray[np.int64]]]:

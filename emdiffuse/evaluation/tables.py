@@ -1,4 +1,4 @@
-"""Tables from the scores of planes: means, intervals, gains, and the table as CSV."""
+"""Summarise the scores of planes in tables of means, intervals and gains, and write them as CSV."""
 
 from __future__ import annotations
 
@@ -14,18 +14,18 @@ from numpy.typing import NDArray
 
 from emdiffuse.evaluation.metrics import RELATIVE, Scores, Vector
 
-COMPARED = ("psnr", "ssim")
+COMPARED_METRICS = ("psnr", "ssim")
 """Metrics by which a restoration is compared, in xy."""
-RESAMPLES = 2000
+BOOTSTRAP_RESAMPLES = 2000
 """Number of bootstrap samples behind an interval."""
-Summary = dict[str, float | int | None]
+ScoreSummary = dict[str, float | int | None]
 
 
 @lru_cache(maxsize=16)
-def _draws(groups: int) -> NDArray[np.float64]:
-    """Return the number of times that each bootstrap sample draws each group, (RESAMPLES, groups)."""
-    uniform = np.full(groups, 1 / groups)
-    return np.random.default_rng(0).multinomial(groups, uniform, RESAMPLES).astype(np.float64)
+def _bootstrap_counts(group_count: int) -> NDArray[np.float64]:
+    """Return how often each bootstrap sample draws each group, (samples, groups)."""
+    uniform = np.full(group_count, 1 / group_count)
+    return np.random.default_rng(0).multinomial(group_count, uniform, BOOTSTRAP_RESAMPLES).astype(np.float64)
 
 
 def mean_interval(values: NDArray[Any], groups: NDArray[np.int64]) -> tuple[float, float]:
@@ -35,26 +35,28 @@ def mean_interval(values: NDArray[Any], groups: NDArray[np.int64]) -> tuple[floa
     correlated.
     """
     counts = np.bincount(groups)
-    sums = np.bincount(groups, values)
+    sums = np.bincount(groups, weights=values)
     (present,) = counts.nonzero()
-    draws = _draws(len(present))
+    draws = _bootstrap_counts(len(present))
     low, high = np.percentile(draws @ sums[present] / (draws @ counts[present]), (2.5, 97.5))
     return float(low), float(high)
 
 
-def summary(values: Vector, groups: NDArray[np.int64]) -> Summary:
+def summary(values: Vector, groups: NDArray[np.int64]) -> ScoreSummary:
     """Return the mean of the finite values, and its 95 % bootstrap interval.
 
     Infinite values are counted as ``identical``, and NaN is ignored. `groups` labels the planes that are
     resampled together; with fewer than two groups the interval is None.
     """
     finite = np.isfinite(values)
-    mean = low = high = None
+    mean = None
+    low = None
+    high = None
     if finite.any():
         mean = float(values[finite].mean())
     if len(set(groups[finite])) > 1:
         low, high = mean_interval(values[finite], groups[finite])
-    result: Summary = {"mean": mean, "low": low, "high": high}
+    result: ScoreSummary = {"mean": mean, "low": low, "high": high}
     if identical := int(np.isinf(values).sum()):
         result["identical"] = identical
     return result
@@ -79,9 +81,13 @@ def table(
 ) -> dict[str, Any]:
     """Summarize the scores of all planes, and compare the restored volume with classical methods.
 
-    `baselines` starts with the unprocessed input. Returns ``methods[method][orientation][metric]``, the
-    paired ``gain`` over the ``reference``, whether the restoration ``beats`` it, and the ``best`` classical
-    method per metric with the gain over it.
+    * scores: the per-plane scores, by method
+    * groups: the bootstrap group of each plane, by orientation
+    * baselines: the names of the classical methods, starting with the unprocessed input
+    * reference: the name of the standard baseline
+
+    Returns ``methods[method][orientation][metric]``, the paired ``gain`` over the ``reference``, whether the
+    restoration ``beats`` it, and the ``best`` classical method per metric with the gain over it.
     """
     with np.errstate(divide="ignore", invalid="ignore"):
         input_resolution = scores[baselines[0]]["xy"]["frc_resolution"]
@@ -93,18 +99,22 @@ def table(
         value = methods[method]["xy"][measure]["mean"]
         return inf if value is None else float(value)
 
-    def gain(method: str, measure: str) -> Summary:
+    def gain(method: str, measure: str) -> ScoreSummary:
         restored, baseline = (scores[name]["xy"][measure] for name in ("restored", method))
         with np.errstate(invalid="ignore"):
             return summary(np.where(np.isfinite(restored), restored - baseline, np.nan), groups["xy"])
 
-    best = {measure: max(baselines, key=lambda name: mean(name, measure)) for measure in COMPARED}
+    best = {measure: max(baselines, key=lambda name: mean(name, measure)) for measure in COMPARED_METRICS}
     return {
         "methods": methods,
         "reference": reference,
-        "gain": {measure: gain(reference, measure) for measure in COMPARED},
-        "beats": {measure: mean("restored", measure) > mean(reference, measure) for measure in COMPARED},
-        "best": {measure: {"method": best[measure], **gain(best[measure], measure)} for measure in COMPARED},
+        "gain": {measure: gain(reference, measure) for measure in COMPARED_METRICS},
+        "beats": {
+            measure: mean("restored", measure) > mean(reference, measure) for measure in COMPARED_METRICS
+        },
+        "best": {
+            measure: {"method": best[measure], **gain(best[measure], measure)} for measure in COMPARED_METRICS
+        },
     }
 
 
@@ -117,7 +127,7 @@ def resolution_gain(
     is None if the images are blank.
     """
     resolutions = {name: entry["xy"]["frc_resolution"] for name, entry in scores.items()}
-    measured = np.isfinite(list(resolutions.values())).all(0)
+    measured = np.isfinite(list(resolutions.values())).all(axis=0)
     if not measured.any():
         return None
     best = min(baselines, key=lambda name: resolutions[name][measured].mean())
@@ -129,11 +139,11 @@ def as_csv(heading: str, rows: Iterable[Mapping[str, object]]) -> str:
     """Return rows as CSV, with the columns that a line of headings names."""
     text = io.StringIO()
     writer = csv.DictWriter(text, heading.split(","), extrasaction="ignore", lineterminator="\n")
-    writer.writerows({name: _escaped(value) for name, value in row.items()} for row in rows)
+    writer.writerows({name: _escape_cell(value) for name, value in row.items()} for row in rows)
     return f"{heading}\n{text.getvalue()}"
 
 
-def _escaped(value: object) -> object:
+def _escape_cell(value: object) -> object:
     """Escape a CSV cell that a spreadsheet would take for a formula, such as ``-5deg``."""
     return f"'{value}" if isinstance(value, str) and value.startswith(("=", "+", "-", "@", "\t")) else value
 

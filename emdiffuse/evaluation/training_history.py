@@ -10,25 +10,25 @@ from emdiffuse.models.description import read_description
 from emdiffuse.runtime.wording import plural
 from emdiffuse.stores.provenance import Link
 
-OPTIMIZERS = {"adamw": "AdamW", "muon": "Muon"}
+OPTIMIZER_NAMES = {"adamw": "AdamW", "muon": "Muon"}
 
 
 def training_sentences(folder: Path) -> Iterator[str]:
     """Yield the sentences on the training of the model in a folder; none if it was not trained here."""
     description = read_description(folder)
     settings = description.training
-    made = description.made
-    if not (settings and made and made.stage == "train" and (folder / "metrics.json").is_file()):
+    provenance = description.made
+    if not (settings and provenance and provenance.stage == "train" and (folder / "metrics.json").is_file()):
         return
     metrics = json.loads((folder / "metrics.json").read_bytes())
     if metrics.get("outlook", {}).get("kept_step") == 0:
         yield "Fine-tuning brought no clear gain on held-out data, so the starting model was kept."
         return
 
-    patches, *others = made.inputs
-    yield from _pairs(patches)
-    start = f"fine-tuned from {others[0].name}" if settings.get("init_from") else "trained from scratch"
-    optimizer = OPTIMIZERS[str(settings.get("optimizer", "adamw"))]
+    patches, *other_inputs = provenance.inputs
+    yield from _pair_sentences(patches)
+    start = f"fine-tuned from {other_inputs[0].name}" if settings.get("init_from") else "trained from scratch"
+    optimizer = OPTIMIZER_NAMES[str(settings.get("optimizer", "adamw"))]
     size = patches.settings["size"]
     yield (
         f"The network of the task {description.task} was {start} for {plural(metrics['steps'], 'step')} "
@@ -37,15 +37,15 @@ def training_sentences(folder: Path) -> Iterator[str]:
     )
 
 
-def _pairs(patches: Link) -> Iterator[str]:
+def _pair_sentences(patches: Link) -> Iterator[str]:
     """Say how the training pairs were made or registered."""
-    links = [link for _, link in patches.chain()]
-    if any(link.stage == "degrade" for link in links):
+    steps = [step for _, step in patches.chain()]
+    if any(step.stage == "degrade" for step in steps):
         yield "The training pairs were simulated by degrading clean images."
     registrations = [
-        link for link in links if link.stage == "register" and link.settings.get("kind") == "pairs"
+        step for step in steps if step.stage == "register" and step.settings.get("kind") == "pairs"
     ]
-    if any("tolerance" not in link.settings for link in registrations):  # with it, they were only checked
+    if any("tolerance" not in step.settings for step in registrations):  # with it, they were only checked
         yield (
             "The training pairs were registered by a homography from ORB features, followed by optical flow "
             "(RAFT, Teed and Deng 2020)."

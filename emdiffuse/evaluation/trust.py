@@ -1,12 +1,13 @@
-"""How far a restoration's uncertainty can be trusted, measured against ground truth.
+"""Assess against ground truth how far a restoration's uncertainty can be trusted.
 
 Conventions
 -----------
-* Everything is measured on data that were not used for calibration: the restoration's own ground truth,
-  voxels of generated slices only. More than `UNITS` calibration units are sampled, more than `VOXELS` voxels
-  thinned evenly.
+* Everything is measured on data that were not used for calibration: the generated slices of the restoration's
+  own ground truth. Beyond `MAX_UNITS` calibration units, a sample is taken, and beyond
+  `MAX_VOXELS` voxels, they are thinned evenly.
 * *Coverage* is the fraction of voxels whose true value is in the interval (`output.intervals`). Its 95 %
-  intervals are bootstrapped over calibration units; neighbours are merged if there are more than `GROUPS`.
+  intervals are bootstrapped over calibration units, of which neighbours are merged into at most
+  `MAX_BOOTSTRAP_GROUPS` groups.
 * *Sparsification*: voxels are removed in order of uncertainty, most uncertain first, and the root mean
   squared error of the rest is compared with that of an oracle that removes the largest errors first. AUSE is
   the area between the two, as a fraction of the total error (Ilg et al. 2018, doi
@@ -34,26 +35,29 @@ from emdiffuse.runtime.progress import progress
 from emdiffuse.stores.facts import CalibrationFacts
 from emdiffuse.stores.volume import Volume
 
-VOXELS, UNITS = 2_000_000, 2048
-"""Most voxels and calibration units that are measured; of more, a sample is taken."""
-GROUPS = 400
-"""Most groups of units that the bootstrap draws from."""
-BLOCK = 64
+MAX_VOXELS = 2_000_000
+"""Maximum number of voxels that are measured."""
+MAX_UNITS = 2048
+"""Maximum number of calibration units that are read."""
+MAX_BOOTSTRAP_GROUPS = 400
+"""Maximum number of groups of units that the bootstrap draws from."""
+UNIT_SIDE = 64
 """Side of a unit in pixels, if intervals are not calibrated."""
-BINS = 5
+QUANTILE_BINS = 5
 """Number of equally large bins into which voxels are sorted."""
-FRACTIONS = np.linspace(0, 0.95, 20)
-"""Fractions of voxels removed."""
+REMOVED_FRACTIONS = np.linspace(0, 0.95, 20)
+"""Fractions of the voxels that are removed for the sparsification curves."""
 EDGE_SIGMA = 1.5
 """Width in pixels of the Gaussian for gradients; the steepest fifth counts as edges."""
 
 
 @dataclass(frozen=True)
-class Sample:
-    """Voxels of a comparison, one entry each.
+class VoxelSample:
+    """Voxels sampled from a comparison, in flat arrays with one entry per voxel.
 
-    `floor` is the lower bound on the uncertainty, in intensities; `slope` the gradient magnitude of the
-    truth; `unit` the index of the bootstrap unit.
+    * floor: the lower limit of the uncertainty, in intensities
+    * slope: the gradient magnitude of the truth
+    * unit: the index of the voxel's bootstrap group
     """
 
     restored: NDArray[Any]
@@ -64,7 +68,7 @@ class Sample:
     unit: NDArray[np.int64]
 
     def covered(self, scale: float) -> NDArray[np.bool_]:
-        """Return the voxels whose true value lies in the interval of some standard deviations."""
+        """Return the mask of the voxels whose true value lies within `scale` standard deviations."""
         low, high = interval(self.restored, self.uncertainty, scale, self.floor)
         return np.asarray((self.truth >= low) & (self.truth <= high))
 
@@ -77,12 +81,12 @@ def assess(comparison: Comparison) -> dict[str, Any] | None:
     """
     if comparison.uncertainty is None:
         return None
-    facts = comparison.restored.restoration
-    calibration = facts.calibration
+    metadata = comparison.restored.restoration
+    calibration = metadata.calibration
     sample = sample_voxels(comparison, comparison.uncertainty)
     result: dict[str, Any] = {
         "voxels": len(sample.truth),
-        "reliability": facts.reliability.model_dump(mode="json") if facts.reliability else None,
+        "reliability": metadata.reliability.model_dump(mode="json") if metadata.reliability else None,
         "calibration": calibration.as_json() if calibration else None,
         "diagram": diagram(sample, calibration),
         **sparsification(np.abs(sample.restored.astype(np.float64) - sample.truth), sample.uncertainty),
@@ -96,12 +100,12 @@ def assess(comparison: Comparison) -> dict[str, Any] | None:
     return result
 
 
-def sample_voxels(comparison: Comparison, uncertainty: Volume) -> Sample:
+def sample_voxels(comparison: Comparison, uncertainty: Volume) -> VoxelSample:
     """Read voxels, evenly thinned if there are many."""
-    boxes = units_of(comparison, BLOCK, UNITS)
+    boxes = units_of(comparison, UNIT_SIDE, MAX_UNITS)
     total = sum(prod(shape_of(box)) for box in boxes)
-    step = ceil(total / VOXELS)
-    boxes_per_group = ceil(len(boxes) / GROUPS)
+    step = ceil(total / MAX_VOXELS)
+    boxes_per_group = ceil(len(boxes) / MAX_BOOTSTRAP_GROUPS)
     parts = []
     for number, box in enumerate(progress(boxes, len(boxes), "assess", "unit")):
         truth = read(comparison.truth, box)
@@ -115,10 +119,10 @@ def sample_voxels(comparison: Comparison, uncertainty: Volume) -> Sample:
             np.broadcast_to(number // boxes_per_group, truth.shape),
         )
         parts.append([field.flat[::step] for field in fields])
-    return Sample(*(np.concatenate(field) for field in zip(*parts, strict=True)))
+    return VoxelSample(*(np.concatenate(field) for field in zip(*parts, strict=True)))
 
 
-def diagram(sample: Sample, calibration: CalibrationFacts | None) -> list[dict[str, float]]:
+def diagram(sample: VoxelSample, calibration: CalibrationFacts | None) -> list[dict[str, float]]:
     """Return nominal and observed coverage of Gaussian and, if any, calibrated intervals."""
     scales = {row.alpha: row.scale for row in calibration.levels} if calibration else {}
     rows = []
@@ -132,28 +136,32 @@ def diagram(sample: Sample, calibration: CalibrationFacts | None) -> list[dict[s
     return rows
 
 
-def coverage(sample: Sample, inside: NDArray[np.bool_]) -> list[dict[str, Any]]:
+def coverage(sample: VoxelSample, is_covered: NDArray[np.bool_]) -> list[dict[str, Any]]:
     """Return the coverage of all voxels, and by restored intensity, edge, and uncertainty."""
-    groups = {"all voxels": np.ones(len(inside), bool)}
-    steep = sample.slope > np.quantile(sample.slope, 0.8)
-    groups |= {"at structure edges": steep, "away from edges": ~steep}
+    groups = {"all voxels": np.ones(len(is_covered), bool)}
+    is_edge = sample.slope > np.quantile(sample.slope, 0.8)
+    groups |= {"at structure edges": is_edge, "away from edges": ~is_edge}
     for quantity, values in (("intensity", sample.restored), ("uncertainty", sample.uncertainty)):
-        limits = np.unique(np.quantile(values.astype(np.float64), np.linspace(0, 1, BINS + 1)))
+        limits = np.unique(np.quantile(values.astype(np.float64), np.linspace(0, 1, QUANTILE_BINS + 1)))
         bins = np.digitize(values, limits[1:-1])
         for number, (low, high) in enumerate(pairwise(limits)):
             members = bins == number
             if members.any():
                 groups[f"{quantity} {low:.4g} to {high:.4g}"] = members
     return [
-        {"group": name, "voxels": int(members.sum()), **_fraction(inside[members], sample.unit[members])}
+        {
+            "group": name,
+            "voxels": int(members.sum()),
+            **_fraction_with_interval(is_covered[members], sample.unit[members]),
+        }
         for name, members in groups.items()
     ]
 
 
-def _fraction(inside: NDArray[np.bool_], unit: NDArray[np.int64]) -> dict[str, float]:
+def _fraction_with_interval(is_covered: NDArray[np.bool_], unit: NDArray[np.int64]) -> dict[str, float]:
     """Return a fraction, and its 95 % bootstrap interval over units."""
-    low, high = mean_interval(inside, unit)
-    return {"mean": float(inside.mean()), "low": low, "high": high}
+    low, high = mean_interval(is_covered, unit)
+    return {"mean": float(is_covered.mean()), "low": low, "high": high}
 
 
 def sparsification(error: NDArray[Any], uncertainty: NDArray[Any]) -> dict[str, Any]:
@@ -162,15 +170,17 @@ def sparsification(error: NDArray[Any], uncertainty: NDArray[Any]) -> dict[str, 
     Takes one absolute error and uncertainty per voxel. AUSE is 0 if both rank the voxels identically.
     """
     squares = error.astype(np.float64) ** 2
-    total = np.sqrt(squares.mean())
-    kept = np.maximum(np.rint(len(squares) * (1 - FRACTIONS)).astype(int), 1)
+    total_error = np.sqrt(squares.mean())
+    kept_counts = np.maximum(np.rint(len(squares) * (1 - REMOVED_FRACTIONS)).astype(int), 1)
     curve, oracle = (
-        np.sqrt(np.cumsum(squares[order])[kept - 1] / kept) / (total or 1)
+        np.sqrt(np.cumsum(squares[order])[kept_counts - 1] / kept_counts) / (total_error or 1)
         for order in (np.argsort(uncertainty, kind="stable"), np.argsort(error))
     )
     rows = [
         {"share": float(fraction), "uncertainty": float(remaining), "oracle": float(best)}
-        for fraction, remaining, best in zip(FRACTIONS, curve, oracle, strict=True)
+        for fraction, remaining, best in zip(REMOVED_FRACTIONS, curve, oracle, strict=True)
     ]
-    area, random = (float(np.trapezoid(remaining - oracle, FRACTIONS)) for remaining in (curve, 1.0))
-    return {"sparsification": rows, "ause": area, "ause_random": random}
+    area, random_area = (
+        float(np.trapezoid(remaining - oracle, REMOVED_FRACTIONS)) for remaining in (curve, 1.0)
+    )
+    return {"sparsification": rows, "ause": area, "ause_random": random_area}

@@ -1,4 +1,4 @@
-"""Check that a ground truth lies on its input, and correct a shift.
+"""Check that a ground truth is aligned with its input, and correct a shift.
 
 Conventions
 -----------
@@ -32,40 +32,47 @@ from emdiffuse.stores.array import Array, Box
 from emdiffuse.stores.intensity import cast_to
 from emdiffuse.stores.volume import Volume
 
-SMALLEST, WINDOW = 32, 512
-"""Smallest side of an image that is checked, and side of the central window that is compared, in pixels."""
-SAMPLES = 8
+MIN_IMAGE_SIDE = 32
+"""Minimum side of an image whose alignment is checked, in pixels."""
+COMPARED_SIDE = 512
+"""Side of the central window that is compared, in pixels."""
+SAMPLED_SLICES = 8
 """Number of slices on which a volume, or a distortion, is measured."""
-TOLERANCE = 0.25
+SHIFT_TOLERANCE = 0.25
 """Largest displacement that is ignored, in pixels of the input."""
-EVIDENCE = 0.9
+MAX_RESIDUAL_RATIO = 0.9
 """A displacement counts if undoing it leaves at most this fraction of the unexplained variance."""
-SAME_FIELD = 0.3
+MIN_CORRELATION = 0.3
 """Lowest correlation of two images of the same field."""
-SIGMA = 1.5
+SMOOTHING_SIGMA = 1.5
 """Width of the Gaussian that suppresses noise before images are compared, in pixels."""
 Z_OFFSETS = (0, -1, 1, -2, 2, -3, 3)
 """Offsets of the truth along z that are tried, in slices; of equally good ones, the first wins."""
 KERNEL_RADIUS = 4
 """Pixels beyond a shifted region that its interpolation reads."""
 
-Window = tuple[slice, slice]
+LateralBox = tuple[slice, slice]
 
 
 @dataclass(frozen=True)
 class TruthAlignment:
-    """The `shifts` (slices, 2) of a truth, and the `window` (y, x) in which it covers every input image.
+    """The alignment of a ground truth with its input.
 
-    `correction` describes what was done, and `warning` what remains wrong.
+    * shifts: the shift (y, x) of each slice of the truth, (slices, 2)
+    * window: the box (y, x) in which the shifted truth covers every input image
+    * correction: a description of what was done
+    * warning: a description of what remains wrong
     """
 
     shifts: NDArray[np.float64]
-    window: Window
+    window: LateralBox
     correction: str = ""
     warning: str = ""
 
 
-def _read_window(array: Array, window: Window, shifts: NDArray[np.float64] | None, box: Box) -> NDArray[Any]:
+def _read_window(
+    array: Array, window: LateralBox, shifts: NDArray[np.float64] | None, box: Box
+) -> NDArray[Any]:
     """Read a box of a window (y, x) of an array, whose slices may be shifted first."""
     slices, *parts = box
     spans = (range(side.start, side.stop)[part] for side, part in zip(window, parts, strict=True))
@@ -77,14 +84,14 @@ def _read_window(array: Array, window: Window, shifts: NDArray[np.float64] | Non
     corner = [side.start for side in relative_to(region, outer)]
     positions = identity(shape_of(region))
     planes = zip(array[slices, *outer], shifts, strict=True)
-    moved = [resample(plane, _moved(positions, shift + corner)) for plane, shift in planes]
+    moved = [resample(plane, _shift_positions(positions, shift + corner)) for plane, shift in planes]
     return cast_to(np.stack(moved), array.dtype)
 
 
 def view_of(
-    volume: Volume, window: Window | None = None, shifts: NDArray[np.float64] | None = None
+    volume: Volume, window: LateralBox | None = None, shifts: NDArray[np.float64] | None = None
 ) -> Volume:
-    """Return a volume that reads as a `window` (y, x) of another, after its slices were moved by `shifts`."""
+    """Return a lazy view of a volume whose slices are first shifted, and then cropped to a window (y, x)."""
     depth, height, width = volume.array.shape
     whole = (slice(0, height), slice(0, width))
     shifts = shifts if shifts is not None and shifts.any() else None
@@ -96,51 +103,63 @@ def view_of(
 
 
 def align_truth(source: Volume, truth: Volume, grid: Grid, scale: int, move: bool = True) -> TruthAlignment:
-    """Measure how a truth lies on its input, whose pixels are `scale` times as large.
+    """Measure the displacement of a ground truth against its input.
 
-    Without `move`, it is taken as it is.
+    * scale: the number of pixels of the truth per pixel of the input
+    * move: whether the truth may be shifted; otherwise it is used as it is
     """
     shifts = np.zeros((truth.array.shape[0], 2))
-    if truth.facts.overlap is not None:  # the registration of pairs has placed it
+    if truth.facts.overlap is not None:  # the registration of pairs has already aligned it
         top, bottom, left, right = truth.facts.overlap
         conclusion = str((truth.facts.alignment or {}).get("conclusion", ""))
         return TruthAlignment(shifts, (slice(top, bottom), slice(left, right)), conclusion)
-    if not move or min(source.array.shape[1:]) < SMALLEST:
-        return TruthAlignment(shifts, _overlap(truth, shifts, scale))
-    images = _Images(source, truth, grid, scale)
+    if not move or min(source.array.shape[1:]) < MIN_IMAGE_SIDE:
+        return TruthAlignment(shifts, _common_window(truth, shifts, scale))
+
+    # Measure one shift for each separate image, or one for a whole volume.
+    images = _CentralWindows(source, truth, grid, scale)
     slices = list(range(grid.length) if isinstance(grid, ImageStack) else grid.good)
-    sample = slices[:: ceil(len(slices) / SAMPLES)]
-    separate = source.facts.kind == "images" and source.facts.derived_from is None
-    measured = np.array([_shift(images.input(z), images.truth(z)) for z in (slices if separate else sample)])
-    if separate:
-        shifts[: len(slices)] = scale * measured
+    sample = slices[:: ceil(len(slices) / SAMPLED_SLICES)]
+    are_separate_images = source.facts.kind == "images" and source.facts.derived_from is None
+    measured_shifts = np.array(
+        [
+            _measure_shift(images.input(z), images.truth(z))
+            for z in (slices if are_separate_images else sample)
+        ]
+    )
+    if are_separate_images:
+        shifts[: len(slices)] = scale * measured_shifts
     else:
-        shifts[:] = scale * np.median(measured, axis=0)
-    window = _overlap(truth, shifts, scale)
-    moved = _Images(input_window(source, window, scale), view_of(truth, window, shifts), grid, scale)
-    if separate:
-        warning = _misfit(moved, slices, tolerated=0)
-    elif _is_disturbed(source):
+        shifts[:] = scale * np.median(measured_shifts, axis=0)
+    window = _common_window(truth, shifts, scale)
+
+    # Check what mismatch remains after the shift.
+    moved = _CentralWindows(input_window(source, window, scale), view_of(truth, window, shifts), grid, scale)
+    if are_separate_images:
+        warning = _mismatch_warning(moved, slices, tolerated=0)
+    elif _has_simulated_defects(source):
         warning = ""
     else:  # some slices of a volume may be empty
-        warning = _offset_along_z(moved, sample) or _misfit(moved, sample, tolerated=len(sample) // 2)
-    return TruthAlignment(shifts, window, _correction(shifts, window), warning)
+        warning = _z_offset_warning(moved, sample) or _mismatch_warning(
+            moved, sample, tolerated=len(sample) // 2
+        )
+    return TruthAlignment(shifts, window, _describe_correction(shifts, window), warning)
 
 
-def _is_disturbed(source: Volume) -> bool:
+def _has_simulated_defects(source: Volume) -> bool:
     """Return whether the slices of an input were given simulated defects, which may displace them."""
-    made = source.facts.made
-    return made is not None and any("disturbances" in link.settings for _, link in made.chain())
+    provenance = source.facts.made
+    return provenance is not None and any("disturbances" in step.settings for _, step in provenance.chain())
 
 
-def input_window(source: Volume, window: Window, scale: int) -> Volume:
-    """Return the part of an input that lies under a window of the output."""
+def input_window(source: Volume, window: LateralBox, scale: int) -> Volume:
+    """Crop an input to the part that corresponds to a window of the output."""
     rows, columns = (slice(side.start // scale, side.stop // scale) for side in window)
     return view_of(source, (rows, columns))
 
 
 @dataclass(frozen=True)
-class _Images:
+class _CentralWindows:
     """The central windows of an input and of its truth, both at the resolution of the input."""
 
     source: Volume
@@ -149,62 +168,73 @@ class _Images:
     scale: int
 
     def _centre(self, scale: int) -> list[slice]:
-        box = central_box(self.source.array.shape[1:], WINDOW)
+        box = central_box(self.source.array.shape[1:], COMPARED_SIDE)
         return [slice(scale * side.start, scale * side.stop) for side in box]
 
     def input(self, z: int) -> Image:
-        return binned(self.source.array[(slice(z, z + 1), *self._centre(1))][0], 1)
+        return binned(self.source.array[(slice(z, z + 1), *self._centre(scale=1))][0], 1)
 
     def truth(self, z: int, offset: int = 0) -> Image:
-        """Return what the truth shows at slice `z` of the input, or `offset` of its own slices further on."""
+        """Return the truth at slice `z` of the input, after moving it by `offset` of its own slices."""
         start, weights = (z, [1.0]) if isinstance(self.grid, ImageStack) else self.grid.integrated(z)
         start = max(min(start + offset, self.target.array.shape[0] - len(weights)), 0)
         planes = self.target.array[(slice(start, start + len(weights)), *self._centre(self.scale))]
         return binned(np.tensordot(np.asarray(weights, np.float32)[: len(planes)], planes, 1), self.scale)
 
 
-def _moved(positions: Map, shift: NDArray[Any]) -> Map:
+def _shift_positions(positions: Map, shift: NDArray[Any]) -> Map:
     return positions + shift.astype(np.float32)[:, None, None]
 
 
-def _unexplained(image: Image, truth: Image, positions: Map | None = None) -> float:
+def _unexplained_variance(image: Image, truth: Image, positions: Map | None = None) -> float:
     """Return the fraction of an image's variance that the truth, sampled at `positions`, does not explain."""
     valid = np.ones(image.shape, np.bool_) if positions is None else inside(positions, truth.shape)
-    placed = truth if positions is None else resample(truth, positions)
-    return 1 - max(correlation(smoothed(image, SIGMA), smoothed(placed, SIGMA), valid), 0) ** 2
+    resampled = truth if positions is None else resample(truth, positions)
+    return (
+        1
+        - max(correlation(smoothed(image, SMOOTHING_SIGMA), smoothed(resampled, SMOOTHING_SIGMA), valid), 0)
+        ** 2
+    )
 
 
-def _is_better(image: Image, truth: Image, positions: Map) -> bool:
+def _fits_better(image: Image, truth: Image, positions: Map) -> bool:
     """Return whether there is strong evidence that the truth belongs at `positions`."""
-    after = _unexplained(image, truth, positions)
-    return after < min(EVIDENCE * _unexplained(image, truth), 1 - SAME_FIELD**2)
+    after = _unexplained_variance(image, truth, positions)
+    return after < min(MAX_RESIDUAL_RATIO * _unexplained_variance(image, truth), 1 - MIN_CORRELATION**2)
 
 
-def _shift(image: Image, truth: Image) -> NDArray[np.float64]:
+def _measure_shift(image: Image, truth: Image) -> NDArray[np.float64]:
     """Return the shift of a truth to a tenth of a pixel, or zero if it is negligible or uncertain."""
     shift = shift_of(image, truth)
     positions = identity(image.shape)
     if (np.abs(shift) > np.array(image.shape) / 2).any():
         return np.zeros(2)
+
+    # Refine the shift by phase correlation, within the part that both images cover.
     common = tuple(
-        slice(max(-int(s), 0), n - max(int(s), 0)) for s, n in zip(shift, image.shape, strict=True)
+        slice(max(-int(offset), 0), length - max(int(offset), 0))
+        for offset, length in zip(shift, image.shape, strict=True)
     )
     spectra = patch_spectra(image[common])
     for _ in range(2):  # the estimate is biased towards zero, so what remains is measured again
-        placed = resample(truth, _moved(positions, shift))[common]
-        shift = shift + peak(correlate_patches(spectra, patch_spectra(placed)).sum(0))
-    shift = np.where(np.abs(shift - shift.round()) < 0.15, shift.round(), shift.round(1))  # no needless blur
-    significant = np.hypot(*shift) > TOLERANCE and _is_better(image, truth, _moved(positions, shift))
-    return shift if significant else np.zeros(2)
+        resampled = resample(truth, _shift_positions(positions, shift))[common]
+        shift = shift + peak(correlate_patches(spectra, patch_spectra(resampled)).sum(axis=0))
+
+    # Prefer whole pixels, because resampling at a fraction blurs the truth.
+    shift = np.where(np.abs(shift - shift.round()) < 0.15, shift.round(), shift.round(1))
+    is_significant = np.hypot(*shift) > SHIFT_TOLERANCE and _fits_better(
+        image, truth, _shift_positions(positions, shift)
+    )
+    return shift if is_significant else np.zeros(2)
 
 
-def _overlap(truth: Volume, shifts: NDArray[np.float64], scale: int) -> Window:
+def _common_window(truth: Volume, shifts: NDArray[np.float64], scale: int) -> LateralBox:
     """Return the window in which all shifted slices have data, in whole pixels of the input."""
     rows, columns = (
-        slice(scale * ceil(max(-low, 0) / scale), scale * floor((n - max(high, 0)) / scale))
-        for low, high, n in zip(shifts.min(0), shifts.max(0), truth.array.shape[1:], strict=True)
+        slice(scale * ceil(max(-low, 0) / scale), scale * floor((length - max(high, 0)) / scale))
+        for low, high, length in zip(shifts.min(0), shifts.max(0), truth.array.shape[1:], strict=True)
     )
-    if shifts.any() and min(rows.stop - rows.start, columns.stop - columns.start) < SMALLEST // 2:
+    if shifts.any() and min(rows.stop - rows.start, columns.stop - columns.start) < MIN_IMAGE_SIDE // 2:
         raise DataError(
             f"{truth.path}: its images are displaced so far against the input that they have too little in "
             "common; crop both to the same field"
@@ -212,7 +242,7 @@ def _overlap(truth: Volume, shifts: NDArray[np.float64], scale: int) -> Window:
     return rows, columns
 
 
-def _correction(shifts: NDArray[np.float64], window: Window) -> str:
+def _describe_correction(shifts: NDArray[np.float64], window: LateralBox) -> str:
     if not shifts.any():
         return ""
     height, width = shape_of(window)
@@ -222,14 +252,16 @@ def _correction(shifts: NDArray[np.float64], window: Window) -> str:
     )
 
 
-def _offset_along_z(images: _Images, sample: list[int]) -> str:
+def _z_offset_warning(images: _CentralWindows, sample: list[int]) -> str:
     """Return a warning if most slices match other slices of the truth clearly better than their own."""
     offsets = []
     for z in sample:
         image = images.input(z)
-        errors = {offset: _unexplained(image, images.truth(z, offset)) for offset in Z_OFFSETS}
+        errors = {offset: _unexplained_variance(image, images.truth(z, offset)) for offset in Z_OFFSETS}
         best = min(errors, key=errors.__getitem__)
-        offsets.append(best if errors[best] < min(EVIDENCE * errors[0], 1 - SAME_FIELD**2) else 0)
+        offsets.append(
+            best if errors[best] < min(MAX_RESIDUAL_RATIO * errors[0], 1 - MIN_CORRELATION**2) else 0
+        )
     offset = int(np.median(offsets))
     if not offset:
         return ""
@@ -239,28 +271,31 @@ def _offset_along_z(images: _Images, sample: list[int]) -> str:
     )
 
 
-def _misfit(images: _Images, slices: list[int], tolerated: int) -> str:
+def _mismatch_warning(images: _CentralWindows, slices: list[int], tolerated: int) -> str:
     """Return a warning if more than `tolerated` images are unlike their truth, or if any is distorted."""
-    unlike = 0
-    distorted = []
-    step = ceil(len(slices) / SAMPLES)
+    mismatch_count = 0
+    distortions = []
+    step = ceil(len(slices) / SAMPLED_SLICES)
     for number, z in enumerate(slices):
-        image, truth = images.input(z), images.truth(z)
-        if np.ptp(image) and _unexplained(image, truth) > 1 - SAME_FIELD**2:
-            unlike += 1
+        image = images.input(z)
+        truth = images.truth(z)
+        if np.ptp(image) and _unexplained_variance(image, truth) > 1 - MIN_CORRELATION**2:
+            mismatch_count += 1
         elif number % step == 0:
             flow = refined(truth, image, np.zeros((2, *image.shape), np.float32), windows=(32.0,))
-            size = float(np.sqrt(np.square(flow).sum(0).mean()))
-            if size > 2 * TOLERANCE and _is_better(truth, image, identity(image.shape) + flow):
-                distorted.append(size)
-    if unlike > tolerated:
+            rms_displacement = float(np.sqrt(np.square(flow).sum(0).mean()))
+            if rms_displacement > 2 * SHIFT_TOLERANCE and _fits_better(
+                truth, image, identity(image.shape) + flow
+            ):
+                distortions.append(rms_displacement)
+    if mismatch_count > tolerated:
         return (
-            f"The ground truth is not aligned with the input, or shows another field, in {unlike} of "
+            f"The ground truth is not aligned with the input, or shows another field, in {mismatch_count} of "
             f"{len(slices)} images that were checked, so the scores may mean little; check its files."
         )
-    if distorted:
+    if distortions:
         return (
-            f"Parts of the ground truth remain displaced by {max(distorted) * images.scale:.1f} pixels or "
+            f"Parts of the ground truth remain displaced by {max(distortions) * images.scale:.1f} pixels or "
             "more, so all scores are too low; register it first, or give images as a `pairs` dataset."
         )
     return ""

@@ -1,4 +1,4 @@
-"""The one rule by which `check` and the report turn figures into a verdict.
+"""The rule by which `check` and the report derive a verdict from measured gains.
 
 A model is better than its baseline in a measure if the whole interval of its gain lies above zero, and worse
 if it lies below zero. The interval is judged as it is printed, so that a reader can verify every verdict.
@@ -14,21 +14,28 @@ import numpy as np
 from numpy.typing import ArrayLike
 
 Outcome = Literal["better", "worse", "same", "mixed", "unknown", "equal"]
-"""``same`` is no clear difference, ``unknown`` has no interval, and ``equal`` is equal to the truth."""
+"""``same`` means no clear difference, ``unknown`` means no interval, and ``equal`` a perfect result."""
 FORMATS = {"PSNR": (2, " dB"), "SSIM": (3, ""), "resolution": (1, " %")}
+"""Number of decimals and unit of a gain, by measure."""
 POINTS = (1, " points")
-"""Decimals and unit of a gain; all other measures are percentages."""
-RELATIONS = {"better": "better than", "worse": "worse than", "same": "not clearly different from"}
-IN_SHORT = {"equal": "perfect", "better": "better", "worse": "worse", "same": "no clear difference"}
+"""The same for all other measures, which are percentages."""
+OUTCOME_PHRASES = {"better": "better than", "worse": "worse than", "same": "not clearly different from"}
+SHORT_OUTCOME_PHRASES = {
+    "equal": "perfect",
+    "better": "better",
+    "worse": "worse",
+    "same": "no clear difference",
+}
 SHIPPED_MODEL = "the shipped model"
 
 
 @dataclass(frozen=True)
 class Gain:
-    """How much better than its baseline (`rival`, a stored key) a model scores in one measure.
+    """The amount by which a model scores better than a baseline in one measure.
 
-    The `mean` is None if the result equals the ground truth, and the ends of the interval are None if there
-    is too little data.
+    * rival: the name of the baseline in a sentence; this is a stored key
+    * mean: the mean gain, or None if the result equals the ground truth
+    * low, high: the ends of its interval, or None if there is too little data
     """
 
     measure: str
@@ -47,17 +54,18 @@ class Gain:
         count = len(values)
         if count < 2:
             return cls(measure, baseline, mean)
-        reach = float(t.ppf(0.975, count - 1) * sem(values))
-        return cls(measure, baseline, mean, mean - reach, mean + reach)
+        half_width = float(t.ppf(0.975, count - 1) * sem(values))
+        return cls(measure, baseline, mean, mean - half_width, mean + half_width)
 
     @property
     def outcome(self) -> Outcome:
-        """Apply the rule."""
+        """The outcome, which follows from the interval as it is printed."""
         if self.mean is None:
             return "equal"
         if self.low is None or self.high is None:
             return "unknown"
-        low, high = float(self._number(self.low)), float(self._number(self.high))
+        low = float(self._format_value(self.low))
+        high = float(self._format_value(self.high))
         if low > 0:
             return "better"
         return "worse" if high < 0 else "same"
@@ -70,15 +78,19 @@ class Gain:
     @property
     def amount(self) -> str:
         """The mean with its sign and unit."""
-        return "" if self.mean is None else self._number(self.mean) + FORMATS.get(self.measure, POINTS)[1]
+        if self.mean is None:
+            return ""
+        _, unit = FORMATS.get(self.measure, POINTS)
+        return self._format_value(self.mean) + unit
 
     @property
     def interval(self) -> str:
         """The interval as text; empty if there is none."""
-        return " to ".join(self._number(end) for end in (self.low, self.high) if end is not None)
+        return " to ".join(self._format_value(end) for end in (self.low, self.high) if end is not None)
 
-    def _number(self, value: float) -> str:
-        return f"{value:+z.{FORMATS.get(self.measure, POINTS)[0]}f}"
+    def _format_value(self, value: float) -> str:
+        decimals, _ = FORMATS.get(self.measure, POINTS)
+        return f"{value:+z.{decimals}f}"
 
     def __str__(self) -> str:
         if self.mean is None:
@@ -100,15 +112,15 @@ def conclusion(subject: str, baseline: str, gains: Sequence[Gain]) -> str:
     """Return the verdict as a sentence that names every measure."""
     if overall(gains) == "unknown":
         return f"There is too little data to tell whether {subject} is better than {baseline}."
-    parts = []
-    for outcome, measures in _by_outcome(gains).items():
-        if outcome in RELATIONS:
-            parts.append(f"{RELATIONS[outcome]} {baseline} in {measures}")
+    clauses = []
+    for outcome, measures in _measures_by_outcome(gains).items():
+        if outcome in OUTCOME_PHRASES:
+            clauses.append(f"{OUTCOME_PHRASES[outcome]} {baseline} in {measures}")
             baseline = "it"
         else:
-            parts.append(f"equal to the ground truth in {measures}")
-    link = ", but " if overall(gains) == "mixed" else ", and "
-    return f"{subject} is {link.join(parts)}."
+            clauses.append(f"equal to the ground truth in {measures}")
+    conjunction = ", but " if overall(gains) == "mixed" else ", and "
+    return f"{subject} is {conjunction.join(clauses)}."
 
 
 def short_verdict(gains: Sequence[Gain]) -> str:
@@ -119,8 +131,11 @@ def short_verdict(gains: Sequence[Gain]) -> str:
     if outcome == "equal":
         return "Equals the ground truth"
     if all(gain.outcome == outcome for gain in gains):
-        return capitalized(IN_SHORT[outcome])
-    parts = [f"{IN_SHORT[outcome]} in {measures}" for outcome, measures in _by_outcome(gains).items()]
+        return capitalized(SHORT_OUTCOME_PHRASES[outcome])
+    parts = [
+        f"{SHORT_OUTCOME_PHRASES[outcome]} in {measures}"
+        for outcome, measures in _measures_by_outcome(gains).items()
+    ]
     return capitalized(", ".join(parts))
 
 
@@ -128,15 +143,15 @@ def against_shipped(gain: Gain) -> str:
     """Return the verdict on a trained model, given its gain over the shipped one, without a full stop."""
     if gain.mean is None:
         return "Not compared with the shipped model on test data"
-    figures = f"{gain.measure} {gain.amount}, {gain.interval or 'no interval'}"
+    details = f"{gain.measure} {gain.amount}, {gain.interval or 'no interval'}"
     if gain.identical:
-        figures = "the scores are identical"
+        details = "the scores are identical"
     if gain.outcome == "unknown":
-        return f"Too little data to tell whether it is better than {gain.rival} ({figures})"
+        return f"Too little data to tell whether it is better than {gain.rival} ({details})"
     if gain.outcome == "better":
         return f"{gain.amount.lstrip('+')} better than {gain.rival} ({gain.measure}, {gain.interval})"
     relation = "Worse" if gain.outcome == "worse" else "No better"
-    return f"{relation} than {gain.rival} ({figures}): use the shipped model"
+    return f"{relation} than {gain.rival} ({details}): use the shipped model"
 
 
 def percent(fraction: float, digits: int = 0) -> str:
@@ -149,7 +164,10 @@ def capitalized(text: str) -> str:
     return text[:1].upper() + text[1:]
 
 
-def _by_outcome(gains: Sequence[Gain]) -> dict[str, str]:
+def _measures_by_outcome(gains: Sequence[Gain]) -> dict[str, str]:
     """Return the names of the measures with each outcome, the clear differences first."""
-    names = {outcome: [gain.measure for gain in gains if gain.outcome == outcome] for outcome in IN_SHORT}
+    names = {
+        outcome: [gain.measure for gain in gains if gain.outcome == outcome]
+        for outcome in SHORT_OUTCOME_PHRASES
+    }
     return {outcome: " and ".join(measures) for outcome, measures in names.items() if measures}
