@@ -39,9 +39,10 @@ from emdiffuse.writers.stamps import if_stamped, stamp
 
 @dataclass(frozen=True)
 class StackOptions:
-    """Options of `align_stack`; see `aligned`.
+    """Options of `align_stack`; most of them are described in `aligned`.
 
-    A `spacing` of None is taken from the data. A `voxel_size` (z, y, x) in nanometers replaces the file's.
+    * spacing: the slice spacing in pixels, or None to take it from the data
+    * voxel_size: a size (z, y, x) in nanometers that replaces the file's
     """
 
     method: str = "elastic"
@@ -55,12 +56,15 @@ class StackOptions:
 
 def align_stack(path: str, out: Path, options: StackOptions = StackOptions()) -> None:
     """Align a stack and write it in the format of `out`; an aligned stack is copied unchanged."""
+    # Open the stack. A segmentation can only be aligned with given transforms.
     if options.transforms:
         warn_of_level(options.transforms, options.reading.level)
     labels = open_segmentation(path, options.reading) if options.transforms else None
     source = labels or open_source(path, repair=True, reading=options.reading, canvas=True)
     if options.voxel_size:
         source.voxel_size = with_sides_of_file(options.voxel_size, source.voxel_size)
+
+    # Check that all outputs may be written before any work is done.
     transforms_only = out.suffix.lower() == ".json"
     stem = out.with_name(out.name.removesuffix(out.suffix).removesuffix(".ome"))
     transforms_file = out if transforms_only else stem.with_name(f"{stem.name}.transforms.json")
@@ -70,13 +74,16 @@ def align_stack(path: str, out: Path, options: StackOptions = StackOptions()) ->
     input_stamp = stamp(path, out, kind="alignment")
     if not transforms_only:
         require_writable(out, inputs, origin=input_stamp)
-    for written in (transforms_file, figure):
-        require_free(written, inputs, if_stamped(written, input_stamp))
+    for side_file in (transforms_file, figure):
+        require_free(side_file, inputs, if_stamped(side_file, input_stamp))
+
     spacing = options.spacing or (1.0 if options.transforms else spacing_of(source))
     stack, alignment = aligned(
         source, spacing, options.method, options.tolerance, options.transforms, drift=options.drift
     )
-    if figure.exists() and not transforms_file.exists():  # which would name its input
+
+    # Write the aligned stack, its transforms and the figure.
+    if figure.exists() and not transforms_file.exists():  # only the transforms identify the figure's input
         set_aside(figure)
     outcomes = {file: outcome(file) for file in (out, transforms_file, figure)}
     if not transforms_only:
@@ -100,9 +107,9 @@ def align_stack(path: str, out: Path, options: StackOptions = StackOptions()) ->
 
 
 def summary_of(alignment: StackAlignment, source: Source, bottom_up: bool = False) -> str:
-    """Say what was done to the slices of a source, and which crop of the result all of them cover.
+    """Describe how the slices were moved, and which crop of the result all of them cover.
 
-    A result that is `bottom_up` counts its rows from the bottom, as an MRC file does.
+    With `bottom_up`, the rows of the result are counted from the bottom, as in an MRC file.
     """
     crop = describe_common_crop(alignment.transforms, flipped=source.upright == bottom_up)
     return f"{source.with_file_names(alignment.sentence)} {crop}".rstrip()
@@ -165,26 +172,28 @@ def aligned(
         source = screened(source)
         alignment = StackAlignment(transforms_for(transforms, source))
         return Aligned(source, alignment.transforms), alignment
-    freedom = "elastic" if method == IF_NEEDED else method
+    motion_model = "elastic" if method == IF_NEEDED else method
 
-    def estimated(stack: Source, file: Path | None) -> StackAlignment:
-        settings = str((stack.shape, stack.altered, float(spacing), freedom, float(tolerance)))
+    def load_or_estimate(stack: Source, file: Path | None) -> StackAlignment:
+        settings = str((stack.shape, stack.altered, float(spacing), motion_model, float(tolerance)))
         settings += "" if drift == "keep" else drift
         key = digest(settings if any_angle else f"{settings} upright")
-        if file and (earlier := StackAlignment.load(file, key)):
-            return earlier
-        found = estimate(stack, spacing, freedom, tolerance, journal, drift, any_angle, pixel_size)
+        if file and (saved_alignment := StackAlignment.load(file, key)):
+            return saved_alignment
+        new_alignment = estimate(
+            stack, spacing, motion_model, tolerance, journal, drift, any_angle, pixel_size
+        )
         if file:
-            found.save(file, key)
-        return found
+            new_alignment.save(file, key)
+        return new_alignment
 
     # A lazy restoration of an aligned stack screens only the slices that it reads.
     if method == IF_NEEDED and source.odd_slices != "keep":
-        alignment = estimated(source, None)
+        alignment = load_or_estimate(source, file=None)
         if not (alignment.transforms.moved or alignment.unrelated):
             return Aligned(source, alignment.transforms), alignment
     source = screened(source, aligning=True)
-    alignment = estimated(source, saved)
+    alignment = load_or_estimate(source, saved)
     for warning in alignment.warnings:
         logger.warning("%s: %s", source.name, source.with_file_names(warning))
     return Aligned(source, alignment.transforms), alignment

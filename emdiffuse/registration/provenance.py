@@ -1,4 +1,4 @@
-"""The provenance that the register stage gives its results, and the weights of the optical flow in it."""
+"""The provenance of the results of the register stage, including the weights of the optical flow."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from emdiffuse.stores.volume import open_volume
 
 SHIPPED = Path(__file__).parent / "weights" / "raft_small_em.safetensors"
 MAX_FLOW_SPACING = 2.0
-"""Slice spacing in pixels up to which `warp` once used optical flow; finished work keeps its hash."""
+"""Slice spacing in pixels up to which `warp` used optical flow; stored hashes depend on it."""
 
 XML_FILES = "*.[xX][mM][lL]"
 
@@ -43,20 +43,28 @@ def link_of_transforms(path: Path) -> Link:
 
 
 def is_widely_spaced(store: Path) -> bool:
-    """Return whether the provenance of the method `warp` names it `elastic`."""
+    """Return whether the slices are so far apart that the provenance records `warp` as `elastic`."""
     spacing, _, pixel = open_volume(store).voxel_size
     return spacing > MAX_FLOW_SPACING * pixel
 
 
 def registration_link(kind: str, store: Path, alignment: Alignment) -> Link:
     """Return the provenance of the alignment of a store."""
-    facts = open_pairs(store).facts if kind == "pairs" else open_volume(store).facts
+    metadata = open_pairs(store).facts if kind == "pairs" else open_volume(store).facts
     widely_spaced = alignment.method == "warp" and kind == "volume" and is_widely_spaced(store)
-    return alignment_link(kind, facts.dataset or "", alignment, require_made(facts, store), widely_spaced)
+    return alignment_link(
+        kind, metadata.dataset or "", alignment, require_made(metadata, store), widely_spaced
+    )
 
 
 def alignment_link(kind: str, name: str, alignment: Alignment, source: Link, widely_spaced: bool) -> Link:
-    """Return the provenance of an alignment, given that of its input."""
+    """Return the provenance of an alignment.
+
+    * kind: the kind of the store, such as "volume" or "pairs"
+    * name: the name of the dataset
+    * source: the provenance of the input
+    * widely_spaced: the result of `is_widely_spaced` for the input
+    """
     files = []
     if alignment.method == "warp" or (kind == "pairs" and alignment.method != "check"):
         files.append(link_of_weights(alignment.weights))

@@ -38,12 +38,17 @@ def register(
     figure: Path,
     instrument: Instrument | None = None,
 ) -> None:
-    """Align an acquired store, or check its alignment, and write the registered store."""
+    """Align an acquired store, or check its alignment, and write the registered store.
+
+    * out: the registered store
+    * quality: the JSON file that describes the quality of the alignment
+    * figure: the image file that illustrates it
+    """
     for path in (quality, figure):
         require_free(path, [store])
     kind = kind_of(store)
     provenance = registration_link(kind, store, alignment)
-    if _up_to_date(provenance, out, quality, figure):
+    if _restore_if_up_to_date(provenance, out, quality, figure):
         logger.info("%s: already registered from the same data with the same settings; nothing to do", out)
         return
     if kind == "pairs":  # each kind imports only what it needs: OpenCV, SciPy, torch
@@ -65,7 +70,7 @@ def register(
         check_alignment(store, alignment, out, quality, figure)
     record = {"made": provenance.model_dump(mode="json"), "registered": read_link(out).hash}
     write_and_keep(quality, {**json.loads(quality.read_text(encoding="utf-8")), **record})
-    _copy(figure, kept_copy(figure))
+    _copy_atomically(figure, kept_copy(figure))
     shutil.rmtree(_work_folder(out), ignore_errors=True)
 
 
@@ -77,10 +82,13 @@ def move_slices(
     measure: bool = False,
     instrument: Instrument | None = None,
 ) -> None:
-    """Do part of a volume's alignment ahead of `register`.
+    """Do part of a volume's alignment before `register` runs.
 
-    Workers, which have a `share` (number from 1, workers), may first `measure` the motion between slices. A
-    call without a share then saves the transforms, after which workers write the aligned slices.
+    The work has three phases. Workers may first measure the motion between slices, a single call without a
+    worker slot then saves the transforms, and finally workers write the aligned slices.
+
+    * share: the worker slot, as the worker's number (from 1) and the number of workers
+    * measure: whether to measure the motion instead of writing slices
     """
     from emdiffuse.registration.stacks.register_volume import AlignmentJob
 
@@ -107,7 +115,7 @@ def _work_folder(out: Path) -> Path:
     return path.with_name(f".{path.name}.aligning")
 
 
-def _up_to_date(provenance: Link, out: Path, quality: Path, figure: Path) -> bool:
+def _restore_if_up_to_date(provenance: Link, out: Path, quality: Path, figure: Path) -> bool:
     """Return whether the registration is up to date; if so, restore missing outputs from their copies."""
     copies = [kept_copy(path) for path in (out / "zarr.json", quality, figure)]
     if not all(copy.is_file() for copy in copies) or Manifest(out).missing():
@@ -120,10 +128,10 @@ def _up_to_date(provenance: Link, out: Path, quality: Path, figure: Path) -> boo
         return False
     restore_from_copy(out / "zarr.json", store_provenance)
     if not figure.exists():
-        _copy(copies[2], figure)
+        _copy_atomically(copies[2], figure)
     return True
 
 
-def _copy(file: Path, target: Path) -> None:
+def _copy_atomically(file: Path, target: Path) -> None:
     with replaced_file(target) as partial:
         partial.write_bytes(file.read_bytes())

@@ -1,4 +1,4 @@
-"""Separate images, which need no alignment: copied by hard links."""
+"""Register separate images, which need no alignment and are copied by hard links."""
 
 from __future__ import annotations
 
@@ -15,23 +15,29 @@ from emdiffuse.stores.intensity import to_unit
 from emdiffuse.stores.provenance import made_by
 from emdiffuse.stores.volume import open_volume, write_image
 
-PREVIEWS, PREVIEW_SIDE = 4, 1024
+PREVIEW_COUNT = 4
+"""Maximum number of images in the figure."""
+PREVIEW_SIDE = 1024
+"""Maximum side of the central part that is read for a preview, in pixels."""
 
 
 def pass_images(volume: Path, out: Path, quality: Path, figure: Path) -> None:
     """Copy separate images by hard links, since there are no neighbouring slices to align."""
-    opened = open_volume(volume)
-    count = opened.array.shape[0]
-    name = opened.facts.dataset or volume.name.split(".")[0]
+    source = open_volume(volume)
+    count = source.array.shape[0]
+    name = source.facts.dataset or volume.name.split(".")[0]
     conclusion = f"{count} separate image(s): there are no slices to align"
     write_json(quality, {"program": PROGRAM, "dataset": name, "conclusion": conclusion})
-    chosen = np.unique(np.linspace(0, count - 1, PREVIEWS).astype(int)).tolist()
-    window = central_box(opened.array.shape[1:], PREVIEW_SIDE)
-    previews = [to_unit(opened.array[(slice(z, z + 1), *window)][0], opened.intensity.at(z)) for z in chosen]
-    pictures = [(f"image {z + 1}", overlay(image, image)) for z, image in zip(chosen, previews, strict=True)]
+
+    # Draw a few evenly spaced images.
+    indices = np.unique(np.linspace(0, count - 1, PREVIEW_COUNT).astype(int)).tolist()
+    window = central_box(source.array.shape[1:], PREVIEW_SIDE)
+    previews = [to_unit(source.array[(slice(z, z + 1), *window)][0], source.intensity.at(z)) for z in indices]
+    pictures = [(f"image {z + 1}", overlay(image, image)) for z, image in zip(indices, previews, strict=True)]
     draw_gallery(pictures, figure)
+
     with replaced(out, [volume]) as partial:
-        link(opened.array.path, partial / "0")
-        provenance = made_by("register", name, {"kind": "images"}, opened.made)
-        facts = opened.facts.but(stage="register", made=provenance, alignment={"conclusion": conclusion})
-        write_image(partial, name, opened.voxel_size, facts, opened.translation)
+        link(source.array.path, partial / "0")
+        provenance = made_by("register", name, {"kind": "images"}, source.made)
+        metadata = source.facts.but(stage="register", made=provenance, alignment={"conclusion": conclusion})
+        write_image(partial, name, source.voxel_size, metadata, source.translation)
