@@ -106,7 +106,9 @@ def unit_notice(config: Config, results: Path) -> str | None:
     remedy = "add `--forcerun export_result`"
     if not all(map(is_finished, stores)):
         copy = old[0].with_stem(f"{old[0].stem}-micron")
-        remedy = f"write a copy, as by `{shlex.join(['emdiffuse', 'export', str(old[0]), str(copy)])}`"
+        # A dot in the name of a folder would pass for an extension.
+        command = ["emdiffuse", "export", str(old[0]), str(copy), "--format", config.export]
+        remedy = f"write a copy, as by `{shlex.join(command)}`"
     return (
         f"warning: {first_few(list(map(str, old)), LISTED)}: an earlier version stated the unit nm, with "
         f"which Bio-Formats and OMERO find the slices 1,000 times too far apart; to correct that, {remedy}"

@@ -1,5 +1,6 @@
 """The key `export` keeps a file of each result up to date, and replaces nothing else."""
 
+import shlex
 import shutil
 from pathlib import Path
 from types import SimpleNamespace
@@ -10,8 +11,10 @@ import numpy as np
 import pytest
 import tifffile
 from direct_project import RESTORED
+from typer.testing import CliRunner
 
 import emdiffuse
+from emdiffuse.cli import app
 from emdiffuse.config import Restoration, layout, validate
 from emdiffuse.project.completion import complete
 from emdiffuse.project.exports import export_result, reason_to_export, unit_notice
@@ -80,7 +83,9 @@ def test_project_says_if_its_tiff_has_the_old_unit(project, monkeypatch, format)
     assert all(text in unit_notice(config, layout.RESULTS) for text in (str(out), "--forcerun export_result"))
 
     purged = RESTORED.rename("purged")
-    assert f"emdiffuse export {out} " in unit_notice(config, layout.RESULTS)
+    remedy = unit_notice(config, layout.RESULTS).split("`")[1]
+    assert remedy.startswith(f"emdiffuse export {out} ") and remedy.endswith(f"--format {format}")
+    assert CliRunner().invoke(app, shlex.split(remedy)[1:]).exit_code == 0
     purged.rename(RESTORED)
     export_result(RESTORED, out, format, Path("done"))
     assert unit_notice(config, layout.RESULTS) is None
