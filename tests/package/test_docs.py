@@ -126,18 +126,27 @@ def sections(page: Path) -> set[str]:
     return anchors
 
 
-def test_links_to_files_and_sections_work_when_the_repository_is_browsed():
-    names = subprocess.check_output(["git", "ls-files", "*.md"], cwd=ROOT, text=True).splitlines()
-    assert "README.md" in names
+def broken_links(page: Path) -> list[str]:
+    """Return the links of a page to files or sections that do not exist."""
     broken = []
-    for name in names:
-        page = ROOT / name
-        for link in re.findall(r"\]\((?!https?:)([^()\s]+)", page.read_text(encoding="utf-8")):
-            path, _, section = link.partition("#")
-            target = page.parent / path if path else page
-            if not target.exists() or (section and section not in sections(target)):
-                broken.append(f"{name}: {link}")
-    assert not broken
+    for link in re.findall(r"\]\((?!https?:)([^()\s]+)", page.read_text(encoding="utf-8")):
+        path, _, section = link.partition("#")
+        target = page.parent / path if path else page
+        if not target.exists() or (section and section not in sections(target)):
+            broken.append(link)
+    return broken
+
+
+def test_links_to_files_and_sections_work_when_the_repository_is_browsed():
+    names = subprocess.check_output(["git", "ls-files", "*.md", "*.ipynb"], cwd=ROOT, text=True).splitlines()
+    assert "README.md" in names
+    assert not [f"{name}: {link}" for name in names for link in broken_links(ROOT / name)]
+
+
+def test_missing_file_and_missing_section_are_broken_links(tmp_path):
+    page = tmp_path / "a.md"
+    page.write_text("# One\n[a](a.md#one) [b](b.md) [c](#two) [d](a.md#three)\n", encoding="utf-8")
+    assert broken_links(page) == ["b.md", "#two", "a.md#three"]
 
 
 def test_generated_reference_is_current():
@@ -150,14 +159,40 @@ def test_readme_links_to_every_page():
     assert not [page for page in PAGES if f"(docs/{page}" not in text]
 
 
+def build_site(config: Path, out: Path) -> subprocess.CompletedProcess[str]:
+    """Build a site strictly. With `--quiet`, MkDocs would count no warnings, and so never fail."""
+    command = [
+        sys.executable,
+        "-m",
+        "mkdocs",
+        "build",
+        "--strict",
+        "--config-file",
+        config,
+        "--site-dir",
+        out,
+    ]
+    return subprocess.run(command, cwd=ROOT, capture_output=True, text=True)
+
+
 @pytest.fixture(scope="module")
 def site(tmp_path_factory):
     """The built documentation; a broken link, a missing page or an unlisted one fails the build."""
     out = tmp_path_factory.mktemp("site")
-    command = [sys.executable, "-m", "mkdocs", "build", "--strict", "--quiet", "--site-dir", str(out)]
-    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True)
+    done = build_site(ROOT / "mkdocs.yml", out)
     assert done.returncode == 0, done.stdout + done.stderr
     return out
+
+
+def test_unlisted_page_and_broken_links_fail_the_build(tmp_path):
+    (tmp_path / "docs").mkdir()
+    (tmp_path / "docs/index.md").write_text("[a](missing.md) [b](unlisted.md#nowhere)", encoding="utf-8")
+    (tmp_path / "docs/unlisted.md").write_text("# Unlisted", encoding="utf-8")
+    config = tmp_path / "mkdocs.yml"
+    settings = f"INHERIT: {ROOT / 'mkdocs.yml'}\nhooks: []\nplugins: []\nnav: [index.md]\n"
+    config.write_text(settings, encoding="utf-8")
+    done = build_site(config, tmp_path / "site")
+    assert done.returncode != 0 and "3 warnings" in done.stdout + done.stderr, done.stdout + done.stderr
 
 
 def test_every_page_is_built(site):

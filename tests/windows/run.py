@@ -43,7 +43,7 @@ def main():
             ["timeout", str(SECONDS), *pytest], env=os.environ | variables, cwd=HERE
         ).returncode:
             sys.exit(1)
-        if (folder / "windows/clean.tif").exists():  # unless the arguments select other tests
+        if not sys.argv[1:] or (folder / "windows/clean.tif").exists():  # arguments may select other tests
             unequal = exchange.compare(folder / "linux", folder / "windows")
             print(f"Linux reads the {len(exchange.COMMANDS)} results of Windows; {unequal} voxels differ.")
 
