@@ -5,6 +5,7 @@ import re
 import shutil
 import subprocess
 import sys
+import tarfile
 import venv
 import zipfile
 from importlib import metadata
@@ -22,6 +23,8 @@ from packaging.utils import canonicalize_name
 
 OLDEST = "3.11.2"
 """The oldest Python on which the locked packages must install: that of Debian 12."""
+PYPI_LIMIT = 100_000_000
+"""The largest file that PyPI accepts, in bytes."""
 
 
 @pytest.fixture(scope="session")
@@ -113,8 +116,12 @@ def test_wheel_carries_the_workflow_and_the_weights(wheel):
     )
 
 
-def test_wheel_is_small_enough_for_pypi(wheel):
-    assert wheel.stat().st_size < 100_000_000
+def test_wheel_and_source_distribution_are_small_enough_for_pypi(wheel):
+    (source,) = wheel.parent.glob("*.tar.gz")
+    assert wheel.stat().st_size < PYPI_LIMIT
+    assert source.stat().st_size < PYPI_LIMIT
+    with tarfile.open(source) as archive:
+        assert not [name for name in archive.getnames() if ".tar." in name]
 
 
 def test_base_install_has_no_workflow_engine():
