@@ -1,6 +1,6 @@
 # The demo, on the files that `emdiffuse samples` writes; `make demo` runs both.
 # For your own data, start from config/volumes.yaml or config/pairs.yaml.
-title: Diffusion models on a real islet and a simulated stack
+title: Diffusion models on a simulated stack and a real islet
 decide: true
 export: tiff
 
@@ -46,8 +46,9 @@ models:
       validate_every: 100
 
 restorations:
+  # Two workers restore the volume, as many would on a cluster.
+  - {dataset: block, truth: block_truth}
   # The report says whether the training helped, and shows a diffusion sample beside the mean.
   - {dataset: islet_noisy, model: streak_denoiser, sampler: {uncertainty: true}}
   - {dataset: islet_noisy, model: emdiffuse-n}
   - {dataset: islet_coarse, model: emdiffuse-r}
-  - {dataset: block, truth: block_truth}

@@ -41,11 +41,13 @@ FACTOR = 6
 """Anisotropy factor of the thick slices."""
 BLOCK_FACE_FACTOR = 4
 """Anisotropy factor of the block-face sample, which is a folder of slices."""
+BLOCK_FACE_DEPTH = 97
+"""Depth of the volume that it is cut from. Its result has two shards, one for each worker of the demo."""
 BLURRED_SLICE = 9
 """The slice of that folder that is out of focus."""
 DEFOCUS_SIGMA = 3.0
 """Sigma of its blur, in pixels."""
-SLICE_SHIFTS = {3: (2, -9), 6: (-4, 8), 12: (3, 7)}
+SLICE_SHIFTS = {4: (2, -9), 14: (-4, 8), 19: (3, 7)}
 """The slices of that folder that are displaced, and by how many pixels (y, x)."""
 ISLET_PACKAGE = "napari-quantem"
 ISLET_FILE = "napari_quantem/resources/islet_mito_5nm.png"
@@ -87,9 +89,10 @@ def fast_scan() -> SampleImage:
     return SampleImage(_simulate_scan(_section((256, 384), seed=1), FAST_SCAN, seed=1))
 
 
-def isotropic_volume(seed: int = 0) -> SampleImage:
+def isotropic_volume(seed: int = 0, depth: int = 61) -> SampleImage:
     """Return a region of the specimen as thin slices with little noise, like those of FIB-SEM."""
-    slices = [_simulate_scan(image, SLOW_SCAN, 100 * (seed + 1) + z) for z, image in enumerate(_block(seed))]
+    tissue = _block(seed, depth)
+    slices = [_simulate_scan(image, SLOW_SCAN, 100 * (seed + 1) + z) for z, image in enumerate(tissue)]
     return SampleImage(np.stack(slices), spacing=VOXEL_SIZE)
 
 
@@ -127,7 +130,7 @@ def _volumes() -> Iterator[tuple[str, SampleImage]]:
     """Yield two isotropic regions, and thick slices of them: aligned, displaced, and partly blurred."""
     first = isotropic_volume()
     yield "fib.tif", first
-    other = isotropic_volume(seed=2)
+    other = isotropic_volume(seed=2, depth=BLOCK_FACE_DEPTH)
     yield "fib_other.tif", other
     sections = _simulate_sectioning(first.values, FACTOR, SECTIONING_DISTURBANCES)
     yield "sbf.tif", sections
@@ -167,9 +170,9 @@ def _islet_samples() -> Iterator[tuple[str, SampleImage]]:
 
 
 @functools.cache
-def _block(seed: int) -> Image:
+def _block(seed: int, depth: int) -> Image:
     """Return a volume without its outer slices, which change so little that they look like repeated ones."""
-    return simulate_specimen((69, 184, 184), seed).image[4:-4]
+    return simulate_specimen((depth + 8, 184, 184), seed).image[4:-4]
 
 
 def _section(shape: tuple[int, int], seed: int) -> Image:

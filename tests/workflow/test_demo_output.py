@@ -15,6 +15,8 @@ from small_project import Project
 
 from emdiffuse.config.stages import STAGES
 from emdiffuse.project.rules import RULES
+from emdiffuse.restoration.planning.plan import read_plan
+from emdiffuse.restoration.running.shards import Shards
 
 
 def demo(project):
@@ -36,7 +38,7 @@ def psnr_by_method(table):
 
 
 @pytest.mark.browser
-def test_demo_finds_the_blurred_slice_and_shows_each_task_with_its_gain(tmp_path, samples, commands):
+def test_demo_leads_with_its_volume_and_shows_each_task_with_its_gain(tmp_path, samples, commands):
     with_figures = {name: value for name, value in commands.items() if name != BLANK}
     output = run_on_samples("config.yaml", tmp_path, samples, with_figures)
     (finding,) = re.findall(r"(?m)^  block: .*", output)
@@ -45,14 +47,25 @@ def test_demo_finds_the_blurred_slice_and_shows_each_task_with_its_gain(tmp_path
     shipped = psnr_by_method(tmp_path / "results/evaluation/islet_noisy/emdiffuse-n.csv")
     assert tuned["restored"] > max(shipped.values()) + 0.3
     assert (tmp_path / "results/exported/block.tif").is_file()
+    (plan,) = tmp_path.glob("results/restored/block/*/plan.json")
+    assert sorted(path.name for path in plan.parent.glob("restored-*.done")) == [
+        "restored-1-of-2.done",
+        "restored-2-of-2.done",
+    ]
+    shards = Shards(read_plan(plan))
+    assert shards.owned(1, 2) and shards.owned(2, 2), "both workers have something to restore"
     alignment = json.loads((tmp_path / "results/registered/block.quality.json").read_text(encoding="utf-8"))
     assert alignment["aligned"] and "slices were moved" in alignment["conclusion"]
     rows = csv.DictReader((tmp_path / "results/report.csv").read_text(encoding="utf-8").splitlines())
     assert [row["verdict"].split()[0] for row in rows if row["verdict"]] == 4 * ["Better"]
     with browsed(tmp_path / "results/report.html", 1280) as page:
-        assert page.get_by_alt_text("islet_noisy: Diffusion sample").bounding_box()["y"] < 500
+        result = page.locator(".gallery img.restored").first
+        box = result.bounding_box()
+        assert result.get_attribute("alt").startswith("block: ")
+        assert box["height"] > 300 and box["y"] + box["height"] < 1000
+        assert page.get_by_alt_text("islet_noisy: Diffusion sample").is_visible()
         side_view = page.locator("#stack-1 .whole-stack").last.bounding_box()
-        assert side_view["width"] / side_view["height"] == pytest.approx(184 / 60, rel=0.02)
+        assert side_view["width"] / side_view["height"] == pytest.approx(184 / 96, rel=0.02)
 
 
 @pytest.mark.exhaustive  # the demo has three of the tasks, and `test_adapt` the fourth

@@ -87,8 +87,9 @@ class Workload:
         """Return how many workers share the restoration or the stitching of a volume."""
         limit = self.limits[rule] or (costs.MAX_HELPERS if self.on_cluster else costs.USUAL_CORES)
         workers = ceil(self._total_seconds(rule, wildcards) / self._worker_seconds)
-        if not self.on_cluster:  # cores and GPUs that no other restoration needs would stay idle
-            workers = max(workers, ceil(limit / self._size("").items))
+        if not self.on_cluster:  # the cores or GPUs are divided among the restorations by their size
+            restored = self._size(f"{wildcards['dataset']}/{wildcards['model']}").restored
+            workers = max(workers, round(limit * restored / max(self._size("").restored, 1)))
         return max(min(workers, limit), 1)
 
     def helpers(self, rule: str, name: str) -> int:

@@ -43,9 +43,18 @@ def test_long_job_holds_up_only_what_needs_it():
 
 
 @pytest.mark.parametrize(
-    ("seconds", "rows", "on_cluster", "workers"),
-    [(1, 1, True, 1), (1500, 1, True, 3), (1e6, 1, True, 8), (1, 1, False, 8), (1, 100, False, 1)],
+    ("seconds", "percent_of_all_voxels", "on_cluster", "workers"),
+    [
+        (1, 100, True, 1),
+        (1500, 100, True, 3),
+        (1e6, 100, True, 8),
+        (1, 100, False, 8),
+        (1, 75, False, 6),
+        (1, 1, False, 1),
+        (100, 1, False, 4),
+    ],
 )
-def test_workers_follow_from_the_size_of_the_work(seconds, rows, on_cluster, workers):
-    work = Workload({}, {"0/m": Size(network=seconds), "": Size(rows)}, {"restore": 8}, on_cluster=on_cluster)
+def test_workers_follow_from_the_size_of_the_work(seconds, percent_of_all_voxels, on_cluster, workers):
+    sizes = {"0/m": Size(network=seconds, restored=percent_of_all_voxels), "": Size(items=4, restored=100)}
+    work = Workload({}, sizes, {"restore": 8}, on_cluster=on_cluster)
     assert work.workers("restore", {"dataset": "0", "model": "m"}) == workers
