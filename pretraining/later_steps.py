@@ -17,7 +17,7 @@ from torch import Tensor
 
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.core.networks.mean import own_kernel
-from emdiffuse.core.networks.reverse import Adapter, ReverseNetwork
+from emdiffuse.core.networks.reverse import LowRankAdapter, ReverseNetwork
 from emdiffuse.models.description import read_description, training_sources
 from emdiffuse.models.networks.build import load_network
 from emdiffuse.models.networks.weights import save_model
@@ -44,11 +44,11 @@ def take_later_steps(network: ReverseNetwork, donor: ReverseNetwork) -> None:
     """Replace the later steps of a network; its mean does not change."""
     network.timing.load_state_dict(donor.timing.state_dict())
     for (layer, adapter), donor_layer in zip(network.adapter_of.items(), donor.adapter_of, strict=True):
-        assert isinstance(adapter, Adapter)
+        assert isinstance(adapter, LowRankAdapter)
         fit_adapter(adapter, donor.later_kernel(donor_layer) - own_kernel(layer))
 
 
-def fit_adapter(adapter: Adapter, correction: Tensor) -> None:
+def fit_adapter(adapter: LowRankAdapter, correction: Tensor) -> None:
     """Set an adapter to the largest singular components of a correction."""
     rank = len(adapter.filters)
     left, values, right = torch.linalg.svd(correction.flatten(1), full_matrices=False)

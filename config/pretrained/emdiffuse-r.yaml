@@ -46,10 +46,10 @@ models:
     training:
       <<: *training
       init_from: r-mean
-      steps: 1800
+      steps: 1400
       batch: 3
       mean_share: 0.01  # no example, so the mean keeps its weights
-      learning_rate: 1.5e-3
+      learning_rate: 4.0e-4
       validate_every: 100000  # it sees only the first step, so it must not choose an early state
       seed: 2
 
