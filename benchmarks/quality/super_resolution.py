@@ -4,7 +4,7 @@
 
 DATA is the folder of public files. Cells are gains in dB over cubic interpolation.
 
-* Clean images are binned 2 x 2, so their own grain counts as truth. Added noise has a fifth of the contrast.
+* Clean images are binned 2 x 2, so their own grain counts as truth. Added noise has 30 % of the contrast.
 * The *worst region* is the place with the least fine contrast in all images. That is measured as the local
   covariance with the truth, relative to that of cubic interpolation.
 * The section of cortex is judged by its second scan, so keeping the noise of the first one gains nothing.
@@ -32,7 +32,7 @@ from emdiffuse.imaging.resampling import back_projected, block_means, enlarge
 
 Method = Callable[[Image], Image]
 
-NOISE = 0.2
+NOISE = 0.3
 """Standard deviation of the added noise, relative to the contrast."""
 REACH = 3
 """Input pixels on each side that the linear filter uses."""

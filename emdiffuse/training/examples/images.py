@@ -44,8 +44,6 @@ that learns to remove all noise erases it.
 HEAVY_FIELDS = 0.15
 """Share of random fields among the heavy examples of the mean. Without them, `emdiffuse-r` invented up to
 three times as much detail in noise."""
-IN_RESIN = 0.4
-"""Share of the examples of the later steps that are partly resin, whose noise must not become texture."""
 INTERPOLATIONS = (*(cv2.INTER_LINEAR, cv2.INTER_CUBIC) * 2, cv2.INTER_LANCZOS4, cv2.INTER_NEAREST)
 
 
@@ -57,6 +55,8 @@ class Scans:
 
     scale = 1
     """Ratio of the pixel size of the scan to that of the target."""
+    resin_probability = 0.4
+    """How often an example of the later steps is partly resin, whose noise must not become texture."""
 
     def __init__(
         self, clean: Image, real_pair: Callable[[], Pair] | None, random: np.random.Generator
@@ -84,7 +84,7 @@ class Scans:
         level = self.random.uniform(low, high) * max(clean.std(), LEAST_CONTRAST)
         if for_mean and self.chance(HEAVY_FIELDS):
             return self.in_network_units(self.fast_scan_of_field(level))
-        if not for_mean and self.chance(IN_RESIN):
+        if not for_mean and self.chance(self.resin_probability):
             resin = clean.mean() + self.random.uniform(0, 60)
             clean = resin + self.region() * (clean - resin)
             level *= self.between(0.3, 1)
@@ -294,6 +294,7 @@ class CoarseScans(Scans):
     """Draws an example for super-resolution: a scan with pixels twice as large, enlarged by interpolation."""
 
     scale = 2
+    resin_probability = 0.0  # with resin, the later steps learn to add no more than grain
 
     def kinds(self) -> tuple[dict[Callable[[], Pair], float], dict[Callable[[], Pair], float]]:
         """See `Scans`."""
