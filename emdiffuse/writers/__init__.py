@@ -78,12 +78,12 @@ _WRITERS = {
     VolumeFormat.png: ("png", "write_png"),
 }
 ACTIVITY = "writing"
-"""What the work folder of an output is called after."""
+"""The suffix of an output's work folder."""
 _LIBRARIES = {VolumeFormat.mrc: "mrcfile", VolumeFormat.hdf5: "h5py"}
 
 
 def format_of(path: Path) -> VolumeFormat:
-    """Return the format that the extension of a file or folder stands for; without one, it is slices."""
+    """Return the format that a path's extension indicates; without an extension, it is a folder of slices."""
     if path.name not in ("", "..") and not path.suffix:
         return VolumeFormat.tiff_slices
     for format, extensions in ENDINGS.items():
@@ -107,10 +107,15 @@ def require_writable(
     format: VolumeFormat | None = None,
     origin: Origin | None = None,
 ) -> None:
-    """Refuse an output that lacks its library, or may not be replaced by one of this `origin`."""
+    """Refuse an output if the library for its format is missing, or if it may not be replaced.
+
+    * inputs: the paths that it is made from.
+    * format: by default, that of the extension.
+    * origin: what it is made from, which an earlier output at this path must match.
+    """
     format = format or format_of(path)
     require_library(format, path)
-    require_replaceable(path, Successor(format.folder, inputs, origin=origin))
+    require_replaceable(path, Successor(is_folder=format.folder, inputs=inputs, origin=origin))
 
 
 def require_fitting(path: Path, shape: Sequence[int], format: VolumeFormat | None = None) -> None:
@@ -118,9 +123,8 @@ def require_fitting(path: Path, shape: Sequence[int], format: VolumeFormat | Non
     format = format or format_of(path)
     require_library(format, path)
     holds_additions = format.folder or format is VolumeFormat.hdf5
-    require_replaceable(
-        path, Successor(format.folder, grid=Grid(tuple(shape)) if holds_additions else NO_GRID)
-    )
+    grid = Grid(tuple(shape)) if holds_additions else NO_GRID
+    require_replaceable(path, Successor(is_folder=format.folder, grid=grid))
     if format is VolumeFormat.png and shape[0] != 1:
         raise DataError(f"{path}: a PNG holds one image, but there are {shape[0]}; write .tif or .ome.zarr")
 
@@ -134,11 +138,14 @@ def write(
 ) -> str:
     """Write an image atomically, and return "written" or "replaced".
 
-    The format defaults to that of the extension. Whatever users added to an earlier output, such as labels,
-    is kept unless they give it up. Call `require_writable` before computing the image. If the earlier
-    output is open in another program, `keep` saves the new one beside it, for callers that cannot resume.
-    An interrupted call for a large TIFF, MRC or HDF5 file resumes if it has the same `identity`, which must
-    change whenever the image may.
+    Whatever users added to an earlier output, such as labels, is kept unless they allow overwriting. Call
+    `require_writable` before computing the image.
+
+    * format: by default, that of the extension.
+    * keep: whether to save the new output under another name if the earlier one is open in another program;
+      for callers that cannot resume.
+    * identity: a text that changes whenever the image may. An interrupted call for a large TIFF, MRC or HDF5
+      file resumes if it is the same.
     """
     format = format or format_of(path)
     module, name = _WRITERS[format]
@@ -148,7 +155,7 @@ def write(
     writer = getattr(importlib.import_module(f"emdiffuse.writers.{module}"), name)
     target = path.resolve() if format.folder else path
     is_resumable = format in (VolumeFormat.tiff, VolumeFormat.mrc, VolumeFormat.hdf5)
-    with _workplace(target, image, identity if is_resumable else "") as (work, journal):
+    with _open_work_folder(target, image, identity if is_resumable else "") as (work, journal):
         result = work if format.folder else work / f"output{path.suffix}"
         if format.folder:
             mark(work)
@@ -158,14 +165,14 @@ def write(
         except InUseError:
             if not keep:
                 raise
-            spare = unused_name(path)
-            move(result, spare)
-            raise InUseError(path, f"the new result is kept as {spare}") from None
+            fallback_path = unused_name(path)
+            move(result, fallback_path)
+            raise InUseError(path, f"the new result is kept as {fallback_path}") from None
     return status
 
 
 @contextmanager
-def _workplace(path: Path, image: OutputImage, identity: str) -> Iterator[tuple[Path, Journal]]:
+def _open_work_folder(path: Path, image: OutputImage, identity: str) -> Iterator[tuple[Path, Journal]]:
     """Yield a hidden folder beside an output, and a journal; both outlast a kill or an I/O error."""
     from emdiffuse.runtime.journal import NO_JOURNAL, partial_store, record_folders
     from emdiffuse.runtime.memory import this_build
@@ -176,7 +183,7 @@ def _workplace(path: Path, image: OutputImage, identity: str) -> Iterator[tuple[
     if identity and is_large(image) and has_room:
         key = digest(this_build(), identity)
         try:
-            with partial_store(path, ACTIVITY, key, outlasts=_keeps_bands) as store:
+            with partial_store(path, ACTIVITY, key, outlasts=_is_worth_resuming) as store:
                 yield store.path, store.journal
         except Exception:
             for records in record_folders(path, ACTIVITY):
@@ -187,8 +194,8 @@ def _workplace(path: Path, image: OutputImage, identity: str) -> Iterator[tuple[
             yield work, NO_JOURNAL
 
 
-def _keeps_bands(error: Exception) -> bool:
-    """Return whether the same call may succeed later; a file whose place is in use was saved beside it."""
+def _is_worth_resuming(error: Exception) -> bool:
+    """Return whether the same call may succeed later; if the output is in use, the result is already saved."""
     return is_io_error(error) and not isinstance(error, InUseError)
 
 
@@ -204,7 +211,7 @@ def warn_of_lost_metadata(path: Path, image: OutputImage, format: VolumeFormat) 
 
 
 def _publish(result: Path, path: Path, image: OutputImage) -> None:
-    """Seal a finished output and move it to its path, with what users added to the earlier one."""
+    """Write the checksums of a finished output, and move it to its path with the user's additions."""
     from emdiffuse.writers.footprints import Footprint
 
     tissue = Footprint(image.placement)

@@ -1,7 +1,7 @@
 """Copy an image into uncompressed files, band by band.
 
 A band is some rows of some slices, in their whole width. It consists of whole blocks of the source, so that
-each block is decoded once, and it is written straight to its places in the files. Bands are independent
+each block is decoded once, and it is written straight to its offsets in the files. Bands are independent
 of each other, so threads share them. With a journal, the bands that an interrupted call has written are kept.
 """
 
@@ -41,7 +41,11 @@ class Place(NamedTuple):
 
 
 def consecutive_places(file: Path, start: int, shape: Sequence[int], dtype: np.dtype[Any]) -> list[Place]:
-    """Return the places of uncompressed slices that follow each other from the byte `start` on."""
+    """Return the locations of uncompressed slices that follow each other in a file.
+
+    * start: byte offset of the first slice.
+    * shape: (z, y, x) of the stored image.
+    """
     depth, height, width = shape
     return [Place(file, start + z * height * width * dtype.itemsize) for z in range(depth)]
 
@@ -82,57 +86,66 @@ def begin_file(path: Path, create: Callable[[Path], object], journal: Journal) -
 def copy_bands(
     image: OutputImage, write: Callable[[Box, NDArray[Any]], Any], destination: Path, journal: Journal
 ) -> list[Any]:
-    """Read each band of an image, and return what `write` returns for its box and its values."""
+    """Read each band of an image and pass it to `write`; return the results of these calls.
+
+    * write: function of a band's box and its voxels.
+    * destination: the name of the output in progress messages.
+    * journal: records the finished bands, so that an interrupted call resumes.
+    """
     bands = bands_of(image)
 
-    def copy_some(numbers: range) -> Iterator[Any]:
+    def copy_range(numbers: range) -> Iterator[Any]:
         for number in numbers:
             yield write(bands[number], np.asarray(image.voxels[bands[number]]))
 
-    threads = _threads_for(image, bands[0])
-    return journal.map("bands", copy_some, len(bands), f"writing {destination}", "part", threads=threads)
+    threads = _band_thread_count(image, bands[0])
+    return journal.map("bands", copy_range, len(bands), f"writing {destination}", "part", threads=threads)
 
 
-def _threads_for(image: OutputImage, band: Box) -> int:
+def _band_thread_count(image: OutputImage, band: Box) -> int:
     """Return how many bands of an image are copied at once."""
     cores = thread_count(MAX_CORES) if image.parallel else 1
     if cores == 1:
         return 1
-    fitting = MAX_BYTES // (prod(shape_of(band)) * image.voxels.dtype.itemsize)
-    return min(cores + 1, max(fitting, 2))  # one thread is usually waiting for the disk
+    bands_in_memory = MAX_BYTES // (prod(shape_of(band)) * image.voxels.dtype.itemsize)
+    return min(cores + 1, max(bands_in_memory, 2))  # one thread is usually waiting for the disk
 
 
 def write_bands(
     image: OutputImage,
-    places: Sequence[Place],
+    locations: Sequence[Place],
     as_stored: Callable[[NDArray[Any]], NDArray[Any]],
     destination: Path,
     journal: Journal,
     upright: bool = True,
     summarise: Callable[[NDArray[Any]], Any] = len,
 ) -> list[Any]:
-    """Write each slice of an image to its place, and return what `summarise` says of each band.
+    """Write each slice of an image to its location in a file, and return a summary of each band.
 
-    `as_stored` converts a band to the form of the file. Unless that is `upright`, the last row comes first.
+    * locations: the file and offset of each slice.
+    * as_stored: converts a band to the type and orientation of the file.
+    * destination, journal: see `copy_bands`.
+    * upright: whether the top row is stored first.
+    * summarise: computes the summary from a band's voxels.
     """
     height = image.voxels.shape[1]
 
     def write(box: Box, values: NDArray[Any]) -> Any:
         slices, rows, _ = box
         first_row = rows.start if upright else height - rows.stop
-        _put(as_stored(values), places[slices], first_row, durable=journal.folder is not None)
+        _write_band(as_stored(values), locations[slices], first_row, durable=journal.folder is not None)
         return summarise(values)
 
     return copy_bands(image, write, destination, journal)
 
 
-def _put(band: NDArray[Any], places: Sequence[Place], first_row: int, durable: bool) -> None:
+def _write_band(band: NDArray[Any], locations: Sequence[Place], first_row: int, durable: bool) -> None:
     """Write a band. If it is `durable`, it reaches the disk before the journal can record it."""
-    for place, rows in zip(places, band, strict=True):
-        with place.file.open("r+b") as file:
-            file.seek(place.offset + first_row * rows[0].nbytes)
+    for location, rows in zip(locations, band, strict=True):
+        with location.file.open("r+b") as file:
+            file.seek(location.offset + first_row * rows[0].nbytes)
             file.write(np.ascontiguousarray(rows).data)
-            if durable and place == places[-1]:
+            if durable and location == locations[-1]:
                 flush_to_disk(file)
 
 

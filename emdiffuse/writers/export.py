@@ -52,13 +52,13 @@ from emdiffuse.writers.stamps import (
 from emdiffuse.writers.tiff import without_calibration
 from emdiffuse.writers.views import nearest_voxels, resample_voxels, rescale_intensity
 
-MAX_RESAMPLING = 64.0
+MAX_RESAMPLING_FACTOR = 64.0
 """Largest ratio between the sizes of a new and an old voxel, either way."""
-SAMPLES = 2**20
+PERCENTILE_SAMPLES = 2**20
 """Number of voxels from which percentiles are taken."""
-CLIPPED = 0.1
+CLIPPED_PERCENT = 0.1
 """Percentage of the voxels beyond each percentile."""
-OUTLYING = 3
+OUTLIER_RANGE_RATIO = 3
 """Ratio of the full range to that between the percentiles above which the extremes are outliers."""
 
 
@@ -78,11 +78,15 @@ def export_volume(
 ) -> None:
     """Write anything that ``enhance`` reads, or labels, in another format, atomically.
 
-    `bits` (8 or 16) maps the intensities in `span`, by default the display range, to unsigned integers.
-    `voxel_size` (z, y, x) resamples to that size in nanometers. `labels` keep their values; by default they
-    are recognised. `like` is a volume onto whose grid they are resampled; `voxel_size` is then that of the
-    measured slices, and `drawn_on` the volume whose grid they have. An `input_stamp` identifies the source
-    in place of its path. A `description` replaces that of the source.
+    * format: by default, that of the extension of `out`.
+    * bits: 8 or 16, to map the intensities to unsigned integers.
+    * span: the intensities that are mapped to the ends of that range; by default, the display range.
+    * voxel_size: (z, y, x) in nanometers to resample to. With `like`, it is that of the measured slices.
+    * labels: whether the values are labels, which are kept; by default, this is detected.
+    * like: a volume onto whose grid the labels are resampled.
+    * drawn_on: the volume whose grid the labels have.
+    * input_stamp: identifies the source instead of its path.
+    * description: replaces that of the source.
     """
     inputs = [parse_source(str(path)).path for path in (source, like, drawn_on) if path is not None]
     reading = reading or Reading()
@@ -90,22 +94,28 @@ def export_volume(
     require_writable(
         out, inputs, format, input_stamp._replace(evidence=lambda: unstamped_conversion(source, out))
     )
+
+    # Open the source as labels on another grid, or as an image.
     if like is not None:
         if labels is False:
             raise ConfigError("--like: this resamples labels; omit it, or omit `--no-labels`")
-        image = _labels_like(source, reading, like, voxel_size, drawn_on)
+        image = _labels_on_grid(source, reading, like, voxel_size, drawn_on)
     elif drawn_on is not None:
         raise ConfigError("--drawn-on: this is for resampling labels; add `--like`, or omit it")
     else:
         if labels is None and span:  # a range is given only for intensities
             labels = False
-        image = _image_of(source, reading, labels)
+        image = _open_image(source, reading, labels)
         image = replace(image, history=description or _with_methods(image.history, Path(source)))
         if voxel_size is not None:
             image = resampled(image, voxel_size, source)
+
+    # Convert the data type.
     if bits is not None:
         keeps_values = image.objects and not span
-        image = _narrowed(image, bits, source) if keeps_values else with_bits(image, bits, span)
+        image = _cast_labels(image, bits, source) if keeps_values else convert_bit_depth(image, bits, span)
+
+    # Write it; an interrupted export resumes if the files and the request are unchanged.
     image = replace(image, history=f"{input_stamp}; {image.history}", parallel=True)
     request = repr((format, bits, span, voxel_size, reading, labels, like, drawn_on, image.history))
     identity = state_of_files(image.files) + request if image.files else ""  # data at a URL may have changed
@@ -119,7 +129,7 @@ def _with_methods(history: str, source: Path) -> str:
     return split_methods(history)[0] + methods_entry(methods) if methods else history
 
 
-def _image_of(source: Path | str, reading: Reading, labels: bool | None) -> OutputImage:
+def _open_image(source: Path | str, reading: Reading, labels: bool | None) -> OutputImage:
     """Open a source as an image or as labels."""
     path = Path(source)
     if labels:
@@ -146,7 +156,7 @@ def _image_of(source: Path | str, reading: Reading, labels: bool | None) -> Outp
     return image_of_source(opened, path, reading)
 
 
-def _labels_like(
+def _labels_on_grid(
     source: Path | str,
     reading: Reading,
     like: Path | str,
@@ -156,7 +166,7 @@ def _labels_like(
     """Return labels on the grid of a volume, by nearest neighbour."""
     labels = open_labels(source, reading)
     volume = open_stack(like, Reading(), repair=True)
-    canvas = None if drawn_on is None else open_stack(drawn_on, Reading(), repair=True)
+    annotated = None if drawn_on is None else open_stack(drawn_on, Reading(), repair=True)
     sides = None
     if measured_size is not None:
         sides = [side for side in with_sides_of_file(measured_size, labels.voxel_size) if side]
@@ -164,7 +174,7 @@ def _labels_like(
             raise DataError(
                 f"{source}: the file lacks the other sides of its voxels; give `--voxel-size Z,Y,X`"
             )
-    mapping = mapping_to_labels(volume, labels, sides, canvas)
+    mapping = mapping_to_labels(volume, labels, sides, annotated)
     require_overlap(mapping, labels.placement, volume.placement, labels.name)
     image = image_of_source(labels, Path(source), reading)
     return replace(
@@ -177,11 +187,11 @@ def _labels_like(
         tiff_metadata=None,
         mrc_metadata=image.mrc_metadata,
         block=(1, *volume.shape[1:]),
-        files=[*labels.files, *volume.files, *(canvas.files if canvas else ())],
+        files=[*labels.files, *volume.files, *(annotated.files if annotated else ())],
     )
 
 
-def _narrowed(labels: OutputImage, bits: int, source: Path | str) -> OutputImage:
+def _cast_labels(labels: OutputImage, bits: int, source: Path | str) -> OutputImage:
     """Return labels as unsigned integers of the given depth; one that does not fit is refused when read."""
     dtype = np.dtype(f"uint{bits}")
 
@@ -202,7 +212,7 @@ def _narrowed(labels: OutputImage, bits: int, source: Path | str) -> OutputImage
 def _image_of_store(path: Path, image: StoredImage) -> OutputImage:
     """Return an image of an OME-Zarr store whose axes are in our order, with all levels."""
     group = path / image.group
-    finest, *coarser = (_level(group, image, number) for number in range(len(image.levels)))
+    finest, *coarser = (_open_level(group, image, number) for number in range(len(image.levels)))
     display = Display()
     placement = None
     block = CHUNK
@@ -212,19 +222,21 @@ def _image_of_store(path: Path, image: StoredImage) -> OutputImage:
         placement = source.placement.of_copy()
         block = source.block
     history = str(image_metadata(group).get("description", f"exported from {path.name}"))
-    separate = (image.facts.get("emdiffuse") or {}).get("kind") == "images"  # z spacing is a dummy
+
+    # Keep the voxel size and the position only along axes that have a physical unit.
+    is_separate_images = (image.facts.get("emdiffuse") or {}).get("kind") == "images"  # z spacing is a dummy
     z, y, x = (
         side if unit == "nanometer" else None for side, unit in zip(image.scale, image.units, strict=True)
     )
-    if separate and _lacks_pixel_size(image):
+    if is_separate_images and _lacks_pixel_size(image):
         z = y = x = None
     sides = zip(image.translation, (z, y, x), strict=True)
     front, top, left = (position if side else 0.0 for position, side in sides)
     return OutputImage(
         finest,
-        (None if separate else z, y, x),
+        (None if is_separate_images else z, y, x),
         (front, top, left),
-        volume=not (separate or display.frames),
+        volume=not (is_separate_images or display.frames),
         display=display.but(window=display.window or image.contrast),
         name=image.name,
         objects=finest.dtype.kind in "iu" and finest.dtype.itemsize > 2,
@@ -238,7 +250,7 @@ def _image_of_store(path: Path, image: StoredImage) -> OutputImage:
 
 
 def _lacks_pixel_size(image: StoredImage) -> bool:
-    """Return whether the scale of our own images only stands for a size that nobody has stated."""
+    """Return whether the scale of our own images is only a placeholder for an unknown size."""
     record = image.facts["emdiffuse"].get(RECORD)
     with contextlib.suppress(ValueError):  # earlier versions did not record it
         return Placement.model_validate(record).raw.voxel_size[2] is None
@@ -262,7 +274,7 @@ def _main_image(path: Path, images: Sequence[StoredImage]) -> StoredImage:
     return first
 
 
-def _level(group: Path, image: StoredImage, number: int) -> Voxels:
+def _open_level(group: Path, image: StoredImage, number: int) -> Voxels:
     """Return a level of an image: through our readers, which detect damage, unless it holds labels."""
     path = group / image.levels[number]
     _, metadata = node_at(str(path), required=False)
@@ -277,35 +289,35 @@ def _level(group: Path, image: StoredImage, number: int) -> Voxels:
 
 def resampled(image: OutputImage, voxel_size: Sequence[float | None], source: Path | str) -> OutputImage:
     """Return an image resampled to another voxel size, covering the same region."""
-    stated = list(image.voxel_size)
-    new = [float(side or 0) for side in with_sides_of_file(voxel_size, image.voxel_size)]
-    single_image = image.voxels.shape[0] == 1 and stated[0] is None
+    stated_sides = list(image.voxel_size)
+    new_size = [float(side or 0) for side in with_sides_of_file(voxel_size, image.voxel_size)]
+    single_image = image.voxels.shape[0] == 1 and stated_sides[0] is None
     if image.display.frames or single_image:  # which have no z to resample
-        stated[0] = new[0] = 1.0
-    old = [side for side in stated if side]
-    if len(old) < len(stated):
+        stated_sides[0] = new_size[0] = 1.0
+    old_size = [side for side in stated_sides if side]
+    if len(old_size) < len(stated_sides):
         raise DataError(f"{source}: does not state its voxel size, so it cannot be resampled to another one")
-    steps = [after / before for before, after in zip(old, new, strict=True)]
-    if not all(1 / MAX_RESAMPLING <= step <= MAX_RESAMPLING for step in steps):
-        stated_size = format_sides(old)
+    factors = [after / before for before, after in zip(old_size, new_size, strict=True)]
+    if not all(1 / MAX_RESAMPLING_FACTOR <= factor <= MAX_RESAMPLING_FACTOR for factor in factors):
+        stated_size = format_sides(old_size)
         raise DataError(
             f"{source}: its voxels have {stated_size} nm; choose a `--voxel-size` that is closer to it"
         )
 
     resample = nearest_voxels if image.objects else resample_voxels
-    voxels = resample(image.voxels, steps)
+    voxels = resample(image.voxels, factors)
     # the origin is the centre of the first voxel, whose corner stays in place
-    axes = zip(image.origin, old, new, strict=True)
+    axes = zip(image.origin, old_size, new_size, strict=True)
     z, y, x = (centre + (after - before) / 2 for centre, before, after in axes)
-    spacing = image.voxel_size[0] if steps[0] == 1 else new[0]
+    spacing = image.voxel_size[0] if factors[0] == 1 else new_size[0]
     placement = image.placement
     if placement:
-        placement = placement.then(Step.resampling(voxels.shape, steps))
+        placement = placement.then(Step.resampling(voxels.shape, factors))
     return replace(
         image,
         voxels=voxels,
         placement=placement,
-        voxel_size=(spacing, new[1], new[2]),
+        voxel_size=(spacing, new_size[1], new_size[2]),
         origin=(z, y, x),
         coarser=(),
         labels=(),
@@ -313,7 +325,7 @@ def resampled(image: OutputImage, voxel_size: Sequence[float | None], source: Pa
     )
 
 
-def with_bits(image: OutputImage, bits: int, span: tuple[float, float] | None) -> OutputImage:
+def convert_bit_depth(image: OutputImage, bits: int, span: tuple[float, float] | None) -> OutputImage:
     """Return an image with unsigned integers of the given depth; values beyond the span are clipped."""
     dtype = np.dtype(f"uint{bits}")
     if image.voxels.dtype == dtype and span is None:
@@ -346,10 +358,12 @@ def _intensity_range(voxels: Voxels) -> tuple[float, float]:
             continue
         lowest = min(lowest, float(values.min()))
         highest = max(highest, float(values.max()))
-        count = 1 + SAMPLES * values.size // prod(voxels.shape)
+        count = 1 + PERCENTILE_SAMPLES * values.size // prod(voxels.shape)
         samples.append(random.choice(values, count))
     if not samples:
         return 0.0, 1.0
-    low, high = np.percentile(np.concatenate(samples).astype(float), (CLIPPED, 100 - CLIPPED)).tolist()
-    has_outliers = 0 < OUTLYING * (high - low) < highest - lowest
+    low, high = np.percentile(
+        np.concatenate(samples).astype(float), (CLIPPED_PERCENT, 100 - CLIPPED_PERCENT)
+    ).tolist()
+    has_outliers = 0 < OUTLIER_RANGE_RATIO * (high - low) < highest - lowest
     return (low, high) if has_outliers else (lowest, highest)

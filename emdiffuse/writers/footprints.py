@@ -1,7 +1,7 @@
 """Tell whether the voxels of a new image show the same tissue as those of the image that it replaces.
 
 Labels refer to voxels. An equal or longer grid does not keep them on their tissue: slices may have been
-inserted, removed or exchanged, or aligned in another way. Slices that are not recognised count as others.
+inserted, removed or exchanged, or aligned in another way. Slices that are not recognised count as different.
 A slice without labels may be aligned anew, as the last ones of a growing stack are.
 """
 
@@ -32,11 +32,11 @@ from emdiffuse.stores.placement import RECORD, TOLERANCE, Placement, VoxelGrid, 
 from emdiffuse.stores.placement import Mapping as Moves
 from emdiffuse.stores.provenance import digest, metadata_file, read_record
 
-MAX_SHIFT = 1.0
+MAX_SHIFT_PIXELS = 1.0
 """Pixels by which tissue may move under its labels; the default tolerance of an alignment."""
-MAX_SLIP = 0.25
+MAX_SHIFT_SLICES = 0.25
 """The same along z, in raw slices: halfway to the point at which another slice is nearer."""
-POINTS = 9
+POINTS_PER_SIDE = 9
 """Positions along each side of a slice at which two placements are compared."""
 
 
@@ -44,8 +44,10 @@ POINTS = 9
 class Footprint:
     """What an image records about the tissue that it shows; any part may be unknown.
 
-    `files` identifies each raw slice by its file, and `pixels` each input slice by its content. The `missing`
-    input slices were filled in.
+    * placement: where its voxels lie in the raw data.
+    * files: an identifier of each raw slice, from the checksum of its file.
+    * pixels: a digest of the content of each input slice.
+    * missing: the input slices that were filled in.
     """
 
     placement: Placement | None = None
@@ -54,81 +56,86 @@ class Footprint:
     missing: Sequence[int] = ()
 
     @classmethod
-    def of_facts(cls, facts: Mapping[str, Any], pixels: Sequence[str] = ()) -> Footprint:
-        """Return the footprint of a store with these facts, as JSON."""
-        placement = Placement.model_validate(facts[RECORD]) if facts.get(RECORD) else None
-        files = [source["sha256"] for source in facts.get("sources", ())]
-        slices = placement.raw.shape[0] if placement else len(files)
-        if 0 < len(files) < slices:
+    def of_facts(cls, metadata: Mapping[str, Any], pixels: Sequence[str] = ()) -> Footprint:
+        """Return the footprint of a store from its metadata, given as JSON data."""
+        placement = Placement.model_validate(metadata[RECORD]) if metadata.get(RECORD) else None
+        files = [source["sha256"] for source in metadata.get("sources", ())]
+        slice_count = placement.raw.shape[0] if placement else len(files)
+        if 0 < len(files) < slice_count:
             stack = digest(files)
-            files = [f"{stack}:{z}" for z in range(slices)]
-        return cls(placement, files[:slices], pixels, facts.get("missing", ()))  # a mask comes last
+            files = [f"{stack}:{z}" for z in range(slice_count)]
+        return cls(placement, files[:slice_count], pixels, metadata.get("missing", ()))  # a mask comes last
 
     @classmethod
     def of_folder(cls, folder: Path) -> Footprint:
         """Return the footprint of a store, also of one that is being made again, or of an exported folder."""
         with suppress(StoreError):
-            facts = read_record(metadata_file(folder))
-            if facts.get("sources"):
+            metadata = read_record(metadata_file(folder))
+            if metadata.get("sources"):
                 digests = read_digests(folder / "restored" / "0") or read_digests(folder / "0")
-                return cls.of_facts(facts, digests.of_inputs if digests else ())
+                return cls.of_facts(metadata, digests.of_inputs if digests else ())
         return cls.of_facts({RECORD: image_metadata(folder).get(RECORD)})
 
     def movement_in(self, output: Path, added: Sequence[Path]) -> str | None:
-        """Return how the tissue under what was `added` to an output moves if this image replaces it."""
+        """Describe how the tissue under an output's additions would move in this image; None if it stays."""
         if output.is_dir():
             return Footprint.of_folder(output).movement(self, added)
         has_datasets = not all(addition.name.startswith(("@", f"{DATASET}@")) for addition in added)
-        return Footprint(_placement_in(output)).movement(self) if has_datasets else None
+        return Footprint(_read_placement(output)).movement(self) if has_datasets else None
 
     def covers(self, output: Path) -> bool:
         """Return whether this image shows the whole region that an output shows, as far as that is known."""
-        earlier = _placement_in(output)
+        earlier = _read_placement(output)
         if earlier is None or self.placement is None:
             return True
-        start, stop, voxel = _region(self.placement)
+        start, stop, voxel = _region_in_raw_data(self.placement)
         if not earlier.all_steps and np.less_equal(earlier.shape, self.placement.shape).all():
             return True  # early versions recorded no steps
-        earlier_start, earlier_stop, earlier_voxel = _region(earlier)
+        earlier_start, earlier_stop, earlier_voxel = _region_in_raw_data(earlier)
         rounding = np.maximum(1, np.maximum(voxel, earlier_voxel)) / 2
         return bool(((start <= earlier_start + rounding) & (stop >= earlier_stop - rounding)).all())
 
     def movement(self, new: Footprint, added: Sequence[Path] = ()) -> str | None:
-        """Return how the tissue of this image, or that under what was `added`, moves in a new one."""
+        """Describe how the tissue, or only that under the additions, moves in a new image; None if it stays."""
         return self._other_slices(new) or self.displacement(new, added)
 
     def displacement(self, new: Footprint, added: Sequence[Path] = ()) -> str | None:
-        """Return how a new image takes these voxels from other places of the raw slices, if it does."""
-        known = self.placement or new.placement
-        if known is None or self.placement == new.placement:
+        """Describe how a new image takes its voxels from other raw positions; None if it does not."""
+        any_placement = self.placement or new.placement
+        if any_placement is None or self.placement == new.placement:
             return None
         if self.placement is None and self.files:  # a store of a version that recorded none
             return None
-        unmoved = Placement(raw=known.grids[-1])  # an export on the grid of its raw data records nothing
+        unmoved = Placement(
+            raw=any_placement.grids[-1]
+        )  # an export on the grid of its raw data records nothing
         before = self.placement or unmoved
         after = new.placement or unmoved
+
+        # Compare where a grid of points in each slice comes from in the raw data.
         depth, height, width = before.shape
-        rows, columns = (np.linspace(0, side - 1, POINTS) for side in (height, width))
+        rows, columns = (np.linspace(0, side - 1, POINTS_PER_SIDE) for side in (height, width))
         points = np.meshgrid(rows, columns, indexing="ij")
         replaced = self._replaced_slices(new)
         labels = _label_arrays(added, before)
         for z in range(min(depth, after.shape[0])):
-            old_slice, old_points = _origin(before, z, points)
-            new_slice, new_points = _origin(after, z, points)
-            if abs(new_slice - old_slice) > MAX_SLIP:
+            old_slice, old_points = _map_to_raw_data(before, z, points)
+            new_slice, new_points = _map_to_raw_data(after, z, points)
+            if abs(new_slice - old_slice) > MAX_SHIFT_SLICES:
                 return f"slice {z} would come from another depth"
             shift = np.hypot(*(new_points - old_points)).max()
-            has_moved = shift > MAX_SHIFT and int(nearest(old_slice)) not in replaced
+            has_moved = shift > MAX_SHIFT_PIXELS and int(nearest(old_slice)) not in replaced
             if has_moved and (not labels or any(_has_labels(array, z) for array in labels)):
                 return f"the tissue of slice {z} would move by {shift:.1f} pixels"
         return None
 
     def _other_slices(self, new: Footprint) -> str | None:
+        """Describe how the input slices were reordered or exchanged in a new image; None if they were not."""
         records = [(self.files, new.files), (self.pixels, new.pixels)]
         records = [(before, after) for before, after in records if before and after]
         for before, after in records:
-            numbers = _numbers(after)
-            for name, z in _numbers(before).items():
+            numbers = _unique_slice_indices(after)
+            for name, z in _unique_slice_indices(before).items():
                 if numbers.get(name, z) != z:
                     return f"slice {z} of the input would become slice {numbers[name]}"
         if records and not any(_mostly_agree(before, after) for before, after in records):
@@ -151,8 +158,8 @@ def require_same_tissue(old: Path, new: Path) -> None:
     require_replaceable(old, Successor(is_folder=True, tissue=Footprint.of_folder(new), finished=new))
 
 
-def _placement_in(output: Path) -> Placement | None:
-    """Return what an output records of its place in the raw data, or else its shape; None if unreadable."""
+def _read_placement(output: Path) -> Placement | None:
+    """Return what an output records of its position in the raw data, or else its shape; None if unreadable."""
     if output.suffix == ".json":  # the transforms of a stack
         content = json_or_empty(output)
         shape = (len(content.get("slices", ())), content.get("height"), content.get("width"))
@@ -173,21 +180,24 @@ def _placement_in(output: Path) -> Placement | None:
     return None
 
 
-def _region(placement: Placement) -> tuple[NDArray[Any], NDArray[Any], NDArray[Any]]:
+def _region_in_raw_data(placement: Placement) -> tuple[NDArray[Any], NDArray[Any], NDArray[Any]]:
     """Return the two corners of an image in its raw data, and the size of its voxels there."""
-    straight = Moves.backwards([step for step in placement.all_steps if not step.alignment])
-    corners = straight(*(np.array([-0.5, side - 0.5]) for side in placement.shape))
+    without_alignment = Moves.backwards([step for step in placement.all_steps if not step.alignment])
+    corners = without_alignment(*(np.array([-0.5, side - 0.5]) for side in placement.shape))
     start, stop = np.array(corners).T
     return start, stop, (stop - start) / placement.shape
 
 
 def _label_arrays(added: Sequence[Path], image: Placement) -> list[Source]:
-    """Return the finest arrays in some additions; none, unless they alone tell which slices are labelled."""
+    """Return the full-resolution label arrays among the additions.
+
+    The list is empty if any addition is not such an array, since it may then refer to any slice.
+    """
     try:
         arrays = [open_labels(path) for addition in added for path in _finest_arrays(addition)]
     except (DataError, OSError):  # such as a table of points
         return []
-    return arrays if all(_begins_like(array, image) for array in arrays) else []
+    return arrays if all(_has_grid_of_image(array, image) for array in arrays) else []
 
 
 def _finest_arrays(node: Path) -> Iterator[Path]:
@@ -202,14 +212,14 @@ def _finest_arrays(node: Path) -> Iterator[Path]:
             yield from _finest_arrays(member)
 
 
-def _begins_like(labels: Source, image: Placement) -> bool:
+def _has_grid_of_image(labels: Source, image: Placement) -> bool:
     """Return whether labels have the voxels of an image, perhaps without the slices that it gained later."""
     *earlier, grid = image.grids
     spacing = labels.stated_size[0]
     if spacing and grid.voxel_size[0]:
         has_its_slices = isclose(spacing, grid.voxel_size[0], rel_tol=TOLERANCE)
     else:  # they may have been drawn on the measured slices alone
-        has_its_slices = labels.shape[0] not in {each.shape[0] for each in earlier} - {grid.shape[0]}
+        has_its_slices = labels.shape[0] not in {other.shape[0] for other in earlier} - {grid.shape[0]}
     return has_its_slices and labels.shape[1:] == grid.shape[1:]
 
 
@@ -217,7 +227,7 @@ def _has_labels(labels: Source, z: int) -> bool:
     return z < labels.shape[0] and bool(labels.read(z, z + 1).any())
 
 
-def _numbers(names: Sequence[str]) -> dict[str, int]:
+def _unique_slice_indices(names: Sequence[str]) -> dict[str, int]:
     """Return the number of each slice that occurs once; blank and filled slices do not."""
     counts = Counter(names)
     return {name: z for z, name in enumerate(names) if counts[name] == 1}
@@ -227,7 +237,9 @@ def _mostly_agree(before: Sequence[str], after: Sequence[str]) -> bool:
     return 2 * sum(old == new for old, new in zip(before, after, strict=False)) > len(before)
 
 
-def _origin(placement: Placement, z: float, points: Sequence[NDArray[Any]]) -> tuple[float, NDArray[Any]]:
-    """Return the raw slice, and the positions (2, ...) in it, that some points of a slice come from."""
+def _map_to_raw_data(
+    placement: Placement, z: float, points: Sequence[NDArray[Any]]
+) -> tuple[float, NDArray[Any]]:
+    """Return the raw slice and the raw positions (2, ...) of some points (y, x) of slice `z`."""
     z, y, x = Moves.backwards(placement.all_steps)(z, *points)
     return z, np.stack([y, x])

@@ -7,8 +7,8 @@ Conventions
   ``axistags`` (ilastik) and by HDF5's dimension labels.
 * ``offset`` is the centre of the first voxel, as in CREMI's own library. gunpowder takes it for the corner,
   and rounds both down to whole nanometers.
-* Labels and small images are compressed. Large ones are not, so all their chunks get their places when the
-  file is created. Bands are then written to these places without the library, which is neither parallel nor
+* Labels and small images are compressed. Large ones are not, so all their chunks are allocated when the
+  file is created. Bands are then written to their offsets without the library, which is neither parallel nor
   safe against a kill.
 """
 
@@ -36,7 +36,7 @@ from emdiffuse.writers.bands import begin_file, copy_bands, flush_to_disk, is_la
 from emdiffuse.writers.levels import read_shards
 from emdiffuse.writers.output_image import OutputImage
 
-KINDS = {"t": 8, "z": 2, "y": 2, "x": 2}
+AXIS_TYPE_FLAGS = {"t": 8, "z": 2, "y": 2, "x": 2}
 """Types of axes in ``axistags``: time, space."""
 
 
@@ -48,10 +48,14 @@ def write_hdf5(path: Path, image: OutputImage, destination: Path, journal: Journ
     if path.exists() and not _is_resumable(path):
         path.unlink()
     begin_file(path, partial(_create_uncompressed, image=image), journal)
-    chunks = _Chunks(path, durable=journal.folder is not None)
+    chunks = _ChunkWriter(path, durable=journal.folder is not None)
     # A band has whole rows of chunks, and their whole depth if memory allows.
-    block = tuple(map(ceil_to, image.block, CHUNK))
+    block = tuple(ceil_to(side, chunk) for side, chunk in zip(image.block, CHUNK, strict=False))
     copy_bands(replace(image, block=block), chunks.write, destination, journal)
+
+
+def _chunk_shape(shape: tuple[int, ...]) -> tuple[int, ...]:
+    return tuple(min(chunk, side) for chunk, side in zip(CHUNK, shape, strict=False))
 
 
 def _write_compressed(path: Path, image: OutputImage, destination: Path) -> None:
@@ -61,20 +65,20 @@ def _write_compressed(path: Path, image: OutputImage, destination: Path) -> None
             DATASET,
             voxels.shape,
             voxels.dtype,
-            chunks=tuple(map(min, CHUNK, voxels.shape)),
+            chunks=_chunk_shape(voxels.shape),
             compression="gzip",
             compression_opts=1,
             shuffle=True,
         )
         for box, values in read_shards(voxels, f"writing {destination}"):
             data[box] = values
-        _describe(file, image)
+        _write_attributes(file, image)
 
 
 def _create_uncompressed(path: Path, image: OutputImage) -> None:
     """Write the metadata, and leave room for all chunks."""
     shape = image.voxels.shape
-    _, rows, columns = map(min, CHUNK, shape)
+    _, rows, columns = _chunk_shape(shape)
     layers = ceil(shape[0] / CHUNK[0])
     depth = ceil(shape[0] / layers)  # the last chunks take their whole room, so they should be nearly full
     settings = h5py.h5p.create(h5py.h5p.DATASET_CREATE)
@@ -83,13 +87,13 @@ def _create_uncompressed(path: Path, image: OutputImage) -> None:
     settings.set_fill_time(h5py.h5d.FILL_TIME_NEVER)
     settings.set_obj_track_times(False)
     with h5py.File(path, "w") as file:
-        kind = h5py.h5t.py_create(image.voxels.dtype)
-        h5py.h5d.create(file.id, DATASET.encode(), kind, h5py.h5s.create_simple(shape), settings)
-        _describe(file, image)
+        hdf5_type = h5py.h5t.py_create(image.voxels.dtype)
+        h5py.h5d.create(file.id, DATASET.encode(), hdf5_type, h5py.h5s.create_simple(shape), settings)
+        _write_attributes(file, image)
 
 
 def _is_resumable(path: Path) -> bool:
-    """Return whether a begun file is sound; it may not be if the library was stopped while adding to it."""
+    """Return whether a partial file is intact; it may not be if the library was stopped while adding to it."""
     try:
         with h5py.File(path) as file:
             return not added_names(file)
@@ -99,8 +103,8 @@ def _is_resumable(path: Path) -> bool:
         return False
 
 
-class _Chunks:
-    """The uncompressed chunks of the file at a `path`. If they are `durable`, a write waits for the disk."""
+class _ChunkWriter:
+    """Writes the uncompressed chunks of an HDF5 file. If `durable` is set, each write waits for the disk."""
 
     def __init__(self, path: Path, durable: bool) -> None:
         self.path = path
@@ -143,13 +147,16 @@ class _Chunks:
         return np.ascontiguousarray(strip.reshape(depth, rows, -1, columns).transpose(2, 0, 1, 3), self.dtype)
 
 
-def _describe(file: Any, image: OutputImage) -> None:
+def _write_attributes(file: Any, image: OutputImage) -> None:
     """Write the attributes of a file and of its dataset."""
     file.attrs["program"] = PROGRAM
     data = file[DATASET]
     for dimension, axis in zip(data.dims, image.axes, strict=True):
         dimension.label = axis
-    axes = [{"key": a, "typeFlags": KINDS[a], "resolution": 0, "description": ""} for a in image.axes]
+    axes = [
+        {"key": key, "typeFlags": AXIS_TYPE_FLAGS[key], "resolution": 0, "description": ""}
+        for key in image.axes
+    ]
     data.attrs["axistags"] = json.dumps({"axes": axes})
     if image.history:
         data.attrs["description"] = image.history

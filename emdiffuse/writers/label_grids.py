@@ -22,41 +22,46 @@ def mapping_to_labels(
     measured_size: Sequence[float] | None = None,
     drawn_on: Source | None = None,
 ) -> Mapping:
-    """Return the mapping from a volume to labels, which may have been `drawn_on` another one.
+    """Return the coordinate map from a volume to labels.
 
-    `measured_size` is the voxel size of the measured slices, for a file that does not state it.
+    * measured_size: the voxel size of the measured slices, for a file that does not state it.
+    * drawn_on: the volume on which the labels were drawn, if that is another one.
     """
     if drawn_on is not None:
-        layer = labels.placement.but(earlier=None)
+        label_placement = labels.placement.but(earlier=None)
         remedy = f"give them the shape of {drawn_on.name}, or save them with their voxel size and position"
-        within = locate(layer, Placement(raw=drawn_on.placement.raw), labels.name, remedy=remedy)
-        return Mapping((*mapping_to_labels(volume, drawn_on, measured_size).moves, *within.moves))
-    layer = labels.placement.of_copy()
+        annotated_to_labels = locate(
+            label_placement, Placement(raw=drawn_on.placement.raw), labels.name, remedy=remedy
+        )
+        return Mapping(
+            (*mapping_to_labels(volume, drawn_on, measured_size).moves, *annotated_to_labels.moves)
+        )
+    label_placement = labels.placement.of_copy()
     target = volume.placement.of_copy()
     if labels.placement.earlier or volume.placement.earlier:
         is_new_shape = all(grid.shape != volume.shape for grid in target.grids[:-1])
         if target.steps and is_new_shape and not labels.placement.earlier and labels.shape == volume.shape:
             target = Placement(raw=volume.placement.raw)  # they were drawn on the volume itself
         if measured_size and not labels.placement.earlier:
-            layer = layer.with_voxel_size(measured_size)
-        return locate(layer, target, labels.name, remedy=REMEDY)
+            label_placement = label_placement.with_voxel_size(measured_size)
+        return locate(label_placement, target, labels.name, remedy=REMEDY)
     measured_size = measured_size or (None if labels.voxel_size else measured_voxel_size(Path(volume.name)))
-    return _without_records(layer, target, measured_size, labels.name, volume.name)
+    return _mapping_without_provenance(label_placement, target, measured_size, labels.name, volume.name)
 
 
-def _without_records(
+def _mapping_without_provenance(
     labels: Placement, volume: Placement, measured_size: Sequence[float] | None, name: str, volume_name: str
 ) -> Mapping:
     """Return the mapping between two files of which neither records how it was made from the other."""
-    upwards = labels.shape[0] <= volume.shape[0]
-    measured, restored = (labels, volume) if upwards else (volume, labels)
+    labels_are_coarser = labels.shape[0] <= volume.shape[0]
+    measured, restored = (labels, volume) if labels_are_coarser else (volume, labels)
     if measured_size:
         measured = measured.with_voxel_size(measured_size)
     pixel = measured.raw.voxel_size[2]
     same_pixels = restored.shape[1:] == measured.shape[1:] and restored.shape != measured.shape
     if is_assumed := bool(pixel and same_pixels and not restored.raw.has_pixel_size):
         restored = restored.with_voxel_size((pixel, pixel, pixel))  # as is every restored volume
-    labels, volume = (measured, restored) if upwards else (restored, measured)
+    labels, volume = (measured, restored) if labels_are_coarser else (restored, measured)
     mapping = locate(labels, volume, name, remedy=REMEDY)
     if is_assumed and not mapping.rounded:
         raise DataError(

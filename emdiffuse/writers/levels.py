@@ -34,12 +34,14 @@ def downsample(voxels: Voxels, step: Scale) -> LazyVoxels:
 
 def subsample(voxels: Voxels, step: Scale) -> LazyVoxels:
     """Take the first of each box of `step` voxels, since labels cannot be averaged."""
-    return _at_indices(voxels, [np.arange(0, n, s) for n, s in zip(voxels.shape, step, strict=True)])
+    return _at_indices(
+        voxels, [np.arange(0, length, stride) for length, stride in zip(voxels.shape, step, strict=True)]
+    )
 
 
 def pad_front(voxels: Voxels, widths: Sequence[int]) -> Voxels:
     """Repeat the first voxel along each axis `widths` times."""
-    indices = [np.arange(-width, n).clip(0) for n, width in zip(voxels.shape, widths, strict=True)]
+    indices = [np.arange(-width, length).clip(0) for length, width in zip(voxels.shape, widths, strict=True)]
     return _at_indices(voxels, indices) if any(widths) else voxels
 
 
@@ -49,7 +51,7 @@ def _at_indices(voxels: Voxels, indices: Sequence[NDArray[np.intp]]) -> LazyVoxe
     def read(box: Box) -> NDArray[Any]:
         return read_at(voxels.__getitem__, [side[part] for side, part in zip(indices, box, strict=True)])
 
-    return LazyVoxels(tuple(map(len, indices)), voxels.dtype, read)
+    return LazyVoxels(tuple(len(side) for side in indices), voxels.dtype, read)
 
 
 def read_shards(voxels: Voxels, label: str) -> Iterator[tuple[Box, NDArray[Any]]]:
@@ -67,8 +69,10 @@ def write_levels(
 ) -> list[Scale]:
     """Write all resolution levels, and return the downsampling factors (z, y, x) of each.
 
-    `create` makes a level, an `Array` or a TensorStore, from its number, its voxels and its factors. `offset`
-    is the index of the first voxel in a global grid, where coarser ones start at multiples of their factors.
+    * create: makes a level, an `Array` or a TensorStore, from its number, its voxels and its factors.
+    * destination: the name of the output in progress messages.
+    * offset: index of the first voxel in a global grid, where coarser voxels start at multiples of their
+      factors.
     """
     on_grid = not any(np.mod(offset, scale).any() for scale in image.scales)
     copy_levels = bool(image.coarser) and on_grid
@@ -85,6 +89,8 @@ def write_levels(
         target = create(number, source, scale)
         for box, values in read_shards(source, f"writing {destination}, level {number}"):
             target[box] = values
+
+        # The next level is either copied from the image, or computed from the one just written.
         if copy_levels:
             if number == len(image.coarser):
                 return scales
@@ -95,7 +101,7 @@ def write_levels(
         if step is None:
             return scales
         # Padding in front makes the averaged blocks begin on the global grid.
-        widths = [first // factor % s for first, factor, s in zip(offset, scale, step, strict=True)]
+        widths = [first // factor % stride for first, factor, stride in zip(offset, scale, step, strict=True)]
         written = LazyVoxels(source.shape, np.dtype(source.dtype.name), partial(_read, target))
         shrink = subsample if image.objects else downsample  # the mean of two object IDs is no object
         source = shrink(pad_front(written, widths), step)

@@ -29,39 +29,45 @@ from emdiffuse.writers.mrc_metadata import COUNTS
 from emdiffuse.writers.output_image import OutputImage
 from emdiffuse.writers.stamps import methods_entry, split_methods
 
-MODES = {"int8": 0, "int16": 1, "float32": 2, "uint8": 6, "uint16": 6, "float16": 12}
-LINE, LINES = 80, 10
-"""Characters of a text line in the header, and number of lines."""
+MODE_BY_DTYPE = {"int8": 0, "int16": 1, "float32": 2, "uint8": 6, "uint16": 6, "float16": 12}
+LABEL_LENGTH = 80
+"""Characters of a text line in the header."""
+MAX_LABELS = 10
+"""Number of text lines in the header."""
 HEADER_BYTES = 1024
 
 
 def write_mrc(path: Path, image: OutputImage, destination: Path, journal: Journal = NO_JOURNAL) -> None:
     """Write an image as MRC; see `tiff.write_tiff`."""
-    shape, dtype = image.voxels.shape, image.voxels.dtype
-    if dtype.name not in MODES:
+    shape = image.voxels.shape
+    dtype = image.voxels.dtype
+    if dtype.name not in MODE_BY_DTYPE:
         raise DataError(
-            f"{destination}: MRC does not support {dtype}; convert to {', '.join(MODES)}, "
+            f"{destination}: MRC does not support {dtype}; convert to {', '.join(MODE_BY_DTYPE)}, "
             "such as by `--bits 16`"
         )
     records = image.mrc_metadata.records if len(image.mrc_metadata.records) == shape[0] else ()
-    extended = np.frombuffer(b"".join(records) or _extended_text(image), "V1")
-    mode = MODES[dtype.name]
-    stored = mrcfile.utils.dtype_from_mode(mode)
+    extended_header = np.frombuffer(b"".join(records) or _extended_text(image), "V1")
+    mode = MODE_BY_DTYPE[dtype.name]
+    stored_dtype = mrcfile.utils.dtype_from_mode(mode)
 
     def create(file: Path) -> None:
-        mrcfile.new_mmap(file, shape, mode, overwrite=True, extended_header=extended).close()
+        mrcfile.new_mmap(file, shape, mode, overwrite=True, extended_header=extended_header).close()
 
+    # Write the voxels, and collect their statistics on the way.
     begin_file(path, create, journal)
-    places = consecutive_places(path, HEADER_BYTES + len(extended), shape, stored)
+    locations = consecutive_places(path, HEADER_BYTES + len(extended_header), shape, stored_dtype)
     statistics = write_bands(
         image,
-        places,
-        lambda band: band[:, ::-1].astype(stored),
+        locations,
+        lambda band: band[:, ::-1].astype(stored_dtype),
         destination,
         journal,
         upright=False,
         summarise=_statistics,
     )
+
+    # Complete the header; its lengths are in angstrom.
     lows, highs, totals, squares = zip(*statistics, strict=True)
     with mrcfile.mmap(path, "r+") as file:
         if image.volume and not image.display.frames:
@@ -80,7 +86,7 @@ def write_mrc(path: Path, image: OutputImage, destination: Path, journal: Journa
         z_origin, y_origin, x_origin = image.origin
         bottom = image.bottom if image.bottom is not None else y_origin
         header.origin = (10 * x_origin, 10 * bottom, 10 * z_origin)
-        _describe(header, image, bool(records))
+        _write_labels(header, image, has_records=bool(records))
 
 
 def _statistics(band: NDArray[Any]) -> tuple[float, float, float, float]:
@@ -96,18 +102,19 @@ def _extended_text(image: OutputImage) -> bytes:
     text = f"{methods_entry(methods)};".encode() if methods else b""
     if image.record:
         text += MRC_MARK + image.record.encode()
-    return text + b" " * (-len(text) % LINE)
+    return text + b" " * (-len(text) % LABEL_LENGTH)
 
 
-def _describe(header: Any, image: OutputImage, extended: bool) -> None:
+def _write_labels(header: Any, image: OutputImage, has_records: bool) -> None:
     """Write the titles of the source and the history into a header, and the type of its extended header."""
     history, _ = split_methods(image.history)  # the header would cut that paragraph short
     original = image.mrc_metadata
     text = f"{PROGRAM}: {UNSEALED}{history}".encode()
-    lines = [*original.titles, *(text[start : start + LINE] for start in range(0, len(text), LINE))][:LINES]
+    own_lines = [text[start : start + LABEL_LENGTH] for start in range(0, len(text), LABEL_LENGTH)]
+    lines = [*original.titles, *own_lines][:MAX_LABELS]
     header.label[: len(lines)] = lines
     header.nlabl = len(lines)
-    if extended:
+    if has_records:
         header.exttyp = original.kind
         start = COUNTS - header.dtype.fields["extra2"][1]
         header.extra2 = bytes(start) + original.counts + bytes(header.extra2.nbytes - start - 4)

@@ -23,7 +23,7 @@ from emdiffuse.runtime.files.embedded import PROGRAM
 if TYPE_CHECKING:
     from emdiffuse.readers.base import Source
 
-SYMMETRY = (b"CCP4", b"MRCO")
+SYMMETRY_HEADER_TYPES = (b"CCP4", b"MRCO")
 """Types of extended headers that describe a crystal, not sections."""
 COUNTS = 128
 """Position in the header of the two 16-bit numbers that describe a record."""
@@ -72,15 +72,16 @@ def read_mrc_metadata(path: Path) -> MrcMetadata:
         content = b"" if file.extended_header is None else file.extended_header.tobytes()
     labels = (bytes(label).rstrip() for label in header.label[: int(header.nlabl)])
     foreign = takewhile(lambda label: not label.startswith(PROGRAM.encode()), labels)
-    titles = tuple(filter(None, foreign))[:MAX_TITLES]
+    titles = tuple(label for label in foreign if label)[:MAX_TITLES]
     kind = bytes(header.exttyp)
     counts = header.tobytes()[COUNTS : COUNTS + 4]
-    if not any(content) or kind in SYMMETRY:
+    if not any(content) or kind in SYMMETRY_HEADER_TYPES:
         return MrcMetadata(titles)
     size = _record_size(header, counts, content)
     end = size * int(header.nz)
     starts = range(0, end, size) if 0 < end <= len(content) else ()
-    return MrcMetadata(titles, True, kind, counts, tuple(content[n : n + size] for n in starts))
+    records = tuple(content[start : start + size] for start in starts)
+    return MrcMetadata(titles, extended=True, kind=kind, counts=counts, records=records)
 
 
 def _record_size(header: Any, counts: bytes, content: bytes) -> int:
@@ -91,4 +92,5 @@ def _record_size(header: Any, counts: bytes, content: bytes) -> int:
         return int.from_bytes(content[:4], "little")
     integers, reals = struct.unpack("<2h", counts)
     flagged = sum(size for bit, size in enumerate(FLAG_BYTES) if reals >> bit & 1)
-    return int(integers if bytes(header.exttyp) == b"SERI" or integers == flagged else 4 * (integers + reals))
+    is_serialem = bytes(header.exttyp) == b"SERI" or integers == flagged
+    return int(integers if is_serialem else 4 * (integers + reals))

@@ -29,7 +29,10 @@ def write_png(path: Path, image: OutputImage, destination: Path) -> None:
 
 
 def save_png(path: Path, picture: Any, history: str, record: str = "") -> None:
-    """Save an image of Pillow with an unsealed manifest, and any `record` of its placement."""
+    """Save a Pillow image with its history and a placeholder for its checksum.
+
+    `record` is its placement as JSON, if it has one.
+    """
     from PIL.PngImagePlugin import PngInfo
 
     text = PngInfo()

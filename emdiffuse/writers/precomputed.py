@@ -32,7 +32,7 @@ from emdiffuse.writers.output_image import OutputImage
 CHUNK = 64
 """Side of a chunk, in voxels."""
 DTYPES = ("uint8", "int8", "uint16", "int16", "uint32", "int32", "uint64", "float32")
-SEGMENTATIONS = ("uint16", "uint32", "int32", "uint64")
+SEGMENTATION_DTYPES = ("uint16", "uint32", "int32", "uint64")
 """Types of labels that are declared as a segmentation; 8-bit masks are commonly shown as images."""
 
 
@@ -47,10 +47,10 @@ def write_precomputed(folder: Path, image: OutputImage, destination: Path) -> No
         raise DataError(
             f"{destination}: precomputed does not support {dtype}; convert it to {', '.join(DTYPES)}"
         )
-    offset = _offset(image, size, destination)
+    offset = _voxel_offset(image, size, destination)
 
     def create(number: int, source: Voxels, scale: Scale) -> Any:
-        steps = [side * step for side, step in zip(size, scale, strict=True)]
+        resolution = [side * step for side, step in zip(size, scale, strict=True)]
         level_offset = [first // factor for first, factor in zip(offset, scale, strict=True)]
         spec = {
             "driver": "neuroglancer_precomputed",
@@ -59,11 +59,11 @@ def write_precomputed(folder: Path, image: OutputImage, destination: Path) -> No
             "multiscale_metadata": {
                 "data_type": dtype.name,
                 "num_channels": 1,
-                "type": "segmentation" if image.objects and dtype.name in SEGMENTATIONS else "image",
+                "type": "segmentation" if image.objects and dtype.name in SEGMENTATION_DTYPES else "image",
             },
             "scale_metadata": {
                 "size": list(source.shape[::-1]),
-                "resolution": steps[::-1],
+                "resolution": resolution[::-1],
                 "voxel_offset": level_offset[::-1],
                 "chunk_size": [CHUNK] * 3,
                 "encoding": "raw",
@@ -74,13 +74,13 @@ def write_precomputed(folder: Path, image: OutputImage, destination: Path) -> No
 
     write_levels(image, create, destination, offset)
     info = json.loads((folder / "info").read_text(encoding="utf-8"))
-    added = {"description": image.history, RECORD: json.loads(image.record or "null")}
-    write_json(folder / "info", info | {key: value for key, value in added.items() if value})
+    extra_info = {"description": image.history, RECORD: json.loads(image.record or "null")}
+    write_json(folder / "info", info | {key: value for key, value in extra_info.items() if value})
 
 
-def _offset(image: OutputImage, size: Sequence[float], destination: Path) -> list[int]:
+def _voxel_offset(image: OutputImage, size: Sequence[float], destination: Path) -> list[int]:
     """Return the voxel of the format's grid that contains the centre of the first voxel."""
-    origin = _origin_beside_raw_data(image, size)
+    origin = _origin_on_snapped_raw_grid(image, size)
     offset = [_voxel_at(centre, side) for centre, side in zip(origin, size, strict=True)]
     shift = (offset[0] + 0.5) * size[0] - image.origin[0]
     if abs(shift) > min(size):
@@ -93,7 +93,7 @@ def _offset(image: OutputImage, size: Sequence[float], destination: Path) -> lis
     return offset
 
 
-def _origin_beside_raw_data(image: OutputImage, size: Sequence[float]) -> Sequence[float]:
+def _origin_on_snapped_raw_grid(image: OutputImage, size: Sequence[float]) -> Sequence[float]:
     """Return the origin of an image once its raw data have been moved onto whole voxels."""
     if image.placement is None:
         return image.origin

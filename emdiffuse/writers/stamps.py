@@ -29,18 +29,23 @@ _STAMP = re.compile(
     r"(result|export|alignment)-of:([0-9a-f]{12})(?:/([0-9a-f]{6}))?(?:\+(\d+)((?:-[0-9a-f]{6})+))?"
 )
 _TASK = re.compile(rf"' \(({'|'.join(TASKS)}), ")
-_SAME: dict[str | None, str] = {"vemdiffuse-a": "vemdiffuse-i"}
+_EQUIVALENT_TASKS: dict[str | None, str] = {"vemdiffuse-a": "vemdiffuse-i"}
 """These tasks differ only in how they are trained."""
-_NOWHERE = digest("")[:12]
-"""The place of an array, which identifies nothing."""
+_NO_PATH_DIGEST = digest("")[:12]
+"""The path digest of an input that is an array, which identifies nothing."""
 
 
 class Stamp(NamedTuple):
-    """The kind of an output, and the digests of its input's path and of the image that was selected in it.
+    """Identifies the input and the purpose of an output.
 
-    The input has a number of `files` that are not empty. Of the digests of their sorted `names`, the first
-    and the last are saved. `task` is that of the model. An input that was moved, or has no path, is
-    recognised if the earlier output mentions all of the `evidence`, such as the checksums of its files.
+    * kind: "result", "export" or "alignment".
+    * place: digest of the input's path.
+    * part: digest of the image that was selected in the input, if any.
+    * files: number of the input's files that are not empty.
+    * names: digests of their sorted names, of which the first and the last are saved.
+    * task: that of the model.
+    * evidence: returns texts such as the checksums of the files. An input that was moved, or has no path, is
+      recognised if the earlier output mentions all of them.
     """
 
     kind: str
@@ -53,20 +58,22 @@ class Stamp(NamedTuple):
 
     def mismatch(self, history: str) -> str | None:
         """Return why the output with this history was not made from the same input for the same purpose."""
-        old = _stamp_in(history)
+        old = _parse_stamp(history)
         old_task = next(iter(_TASK.findall(history)), None)
         if old.kind != self.kind:
             return f"this is not an earlier {self.kind} of the same input"
-        is_in_place = old.place == self.place != _NOWHERE
-        if old.part != self.part or not (is_in_place or _mentions(history, self.evidence())):
+        has_same_path = old.place == self.place != _NO_PATH_DIGEST
+        if old.part != self.part or not (has_same_path or _mentions_all(history, self.evidence())):
             return f"this is the {old.kind} of another file"
-        if self.kind == "result" and _SAME.get(old_task, old_task) != _SAME.get(self.task, self.task):
+        if self.kind == "result" and _EQUIVALENT_TASKS.get(old_task, old_task) != _EQUIVALENT_TASKS.get(
+            self.task, self.task
+        ):
             return f"this is the result of another task ({old_task or 'check'})"
         return None
 
     def lost_files(self, history: str) -> str | None:
-        """Return, as a clause, that the input has lost some files of the output with this history."""
-        old = _stamp_in(history)
+        """Return a clause for a message if the input has lost files since the output was made."""
+        old = _parse_stamp(history)
         if old.place != self.place or not (self.names and old.names):
             return None
         positions = [number for number, name in enumerate(self.names) if name in old.names]
@@ -83,7 +90,8 @@ class Stamp(NamedTuple):
 
     def __str__(self) -> str:
         series = f"+{self.files}-{self.names[0]}-{self.names[-1]}" if self.files > 1 else ""
-        return f"{self.kind}-of:{self.place}{self.part and '/'}{self.part}{series}"
+        selection = f"/{self.part}" if self.part else ""
+        return f"{self.kind}-of:{self.place}{selection}{series}"
 
 
 def stamp(
@@ -121,12 +129,12 @@ def _files_of_series(source: SourceName, reading: Reading) -> list[Path]:
         if source.kind == "image":
             files = image_files(source.path)
         elif reading.missing_chunks == "fill":
-            files = filter(Path.is_file, Path(source.path).rglob("*"))
+            files = (path for path in Path(source.path).rglob("*") if path.is_file())
         return [file for file in files if file.stat().st_size]
     return []
 
 
-def _stamp_in(history: str) -> Stamp:
+def _parse_stamp(history: str) -> Stamp:
     """Return the stamp of an output, or only its kind if it has none."""
     if match := _STAMP.search(history):
         kind, place, part, files, names = match.groups("")
@@ -134,9 +142,9 @@ def _stamp_in(history: str) -> Stamp:
     return Stamp(unstamped_kind(history), "")
 
 
-def _mentions(history: str, evidence: Iterable[str]) -> bool:
-    found = [text in history for text in evidence]
-    return bool(found) and all(found)
+def _mentions_all(history: str, evidence: Iterable[str]) -> bool:
+    are_mentioned = [text in history for text in evidence]
+    return bool(are_mentioned) and all(are_mentioned)
 
 
 def unstamped_conversion(source: Path | str, output: Path) -> list[str]:
@@ -145,13 +153,13 @@ def unstamped_conversion(source: Path | str, output: Path) -> list[str]:
 
 
 def if_stamped(path: Path, new: Stamp) -> Stamp | None:
-    """Return the stamp by which to judge a file, unless that file does not say what it was made from."""
+    """Return the stamp `new` if the file at `path` records its input, so that both can be compared."""
     return new if names_its_input(path) else None
 
 
 def names_its_input(path: Path) -> bool:
     """Return whether a file says what it was made from; figures, and checks of earlier versions, do not."""
-    return bool(_stamp_in(Manifest(path).history).kind)
+    return bool(_parse_stamp(Manifest(path).history).kind)
 
 
 def methods_entry(paragraph: str) -> str:

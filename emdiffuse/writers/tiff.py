@@ -44,8 +44,9 @@ from emdiffuse.writers.bands import (
 from emdiffuse.writers.output_image import OutputImage
 from emdiffuse.writers.tiff_facts import TiffFacts
 
-ORIENTATION, X_POSITION, Y_POSITION = 274, 286, 287
-"""Numbers of standard TIFF tags."""
+ORIENTATION_TAG = 274
+X_POSITION_TAG = 286
+Y_POSITION_TAG = 287
 IMAGEJ_TYPES = ("uint8", "uint16", "float32")
 OME_TYPES = (*IMAGEJ_TYPES, "int8", "int16", "int32", "uint32", "float64")
 ROUND_TRIP_TYPES = ("int8", "float16", "float64", "uint32", "int32", "uint64", "int64")
@@ -60,11 +61,11 @@ def write_tiff(path: Path, image: OutputImage, destination: Path, journal: Journ
 
     `path` is a temporary file; messages name `destination`.
     """
-    layout = _Layout(image, destination)
+    layout = _TiffLayout(image, destination)
     depth = image.voxels.shape[0]
     if layout.kind != "imagej" and depth > 1 and image.voxel_size[0] is not None:
         _explain_spacing(destination, layout.kind, layout.dtype)
-    # Compression saves little of EM images, and would keep the bands of a large stack from their places.
+    # Compression saves little of EM images, and the bands of a large stack need fixed offsets.
     is_worth_compressing = depth == 1 or image.objects or not is_large(image)
     if layout.original.compressed and layout.kind != "imagej" and is_worth_compressing:
         slabs = (np.asarray(image.voxels[band]) for band in bands_of(in_whole_slices(image)))
@@ -80,30 +81,30 @@ def write_tiff(path: Path, image: OutputImage, destination: Path, journal: Journ
 def write_slices(folder: Path, image: OutputImage, destination: Path) -> None:
     """Write a folder of numbered TIFFs, each with the voxel size; the first holds the whole history."""
     depth, height, width = image.voxels.shape
-    (first, y, x) = image.origin
+    first_z, y, x = image.origin
     spacing = image.voxel_size[0]
     original = image.tiff_metadata or TiffFacts(stored=image.voxels.dtype)
     if spacing:  # which a plain TIFF cannot state
         original = replace(original, kind="imagej")
-    places = []
+    locations = []
     for z in range(depth):
-        single = replace(
+        slice_image = replace(
             image,
             voxels=np.broadcast_to(np.zeros((), image.voxels.dtype), (1, height, width)),
-            origin=(first + z * (spacing or 0), y, x),
+            origin=(first_z + z * (spacing or 0), y, x),
             labels=image.labels[z : z + 1],
             history=image.history.partition("; ")[0] if z else image.history,
             tiff_metadata=original,
             placement=None,
         )
         path = folder / f"slice_{z:0{max(len(str(depth - 1)), 4)}}.tif"
-        layout = _Layout(single, path)
+        layout = _TiffLayout(slice_image, path)
         layout.create(path)
-        places += layout.places_in(path)
-    _Layout(image, destination).fill(places, destination, NO_JOURNAL)
+        locations += layout.places_in(path)
+    _TiffLayout(image, destination).fill(locations, destination, NO_JOURNAL)
 
 
-class _Layout:
+class _TiffLayout:
     """How an `image` is stored in the TIFF file that will be called `name`."""
 
     def __init__(self, image: OutputImage, name: Path) -> None:
@@ -115,17 +116,19 @@ class _Layout:
         depth, *sides = image.voxels.shape
         self.shape = (depth, *(sides[::-1] if original.shown.transposed else sides))
         self.big = prod(self.shape) * self.dtype.itemsize > CLASSIC_TIFF_BYTES
-        self.kind = _kind(name, image, original, self.dtype, self.big)
+        self.kind = _choose_convention(name, image, original, self.dtype, self.big)
 
     def create(self, path: Path, planes: Iterator[NDArray[Any]] | None = None) -> None:
         """Write the metadata, and either compress some planes or leave room for uncompressed ones."""
-        image, original, kind = self.image, self.original, self.kind
+        image = self.image
+        original = self.original
+        kind = self.kind
         tags = [*original.tags, (IMAGE_HISTORY, 2, None, UNSEALED + image.history, True)]
         if image.record:
             tags.append((TIFF_TAG, 2, None, image.record, True))
         if original.shown.orientation != 1:
-            tags.append((ORIENTATION, 3, 1, original.shown.orientation, True))
-        options = {"imagej": _imagej, "ome": _ome, "plain": _plain}[kind](image, original)
+            tags.append((ORIENTATION_TAG, 3, 1, original.shown.orientation, True))
+        options = {"imagej": _imagej, "ome": _ome_options, "plain": _plain_options}[kind](image, original)
         options["extratags"] = (*tags, *options.get("extratags", ()))
         with tifffile.TiffWriter(path, bigtiff=self.big, imagej=kind == "imagej", ome=kind == "ome") as tif:
             tif.write(
@@ -139,15 +142,15 @@ class _Layout:
             )
 
     def places_in(self, path: Path) -> list[Place]:
-        """Return the places of the uncompressed slices in a file; they follow each other."""
+        """Return the locations of the uncompressed slices in a file; they follow each other."""
         with tifffile.TiffFile(path) as tif:
             start = tif.pages.first.dataoffsets[0]
         return consecutive_places(path, start, self.shape, self.dtype)
 
-    def fill(self, places: Sequence[Place], destination: Path, journal: Journal) -> None:
-        """Write the uncompressed voxels; slices that are stored turned or mirrored are read whole."""
+    def fill(self, locations: Sequence[Place], destination: Path, journal: Journal) -> None:
+        """Write the uncompressed voxels; slices that are stored rotated or mirrored are read whole."""
         image = self.image if self.original.shown.orientation == 1 else in_whole_slices(self.image)
-        write_bands(image, places, self.as_stored, destination, journal)
+        write_bands(image, locations, self.as_stored, destination, journal)
 
     def as_stored(self, values: NDArray[Any]) -> NDArray[Any]:
         """Convert values (..., y, x) to the stored form of the input's file."""
@@ -156,16 +159,18 @@ class _Layout:
         return self.original.shown.undo(values)
 
 
-def _kind(path: Path, image: OutputImage, original: TiffFacts, dtype: np.dtype[Any], big: bool) -> str:
+def _choose_convention(
+    path: Path, image: OutputImage, original: TiffFacts, dtype: np.dtype[Any], big: bool
+) -> str:
     """Return the metadata convention to use: "imagej", "ome" or "plain"."""
     spacing = image.voxel_size[0]
-    stack = image.voxels.shape[0] > 1
+    is_stack = image.voxels.shape[0] > 1
     slices_belong_together = bool(image.volume or image.display.frames or spacing)
-    has_third_axis = stack and slices_belong_together
-    structured = original.kind != "plain" or has_third_axis
+    has_third_axis = is_stack and slices_belong_together
+    needs_metadata = original.kind != "plain" or has_third_axis
     if dtype.name in OME_TYPES and (_is_named_ome(path) or original.kind == "ome"):
         return "ome"
-    if not structured:
+    if not needs_metadata:
         return "plain"
     if dtype.name in IMAGEJ_TYPES and not big:
         return "imagej"
@@ -177,7 +182,7 @@ def _is_named_ome(path: Path) -> bool:
 
 
 def _explain_spacing(path: Path, kind: str, dtype: np.dtype[Any]) -> None:
-    """Say that ImageJ's own reader will not find the slice spacing of a file, unless its name tells."""
+    """Say that ImageJ's own reader will not find the slice spacing of a file, unless it is named .ome.tif."""
     if kind == "plain":
         logger.warning(
             "%s: a TIFF of %s cannot state its slice spacing; write .ome.zarr or .h5 to keep it", path, dtype
@@ -199,7 +204,7 @@ def _imagej(image: OutputImage, original: TiffFacts) -> dict[str, Any]:
         unit = str(properties["vunit"])
         properties["vunit"] = re.sub(r"[^ -~]", lambda match: rf"\u{ord(match[0]):04X}", unit)
     options: dict[str, Any] = {"metadata": properties}
-    if resolution := _resolution(image, "micron", "NONE"):
+    if resolution := _resolution_options(image, unit="micron", tag="NONE"):
         properties["unit"] = "micron"
         options |= resolution
     if display.frames and display.interval is not None:
@@ -217,7 +222,7 @@ def _imagej(image: OutputImage, original: TiffFacts) -> dict[str, Any]:
     return options
 
 
-def _ome(image: OutputImage, original: TiffFacts) -> dict[str, Any]:
+def _ome_options(image: OutputImage, original: TiffFacts) -> dict[str, Any]:
     """Return the options of an OME-TIFF; the origin is stored as the position of each plane."""
     depth = image.voxels.shape[0]
     spacing, *_ = image.voxel_size
@@ -240,20 +245,21 @@ def _ome(image: OutputImage, original: TiffFacts) -> dict[str, Any]:
             "PositionX": [left] * depth,
             **{f"Position{axis}Unit": ["nm"] * depth for axis in "ZYX"},
         }
-    return {"metadata": metadata} | _resolution(image)
+    return {"metadata": metadata} | _resolution_options(image)
 
 
 def _description(image: OutputImage, original: TiffFacts) -> str:
     """Return the texts of the source, followed by the history."""
-    return "\n".join(filter(None, [original.imagej.get("Info"), original.description, image.history]))
+    texts = [original.imagej.get("Info"), original.description, image.history]
+    return "\n".join(text for text in texts if text)
 
 
-def _plain(image: OutputImage, original: TiffFacts) -> dict[str, Any]:
+def _plain_options(image: OutputImage, original: TiffFacts) -> dict[str, Any]:
     """Return the options of any other file, of which only pixel size and position can be stated."""
     tags = []
     calibrated = image.voxel_size[2] is not None
     _, top, left = image.origin
-    for code, origin in ((X_POSITION, left), (Y_POSITION, top)):
+    for code, origin in ((X_POSITION_TAG, left), (Y_POSITION_TAG, top)):
         if origin > 0 and calibrated:
             centimeters = Fraction(origin / UNITS["cm"]).limit_denominator(2**31)
             tags.append((code, 5, 1, (centimeters.numerator, centimeters.denominator), True))
@@ -261,10 +267,10 @@ def _plain(image: OutputImage, original: TiffFacts) -> dict[str, Any]:
         "metadata": None,
         "description": (original.description or image.history).encode(errors="replace"),
         "extratags": tags,
-    } | _resolution(image)
+    } | _resolution_options(image)
 
 
-def _resolution(image: OutputImage, unit: str = "cm", tag: str = "CENTIMETER") -> dict[str, Any]:
+def _resolution_options(image: OutputImage, unit: str = "cm", tag: str = "CENTIMETER") -> dict[str, Any]:
     """Return the resolution in pixels per `unit`, which TIFF calls `tag`."""
     _, height, width = image.voxel_size
     if width is None or height is None:

@@ -33,9 +33,9 @@ KEPT_TAGS = {269, 271, 272, 285, 306, 315, 316, 33432}
 """Tags that are kept: names, times and persons; and private tags (from 32768 on) not in `FORMAT_TAGS`."""
 FORMAT_TAGS = {34665, 34853, 50838, 50839, IMAGE_HISTORY, TIFF_TAG}
 """Private tags of the file's layout (Exif and GPS directories, ImageJ), the history and the placement."""
-KEPT_IMAGEJ = ("Info", "Properties", "cf", "c0", "c1", "vunit")
+KEPT_IMAGEJ_KEYS = ("Info", "Properties", "cf", "c0", "c1", "vunit")
 """Properties of ImageJ that are independent of the pixel grid: texts, and the calibration of intensities."""
-KEPT_OME = ("Name", "AcquisitionDate", "Description")
+KEPT_OME_KEYS = ("Name", "AcquisitionDate", "Description")
 
 
 @dataclass(frozen=True)
@@ -96,7 +96,7 @@ def labels_of(metadata: TiffFacts, slices: int, reading: Reading) -> tuple[str, 
 
 
 def tiff_facts(path: Path, number: int = 0) -> TiffFacts:
-    """Read the metadata of a TIFF, for its series with some `number`."""
+    """Read the metadata of one series of a TIFF; `number` is its index."""
     with tifffile.TiffFile(path) as tif:
         page = tif.series[number].keyframe if number < len(tif.series) else tif.pages.first
         kind = _kind_of(tif)
@@ -105,12 +105,12 @@ def tiff_facts(path: Path, number: int = 0) -> TiffFacts:
         with contextlib.suppress(KeyError, IndexError, TypeError, ValueError):
             element = ome_image(tif, number)
             texts = element.attrib | {str(child.tag): child.text for child in element if child.text}
-            image = {key: texts[key] for key in KEPT_OME if key in texts}
+            image = {key: texts[key] for key in KEPT_OME_KEYS if key in texts}
         labels = imagej.get("Labels", ())
         return TiffFacts(
             kind,
             _user_description(page) if kind == "plain" else image.pop("Description", None),
-            {key: imagej[key] for key in KEPT_IMAGEJ if key in imagej},
+            {key: imagej[key] for key in KEPT_IMAGEJ_KEYS if key in imagej},
             image,
             (labels,) if isinstance(labels, str) else tuple(labels),
             tuple(tag.astuple() for tag in page.tags if _is_kept(tag.code)),
@@ -133,7 +133,11 @@ def _user_description(page: Any) -> str | None:
     text: str = page.description
     if page.is_shaped:
         content = json.loads(text)
-        texts = {k: v for k, v in content.items() if isinstance(v, str) and k not in ("axes", "unit")}
+        texts = {
+            key: value
+            for key, value in content.items()
+            if isinstance(value, str) and key not in ("axes", "unit")
+        }
         text = json.dumps(texts) if texts else ""
     return text or None
 

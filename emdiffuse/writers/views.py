@@ -26,7 +26,7 @@ from emdiffuse.readers.resampled import cubic_kernel
 from emdiffuse.stores.array import Box
 from emdiffuse.stores.intensity import cast_to
 
-STRIP_VOXELS = 2**25
+MAX_STRIP_VOXELS = 2**25
 """Voxels of the original that are resampled at once, as float32."""
 
 
@@ -46,13 +46,13 @@ def rescale_intensity(voxels: Voxels, low: float, high: float, dtype: DTypeLike)
 
 
 def resample_voxels(voxels: Voxels, steps: Sequence[float]) -> LazyVoxels:
-    """Resample to voxels whose size (z, y, x) is `steps` of the original ones."""
+    """Resample an image; `steps` (z, y, x) is the size of a new voxel, in original voxels."""
     shape = tuple(max(1, round(n / step)) for n, step in zip(voxels.shape, steps, strict=True))
 
     def read(box: Box) -> NDArray[Any]:
         z, y, x = with_bounds(box, shape)
         voxels_per_row = (z.stop - z.start) * (x.stop - x.start) * prod(steps)
-        rows = max(1, int(STRIP_VOXELS / max(voxels_per_row, 1)))
+        rows = max(1, int(MAX_STRIP_VOXELS / max(voxels_per_row, 1)))
         strips = [slice(top, min(top + rows, y.stop)) for top in range(y.start, y.stop, rows)]
         return np.concatenate([_resample_box(voxels, steps, (z, strip, x)) for strip in strips], 1)
 
@@ -67,14 +67,16 @@ def nearest_voxels(labels: Voxels, steps: Sequence[float]) -> LazyVoxels:
 
 
 def _resample_box(voxels: Voxels, steps: Sequence[float], box: Box) -> NDArray[Any]:
-    kernels = [_kernel(side, step, n) for side, step, n in zip(box, steps, voxels.shape, strict=True)]
+    kernels = [
+        _resampling_kernel(side, step, n) for side, step, n in zip(box, steps, voxels.shape, strict=True)
+    ]
     values = np.asarray(voxels[box_around(taps for taps, _ in kernels)])
     for axis, (taps, weights) in enumerate(kernels):
         values = weighted_sum(values, taps - taps.min(), weights.astype(np.float32), axis)
     return cast_to(values, voxels.dtype)
 
 
-def _kernel(side: slice, step: float, length: int) -> tuple[NDArray[np.intp], NDArray[np.float64]]:
+def _resampling_kernel(side: slice, step: float, length: int) -> tuple[NDArray[np.intp], NDArray[np.float64]]:
     """Return the old pixels (n, k) that a range of n new pixels depends on, and their weights.
 
     `step` is the size of a new pixel in old pixels, and `length` the number of old pixels.

@@ -47,7 +47,7 @@ def write_old_zarr(folder: Path, image: OutputImage, destination: Path) -> None:
             "kvstore": local_store(folder / str(number)),
             "metadata": {
                 "shape": list(source.shape),
-                "chunks": list(map(min, CHUNK, source.shape)),
+                "chunks": [min(sides) for sides in zip(CHUNK, source.shape, strict=False)],
                 "dtype": source.dtype.str,
                 "compressor": COMPRESSOR,
                 "dimension_separator": "/",

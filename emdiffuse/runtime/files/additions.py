@@ -22,6 +22,7 @@ from typing import Any, NamedTuple
 from emdiffuse.runtime.files.links import link_tree
 
 MANIFEST = ".emdiffuse"
+"""File that marks a folder as written by emdiffuse, and lists its contents."""
 SLICES = "slice_*.tif"
 STANDARD_NODES = re.compile(
     r"\d+|restored|uncertainty|lower|upper|empty|fixed|moving|mask|condition|target|origin|positions"
@@ -33,12 +34,14 @@ _STORE_FILE = re.compile(
     r"\.emdiffuse|\.added\.json|zarr\.json|\.zarr\.json\..*|slab\.scratch|\.zgroup|\.zattrs|\.zarray|info"
     r"|\..+\.partial-[0-9a-f]+|[0-9a-f]{32}\.(json\.gz|npz)|\.findings\.npz"
 )
-_CHUNK = re.compile(r"\d+|\d+-\d+_\d+-\d+_\d+-\d+")
+"""Names of the metadata, caches and temporary files that emdiffuse writes in a store."""
+_CHUNK_NAME = re.compile(r"\d+|\d+-\d+_\d+-\d+_\d+-\d+")
 """Names of chunks in Zarr 2 and in precomputed."""
 _CHUNK_FOLDER = re.compile(r"c|\d[\d._e+-]*")
 """Names of the folders of chunks, including precomputed scales such as 8_8_30."""
 _SYSTEM_FILE = re.compile(r"\.DS_Store|\._.*|Thumbs\.db|desktop\.ini|\.nfs[0-9a-f]+|\.snakemake_timestamp")
 _NODE_FILES = {"zarr.json", ".zgroup", ".zarray", "info"}
+"""Files that make a folder a node, that is a Zarr group, a Zarr array or a precomputed volume."""
 ADDED = ".added.json"
 """File that holds a group's user attributes while the group is being rewritten."""
 KEPT = ".zarr.json.kept"
@@ -64,8 +67,8 @@ class Grid(NamedTuple):
         """Return whether this grid has the voxels of an earlier one, and perhaps more slices after them."""
         if len(self.shape) != len(earlier.shape) or self.shape[0] < earlier.shape[0]:
             return False
-        beginning = self._replace(shape=(earlier.shape[0], *self.shape[1:]))
-        return beginning.same(earlier)
+        first_slices = self._replace(shape=(earlier.shape[0], *self.shape[1:]))
+        return first_slices.same(earlier)
 
 
 NO_GRID = Grid(())
@@ -121,7 +124,7 @@ def _is_added_folder(result: Path, relative: Path, written: Collection[str]) -> 
 def _is_named_like_a_chunk(name: str, in_chunk_folder: bool) -> bool:
     if in_chunk_folder:
         return name[:1].isdigit()
-    return _CHUNK.fullmatch(name) is not None
+    return _CHUNK_NAME.fullmatch(name) is not None
 
 
 def _holds_chunks(relative: Path, written: Collection[str]) -> bool:
@@ -176,19 +179,21 @@ def grid_of(folder: Path) -> Grid | None:
         with contextlib.suppress(LookupError, TypeError, ValueError):
             level = _multiscale(image)["datasets"][0]
             array = image / level["path"]
-            steps = {step["type"]: tuple(step[step["type"]]) for step in level["coordinateTransformations"]}
+            transforms = {
+                entry["type"]: tuple(entry[entry["type"]]) for entry in level["coordinateTransformations"]
+            }
             shape = (json_or_empty(array / "zarr.json") or json_or_empty(array / ".zarray"))["shape"]
-            return Grid(tuple(shape), steps["scale"], steps["translation"])
+            return Grid(tuple(shape), transforms["scale"], transforms["translation"])
     with contextlib.suppress(LookupError, TypeError):
         scale = json_or_empty(folder / "info")["scales"][0]
         size = tuple(scale["resolution"])
-        position = tuple(a * b for a, b in zip(scale["voxel_offset"], size, strict=True))
+        position = tuple(offset * side for offset, side in zip(scale["voxel_offset"], size, strict=True))
         return Grid(tuple(scale["size"][::-1]), size[::-1], position[::-1])
     return None
 
 
 def first_homeless(old: Path, new: Path, written: Collection[str]) -> Path | None:
-    """Return an addition to the result `old` for which its finished replacement `new` has no image."""
+    """Return the first addition to the result `old` that fits no image of its replacement `new`, if any."""
     added = list(additions(old, written))
     attributes = _attributes_by_node(old, written, added)
     grid = grid_of(old)
@@ -225,24 +230,28 @@ def _is_below(path: Path, folders: Collection[Path]) -> bool:
 
 
 def remove_ours(folder: Path, written: Collection[str], kept: Collection[Path] = ()) -> None:
-    """Delete what emdiffuse wrote in a folder, except for the manifest, additions and the `kept` paths."""
+    """Delete what emdiffuse wrote in a folder, except for the manifest and the `kept` paths.
+
+    Additions stay. Attributes that users added are saved in `ADDED`, since their metadata files are deleted.
+    """
     added = list(additions(folder, written))
-    staying = {*added, *kept}
+    protected = {*added, *kept}
     attributes = {node: added_attributes(folder / node) for node in ("", *nodes(folder))}
 
     def remove(path: Path) -> int:
-        if path in staying or path.name == MANIFEST:
+        """Delete our files at or below a path, and return their number."""
+        if path in protected or path.name == MANIFEST:
             return 0
         if path.is_symlink() or not path.is_dir():
             path.unlink(missing_ok=True)
             return 1
-        files = sum(map(remove, list(path.iterdir())))
+        removed_count = sum(remove(child) for child in list(path.iterdir()))
         with contextlib.suppress(OSError):  # it holds additions
             path.rmdir()
-        return files
+        return removed_count
 
     # a worker of an earlier run may rename one more file before it finds the metadata gone
-    while sum(map(remove, list(folder.iterdir()))):
+    while sum(remove(child) for child in list(folder.iterdir())):
         pass
     for node, values in attributes.items():
         if values and (folder / node).is_dir() and not _is_below(folder / node, added):

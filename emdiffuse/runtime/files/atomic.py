@@ -6,7 +6,7 @@ Conventions
   part.
 * Only files made by this program are replaced, and never an input (see `replacing`).
 * Files and folders have the permissions given by the user's umask.
-* Temporary files have names of their own (`leftovers`), so writers need no locks.
+* Temporary files have unique names (`leftovers`), so writers need no locks.
 * A `check` is called between writing and renaming, and raises if the file is no longer wanted. A process
   that makes such a check fail, and then removes all temporary files, is safe from writers that still run.
 * A job of the workflow replaces nothing once a later run has started.
@@ -40,12 +40,12 @@ from emdiffuse.runtime.status import require_latest_run
 
 GRACE_SECONDS = 0.5
 """Seconds granted to writes in progress when the process is asked to stop."""
-LONGEST_NAME = 200
+MAX_NAME_BYTES = 200
 """Maximum bytes of a name that will be extended; file systems allow 255."""
 NESTED = 100
 """Characters that we may add to the path of a hidden folder, for the files inside it."""
-MAX_INDENTED = 100_000
-"""Most characters of JSON that are indented; with long chains of provenance, that would triple them."""
+MAX_INDENTED_LENGTH = 100_000
+"""Longest JSON text that is indented, in characters; indenting triples long chains of provenance."""
 Check = Callable[[], object] | None
 
 
@@ -132,12 +132,12 @@ def _discard(path: Path) -> None:
 def short(name: str) -> str:
     """Return the name, or its hash if it is too long for a suffix or unsafe to pass to libraries."""
     encoded = os.fsencode(name)
-    safe = name.isprintable() and len(encoded) <= LONGEST_NAME  # excludes bytes that are not UTF-8
+    safe = name.isprintable() and len(encoded) <= MAX_NAME_BYTES  # excludes bytes that are not UTF-8
     return name if safe else hashlib.sha256(encoded).hexdigest()
 
 
 def hidden_name(path: Path) -> str:
-    """Return the name after which the hidden files of a path are called; short where paths are limited."""
+    """Return the base name for the hidden files of a path; a short hash where path lengths are limited."""
     if system.is_too_long(path, 2 * NESTED):  # a work folder may lie in a scratch folder
         return hashlib.sha256(os.fsencode(path.name)).hexdigest()[:8]
     return short(path.name)
@@ -161,8 +161,11 @@ def swap_in(partial: Path, path: Path, sealed: bool = False, tissue: Tissue | No
     """Move a folder to `path` atomically, even while other processes do the same.
 
     The old folder ends up at `partial`, for the caller to remove. User additions are carried over. A folder
-    that may not be replaced raises `OutputError`. A folder for the user is `sealed`: its manifest has a
-    checksum of each file. `tissue` says where the new voxels lie.
+    that may not be replaced raises `OutputError`.
+
+    * partial: the finished folder, under its temporary name.
+    * sealed: whether its manifest gets a checksum of each file, as in folders meant for the user.
+    * tissue: where the new voxels lie in the raw data.
     """
     if sealed:
         seal(partial)
@@ -173,7 +176,7 @@ def swap_in(partial: Path, path: Path, sealed: bool = False, tissue: Tissue | No
     previous = path.with_name(f".{name}.previous")
     with lock_file(path.with_name(f".{name}.lock-00000000"), "writing", wait=True):
         require_latest_run()
-        if previous.exists():  # of a process that was killed during the exchange
+        if previous.exists():  # left by a process that was killed during the exchange
             with overwriting(is_allowed=True):
                 require_own_folder(previous)
             if not path.exists():
@@ -219,7 +222,7 @@ def as_json(values: Any) -> str:
     """Return values as JSON text, which is indented unless it is too long for anyone to read."""
     values = finite(values)
     text = json.dumps(values, separators=(",", ":"), allow_nan=False)
-    return text if len(text) > MAX_INDENTED else json.dumps(values, indent=2)
+    return text if len(text) > MAX_INDENTED_LENGTH else json.dumps(values, indent=2)
 
 
 def as_json_line(values: Any) -> str:

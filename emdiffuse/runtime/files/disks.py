@@ -15,7 +15,7 @@ from emdiffuse.runtime.errors import AccessError, EmdiffuseError
 FULL = (errno.ENOSPC, errno.EDQUOT)
 MIN_FREE_BYTES = 2**20
 """A disk with fewer free bytes is full."""
-HIDDEN_NAME = 60
+TEMPORARY_NAME_LENGTH = 60
 """Characters that a temporary file may add to the path which an error names."""
 LONG_PATH = (
     f"its path is too long for Windows, which allows {system.MAX_PATH} characters, including those of hidden "
@@ -43,13 +43,18 @@ _REMEDIES = {
 
 
 def describe_failure(path: Path | str, action: str, code: int, message: str = "") -> str:
-    """Describe a system failure. `action` is "read" or "written"; `message` is used if the errno is 0."""
+    """Return a message with the cause of a system failure and its remedy.
+
+    * action: what could not be done to the file, such as "read" or "written".
+    * code: the errno, or 0 if it is unknown.
+    * message: the cause to report if the errno is unknown.
+    """
     cause = os.strerror(code) if code else message or "the cause is unknown"
     if code in FULL:
         file = Path(path).absolute()  # which need not exist
-        mount = next(filter(os.path.ismount, (file, *file.parents)), file.anchor)
+        mount = next((folder for folder in (file, *file.parents) if os.path.ismount(folder)), file.anchor)
         return f"{path}: cannot be {action}: the disk at {mount} is full; free space there and start again"
-    if code in (errno.ENOENT, errno.EINVAL) and system.is_too_long(path, HIDDEN_NAME):
+    if code in (errno.ENOENT, errno.EINVAL) and system.is_too_long(path, TEMPORARY_NAME_LENGTH):
         return f"{path}: cannot be {action}: {LONG_PATH}"
     remedy = _REMEDIES.get(code, "check the disk")
     reassurance = "; nothing was deleted" if action == "read" else ""
@@ -72,8 +77,8 @@ def as_user_error(error: BaseException) -> EmdiffuseError | None:
             f"{error.object!r}: this name is not valid text (UTF-8), which libraries need; rename it"
         )
     if isinstance(error, OSError) and error.errno is not None:
-        known = error.errno in (*_REMEDIES, *FULL) and error.errno != errno.EINVAL
-        if known or error.filename is not None:
+        has_remedy = error.errno in (*_REMEDIES, *FULL) and error.errno != errno.EINVAL
+        if has_remedy or error.filename is not None:
             path = os.fsdecode(error.filename) if isinstance(error.filename, str | bytes) else "a file"
             action = "written" if error.errno in (*FULL, errno.EROFS, errno.EEXIST) else "used"
             return AccessError(describe_failure(path, action, error.errno))

@@ -1,4 +1,4 @@
-"""Where each format holds the manifest of a file: the name of the program, and any checksum and history."""
+"""Read the manifest that is embedded in a file: the name of the program, and any checksum and history."""
 
 from __future__ import annotations
 
@@ -27,14 +27,20 @@ SIGNATURES = {
     ".mrc": re.compile(".{208}MAP [\x11D]", re.DOTALL),
 }
 """The first bytes of the formats that `export --format` writes under any name."""
-_MEASURES = "plane,measure,unit,method,mean,low,high,identical"
-_SCORES = f"dataset,model,truth,{_MEASURES}"
-REPORT_HEADING = f"{_SCORES},verdict,findings,open_findings,result"
+_MEASURE_COLUMNS = "plane,measure,unit,method,mean,low,high,identical"
+_SCORE_COLUMNS = f"dataset,model,truth,{_MEASURE_COLUMNS}"
+REPORT_HEADING = f"{_SCORE_COLUMNS},verdict,findings,open_findings,result"
 SLICES_HEADING = (
     "slice,file,tissue,brightness,contrast,noise,sharpness,damage,match,shift,move,"
     "finding,action,result_slice"
 )
-HEADINGS = (_MEASURES, _SCORES, REPORT_HEADING, SLICES_HEADING, SLICES_HEADING.replace("damage,", ""))
+HEADINGS = (
+    _MEASURE_COLUMNS,
+    _SCORE_COLUMNS,
+    REPORT_HEADING,
+    SLICES_HEADING,
+    SLICES_HEADING.replace("damage,", ""),
+)
 """First lines of the tables that emdiffuse writes or once wrote; the first is that of an evaluation."""
 
 
@@ -47,13 +53,13 @@ def embedded_text(file: Path) -> str | None:
 
 
 def true_suffix(file: Path) -> str:
-    """Return the usual suffix of a file's format if its first bytes tell, or else its own in lower case."""
-    beginning = _beginning(file)
-    matching = (suffix for suffix, signature in SIGNATURES.items() if signature.match(beginning))
+    """Return the usual suffix of the format that a file's first bytes show, or else its lowercase suffix."""
+    header = _read_header(file)
+    matching = (suffix for suffix, signature in SIGNATURES.items() if signature.match(header))
     return next(matching, file.suffix.lower())
 
 
-def _tiff(file: Path) -> str | None:
+def _tiff_text(file: Path) -> str | None:
     import tifffile
 
     with tifffile.TiffFile(file) as tif:
@@ -61,7 +67,7 @@ def _tiff(file: Path) -> str | None:
         return str(page.tags.valueof(IMAGE_HISTORY, "")) if page.software == PROGRAM else None
 
 
-def _png(file: Path) -> str | None:
+def _png_text(file: Path) -> str | None:
     from PIL.PngImagePlugin import PngImageFile
 
     with PngImageFile(file) as picture:
@@ -69,8 +75,8 @@ def _png(file: Path) -> str | None:
     return texts.get("Comment", "") + texts.get("Description", "") if texts["Software"] == PROGRAM else None
 
 
-def _mrc(file: Path) -> str | None:
-    header = _beginning(file)
+def _mrc_text(file: Path) -> str | None:
+    header = _read_header(file)
     labels = header[MRC_LABELS].strip("\0 ")
     if f"{PROGRAM}: " not in labels:
         return None
@@ -78,7 +84,7 @@ def _mrc(file: Path) -> str | None:
     return labels + methods[0] if methods else labels
 
 
-def _hdf5(file: Path) -> str | None:
+def _hdf5_text(file: Path) -> str | None:
     import h5py
 
     try:
@@ -90,7 +96,7 @@ def _hdf5(file: Path) -> str | None:
         return f"{hdf5.attrs.get('manifest', '')}{history}" if hdf5.attrs["program"] == PROGRAM else None
 
 
-def _json(file: Path) -> str | None:
+def _json_text(file: Path) -> str | None:
     with file.open(encoding="utf-8") as text:
         content: dict[str, Any] = json.loads(text.read(2**26))
     is_named = content.get("program") == PROGRAM or content.get("format") == f"{PROGRAM}-model"
@@ -98,35 +104,36 @@ def _json(file: Path) -> str | None:
     return str(content.get("stamp", "")) if is_named or has_provenance else None
 
 
-def _safetensors(file: Path) -> str | None:
+def _safetensors_text(file: Path) -> str | None:
     with file.open("rb") as weights:
         (length,) = struct.unpack("<Q", weights.read(8))
         header: dict[str, Any] = json.loads(weights.read(min(length, 2**26)))
     return "" if header["__metadata__"]["program"] == PROGRAM else None
 
 
-def _zip(file: Path) -> str | None:
+def _zip_text(file: Path) -> str | None:
     with zipfile.ZipFile(file) as archive:
         return "" if archive.comment.partition(b" ")[0] == PROGRAM.encode() else None
 
 
 def _text(pattern: str, file: Path) -> str | None:
-    return "" if re.search(pattern, _beginning(file)) else None
+    """Return "" if the start of a text file matches a pattern, which marks it as ours; otherwise None."""
+    return "" if re.search(pattern, _read_header(file)) else None
 
 
-def _beginning(file: Path) -> str:
+def _read_header(file: Path) -> str:
     with file.open("rb") as binary:
         return binary.read(8192).decode("latin-1")
 
 
 _READERS: dict[str, Callable[[Path], str | None]] = {
-    **dict.fromkeys(TIFF, _tiff),
-    **dict.fromkeys(MRC, _mrc),
-    **dict.fromkeys(HDF5, _hdf5),
-    **dict.fromkeys((".zip", ".pt2"), _zip),
-    ".png": _png,
-    ".json": _json,
-    ".safetensors": _safetensors,
+    **dict.fromkeys(TIFF, _tiff_text),
+    **dict.fromkeys(MRC, _mrc_text),
+    **dict.fromkeys(HDF5, _hdf5_text),
+    **dict.fromkeys((".zip", ".pt2"), _zip_text),
+    ".png": _png_text,
+    ".json": _json_text,
+    ".safetensors": _safetensors_text,
     ".md": partial(_text, f"library_name: {PROGRAM}\r?\n"),  # the header of a model card
     ".html": partial(_text, f'<meta name="generator" content="{PROGRAM}">'),
     ".csv": partial(_text, f"^({'|'.join(HEADINGS)})\r?\n"),

@@ -9,8 +9,8 @@ from emdiffuse.runtime.files.additions import Grid
 from emdiffuse.runtime.files.embedded import HDF5, true_suffix
 
 DATASET = "raw"
-ATTRIBUTES = {"axistags", "description", "element_size_um", "resolution", "offset", "display_range"}
-ATTRIBUTES |= {"DIMENSION_LABELS", "DIMENSION_LIST", "placement"}
+DATASET_ATTRIBUTES = {"axistags", "description", "element_size_um", "resolution", "offset", "display_range"}
+DATASET_ATTRIBUTES |= {"DIMENSION_LABELS", "DIMENSION_LIST", "placement"}
 """Attributes of the dataset that emdiffuse or HDF5 writes."""
 FILE_ATTRIBUTES = {"program", "manifest"}
 
@@ -39,7 +39,7 @@ def added_names(file: Any) -> list[str]:
     return [
         *(name for name in file if name != DATASET),
         *(f"@{key}" for key in file.attrs if key not in FILE_ATTRIBUTES),
-        *(f"{DATASET}@{key}" for key in attributes if key not in ATTRIBUTES),
+        *(f"{DATASET}@{key}" for key in attributes if key not in DATASET_ATTRIBUTES),
     ]
 
 
@@ -70,13 +70,13 @@ def carry_over(old: Path, new: Path) -> None:
 
     if not additions_of(old):
         return
-    with h5py.File(old) as before, h5py.File(new, "a") as after:
-        for name in set(before) - {DATASET}:
-            link = before.get(name, getlink=True)
+    with h5py.File(old) as old_file, h5py.File(new, "a") as new_file:
+        for name in set(old_file) - {DATASET}:
+            link = old_file.get(name, getlink=True)
             if isinstance(link, h5py.HardLink):
-                before.copy(name, after)
+                old_file.copy(name, new_file)
             else:
-                after[name] = link
-        for node, reserved in (("/", FILE_ATTRIBUTES), (DATASET, ATTRIBUTES)):
-            for key in set(before[node].attrs) - reserved:
-                after[node].attrs[key] = before[node].attrs[key]
+                new_file[name] = link
+        for node, reserved in (("/", FILE_ATTRIBUTES), (DATASET, DATASET_ATTRIBUTES)):
+            for key in set(old_file[node].attrs) - reserved:
+                new_file[node].attrs[key] = old_file[node].attrs[key]

@@ -1,4 +1,4 @@
-"""An output is never an input, contains one, or is inside one.
+"""Check that an output is not an input, does not contain one, and does not lie inside one.
 
 Paths are compared by device and inode, so that neither links nor mounts hide that two are the same.
 """
@@ -17,8 +17,9 @@ def require_apart(output: Path, inputs: Iterable[Path | str]) -> None:
     """Raise `OutputError` if the output is an input, contains one, or lies inside one. URLs are ignored."""
     file_id = cache(_file_id)  # thousands of inputs may share their folders
     output_id = file_id(output)
-    ancestor_ids = set(map(file_id, _parents(output)))
-    for path in map(Path, inputs):
+    ancestor_ids = {file_id(parent) for parent in _parents(output)}
+    for name in inputs:
+        path = Path(name)
         input_id = file_id(path)
         if input_id is None:
             continue
@@ -26,7 +27,7 @@ def require_apart(output: Path, inputs: Iterable[Path | str]) -> None:
             raise OutputError(f"{output}: this is the input {path}; choose another output")
         if input_id in ancestor_ids:
             raise OutputError(f"{output}: this is inside the input {path}; choose an output outside it")
-        if output_id and output_id in map(file_id, _parents(path)):
+        if output_id and any(file_id(parent) == output_id for parent in _parents(path)):
             raise OutputError(f"{output}: this folder contains the input {path}; choose another output")
 
 
@@ -36,7 +37,8 @@ def _file_id(path: Path) -> Hashable:
         status = path.stat()
     except (OSError, ValueError):
         return None
-    return (status.st_dev, status.st_ino) if status.st_ino else path.resolve()  # some shares have no inodes
+    # Some network file systems have no inodes.
+    return (status.st_dev, status.st_ino) if status.st_ino else path.resolve()
 
 
 def _parents(path: Path) -> Iterator[Path]:

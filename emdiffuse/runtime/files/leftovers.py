@@ -24,29 +24,32 @@ ABANDONED_SECONDS = 7 * 24 * 3600
 """Age at which a temporary file of another machine is removed; its process cannot be asked."""
 TEMPORARY = ".*.partial-*"
 """Pattern that matches the names of all temporary files and folders."""
-_in_use: set[str] = set()
+_tokens_in_use: set[str] = set()
 
 
 @contextlib.contextmanager
 def temporary_name(name: str) -> Iterator[str]:
     """Yield a new name for a temporary version of a file, which counts as in use within the block."""
     token = f"{_machine()}{secrets.token_hex(3)}{os.getpid():x}"
-    _in_use.add(token)
+    _tokens_in_use.add(token)
     try:
         yield f".{name}.partial-{token}"
     finally:
-        _in_use.discard(token)
+        _tokens_in_use.discard(token)
 
 
 def remove_leftovers(folder: Path, name: str | None = None) -> None:
     """Remove what killed processes left in a folder: of all outputs, or of the one called `name`."""
     pattern = re.compile(rf"\.{'.+' if name is None else re.escape(name)}\.partial-([0-9a-f]{{8,20}})")
     # Names are matched before paths are made, since this runs for each of the many records in a folder.
-    for match in filter(None, map(pattern.fullmatch, os.listdir(folder))):  # noqa: PTH208
+    for entry in os.listdir(folder):  # noqa: PTH208
+        match = pattern.fullmatch(entry)
+        if match is None:
+            continue
         path = folder / match[0]
         if not path.is_symlink():
             with contextlib.suppress(OSError):
-                if _has_ended(match[1]) or _is_abandoned(path):
+                if _writer_has_ended(match[1]) or _is_abandoned(path):
                     remove(path)
 
 
@@ -59,22 +62,24 @@ def _machine() -> str:
     return hashlib.sha256(os.fsencode(name)).hexdigest()[:6]
 
 
-def _has_ended(token: str) -> bool:
+def _writer_has_ended(token: str) -> bool:
     """Return whether the writer that a token names is known to have ended."""
     machine = token[:6]
-    process = token[12:]
-    if machine != _machine() or not process:
+    hex_pid = token[12:]
+    if machine != _machine() or not hex_pid:
         return False
-    if int(process, 16) == os.getpid():
-        return token not in _in_use
+    if int(hex_pid, 16) == os.getpid():
+        return token not in _tokens_in_use
     import psutil
 
     try:
-        return bool(psutil.Process(int(process, 16)).status() == psutil.STATUS_ZOMBIE)
+        return bool(psutil.Process(int(hex_pid, 16)).status() == psutil.STATUS_ZOMBIE)
     except psutil.Error as error:
         return isinstance(error, psutil.NoSuchProcess)
 
 
 def _is_abandoned(path: Path) -> bool:
-    limit = time.time() - ABANDONED_SECONDS
-    return path.stat().st_mtime < limit and all(file.lstat().st_mtime < limit for file in path.rglob("*"))
+    cutoff_time = time.time() - ABANDONED_SECONDS
+    return path.stat().st_mtime < cutoff_time and all(
+        file.lstat().st_mtime < cutoff_time for file in path.rglob("*")
+    )

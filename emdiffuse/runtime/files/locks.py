@@ -51,8 +51,8 @@ def lock_file(path: Path, purpose: str, wait: bool = False) -> Iterator[bool]:
     """Create a file, `lock` it, and remove it at the end; yield whether the file system has locks."""
     while True:
         with retrying(lambda: path.open("ab")) as file:  # Windows denies access to a file being deleted
-            locked = lock(file, purpose, wait)
-            if locked and not _is_at(file, path):  # the previous holder has removed it
+            locked = lock(file, purpose, wait=wait)
+            if locked and not _is_still_at_path(file, path):  # the previous holder has removed it
                 continue
             try:
                 yield locked
@@ -61,7 +61,7 @@ def lock_file(path: Path, purpose: str, wait: bool = False) -> Iterator[bool]:
             return
 
 
-def _is_at(file: IO[Any], path: Path) -> bool:
+def _is_still_at_path(file: IO[Any], path: Path) -> bool:
     try:
         return os.path.samestat(os.fstat(file.fileno()), path.stat())
     except FileNotFoundError:

@@ -46,7 +46,7 @@ from emdiffuse.runtime.paths import absolute
 from emdiffuse.runtime.progress import progress
 from emdiffuse.runtime.threads import in_order, thread_count
 
-HEADING = (
+MANIFEST_HEADING = (
     "This folder was made by emdiffuse. When it is made again, the following is replaced; what you added "
     "stays, or nothing is replaced."
 )
@@ -59,14 +59,14 @@ BLOCK = 2**24
 """Bytes that are read at once."""
 MAX_READERS = 4
 """Threads that read a file for its checksum; one thread can hash what they read."""
-FEW = 64
+MAX_PARTS_WITHOUT_PROGRESS = 64
 """Number of blocks or files up to which no progress is shown."""
 JSON_FILES = (METADATA, ".zattrs", ".zarray", ".zgroup", "info")
 Part = TypeVar("Part")
 
 
 class Manifest:
-    """What the file or folder at a `path` records about itself; nothing, unless emdiffuse wrote it."""
+    """What a file or folder records about itself; empty unless emdiffuse wrote it."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
@@ -74,7 +74,7 @@ class Manifest:
     @property
     def is_ours(self) -> bool:
         """Whether emdiffuse wrote it, even if it was edited since."""
-        if self.path.is_dir():  # a purge may leave only the later of the two
+        if self.path.is_dir():  # a purge of old files may leave only the newer of the two
             return (self.path / MANIFEST).is_file() or (self.path / KEPT).is_file()
         return self._text is not None
 
@@ -83,8 +83,8 @@ class Manifest:
         """The part of its metadata that says how it was made."""
         if not self.path.is_dir():
             return _CHECKSUM.sub("", self._text or "")
-        if first := min(self.path.glob(SLICES), default=None):
-            return Manifest(first).history
+        if first_slice := min(self.path.glob(SLICES), default=None):
+            return Manifest(first_slice).history
         with suppress(OSError, ValueError):
             files = (self.path / name for name in ("zarr.json", ".zattrs", "info"))
             return "".join(file.read_text(encoding="utf-8") for file in files if file.is_file())
@@ -116,10 +116,10 @@ class Manifest:
     def changed(self) -> Path | None:
         """Return a file that differs from what emdiffuse wrote, if there is any."""
         if self._checksum != NO_CHECKSUM:
-            return None if _checksum_of(self.path, self._checksum) == self._checksum else self.path
-        files = {self.path / name: checksum for name, checksum in self._pieces.items() if checksum}
+            return None if _file_checksum(self.path, self._checksum) == self._checksum else self.path
+            files = {self.path / name: checksum for name, checksum in self._pieces.items() if checksum}
         existing = (file for file in _with_progress(files, self.path) if file.exists())
-        differing = (file for file in existing if _checksum_of(file) != files[file])
+        differing = (file for file in existing if _file_checksum(file) != files[file])
         return next((file for file in differing if not self._is_cut_short(file)), None)
 
     def missing(self) -> Path | None:
@@ -157,6 +157,7 @@ class Manifest:
 
     @cached_property
     def _pieces(self) -> dict[str, str]:
+        """The recorded checksum of each file in a folder, by relative path; "" for metadata."""
         return dict(line.split("\t") for line in self._lines if "\t" in line)
 
 
@@ -173,23 +174,23 @@ def is_marked(folder: Path) -> bool:
 
 def mark(folder: Path, lines: Iterable[str] = ()) -> None:
     """Write the manifest of a folder."""
-    (folder / MANIFEST).write_text("\n".join([HEADING, *lines, ""]), encoding="utf-8")
+    (folder / MANIFEST).write_text("\n".join([MANIFEST_HEADING, *lines, ""]), encoding="utf-8")
 
 
 def seal(path: Path) -> None:
     """Complete the manifest of a finished output, before it gets its final name."""
     if path.is_dir():
-        _seal_folder(path)
+        _write_folder_checksums(path)
         return
-    earlier = Manifest(path)._checksum  # an interrupted call may have sealed it
-    field = f"checksum:{_checksum_of(path, earlier)}; "
+    earlier = Manifest(path)._checksum  # an interrupted call may have written one
+    field = f"checksum:{_file_checksum(path, earlier)}; "
     if true_suffix(path) in HDF5:
         import h5py
 
         with h5py.File(path, "r+") as hdf5:
             hdf5.attrs["manifest"] = field
         return
-    start = _position_of(path, earlier)
+    start = _checksum_position(path, earlier)
     with path.open("r+b") as file:
         file.seek(start)
         file.write(field.encode())
@@ -197,11 +198,11 @@ def seal(path: Path) -> None:
             file.write(zlib.crc32(f"tEXtComment\0{field}".encode()).to_bytes(CRC_BYTES))
 
 
-def _seal_folder(folder: Path) -> None:
+def _write_folder_checksums(folder: Path) -> None:
     lines = nodes(folder)
     for name in _with_progress(sorted(set(_files_in(folder)) - {MANIFEST}), folder):
         is_metadata = name.endswith("zarr.json") or "/." in f"/{name}"
-        lines.append(f"{name}\t{'' if is_metadata else _checksum_of(folder / name)}")
+        lines.append(f"{name}\t{'' if is_metadata else _file_checksum(folder / name)}")
     mark(folder, lines)
 
 
@@ -212,27 +213,31 @@ def _files_in(folder: Path) -> Iterator[str]:
         yield from (prefix + name for name in names)
 
 
-def _checksum_of(file: Path, recorded: str | None = None) -> str:
-    """Return the checksum of a file, leaving out the place in which one is `recorded`."""
+def _file_checksum(file: Path, recorded: str | None = None) -> str:
+    """Return the checksum of a file, skipping the bytes that hold its `recorded` checksum."""
     status = file.stat()
     return _compute_checksum(file, recorded, (status.st_ino, status.st_size, status.st_mtime_ns))
 
 
 @lru_cache(2**18)
 def _compute_checksum(file: Path, recorded: str | None, state: object) -> str:
-    """Read a file once for each `state`, as it is checked both before and after the work on its successor."""
+    """Compute the checksum of a file.
+
+    `state` only serves as a key of the cache, which saves reading an unchanged output both before and after
+    the work on its replacement.
+    """
     checksum = xxhash.xxh3_64()
     is_hdf5 = recorded is not None and true_suffix(file) in HDF5
-    blocks = _dataset_blocks(file) if is_hdf5 else _read_spans(file, _spans_of_file(file, recorded))
+    blocks = _dataset_blocks(file) if is_hdf5 else _read_spans(file, _spans_without_checksum(file, recorded))
     for block in blocks:
         checksum.update(block)
     return checksum.hexdigest()
 
 
-def _spans_of_file(path: Path, recorded: str | None) -> list[range]:
-    """Return the bytes of a file without those of the `recorded` checksum."""
+def _spans_without_checksum(path: Path, recorded: str | None) -> list[range]:
+    """Return the byte ranges of a file, without those of the `recorded` checksum."""
     size = path.stat().st_size
-    if recorded and (position := _position_of(path, recorded)) >= 0:
+    if recorded and (position := _checksum_position(path, recorded)) >= 0:
         return [range(position), range(position + len(UNSEALED) + CRC_BYTES, size)]
     return [range(size)]
 
@@ -240,27 +245,27 @@ def _spans_of_file(path: Path, recorded: str | None) -> list[range]:
 def _dataset_blocks(path: Path) -> Iterator[bytes]:
     """Yield the grid and the stored chunks of the dataset in an HDF5 file.
 
-    The library would read them one by one, and in a single thread, so it only says where they lie.
+    The library would read them one by one, and in a single thread, so it is only asked for their offsets.
     """
     import h5py
 
     spans: list[range] = []
 
-    def add(chunk: Any) -> None:
-        follows = spans and spans[-1].stop == chunk.byte_offset
-        start = spans.pop().start if follows else chunk.byte_offset
+    def add_span(chunk: Any) -> None:
+        is_contiguous = spans and spans[-1].stop == chunk.byte_offset
+        start = spans.pop().start if is_contiguous else chunk.byte_offset
         spans.append(range(start, chunk.byte_offset + chunk.size))
 
     with h5py.File(path) as file, suppress(KeyError, TypeError, RuntimeError):  # the user has replaced it
         data = file["raw"]
         yield from (bytes(data.attrs.get(key, b"")) for key in ("element_size_um", "resolution", "offset"))
         if data.chunks is not None:
-            data.id.chunk_iter(add)
+            data.id.chunk_iter(add_span)
     yield from _read_spans(path, spans)
 
 
 def _read_spans(path: Path, spans: Iterable[range]) -> Iterator[bytes]:
-    """Yield some bytes of a file in blocks, which threads read ahead."""
+    """Yield the given byte ranges of a file in blocks, which threads read ahead."""
 
     def read(block: range) -> bytes:
         with path.open("rb") as file:
@@ -268,18 +273,22 @@ def _read_spans(path: Path, spans: Iterable[range]) -> Iterator[bytes]:
             return file.read(len(block))
 
     blocks = [span[start : start + BLOCK] for span in spans for start in range(0, len(span), BLOCK)]
-    if sum(map(len, blocks)) <= BLOCK:
-        yield from map(read, blocks)
+    if sum(len(block) for block in blocks) <= BLOCK:
+        yield from (read(block) for block in blocks)
         return
     threads = thread_count(MAX_READERS)
     with ThreadPoolExecutor(threads) as pool:
         yield from in_order(pool, read, _with_progress(blocks, path), threads)
 
 
-def _position_of(path: Path, recorded: str) -> int:
+def _checksum_position(path: Path, recorded: str) -> int:
     with path.open("rb") as file, mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as content:
         return content.find(f"checksum:{recorded}; ".encode())
 
 
 def _with_progress(parts: Collection[Part], path: Path) -> Iterable[Part]:
-    return progress(parts, len(parts), f"checksum of {path.name}", "part") if len(parts) > FEW else parts
+    return (
+        progress(parts, len(parts), f"checksum of {path.name}", "part")
+        if len(parts) > MAX_PARTS_WITHOUT_PROGRESS
+        else parts
+    )

@@ -65,14 +65,17 @@ def _remove_folder(folder: Path) -> None:
 
 def discard(folder: Path) -> None:
     """Remove a folder in which other processes may still write: for them, it is gone all at once."""
-    aside = folder.with_name(f"discarded-{secrets.token_hex(4)}")
+    renamed = folder.with_name(f"discarded-{secrets.token_hex(4)}")
     with contextlib.suppress(FileNotFoundError):
-        move(folder, aside, folder)
-    shutil.rmtree(aside, ignore_errors=True)
+        move(folder, renamed, output=folder)
+    shutil.rmtree(renamed, ignore_errors=True)
 
 
 def unused_name(path: Path, tag: str = "", first: int = 2) -> Path:
     """Return the first unused path of ``scan-2.ome.tif``, ``scan-3.ome.tif``, and so on."""
     extension = "".join(path.suffixes[-2:] if path.stem.endswith(".ome") else path.suffixes[-1:])
-    paths = (path.with_name(f"{path.name.removesuffix(extension)}{tag}-{n}{extension}") for n in count(first))
+    paths = (
+        path.with_name(f"{path.name.removesuffix(extension)}{tag}-{number}{extension}")
+        for number in count(first)
+    )
     return next(candidate for candidate in paths if not candidate.exists())

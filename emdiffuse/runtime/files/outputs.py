@@ -1,4 +1,4 @@
-"""The common questions to the rule in `replacing`, and the clearing of a folder that is written in place."""
+"""Check whether a file or folder may be replaced (see `replacing`), and clear an output folder."""
 
 from __future__ import annotations
 
@@ -11,21 +11,24 @@ from emdiffuse.runtime.files.replacing import Origin, Successor, require_replace
 
 
 def require_free(file: Path, inputs: Iterable[Path | str] = (), origin: Origin | None = None) -> None:
-    """Refuse a file that may not be replaced by one that is made from some inputs."""
+    """Raise an error unless a file may be replaced by one that is made from `inputs`."""
     require_replaceable(file, Successor(inputs=inputs, origin=origin))
 
 
 def require_own_folder(folder: Path, inputs: Iterable[Path | str] = ()) -> None:
-    """Refuse a folder that may not be replaced by one that is made from some inputs."""
+    """Raise an error unless a folder may be replaced by one that is made from `inputs`."""
     require_replaceable(folder, Successor(is_folder=True, inputs=inputs))
 
 
 def prepare_output_folder(
     folder: Path, inputs: Iterable[Path | str] = (), grid: Grid | None = None, kept: Collection[Path] = ()
 ) -> Path:
-    """Create or clear an output folder, except for the `kept` paths, and mark it unless a parent is marked.
+    """Create or clear an output folder, and give it a manifest unless a parent has one.
 
-    User additions are kept if `grid` matches the existing images; otherwise they raise `OutputError`.
+    * inputs: paths that the folder must neither be, contain nor lie in.
+    * grid: that of the new images. User additions are kept if it matches the existing images; otherwise they
+      raise `OutputError`.
+    * kept: paths in the folder that are not deleted.
     """
     require_replaceable(folder, Successor(is_folder=True, inputs=inputs, grid=grid or NO_GRID))
     folder.mkdir(parents=True, exist_ok=True)

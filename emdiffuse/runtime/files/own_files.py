@@ -1,10 +1,10 @@
-"""Pass over emdiffuse's own files where a folder or a pattern is read.
+"""Skip emdiffuse's own files when a folder or a pattern is read.
 
 Conventions
 -----------
-* Files whose names differ only in their numbers are a series, which is kept or passed over as a whole. So a
+* Files whose names differ only in their numbers are a series, which is kept or skipped as a whole. So a
   denoised slice may replace its original, and a folder with a single series is listed without opening a file.
-* If emdiffuse wrote everything, the files are wanted, except those that it named after the others.
+* If emdiffuse wrote everything, the files are kept, except those that it named after the others.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ def without_own_files(paths: Sequence[Path], is_own: Callable[[Path], bool] = is
         series[re.sub(r"\d+", "0", path.name)].append(path)
     if len(series) < 2:
         return list(paths)
-    own = {path for files in series.values() if all(map(is_own, files)) for path in files}
+    own = {path for files in series.values() if all(is_own(file) for file in files) for path in files}
     if len(own) == len(paths):
         own = {path for path in paths if DERIVED_NAME.search(path.name)}
     if len(own) in (0, len(paths)):

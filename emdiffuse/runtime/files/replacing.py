@@ -1,11 +1,12 @@
 """The one rule for clearing or replacing a store or a file.
 
-An output gives way only to a successor whose inputs are whole and cover what it covered, or if the user says
-so. `require_replaceable` decides this. Callers describe the `Successor` as far as they know it. They ask
-before the work, to fail early, and again before the exchange, since the user may have been busy meanwhile.
+An output may be replaced only if the inputs of the replacement are complete and cover the same region, or if
+the user allows it. `require_replaceable` decides this. Callers describe the `Successor` as far as they know
+it. They check before the work, to fail early, and again before the exchange, since the user may have changed
+the output meanwhile.
 
-The user speaks through `overwriting`. Outside such a block there is no ``--overwrite`` to advise, and a
-configuration states what is wanted, which may deliberately be a smaller region.
+`overwriting` passes on the option ``--overwrite``. Outside such a block there is no option to advise, and the
+output follows a configuration, which may deliberately ask for a smaller region.
 """
 
 from __future__ import annotations
@@ -30,33 +31,35 @@ _overwrite: ContextVar[bool | None] = ContextVar("overwrite", default=None)
 
 
 class Origin(Protocol):
-    """What a successor is made from; see `writers.stamps`."""
+    """What a replacement is made from; see `writers.stamps`."""
 
     def mismatch(self, history: str) -> str | None:
-        """Return why the output with this history is not an earlier version of the successor."""
+        """Return why the output with this history is not an earlier version of the replacement."""
 
     def lost_files(self, history: str) -> str | None:
-        """Return, as a clause, that the input has lost some files of the output with this history."""
+        """Return a clause for a message if the input has lost files since the output was made."""
 
 
 class Tissue(Protocol):
-    """Where the voxels of a successor lie in its raw data; see `writers.footprints`."""
+    """Where the voxels of a replacement lie in its raw data; see `writers.footprints`."""
 
     def movement_in(self, output: Path, added: Sequence[Path]) -> str | None:
-        """Return how the tissue under what was added to an output would move."""
+        """Describe how the tissue under the user's additions to an output would move; None if it stays."""
 
     def covers(self, output: Path) -> bool:
-        """Return whether the successor shows the whole region that an output shows."""
+        """Return whether the replacement shows the whole region that an output shows."""
 
 
 @dataclass(frozen=True)
 class Successor:
-    """What is known of the file or folder that is to take the place of an output.
+    """What is known of the file or folder that will replace an output.
 
-    * inputs: what it is read from, which it must not replace.
-    * loss: the error that says why its inputs are not whole, if they are not.
-    * grid: that of its images; `NO_GRID` if it has none, or if the output is only deleted.
-    * finished: where it waits, once it is complete.
+    * inputs: the paths that it is read from, which it must not replace.
+    * loss: the error to raise because its inputs are incomplete, if they are.
+    * origin: what it is made from.
+    * grid: the grid of its images; `NO_GRID` if it has none, or if the output is only deleted.
+    * tissue: where its voxels lie in the raw data.
+    * finished: its temporary path, once it is complete.
     """
 
     is_folder: bool = False
@@ -79,20 +82,20 @@ def overwriting(is_allowed: bool) -> Iterator[None]:
 
 
 def may_overwrite() -> bool:
-    """Return whether the user gives up earlier outputs, with all that was added to them."""
+    """Return whether the user allows earlier outputs to be replaced, with all that was added to them."""
     return bool(_overwrite.get())
 
 
 def require_replaceable(output: Path, successor: Successor) -> str | None:
-    """Raise an error with a remedy unless an output may give way to a successor.
+    """Raise an error with a remedy unless an output may be replaced.
 
     If the output must then be kept under another name, as `make_way` does, return the reason.
     """
     require_apart(output, successor.inputs)
     if successor.loss and not may_overwrite():
         raise successor.loss
-    is_taken = _is_folder_taken(output) if successor.is_folder else _is_file_taken(output)
-    if not is_taken or may_overwrite():
+    is_occupied = _is_folder_taken(output) if successor.is_folder else _is_file_taken(output)
+    if not is_occupied or may_overwrite():
         return None
 
     # Others' work must survive.
@@ -100,17 +103,17 @@ def require_replaceable(output: Path, successor: Successor) -> str | None:
     if not successor.is_folder:
         _require_closed(output)
         if not manifest.is_ours:
-            raise _refusal(output, "this file was not written by emdiffuse")
-    _require_room_for_additions(output, successor)
+            raise _refusal_error(output, "this file was not written by emdiffuse")
+    _require_additions_fit(output, successor)
     if file := manifest.changed():
-        raise _refusal(file, "this was changed after emdiffuse wrote it")
+        raise _refusal_error(file, "this was changed after emdiffuse wrote it")
 
-    # The successor must cover what the output covered.
+    # The replacement must cover what the output covered.
     is_configured = _overwrite.get() is None
     is_unfinished = successor.is_folder and not (successor.origin and manifest.history)
     if successor.origin and not is_unfinished:
         if mismatch := successor.origin.mismatch(manifest.history):
-            raise _refusal(output, mismatch)
+            raise _refusal_error(output, mismatch)
         if lost := successor.origin.lost_files(manifest.history):
             if is_configured:  # the project has asked about this when it converted the files
                 return "was made from other raw files"
@@ -123,7 +126,7 @@ def require_replaceable(output: Path, successor: Successor) -> str | None:
 
 
 def make_way(output: Path, successor: Successor) -> None:
-    """Refuse a successor that is about to replace an output, or set the output aside, as the rule demands."""
+    """Check an output just before it is replaced, and keep it under another name if that is required."""
     if reason := require_replaceable(output, successor):
         set_aside(output, why=reason)
 
@@ -131,10 +134,14 @@ def make_way(output: Path, successor: Successor) -> None:
 def set_aside(
     path: Path, how: Callable[[Path, Path], None] = move, why: str = "was made from something else"
 ) -> None:
-    """Keep an earlier output under an unused name, and say where, unless the user gives it up."""
+    """Keep an earlier output under an unused name and report it, unless the user allows overwriting.
+
+    * how: function that moves or copies the output to its new path.
+    * why: the reason for the message, as a clause that follows "the earlier one".
+    """
     if may_overwrite():
         return
-    aside = unused_name(path if path.name else path.resolve(), "-earlier", 1)
+    aside = unused_name(path if path.name else path.resolve(), tag="-earlier", first=1)
     how(path, aside)
     announce("%s: the earlier one %s, and is kept as %s", path, why, aside)
 
@@ -146,7 +153,7 @@ def _is_file_taken(file: Path) -> bool:
 
 
 def _is_folder_taken(folder: Path) -> bool:
-    """Return whether a folder of ours holds any file; refuse anything else that is in its place."""
+    """Return whether a folder of ours holds any file; refuse anything else at its path."""
     if not os.path.lexists(folder):
         return False
     if not folder.is_dir():
@@ -172,34 +179,34 @@ def _require_closed(file: Path) -> None:
         raise InUseError(file)
 
 
-def _require_room_for_additions(output: Path, successor: Successor) -> None:
-    """Refuse a successor in which users' additions would be lost, or would lie on other tissue."""
+def _require_additions_fit(output: Path, successor: Successor) -> None:
+    """Refuse a replacement in which users' additions would be lost, or would lie on other tissue."""
     if not (successor.is_folder or hdf5_additions.is_hdf5(output)):
         return
     find_grid: Callable[[Path], Grid | None] = grid_of if successor.is_folder else hdf5_additions.grid_of
-    old = find_grid(output)
-    new = (find_grid(successor.finished) or NO_GRID) if successor.finished else successor.grid
-    keeps_grid = old is not None and (new is None or old.same(new))
+    old_grid = find_grid(output)
+    new_grid = (find_grid(successor.finished) or NO_GRID) if successor.finished else successor.grid
+    keeps_grid = old_grid is not None and (new_grid is None or old_grid.same(new_grid))
     if (successor.tissue or not keeps_grid) and (added := _additions_to(output)):  # this walks a folder
         if not keeps_grid:
-            raise _misfit(added[0], output)
+            raise _misfit_error(added[0], output)
         if successor.tissue and (movement := successor.tissue.movement_in(output, added)):
-            raise _misfit(added[0], output, f", because {movement}")
+            raise _misfit_error(added[0], output, f", because {movement}")
     finished = successor.finished if successor.is_folder else None
-    if finished and (homeless := first_homeless(output, finished, Manifest(output).nodes)):
-        raise _misfit(homeless, output)
+    if finished and (misfit := first_homeless(output, finished, Manifest(output).nodes)):
+        raise _misfit_error(misfit, output)
 
 
 def _additions_to(output: Path) -> list[Path]:
     return Manifest(output).additions if output.is_dir() else hdf5_additions.additions_of(output)
 
 
-def _refusal(path: Path, problem: str) -> OutputError:
+def _refusal_error(path: Path, problem: str) -> OutputError:
     remedy = "move it" if _overwrite.get() is None else "add `--overwrite` to replace it"
     return OutputError(f"{path}: {problem}; {remedy}, or choose another output")
 
 
-def _misfit(addition: Path, output: Path, because: str = "") -> OutputError:
+def _misfit_error(addition: Path, output: Path, because: str = "") -> OutputError:
     remedy = "move it elsewhere" if _overwrite.get() is None else "move it elsewhere, or add `--overwrite`"
     return OutputError(
         f"{addition}: emdiffuse did not write this, and it does not match the volume that would replace "

@@ -1,7 +1,7 @@
-"""The files that the metadata of a store call for, which a purge of a scratch file system may take.
+"""Find the files of a store that are missing, such as after a purge of a scratch file system.
 
-The metadata stand in for a list in the `manifest`: they name the images and levels, and the shape of each
-level gives its shards. Only the index at the end of each shard is read, and what users added is ignored.
+A store needs no list of files in its `manifest`: its metadata name the images and levels, and the shape of
+each level gives its shards. Only the index at the end of each shard is read, and user additions are ignored.
 """
 
 from __future__ import annotations
@@ -47,12 +47,12 @@ def _lost_shards(array: Path, metadata: dict[str, Any]) -> Iterator[Path]:
     shard_shape = metadata["chunk_grid"]["configuration"]["chunk_shape"]
     sharding = metadata["codecs"][0].get("configuration", {})
     is_indexed = sharding.get("index_location") == "end"
-    chunks = prod(shard_shape) // prod(sharding["chunk_shape"]) if is_indexed else 0
-    counts = (ceil(length / side) for length, side in zip(metadata["shape"], shard_shape, strict=True))
-    for index in product(*map(range, counts)):
+    chunks_per_shard = prod(shard_shape) // prod(sharding["chunk_shape"]) if is_indexed else 0
+    shard_counts = (ceil(length / side) for length, side in zip(metadata["shape"], shard_shape, strict=True))
+    for index in product(*(range(count) for count in shard_counts)):
         shard = array.joinpath("c", *map(str, index))
         try:
-            is_lost = is_shard_cut_short(shard, chunks)
+            is_lost = is_shard_cut_short(shard, chunks_per_shard)
         except (FileNotFoundError, NotADirectoryError):
             is_lost = True
         if is_lost:
@@ -64,12 +64,12 @@ def members_of(metadata: dict[str, Any]) -> set[str]:
     attributes = metadata.get("attributes", {})
     images = attributes.get("ome", {}).get("multiscales", [])
     paths = {level["path"] for image in images for level in image["datasets"]}
-    facts = attributes.get("emdiffuse", {})
-    for field in facts.get("fields", []):
+    store_metadata = attributes.get("emdiffuse", {})
+    for field in store_metadata.get("fields", []):
         moved = (field.get("quality") or {}).get("changed")
         paths |= {f"{field['group']}/{role}" for role in ("moving", "fixed", *(["mask"] if moved else []))}
-    if facts.get("empty"):
+    if store_metadata.get("empty"):
         paths.add("empty")
-    if facts.get("stage") == "patches":
-        paths.update(PATCH_ARRAYS, BLOCK_ARRAYS if facts.get("blocks") else ())
+    if store_metadata.get("stage") == "patches":
+        paths.update(PATCH_ARRAYS, BLOCK_ARRAYS if store_metadata.get("blocks") else ())
     return paths

@@ -17,9 +17,9 @@ from emdiffuse.runtime.progress import silenced
 
 INDEX_ENTRY = struct.Struct("<QQ")
 """The offset and the length of a chunk in the index of a shard."""
-ABSENT_CHUNK = 2**64 - 1
+ABSENT_CHUNK_OFFSET = 2**64 - 1
 CRC_BYTES = 4
-BLOSC_LENGTH = slice(12, 16)
+BLOSC_LENGTH_FIELD = slice(12, 16)
 """The bytes in the header of a Blosc frame that state its length."""
 MRC_HEADER_BYTES = 1024
 MRC_MODE_BYTES = {0: 1, 1: 2, 2: 4, 6: 2, 12: 2}
@@ -34,19 +34,19 @@ def is_cut_short(file: Path) -> bool:
     if not header:
         return True
     if box := _PRECOMPUTED_CHUNK.fullmatch(file.name):
-        x0, x1, y0, y1, z0, z1 = map(int, box.groups())
+        x0, x1, y0, y1, z0, z1 = (int(edge) for edge in box.groups())
         return size % prod((x1 - x0, y1 - y0, z1 - z0)) != 0
     if file.name.isdigit():
-        return size < int.from_bytes(header[BLOSC_LENGTH], "little")
+        return size < int.from_bytes(header[BLOSC_LENGTH_FIELD], "little")
     if is_hdf5(file):
-        return _is_hdf5_cut_short(file)
+        return _is_hdf5_truncated(file)
     if file.suffix == ".mrc":
         return size < _mrc_bytes(header)
-    return file.suffix == ".tif" and _is_tiff_cut_short(file, size)
+    return file.suffix == ".tif" and _is_tiff_truncated(file, size)
 
 
 def is_shard_cut_short(shard: Path, chunks: int) -> bool:
-    """Return whether a shard of Zarr 3 lacks the index of its `chunks`, with which it ends."""
+    """Return whether a Zarr 3 shard lacks a valid index at its end; `chunks` is its number of chunks."""
     index_bytes = chunks * INDEX_ENTRY.size
     with shard.open("rb", buffering=0) as file:
         start = file.seek(0, os.SEEK_END) - index_bytes - CRC_BYTES
@@ -54,10 +54,12 @@ def is_shard_cut_short(shard: Path, chunks: int) -> bool:
             return True
         file.seek(start)
         entries = INDEX_ENTRY.iter_unpack(file.read(index_bytes))
-    return not all(offset < offset + length <= start for offset, length in entries if offset != ABSENT_CHUNK)
+    return not all(
+        offset < offset + length <= start for offset, length in entries if offset != ABSENT_CHUNK_OFFSET
+    )
 
 
-def _is_hdf5_cut_short(file: Path) -> bool:
+def _is_hdf5_truncated(file: Path) -> bool:
     import h5py
 
     try:
@@ -72,11 +74,11 @@ def _mrc_bytes(header: bytes) -> int:
     if len(header) < MRC_HEADER_BYTES:
         return MRC_HEADER_BYTES
     *shape, mode = struct.unpack_from("<4i", header)
-    (extended,) = struct.unpack_from("<i", header, 92)
-    return int(MRC_HEADER_BYTES + extended + prod(shape) * MRC_MODE_BYTES.get(mode, 0))
+    (extended_bytes,) = struct.unpack_from("<i", header, 92)
+    return int(MRC_HEADER_BYTES + extended_bytes + prod(shape) * MRC_MODE_BYTES.get(mode, 0))
 
 
-def _is_tiff_cut_short(file: Path, size: int) -> bool:
+def _is_tiff_truncated(file: Path, size: int) -> bool:
     import tifffile
 
     with (
@@ -84,11 +86,12 @@ def _is_tiff_cut_short(file: Path, size: int) -> bool:
         silenced(),
         tifffile.TiffFile(file) as tif,
     ):
-        last = tif.pages[-1]
-        end = max(map(sum, zip(last.dataoffsets, last.databytecounts, strict=False)), default=size + 1)
+        last_page = tif.pages[-1]
+        segments = zip(last_page.dataoffsets, last_page.databytecounts, strict=False)
+        end = max((offset + length for offset, length in segments), default=size + 1)
         if len(tif.pages) == 1 and tif.imagej_metadata:  # a large stack of ImageJ has only its first page
-            end += (tif.imagej_metadata.get("images", 1) - 1) * last.nbytes
+            end += (tif.imagej_metadata.get("images", 1) - 1) * last_page.nbytes
         tif.filehandle.seek(tif.pages.next_page_offset or 0)
-        ends_chain = tif.filehandle.read(tif.tiff.offsetsize) == bytes(tif.tiff.offsetsize)
-        return bool(end > size or not ends_chain)
+        has_end_marker = tif.filehandle.read(tif.tiff.offsetsize) == bytes(tif.tiff.offsetsize)
+        return bool(end > size or not has_end_marker)
     return True

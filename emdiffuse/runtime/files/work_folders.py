@@ -3,8 +3,8 @@
 Conventions
 -----------
 * The folder lies beside the output, hidden: ``.NAME.restoring``. One process works in it; others wait.
-* It is marked as this program's own from the start. Before it is removed, it gets the file `OBSOLETE`, so
-  that no half-removed store is ever reused.
+* It is marked as this program's own from the start. Before it is removed, it gets the file `OBSOLETE_MARKER`, so
+  that no partly removed store is ever reused.
 """
 
 from __future__ import annotations
@@ -25,7 +25,8 @@ from emdiffuse.runtime.files.outputs import require_own_folder
 from emdiffuse.runtime.paths import absolute
 from emdiffuse.runtime.progress import logger
 
-LOCK, OBSOLETE = "lock", "obsolete"
+LOCK_FILE = "lock"
+OBSOLETE_MARKER = "obsolete"
 
 
 def work_folder(output: Path, activity: str) -> Path:
@@ -62,37 +63,37 @@ def resumed(
     renamed = work.with_name(f"{work.name}-done")  # as earlier versions did before removing it
     if (renamed / MANIFEST).is_file():
         remove(renamed)
-    with _locked(work, activity, output):
-        if (work / OBSOLETE).exists():
+    with _hold_lock(work, activity, output):
+        if (work / OBSOLETE_MARKER).exists():
             _clear(work)
         mark(work)
         try:
             yield work
         except BaseException:
             if not is_resumable(work):
-                _discard(work)
+                _try_to_clear(work)
             raise
-        _discard(work)
+        _try_to_clear(work)
 
 
 def join_work_folder(work: Path) -> Path:
     """Create a work folder that several processes use at once, without its lock, and return it."""
-    _create(work)
+    _create_folder(work)
     if not (work / MANIFEST).is_file():
         mark(work)
     return work
 
 
 @contextmanager
-def _locked(work: Path, activity: str, output: Path) -> Iterator[None]:
+def _hold_lock(work: Path, activity: str, output: Path) -> Iterator[None]:
     """Create a work folder and hold its lock; remove the folder afterwards if it is empty."""
     wait = False
     try:
         with ExitStack() as stack:
             while True:
-                _create(work)
+                _create_folder(work)
                 try:
-                    stack.enter_context(lock_file(work / LOCK, activity, wait))
+                    stack.enter_context(lock_file(work / LOCK_FILE, activity, wait=wait))
                     break
                 except BlockingIOError:
                     logger.warning("another process is %s %s; waiting for it", activity, output)
@@ -105,13 +106,13 @@ def _locked(work: Path, activity: str, output: Path) -> Iterator[None]:
             work.rmdir()
 
 
-def _create(work: Path) -> None:
+def _create_folder(work: Path) -> None:
     """Create a work folder, and refuse a foreign one. Another process may remove it again at any moment."""
     names = set()
     with suppress(FileNotFoundError, NotADirectoryError):
         names = {path.name for path in work.iterdir()}
     broken_link = work.is_symlink() and not work.exists()
-    has_foreign_files = bool(names - {LOCK}) and MANIFEST not in names
+    has_foreign_files = bool(names - {LOCK_FILE}) and MANIFEST not in names
     if work.is_file() or broken_link or has_foreign_files:
         require_own_folder(work)
     work.parent.mkdir(parents=True, exist_ok=True)
@@ -119,7 +120,7 @@ def _create(work: Path) -> None:
         work.mkdir()
 
 
-def _discard(work: Path) -> None:
+def _try_to_clear(work: Path) -> None:
     """Empty a work folder; what another program keeps open is left for the next call."""
     with suppress(PermissionError):
         _clear(work)
@@ -128,9 +129,9 @@ def _discard(work: Path) -> None:
 def _clear(work: Path) -> None:
     """Remove everything but the lock from a work folder, in an order that is safe against a kill."""
     with suppress(OSError):  # on a full disk, removing the files matters more
-        (work / OBSOLETE).touch()
+        (work / OBSOLETE_MARKER).touch()
     for path in work.iterdir():
-        if path.name not in (LOCK, OBSOLETE, MANIFEST):
+        if path.name not in (LOCK_FILE, OBSOLETE_MARKER, MANIFEST):
             remove(path)
-    remove(work / OBSOLETE)
+    remove(work / OBSOLETE_MARKER)
     remove(work / MANIFEST)
