@@ -36,14 +36,14 @@ def export_result(restored: Path, out: Path, format: str, marker: Path) -> None:
     from emdiffuse.evaluation.history import completed_description
     from emdiffuse.writers.export import export_volume  # the workflow need not import the readers
 
-    result = read_link(restored).hash
+    result_hash = read_link(restored).hash
     stamp = export_stamp(restored, [Path(source.path) for source in recorded_sources(restored)])
     manifest = Manifest(out)
     if out.is_file() and manifest.missing():
         set_aside(out, why="is cut short")
     elif stamp.place in manifest.history and not manifest.is_ours:  # a folder that has lost its checksums
         set_aside(out, why="cannot be checked for changes")
-    make_way(out, Successor(VolumeFormat(format).folder, [restored], origin=stamp))
+    make_way(out, Successor(is_folder=VolumeFormat(format).folder, inputs=[restored], origin=stamp))
     export_volume(
         restored,
         out,
@@ -52,7 +52,7 @@ def export_result(restored: Path, out: Path, format: str, marker: Path) -> None:
         input_stamp=stamp,
         description=completed_description(restored),
     )
-    write_atomically(marker, f"{result}\n{format}\n{out}\n")
+    write_atomically(marker, f"{result_hash}\n{format}\n{out}\n")
 
 
 def export_stamp(restored: Path, raw_files: Sequence[Path]) -> Stamp:
@@ -66,28 +66,33 @@ def export_stamp(restored: Path, raw_files: Sequence[Path]) -> Stamp:
 
 def exports_of(results: Path, dataset: str) -> dict[Path, Path]:
     """Return the existing exports of a dataset in any format, each with the path of its result."""
-    found = {}
+    exports = {}
     for format, ending in layout.EXPORT_ENDINGS.items():
         pattern = layout.exported(results, f"{escape(dataset)}*", format)
         for out in pattern.parent.glob(pattern.name):
             label = out.name.removesuffix(ending).removeprefix(dataset)[1:] or DEFAULT_LABEL
             restored = layout.restored(results, dataset, label)
             if export_stamp(restored, []).place in Manifest(out).history:
-                found[out] = restored
-    return found
+                exports[out] = restored
+    return exports
 
 
 def exported_file(marker: Path) -> Path:
-    """Return the file that a marker stands for."""
+    """Return the file that a marker records."""
     return Path(marker.read_text(encoding="utf-8").splitlines()[2])
 
 
 def reason_to_export(restored: Path, out: Path, format: str, marker: Path) -> str | None:
-    """Return why a result must be exported again, or None if its export is up to date."""
-    result, earlier_format, _ = marker.read_text(encoding="utf-8").splitlines()
+    """Return why a result must be exported again, or None if its export is up to date.
+
+    * restored: the store of the result.
+    * out: the path of its export.
+    * marker: the file that records the last export.
+    """
+    result_hash, earlier_format, _ = marker.read_text(encoding="utf-8").splitlines()
     if earlier_format != format:
         return "export changed"
-    if result != read_link(restored).hash:
+    if result_hash != read_link(restored).hash:
         return "its result changed"
     manifest = Manifest(out)
     lost = manifest.missing() if out.is_file() or manifest.is_ours else out
@@ -104,13 +109,14 @@ def unit_notice(config: Config, results: Path) -> str | None:
         return None
     stores = (layout.restored(results, exports[path].dataset, exports[path].label) for path in old)
     remedy = "add `--forcerun export_result`"
-    if not all(map(is_finished, stores)):
+    if not all(is_finished(store) for store in stores):
         copy = old[0].with_stem(f"{old[0].stem}-micron")
         # A dot in the name of a folder would pass for an extension.
         command = ["emdiffuse", "export", str(old[0]), str(copy), "--format", config.export]
         remedy = f"write a copy, as by `{shlex.join(command)}`"
+    names = first_few([str(path) for path in old], LISTED)
     return (
-        f"warning: {first_few(list(map(str, old)), LISTED)}: an earlier version stated the unit nm, with "
+        f"warning: {names}: an earlier version stated the unit nm, with "
         f"which Bio-Formats and OMERO find the slices 1,000 times too far apart; to correct that, {remedy}"
     )
 

@@ -1,7 +1,7 @@
 """The settings with which a project cuts a model's patches; see `patches.published`.
 
 They are needed before the starting model exists, and after the patches have been deleted. So they follow from
-the configuration, and from the record of any training that has begun.
+the configuration, and from the record of any training run that has begun.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from emdiffuse.training.provenance import has_begun
 
 
 def model_to_cut(config: Config, name: str, run: Path) -> Model:
-    """Return the settings of a model in the folder of a `run`, with the keys of its patches settled."""
+    """Return the settings of a model, with those of its patches resolved; `run` is the run's folder."""
     stated = config.model_to_train(name, run)
     if stated.network.architecture != "unet":
         return stated

@@ -5,11 +5,13 @@ from __future__ import annotations
 from typing import NamedTuple
 
 
-class Rule(NamedTuple):
-    """A rule, whose jobs need some CPU seconds to `start`, with Snakemake's own.
+class RuleProfile(NamedTuple):
+    """What the scheduling knows about a rule.
 
-    Its work may be a `part_of` another rule's. A job requests the time of that work (`estimation.costs`), and
-    on its own at least some `minutes`. It requests `megabytes` for each process, unless a plan states them.
+    * start: CPU seconds that a job needs to start, including Snakemake's own.
+    * part_of: the rule whose work this one does a part of, if any.
+    * minutes: least time that an ungrouped job requests; otherwise see `estimation.costs`.
+    * megabytes: memory that each process requests, unless a plan states it.
     """
 
     start: float = 5
@@ -23,31 +25,32 @@ class Incomplete(str):
 
 
 RULES = {
-    "convert": Rule(part_of="acquire"),
-    "acquire": Rule(),
-    "keep_every": Rule(),
-    "degrade": Rule(),
-    "motion": Rule(part_of="register"),
-    "displacements": Rule(part_of="register"),
-    "align": Rule(part_of="register"),
-    "register": Rule(),
-    "split_pairs": Rule(),
-    "import_weights": Rule(minutes=30),
-    "patches": Rule(minutes=240),
-    "train": Rule(18, megabytes=6000),
-    "calibrate": Rule(),
-    "decide": Rule(megabytes=1000),
-    "plan": Rule(megabytes=1000),
-    "restore": Rule(8),
-    "stitch": Rule(),
-    "pyramid": Rule(),
-    "export_result": Rule(),
-    "check": Rule(10),
-    "baselines": Rule(),
-    "evaluate": Rule(),
-    "report": Rule(minutes=60),
+    "convert": RuleProfile(part_of="acquire"),
+    "acquire": RuleProfile(),
+    "keep_every": RuleProfile(),
+    "degrade": RuleProfile(),
+    "motion": RuleProfile(part_of="register"),
+    "displacements": RuleProfile(part_of="register"),
+    "align": RuleProfile(part_of="register"),
+    "register": RuleProfile(),
+    "split_pairs": RuleProfile(),
+    "import_weights": RuleProfile(minutes=30),
+    "patches": RuleProfile(minutes=240),
+    "train": RuleProfile(start=18, megabytes=6000),
+    "calibrate": RuleProfile(),
+    "decide": RuleProfile(megabytes=1000),
+    "plan": RuleProfile(megabytes=1000),
+    "restore": RuleProfile(start=8),
+    "stitch": RuleProfile(),
+    "pyramid": RuleProfile(),
+    "export_result": RuleProfile(),
+    "check": RuleProfile(start=10),
+    "baselines": RuleProfile(),
+    "evaluate": RuleProfile(),
+    "report": RuleProfile(minutes=60),
 }
 """In the order of the pipeline."""
 PARTS = {name: rule.part_of for name, rule in RULES.items() if rule.part_of}
+"""The rules that do a part of another rule's work, each with that other rule."""
 INTERMEDIATE = ("acquire", "keep_every", "degrade", "register", "split_pairs", "patches", *PARTS)
 """The rules whose stores may be deleted once the results are finished."""

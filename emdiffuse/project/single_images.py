@@ -14,9 +14,9 @@ from emdiffuse.readers import open_source
 from emdiffuse.runtime.errors import EmdiffuseError
 from emdiffuse.runtime.progress import silenced
 
-LARGEST_PACKED = 2**26
+MAX_COMPRESSED_BYTES = 2**26
 """Bytes of a compressed file above which it is taken for a volume, as it is unpacked to be opened."""
-OF_THE_INSTRUMENT = {"instrument", "slice_thickness", "alignment"}
+INSTRUMENT_KEYS = {"instrument", "slice_thickness", "alignment"}
 """Keys that a sheet may give to all its rows, and that mean nothing for one image."""
 
 
@@ -33,7 +33,7 @@ def is_single_image(name: str, dataset: Dataset, folder: Path) -> bool:
     if earlier_depth > 1 or source.remote or may_be_series:
         return earlier_depth == 1 and not source.exists
     with suppress(EmdiffuseError, OSError), silenced():  # its job reports what is wrong with a file
-        if path.suffix.lower() in PACKED and path.stat().st_size > LARGEST_PACKED:
+        if path.suffix.lower() in PACKED and path.stat().st_size > MAX_COMPRESSED_BYTES:
             return False
         channel = 0 if dataset.channel == ALL_CHANNELS else dataset.channel
         reading = dataset.reading.but(channel=channel, damage_mask=None, missing_chunks="fill")
@@ -43,7 +43,7 @@ def is_single_image(name: str, dataset: Dataset, folder: Path) -> bool:
 
 def as_image(dataset: Dataset) -> Dataset:
     """Return a dataset as if its entry said that it is an image."""
-    keys = {key: getattr(dataset, key) for key in dataset.model_fields_set - OF_THE_INSTRUMENT}
+    keys = {key: getattr(dataset, key) for key in dataset.model_fields_set - INSTRUMENT_KEYS}
     return parse(Dataset, keys | {"images": True})
 
 

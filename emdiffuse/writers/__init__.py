@@ -195,7 +195,7 @@ def _open_work_folder(path: Path, image: OutputImage, identity: str) -> Iterator
 
 
 def _is_worth_resuming(error: Exception) -> bool:
-    """Return whether the same call may succeed later; if the output is in use, the result is already saved."""
+    """Return whether the same call may succeed later; if the output is in use, the result was saved."""
     return is_io_error(error) and not isinstance(error, InUseError)
 
 

@@ -96,8 +96,8 @@ class Footprint:
         return bool(((start <= earlier_start + rounding) & (stop >= earlier_stop - rounding)).all())
 
     def movement(self, new: Footprint, added: Sequence[Path] = ()) -> str | None:
-        """Describe how the tissue, or only that under the additions, moves in a new image; None if it stays."""
-        return self._other_slices(new) or self.displacement(new, added)
+        """Describe how the tissue, or only that under the additions, moves in a new image, if it does."""
+        return self._describe_slice_changes(new) or self.displacement(new, added)
 
     def displacement(self, new: Footprint, added: Sequence[Path] = ()) -> str | None:
         """Describe how a new image takes its voxels from other raw positions; None if it does not."""
@@ -106,9 +106,8 @@ class Footprint:
             return None
         if self.placement is None and self.files:  # a store of a version that recorded none
             return None
-        unmoved = Placement(
-            raw=any_placement.grids[-1]
-        )  # an export on the grid of its raw data records nothing
+        # An export on the grid of its raw data records no placement.
+        unmoved = Placement(raw=any_placement.grids[-1])
         before = self.placement or unmoved
         after = new.placement or unmoved
 
@@ -129,7 +128,7 @@ class Footprint:
                 return f"the tissue of slice {z} would move by {shift:.1f} pixels"
         return None
 
-    def _other_slices(self, new: Footprint) -> str | None:
+    def _describe_slice_changes(self, new: Footprint) -> str | None:
         """Describe how the input slices were reordered or exchanged in a new image; None if they were not."""
         records = [(self.files, new.files), (self.pixels, new.pixels)]
         records = [(before, after) for before, after in records if before and after]
@@ -159,7 +158,7 @@ def require_same_tissue(old: Path, new: Path) -> None:
 
 
 def _read_placement(output: Path) -> Placement | None:
-    """Return what an output records of its position in the raw data, or else its shape; None if unreadable."""
+    """Return the recorded position of an output in the raw data, or else its shape; None if unreadable."""
     if output.suffix == ".json":  # the transforms of a stack
         content = json_or_empty(output)
         shape = (len(content.get("slices", ())), content.get("height"), content.get("width"))

@@ -93,7 +93,7 @@ def _create_uncompressed(path: Path, image: OutputImage) -> None:
 
 
 def _is_resumable(path: Path) -> bool:
-    """Return whether a partial file is intact; it may not be if the library was stopped while adding to it."""
+    """Return whether a partial file is intact; stopping the library during a write can damage it."""
     try:
         with h5py.File(path) as file:
             return not added_names(file)
@@ -104,7 +104,7 @@ def _is_resumable(path: Path) -> bool:
 
 
 class _ChunkWriter:
-    """Writes the uncompressed chunks of an HDF5 file. If `durable` is set, each write waits for the disk."""
+    """Writes the uncompressed chunks of an HDF5 file. If `durable` is set, writes wait for the disk."""
 
     def __init__(self, path: Path, durable: bool) -> None:
         self.path = path
@@ -114,9 +114,9 @@ class _ChunkWriter:
             self.shape = data.chunks
             self.dtype = data.dtype
             self.offsets = np.zeros(grid_shape(data.shape, self.shape), np.int64)
-            data.id.chunk_iter(self._note_offset)
+            data.id.chunk_iter(self._record_offset)
 
-    def _note_offset(self, chunk: Any) -> None:
+    def _record_offset(self, chunk: Any) -> None:
         z, y, x = chunk.chunk_offset
         depth, rows, columns = self.shape
         self.offsets[z // depth, y // rows, x // columns] = chunk.byte_offset
@@ -132,13 +132,15 @@ class _ChunkWriter:
                 skipped_bytes = (first - layer * depth) * rows * columns * self.dtype.itemsize
                 for top in range(0, slab.shape[1], rows):
                     offsets = self.offsets[layer, (band_rows.start + top) // rows] + skipped_bytes
-                    for offset, chunk in zip(offsets, self._cut(slab[:, top : top + rows]), strict=True):
+                    for offset, chunk in zip(
+                        offsets, self._split_into_chunks(slab[:, top : top + rows]), strict=True
+                    ):
                         file.seek(offset)
                         file.write(chunk.data)
             if self.durable:
                 flush_to_disk(file)
 
-    def _cut(self, strip: NDArray[Any]) -> NDArray[Any]:
+    def _split_into_chunks(self, strip: NDArray[Any]) -> NDArray[Any]:
         """Cut a row of chunks (z, y, x) into contiguous ones (chunk, z, y, x), padded with zeros."""
         _, rows, columns = self.shape
         depth, height, width = strip.shape

@@ -75,7 +75,7 @@ def write_tiff(path: Path, image: OutputImage, destination: Path, journal: Journ
         )
         return
     begin_file(path, layout.create, journal)
-    layout.fill(layout.places_in(path), destination, journal)
+    layout.fill(layout.slice_locations(path), destination, journal)
 
 
 def write_slices(folder: Path, image: OutputImage, destination: Path) -> None:
@@ -100,7 +100,7 @@ def write_slices(folder: Path, image: OutputImage, destination: Path) -> None:
         path = folder / f"slice_{z:0{max(len(str(depth - 1)), 4)}}.tif"
         layout = _TiffLayout(slice_image, path)
         layout.create(path)
-        locations += layout.places_in(path)
+        locations += layout.slice_locations(path)
     _TiffLayout(image, destination).fill(locations, destination, NO_JOURNAL)
 
 
@@ -141,7 +141,7 @@ class _TiffLayout:
                 **options,
             )
 
-    def places_in(self, path: Path) -> list[Place]:
+    def slice_locations(self, path: Path) -> list[Place]:
         """Return the locations of the uncompressed slices in a file; they follow each other."""
         with tifffile.TiffFile(path) as tif:
             start = tif.pages.first.dataoffsets[0]

@@ -25,10 +25,12 @@ from emdiffuse.runtime.slurm.trials import Trials
 
 @dataclass(frozen=True)
 class Cluster:
-    """SLURM partitions, the user's time limits in them and the account, None where unknown.
+    """The SLURM settings for a profile; None where they are unknown.
 
-    `gpu` is whether the cluster has GPUs, and `cores_per_gpu` how many cores its nodes have for each.
-    A partition is "" if the site chooses it.
+    * partition, gpu_partition: for jobs without and with a GPU; "" if the site chooses the partition.
+    * gpu: whether the cluster has GPUs.
+    * minutes, gpu_minutes: the user's time limits in the two partitions.
+    * cores_per_gpu: how many cores its nodes have for each GPU.
     """
 
     partition: str | None = None
@@ -46,35 +48,38 @@ def complete_cluster(given: Cluster, ask: Callable[[str, str], str] | None) -> C
     if not site.partitions:
         return given
     trials = Trials()
-    common = Request(account=given.account or "").with_login_defaults()
-    plain = replace(common, partition=given.partition or "")
-    with_gpu = replace(common, partition=given.gpu_partition or "", gpus=1)
+    base_request = Request(account=given.account or "").with_login_defaults()
+    cpu_request = replace(base_request, partition=given.partition or "")
+    gpu_request = replace(base_request, partition=given.gpu_partition or "", gpus=1)
     if given.partition or given.account:
-        _check_option(site, trials, plain, "--partition")
+        _check_option(site, trials, cpu_request, "--partition")
     if given.gpu_partition:
-        _check_option(site, trials, with_gpu, "--gpu-partition")
-    if given.partition:  # who gives the options wants no questions
+        _check_option(site, trials, gpu_request, "--gpu-partition")
+    if given.partition:  # a user who gives the options expects no questions
         ask = None
-    plain = _choose(site, trials, plain, "--partition", ask)
-    with_gpu = _choose(site, trials, with_gpu, "--gpu-partition", ask)
-    if not plain.partition:  # the workflow says why, if the project is ever run on this cluster
+    cpu_request = _choose_partition(site, trials, cpu_request, "--partition", ask)
+    gpu_request = _choose_partition(site, trials, gpu_request, "--gpu-partition", ask)
+    if not cpu_request.partition:  # the workflow says why, if the project is ever run on this cluster
         return given
     account = given.account
-    if plain.account != common.account:
-        account = plain.account
+    if cpu_request.account != base_request.account:
+        account = cpu_request.account
     cluster = Cluster(
-        plain.named_partition, account=account, gpu=False, minutes=most_minutes(granted(site, plain))
+        cpu_request.named_partition,
+        account=account,
+        gpu=False,
+        minutes=most_minutes(granted(site, cpu_request)),
     )
-    if not with_gpu.partition:
+    if not gpu_request.partition:
         if any(partition.gpu_models for partition in site.partitions.values()):
             logger.warning("on SLURM, no partition with GPUs is open to this account; see `emdiffuse doctor`")
         return cluster
     return replace(
         cluster,
-        gpu_partition=with_gpu.named_partition,
+        gpu_partition=gpu_request.named_partition,
         gpu=True,
-        gpu_minutes=most_minutes(granted(site, with_gpu)),
-        cores_per_gpu=cores_per_gpu(site, with_gpu),
+        gpu_minutes=most_minutes(granted(site, gpu_request)),
+        cores_per_gpu=cores_per_gpu(site, gpu_request),
     )
 
 
@@ -112,7 +117,7 @@ def _check_option(site: Site, trials: Trials, request: Request, option: str) -> 
     logger.warning("%s", message)
 
 
-def _choose(
+def _choose_partition(
     site: Site, trials: Trials, request: Request, option: str, ask: Callable[[str, str], str] | None
 ) -> Request:
     """Complete a request, and say or ask which partition it gets."""

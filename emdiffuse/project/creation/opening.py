@@ -17,7 +17,15 @@ from emdiffuse.runtime.errors import ConfigError, DataError
 
 @dataclass(frozen=True)
 class Opening:
-    """The options that concern a source. On a `canvas`, its slices may differ in size."""
+    """The options of `init` that concern a source.
+
+    * repair: whether missing or unreadable slices are accepted.
+    * override: whether `size` may contradict the voxel size in the files.
+    * factor: the anisotropy factor, instead of a `size`.
+    * size: the voxel size (z, y, x) in nanometers.
+    * canvas: whether slices may differ in size, and are then placed on a common canvas.
+    * images: whether the slices are separate images.
+    """
 
     reading: Reading = AS_STORED
     repair: bool = False
@@ -33,7 +41,7 @@ class Opening:
         return open_combined(path, self.reading, self.repair, canvas=self.canvas)
 
     def size_of(self, source: Source, is_volume: bool) -> Size:
-        """Return what the options and a source say about its voxel size, which must agree."""
+        """Return the voxel size from the options and the source, which must agree."""
         z, y, x = with_sides_of_file(self.size, source.voxel_size)
         if self.factor and is_volume:
             if self.size:

@@ -17,9 +17,9 @@ from emdiffuse.runtime.progress import logger
 from emdiffuse.training.recipes import Device, disturbances_of, fine_tuning, from_noisy_images, within_budget
 from emdiffuse.training.starting_model import network_like
 
-SIDES = (128, 64, 48, 32, 16)
+CANDIDATE_PATCH_SIZES = (128, 64, 48, 32, 16)
 """Sides of the patches that are tried on a small volume, in pixels."""
-SMALLEST_PATCH = 32
+MIN_PATCH_SIZE = 32
 """Side of the patches of the narrowest data, in pixels."""
 
 
@@ -29,7 +29,7 @@ def with_recipe(proposal: Proposal, wish: Wish, device: Device) -> Proposal:
     assert isinstance(model, ModelToTrain)
     start = wish.start.path if wish.start else shipped_model_for(model.task)
     if wish.recipe == "published":
-        keys = _published(proposal, model, wish)
+        keys = _published_recipe(proposal, model, wish)
     elif model.noisy:
         keys = from_noisy_images(
             start if wish.start or wish.recipe else None, device, min(smallest_shape(proposal)[1:])
@@ -51,11 +51,12 @@ def fine_tuned(proposal: Proposal, model: ModelToTrain, start: str, device: Devi
     keys: dict[str, Any] = fine_tuning(model.task, start, device, side)
     patches = keys["patches"]
     if model.task == "vemdiffuse-i" and side < patches["size"]:
-        patches["size"] = SMALLEST_PATCH
+        patches["size"] = MIN_PATCH_SIZE
     if not (model.factors and proposal.restored):
         return keys
     thicknesses = [data.slice_thickness for data in proposal.restored]
-    thin, thick = min(thicknesses), max(thicknesses)
+    thin = min(thicknesses)
+    thick = max(thicknesses)
     if model.task == "vemdiffuse-a":
         factor = max(model.factors)
         patches["size"] = fitting_size(Patches(**patches), shape, factor, gap_length(factor, thick))
@@ -74,14 +75,14 @@ def smallest_shape(proposal: Proposal) -> tuple[int, int, int]:
 def fitting_size(patches: Patches, shape: Sequence[int], margin: int, fewest_rows: int = 0) -> int:
     """Return the largest size, up to that of `patches`, that fits beside the held-out rows of a volume."""
     _, height, width = shape
-    for size in SIDES:
+    for size in CANDIDATE_PATCH_SIZES:
         rows, _ = training_length(height, patches.validation, max(fewest_rows, size), margin)
         if size <= min(patches.size, rows, width):
             break
     return size
 
 
-def _published(proposal: Proposal, model: ModelToTrain, wish: Wish) -> dict[str, Any]:
+def _published_recipe(proposal: Proposal, model: ModelToTrain, wish: Wish) -> dict[str, Any]:
     """Return the recipe of the paper, with the keys that a user is likely to change."""
     if model.noisy:
         raise ConfigError(
@@ -95,13 +96,16 @@ def _published(proposal: Proposal, model: ModelToTrain, wish: Wish) -> dict[str,
                 f"{data.ratio:.4g}; round the slice spacing in `--voxel-size`, or use `--recipe fine-tune`"
             )
     training = {key: PUBLISHED["training"][key] for key in ("steps", "batch", "validate_every")}
-    keys: dict[str, Any] = {"recipe": "published", "patches": {"size": _published_size(proposal, model)}}
+    keys: dict[str, Any] = {
+        "recipe": "published",
+        "patches": {"size": _published_patch_size(proposal, model)},
+    }
     if wish.start:
         keys["network"] = network_like(wish.start.path)
     return keys | {"training": training}
 
 
-def _published_size(proposal: Proposal, model: ModelToTrain) -> int:
+def _published_patch_size(proposal: Proposal, model: ModelToTrain) -> int:
     """Halve the published size of a patch until the data have room for it, and for a validation patch."""
     room: list[float] = []
     for data in proposal.sources:
@@ -111,7 +115,7 @@ def _published_size(proposal: Proposal, model: ModelToTrain) -> int:
     if any(data.kind == "pairs" for data in proposal.training):  # registration masks their edges
         room = [0.9 * side for side in room]
     size: int = PUBLISHED["patches"]["size"]
-    while size > max(min(room), SMALLEST_PATCH):
+    while size > max(min(room), MIN_PATCH_SIZE):
         size //= 2
     if size < PUBLISHED["patches"]["size"]:
         logger.warning("the images are too small for the published patches, so these have %d pixels", size)

@@ -32,10 +32,10 @@ from emdiffuse.runtime.system import as_posix
 from emdiffuse.runtime.wording import first_few, plural
 
 Kind = Literal["volume", "images", "pairs"]
-UNKNOWN: Size = (None, None, None)
+UNKNOWN_VOXEL_SIZE: Size = (None, None, None)
 MIN_SPECIMENS = 3
 """Number of specimens from which whole ones can be spared for testing."""
-MOST_SUBFOLDERS = 20
+MAX_SUBFOLDERS = 20
 """Number of subfolders up to which each is checked for pairs of another scale."""
 
 
@@ -43,7 +43,7 @@ MOST_SUBFOLDERS = 20
 class PairsKeys:
     """The keys of `pairs` in the configuration, apart from `roles`, that a folder needs.
 
-    `only` selects the pairs of one kind, and `scale` is stated if the images do not tell it.
+    `only` selects the pairs of one kind, and `scale` is stated if the images do not reveal it.
     """
 
     scans: tuple[str, ...] | None = None
@@ -56,13 +56,19 @@ class PairsKeys:
 class RawData:
     """The data found at a path.
 
-    `source` is the path for the configuration, `typed_path` the one for messages. For pairs, `shape` is their
-    number followed by the shape of a clean image, and `scale` the ratio of the two pixel sizes. `stretched`
-    pixels will be made square. `size` is a placeholder unless `sized`. `thickness` is a fraction of
-    the slice spacing. `groups` lists, for each specimen or field, the names that select its pairs, and
-    `own_test` those that the owner keeps for testing. `first_scans` are the files of the first repeated scan.
-    `alignment` is the method for the configuration, if the default would not do. `further_keys` are those
-    for the options in `opening`.
+    * typed_path: the path as the user gave it, for messages.
+    * found: the result of `acquisition.discovery`.
+    * source: the path for the configuration.
+    * shape: (z, y, x); for pairs, their number followed by the shape of a clean image.
+    * size: the voxel size; only a placeholder unless `sized` is set.
+    * scale: for pairs, the ratio of the two pixel sizes.
+    * stretched: whether the pixels are rectangular, and will be made square.
+    * thickness: that of a slice, as a fraction of the slice spacing.
+    * groups: for each specimen or field, the names that select its pairs.
+    * alignment: the method for the configuration, if the default would not do.
+    * own_test: the names that select the pairs which the owner keeps for testing.
+    * first_scans: the files of the first of some repeated scans.
+    * further_keys: the configuration keys for the options in `opening`.
     """
 
     typed_path: str
@@ -72,7 +78,7 @@ class RawData:
     kind: Kind
     shape: tuple[int, int, int]
     dtype: str
-    size: Size = UNKNOWN
+    size: Size = UNKNOWN_VOXEL_SIZE
     scale: int = 1
     stretched: bool = False
     thickness: float | None = None
@@ -113,7 +119,7 @@ class RawData:
 
     @property
     def anisotropic(self) -> bool:
-        """Whether this is a volume whose voxels are no cubes."""
+        """Whether this is a volume whose voxels are not cubes."""
         return self.kind == "volume" and not self.isotropic
 
     def __str__(self) -> str:
@@ -128,18 +134,22 @@ class RawData:
         return f"{self.typed_path}: {description} {y} x {x} pixels, {self.dtype}{size}"
 
 
-def survey(found: Input, folder: Path, opening: Opening = PLAINLY) -> list[RawData]:
+def survey(dataset_input: Input, folder: Path, opening: Opening = PLAINLY) -> list[RawData]:
     """Describe a dataset, or each kind of pairs in it; sources are made relative to the workflow `folder`."""
-    if not found.pairs:
-        return [_describe(found, found.opened or opening.open(found.source), folder, opening)]
-    pairs = _describe_kinds(Path(found.source), folder, found.pairs)
+    if not dataset_input.pairs:
+        return [
+            _describe_source(
+                dataset_input, dataset_input.opened or opening.open(dataset_input.source), folder, opening
+            )
+        ]
+    pairs = _describe_kinds(Path(dataset_input.source), folder, dataset_input.pairs)
     return [
         replace(data, size=with_sides_of_file(opening.size, data.size), opening=opening) for data in pairs
     ]
 
 
-def _describe(found: Input, source: Source, folder: Path, opening: Opening) -> RawData:
-    path = found.source
+def _describe_source(dataset_input: Input, source: Source, folder: Path, opening: Opening) -> RawData:
+    path = dataset_input.source
     is_volume = source.shape[0] > 1 and not opening.images
     kind: Kind = "volume" if is_volume else "images"
     size = opening.size_of(source, is_volume)
@@ -147,7 +157,14 @@ def _describe(found: Input, source: Source, folder: Path, opening: Opening) -> R
     for key in keys.keys() & {"damage_mask", "tissue_mask"}:
         keys[key] = as_given(keys[key], folder)
     data = RawData(
-        path, found, _name(path), as_given(path, folder), kind, source.shape, source.dtype.name, size
+        path,
+        dataset_input,
+        _dataset_name(path),
+        as_given(path, folder),
+        kind,
+        source.shape,
+        source.dtype.name,
+        size,
     )
     return replace(data, opening=opening, further_keys=keys)
 
@@ -181,7 +198,7 @@ def _divide_by_scale(directory: Path, listing: PairListing) -> list[tuple[PairLi
     whole = [(listing, PairsKeys(scans=listing.scans))]
     examples = {pair.name.partition("/")[0]: pair for pair in listing.pairs}
     in_subfolders = all((directory / name).is_dir() for name in examples)
-    if listing.scans or not in_subfolders or len(examples) > MOST_SUBFOLDERS:
+    if listing.scans or not in_subfolders or len(examples) > MAX_SUBFOLDERS:
         return whole
     subfolders = defaultdict(list)
     for name, pair in examples.items():
@@ -196,13 +213,18 @@ def _divide_by_scale(directory: Path, listing: PairListing) -> list[tuple[PairLi
 def describe_pairs(
     directory: Path, folder: Path, listing: PairListing, keys: PairsKeys, reading: Reading = AS_STORED
 ) -> RawData:
-    """Return the dataset for pairs of one kind."""
+    """Return the dataset for pairs of one kind.
+
+    * directory: the folder that holds the pairs.
+    * folder: the workflow folder, to which the source is made relative.
+    """
     path = str(directory)
     typical = typical_pair(listing, reading)
     _, target = typical.at_scale(typical.scale, reading.crop)
     if typical.scale > 2:
         keys = replace(keys, scale=typical.scale)
 
+    # Find the pairs whose names reserve them for testing.
     names = [pair.name for pair in listing.pairs]
     marks = kept_for_testing([*names, *listing.alone])
     own_test = tuple(dict.fromkeys(marks[name] for name in names if name in marks))
@@ -219,12 +241,12 @@ def describe_pairs(
     return RawData(
         typed_path=path,
         found=Input.at(path),
-        name=_name(path),
+        name=_dataset_name(path),
         source=as_given(path, folder),
         kind="pairs",
         shape=(len(listing.pairs), *target.shape),
         dtype=target.dtype.name,
-        size=typical.sources[1].voxel_size or UNKNOWN,
+        size=typical.sources[1].voxel_size or UNKNOWN_VOXEL_SIZE,
         scale=typical.scale,
         groups=_independent_groups(listing.pairs),
         roles=listing.roles,
@@ -242,10 +264,10 @@ def _independent_groups(pairs: Sequence[Pair]) -> tuple[tuple[str, ...], ...]:
     fields: dict[str, list[str]] = {}
     for pair in pairs:
         fields.setdefault(pair.field, []).append(pair.name)
-    return tuple(map(tuple, fields.values()))
+    return tuple(tuple(names) for names in fields.values())
 
 
-def _name(path: str) -> str:
+def _dataset_name(path: str) -> str:
     """Return a name for a dataset: that of the file, made valid."""
     source = parse_source(path)
     # an array within a file is named after the array; any other colon is part of a name
@@ -266,33 +288,35 @@ def as_given(path: str, folder: Path) -> str:
     if source.remote or not source.exists:
         return path
     target = Path(source.path).absolute()
-    home = folder.absolute()
-    beside = target.is_relative_to(home.parent) and home.parent != Path(home.anchor)
-    if (Path(source.path).is_absolute() and not beside) or target.drive != home.drive:
+    project_folder = folder.absolute()
+    is_nearby = target.is_relative_to(project_folder.parent) and project_folder.parent != Path(
+        project_folder.anchor
+    )
+    if (Path(source.path).is_absolute() and not is_nearby) or target.drive != project_folder.drive:
         return path
-    relative = os.path.relpath(target, home)
+    relative = os.path.relpath(target, project_folder)
     # `..` leads elsewhere if the workflow folder is itself a link
-    resolves = os.path.realpath(home / relative) == os.path.realpath(target)
+    resolves = os.path.realpath(project_folder / relative) == os.path.realpath(target)
     return path.replace(source.path, as_posix(relative) if resolves else str(target), 1)
 
 
 def with_unique_names(datasets: Sequence[RawData]) -> list[RawData]:
     """Put the subfolders of each dataset before its name, and number the names that are still the same."""
-    found = [data.found for data in datasets]
-    found = with_distinct_names(found, [[_full_name(data.found, data.name)] for data in datasets])
+    inputs = [data.found for data in datasets]
+    inputs = with_distinct_names(inputs, [[_full_name(data.found, data.name)] for data in datasets])
     names: set[str] = set()
     renamed = []
-    for data, place in zip(datasets, found, strict=True):
-        name = stem = _full_name(place, data.name)
+    for data, dataset_input in zip(datasets, inputs, strict=True):
+        name = stem = _full_name(dataset_input, data.name)
         number = 2
         while name.casefold() in names:
             name = f"{stem}_{number}"
-            number = number + 1
+            number += 1
         names.add(name.casefold())
         renamed.append(replace(data, name=name))
     return renamed
 
 
-def _full_name(found: Input, name: str) -> str:
-    subfolders = found.subfolders()
+def _full_name(dataset_input: Input, name: str) -> str:
+    subfolders = dataset_input.subfolders()
     return allowed_name("_".join([*subfolders, name])) if subfolders else name

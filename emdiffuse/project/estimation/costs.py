@@ -22,9 +22,12 @@ BLOCK_OVERLAP = 1.4
 
 
 class Size(NamedTuple):
-    """The `items` (slices, patches or restorations) and `voxels` that a stage reads, and those it restores.
+    """The size of a stage's work.
 
-    `network` is the time that this takes in the networks.
+    * items: number of slices, patches or restorations that it reads.
+    * voxels: number of voxels that it reads.
+    * restored: number of restored voxels.
+    * network: seconds spent in the networks.
     """
 
     items: float = 0
@@ -33,10 +36,13 @@ class Size(NamedTuple):
     network: float = 0
 
 
-class Rate(NamedTuple):
-    """Nanoseconds per `voxel` that is read and per `restored` one, and seconds per `item`.
+class WorkRate(NamedTuple):
+    """The cost of a kind of work on one core.
 
-    The work stops growing at `most` voxels.
+    * voxel: nanoseconds per voxel that is read.
+    * restored: nanoseconds per restored voxel.
+    * item: seconds per item.
+    * most: number of voxels at which the work stops growing.
     """
 
     voxel: float = 0
@@ -47,34 +53,36 @@ class Rate(NamedTuple):
 
 RATES = {
     # The jobs of the benchmarks, whose `register` is `motion` and `align` together.
-    "acquire": Rate(130, item=0.05),
-    "motion": Rate(50, item=0.05),
-    "align": Rate(240, item=0.02),
-    "restore": Rate(120, 33),
-    "stitch": Rate(30, 6),
-    "export_result": Rate(restored=6),
-    # Rough figures, from single runs.
-    "network": Rate(4000),  # one evaluation of a shipped network, per pixel of its input
-    "keep_every": Rate(100),
-    "degrade": Rate(400, item=0.03),
-    "split_pairs": Rate(500, item=1),
-    "flow": Rate(10_000, item=3),  # registering pairs
-    "check_alignment": Rate(70, item=0.002, most=2**30),
-    "record": Rate(100),  # of an input that has none yet
-    "finish": Rate(6),  # what the workers of a dataset have done
-    "patches": Rate(10, item=0.003),
-    "plan": Rate(restored=0.3),  # 5 ms for each shard, on a network file system
-    "pyramid": Rate(restored=0.3),
-    "calibrate": Rate(restored=250, most=SAMPLED_VOXELS),
-    "baselines": Rate(restored=7000, most=SAMPLED_VOXELS),
-    "evaluate": Rate(restored=2200, most=SAMPLED_VOXELS),
-    "report": Rate(restored=0.3, item=20),
+    "acquire": WorkRate(voxel=130, item=0.05),
+    "motion": WorkRate(voxel=50, item=0.05),
+    "align": WorkRate(voxel=240, item=0.02),
+    "restore": WorkRate(voxel=120, restored=33),
+    "stitch": WorkRate(voxel=30, restored=6),
+    "export_result": WorkRate(restored=6),
+    # Rough values, from single runs.
+    "network": WorkRate(voxel=4000),  # one evaluation of a shipped network, per pixel of its input
+    "keep_every": WorkRate(voxel=100),
+    "degrade": WorkRate(voxel=400, item=0.03),
+    "split_pairs": WorkRate(voxel=500, item=1),
+    "flow": WorkRate(voxel=10_000, item=3),  # registering pairs
+    "check_alignment": WorkRate(voxel=70, item=0.002, most=2**30),
+    "record": WorkRate(voxel=100),  # of an input that has none yet
+    "finish": WorkRate(voxel=6),  # what the workers of a dataset have done
+    "patches": WorkRate(voxel=10, item=0.003),
+    "plan": WorkRate(restored=0.3),  # 5 ms for each shard, on a network file system
+    "pyramid": WorkRate(restored=0.3),
+    "calibrate": WorkRate(restored=250, most=SAMPLED_VOXELS),
+    "baselines": WorkRate(restored=7000, most=SAMPLED_VOXELS),
+    "evaluate": WorkRate(restored=2200, most=SAMPLED_VOXELS),
+    "report": WorkRate(restored=0.3, item=20),
 }
 """The rates of the kinds of work, most of which are named after their rule."""
 PROBE_SECONDS = 0.0085
 """Time of the probe of `Trials.slowness` on the reference machine."""
-GPU_FLOPS, STEP_SECONDS = 18e12, 0.018
-"""FLOP/s that the networks reach on a modelled A100, and the time to launch a step of training."""
+GPU_FLOPS = 18e12
+"""FLOP/s that the networks reach on a modelled A100."""
+STEP_SECONDS = 0.018
+"""Time to launch a training step on that GPU."""
 MAX_GPU_THREADS = 8
 """Most cores that a job uses to keep a GPU busy."""
 MAX_EXPORT_THREADS = 8
@@ -82,30 +90,41 @@ MAX_EXPORT_THREADS = 8
 USUAL_CORES = 2
 """Cores that every node has. SLURM never starts a job that requests more than its nodes have."""
 
-CHECKED_PIXELS, CHECK_SECONDS = 24 * 256**2, 600
-"""Pixels that the check of a model restores, and the longest that it spends in the network."""
-WORKER_SECONDS, MAX_HELPERS = 600, 100
-"""Least work that is worth a job of its own, and the most jobs that convert, align or stitch by default."""
-NO_MOVES = ("auto", "check")
+CHECKED_PIXELS = 24 * 256**2
+"""Pixels that the check of a model restores."""
+MAX_CHECK_SECONDS = 600
+"""Longest time that this check spends in the network."""
+WORKER_SECONDS = 600
+"""Least work that is worth a job of its own."""
+MAX_HELPERS = 100
+"""Default limit on the number of jobs that convert, align or stitch."""
+CHECK_ONLY_METHODS = ("auto", "check")
 """The methods of alignment that only check a volume."""
 
 
 def seconds_of(kind: str, size: Size) -> float:
     """Return the time of a kind of work on one core, without that of starting a job."""
     if kind == "check":
-        return min(size.network * CHECKED_PIXELS / max(size.voxels, 1), CHECK_SECONDS)
-    rate = RATES.get(kind, Rate())
+        return min(size.network * CHECKED_PIXELS / max(size.voxels, 1), MAX_CHECK_SECONDS)
+    rate = RATES.get(kind, WorkRate())
     nanoseconds = rate.voxel * min(size.voxels, rate.most) + rate.restored * min(size.restored, rate.most)
-    return 1e-9 * nanoseconds + rate.item * size.items + size.network * (kind == "patches")
+    seconds = 1e-9 * nanoseconds + rate.item * size.items
+    if kind == "patches":
+        seconds += size.network
+    return seconds
 
 
 def network_seconds(pixels: float) -> float:
-    """Return the time in which a shipped network is evaluated once on so many pixels."""
+    """Return the time of one evaluation of a shipped network on a number of pixels."""
     return seconds_of("network", Size(voxels=pixels))
 
 
 def restoring_seconds(size: Size, gpu_cores: int = 0, slowness: float = 1) -> float:
-    """Return the time of a restoration on one core, or on a GPU with some cores that work beside it."""
+    """Return the time of a restoration on one core, or on a GPU.
+
+    * gpu_cores: number of cores that feed the GPU; 0 without a GPU.
+    * slowness: time of a core relative to the reference machine.
+    """
     host = slowness * seconds_of("restore", size)
     if gpu_cores:
         return max(size.network, host / gpu_cores)
@@ -113,7 +132,7 @@ def restoring_seconds(size: Size, gpu_cores: int = 0, slowness: float = 1) -> fl
 
 
 def cores_per_gpu(cores: int, gpus: int) -> int:
-    """Return the cores that a job gets beside its GPU, on a machine with so many of both."""
+    """Return the number of cores that a job gets with its GPU, given the machine's cores and GPUs."""
     return min(max(cores // max(gpus, 1), 1), MAX_GPU_THREADS)
 
 
@@ -133,7 +152,7 @@ def alignment(dataset: Dataset) -> tuple[str, ...]:
     """Return the kinds of work that register a dataset, if its slices turn out to be displaced."""
     if dataset.holds_pairs:
         return ("flow",) if dataset.pairs else ()
-    if dataset.alignment.method in NO_MOVES:
+    if dataset.alignment.method in CHECK_ONLY_METHODS:
         return () if dataset.images else ("check_alignment",)
     return ("align",) if dataset.alignment.transforms else ("motion", "align")
 

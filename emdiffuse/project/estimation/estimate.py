@@ -48,23 +48,28 @@ from emdiffuse.stores.pairs import open_pairs
 from emdiffuse.stores.placement import Placement, Step
 from emdiffuse.stores.volume import open_volume
 
-FEWEST_ROWS = 6
+MIN_SAMPLED_ROWS = 6
 """Rows of tiles that are read if none holds a blank tile."""
-MOST_ROWS = 48
+MAX_SAMPLED_ROWS = 48
 """Most rows that are read otherwise."""
-MOST_PIXELS = 2**28
+MAX_SAMPLED_PIXELS = 2**28
 """Most pixels that these rows may hold."""
-BLANK_EFFORT = 0.15
+BLANK_SHARD_COST = 0.15
 """Time to write and average blank shards, relative to others."""
-GOLDEN, SILVER = (5**0.5 - 1) / 2, 2**0.5 - 1
-"""Steps that spread any number of samples evenly over two axes."""
+GOLDEN_RATIO_STEP = (5**0.5 - 1) / 2
+"""Irrational step that spreads any number of samples evenly over the rows."""
+SILVER_RATIO_STEP = 2**0.5 - 1
+"""The same for the slices; it differs so that the samples cover both axes."""
 
 
 @dataclass(frozen=True)
 class Extent:
-    """The size of a dataset: shape and voxel `size` (nm) as (z, y, x); `thickness` in slice spacings.
+    """The size of a dataset.
 
-    `source` holds its pixels, or those from which it is derived.
+    * shape: (z, y, x).
+    * source: holds its pixels, or those from which it is derived.
+    * size: voxel size (z, y, x) in nanometers, if known.
+    * thickness: that of a slice, in slice spacings.
     """
 
     shape: tuple[int, int, int]
@@ -82,7 +87,8 @@ class Extent:
 class RestorationCost:
     """The work of a restoration.
 
-    `computed` is the share of the tiles that are not skipped, and `masked` whether there is a tissue mask.
+    * computed: fraction of the tiles that are not skipped.
+    * masked: whether there is a tissue mask.
     """
 
     item: Restoration
@@ -120,12 +126,12 @@ class RestorationCost:
 
     @property
     def assembled(self) -> float:
-        """Share of the voxels that are not blank canvas; around a mask there may be resin."""
+        """Fraction of the voxels that are not blank canvas; around a mask there may be resin."""
         return 1.0 if self.masked else self.computed
 
     def work(self, network: float = 0) -> Size:
-        """Return the size of the work, if the networks take so many seconds for each pixel of a tile."""
-        effort = max(self.assembled, BLANK_EFFORT)
+        """Return the size of the work; `network` is the seconds that the networks take per tile pixel."""
+        effort = max(self.assembled, BLANK_SHARD_COST)
         return Size(0, effort * prod(self.extent.shape), effort * self.voxels, network * self.pixels)
 
     @property
@@ -168,8 +174,8 @@ def estimate(config: Config, folders: Sequence[Path] = ()) -> Estimate:
     """
     config = complete(config)
     import_plugins(file for model in config.models.values() for file in model.plugins)
-    extents = {name: _extent(config, name, folders) for name in config.datasets}
-    descriptions = {name: _description(config, model) for name, model in config.models.items()}
+    extents = {name: _dataset_extent(config, name, folders) for name in config.datasets}
+    descriptions = {name: _model_description(config, model) for name, model in config.models.items()}
     restorations = tuple(
         _restoration(config, item, descriptions[item.model], extents[item.dataset], folders)
         for item in config.restorations
@@ -178,7 +184,7 @@ def estimate(config: Config, folders: Sequence[Path] = ()) -> Estimate:
     return Estimate(config, extents, restorations, training_runs)
 
 
-def _description(config: Config, model: Model) -> Description:
+def _model_description(config: Config, model: Model) -> Description:
     """Return the description of a model: as it will be trained, of its folder, or as it was published."""
     from emdiffuse.training.state import network_spec
 
@@ -193,7 +199,7 @@ def _description(config: Config, model: Model) -> Description:
     return Description(task=model.task, network=spec)
 
 
-def _extent(config: Config, name: str, folders: Sequence[Path]) -> Extent:
+def _dataset_extent(config: Config, name: str, folders: Sequence[Path]) -> Extent:
     """Return the size of a dataset, from its files or derived from another dataset."""
     dataset = config.datasets[name]
     if dataset.pairs:
@@ -271,29 +277,34 @@ def computed_share(
     mask: str | None,
     size: Sequence[float] | None = None,
 ) -> float:
-    """Return the share of the tiles that are neither blank nor outside a `mask`.
+    """Return the fraction of the tiles that are neither blank nor outside a tissue mask.
 
-    `store` is the converted dataset, if it exists, and `source` holds the pixels that it is made from.
-    `size` is its voxel size, if known.
+    * scale: factor by which the model enlarges the pixel grid.
+    * source: the pixels from which the dataset is made.
+    * store: the converted dataset, if it exists.
+    * mask: path of the tissue mask, if any.
+    * size: the dataset's voxel size, if known.
     """
     shape = (grid.z.slices, grid.y.length // scale, grid.x.length // scale)
-    near = np.broadcast_to(True, (grid.z.gaps, grid.y.count, grid.x.count))
+    near_tissue = np.broadcast_to(True, (grid.z.gaps, grid.y.count, grid.x.count))
     if mask:
         fading = ceil(FADING_SLICES / grid.z.factor)
         tissue = read_tissue_mask(mask, _placement(source, shape, size, store))
-        near = tiles_near_tissue(grid, scale, tissue, fading)
-    if near[0].size == 1:
-        return float(near.mean())
+        near_tissue = tiles_near_tissue(grid, scale, tissue, fading)
+    if near_tissue[0].size == 1:
+        return float(near_tissue.mean())
+
+    # Count the blank tiles in the converted store, or else estimate them from a sample of rows.
     if store and (store / "0" / "zarr.json").exists():
         array = Array(store / "0")
         if array.shape == shape:
-            return float((near & occupied_tiles(grid, scale, array)).mean())
+            return float((near_tissue & occupied_tiles(grid, scale, array)).mean())
     occupied: list[bool] = []
-    for number, row in enumerate(_sampled_rows(grid, source, near), 1):
+    for number, row in enumerate(_sampled_rows(grid, source, near_tissue), 1):
         occupied += row
-        if number >= FEWEST_ROWS and all(occupied):
+        if number >= MIN_SAMPLED_ROWS and all(occupied):
             break
-    return float(near.mean()) * max(sum(occupied), 1) / max(len(occupied), 1)
+    return float(near_tissue.mean()) * max(sum(occupied), 1) / max(len(occupied), 1)
 
 
 def _placement(
@@ -308,16 +319,16 @@ def _placement(
     return placement.with_voxel_size(size) if size and not placement.raw.has_pixel_size else placement
 
 
-def _sampled_rows(grid: BlockGrid, source: Source, near: NDArray[np.bool_]) -> Iterator[list[bool]]:
-    """Yield, for rows of tiles throughout a volume, whether each of the `near` ones is not blank."""
+def _sampled_rows(grid: BlockGrid, source: Source, near_tissue: NDArray[np.bool_]) -> Iterator[list[bool]]:
+    """Yield, for rows of tiles throughout a volume, whether each tile near tissue has any content."""
     depth, height, width = source.shape
     rows = grid.y.supports * height // grid.y.length
     columns = grid.x.supports * width // grid.x.length
-    for number in range(min(MOST_ROWS, ceil(MOST_PIXELS * grid.y.count / (height * width)))):
-        position = (0.5 + number * SILVER) % 1
-        row = int((0.5 + number * GOLDEN) % 1 * grid.y.count)
+    for number in range(min(MAX_SAMPLED_ROWS, ceil(MAX_SAMPLED_PIXELS * grid.y.count / (height * width)))):
+        position = (0.5 + number * SILVER_RATIO_STEP) % 1
+        row = int((0.5 + number * GOLDEN_RATIO_STEP) % 1 * grid.y.count)
         z = int(position * depth)
-        wanted = near[int(position * grid.z.gaps), row]
-        if wanted.any() and z not in source.missing:
+        selected = near_tissue[int(position * grid.z.gaps), row]
+        if selected.any() and z not in source.missing:
             pixels = source.read(z, z + 1, slice(*rows[row].tolist()), slice(0, width))
-            yield [uniform_value(pixels[..., begin:end]) is None for begin, end in columns[wanted]]
+            yield [uniform_value(pixels[..., begin:end]) is None for begin, end in columns[selected]]

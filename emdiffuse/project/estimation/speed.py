@@ -39,18 +39,22 @@ from emdiffuse.stores.array import create_image_array
 
 SECONDS = 0.5
 """Least duration of a trial, after a first run that selects algorithms and grows the heap."""
-PROBES = 100
+PROBE_REPEATS = 100
 """Number of times that the speed of a core is probed, which together take up to a second."""
-SAMPLE = (7, 512, 512)
+COMPRESSION_SAMPLE_SHAPE = (7, 512, 512)
 """Shape of the part of a dataset that is compressed."""
-MAX_SAMPLES = 8
+MAX_COMPRESSION_TRIALS = 8
 """Number of datasets whose compression is tried; the others are assumed to be like the last of them."""
-CPU_PIXELS = 8 * 48**2
+CPU_TRIAL_PIXELS = 8 * 48**2
 """Pixels of a trial step on a CPU, where the time per patch does not depend on more."""
 
 
 class Speed(NamedTuple):
-    """The `seconds` that networks take here for a pixel of a tile or a patch, and on a `modelled` A100."""
+    """Seconds that the networks take per pixel of a tile or a patch.
+
+    * seconds: measured on this machine.
+    * modelled: predicted for an A100.
+    """
 
     seconds: float
     modelled: float
@@ -82,7 +86,7 @@ class Trials:
             np.fft.irfft2(np.fft.rfft2(np.exp(image).cumsum(1)))
 
         # The fastest one counts, since other work can slow a login node by a half for a moment.
-        return min(timeit.repeat(probe, number=1, repeat=PROBES)) / costs.PROBE_SECONDS
+        return min(timeit.repeat(probe, number=1, repeat=PROBE_REPEATS)) / costs.PROBE_SECONDS
 
     def restoration(self, cost: RestorationCost) -> Speed:
         """Return the speed of the networks of a restoration, with its denoiser."""
@@ -90,19 +94,22 @@ class Trials:
         key = (item.model, item.denoiser, item.sampler.canonical(), cost.slices)
         if key not in self._speeds:
             shape = (cost.grid.y.tile, cost.grid.x.tile)
-            speeds = [self._restoring(cost.description, item.sampler, shape, cost.slices)]
+            speeds = [self._time_restoring(cost.description, item.sampler, shape, cost.slices)]
             if item.denoiser:  # a fine-tuned one is as fast as the shipped one
                 speeds.append(
-                    self._restoring(read_description(model_folder("emdiffuse-n")), Sampler(), shape)
+                    self._time_restoring(read_description(model_folder("emdiffuse-n")), Sampler(), shape)
                 )
-            self._speeds[key] = Speed(*map(sum, zip(*speeds, strict=True)))
+            self._speeds[key] = Speed(
+                seconds=sum(speed.seconds for speed in speeds),
+                modelled=sum(speed.modelled for speed in speeds),
+            )
         return self._speeds[key]
 
     def training(self, model: Model, description: Description) -> Speed:
-        """Return the speed of a training."""
+        """Return the speed of a training run."""
         training = model.training
         side = model.patches.size
-        count = training.batch if self.gpu_cores else min(training.batch, CPU_PIXELS // side**2 + 1)
+        count = training.batch if self.gpu_cores else min(training.batch, CPU_TRIAL_PIXELS // side**2 + 1)
         batch = _random_batch(description, count, (side, side), max(model.factors) - 1).to(self._device)
         clean = torch.randn(batch.shape).to(self._device)
         draws = Draws(0, count, device=self._device if self._device.type == "cuda" else "cpu")
@@ -122,15 +129,15 @@ class Trials:
             loss.item()  # waits for a GPU
 
         with arithmetic(self._device, training.precision):
-            return self._speed(step, count * side**2)
+            return self._measure_speed(step, count * side**2)
 
     def ratio(self, extent: Extent) -> float:
         """Return the compressed size of a dataset, as a fraction."""
-        if extent.source.name not in self._ratios and len(self._ratios) < MAX_SAMPLES:
+        if extent.source.name not in self._ratios and len(self._ratios) < MAX_COMPRESSION_TRIALS:
             self._ratios[extent.source.name] = compression(extent)
         return self._ratios.get(extent.source.name) or [*self._ratios.values()][-1]
 
-    def _restoring(
+    def _time_restoring(
         self, description: Description, sampler: Sampler, shape: tuple[int, int], slices: int = 1
     ) -> Speed:
         """Time a tile with few steps and samples, and scale the result to all evaluations."""
@@ -141,14 +148,16 @@ class Trials:
             network, process_of(description), description, self._device, uncertainty=uncertainty
         )
         full = description.resolve(sampler)
-        most = 2 if description.native else 1  # with one step, a native network would only give its mean
-        short = full.but(steps=min(full.steps or 1, most), samples=min(full.samples, most))
+        max_count = 2 if description.native else 1  # with one step, a native network would only give its mean
+        short = full.but(steps=min(full.steps or 1, max_count), samples=min(full.samples, max_count))
         batch = _random_batch(description, 1, shape, slices)
         noise = torch.randn(batch.shape).to(self._device)
-        share = description.calls(short) / description.calls(full)
-        return self._speed(lambda: model.restore(batch, short, lambda *_: noise), share * shape[0] * shape[1])
+        fraction_of_calls = description.calls(short) / description.calls(full)
+        return self._measure_speed(
+            lambda: model.restore(batch, short, lambda *_: noise), fraction_of_calls * shape[0] * shape[1]
+        )
 
-    def _speed(self, run: Callable[[], object], pixels: float) -> Speed:
+    def _measure_speed(self, run: Callable[[], object], pixels: float) -> Speed:
         """Time some work. Without a GPU, its arithmetic is counted first, to model one."""
         by_cpu_time = self._threads == 1 and not self.gpu_cores
         counter = FlopCounterMode(display=False)
@@ -157,13 +166,13 @@ class Trials:
         try:
             with nullcontext() if self.gpu_cores else counter:
                 run()
-            seconds = _seconds(run, time.process_time if by_cpu_time else time.perf_counter)
+            seconds = _mean_seconds(run, time.process_time if by_cpu_time else time.perf_counter)
         finally:
             torch.set_num_threads(threads)
         return Speed(seconds / pixels, counter.get_total_flops() / costs.GPU_FLOPS / pixels)
 
 
-def _seconds(run: Callable[[], object], clock: Callable[[], float]) -> float:
+def _mean_seconds(run: Callable[[], object], clock: Callable[[], float]) -> float:
     """Return the mean time of some work, which is repeated for at least `SECONDS`."""
     start = clock()
     count = 0
@@ -185,7 +194,10 @@ def _random_batch(description: Description, count: int, shape: tuple[int, int], 
 def compression(extent: Extent) -> float:
     """Return the size of the centre of a dataset in a store, as a fraction of the size of its voxels."""
     source = extent.source
-    zs, y, x = map(central_slice, source.shape, SAMPLE)
+    zs, y, x = (
+        central_slice(length, side)
+        for length, side in zip(source.shape, COMPRESSION_SAMPLE_SHAPE, strict=True)
+    )
     present = [z for z in range(zs.start, zs.stop) if z not in source.missing] or [zs.start]
     values = np.concatenate([source.read(z, z + 1, y, x) for z in present])
     with tempfile.TemporaryDirectory() as folder:

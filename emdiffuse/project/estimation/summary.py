@@ -25,19 +25,24 @@ def text(
     gpu_cores: int = 0,
     cards: Sequence[str] = (),
 ) -> str:
-    """Return an estimate as text; `cards` are other GPUs that the user asked about."""
+    """Return an estimate as text.
+
+    * workers: number of jobs that run at a time.
+    * gpu_cores: number of cores that feed each GPU of this machine.
+    * cards: other GPUs that the user asked about.
+    """
     config = estimate.config
-    total = StageCost(*map(sum, zip(*stages.values(), strict=True)))
+    total = StageCost(*(sum(column) for column in zip(*stages.values(), strict=True)))
     rows = [("stage", "CPU time", "GPU time", "wall time", "disk")]
     for name, cost in (*stages.items(), ("total", total)):
         times = (duration(seconds) if seconds else "-" for seconds in (cost.cpu, cost.gpu, cost.wall))
         rows.append((name, *times, tqdm.format_sizeof(cost.bytes, "B") if cost.bytes else "-"))  # type: ignore[arg-type]
     lines = [_describe_training(name, config.models[name]) for name in estimate.training_runs]
-    lines += map(_describe_restoration, estimate.restorations)
+    lines += [_describe_restoration(cost) for cost in estimate.restorations]
     lines += ["", *(f"{name:<15}" + "".join(f"{cell:>11}" for cell in cells) for name, *cells in rows), ""]
     lines += [
-        f"On machines like this one, the run needs about {_hours(total.cpu)} CPU hours, "
-        f"{_hours(total.gpu)} GPU hours and {tqdm.format_sizeof(total.bytes, 'B')} of disk space "
+        f"On machines like this one, the run needs about {_format_hours(total.cpu)} CPU hours, "
+        f"{_format_hours(total.gpu)} GPU hours and {tqdm.format_sizeof(total.bytes, 'B')} of disk space "
         "at its peak.",
         f"With {plural(workers, 'worker')} (`set-scatter`), it takes about {duration(total.wall)} "
         "plus queueing.",
@@ -64,7 +69,7 @@ def text(
     return "\n".join(lines)
 
 
-def _hours(seconds: float) -> str:
+def _format_hours(seconds: float) -> str:
     """Return a time in hours, to three digits and without an exponent."""
     return np.format_float_positional(seconds / 3600, 3, fractional=False, trim="-")
 

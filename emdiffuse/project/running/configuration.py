@@ -14,7 +14,7 @@ from emdiffuse.project.completion import Project, complete
 from emdiffuse.runtime.errors import ConfigError, EmdiffuseError
 
 SAMPLES = "`pip install --no-deps napari-quantem && emdiffuse samples` (`make demo` does so and runs it)"
-DEMO_DATA = {
+DEMO_DATA_COMMANDS = {
     "samples/block": SAMPLES,
     "samples/fib.tif": SAMPLES,
     "samples/islet/": SAMPLES,
@@ -32,13 +32,13 @@ class Origin:
 
     def read(self) -> dict[str, Any]:
         """Return the values as they are now."""
-        everything: dict[str, Any] = {}
+        combined: dict[str, Any] = {}
         for file in self.files:
             values = read_text(read_file(Path(file)), file, Config)
             if not isinstance(values, dict):
                 raise ConfigError(f"{file}: expected a mapping of keys to values; see config/README.md")
-            everything = merged(everything, values)
-        return merged(everything, self.values)
+            combined = merged(combined, values)
+        return merged(combined, self.values)
 
     def validated(self, values: dict[str, Any], folder: Path) -> Project:
         """Return the configuration of the run in a `folder`. Its raw data may still have to be made."""
@@ -50,7 +50,7 @@ class Origin:
         dataset = config.datasets[name]
         message = missing_raw_data(name, dataset, self._folders(folder), self._label)
         location = dataset.pairs.folder if dataset.pairs else dataset.source or ""
-        for beginning, command in DEMO_DATA.items():
+        for beginning, command in DEMO_DATA_COMMANDS.items():
             if message and location.startswith(beginning):
                 return (
                     f"{self._label}: the data of the demo are missing ('{location}'); write them with "

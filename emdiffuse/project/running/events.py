@@ -52,24 +52,26 @@ from emdiffuse.stores.metadata import is_finished
 from emdiffuse.training.slurm import require_plain_folder
 from emdiffuse.writers import ACTIVITY
 
-LISTED_REASONS = 20
+MAX_LISTED_REASONS = 20
 """Most reasons that one message lists."""
-TOUCH = (
+TOUCH_WARNING = (
     "--touch changes only modification times, which emdiffuse ignores: its results are still made again if "
     "their settings or data have changed."
 )
-DELETE = (
+DELETE_WARNING = (
     "--delete-all-output removes only the files that mark emdiffuse's results as finished, since stores also "
     "hold your labels: to free the disk, use `emdiffuse clean`; to recompute, use --forceall."
 )
 FIRST_QUERY_SECONDS = 20
 """Shorter jobs do not trouble SLURM's controller."""
-MARGIN_SECONDS, MARGIN_SHARE = 60, 0.1
-"""A job is requeued so long before its limit, or at this share of a short limit."""
+REQUEUE_MARGIN_SECONDS = 60
+"""Time before its limit at which a job is requeued."""
+MAX_REQUEUE_MARGIN_FRACTION = 0.1
+"""Largest fraction of a short time limit that this margin takes."""
 MAX_REQUEUES = 200
-"""Restarts after which a job other than a training no longer requeues itself at its time limit."""
+"""Restarts after which a job other than a training job no longer requeues itself at its time limit."""
 WATCHED_VARIABLE = "EMDIFFUSE_WATCHED_JOB"
-TEMPORARY = re.compile(r"\.partial-|[._]lock")
+TEMPORARY_NAME_PATTERN = re.compile(r"\.partial-|[._]lock")
 """Parts of the names of files that hold no finished work."""
 
 
@@ -84,19 +86,19 @@ def scheduled_run(workflow: Any, folder: Path) -> tuple[Run, Scheduling]:
     run = Run(workflow, folder)
     scheduling = Scheduling(run)
     if run.invocation.is_main:
-        run.invocation.keep_limits()
-        listener = MainProcess(run, scheduling)
+        run.invocation.restore_profile_limits()
+        listener = MainProcessListener(run, scheduling)
         logger.addHandler(listener)
         logger.addFilter(listener.reword_missing_input)
         if any(argument.startswith("--delete-all") for argument in sys.argv):  # it logs no event
             back_up_records(run.folder)
-            logger.warning(DELETE)
+            logger.warning(DELETE_WARNING)
     elif run.invocation.is_cluster_job:
-        logger.addHandler(ClusterJob(run))
+        logger.addHandler(ClusterJobListener(run))
     return run, scheduling
 
 
-class Listener(logging.Handler):
+class EventListener(logging.Handler):
     """A handler that passes each event to the method of the same name, such as ``job_info``."""
 
     def __init__(self, run: Run) -> None:
@@ -111,8 +113,8 @@ class Listener(logging.Handler):
             getattr(self, event)(record)
 
 
-class ClusterJob(Listener):
-    """The process that executes the jobs of a cluster job."""
+class ClusterJobListener(EventListener):
+    """Handles the events in the process that executes the jobs of a cluster job."""
 
     def emit(self, record: logging.LogRecord) -> None:
         """Handle an event, unless a later run has started: Snakemake would remove the outputs of its jobs."""
@@ -139,8 +141,8 @@ class ClusterJob(Listener):
                 Path(job.log).replace(earlier_log(Path(job.log)))
 
 
-class MainProcess(Listener):
-    """The process that the user started."""
+class MainProcessListener(EventListener):
+    """Handles the events in the process that the user started."""
 
     def __init__(self, run: Run, scheduling: Scheduling) -> None:
         super().__init__(run)
@@ -149,7 +151,7 @@ class MainProcess(Listener):
         self._queue = queue_watch(run.invocation)
         self._warnings = JobWarnings(logger.warning)
         self._jobs: dict[int, Job] = {}  # those of the run, once it has started
-        self._admitted: set[int] = set()  # the numbers of the jobs of all rules that are known to run
+        self._registered_numbers: set[int] = set()  # of the jobs of all rules that are known to run
         self._submitted: set[Job] = set()
         self._refusals: dict[int, str] = {}
         self._raw_files: dict[Job, RawFiles | None] = {}
@@ -158,9 +160,9 @@ class MainProcess(Listener):
         """Replace Snakemake's error about raw data that no rule makes with ours, which names the key."""
         if getattr(record, "event", None) != LogEvent.ERROR:
             return True
-        awaited = self.run.awaited
-        self.run.awaited = {}
-        paths = awaited.keys() & map(str.strip, record.getMessage().splitlines())
+        awaited = self.run.missing_input_errors
+        self.run.missing_input_errors = {}
+        paths = awaited.keys() & (line.strip() for line in record.getMessage().splitlines())
         for path in paths:
             print(f"error: {awaited[path]}", file=sys.stderr)
         return not paths
@@ -188,24 +190,26 @@ class MainProcess(Listener):
             self.scheduling.require_valid_resources()
         except EmdiffuseError as error:
             stop(error)
-        for notice in filter(None, [*notices(config), unit_notice(config, self.run.results)]):
-            logger.warning(notice)
+        for notice in [*notices(config), unit_notice(config, self.run.results)]:
+            if notice:
+                logger.warning(notice)
 
     def run_info(self, record: Any) -> None:
         """Explain why jobs run and, unless this is a dry run, prepare their start."""
         if self.invocation.only_touches:
             self.run.find_jobs()
             self.run.require_producers()
-            logger.warning(TOUCH)
+            logger.warning(TOUCH_WARNING)
             return
-        self._admit_jobs()
-        for line in self._explanation():
+        self._register_new_jobs()
+        for line in self._explain_reruns():
             logger.info(line)
 
     def job_info(self, record: Any) -> None:
         """Record that a job is started or submitted."""
-        if self._admitted and record.jobid not in self._admitted:  # it was behind a checkpoint
-            self._admit_jobs()
+        # A job is new if it depended on a checkpoint.
+        if self._registered_numbers and record.jobid not in self._registered_numbers:
+            self._register_new_jobs()
         if job := self._jobs.get(record.jobid):
             with suppress(OSError):  # the job reports a full disk, or a file that cannot be read
                 if job not in self._submitted:
@@ -238,7 +242,9 @@ class MainProcess(Listener):
         first = sorted(members, key=lambda job: list(RULES).index(job.rule))[:1]
         failed = [job for job in members if job.has_started() and not job.has_finished()] or first
         for job in failed:
-            self.run.record.update([job], state="failed", reason=job.cause_of_failure(*self._ending(record)))
+            self.run.record.update(
+                [job], state="failed", reason=job.cause_of_failure(*self._group_outcome(record))
+            )
         self.run.record.update([job for job in members if job not in failed], state="waiting")
 
     def close(self) -> None:
@@ -248,12 +254,14 @@ class MainProcess(Listener):
         self._warnings.end()
         if self._has_begun:  # with nothing to do, there was no `run_info`
             self.run.require_producers()
-        refusals, self._refusals = self._refusals, {}
+        refusals = self._refusals
+        self._refusals = {}
         if refusals and self.invocation.is_dry_run:
             stop("\nerror: ".join(dict.fromkeys(refusals.values())))
         if self._jobs:
             self._conclude()
-        has_begun, self._has_begun = self._has_begun, False
+        has_begun = self._has_begun
+        self._has_begun = False
         for name in self.run.left_out if has_begun else ():
             if self.run.refusal(name) and self.run.raw(name).new_files:  # nobody reads a scheduled run's log
                 stop(f"{self.run.refusal(name)}; until then, its new files are left out")
@@ -284,19 +292,21 @@ class MainProcess(Listener):
         with ending_at(self.run.last_files.get(name)):
             return RawInput.of(self.run.config, self.run.folder, name).state()
 
-    def _admit_jobs(self) -> None:
+    def _register_new_jobs(self) -> None:
         """Check and record the jobs that have joined the run, and discard the work of forced ones."""
         run = self.run
-        is_first = not self._admitted
+        is_first = not self._registered_numbers
         run.find_jobs()
         run.require_producers()
         run.require_extras()
         run.require_images()
         self._refusals = refused_conversions(run)
         jobs = {
-            n: job for n, job in run.jobs.items() if n not in self._admitted and job is not self._jobs.get(n)
+            number: job
+            for number, job in run.jobs.items()
+            if number not in self._registered_numbers and job is not self._jobs.get(number)
         }
-        self._admitted.update(number for number, job in run.planned.items() if job.runs)
+        self._registered_numbers.update(number for number, job in run.planned.items() if job.runs)
         for number, job in jobs.items():
             member = self.scheduling.member(job.rule, job.wildcards)
             job.group = member.group if member else ""
@@ -308,7 +318,7 @@ class MainProcess(Listener):
                 return
             if is_first:
                 self._start()
-            self._force(jobs)
+            self._discard_forced_work(jobs)
             if jobs:
                 if not self._jobs:
                     run.record.begin(run.origin)
@@ -317,7 +327,7 @@ class MainProcess(Listener):
         except (EmdiffuseError, OSError) as error:
             stop(error)
 
-    def _force(self, jobs: dict[int, Job]) -> None:
+    def _discard_forced_work(self, jobs: dict[int, Job]) -> None:
         """Discard the work of the forced jobs, except for those that could not do it again."""
         from emdiffuse.project.running.forcing import discard_forced, require_remakable  # slow to import
 
@@ -334,7 +344,9 @@ class MainProcess(Listener):
                 run.raw(job.name).confirm_loss()
                 confirmed.add(number)
         given_up = jobs_behind(run, confirmed)
-        require_remakable([job for n, job in forced.items() if n not in given_up], run.config, run.folder)
+        require_remakable(
+            [job for number, job in forced.items() if number not in given_up], run.config, run.folder
+        )
         for notice in discard_forced(list(forced.values()), run.config, run.folder):
             logger.warning(notice)
 
@@ -355,7 +367,7 @@ class MainProcess(Listener):
         if self.invocation.uses_slurm:
             self._queue.add(self.scheduling.destinations)
 
-    def _ending(self, record: Any) -> tuple[str, str]:
+    def _group_outcome(self, record: Any) -> tuple[str, str]:
         """Return the state in which a group has ended, and why sbatch refused it, if it did.
 
         Snakemake drops the executor's message for a group, but logs a refusal while its error is handled.
@@ -374,19 +386,20 @@ class MainProcess(Listener):
         if files := self._raw_files.pop(job, None):
             files.confirm(layout.acquired(self.run.results, job.name))
 
-    def _explanation(self) -> list[str]:
+    def _explain_reruns(self) -> list[str]:
         """Return a line for each change that makes jobs run again, and one on the grouping of jobs."""
         jobs = self.run.unfinished_jobs
-        causes = self.run.causes
-        lines = sorted(causes)[:LISTED_REASONS]
-        if len(causes) > LISTED_REASONS:
-            lines.append(f"... and {len(causes) - LISTED_REASONS} more")
+        causes = self.run.rerun_reasons
+        lines = sorted(causes)[:MAX_LISTED_REASONS]
+        if len(causes) > MAX_LISTED_REASONS:
+            lines.append(f"... and {len(causes) - MAX_LISTED_REASONS} more")
         submitted = len({job.group or job.log for job in jobs})
         if submitted < len(jobs):
             lines.append(f"Short jobs are grouped: {len(jobs)} jobs run as {submitted} cluster jobs.")
         return lines
 
     def _report_finished(self, jobs: list[Job], failed: list[Job]) -> None:
+        """Write a report on the restorations that finished, although other jobs have failed."""
         config = self.run.config
         results = self.run.results
         unfinished = {job.name for job in jobs if job.state != "done"}
@@ -405,7 +418,7 @@ class MainProcess(Listener):
         command = ["emdiffuse", "--threads", "1", "report", results, self.run.folder / "experiments", report]
         command += ["--settings", as_argument(settings), "--failures", as_argument(json.dumps(failures))]
         command += ["--left-out", as_argument(json.dumps(self.run.left_out))]
-        subprocess.run(list(map(str, command)), check=True)
+        subprocess.run([str(argument) for argument in command], check=True)
         total = plural(len(config.restorations), "restoration")
         print(f"{report} shows the {len(finished)} of {total} that finished.", file=sys.stderr)
 
@@ -413,7 +426,9 @@ class MainProcess(Listener):
 def _slurm_comment(job: PlannedJob, group: str) -> str:
     """Return the comment that the SLURM plugin gives to a job, or the beginning of that of its `group`."""
     values = "_".join(job.wildcards.values()).replace("/", "_")
-    return f"rule_{group}_" if group else f"rule_{job.rule}{values and f'_wildcards_{values}'}"
+    if group:
+        return f"rule_{group}_"
+    return f"rule_{job.rule}_wildcards_{values}" if values else f"rule_{job.rule}"
 
 
 def _list_failures(failed: list[Job]) -> None:
@@ -428,7 +443,7 @@ def _list_failures(failed: list[Job]) -> None:
 
 
 def most_requeues(run: Run, jobs: Iterable[Job]) -> float:
-    """Return how often a cluster job may requeue itself. Only the user limits this for a training."""
+    """Return how often a cluster job may requeue itself. Only the user limits this for training."""
     if any(job.rule == "train" for job in jobs):
         return float(run.invocation.resources(run.name_of("train")).get("requeues", "inf"))
     return MAX_REQUEUES
@@ -439,7 +454,7 @@ def has_saved_work(run: Run, job: Job, since: float) -> bool:
     if job.rule == "train":  # it saves its state when it is requeued
         return is_newer(layout.training_run(run.folder, job.name) / TRAINING_STATUS, since)
     if job.rule == "export_result" and (format := run.config.export):
-        (item,) = (each for each in run.config.restorations if f"{each.dataset}/{each.label}" == job.name)
+        (item,) = (entry for entry in run.config.restorations if f"{entry.dataset}/{entry.label}" == job.name)
         return has_new_files(
             record_folders(layout.exported(run.results, item.file_name, format), ACTIVITY), since
         )
@@ -457,7 +472,7 @@ def requeue_before_time_limit(has_advanced: Callable[[], bool], limit: float = M
 def has_new_files(folders: Iterable[Path], since: float) -> bool:
     """Return whether a finished file was written below some folders since a time."""
     files = (file for folder in folders for file in files_below(folder))
-    return any(is_newer(file, since) and not TEMPORARY.search(str(file)) for file in files)
+    return any(is_newer(file, since) and not TEMPORARY_NAME_PATTERN.search(str(file)) for file in files)
 
 
 def watch(job: str, has_advanced: Callable[[], bool], limit: float = MAX_REQUEUES) -> None:
@@ -471,7 +486,7 @@ def watch(job: str, has_advanced: Callable[[], bool], limit: float = MAX_REQUEUE
         state = own_state(job)
         if state.time_limit is None or state.run_time is None or state.restarts >= limit:
             return
-        margin = min(MARGIN_SECONDS, MARGIN_SHARE * state.time_limit)
+        margin = min(REQUEUE_MARGIN_SECONDS, MAX_REQUEUE_MARGIN_FRACTION * state.time_limit)
         pause = state.time_limit - state.run_time - margin
     if has_advanced():
         logger.warning(f"SLURM job {job} is close to its time limit, and continues after it is requeued")

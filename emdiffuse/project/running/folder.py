@@ -24,7 +24,7 @@ LOCK = Path(".snakemake/emdiffuse.lock")
 
 @contextmanager
 def entered(folder: Path) -> Iterator[tuple[Config, Path]]:
-    """Work where the latest run of a folder did; yield its configuration as it is now, and the folder."""
+    """Change to the working directory of the latest run; yield its present configuration and folder."""
     origin, prefix = JobRecord(folder).origin()
     workdir = folder if prefix.is_absolute() else folder.absolute().joinpath(*[".."] * len(prefix.parts))
     with chdir(os.path.normpath(workdir)):
@@ -51,7 +51,7 @@ def hold_lock(folder: Path) -> IO[str]:
 def is_running(folder: Path) -> bool:
     """Return whether a run is active in a folder, which may be the `prefix` of a module."""
     locks = (parent / LOCK for parent in (folder, *folder.absolute().parents))
-    path = next(filter(Path.exists, locks), None)
+    path = next((file for file in locks if file.exists()), None)
     if path is None:
         return False
     try:

@@ -1,4 +1,4 @@
-"""Discard what forced jobs would otherwise take up again (``--forcerun``, ``--force``, ``--forceall``).
+"""Discard what forced jobs would otherwise reuse (``--forcerun``, ``--force``, ``--forceall``).
 
 A job that finds its work done does nothing, and later jobs do the same while the provenance of their inputs
 is unchanged. Data at a URL and restored voxels can change without changing their provenance, so everything
@@ -28,7 +28,7 @@ from emdiffuse.stores.provenance import discard_record, file_or_copy, metadata_f
 
 ALWAYS_RECOMPUTED = ("decide", "plan", "export_result", "report")
 """Rules that keep no work."""
-STORES = {
+STORE_OF_RULE = {
     "keep_every": layout.acquired,
     "degrade": layout.acquired,
     "register": layout.registered,
@@ -36,24 +36,24 @@ STORES = {
 }
 """The stores that rules make from other stores."""
 QUALITY = ".quality.json"
-OF_RESTORATIONS = (layout.plan, layout.calibration, layout.baselines, layout.evaluation, layout.check)
-RECORDS = (
+RESTORATION_RECORDS = (layout.plan, layout.calibration, layout.baselines, layout.evaluation, layout.check)
+RECORD_PATTERNS = (
     *(str(path(layout.RESULTS, "*")) for path in (layout.acquired, layout.patches)),
     *(f"{layout.RESULTS}/registered/{name}" for name in ("*.zarr", "*/*.zarr", "*.quality.json")),
-    *(str(path(layout.RESULTS, "*", "*")) for path in OF_RESTORATIONS),
+    *(str(path(layout.RESULTS, "*", "*")) for path in RESTORATION_RECORDS),
     str(layout.model(Path(), "*") / "model.json"),
 )
 """Glob patterns of the stores and files that record their provenance."""
 
 
 def discard_forced(jobs: list[Job], config: Config, folder: Path) -> list[str]:
-    """Have some jobs, and what depends on their voxels, computed from the beginning; return any notices."""
+    """Discard the work of some jobs and of all that depends on their voxels; return any notices."""
     results = folder / layout.RESULTS
     hashes = set[str]()
     records: list[Path] = []
     for job in jobs:
         with suppress(EmdiffuseError):  # it has not been made yet
-            hashes.update(_hashes_that_may_stay(job, config, results))
+            hashes.update(_hashes_hiding_changes(job, config, results))
         if job.rule in ("restore", "stitch", "pyramid"):
             _discard_restoration(plan_of(job.name, results), job.rule)
         elif job.rule == "train":
@@ -64,13 +64,17 @@ def discard_forced(jobs: list[Job], config: Config, folder: Path) -> list[str]:
             for work in job.work_folders(folder):
                 shutil.rmtree(work, ignore_errors=True)
             records += _results_of(job, results)
-    for record in list(_made_from(hashes, folder)):
+
+    # Add everything that was made from results whose hash does not show the change.
+    for record in list(_records_made_from(hashes, folder)):
         if record.name == "plan.json":
             _discard_restoration(record)
         elif record.parent.name == "best":
             discard_training(record.parent)
         else:
             records.append(record)
+
+    # Discard the records, except for alignments on which labels depend.
     notices = []
     for record in dict.fromkeys(records):
         if not record.name.endswith(QUALITY):
@@ -81,17 +85,17 @@ def discard_forced(jobs: list[Job], config: Config, folder: Path) -> list[str]:
 
 
 def require_remakable(jobs: list[Job], config: Config, folder: Path) -> None:
-    """Refuse to force jobs whose inputs are not whole, and cannot become so."""
+    """Refuse to force jobs whose inputs are incomplete and cannot be made again."""
     results = folder / layout.RESULTS
-    remaking = Remaking(config, folder, exactly=False)
+    remaking = Remaking(config, folder, must_be_identical=False)
     for job in jobs:
         stage = PARTS.get(job.rule, job.rule)
         if stage in ("restore", "stitch", "pyramid"):
             output = layout.restored(results, job.wildcards["dataset"], job.wildcards["model"])
         elif stage == "train":
             output = layout.model(folder, job.name)
-        elif stage in STORES:
-            output = STORES[stage](results, job.name)
+        elif stage in STORE_OF_RULE:
+            output = STORE_OF_RULE[stage](results, job.name)
         else:
             continue
         if remaking.obstacle(output):
@@ -104,14 +108,14 @@ def _discard_alignment(quality: Path, config: Config, results: Path) -> str | No
 
     dataset = quality.name.removesuffix(QUALITY)
     transforms = SavedTransforms(quality)
-    if transforms.path.exists() and (labels := _addition_to(dataset, config, results)):
+    if transforms.path.exists() and (labels := _first_addition(dataset, config, results)):
         return f"{dataset}: its transforms are kept for {labels}; move that elsewhere to align it anew"
     transforms.discard()
     discard_record(quality)
     return None
 
 
-def _addition_to(dataset: str, config: Config, results: Path) -> Path | None:
+def _first_addition(dataset: str, config: Config, results: Path) -> Path | None:
     """Return something that a user has added to the volumes that lie on the alignment of a dataset."""
     restored = [layout.restored(results, dataset, item.label) for item in config.restorations_of(dataset)]
     stores = [layout.registered(results, dataset), *restored]
@@ -127,10 +131,10 @@ def _results_of(job: Job, results: Path) -> list[Path]:
             layout.registered(results, job.name) / "zarr.json",
             layout.alignment_quality(results, job.name),
         ]
-    return list(map(Path, job.outputs))
+    return [Path(output) for output in job.outputs]
 
 
-def _hashes_that_may_stay(job: Job, config: Config, results: Path) -> Iterator[str]:
+def _hashes_hiding_changes(job: Job, config: Config, results: Path) -> Iterator[str]:
     """Yield the hash of a job's result, if its voxels can change without it."""
     if job.rule == "restore":
         yield read_plan(plan_of(job.name, results)).hash
@@ -142,11 +146,11 @@ def _hashes_that_may_stay(job: Job, config: Config, results: Path) -> Iterator[s
             yield read_link(file_or_copy(layout.alignment_quality(results, job.name))).inputs[0].hash
 
 
-def _made_from(hashes: set[str], folder: Path) -> Iterator[Path]:
+def _records_made_from(hashes: set[str], folder: Path) -> Iterator[Path]:
     """Yield the records whose chain of provenance contains one of some hashes."""
     if not hashes:
         return
-    for path in (path for pattern in RECORDS for path in folder.glob(pattern)):
+    for path in (path for pattern in RECORD_PATTERNS for path in folder.glob(pattern)):
         record = path / "zarr.json" if path.is_dir() else path
         with suppress(OSError):
             text = file_or_copy(record).read_text(encoding="utf-8")

@@ -26,19 +26,25 @@ from emdiffuse.project.running.configuration import LoadedConfig, Origin, merged
 from emdiffuse.project.running.data.snapshot import Snapshot
 from emdiffuse.runtime.paths import absolute
 
-Made = TypeVar("Made")
+Instance = TypeVar("Instance")
 LOCAL_EXECUTORS = (None, "local", "dryrun", "touch")
 SITE_RESOURCES = ("slurm_account", "qos", "constraint", "clusters", "slurm_extra")
-DEFAULTS, THREADS, SCATTER, LIMITS = "--default-resources", "--set-threads", "--set-scatter", "--resources"
-"""Sections of a profile, under names that no rule can have."""
-SOURCES = ("--prof", "--workflow-p", "--set-", "--default-r", "--res")
+# Sections of a profile, under names that no rule can have.
+DEFAULTS = "--default-resources"
+THREADS = "--set-threads"
+SCATTER = "--set-scatter"
+LIMITS_SECTION = "--resources"
+RESOURCE_OPTION_PREFIXES = ("--prof", "--workflow-p", "--set-", "--default-r", "--res")
 """How the options begin that give resources; Snakemake accepts abbreviations."""
 
 
 class PlannedJob(NamedTuple):
-    """One of Snakemake's jobs, under the name that its `rule` has in the user's Snakefile.
+    """One of Snakemake's jobs.
 
-    `needs` has the numbers of the jobs that it depends on. Unless it `runs`, its outputs are up to date.
+    * rule: the name of its rule in the user's Snakefile.
+    * needs: the numbers of the jobs that it depends on.
+    * runs: whether it must run; otherwise its outputs are up to date.
+    * resources: returns its resources, which are evaluated only when needed.
     """
 
     rule: str
@@ -76,7 +82,7 @@ class Invocation:
         """Read ``--configfile``, or else a `file` or those of the Snakefile, and add ``--config``."""
         settings = self._workflow.config_settings
         files = settings.configfiles or ([file] if file else self._workflow.configfiles)
-        return LoadedConfig.of(Origin(list(map(str, files)), dict(settings.config)))
+        return LoadedConfig.of(Origin([str(path) for path in files], dict(settings.config)))
 
     def has_loaded(self, values: dict[str, Any]) -> bool:
         """Return whether some values are those of Snakemake's files; a parent workflow may change them."""
@@ -156,7 +162,8 @@ class Invocation:
             *reversed(options.get("profile") or ()),
         ]
         files = []
-        for path in map(Path, names):
+        for name in names:
+            path = Path(name)
             files += [path] if path.is_file() else sorted(path.glob("*.yaml"))
         return files
 
@@ -171,7 +178,7 @@ class Invocation:
         return {key.removeprefix("slurm_"): given[key] for key in given if key.startswith("slurm_")}
 
     @cached_property
-    def _of_profiles(self) -> dict[str, dict[str, Any]]:
+    def _profile_sections(self) -> dict[str, dict[str, Any]]:
         """The resources of the profiles by rule, with their other sections, if any may be lost.
 
         An option such as ``--set-resources`` replaces the whole section of a profile, and not just the values
@@ -187,30 +194,32 @@ class Invocation:
         others = [f"--snakefile={self.snakefile}"]
         if workflow_profile := given.get("workflow_profile"):
             others.append(f"--workflow-profile={workflow_profile}")
-        sections = _by_rule(_options(*profiles, *others))
+        sections = _resources_by_rule(_parse_options(*profiles, *others))
 
         # Of a profile that another one replaces, only the account and the like stay in force.
         defaults = sections[DEFAULTS]
         for profile in reversed(profiles):
-            own = _by_rule(_options(profile, "--workflow-profile=none"))[DEFAULTS]
+            own = _resources_by_rule(_parse_options(profile, "--workflow-profile=none"))[DEFAULTS]
             defaults = {key: own[key] for key in SITE_RESOURCES if key in own} | defaults
 
         # What a rule declares would override the defaults that Snakemake has kept.
-        kept = _by_rule(given)[DEFAULTS]
+        kept = _resources_by_rule(given)[DEFAULTS]
         return sections | {DEFAULTS: {key: value for key, value in defaults.items() if key not in kept}}
 
     def declared(self, rule: str) -> dict[str, Any]:
         """Return what the profiles have for a rule or in a section, as a rule would declare it."""
-        return {name: _evaluated(name, value) for name, value in self._of_profiles.get(rule, {}).items()}
+        return {
+            name: _resource_value(name, value) for name, value in self._profile_sections.get(rule, {}).items()
+        }
 
     @cached_property
     def limits(self) -> dict[str, str]:
         """The values of ``--resources``."""
-        return self._with_profiles(LIMITS, self._settings.resources)
+        return self._merge_with_profiles(LIMITS_SECTION, self._settings.resources)
 
-    def keep_limits(self) -> None:
+    def restore_profile_limits(self) -> None:
         """Give Snakemake those limits of the profiles that ``--resources`` has dropped, such as the GPUs."""
-        for name, value in self._of_profiles.get(LIMITS, {}).items():
+        for name, value in self._profile_sections.get(LIMITS_SECTION, {}).items():
             if name not in self._settings.resources:
                 self._workflow.register_resource(name, value)
 
@@ -218,13 +227,13 @@ class Invocation:
     def set_resources(self) -> dict[str, dict[str, str]]:
         """The values of ``--set-resources``, by rule."""
         kept = self._settings.overwrite_resources
-        rules = {*kept, *self._of_profiles} - {DEFAULTS, THREADS, SCATTER, LIMITS}
-        return {rule: self._with_profiles(rule, kept.get(rule, {})) for rule in rules}
+        rules = {*kept, *self._profile_sections} - {DEFAULTS, THREADS, SCATTER, LIMITS_SECTION}
+        return {rule: self._merge_with_profiles(rule, kept.get(rule, {})) for rule in rules}
 
     @cached_property
     def set_threads(self) -> dict[str, str]:
         """The values of ``--set-threads``, by rule."""
-        return self._with_profiles(THREADS, self._settings.overwrite_threads)
+        return self._merge_with_profiles(THREADS, self._settings.overwrite_threads)
 
     def resources(self, rule: str) -> dict[str, str]:
         """Return the resources that the profile gives to a rule, including the defaults."""
@@ -237,12 +246,12 @@ class Invocation:
 
     def forces(self, job: PlannedJob) -> bool:
         """Return whether the user forces a job. Snakemake also calls the jobs of a killed run forced."""
-        is_named = job.rule in self._forced_names or any(map(self.forces_file, job.outputs))
+        is_named = job.rule in self._forced_names or any(self.forces_file(output) for output in job.outputs)
         return job.runs and (self._workflow.dag_settings.forceall or is_named)
 
     def forces_file(self, file: Path | str) -> bool:
         """Return whether the user forces a file by its name."""
-        return absolute(file) in map(absolute, self._forced_names)
+        return absolute(file) in (absolute(name) for name in self._forced_names)
 
     def has_rule_for(self, path: Path) -> bool:
         """Return whether a rule can make a file or a folder."""
@@ -266,8 +275,8 @@ class Invocation:
             if job.jobid not in jobs:
                 (target,) = job.get_target_spec()
                 earlier = list(dag.job_dependencies(job))
-                outputs = list(map(str, job.output))
-                logs = list(map(str, job.log))
+                outputs = [str(output) for output in job.output]
+                logs = [str(log) for log in job.log]
                 needs = [other.jobid for other in earlier]
                 resources = partial(getattr, job, "resources")
                 jobs[job.jobid] = PlannedJob(
@@ -283,22 +292,22 @@ class Invocation:
 
     @cached_property
     def _command_line(self) -> dict[str, Any]:
-        return _options(*sys.argv[1:]) if self.may_submit or self._has_overrides else {}
+        return _parse_options(*sys.argv[1:]) if self.may_submit or self._has_overrides else {}
 
     @cached_property
     def _has_overrides(self) -> bool:
         """Whether there may be several sources of resources; parsing the options again takes time."""
-        sources = sum(word.startswith(SOURCES) for word in sys.argv)
+        sources = sum(word.startswith(RESOURCE_OPTION_PREFIXES) for word in sys.argv)
         sources += ("SNAKEMAKE_PROFILE" in os.environ) + Path("profiles/default").exists()
         return self.is_main and sources > 1
 
-    def _with_profiles(self, section: str, kept: Mapping[str, Any]) -> dict[str, str]:
-        return _as_text({**self._of_profiles.get(section, {}), **kept})
+    def _merge_with_profiles(self, section: str, kept: Mapping[str, Any]) -> dict[str, str]:
+        return _as_text({**self._profile_sections.get(section, {}), **kept})
 
     @cached_property
     def default_resources(self) -> dict[str, str]:
         """The values of ``--default-resources``."""
-        return self._with_profiles(DEFAULTS, self._settings.default_resources or {})
+        return self._merge_with_profiles(DEFAULTS, self._settings.default_resources or {})
 
     def _executor_has(self, setting: str) -> bool:
         plugin = self._workflow.executor_plugin  # None for options such as --dag
@@ -310,7 +319,7 @@ def minutes_of(text: str) -> int:
     return int(Resource("runtime", text).value or 0)
 
 
-def _options(*arguments: str) -> dict[str, Any]:
+def _parse_options(*arguments: str) -> dict[str, Any]:
     """Return Snakemake's options with those of the profiles; none if another program has started it."""
     from snakemake.cli import parse_args
 
@@ -319,13 +328,13 @@ def _options(*arguments: str) -> dict[str, Any]:
     return {}
 
 
-def _by_rule(options: Mapping[str, Any]) -> dict[str, dict[str, Any]]:
+def _resources_by_rule(options: Mapping[str, Any]) -> dict[str, dict[str, Any]]:
     """Return the resources in Snakemake's options by rule, with the other sections."""
     sections = {
         DEFAULTS: options.get("default_resources"),
         THREADS: options.get("set_threads"),
         SCATTER: options.get("set_scatter"),
-        LIMITS: options.get("resources"),
+        LIMITS_SECTION: options.get("resources"),
     }
     sections |= options.get("set_resources") or {}
     return {name: _as_written(resources or {}) for name, resources in sections.items()}
@@ -341,7 +350,7 @@ def _as_text(resources: Mapping[str, Any]) -> dict[str, str]:
     return {name: str(value).strip("'\"") for name, value in _as_written(resources).items()}
 
 
-def _evaluated(name: str, written: int | str) -> int | Callable[..., Any]:
+def _resource_value(name: str, written: int | str) -> int | Callable[..., Any]:
     """Return a number, or the function that evaluates a text as Snakemake would in a profile."""
 
     def value(wildcards: Any, input: Any, attempt: int, async_run: Any, threads: int | None = None) -> Any:
@@ -358,15 +367,15 @@ def _evaluated(name: str, written: int | str) -> int | Callable[..., Any]:
     return written if isinstance(written, int) else value
 
 
-def once_per_workflow(create: Callable[..., Made]) -> Callable[..., Made]:
+def once_per_workflow(create: Callable[..., Instance]) -> Callable[..., Instance]:
     """Cache a function whose first argument is a workflow, which cannot be hashed."""
-    made: dict[tuple[object, ...], tuple[Any, Made]] = {}
+    instances: dict[tuple[object, ...], tuple[Any, Instance]] = {}
 
-    def cached(workflow: Any, *arguments: Hashable) -> Made:
+    def cached(workflow: Any, *arguments: Hashable) -> Instance:
         key = (id(workflow), *arguments)
-        if key not in made:
-            made[key] = workflow, create(workflow, *arguments)  # while it lives, its id is not reused
-        return made[key][1]
+        if key not in instances:
+            instances[key] = workflow, create(workflow, *arguments)  # while it lives, its id is not reused
+        return instances[key][1]
 
     return cached
 

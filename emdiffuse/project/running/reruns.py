@@ -5,9 +5,9 @@ in a copied project, rerun everything after an upgrade, and miss a changed setti
 gone, and no public interface turns them off for single rules. So `DAG.reason` is wrapped. If a version of
 Snakemake lacks what this needs, its own triggers decide, after a warning.
 
-Snakemake also reruns every job behind one that runs. An intermediate store that is made again only because it
-was deleted, wholly or in part, changes no result, so `DAG.update_needrun` is wrapped to hide the jobs behind
-it. If that is impossible, those jobs run, also after a warning.
+Snakemake also reruns every job that depends on one that runs. An intermediate store that is made again only
+because it was deleted, wholly or in part, changes no result, so `DAG.update_needrun` is wrapped to hide the
+jobs that depend on it. If that is impossible, those jobs run, also after a warning.
 """
 
 from __future__ import annotations
@@ -26,13 +26,13 @@ from emdiffuse.project.rules import INTERMEDIATE, PARTS, RULES, Incomplete
 
 Changes = Literal["nothing", "execution", "result"]
 """What a user has changed with ``use rule ... with:``. Inputs and parameters change the result."""
-Judge = Callable[[str, Mapping[str, str], list[Path]], str | None]
+RerunCheck = Callable[[str, Mapping[str, str], list[Path]], str | None]
 """Given a rule, and the wildcards and outputs of its job, says why the job must run again, if it must."""
 TRIGGERS = ("params_changed", "input_changed", "code_changed", "software_stack_changed")
-NOTES = ("no_metadata", "outdated_metadata")
+METADATA_ATTRIBUTES = ("no_metadata", "outdated_metadata")
 GRAPH = ("jobs", "depending", "forcerules", "forcefiles", "job_dependencies")
 """What the wrapper of `DAG.update_needrun` uses. Most of it exists only once the graph is built."""
-UNKNOWN = "emdiffuse does not know this version of Snakemake ({})"
+UNKNOWN_VERSION_MESSAGE = "emdiffuse does not know this version of Snakemake ({})"
 
 
 class UsedRule(NamedTuple):
@@ -48,34 +48,35 @@ class Reruns:
     If a user has changed a rule, Snakemake's triggers stay on; if its result, they alone decide.
     """
 
-    def __init__(self, workflow: Any, judge: Judge) -> None:
-        self._workflow, self._judge = workflow, judge
+    def __init__(self, workflow: Any, judge: RerunCheck) -> None:
+        self._workflow = workflow
+        self._judge = judge
         self.rules: dict[str, UsedRule] = {}
         self._originals: dict[str, str] = {}
         try:
             self._wrap_reason()
-            self._is_known = True
+            self._is_known_version = True
         except (ImportError, AttributeError, TypeError) as error:
-            self.fall_back(UNKNOWN.format(error))
+            self.fall_back(UNKNOWN_VERSION_MESSAGE.format(error))
 
     def adopt(self, rules: Any) -> None:
-        """Take note of those `rules` of our Snakefile that the current ``use rule`` statement imports."""
+        """Record which of our Snakefile's `rules` the current ``use rule`` statement imports."""
         try:
-            if self._is_known:
+            if self._is_known_version:
                 changes = self._changes()
-                used = set(map(id, self._workflow.rules))
+                used = {id(rule) for rule in self._workflow.rules}
                 for name in RULES:
                     rule = getattr(rules, name).rule
                     if id(rule) in used:
                         self.rules[name] = UsedRule(rule.name, changes)
                         self._originals[rule.name] = name
         except AttributeError as error:
-            self.fall_back(UNKNOWN.format(error))
+            self.fall_back(UNKNOWN_VERSION_MESSAGE.format(error))
 
     def is_unchanged(self) -> bool:
         """Return whether the current ``use rule`` statement takes the rules as they are."""
         with suppress(AttributeError):  # `adopt` reports it
-            return self._is_known and self._changes() == "nothing"
+            return self._is_known_version and self._changes() == "nothing"
         return False
 
     def original_name(self, rule: str) -> str | None:
@@ -85,27 +86,30 @@ class Reruns:
     def _wrap_reason(self) -> None:
         from snakemake.dag import DAG
 
-        kinds = _reason_classes()
+        reason_classes = _reason_classes()
         original = DAG.reason
         if list(inspect.signature(original).parameters)[1:] != ["job"]:
             raise TypeError("DAG.reason has other parameters")
         verdicts: dict[tuple[str, ...], Any] = {}
 
         @cache
-        def judged(job: Any) -> Any:
+        def reason_of(job: Any) -> Any:
             rule = self.original_name(job.name)
-            if rule is None or self.rules[rule].changes not in kinds:
+            if rule is None or self.rules[rule].changes not in reason_classes:
                 return None
             (target,) = job.get_target_spec()
-            judge = partial(self._judge, rule, target.wildcards_dict, list(map(Path, job.output)))
+            outputs = [Path(output) for output in job.output]
+            judge = partial(self._judge, rule, target.wildcards_dict, outputs)
             # Snakemake replaces the jobs of a chain, and would then forget those that --until makes the last
-            return verdicts.setdefault((job.name, *job.output), kinds[self.rules[rule].changes](judge))
+            return verdicts.setdefault(
+                (job.name, *job.output), reason_classes[self.rules[rule].changes](judge)
+            )
 
-        DAG.reason = lambda dag, job: original(dag, job) if judged(job) is None else judged(job)
-        self._wrap_update(judged)
+        DAG.reason = lambda dag, job: original(dag, job) if reason_of(job) is None else reason_of(job)
+        self._wrap_update(reason_of)
 
-    def _wrap_update(self, judged: Callable[[Any], Any]) -> None:
-        """Let a deleted store that is made again trigger no job; `judged` gives the `Reason` of ours."""
+    def _wrap_update(self, reason_of: Callable[[Any], Any]) -> None:
+        """Let a deleted store that is made again trigger no job; `reason_of` gives the `Reason` of ours."""
         from snakemake.dag import DAG
 
         original = getattr(DAG, "update_needrun", None)
@@ -117,7 +121,7 @@ class Reruns:
 
         def lacks_a_result(job: Any) -> bool:
             may_be_deleted = self.original_name(job.name) in INTERMEDIATE
-            return not may_be_deleted and not all(map(os.path.exists, job.output))
+            return not may_be_deleted and not all(os.path.exists(output) for output in job.output)  # noqa: PTH110
 
         def is_unchanged(dag: Any, job: Any) -> bool:
             """Return whether a job would make what it has made before."""
@@ -128,7 +132,7 @@ class Reruns:
                     and not _is_forced(dag, job)
                     and not lacks_a_result(job)
                     and all(is_unchanged(dag, earlier) for earlier in dag.job_dependencies(job))
-                    and isinstance(judged(job).judge(), Incomplete | None)
+                    and isinstance(reason_of(job).judge(), Incomplete | None)
                 )
             return unchanged[key]
 
@@ -141,7 +145,9 @@ class Reruns:
             hidden = {job: dag.depending[job] for job in stores if is_unchanged(dag, job)}
             for job, followers in hidden.items():
                 dag.depending[job] = {
-                    later: files for later, files in followers.items() if self._follows(job, later)
+                    later: files
+                    for later, files in followers.items()
+                    if self._always_reruns_after(job, later)
                 }
             try:
                 await original(dag, *arguments, **options)
@@ -154,7 +160,7 @@ class Reruns:
         rule = self.original_name(job.name)
         return rule is not None and self.rules[rule].changes == "nothing"
 
-    def _follows(self, job: Any, later: Any) -> bool:
+    def _always_reruns_after(self, job: Any, later: Any) -> bool:
         """Return whether a job runs whenever an earlier one does: a user's, or another part of one store."""
         is_part = self.original_name(job.name) in PARTS or self.original_name(later.name) in PARTS
         return is_part or not self._is_left_to_judge(later)
@@ -166,7 +172,7 @@ class Reruns:
         while modifier is not None:
             overrides.append(modifier.ruleinfo_overwrite)
             modifier = modifier.parent_modifier
-        if any(override.input or override.params for override in filter(None, overrides)):
+        if any(override.input or override.params for override in overrides if override):
             return "result"
         return "execution" if any(overrides) else "nothing"
 
@@ -176,14 +182,14 @@ class Reruns:
             f"{cause}, so Snakemake's own triggers decide what runs again; keep .snakemake and the "
             "modification times when you copy the project"
         )
-        self._is_known = False
+        self._is_known_version = False
         self.rules.update({name: UsedRule(name, "result") for name in RULES})
         self._originals = {name: name for name in RULES}
 
 
 @cache
 def _warn_of_followers(name: str) -> None:
-    cause = UNKNOWN.format(f"{name} has changed")
+    cause = UNKNOWN_VERSION_MESSAGE.format(f"{name} has changed")
     logger.warning(
         f"{cause}, so Snakemake's own triggers decide what runs after a deleted store is made again"
     )
@@ -197,7 +203,7 @@ def _reason_classes() -> dict[Changes, type]:
     """Return the kinds of Snakemake's `Reason` that ask a judge: without its triggers, and with them."""
     from snakemake.jobs import Reason
 
-    for name in (*TRIGGERS, *NOTES, "updated_input", "finished", "get_names"):
+    for name in (*TRIGGERS, *METADATA_ATTRIBUTES, "updated_input", "finished", "get_names"):
         getattr(Reason(), name)
 
     class Judged(Reason):
@@ -218,6 +224,6 @@ def _reason_classes() -> dict[Changes, type]:
         def get_names(self) -> Iterable[str]:
             return ["changed settings or data"] if self.cause else super().get_names()
 
-    ignored = dict.fromkeys((*TRIGGERS, *NOTES), property(lambda _: False, lambda *_: None))
+    ignored = dict.fromkeys((*TRIGGERS, *METADATA_ATTRIBUTES), property(lambda _: False, lambda *_: None))
     ignored["updated_input"] = property(lambda _: set())
     return {"nothing": type("OnlyJudged", (Judged,), ignored), "execution": Judged}

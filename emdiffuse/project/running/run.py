@@ -41,8 +41,10 @@ PATH_VARIABLE = re.compile(r"<\w+>")
 class Run:
     """A run of a Snakemake `workflow` whose results lie in `folder`.
 
-    `planned` has the jobs of all rules by number, and `jobs` those of ours. `causes` has the changes that
-    make jobs run again, and `awaited` the error for each raw input that is missing, in case no rule makes it.
+    * planned: the jobs of all rules, by number.
+    * jobs: those of our rules.
+    * rerun_reasons: the changes that make jobs run again.
+    * missing_input_errors: the message for each missing raw input, in case no rule makes it.
     """
 
     def __init__(self, workflow: Any, folder: Path) -> None:
@@ -50,14 +52,15 @@ class Run:
         self.folder = folder
         self.results = folder / layout.RESULTS
         self.record = JobRecord(folder)
-        self.origin, self.reruns = Origin([], {}), Reruns(workflow, self._judge)
+        self.origin = Origin([], {})
+        self.reruns = Reruns(workflow, self._judge)
         self.rules = self.reruns.rules
         self.planned: dict[int, PlannedJob] = {}
         self.jobs: dict[int, Job] = {}
         self._raw: dict[str, RawInput] = {}
         self._checked_images: set[Image] = set()
-        self.causes: set[str] = set()
-        self.awaited: dict[str, str] = {}
+        self.rerun_reasons: set[str] = set()
+        self.missing_input_errors: dict[str, str] = {}
 
     def configure(self, values: dict[str, Any]) -> Project:
         """Validate the `config` of the Snakefile. A job gets the configuration with which the run started."""
@@ -114,12 +117,12 @@ class Run:
 
         def find() -> dict[str, list[str]]:
             files = {name: self.raw(name).left_out for name in self.raw_names if not self.confirms_loss(name)}
-            return {name: list(map(str, paths)) for name, paths in files.items() if paths}
+            return {name: [str(path) for path in paths] for name, paths in files.items() if paths}
 
         return dict(self.invocation.snapshot.frozen(f"files left out of {self.folder}", find))
 
     def find_jobs(self) -> None:
-        """Take note of the jobs that Snakemake has planned so far; a user's ``checkpoint`` adds more."""
+        """Record the jobs that Snakemake has planned so far; a user's ``checkpoint`` adds more."""
         planned = self.invocation.jobs()
         for number, job in planned.items():
             if number in self.planned and self.planned[number].runs >= job.runs:
@@ -127,10 +130,10 @@ class Run:
             self.planned[number] = job
             if rule := self.reruns.original_name(job.rule):
                 needs = [log for earlier in job.needs for log in planned[earlier].logs[:1]]
-                self.jobs[number] = ours = Job(rule, job.wildcards, job.outputs, job.logs[0], needs)
-                ours.state = "waiting" if job.runs else "done"
+                self.jobs[number] = own_job = Job(rule, job.wildcards, job.outputs, job.logs[0], needs)
+                own_job.state = "waiting" if job.runs else "done"
                 if "scatteritem" in job.wildcards and not job.runs:  # it needs no marker either
-                    ours.outputs = list(filter(os.path.exists, job.outputs))
+                    own_job.outputs = list(filter(os.path.exists, job.outputs))
 
     def raw_inputs(self, name: str) -> list[str]:
         """Return the inputs of the conversion of a raw dataset, which a user's rule may have to make."""
@@ -144,7 +147,7 @@ class Run:
         message = self.origin.missing_raw_data(self.config, name, self.folder)
         if not message or raw.path.exists() or not (inputs := self.external_inputs([raw.path])):
             stop(message or f"datasets.{name}: {raw.missing}")
-        self.awaited[inputs[0]] = message
+        self.missing_input_errors[inputs[0]] = message
         return inputs
 
     def refusal(self, name: str) -> str | None:
@@ -152,7 +155,7 @@ class Run:
         return None if self.confirms_loss(name) else self.raw(name).refusal
 
     def confirms_loss(self, name: str) -> bool:
-        """Return whether the user gives up the lost files of a dataset, by forcing its very store."""
+        """Return whether the user accepts the loss of a dataset's files, by forcing its store by name."""
         raw = self.raw(name)
         return not raw.missing and self.invocation.forces_file(raw.store / "zarr.json")
 
@@ -177,8 +180,8 @@ class Run:
 
     def require_producers(self) -> None:
         """Exit unless jobs make all missing raw data. Snakemake would silently keep earlier results."""
-        awaited = self.awaited
-        self.awaited = {}
+        awaited = self.missing_input_errors
+        self.missing_input_errors = {}
         made = {output for job in self.planned.values() for output in job.outputs}
         for path in (path for path in awaited if path not in made):
             stop(awaited[path])
@@ -232,7 +235,7 @@ class Run:
 
         return Staleness(self.config, self.folder, logger.info)
 
-    def _other_files_wait(self) -> str | None:
+    def _left_out_files_changed(self) -> str | None:
         """Return why the report is out of date, if it names other files as left out."""
         with suppress(EmdiffuseError):
             numbers = read_json(layout.report(self.results).with_suffix(".json"))
@@ -245,9 +248,9 @@ class Run:
             return None
         cause = self._staleness.reason(rule, wildcards, outputs)
         if rule == "report" and not cause:
-            cause = self._other_files_wait()
+            cause = self._left_out_files_changed()
         if cause:
-            self.causes.add(f"{subject(wildcards) or rule}: {cause}")
+            self.rerun_reasons.add(f"{subject(wildcards) or rule}: {cause}")
         return cause
 
 

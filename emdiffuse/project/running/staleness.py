@@ -56,7 +56,7 @@ from emdiffuse.stores.tissue import masked_link
 from emdiffuse.stores.volume import open_volume
 from emdiffuse.training.provenance import NEWER_START, recorded_start, round_links, starting_from
 
-KEYS = {"kind": "images", "thickness": "slice_thickness", "within": "source"}
+CONFIG_KEY_OF_SETTING = {"kind": "images", "thickness": "slice_thickness", "within": "source"}
 """Configuration keys of the conversion settings that are recorded under other names."""
 
 
@@ -73,7 +73,8 @@ def difference(recorded: Link, expected: Link, key: Callable[[str], str] = str) 
 
 def _different_keys(first: Mapping[str, Any], second: Mapping[str, Any]) -> Iterator[str]:
     for key in {**first, **second}:
-        old, new = first.get(key), second.get(key)
+        old = first.get(key)
+        new = second.get(key)
         if isinstance(old, dict) and isinstance(new, dict):
             yield from (f"{key}.{inner}" for inner in _different_keys(old, new))
         elif old != new:
@@ -81,7 +82,7 @@ def _different_keys(first: Mapping[str, Any], second: Mapping[str, Any]) -> Iter
 
 
 class Staleness:
-    """The verdicts on the results in a run's `folder`: one method per rule, with its wildcards as arguments.
+    """Checks whether the results in a `folder` are out of date; one method per rule takes its wildcards.
 
     For a restoration, the wildcard `model` is its label. `notify` shows a message.
     """
@@ -96,7 +97,8 @@ class Staleness:
         self._tissue_links = cache(tissue_links)
         self._description = cache(lambda model: read_description(layout.model(folder, model)))
         self._model_link = cache(lambda model: model_link(layout.model(folder, model)))
-        self._plan, self._result = cache(self._read_plan), cache(self._read_result)
+        self._plan = cache(self._read_plan)
+        self._result = cache(self._read_result)
         self._restorations = {(item.dataset, item.label): item for item in self.config.restorations}
 
     def reason(self, rule: str, wildcards: Mapping[str, str], outputs: Sequence[Path]) -> str | None:
@@ -107,17 +109,21 @@ class Staleness:
             return None
         try:
             if rule in ("restore", "stitch"):
-                return self._worker(outputs[0], **names)
+                return self._check_worker_marker(outputs[0], **names)
             stage = PARTS.get(rule, rule)
             judge: Callable[..., str | None] = getattr(self, stage)
             # the markers of parts do not say what they were made for
-            return judge(**names) or self._incomplete(stage, names) or self._lost_weights(stage, names)
+            return (
+                judge(**names)
+                or self._check_lost_files(stage, names)
+                or self._check_lost_weights(stage, names)
+            )
         except (EmdiffuseError, OSError, ValueError, KeyError, TypeError, IndexError):
             if not exists or self._has_lost_an_input(wildcards):
                 return None
             return "it is unfinished" if rule in PARTS else "an input is missing, or a record is unreadable"
 
-    def _incomplete(self, rule: str, names: Mapping[str, str]) -> Incomplete | None:
+    def _check_lost_files(self, rule: str, names: Mapping[str, str]) -> Incomplete | None:
         """Return which file the intermediate store of a job has lost, if that store can be made again."""
         stores = []
         if rule in ("acquire", "keep_every", "degrade"):
@@ -132,7 +138,7 @@ class Staleness:
                 return Incomplete(describe_loss(lost))
         return None
 
-    def _lost_weights(self, rule: str, names: Mapping[str, str]) -> str | None:
+    def _check_lost_weights(self, rule: str, names: Mapping[str, str]) -> str | None:
         if rule not in ("train", "import_weights"):
             return None
         model = layout.model(self.folder, names["model"])
@@ -156,22 +162,26 @@ class Staleness:
     def acquire(self, dataset: str) -> str | None:
         """Judge a converted or derived dataset."""
         settings = self.config.datasets[dataset]
-        recorded = self._acquired(dataset)
+        recorded = self._acquired_provenance(dataset)
         if thinning := settings.keep_every:
-            origin = self._acquired(thinning.dataset)
+            origin = self._acquired_provenance(thinning.dataset)
             expected = thinning_link(
                 dataset, thinning.factor, thinning.thickness, origin, thinning.disturbances
             )
             return difference(recorded, expected, "keep_every.{}".format)
         if degrade := settings.degrade:
-            expected = degradation_link(dataset, degrade, settings.images, self._acquired(degrade.dataset))
+            expected = degradation_link(
+                dataset, degrade, settings.images, self._acquired_provenance(degrade.dataset)
+            )
             return difference(recorded, expected, "degrade.{}".format)
         raw = RawInput.of(self.config, self.folder, dataset)
         files = None if raw.refusal else raw.state()
         if files is None and raw.has_settings_of(recorded):
             return None
         expected = conversion_link(settings, recorded)
-        reason = difference(recorded, expected, lambda key: KEYS.get(key, key.removeprefix("reading.")))
+        reason = difference(
+            recorded, expected, lambda key: CONFIG_KEY_OF_SETTING.get(key, key.removeprefix("reading."))
+        )
         if reason or files is None:
             return reason
         return files.change(raw.record.parent if raw.record else raw.store)
@@ -194,26 +204,28 @@ class Staleness:
             widely_spaced = recorded.settings["method"] == "elastic"
         if is_finished(store) and read_link(store).hash != read_record(quality)["registered"]:
             return f"{store} was replaced"
-        expected = alignment_link(kind, dataset, alignment, self._acquired(dataset), widely_spaced)
+        expected = alignment_link(kind, dataset, alignment, self._acquired_provenance(dataset), widely_spaced)
         return difference(recorded, expected, "alignment.{}".format)
 
     def split_pairs(self, dataset: str) -> str | None:
         """Judge the inputs and the ground truths of held-out pairs."""
         recorded = read_link(layout.registered(self.results, f"{dataset}/truth"))
-        _, expected = split_links(dataset, self.config.alignment(dataset), self._acquired(dataset))
+        _, expected = split_links(dataset, self.config.alignment(dataset), self._acquired_provenance(dataset))
         return difference(recorded, expected, "alignment.{}".format)
 
     def patches(self, model: str) -> str | None:
         """Judge the training patches of a model."""
         settings = model_to_cut(self.config, model, self.folder)
-        datasets = [self._masked(self._registered(name), name) for name in settings.datasets]
+        datasets = [
+            self._masked_provenance(self._registered_provenance(name), name) for name in settings.datasets
+        ]
         expected = patches_link(settings, datasets)
-        return difference(self._patches(model), expected, "patches.{}".format)
+        return difference(self._patches_provenance(model), expected, "patches.{}".format)
 
     def train(self, model: str) -> str | None:
         """Judge a trained model."""
         settings = self.config.model_to_train(model, self.folder)
-        patches = self._patches(model)
+        patches = self._patches_provenance(model)
         folder = layout.model(self.folder, model)
         recorded = read_link(folder)
         if version := recorded_start(settings, model, patches, folder.parent):
@@ -232,17 +244,19 @@ class Staleness:
             return None
         source = model_folder(settings.weights or "")
         if source.is_dir():
-            same = is_copy(folder, source)
+            is_unchanged = is_copy(folder, source)
         else:
-            same = read_link(folder).hash == import_link(model, settings.task, self._raw_file(source)).hash
-        return None if same else "weights changed"
+            is_unchanged = (
+                read_link(folder).hash == import_link(model, settings.task, self._raw_file(source)).hash
+            )
+        return None if is_unchanged else "weights changed"
 
     def decide(self, dataset: str, model: str) -> str | None:
         """Judge the decision for a restoration."""
         item = self._restorations[dataset, model]
         request = self.config.request_of(item)
-        models = list(map(self._model_link, request.models))
-        expected = decision_link(dataset, request, self._source(item), models)
+        models = [self._model_link(name) for name in request.models]
+        expected = decision_link(dataset, request, self._input_provenance(item), models)
         return difference(read_decision(layout.decision(self.results, dataset, model)).made, expected)
 
     def plan(self, dataset: str, model: str) -> str | None:
@@ -251,20 +265,24 @@ class Staleness:
         plan = self._plan(dataset, model)
         if item.decide and not layout.decision(self.results, dataset, model).exists():
             return "its steps have yet to be decided"
+
+        # Compare the provenance of the restored voxels.
         description = self._description(item.model)
         denoiser = self._description(item.denoiser) if item.denoiser else None
-        tissue = self._tissue(self.config.restoration_mask(item), dataset)
+        tissue = self._tissue_provenance(self.config.restoration_mask(item), dataset)
         expected = restoration_link(
             settings_as_begun(plan, item, description, denoiser),
-            self._source(item),
+            self._input_provenance(item),
             self._model_link(item.model),
             tissue,
-            self._denoiser(item),
+            self._denoiser_provenance(item),
         )
         if reason := difference(plan.restored_by, expected):
             return reason
         if warning := range_warning(plan, description):
             self._notify(f"'{dataset}' by '{model}': {warning}")
+
+        # Compare what does not change these voxels, and look for lost files.
         if item.calibration:
             expected = intervals_link(expected, read_link(layout.calibration(self.results, dataset, model)))
         lost = self._lost_file(plan.restored) if plan.restored.exists() else plan.restored
@@ -279,9 +297,9 @@ class Staleness:
     def pyramid(self, dataset: str, model: str) -> str | None:
         """Judge a restored volume."""
         plan = self._plan(dataset, model)
-        facts = self._result(dataset, model)
-        threshold = (facts.get("reliability") or {}).get("threshold", plan.reliable)
-        recorded = (facts["made"]["hash"], facts["dataset"], facts["model"], threshold)
+        metadata = self._result(dataset, model)
+        threshold = (metadata.get("reliability") or {}).get("threshold", plan.reliable)
+        recorded = (metadata["made"]["hash"], metadata["dataset"], metadata["model"], threshold)
         expected = (plan.hash, dataset, self._restorations[dataset, model].model, plan.reliable)
         return None if recorded == expected else "its plan changed"
 
@@ -300,8 +318,12 @@ class Staleness:
         recorded = layout.calibration(self.results, dataset, model)
         other = self.config.calibrated_on(item)
         assert other is not None and item.calibration is not None
-        truth = self._registered(self.config.truth_store(other))
-        volumes = (self._restored(other.dataset, other.label), self._source(other), truth)
+        truth = self._registered_provenance(self.config.truth_store(other))
+        volumes = (
+            self._restored_provenance(other.dataset, other.label),
+            self._input_provenance(other),
+            truth,
+        )
         expected = calibration_link(other.dataset, item.calibration, bool(other.second_scan), *volumes)
         return difference(read_link(recorded), expected, "calibration.{}".format)
 
@@ -309,9 +331,9 @@ class Staleness:
         """Judge the scores of classical methods. They are kept when an upgrade brings further methods."""
         recorded = read_link(layout.baselines(self.results, dataset, baselines))
         item = self.config.restoration_with(dataset, baselines)
-        truth = self._registered(self.config.truth_store(item))
+        truth = self._registered_provenance(self.config.truth_store(item))
         lpips = lpips_link(self.config.lpips, self._raw_file)
-        expected = baselines_link(dataset, recorded.settings, self._source(item), truth, lpips)
+        expected = baselines_link(dataset, recorded.settings, self._input_provenance(item), truth, lpips)
         return difference(recorded, expected)
 
     def evaluate(self, dataset: str, model: str) -> str | None:
@@ -322,33 +344,35 @@ class Staleness:
         baselines = read_link(layout.baselines(self.results, dataset, self.config.baselines(item)))
         reliable = None if link.settings["reliable"] is None else item.reliable
         names = {**link.settings, "dataset": dataset, "model": item.model}
-        return difference(link, evaluation_link(names, reliable, self._restored(dataset, model), baselines))
+        return difference(
+            link, evaluation_link(names, reliable, self._restored_provenance(dataset, model), baselines)
+        )
 
     def check(self, dataset: str, model: str) -> str | None:
         """Judge the check of a restoration without ground truth."""
         item = self._restorations[dataset, model]
         recorded = layout.check(self.results, dataset, model)
-        source = self._masked(self._source(item), dataset)
-        expected = check_link(item, source, self._model_link(item.model), self._denoiser(item))
+        source = self._masked_provenance(self._input_provenance(item), dataset)
+        expected = check_link(item, source, self._model_link(item.model), self._denoiser_provenance(item))
         return difference(read_link(recorded), expected)
 
     def report(self) -> str | None:
         """Judge the report."""
-        numbers = json.loads(layout.report(self.results).with_suffix(".json").read_bytes())
-        current = numbers.get("inputs") == report_hash(self.config, self.results)
-        return None if current else "the configuration or the results changed"
+        report_data = json.loads(layout.report(self.results).with_suffix(".json").read_bytes())
+        is_current = report_data.get("inputs") == report_hash(self.config, self.results)
+        return None if is_current else "the configuration or the results changed"
 
-    def _worker(self, marker: Path, dataset: str, model: str) -> str | None:
+    def _check_worker_marker(self, marker: Path, dataset: str, model: str) -> str | None:
         """Judge the marker of a restoration's worker. Once the result is finished, markers do not matter."""
         plan = self._plan(dataset, model)
-        finished = is_finished(plan.restored) and self._restored(dataset, model).hash == plan.hash
+        finished = is_finished(plan.restored) and self._restored_provenance(dataset, model).hash == plan.hash
         return None if finished or marker.read_bytes().strip() == plan.hash.encode() else "its plan changed"
 
     def _offer_upgrade(self, model: str, version: str, instruction: str) -> None:
         if message := offer(version, instruction):
             self._notify(f"models.{model}: {message}")
 
-    def _acquired(self, dataset: str) -> Link:
+    def _acquired_provenance(self, dataset: str) -> Link:
         store = layout.acquired(self.results, dataset)
         if is_finished(store):
             return read_link(store)
@@ -357,64 +381,66 @@ class Staleness:
             return read_link(quality).inputs[0]
         return read_link(layout.kept_metadata(self.results, store))  # only other datasets were made from it
 
-    def _registered(self, dataset: str) -> Link:
+    def _registered_provenance(self, dataset: str) -> Link:
         store = layout.registered(self.results, dataset)
         if is_finished(store):
             return read_link(store)
         pairs, _, part = dataset.partition("/")
         if part:
-            images, truth = split_links(pairs, self.config.alignment(pairs), self._acquired(pairs))
+            images, truth = split_links(pairs, self.config.alignment(pairs), self._acquired_provenance(pairs))
             return images if part == "input" else truth
-        return self._remembered[read_record(layout.alignment_quality(self.results, dataset))["registered"]]
+        return self._provenance_by_hash[
+            read_record(layout.alignment_quality(self.results, dataset))["registered"]
+        ]
 
-    def _patches(self, model: str) -> Link:
+    def _patches_provenance(self, model: str) -> Link:
         store = layout.patches(self.results, model)
         return (
             read_link(store) if is_finished(store) else read_link(layout.model(self.folder, model)).inputs[0]
         )
 
-    def _restored(self, dataset: str, model: str) -> Link:
+    def _restored_provenance(self, dataset: str, model: str) -> Link:
         return Link.model_validate(self._result(dataset, model)["made"])
 
     def _read_plan(self, dataset: str, model: str) -> Plan:
-        """Read a plan for keeping: without the model's training files, which take megabytes per row."""
+        """Read a plan for the cache, without the model's training files, which take megabytes per row."""
         plan = read_plan(layout.plan(self.results, dataset, model))
         return plan.but(facts=plan.facts.but(training_sources=()))
 
     def _read_result(self, dataset: str, model: str) -> dict[str, Any]:
         return read_record(layout.restored(self.results, dataset, model)) | {"training_sources": ()}
 
-    def _masked(self, volume: Link, dataset: str) -> Link:
-        return masked_link(volume, self._tissue(self.config.tissue_mask(dataset), dataset))
+    def _masked_provenance(self, volume: Link, dataset: str) -> Link:
+        return masked_link(volume, self._tissue_provenance(self.config.tissue_mask(dataset), dataset))
 
-    def _tissue(self, mask: str | None, dataset: str) -> Link | None:
+    def _tissue_provenance(self, mask: str | None, dataset: str) -> Link | None:
         if not mask:
             return None
         covering, placed = self._tissue_links(mask)
         store = layout.registered(self.results, dataset)
         if is_finished(store):
             return placed if is_placed(mask, open_volume(store).placement) else covering
-        return placed if placed.hash in self._remembered else covering
+        return placed if placed.hash in self._provenance_by_hash else covering
 
-    def _denoiser(self, item: Restoration) -> Link | None:
+    def _denoiser_provenance(self, item: Restoration) -> Link | None:
         return self._model_link(item.denoiser) if item.denoiser else None
 
-    def _source(self, item: Restoration) -> Link:
+    def _input_provenance(self, item: Restoration) -> Link:
         if item.real_slices:
-            return self._restored(item.dataset, item.real_slices)
-        return self._registered(self.config.input_store(item))
+            return self._restored_provenance(item.dataset, item.real_slices)
+        return self._registered_provenance(self.config.input_store(item))
 
     @cached_property
     def _remaking(self) -> Remaking:
         return Remaking(self.config, self.folder, decode=False)  # every run asks, and deletes nothing
 
     @cached_property
-    def _remembered(self) -> dict[str, Link]:
+    def _provenance_by_hash(self) -> dict[str, Link]:
         """The provenance of everything that plans, baselines, calibrations and models were made from."""
         of_restorations = (layout.plan, layout.baselines, layout.calibration)
         patterns = [path(layout.RESULTS, "*", "*") for path in of_restorations]
         patterns.append(layout.model(Path(), "*") / "model.json")
         files = (file for pattern in patterns for file in self.folder.glob(str(pattern)))
-        records = map(json_or_empty, files)
+        records = (json_or_empty(file) for file in files)
         links = (record.get("restored_by") or record.get("made") for record in records)
         return {link.hash: link for made in links if made for _, link in Link.model_validate(made).chain()}

@@ -117,21 +117,23 @@ class Manifest:
         """Return a file that differs from what emdiffuse wrote, if there is any."""
         if self._checksum != NO_CHECKSUM:
             return None if _file_checksum(self.path, self._checksum) == self._checksum else self.path
-            files = {self.path / name: checksum for name, checksum in self._pieces.items() if checksum}
+            files = {
+                self.path / name: checksum for name, checksum in self._file_checksums.items() if checksum
+            }
         existing = (file for file in _with_progress(files, self.path) if file.exists())
         differing = (file for file in existing if _file_checksum(file) != files[file])
-        return next((file for file in differing if not self._is_cut_short(file)), None)
+        return next((file for file in differing if not self._is_part_truncated(file)), None)
 
     def missing(self) -> Path | None:
         """Return a file, or a part of a folder, that is gone or cut short, if any. This reads no voxels."""
         if self.path.is_file():
             return self.path if is_cut_short(self.path) else None
-        if not self._pieces and any((self.path / name).exists() for name in (METADATA, KEPT)):
+        if not self._file_checksums and any((self.path / name).exists() for name in (METADATA, KEPT)):
             return first_missing(self.path)
-        parts = (self.path / name for name in sorted(self._pieces.keys() or self.nodes))
-        return next((part for part in parts if not part.exists() or self._is_cut_short(part)), None)
+        parts = (self.path / name for name in sorted(self._file_checksums.keys() or self.nodes))
+        return next((part for part in parts if not part.exists() or self._is_part_truncated(part)), None)
 
-    def _is_cut_short(self, part: Path) -> bool:
+    def _is_part_truncated(self, part: Path) -> bool:
         if not part.is_file():
             return False
         if part.name in JSON_FILES:
@@ -156,7 +158,7 @@ class Manifest:
         return file.read_text(encoding="utf-8").splitlines()[1:] if file.is_file() else []
 
     @cached_property
-    def _pieces(self) -> dict[str, str]:
+    def _file_checksums(self) -> dict[str, str]:
         """The recorded checksum of each file in a folder, by relative path; "" for metadata."""
         return dict(line.split("\t") for line in self._lines if "\t" in line)
 

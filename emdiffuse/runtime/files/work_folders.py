@@ -3,8 +3,8 @@
 Conventions
 -----------
 * The folder lies beside the output, hidden: ``.NAME.restoring``. One process works in it; others wait.
-* It is marked as this program's own from the start. Before it is removed, it gets the file `OBSOLETE_MARKER`, so
-  that no partly removed store is ever reused.
+* It is marked as this program's own from the start. Before it is removed, it gets the file
+  `OBSOLETE_MARKER`, so that no partly removed store is ever reused.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Prepare the containers of `--sdm apptainer`, and check that their image has this very emdiffuse.
+"""Prepare the containers of `--sdm apptainer`, and check that their image has the same emdiffuse.
 
 By default a container sees only the working directory and ``/tmp``, and no GPU, but it inherits all
 environment variables.
@@ -21,17 +21,17 @@ from emdiffuse.config.sources import parse_source
 from emdiffuse.runtime.errors import LaunchError
 from emdiffuse.version import __version__, build_digest
 
-DRIVER = Path("/dev/nvidiactl")
+NVIDIA_DRIVER_FILE = Path("/dev/nvidiactl")
 """Exists where NVIDIA's driver is loaded."""
 MAX_BINDS = 50
 """More folders than this are replaced by their parents, since all are named in one argument."""
-PROGRAMS = ("APPTAINER", "SINGULARITY")
+ENVIRONMENT_PREFIXES = ("APPTAINER", "SINGULARITY")
 """Apptainer and its predecessor, as they are called in environment variables."""
-OWN_PACKAGES = {"PYTHONPATH": "", "PYTHONHOME": "", "PYTHONNOUSERSITE": "1"}
+ISOLATING_VARIABLES = {"PYTHONPATH": "", "PYTHONHOME": "", "PYTHONNOUSERSITE": "1"}
 """Variables that keep the host's packages, such as those of environment modules, out of a container."""
-APPTAINER_FAILED = 255
+APPTAINER_FAILURE_CODE = 255
 """The exit code of Apptainer if it cannot start a container."""
-PRINT_BUILD = """
+PRINT_BUILD_SCRIPT = """
 from emdiffuse import version
 digest = version.build_digest() if hasattr(version, "build_digest") else "unknown"
 print("emdiffuse", version.__version__, digest)
@@ -46,7 +46,7 @@ class ContainerDidNotStart(LaunchError):
 
 @dataclass(frozen=True)
 class Image:
-    """An image under the `name` that the user gave it, which may be an address, and its `path` on disk."""
+    """A container image: its `name` as the user gave it, which may be a URL, and its `path` on disk."""
 
     name: str
     path: Path
@@ -64,7 +64,7 @@ def require_same_build(image: Image, options: str) -> None:
             f"the image {image.path.absolute()} does not exist; build it in the repository of emdiffuse with "
             f"{BUILD_COMMAND}, and set EMDIFFUSE_IMAGE to its path"
         )
-    version, digest = _build_in(image, options)
+    version, digest = _query_build(image, options)
     if version != __version__:
         difference = f"has emdiffuse {version}, but the workflow is that of {__version__}"
     elif digest != build_digest():
@@ -75,13 +75,15 @@ def require_same_build(image: Image, options: str) -> None:
     raise LaunchError(f"the image {image.name} {difference}; {remedy}, or set EMDIFFUSE_IMAGE to another one")
 
 
-def _build_in(image: Image, options: str) -> tuple[str, str]:
+def _query_build(image: Image, options: str) -> tuple[str, str]:
     """Return the version and the digest of the emdiffuse in an image."""
     program = "apptainer" if shutil.which("apptainer") else "singularity"
     # Without -P, Python would import a clone in the working directory.
-    arguments = shlex.join(["--home", str(Path.cwd()), str(image.path), "python", "-P", "-c", PRINT_BUILD])
+    arguments = shlex.join(
+        ["--home", str(Path.cwd()), str(image.path), "python", "-P", "-c", PRINT_BUILD_SCRIPT]
+    )
     # The options pass through a shell, as those of a job do.
-    done = subprocess.run(
+    process = subprocess.run(
         f"{program} exec {options} {arguments}",
         shell=True,
         stdin=subprocess.DEVNULL,
@@ -89,14 +91,14 @@ def _build_in(image: Image, options: str) -> tuple[str, str]:
         encoding="utf-8",
         errors="replace",
     )
-    answer = re.search(r"^emdiffuse (\S+) (\w+)$", done.stdout, re.MULTILINE)
+    answer = re.search(r"^emdiffuse (\S+) (\w+)$", process.stdout, re.MULTILINE)
     if answer:
         return answer[1], answer[2]
 
-    last_line = done.stderr.strip().rpartition("\n")[2]
+    last_line = process.stderr.strip().rpartition("\n")[2]
     reason = " ".join(last_line.split())
     lacks_python = '"python"' in reason  # Apptainer reports this as a failure of its own
-    if done.returncode == APPTAINER_FAILED and not lacks_python:
+    if process.returncode == APPTAINER_FAILURE_CODE and not lacks_python:
         raise ContainerDidNotStart(
             f"{program} cannot start the image {image.name} on this machine ({reason}); "
             "check EMDIFFUSE_IMAGE and `apptainer-args`"
@@ -114,15 +116,15 @@ def configure_apptainer(config: Config, run: Path) -> None:
     escaped.
     """
     folders = [re.sub("([,:])", r"\\\1", str(folder)) for folder in bind_folders(config, run)]
-    for program in PROGRAMS:
+    for program in ENVIRONMENT_PREFIXES:
         given = os.environ.get(f"{program}_BIND", "")  # a job inherits those of the main process
         added = [folder for folder in folders if f",{folder}," not in f",{given},"]
-        os.environ[f"{program}_BIND"] = ",".join(filter(None, [given, *added]))
-        if DRIVER.exists():
+        os.environ[f"{program}_BIND"] = ",".join(entry for entry in [given, *added] if entry)
+        if NVIDIA_DRIVER_FILE.exists():
             os.environ.setdefault(f"{program}_NV", "1")
 
-    for variable, value in OWN_PACKAGES.items():
-        names = [f"{program}ENV_{variable}" for program in PROGRAMS]
+    for variable, value in ISOLATING_VARIABLES.items():
+        names = [f"{program}ENV_{variable}" for program in ENVIRONMENT_PREFIXES]
         is_set_by_user = any(name in os.environ for name in names)
         if not is_set_by_user:
             os.environ.update(dict.fromkeys(names, value))
@@ -132,10 +134,10 @@ def bind_folders(config: Config, run: Path) -> list[Path]:
     """Return the folders outside the working directory that jobs read or write, including link targets."""
     outputs = [str(run / name) for name in (layout.RESULTS, "experiments", "logs")]
     folders: set[Path] = set()
-    for text in {*_strings(config.model_dump(mode="json")), *outputs}:
+    for text in {*_all_strings(config.model_dump(mode="json")), *outputs}:
         path = _existing_path_in(text)
         if path is not None:
-            folders |= _folders_behind(path)
+            folders |= _folders_and_link_targets(path)
     outermost = _outermost(folder for folder in folders if not folder.is_relative_to(Path.cwd()))
     while len(outermost) > MAX_BINDS:
         depth = max(len(folder.parts) for folder in outermost)
@@ -155,7 +157,7 @@ def _existing_path_in(text: str) -> Path | None:
     return None if path in (Path.cwd(), Path(path.anchor)) else path
 
 
-def _folders_behind(path: Path) -> set[Path]:
+def _folders_and_link_targets(path: Path) -> set[Path]:
     """Return the folder of a path, and those to which it and the links directly in it point."""
     links = [entry for entry in path.iterdir() if entry.is_symlink()] if path.is_dir() else []
     files = [file for file in (path, *links) if file.exists()]
@@ -163,13 +165,13 @@ def _folders_behind(path: Path) -> set[Path]:
     return {target if target.is_dir() else target.parent for target in targets}
 
 
-def _strings(value: Any) -> Iterator[str]:
+def _all_strings(value: Any) -> Iterator[str]:
     """Yield all strings in a configuration."""
     if isinstance(value, str):
         yield value
     elif isinstance(value, dict | list):
         for item in value.values() if isinstance(value, dict) else value:
-            yield from _strings(item)
+            yield from _all_strings(item)
 
 
 def _outermost(folders: Iterable[Path]) -> list[Path]:

@@ -31,11 +31,11 @@ from emdiffuse.runtime.slurm.trials import Trials
 from emdiffuse.runtime.slurm.watch import STUCK_MINUTES
 
 GPU_RULES = ("train", "restore")
-OPEN_KEYS: tuple[Key, ...] = ("partition", "account", "qos")
+AUTOMATIC_KEYS: tuple[Key, ...] = ("partition", "account", "qos")
 """The parts of a request that a profile may leave open."""
 OPTIONAL_KEYS = ("constraint", "gpu_model", "reservation")
 """Those that a job can do without."""
-RESOURCES: dict[Key, str] = {
+RESOURCE_NAMES: dict[Key, str] = {
     "partition": "slurm_partition",
     "account": "slurm_account",
     "qos": "qos",
@@ -48,8 +48,8 @@ RESOURCES: dict[Key, str] = {
     "minutes": "runtime",
 }
 """The names that the parts of a request have in a profile."""
-PLACES = {"slurm_account": " (under `default-resources`)", "slurm-reservation": ""}
-"""Where these belong, unless that is among the resources of a rule."""
+LOCATION_HINTS = {"slurm_account": " (under `default-resources`)", "slurm-reservation": ""}
+"""Where these settings belong in a profile, for messages; all others belong to the resources of a rule."""
 UNDETERMINED = "<TBD>"
 """Snakemake's value for a resource that depends on a file that does not exist yet."""
 
@@ -67,7 +67,7 @@ class Destinations:
         self._imposed_partition = cache(sbatch.imposed_partition)
         self._site = cache(self._ask_site)
         self._request = cache(self._complete_request)
-        self._granted = cache(self._find_accesses)
+        self._accesses = cache(self._find_accesses)
 
     def given(self, rule: str) -> dict[str, str]:
         """Return the resources that the profile gives to a rule. Its own `gpu` overrides a default."""
@@ -77,13 +77,13 @@ class Destinations:
             given.pop("gpu", None)
         return given
 
-    def stated(self, rule: str, gpus: int = 0, threads: int = 1) -> Request:
-        """Return what the profile says about a rule that declares some GPUs and threads."""
+    def stated_request(self, rule: str, gpus: int = 0, threads: int = 1) -> Request:
+        """Return the request that the profile states for a rule with these GPUs and threads."""
         resources = {"gpu": gpus, "_cores": threads} | self.given(rule)
         request = sbatch.as_request(resources, self.invocation.slurm_settings)
         return replace(request, minutes=0)  # the time will follow from the limits of our choice
 
-    def open_resources(self, rule: str) -> dict[str, Callable[[Any], str | None]]:
+    def automatic_resources(self, rule: str) -> dict[str, Callable[[Any], str | None]]:
         """Return a function for each resource that has no default, which gives our choice."""
 
         def choice(name: str, wildcards: Any) -> str | None:
@@ -92,35 +92,37 @@ class Destinations:
         if not self.invocation.may_submit:
             return {}
         defaults = self.invocation.default_resources
-        names = [RESOURCES[key] for key in OPEN_KEYS]
+        names = [RESOURCE_NAMES[key] for key in AUTOMATIC_KEYS]
         return {name: partial(choice, name) for name in names if name not in defaults}
 
     def chosen(self, rule: str) -> dict[str, str]:
         """Return the resources that we add for a rule."""
-        stated = self.stated(rule)
+        stated = self.stated_request(rule)
         request = self._request(rule)
         request = replace(request, partition=request.named_partition)
-        keys = [key for key in OPEN_KEYS if getattr(request, key) != getattr(stated, key)]
+        keys = [key for key in AUTOMATIC_KEYS if getattr(request, key) != getattr(stated, key)]
         if self.invocation.slurm_settings.get("no_account"):
             keys = [key for key in keys if key != "account"]
-        return {RESOURCES[key]: getattr(request, key) for key in keys}
+        return {RESOURCE_NAMES[key]: getattr(request, key) for key in keys}
 
     def lacks_gpus(self, rule: str) -> bool:
         """Return whether the partitions of a rule are known to offer no GPU."""
-        accesses = self._granted(rule)
+        accesses = self._accesses(rule)
         return bool(accesses) and not any(access.suits(uses_gpu=True) for access in accesses)
 
     def most_minutes(self, rule: str) -> int | None:
         """Return the time that all partitions of a rule allow, if it is limited."""
-        return most_minutes(self._granted(rule))
+        return most_minutes(self._accesses(rule))
 
-    def most_megabytes(self, rule: str) -> int | None:
+    def max_megabytes(self, rule: str) -> int | None:
         """Return the most memory that a job of a rule can get, if that is known."""
-        return max((access.most("mem") or 0 for access in self._granted(rule)), default=None)
+        return max((access.most("mem") or 0 for access in self._accesses(rule)), default=None)
 
-    def most_cores(self, rule: str) -> int:
+    def max_cores(self, rule: str) -> int:
         """Return the cores that a job of a rule can get in each of its partitions, if that is known."""
-        return min((access.most("cpu") or USUAL_CORES for access in self._granted(rule)), default=USUAL_CORES)
+        return min(
+            (access.most("cpu") or USUAL_CORES for access in self._accesses(rule)), default=USUAL_CORES
+        )
 
     def cores_per_gpu(self, rule: str) -> int:
         """Return the cores that the nodes of a rule have for each GPU, up to the number that is of use."""
@@ -129,11 +131,12 @@ class Destinations:
 
     def limits_the_queue(self) -> bool:
         """Return whether the site is known to limit the number of queued jobs of any rule."""
-        return any(access.total("queued") for rule in self.run.rules for access in self._granted(rule))
+        return any(access.total("queued") for rule in self.run.rules for access in self._accesses(rule))
 
     def clusters(self) -> set[str]:
         """Return the clusters to which Snakemake submits jobs; that of this machine is ""."""
-        return {request.cluster for request in map(self.stated, self.run.rules) if not request.is_training}
+        requests = (self.stated_request(rule) for rule in self.run.rules)
+        return {request.cluster for request in requests if not request.is_training}
 
     def site_routes_jobs(self) -> bool:
         """Return whether the jobs of any rule leave their partition to the site."""
@@ -145,37 +148,41 @@ class Destinations:
         return minutes_of((self.invocation.limits | given).get("stuck_minutes", str(STUCK_MINUTES)))
 
     def check(self, planned: Mapping[str, Mapping[str, Any]]) -> Iterator[str]:
-        """Try the resources of a job of each rule. Stop if SLURM refuses any, and yield our own doubts."""
-        self._require_followed_clusters()
+        """Submit a trial job for each rule; raise an error if SLURM refuses any, and yield warnings."""
+        self._require_trackable_clusters()
         refusals: dict[object, str] = {}
-        doubts: dict[object, str] = {}
+        warnings: dict[object, str] = {}
         for rule, resources in planned.items():
             request = sbatch.as_request(resources, self.invocation.slurm_settings)
             if not self._can_be_tried(request):
                 continue
-            tried = request
+            trial_request = request
             if not (request.partition or request.is_training):  # the plugin may add one
-                tried = replace(request, partition=self._imposed_partition(), is_routed=False)
-            verdict = self._trials.verdict(tried)
+                trial_request = replace(request, partition=self._imposed_partition(), is_routed=False)
+            verdict = self._trials.verdict(trial_request)
+
+            # Look for a cause in the partition that the job would get, and report each problem once.
             if not request.partition:
                 expected = verdict.partition or self._request(rule).partition
                 request = replace(request, partition=expected, is_routed=True)
             obstacle = find_obstacle(self._site(request.cluster), request)
-            mistake = (obstacle.key, getattr(request, obstacle.key)) if obstacle else verdict.words
+            problem = (obstacle.key, getattr(request, obstacle.key)) if obstacle else verdict.words
             if verdict.refuses(obstacle):
-                if mistake not in refusals:
+                if problem not in refusals:
                     explanation = self._explain_refusal(rule, resources, request, obstacle)
-                    refusals[mistake] = f"SLURM refuses the rule {rule} ({verdict.words}){explanation}"
+                    refusals[problem] = f"SLURM refuses the rule {rule} ({verdict.words}){explanation}"
             elif obstacle:
                 advice = self._advice(rule, resources, obstacle)
-                doubts.setdefault(mistake, f"The rule {rule} may never start, as {obstacle.reason}: {advice}")
+                warnings.setdefault(
+                    problem, f"The rule {rule} may never start, as {obstacle.reason}: {advice}"
+                )
             elif verdict.outcome == "no nodes":
-                doubts.setdefault(mistake, f"SLURM has no node for the rule {rule} now ({verdict.words}).")
-        yield from doubts.values()
+                warnings.setdefault(problem, f"SLURM has no node for the rule {rule} now ({verdict.words}).")
+        yield from warnings.values()
         if refusals:
             raise ConfigError("; ".join(refusals.values()))
 
-    def remarks(self, rule: str) -> Iterator[str]:
+    def notices(self, rule: str) -> Iterator[str]:
         """Yield what the user should know about our choice for a rule, and about GPUs that stay unused."""
         request = self._request(rule)
         site = self._site(request.cluster)
@@ -199,7 +206,7 @@ class Destinations:
 
     def _can_be_tried(self, request: Request) -> bool:
         """Return whether SLURM answers, and the request is the one that it will get."""
-        if UNDETERMINED in str(request) or (self._plugin_chooses() and not request.partition):
+        if UNDETERMINED in str(request) or (self._plugin_chooses_partition() and not request.partition):
             return False
         return bool(self._site(request.cluster).partitions or self._site("").partitions)
 
@@ -212,7 +219,7 @@ class Destinations:
         if request.cluster and self._site("").has_accounting and not self._site(request.cluster).partitions:
             key = next(key for key in sbatch.CLUSTER_RESOURCES if resources.get(key))
             if known := ask_clusters():
-                return f": set `{key}` to {either(known)}{self._lines(key, request.cluster)}"
+                return f": set `{key}` to {either(known)}{self._profile_lines(key, request.cluster)}"
         if self._trials.verdict(replace(request, is_routed=True)).outcome != "accepted":
             return f": change its resources (under `set-resources`, for `{self.run.name_of(rule)}`)"
         if request.is_routed and (imposed := self._imposed_partition()):
@@ -220,31 +227,31 @@ class Destinations:
                 f", as Snakemake's plugin names the partition {imposed}: ask your "
                 "administrator which `slurm_partition` you may name, or use profiles/local within one job"
             )
-        lines = self._lines("slurm_partition", request.partition)
+        lines = self._profile_lines("slurm_partition", request.partition)
         return f', but accepts it without a partition: set `slurm_partition` to ""{lines}'
 
-    def _require_followed_clusters(self) -> None:
+    def _require_trackable_clusters(self) -> None:
         """Refuse clusters whose jobs the plugin would not find."""
         clusters = self.clusters()
         has_several = len(clusters) > 1 or any("," in names for names in clusters)
         if has_several and self.invocation.slurm_settings.get("status_command") == "squeue":
             raise ConfigError(
                 "squeue cannot follow the jobs of several clusters: set `slurm-status-command` to sacct"
-                + self._lines("slurm-status-command", "squeue")
+                + self._profile_lines("slurm-status-command", "squeue")
             )
 
     def _complete_request(self, rule: str) -> Request:
         """Return the request of a rule, of which `GPU_RULES` take a GPU if there is one."""
-        request = self.stated(rule, gpus=int(rule in GPU_RULES))
-        if not self.invocation.is_for_slurm or self._plugin_chooses():
+        request = self.stated_request(rule, gpus=int(rule in GPU_RULES))
+        if not self.invocation.is_for_slurm or self._plugin_chooses_partition():
             return request
         site = self._site(request.cluster)
         request = completed(site, request, self._trials)
-        return request if request.partition else completed(site, self.stated(rule), self._trials)
+        return request if request.partition else completed(site, self.stated_request(rule), self._trials)
 
     def _find_accesses(self, rule: str) -> list[Access]:
         request = self._request(rule)
-        is_unknown = self._plugin_chooses() and not request.partition
+        is_unknown = self._plugin_chooses_partition() and not request.partition
         return [] if is_unknown else granted(self._site(request.cluster), request)
 
     def _advice(self, rule: str, resources: Mapping[str, Any], obstacle: Obstacle) -> str:
@@ -254,10 +261,10 @@ class Destinations:
             **resources,
             **{f"slurm-{key}": value for key, value in self.invocation.slurm_settings.items()},
         }
-        key = RESOURCES.get(obstacle.key) or sbatch.cores_resource(resources)
+        key = RESOURCE_NAMES.get(obstacle.key) or sbatch.cores_resource(resources)
         if key == "qos" and given.get("slurm-qos"):
             key = "slurm-qos"
-        lines = self._lines(key, given.get(key))
+        lines = self._profile_lines(key, given.get(key))
         values = obstacle.values
         if not values:
             return f"remove `{key}`{lines}" if obstacle.key in OPTIONAL_KEYS else "ask your administrator"
@@ -265,13 +272,14 @@ class Destinations:
         if obstacle.key == "cores" and sbatch.gpu_count(resources) > 1:
             values += ", divided by the number of GPUs"
         if key == "_cores":
-            return f"under `set-threads`, set `{name}` to {values}{self._lines(name, given.get(key))}"
+            return f"under `set-threads`, set `{name}` to {values}{self._profile_lines(name, given.get(key))}"
         if key in ("gpu", "gpu_model") and "gpu" in str(given.get("gres")):
-            what = "number" if key == "gpu" else "type"
-            return f"set the {what} in `gres` to {values}{self._lines('gres', given['gres'])}"
-        return f"set `{key}` to {values}{lines or PLACES.get(key, f' (under `set-resources`, for `{name}`)')}"
+            field = "number" if key == "gpu" else "type"
+            return f"set the {field} in `gres` to {values}{self._profile_lines('gres', given['gres'])}"
+        location = lines or LOCATION_HINTS.get(key, f" (under `set-resources`, for `{name}`)")
+        return f"set `{key}` to {values}{location}"
 
-    def _lines(self, key: str, value: object) -> str:
+    def _profile_lines(self, key: str, value: object) -> str:
         """Return the lines of a profile that give a key this value, in parentheses; "" if none does."""
         whole_key = rf"(?<![\w-]){re.escape(key)}"
         whole_value = rf"{re.escape(str(value))}(?![\w.-])"
@@ -285,7 +293,7 @@ class Destinations:
                     return f" ({file}, {noun} {' and '.join(numbers)})"
         return ""
 
-    def _plugin_chooses(self) -> bool:
+    def _plugin_chooses_partition(self) -> bool:
         has_option = bool(self.invocation.slurm_settings.get("partition_config"))
         return has_option or "SNAKEMAKE_SLURM_PARTITIONS" in os.environ
 

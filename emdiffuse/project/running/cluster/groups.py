@@ -1,7 +1,7 @@
 """Choose which short jobs share a cluster job.
 
 Jobs can share one if they are of the same *kind*, that is, they need the same partition and devices, and if
-they wait for the same long jobs, so that a training or a large volume holds up nothing else. A group must not
+they wait for the same long jobs, so that no training run or large volume delays others. A group must not
 wait for a job that in turn waits for the group, so jobs are sorted into levels: the level rises along every
 dependency that changes the kind. All stages divide the rows of a sheet in the same way, because a failure
 stops its whole group and everything that depends on it.
@@ -19,8 +19,10 @@ SHORT_SECONDS = 660
 """Longest estimated time of a job that is grouped with others."""
 MAX_JOBS = 150
 """Maximum number of jobs in a group; Snakemake names them all on one command line."""
-PARTS, FEW_ROWS = 5, 8
-"""More than a few rows are divided into parts, which run side by side and fail independently."""
+TARGET_PART_COUNT = 5
+"""Number of parts into which the rows of a sheet are divided; they run in parallel and fail independently."""
+MIN_ROWS_PER_PART = 8
+"""Rows that a part may always hold, so that small sheets are not divided."""
 
 
 class ShortJob(NamedTuple):
@@ -34,12 +36,12 @@ class ShortJob(NamedTuple):
 def needs_of_run(needs: Mapping[int, Collection[int]], running: Collection[int]) -> dict[int, list[int]]:
     """Return the dependencies among the jobs that are `running`, and the finished ones between them.
 
-    A finished job lies behind a running one if a deleted store is made again. Snakemake refuses a group that
+    A finished job depends on a running one if a deleted store is made again. Snakemake refuses a group that
     has such a job between two of its members, so it must count like a long job.
     """
     relevant: dict[int, list[int]] = {}
     for job in TopologicalSorter(needs).static_order():
-        earlier = sorted(each for each in needs[job] if each in relevant)
+        earlier = sorted(needed for needed in needs[job] if needed in relevant)
         if earlier or job in running:
             relevant[job] = earlier
     return dict(sorted(relevant.items()))
@@ -52,20 +54,24 @@ def form_groups(
 
     `needs` maps every job to those that it depends on.
     """
+    # Find the long jobs that each job waits for; a long job counts itself.
     order = list(TopologicalSorter(needs).static_order())
     awaited: dict[int, frozenset[int]] = {}
     for job in order:
-        awaited[job] = frozenset([] if job in short else [job]).union(*map(awaited.__getitem__, needs[job]))
+        inherited = [awaited[earlier] for earlier in needs[job]]
+        awaited[job] = frozenset([] if job in short else [job]).union(*inherited)
 
     def classify(kinds: Mapping[int, Hashable]) -> dict[int, Hashable]:
+        """Return the class of each job: its kind, the long jobs that it waits for, and its level."""
         levels = dict.fromkeys(order, 0)
         for job in reversed(order):
             for earlier in (earlier for earlier in needs[job] if awaited[earlier] == awaited[job]):
-                step = job not in kinds or kinds[job] != kinds.get(earlier)
-                levels[earlier] = max(levels[earlier], levels[job] + step)
+                changes_kind = job not in kinds or kinds[job] != kinds.get(earlier)
+                levels[earlier] = max(levels[earlier], levels[job] + changes_kind)
         return {job: (kinds[job], awaited[job], levels[job]) for job in order if job in kinds}
 
-    parts = _parts_of_rows(short, classify({job: short[job].kind for job in short}), max_seconds)
+    # Divide the rows into parts, and group the jobs of one class within each part.
+    parts = _assign_rows_to_parts(short, classify({job: short[job].kind for job in short}), max_seconds)
     if not any(parts.values()):  # jobs that serve all rows would tie several parts together
         parts[None] = 0
     groups: dict[Hashable, list[int]] = defaultdict(list)
@@ -75,7 +81,7 @@ def form_groups(
     return [group for group in groups.values() if len(group) > 1]
 
 
-def _parts_of_rows(
+def _assign_rows_to_parts(
     short: Mapping[int, ShortJob], classes: Mapping[int, Hashable], max_seconds: float
 ) -> dict[str | None, int]:
     """Divide the rows into parts in which each class of jobs fits into a group; omit rows that never fit."""
@@ -84,15 +90,17 @@ def _parts_of_rows(
         if job.row is not None:
             rows[job.row].append(number)
 
-    def fit(names: list[str]) -> bool:
+    def fits_in_group(names: list[str]) -> bool:
         times: dict[Hashable, list[float]] = defaultdict(list)
         for number in (number for name in names for number in rows[name]):
             times[classes[number]].append(short[number].seconds)
         return all(len(values) <= MAX_JOBS and sum(values) <= max_seconds for values in times.values())
 
     parts: list[list[str]] = [[]]
-    for row in sorted(row for row in rows if fit([row])):
-        if len(parts[-1]) >= max(ceil(len(rows) / PARTS), FEW_ROWS) or not fit([*parts[-1], row]):
+    for row in sorted(row for row in rows if fits_in_group([row])):
+        if len(parts[-1]) >= max(ceil(len(rows) / TARGET_PART_COUNT), MIN_ROWS_PER_PART) or not fits_in_group(
+            [*parts[-1], row]
+        ):
             parts.append([])
         parts[-1].append(row)
     return {row: number for number, part in enumerate(parts) for row in part}

@@ -9,8 +9,8 @@ from functools import cache
 from emdiffuse.project.running.cluster.destinations import GPU_RULES
 from emdiffuse.project.running.status.jobs import Job
 
-PAUSE_SECONDS = 20.0
-"""Time between two looks at the jobs, which may run for days."""
+POLL_SECONDS = 20.0
+"""Time between two checks of the jobs, which may run for days."""
 
 
 class JobWarnings:
@@ -21,10 +21,10 @@ class JobWarnings:
         self._jobs: list[Job] = []
         self._lock = threading.Lock()
         self._has_ended = threading.Event()
-        self._thread = threading.Thread(target=self._keep_looking, daemon=True)
+        self._thread = threading.Thread(target=self._poll_until_ended, daemon=True)
 
     def follow(self, job: Job) -> None:
-        """Look at a job that was submitted from now on, if it is of a kind that leaves warnings."""
+        """Start watching a submitted job, if it is of a kind that leaves warnings."""
         if job.rule not in GPU_RULES:
             return
         with self._lock:
@@ -33,15 +33,15 @@ class JobWarnings:
             self._thread.start()
 
     def end(self) -> None:
-        """Look for the last time."""
+        """Stop watching, after passing on the last warnings."""
         self._has_ended.set()
-        self._look()
+        self._poll()
 
-    def _keep_looking(self) -> None:
-        while not self._has_ended.wait(PAUSE_SECONDS):
-            self._look()
+    def _poll_until_ended(self) -> None:
+        while not self._has_ended.wait(POLL_SECONDS):
+            self._poll()
 
-    def _look(self) -> None:
+    def _poll(self) -> None:
         with self._lock:
             followed = self._jobs
             self._jobs = [job for job in followed if job.state != "done"]

@@ -1,4 +1,4 @@
-"""What sbatch gets for the resources of a job, from Snakemake's plugin or, for a training, from us."""
+"""What sbatch gets for the resources of a job, from Snakemake's plugin or, for training, from us."""
 
 from __future__ import annotations
 
@@ -15,14 +15,14 @@ from emdiffuse.runtime.progress import logger
 from emdiffuse.runtime.slurm import commands
 from emdiffuse.runtime.slurm.requests import TRIAL_MB, Request
 
-NO_PARTITION = "left-to-the-site"
+NO_PARTITION_FILTER = "left-to-the-site"
 """A filter with which sinfo lists no partition."""
-NOT_FOR_TRAINING = ("is_routed", "is_training", "has_cpus_per_gpu", "tasks")
-"""The parts of a request that are no keys of `training.submission.Resources`."""
+NON_TRAINING_FIELDS = ("is_routed", "is_training", "has_cpus_per_gpu", "tasks")
+"""The parts of a request that are not keys of `training.submission.Resources`."""
 CLUSTER_RESOURCES = ("cluster", "clusters", "slurm_cluster")
 """The names under which Snakemake's plugin for SLURM accepts a cluster."""
 IGNORED_RESOURCES = ("tasks", "tasks_per_node", "tasks_per_gpu", "mpi")
-"""Resources of Snakemake's plugin for SLURM that do not apply to a training, which has one task per GPU."""
+"""Resources of Snakemake's plugin for SLURM that do not apply to training, which has one task per GPU."""
 IGNORED_SETTINGS = ("jobname_prefix", "logdir", "partition_config", "efficiency_report")
 """Options of that plugin that would concern a training job, but are not passed on."""
 
@@ -41,7 +41,7 @@ def as_request(resources: Mapping[str, Any], settings: Mapping[str, Any]) -> Req
     gpus = gpu_count(resources)
     reservation = re.search(r"--reservation[= ]+['\"]?([^\s'\"]+)", text("slurm_extra"))
     request = Request(
-        cluster=next(filter(None, map(text, CLUSTER_RESOURCES)), ""),
+        cluster=next((text(name) for name in CLUSTER_RESOURCES if text(name)), ""),
         partition=text("slurm_partition"),
         is_routed=resources.get("slurm_partition") == "",
         account=re.split("[, ]", text("slurm_account").strip())[0],
@@ -66,12 +66,14 @@ def as_request(resources: Mapping[str, Any], settings: Mapping[str, Any]) -> Req
 
 
 def training_request(resources: Mapping[str, Any], settings: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the request of a training as the keys of `training.submission.Resources`."""
+    """Return the request of a training job as the keys of `training.submission.Resources`."""
     values = asdict(as_request(resources, settings)) | {"requeues": resources.get("requeues")}
     if settings.get("no_requeue"):
         values |= {"requeue": False, "requeues": 0}
     return {
-        key: value for key, value in values.items() if key not in NOT_FOR_TRAINING and value not in ("", None)
+        key: value
+        for key, value in values.items()
+        if key not in NON_TRAINING_FIELDS and value not in ("", None)
     }
 
 
@@ -108,12 +110,12 @@ def is_training(resources: Mapping[str, Any]) -> bool:
 
 def hide_default_partition() -> None:
     """Let jobs name no partition: the plugin adds the default one only if sinfo lists it."""
-    os.environ["SINFO_PARTITION"] = NO_PARTITION
+    os.environ["SINFO_PARTITION"] = NO_PARTITION_FILTER
 
 
 def imposed_partition() -> str:
     """Return the partition that the plugin adds nevertheless, where a wrapper of sinfo ignores filters."""
-    listed = commands.output("sinfo", f"--partition={NO_PARTITION}", "-o", "%P") or ""
+    listed = commands.output("sinfo", f"--partition={NO_PARTITION_FILTER}", "-o", "%P") or ""
     return next((name.partition("*")[0] for name in listed.split() if "*" in name), "")
 
 

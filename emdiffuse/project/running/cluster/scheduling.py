@@ -32,11 +32,11 @@ from emdiffuse.training.slurm import sbatch_options
 from emdiffuse.training.starting_model import width_notices
 from emdiffuse.writers import VolumeFormat
 
-GROUP_MINUTES = 60
+DEFAULT_GROUP_MINUTES = 60
 """Estimated work in a group, unless the resource `group_minutes` says otherwise."""
 UNSCHEDULED_MB = 1
 """The memory that SLURM reports for the nodes of a site that does not schedule it."""
-CHOICES = {
+RESOURCE_PATTERNS = {
     "launcher": ("local|submitit", "local or submitit"),
     "requeues": (r"\d+", "a whole number"),
     "unusable_gpu": ("stop|warn", "stop or warn"),
@@ -45,8 +45,13 @@ CHOICES = {
 """Our own resources that are not times: the pattern of their values, and its description."""
 
 
-class Member(NamedTuple):
-    """The place of a job in a `group`, `after` an output of the previous job. The first requests all time."""
+class GroupMember(NamedTuple):
+    """The position of a job in a group.
+
+    * group: the name of the group.
+    * after: an output of the previous job, which this one takes as an input; empty for the first job.
+    * seconds: the estimated time of the whole group for the first job, and 0 for the others.
+    """
 
     group: str
     after: list[str]
@@ -60,7 +65,7 @@ class Scheduling:
         self.run = run
         self.invocation = run.invocation
         self.limits = dict[str, int]()
-        self._members: dict[Hashable, Member | None] = {}
+        self._members: dict[Hashable, GroupMember | None] = {}
         self.destinations = Destinations(run)
 
     @cached_property
@@ -71,7 +76,7 @@ class Scheduling:
 
         def measure() -> dict[str, Any]:
             fields = workload.measure(run.config, run.folder, lambda name: run.raw(name).paths)
-            has_gpu = self.destinations.stated("restore", submits * self.gpus["restore"]).gpus
+            has_gpu = self.destinations.stated_request("restore", gpus=submits * self.gpus["restore"]).gpus
             threads = self.invocation.set_threads.get(run.name_of("restore"), "")
             offered = self.destinations.cores_per_gpu("restore") if submits else 1
             cores = int(threads) if threads.isdecimal() else offered
@@ -85,7 +90,7 @@ class Scheduling:
         format = self.run.config.export
         if not (format and VolumeFormat(format).is_written_in_bands):
             return USUAL_CORES
-        offered = self.destinations.most_cores("export_result") if self.invocation.submits else sys.maxsize
+        offered = self.destinations.max_cores("export_result") if self.invocation.submits else sys.maxsize
         return min(offered, MAX_EXPORT_THREADS)
 
     @cached_property
@@ -93,7 +98,9 @@ class Scheduling:
         """The GPUs that rules declare: one, unless the partition has none or the profile uses `gres`."""
 
         def count(rule: str) -> int:
-            return int(not (self.destinations.stated(rule).names_gpus or self.destinations.lacks_gpus(rule)))
+            return int(
+                not (self.destinations.stated_request(rule).names_gpus or self.destinations.lacks_gpus(rule))
+            )
 
         return dict(self._frozen("gpus", lambda: {rule: count(rule) for rule in GPU_RULES}))
 
@@ -107,12 +114,12 @@ class Scheduling:
 
         It is 0, which requests none, if the site does not schedule memory or the default is ``mem_mb=0``.
         """
-        largest = self.destinations.most_megabytes(rule)
+        largest = self.destinations.max_megabytes(rule)
         if largest == UNSCHEDULED_MB or self._resources(rule).get("mem_mb") == "0":
             return 0
         needed = planned or RULES[rule].megabytes
         if rule == "train":
-            gpus = self.destinations.stated(rule, self.gpus[rule]).gpus
+            gpus = self.destinations.stated_request(rule, self.gpus[rule]).gpus
             return gpus * (needed + DRIVER_MB) or needed
         cores = self.workload.gpu_cores if rule == "restore" else 0
         driver = DRIVER_MB if cores else 0
@@ -127,15 +134,15 @@ class Scheduling:
         """Return what a rule of some `name` declares: the `planned` resources, and those of the site."""
 
         def per_core(wildcards: Any, input: Any, attempt: int, threads: int) -> int:
-            given = self._set_for(rule, "mem_mb")
+            given = self._rule_setting(rule, "mem_mb")
             needed = int(given) if given.isdecimal() else planned["mem_mb"](wildcards, input, attempt)
-            cores = self.destinations.stated(rule, self.gpus.get(rule, 0), threads).cores or threads
+            cores = self.destinations.stated_request(rule, self.gpus.get(rule, 0), threads).cores or threads
             return max(int(default_per_core), math.ceil(needed / cores))
 
         resources = {
             **self.invocation.declared(DEFAULTS),
             **planned,
-            **self.destinations.open_resources(rule),
+            **self.destinations.automatic_resources(rule),
         }
         default_per_core = self.invocation.default_resources.get("mem_mb_per_cpu", "")
         if self.invocation.may_submit and default_per_core.isdecimal():  # the plugin then ignores `mem_mb`
@@ -143,36 +150,39 @@ class Scheduling:
         return resources | self.invocation.declared(name)
 
     def training_request(self, resources: Mapping[str, Any], threads: int) -> dict[str, Any]:
-        """Return what a submitted training requests, given the resources of its rule."""
+        """Return what a submitted training job requests, given the resources of its rule."""
         request = sbatch.training_request(
             dict(resources.items(), _cores=threads), self.invocation.slurm_settings
         )
-        request["minutes"] = self._within_limit("train", request["minutes"])
+        request["minutes"] = self._clip_to_time_limit("train", request["minutes"])
         return request | {"stuck_minutes": self.destinations.stuck_minutes("train")}
 
     def minutes(self, rule: str, wildcards: Mapping[str, str], attempt: int, skipped: float = 0.0) -> int:
-        """Return the time that a job requests, which grows with each attempt."""
-        if member := self._members.get(_key(rule, wildcards)):
+        """Return the time that a job requests, which grows with each attempt.
+
+        `skipped` is the fraction of the tiles that the plan of a restoration skips.
+        """
+        if member := self._members.get(_job_key(rule, wildcards)):
             minutes = workload.requested_minutes(member.seconds) if member.seconds else 0
         elif rule == "train":
             minutes = workload.training_minutes(self.run.config.models[wildcards["model"]].training)
         else:
             seconds = self.workload.seconds(rule, wildcards, skipped)
             minutes = max(workload.requested_minutes(seconds), RULES[rule].minutes)
-        return self._within_limit(rule, minutes * attempt)
+        return self._clip_to_time_limit(rule, minutes * attempt)
 
     def time_limit(self, rule: str) -> int | None:
         """Return the longest time that the jobs of a rule may request, by the profile and the site."""
         given = (self.invocation.limits | self._resources(rule)).get("time_limit", "0")
         limits = [minutes_of(given), self.destinations.most_minutes(rule)]
-        return min(filter(None, limits), default=None)
+        return min((limit for limit in limits if limit), default=None)
 
-    def _within_limit(self, rule: str, minutes: int) -> int:
+    def _clip_to_time_limit(self, rule: str, minutes: int) -> int:
         return min(minutes, self.time_limit(rule) or minutes)
 
     def require_valid_resources(self) -> None:
         """Refuse values of our own resources that mean nothing; Snakemake checks only those that it knows."""
-        for given in (self.invocation.limits, *map(self._resources, RULES)):
+        for given in (self.invocation.limits, *(self._resources(rule) for rule in RULES)):
             for name in given.keys() & {"time_limit", "group_minutes", "stuck_minutes"}:
                 try:
                     minutes_of(given[name])
@@ -180,7 +190,7 @@ class Scheduling:
                     raise ConfigError(
                         f"resource `{name}`: '{given[name]}' is not a time; give minutes, or a unit as in 4h"
                     ) from None
-            for name, (pattern, description) in CHOICES.items():
+            for name, (pattern, description) in RESOURCE_PATTERNS.items():
                 if name in given and not re.fullmatch(pattern, given[name]):
                     raise ConfigError(f"resource `{name}`: '{given[name]}' is not valid; give {description}")
 
@@ -195,11 +205,11 @@ class Scheduling:
         for rule, number in examples.items():
             if self.invocation.uses_slurm:
                 sbatch.require_accepted_by_plugin(self.run.planned[number].resources())
-            minutes = self._set_for(rule, "runtime")
+            minutes = self._rule_setting(rule, "runtime")
             limit = self.time_limit(rule)
             if rule != "train" and minutes.isdecimal() and limit and int(minutes) > limit:
                 yield f"`runtime` of the rule {rule} exceeds the limit of {limit} minutes; lower or remove it"
-            yield from self.destinations.remarks(rule)
+            yield from self.destinations.notices(rule)
         for number, job in jobs.items():
             if job.rule == "train" and job.state != "done":
                 yield from self._check_training(job.name, self.run.planned[number].resources())
@@ -212,9 +222,9 @@ class Scheduling:
             resources["_cores"] = int(threads)
         minutes = resources.get("runtime")
         if not (isinstance(minutes, int) and minutes):  # its group has it, or its plan is still to be made
-            resources["runtime"] = self._within_limit(rule, workload.MIN_MINUTES)
+            resources["runtime"] = self._clip_to_time_limit(rule, workload.MIN_MINUTES)
         elif sbatch.is_training(resources):
-            resources["runtime"] = self._within_limit(rule, minutes)
+            resources["runtime"] = self._clip_to_time_limit(rule, minutes)
         return resources
 
     def _check_training(self, model: str, resources: Mapping[str, Any]) -> Iterator[str]:
@@ -235,7 +245,7 @@ class Scheduling:
                 f"{batch}; make it a multiple of that number, or change `gpu` or `nodes` of the rule train"
             )
         if self.invocation.submits and 0 < request.megabytes < per_node * RULES["train"].megabytes:
-            needed = self.megabytes("train", 1)
+            needed = self.megabytes("train", attempt=1)
             yield f"The rule train may need {needed} MB per node; raise its `mem_mb`, or remove that setting"
 
     def may_group(self, rule: str) -> bool:
@@ -244,38 +254,47 @@ class Scheduling:
             return False
         return self.run.reruns.is_unchanged() and not self._is_local(rule)
 
-    def member(self, rule: str, wildcards: Mapping[str, str], decide: bool = False) -> Member | None:
-        """Return the place of a job in a group. Snakemake lets us `decide` once it knows what must run."""
-        key = _key(rule, wildcards)
+    def member(self, rule: str, wildcards: Mapping[str, str], decide: bool = False) -> GroupMember | None:
+        """Return the position of a job in its group, if it has one.
+
+        `decide` forms the groups if necessary, which is possible once Snakemake knows what must run.
+        """
+        key = _job_key(rule, wildcards)
         if decide and key not in self._members:
             self._form_groups()
         return self._members.get(key)
 
     def _form_groups(self) -> None:
-        """Decide on all jobs that are new."""
+        """Assign the short ones among the new jobs to groups."""
         run = self.run
         run.find_jobs()
-        keys = {number: _key(job.rule, job.wildcards) for number, job in run.jobs.items()}
+        keys = {number: _job_key(job.rule, job.wildcards) for number, job in run.jobs.items()}
         new = {number: run.jobs[number] for number, key in keys.items() if key not in self._members}
-        self._members |= dict.fromkeys(map(keys.__getitem__, new))
+        self._members |= dict.fromkeys(keys[number] for number in new)
+
+        # Find the longest time that a group may take.
         given = self._resources("acquire") | self.invocation.limits
-        minutes = minutes_of(given.get("group_minutes", str(GROUP_MINUTES)))
+        minutes = minutes_of(given.get("group_minutes", str(DEFAULT_GROUP_MINUTES)))
         if not (minutes and self.invocation.submits):
             return
         limits = [self.time_limit(rule) or math.inf for rule in run.rules if rule != "train"]
         max_seconds = 60 * min(minutes, min(limits, default=math.inf) / workload.MARGIN)
+
+        # Find the jobs that may be grouped, and their dependencies.
         running = {number for number, job in run.planned.items() if job.runs}
         needs = needs_of_run({number: job.needs for number, job in run.planned.items()}, running)
         short = self._short_jobs(new)
         for number, job in short.items():  # a failure stops its whole group, and a check is optional
-            if any(run.jobs[each].rule == "check" for each in (number, *needs.get(number, ()))):
+            if any(run.jobs[other].rule == "check" for other in (number, *needs.get(number, ()))):
                 short[number] = job._replace(kind=("check", job.kind))
+
+        # Chain the jobs of each group.
         for group in form_groups(needs, short, max_seconds):
             name = f"short-{next(self.invocation.group_numbers)}"
             after = list[str]()
             seconds = sum(short[number].seconds for number in group)
             for number in group:
-                self._members[keys[number]] = Member(name, after, seconds)
+                self._members[keys[number]] = GroupMember(name, after, seconds)
                 after = run.jobs[number].outputs[:1]
                 seconds = 0.0
 
@@ -284,34 +303,34 @@ class Scheduling:
         run = self.run
         config = self.run.config
         short = {}
-        doubtful = {
+        likely_to_fail = {
             job.wildcards.get("dataset") for job in run.record.read() if job.reason and not job.was_refused
         }
-        kinds = {rule: self._kind(rule) for rule in run.rules if self._is_groupable(rule)}
+        kinds = {rule: self._grouping_kind(rule) for rule in run.rules if self._is_groupable(rule)}
         refused = jobs_behind(run, set(refused_conversions(run)))  # a group that fails loses all its outputs
         for number, job in jobs.items():
-            is_shared = job.wildcards.get("scatteritem", "1-of-1") != "1-of-1"
-            if job.state == "done" or job.rule not in kinds or is_shared or number in refused:
+            has_several_workers = job.wildcards.get("scatteritem", "1-of-1") != "1-of-1"
+            if job.state == "done" or job.rule not in kinds or has_several_workers or number in refused:
                 continue
             seconds = self.workload.seconds(job.rule, job.wildcards)
             if seconds <= SHORT_SECONDS:
                 name = job.wildcards.get("dataset", "")
                 short[number] = ShortJob(config.origin(name) if name else None, kinds[job.rule], seconds)
                 if job.rule == "acquire" and not run.raw(name).seems_convertible():
-                    doubtful.add(name)
+                    likely_to_fail.add(name)
         if len({job.row for job in short.values()} - {None}) <= 1:
             return short
-        rows = {config.origin(name) for name in doubtful if name in config.datasets}
+        rows = {config.origin(name) for name in likely_to_fail if name in config.datasets}
         return {number: job for number, job in short.items() if job.row not in rows}
 
     def _is_groupable(self, rule: str) -> bool:
-        is_changed = self.run.rules[rule].changes != "nothing" or self._set_for(rule, "runtime")
+        is_changed = self.run.rules[rule].changes != "nothing" or self._rule_setting(rule, "runtime")
         return not (rule == "train" or rule in PARTS or self._is_local(rule) or is_changed)
 
     def _is_local(self, rule: str) -> bool:
         return any(rule in name for name in self._local_rules)  # the user may have renamed it
 
-    def _kind(self, rule: str) -> tuple[object, ...]:
+    def _grouping_kind(self, rule: str) -> tuple[object, ...]:
         """Return the resources that the jobs of a group share: all but memory, disk and time."""
         resources = sorted((self._resources(rule) | self.destinations.chosen(rule)).items())
         shared = (item for item in resources if not item[0].startswith(("mem", "disk", "runtime")))
@@ -320,7 +339,7 @@ class Scheduling:
     def _resources(self, rule: str) -> dict[str, str]:
         return self.destinations.given(rule)
 
-    def _set_for(self, rule: str, resource: str) -> str:
+    def _rule_setting(self, rule: str, resource: str) -> str:
         """Return the value of a resource under `set-resources`, or ""."""
         return self.invocation.set_resources.get(self.run.name_of(rule), {}).get(resource, "")
 
@@ -334,5 +353,5 @@ class Scheduling:
         return re.findall(r"\w+", " ".join(re.findall(r"(?m)^localrules:(.*(?:\n[ \t].*)*)", text)))
 
 
-def _key(rule: str, wildcards: Mapping[str, str]) -> Hashable:
+def _job_key(rule: str, wildcards: Mapping[str, str]) -> Hashable:
     return rule, frozenset(wildcards.items())

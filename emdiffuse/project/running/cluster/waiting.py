@@ -34,20 +34,22 @@ from emdiffuse.runtime.slurm.jobs import FULL_QUEUE, OWN_JOBS, Queued, queued_jo
 from emdiffuse.runtime.slurm.trials import Trials
 from emdiffuse.runtime.slurm.watch import NOT_REQUEUED, Watch, remedy_for
 
-SUBMITTED = re.compile(r"Job \S+ has been submitted with SLURM jobid (\d+)")
+SUBMITTED_MESSAGE = re.compile(r"Job \S+ has been submitted with SLURM jobid (\d+)")
 """The message of the plugin."""
-SHORTEST_PAUSE, LONGEST_PAUSE = 5.0, 60.0
-"""Seconds between two queries, which grow while nothing is submitted."""
+MIN_POLL_SECONDS = 5.0
+"""Seconds between two queries of the queue after a submission."""
+MAX_POLL_SECONDS = 60.0
+"""Seconds to which that interval grows while nothing is submitted."""
 SUBMISSION_SECONDS = 30.0
 """Longest wait for the plugin to submit the previous job."""
-USUAL_REASONS = ("None", "BeginTime", "Cleaning", "Prolog")
+TRANSIENT_REASONS = ("None", "BeginTime", "Cleaning", "Prolog")
 """Reasons that pass within moments, and are not worth a message."""
-SUBMISSIONS = layout.workflow_state(Path()) / "submissions.txt"
+SUBMISSIONS_FILE = layout.workflow_state(Path()) / "submissions.txt"
 """The folder of the latest run, and then the numbers of its jobs, one in each line."""
 
 
 class QueueWatch:
-    """The watch over the SLURM jobs of one Snakemake, whose modules each `add` those of their run."""
+    """Watches the SLURM jobs of one Snakemake process; each module calls `add` for those of its run."""
 
     def __init__(self, invocation: Invocation) -> None:
         self._enclosing_job = os.environ.get("SLURM_JOB_ID", "")  # the plugin will remove the variable
@@ -57,12 +59,12 @@ class QueueWatch:
         self._submitted: set[str] = set()
         self._has_submitted = threading.Event()
         self._has_ended = threading.Event()
-        self._opens_group = False
-        self._asks_for_room = False
+        self._next_job_starts_group = False
+        self._checks_queue_limit = False
         self._full_queue = ""  # the reason, while a job is held back
-        self._pause = SHORTEST_PAUSE
+        self._pause = MIN_POLL_SECONDS
         self._watch = Watch(logger.warning)
-        self._gives_up = False
+        self._is_giving_up = False
 
     def add(self, destinations: Destinations) -> None:
         """Watch the jobs of a run, which is about to start."""
@@ -70,17 +72,17 @@ class QueueWatch:
         if destinations.site_routes_jobs():
             hide_default_partition()
         self._clusters |= destinations.clusters()
-        self._asks_for_room |= destinations.limits_the_queue()
+        self._checks_queue_limit |= destinations.limits_the_queue()
         if len(self._destinations) > 1:
             return
         if len(self._clusters) == 1 and "" not in self._clusters:  # the plugin's squeue names no cluster
             os.environ["SLURM_CLUSTERS"] = min(self._clusters)
         self._cancel_earlier_jobs()
         self._has_submitted.set()
-        logger.addFilter(self._notice)
+        logger.addFilter(self._handle_record)
         if threading.current_thread() is threading.main_thread():
             self._snakemakes_handler = signal.signal(signal.SIGTERM, self._terminate)
-            threading.Thread(target=self._keep_looking, daemon=True).start()
+            threading.Thread(target=self._poll_until_ended, daemon=True).start()
 
     def end(self) -> None:
         """Stop watching."""
@@ -90,50 +92,52 @@ class QueueWatch:
         """Cancel the jobs that a killed run has left waiting. They would only start to stop again."""
         folder = str(Path.cwd())
         with suppress(OSError):
-            earlier = SUBMISSIONS.read_text(encoding="utf-8", errors="surrogateescape").splitlines()
+            earlier = SUBMISSIONS_FILE.read_text(encoding="utf-8", errors="surrogateescape").splitlines()
             if earlier[:1] == [folder]:  # and not the folder that this one was copied from
                 self._cancel(earlier, "PENDING")
         with suppress(OSError):
-            SUBMISSIONS.write_text(f"{folder}\n", encoding="utf-8", errors="surrogateescape")
+            SUBMISSIONS_FILE.write_text(f"{folder}\n", encoding="utf-8", errors="surrogateescape")
 
     def _cancel(self, numbers: Collection[str], states: str = "") -> None:
         """Cancel those of some jobs that are unfinished, or in some states."""
         for cluster in self._clusters:
-            if jobs := [job.number for job in _among(queued_jobs(cluster, states), numbers)]:
+            if jobs := [job.number for job in _submitted_jobs(queued_jobs(cluster, states), numbers)]:
                 commands.run("scancel", *jobs, cluster=cluster)
 
     # The methods below run in Snakemake's threads.
 
-    def _notice(self, record: Any) -> bool:
+    def _handle_record(self, record: Any) -> bool:
         """Act on a record before it is logged."""
         event = getattr(record, "event", None)
         if event == LogEvent.GROUP_INFO:
-            self._opens_group = True
+            self._next_job_starts_group = True
         elif event == LogEvent.JOB_INFO:
-            is_submission = self._opens_group or not (record.local or getattr(record, "indent", False))
-            self._opens_group = False
+            is_submission = self._next_job_starts_group or not (
+                record.local or getattr(record, "indent", False)
+            )
+            self._next_job_starts_group = False
             if is_submission:
                 self._wait_for_room(dict(record.resources.items()))
         elif event in (LogEvent.JOB_ERROR, LogEvent.GROUP_ERROR):
             refusal = f"{getattr(record, 'rule_msg', '')} {getattr(sys.exception(), 'output', '')}"
             if FULL_QUEUE.search(refusal):  # a limit that we could not see; the retry waits
-                self._asks_for_room = True
+                self._checks_queue_limit = True
             self._has_submitted.set()
-        elif record.levelno == logging.INFO and (submission := SUBMITTED.match(str(record.msg))):
+        elif record.levelno == logging.INFO and (submission := SUBMITTED_MESSAGE.match(str(record.msg))):
             self._record_submission(submission[1])
         return True
 
     def _wait_for_room(self, resources: Mapping[str, Any]) -> None:
         """Return when SLURM would accept another job with these resources."""
-        if self._asks_for_room:
+        if self._checks_queue_limit:
             self._has_submitted.wait(SUBMISSION_SECONDS)  # the previous job counts too
         self._has_submitted.clear()
-        pause = SHORTEST_PAUSE
-        while self._asks_for_room and (limit := self._limit_reached(resources)):
+        pause = MIN_POLL_SECONDS
+        while self._checks_queue_limit and (limit := self._limit_reached(resources)):
             self._full_queue = limit
             self._watch.warn_once(f"The queue is full ({limit}); further jobs are submitted as others end.")
             time.sleep(pause)
-            pause = min(pause + 1, LONGEST_PAUSE)
+            pause = min(pause + 1, MAX_POLL_SECONDS)
         self._full_queue = ""
 
     def _limit_reached(self, resources: Mapping[str, Any]) -> str:
@@ -144,14 +148,14 @@ class QueueWatch:
 
     def _record_submission(self, number: str) -> None:
         self._submitted.add(number)
-        self._pause = SHORTEST_PAUSE
+        self._pause = MIN_POLL_SECONDS
         self._has_submitted.set()
-        with suppress(OSError), SUBMISSIONS.open("a", encoding="utf-8") as file:
+        with suppress(OSError), SUBMISSIONS_FILE.open("a", encoding="utf-8") as file:
             file.write(f"{number}\n")
 
     def _terminate(self, number: int, frame: FrameType | None) -> None:
         """Handle SIGTERM. Snakemake would wait for its jobs, but as a job it has only seconds left."""
-        if self._has_ended.is_set() or not (self._enclosing_job or self._gives_up):
+        if self._has_ended.is_set() or not (self._enclosing_job or self._is_giving_up):
             if callable(self._snakemakes_handler):
                 self._snakemakes_handler(number, frame)
             return
@@ -161,21 +165,21 @@ class QueueWatch:
 
     # The methods below run in the thread of the watch.
 
-    def _keep_looking(self) -> None:
+    def _poll_until_ended(self) -> None:
         was_at_a_standstill = False
         last_query = time.monotonic()
         while not self._has_ended.wait(1):
             if time.monotonic() - last_query < self._pause:
                 continue
-            self._pause = min(1.2 * self._pause, LONGEST_PAUSE)
+            self._pause = min(1.2 * self._pause, MAX_POLL_SECONDS)
             is_at_a_standstill = self.look()
             last_query = time.monotonic()
             if is_at_a_standstill and was_at_a_standstill:
-                self._gives_up = True
+                self._is_giving_up = True
                 signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGTERM)
                 return
             if is_at_a_standstill:
-                self._pause = SHORTEST_PAUSE
+                self._pause = MIN_POLL_SECONDS
             was_at_a_standstill = is_at_a_standstill
 
     def look(self) -> bool:
@@ -183,26 +187,30 @@ class QueueWatch:
         unfinished = []
         for cluster in self._clusters:
             queue = queued_jobs(cluster, "PENDING,CONFIGURING,RUNNING,SUSPENDED,COMPLETING,PREEMPTED")
-            unfinished += [job for job in _among(queue, self._submitted) if not self._give_up(job, cluster)]
+            unfinished += [
+                job
+                for job in _submitted_jobs(queue, self._submitted)
+                if not self._cancel_if_stuck(job, cluster)
+            ]
             if any(job.number == self._enclosing_job for job in queue):
-                self._end_if_in_own_way(queue)
-        jobs = [job for each in self._destinations for job in list(each.run.jobs.values())]
+                self._cancel_own_job_if_blocking(queue)
+        jobs = [job for destinations in self._destinations for job in list(destinations.run.jobs.values())]
         is_busy = bool(unfinished) or any(job.state == "submitted" for job in jobs)
         return any(job.is_stuck for job in jobs) and not is_busy
 
-    def _give_up(self, queued: Queued, cluster: str) -> bool:
+    def _cancel_if_stuck(self, queued: Queued, cluster: str) -> bool:
         """Say why a job waits; cancel it and return True once it is clear that it cannot start."""
         destinations, members = self._members(queued.comment)
         seconds = self._watch.lasted(queued.number, (queued.state, queued.reason), time.monotonic())
         minutes = destinations.stuck_minutes(members[0].rule if members else "")
         cause = self._watch.hopeless(queued, seconds, minutes, cluster)
         if queued.state == "PREEMPTED":
-            self._pause = SHORTEST_PAUSE
+            self._pause = MIN_POLL_SECONDS
             if seconds:  # two queries in a row have shown it
                 cause = f"{NOT_REQUEUED}; start again to resume, or change `slurm_partition`"
         elif queued.state == "PENDING" and not remedy_for(queued.reason, queued.partition):
             reason = queued.reason.partition(",")[0]  # without a list of nodes
-            if reason not in USUAL_REASONS:
+            if reason not in TRANSIENT_REASONS:
                 self._watch.warn_once(f"Jobs are waiting in the partition {queued.partition} ({reason}).")
         if not cause:
             return False
@@ -217,18 +225,20 @@ class QueueWatch:
         return True
 
     def _members(self, comment: str) -> tuple[Destinations, list[Job]]:
-        """Return the submitted jobs that run in the SLURM job with a comment, in order, and their run."""
+        """Return the destinations of a run and its jobs, in order, for the SLURM job with this comment."""
         for destinations in self._destinations:
             jobs = list(destinations.run.jobs.values())
             if members := [job for job in jobs if job.state == "submitted" and job.runs_in(comment)]:
                 return destinations, sorted(members, key=lambda job: list(RULES).index(job.rule))
         return self._destinations[0], []
 
-    def _end_if_in_own_way(self, queue: list[Queued]) -> None:
-        """End the job that runs Snakemake if it alone uses up what the user may have at a time."""
+    def _cancel_own_job_if_blocking(self, queue: list[Queued]) -> None:
+        """Cancel the job that runs Snakemake if it alone uses up the user's limits."""
         others = [job for job in queue if job.number != self._enclosing_job and job.state != "PREEMPTED"]
         reasons = [job.reason for job in others] or [self._full_queue]
-        is_blocked = all(job.state == "PENDING" for job in others) and all(map(OWN_JOBS.match, reasons))
+        is_blocked = all(job.state == "PENDING" for job in others) and all(
+            OWN_JOBS.match(reason) for reason in reasons
+        )
         seconds = self._watch.lasted(self._enclosing_job, is_blocked, time.monotonic())
         problem = f"Snakemake's own job holds up the others ({reasons[0]})"
         remedy = "run Snakemake on the login node, or lower the resources of its jobs"
@@ -241,7 +251,7 @@ class QueueWatch:
             commands.run("scancel", self._enclosing_job)
 
 
-def _among(queue: list[Queued], numbers: Collection[str]) -> list[Queued]:
+def _submitted_jobs(queue: list[Queued], numbers: Collection[str]) -> list[Queued]:
     """Return the jobs with some numbers that Snakemake has submitted; another cluster may repeat a number."""
     return [job for job in queue if job.number in numbers and job.comment.startswith("rule_")]
 

@@ -33,19 +33,19 @@ from emdiffuse.runtime.paths import files_below
 from emdiffuse.runtime.progress import progress
 
 TRASH = ".deleted-"
-"""A store gets a name that begins like this before it is deleted, so that no half of it is ever found."""
+"""A store is renamed with this prefix before it is deleted, so that a partial store is never found."""
 
 
 @dataclass(frozen=True)
-class Store:
-    """An intermediate store, and the reason why it is `kept`, if it is."""
+class IntermediateStore:
+    """An intermediate store; `kept` is the reason to keep it, or None if it can be deleted."""
 
     path: Path
     kept: str | None = None
 
 
 class Cleaning:
-    """The intermediate stores of the run in a `folder`."""
+    """Finds and deletes the intermediate stores of the run in a `folder`."""
 
     def __init__(self, config: Config, folder: Path) -> None:
         self.folder = folder
@@ -54,13 +54,13 @@ class Cleaning:
         self._staleness = Staleness(config, folder, notify=lambda message: None)
         self._finished = [item for item in config.restorations if self._is_finished(item)]
 
-    def stores(self) -> list[Store]:
+    def stores(self) -> list[IntermediateStore]:
         """Return all intermediate stores that exist, and the remains of an interrupted cleaning."""
         reasons = dict(self._reasons_to_keep())
-        named = set(self._named_files())
+        named = set(self._configured_inputs())
         remaking = Remaking(self.config, self.folder)
         stores = []
-        for path in self._existing():
+        for path in self._existing_stores():
             if path.name.startswith(TRASH):
                 reason = None
             elif path not in reasons:
@@ -71,15 +71,17 @@ class Cleaning:
                 reason = f"{obstacle}, so it could not be made again"
             else:
                 reason = reasons[path] or _irreplaceable_content(path)
-            stores.append(Store(path, reason))
+            stores.append(IntermediateStore(path, reason))
         return stores
 
     def delete(self, stores: Sequence[Path]) -> None:
         """Delete stores, after saving what later reports and runs need of them."""
         keep_metadata(self.config, self.results)
         # Each report keeps excerpts, but those of earlier versions did not, and a run may have had none.
-        without = [item for item in self._finished if not has_excerpt(self.config, item, self.results)]
-        keep_excerpts(self.config, without, self.results)
+        without_excerpt = [
+            item for item in self._finished if not has_excerpt(self.config, item, self.results)
+        ]
+        keep_excerpts(self.config, without_excerpt, self.results)
         for name in stacks_of(self.config.but(restorations=tuple(self._finished))):
             portrait_of(self.results, name)
         remaking = Remaking(self.config, self.folder)  # the user may have taken long to agree
@@ -87,24 +89,24 @@ class Cleaning:
             if not store.name.startswith(TRASH):
                 _require_deletable(store, remaking)
         for store in progress(stores, len(stores), "deleting", "store"):
-            self._forget_workers(store)
+            self._remove_worker_markers(store)
             trash = store.rename(store.with_name(f"{TRASH}{uuid.uuid4().hex}"))
             shutil.rmtree(trash)
 
-    def _existing(self) -> list[Path]:
+    def _existing_stores(self) -> list[Path]:
         acquired = layout.acquired(self.results, "*").parent
         registered = layout.registered(self.results, "*").parent
         patches = layout.patches(self.results, "*").parent
-        of_pairs = [registered / name for name, dataset in self.config.datasets.items() if dataset.pairs]
+        pair_folders = [registered / name for name, dataset in self.config.datasets.items() if dataset.pairs]
         paths = []
-        for folder in (acquired, registered, *of_pairs, patches):
+        for folder in (acquired, registered, *pair_folders, patches):
             pattern = "[!.]*.zarr" if folder == patches else "[!.]*.ome.zarr"
             paths += sorted([*folder.glob(pattern), *folder.glob(f"{TRASH}*")])
         return paths
 
     def _reasons_to_keep(self) -> Iterator[tuple[Path, str | None]]:
         """Yield each store of the configuration, and why it is still needed, if it is."""
-        waiting = self._waiting_for_data()
+        waiting = self._unfinished_work()
         for name in self.config.datasets:
             reason = waiting.get(self.config.origin(name))
             for store in (name, f"{name}/input", f"{name}/truth"):
@@ -114,13 +116,14 @@ class Cleaning:
             reason = None if self._is_trained(name) else f"the model {name} is not finished"
             yield layout.patches(self.results, name), reason
 
-    def _waiting_for_data(self) -> dict[str, str]:
+    def _unfinished_work(self) -> dict[str, str]:
         """Return the unfinished work on each raw dataset, including that on the datasets derived from it."""
         config = self.config
         waiting = {}
         for item in config.restorations:
             if item not in self._finished:
-                for name in filter(None, (item.dataset, config.truth(item), item.second_scan)):
+                names = (item.dataset, config.truth(item), item.second_scan)
+                for name in (name for name in names if name):
                     waiting[config.origin(name)] = f"{item.dataset}/{item.label} is not finished"
         for name, model in config.models.items():
             if model.datasets and not self._is_trained(name):
@@ -146,19 +149,20 @@ class Cleaning:
     def _is_current(self, rule: str, wildcards: dict[str, str], output: Path) -> bool:
         return output.exists() and not self._staleness.reason(rule, wildcards, [output])
 
-    def _named_files(self) -> Iterator[Path]:
+    def _configured_inputs(self) -> Iterator[Path]:
         """Yield the raw data and masks of the configuration, and all folders that contain them."""
         paths = []
         for name, dataset in self.config.datasets.items():
             if not dataset.derived:
                 paths += RawInput.of(self.config, self.folder, name).paths
-            masks = filter(None, (dataset.tissue_mask, dataset.damage_mask))
+            masks = [mask for mask in (dataset.tissue_mask, dataset.damage_mask) if mask]
             paths += [Path(parse_source(mask).path) for mask in masks]
-        for path in map(Path.resolve, paths):
-            yield path
-            yield from path.parents
+        for path in paths:
+            resolved = path.resolve()
+            yield resolved
+            yield from resolved.parents
 
-    def _forget_workers(self, store: Path) -> None:
+    def _remove_worker_markers(self, store: Path) -> None:
         """Remove the markers of the workers that wrote a store, which must run again if it is needed."""
         prefix = f"{store.name.removesuffix('.ome.zarr')}-aligned-"
         for marker in store.parent.glob("*.done"):
@@ -186,7 +190,7 @@ def _irreplaceable_content(store: Path) -> str | None:
     return None
 
 
-def listing(stores: Sequence[Store]) -> str:
+def listing(stores: Sequence[IntermediateStore]) -> str:
     """Return which stores are kept and why, and which will be deleted, with their sizes."""
     lines = [f"Keeping {store.path}: {store.kept}." for store in stores if store.kept]
     unneeded = [store.path for store in stores if not store.kept]
@@ -207,7 +211,8 @@ def _freed_bytes(stores: Sequence[Path]) -> list[int]:
     sizes = []
     for store in stores:
         size = 0
-        for status in map(Path.lstat, files_below(store)):
+        for file in files_below(store):
+            status = file.lstat()
             deleted_links[status.st_ino] += 1
             if deleted_links[status.st_ino] == status.st_nlink:
                 size += status.st_size

@@ -1,7 +1,7 @@
-"""Keep a run from replacing what was made from raw data that are lost, while the other datasets go on.
+"""Keep a run from replacing what was made from raw data that are lost, while other datasets continue.
 
 If the converted store fits the configuration, the run continues from it (`Run.raw_inputs`). Otherwise the job
-of the conversion refuses to work, and so no job behind it starts.
+of the conversion refuses to work, so no job that depends on it starts.
 """
 
 from __future__ import annotations
@@ -29,5 +29,5 @@ def refused_conversions(run: Run) -> dict[int, str]:
 
 
 def jobs_behind(run: Run, numbers: set[int]) -> set[int]:
-    """Return some jobs, and all that wait for them."""
+    """Return the given job numbers, and those of all jobs that depend on them."""
     return with_dependents(numbers, {number: job.needs for number, job in run.planned.items() if job.runs})

@@ -19,15 +19,19 @@ from emdiffuse.stores.provenance import SourceFile
 
 MAX_HASHED_BYTES = 2**28
 """Maximum number of bytes of a dataset whose content the workflow compares before it starts any job."""
-GONE, EMPTY, INCOMPLETE = "is gone", "is empty", "is incomplete"
+GONE = "is gone"
+EMPTY = "is empty"
+INCOMPLETE = "is incomplete"
 
 
 def lost_files(
     dataset: Dataset, recorded: Sequence[SourceFile], present: Sequence[Path], slices: int
 ) -> dict[str, str]:
-    """Return what happened to each of the `recorded` files whose data no longer exist, by path.
+    """Return what happened to each recorded file whose data no longer exist, by path.
 
-    `present` are the files that the dataset names now, and `slices` is the number that it had.
+    * recorded: the raw files of the last conversion.
+    * present: the files that the dataset names now.
+    * slices: the number of slices that it had.
     """
     listed = set(present)
     lost = {}
@@ -43,11 +47,15 @@ def lost_files(
         has_shrunk = size < (source.bytes or 0)
         if size == 0:
             lost[source.path] = EMPTY
-        elif path in listed and not _is_whole(dataset, path, has_shrunk, slices if len(listed) == 1 else 1):
+        elif path in listed and not _is_complete(
+            dataset, path, has_shrunk, slices if len(listed) == 1 else 1
+        ):
             lost[source.path] = INCOMPLETE
     if absent:
-        others = _other_files(dataset, absent, present) - {Path(source.path) for source in recorded}
-        gone = _not_among(absent, others, moved_together=len(absent) == len(recorded))
+        others = _possible_new_locations(dataset, absent, present) - {
+            Path(source.path) for source in recorded
+        }
+        gone = _files_without_copy(absent, others, moved_together=len(absent) == len(recorded))
         lost |= {source.path: GONE for source in gone}
     return lost
 
@@ -59,7 +67,7 @@ def sha256_of(path: Path | str) -> str:
     return file_checksums([Path(path)], str(path))[0].sha256
 
 
-def _is_whole(dataset: Dataset, path: Path, has_shrunk: bool, slices: int) -> bool:
+def _is_complete(dataset: Dataset, path: Path, has_shrunk: bool, slices: int) -> bool:
     """Return whether a file or a store of another size was replaced, and did not merely lose a part."""
     name = dataset.source if dataset.source and selection(dataset.source) else path
     if not path.is_dir():
@@ -71,25 +79,29 @@ def _is_whole(dataset: Dataset, path: Path, has_shrunk: bool, slices: int) -> bo
     return readable_slices(name, dataset.reading) >= slices
 
 
-def _other_files(dataset: Dataset, absent: Sequence[SourceFile], present: Sequence[Path]) -> set[Path]:
+def _possible_new_locations(
+    dataset: Dataset, absent: Sequence[SourceFile], present: Sequence[Path]
+) -> set[Path]:
     """Return where absent files may be now. A mask, or the data beside a header, are not among `present`."""
     others = {present[0].with_name(Path(source.path).name) for source in absent}
     if dataset.damage_mask:
         mask = Path(parse_source(dataset.damage_mask).path)
         others |= {mask, *mask.glob("*")}
-    return {*present, *filter(Path.exists, others)}
+    return {*present, *(path for path in others if path.exists())}
 
 
-def _not_among(absent: Sequence[SourceFile], others: set[Path], moved_together: bool) -> list[SourceFile]:
+def _files_without_copy(
+    absent: Sequence[SourceFile], others: set[Path], moved_together: bool
+) -> list[SourceFile]:
     """Return the files whose content none of the others has.
 
     If that is too much to read, name and size must do, provided that the whole dataset has moved.
     """
     sizes = {path: bytes_in(path) for path in others}
-    wanted = {source.bytes for source in absent}
-    candidates = {path: size for path, size in sizes.items() if size in wanted}
+    absent_sizes = {source.bytes for source in absent}
+    candidates = {path: size for path, size in sizes.items() if size in absent_sizes}
     if sum(candidates.values()) <= MAX_HASHED_BYTES:
-        checksums = set(map(sha256_of, candidates))
+        checksums = {sha256_of(path) for path in candidates}
         return [source for source in absent if source.sha256 not in checksums]
     if not moved_together:
         return list(absent)

@@ -47,15 +47,17 @@ if TYPE_CHECKING:
 
 MAX_TRIED_VOXELS = 2**23
 """Larger raw data are only opened, and not read, to find out whether they can be converted."""
-RULE_OUTPUT = ".snakemake_timestamp"
+RULE_OUTPUT_MARKER = ".snakemake_timestamp"
 """The file that Snakemake puts into the ``directory()`` that a rule has made."""
 
 
 class RawInput:
     """The raw data of a dataset as they are now, and the `store` that they are converted to.
 
-    `files` are those that were found, `summary` describes image pairs, and `missing` is the error if there
-    are none. The first new file that is incomplete or follows a gap is `waiting`, with all later ones.
+    * files: the files that were found.
+    * summary: a description of the image pairs, if the data are pairs.
+    * missing: the error that says that there are no files, if so.
+    * waiting: the first new file that is incomplete or follows a gap, and all later ones.
     """
 
     def __init__(self, dataset: Dataset, name: str, store: Path) -> None:
@@ -65,7 +67,7 @@ class RawInput:
         self.store = store
         self._results = store.parent.parent
         self._receipt = layout.workflow_state(self._results.parent) / "raw" / f"{name}.json"
-        self._consent = store.parent / f".{digest(store.name)}.confirmed"
+        self._confirmation_file = store.parent / f".{digest(store.name)}.confirmed"
         self.missing: EmdiffuseError | None = None
         self.files: list[Path] = []
         self.waiting: list[Path] = []
@@ -113,7 +115,7 @@ class RawInput:
 
     @cached_property
     def _replaced(self) -> set[str]:
-        """The files with other content among those that a loss has left."""
+        """The files that survived a loss, but whose content has changed."""
         files = self.state() if self._lost else None
         return files.replaced(self.record, self._lost) if files and self.record else set()
 
@@ -145,7 +147,7 @@ class RawInput:
         return {self._name_of(Path(source.path)) for source in self._sources}
 
     def _name_of(self, file: Path) -> str:
-        """Return what tells a file from the others; each pair may have a folder with the same names."""
+        """Return what identifies a file: its name, or for pairs its path, since their names may repeat."""
         return str(file) if self.dataset.pairs else file.name
 
     def _has_converted(self, file: Path) -> bool:
@@ -172,7 +174,7 @@ class RawInput:
         # A purge leaves the folders, unlike a user who starts afresh.
         was_restored = layout.restored(self._results, self.name, "*").parents[1].exists()
         seen = json_or_empty(self._receipt).get("entries", {}) if was_restored and self.paths else {}
-        present = set(map(self._name_of, self.paths))
+        present = {self._name_of(path) for path in self.paths}
         gone = [path for path in seen if self._name_of(Path(path)) not in present and not Path(path).exists()]
         return f"its raw file {min(gone)} is gone" if gone else None
 
@@ -182,7 +184,7 @@ class RawInput:
         return exports_of(self._results, self.name) if self._is_in_project and not self.record else {}
 
     def spare_last_exports(self) -> None:
-        """Set aside the exports of which nobody can tell whether the present files still cover them."""
+        """Keep the exports under other names, since the present files may no longer cover them."""
         for out in self._last_exports:
             set_aside(out, why="may have been made from other raw files")
 
@@ -197,7 +199,7 @@ class RawInput:
         can_append = self._lost and self.new_files and self.can_continue()
         if not can_append or self._is_confirmed() or Manifest(self.store).missing():
             return []
-        lost = list(map(Path, self._lost))
+        lost = [Path(path) for path in self._lost]
         with suppress(DataError), silenced():  # unless their names continue the stack
             sort_slices(self.location, list({*lost, *self.files}), repair=True)
             return lost
@@ -219,7 +221,7 @@ class RawInput:
         return f"{len(lost)} of its {len(self._sources)} raw files are lost ({path} {lost[path]})"
 
     def difference(self) -> str | None:
-        """Return why a new conversion might not give the last one again; None if it would."""
+        """Return why a new conversion might differ from the last one; None if it would not."""
         files = self.state()
         if files is None or self.record is None:
             return "its raw data are missing" if self.missing else None
@@ -236,7 +238,7 @@ class RawInput:
         if self.loss is None or self._is_confirmed() or self.archived:
             return None
         remedy = f"bring back '{self.location}' as it was"
-        if self._conversion() and not self.can_continue():
+        if self._conversion_provenance() and not self.can_continue():
             remedy += ", or undo the change of its settings"
         if not self.missing:
             remedy += ", or convert the remaining files under another name"
@@ -244,15 +246,15 @@ class RawInput:
 
     def confirm_loss(self) -> None:
         """Tell the jobs of the conversion that the user accepts this loss, and no further one."""
-        write_atomically(self._consent, digest(self.loss))
+        write_atomically(self._confirmation_file, digest(self.loss))
 
     def forget_confirmation(self) -> None:
         """End the user's consent to a loss, once the remaining data are converted."""
-        self._consent.unlink(missing_ok=True)
+        self._confirmation_file.unlink(missing_ok=True)
 
     def can_continue(self) -> bool:
         """Return whether the converted store exists, and has the settings of the configuration."""
-        recorded = self._conversion()
+        recorded = self._conversion_provenance()
         return recorded is not None and self.has_settings_of(recorded)
 
     def has_settings_of(self, recorded: Link) -> bool:
@@ -263,14 +265,14 @@ class RawInput:
     def put_back(self) -> None:
         """Restore the metadata of the converted store, which Snakemake removes before a job that may fail."""
         file = self.store / "zarr.json"
-        if not file.exists() and self._conversion():
+        if not file.exists() and self._conversion_provenance():
             with suppress(OSError, EmdiffuseError), replaced_file(file) as temporary:
                 shutil.copy2(kept_copy(file), temporary)  # its time tells which raw files are newer
 
     def inputs(self) -> list[Path]:
         """Return the inputs of the conversion: the files, or the folder in which a rule has made them."""
         folders = (self.path, *self.path.parents[:-1])
-        return [folder for folder in folders if (folder / RULE_OUTPUT).exists()][:1] or self.files
+        return [folder for folder in folders if (folder / RULE_OUTPUT_MARKER).exists()][:1] or self.files
 
     @property
     def path(self) -> Path:
@@ -294,10 +296,12 @@ class RawInput:
         dataset = self.dataset
         if dataset.source is None or dataset.combines:  # only their jobs can tell
             return True
-        asked = Conversion.of(dataset)
+        settings = Conversion.of(dataset)
         with suppress(Exception), silenced(), ending_at(self.last_file):  # its job reports what is wrong
             source = self.open_source()
-            canonical_source(source, asked.voxel_size, asked.images, asked.reading, asked.override)
+            canonical_source(
+                source, settings.voxel_size, settings.images, settings.reading, settings.override
+            )
             if prod(source.shape) > MAX_TRIED_VOXELS:
                 return True
             voxels = source.read(0, source.shape[0])
@@ -308,19 +312,22 @@ class RawInput:
     def _is_in_project(self) -> bool:
         return self.store == layout.acquired(self._results, self.name)
 
-    def _conversion(self) -> Link | None:
+    def _conversion_provenance(self) -> Link | None:
         """Return the provenance of the converted store, if there is one."""
         with suppress(EmdiffuseError):
             return read_link(metadata_file(self.store))
         return None
 
     def _is_confirmed(self) -> bool:
-        return self._consent.is_file() and self._consent.read_bytes() == digest(self.loss).encode()
+        return (
+            self._confirmation_file.is_file()
+            and self._confirmation_file.read_bytes() == digest(self.loss).encode()
+        )
 
     def _later_records(self) -> list[Path]:
         """Return the kept metadata of the converted store, unless they are outdated, and the results."""
         folder = layout.restored(self._results, self.name, "*").parents[1]
-        restored = [layout.restored(self._results, self.name, each.name) for each in sorted(folder.glob("*"))]
+        restored = [layout.restored(self._results, self.name, path.name) for path in sorted(folder.glob("*"))]
         kept = layout.kept_metadata(self._results, self.store)
         with suppress(EmdiffuseError):
             converted = read_link(layout.alignment_quality(self._results, self.name)).inputs[0]
@@ -335,7 +342,7 @@ class RawInput:
             reading = self.dataset.reading
             files = arrived_files(self.location, source_files(self.location), reading)
             self.waiting = waiting_files(
-                self.location, files, reading, self._has_converted, self._early(files)
+                self.location, files, reading, self._has_converted, self._files_after_gaps(files)
             )
             self.files = sorted(set(files).difference(self.waiting))
         else:
@@ -343,8 +350,8 @@ class RawInput:
             self.files = [Path(file) for file in listing.files()]
             self.summary = listing.summary()
 
-    def _early(self, files: Sequence[Path]) -> list[Path]:
-        """Return the files that have overtaken others, unless the dataset may have gaps."""
+    def _files_after_gaps(self, files: Sequence[Path]) -> list[Path]:
+        """Return the files that arrived before their predecessors, unless the dataset may have gaps."""
         if self.dataset.images or self.dataset.repairs_slices:
             return []
         return [
@@ -355,7 +362,7 @@ class RawInput:
         ]
 
 
-class Entry(NamedTuple):
+class DirectoryEntry(NamedTuple):
     """The directory entry of a file, or the summary of those in a folder.
 
     `modified` covers the modification times. `changed` is the time of the last status change, which unlike
@@ -368,7 +375,7 @@ class Entry(NamedTuple):
     changed: int
 
     @classmethod
-    def of(cls, path: Path) -> Entry:
+    def of(cls, path: Path) -> DirectoryEntry:
         """Return the entry of a file or folder."""
         states = [file.stat() for file in sorted(files_in(path))]
         return cls(
@@ -378,7 +385,7 @@ class Entry(NamedTuple):
             max((max(state.st_ctime_ns, state.st_mtime_ns) for state in states), default=0),
         )
 
-    def looks_like(self, other: Entry) -> bool:
+    def has_same_size_and_time(self, other: DirectoryEntry) -> bool:
         """Return whether size and modification time agree, as they do for a copy that preserves times."""
         return (self.size, self.modified) == (other.size, other.modified)
 
@@ -387,8 +394,9 @@ class RawFiles:
     """The raw files of a dataset as they are now, and the `receipt` of their last comparison."""
 
     def __init__(self, dataset: Dataset, paths: Sequence[Path], receipt: Path) -> None:
-        self.paths, self.receipt = paths, receipt
-        self.entries = {str(path): Entry.of(path) for path in paths}
+        self.paths = paths
+        self.receipt = receipt
+        self.entries = {str(path): DirectoryEntry.of(path) for path in paths}
         size = list(dataset.voxel_size.nanometers) if dataset.voxel_size else None
         # the provenance does not always show these two settings
         self.request = {"source": selection(dataset.source), "voxel_size": size}
@@ -401,20 +409,24 @@ class RawFiles:
         for key, value in receipt.get("request", {}).items():
             if value != self.request[key]:
                 return f"{key} changed"
-        seen = _entries_in(receipt)
-        sources = self._match(recorded, same_listing=seen.keys() == self.entries.keys())
+
+        # Compare the list of files, and then the sizes of those that were touched.
+        seen = _receipt_entries(receipt)
+        sources = self._match_sources(recorded, same_listing=seen.keys() == self.entries.keys())
         if sources is None:
             return "raw files were added, removed or renamed"
-        touched = self._touched(sources, seen, record.stat().st_mtime_ns)
+        touched = self._touched_files(sources, seen, record.stat().st_mtime_ns)
         for path, entry in touched.items():
             if path not in sources or sources[path].bytes not in (None, entry.size):
                 return f"{path} changed"
+
+        # Compare their content, unless that is too much to read here.
         if sum(entry.size for entry in touched.values()) <= MAX_HASHED_BYTES:
             for path in touched:
                 if sha256_of(path) != sources[path].sha256:
                     return f"{path} changed"
         elif not (
-            all(path in seen and entry.looks_like(seen[path]) for path, entry in touched.items())
+            all(path in seen and entry.has_same_size_and_time(seen[path]) for path, entry in touched.items())
             and receipt["folder"] != self.receipt.parent.stat().st_ino  # the run was copied, too
         ):
             return f"{next(iter(touched))} may have changed; a job will compare its content"
@@ -423,21 +435,30 @@ class RawFiles:
         return None
 
     def replaced(self, record: Path, lost: Collection[str]) -> set[str]:
-        """Return the recorded files that are not `lost`, but have other content; many only by their size."""
+        """Return the recorded files that are not `lost`, but whose content has changed.
+
+        If there is too much to read, only their sizes are compared.
+        """
         recorded = recorded_sources(record)
-        left = {each.path: each for each in recorded if each.path in self.entries and each.path not in lost}
-        touched = self._touched(left, _entries_in(self._read_receipt(recorded)), record.stat().st_mtime_ns)
-        sizes = {path: entry.size for path, entry in touched.items() if path in left}
+        remaining = {
+            source.path: source
+            for source in recorded
+            if source.path in self.entries and source.path not in lost
+        }
+        touched = self._touched_files(
+            remaining, _receipt_entries(self._read_receipt(recorded)), record.stat().st_mtime_ns
+        )
+        sizes = {path: entry.size for path, entry in touched.items() if path in remaining}
         if sum(sizes.values()) > MAX_HASHED_BYTES:
-            return {path for path, size in sizes.items() if left[path].bytes not in (None, size)}
-        return {path for path in sizes if sha256_of(path) != left[path].sha256}
+            return {path for path, size in sizes.items() if remaining[path].bytes not in (None, size)}
+        return {path for path in sizes if sha256_of(path) != remaining[path].sha256}
 
     def confirm(self, store: Path) -> None:
         """Record that a store was made from the files as they were found."""
         with suppress(OSError, EmdiffuseError):  # a dry run must work in a read-only folder
             self.receipt.parent.mkdir(parents=True, exist_ok=True)
             receipt = {
-                "content": _content(recorded_sources(store)),
+                "content": _content_digest(recorded_sources(store)),
                 "folder": self.receipt.parent.stat().st_ino,
                 "request": self.request,
                 "entries": self.entries,
@@ -447,15 +468,15 @@ class RawFiles:
     def _read_receipt(self, sources: list[SourceFile]) -> dict[str, Any]:
         """Return the receipt, unless it is for other content than that of these sources."""
         receipt = json_or_empty(self.receipt)
-        return receipt if receipt.get("content") == _content(sources) else {}
+        return receipt if receipt.get("content") == _content_digest(sources) else {}
 
-    def _touched(
-        self, sources: dict[str, SourceFile], seen: dict[str, Entry], written: int
-    ) -> dict[str, Entry]:
+    def _touched_files(
+        self, sources: dict[str, SourceFile], seen: dict[str, DirectoryEntry], written: int
+    ) -> dict[str, DirectoryEntry]:
         """Return the files touched since they were `seen`, or else since the store was `written`."""
         touched = {}
         for path in dict.fromkeys((*self.entries, *sources)):
-            entry = self.entries.get(path) or Entry.of(Path(path))
+            entry = self.entries.get(path) or DirectoryEntry.of(Path(path))
             source = sources.get(path)
             if path in seen:
                 untouched = entry == seen[path]
@@ -466,7 +487,7 @@ class RawFiles:
                 touched[path] = entry
         return touched
 
-    def _match(self, sources: list[SourceFile], same_listing: bool) -> dict[str, SourceFile] | None:
+    def _match_sources(self, sources: list[SourceFile], same_listing: bool) -> dict[str, SourceFile] | None:
         """Return the recorded sources by their present paths, or None if these are other files.
 
         A reader may open further files than those listed, such as the data of a header, and may skip some.
@@ -474,8 +495,8 @@ class RawFiles:
         if not self.paths:  # a URL
             return {}
         recorded = [Path(source.path) for source in sources]
-        by_name = dict(zip(_names(recorded), sources, strict=True))
-        present = dict(zip(_names(self.paths), self.entries, strict=True))
+        by_name = dict(zip(_relative_names(recorded), sources, strict=True))
+        present = dict(zip(_relative_names(self.paths), self.entries, strict=True))
         if by_name.keys() == present.keys():
             return {path: by_name[name] for name, path in present.items()}
         companions = len(self.paths) == 1 and self.paths[0] in recorded
@@ -484,16 +505,19 @@ class RawFiles:
         return None
 
 
-def _entries_in(receipt: dict[str, Any]) -> dict[str, Entry]:
+def _receipt_entries(receipt: dict[str, Any]) -> dict[str, DirectoryEntry]:
     # earlier receipts list the permissions before the last field
-    return {path: Entry._make([*entry[:3], entry[-1]]) for path, entry in receipt.get("entries", {}).items()}
+    return {
+        path: DirectoryEntry._make([*entry[:3], entry[-1]])
+        for path, entry in receipt.get("entries", {}).items()
+    }
 
 
-def _content(sources: list[SourceFile]) -> str:
+def _content_digest(sources: list[SourceFile]) -> str:
     return digest([source.sha256 for source in sources])
 
 
-def _names(files: Sequence[Path]) -> list[str]:
+def _relative_names(files: Sequence[Path]) -> list[str]:
     """Return the names of files within their common folder; a single file needs none."""
     if len(files) == 1:
         return [""]

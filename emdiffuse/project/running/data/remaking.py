@@ -1,7 +1,8 @@
 """Answer whether a store of a project can be made again from what exists now.
 
-A store that is deleted, or marked as unfinished, has a successor only in the future. `Remaking.successor`
-describes that to the rule in `runtime.files.replacing`. Its answers rest on `RawInput.loss`.
+A store that is deleted, or marked as unfinished, is only replaced by a later run.
+`Remaking.successor` describes that future replacement to `runtime.files.replacing`, based on
+`RawInput.loss`.
 """
 
 from __future__ import annotations
@@ -23,18 +24,21 @@ from emdiffuse.stores.metadata import is_finished
 from emdiffuse.stores.provenance import file_or_copy, metadata_file, read_link, read_record
 from emdiffuse.stores.verification import losses
 
-NO_TRANSFORMS = "the transforms of its alignment are not saved anywhere else"
+NO_TRANSFORMS_REASON = "the transforms of its alignment are not saved anywhere else"
 
 
 class Remaking:
     """The stores of the run in a `folder`, and what each is made from.
 
-    Unless they must come out `exactly` as they are, changed raw files and a new alignment are acceptable.
-    A store that is the last copy of its slices is read to the end, unless `decode` is false.
+    * must_be_identical: whether the stores must come out as they are. Otherwise changed raw files
+      and a new alignment are acceptable.
+    * decode: whether a store that is the last copy of its slices is read to the end to check it.
     """
 
-    def __init__(self, config: Config, folder: Path, exactly: bool = True, decode: bool = True) -> None:
-        self._exactly = exactly
+    def __init__(
+        self, config: Config, folder: Path, must_be_identical: bool = True, decode: bool = True
+    ) -> None:
+        self._must_be_identical = must_be_identical
         self._is_whole = cache(partial(_is_whole, decode=decode))
         results = folder / layout.RESULTS
         self._raw = cache(lambda name: RawInput.of(config, folder, name))
@@ -56,7 +60,9 @@ class Remaking:
         for name, model in config.models.items():
             volumes = [layout.registered(results, dataset) for dataset in model.datasets]
             self._inputs[layout.patches(results, name)] = volumes
-            self._files[layout.patches(results, name)] = list(map(config.tissue_mask, model.datasets))
+            self._files[layout.patches(results, name)] = [
+                config.tissue_mask(dataset_name) for dataset_name in model.datasets
+            ]
             self._inputs[layout.model(folder, name)] = [layout.patches(results, name)] if volumes else []
         for item in config.restorations:
             source = layout.registered(results, config.input_store(item))
@@ -64,9 +70,9 @@ class Remaking:
         self._obstacles: dict[Path, str | None] = {}
 
     def successor(self, store: Path) -> Successor:
-        """Return what a later run would put in the place of a store."""
+        """Return the replacement that a later run would make for a store."""
         obstacle = self.obstacle(store)
-        loss = StoreError(f"{store}: {_irreplaceable(obstacle)}", store) if obstacle else None
+        loss = StoreError(f"{store}: {_irreplaceable_message(obstacle)}", store) if obstacle else None
         return Successor(is_folder=True, loss=loss)
 
     def obstacle(self, store: Path) -> str | None:
@@ -81,9 +87,9 @@ class Remaking:
     def _missing_input(self, store: Path) -> str | None:
         if store in self._converted:
             raw = self._raw(self._converted[store])
-            return raw.loss or (raw.difference() if self._exactly else None)
-        for file in filter(None, self._files.get(store, ())):
-            if not parse_source(file).exists:
+            return raw.loss or (raw.difference() if self._must_be_identical else None)
+        for file in self._files.get(store, ()):
+            if file and not parse_source(file).exists:
                 return f"{file} is gone"
         for earlier in self._inputs.get(store, ()):
             if self.obstacle(earlier) and not self._is_whole(earlier):
@@ -91,17 +97,17 @@ class Remaking:
         return None
 
     def _unsaved_alignment(self, store: Path) -> str | None:
-        if not self._exactly:
+        if not self._must_be_identical:
             return None
         try:
-            facts = read_record(metadata_file(store))
+            metadata = read_record(metadata_file(store))
         except StoreError:
             return None
         if store in self._converted:
-            steps = (facts.get("placement") or {}).get("steps", ())
-            return NO_TRANSFORMS if any(step.get("alignment") for step in steps) else None
-        if store in self._qualities and facts.get("slices_moved"):
-            return None if _has_transforms(store, self._qualities[store]) else NO_TRANSFORMS
+            steps = (metadata.get("placement") or {}).get("steps", ())
+            return NO_TRANSFORMS_REASON if any(step.get("alignment") for step in steps) else None
+        if store in self._qualities and metadata.get("slices_moved"):
+            return None if _has_transforms(store, self._qualities[store]) else NO_TRANSFORMS_REASON
         return None
 
 
@@ -116,17 +122,19 @@ def obstacle_to_repair(store: Path) -> str | None:
         converted = path.parents[1] / "acquired" / path.name
         if _shares_shards(path, converted):  # and so its damage
             path = converted
-        return Remaking(config, run, exactly=False).obstacle(path)
+        return Remaking(config, run, must_be_identical=False).obstacle(path)
     return None
 
 
 def with_possible_remedy(error: LostPartsError) -> StoreError:
     """Return the error for lost parts of a store, with other advice if no run could recompute them."""
     obstacle = obstacle_to_repair(error.store)
-    return StoreError(f"{error.finding}, and {_irreplaceable(obstacle)}", error.path) if obstacle else error
+    if not obstacle:
+        return error
+    return StoreError(f"{error.finding}, and {_irreplaceable_message(obstacle)}", error.path)
 
 
-def _irreplaceable(obstacle: str) -> str:
+def _irreplaceable_message(obstacle: str) -> str:
     return f"it cannot be made again, because {obstacle}; bring back these files, and start again"
 
 

@@ -20,13 +20,13 @@ from emdiffuse.runtime.files.atomic import write_atomically
 from emdiffuse.runtime.status import SNAPSHOT_VARIABLE, SUPERSEDED, is_superseded
 from emdiffuse.stores.provenance import digest
 
-FOLDER = layout.workflow_state(Path()) / "snapshots"
-MAX_ARGUMENT = 8000
+SNAPSHOT_FOLDER = layout.workflow_state(Path()) / "snapshots"
+MAX_ARGUMENT_LENGTH = 8000
 """Settings with more characters are passed in a file: Linux refuses arguments longer than 128 KiB."""
 
 
 class Snapshot:
-    """The values that the processes of a run share. A job finds them `saved`."""
+    """The values that the processes of a run share. `saved` is true in a job, which only reads them."""
 
     def __init__(self, is_main: bool) -> None:
         if is_main or SNAPSHOT_VARIABLE not in os.environ:
@@ -43,9 +43,9 @@ class Snapshot:
         return self._values[key]
 
     def save(self) -> None:
-        """Save the frozen values for all jobs that start from now on, in place of those of earlier runs."""
-        file = FOLDER.absolute() / f"run-{uuid.uuid4().hex}.json"
-        earlier = list(FOLDER.glob("run-*.json"))
+        """Save the frozen values for all jobs that start from now on, and remove those of earlier runs."""
+        file = SNAPSHOT_FOLDER.absolute() / f"run-{uuid.uuid4().hex}.json"
+        earlier = list(SNAPSHOT_FOLDER.glob("run-*.json"))
         write_atomically(file, json.dumps(self._values, default=str))
         os.environ[SNAPSHOT_VARIABLE] = str(file)
         for old in earlier:
@@ -54,9 +54,9 @@ class Snapshot:
 
 def as_argument(settings: str) -> str:
     """Return the value of the option ``--settings``: the text itself, or ``@FILE`` if it is long."""
-    if len(settings) <= MAX_ARGUMENT:
+    if len(settings) <= MAX_ARGUMENT_LENGTH:
         return settings
-    file = FOLDER / f"{digest(settings)}.json"  # named after its content, so it never changes
+    file = SNAPSHOT_FOLDER / f"{digest(settings)}.json"  # named after its content, so it never changes
     if not file.exists():
         write_atomically(file, settings)
     return f"@{file}"

@@ -25,9 +25,9 @@ def print_results(jobs: Iterable[Job], submitted: Collection[Job]) -> None:
     exports = [exported_file(Path(job.outputs[0])) for job in finished if job.rule == "export_result"]
     reports = [Path(job.outputs[0]).with_suffix(".html") for job in finished if job.rule == "report"]
 
-    lines = [*_listing("Trained models:", models), *_listing("Restored data:", volumes)]
-    lines += _listing("Exported files:", exports)
-    lines += _listing("The report, to open in a browser:", reports)
+    lines = [*_format_paths("Trained models:", models), *_format_paths("Restored data:", volumes)]
+    lines += _format_paths("Exported files:", exports)
+    lines += _format_paths("The report, to open in a browser:", reports)
     if volumes:
         path = shlex.quote(str(volumes[0]))
         lines.append("To look at a result, and to get a paragraph for your methods section, run:")
@@ -42,7 +42,7 @@ def print_findings(results: Path, datasets: Iterable[str]) -> None:
         print(line, file=sys.stderr)
 
 
-def _listing(heading: str, paths: list[Path]) -> list[str]:
+def _format_paths(heading: str, paths: list[Path]) -> list[str]:
     if not paths:
         return []
     lines = [heading, *(f"  {path}" for path in paths[:LISTED])]

@@ -25,8 +25,8 @@ from emdiffuse.runtime.status import Status, earlier_log, status_file, warnings_
 
 State = Literal["waiting", "submitted", "done", "failed"]
 Key = TypeVar("Key")
-REFUSED = "was refused by SLURM"
-SLURM_STATES = {
+REFUSED_PHRASE = "was refused by SLURM"
+FAILURE_EXPLANATIONS = {
     "TIMEOUT": "reached its time limit without saving any work; raise `runtime` of this rule in the profile",
     "OUT_OF_MEMORY": "ran out of memory; raise `mem_mb` of this rule in the profile",
     "CANCELLED": "was cancelled",
@@ -36,10 +36,13 @@ SLURM_STATES = {
 
 @dataclass(eq=False)
 class Job:
-    """A job of a rule. `since` is the time of its last submission.
+    """A job of one of our rules.
 
-    `needs` has the logs of the jobs that it depends on. `comment` is that of its job in SLURM's queue, or for
-    a job in a `group` the beginning of this comment.
+    * needs: the logs of the jobs that it depends on, which identify them.
+    * group: the name of its group, if it has one.
+    * comment: that of its job in SLURM's queue; for a job in a group, the beginning of this comment.
+    * since: the time of its last submission.
+    * reason: why it failed.
     """
 
     rule: str
@@ -61,7 +64,7 @@ class Job:
     @property
     def was_refused(self) -> bool:
         """Whether the job failed because SLURM did not accept it, or would not run it."""
-        return REFUSED in self.reason or self.is_stuck
+        return REFUSED_PHRASE in self.reason or self.is_stuck
 
     @property
     def is_stuck(self) -> bool:
@@ -111,7 +114,7 @@ class Job:
             yield layout.training_run(run, self.name)
         elif self.rule in ("restore", "stitch", "pyramid"):
             plan = plan_of(self.name, results)
-            yield from filter(Path.is_dir, plan.parent.glob("*"))
+            yield from (path for path in plan.parent.glob("*") if path.is_dir())
         elif self.wildcards.keys() - {"scatteritem"} == {"dataset"}:
             registers = PARTS.get(self.rule, self.rule) in ("register", "split_pairs")
             store = (layout.registered if registers else layout.acquired)(results, self.name)
@@ -122,20 +125,22 @@ class Job:
         """Return one sentence on why the job failed: from its status, its executor, or sbatch's `refusal`."""
         if self.is_stuck:  # its executor only knows that it was cancelled
             return self.reason
-        if error := self.status().error or next(self._full_disks(), ""):
+        if error := self.status().error or next(self._full_disk_errors(), ""):
             return error
         job = f"{self.name}: the job `{self.rule}`"
         if refusal:
-            return f"{job} {REFUSED}: {' '.join(refusal.split())}"
-        if state := next((state for state in SLURM_STATES if state in message), None):
-            return f"{job} {SLURM_STATES[state]}"
+            return f"{job} {REFUSED_PHRASE}: {' '.join(refusal.split())}"
+        if state := next((state for state in FAILURE_EXPLANATIONS if state in message), None):
+            return f"{job} {FAILURE_EXPLANATIONS[state]}"
         return f"{job} ended without a message; it crashed or was killed, perhaps for lack of memory"
 
-    def _full_disks(self) -> Iterator[str]:
+    def _full_disk_errors(self) -> Iterator[str]:
         """Yield an error for each file of the job that has no room. Only writing reveals a full quota."""
-        for path in map(Path, (*self.outputs, self.log)):
+        for name in (*self.outputs, self.log):
+            path = Path(name)
             try:
-                with tempfile.TemporaryFile(dir=next(filter(Path.is_dir, path.parents))) as trial:
+                folder = next(parent for parent in path.parents if parent.is_dir())
+                with tempfile.TemporaryFile(dir=folder) as trial:
                     trial.write(bytes(MIN_FREE_BYTES))
             except OSError as error:
                 if error.errno in FULL:
@@ -152,7 +157,8 @@ class JobRecord:
     def begin(self, origin: Origin) -> None:
         """Replace the record of the previous run."""
         self.path.parent.mkdir(parents=True, exist_ok=True)
-        files = [_relative(file) for file in origin.files]  # so that a copy of the folder reads its own
+        # Relative paths let a copy of the folder read its own files.
+        files = [_relative_to_cwd(file) for file in origin.files]
         self._write("w", [{"origin": asdict(Origin(files, origin.values)), "prefix": str(self.folder)}])
 
     def add(self, jobs: Iterable[Job]) -> None:
@@ -178,7 +184,7 @@ class JobRecord:
         merged: dict[str, dict[str, Any]] = {}
         for event in self._events():
             merged.setdefault(event.get("log", ""), {}).update(event)
-        return [self._job(values) for values in merged.values() if "folder" in values]
+        return [self._job_from_record(values) for values in merged.values() if "folder" in values]
 
     def origin(self) -> tuple[Origin, Path]:
         """Return where the latest run read its configuration, and the `prefix` of its folder."""
@@ -193,15 +199,16 @@ class JobRecord:
                 with suppress(ValueError):  # a line that is being written
                     yield json.loads(line)
 
-    def _job(self, values: dict[str, Any]) -> Job:
-        def located(path: str) -> str:
+    def _job_from_record(self, values: dict[str, Any]) -> Job:
+        def relocate(path: str) -> str:
             with suppress(ValueError):  # a user's rule may have its files elsewhere
                 return str(self.folder / Path(path).relative_to(values["folder"]))
             return path
 
         job = Job(**{key.name: values[key.name] for key in fields(Job) if key.name in values})
-        job.log = located(job.log)
-        job.outputs, job.needs = list(map(located, job.outputs)), list(map(located, job.needs))
+        job.log = relocate(job.log)
+        job.outputs = [relocate(output) for output in job.outputs]
+        job.needs = [relocate(log) for log in job.needs]
         return job
 
     def _write(self, mode: str, events: Iterable[dict[str, Any]]) -> None:
@@ -209,7 +216,7 @@ class JobRecord:
             file.write("".join(f"{json.dumps(event, default=str)}\n" for event in events))
 
 
-def _relative(file: str) -> str:
+def _relative_to_cwd(file: str) -> str:
     """Return the path of a file from the working directory, if it lies inside."""
     with suppress(ValueError):
         return str(Path(file).relative_to(Path.cwd()))

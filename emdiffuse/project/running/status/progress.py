@@ -39,16 +39,16 @@ State = Literal["failed", "running", "queued", "stopped", "stale", "waiting", "d
 STATES: tuple[State, ...] = get_args(State)
 """A stage that several workers share has the first of their states."""
 WINDOW = 600.0
-"""Work outside the workflow counts as running if it wrote a file within so many seconds."""
+"""Work outside the workflow counts as running if it wrote a file within this time."""
 MAX_LINES = 30
 """With more datasets and models than this, those in the same state share a line."""
-ACQUIRING = ("acquire", "keep_every", "degrade")
+ACQUIRING_RULES = ("acquire", "keep_every", "degrade")
 Key = tuple[str, str]
 """What a stage works on, and its rule."""
 
 
 @dataclass(frozen=True)
-class Stage:
+class StageStatus:
     """The state of a stage for a dataset, model or restoration; `detail` is a reason or a message."""
 
     name: str
@@ -75,26 +75,31 @@ def run_folder(path: Path) -> tuple[Path, Path]:
     if any((path / name).exists() for name in (layout.RESULTS, "Snakefile")):
         return path, path / layout.RESULTS
     folder = path.parent if path.name else Path("..")
-    beside = any((folder / name).exists() for name in ("Snakefile", "experiments", "logs"))
-    if path.is_dir() or (path.name == layout.RESULTS.name and beside):
+    is_in_run_folder = any((folder / name).exists() for name in ("Snakefile", "experiments", "logs"))
+    if path.is_dir() or (path.name == layout.RESULTS.name and is_in_run_folder):
         return folder, path
     raise StoreError(f"{path}: there is no such folder; give the folder of a run, or its results folder")
 
 
-def stages_of(folder: Path, results: Path) -> list[Stage]:
+def stages_of(folder: Path, results: Path) -> list[StageStatus]:
     """Return the states of all stages of a run, sorted by name and then in the order of the pipeline."""
+    # Start from the recorded jobs, and add what the results show.
     jobs = JobRecord(folder).read()
     active = is_running(folder)
-    queue = _queue(folder) if any(job.state == "submitted" for job in jobs) else []
-    workers: dict[tuple[str, str], list[Stage]] = defaultdict(list)
+    queue = _queued_jobs_of_run(folder) if any(job.state == "submitted" for job in jobs) else []
+    workers: dict[tuple[str, str], list[StageStatus]] = defaultdict(list)
     for job in jobs:
-        workers[job.name, job.rule].append(_job_state(job, _in_queue(job, queue, folder), active))
-    stages = {key: _combine(states) for key, states in workers.items()}
+        workers[job.name, job.rule].append(_job_state(job, _find_in_queue(job, queue, folder), active))
+    stages = {key: _combine_workers(states) for key, states in workers.items()}
     _add_results(stages, folder, results)
+
+    # Mark finished stages that are out of date.
     if not active:
         done = [key for key, stage in stages.items() if stage.state == "done"]
         for key, reason in outdated_jobs(folder, jobs, done).items():
             stages[key] = replace(stages[key], state="stale", detail=reason)
+
+    # Add the details of training runs and restorations.
     for key, stage in stages.items():
         if stage.state == "stopped":
             stages[key] = stage = replace(stage, seconds_left=None)
@@ -102,13 +107,16 @@ def stages_of(folder: Path, results: Path) -> list[Stage]:
             validation = latest_validation(layout.training_run(folder, stage.name))
             stages[key] = replace(stage, detail=validation or stage.detail)
         if stage.stage == "restore" and stage.state in ("running", "stopped", "done"):
-            details = (stage.detail, _kept_share(plan_of(stage.name, results)))
-            stages[key] = replace(stage, detail="; ".join(filter(None, details)))
+            details = (stage.detail, _describe_reuse(plan_of(stage.name, results)))
+            stages[key] = replace(stage, detail="; ".join(detail for detail in details if detail))
     rank = {rule: number for number, rule in enumerate(RULES)}
-    return sorted(stages.values(), key=lambda s: (s.stage == "report", s.name, rank.get(s.stage, len(rank))))
+    return sorted(
+        stages.values(),
+        key=lambda status: (status.stage == "report", status.name, rank.get(status.stage, len(rank))),
+    )
 
 
-def _kept_share(plan: Path) -> str:
+def _describe_reuse(plan: Path) -> str:
     """Return how much a restoration has kept of its earlier result, if anything."""
     if any(plan.parent.glob(f"{WORK_PREFIX}*/kept.json")):  # reading all plans of a sheet would be slow
         with suppress(EmdiffuseError, OSError):  # a job may be replacing it
@@ -116,11 +124,11 @@ def _kept_share(plan: Path) -> str:
     return ""
 
 
-def _add_results(stages: dict[tuple[str, str], Stage], folder: Path, results: Path) -> None:
+def _add_results(stages: dict[tuple[str, str], StageStatus], folder: Path, results: Path) -> None:
     """Add what the results show to the recorded stages: other stages, and how far workers have come."""
-    recorded = {*stages, *((name, "acquire") for name, rule in stages if rule in ACQUIRING)}
+    recorded = {*stages, *((name, "acquire") for name, rule in stages if rule in ACQUIRING_RULES)}
     finished = {name for (name, rule), stage in stages.items() if (rule, stage.state) == ("pyramid", "done")}
-    for stage in _from_files(folder, results, skip=finished):
+    for stage in _stages_from_files(folder, results, skip=finished):
         key = (stage.name, stage.stage)
         if key not in recorded:
             stages[key] = stage
@@ -128,9 +136,9 @@ def _add_results(stages: dict[tuple[str, str], Stage], folder: Path, results: Pa
             stages[key] = replace(known, percent=stage.percent, seconds_left=stage.seconds_left)
 
 
-def _job_state(job: Job, queued: Queued | None, active: bool) -> Stage:
+def _job_state(job: Job, queued: Queued | None, active: bool) -> StageStatus:
     """Return the state of a job; `active` says whether the run's main process lives."""
-    stage = Stage(job.name, job.rule, "done", log=job.log)
+    stage = StageStatus(job.name, job.rule, "done", log=job.log)
     status = job.status()
     if job.state == "done":
         is_kept = job.rule in PARTS or all(map(os.path.exists, job.outputs))  # parts leave no outputs
@@ -152,72 +160,76 @@ def _job_state(job: Job, queued: Queued | None, active: bool) -> Stage:
     return _with_progress(replace(stage, state="running"), status)
 
 
-def _with_progress(stage: Stage, status: Status) -> Stage:
+def _with_progress(stage: StageStatus, status: Status) -> StageStatus:
     """Add the progress that a command has reported to a stage."""
     if status.share is None:
         return stage
     return replace(stage, percent=100 * status.share, seconds_left=status.seconds_left, detail=status.label)
 
 
-def _combine(workers: list[Stage]) -> Stage:
+def _combine_workers(workers: list[StageStatus]) -> StageStatus:
     """Return the state of a stage from those of its workers."""
     stage = min(workers, key=lambda worker: STATES.index(worker.state))
     if stage.state != "running" or len(workers) == 1:
         return stage
-    shares = [100 if worker.state == "done" else worker.percent or 0 for worker in workers]
+    percents = [100 if worker.state == "done" else worker.percent or 0 for worker in workers]
     times = [worker.seconds_left for worker in workers if worker.seconds_left is not None]
     detail = f"workers: {_count_states(workers)}"
     return replace(
-        stage, percent=sum(shares) / len(shares), seconds_left=max(times, default=None), detail=detail
+        stage, percent=sum(percents) / len(percents), seconds_left=max(times, default=None), detail=detail
     )
 
 
-def _count_states(stages: Iterable[Stage]) -> str:
+def _count_states(stages: Iterable[StageStatus]) -> str:
     """Return how many stages are in each state, such as "1 running, 3 done"."""
     counts = Counter(stage.state for stage in stages)
     return ", ".join(f"{counts[state]} {state}" for state in STATES if counts[state])
 
 
-def _from_files(folder: Path, results: Path, skip: set[str]) -> Iterator[Stage]:
+def _stages_from_files(folder: Path, results: Path, skip: set[str]) -> Iterator[StageStatus]:
     """Yield the states that the results show by themselves, except for the restorations in `skip`."""
     for rule, store in (("acquire", layout.acquired), ("register", layout.registered)):
         for path in store(results, "*").parent.glob("*.ome.zarr*"):
             name = path.name.removeprefix(".").rpartition(".ome.zarr")[0]
             if is_finished(store(results, name)):
-                yield Stage(name, rule, "done")
+                yield StageStatus(name, rule, "done")
             elif path.is_dir() and path.name.startswith("."):  # its work folder
                 status = Status.read(status_file(folder / "logs" / rule / f"{name}.log"))
-                yield _with_progress(Stage(name, rule, _activity([path, *path.rglob("*")])), status)
+                yield _with_progress(
+                    StageStatus(name, rule, _state_from_file_times([path, *path.rglob("*")])), status
+                )
     for experiment in folder.glob("experiments/*"):
         rule = "train" if (experiment / "run").exists() else "import_weights"
         file = experiment / "run" / TRAINING_STATUS
         if file.exists():
-            yield _with_progress(Stage(experiment.name, rule, _activity([file])), Status.read(file))
+            yield _with_progress(
+                StageStatus(experiment.name, rule, _state_from_file_times([file])), Status.read(file)
+            )
         elif (layout.model(folder, experiment.name) / "model.json").exists():
-            yield Stage(experiment.name, rule, "done")
+            yield StageStatus(experiment.name, rule, "done")
         elif rule == "train":
-            yield Stage(experiment.name, rule, "stopped")
+            yield StageStatus(experiment.name, rule, "stopped")
     for plan in results.glob(str(layout.plan(Path(), "*", "*"))):
         name = "/".join(plan.parts[-3:-1])
         if name not in skip:
             with suppress(EmdiffuseError, OSError):  # a job may be replacing it
-                yield _restoration(name, read_plan(plan))
+                yield _restoration_stage(name, read_plan(plan))
 
 
-def _activity(files: Iterable[Path]) -> State:
+def _state_from_file_times(files: Iterable[Path]) -> State:
     return "running" if any(is_newer(file, time.time() - WINDOW) for file in files) else "stopped"
 
 
-def _restoration(name: str, plan: Plan) -> Stage:
+def _restoration_stage(name: str, plan: Plan) -> StageStatus:
     """Return the state of a restoration from its store."""
     if is_finished(plan.restored):
-        return Stage(name, "restore", "done")
-    stage, share, seconds_left, is_active = completion(plan, WINDOW)
-    return Stage(name, stage, "running" if is_active else "stopped", 100 * share, seconds_left)
+        return StageStatus(name, "restore", "done")
+    stage, fraction_done, seconds_left, is_active = completion(plan, WINDOW)
+    return StageStatus(name, stage, "running" if is_active else "stopped", 100 * fraction_done, seconds_left)
 
 
-def _in_queue(job: Job, queue: list[Queued], folder: Path) -> Queued | None:
-    """Return the SLURM job of one of ours: by its comment, or by the number of a submitted training."""
+def _find_in_queue(job: Job, queue: list[Queued], folder: Path) -> Queued | None:
+    """Return the SLURM job of one of ours: by its comment, or by the number of its training job."""
     number = ""
     if job.rule == "train":
         record = layout.training_run(folder, job.name) / "job.json"
@@ -228,7 +240,7 @@ def _in_queue(job: Job, queue: list[Queued], folder: Path) -> Queued | None:
     return None
 
 
-def _queue(folder: Path) -> list[Queued]:
+def _queued_jobs_of_run(folder: Path) -> list[Queued]:
     """Return the user's SLURM jobs that were submitted from a run's folder, or from one around it."""
     here = folder.resolve()
     return [queued for queued in queued_jobs() if here.is_relative_to(Path(queued.folder).resolve())]
@@ -241,7 +253,9 @@ def disk_use(folder: Path, results: Path) -> dict[str, int]:
     """
     sizes = {}
     seen = set()
-    for top in filter(Path.is_dir, (*sorted(results.glob("*")), folder / "experiments")):
+    for top in (*sorted(results.glob("*")), folder / "experiments"):
+        if not top.is_dir():
+            continue
         sizes[top.name] = 0
         for file in files_below(top):
             with suppress(OSError):  # jobs rename their files
@@ -253,9 +267,9 @@ def disk_use(folder: Path, results: Path) -> dict[str, int]:
     return sizes | {"free": shutil.disk_usage(results if results.exists() else folder).free}
 
 
-def as_text(stages: Sequence[Stage], disk: dict[str, int], active: bool) -> str:
+def as_text(stages: Sequence[StageStatus], disk: dict[str, int], active: bool) -> str:
     """Return an overview: a line for each dataset, model and restoration, the totals, and the disk use."""
-    by_name: dict[str, list[Stage]] = defaultdict(list)
+    by_name: dict[str, list[StageStatus]] = defaultdict(list)
     for stage in stages:
         by_name[stage.name].append(stage)
     names: dict[tuple[str, str], list[str]] = defaultdict(list)
@@ -270,7 +284,7 @@ def as_text(stages: Sequence[Stage], disk: dict[str, int], active: bool) -> str:
     return "\n".join([*lines, status, f"Disk: {used}; {free} free."])
 
 
-def _describe(stages: list[Stage]) -> str:
+def _describe(stages: list[StageStatus]) -> str:
     """Return the stages of one dataset in a line; those with the same state and nothing to add are listed."""
     listed: dict[str, list[str]] = defaultdict(list)
     for stage in stages:
@@ -289,16 +303,18 @@ def outdated_jobs(folder: Path, jobs: Sequence[Job], done: Collection[Key]) -> d
             names = {*config.datasets, *config.models, "report"}
             names |= {f"{item.dataset}/{item.label}" for item in config.restorations}
             for key in (key for key in done if key[0] in names):
-                rule, wildcards = (key[1], recorded[key].wildcards) if key in recorded else _job_of(*key)
+                rule, wildcards = (
+                    (key[1], recorded[key].wildcards) if key in recorded else _rule_and_wildcards(*key)
+                )
                 if reason := staleness.reason(rule, wildcards, outputs.get(key, [])):
                     reasons[key] = reason
     except (EmdiffuseError, OSError):  # the next run reports what is wrong with the configuration
         return {}
-    later = dict.fromkeys(_depending_on(reasons, jobs), "an earlier stage is stale")
+    later = dict.fromkeys(_dependent_stages(reasons, jobs), "an earlier stage is stale")
     return {key: reason for key, reason in (later | reasons).items() if key in done}
 
 
-def _job_of(name: str, stage: str) -> tuple[str, dict[str, str]]:
+def _rule_and_wildcards(name: str, stage: str) -> tuple[str, dict[str, str]]:
     """Return the rule that judges a stage outside the latest run, and its wildcards."""
     if stage == "restore":
         dataset, _, model = name.partition("/")
@@ -306,7 +322,7 @@ def _job_of(name: str, stage: str) -> tuple[str, dict[str, str]]:
     return stage, {"model" if stage in ("train", "import_weights") else "dataset": name}
 
 
-def _depending_on(stages: Collection[Key], jobs: Sequence[Job]) -> set[Key]:
+def _dependent_stages(stages: Collection[Key], jobs: Sequence[Job]) -> set[Key]:
     """Return the stages that need the results of some others, directly or not."""
     logs = {job.log for job in jobs if (job.name, job.rule) in stages}
     logs = with_dependents(logs, {job.log: job.needs for job in jobs})
