@@ -20,13 +20,15 @@ from emdiffuse.config.voxel_sizes import SIZES, SMALLEST_PIXEL, THINNEST, UNKNOW
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.wording import format_sides
 
-MINIMUM_FACTOR, MAXIMUM_FACTOR = 2, 12
-"""Range of the anisotropy factors that models are trained on."""
+MINIMUM_FACTOR = 2
+"""Smallest anisotropy factor that models are trained on."""
+MAXIMUM_FACTOR = 12
+"""Largest anisotropy factor that models are trained on."""
 LARGEST_FACTOR = 20
 """Largest anisotropy factor of a volume whose gaps are filled."""
 Factor = Annotated[int, Field(ge=MINIMUM_FACTOR, le=MAXIMUM_FACTOR)]
 Thickness = Annotated[float, Field(ge=0, le=1)]
-Repair = Literal["slices", "stripes", "brightness"]
+RepairKind = Literal["slices", "stripes", "brightness"]
 
 
 class VoxelSize(Section):
@@ -47,28 +49,33 @@ class VoxelSize(Section):
 
     @model_validator(mode="before")
     @classmethod
-    def _with_open_sides(cls, values: Any) -> Any:
+    def _default_sides_to_none(cls, values: Any) -> Any:
         return dict.fromkeys("zyx") | values if isinstance(values, dict) else values
 
     @field_validator("unit", mode="before")
     @classmethod
-    def _any_spelling(cls, unit: Any) -> Any:
+    def _normalise_unit(cls, unit: Any) -> Any:
         return NAMES.get(str(unit).lower(), unit)
 
     @model_validator(mode="after")
-    def _plausible(self) -> VoxelSize:
+    def _check_plausible(self) -> VoxelSize:
         sides = [side for side in (self.z, self.y, self.x) if side]
         if not sides:
             raise ValueError("it has no side; give `z`, `y` and `x`, or those that the files lack")
         if not all(SIZES[0] <= side <= SIZES[1] for side in self.nanometers if side is not None):
-            typed = format_sides(sides)
+            sides_text = format_sides(sides)
             raise ValueError(
-                f"a voxel of {typed} {self.unit}s is implausible; correct the numbers or the `unit`"
+                f"a voxel of {sides_text} {self.unit}s is implausible; correct the numbers or the `unit`"
             )
-        what, smallest = ("pixels", SMALLEST_PIXEL) if self.y or self.x else ("slices", THINNEST)
-        if "unit" not in self.model_fields_set and sides[-1] < smallest:
+        if self.y or self.x:
+            subject = "pixels"
+            min_nanometers = SMALLEST_PIXEL
+        else:
+            subject = "slices"
+            min_nanometers = THINNEST
+        if "unit" not in self.model_fields_set and sides[-1] < min_nanometers:
             raise ValueError(
-                f"{what} of {sides[-1]:g} nm would be smaller than atoms; state the `unit`, such as "
+                f"{subject} of {sides[-1]:g} nm would be smaller than atoms; state the `unit`, such as "
                 "micrometer"
             )
         return self
@@ -80,17 +87,19 @@ class VoxelSize(Section):
         return z, y, x
 
 
-Amount = Annotated[float, Field(ge=0)]
+NonNegative = Annotated[float, Field(ge=0)]
 
 
 class Disturbances(Section):
     """What a microscope adds to each slice, after it was averaged over its thickness."""
 
-    noise: Amount = Field(0.0, description="Standard deviation of the noise, as a fraction of the range.")
+    noise: NonNegative = Field(
+        0.0, description="Standard deviation of the noise, as a fraction of the range."
+    )
     correlation: float = Field(
         0.0, ge=0, le=0.7, description="Correlation of the noise of neighbouring pixels in a line."
     )
-    flicker: Amount = Field(
+    flicker: NonNegative = Field(
         0.0,
         description="Standard deviation of a smooth change of brightness, over about 20 pixels, as a "
         "fraction of the range.",
@@ -117,7 +126,7 @@ class KeepEvery(Section):
     )
 
 
-Range = Amount | tuple[Amount, Amount]
+Range = NonNegative | tuple[NonNegative, NonNegative]
 """A number, or a range (lowest, highest) from which every image draws its own."""
 
 
@@ -149,14 +158,14 @@ class Noise(Section):
 
     @field_validator("electrons")
     @classmethod
-    def _positive(cls, value: Range | None) -> Range | None:
+    def _check_positive(cls, value: Range | None) -> Range | None:
         if value is not None and min(ends(value)) <= 0:
             raise ValueError("must be above 0")
         return value
 
     @field_validator("correlation")
     @classmethod
-    def _below_one(cls, value: Range) -> Range:
+    def _check_below_one(cls, value: Range) -> Range:
         if max(ends(value)) >= 1:
             raise ValueError("must be below 1")
         return value
@@ -227,7 +236,7 @@ class Alignment(Section):
     )
 
     @model_validator(mode="after")
-    def _drift_can_be_removed(self) -> Alignment:
+    def _check_drift_removal(self) -> Alignment:
         if self.drift == "remove" and (not self.moves_slices or self.transforms):
             raise ValueError("a drift is removed only by estimated transforms; set `method: elastic`")
         return self
@@ -271,11 +280,11 @@ class Pairs(Section):
 
     @property
     def selection(self) -> dict[str, list[str]]:
-        """The keys `only` and `without`, as far as they are used."""
+        """The keys `only` and `without` with their values, omitting those that are empty."""
         return {key: list(names) for key in ("only", "without") if (names := getattr(self, key))}
 
     @model_validator(mode="after")
-    def _scans_differ(self) -> Pairs:
+    def _check_scans(self) -> Pairs:
         if self.scans and len({name.lower() for name in self.scans}) < len(self.scans):
             raise ValueError("`scans` names a scan twice")
         if self.scans and self.scale not in (None, 1):
@@ -322,7 +331,7 @@ class Dataset(Reading):
         description="Store and restore a `source` as float32. `auto` does so for images of only a few "
         "counts, whose restoration would be lost in rounding; it is the default where the steps are decided.",
     )
-    repair: bool | Repair | tuple[Repair, ...] = Field(
+    repair: bool | RepairKind | tuple[RepairKind, ...] = Field(
         False,
         description="`slices` (or true): folds, debris, and slices that are missing in a numbered series are "
         "filled in. `stripes`: stripes (curtaining, line noise) are removed where they are "
@@ -355,14 +364,14 @@ class Dataset(Reading):
 
     @field_validator("voxel_size", mode="before")
     @classmethod
-    def _as_typed(cls, size: Any) -> Any:
+    def _parse_voxel_size_text(cls, size: Any) -> Any:
         if size is None or isinstance(size, dict | VoxelSize):
             return size
         return size_keys(size)
 
     @field_validator("voxel_size")
     @classmethod
-    def _square(cls, size: VoxelSize | None, info: ValidationInfo) -> VoxelSize | None:
+    def _check_square_pixels(cls, size: VoxelSize | None, info: ValidationInfo) -> VoxelSize | None:
         if not (size and size.y and size.x):
             return size
         if abs(size.y - size.x) > size.y / 1000 and not info.data.get("square_pixels"):
@@ -371,7 +380,7 @@ class Dataset(Reading):
 
     @model_validator(mode="before")
     @classmethod
-    def _instrument_defaults(cls, values: Any) -> Any:
+    def _apply_instrument_defaults(cls, values: Any) -> Any:
         if not isinstance(values, dict) or str(values.get("instrument")).lower() not in list(Instrument):
             return values
         instrument = Instrument(values["instrument"])
@@ -386,7 +395,7 @@ class Dataset(Reading):
         }
 
     @model_validator(mode="after")
-    def _keys_suit_origin(self) -> Dataset:
+    def _check_keys_for_origin(self) -> Dataset:
         origins = (self.source, self.pairs, self.keep_every, self.degrade)
         if sum(origin is not None for origin in origins) != 1:
             raise ValueError("give exactly one of `source`, `pairs`, `keep_every` and `degrade`")
@@ -395,8 +404,8 @@ class Dataset(Reading):
             if not has_metadata:
                 raise ValueError("`voxel_size` is missing, or lacks one of `z`, `y` and `x`")
         if self.source is None:
-            self._refuse_keys_of_sources()
-        self._check_keys_of_stacks()
+            self._refuse_reading_keys()
+        self._check_stack_keys()
         self._check_repairs()
         if self.derived is not None:
             self._refuse_inherited_keys()
@@ -404,7 +413,7 @@ class Dataset(Reading):
 
     @property
     def whole_voxel_size(self) -> tuple[float, float, float] | None:
-        """The voxel size (z, y, x) in nanometers, unless a side is left to the files."""
+        """The voxel size (z, y, x) in nanometers, or None if any side must be read from the files."""
         z, y, x = self.voxel_size.nanometers if self.voxel_size else UNKNOWN_SIZE
         return (z, y, x) if z and y and x else None
 
@@ -412,8 +421,8 @@ class Dataset(Reading):
     def _is_raw_volume(self) -> bool:
         return self.source is not None and not self.images
 
-    def _refuse_keys_of_sources(self) -> None:
-        """Refuse the keys that say how a `source` is read; pairs share a few of them."""
+    def _refuse_reading_keys(self) -> None:
+        """Refuse the keys that say how a `source` is read, except for those that also apply to pairs."""
         allowed = PAIR_KEYS if self.pairs else ()
         keys = [key for key in self.reading.changed if key not in allowed]
         if self.float32:
@@ -423,8 +432,8 @@ class Dataset(Reading):
         if keys:
             raise ValueError(f"`{keys[0]}` applies only to a `source`; remove it")
 
-    def _check_keys_of_stacks(self) -> None:
-        """Refuse the keys that contradict how the slices or images belong together."""
+    def _check_stack_keys(self) -> None:
+        """Refuse keys for stacks on separate images or pairs, and keys for images on a stack."""
         is_stack = self._is_raw_volume or self.aligned_by is not None
         for key in ("instrument", "slice_thickness"):
             if getattr(self, key) and not is_stack:
@@ -455,9 +464,9 @@ class Dataset(Reading):
             raise ValueError(f"`voxel_size` follows from `{name}`; remove it")
 
     def for_conversion(self) -> str:
-        """Return the `canonical` settings without those of later stages."""
-        others = {"alignment", "tissue_mask", "keep_every", "degrade"}
-        keys = type(self).model_fields.keys() - others
+        """Return the settings that affect the conversion of the raw data, as canonical JSON."""
+        later_stage_keys = {"alignment", "tissue_mask", "keep_every", "degrade"}
+        keys = type(self).model_fields.keys() - later_stage_keys
         if self.aligned_by:
             return self.canonical(keys)
         keys.remove("instrument")
@@ -479,27 +488,27 @@ class Dataset(Reading):
     @property
     def repairs_slices(self) -> bool:
         """Whether missing or damaged slices are restored."""
-        return self.repair is True or "slices" in self._repaired
+        return self.repair is True or "slices" in self._repair_kinds
 
     @property
     def repairs_stripes(self) -> bool:
         """Whether stripes are removed."""
-        return "stripes" in self._repaired
+        return "stripes" in self._repair_kinds
 
     @property
     def repairs_brightness(self) -> bool:
         """Whether the slices of a volume are given the same brightness and contrast."""
-        return "brightness" in self._repaired
+        return "brightness" in self._repair_kinds
 
     @property
-    def _repaired(self) -> tuple[str, ...]:
+    def _repair_kinds(self) -> tuple[str, ...]:
         if isinstance(self.repair, bool):
             return ()
         return (self.repair,) if isinstance(self.repair, str) else self.repair
 
     @property
     def derived(self) -> KeepEvery | Degrade | None:
-        """How the dataset is made from another one, if it is."""
+        """The settings by which the dataset is made from another one, or None for raw data."""
         return self.keep_every or self.degrade
 
     @property
@@ -514,16 +523,20 @@ class Dataset(Reading):
 
 
 def training_factors(factors: Iterable[float | Fraction]) -> tuple[int, ...]:
-    """Return the nearest whole factors on which a model for some anisotropy factors can be trained."""
-    nearest = {whole for factor in factors for whole in (floor(factor), ceil(factor))}
-    return tuple(sorted({min(max(whole, MINIMUM_FACTOR), MAXIMUM_FACTOR) for whole in nearest}))
+    """Round anisotropy factors both down and up, and clip them to the range that models are trained on."""
+    nearest = {integer for factor in factors for integer in (floor(factor), ceil(factor))}
+    return tuple(sorted({min(max(integer, MINIMUM_FACTOR), MAXIMUM_FACTOR) for integer in nearest}))
 
 
 def anisotropy_factor(
     voxel_size: tuple[float, float, float], key: str = "voxel_size", isotropic: bool = False
 ) -> Fraction:
-    """Return the exact ratio z/y of a voxel size; it is at most 20, and above 1 unless `isotropic`."""
-    z, y, x = (Fraction(v).limit_denominator(10**6) for v in voxel_size)
+    """Return the ratio z/y of a voxel size as an exact fraction.
+
+    The ratio must be above 1 and at most 20; with `isotropic`, it may also be 1. Error messages begin with
+    `key`.
+    """
+    z, y, x = (Fraction(side).limit_denominator(10**6) for side in voxel_size)
     if not y:
         raise ConfigError(f"{key}: a pixel height of {voxel_size[1]:g} is invalid; correct the voxel size")
     if abs(y - x) > y / 1000:

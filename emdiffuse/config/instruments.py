@@ -1,4 +1,4 @@
-"""The kinds of acquisition that users can name, and all that follows from naming one.
+"""The kinds of instrument that users can name, and the defaults that each implies.
 
 An instrument only supplies defaults: a model, thickness or alignment that the user sets takes precedence.
 """
@@ -10,6 +10,8 @@ from typing import Final, Literal
 
 ISOTROPIC = 1.05
 """Largest ratio of the sides of a voxel that still counts as isotropic."""
+MIN_SECTION_NANOMETERS = 20
+"""Thinnest section that a knife cuts; a smaller slice spacing suggests FIB-SEM."""
 IF_NEEDED: Final = "if-needed"
 """The method of alignment that corrects nothing in a stack whose slices are aligned."""
 
@@ -30,7 +32,7 @@ class Instrument(StrEnum):
 
     @classmethod
     def _missing_(cls, value: object) -> Instrument | None:
-        return next((each for each in cls if each == str(value).lower()), None)
+        return next((instrument for instrument in cls if instrument == str(value).lower()), None)
 
     @property
     def thickness(self) -> float:
@@ -44,26 +46,31 @@ class Instrument(StrEnum):
 
     @property
     def align(self) -> Literal[True, "if-needed"]:
-        """The same as a value of the option ``--align``."""
+        """The method of alignment, as a value of the option ``--align``."""
         return IF_NEEDED if self.alignment == IF_NEEDED else True
 
 
 def may_turn(instrument: str | None, method: str = IF_NEEDED) -> bool:
-    """Return whether an alignment searches for slices that are mirrored or rotated far.
+    """Return whether an alignment searches for slices that are mirrored or rotated by a large angle.
 
-    The face of a block can be neither, so the search is left out unless the `method` asks for rotations.
+    Neither can happen to a block face, so the search is skipped there unless the method allows rotations.
     """
     is_block_face = instrument in (Instrument.fib_sem, Instrument.sbf_sem)
     return not (is_block_face and method in (IF_NEEDED, "shift"))
 
 
 def has_gaps(factor: float) -> bool:
-    """Return whether slices that are `factor` pixels apart call for a model that fills gaps."""
+    """Return whether an anisotropy factor is large enough to need a model that fills gaps."""
     return factor > ISOTROPIC
 
 
 def likely_instrument(spacing: float | None, thick: bool = False, displaced: bool = False) -> Instrument:
-    """Guess the instrument for an example in a hint; the slice `spacing` is in nanometers."""
-    if spacing is not None and spacing < 20 and not thick:  # a knife cuts no thinner
+    """Guess the instrument, so that a hint can suggest one.
+
+    * spacing: distance between slices in nanometers, if known.
+    * thick: whether each slice averages over its thickness.
+    * displaced: whether the slices are misaligned.
+    """
+    if spacing is not None and spacing < MIN_SECTION_NANOMETERS and not thick:
         return Instrument.fib_sem
     return Instrument.serial_sections if displaced else Instrument.sbf_sem

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Literal
 
 RECORD = ".record"
-"""The folder in an array that holds the record of its slices."""
+"""Name of the folder in an array that holds the statistics of its slices."""
 RESULTS = Path("results")
 """The results folder, relative to the run's folder."""
 ExportFormat = Literal["tiff", "tiff-slices", "mrc", "hdf5", "ome-zarr", "ome-zarr-0.4", "precomputed"]
@@ -24,6 +24,7 @@ EXPORT_ENDINGS: dict[ExportFormat, str] = {
     "ome-zarr-0.4": ".zarr",
     "precomputed": ".precomputed",
 }
+"""The file extension of each export format."""
 
 
 def acquired(results: Path, dataset: str) -> Path:
@@ -62,12 +63,15 @@ def restored(results: Path, dataset: str, model: str) -> Path:
 
 
 def restored_below(folder: Path) -> list[Path]:
-    """Return the finished restored stores below a folder, be it that of a run or of one restoration."""
-    *levels, store = restored(RESULTS, "*", "*").parts
-    for start in range(len(levels) + 1):
-        stores = (path.parent for path in folder.glob(Path(*levels[start:], store, "zarr.json").as_posix()))
-        if found := sorted(path for path in stores if path.with_name("plan.json").is_file()):
-            return found
+    """Return the finished restored stores below the folder of a run, or of a part of its results."""
+    *parent_names, store_name = restored(RESULTS, "*", "*").parts
+    for start in range(len(parent_names) + 1):
+        stores = (
+            path.parent
+            for path in folder.glob(Path(*parent_names[start:], store_name, "zarr.json").as_posix())
+        )
+        if finished := sorted(path for path in stores if path.with_name("plan.json").is_file()):
+            return finished
     return []
 
 
@@ -77,7 +81,7 @@ def exported(results: Path, name: str, format: ExportFormat) -> Path:
 
 
 def export_marker(results: Path, dataset: str, model: str) -> Path:
-    """Return the file that says which result of a restoration was exported."""
+    """Return the marker file that records which result of a restoration was exported."""
     return plan(results, dataset, model).with_name("exported.done")
 
 
@@ -117,7 +121,7 @@ def slice_table(results: Path, dataset: str) -> Path:
 
 
 def kept_metadata(results: Path, store: Path) -> Path:
-    """Return the folder with a copy of the ``zarr.json`` of an intermediate store, which outlasts it."""
+    """Return the folder with a copy of an intermediate store's ``zarr.json``, kept when it is deleted."""
     return results / "excerpts" / store.relative_to(results).with_suffix("").with_suffix(".metadata")
 
 
@@ -137,7 +141,7 @@ def model(run: Path, name: str) -> Path:
 
 
 def training_run(run: Path, name: str) -> Path:
-    """Return the folder with the saved state of a model's training."""
+    """Return the folder with the saved state of a model's training run."""
     return model(run, name).with_name("run")
 
 

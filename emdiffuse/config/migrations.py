@@ -36,7 +36,7 @@ STEPS: dict[str, tuple[Callable[[Content], Content], ...]] = {
 
 
 def latest(kind: str) -> int:
-    """Return the version of a format that is written now."""
+    """Return the current version of a format."""
     return 1 + len(STEPS[kind])
 
 
@@ -50,14 +50,18 @@ def migrate(
 ) -> Content:
     """Return a copy of a file's content, migrated to the current format and without the version key.
 
-    `kind` is a key of `STEPS`. A newer or invalid version raises `error_type`.
+    * kind: the name of the format, a key of `STEPS`.
+    * path: the file, for error messages.
+    * error_type: raised if the version is invalid, or newer than the current one.
     """
-    versioned = KEY in content
+    has_version = KEY in content
     content = dict(content)
     version = content.pop(KEY, None)
     if version is None:
-        legacy = content.get("version") if kind in ("plan", "model") else None
-        version = legacy if type(legacy) is int and legacy > LAST_LEGACY_VERSION else 1
+        legacy_version = content.get("version") if kind in ("plan", "model") else None
+        version = (
+            legacy_version if type(legacy_version) is int and legacy_version > LAST_LEGACY_VERSION else 1
+        )
     if type(version) is not int or version < 1:
         raise error_type(f"{path}: `{KEY}` is {version!r}, which is not a version; restore the file")
     if version > latest(kind):
@@ -65,8 +69,8 @@ def migrate(
             f"{path}: written by a newer emdiffuse (version {version} of this format; this one knows up to "
             f"{latest(kind)}); update emdiffuse"
         )
-    if not versioned:
+    if not has_version:
         content = RECOGNIZED.get(kind, dict)(content)
-    for step in STEPS[kind][version - 1 :]:
-        content = step(content)
+    for migration in STEPS[kind][version - 1 :]:
+        content = migration(content)
     return content

@@ -1,7 +1,7 @@
 """Migrate files that predate format versions (commit d972d96), recognised by their keys, to version 1.
 
 Version 1 content passes through unchanged. Anything that cannot be migrated is left for validation to reject.
-Old stores have no provenance, so they get a link built from their sources and settings.
+Old stores have no provenance, so one is built from their sources and settings.
 """
 
 from __future__ import annotations
@@ -14,17 +14,17 @@ from emdiffuse.runtime.progress import logger
 
 Content = dict[str, Any]
 
-INTENSITY = {"minimum", "maximum", "low", "high", "invert"}
-"""Statistics of d972d96 that are still used."""
+KEPT_INTENSITY_KEYS = {"minimum", "maximum", "low", "high", "invert"}
+"""The intensity statistics of commit d972d96 that are still used."""
 
 
 def volume(content: Content) -> Content:
-    """Translate the facts of an image."""
+    """Migrate the metadata of a volume or image."""
     intensity = content.get("intensity")
     if not isinstance(intensity, dict) or "mean" not in intensity:
         return content
     content = _with_provenance(content)
-    content["intensity"] = {key: value for key, value in intensity.items() if key in INTENSITY}
+    content["intensity"] = {key: value for key, value in intensity.items() if key in KEPT_INTENSITY_KEYS}
     if "factor" in content:
         content["factor"] = str(content["factor"])
     if isinstance(content.get("sampler"), dict):
@@ -35,22 +35,25 @@ def volume(content: Content) -> Content:
 
 
 def pairs(content: Content) -> Content:
-    """Translate the facts of image pairs, whose intensities are now those of each image."""
+    """Migrate the metadata of image pairs, whose intensity statistics are now stored with each image."""
     if "intensity" not in content:
         return content
     return {key: value for key, value in _with_provenance(content).items() if key != "intensity"}
 
 
 def _with_provenance(content: Content) -> Content:
-    """Replace the hash of the settings by a link."""
+    """Replace the hash of the settings by a provenance record."""
     settings: Content = {key: content[key] for key in ("settings", "hash", "factor") if key in content}
     settings["sources"] = [file["sha256"] for file in content.get("sources", ())]
-    link = {"stage": content.get("stage"), "name": content.get("dataset", ""), "settings": settings}
-    return {**{key: value for key, value in content.items() if key not in ("settings", "hash")}, "made": link}
+    provenance = {"stage": content.get("stage"), "name": content.get("dataset", ""), "settings": settings}
+    return {
+        **{key: value for key, value in content.items() if key not in ("settings", "hash")},
+        "made": provenance,
+    }
 
 
 def model(content: Content) -> Content:
-    """Translate a model description; the old native network is now `networks.native_before_1`."""
+    """Migrate a model description; the old native network is now `networks.native_before_1`."""
     network = content.get("network")
     if (
         content.pop("version", 2) == 1
@@ -83,8 +86,9 @@ def evaluation(content: Content) -> Content:
     return {**content, "best": best}
 
 
-MOVED = {("report", "title"): "title", ("evaluation", "lpips"): "lpips"}
-DROPPED = (("report", "percentiles"), ("report", "width"))
+MOVED_KEYS = {("report", "title"): "title", ("evaluation", "lpips"): "lpips"}
+"""The new top-level key for each former (section, key)."""
+DROPPED_KEYS = (("report", "percentiles"), ("report", "width"))
 """Keys of sections that no longer exist; these changed only the look of the report."""
 
 
@@ -92,7 +96,7 @@ def configuration(content: Content) -> Content:
     """Move the keys of the former sections `report` and `evaluation`, with a warning."""
     content = dict(content)
     changes = []
-    for (section, key), new_key in {**MOVED, **dict.fromkeys(DROPPED)}.items():
+    for (section, key), new_key in {**MOVED_KEYS, **dict.fromkeys(DROPPED_KEYS)}.items():
         entries = content.get(section)
         if not isinstance(entries, dict) or key not in entries:
             continue
@@ -100,8 +104,8 @@ def configuration(content: Content) -> Content:
         content[section] = {name: entry for name, entry in entries.items() if name != key}
         if new_key is not None and value is not None:
             content.setdefault(new_key, value)
-        fate = f"is now `{new_key}`" if new_key else "has no effect any more"
-        changes.append(f"`{section}.{key}` {fate}")
+        change = f"is now `{new_key}`" if new_key else "has no effect any more"
+        changes.append(f"`{section}.{key}` {change}")
     for section in ("report", "evaluation"):
         if content.get(section) == {}:
             del content[section]
@@ -113,4 +117,4 @@ def configuration(content: Content) -> Content:
 RECOGNIZED: dict[str, Callable[[Content], Content]] = {
     migration.__name__: migration for migration in (volume, pairs, model, plan, evaluation, configuration)
 }
-"""The migration for each format."""
+"""The migration for each format; each function is named after its format."""

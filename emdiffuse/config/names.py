@@ -8,23 +8,27 @@ from typing import Annotated
 
 from pydantic import BeforeValidator, Field
 
-TAKEN = r"""\x00-\x1f\x7f/\\:*?"'`<>|{}\[\]$!&;,=%"""
+FORBIDDEN_CHARACTERS = r"""\x00-\x1f\x7f/\\:*?"'`<>|{}\[\]$!&;,=%"""
 """Characters not allowed in names: they have a meaning in paths, patterns, Snakemake, SLURM or a shell."""
 LONGEST_NAME = 80
 """Maximum length of a name in bytes: file names combine those of a dataset and a model."""
-NAME = rf"^[^ .{TAKEN}](?:[^{TAKEN}]*[^ {TAKEN}])?$"
+NAME = rf"^[^ .{FORBIDDEN_CHARACTERS}](?:[^{FORBIDDEN_CHARACTERS}]*[^ {FORBIDDEN_CHARACTERS}])?$"
 
 
 def allowed_name(text: str) -> str:
-    """Return a text as a valid name: invalid characters become ``_``, and long texts are shortened."""
+    """Convert a text to a valid name: invalid characters become ``_``, and long texts are shortened."""
     printable = "".join(
         letter if letter.isprintable() else "_" for letter in unicodedata.normalize("NFC", text)
     )
-    plain = re.sub(rf"[{TAKEN}]+", "_", printable).encode()[: LONGEST_NAME - 10].decode(errors="ignore")
-    return plain.strip("_ .") or "data"
+    shortened = (
+        re.sub(rf"[{FORBIDDEN_CHARACTERS}]+", "_", printable)
+        .encode()[: LONGEST_NAME - 10]
+        .decode(errors="ignore")
+    )
+    return shortened.strip("_ .") or "data"
 
 
-def _plain_name(name: object) -> object:
+def _validate_name(name: object) -> object:
     """Refuse a name that cannot be part of a path, or that Snakemake or SLURM would split."""
     if not isinstance(name, str):
         return name
@@ -42,4 +46,4 @@ def _plain_name(name: object) -> object:
     return name
 
 
-Name = Annotated[str, BeforeValidator(_plain_name), Field(pattern=NAME)]
+Name = Annotated[str, BeforeValidator(_validate_name), Field(pattern=NAME)]

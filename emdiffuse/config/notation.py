@@ -1,4 +1,7 @@
-"""The short forms of `crop` and `raw`, as options have them. Errors begin with a `prefix`."""
+"""Parse the short text forms of `crop` and `raw`, as written on the command line.
+
+Each parser takes a `prefix`, with which its error messages begin.
+"""
 
 from __future__ import annotations
 
@@ -8,7 +11,7 @@ from typing import Any
 from emdiffuse.config.tables import without_digit_groups
 from emdiffuse.runtime.errors import ConfigError
 
-_RAW = re.compile(
+_RAW_PATTERN = re.compile(
     r"(?P<shape>(?:\d{1,18},)*)(?P<dtype>[^,]+)(?:,(?P<byte_order>big|little))?(?:,(?P<offset>\d{1,18}))?"
 )
 
@@ -25,7 +28,7 @@ def parse_crop(text: str, prefix: str = "--crop: ") -> dict[str, tuple[int, int]
 
 def parse_raw(text: str, prefix: str = "--raw: ") -> dict[str, Any]:
     """Parse ``Z,Y,X,TYPE[,big|little][,OFFSET]`` into the keys of `Raw`. TYPE may be a code such as >u2."""
-    match = _RAW.fullmatch("".join(text.lower().split()))
+    match = _RAW_PATTERN.fullmatch("".join(text.lower().split()))
     if match is None:
         raise ConfigError(
             f"{prefix}'{text}' is not of the form Z,Y,X,TYPE, such as 100,768,1024,uint16; the byte order "

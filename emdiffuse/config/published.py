@@ -26,7 +26,7 @@ PUBLISHED: dict[str, dict[str, Any]] = {
 
 
 def with_published_defaults(model: dict[str, Any]) -> dict[str, Any]:
-    """Fill in what the entry of a model leaves open."""
+    """Return the entry of a model with the paper's values for all keys that it does not set."""
     completed = dict(model)
     for section, defaults in PUBLISHED.items():
         given = model.get(section, {})

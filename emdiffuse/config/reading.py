@@ -22,7 +22,10 @@ PAIR_KEYS = ("series", "channel", "timepoint", "level", "axes", "crop", "raw", "
 
 
 class ArrayName(str):
-    """Stands for the path of a mask that is an `array` in memory; the text identifies its values."""
+    """A placeholder for the path of a mask that is held in memory.
+
+    The text identifies the values of the mask, and `array` holds them.
+    """
 
     array: Any
 
@@ -35,17 +38,19 @@ class Crop(Section):
     x: Interval | None = Field(None, description="Columns.")
 
     @model_validator(mode="after")
-    def _not_empty(self) -> Crop:
-        for axis, side in self:
-            if side is not None and not 0 <= side[0] < side[1]:
-                raise ValueError(f"{axis}: {list(side)} is empty; the first number must be below the second")
+    def _check_not_empty(self) -> Crop:
+        for axis, interval in self:
+            if interval is not None and not 0 <= interval[0] < interval[1]:
+                raise ValueError(
+                    f"{axis}: {list(interval)} is empty; the first number must be below the second"
+                )
         return self
 
 
 def are_apart(first: Crop | None, second: Crop | None) -> bool:
-    """Return whether two crops of one source share no voxel."""
-    sides = ((getattr(first, axis, None), getattr(second, axis, None)) for axis in "zyx")
-    return any(one[1] <= other[0] or other[1] <= one[0] for one, other in sides if one and other)
+    """Return whether two crops of one source have no voxel in common."""
+    intervals = ((getattr(first, axis, None), getattr(second, axis, None)) for axis in "zyx")
+    return any(one[1] <= other[0] or other[1] <= one[0] for one, other in intervals if one and other)
 
 
 class Raw(Section):
@@ -60,7 +65,7 @@ class Raw(Section):
 
     @field_validator("shape")
     @classmethod
-    def _positive(cls, shape: tuple[int, ...]) -> tuple[int, ...]:
+    def _check_shape(cls, shape: tuple[int, ...]) -> tuple[int, ...]:
         if len(shape) not in (2, 3) or min(shape) < 1:
             raise ValueError("expected two or three numbers above zero: slices, rows and columns")
         return shape
@@ -141,7 +146,7 @@ class Reading(Section):
 
     @field_validator("crop", "raw", mode="before")
     @classmethod
-    def _short_form(cls, value: Any, info: ValidationInfo) -> Any:
+    def _parse_short_form(cls, value: Any, info: ValidationInfo) -> Any:
         if not isinstance(value, str):
             return value
         parse = parse_crop if info.field_name == "crop" else parse_raw
@@ -149,23 +154,27 @@ class Reading(Section):
 
     @field_validator("channel")
     @classmethod
-    def _all_in_any_case(cls, channel: int | str | None) -> int | str | None:
+    def _normalise_all_channels(cls, channel: int | str | None) -> int | str | None:
         return ALL_CHANNELS if str(channel).lower() == ALL_CHANNELS else channel
 
     @field_validator("damage_mask", mode="wrap")
     @classmethod
-    def _keep_array(cls, mask: Any, validate: ValidatorFunctionWrapHandler) -> Any:
+    def _accept_array_mask(cls, mask: Any, validate: ValidatorFunctionWrapHandler) -> Any:
         return mask if isinstance(mask, ArrayName) else validate(mask)
 
     @field_validator("data_bar")
     @classmethod
-    def _rows(cls, rows: str | int) -> str | int:
+    def _check_data_bar_rows(cls, rows: str | int) -> str | int:
         if isinstance(rows, int) and rows < 0:
             raise ValueError("the rows of a data bar must be 0 or more")
         return rows
 
     def slice_positions(self, slices: int, name: str) -> tuple[float, ...]:
-        """Return the positions of the `slices` slices read from the source `name`; none if not given."""
+        """Return the position of each slice that is read, in nanometers; empty if none were given.
+
+        * slices: the number of slices that are read.
+        * name: the name of the source, for error messages.
+        """
         return match_positions(self.positions, slices, self.cropped_slices, name)
 
     @property
@@ -179,7 +188,7 @@ class Reading(Section):
         return self.cropped_slices[0] if self.cropped_slices else 0
 
     def ends_before(self, z: int) -> bool:
-        """Return whether the `crop` leaves out a slice and all that follow it."""
+        """Return whether the `crop` ends before slice `z`."""
         return self.cropped_slices is not None and self.cropped_slices[1] <= z
 
     @property
@@ -199,3 +208,4 @@ class Reading(Section):
 
 
 AS_STORED = Reading()
+"""The default options, which read the whole source."""

@@ -28,17 +28,19 @@ from emdiffuse.runtime.errors import ConfigError, EmdiffuseError
 PLUGINS_VARIABLE = "EMDIFFUSE_PLUGINS"
 """Environment variable with the paths of plug-in files, separated as in ``PATH``."""
 MODULE_PREFIX = "emdiffuse_plugin_"
+"""Start of the module name under which a plug-in file is imported."""
 NAME_PATTERN = r"^[\w.+-]{1,80}$"
 Registered = TypeVar("Registered", bound=Callable[..., Any])
 
 
 @dataclass(frozen=True)
 class Architecture:
-    """What can be configured for a network.
+    """The settings that a network architecture supports.
 
-    `keys` are the optional keys of a model that apply to it. `losses` are the built-in losses that its own
-    process implements; it can also be trained with any loss of a plug-in. A network for `whole_gaps` restores
-    all slices of a gap together, and so is made for volumes of one anisotropy factor.
+    * keys: the optional keys of a model that apply to it.
+    * losses: the built-in losses that its diffusion process implements; any loss of a plug-in also works.
+    * channel_multiple: the number of which `network.channels` must be a multiple.
+    * whole_gaps: whether it restores all slices of a gap together, and so needs a fixed anisotropy factor.
     """
 
     keys: frozenset[str]
@@ -47,14 +49,14 @@ class Architecture:
     whole_gaps: bool = False
 
 
-_SIZES = frozenset(f"network.{key}" for key in ("channels", "multipliers", "blocks", "checkpointing"))
-_UNET = Architecture(_SIZES | {"network.dropout"}, ("mse", "difficulty"), channel_multiple=16)
+_SIZE_KEYS = frozenset(f"network.{key}" for key in ("channels", "multipliers", "blocks", "checkpointing"))
+_UNET = Architecture(_SIZE_KEYS | {"network.dropout"}, losses=("mse", "difficulty"), channel_multiple=16)
 ARCHITECTURES = {
     "native": Architecture(
-        _SIZES
+        _SIZE_KEYS
         | {"network.mean", "network.reverse_process", "patches.context", "patches.restored_planes"}
         | {"training.blind_spot", "training.uncertainty_share"},
-        ("mse", "even"),
+        losses=("mse", "even"),
     ),
     "unet": replace(_UNET, keys=_UNET.keys | {"patches.published_range", "patches.measured_planes"}),
     "unet3d": replace(_UNET, whole_gaps=True),
@@ -63,9 +65,11 @@ PLUGIN = Architecture(frozenset({"network.options"}))
 
 
 class Registry:
-    """Classes or functions of one `kind`, by name.
+    """A collection of classes or functions that are looked up by name.
 
-    `built_in` maps names to ``module:attribute``, as the entry points in `group` do.
+    * kind: what it holds, "network" or "loss", for messages.
+    * group: the entry-point group in which installed packages add more.
+    * built_in: the ``module:attribute`` of each built-in name, written as in an entry point.
     """
 
     def __init__(self, kind: str, group: str, built_in: Mapping[str, str]) -> None:
@@ -91,15 +95,15 @@ class Registry:
 
     def knows(self, name: str) -> bool:
         """Return whether a name is available without importing a plug-in file."""
-        return name in self.built_in or name in self._registered or name in self._installed()
+        return name in self.built_in or name in self._registered or name in self._entry_points()
 
     def load(self, name: str) -> Callable[..., Any]:
-        """Return the class or function of a name, importing it if necessary."""
+        """Return the class or function with this name, importing it if necessary."""
         if name not in self.built_in:
             import_plugins(plugin_files())
         if name in self._registered:
             return self._registered[name]
-        target = self.built_in.get(name) or self._installed().get(name)
+        target = self.built_in.get(name) or self._entry_points().get(name)
         if target is None:
             raise ConfigError(self.missing(name))
         try:
@@ -112,7 +116,7 @@ class Registry:
 
     def missing(self, name: str) -> str:
         """Return the message for an unknown name."""
-        known = ", ".join(dict.fromkeys([*self.built_in, *self._registered, *self._installed()]))
+        known = ", ".join(dict.fromkeys([*self.built_in, *self._registered, *self._entry_points()]))
         return (
             f"there is no {self.kind} '{name}' (known: {known}); correct the name, install its plug-in, or "
             f"name the plug-in's file in the model's `plugins` or in the variable {PLUGINS_VARIABLE}"
@@ -120,7 +124,7 @@ class Registry:
 
     def installed_file(self, name: str) -> Path | None:
         """Return the source file behind an entry point, or None if the name does not come from one."""
-        target = None if name in self.built_in else self._installed().get(name)
+        target = None if name in self.built_in else self._entry_points().get(name)
         try:
             spec = find_spec(target.partition(":")[0]) if target else None
         except ImportError:  # `load` reports it
@@ -128,13 +132,13 @@ class Registry:
         return Path(spec.origin) if spec and spec.origin and spec.has_location else None
 
     def tracked_file(self, name: str) -> Path | None:
-        """Return the file that defines a loaded name, if the provenance of a training covers this file."""
+        """Return the file that defines a loaded name, if the provenance of a training run covers it."""
         module = getattr(self._registered.get(name), "__module__", "")
         if module.startswith(MODULE_PREFIX):
             return Path(str(sys.modules[module].__file__))
         return self.installed_file(name)
 
-    def _installed(self) -> dict[str, str]:
+    def _entry_points(self) -> dict[str, str]:
         from importlib.metadata import entry_points  # slow, and rarely needed
 
         return {entry.name: entry.value for entry in entry_points(group=self.group)}
@@ -180,7 +184,8 @@ def import_plugins(files: Iterable[str]) -> None:
         spec = spec_from_file_location(name, path)
         if spec is None or not path.is_file():
             raise ConfigError(f"{path}: there is no such Python file; check the path of the plug-in")
-        module = sys.modules[name] = module_from_spec(spec)
+        module = module_from_spec(spec)
+        sys.modules[name] = module
         try:
             # compiled from the source, because cached bytecode misses an edit within the same second
             exec(compile(path.read_bytes(), path, "exec", dont_inherit=True), vars(module))

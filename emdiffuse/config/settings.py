@@ -30,7 +30,7 @@ from emdiffuse.runtime.errors import ConfigError, EmdiffuseError, SettingError, 
 
 
 class _DeferredSignature:
-    """Gives a section its signature on request; pydantic sets that only when it builds the validator."""
+    """A descriptor that builds a section's signature on request; pydantic sets it only with the validator."""
 
     def __get__(self, instance: object, section: type[BaseModel]) -> Signature:
         section.model_rebuild(force=True)
@@ -64,7 +64,7 @@ class Section(BaseModel):
         if _consists_of_sections(value):
             return  # they were checked when they were made
         try:
-            _validator_of(type(self), key).validate_python(value)
+            _key_validator(type(self), key).validate_python(value)
         except ValidationError as error:
             raise SettingError(key, *_first_problem(type(self), value, error)) from None
 
@@ -86,7 +86,7 @@ def _consists_of_sections(value: Any) -> bool:
 
 
 @functools.cache
-def _validator_of(section: type[Section], key: str) -> TypeAdapter[Any]:
+def _key_validator(section: type[Section], key: str) -> TypeAdapter[Any]:
     """Return the validator of one key's type and range, without the rules that involve other keys."""
     field = section.model_fields[key]
     annotation: Any = field.annotation
@@ -98,16 +98,16 @@ def _validator_of(section: type[Section], key: str) -> TypeAdapter[Any]:
 class Record(Section):
     """A file, or part of one, that one stage writes and another reads.
 
-    `written_as` names the file's format in `config.migrations.STEPS`; it is None for a part.
+    `written_as` is the name of the file's format in `config.migrations.STEPS`, or None for a part of a file.
     """
 
     written_as: ClassVar[str | None] = None
 
     def _check_value(self, key: str, value: Any) -> None:
-        """Accept any value: those of a record can be long, and `parse_record` checks them on reading."""
+        """Accept any value, because those of a record can be long, and `parse_record` checks them later."""
 
     def as_json(self) -> dict[str, Any]:
-        """Return the content of the file as JSON data, without unknown values."""
+        """Return the content of the file as JSON data, leaving out values that are None."""
         content = self.model_dump(mode="json", exclude_none=True)
         return content if self.written_as is None else numbered(self.written_as, content)
 
@@ -154,8 +154,8 @@ RecordType = TypeVar("RecordType", bound=Record)
 def parse(section: type[SectionType], values: Any, where: str = "config", context: Any = None) -> SectionType:
     """Validate a mapping, or its JSON or YAML text, against a section.
 
-    Raises a `ConfigError` that begins with `where` and names the first invalid key. Validators receive
-    the `context`.
+    * where: the name of the input. A `ConfigError` begins with it, and names the first invalid key.
+    * context: passed to pydantic's validators.
     """
     if isinstance(values, str):
         values = read_text(values, where, section)
@@ -168,24 +168,29 @@ def parse(section: type[SectionType], values: Any, where: str = "config", contex
     try:
         return section.model_validate(values, context=context)
     except ValidationError as error:
+        # Try again if the only fault may be letter case, or spaces in a number.
         respelled = values
         for problem in error.errors():
-            respelled = _respelled(respelled, _location(values, problem["loc"]), problem["type"])
+            respelled = _normalise_spelling(respelled, _key_path(values, problem["loc"]), problem["type"])
         if respelled != values:
             return parse(section, respelled, where, context)
         raise SettingError(where, *_first_problem(section, values, error)) from None
 
 
-def _respelled(values: Any, keys: list[int | str], problem: str) -> Any:
-    """Return values in which a refused choice is in lower case, or a refused number has no spaces."""
+def _normalise_spelling(values: Any, keys: list[int | str], error_type: str) -> Any:
+    """Return a copy with one refused value normalised: a choice in lower case, a number without spaces.
+
+    * keys: the path to that value.
+    * error_type: the type of pydantic's error for it.
+    """
     if keys and isinstance(values, list | tuple):
-        return type(values)(_respelled(dict(enumerate(values)), keys, problem).values())
+        return type(values)(_normalise_spelling(dict(enumerate(values)), keys, error_type).values())
     if keys and keys[0] in values:
-        return {**values, keys[0]: _respelled(values[keys[0]], keys[1:], problem)}
+        return {**values, keys[0]: _normalise_spelling(values[keys[0]], keys[1:], error_type)}
     if not isinstance(values, str):
         return values
-    is_choice = problem in ("literal_error", "enum", "string_pattern_mismatch")
-    is_number = problem.startswith(("int_", "float_"))
+    is_choice = error_type in ("literal_error", "enum", "string_pattern_mismatch")
+    is_number = error_type.startswith(("int_", "float_"))
     if is_choice:
         return values.lower()
     return without_digit_groups(values) if is_number else values
@@ -198,8 +203,8 @@ def _require_storable(values: Any, where: str) -> None:
             _require_storable(key, where)
             _require_storable(value, f"{where}: {key}" if where.count(":") == 0 else f"{where}.{key}")
     elif isinstance(values, list | tuple):
-        for number, value in enumerate(values):
-            _require_storable(value, f"{where}.{number}")
+        for index, value in enumerate(values):
+            _require_storable(value, f"{where}.{index}")
     elif isinstance(values, int) and abs(values) >= LARGEST:
         raise ConfigError(f"{where}: this number is too large; the largest is {LARGEST - 1}")
     elif isinstance(values, str) and (
@@ -212,30 +217,33 @@ def parse_record(
     record: type[RecordType],
     content: bytes | str | dict[str, Any],
     path: Path,
-    refused: type[EmdiffuseError],
+    error_type: type[EmdiffuseError],
     remedy: str = "it was edited, or written by another version; create it again",
 ) -> RecordType:
     """Parse and migrate a JSON record strictly, without type coercion or unknown keys.
 
-    Invalid content raises the class `refused`, with the file, the key and the `remedy`.
+    * record: the class of the record.
+    * content: its JSON text, or the parsed mapping.
+    * path: the file, for error messages.
+    * error_type: raised for invalid content, with a message that names the file, the key and the remedy.
     """
     try:
         values = content if isinstance(content, dict) else json.loads(content)
         if record.written_as is not None and isinstance(values, dict):
-            values = migrate(record.written_as, values, path, refused)
+            values = migrate(record.written_as, values, path, error_type)
         return record.model_validate_json(json.dumps(values), strict=True)
     except EmdiffuseError:
         raise
     except ValidationError as error:
         invalid = SettingError(str(path), *_first_problem(record, values, error))
-        raise refused(f"{invalid} ({remedy})", path) from None
+        raise error_type(f"{invalid} ({remedy})", path) from None
     except (ValueError, RecursionError):
-        raise refused(f"{path}: not valid JSON, perhaps truncated ({remedy})", path) from None
+        raise error_type(f"{path}: not valid JSON, perhaps truncated ({remedy})", path) from None
     except (TypeError, ArithmeticError) as error:  # raised by pydantic for an invalid fraction
-        raise refused(f"{path}: it contains an invalid number: {error} ({remedy})", path) from None
+        raise error_type(f"{path}: it contains an invalid number: {error} ({remedy})", path) from None
 
 
-_EXPECTED = {
+_TYPE_DESCRIPTIONS = {
     "model_type": "a mapping of keys to values",
     "dict_type": "a mapping of names to values",
     "tuple_type": "a list",
@@ -244,8 +252,8 @@ _EXPECTED = {
 """Plain descriptions of the types in pydantic's errors."""
 
 
-def _describe(value: Any) -> str:
-    """Return what was given in place of a mapping or a list."""
+def _describe_value(value: Any) -> str:
+    """Describe a value that was given where a mapping or a list is expected."""
     if isinstance(value, dict):
         return "a mapping"
     if isinstance(value, list | tuple):
@@ -259,35 +267,37 @@ def _first_problem(
     """Return the keys that lead to pydantic's first error, and the error in plain words."""
     errors = error.errors()
     first = errors[0]
-    location = _location(values, first["loc"])
+    location = _key_path(values, first["loc"])
     message = first["msg"].removeprefix("Value error, ")
     if first["type"] == "extra_forbidden":
-        whole = ExpectedValue.of(section)
-        known = whole.at(first["loc"][:-1]).keys
-        advice = advice_on(str(first["loc"][-1]), known, whole, location[:-1])
-        message = f"unknown key; {advice}" if advice else f"unknown key; known keys: {', '.join(known)}"
+        schema = ExpectedValue.of(section)
+        known_keys = schema.at(first["loc"][:-1]).keys
+        advice = advice_on(str(first["loc"][-1]), known_keys, schema, location[:-1])
+        message = f"unknown key; {advice}" if advice else f"unknown key; known keys: {', '.join(known_keys)}"
     elif first["type"] == "missing":
         message = "this key is missing"
-    elif first["type"] in _EXPECTED:
-        message = f"{_EXPECTED[first['type']]} is expected, but it is {_describe(first['input'])}"
+    elif first["type"] in _TYPE_DESCRIPTIONS:
+        message = (
+            f"{_TYPE_DESCRIPTIONS[first['type']]} is expected, but it is {_describe_value(first['input'])}"
+        )
         required = ExpectedValue.of(section).at(first["loc"]).required
         if required and first["type"] == "model_type":
             entries = ", ".join(f"{key}: ..." for key in required)
             message += f"; write {{{entries}}}"
     elif "input" in first and not isinstance(first["input"], dict | list | tuple | BaseModel):
         message = f"{message[0].lower()}{message[1:]}, but it is {first['input']!r}"
-    more = f" (and {len(errors) - 1} more)" if len(errors) > 1 else ""
-    return location, f"{message}{more}"
+    suffix = f" (and {len(errors) - 1} more)" if len(errors) > 1 else ""
+    return location, f"{message}{suffix}"
 
 
-def _location(values: Any, location: tuple[int | str, ...]) -> list[int | str]:
+def _key_path(values: Any, location: tuple[int | str, ...]) -> list[int | str]:
     """Return the keys that lead to a value, without the tags that pydantic adds for union types."""
     keys = []
     node = values
-    for number, part in enumerate(location, 1):
+    for depth, part in enumerate(location, 1):
         if part == "[key]":  # marks an error in the key itself, which precedes it
             continue
-        if isinstance(node, dict) and (part in node or number == len(location)):
+        if isinstance(node, dict) and (part in node or depth == len(location)):
             keys.append(part)
             node = node.get(part)
         elif isinstance(node, list | tuple) and isinstance(part, int) and part < len(node):

@@ -8,7 +8,7 @@ Conventions
 * A mapping or a list is written as in the configuration, or as in the option of the same name.
 * A cell is text: ``040`` is the number 40, and the name 040. The models of the configuration check it.
 * Paths are relative to the run's folder, like those of the configuration.
-* A restoration with the dataset ``"*"`` stands for one per row.
+* A restoration with the dataset ``"*"`` is repeated for every row.
 """
 
 from __future__ import annotations
@@ -33,11 +33,12 @@ from emdiffuse.config.voxel_sizes import size_keys
 from emdiffuse.runtime.errors import ConfigError
 
 EVERY = "*"
-SIZE = ("z", "y", "x", "unit", "override")
-REQUIRED = ("name", "source")
-COLUMNS = ("name", *Dataset.model_fields, *SIZE, "truth")
+"""The dataset of a restoration that is repeated for every row."""
+VOXEL_SIZE_COLUMNS = ("z", "y", "x", "unit", "override")
+REQUIRED_COLUMNS = ("name", "source")
+COLUMNS = ("name", *Dataset.model_fields, *VOXEL_SIZE_COLUMNS, "truth")
 """Allowed column names; `alignment` is its method, and `truth` a key of the dataset's restoration."""
-NOTES = ("notes", "remarks", "comments")
+NOTE_COLUMNS = ("notes", "remarks", "comments")
 """Free-text columns, which are ignored."""
 
 
@@ -55,55 +56,67 @@ def expand(values: Any, folders: Sequence[Path] = ()) -> Any:
     if duplicates := sorted(datasets.keys() & rows.keys()):
         raise ConfigError(f"{path}: '{duplicates[0]}' is also a dataset of the configuration; rename one")
     truths = {name: row.pop("truth") for name, row in rows.items() if "truth" in row}
-    restorations = _for_each_row(values.get("restorations") or [], rows, truths)
-    listed = {item.get("dataset") for item in restorations if isinstance(item, dict)}
-    if values.get("decide", not values.get("models")):  # the other rows get their restoration later
-        restorations += [{"dataset": name, "truth": truths[name]} for name in truths if name not in listed]
+    restorations = _repeat_for_rows(values.get("restorations") or [], rows, truths)
+    restored_datasets = {
+        restoration.get("dataset") for restoration in restorations if isinstance(restoration, dict)
+    }
+    # A row with a truth needs its restoration now; the other rows get theirs later.
+    if values.get("decide", not values.get("models")):
+        restorations += [
+            {"dataset": name, "truth": truths[name]} for name in truths if name not in restored_datasets
+        ]
     return {**values, "datasets": {**datasets, **rows}, "restorations": restorations}
 
 
 def _restored_names(folders: Sequence[Path]) -> set[str]:
-    """Return the datasets with results whose names begin like a comment, such as ``#3``."""
+    """Return the names of datasets that already have results and look like a comment, such as ``#3``."""
     pattern = layout.plan(Path(layout.RESULTS), "#*", "*").as_posix()
     return {plan.parents[1].name for folder in (Path(), *folders) for plan in folder.glob(pattern)}
 
 
-def _for_each_row(
+def _repeat_for_rows(
     restorations: Iterable[Any], names: Collection[str], truths: Mapping[str, str]
 ) -> list[Any]:
     """Replace each restoration of the dataset ``"*"`` by one for every row of the sheet."""
     expanded = []
-    for item in restorations:
-        if not isinstance(item, dict) or item.get("dataset") != EVERY:
-            expanded.append(item)
+    for restoration in restorations:
+        if not isinstance(restoration, dict) or restoration.get("dataset") != EVERY:
+            expanded.append(restoration)
             continue
         for name in names:
-            of_row = {**item, "dataset": name}
+            row_restoration = {**restoration, "dataset": name}
             if name in truths:
-                of_row["truth"] = truths[name]
-            expanded.append(of_row)
+                row_restoration["truth"] = truths[name]
+            expanded.append(row_restoration)
     return expanded
 
 
 def read_sheet(path: Path, names: Collection[str] = ()) -> dict[str, dict[str, Any]]:
-    """Return the datasets of a sheet in the form of the configuration. Known `names` are no comments."""
+    """Return the datasets of a sheet in the form of the configuration.
+
+    A row that starts with one of the `names` is read even if it looks like a comment.
+    """
     rows = _read_rows(path, _read_table(path, names))
-    decimal_commas = any(DECIMAL_COMMA.fullmatch(row.get(key, "")) for row in rows.values() for key in "zyx")
+    has_decimal_commas = any(
+        DECIMAL_COMMA.fullmatch(row.get(key, "")) for row in rows.values() for key in "zyx"
+    )
     datasets: dict[str, dict[str, Any]] = {}
-    for number, row in rows.items():
+    for line_number, row in rows.items():
         name = row.get("name", "").removeprefix("'")  # which marks text in a spreadsheet
         if not name or name in datasets:
             problem = f"a second '{name}'" if name else "no name"
-            raise ConfigError(f"{path}: line {number} has {problem}; give each row a unique name")
-        datasets[name] = _dataset(row, f"{path}: line {number}", decimal_commas)
+            raise ConfigError(f"{path}: line {line_number} has {problem}; give each row a unique name")
+        datasets[name] = _parse_row(row, f"{path}: line {line_number}", has_decimal_commas)
     return datasets
 
 
 def _read_rows(path: Path, table: Table) -> dict[int, dict[str, str]]:
-    """Return the filled cells of each row by their keys, and the rows by line number."""
-    keys = _as_keys(table.headings)
-    for key in filter(None, keys):
-        if key.partition(".")[0] not in (*COLUMNS, *NOTES):
+    """Return the rows by line number, each as a mapping from keys to its non-empty cells."""
+    keys = _headings_as_keys(table.headings)
+    for key in keys:
+        if not key:
+            continue
+        if key.partition(".")[0] not in (*COLUMNS, *NOTE_COLUMNS):
             advice = advice_on(key, COLUMNS, ExpectedValue.of(Entries), ())
             hint = advice or f"known: {', '.join(COLUMNS)}"
             raise ConfigError(f"{path}: unknown column '{key}'; {hint}")
@@ -112,10 +125,13 @@ def _read_rows(path: Path, table: Table) -> dict[int, dict[str, str]]:
     if not table.rows:
         raise ConfigError(f"{path}: there are no rows below the header line; write one per dataset")
     rows = {}
-    for number, cells in table.rows.items():
-        rows[number] = row = {key: cell for key, cell in zip(keys, cells, strict=True) if cell}
+    for line_number, cells in table.rows.items():
+        row = {key: cell for key, cell in zip(keys, cells, strict=True) if cell}
+        rows[line_number] = row
         if "" in row:
-            raise ConfigError(f"{path}: line {number}: '{row['']}' is in a column without a heading; add it")
+            raise ConfigError(
+                f"{path}: line {line_number}: '{row['']}' is in a column without a heading; add it"
+            )
     return rows
 
 
@@ -135,44 +151,47 @@ def _read_table(path: Path, names: Collection[str]) -> Table:
             return table
     if not table.rows:
         raise ConfigError(f"{path}: the sheet is empty; write a header line, and one line per dataset")
-    number, first = next(iter(table.rows.items()))
-    missing = next((name for name in REQUIRED if name not in _as_keys(first)), "name")
+    line_number, first_row = next(iter(table.rows.items()))
+    missing = next((name for name in REQUIRED_COLUMNS if name not in _headings_as_keys(first_row)), "name")
     raise ConfigError(
         f"{path}: no header line has the columns 'name' and 'source': there is no column '{missing}' in "
-        f"line {number}; separate the columns by tabs"
+        f"line {line_number}; separate the columns by tabs"
     )
 
 
 def _find_header(lines: Sequence[Cells]) -> int | None:
-    return next((index for index, line in enumerate(lines) if set(REQUIRED) <= set(_as_keys(line))), None)
+    return next(
+        (index for index, line in enumerate(lines) if set(REQUIRED_COLUMNS) <= set(_headings_as_keys(line))),
+        None,
+    )
 
 
-def _as_keys(headings: Cells) -> list[str]:
+def _headings_as_keys(headings: Cells) -> list[str]:
     keys = ("_".join(heading.casefold().replace("-", " ").split()) for heading in headings)
     return [key.removeprefix("voxel_size.") for key in keys]
 
 
-def _dataset(row: dict[str, str], where: str, decimal_commas: bool) -> dict[str, Any]:
-    """Return a row as a dataset of the configuration, whose models check the values."""
+def _parse_row(row: dict[str, str], where: str, has_decimal_commas: bool) -> dict[str, Any]:
+    """Convert a row to the entry of a dataset; its values are validated later, with the configuration."""
     dataset: dict[str, Any] = {}
     for column, cell in sorted(row.items()):  # a key comes before those inside it
-        if column in ("name", "voxel_size", *SIZE, *NOTES):
+        if column in ("name", "voxel_size", *VOXEL_SIZE_COLUMNS, *NOTE_COLUMNS):
             continue
-        value = _value(column, cell, f"{where}, column {column}")
-        key, _, inner = column.partition(".")
-        if not inner:
+        value = _parse_cell(column, cell, f"{where}, column {column}")
+        key, _, inner_key = column.partition(".")
+        if not inner_key:
             dataset[key] = value
         elif isinstance(dataset.setdefault(key, {}), dict):
-            dataset[key][inner] = value
+            dataset[key][inner_key] = value
         else:
             raise ConfigError(f"{where}: it has both `{key}` and `{column}`; keep one of the two")
-    if size := _voxel_size(row, where, decimal_commas):
+    if size := _parse_voxel_size(row, where, has_decimal_commas):
         dataset["voxel_size"] = size
     return dataset
 
 
-def _value(column: str, cell: str, where: str) -> Any:
-    """Return what a cell stands for."""
+def _parse_cell(column: str, cell: str, where: str) -> Any:
+    """Convert the text of a cell to the value of its key."""
     if column == "repair" and (parts := re.findall(r"[^][\s,;]+", cell)):
         return parts[0] if len(parts) == 1 else parts
     is_bracketed = cell[0] + cell[-1] in ("[]", "{}")
@@ -187,12 +206,12 @@ def _value(column: str, cell: str, where: str) -> Any:
     return cell
 
 
-def _voxel_size(row: dict[str, str], where: str, decimal_commas: bool) -> dict[str, Any]:
-    """Return the keys of the voxel size of a row, which stands in one cell or in one for each side."""
+def _parse_voxel_size(row: dict[str, str], where: str, has_decimal_commas: bool) -> dict[str, Any]:
+    """Return the keys of a row's voxel size, which is given in one cell or in one for each side."""
     size: dict[str, Any] = {}
     for axis in "zyx":
         if axis in row:
-            size[axis] = _side(row[axis], f"{where}, column {axis}", decimal_commas)
+            size[axis] = _normalise_side(row[axis], f"{where}, column {axis}", has_decimal_commas)
     unit = row.get("unit", "").lower().rstrip(".")
     if size and "voxel_size" in row:
         raise ConfigError(
@@ -211,15 +230,15 @@ def _voxel_size(row: dict[str, str], where: str, decimal_commas: bool) -> dict[s
     return size
 
 
-def _side(cell: str, where: str, decimal_commas: bool) -> str:
+def _normalise_side(cell: str, where: str, has_decimal_commas: bool) -> str:
     """Return the side of a voxel with a decimal point; refuse it if its separator is ambiguous.
 
-    `decimal_commas` says that other cells of the sheet use a decimal comma.
+    `has_decimal_commas` says whether other cells of the sheet use a decimal comma.
     """
     number = unicodedata.normalize("NFKC", cell)
     if match := re.fullmatch(r"([1-9]\d{0,2})([,.])(\d{3})", number):
         whole, mark, part = match.groups()
-        if mark == "," or decimal_commas:
+        if mark == "," or has_decimal_commas:
             raise ConfigError(
                 f"{where}: '{cell}' may be {whole}.{part} or {whole}{part}; write it without '{mark}'"
             )

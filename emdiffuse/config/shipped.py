@@ -32,7 +32,11 @@ TABLE = "models.tsv"
 
 
 class ShippedFile(NamedTuple):
-    """A row of the table; `file` is a path within the `SHIPPED_FOLDER`."""
+    """A row of the table of shipped models.
+
+    * name, version: the model that the file belongs to.
+    * file: its path within `SHIPPED_FOLDER`.
+    """
 
     name: str
     version: int
@@ -42,7 +46,11 @@ class ShippedFile(NamedTuple):
 
 @dataclass(frozen=True)
 class ModelRef:
-    """A model. A shipped one has a `version`, and is `pinned` if the user has named that too."""
+    """A reference to a model, shipped or trained by the user.
+
+    * version: the number of a shipped model; None for any other.
+    * pinned: whether the user named that version, as in ``emdiffuse-n@2``.
+    """
 
     name: str
     folder: Path
@@ -56,12 +64,12 @@ class ModelRef:
 
     @property
     def label(self) -> str:
-        """The name in messages and results, which has a number only for an earlier version."""
+        """The name in messages and results; it includes the version only if that is not the newest."""
         return name_of(self.folder)
 
     @property
     def as_typed(self) -> str:
-        """The text for which `model_ref` gives this model, from any working directory."""
+        """The text that `model_ref` resolves to this model, from any working directory."""
         if not self.is_shipped:
             return os.path.realpath(self.folder)
         return f"{self.name}@{self.version}" if self.pinned else self.name
@@ -78,14 +86,14 @@ def read_table(folder: Path) -> tuple[ShippedFile, ...]:
     """Read the table of the shipped models in a folder."""
     path = folder / TABLE
     try:
-        _, *rows = map(str.split, path.read_text(encoding="utf-8").splitlines())
+        _header, *rows = (line.split() for line in path.read_text(encoding="utf-8").splitlines())
         return tuple(ShippedFile(name, int(version), file, sha256) for name, version, file, sha256 in rows)
     except (OSError, ValueError):
         raise ModelError(f"{path} is missing or damaged; install emdiffuse again", path) from None
 
 
 @cache
-def _by_name(folder: Path) -> dict[str, ModelRef]:
+def _models_by_name(folder: Path) -> dict[str, ModelRef]:
     """Return the shipped models in a folder by all their names, with and without a number."""
     models = {}
     for row in sorted(read_table(folder)):  # so that a name without a number ends up with the newest
@@ -98,29 +106,29 @@ def _by_name(folder: Path) -> dict[str, ModelRef]:
 
 
 def shipped_model_for(task: str) -> str:
-    """Return the name of the shipped model that a user takes for a task without training."""
+    """Return the name of the shipped model for a task."""
     return task if task in SHIPPED else "vemdiffuse"
 
 
 def is_shipped_name(name: str) -> bool:
     """Return whether a name is that of a shipped model, or of one of its versions."""
-    return name in _by_name(SHIPPED_FOLDER)
+    return name in _models_by_name(SHIPPED_FOLDER)
 
 
 def model_ref(name: PathLike) -> ModelRef:
-    """Return the model that is given by name, weights file, folder, or folder of its experiment.
+    """Resolve a model from its name, its weights file, its folder, or the folder of its experiment.
 
     Write ``./vemdiffuse`` for your own folder if it has the name of a shipped model.
     """
     if isinstance(name, ModelRef):
         return name
     if is_shipped_name(str(name)):
-        return _by_name(SHIPPED_FOLDER)[str(name)]
+        return _models_by_name(SHIPPED_FOLDER)[str(name)]
     path = local_path(name)
-    model, at, version = str(name).lower().partition("@")  # the paper writes "EMDiffuse-n"
-    respelled = f"{ALIASES.get(model, model)}{at}{version}"
-    if is_shipped_name(respelled) and not path.exists():
-        return model_ref(respelled)
+    model, separator, version = str(name).lower().partition("@")  # the paper writes "EMDiffuse-n"
+    normalised = f"{ALIASES.get(model, model)}{separator}{version}"
+    if is_shipped_name(normalised) and not path.exists():
+        return model_ref(normalised)
     if is_shipped_name(str(path)) and path.is_dir():  # must not become a name again
         path = absolute(path)
     is_weights_file = path.name == "model.safetensors" and (path.parent / "model.json").is_file()
@@ -133,7 +141,7 @@ def model_ref(name: PathLike) -> ModelRef:
 
 def model_in(folder: Path) -> ModelRef:
     """Return the model in a folder."""
-    shipped = _by_name(SHIPPED_FOLDER).get(folder.name)
+    shipped = _models_by_name(SHIPPED_FOLDER).get(folder.name)
     if shipped and os.path.realpath(shipped.folder) == os.path.realpath(folder):
         return shipped
     return ModelRef(name_of(folder), folder)
@@ -171,9 +179,9 @@ def newest(model: str) -> int:
 
 
 def versions(model: ModelRef | str) -> list[str]:
-    """Return the names of all versions of a shipped model that was given without a number, the newest first.
+    """Return the names of all versions of a shipped model, the newest first.
 
-    Any other model has none.
+    The list is empty if the model is not a shipped one, or if it was given with a version number.
     """
     name = model_ref(model).as_typed
     if name not in SHIPPED:

@@ -10,19 +10,21 @@ from pydantic import BeforeValidator
 
 from emdiffuse.config.tables import without_digit_groups
 
-MAX_NUMBER = 10**7
+MAX_SLICE_NUMBER = 10**7
 """Upper limit, so that a mistyped range cannot exhaust memory."""
-MAX_FILES = 3
-"""Number of slices or ranges of a list whose files are named."""
-_RANGE = r"\d+(?:-\d+)?\b(?!\.\d| (?:more|nm|pixels)\b)"
-_MENTION = re.compile(rf"(\(?)(\b[Ss]lices? {_RANGE}(?:(?:, | and ){_RANGE})*)(\)| \(counted from 0\))?")
+MAX_NAMED_FILES = 3
+"""Maximum number of slices or ranges in a list for which a message names the files."""
+_RANGE_PATTERN = r"\d+(?:-\d+)?\b(?!\.\d| (?:more|nm|pixels)\b)"
+_SLICE_MENTION = re.compile(
+    rf"(\(?)(\b[Ss]lices? {_RANGE_PATTERN}(?:(?:, | and ){_RANGE_PATTERN})*)(\)| \(counted from 0\))?"
+)
 
 
-def slice_numbers(given: Any) -> tuple[int, ...]:
+def slice_numbers(value: Any) -> tuple[int, ...]:
     """Parse numbers and inclusive ranges into sorted, unique slice numbers, or raise `ValueError`."""
-    if isinstance(given, str):
-        given = given.split(",")
-    parts = given if isinstance(given, Iterable) else [given]
+    if isinstance(value, str):
+        value = value.split(",")
+    parts = value if isinstance(value, Iterable) else [value]
     numbers: set[int] = set()
     for part in parts:
         text = str(part).strip()
@@ -37,7 +39,7 @@ def slice_numbers(given: Any) -> tuple[int, ...]:
         first, last = int(match[1]), int(match[2] or match[1])
         if last < first:
             raise ValueError(f"the range {text} is reversed; write {last}-{first}")
-        if last > MAX_NUMBER:
+        if last > MAX_SLICE_NUMBER:
             raise ValueError(f"{last} is too large for the number of a slice")
         numbers.update(range(first, last + 1))
     return tuple(sorted(numbers))
@@ -48,39 +50,52 @@ SliceNumbers = Annotated[tuple[int, ...], BeforeValidator(slice_numbers)]
 
 def runs_of(numbers: Iterable[int]) -> list[tuple[int, int]]:
     """Return the first and the last number of each run of consecutive ones."""
-    given = set(numbers)
-    firsts = sorted(number for number in given if number - 1 not in given)
-    lasts = sorted(number for number in given if number + 1 not in given)
+    unique = set(numbers)
+    firsts = sorted(number for number in unique if number - 1 not in unique)
+    lasts = sorted(number for number in unique if number + 1 not in unique)
     return list(zip(firsts, lasts, strict=True))
 
 
 def as_ranges(numbers: Iterable[int]) -> str:
     """Return numbers as users write them: ``17,40-42``."""
-    return ",".join(f"{a}-{b}" if b > a else str(a) for a, b in runs_of(numbers))
+    return ",".join(_format_range(first, last) for first, last in runs_of(numbers))
+
+
+def _format_range(first: int, last: int) -> str:
+    return f"{first}-{last}" if last > first else str(first)
 
 
 def in_words(numbers: Sequence[int], max_ranges: int = 12) -> str:
     """Return numbers as text, with ranges: ``slice 4``, ``slices 4, 7-9 and 20 more``."""
     ranges = runs_of(numbers)
-    named = ", ".join(f"{a}-{b}" if b > a else str(a) for a, b in ranges[:max_ranges])
-    remaining = sum(b - a + 1 for a, b in ranges[max_ranges:])
-    return f"slice{'s' * (len(numbers) > 1)} {named}{f' and {remaining} more' if remaining else ''}"
+    listed = ", ".join(_format_range(first, last) for first, last in ranges[:max_ranges])
+    remaining = sum(last - first + 1 for first, last in ranges[max_ranges:])
+    noun = "slices" if len(numbers) > 1 else "slice"
+    suffix = f" and {remaining} more" if remaining else ""
+    return f"{noun} {listed}{suffix}"
 
 
 def with_file_names(message: str, file_of: Callable[[int], str]) -> str:
-    """Add their files to the slices that a message mentions: ``slice 4 (slice_0005.tif)``."""
+    """Add the file name after each slice that a message mentions: ``slice 4 (slice_0005.tif)``.
 
-    def named(mention: re.Match[str]) -> str:
+    `file_of` returns the file name for a slice number, or an empty string if it is unknown.
+    """
+
+    def files_of_range(ends: list[str]) -> str:
+        files = [file_of(int(end)) for end in ends]
+        return " to ".join(file for file in files if file)
+
+    def add_file_names(mention: re.Match[str]) -> str:
         opening, slices, ending = mention.groups("")
-        ranges = [part.split("-") for part in re.findall(_RANGE, slices)]
-        names = [" to ".join(filter(None, map(file_of, map(int, ends)))) for ends in ranges[:MAX_FILES]]
+        ranges = [part.split("-") for part in re.findall(_RANGE_PATTERN, slices)]
+        names = [files_of_range(ends) for ends in ranges[:MAX_NAMED_FILES]]
         if not all(names):
             return mention[0]
-        files = ", ".join(names) + (", ..." if ranges[MAX_FILES:] else "")
+        files = ", ".join(names) + (", ..." if ranges[MAX_NAMED_FILES:] else "")
         if opening and ending == ")":
             return f"({slices}, {files})"
         if "counted" in ending:
             return f"{opening}{slices} (counted from 0: {files})"
         return f"{opening}{slices} ({files}){ending}"
 
-    return _MENTION.sub(named, message)
+    return _SLICE_MENTION.sub(add_file_names, message)

@@ -23,15 +23,13 @@ from emdiffuse.config.units import UNITS
 from emdiffuse.runtime.errors import ConfigError, EmdiffuseError
 from emdiffuse.runtime.paths import local_path
 
-_NUMBERS = re.compile(r"(?!\d+-\d+-)[-+.,\s\[]*\d[-+.,\s\d\]eE]*")
+_NUMERIC_CELL = re.compile(r"(?!\d+-\d+-)[-+.,\s\[]*\d[-+.,\s\d\]eE]*")
 """A cell with one number or several, but not a date."""
 _ARTICLE = re.compile(r"\ba (?=\w)")
-"""An "a" that does not stand for ångströms."""
-_PIXELS = {"px", "pixel", "pixels", "voxel", "voxels"}
-_POSITION = re.compile(r"(z|(slice[ _])?pos(itions?)?|depth)(?![a-z])", re.IGNORECASE)
-_POSITION_IN_TWO_WORDS = re.compile(
-    r"(z|slice|section) (pos|depth|coord|height|offset|value)\S*", re.IGNORECASE
-)
+"""The article "a", which must not be read as ångströms."""
+_PIXEL_UNITS = {"px", "pixel", "pixels", "voxel", "voxels"}
+_POSITION_HEADING = re.compile(r"(z|(slice[ _])?pos(itions?)?|depth)(?![a-z])", re.IGNORECASE)
+_TWO_WORD_HEADING = re.compile(r"(z|slice|section) (pos|depth|coord|height|offset|value)\S*", re.IGNORECASE)
 _UNITS_IN_TITLE = (
     r"(?:\bin |[(\[]|\bunits?\W+)([^\W\d_]{2,}|å)\b",  # "in µm" or "(µm)"; "(a)" may begin a list
     r"\b(?:z|pos|positions?|depths?)(?:_| ?[(\[/] ?| (?=\w\w))([^\W\d_]+)\b",  # "z_um" or "z (A)"
@@ -43,16 +41,17 @@ def parse_positions(value: Any) -> tuple[float, ...]:
     if value is None or (isinstance(value, tuple | list) and not value):
         return ()
     if isinstance(value, str | Path):
-        text = _text_of(str(value))
+        text = _read_if_file(str(value))
         try:
-            return parse_positions(_numbers_in(text) or [text])
+            return parse_positions(_read_positions(text) or [text])
         except ValueError as error:  # a space may separate thousands instead of numbers
             if _may_be_columns(text):
                 raise ValueError(
                     f"{error}; name the columns of a table in a first line, one of them z"
                 ) from None
-            value = _numbers_in(without_digit_groups(text))
-    positions = tuple(map(_number, value if isinstance(value, Iterable) else [value]))
+            value = _read_positions(without_digit_groups(text))
+    values = value if isinstance(value, Iterable) else [value]
+    positions = tuple(_parse_number(number) for number in values)
     if len(positions) < 2:
         raise ValueError("give one position for each slice, in nanometers, such as 0,50,110")
     direction = positions[-1] - positions[0]
@@ -66,18 +65,24 @@ def parse_positions(value: Any) -> tuple[float, ...]:
     return positions
 
 
-def _validate(value: Any, info: ValidationInfo) -> tuple[float, ...]:
+def _validate_positions(value: Any, info: ValidationInfo) -> tuple[float, ...]:
     """Parse positions; a configuration provides the function that finds its files as the context."""
     return parse_positions(info.context(value) if info.context and isinstance(value, str) else value)
 
 
-SlicePositions = Annotated[tuple[float, ...], BeforeValidator(_validate)]
+SlicePositions = Annotated[tuple[float, ...], BeforeValidator(_validate_positions)]
 
 
 def match_positions(
     positions: Sequence[float], slices: int, crop: tuple[int, int] | None, name: str
 ) -> tuple[float, ...]:
-    """Return one position per slice read; the list may cover the whole source, or only its `crop` along z."""
+    """Return one position for each slice that is read.
+
+    * positions: those of the whole source, or only of the cropped slices.
+    * slices: the number of slices that are read.
+    * crop: start and stop of the crop along z, if any.
+    * name: the name of the source, for error messages.
+    """
     selected = positions[slice(*crop)] if crop is not None and len(positions) != slices else positions
     if positions and len(selected) != slices:
         raise ConfigError(
@@ -92,7 +97,7 @@ def mean_spacing(positions: Sequence[float]) -> float:
     return abs(positions[-1] - positions[0]) / (len(positions) - 1)
 
 
-def _text_of(value: str) -> str:
+def _read_if_file(value: str) -> str:
     """Return the content of the file that `value` names, or `value` itself if it is a list."""
     path = local_path(value)
     if not os.path.isfile(path):  # noqa: PTH113 (pathlib raises if a list is too long for a file name)
@@ -105,7 +110,7 @@ def _text_of(value: str) -> str:
         raise ValueError(f"'{value}' is not a readable text file; write one position per line") from None
 
 
-def _cells_of(column: int, rows_by_line: Mapping[int, Sequence[str]]) -> list[str]:
+def _column_cells(column: int, rows_by_line: Mapping[int, Sequence[str]]) -> list[str]:
     """Return the cells of a column, none of which may be empty."""
     cells = []
     for line, row in rows_by_line.items():
@@ -118,38 +123,46 @@ def _cells_of(column: int, rows_by_line: Mapping[int, Sequence[str]]) -> list[st
     return cells
 
 
-def _numbers_in(text: str) -> list[float]:
+def _read_positions(text: str) -> list[float]:
     """Return the positions in a list or a table, in nanometers."""
-    title, headings, numbered_rows = _table_in(re.sub(r"#.*", "", text))
-    rows = list(numbered_rows.values())
-    if len(headings) < 2 and not _are_numbered(rows):
-        words = [[number for cell in row for number in _words(cell)] for row in rows]
-        if headings and not _are_numbered(words):
-            names = _names_in(headings[0])
+    title, headings, rows_by_line = _parse_table(re.sub(r"#.*", "", text))
+    rows = list(rows_by_line.values())
+
+    # Without other separators, the numbers or columns may be separated by spaces.
+    if len(headings) < 2 and not _has_index_column(rows):
+        split_rows = [[number for cell in row for number in _split_numbers(cell)] for row in rows]
+        if headings and not _has_index_column(split_rows):
+            names = _split_heading(headings[0])
             if len(names) < 2:  # one number in each line
-                words = [_words(without_digit_groups(row[0])) for row in rows]
-            elif sum(map(bool, map(_POSITION.match, names))) == 1 and len(words[0]) == len(names):
+                split_rows = [_split_numbers(without_digit_groups(row[0])) for row in rows]
+            elif sum(1 for name in names if _POSITION_HEADING.match(name)) == 1 and len(split_rows[0]) == len(
+                names
+            ):
                 headings = names
-        rows = words
-    column = _column(headings, rows)
+        rows = split_rows
+
+    # Find the column of the positions, and their unit.
+    column = _position_column(headings, rows)
     heading = headings[min(column or 0, len(headings) - 1)] if headings else ""
     comments = re.findall(r"(?m)^#.*", text)
-    unit = _unit(heading, " ".join([*comments, title]))
+    unit = _nanometers_per_unit(heading, " ".join([*comments, title]))
+
+    # Convert its cells to nanometers.
     if column is None:
         cells = [cell for row in rows for cell in row]
     else:
-        cells = _cells_of(column, dict(zip(numbered_rows, rows, strict=True)))
-    if heading and unit is None and _counts(cells):
+        cells = _column_cells(column, dict(zip(rows_by_line, rows, strict=True)))
+    if heading and unit is None and _are_consecutive(cells):
         raise ValueError(f"'{heading}' only counts the slices; add a column z with positions in nanometers")
-    return [(unit or 1.0) * _number(cell) for cell in cells]
+    return [(unit or 1.0) * _parse_number(cell) for cell in cells]
 
 
-def _names_in(heading: str) -> list[str]:
+def _split_heading(heading: str) -> list[str]:
     """Split a header line at the spaces between its columns; ``z position in nm`` names only one."""
     names: list[str] = []
     for word in heading.split():
         is_unit = word.lower() in (*UNITS, "in") or not word[0].isalpha()
-        if names and (is_unit or _POSITION_IN_TWO_WORDS.fullmatch(f"{names[-1]} {word}")):
+        if names and (is_unit or _TWO_WORD_HEADING.fullmatch(f"{names[-1]} {word}")):
             names[-1] += f" {word}"
         else:
             names.append(word)
@@ -158,9 +171,9 @@ def _names_in(heading: str) -> list[str]:
 
 def _may_be_columns(text: str) -> bool:
     """Return whether the spaces in a file may separate a column of positions from others."""
-    _, headings, numbered_rows = _table_in(re.sub(r"#.*", "", text))
-    rows = [" ".join(row).split(" ") for row in numbered_rows.values()]
-    is_one_column = len(headings) == 1 and len(_names_in(headings[0])) == 1
+    _, headings, rows_by_line = _parse_table(re.sub(r"#.*", "", text))
+    rows = [" ".join(row).split(" ") for row in rows_by_line.values()]
+    is_one_column = len(headings) == 1 and len(_split_heading(headings[0])) == 1
     if is_one_column or len(headings) > 1 or len(rows) < 2:
         return False
     if not all(len(row) > 1 and all(re.fullmatch(r"[1-9]\d*", word) for word in row) for row in rows):
@@ -168,7 +181,7 @@ def _may_be_columns(text: str) -> bool:
     return len({row[0] for row in rows}) == len(rows)
 
 
-def _table_in(text: str) -> Table:
+def _parse_table(text: str) -> Table:
     """Split a text into cells; where there is only one column, a comma is a decimal comma."""
     lines = text.strip("\r\n").splitlines()
     if separator := next((mark for mark in "\t;" if mark in "".join(lines[-2:])), None):
@@ -182,15 +195,19 @@ def _table_in(text: str) -> Table:
 
 
 def _find_header(lines: Sequence[Cells]) -> int | None:
-    """Return the line of words above the numbers; one that names the positions takes precedence."""
+    """Return the index of the line of words above the numbers, preferring one that names the positions."""
     candidates = []
     for index, (line, below) in enumerate(pairwise(lines)):
-        if all(_NUMBERS.fullmatch(cell) or cell == "[" for cell in line if cell):  # the list has begun
+        if all(_NUMERIC_CELL.fullmatch(cell) or cell == "[" for cell in line if cell):  # the list has begun
             break
-        if not any(map(_NUMBERS.fullmatch, line)) and any(map(_NUMBERS.fullmatch, below)):
+        if not _has_numbers(line) and _has_numbers(below):
             candidates.append(index)
-    named = [index for index in candidates if any(map(_POSITION.match, lines[index]))]
-    return next(iter(named or candidates), None)
+    preferred = [index for index in candidates if any(_POSITION_HEADING.match(cell) for cell in lines[index])]
+    return next(iter(preferred or candidates), None)
+
+
+def _has_numbers(line: Cells) -> bool:
+    return any(_NUMERIC_CELL.fullmatch(cell) for cell in line)
 
 
 def _has_decimal_commas(lines: Sequence[str]) -> bool:
@@ -203,44 +220,44 @@ def _has_decimal_commas(lines: Sequence[str]) -> bool:
     if not in_pairs:
         return True
     is_monotonic = min(steps) > 0 or max(steps) < 0
-    return not (is_monotonic or _are_numbered([line.split(",") for line in lines]))
+    return not (is_monotonic or _has_index_column([line.split(",") for line in lines]))
 
 
-def _words(text: str) -> list[str]:
+def _split_numbers(text: str) -> list[str]:
     """Return the numbers in a cell, which spaces or commas may separate."""
     is_one_word = len(text.split()) == 1
     return re.findall(r"[^\s,\[\]]+", with_decimal_point(text) if is_one_word else text)
 
 
-def _counts(cells: Sequence[str]) -> bool:
+def _are_consecutive(cells: Sequence[str]) -> bool:
     """Return whether cells hold three or more consecutive integers."""
-    if len(cells) < 3 or not all(map(str.isdecimal, cells)):
+    if len(cells) < 3 or not all(cell.isdecimal() for cell in cells):
         return False
     return all(int(later) - int(earlier) == 1 for earlier, later in pairwise(cells))
 
 
-def _are_numbered(rows: Sequence[Sequence[str]]) -> bool:
+def _has_index_column(rows: Sequence[Sequence[str]]) -> bool:
     """Return whether a table has two columns, of which the first counts the slices."""
-    return all(len(row) == 2 for row in rows) and _counts([row[0] for row in rows])
+    return all(len(row) == 2 for row in rows) and _are_consecutive([row[0] for row in rows])
 
 
-def _column(names: Sequence[str], rows: Sequence[Sequence[str]]) -> int | None:
+def _position_column(names: Sequence[str], rows: Sequence[Sequence[str]]) -> int | None:
     """Return the column of the positions; None if all numbers are positions."""
-    if _are_numbered(rows):
+    if _has_index_column(rows):
         return 1
     if len(names) < 2:
         return 0 if names else None
-    named = [number for number, name in enumerate(names) if _POSITION.match(name.strip())]
-    if len(named) != 1:
+    matching = [index for index, name in enumerate(names) if _POSITION_HEADING.match(name.strip())]
+    if len(matching) != 1:
         raise ValueError("the table has several columns; name exactly one of them z, or keep only that one")
-    return named[0]
+    return matching[0]
 
 
-def _unit(heading: str, title: str) -> float | None:
-    """Return the unit in a heading such as ``z (µm)``, or else in the title, in nanometers."""
+def _nanometers_per_unit(heading: str, title: str) -> float | None:
+    """Return the nanometers per unit that a heading such as ``z (µm)`` states, or else the title."""
     spaced = re.sub(r"(?<=[a-z])(?=[A-Z][a-z])", " ", heading)  # as in "depthUm"
     words = re.findall(r"[^\W\d_]+", _ARTICLE.sub("", spaced.lower()))
-    if _PIXELS & set(words):
+    if _PIXEL_UNITS & set(words):
         raise ValueError(f"'{heading}' is not a length; give the positions in nanometers")
     in_title = [word for pattern in _UNITS_IN_TITLE for word in re.findall(pattern, title.lower())]
     unit = next((UNITS[word] for word in reversed([*in_title, *words]) if word in UNITS), None)
@@ -249,7 +266,7 @@ def _unit(heading: str, title: str) -> float | None:
     return unit
 
 
-def _number(value: Any) -> float:
+def _parse_number(value: Any) -> float:
     try:
         number = float(value)
     except (TypeError, ValueError, OverflowError):

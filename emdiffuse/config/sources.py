@@ -10,7 +10,7 @@ Conventions
   ``zarr://``, ``n5://`` or ``webknossos://``, before a URL or a folder, states the format. ``file://`` names
   a local path.
 * An existing path is taken literally; only a path that does not exist may be a pattern with ``*``, ``?``,
-  ``[`` or ``{z}``, which stands for the slice number.
+  ``[`` or ``{z}``, which matches the slice number.
 """
 
 from __future__ import annotations
@@ -68,12 +68,13 @@ ENDINGS: dict[str, Kind] = {
 """Formats by file extension; files only."""
 PACKED = (".gz", ".bz2")
 NUMBER = "{z}"
+"""The wildcard for the slice number in a pattern."""
 MAX_SUGGESTED = 4
 """Number of sources that a message suggests."""
-_HDF5 = re.compile(r"(.+\.(?:h5|hdf5|hdf|ims|emd))(?::(.*))?", re.IGNORECASE | re.DOTALL)
+_HDF5_SOURCE = re.compile(r"(.+\.(?:h5|hdf5|hdf|ims|emd))(?::(.*))?", re.IGNORECASE | re.DOTALL)
 _SEPARATOR = f"[{re.escape(SEPARATORS)}]"
-_IN_HDF5 = re.compile(rf"(.+?\.(?:h5|hdf5|hdf|ims|emd)){_SEPARATOR}(.*)", re.IGNORECASE | re.DOTALL)
-_ZIP = re.compile(rf"(.+?\.(?:zip|ozx))((?:{_SEPARATOR}.*)?)$", re.IGNORECASE | re.DOTALL)
+_HDF5_WITH_SLASH = re.compile(rf"(.+?\.(?:h5|hdf5|hdf|ims|emd)){_SEPARATOR}(.*)", re.IGNORECASE | re.DOTALL)
+_ZIP_SOURCE = re.compile(rf"(.+?\.(?:zip|ozx))((?:{_SEPARATOR}.*)?)$", re.IGNORECASE | re.DOTALL)
 _URL = re.compile(r"(?:https?|gs|s3)://")
 _WILDCARDS = re.compile(r"\d*(?:[*?]|\[.+?\]|\{z\})")
 """A wildcard, with the leading digits of the number that it completes."""
@@ -81,9 +82,11 @@ _WILDCARDS = re.compile(r"\d*(?:[*?]|\[.+?\]|\{z\})")
 
 @dataclass(frozen=True)
 class SourceName:
-    """A parsed source: its format, its path, pattern or URL, and the array inside an HDF5 or ZIP file.
+    """A parsed source.
 
-    Folders of slices and unknown formats have the kind "image".
+    * kind: its format; "image" for a folder of slices, and for an unknown format.
+    * path: its path, pattern or URL.
+    * inside: the path of the array within an HDF5 or ZIP file.
     """
 
     kind: Kind
@@ -107,13 +110,13 @@ def parse_source(source: str) -> SourceName:
     if scheme in SCHEMES and rest:
         return SourceName(SCHEMES[scheme], _without_final_separator(_strip_file_scheme(rest)))
     source = _strip_file_scheme(source)
-    if match := _HDF5.fullmatch(source):
+    if match := _HDF5_SOURCE.fullmatch(source):
         return SourceName("hdf5", match[1], _inner_path(match[2] or ""))
-    match = _IN_HDF5.match(source)  # as ilastik writes it: file.h5/data
+    match = _HDF5_WITH_SLASH.match(source)  # as ilastik writes it: file.h5/data
     if match and Path(match[1]).is_file():
         return SourceName("hdf5", match[1], _inner_path(match[2]))
     location = _without_final_separator(source)
-    if match := _ZIP.match(location):
+    if match := _ZIP_SOURCE.match(location):
         return SourceName("zarr", match[1], _inner_path(match[2]))
     folders = as_posix(location).split("/")
     for kind in ("zarr", "n5"):
@@ -127,8 +130,8 @@ def parse_source(source: str) -> SourceName:
 def _kind_on_disk(location: str) -> Kind:
     """Return the kind of a file, a folder or a pattern whose name does not mark it as a store."""
     path = Path(location)
-    for kind, marks in MARKS.items():
-        if any((path / mark).is_file() for mark in marks):
+    for kind, markers in MARKS.items():
+        if any((path / marker).is_file() for marker in markers):
             return kind
     if path.is_dir():
         layer = next(path.glob("*/header.wkw"), None)  # each magnification is a subfolder
@@ -139,7 +142,7 @@ def _kind_on_disk(location: str) -> Kind:
 
 
 def source_text(source: PathLike) -> str:
-    """Return the text of a source that a user gave, whose local part is treated as by `local_path`."""
+    """Return a user's source as text, with ``~`` and ``..`` in a local path resolved by `local_path`."""
     text = os.fspath(source)
     name = parse_source(text)
     if name.remote or not (name.path.startswith("~") or ".." in Path(name.path).parts):
@@ -158,10 +161,10 @@ def _inner_path(path: str) -> str:
 
 
 def _extension(name: str) -> str | None:
-    """Return the key of `ENDINGS` with which the name of a file ends, also if the file is packed."""
+    """Return the key of `ENDINGS` with which a file name ends, ignoring a suffix for compression."""
     name = name.lower()
-    for packed in PACKED:
-        name = name.removesuffix(packed)
+    for suffix in PACKED:
+        name = name.removesuffix(suffix)
     return next((ending for ending in ENDINGS if name.endswith(ending)), None)
 
 
@@ -193,34 +196,35 @@ def matches(pattern: str) -> Iterable[Path]:
 
 
 def pattern_for(files: Sequence[Path]) -> str | None:
-    """Return a pattern that matches just these images, and perhaps emdiffuse's own, if there is one."""
+    """Return a pattern that matches exactly these images, apart from emdiffuse's own files, or None."""
     if len({len(file.parts) for file in files}) > 1:
         return None
     *folders, names = zip(*(file.parts for file in files), strict=True)
-    parent = Path(*map(_with_star, folders))
-    for name in (f"*{files[0].suffix}", _with_star(names), _with_ranges(names)):
+    parent = Path(*(_star_pattern(level) for level in folders))
+    for name in (f"*{files[0].suffix}", _star_pattern(names), _character_set_pattern(names)):
         pattern = (parent / name).as_posix()
-        if set(without_own_files(list(filter(is_slice, matches(pattern))))) == set(files):
+        matched = [file for file in matches(pattern) if is_slice(file)]
+        if set(without_own_files(matched)) == set(files):
             return pattern
     return None
 
 
-def _with_star(names: Sequence[str]) -> str:
-    """Return a pattern with a star for the part in which some names differ."""
+def _star_pattern(names: Sequence[str]) -> str:
+    """Return a pattern with a star for the part in which the names differ."""
     if len(set(names)) == 1:
         return glob.escape(names[0])
-    start = _common_start(names)
-    end = _common_start([name.removeprefix(start)[::-1] for name in names])[::-1]
+    start = _common_prefix(names)
+    end = _common_prefix([name.removeprefix(start)[::-1] for name in names])[::-1]
     return f"{glob.escape(start)}*{glob.escape(end)}"
 
 
-def _common_start(names: Sequence[str]) -> str:
+def _common_prefix(names: Sequence[str]) -> str:
     columns = takewhile(lambda column: len(set(column)) == 1, zip(*names, strict=False))
     return "".join(column[0] for column in columns)
 
 
-def _with_ranges(names: Sequence[str]) -> str:
-    """Return a pattern that lists, for each position, the characters which some names have there."""
+def _character_set_pattern(names: Sequence[str]) -> str:
+    """Return a pattern that lists, for each position, the characters that the names have there."""
     columns = ("".join(sorted(set(column))) for column in zip(*names, strict=False))
     return "".join(f"[{column}]" if column[1:] else glob.escape(column) for column in columns)
 
@@ -269,8 +273,8 @@ def source_files(source: PathLike) -> list[Path]:
         return []
     if path.is_file():
         return [path]
-    marks = (mark for names in MARKS.values() for mark in names)
-    return [path / mark for mark in marks if (path / mark).is_file()]
+    markers = (marker for names in MARKS.values() for marker in names)
+    return [path / marker for marker in markers if (path / marker).is_file()]
 
 
 def require_source(source: str, name: SourceName) -> None:
@@ -285,7 +289,7 @@ def image_files(location: str) -> list[Path]:
     if path.is_file():
         return [path]
     if not path.is_dir():
-        files = sorted(filter(is_slice, matches(location)))
+        files = sorted(file for file in matches(location) if is_slice(file))
         if not files:
             problem = "no image matching this pattern" if is_pattern(location) else "no such file or folder"
             raise DataError(f"{location}: there is {problem}; check the path")
@@ -294,7 +298,7 @@ def image_files(location: str) -> list[Path]:
         entries = [file for file in path.iterdir() if file.is_file() and not file.name.startswith(".")]
     except PermissionError:
         raise DataError(f"{location}: no permission to read this folder; check its permissions") from None
-    files = sorted(filter(is_slice, entries))
+    files = sorted(file for file in entries if is_slice(file))
     if not files:
         refuse_tiles_below(location)
         _refuse_images_below(location)
@@ -311,29 +315,30 @@ def _refuse_images_below(location: str) -> None:
     counts: Counter[str] = Counter()
     for parent, folders, names in islice(os.walk(location), MAX_FOLDERS):
         folders[:] = sorted(name for name in folders if not name.startswith("."))
-        if count := sum(map(_is_image_name, names)):
+        if count := sum(_is_image_name(name) for name in names):
             counts[as_posix(parent)] = count
-    counts.pop(as_posix(location), None)  # its own entries are no readable files
+    counts.pop(as_posix(location), None)  # the entries of the folder itself are not readable files
     if counts:
         sources = " or ".join(f"'{folder}'" for folder, _ in counts.most_common(MAX_SUGGESTED))
         raise DataError(f"{location}: the images are in a subfolder; give {sources} as the source")
 
 
 def _require_one_format(location: str, files: list[Path]) -> list[Path]:
-    """Return the files if all share one format; refuse a mixture."""
-    kinds: dict[str, list[Path]] = defaultdict(list)
+    """Return the files if all have the same format; refuse a mixture."""
+    files_by_format: dict[str, list[Path]] = defaultdict(list)
     for file in files:
-        kinds[_ending(file)].append(file)
-    if len(kinds) == 1:
+        files_by_format[_format_name(file)].append(file)
+    if len(files_by_format) == 1:
         return files
-    majority, stray, *_ = (group[0] for group in sorted(kinds.values(), key=len, reverse=True))
+    majority, stray, *_ = (group[0] for group in sorted(files_by_format.values(), key=len, reverse=True))
     raise DataError(
         f"{location}: there are files of several formats, such as '{majority.name}' and '{stray.name}'; "
         f"select one stack by a pattern such as '*{majority.suffix}'"
     )
 
 
-def _ending(file: Path) -> str:
+def _format_name(file: Path) -> str:
+    """Return a name for the format of a file, which is the same for all TIFF extensions."""
     name = file.name.lower()
     if name.endswith(SUFFIXES):
         return "tiff"

@@ -20,7 +20,7 @@ SEPARATORS = "\t;,"
 MAX_TITLE_LINES = 20
 """Maximum number of lines above the header."""
 DECIMAL_COMMA = re.compile(r"[-+]?\d+,\d+(?:[eE][-+]?\d+)?")
-_THOUSANDS = re.compile(r"[-+]?[1-9]\d{0,2}(?:(?:,\d{3})+\.|(?:\.\d{3})+,)\d+")
+_WITH_THOUSANDS_MARKS = re.compile(r"[-+]?[1-9]\d{0,2}(?:(?:,\d{3})+\.|(?:\.\d{3})+,)\d+")
 _SPACE = "[ \N{NO-BREAK SPACE}\N{NARROW NO-BREAK SPACE}\N{THIN SPACE}]"
 _DIGIT_GROUPS = re.compile(rf"(?<![\d.])(?<!\d{_SPACE})[1-9]\d{{0,2}}(?:{_SPACE}\d{{3}})+(?!{_SPACE}?\d)")
 
@@ -28,7 +28,12 @@ Cells = list[str]
 
 
 class Table(NamedTuple):
-    """The title, the headings (none without a header line), and the equally long rows by line number."""
+    """A parsed table.
+
+    * title: the text above the header line.
+    * headings: the cells of the header line; empty if there is none.
+    * rows: the cells of each row by line number, padded to the same length.
+    """
 
     title: str
     headings: Cells
@@ -41,9 +46,10 @@ def read_table(
     find_header: Callable[[Sequence[Cells]], int | None],
     is_comment: Callable[[str], bool] = lambda cell: False,
 ) -> Table:
-    """Split a text into cells, or raise `ValueError`; `find_header` picks the header from the first lines.
+    """Split a text into cells, or raise `ValueError`.
 
-    A line is skipped if its first cell `is_comment`.
+    * find_header: given the first non-empty lines, returns the index of the header line, or None.
+    * is_comment: given the first cell of a line, returns whether the line is skipped.
     """
     try:
         lines = [
@@ -51,15 +57,23 @@ def read_table(
         ]
     except csv.Error as error:
         raise ValueError(f"not a table ({error}); save it as text (tab delimited)") from None
+
+    # Drop comments and empty lines, but remember the line numbers of the others.
     lines = [[] if line and is_comment(line[0]) else line for line in lines]
-    numbers = [number for number, line in enumerate(lines, 1) if any(line)]
-    filled = [line for line in lines if any(line)]
-    header = find_header(filled[: MAX_TITLE_LINES + 1])
-    start = header or 0
-    title = " ".join(cell for line in filled[:start] for cell in line if cell)
-    columns = filter(any, zip_longest(*filled[start:], fillvalue=""))
-    rows = dict(zip(numbers[start:], map(list, zip(*columns, strict=True)), strict=True))
-    return Table(title, [] if header is None else rows.pop(numbers[header]), rows)
+    line_numbers = [number for number, line in enumerate(lines, 1) if any(line)]
+    filled_lines = [line for line in lines if any(line)]
+
+    # Everything above the header is the title.
+    header_index = find_header(filled_lines[: MAX_TITLE_LINES + 1])
+    start = header_index or 0
+    title = " ".join(cell for line in filled_lines[:start] for cell in line if cell)
+
+    # Pad the rows to the same length, and drop empty columns.
+    columns = [column for column in zip_longest(*filled_lines[start:], fillvalue="") if any(column)]
+    padded_rows = [list(row) for row in zip(*columns, strict=True)]
+    rows = dict(zip(line_numbers[start:], padded_rows, strict=True))
+    headings = [] if header_index is None else rows.pop(line_numbers[header_index])
+    return Table(title, headings, rows)
 
 
 def without_digit_groups(text: str) -> str:
@@ -70,7 +84,7 @@ def without_digit_groups(text: str) -> str:
 def with_decimal_point(number: str) -> str:
     """Return a number such as ``1.250,5`` or ``1 250,5`` as Python writes it."""
     number = without_digit_groups(number)
-    if _THOUSANDS.fullmatch(number):
+    if _WITH_THOUSANDS_MARKS.fullmatch(number):
         *whole, fraction = re.split("[,.]", number)
         return f"{''.join(whole)}.{fraction}"
     return number.replace(",", ".") if DECIMAL_COMMA.fullmatch(number) else number

@@ -6,7 +6,6 @@ Conventions
   between them in units of the lateral voxel size, so that a gap holds ``factor - 1`` slices when it is an
   integer.
 * *Positions* within a gap run from 0 (the real slice before it) to 1 (the real slice after it).
-* `published_channels` counts the input channels of the published network, the noisy image last.
 
 Source: Lu et al., Nature Communications 2024, doi 10.1038/s41467-024-49125-z.
 """
@@ -22,11 +21,12 @@ Scale = Literal[1, 2, 3, 4]
 
 @dataclass(frozen=True)
 class Task:
-    """A task that a model can learn.
+    """A task that a model can be trained for.
 
-    A `volumetric` task fills the gaps between slices. `scale` is the magnification along y and x,
-    unless a model was trained for another (`Description.scale`).
-    `published_steps` counts the network evaluations per image in the published test schedule.
+    * volumetric: whether it fills the gaps between slices.
+    * scale: the magnification along y and x, unless a model was trained for another (`Description.scale`).
+    * published_channels: the input channels of the published network, of which the noisy image is the last.
+    * published_steps: the network evaluations per image in the published test schedule.
     """
 
     title: str
@@ -37,8 +37,22 @@ class Task:
 
 
 TASKS: dict[str, Task] = {
-    "emdiffuse-n": Task("denoising", False, 1, 2, 1000),
-    "emdiffuse-r": Task("super-resolution", False, 2, 2, 1000),
-    "vemdiffuse-i": Task("isotropic volumes, trained on an isotropic volume", True, 1, 3, 200),
-    "vemdiffuse-a": Task("isotropic volumes, without isotropic training data", True, 1, 3, 200),
+    "emdiffuse-n": Task("denoising", volumetric=False, scale=1, published_channels=2, published_steps=1000),
+    "emdiffuse-r": Task(
+        "super-resolution", volumetric=False, scale=2, published_channels=2, published_steps=1000
+    ),
+    "vemdiffuse-i": Task(
+        "isotropic volumes, trained on an isotropic volume",
+        volumetric=True,
+        scale=1,
+        published_channels=3,
+        published_steps=200,
+    ),
+    "vemdiffuse-a": Task(
+        "isotropic volumes, without isotropic training data",
+        volumetric=True,
+        scale=1,
+        published_channels=3,
+        published_steps=200,
+    ),
 }

@@ -2,7 +2,7 @@
 
 Conventions
 -----------
-* One reader for every command and the workflow. It accepts YAML and JSON, in the encodings that editors and
+* All commands and the workflow use this reader. It accepts YAML and JSON, in the encodings that editors and
   spreadsheets write.
 * Where a section expects text, a value is taken as typed: a dataset may be named ``2026-03-14``, ``012`` or
   ``no``, which YAML alone reads as a date, the number 10 and false. Keys are always text.
@@ -27,13 +27,13 @@ from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.files.disks import read_regular_file
 from emdiffuse.runtime.progress import logger
 
-LONGEST = 32 * 2**20
-"""Maximum bytes of a file: 300,000 datasets."""
+MAX_FILE_BYTES = 32 * 2**20
+"""Maximum size of a file, which is enough for 300,000 datasets."""
 DEEPEST = 50
 """Maximum depth of lists and mappings; the configuration itself uses 7."""
 LARGEST = 3_000_000
 """Maximum number of values, those of aliases counted each time."""
-SEARCHED_DEPTH = 4
+MAX_SEARCH_DEPTH = 4
 """Depth to which sections are searched for a misplaced key; a schema may be recursive."""
 BYTE_ORDER_MARKS = {
     codecs.BOM_UTF8: "utf-8-sig",
@@ -52,7 +52,7 @@ Loader = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
 def read_file(path: Path) -> str:
     """Read a text file in UTF-8, UTF-16 or UTF-32, or as Windows-1252 with a warning."""
     try:
-        content = read_regular_file(path, LONGEST)
+        content = read_regular_file(path, MAX_FILE_BYTES)
     except OSError as error:
         raise ConfigError(f"{path}: cannot be read ({error.strerror}); check the path") from None
     if content.startswith(b"PK\3\4"):
@@ -79,10 +79,10 @@ def _decode_windows(content: bytes) -> str | None:
         text = content.decode("cp1252")
     except UnicodeDecodeError:
         return None
-    plausible = all(
+    is_plausible = all(
         letter.isalpha() or letter in COMMON_SYMBOLS for letter in set(text) if not letter.isascii()
     )
-    return None if re.search(r"[\0-\x08\x0e-\x1f\x7f]", text) or not plausible else text
+    return None if re.search(r"[\0-\x08\x0e-\x1f\x7f]", text) or not is_plausible else text
 
 
 def read_text(text: str, where: str, section: type[BaseModel] | None = None) -> Any:
@@ -101,7 +101,7 @@ def read_text(text: str, where: str, section: type[BaseModel] | None = None) -> 
         document = yaml.compose(text, Loader)
         if document is None:
             return None
-        return _value(document, ExpectedValue.of(section), {})
+        return _build_value(document, ExpectedValue.of(section), {})
     except ConfigError as error:
         raise ConfigError(f"{where}: {error}") from None
     except (yaml.YAMLError, ValueError) as error:
@@ -119,152 +119,161 @@ def _unique_keys(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
 
 
 class ExpectedValue:
-    """A lazily resolved node of a JSON schema; `text` says whether its scalars are always strings."""
+    """A node of a JSON schema, whose children are resolved on demand.
+
+    `text` is true if the scalars at this node are always strings.
+    """
 
     def __init__(self, node: dict[str, Any], definitions: dict[str, Any]) -> None:
         self._definitions = definitions
-        self._options = list(self._resolved(node))
-        self._named = dict.fromkeys(key for option in self._options for key in option.get("properties", ()))
-        self._tagged = node.get("discriminator", {}).get("mapping", {})
-        self._inner: dict[str, ExpectedValue] = {}
+        self._options = list(self._alternatives(node))
+        self._keys = dict.fromkeys(key for option in self._options for key in option.get("properties", ()))
+        self._union_members = node.get("discriminator", {}).get("mapping", {})
+        self._children: dict[str, ExpectedValue] = {}
         types = {option.get("type", "any") for option in self._options} - {"null", "array", "object"}
         self.text = types == {"string"}
 
     @staticmethod
     @cache
     def of(section: type[BaseModel] | None) -> ExpectedValue:
-        """Return what a whole section expects."""
+        """Return the root node of a section's schema."""
         schema = {} if section is None else section.model_json_schema()
         return ExpectedValue(schema, schema.get("$defs", {}))
 
-    def _resolved(self, node: dict[str, Any]) -> Iterable[dict[str, Any]]:
+    def _alternatives(self, node: dict[str, Any]) -> Iterable[dict[str, Any]]:
+        """Yield the alternatives of a node, following references and flattening unions."""
         if "$ref" in node:
             node = self._definitions[node["$ref"].rsplit("/", 1)[1]]
-        inner = [*node.get("anyOf", ()), *node.get("oneOf", ())]
-        for option in inner:
-            yield from self._resolved(option)
-        if not inner:
+        alternatives = [*node.get("anyOf", ()), *node.get("oneOf", ())]
+        for option in alternatives:
+            yield from self._alternatives(option)
+        if not alternatives:
             yield node
 
     def inside(self, key: str | None) -> ExpectedValue:
-        """Return what is expected of a key of a mapping, or of the items of a list (None)."""
+        """Return the node for a key of a mapping, or for the items of a list if the key is None."""
         name = ""
         if key is not None:
-            name = key if key in self._named else "*"
-        if name not in self._inner:
+            name = key if key in self._keys else "*"
+        if name not in self._children:
             expected: Any = None
             for option in self._options:
-                others = [*option.get("patternProperties", {}).values(), option.get("additionalProperties")]
+                wildcards = [
+                    *option.get("patternProperties", {}).values(),
+                    option.get("additionalProperties"),
+                ]
                 properties = option.get("properties", {})
                 expected = expected or (
-                    option.get("items") if key is None else properties.get(key, others[0])
+                    option.get("items") if key is None else properties.get(key, wildcards[0])
                 )
-            self._inner[name] = ExpectedValue(
+            self._children[name] = ExpectedValue(
                 expected if isinstance(expected, dict) else {}, self._definitions
             )
-        return self._inner[name]
+        return self._children[name]
 
     @property
     def keys(self) -> list[str]:
         """The keys that a mapping may have."""
-        return list(self._named)
+        return list(self._keys)
 
     @property
     def required(self) -> list[str]:
         """The keys that a mapping must have."""
         return [key for option in self._options for key in option.get("required", ())]
 
-    def sections(self, depth: int = SEARCHED_DEPTH) -> Iterator[tuple[tuple[str, ...], list[str]]]:
+    def sections(self, depth: int = MAX_SEARCH_DEPTH) -> Iterator[tuple[tuple[str, ...], list[str]]]:
         """Yield the path and the keys of this mapping and of those within it.
 
-        In a path, ``N`` stands for an item of a list, and ``NAME`` for an entry that the user names.
+        In a path, ``N`` means an item of a list, and ``NAME`` an entry that the user names.
         """
-        if self._named:
+        if self._keys:
             yield (), self.keys
-        inner = {key: self.inside(key) for key in self._named}
+        children = {key: self.inside(key) for key in self._keys}
         if any("items" in option for option in self._options):
-            inner["N"] = self.inside(None)
-        if not self._named and any(option.get("type") == "object" for option in self._options):
-            inner["NAME"] = self.inside("*")
-        for name, value in inner.items() if depth else ():
-            yield from (((name, *path), keys) for path, keys in value.sections(depth - 1))
+            children["N"] = self.inside(None)
+        if not self._keys and any(option.get("type") == "object" for option in self._options):
+            children["NAME"] = self.inside("*")
+        if not depth:
+            return
+        for name, child in children.items():
+            yield from (((name, *path), keys) for path, keys in child.sections(depth - 1))
 
     def at(self, location: Sequence[int | str]) -> ExpectedValue:
-        """Return what is expected at the location of one of pydantic's errors."""
+        """Return the node at the location of one of pydantic's errors."""
         if not location:
             return self
         part, *rest = location
-        if part in self._tagged:  # a member of a union
-            return ExpectedValue({"$ref": self._tagged[part]}, self._definitions).at(rest)
+        if part in self._union_members:  # a member of a union
+            return ExpectedValue({"$ref": self._union_members[part]}, self._definitions).at(rest)
         return self.inside(None if isinstance(part, int) else part).at(rest)
 
 
 def _require_within_limits(events: Iterable[yaml.Event]) -> None:
     """Refuse YAML that is too deep or too large, or that is not one document without cycles."""
-    anchors: list[str | None] = []  # of the lists and mappings that are open
-    counts: list[int] = []  # the values before each of them
-    sizes: dict[str | None, int] = {}
+    open_anchors: list[str | None] = []  # of the lists and mappings that are open
+    start_counts: list[int] = []  # the number of values before each of them
+    anchor_sizes: dict[str | None, int] = {}  # the number of values under each anchor
     count = 0
     for event in events:
         if isinstance(event, yaml.DocumentStartEvent) and count:
-            raise _error(event, "another document begins (`---`); keep one")
+            raise _error_at(event, "another document begins (`---`); keep one")
         if isinstance(event, yaml.CollectionStartEvent):
-            anchors.append(event.anchor)
-            counts.append(count)
+            open_anchors.append(event.anchor)
+            start_counts.append(count)
             count += 1
         elif isinstance(event, yaml.CollectionEndEvent):
-            sizes[anchors.pop()] = count - counts.pop()
+            anchor_sizes[open_anchors.pop()] = count - start_counts.pop()
         elif isinstance(event, yaml.ScalarEvent):
-            sizes[event.anchor] = 1
+            anchor_sizes[event.anchor] = 1
             count = count + 1
         elif isinstance(event, yaml.AliasEvent):
-            if event.anchor not in sizes:
-                raise _error(event, f"no value is marked `&{event.anchor}` before this")
-            count += sizes[event.anchor]
-        if len(anchors) > DEEPEST:
-            raise _error(event, f"nested more than {DEEPEST} levels deep; check the brackets")
+            if event.anchor not in anchor_sizes:
+                raise _error_at(event, f"no value is marked `&{event.anchor}` before this")
+            count += anchor_sizes[event.anchor]
+        if len(open_anchors) > DEEPEST:
+            raise _error_at(event, f"nested more than {DEEPEST} levels deep; check the brackets")
         if count > LARGEST:
-            raise _error(event, f"more than {LARGEST:,} values, counting aliases each time")
+            raise _error_at(event, f"more than {LARGEST:,} values, counting aliases each time")
 
 
-def _value(node: yaml.Node, expected: ExpectedValue, built: dict[yaml.Node, Any]) -> Any:
-    """Return the value of a node; an alias has the value that was `built` for its anchor."""
+def _build_value(node: yaml.Node, expected: ExpectedValue, built: dict[yaml.Node, Any]) -> Any:
+    """Return the value of a YAML node. `built` caches the values, so that an alias reuses its anchor's."""
     if node in built:
         return built[node]
     if isinstance(node, yaml.ScalarNode):
-        value = _scalar(node.value, node.tag)
+        value = _build_scalar(node.value, node.tag)
         built[node] = node.value if expected.text and value is not None else value
     elif not node.tag.endswith((":map", ":seq")):
-        raise _error(node, f"the tag {node.tag} is not supported; remove it")
+        raise _error_at(node, f"the tag {node.tag} is not supported; remove it")
     elif isinstance(node, yaml.SequenceNode):
-        built[node] = [_value(item, expected.inside(None), built) for item in node.value]
+        built[node] = [_build_value(item, expected.inside(None), built) for item in node.value]
     else:
-        built[node] = _mapping(node, expected, built)
+        built[node] = _build_mapping(node, expected, built)
     return built[node]
 
 
-def _mapping(node: yaml.Node, expected: ExpectedValue, built: dict[yaml.Node, Any]) -> dict[str, Any]:
+def _build_mapping(node: yaml.Node, expected: ExpectedValue, built: dict[yaml.Node, Any]) -> dict[str, Any]:
     """Return a mapping, whose own keys override those merged with ``<<``."""
     entries: dict[str, Any] = {}
     merged: dict[str, Any] = {}
-    for key, inner in node.value:
+    for key, value_node in node.value:
         if not isinstance(key, yaml.ScalarNode):
-            raise _error(key, "a key must be text, not a list or a mapping")
+            raise _error_at(key, "a key must be text, not a list or a mapping")
         if key.value in entries:
-            raise _error(key, f"the key '{key.value}' appears twice in a mapping; keep one")
+            raise _error_at(key, f"the key '{key.value}' appears twice in a mapping; keep one")
         if not key.tag.endswith(":merge"):  # in quotes, `<<` is a key like any other
-            entries[key.value] = _value(inner, expected.inside(key.value), built)
+            entries[key.value] = _build_value(value_node, expected.inside(key.value), built)
             continue
-        others = _value(inner, expected, built)
+        others = _build_value(value_node, expected, built)
         for other in others if isinstance(others, list) else [others]:
             if not isinstance(other, dict):
-                raise _error(key, "`<<` merges only mappings")
+                raise _error_at(key, "`<<` merges only mappings")
             merged = other | merged
     return merged | entries
 
 
 @cache
-def _scalar(text: str, tag: str) -> Any:
+def _build_scalar(text: str, tag: str) -> Any:
     """Return a single value as YAML types it, except for dates and octal or sexagesimal numbers."""
     octal_or_sexagesimal = tag.endswith((":int", ":float")) and re.match(r"[-+]?0\d|.*:", text)
     if octal_or_sexagesimal or tag.endswith((":str", ":timestamp", ":merge", ":value")):
@@ -272,5 +281,5 @@ def _scalar(text: str, tag: str) -> Any:
     return yaml.SafeLoader("").construct_object(yaml.ScalarNode(tag, text))
 
 
-def _error(place: yaml.Event | yaml.Node, problem: str) -> ConfigError:
-    return ConfigError(f"line {place.start_mark.line + 1}: {problem}" if place.start_mark else problem)
+def _error_at(element: yaml.Event | yaml.Node, problem: str) -> ConfigError:
+    return ConfigError(f"line {element.start_mark.line + 1}: {problem}" if element.start_mark else problem)

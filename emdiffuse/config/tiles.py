@@ -10,17 +10,19 @@ from pathlib import Path
 
 from emdiffuse.runtime.errors import DataError
 
-TILE_NAMES = {
+TILE_NAME_PATTERNS = {
     "SBEMimage": re.compile(r"(_g\d+_t\d+_)s\d+"),  # grid, tile and slice
     "Janelia's FIB-SEM": re.compile(r"\d\d-\d\d-\d\d_\d{6}(_\d+-\d+-\d+)"),  # date, time, then row and column
 }
-MAX_FOLDERS, MAX_NAMES = 200, 1000
-"""Numbers of folders, and of names in each, that are searched for tiles."""
+MAX_FOLDERS = 200
+"""Maximum number of folders that are searched for tiles."""
+MAX_FILES_PER_FOLDER = 1000
+"""Maximum number of file names that are examined in each folder."""
 
 
 def refuse_tiles(source: str, names: Iterable[str]) -> None:
     """Refuse files that belong to several tiles."""
-    tiles = _tiles(names)
+    tiles = _find_tiles(names)
     if len(tiles) > 1:
         tile, program = min(tiles.items())
         raise DataError(
@@ -31,21 +33,23 @@ def refuse_tiles(source: str, names: Iterable[str]) -> None:
 
 def refuse_tiles_below(folder: str) -> None:
     """Refuse a folder whose subfolders contain tiles."""
-    names = list(_names_below(Path(folder)))
+    names = list(_file_names_below(Path(folder)))
     refuse_tiles(folder, names)
-    for tile in _tiles(names):
+    for tile in _find_tiles(names):
         raise DataError(
             f"{folder}: the images are in its subfolders; give the pattern '{Path(folder, '**')}/*{tile}*'"
         )
 
 
-def _tiles(names: Iterable[str]) -> dict[str, str]:
+def _find_tiles(names: Iterable[str]) -> dict[str, str]:
     """Return the parts of file names that identify a tile, each with its program."""
-    matches = ((pattern.search(name), program) for name in names for program, pattern in TILE_NAMES.items())
+    matches = (
+        (pattern.search(name), program) for name in names for program, pattern in TILE_NAME_PATTERNS.items()
+    )
     return {match[1]: program for match, program in matches if match}
 
 
-def _names_below(folder: Path) -> Iterator[str]:
+def _file_names_below(folder: Path) -> Iterator[str]:
     for _, folders, names in islice(os.walk(folder), MAX_FOLDERS):
         folders.sort()
-        yield from sorted(names)[:MAX_NAMES]
+        yield from sorted(names)[:MAX_FILES_PER_FOLDER]

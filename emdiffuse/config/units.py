@@ -28,4 +28,4 @@ NAMES = {
 }
 """The name of a unit in OME-Zarr, by its spellings in lower case."""
 UNITS = {"inch": 2.54e7} | {spelling: NANOMETERS[name] for spelling, name in NAMES.items()}
-"""Units in nanometers, by their spellings in lower case."""
+"""Nanometers per unit, by its spellings in lower case."""

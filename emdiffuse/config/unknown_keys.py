@@ -8,52 +8,60 @@ from collections.abc import Sequence
 from emdiffuse.config.text import ExpectedValue
 
 MIN_SIMILARITY = 0.8
-"""Similarity from which a key counts as another one that is misspelt, even if it fits elsewhere."""
-MAX_PLACES = 2
-"""Number of sections that are named."""
+"""Similarity from which a key counts as a misspelling of another, even if it is valid in another section."""
+MAX_NAMED_SECTIONS = 2
+"""Maximum number of sections that the advice names."""
 SectionPath = tuple[str, ...]
 
 
 def advice_on(
-    key: str, known: Sequence[str], whole: ExpectedValue, location: Sequence[int | str]
+    key: str, known_keys: Sequence[str], schema: ExpectedValue, location: Sequence[int | str]
 ) -> str | None:
-    """Return what to do with a key that is not among those `known` at a `location` in a `whole` file."""
-    misspelt = _resembling(key, known)
-    others = sorted(whole.sections(), key=lambda section: _distance(section[0], location))
-    places = [path for path, keys in others if key in keys]
+    """Return advice on an unknown key, or None if no similar key exists.
+
+    * known_keys: the keys that are valid where it was written.
+    * schema: the schema of the whole file.
+    * location: the path to the section in which it was written.
+    """
+    intended_key = _similar_key(key, known_keys)
+    sections = sorted(schema.sections(), key=lambda section: _distance(section[0], location))
+    valid_paths = [path for path, keys in sections if key in keys]
     advice = []
-    if places:
-        advice.append(f"it belongs {_describe(places, location)}")
-    elif not misspelt:
-        similar = ((path, name) for path, keys in others if (name := _resembling(key, keys)))
+    if valid_paths:
+        advice.append(f"it belongs {_describe_sections(valid_paths, location)}")
+    elif not intended_key:
+        similar = ((path, name) for path, keys in sections if (name := _similar_key(key, keys)))
         if elsewhere := next(similar, None):
             path, name = elsewhere
-            advice.append(f"did you mean '{name}', which belongs {_describe([path], location)}?")
+            advice.append(f"did you mean '{name}', which belongs {_describe_sections([path], location)}?")
         else:
-            misspelt = next(iter(difflib.get_close_matches(key, known, n=1)), None)
-    if misspelt:
-        advice.append(f"did you mean '{misspelt}'?")
+            intended_key = next(iter(difflib.get_close_matches(key, known_keys, n=1)), None)
+    if intended_key:
+        advice.append(f"did you mean '{intended_key}'?")
     return ", or ".join(advice) or None
 
 
-def _resembling(key: str, keys: Sequence[str]) -> str | None:
+def _similar_key(key: str, keys: Sequence[str]) -> str | None:
     """Return a key that is spelt nearly the same, or else one that begins or ends with this one."""
     longer = [name for name in keys if len(key) > 3 and (name.startswith(key) or name.endswith(key))]
-    return next(iter([*difflib.get_close_matches(key, keys, 1, MIN_SIMILARITY), *longer]), None)
+    return next(iter([*difflib.get_close_matches(key, keys, n=1, cutoff=MIN_SIMILARITY), *longer]), None)
 
 
-def _is_within(path: SectionPath, location: Sequence[int | str]) -> bool:
+def _is_in_same_entry(path: SectionPath, location: Sequence[int | str]) -> bool:
     """Return whether a section lies in the same entry as a location, such as the same restoration."""
     return len(location) > 1 and len(path) > 1 and path[0] == location[0]
 
 
 def _distance(path: SectionPath, location: Sequence[int | str]) -> tuple[bool, int]:
-    return not _is_within(path, location), len(path)
+    """Return a sort key that puts sections of the same entry first, and then shallow ones."""
+    return not _is_in_same_entry(path, location), len(path)
 
 
-def _describe(paths: Sequence[SectionPath], location: Sequence[int | str]) -> str:
-    """Return the nearest sections in words; one in the same entry is the only one that is named."""
-    if _is_within(paths[0], location):
+def _describe_sections(paths: Sequence[SectionPath], location: Sequence[int | str]) -> str:
+    """Describe the nearest sections in words; if one is in the same entry, name only that one."""
+    if _is_in_same_entry(paths[0], location):
         return f"under {'.'.join(map(str, [*location[:2], *paths[0][2:]]))}"
-    places = [f"under {'.'.join(path)}" if path else "at the top, without indentation" for path in paths]
-    return " or ".join(places[:MAX_PLACES])
+    descriptions = [
+        f"under {'.'.join(path)}" if path else "at the top, without indentation" for path in paths
+    ]
+    return " or ".join(descriptions[:MAX_NAMED_SECTIONS])

@@ -20,25 +20,25 @@ from emdiffuse.config.units import NAMES, NANOMETERS
 from emdiffuse.runtime.errors import ConfigError
 
 SMALLEST_PIXEL = 0.05
-"""In nanometers; a smaller size without a stated unit is probably in micrometers."""
+"""Smallest plausible pixel size in nanometers; a smaller one without a unit is probably in micrometers."""
 SIZES = (1e-3, 1e7)
 """Plausible range of a voxel's sides, in nanometers."""
 THINNEST = 1.0
 """Smallest plausible slice spacing in nanometers. Tomograms have finer voxels, but cubic ones."""
-LIKELY_SCALES = (1e3, 1e6, 1e9)
+LIKELY_UNIT_NANOMETERS = (1e3, 1e6, 1e9)
 """Nanometers in a micrometer, a millimeter and a meter."""
 STORED_UNITS = ("nanometer", "micrometer", "angstrom")
 """The units that a configuration keeps; others are converted."""
-SEPARATORS = (r"[;x\N{MULTIPLICATION SIGN}]", r",\s", r"\s+(?=[\d.])", r"\s*[,;x]\s*|\s+(?=[\d.])", ",")
-"""What may stand between three sides. A bare comma comes last, as it may be a decimal one."""
+SIDE_SEPARATORS = (r"[;x\N{MULTIPLICATION SIGN}]", r",\s", r"\s+(?=[\d.])", r"\s*[,;x]\s*|\s+(?=[\d.])", ",")
+"""Patterns that may separate three sides. A bare comma comes last, as it may be a decimal one."""
 Size = tuple[float | None, float | None, float | None]
 """Sizes along (z, y, x), None where unknown."""
 UNKNOWN_SIZE: Size = (None, None, None)
-Sides = dict[str, float]
+SidesByAxis = dict[str, float]
 
 
 def parse_voxel_size(value: Any, name: str = "voxel_size") -> Size:
-    """Return a voxel size (z, y, x) in nanometers; errors name the option or keyword `name`."""
+    """Return a voxel size (z, y, x) in nanometers; `name` is the option or keyword, for error messages."""
     try:
         keys = size_keys(value)
     except ValueError as error:
@@ -54,7 +54,7 @@ def size_keys(value: Any, unit: str = "") -> dict[str, Any]:
     A value that is probably in another unit or order raises a `ValueError` that suggests the correction.
     """
     try:
-        sides, unit = _in_one_unit(_split(value), unit)
+        sides, unit = _convert_to_one_unit(_split_sides(value), unit)
     except (KeyError, TypeError, ValueError):
         sides = {}
     if not sides or not all(0 < side < math.inf for side in sides.values()):
@@ -66,7 +66,10 @@ def size_keys(value: Any, unit: str = "") -> dict[str, Any]:
 
 
 def with_sides_of_file(given: Sequence[float | None] | None, in_file: Size | None) -> Size:
-    """Return a size whose missing sides are those of a file. One side of a square pixel stands for both."""
+    """Complete a voxel size with the sides that a file states.
+
+    If only y or x is given, it is used for both, unless the file's pixels are not square.
+    """
     z, y, x = UNKNOWN_SIZE if given is None else given
     spacing, height, width = in_file or UNKNOWN_SIZE
     is_rectangular = height and width and not math.isclose(height, width, rel_tol=0.01)
@@ -78,11 +81,11 @@ def with_sides_of_file(given: Sequence[float | None] | None, in_file: Size | Non
 def format_voxel_size(size: Size) -> str:
     """Return a size as it is typed, with its unit."""
     sides = {axis: side for axis, side in zip("zyx", size, strict=True) if side}
-    return f"{_format(sides, digits=15)}nm"
+    return f"{_format_sides(sides, digits=15)}nm"
 
 
-def _split(value: Any) -> dict[str, Any]:
-    """Return what stands for each side of a size, and for its `unit`."""
+def _split_sides(value: Any) -> dict[str, Any]:
+    """Split a size into the unparsed value of each side, and that of its `unit` if it is named."""
     if isinstance(value, Mapping):
         return dict(value)
     if not isinstance(value, str):
@@ -92,13 +95,13 @@ def _split(value: Any) -> dict[str, Any]:
         return dict(zip("zyx", parts, strict=True))
 
     text = re.sub(r"""[][(){}"']""", "", value).strip().lower()
-    before, *named = re.split(r"\b([zyx]|unit)\s*[:=]", text)
-    if named:
-        keys = named[::2]
-        if before or len(set(keys)) < len(keys):
+    leading_text, *named_parts = re.split(r"\b([zyx]|unit)\s*[:=]", text)
+    if named_parts:
+        keys = named_parts[::2]
+        if leading_text or len(set(keys)) < len(keys):
             raise ValueError(text)
-        return {key: part.strip(" ,;") for key, part in zip(keys, named[1::2], strict=True)}
-    for separator in SEPARATORS:
+        return {key: part.strip(" ,;") for key, part in zip(keys, named_parts[1::2], strict=True)}
+    for separator in SIDE_SEPARATORS:
         parts = re.split(separator, text)
         if len(parts) == 3:
             return {axis: part.strip(" ,;") for axis, part in zip("zyx", parts, strict=True)}
@@ -107,26 +110,30 @@ def _split(value: Any) -> dict[str, Any]:
     return dict.fromkeys("zyx", text)
 
 
-def _in_one_unit(parts: dict[str, Any], unit: str) -> tuple[Sides, str]:
+def _convert_to_one_unit(parts: dict[str, Any], unit: str) -> tuple[SidesByAxis, str]:
     """Return the numbers of the sides, and their common unit if any is stated."""
     unit = str(parts.pop("unit", unit)).lower()
     if not parts.keys() <= {"z", "y", "x"}:
         raise KeyError(parts)
-    lengths = {axis: _length(part) for axis, part in parts.items() if part not in (None, "")}
+    lengths = {axis: _parse_length(part) for axis, part in parts.items() if part not in (None, "")}
+
+    # A side without a unit takes that of the last side, or else the default.
     *_, (_, last_unit) = lengths.values()
-    units = {axis: own or last_unit or unit for axis, (_, own) in lengths.items()}
+    units = {axis: own_unit or last_unit or unit for axis, (_, own_unit) in lengths.items()}
     sides = {axis: lengths[axis][0] for axis in "zyx" if axis in lengths}
     if not any(units.values()):
         return sides, ""
-    names = {axis: NAMES[spelling or "nm"] for axis, spelling in units.items()}
-    common, *others = set(names.values())
+
+    # Keep a common unit that a configuration can store; otherwise convert to nanometers.
+    unit_names = {axis: NAMES[spelling or "nm"] for axis, spelling in units.items()}
+    common, *others = set(unit_names.values())
     if common in STORED_UNITS and not others:
         return sides, common
-    return {axis: side * NANOMETERS[names[axis]] for axis, side in sides.items()}, "nanometer"
+    return {axis: side * NANOMETERS[unit_names[axis]] for axis, side in sides.items()}, "nanometer"
 
 
-def _length(part: Any) -> tuple[float, str]:
-    """Return the number of a side, and the unit behind it."""
+def _parse_length(part: Any) -> tuple[float, str]:
+    """Return the number of a side, and the unit that follows it."""
     if isinstance(part, bool):
         raise TypeError(part)
     if not isinstance(part, str):
@@ -137,7 +144,9 @@ def _length(part: Any) -> tuple[float, str]:
     return float(with_decimal_point(match[1])), match[2]
 
 
-def _require_plausible(sides: Sides, unit: str) -> None:
+def _require_plausible(sides: SidesByAxis, unit: str) -> None:
+    # Two equal sides followed by a longer one suggest the order x, y, z.
+    """Refuse a size that is probably in another unit or in the order x, y, z, or is out of range."""
     ordered = sides
     if len(sides) == 3:
         z, y, x = sides.values()
@@ -147,16 +156,16 @@ def _require_plausible(sides: Sides, unit: str) -> None:
     nanometers = {axis: side * scale for axis, side in ordered.items()}
     if scale != 1 and not unit:
         raise ValueError(
-            f"{_format(sides)} nm would be smaller than atoms; did you mean {_format(nanometers)}? "
-            f"Otherwise add the unit: {_format(sides)}nm"
+            f"{_format_sides(sides)} nm would be smaller than atoms; "
+            f"did you mean {_format_sides(nanometers)}? Otherwise add the unit: {_format_sides(sides)}nm"
         )
     if ordered != sides:
-        raise ValueError(f"the order is Z,Y,X; did you mean {_format(ordered)}?")
+        raise ValueError(f"the order is Z,Y,X; did you mean {_format_sides(ordered)}?")
     if not all(SIZES[0] <= side <= SIZES[1] for side in nanometers.values()):
-        raise ValueError(f"voxels of {_format(nanometers)} nm are implausible; correct the numbers")
+        raise ValueError(f"voxels of {_format_sides(nanometers)} nm are implausible; correct the numbers")
 
 
-def _likely_scale(sides: Sides) -> float:
+def _likely_scale(sides: SidesByAxis) -> float:
     """Return 1 for a size in nanometers, or the nanometers of the unit that it is probably in."""
     spacing = sides.get("z", math.inf)
     pixel = sides.get("y") or sides.get("x", 0)
@@ -164,10 +173,13 @@ def _likely_scale(sides: Sides) -> float:
     smallest = pixel or spacing
     if smallest >= SMALLEST_PIXEL and not is_too_thin:
         return 1.0
-    return next((scale for scale in LIKELY_SCALES if smallest * scale >= THINNEST), LIKELY_SCALES[-1])
+    return next(
+        (scale for scale in LIKELY_UNIT_NANOMETERS if smallest * scale >= THINNEST),
+        LIKELY_UNIT_NANOMETERS[-1],
+    )
 
 
-def _format(sides: Sides, digits: int = 6) -> str:
+def _format_sides(sides: SidesByAxis, digits: int = 6) -> str:
     if len(sides) == 3:
         return ",".join(f"{side:.{digits}g}" for side in sides.values())
     return ",".join(f"{axis}={side:.{digits}g}" for axis, side in sides.items())

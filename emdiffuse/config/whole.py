@@ -34,7 +34,7 @@ class Config(Entries):
 
     @field_validator("datasets", mode="before")
     @classmethod
-    def _no_bare_paths(cls, datasets: object) -> object:
+    def _refuse_bare_paths(cls, datasets: object) -> object:
         if isinstance(datasets, str):
             raise ValueError("a table of datasets belongs under `sheet`; a mapping is expected here")
         if isinstance(datasets, dict):
@@ -45,7 +45,7 @@ class Config(Entries):
 
     @field_validator("datasets")
     @classmethod
-    def _derived_exist(cls, datasets: dict[str, Dataset]) -> dict[str, Dataset]:
+    def _check_origins_exist(cls, datasets: dict[str, Dataset]) -> dict[str, Dataset]:
         for name, dataset in datasets.items():
             if dataset.derived is None:
                 continue
@@ -62,8 +62,8 @@ class Config(Entries):
         require_names_differ(self)
         for name in self.models:
             require_model_fits(self, name)
-        is_open = self.has_requests and not self.is_complete
-        require_fits = require_request_fits if is_open else require_restoration_fits
+        awaits_completion = self.has_requests and not self.is_complete
+        require_fits = require_request_fits if awaits_completion else require_restoration_fits
         for index in range(len(self.restorations)):
             require_fits(self, index)
         return self
@@ -92,13 +92,13 @@ def validate(
     """
     if isinstance(values, dict):
         values = migrate("configuration", values, where, ConfigError)
-    bases = [local_path(folder) for folder in folders]
+    search_folders = [local_path(folder) for folder in folders]
 
     def find_file(text: str) -> str:
-        return existing_path(text, bases, os.path.isfile) or text
+        return existing_path(text, search_folders, os.path.isfile) or text
 
-    config = parse(Config, expand(values, bases), where, context=find_file)
-    updates = with_existing_paths(config, bases, where, require_raw)
+    config = parse(Config, expand(values, search_folders), where, context=find_file)
+    updates = with_existing_paths(config, search_folders, where, require_raw)
     if config.lpips is not None:
         updates["lpips"] = find_file(config.lpips)
         require_lpips(Path(updates["lpips"]), f"{where}: lpips")
