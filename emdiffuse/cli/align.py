@@ -72,8 +72,8 @@ def align(
             raise ConfigError("--without names slices of a stack, but these are two images; remove it")
         from emdiffuse.registration.pairs.align_pair import align as run
 
-        of_stacks = ["method", "drift", "transforms", *(key.name for key in READING_KEYS)]
-        warn_if_given(context, of_stacks, "two images are aligned, not a stack")
+        stack_options = ["method", "drift", "transforms", *(key.name for key in READING_KEYS)]
+        warn_if_given(context, stack_options, "two images are aligned, not a stack")
         run(Path(moving), fixed, out, scale, weights, size)
         return
     from emdiffuse.registration.align_stack import StackOptions, align_stack
@@ -112,6 +112,6 @@ def train_raft(
         if not clean:
             raise ConfigError(f"--pair: '{text}' is not of the form NOISY,CLEAN")
         pairs.append((local_path(noisy), local_path(clean)))
-    inputs = [*(stack or []), *(path for both in pairs for path in both)]
+    inputs = [*(stack or []), *(path for paths in pairs for path in paths)]
     recipe = Recipe(minutes=minutes, batch=batch, seed=seed)
     run(read_sources(stack or [], pairs), out, recipe, inputs)

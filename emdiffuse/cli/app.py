@@ -35,12 +35,25 @@ from emdiffuse.runtime.progress import fail, logger, restoring_logger, setup
 Function = TypeVar("Function", bound=Callable[..., Any])
 
 # Headings in the list of commands.
-START, PROJECTS, TOOLS = "Start here", "Large projects", "More tools"
+START = "Start here"
+PROJECTS = "Large projects"
+TOOLS = "More tools"
 STAGES = "Stages that the workflow runs"
-ALL_HELP = "--help-all"
-FIRST = ("samples", "enhance", "check", "view", "init", "estimate", "progress", "doctor", "models", "adapt")
+HELP_ALL_OPTION = "--help-all"
+FIRST_COMMANDS = (
+    "samples",
+    "enhance",
+    "check",
+    "view",
+    "init",
+    "estimate",
+    "progress",
+    "doctor",
+    "models",
+    "adapt",
+)
 """Commands at the beginning of the list, in the order in which people need them."""
-SYNONYMS = {
+COMMAND_SYNONYMS = {
     **dict.fromkeys(("denoise", "clean", "filter", "run"), "enhance"),
     **dict.fromkeys(("upscale", "upsample", "superres", "sharpen"), "enhance --model emdiffuse-r"),
     **dict.fromkeys(("interpolate", "isotropic", "fill"), "enhance --model vemdiffuse"),
@@ -64,30 +77,33 @@ def _write_sections(formatter: Any, rows: Iterable[tuple[str, str, str]]) -> Non
             formatter.write_dl(entries, col_max=20)
 
 
-class Command(TyperCommand):
+class PlainHelpCommand(TyperCommand):
     """A command with plain help in sections; Rich's tables truncate long option names at 80 columns."""
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
-        """Take `ALL_HELP` for a request of all help, and read numbers such as ``10 000``."""
-        ctx.meta[ALL_HELP] = ALL_HELP in args
+        """Parse the arguments, accepting `HELP_ALL_OPTION` and numbers with spaces, such as ``10 000``."""
+        ctx.meta[HELP_ALL_OPTION] = HELP_ALL_OPTION in args
         try:
-            return super().parse_args(ctx, ["--help"] if ALL_HELP in args else list(args))
+            return super().parse_args(ctx, ["--help"] if HELP_ALL_OPTION in args else list(args))
         except typer.BadParameter as error:
-            refused = set(error.param.opts if error.param else ())
-            respelled = [
-                without_digit_groups(word) if refused & {previous, word.partition("=")[0]} else word
+            # Try again without spaces in the value of the option that was refused.
+            refused_options = set(error.param.opts if error.param else ())
+            normalised = [
+                without_digit_groups(word) if refused_options & {previous, word.partition("=")[0]} else word
                 for previous, word in pairwise(["", *args])
             ]
-            if respelled == args:
+            if normalised == args:
                 raise
-            return self.parse_args(ctx, respelled)
+            return self.parse_args(ctx, normalised)
 
     def collect_usage_pieces(self, ctx: Any) -> list[str]:
         """Return the arguments for the usage line, optional ones in brackets."""
         pieces = []
         for argument in self.params:
             if argument.param_type_name == "argument" and not getattr(argument, "hidden", False):
-                word = (argument.metavar or str(argument.name).upper()) + "..." * (argument.nargs == -1)
+                word = argument.metavar or str(argument.name).upper()
+                if argument.nargs == -1:
+                    word += "..."
                 pieces.append(word if argument.required else f"[{word}]")
         return [*pieces, "[OPTIONS]"]
 
@@ -96,7 +112,8 @@ class Command(TyperCommand):
         if self.epilog:
             with formatter.section("Examples"):
                 formatter.write_text(text=self.epilog)
-        advanced, basic = [], []
+        advanced = []
+        basic = []
         for parameter in self.get_params(ctx):
             if record := parameter.get_help_record(ctx):
                 term, description = record
@@ -106,25 +123,27 @@ class Command(TyperCommand):
                     basic.append(("Arguments", term.partition(" <")[0], description))  # without its type
                 else:
                     basic.append(("Options", term, description))
-        if len(advanced) > len(basic) and not ctx.meta.get(ALL_HELP):
-            advanced = [("Options", ALL_HELP, f"Also show the {len(advanced)} advanced options.")]
+        if len(advanced) > len(basic) and not ctx.meta.get(HELP_ALL_OPTION):
+            advanced = [("Options", HELP_ALL_OPTION, f"Also show the {len(advanced)} advanced options.")]
         _write_sections(formatter, [*basic, *advanced])
 
     def format_epilog(self, ctx: Any, formatter: Any) -> None:
         """Write nothing, because the examples come before the options."""
 
 
-class Commands(TyperGroup):
-    """Lists the most used commands first, and suggests the right one for a synonym."""
+class CommandGroup(TyperGroup):
+    """The group of all commands. It lists the most used ones first, and suggests one for a synonym."""
 
     def list_commands(self, ctx: typer.Context) -> list[str]:  # type: ignore[override]
         """Return the names of the commands for the help."""
-        return [*FIRST, *(name for name in self.commands if name not in FIRST)]
+        return [*FIRST_COMMANDS, *(name for name in self.commands if name not in FIRST_COMMANDS)]
 
     def format_commands(self, ctx: Any, formatter: Any) -> None:
         """List the commands that people type under their headings, and only name the stages."""
         commands: list[Any] = [self.commands[name] for name in self.list_commands(ctx)]
-        rows = [(item.rich_help_panel, item.name, item.help.partition("\n")[0]) for item in commands]
+        rows = [
+            (command.rich_help_panel, command.name, command.help.partition("\n")[0]) for command in commands
+        ]
         _write_sections(formatter, (row for row in rows if row[0] != STAGES))
         stages = ", ".join(name for heading, name, _ in rows if heading == STAGES)
         text = f"The workflow runs these stages, each of which has its own --help: {stages}."
@@ -133,8 +152,8 @@ class Commands(TyperGroup):
     def resolve_command(self, ctx: typer.Context, args: list[str]) -> Any:  # type: ignore[override]
         """Find the command that the user typed."""
         word = args[0].lower()
-        if word in SYNONYMS and word not in self.commands:
-            command = f"emdiffuse {SYNONYMS[word]} {shlex.join(args[1:])}".rstrip()
+        if word in COMMAND_SYNONYMS and word not in self.commands:
+            command = f"emdiffuse {COMMAND_SYNONYMS[word]} {shlex.join(args[1:])}".rstrip()
             raise ConfigError(f"there is no command `{args[0]}`; use `{command}`")
         if word == "restore" and args[1:] and args[1].lower().endswith((*ENDINGS, ".zarr")):
             raise ConfigError(
@@ -144,17 +163,17 @@ class Commands(TyperGroup):
 
 
 class Application(typer.Typer):
-    """A Typer application whose commands are of the class `Command`, and receive local paths."""
+    """A Typer application whose commands are of the class `PlainHelpCommand`, and receive local paths."""
 
     def command(self, name: str | None = None, **options: Any) -> Callable[[Function], Function]:
         """Return the decorator that registers a command."""
         any_case = {"token_normalize_func": str.lower}  # of choices
-        register = super().command(name, cls=Command, context_settings=any_case, **options)
+        register = super().command(name, cls=PlainHelpCommand, context_settings=any_case, **options)
 
         def decorate(command: Function) -> Function:
             @functools.wraps(command)
             def run(**values: Any) -> Any:
-                with _consent_in(values):
+                with _overwrite_context(values):
                     return command(**{key: _with_local_paths(value) for key, value in values.items()})
 
             register(run)
@@ -163,8 +182,8 @@ class Application(typer.Typer):
         return decorate
 
 
-def _consent_in(values: dict[str, Any]) -> AbstractContextManager[None]:
-    """Return the block in which the option ``--overwrite`` of a command holds, if the command has it."""
+def _overwrite_context(values: dict[str, Any]) -> AbstractContextManager[None]:
+    """Return a context in which a command's ``--overwrite`` applies, if the command has that option."""
     if "overwrite" not in values:
         return nullcontext()
     from emdiffuse.runtime.files.replacing import overwriting
@@ -181,7 +200,7 @@ def _with_local_paths(value: Any) -> Any:
 
 app = Application(
     rich_markup_mode=None,
-    cls=Commands,
+    cls=CommandGroup,
     no_args_is_help=True,
     add_completion=False,
     pretty_exceptions_enable=False,
@@ -190,7 +209,7 @@ app = Application(
 
 
 def folder(text: str) -> Path:
-    """Parse the path of a folder, or of the zarr.json or model.json in it."""
+    """Parse the path of a folder; a path to its zarr.json or model.json also gives the folder."""
     path = local_path(text)
     return path.parent if path.name in ("zarr.json", "model.json") else path
 
@@ -219,7 +238,7 @@ Overwrite = Annotated[
         help="Replace an output even if it is not an earlier result of the same input, task and region.",
     ),
 ]
-"""A command only declares this option, which then holds for all that it writes."""
+"""A command only has to declare this option; `Application` applies it to everything that it writes."""
 
 
 def _print_version(requested: bool) -> None:
@@ -260,9 +279,9 @@ def common(
 
 def _report_thread_error(failure: threading.ExceptHookArgs) -> None:
     """Log a machine failure in a library's thread, such as a full disk in TensorBoard's writer."""
-    mistake = as_user_error(failure.exc_value) if failure.exc_value else None
-    if mistake:
-        logger.warning("%s", mistake)
+    user_error = as_user_error(failure.exc_value) if failure.exc_value else None
+    if user_error:
+        logger.warning("%s", user_error)
     else:
         threading.__excepthook__(failure)
 
@@ -278,42 +297,44 @@ def main() -> None:
     system.prepare_console()
     try:
         app(system.command_arguments(), windows_expand_args=False)  # a pattern may name one stack
-    except SystemExit as end:
-        if end.code == 128 + signal.SIGTERM:
+    except SystemExit as exit_request:
+        if exit_request.code == 128 + signal.SIGTERM:
             logger.warning("stopped by SIGTERM before the work was finished; run the same command again")
         raise
     except Exception as error:
-        mistake = as_user_error(error)
-        if mistake is None:
+        user_error = as_user_error(error)
+        if user_error is None:
             raise
-        if isinstance(mistake, LostPartsError):
+        if isinstance(user_error, LostPartsError):
             from emdiffuse.project.running.data.remaking import with_possible_remedy
 
-            mistake = with_possible_remedy(mistake)
-        fail(mistake)
-        sys.exit(mistake.exit_code)
+            user_error = with_possible_remedy(user_error)
+        fail(user_error)
+        sys.exit(user_error.exit_code)
     finally:
         accept_sigterm()
 
 
 def run_program() -> None:
-    """Run the command line as a process of its own, which ends without taking Python's modules apart.
+    """Run the command line as a process of its own, and exit without unloading Python's modules.
 
-    That would take 0.3 s with PyTorch. Threads are still awaited, and the exit handlers of libraries run.
+    Unloading would take 0.3 s with PyTorch. Threads are still awaited, and libraries' exit handlers run.
     """
-    codes: list[int] = []
-    atexit.register(_exit_at_once, codes)  # before all others, so it runs after them
+    exit_codes: list[int] = []
+    atexit.register(_exit_at_once, exit_codes)  # before all others, so it runs after them
     try:
         main()
-    except SystemExit as end:
-        codes += [end.code] if isinstance(end.code, int) else []
+    except SystemExit as exit_request:
+        if isinstance(exit_request.code, int):
+            exit_codes.append(exit_request.code)
         raise
 
 
-def _exit_at_once(codes: list[int]) -> None:
-    if codes:
+def _exit_at_once(exit_codes: list[int]) -> None:
+    """Flush the output and end the process, if `run_program` has recorded an exit code."""
+    if exit_codes:
         logging.shutdown()
         with suppress(OSError, ValueError, AttributeError):  # the usual exit reports a stream that fails
             sys.stdout.flush()
             sys.stderr.flush()
-            os._exit(codes[0])
+            os._exit(exit_codes[0])

@@ -1,7 +1,7 @@
-"""Groups of options that a command receives as one record.
+"""Groups of options that a command receives as one object.
 
-Typer reads options from a command's signature. A group is a function whose parameters are options and whose
-result is the record; `with_options` splices these parameters into the signature.
+Typer reads options from a command's signature. A group is a function that takes options as parameters and
+returns that object; `with_options` inserts these parameters into the command's signature.
 """
 
 import functools
@@ -22,7 +22,12 @@ Function = Callable[..., Any]
 
 
 class Key(NamedTuple):
-    """A configuration key offered as an option. `help` replaces its description; `parser` reads its text."""
+    """A configuration key that is offered as a command-line option.
+
+    * metavar: the placeholder for its value in the help.
+    * help: replaces the key's description.
+    * parser: converts the option's text to the key's value.
+    """
 
     name: str
     metavar: str | None = None
@@ -34,19 +39,24 @@ class Key(NamedTuple):
 def with_options(**groups: Function) -> Callable[[Function], Function]:
     """Replace the named parameters of a command, or of another group, by groups of options.
 
-    While the command runs, its messages spell settings as these options.
+    While the command runs, its messages refer to settings by the names of these options.
     """
 
     def decorate(command: Function) -> Function:
         parameters: list[Parameter] = []
         for parameter in signature(command).parameters.values():
             group = groups.get(parameter.name)
-            parameters += [parameter] if group is None else signature(group).parameters.values()
-        spell = functools.partial(as_option, available={parameter.name for parameter in parameters})
+            if group is None:
+                parameters.append(parameter)
+            else:
+                parameters.extend(signature(group).parameters.values())
+        format_as_option = functools.partial(
+            as_option, available={parameter.name for parameter in parameters}
+        )
 
         @functools.wraps(command)
         def run(**values: Any) -> Any:
-            with rewritten(lambda message: respell(message, spell)):
+            with rewritten(lambda message: respell(message, format_as_option)):
                 for name, group in groups.items():
                     values[name] = group(**{key: values.pop(key) for key in signature(group).parameters})
                 return command(**values)
@@ -57,7 +67,10 @@ def with_options(**groups: Function) -> Callable[[Function], Function]:
 
 
 def section_options(section: type[Section], keys: Sequence[Key], panel: str) -> Function:
-    """Return a group whose types, defaults, help and validation come from a configuration section."""
+    """Return a group of options whose types, defaults, help and validation come from a section.
+
+    `panel` is the heading under which the help lists them.
+    """
     parsers = {key.name: key.parser for key in keys if key.parser}
 
     def build(**values: Any) -> Section:
@@ -68,7 +81,7 @@ def section_options(section: type[Section], keys: Sequence[Key], panel: str) -> 
     fields = section.model_fields
     paths = path_keys(section)
     return _with_signature(
-        build, [_parameter(key, fields[key.name], panel, key.name in paths) for key in keys]
+        build, [_option_parameter(key, fields[key.name], panel, is_path=key.name in paths) for key in keys]
     )
 
 
@@ -89,18 +102,22 @@ def was_given(context: typer.Context, option: str) -> bool:
 
 
 def warn_if_given(context: typer.Context, options: Iterable[str], reason: str) -> None:
-    """Warn that those of some options that the user typed have no effect, because of `reason`."""
+    """Warn that these options have no effect, for each one that the user typed."""
     names = {parameter.name: parameter.opts[0].removeprefix("--") for parameter in context.command.params}
     warn_no_effect([names[option] for option in options if was_given(context, option)], reason)
 
 
-def _parameter(key: Key, field: FieldInfo, panel: str, is_path: bool) -> Parameter:
-    kind: Any = field.annotation
-    metavar, default = key.metavar, field.default
-    if get_origin(kind) is Literal:
-        kind, metavar = type(default), "|".join(map(str, get_args(kind)))
-    elif not set(get_args(kind) or [kind]) <= {bool, int, float, type(None)}:
-        kind = str | None
+def _option_parameter(key: Key, field: FieldInfo, panel: str, is_path: bool) -> Parameter:
+    """Return the function parameter from which Typer builds the option for a key."""
+    option_type: Any = field.annotation
+    metavar = key.metavar
+    default = field.default
+    # Choices and compound values are passed on as they are typed; the section validates them.
+    if get_origin(option_type) is Literal:
+        metavar = "|".join(map(str, get_args(option_type)))
+        option_type = type(default)
+    elif not set(get_args(option_type) or [option_type]) <= {bool, int, float, type(None)}:
+        option_type = str | None
         default = default or None
     names = [option_name(key.name)] if default is False else []  # a plain flag, without a --no- form
     parser = source_text if is_path else None
@@ -112,10 +129,13 @@ def _parameter(key: Key, field: FieldInfo, panel: str, is_path: bool) -> Paramet
         rich_help_panel=panel,
         hidden=key.hidden,
     )
-    return Parameter(key.name, Parameter.KEYWORD_ONLY, default=default, annotation=Annotated[kind, option])
+    return Parameter(
+        key.name, Parameter.KEYWORD_ONLY, default=default, annotation=Annotated[option_type, option]
+    )
 
 
 def _with_signature(function: Function, parameters: Sequence[Parameter]) -> Function:
+    """Give a function a signature with these parameters, all keyword-only."""
     keywords = [parameter.replace(kind=Parameter.KEYWORD_ONLY) for parameter in parameters]
     function.__signature__ = Signature(keywords)  # type: ignore[attr-defined]
     function.__annotations__ = {parameter.name: parameter.annotation for parameter in parameters}

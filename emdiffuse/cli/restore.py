@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from emdiffuse.enhance.settings import Enhancement
 
 LOOPBACK = "127.0.0.1"
-EXAMPLES = """\b
+ENHANCE_EXAMPLES = """\b
 emdiffuse enhance sbf.tif --instrument sbf-sem   makes the voxels cubic
 emdiffuse enhance scan.png                       denoises, into scan_restored.png
 emdiffuse enhance scan.tif --model emdiffuse-r   halves the pixel size
@@ -29,7 +29,7 @@ emdiffuse enhance a.tif b.tif --frames           combines repeated scans
 """
 
 
-@app.command(rich_help_panel=START, epilog=EXAMPLES)
+@app.command(rich_help_panel=START, epilog=ENHANCE_EXAMPLES)
 @with_options(settings=enhancement_options)
 def enhance(
     source: Annotated[
@@ -83,21 +83,21 @@ def enhance(
     if format and not (output or out):
         raise ConfigError("--format: also name the output")
     paths = [source, *([output] if output else []), *(more or [])]
-    plain = not (uncertainty or format)
-    job = assign_paths(paths, out, settings, plain)
+    has_default_outputs = not (uncertainty or format)
+    job = assign_paths(paths, out, settings, has_default_outputs)
     if isinstance(job, Batch):
-        if not plain:
+        if not has_default_outputs:
             raise ConfigError("--out: several files take neither --uncertainty nor --format; omit them")
-        _log_time(enhance_several(job.datasets, job.folder, settings, dry_run))
+        _log_expected_time(enhance_several(job.datasets, job.folder, settings, dry_run))
     elif forecast := run(*job, settings, uncertainty, format=format, dry_run=dry_run):
-        _log_time([forecast])
+        _log_expected_time([forecast])
     elif Manifest(job.output).methods:
         command = shell_command(["emdiffuse", "provenance", str(job.output)])
         logger.info("for a methods section, run: %s", command)
 
 
-def _log_time(forecasts: "list[Forecast]") -> None:
-    """Say how long the work would take that a dry run has planned, if any."""
+def _log_expected_time(forecasts: "list[Forecast]") -> None:
+    """Log how long the work that a dry run has planned would take, if there is any."""
     if forecasts:
         from emdiffuse.enhance.forecast_time import describe_time  # loads PyTorch
 

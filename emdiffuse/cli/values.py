@@ -22,7 +22,10 @@ def option_name(key: str) -> str:
 
 
 def as_option(mention: Mention, available: Collection[str]) -> str | None:
-    """Spell a setting as it is typed; return None unless the command has a parameter for it."""
+    """Format a setting as a command-line option; return None if the command has no option for it.
+
+    `available` holds the names of the command's parameters.
+    """
     key, value = mention
     if key == "byte_order" and value and "raw" in available:
         return f"Z,Y,X,TYPE,{value}"
@@ -57,20 +60,20 @@ def parse_factor(text: str) -> Fraction:
 
 
 def parse_range(text: str) -> tuple[float, float]:
-    """Parse ``BLACK,WHITE``; the first may be the larger."""
+    """Parse ``BLACK,WHITE``; the first number may be the larger one."""
     try:
-        low, high = map(float, without_digit_groups(text).split(","))
-        if not math.isfinite(high - low):
+        black, white = (float(part) for part in without_digit_groups(text).split(","))
+        if not math.isfinite(white - black):
             raise ValueError
     except ValueError:
         raise ConfigError(f"--range: '{text}' is not 2 numbers, such as 100,4000") from None
-    if low == high:
+    if black == white:
         raise ConfigError(f"--range: {text} must be two different numbers")
-    return low, high
+    return black, white
 
 
 def parse_roles(text: str | None) -> tuple[str, str] | None:
-    """Parse the marks of the inputs and the targets of pairs, such as ``fast,slow``."""
+    """Parse the words that mark the inputs and the targets of pairs, such as ``fast,slow``."""
     if text is None:
         return None
     first, comma, second = (part.strip(" /") for part in text.partition(","))
@@ -80,7 +83,7 @@ def parse_roles(text: str | None) -> tuple[str, str] | None:
 
 
 def parse_share(text: str) -> tuple[int, int]:
-    """Parse "I-of-N"."""
+    """Parse "I-of-N" into the number of this worker, counted from 1, and the number of workers."""
     worker, _, workers = text.partition("-of-")
     if not (worker.isdecimal() and workers.isdecimal() and 1 <= int(worker) <= int(workers)):
         raise ConfigError(f"--worker: '{text}' is not of the form I-of-N with 1 <= I <= N, such as 1-of-4")

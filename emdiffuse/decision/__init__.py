@@ -1,1 +1,1 @@
-"""What is done with an input: a `request` and a `survey` of the data give the `steps`; see `decision`."""
+"""Choose the steps that restore an input, from the user's request and a survey of the data."""

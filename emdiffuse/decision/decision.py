@@ -1,4 +1,4 @@
-"""Decide what is done with an input. Start reading here: every entrance calls `decide`.
+"""Decide what is done with an input. Start reading here: every entry point calls `decide`.
 
 =======  ===========================================  ====================================
 step     when                                         model
@@ -11,7 +11,7 @@ Enlarge  the `model` does so                          `model`
 =======  ===========================================  ====================================
 
 The decision depends on the request, the descriptions of its models, and the survey. It reads no pixel.
-Single slices are judged within the steps.
+Decisions about single slices are made later, within the steps.
 """
 
 from __future__ import annotations
@@ -50,7 +50,11 @@ FILLER = model_ref("vemdiffuse")
 
 
 class DefaultModels(NamedTuple):
-    """The models for which the user names no others. A project has its own copies of the shipped ones."""
+    """The models that are used unless the user names others. A project has its own copies of them.
+
+    * denoiser: the model that denoises slices.
+    * filler: the model that fills the gaps between slices.
+    """
 
     denoiser: ModelRef
     filler: ModelRef
@@ -64,23 +68,27 @@ def decide(request: Asked, survey: Survey, defaults: DefaultModels | None = None
     if denoiser and read_description(denoiser).task != "emdiffuse-n":
         raise ConfigError(f"--denoiser: {denoiser.label} is no denoiser; name it with `--model`")
 
+    # The task of the last model determines the other steps.
     model = _last_model(request, survey, defaults)
     description = read_description(model)
-    steps: list[Step | None] = [_correct(request, survey, description), _align(request, survey, description)]
+    steps: list[Step | None] = [
+        _correction_step(request, survey, description),
+        _alignment_step(request, survey, description),
+    ]
     if description.fills_gaps:
-        request = _with_evening(request)
+        request = _apply_even_if_thin(request)
         denoise = _denoise_before_filling(request, survey, description, denoiser or defaults.denoiser)
-        steps += [denoise, filling(model, request.sampler, survey, isinstance(denoise, Denoise))]
+        steps += [denoise, filling(model, request.sampler, survey, denoised=isinstance(denoise, Denoise))]
     elif description.task == "emdiffuse-n":
-        steps.append(_denoise(request, survey, model))
+        steps.append(_denoising_step(request, survey, model))
     else:
         steps.append(Enlarge(model))
 
-    chain = Chain(tuple(filter(None, steps)))
+    chain = Chain(tuple(step for step in steps if step is not None))
     decision = Decision(chain.steps, request, _sampler(request.sampler, chain))
     if request.sampler.uncertainty and request.sampler.samples == 1:
-        for each in decision.models:
-            read_description(each).require_variance()
+        for step_model in decision.models:
+            read_description(step_model).require_variance()
     return replace(decision, lines=describe(decision, survey), unused=unused_options(decision, survey))
 
 
@@ -91,11 +99,16 @@ def stated_chain(
     survey: Survey,
     denoising: DenoisingStep | None = None,
 ) -> Chain:
-    """Return the steps that some models and keys spell out, or that were saved as `denoising`."""
+    """Return the steps that are given explicitly by models and sampler keys, without deciding anything.
+
+    * model: the model of the last step.
+    * denoiser: the model that denoises the slices before gaps are filled, if any.
+    * denoising: the denoising step of a saved decision; by default it is derived from the sampler's keys.
+    """
     description = read_description(model)
     if denoising is None:
         denoising = denoising_in_keys(sampler, description.fills_gaps, has_denoiser=denoiser is not None)
-    # A model that knows only clean slices gets its denoiser only on request.
+    # A model that was trained only on clean slices gets its denoiser only on request.
     has_own_denoiser = description.corrects_slices or (description.noise and sampler.denoise_first)
     steps: list[Step] = []
     if denoiser:
@@ -120,7 +133,7 @@ def needs_filling(survey: Survey) -> bool:
 
 
 def default_model(survey: Survey) -> ModelRef:
-    """Return the shipped model for an input whose user names none."""
+    """Return the shipped model that suits an input if the user names none."""
     return FILLER if needs_filling(survey) else DENOISER
 
 
@@ -133,14 +146,20 @@ def default_denoiser(request: Request) -> ModelRef:
 
 
 def filling(model: ModelRef, sampler: Sampler, survey: Survey, denoised: bool) -> Fill:
-    """Return the step that fills gaps. Uneven slices count as close only if they are `denoised` before."""
+    """Return the step that fills the gaps between slices.
+
+    `denoised` says whether a denoising step comes first. Only then can the gaps of unevenly spaced or
+    isotropic slices count as narrow.
+    """
     factor = Fraction(survey.factor).limit_denominator(1000)  # as the grid of the result rounds it
-    regular = factor > 1 and not survey.uneven
-    return Fill(model, (regular or denoised) and read_description(model).interpolates(factor, sampler))
+    has_regular_gaps = factor > 1 and not survey.uneven
+    return Fill(
+        model, (has_regular_gaps or denoised) and read_description(model).interpolates(factor, sampler)
+    )
 
 
 def correction(request: Request) -> Correct:
-    """Return the step that makes a volume of the slices."""
+    """Return the step that treats the slices as a volume, and corrects their defects."""
     reading = request.reading
     return Correct(
         blank_slices=reading.auto_correct,
@@ -161,8 +180,8 @@ def _last_model(request: Request, survey: Survey, defaults: DefaultModels) -> Mo
     return model
 
 
-def _with_evening(request: Asked) -> Asked:
-    """Return a request to fill gaps, with `even` if it wants that wherever raw slices would stand out."""
+def _apply_even_if_thin(request: Asked) -> Asked:
+    """Turn on `sampler.even` if the request has `even_if_thin`, and raw thin slices would stand out."""
     keeps_raw_slices = request.thickness != 1 and not (request.instrument or request.denoiser)
     if request.even_if_thin and keeps_raw_slices:
         return replace(request, sampler=request.sampler.but(even=True))
@@ -170,55 +189,63 @@ def _with_evening(request: Asked) -> Asked:
 
 
 def _sampler(sampler: Sampler, chain: Chain) -> Sampler:
-    """Return the user's settings of the networks, with the defaults and the keys of a chain."""
+    """Return the user's sampler settings, completed by the defaults and by the keys for a chain's steps."""
     if sampler.hide_annotations is None:
         sampler = sampler.but(hide_annotations=True)
-    # The maps of models that users have trained must stay as they were.
+    # The uncertainty maps of models that users have trained must not change.
     if sampler.smooth_uncertainty is None and sampler.samples > 1 and chain.model.is_shipped:
         sampler = sampler.but(smooth_uncertainty=True)
     return with_keys_of(chain, sampler)
 
 
-def _correct(request: Request, survey: Survey, model: Description) -> Correct | None:
+def _correction_step(request: Request, survey: Survey, description: Description) -> Correct | None:
+    """Return the correction step if the input is treated as a volume."""
     reading = request.reading
     has_volume_options = bool(reading.without or reading.damage_mask)
     is_volume = survey.stack and (request.adds_steps or has_volume_options)
-    model_needs_volume = model.fills_gaps or model.context
+    model_needs_volume = description.fills_gaps or description.context
     if not (is_volume or model_needs_volume):
         return None
     return correction(request)
 
 
-def _align(request: Request, survey: Survey, model: Description) -> Align | None:
-    is_volume = model.fills_gaps or (request.instrument and survey.stack)
+def _alignment_step(request: Request, survey: Survey, description: Description) -> Align | None:
+    """Return the alignment step if it is requested, and the input is a volume."""
+    is_volume = description.fills_gaps or (request.instrument and survey.stack)
     if not (request.align and is_volume):
         return None
     return Align(IF_NEEDED if request.align == IF_NEEDED else "elastic")
 
 
-def _denoise(request: Request, survey: Survey, model: ModelRef) -> Denoise:
-    """Return the denoising of an input that keeps its grid."""
+def _denoising_step(request: Request, survey: Survey, model: ModelRef) -> Denoise:
+    """Return the denoising step for an input that keeps its grid."""
     sampler = request.sampler
     if sampler.denoise_first is False and request.adds_steps:
-        return Denoise(model, "none", bool(sampler.neighbours))
+        return Denoise(model, "none", neighbours=bool(sampler.neighbours))
     if sampler.neighbours is not None:
         return Denoise(model, "all", sampler.neighbours)
 
     description = read_description(model)
-    chosen = _has_chosen_model(request) and not request.denoiser
-    # Neighbours help unless a model was chosen to run as it is, or has learned from noisy images alone.
-    suits_neighbours = description.neighbours or not (chosen or description.learned_from)
-    return Denoise(model, "all", survey.stack and description.denoises_images and suits_neighbours)
+    is_chosen_by_user = _has_chosen_model(request) and not request.denoiser
+    # Neighbours help unless a model was chosen to run as it is, or was trained on noisy images alone.
+    suits_neighbours = description.neighbours or not (is_chosen_by_user or description.learned_from)
+    neighbours = survey.stack and description.denoises_images and suits_neighbours
+    return Denoise(model, "all", neighbours)
 
 
 def _denoise_before_filling(
     request: Request, survey: Survey, filler: Description, denoiser: ModelRef
 ) -> Denoise | DenoiseForNetwork | None:
-    """Return the denoising of the slices between which gaps are filled."""
+    """Return the step that denoises the slices before their gaps are filled, if any.
+
+    * filler: the description of the model that fills the gaps.
+    * denoiser: the model to use if the denoised slices are to appear in the result.
+    """
     sampler = request.sampler
     if sampler.denoise_first is False or sampler.strength == 0:
         return None
 
+    # Unless an instrument or an option asks for denoising, only the network sees denoised slices.
     is_baseline = isinstance(filler.network, LinearSpec)
     instrument_denoises = request.adds_steps and (sampler.denoise_first or not is_baseline)
     if not (instrument_denoises or request.adjusts_denoising):
@@ -226,7 +253,7 @@ def _denoise_before_filling(
         return DenoiseForNetwork(filler.denoiser) if has_own_denoiser else None
 
     neighbours = sampler.neighbours
-    if neighbours is None:  # even distant ones show what the noise is like
+    if neighbours is None:  # even distant neighbours show what the noise is like
         neighbours = read_description(denoiser).learned_from is None
     # Cubic voxels are always denoised, also if a few slices have to be filled in.
     mainly_denoises = not has_gaps(survey.factor) and not _has_chosen_model(request)

@@ -1,7 +1,7 @@
 """Translate between the denoising step and the keys of a sampler.
 
-A configuration may spell the step out in these keys, and the hash of every result covers it in this form. So
-the translation must never change.
+A configuration may describe the step with these keys, and the hash of every result covers it in this form,
+so the translation must never change.
 """
 
 from __future__ import annotations
@@ -11,10 +11,10 @@ from emdiffuse.decision.steps import Chain, Denoise, DenoiseForNetwork, Denoisin
 
 
 def with_keys_of(chain: Chain, sampler: Sampler) -> Sampler:
-    """Return a sampler whose keys state how a chain denoises."""
+    """Return the sampler with its keys set to describe the denoising step of a chain."""
     denoise = chain.step(Denoise)
     if denoise is None:
-        return _without_denoising_step(chain, sampler)
+        return _keys_without_denoising(chain, sampler)
     if denoise.slices == "none":
         return sampler.but(strength=0.0)
     if denoise.neighbours:
@@ -26,7 +26,8 @@ def with_keys_of(chain: Chain, sampler: Sampler) -> Sampler:
     return sampler
 
 
-def _without_denoising_step(chain: Chain, sampler: Sampler) -> Sampler:
+def _keys_without_denoising(chain: Chain, sampler: Sampler) -> Sampler:
+    """Return the sampler with its keys set for a chain that has no `Denoise` step."""
     if sampler.neighbours and not chain.step(DenoiseForNetwork):
         sampler = sampler.but(neighbours=None)
     if not chain.fills_gaps:
@@ -37,7 +38,7 @@ def _without_denoising_step(chain: Chain, sampler: Sampler) -> Sampler:
 
 
 def denoising_in_keys(sampler: Sampler, fills_gaps: bool, has_denoiser: bool) -> DenoisingStep:
-    """Return the step that the keys of a restoration stand for."""
+    """Return the denoising step that the keys of a sampler describe."""
     neighbours = bool(sampler.neighbours)
     if not fills_gaps:
         return DenoisingStep("all" if sampler.strength else "none", neighbours, shown_in_result=True)

@@ -1,4 +1,4 @@
-"""The request: what the user asks for on the command line, in Python or in a viewer."""
+"""The user's request for a restoration, from the command line, Python or a viewer."""
 
 from __future__ import annotations
 
@@ -35,13 +35,13 @@ DEFAULT_SWITCHES = (
 
 @dataclass(frozen=True)
 class Request:
-    """How a file is restored.
+    """The settings with which the user wants a file to be restored.
 
     * model: the model, or its folder; None if there is none, or if the voxel size is to decide.
     * sampler: how the network is run.
     * factor: anisotropy factor, slice spacing over pixel size.
     * voxel_size: voxel size (z, y, x) in nanometers; None to take it from the file.
-    * override: whether this, or the factor, takes precedence over the file.
+    * override: whether `voxel_size` or `factor` takes precedence over the file.
     * thickness: for a volume, the fraction of the slice spacing that each slice integrates over.
     * reading: which part of the file to read.
     * device: "auto", "cpu", a CUDA device or "mps".
@@ -57,7 +57,8 @@ class Request:
     * default_switches: accepted for earlier programs, and without effect.
     * instrument: the kind of acquisition; `with_settings` applies its defaults.
     * denoiser: the model of the denoising step, or its folder.
-    * even_if_thin: whether `sampler.even` is wanted where a model alone fills the gaps between thin slices.
+    * even_if_thin: whether to turn on `sampler.even` if gaps between thin slices are filled, and there is
+      neither an instrument nor a denoiser.
     """
 
     model: ModelRef | Path | None
@@ -83,7 +84,7 @@ class Request:
     drift: str = "keep"
 
     def __post_init__(self) -> None:
-        # A folder that a program gives stays a path, since it may read it back. An empty one means no model.
+        # A model folder stays a path, since the caller may read it back. An empty path means no model.
         if self.model == Path():
             object.__setattr__(self, "model", None)
         if isinstance(self.model, str | Path):
@@ -98,7 +99,7 @@ class Request:
 
     @property
     def given_model(self) -> ModelRef:
-        """The model of a request that must have one."""
+        """The model; raises a `ConfigError` if there is none."""
         if self.model is None:
             raise ConfigError("no model is given; name one with `--model`")
         return model_in(self.model) if isinstance(self.model, Path) else self.model
@@ -127,7 +128,7 @@ class Request:
 
     @property
     def adds_steps(self) -> bool:
-        """Whether there is an instrument, which corrects every volume and denoises noisy ones."""
+        """Whether an instrument adds steps around the model, which correct a volume and denoise it."""
         if self.named_model and runs_alone(self.named_model) and not self.denoiser:
             return False
         return self.instrument is not None
@@ -138,7 +139,7 @@ class Request:
         return bool(self.denoiser or self.sampler.neighbours or self.sampler.strength < 1)
 
 
-def plain_name(text: str, otherwise: str) -> str:
-    """Return a valid dataset name for a text chosen by the user: letters, digits, - and _."""
-    letters = unicodedata.normalize("NFKD", text).encode("ascii", "ignore").decode()
-    return re.sub(r"[^A-Za-z0-9_-]+", "_", letters)[: LONGEST_NAME - 10].strip("_-") or otherwise
+def plain_name(text: str, fallback: str) -> str:
+    """Reduce a text to ASCII letters, digits, - and _, for use as a name; `fallback` if nothing is left."""
+    ascii_text = unicodedata.normalize("NFKD", text).encode("ascii", "ignore").decode()
+    return re.sub(r"[^A-Za-z0-9_-]+", "_", ascii_text)[: LONGEST_NAME - 10].strip("_-") or fallback

@@ -14,7 +14,13 @@ Asked = TypeVar("Asked", bound=Request)
 
 @dataclass(frozen=True)
 class Correct:
-    """Treat the slices as a volume: match their intensity ranges, and correct these defects."""
+    """Treat the slices as a volume: match their intensity ranges, and correct their defects.
+
+    * blank_slices: whether to look for blank slices.
+    * odd_slices: whether to look for repeated or inverted slices too.
+    * folds: whether to fill in folds and debris.
+    * marked_damage: whether to fill in the regions of a damage mask.
+    """
 
     blank_slices: bool
     odd_slices: bool
@@ -31,7 +37,11 @@ class Align:
 
 @dataclass(frozen=True)
 class Denoise:
-    """Denoise some `slices`, each alone or with its `neighbours`; the result shows them denoised."""
+    """Denoise the slices, and show them denoised in the result.
+
+    * slices: which slices are denoised.
+    * neighbours: whether each slice is denoised together with the slices before and after it.
+    """
 
     model: ModelRef
     slices: Literal["all", "noisy", "none"]
@@ -40,14 +50,20 @@ class Denoise:
 
 @dataclass(frozen=True)
 class DenoiseForNetwork:
-    """Let the model that fills the gaps see noisy slices through its own `denoiser`, but keep them."""
+    """Denoise noisy slices only as input for the model that fills the gaps; the result keeps them raw.
+
+    `denoiser` is the name of the shipped denoiser that belongs to that model.
+    """
 
     denoiser: str | None
 
 
 @dataclass(frozen=True)
 class Fill:
-    """Reconstruct the slices between the measured ones; see `decision.filling`."""
+    """Reconstruct the slices between the measured ones.
+
+    `narrow_gaps` says whether the gaps are narrower than those that the model was trained on.
+    """
 
     model: ModelRef
     narrow_gaps: bool
@@ -62,7 +78,10 @@ class Enlarge:
 
 @dataclass(frozen=True)
 class DenoisingStep:
-    """`Denoise` or `DenoiseForNetwork` as a plan holds it and the workers execute it, without the model."""
+    """A `Denoise` or `DenoiseForNetwork` step without its model, as a plan stores it for the workers.
+
+    `shown_in_result` is true for the former, and false for the latter.
+    """
 
     slices: Literal["all", "noisy", "none"]
     neighbours: bool
@@ -72,7 +91,7 @@ class DenoisingStep:
 NO_DENOISING = DenoisingStep("none", neighbours=False, shown_in_result=False)
 
 Step = Correct | Align | Denoise | DenoiseForNetwork | Fill | Enlarge
-Kind = TypeVar("Kind", bound=Step)
+StepType = TypeVar("Kind", bound=Step)
 
 
 @dataclass(frozen=True)
@@ -81,7 +100,7 @@ class Chain:
 
     steps: tuple[Step, ...]
 
-    def step(self, kind: type[Kind]) -> Kind | None:
+    def step(self, kind: type[StepType]) -> StepType | None:
         """Return the step of a kind, if there is one."""
         return next((step for step in self.steps if isinstance(step, kind)), None)
 
@@ -97,7 +116,7 @@ class Chain:
 
     @property
     def denoiser(self) -> ModelRef | None:
-        """The model of the step before it."""
+        """The model of the denoising step before the last step, if there is one."""
         return self.models[0] if len(self.models) > 1 else None
 
     @property
@@ -107,7 +126,7 @@ class Chain:
 
     @property
     def narrow_gaps(self) -> bool:
-        """Whether gaps are filled that are narrower than the model knows."""
+        """Whether the gaps to fill are narrower than those that the model was trained on."""
         fill = self.step(Fill)
         return fill is not None and fill.narrow_gaps
 
@@ -135,9 +154,11 @@ class Chain:
 
 @dataclass(frozen=True)
 class Decision(Chain, Generic[Asked]):
-    """The steps for a request, also as `lines` of text, and each `unused` option with the reason.
+    """The steps that were chosen for a request.
 
-    `sampler` has the settings of the networks.
+    * sampler: the request's sampler settings, completed for these steps.
+    * lines: a numbered line of text for each step.
+    * unused: each option that has no effect, with the reason.
     """
 
     request: Asked

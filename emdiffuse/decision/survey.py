@@ -7,7 +7,17 @@ from emdiffuse.stores.survey import Survey
 
 
 def survey(source: Source, factor: float, pixel_size: float | None = None) -> Survey:
-    """Return the survey of an opened input whose slices are `factor` pixels apart."""
+    """Return the survey of an opened input.
+
+    * factor: the anisotropy factor, slice spacing over pixel size.
+    * pixel_size: in nanometers, if known.
+    """
     if source.shape[0] < 2 or source.frames:
         return Survey(factor=factor, pixel_size=pixel_size)
-    return Survey(True, factor, not source.evenly_spaced, bool(source.missing), pixel_size)
+    return Survey(
+        stack=True,
+        factor=factor,
+        uneven=not source.evenly_spaced,
+        missing=bool(source.missing),
+        pixel_size=pixel_size,
+    )

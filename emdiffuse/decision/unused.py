@@ -1,4 +1,4 @@
-"""Find the options that take no effect in a decision, so that none is ignored in silence."""
+"""Find the options that have no effect in a decision, so that none is silently ignored."""
 
 from __future__ import annotations
 
@@ -10,20 +10,27 @@ from emdiffuse.models.description import read_description
 from emdiffuse.models.specs import LinearSpec
 from emdiffuse.stores.survey import Survey
 
-Unused = Iterator[tuple[str, str]]
-"""Names of options, each with the reason why it takes no effect."""
+UnusedOptions = Iterator[tuple[str, str]]
+"""Names of options, each with the reason why it has no effect."""
 
 
 def unused_options(decision: Decision[Asked], survey: Survey) -> tuple[tuple[str, str], ...]:
-    """Return each option that was given but takes no effect, with the reason."""
-    return tuple(chain(_of_volumes(decision, survey), _of_denoising(decision), _of_the_model(decision)))
+    """Return each option that was given but has no effect, with the reason."""
+    return tuple(
+        chain(
+            _unused_volume_options(decision, survey),
+            _unused_denoising_options(decision),
+            _unused_model_options(decision),
+        )
+    )
 
 
-def _given(reason: str, **options: object) -> Unused:
+def _unused_if_set(reason: str, **options: object) -> UnusedOptions:
+    """Yield the name of each option whose value is true, with the reason."""
     return ((option, reason) for option, value in options.items() if value)
 
 
-def _of_volumes(decision: Decision[Asked], survey: Survey) -> Unused:
+def _unused_volume_options(decision: Decision[Asked], survey: Survey) -> UnusedOptions:
     request = decision.request
     reading = request.reading
     default_thickness = request.instrument.thickness if request.instrument else 0
@@ -32,7 +39,7 @@ def _of_volumes(decision: Decision[Asked], survey: Survey) -> Unused:
     if not decision.fills_gaps:
         # Voxels that are nearly cubic keep their grid, which the user need not foresee.
         is_nearly_cubic = survey.factor > 1 and not request.model_named
-        yield from _given(
+        yield from _unused_if_set(
             f"{decision.model.label} fills no gaps between slices; vemdiffuse does",
             thickness=request.thickness != default_thickness and not is_nearly_cubic,
             positions=reading.positions,
@@ -40,61 +47,69 @@ def _of_volumes(decision: Decision[Asked], survey: Survey) -> Unused:
         )
 
     if not survey.stack:
-        yield from _given(
+        yield from _unused_if_set(
             "this is a single image, and no volume",
             instrument=request.instrument,
             factor=request.factor,
             neighbours=request.sampler.neighbours,
         )
-    no_volume = "only a volume is corrected and aligned"
+    no_volume_reason = "only a volume is corrected and aligned"
     if survey.stack:
-        no_volume += "; set `--instrument`"
+        no_volume_reason += "; set `--instrument`"
     if decision.images:
-        yield from _given(no_volume, repair=request.repair, odd_slices=reading.odd_slices == "correct")
+        yield from _unused_if_set(
+            no_volume_reason, repair=request.repair, odd_slices=reading.odd_slices == "correct"
+        )
     if not decision.alignment:
-        yield from _given(no_volume, align=request.align not in (False, default_align))
-        yield from _given("the slices are not aligned", drift=request.drift == "remove")
+        yield from _unused_if_set(no_volume_reason, align=request.align not in (False, default_align))
+        yield from _unused_if_set("the slices are not aligned", drift=request.drift == "remove")
     if not decision.images:
-        yield from _given("it applies only to separate images", particles=reading.particles == "restore")
+        yield from _unused_if_set(
+            "it applies only to separate images", particles=reading.particles == "restore"
+        )
 
 
-def _of_denoising(decision: Decision[Asked]) -> Unused:
+def _unused_denoising_options(decision: Decision[Asked]) -> UnusedOptions:
     request = decision.request
     sampler = request.sampler
-    forbidden = sampler.denoise_first is False
+    is_forbidden = sampler.denoise_first is False
     is_only_step = not (decision.fills_gaps or request.adds_steps)
-    switched_off = forbidden and not is_only_step
+    is_switched_off = is_forbidden and not is_only_step
     denoises = decision.step(Denoise) or decision.step(DenoiseForNetwork)
 
-    if switched_off or not denoises:
-        yield from _given("no step denoises", denoiser=request.denoiser, neighbours=sampler.neighbours)
-    if switched_off:
-        yield from _given("no step denoises", strength=0 < sampler.strength < 1)
+    if is_switched_off or not denoises:
+        yield from _unused_if_set(
+            "no step denoises", denoiser=request.denoiser, neighbours=sampler.neighbours
+        )
+    if is_switched_off:
+        yield from _unused_if_set("no step denoises", strength=0 < sampler.strength < 1)
     if is_only_step:
-        yield from _given(f"{decision.model.label} is the only step", no_denoise_first=forbidden)
+        yield from _unused_if_set(f"{decision.model.label} is the only step", no_denoise_first=is_forbidden)
     if request.named_model and request.named_model.folder != decision.model.folder:
         yield "model", "`--denoiser` replaces it"
 
 
-def _of_the_model(decision: Decision[Asked]) -> Unused:
+def _unused_model_options(decision: Decision[Asked]) -> UnusedOptions:
     request = decision.request
     sampler = request.sampler
-    model = read_description(decision.model)
+    description = read_description(decision.model)
 
-    if isinstance(model.network, LinearSpec):
-        yield from _given(
+    if isinstance(description.network, LinearSpec):
+        yield from _unused_if_set(
             f"{decision.model.label} only interpolates",
             ensemble=sampler.ensemble > 1,
             precision=request.precision != "auto",
         )
-    if model.native and not sampler.draws:
-        yield from _given("the result is not random; see `--samples`", seed=sampler.seed)
-    if model.has_reverse_process:
+    if description.native and not sampler.draws:
+        yield from _unused_if_set("the result is not random; see `--samples`", seed=sampler.seed)
+    if description.has_reverse_process:
         is_only_sharpened = sampler.sharpen and sampler.samples == 1
-        yield from _given("this model sharpens without noise", seed=is_only_sharpened and sampler.seed)
+        yield from _unused_if_set(
+            "this model sharpens without noise", seed=is_only_sharpened and sampler.seed
+        )
     if sampler.samples < 2:
-        yield from _given(
+        yield from _unused_if_set(
             "it smooths only a map that comes from `--samples`", smooth_uncertainty=sampler.smooth_uncertainty
         )
     if not (request.voxel_size or request.factor):
-        yield from _given("no voxel size is given", override=request.override)
+        yield from _unused_if_set("no voxel size is given", override=request.override)

@@ -27,33 +27,35 @@ from emdiffuse.stores.survey import Survey
 
 def describe(decision: Decision[Asked], survey: Survey) -> tuple[str, ...]:
     """Return a numbered line for each step."""
-    lines = (_line(step, decision.request, survey) for step in decision.steps)
+    lines = (_describe_step(step, decision.request, survey) for step in decision.steps)
     return tuple(f"{number}. {line}" for number, line in enumerate(lines, 1))
 
 
-def _line(step: Step, request: Request, survey: Survey) -> str:
+def _describe_step(step: Step, request: Request, survey: Survey) -> str:
     match step:
         case Correct():
-            return _correction(step)
+            return _describe_correction(step)
         case Align() if step.method == IF_NEEDED:
             return "check the alignment, and correct it if necessary"
         case Align():
             return "align the slices"
         case Denoise():
-            return _denoising(step, request, survey)
+            return _describe_denoising(step, request, survey)
         case DenoiseForNetwork():
-            means = f" with {step.denoiser}" if step.denoiser else ""
-            line = f"denoise the noisy slices{means}, but only as the input of the next step"
+            with_denoiser = f" with {step.denoiser}" if step.denoiser else ""
+            line = f"denoise the noisy slices{with_denoiser}, but only as the input of the next step"
             if request.instrument and not request.adds_steps:
                 line += "; to denoise the result too, name a model with `--denoiser`"
             return line
         case Fill():
-            return "; ".join([_reconstruction(step, request, survey), *_exceptions(step, request, survey)])
+            return "; ".join(
+                [_describe_filling(step, request, survey), *_filling_remarks(step, request, survey)]
+            )
         case Enlarge():
-            return _enlargement(step, survey)
+            return _describe_enlargement(step, survey)
 
 
-def _correction(step: Correct) -> str:
+def _describe_correction(step: Correct) -> str:
     actions = []
     if step.odd_slices:
         actions.append("look for blank, repeated or inverted slices")
@@ -68,18 +70,18 @@ def _correction(step: Correct) -> str:
     return ", and ".join(actions) or "measure the intensity range of each slice"
 
 
-def _denoising(step: Denoise, request: Request, survey: Survey) -> str:
+def _describe_denoising(step: Denoise, request: Request, survey: Survey) -> str:
     if step.slices == "none":
         return "keep the slices as they were measured, without denoising"
-    means = f"with {step.model.label}"
+    method = f"with {step.model.label}"
     if not survey.stack:
-        return f"denoise the image {means}"
+        return f"denoise the image {method}"
     if step.neighbours:
-        means += ", using their neighbours"
+        method += ", using their neighbours"
     if step.slices == "noisy":
-        return f"denoise the noisy slices {means}, and keep the clean ones"
+        return f"denoise the noisy slices {method}, and keep the clean ones"
 
-    line = f"denoise all slices {means}"
+    line = f"denoise all slices {method}"
     # without an instrument, a hint says that the gaps remain
     is_only_model = request.named_model == step.model and not request.denoiser
     if is_only_model and request.instrument and has_gaps(survey.factor):
@@ -87,21 +89,21 @@ def _denoising(step: Denoise, request: Request, survey: Survey) -> str:
     return line
 
 
-def _reconstruction(step: Fill, request: Request, survey: Survey) -> str:
-    means = f"with {step.model.label}"
+def _describe_filling(step: Fill, request: Request, survey: Survey) -> str:
+    method = f"with {step.model.label}"
     if isinstance(read_description(step.model).network, LinearSpec):
-        means = "by linear interpolation"
+        method = "by linear interpolation"
     if survey.factor <= 1 and not survey.uneven:
-        return f"reconstruct the missing slices {means}"
+        return f"reconstruct the missing slices {method}"
 
     result = f"{survey.pixel_size:.4g} nm slices" if survey.pixel_size else "isotropic voxels"
-    line = f"reconstruct {result} from {_measured_slices(request.thickness, survey)} {means}"
+    line = f"reconstruct {result} from {_describe_measured_slices(request.thickness, survey)} {method}"
     if survey.missing:
         line += ", and fill in the missing ones" if survey.pixel_size else ", and fill in the missing slices"
     return line
 
 
-def _measured_slices(thickness: float, survey: Survey) -> str:
+def _describe_measured_slices(thickness: float, survey: Survey) -> str:
     """Describe the slices of the input; their `thickness` is a fraction of their spacing."""
     spacing = distance(survey.factor, survey.pixel_size)
     if thickness == 1 and survey.pixel_size and not survey.uneven:
@@ -112,28 +114,28 @@ def _measured_slices(thickness: float, survey: Survey) -> str:
     return f"{kind} slices ({spacing} apart)"
 
 
-def _exceptions(step: Fill, request: Request, survey: Survey) -> list[str]:
-    """Return where the result is not simply the model's, and what happens to the measured slices."""
-    model = read_description(step.model)
+def _filling_remarks(step: Fill, request: Request, survey: Survey) -> list[str]:
+    """Return remarks on where the result is not the model's own, and on changes to measured slices."""
+    description = read_description(step.model)
     sampler = request.sampler
-    exceptions = []
+    remarks = []
     if step.narrow_gaps:
         gaps = f"gaps of less than {distance(MINIMUM_FACTOR, survey.pixel_size)}"
-        if model.helps_in_narrow_gaps:
-            exceptions.append(f"in {gaps}, average the result with interpolation")
+        if description.helps_in_narrow_gaps:
+            remarks.append(f"in {gaps}, average the result with interpolation")
         else:
-            exceptions.append(f"in {gaps}, use interpolation instead")
+            remarks.append(f"in {gaps}, use interpolation instead")
 
-    restores_resin = model.corrects_slices and not sampler.draws
+    restores_resin = description.corrects_slices and not sampler.draws
     skips_resin = sampler.empty == "plain" or (sampler.empty is None and not restores_resin)
-    if skips_resin and not isinstance(model.network, LinearSpec):
-        exceptions.append("only interpolate empty regions such as resin, unless `empty: restore` is set")
+    if skips_resin and not isinstance(description.network, LinearSpec):
+        remarks.append("only interpolate empty regions such as resin, unless `empty: restore` is set")
     if sampler.even:
-        exceptions.append("give the measured slices the texture of the new ones, unless `even: false` is set")
-    return exceptions
+        remarks.append("give the measured slices the texture of the new ones, unless `even: false` is set")
+    return remarks
 
 
-def _enlargement(step: Enlarge, survey: Survey) -> str:
+def _describe_enlargement(step: Enlarge, survey: Survey) -> str:
     scale = read_description(step.model).scale
     images = "all slices" if survey.stack else "the image"
     extent = f"{scale}-fold"

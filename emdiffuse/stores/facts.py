@@ -1,8 +1,9 @@
-"""Facts of a store: the attribute ``emdiffuse`` of its group, as typed records.
+"""The metadata of a store: the attribute ``emdiffuse`` of its group, as typed records.
 
 * The stage that creates a store writes its record, and other stages read only that. Unknown keys, wrong types
   and numbers that are not finite are refused in one sentence: the store was edited, or is of another version.
-* An OME-Zarr image without that attribute is foreign: it has no facts, but can be viewed and compared with.
+* An OME-Zarr image without that attribute comes from another program. It can still be viewed, or used as a
+  reference.
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ Terse = Annotated[Intensity, PlainSerializer(lambda intensity: intensity.as_fact
 
 
 class Facts(Record):
-    """Facts of every store."""
+    """The metadata that every store has: the name of its `dataset`, and its provenance (`made`)."""
 
     dataset: str | None = None
     made: Link | None = None
@@ -53,8 +54,9 @@ class Artefact(Record):
 class Display(Record):
     """Display hints from the source.
 
-    `frames` marks a movie, with `interval` seconds per frame. `window` holds the intensities of black and
-    white.
+    * frames: whether the slices are the frames of a movie.
+    * interval: seconds per frame.
+    * window: the intensities that are shown as black and white.
     """
 
     frames: bool = False
@@ -64,11 +66,11 @@ class Display(Record):
 
 
 class VolumeFacts(Facts):
-    """Facts of an acquired or registered volume, or of separate images (`kind`).
+    """The metadata of an acquired or registered volume, or of separate images (`kind`).
 
     * thickness: fraction of the slice spacing that each slice averages over.
     * positions: position of each slice in nanometers, if the user stated them.
-    * missing: untrusted slices, in order.
+    * missing: the indices of the slices that are missing or cannot be trusted, in order.
     * valid: top, bottom, left and right (half open) of the image without its data bar.
     * overlap: the same for the region in which a registered ground truth covers all of its input images.
     * derived_from, factor, degraded: the parent of a derived dataset, and how it was derived.
@@ -113,7 +115,7 @@ class VolumeFacts(Facts):
         return bool(self.slices_moved) or any(step.alignment for step in steps)
 
     def with_file_names(self, message: str) -> str:
-        """Add their files to the slices that a message mentions."""
+        """Add the file name after each slice that a message mentions."""
         return with_file_names(message, lambda z: "".join(self.slice_files[z : z + 1]))
 
     def placement_after(self, step: Step) -> Placement | None:
@@ -122,16 +124,16 @@ class VolumeFacts(Facts):
 
 
 class Coverage(Record):
-    """Scale of intervals with a fraction `alpha` of voxels outside; None if not attainable."""
+    """The `scale` of intervals that miss a fraction `alpha` of the voxels; None if none achieves that."""
 
     alpha: float
     scale: float | None = None
 
 
 class CalibrationFacts(Facts):
-    """Calibration of intervals; see `evaluation.calibration`.
+    """The calibration of uncertainty intervals; see `evaluation.calibration`.
 
-    If a second scan stood in for the truth, `noise` is its standard deviation in intensities.
+    If a second scan was used instead of ground truth, `noise` is its standard deviation in intensities.
     """
 
     written_as = "calibration"
@@ -161,10 +163,11 @@ class Reliability(Record):
 
 
 class EmptyFacts(Record):
-    """Empty regions, in which there is nothing to restore: see `restoration.corrections.empty`.
+    """The empty regions, in which there is nothing to restore; see `restoration.corrections.empty`.
 
-    `share` is the empty fraction of the generated voxels, `block` the binning of the layer ``empty``, and
-    `contrast` and `noisy` are the detection thresholds.
+    * share: the fraction of the generated voxels that are empty.
+    * block: the binning of the layer ``empty``.
+    * contrast, noisy: the thresholds of the detection.
     """
 
     share: float = Field(ge=0, le=1)
@@ -183,9 +186,11 @@ class RealSlices(Record):
 
 
 class Denoising(Record):
-    """The step before gaps were filled: so many `slices` were denoised, and `replaced` in the result.
+    """A summary of the denoising step before gaps were filled.
 
-    Of the latter, so many were replaced `in_part`.
+    * slices: the number of slices that were denoised.
+    * replaced: the number of slices whose denoised version appears in the result.
+    * in_part: how many of those were only partly replaced.
     """
 
     model: str
@@ -196,7 +201,7 @@ class Denoising(Record):
 
 
 class RestoredFacts(VolumeFacts):
-    """Facts of a restored volume or image, and of the other images in its store."""
+    """The metadata of a restored volume or image, and of the other images in its store."""
 
     stage: Literal["restored"] = "restored"
     version: str | None = None
@@ -216,10 +221,11 @@ class RestoredFacts(VolumeFacts):
 
 
 class PairField(Record):
-    """A field of a store of pairs; `excluded` gives the reason if it is not trained on.
+    """One field of view in a store of pairs.
 
-    `likeness` is the gain and offset that map the fixed image's intensities to the moving one's. `repeats` is
-    the group of an earlier pair that shows the same tissue.
+    * excluded: the reason why it is not trained on, if any.
+    * likeness: the gain and offset that map the fixed image's intensities to the moving one's.
+    * repeats: the group of an earlier pair that shows the same tissue.
     """
 
     group: str
@@ -233,9 +239,10 @@ class PairField(Record):
 
 
 class PairsFacts(Facts):
-    """Facts of a store of image pairs.
+    """The metadata of a store of image pairs.
 
-    `skipped` maps unused images to the reason; `scans` names the scans if both images of a pair are noisy.
+    * skipped: for each unused image, the reason.
+    * scans: the names of the scans, if both images of a pair are noisy.
     """
 
     written_as = "pairs"
@@ -276,11 +283,13 @@ class LateralPlanes(Record):
 
 
 class PatchFacts(Facts):
-    """Facts of a patch store; see `patches.cut`.
+    """The metadata of a patch store; see `patches.cut`.
 
-    `noisy` is the self-supervision scheme, if any; `measured` says whether validation patches have ground
-    truth; `pixels` is the range of pixel sizes in nanometers; `zoom` is the scale of the pairs, if above 2.
-    Earlier versions stored no `blocks`, but a grid of training patches.
+    * noisy: the self-supervision scheme, if any.
+    * measured: whether the validation patches have ground truth.
+    * pixels: the range of pixel sizes, in nanometers.
+    * zoom: the scale of the pairs, if above 2.
+    * blocks: whether the store holds blocks to crop from; earlier versions stored a grid of training patches.
     """
 
     written_as = "patches"
@@ -305,22 +314,22 @@ FactsType = TypeVar("FactsType", bound=Facts)
 
 
 def parse_facts(kind: type[FactsType], content: Any, path: Path) -> FactsType:
-    """Read the facts of a store from its attribute."""
+    """Parse the metadata of a store from its attribute, as a record of the class `kind`."""
     remedy = "it was edited, or made by another version; run the stage that created it again"
     if not isinstance(content, dict):
         raise StoreError(f"{path}: not a store made by emdiffuse; {remedy}", path)
     return parse_record(kind, content, path, StoreError, remedy)
 
 
-def require_made(facts: Facts, path: Path) -> Link:
-    """Return the provenance of a store."""
-    if facts.made is None:
+def require_made(metadata: Facts, path: Path) -> Link:
+    """Return the provenance of a store; raise `StoreError` if it is not recorded."""
+    if metadata.made is None:
         raise StoreError(
             f"{path}: its provenance is not recorded, as in stores of earlier versions; run the stage that "
             "created it again",
             path,
         )
-    return facts.made
+    return metadata.made
 
 
 EMPTY_LAYER = "empty"
