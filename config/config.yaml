@@ -12,7 +12,7 @@ datasets:
   # The rest is optional. The block was cut from this isotropic volume, against which its result is scored.
   block_truth: {source: samples/fib_other.tif, odd_slices: keep}
 
-  # This detector leaves streaky noise, which the shipped denoiser does not know. RAFT registers one pair of a fast and a
+  # This detector leaves streaky noise, which the pretrained denoiser does not know. RAFT registers one pair of a fast and a
   # slow scan to train on. Other fields of the islet get the same noise, or half the resolution, to test on.
   islet_pair:
     pairs: {folder: samples/islet/pairs}

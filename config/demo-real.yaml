@@ -1,6 +1,6 @@
 # All four tasks on real data (`make demo-real`, see resources/README.md). No model has seen the ground truth against which
 # it is evaluated.
-#   * A FIB-SEM volume of the Drosophila medulla is thinned to every 6th slice. The shipped model restores it, and so does a
+#   * A FIB-SEM volume of the Drosophila medulla is thinned to every 6th slice. The pretrained model restores it, and so does a
 #     copy that is fine-tuned on the thinned volume itself.
 #   * Slices of the same volume are denoised after adding noise, and super-resolved after halving their resolution.
 #   * A fast scan of mouse brain is denoised with diffusion samples, which give an uncertainty map and calibrated intervals,

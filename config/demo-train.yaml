@@ -75,7 +75,7 @@ models:
     patches: {size: 64, overlap: 0.5}
     training: {<<: *training, minutes: 1.25}
 
-  # the report compares each trained model with the shipped model of its task
+  # the report compares each trained model with the pretrained model of its task
   vemdiffuse: {task: vemdiffuse-i, weights: vemdiffuse}
   emdiffuse-n: {task: emdiffuse-n, weights: emdiffuse-n}
   emdiffuse-r: {task: emdiffuse-r, weights: emdiffuse-r}

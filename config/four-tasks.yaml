@@ -1,9 +1,9 @@
 # All four tasks, on the files that `emdiffuse samples` writes:
 #   snakemake --profile profiles/local --configfile config/four-tasks.yaml
-#   * Simulated tissue is cut into thick, noisy and imperfect slices. The shipped model makes it isotropic, and so does a
+#   * Simulated tissue is cut into thick, noisy and imperfect slices. The pretrained model makes it isotropic, and so does a
 #     copy that is fine-tuned on those slices alone. That only shows how: even ten times as many steps gain nothing here.
 #   * A real SEM image of a pancreatic islet is super-resolved after halving its resolution, and denoised after adding streaky
-#     noise, which the shipped denoiser does not know. It is fine-tuned on a pair that RAFT registers, and its uncertainty
+#     noise, which the pretrained denoiser does not know. It is fine-tuned on a pair that RAFT registers, and its uncertainty
 #     is calibrated to intervals.
 # No model has seen the ground truth against which it is evaluated. `emdiffuse schema` explains every key.
 # For your own data, start from config/volumes.yaml or config/pairs.yaml.
@@ -71,7 +71,7 @@ restorations:
   - {dataset: specimen_60nm, model: vemdiffuse-adapted, sampler: *map}
   # other fields, which have ground truth, calibrate the map to intervals
   - {dataset: islet_noisy, model: emdiffuse-n-islet, sampler: *map, calibration: {dataset: islet_held_noisy, block: 32}}
-  - {dataset: islet_noisy, model: emdiffuse-n}  # the report compares a trained model with the shipped one
+  - {dataset: islet_noisy, model: emdiffuse-n}  # the report compares a trained model with the pretrained one
   - {dataset: islet_coarse, model: emdiffuse-r, sampler: *map}
   - {dataset: islet_held_noisy, model: emdiffuse-n-islet, sampler: *map}
   - {dataset: islet_held_noisy, model: emdiffuse-n}

@@ -1,4 +1,4 @@
-# A template for restoring volumes with the shipped models. Copy it, insert your data, and run:
+# A template for restoring volumes with the pretrained models. Copy it, insert your data, and run:
 #   snakemake --profile profiles/local --configfile my.yaml      (or profiles/slurm)
 # Each volume gets the steps that `emdiffuse enhance` would choose: it is corrected, aligned and denoised as far as it needs,
 # and reconstructed to isotropic voxels. `emdiffuse schema` explains every key.

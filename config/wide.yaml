@@ -1,6 +1,6 @@
 # A native network for gaps with twice the channels of `vemdiffuse`, trained from scratch for four hours on a GPU.
 # Name your own volumes. More kinds of tissue matter more than the width: in the runs of benchmarks/training.md, on a CPU,
-# it gained about 0.05 dB, and this recipe was not run on a GPU. The report compares it with the shipped model.
+# it gained about 0.05 dB, and this recipe was not run on a GPU. The report compares it with the pretrained model.
 #   emdiffuse estimate config/wide.yaml
 #   snakemake --profile profiles/local --configfile config/wide.yaml
 datasets:
@@ -31,4 +31,4 @@ restorations:
   - {dataset: thinned, model: wide}
   - {dataset: thinned, model: shipped}
 
-title: A wider network beside the shipped one
+title: A wider network beside the pretrained one

@@ -30,7 +30,7 @@ def import_weights(
         typer.Argument(
             metavar="SOURCE",
             parser=model_ref,
-            help="A published checkpoint (.pth), a shipped model, or a model's folder.",
+            help="A published checkpoint (.pth), a pretrained model, or a model's folder.",
         ),
     ],
     task: Annotated[str, typer.Option(help="emdiffuse-n, emdiffuse-r, vemdiffuse-i or vemdiffuse-a.")],
@@ -59,7 +59,7 @@ def export(
         typer.Argument(
             metavar="SOURCE",
             parser=_source,
-            help="A shipped model, a model folder, or any file, folder or URL that `enhance` reads.",
+            help="A pretrained model, a model folder, or any file, folder or URL that `enhance` reads.",
         ),
     ],
     out: Annotated[

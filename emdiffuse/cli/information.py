@@ -31,14 +31,14 @@ models = typer.Typer(invoke_without_command=True)
 app.add_typer(
     models,
     name="models",
-    help="List the shipped models and what each is for, or verify them.",
+    help="List the pretrained models and what each is for, or verify them.",
     rich_help_panel=TOOLS,
 )
 
 
 @models.callback()
 def list_models(context: typer.Context) -> None:
-    """List the shipped models; their names can be used wherever a model folder is expected."""
+    """List the pretrained models; their names can be used wherever a model folder is expected."""
     from emdiffuse.models.description import WEIGHTS_FILE
     from emdiffuse.models.shipped import licences
 
@@ -58,10 +58,10 @@ def list_models(context: typer.Context) -> None:
 
 @models.command()
 def verify() -> None:
-    """Compare the files of the shipped models with their checksums."""
+    """Compare the files of the pretrained models with their checksums."""
     from emdiffuse.models.shipped import verify_shipped
 
-    print(f"{verify_shipped()} files of the shipped models are intact.")
+    print(f"{verify_shipped()} files of the pretrained models are intact.")
 
 
 @app.command(rich_help_panel=START)

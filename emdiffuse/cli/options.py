@@ -32,7 +32,7 @@ SAMPLER_KEYS = (
     Key("hide_annotations", help="Leave text, scale bars and padding as they are. On by default."),
     Key("empty", "plain|mark|restore", "`restore` treats empty regions, such as resin, like tissue."),
     Key("samples", "N", "Number of diffusion samples. With 2 or more, their spread is the uncertainty."),
-    Key("smooth_uncertainty", help="Smooth the spread of the samples. On for shipped models."),
+    Key("smooth_uncertainty", help="Smooth the spread of the samples. On for pretrained models."),
     Key("steps", "N", "Network evaluations per sample; by default the model's own number."),
     Key("texture", "0..1", "How much generated texture to keep: 0 gives the mean, 1 a diffusion sample."),
     Key(
@@ -94,7 +94,7 @@ Model = Annotated[
     ModelRef,
     _model_option(
         "--model",
-        "A shipped model (see `emdiffuse models`), or the folder of a trained one. Without it or "
+        "A pretrained model (see `emdiffuse models`), or the folder of a trained one. Without it or "
         "--instrument, images and stacks are denoised by emdiffuse-n.",
     ),
 ]
@@ -112,7 +112,7 @@ StartingModel = Annotated[
 ViewedModel = Annotated[
     ModelRef | None,
     _model_option(
-        "--model", "Also restore what is on screen, with a shipped model or the folder of a trained one."
+        "--model", "Also restore what is on screen, with a pretrained model or the folder of a trained one."
     ),
 ]
 Factor = Annotated[

@@ -78,13 +78,16 @@ def init(
         str | None,
         source_option(
             "MODEL",
-            "A model to use, to score on pairs, or with --train to fine-tune: its folder, or a shipped one.",
+            "A model to use, to score on pairs, or with --train to fine-tune: "
+            "its folder, or a pretrained one.",
         ),
     ] = None,
     denoiser: Annotated[str | None, source_option("MODEL", "The model of the denoising step.")] = None,
     train: Annotated[
         bool,
-        typer.Option("--train", help="Train a model on the data, even if a shipped one could restore them."),
+        typer.Option(
+            "--train", help="Train a model on the data, even if a pretrained one could restore them."
+        ),
     ] = False,
     task: Annotated[
         Literal["emdiffuse-n", "emdiffuse-r", "vemdiffuse-i", "vemdiffuse-a"] | None,
@@ -167,7 +170,7 @@ def doctor(
     ] = Path(),
     device: Device = "auto",
 ) -> None:
-    """Report what this machine can do and what to change, and try the shipped models on its device."""
+    """Report what this machine can do and what to change, and try the pretrained models on its device."""
     from emdiffuse.doctor.checks import examine, text, try_models
 
     checks = list(examine(folder))

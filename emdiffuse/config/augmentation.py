@@ -78,7 +78,7 @@ class Augmentation(Section):
     denoiser: str | None = added_field(
         None,
         pattern=r"^emdiffuse-n@\d+$",
-        description="Train a native model for gaps behind this version of the shipped denoiser, such as "
+        description="Train a native model for gaps behind this version of the pretrained denoiser, such as "
         "emdiffuse-n@9. Some gaps are denoised first. The network also sees what was removed, and learns "
         "how much of it is tissue.",
     )

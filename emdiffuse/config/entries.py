@@ -35,7 +35,7 @@ class Entries(Section):
         'restoration with the dataset "*" stands for one per row.',
     )
     models: dict[Name, Model] = Field(
-        description="The models, by name. Shipped ones need not be listed; the `weights` of an entry "
+        description="The models, by name. Pretrained ones need not be listed; the `weights` of an entry "
         "named `vemdiffuse` or `emdiffuse-n` are used wherever the workflow chooses that model.",
     )
     restorations: tuple[Restoration, ...] = Field(

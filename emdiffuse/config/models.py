@@ -61,13 +61,13 @@ class Patches(Section):
     )
     restored_planes: bool = added_field(
         False,
-        description="For vemdiffuse-a: cut the lateral planes from blocks that the shipped model has "
+        description="For vemdiffuse-a: cut the lateral planes from blocks that the pretrained model has "
         "restored, instead of interpolating them, and learn only what the slices measured.",
     )
     restorer: str | None = added_field(
         None,
         pattern=r"^vemdiffuse@\d+$",
-        description="For `restored_planes`: the version of the shipped model that restores the blocks, of "
+        description="For `restored_planes`: the version of the pretrained model that restores the blocks, of "
         "which there is then one for every 750 patches of `limit`. By default, version 4 restores eight.",
     )
     measured_planes: bool | None = added_field(
@@ -123,7 +123,7 @@ class Examples(Section):
     teacher: str | None = added_field(
         None,
         pattern=r"^emdiffuse-[nr]@\d+$",
-        description="A version of the shipped model, such as emdiffuse-n@8. The mean is held close to its "
+        description="A version of the pretrained model, such as emdiffuse-n@8. The mean is held close to its "
         "result on all but the `heavy` examples, so that it does not forget what that version knows.",
     )
 
@@ -270,7 +270,7 @@ class Training(Section):
     )
     init_from: PathText | None = Field(
         None,
-        description="The model to fine-tune: another model of the configuration, a shipped model, or a "
+        description="The model to fine-tune: another model of the configuration, a pretrained model, or a "
         "model folder. Its network must be the same, except that a native one may have fewer `blocks`. It "
         "is kept unless the trained model restores held-out data clearly better or, with "
         "`examples.simulated`, no worse.",
@@ -318,9 +318,9 @@ class Model(Section):
     )
     weights: PathText | None = Field(
         None,
-        description="Use existing weights instead of training: a shipped model (emdiffuse-n, emdiffuse-r, "
+        description="Use existing weights instead of training: a pretrained model (emdiffuse-n, emdiffuse-r, "
         "vemdiffuse), a model folder, or a published checkpoint (.pth). A project keeps the version of a "
-        "shipped model that it first used, until you name another, such as emdiffuse-n@2.",
+        "pretrained model that it first used, until you name another, such as emdiffuse-n@2.",
     )
     recipe: Literal["published"] | None = added_field(
         None,

@@ -136,8 +136,8 @@ def _resolve_model(model: Model, key: str, folders: Folders, config: Entries) ->
         path = existing_path(source_text(weights), folders, lambda text: model_folder(text).exists())
         if path is None:
             raise ConfigError(
-                f"{key}.weights: there is no '{weights}'{searched(weights, folders)}; give a shipped model "
-                f"({shipped}), the folder of a model, or a published checkpoint (.pth)"
+                f"{key}.weights: there is no '{weights}'{searched(weights, folders)}; give a pretrained "
+                f"model ({shipped}), the folder of a model, or a published checkpoint (.pth)"
             )
         folder = model_folder(path)
         for name in ("model.json", "model.safetensors"):
@@ -158,7 +158,7 @@ def _resolve_model(model: Model, key: str, folders: Folders, config: Entries) ->
     if path is None:
         raise ConfigError(
             f"{key}.training.init_from: '{init_from}' is neither a model of this configuration, nor a "
-            f"shipped one ({shipped}), nor the folder of one{searched(init_from, folders)}; check the name"
+            f"pretrained one ({shipped}), nor the folder of one{searched(init_from, folders)}; check the name"
         )
     training = model.training.but(init_from=path)
     return model.but(training=training)

@@ -113,7 +113,7 @@ class Sampler(Section):
     smooth_uncertainty: bool | None = added_field(
         None,
         description="Write the spread of two or more samples as a smooth map, instead of each voxel's own, "
-        "which is noisy with few samples. The default of the command line and Python for shipped models.",
+        "which is noisy with few samples. The default of the command line and Python for pretrained models.",
     )
     consistent: bool | None = Field(
         None,
@@ -211,7 +211,7 @@ class Restoration(Section):
 
     dataset: Name = Field(description="The dataset to restore.")
     model: Name = Field(
-        description="The model that restores it: an entry of `models`, or a shipped model such as "
+        description="The model that restores it: an entry of `models`, or a pretrained model such as "
         "`vemdiffuse@5`. Without it, the data decide, as in `emdiffuse enhance`.",
     )
     decide: bool | None = added_field(

@@ -233,7 +233,8 @@ def _lateral_planes(volumes: list[RestoredSource]) -> LateralPlanes:
     planes = LateralPlanes(spacing=round(max(volume.stretch for volume in volumes)), roughness=roughness)
     if planes.objection:
         logger.warning(
-            "%s: %s, so its lateral planes cannot improve a model; use the shipped one, or align the slices",
+            "%s: %s, so its lateral planes cannot improve a model; "
+            "use the pretrained one, or align the slices",
             path,
             planes.objection,
         )

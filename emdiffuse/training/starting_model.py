@@ -20,7 +20,7 @@ def network_like(start: str) -> dict[str, Any]:
     if isinstance(spec, FirstNativeSpec):
         raise ConfigError(
             f"--model {start}: models of this early version restore, but train no further; start from a "
-            "shipped model, or train a new one"
+            "pretrained model, or train a new one"
         )
     if not isinstance(spec, NativeSpec | UnetSpec | Unet3dSpec):
         raise ConfigError(

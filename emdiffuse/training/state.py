@@ -309,7 +309,7 @@ def _mean_like(settings: Network, start: NativeSpec | None) -> MeanSpec:
     if start is not None:
         raise ConfigError(
             "network.reverse_process: the starting model has no mean network to fine-tune; remove this key, "
-            "or start from a shipped model"
+            "or start from a pretrained model"
         )
     blocks = max(blocks_per_level(settings.blocks, 1))
     return MeanSpec(channels=settings.channels, blocks=blocks, **_multipliers(settings))

@@ -48,7 +48,7 @@ rule train:
 rule import_weights:
     """Bring a model that is not trained here into the project.
 
-    A shipped model or the folder of a model is copied. A published checkpoint is converted to safetensors.
+    A pretrained model or the folder of a model is copied. A published checkpoint is converted to safetensors.
 
     Output: experiments/{model}/best/model.safetensors, with model.json.
     """

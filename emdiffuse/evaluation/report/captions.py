@@ -15,8 +15,8 @@ from emdiffuse.runtime.wording import first_few
 
 SIMULATED = "Gains on the simulated specimen can be several times those on real tissue."
 ISLET = (
-    "The shipped models were trained on parts of the islet image, although not on its fields for testing and "
-    "calibration, so they may do less well on your images."
+    "The pretrained models were trained on parts of the islet image, although not on its fields for testing "
+    "and calibration, so they may do less well on your images."
 )
 
 

@@ -18,7 +18,7 @@ BOTH = {"specimen", "degradation"}
 @pytest.fixture
 def flat_specimen(monkeypatch):
     """Skip the simulation, where only the files matter."""
-    monkeypatch.setattr(sampling, "_block", lambda seed: np.full((61, 8, 8), 100, np.uint8))
+    monkeypatch.setattr(sampling, "_block", lambda seed, depth: np.full((depth, 8, 8), 100, np.uint8))
     monkeypatch.setattr(sampling, "_section", lambda shape, seed: np.full((8, 8), 100, np.uint8))
 
 
