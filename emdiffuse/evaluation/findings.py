@@ -1,6 +1,6 @@
 """Collect the findings about a project's stacks from their conversion and their alignment.
 
-Only metadata are read, which outlast the stores.
+Only metadata are read, which are kept even after the stores are deleted.
 """
 
 from __future__ import annotations
@@ -23,11 +23,11 @@ from emdiffuse.stores.findings import TURNS, Finding, Region, findings_for, slic
 from emdiffuse.stores.provenance import read_record
 
 LISTED = 12
-"""Most findings that the terminal lists."""
+"""Maximum number of findings that are listed in the terminal."""
 
 
 def stored_facts(results: Path, store: Path) -> VolumeFacts | None:
-    """Return the facts of a converted or registered volume, even a deleted one; None if there are none."""
+    """Return the metadata of a converted or registered volume, even a deleted one, or None."""
     for folder in (store, layout.kept_metadata(results, store)):
         with suppress(EmdiffuseError):
             return parse_facts(VolumeFacts, read_record(folder), folder)
@@ -35,51 +35,59 @@ def stored_facts(results: Path, store: Path) -> VolumeFacts | None:
 
 
 def acquisition_facts(results: Path, dataset: str) -> VolumeFacts | None:
-    """Return the facts that the conversion of a dataset has recorded."""
+    """Return the metadata that the conversion of a dataset has recorded."""
     acquired = stored_facts(results, layout.acquired(results, dataset))
     return acquired or stored_facts(results, layout.registered(results, dataset))
 
 
 def findings_of(results: Path, dataset: str, further: Sequence[Finding] = ()) -> list[Finding]:
-    """Return all findings about a dataset and some `further` ones, in the order of their slices."""
-    facts = acquisition_facts(results, dataset)
-    if facts is None:
+    """Return all findings about a dataset, including the `further` ones given, sorted by slice."""
+    metadata = acquisition_facts(results, dataset)
+    if metadata is None:
         return []
+
+    # Start with the findings of the conversion, and add missing slices that they do not explain.
     registered = stored_facts(results, layout.registered(results, dataset))
-    if registered and registered.made and facts.made in registered.made.inputs:
-        facts = facts.but(findings=registered.findings)  # with those of the record of the aligned slices
-    findings = [*(facts.findings or _recorded_corrections(facts)), *further]
+    if registered and registered.made and metadata.made in registered.made.inputs:
+        metadata = metadata.but(
+            findings=registered.findings
+        )  # these include the findings in the aligned slices
+    findings = [*(metadata.findings or _recorded_corrections(metadata)), *further]
     explained = slices_of(finding for finding in findings if finding.action == "left out")
-    findings += findings_for("missing", set(facts.missing) - explained, "left out")
+    findings += findings_for("missing", set(metadata.missing) - explained, "left out")
+
+    # Add the findings of the alignment.
     quality = read_json(layout.alignment_quality(results, dataset)) or {}
     if quality.get("conclusive") or quality.get("unrelated"):
-        findings = _after_alignment(findings, quality)
+        findings = _update_after_alignment(findings, quality)
     for kind in TURNS:
         findings += findings_for(kind, quality.get(kind, ()), "turned back")
     findings.sort(key=lambda finding: finding.first)
-    return [finding.named(partial(file_name, facts)) for finding in findings]
+    return [finding.named(partial(file_name, metadata)) for finding in findings]
 
 
-def file_name(facts: VolumeFacts, z: int) -> str:
+def file_name(metadata: VolumeFacts, z: int) -> str:
     """Return the name of the file that holds a slice, if it is known."""
-    if z < len(facts.slice_files):
-        return facts.slice_files[z]
-    return Path(facts.sources[0].path).name if len(facts.sources) == 1 else ""
+    if z < len(metadata.slice_files):
+        return metadata.slice_files[z]
+    return Path(metadata.sources[0].path).name if len(metadata.sources) == 1 else ""
 
 
-def _recorded_corrections(facts: VolumeFacts) -> list[Finding]:
-    """Return what the provenance tells of a store from before findings were kept."""
-    corrections: Any = facts.made.settings.get("corrections", {}) if facts.made else {}
+def _recorded_corrections(metadata: VolumeFacts) -> list[Finding]:
+    """Return the corrections in the provenance of a store that is too old to have recorded findings."""
+    corrections: Any = metadata.made.settings.get("corrections", {}) if metadata.made else {}
     inverted = findings_for("inverted", corrections.get("inverted", ()), "inverted back")
     return inverted + findings_for("damaged", corrections.get("repaired", ()), "filled in")
 
 
-def _after_alignment(findings: list[Finding], quality: Mapping[str, Any]) -> list[Finding]:
+def _update_after_alignment(findings: list[Finding], quality: Mapping[str, Any]) -> list[Finding]:
     """Drop the findings that the alignment settled, and add its failures unless a defect explains them."""
     unrelated = set(quality.get("unrelated", ()))
     matched = {pair["slice"] for pair in quality.get("pairs", ())} - unrelated
-    findings = [each for each in findings if each.kind != "unmatched" or not matched >= set(each.slices)]
-    defective = slices_of(each for each in findings if each.is_open and not each.is_lasting)
+    findings = [
+        finding for finding in findings if finding.kind != "unmatched" or not matched >= set(finding.slices)
+    ]
+    defective = slices_of(finding for finding in findings if finding.is_open and not finding.is_lasting)
     findings += findings_for("unrelated", (z for z in unrelated if not {z, z + 1} & defective))
     for finding in findings_for("displaced", quality.get("exceeding", ()) if quality["conclusive"] else ()):
         if finding.is_lasting or defective.isdisjoint(finding.slices):
@@ -91,7 +99,7 @@ def _worst_region(finding: Finding, quality: Mapping[str, Any]) -> Region | None
     """Return the region that is displaced most, unless all are displaced."""
     if "regions" not in quality:  # of an earlier version
         return None
-    offsets = np.max(quality["regions"]["offsets"][finding.first : finding.last + 1], 0)
+    offsets = np.max(quality["regions"]["offsets"][finding.first : finding.last + 1], axis=0)
     if offsets.min() > quality["limits"]["jitter"]:
         return None
     row, column = np.unravel_index(offsets.argmax(), offsets.shape)
@@ -142,7 +150,7 @@ def finding_lines(by_dataset: Mapping[str, Sequence[Finding]]) -> list[str]:
     for name in names[:LISTED]:
         for finding in foremost(by_dataset[name], max(LISTED // len(names), 1)):
             lines.append(f"  {name}: {finding.describe(by_dataset[name])}")
-    everything = [finding for findings in by_dataset.values() for finding in findings]
-    if others := len(everything) - len(lines):
-        lines.append(f"  and {others} more, which the report lists")
-    return [f"{tally(everything)} (slices are counted from 0):", *lines]
+    all_findings = [finding for findings in by_dataset.values() for finding in findings]
+    if unlisted_count := len(all_findings) - len(lines):
+        lines.append(f"  and {unlisted_count} more, which the report lists")
+    return [f"{tally(all_findings)} (slices are counted from 0):", *lines]

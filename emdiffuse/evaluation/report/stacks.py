@@ -30,30 +30,35 @@ from emdiffuse.stores.facts import VolumeFacts
 from emdiffuse.stores.findings import Finding, slices_of
 from emdiffuse.stores.volume import open_volume
 
-SHOWN = 24
-"""Most stacks with a section of their own; those with open findings take precedence."""
-BUDGET, MOST_PER_STACK = 3_000_000, 1_200_000
-"""Bytes of the pictures of all stacks, and of one."""
-TEXT = 80_000
-"""Most characters of the curves and the text of one stack."""
-CURVES = {
+MAX_SHOWN_STACKS = 24
+"""Maximum number of stacks with a section of their own; those with open findings take precedence."""
+TOTAL_PICTURE_BYTES = 3_000_000
+"""Maximum size of the pictures of all stacks, in bytes."""
+MAX_STACK_BYTES = 1_200_000
+"""Maximum size of the pictures of one stack, in bytes."""
+MAX_STACK_CHARACTERS = 80_000
+"""Maximum number of characters of the curves and the text of one stack."""
+CHART_COLUMNS = {
     "Brightness": ("brightness",),
     "Noise": ("noise",),
     "Sharpness": ("sharpness",),
     "Movement": ("move", "shift"),
 }
 """The columns of the table of slices that each chart shows."""
-ASPECTS = (0.8, 8)
+ASPECT_RATIO_LIMITS = (0.8, 8)
 """Ratios of width to height between which a side view has its true proportions and its curves are legible."""
-Findings = dict[str, list[Finding]]
+FindingsByDataset = dict[str, list[Finding]]
 
 
-def reserved_characters(stacks: int) -> int:
-    """Return the most characters that the sections of so many stacks take, with their pictures in Base64."""
-    return min(stacks * MOST_PER_STACK, BUDGET) * 4 // 3 + min(stacks, SHOWN) * TEXT
+def reserved_characters(stack_count: int) -> int:
+    """Return an upper limit on the characters of the sections of some stacks, with pictures in Base64."""
+    return (
+        min(stack_count * MAX_STACK_BYTES, TOTAL_PICTURE_BYTES) * 4 // 3
+        + min(stack_count, MAX_SHOWN_STACKS) * MAX_STACK_CHARACTERS
+    )
 
 
-def all_findings(config: Config, results: Path) -> Findings:
+def all_findings(config: Config, results: Path) -> FindingsByDataset:
     """Return the findings of each stack, beginning with the stacks that have open ones."""
     by_dataset = {}
     for name in stacks_of(config):
@@ -61,10 +66,13 @@ def all_findings(config: Config, results: Path) -> Findings:
         if portrait := portrait_of(results, name):
             header = portrait.header
             changes = [
-                with_rest(each, header.shape[0], config.datasets[name].crop) for each in header.changes
+                with_rest(change, header.shape[0], config.datasets[name].crop) for change in header.changes
             ]
         by_dataset[name] = findings_of(results, name, changes)
-    ranks = {name: (not any(f.is_open for f in found), not found) for name, found in by_dataset.items()}
+    ranks = {
+        name: (not any(finding.is_open for finding in findings), not findings)
+        for name, findings in by_dataset.items()
+    }
     return {name: by_dataset[name] for name in sorted(ranks, key=ranks.__getitem__)}
 
 
@@ -82,56 +90,59 @@ def stack_sections(
             config, results, max(restorations, key=lambda row: isinstance(row.procedure.grid, SliceGrid))
         )
         stack.write_table()
-        if len(sections) < SHOWN:
-            sections.append(stack.section(min(BUDGET // min(len(names), SHOWN), MOST_PER_STACK)))
+        if len(sections) < MAX_SHOWN_STACKS:
+            sections.append(
+                stack.section(min(TOTAL_PICTURE_BYTES // min(len(names), MAX_SHOWN_STACKS), MAX_STACK_BYTES))
+            )
     return sections
 
 
 class Stack:
-    """A stack with one of its restorations."""
+    """The report's section on a stack, which is shown with one of its restorations."""
 
     def __init__(self, config: Config, results: Path, row: Row) -> None:
         name = row.name
         self.row = row
-        self.findings = findings = row.findings
+        self.findings = row.findings
         self.is_derived = config.datasets[name].derived
         self.grid = row.procedure.grid
         self.result = open_volume(layout.restored(results, name, row.item.label))
         self.table = layout.slice_table(results, name)
-        self.facts = acquisition_facts(results, name) or VolumeFacts()
+        self.metadata = acquisition_facts(results, name) or VolumeFacts()
         self.quality = read_json(layout.alignment_quality(results, name)) or {}
         self.portrait = portrait_of(results, name)
         self.columns = {}
         if self.portrait:
             self.columns = measured_columns(self.portrait.curves, self.quality, self.result.placement)
-            self.columns["damage"] = damaged_fractions(findings, self.portrait.header.shape)
+            self.columns["damage"] = damaged_fractions(self.findings, self.portrait.header.shape)
 
     def write_table(self) -> None:
         """Write the table of slices, unless the results are read-only or a user's file has its name."""
-        text = slice_table(self.facts, self.columns, self.findings, slice_centres(self.grid))
+        text = slice_table(self.metadata, self.columns, self.findings, slice_centres(self.grid))
         with suppress(*NOT_WRITABLE):
             require_free(self.table)
             write_atomically(self.table, text)
 
     def section(self, budget: int) -> dict[str, Any]:
         """Return the values for the template, with pictures of at most `budget` bytes."""
-        facts = self.facts
+        metadata = self.metadata
         section: dict[str, Any] = {
             "row": self.row,
             "slices": self.grid.slices,
-            "is_corrected": facts.corrected or facts.destriped or facts.evened,
-            "has_missing": bool(facts.missing),
-            "is_older": facts.findings is None and not self.is_derived,
+            "is_corrected": metadata.corrected or metadata.destriped or metadata.evened,
+            "has_missing": bool(metadata.missing),
+            "is_older": metadata.findings is None and not self.is_derived,
             "alignment": self.quality.get("conclusion", "").replace("`", ""),
             "table": layout.slice_table(layout.RESULTS, self.row.name).as_posix(),
         }
         if portrait := self.portrait:
             views = encode_within(self._side_views(portrait), budget // 3)
-            budget -= sum(map(picture_bytes, views))
+            budget -= sum(picture_bytes(view) for view in views)
             true_aspect = self._true_aspect(portrait.header)
-            aspect = np.clip(true_aspect, *ASPECTS)
+            aspect = np.clip(true_aspect, *ASPECT_RATIO_LIMITS)
             curves = {
-                title: depth_profile([self.columns[key] for key in keys]) for title, keys in CURVES.items()
+                title: depth_profile([self.columns[key] for key in keys])
+                for title, keys in CHART_COLUMNS.items()
             }
             section |= {
                 "header": portrait.header,
@@ -142,7 +153,7 @@ class Stack:
                 "bands": depth_bands(slices_of(self.findings), self.grid.slices),
                 "curves": curves,
             }
-        cards = self._cards(budget)
+        cards = self._finding_cards(budget)
         return section | {"findings": cards, "unlisted": len(self.findings) - len(cards)}
 
     def _true_aspect(self, header: PortraitHeader) -> float:
@@ -161,8 +172,8 @@ class Stack:
         acquired = fitted(np.nan_to_num(portrait.side, nan=black))
         return [to_gray(plane, black, white) for plane in (acquired, restored)]
 
-    def _cards(self, budget: int) -> list[dict[str, Any]]:
-        """Return the text, the place on the z axis and the pictures of the foremost findings."""
+    def _finding_cards(self, budget: int) -> list[dict[str, Any]]:
+        """Return the text, the position along z and the pictures of the most important findings."""
         shown = foremost(self.findings)
         pictures = self.portrait.pictures if self.portrait else {}
         return [
