@@ -300,7 +300,13 @@ def decide(
     """Choose the steps and models for a volume, from its instrument and voxel size."""
     from emdiffuse.decision.in_project import ProjectRequest, decide_restoration
 
-    decide_restoration(dataset, parse(ProjectRequest, settings, "restoration"), run, out)
+    request = parse(ProjectRequest, settings, "restoration")
+    if request.fallbacks:
+        from emdiffuse.enhance.choosing import judge  # loads PyTorch
+
+        decide_restoration(dataset, request, run, out, judge)
+    else:
+        decide_restoration(dataset, request, run, out)
 
 
 @app.command(rich_help_panel=STAGES)

@@ -220,6 +220,12 @@ class Restoration(Section):
         "and the data. With false, only the steps that are written here run. The default is true for a "
         "model that is not an entry of `models`, and otherwise the configuration's own `decide`.",
     )
+    only_if_better: bool = added_field(
+        False,
+        description="Test each model that the project trains on this dataset, with the steps that will run, "
+        "and use it only if it beats the model that it started from, or else the shipped one. The report "
+        "says which was used, and why. This needs `decide`, and does not apply with a `calibration`.",
+    )
     name: Name | None = added_field(
         None,
         description="The name of the result's folder, by default that of the model, or `restorer`. "

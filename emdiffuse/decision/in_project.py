@@ -11,14 +11,15 @@ from pydantic import Field
 from emdiffuse.config import Dataset, Sampler, layout
 from emdiffuse.config.instruments import IF_NEEDED, Instrument
 from emdiffuse.config.names import Name
-from emdiffuse.config.settings import Section
+from emdiffuse.config.settings import Section, added_field
 from emdiffuse.config.shipped import ModelRef, model_in, model_ref, newest
 from emdiffuse.decision.decision import DENOISER, FILLER, DefaultModels, decide
-from emdiffuse.decision.record import SavedDecision
+from emdiffuse.decision.record import ModelChoice, SavedDecision, Verdict
 from emdiffuse.decision.request import Request
 from emdiffuse.decision.steps import Decision, Enlarge
-from emdiffuse.models.description import model_link
+from emdiffuse.models.description import model_link, read_description
 from emdiffuse.models.importing import shipped_version
+from emdiffuse.readers.tissue import masked
 from emdiffuse.runtime.files.atomic import write_json
 from emdiffuse.runtime.files.outputs import require_free
 from emdiffuse.runtime.mentions import announce
@@ -27,6 +28,9 @@ from emdiffuse.stores.provenance import Link, made_by
 from emdiffuse.stores.survey import Survey
 from emdiffuse.stores.volume import Volume, open_volume
 
+Judge = Callable[[Volume, ModelRef, Decision[Request], Decision[Request]], Verdict]
+"""Tests a trained model on a volume, given the steps with it and the steps without it."""
+
 
 class ProjectRequest(Section):
     """What a configuration asks for one restoration. Models are given by the names of their entries.
@@ -34,6 +38,7 @@ class ProjectRequest(Section):
     * dataset, model, denoiser, sampler: as the user wrote them.
     * default_denoiser, default_filler: the models that the decision may add; None if it cannot need them.
     * pinned: the entries whose `weights` are a numbered version of a shipped model.
+    * fallbacks: for each trained model that is used only if it is better, the entry that it must beat.
     """
 
     dataset: Dataset
@@ -43,12 +48,19 @@ class ProjectRequest(Section):
     default_denoiser: Name | None = None
     default_filler: Name | None = None
     pinned: tuple[Name, ...] = ()
+    fallbacks: tuple[tuple[Name, Name], ...] = added_field(())
 
     @property
     def models(self) -> list[str]:
         """The entries of all models that the decision may use."""
-        names = (self.model, self.denoiser, self.default_denoiser, self.default_filler)
+        names = [self.model, self.denoiser, self.default_denoiser, self.default_filler]
+        names += [fallback for _, fallback in self.fallbacks]
         return list(dict.fromkeys(name for name in names if name))
+
+    def falling_back(self, trained: str, fallback: str, denoises: bool) -> ProjectRequest:
+        """Return the request without a trained model; named as `denoiser`, its fallback keeps all steps."""
+        request = self.but(model=fallback) if self.model == trained else self
+        return request.but(denoiser=fallback) if denoises else request
 
     def as_request(self, model_of: Callable[[str], ModelRef]) -> Request:
         """Return the request of `enhance` with the same options; `model_of` finds a model."""
@@ -92,23 +104,47 @@ def decision_link(name: str, request: ProjectRequest, source: Link, models: list
     return made_by("decide", name, settings, source, *networks)
 
 
-def decide_restoration(source: Path, request: ProjectRequest, run: Path, out: Path) -> None:
-    """Decide how a registered volume is restored by the models of a `run`, and write ``steps.json``."""
+def decide_restoration(
+    source: Path, request: ProjectRequest, run: Path, out: Path, judge: Judge | None = None
+) -> None:
+    """Decide how a registered volume is restored by the models of a `run`, and write ``steps.json``.
+
+    A request with `fallbacks` needs a `judge`.
+    """
     require_free(out, [source])
     volume = open_volume(source)
     name = volume.facts.dataset or source.name
     folders = {entry: layout.model(run, entry) for entry in request.models}
+    made = decision_link(name, request, volume.made, list(map(model_link, folders.values())))
     known_as = {entry: _known_as(folder, entry in request.pinned) for entry, folder in folders.items()}
     defaults = DefaultModels(
         denoiser=known_as.get(request.default_denoiser or "", DENOISER),
         filler=known_as.get(request.default_filler or "", FILLER),
     )
 
-    decision = decide(request.as_request(known_as.__getitem__), _survey_of(volume, request), defaults)
-    announce("%s: the steps are\n  %s", name, "\n  ".join(decision.lines))
+    def decision_for(request: ProjectRequest) -> Decision[Request]:
+        return decide(request.as_request(known_as.__getitem__), _survey_of(volume, request), defaults)
 
+    choices = []
+    for trained, fallback in request.fallbacks:
+        candidate = known_as[trained]
+        if candidate not in decision_for(request).models:
+            continue
+        assert judge is not None
+        denoises = read_description(candidate).task == "emdiffuse-n"
+        default = request.falling_back(trained, fallback, denoises)
+        tissue = masked(volume, request.dataset.tissue_mask)
+        use_trained, reason = judge(tissue, candidate, decision_for(request), decision_for(default))
+        choices.append(
+            ModelChoice(trained=trained, fallback=fallback, use_trained=use_trained, reason=reason)
+        )
+        announce("%s: %s", name, choices[-1])
+        if not use_trained:
+            request = default
+
+    decision = decision_for(request)
+    announce("%s: the steps are\n  %s", name, "\n  ".join(decision.lines))
     model, denoiser = request.entries_of(decision)
-    made = decision_link(name, request, volume.made, list(map(model_link, folders.values())))
     saved = SavedDecision(
         steps=decision.lines,
         model=model,
@@ -116,6 +152,7 @@ def decide_restoration(source: Path, request: ProjectRequest, run: Path, out: Pa
         denoising=decision.denoising,
         sampler=decision.sampler,
         made=made,
+        choices=tuple(choices),
     )
     write_json(out, saved.as_json())
 

@@ -7,10 +7,10 @@ from __future__ import annotations
 
 from contextlib import suppress
 from pathlib import Path
-from typing import TypeVar
+from typing import NamedTuple, TypeVar
 
 from emdiffuse.config import Config, Restoration, Sampler, layout
-from emdiffuse.config.settings import Record, parse_record
+from emdiffuse.config.settings import Record, added_field, parse_record
 from emdiffuse.decision.steps import DenoisingStep
 from emdiffuse.runtime.errors import StoreError
 from emdiffuse.runtime.files.disks import read_regular_file
@@ -20,10 +20,31 @@ AnyConfig = TypeVar("AnyConfig", bound=Config)
 REMEDY = "run the stage `decide`"
 
 
+class Verdict(NamedTuple):
+    """Whether to use a trained model on a dataset, and the `reason` as a clause."""
+
+    use_trained: bool
+    reason: str
+
+
+class ModelChoice(Record):
+    """The choice between two entries of `models`: a `trained` one and its `fallback`."""
+
+    trained: str
+    fallback: str
+    use_trained: bool
+    reason: str
+
+    def __str__(self) -> str:
+        if self.use_trained:
+            return f"The trained model '{self.trained}' is used, and not {self.fallback}: {self.reason}"
+        return f"{self.fallback} is used, and not the trained model '{self.trained}': {self.reason}"
+
+
 class SavedDecision(Record):
     """The file ``steps.json``: the `steps` in words, and what the planner needs to execute them.
 
-    `model` and `denoiser` are entries of `models`.
+    `model` and `denoiser` are entries of `models`. `choices` say how `only_if_better` turned out.
     """
 
     written_as = "decision"
@@ -33,6 +54,7 @@ class SavedDecision(Record):
     denoising: DenoisingStep
     sampler: Sampler
     made: Link
+    choices: tuple[ModelChoice, ...] = added_field(())
 
     def applied_to(self, item: Restoration) -> Restoration:
         """Return a restoration with the decided models and settings."""
@@ -46,6 +68,12 @@ def read_decision(path: Path) -> SavedDecision:
     except OSError as error:
         raise StoreError(f"{path}: cannot be read ({error.strerror}); {REMEDY}", path) from None
     return parse_record(SavedDecision, content, path, StoreError, REMEDY)
+
+
+def choices_of(item: Restoration, results: Path) -> tuple[ModelChoice, ...]:
+    """Return the choices that were made between the trained models of a restoration and their fallbacks."""
+    path = layout.decision(results, item.dataset, item.label)
+    return read_decision(path).choices if item.only_if_better and item.decide and path.exists() else ()
 
 
 def with_decisions(config: AnyConfig, results: Path) -> AnyConfig:

@@ -6,7 +6,7 @@ Conventions
   `adapt_settings`. The recipe is stored when the work begins, and an interrupted call resumes with it.
 * Only as many pairs are taken as the time can use, and none that their owner keeps for testing.
 * The starting model is kept unless the trained one is clearly better on held-out data (`training.result`).
-  A denoiser must not lose on stacks either (`adapt_stacks`).
+  It must not lose on the data that it is to restore either (`adapt_choice`), nor on stacks (`adapt_stacks`).
 * The stages work in ``.NAME.adapting`` beside the model; see `runtime.files.work_folders`.
 * The model folder is moved into place by renaming: whenever the work is killed, `out` is the earlier model,
   missing, or the new one. An earlier model of other data is kept beside it.
@@ -40,11 +40,14 @@ from emdiffuse.config.reading import PAIR_KEYS, Reading
 from emdiffuse.config.settings import parse, parse_record
 from emdiffuse.config.shipped import model_ref, shipped_model_for
 from emdiffuse.decision.request import plain_name
+from emdiffuse.enhance.adapt_choice import Target, choose_on
 from emdiffuse.enhance.adapt_settings import proposed_model, usable_pairs
 from emdiffuse.enhance.adapt_stacks import held_out_pages, prepare_for_stacks
+from emdiffuse.enhance.check import volume_to_test
 from emdiffuse.enhance.distillation import FEWEST_SLICES, keep_better, write_pairs
 from emdiffuse.enhance.hints import log_hint
 from emdiffuse.enhance.inputs import OpenedInput
+from emdiffuse.enhance.lazy import Restored
 from emdiffuse.enhance.resuming import OTHER_MODEL, ResolvedSettings, model_with_hash
 from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.models.backups import FILES as MODEL_FILES
@@ -80,6 +83,8 @@ STATE = "adapting.json"
 """File that marks an interrupted adaptation, and records its settings and starting model."""
 NESTED = 135
 """Characters that the training adds to the path of the work folder, at most."""
+MOST_TARGETS = 3
+"""Number of datasets on which the trained model is tested; each takes up to a minute."""
 SECTIONS = ("patches", "augmentation", "network", "training")
 """The sections of a model that make up its recipe."""
 
@@ -289,6 +294,7 @@ def _train_without_pairs(
         for derived, clean, out in zip(proposal.derived, volumes, pairs, strict=True):
             degrade(clean, parse(Degrade, derived.keys["degrade"]), out, derived.name, images=False)
         _train(job, pairs)
+        choose_on(_targets(inputs, proposal, job, settings), job)
         prepare_for_stacks(job)
     elif _distils(proposal, settings):
         noisy = [masked(open_volume(volume), settings.tissue_mask) for volume in volumes]
@@ -298,6 +304,23 @@ def _train_without_pairs(
         logger.info("%s: %s", job.name, keep_better(noisy, start, job.experiment / "best"))
     else:
         _train(job, volumes, settings.tissue_mask)
+        if job.model.volumetric:
+            choose_on(_targets(inputs, proposal, job, settings), job)
+
+
+def _targets(
+    inputs: Sequence[OpenedInput], proposal: Proposal, job: TrainingJob, settings: Enhancement
+) -> Iterator[Target]:
+    """Yield the first datasets that the model is to restore; a denoiser may meet its own training images."""
+    sources = [data.typed_path for data in proposal.sources]
+    restored = [data.typed_path for data in proposal.restored]
+    for path in (sources if job.model.task == "emdiffuse-n" else restored)[:MOST_TARGETS]:
+        if path in sources:
+            number = sources.index(path)
+            acquired, _ = _stores(job, number)
+            yield Target(inputs[number], masked(open_volume(acquired), settings.tissue_mask))
+        else:
+            yield Target(OpenedInput(path, settings), volume_to_test(Restored(path, settings, quiet=True)))
 
 
 def _train(job: TrainingJob, stores: Sequence[Path], tissue_mask: str | None = None) -> None:

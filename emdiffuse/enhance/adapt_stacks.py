@@ -7,7 +7,6 @@ the two models are compared once more, on the held-out pages together with their
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterator, Sequence
 from itertools import islice
 from pathlib import Path
@@ -22,31 +21,27 @@ from emdiffuse.config import Restoration, Sampler, Tiling
 from emdiffuse.config.reading import Reading
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.core.boxes import hull
+from emdiffuse.enhance.adapt_choice import apply_choice, has_new_weights
 from emdiffuse.evaluation.metrics.left_out import block_means
-from emdiffuse.models.card import write_card
 from emdiffuse.models.description import read_description, training_sources
 from emdiffuse.models.devices import resolve_device
-from emdiffuse.models.importing import same_weights
 from emdiffuse.models.inference import RestorationModel
+from emdiffuse.models.networks.build import load_network
 from emdiffuse.models.networks.weights import save_model
-from emdiffuse.models.specs import UNCERTAINTY
 from emdiffuse.patches.cut import PatchStore
 from emdiffuse.patches.held_out import MOST_IMAGES, SIDE, validation_boxes, write_region_image
 from emdiffuse.patches.images import PairSource
 from emdiffuse.patches.origins import Origin
 from emdiffuse.restoration.planning.planner import chain_of_entry, prepare
-from emdiffuse.restoration.running.conditions import neighbourhood
+from emdiffuse.restoration.running.conditions import NEIGHBOURS, neighbourhood
 from emdiffuse.restoration.running.in_memory import restore_box
-from emdiffuse.runtime.files.atomic import write_json
 from emdiffuse.runtime.files.moving import remove
 from emdiffuse.runtime.mentions import filtered
-from emdiffuse.runtime.progress import logger
 from emdiffuse.stores.placement import UNKNOWN_PIXEL
 from emdiffuse.stores.volume import Volume, open_volume
 from emdiffuse.training.comparison import Errors, Improvement
-from emdiffuse.training.convergence import Choice, assess
+from emdiffuse.training.convergence import Choice
 from emdiffuse.training.launch import TrainingJob
-from emdiffuse.training.result import as_starting_model
 
 
 class HeldOutPage(NamedTuple):
@@ -93,33 +88,26 @@ def _read_pages(
 def prepare_for_stacks(job: TrainingJob, pages: Sequence[HeldOutPage] = ()) -> None:
     """Let a trained denoiser use neighbouring slices, or replace it by its start if it loses on the pages."""
     folder = job.experiment / "best"
-    description = read_description(folder)
-    if not description.denoises_images:
+    if not read_description(folder).denoises_images:
         return
-    device = resolve_device(job.device)
-    better = trained = RestorationModel.load(folder, device)
-    start = RestorationModel.load(model_folder(str(job.model.training.init_from)), device)
-    choice = None
-    if pages and not same_weights(folder, start.directory, UNCERTAINTY):
-        with filtered(lambda record: False):  # the messages would be about temporary files
-            gain = Improvement.of(_errors(trained, pages), _errors(start, pages))
-        choice = Choice(gain.decibels > 0, *gain, "held-out slices of the stacks, with their neighbours")
-    if choice and not choice.trained:
-        better = start
-        description = as_starting_model(description, start.description)
-    save_model(folder, better.network, description.but(neighbours=True, sources=training_sources(folder)))
-    if choice:
-        logger.info("%s: %s", job.name, _record(choice, folder))
+    if pages and has_new_weights(job):
+        apply_choice(_choose(job, pages), job)
+    description = read_description(folder).but(neighbours=True, sources=training_sources(folder))
+    save_model(folder, load_network(folder), description)
 
 
-def _record(choice: Choice, folder: Path) -> str:
-    """Put a choice in place of that on single slices in a model's metrics and card; return it in words."""
-    path = folder / "metrics.json"
-    metrics = json.loads(path.read_text(encoding="utf-8"))
-    assessment = assess(metrics["history"], metrics["outlook"]["ended"], choice)
-    write_json(path, metrics | {"outlook": assessment.as_json()})
-    write_card(folder)
-    return assessment.kept
+def _choose(job: TrainingJob, pages: Sequence[HeldOutPage]) -> Choice:
+    """Compare on the pages with the most neighbours; near the end of a stack, training gains more."""
+    depth = max(page.stack.array.shape[0] for page in pages)
+    inner = [page for page in pages if page.stack.array.shape[0] == depth]
+    folders = (job.experiment / "best", model_folder(str(job.model.training.init_from)))
+    models = (RestorationModel.load(folder, resolve_device(job.device)) for folder in folders)
+    with filtered(lambda record: False):  # the messages would be about temporary files
+        gain = Improvement.of(*(_errors(model, inner) for model in models))
+    data = "held-out slices of the stacks, with their neighbours"
+    if depth - 1 < 2 * NEIGHBOURS:
+        data += f" (only {depth - 1} of {2 * NEIGHBOURS}; expect less in a deeper stack)"
+    return Choice(gain.decibels > 0, *gain, data)
 
 
 def _errors(model: RestorationModel, pages: Sequence[HeldOutPage]) -> Errors:

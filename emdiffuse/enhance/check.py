@@ -36,7 +36,7 @@ from emdiffuse.evaluation.checks.gaps import GapCheck
 from emdiffuse.evaluation.checks.left_out import compare_with_interpolation, side_view
 from emdiffuse.evaluation.checks.removed import Removal, measure_removal
 from emdiffuse.evaluation.checks.second_scan import Image, compare_scans, displacement
-from emdiffuse.evaluation.checks.section import restore_section
+from emdiffuse.evaluation.checks.section import RestoredSection, restore_section
 from emdiffuse.evaluation.checks.spectra import measure_invention, random_field
 from emdiffuse.evaluation.checks.stack_denoising import compare_denoisers
 from emdiffuse.models.description import read_description
@@ -77,13 +77,18 @@ AnyCheck = GapCheck | NoiseCheck | EnlargementCheck
 def check(restored: Restored, second_scan: Any = None) -> AnyCheck:
     """Test a restoration on the data that it restores; see `check_volume`."""
     second = None if second_scan is None else Restored(second_scan, restored.settings, quiet=True)
-    volume = replace(_measured(restored), tissue_mask=restored.volume.tissue_mask)
+    volume = volume_to_test(restored)
     restored.log_hint(partial(command_line, "check", [restored.given]))
     again = None if second is None else _measured(second)
     result = check_volume(volume, restored.decision, Path(volume.path).name, again)
     if isinstance(result, GapCheck):
         result = replace(result, displaced=restored.is_displaced)
     return result if restored.voxel_size else replace(result, pixel_size=None)
+
+
+def volume_to_test(restored: Restored) -> Volume:
+    """Return the input of a restoration with its tissue mask, without converting it."""
+    return replace(_measured(restored), tissue_mask=restored.volume.tissue_mask)
 
 
 def _measured(restored: Restored) -> Volume:
@@ -169,38 +174,42 @@ def _with_shipped_model(decision: Decided, task: str, **switches: bool) -> Decid
 
 
 def check_noise(volume: Volume, decision: Decided, name: str, second: Volume | None = None) -> NoiseCheck:
-    """Denoise parts of images, and measure whether more than noise was removed."""
+    """Run `measure_noise`; a model that the user trained is compared with the shipped one."""
     if second is not None and second.array.shape != volume.array.shape:
         sizes = (" x ".join(map(str, scan.array.shape)) for scan in (second, volume))
         raise DataError(f"{second.path}: a second scan of {' voxels does not match '.join(sizes)} voxels")
-    usable = [z for z in range(volume.array.shape[0]) if z not in volume.facts.missing]
-    count, side = _affordable_regions(prod(volume.array.shape))
-    windows = _windows(volume, usable, count, name, "images", side)
-    texture = TextureTest(volume)
-    dense = texture.densest_windows(sorted({window.z for window in windows}), side, count)
-
-    def test(decision: Decided) -> NoiseCheck:
-        with _quiet():
-            measured = on_all_cores(partial(_measure, texture, second, decision), windows)
-            removals = _with_invention(
-                list(progress(measured, len(windows), "check", "region")), decision, volume
-            )
-            lost = _lost_texture(texture, decision, removals, dense)
-        neighbours = bool(decision.sampler.neighbours)
-        strength = decision.sampler.strength
-        pixel = volume.voxel_size[2]
-        return NoiseCheck(name, _name(decision), removals, None, neighbours, strength, pixel, texture=lost)
-
-    result = test(decision)
+    result = measure_noise(volume, decision, name, second)
     if second is not None and (distance := displacement(result.second_scans)) > ALIGNED:
         raise DataError(
             f"{second.path}: this scan is displaced by {distance:.1f} pixels from the first; align it with "
             "`emdiffuse align SECOND FIRST ALIGNED`"
         )
     if shipped_version(decision.model.folder) is None:
-        shipped = _with_shipped_model(decision, "emdiffuse-n", neighbours=len(usable) > 1)
-        result = replace(result, shipped=test(shipped))
+        shipped = _with_shipped_model(decision, "emdiffuse-n", neighbours=len(_usable(volume)) > 1)
+        result = replace(result, shipped=measure_noise(volume, shipped, name, second))
     return result
+
+
+def measure_noise(volume: Volume, decision: Decided, name: str, second: Volume | None = None) -> NoiseCheck:
+    """Denoise parts of images, and measure whether more than noise was removed."""
+    count, side = _affordable_regions(prod(volume.array.shape))
+    windows = _windows(volume, _usable(volume), count, name, "images", side)
+    texture = TextureTest(volume)
+    dense = texture.densest_windows(sorted({window.z for window in windows}), side, count)
+    with _quiet():
+        measured = on_all_cores(partial(_measure, texture, second, decision), windows)
+        removals = _with_invention(
+            list(progress(measured, len(windows), "check", "region")), decision, volume
+        )
+        lost = _lost_texture(texture, decision, removals, dense)
+    neighbours = bool(decision.sampler.neighbours)
+    strength = decision.sampler.strength
+    pixel = volume.voxel_size[2]
+    return NoiseCheck(name, _name(decision), removals, None, neighbours, strength, pixel, texture=lost)
+
+
+def _usable(volume: Volume) -> list[int]:
+    return [z for z in range(volume.array.shape[0]) if z not in volume.facts.missing]
 
 
 def _affordable_regions(pixels: int) -> tuple[int, int]:
@@ -315,10 +324,19 @@ def _gains(volume: Volume, decision: Decided, windows: list[Window]) -> dict[str
 
 
 def check_enlargement(volume: Volume, decision: Decided, name: str) -> EnlargementCheck:
+    """Run `measure_binned_copy`; a model that the user trained is compared with the shipped one."""
+    result = measure_binned_copy(volume, decision, name)
+    scale = read_description(decision.model).scale
+    if shipped_version(decision.model.folder) is None and scale == TASKS["emdiffuse-r"].scale:
+        shipped = _with_shipped_model(decision, "emdiffuse-r")
+        result = replace(result, shipped=measure_binned_copy(volume, shipped, name))
+    return result
+
+
+def measure_binned_copy(volume: Volume, decision: Decided, name: str) -> EnlargementCheck:
     """Enlarge parts of images and binned copies of them, and compare the latter with interpolation."""
-    usable = [z for z in range(volume.array.shape[0]) if z not in volume.facts.missing]
     count = min(ceil(prod(volume.array.shape) / SIDE**2), ENLARGED_WINDOWS)
-    windows = _windows(volume, usable, count, name, "images")
+    windows = _windows(volume, _usable(volume), count, name, "images")
     if min(volume.array.shape[1:]) < SMALLEST:
         raise DataError(
             f"{name}: the test needs images of at least {SMALLEST} pixels a side; give larger ones"
@@ -326,24 +344,34 @@ def check_enlargement(volume: Volume, decision: Decided, name: str) -> Enlargeme
     scale = read_description(decision.model).scale
     reference = partial(_denoise_by, REFERENCE, decision, volume)
 
-    def test(decision: Decided) -> EnlargementCheck:
-        def enlarge(image: Image) -> Image:
-            return _restore([image], 0, decision, volume)
+    def enlarge(image: Image) -> Image:
+        return _restore([image], 0, decision, volume)
 
-        def measure(window: Window) -> EnlargedRegion:
-            return measure_enlargement(window, _read(window, volume), enlarge, scale, reference)
+    def measure(window: Window) -> EnlargedRegion:
+        return measure_enlargement(window, _read(window, volume), enlarge, scale, reference)
 
-        with _quiet():
-            regions = tuple(progress(on_all_cores(measure, windows), len(windows), "check", "region"))
-        return EnlargementCheck(name, _name(decision), regions, pixel_size=volume.voxel_size[2])
-
-    result = test(decision)
-    if shipped_version(decision.model.folder) is None and scale == TASKS["emdiffuse-r"].scale:
-        result = replace(result, shipped=test(_with_shipped_model(decision, "emdiffuse-r")))
-    return result
+    with _quiet():
+        regions = tuple(progress(on_all_cores(measure, windows), len(windows), "check", "region"))
+    return EnlargementCheck(name, _name(decision), regions, pixel_size=volume.voxel_size[2])
 
 
 def check_gaps(volume: Volume, decision: Decided, name: str) -> GapCheck:
+    """Run `measure_gaps`, and add a side view, a section and, for a trained model, the shipped one."""
+    result = measure_gaps(volume, decision, name)
+    if volume.facts.positions:
+        logger.warning("%s: this test assumes evenly spaced slices, so its result is approximate", name)
+    if shipped_version(decision.model.folder) is None:
+        shipped = _with_shipped_model(decision, "vemdiffuse-i")
+        result = replace(result, shipped=measure_gaps(volume, shipped, name))
+    if not has_gaps(result.factor):
+        return result
+    typical = result.compared[result.typical]
+    with _quiet():
+        side = side_view(volume, partial(_fill, volume, decision), typical, result.baseline)
+    return replace(result, side=side, section=measure_section(volume, decision, typical.window))
+
+
+def measure_gaps(volume: Volume, decision: Decided, name: str) -> GapCheck:
     """Leave out slices of a volume, and compare their restoration with interpolation."""
     count = volume.array.shape[0]
     missing = set(volume.facts.missing)
@@ -354,31 +382,25 @@ def check_gaps(volume: Volume, decision: Decided, name: str) -> GapCheck:
         )
     usable = [z for z in range(1, count - 1) if not {z - 1, z, z + 1} & missing]
     windows = _windows(volume, usable, WINDOWS, name, "slices")
-    if volume.facts.positions:
-        logger.warning("%s: this test assumes evenly spaced slices, so its result is approximate", name)
     factor = volume.voxel_size[0] / volume.voxel_size[2]
-
-    def restore(decision: Decided, kept: NDArray[Any], grid: SliceGrid, zs: slice) -> NDArray[Any]:
-        geometry = {"factor": grid.factor, "thickness": float(grid.thickness), "repair": True}
-        decision = _for_region(decision, Reading(odd_slices="keep"), **geometry)
-        return restored_slices(kept, decision, zs, volume.intensity.invert)
-
-    def test(decision: Decided) -> GapCheck:
-        compare = partial(compare_with_interpolation, volume, partial(restore, decision))
-        compared = tuple(progress(on_all_cores(compare, windows), len(windows), "check", "region"))
-        return GapCheck(name, _name(decision), factor, compared, pixel_size=volume.voxel_size[2])
-
+    compare = partial(compare_with_interpolation, volume, partial(_fill, volume, decision))
     with _quiet():
-        result = test(decision)
-        if shipped_version(decision.model.folder) is None:
-            result = replace(result, shipped=test(_with_shipped_model(decision, "vemdiffuse-i")))
-        if not has_gaps(factor):
-            return result
-        typical = result.compared[result.typical]
-        side = side_view(volume, partial(restore, decision), typical, result.baseline)
-        denoise = partial(_denoise_by, SECTION_REFERENCE, decision, volume)
-        section = restore_section(volume, partial(restore, decision), denoise, typical.window)
-        return replace(result, side=side, section=section)
+        compared = tuple(progress(on_all_cores(compare, windows), len(windows), "check", "region"))
+    return GapCheck(name, _name(decision), factor, compared, pixel_size=volume.voxel_size[2])
+
+
+def measure_section(volume: Volume, decision: Decided, window: Window) -> RestoredSection:
+    """Return what becomes of a measured slice when the gaps around it are filled."""
+    denoise = partial(_denoise_by, SECTION_REFERENCE, decision, volume)
+    with _quiet():
+        return restore_section(volume, partial(_fill, volume, decision), denoise, window)
+
+
+def _fill(volume: Volume, decision: Decided, kept: NDArray[Any], grid: SliceGrid, zs: slice) -> NDArray[Any]:
+    """Return some slices of the result for `kept` slices of a volume, which lie on a grid."""
+    geometry = {"factor": grid.factor, "thickness": float(grid.thickness), "repair": True}
+    decision = _for_region(decision, Reading(odd_slices="keep"), **geometry)
+    return restored_slices(kept, decision, zs, volume.intensity.invert)
 
 
 def _quiet() -> AbstractContextManager[None]:

@@ -20,6 +20,7 @@ from emdiffuse.enhance.results import source_path, stamp_picture
 from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.evaluation.checks.answer import RESTORE_AS_CHECKED
 from emdiffuse.evaluation.provenance import check_link
+from emdiffuse.evaluation.verdict import against_shipped
 from emdiffuse.models.description import model_link
 from emdiffuse.readers import READABLE
 from emdiffuse.readers.tissue import masked
@@ -179,6 +180,8 @@ def check_dataset(
         content = {"kind": "none", "sentence": f"Not tested: {error}.", "remarks": []}
     else:
         logger.info("%s", result.conclusion)
+        if result.over_shipped and result.over_shipped.outcome == "worse":
+            logger.warning("%s by '%s': %s", *names.values(), against_shipped(result.over_shipped))
         content = result.as_json()
         replace(result, pixel_size=known_size(volume.voxel_size[2])).save(picture)
     write_and_keep(out, numbered("evaluation", {"made": link.model_dump(mode="json"), **names, **content}))

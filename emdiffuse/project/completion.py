@@ -18,12 +18,20 @@ from pydantic import Field
 from emdiffuse.config import Alignment, Config, Dataset, Model, Restoration, Tiling
 from emdiffuse.config.instruments import IF_NEEDED
 from emdiffuse.config.settings import parse
-from emdiffuse.config.shipped import SHIPPED, ModelRef, model_folder, model_ref, shipped_model_for
+from emdiffuse.config.shipped import (
+    SHIPPED,
+    ModelRef,
+    is_shipped_name,
+    model_folder,
+    model_ref,
+    shipped_model_for,
+)
 from emdiffuse.config.slice_positions import mean_spacing
 from emdiffuse.decision.decision import decide, default_denoiser
 from emdiffuse.decision.in_project import ProjectRequest, is_numbered
 from emdiffuse.decision.request import Request
 from emdiffuse.decision.steps import Decision
+from emdiffuse.models.description import read_description
 from emdiffuse.project.single_images import as_image, is_single_image
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.stores.survey import Survey
@@ -111,6 +119,15 @@ def _unlisted_restorations(config: Config) -> list[Restoration]:
     return restorations
 
 
+def _is_relied_on(item: Restoration, config: Config) -> bool:
+    """Return whether a calibration or another restoration needs the very model that a restoration names."""
+    return item.calibration is not None or any(
+        config.calibrated_on(other) == item
+        or (other.dataset, other.real_slices) == (item.dataset, item.label)
+        for other in config.restorations
+    )
+
+
 def stated_survey(dataset: Dataset) -> Survey:
     """Return what a configuration says about a dataset that has a `source`."""
     if dataset.images:
@@ -163,12 +180,15 @@ class _Completion:
             self._used_otherwise.add(item.dataset)
             return item
 
+        fallbacks = self._fallbacks(item)
+        entries = (*item.models, *(fallback for _, fallback in fallbacks))
         request = ProjectRequest(
             dataset=self.config.datasets[item.dataset],
             model=item.model or None,
             denoiser=item.denoiser,
             sampler=item.sampler,
-            pinned=tuple(name for name in item.models if is_numbered(self.models[name].weights)),
+            pinned=tuple(name for name in entries if is_numbered(self.models[name].weights)),
+            fallbacks=fallbacks,
         )
         try:
             decision = expected_decision(request, self.models)
@@ -213,6 +233,29 @@ class _Completion:
         key = f"{item.dataset}/{item.label}"
         request = self.requests[key]
         self.requests[key] = request.but(dataset=request.dataset.but(alignment=alignment))
+
+    def _fallbacks(self, item: Restoration) -> tuple[tuple[str, str], ...]:
+        """Return each trained model of a restoration with the entry that it must beat, the denoiser first."""
+        if not item.only_if_better or _is_relied_on(item, self.config):
+            return ()
+        fallbacks = []
+        for name in filter(None, (item.denoiser, item.model)):
+            model = self.models[name]
+            if not (model.weights or self.config.zoom(model)):  # no other model has such a zoom
+                fallbacks.append((name, self._entry_of_start(name)))
+        return tuple(fallbacks)
+
+    def _entry_of_start(self, trained: str) -> str:
+        """Return the entry for the model that a training starts from, or else for the shipped one."""
+        model = self.models[trained]
+        start = model.training.init_from or shipped_model_for(model.task)
+        if model.training.init_from in self.config.models:
+            return start
+        if is_shipped_name(start):
+            return self._entry_of(start)
+        name = f"{trained}-start"
+        self.models.setdefault(name, parse(Model, {"task": read_description(start).task, "weights": start}))
+        return name
 
     def _needs_volume(self, name: str) -> bool:
         """Return whether a dataset has a key or a model that separate images cannot have."""

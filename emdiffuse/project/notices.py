@@ -88,6 +88,9 @@ def _lacks_denoising(project: Project, item: Restoration) -> bool:
 def _unused_keys(project: Project) -> Iterator[str]:
     datasets: dict[tuple[str, str], list[str]] = defaultdict(list)
     for item in project.restorations:
+        if item.only_if_better and not (item.decide and project.request_of(item).fallbacks):
+            reason = "it needs `decide`, and a trained model that another one can replace"
+            datasets["only_if_better", reason].append(item.dataset)
         if item.decide:
             decision = expected_decision(project.request_of(item), project.models)
             for key, reason in decision.unused:

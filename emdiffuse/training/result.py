@@ -55,7 +55,7 @@ from emdiffuse.runtime.files.moving import remove
 from emdiffuse.runtime.mentions import filtered
 from emdiffuse.runtime.progress import logger
 from emdiffuse.stores.placement import UNKNOWN_PIXEL
-from emdiffuse.stores.provenance import SourceFile
+from emdiffuse.stores.provenance import Link, SourceFile, read_link
 from emdiffuse.training.blind_spot import self_supervision_summary
 from emdiffuse.training.comparison import (
     SMALLEST_GAIN,
@@ -242,6 +242,8 @@ class _Comparison:
     @property
     def _data(self) -> str:
         anisotropic = self.model.task == "vemdiffuse-a"
+        if self.trials and is_degraded(read_link(self.patches.path)):
+            return "degraded copies of held-out regions (the gain on real scans is unknown)"
         if self.trials:
             return "left-out slices" if anisotropic else "held-out regions"
         if anisotropic and not self.model.patches.left_out_slices:
@@ -278,6 +280,11 @@ class _Comparison:
         if not (self.trials and comparable and self.model.training.trains_sampler):
             return Improvement(0.0, 0.0)
         return Improvement.of(sample_errors(trained, self.trials), sample_errors(self.start, self.trials))
+
+
+def is_degraded(patches: Link) -> bool:
+    """Return whether the inputs of some patches were simulated by degrading clean images."""
+    return any(link.stage == "degrade" for _, link in patches.chain())
 
 
 def _with_periodic_filter(trained: Description, start: Description) -> Description | None:

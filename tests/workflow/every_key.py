@@ -243,6 +243,7 @@ RESTORATIONS: dict[str, tuple[Values, Any]] = {
     "reliable": (SAMPLED, 0.5),
     "name": (RESTORATION, "second"),
     "decide": (RESTORATION, True),
+    "only_if_better": (RESTORATION, True),
 }
 
 WHOLE: dict[str, Any] = {

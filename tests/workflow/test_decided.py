@@ -52,6 +52,32 @@ def test_each_row_of_a_sheet_gets_its_own_steps(tmp_path, specimen, commands):
     assert again == {"decide", "plan", "restore", "stitch", "pyramid"}
 
 
+def test_trained_model_that_loses_gives_way_unless_it_is_named(tmp_path, specimen, commands):
+    save(tmp_path / "stack.tif", specimen[:4, :96, :64], 10, sigma=25)
+    network = {"channels": 8, "multipliers": [1, 2], "blocks": 1}
+    model = {"task": "emdiffuse-n", "datasets": ["stack"], "network": network, "patches": {"size": 32}}
+    config = {
+        "datasets": {"stack": {"source": "stack.tif"}},
+        "models": {"mine": model | {"training": {"steps": 1, "batch": 2}}},
+        "restorations": [{"dataset": "stack", "model": "mine", "name": "restorer", "only_if_better": True}],
+        "decide": True,
+    }
+    project = Project.existing(tmp_path, config, commands)
+    project.run()
+    default = np.asarray(emdiffuse.restore(tmp_path / "stack.tif"), float)
+    np.testing.assert_allclose(result(project, "stack"), default, atol=1)  # it was converted as a volume
+    report = (tmp_path / "results/report.html").read_text(encoding="utf-8")
+    assert "emdiffuse-n is used, and not the trained model" in report and "judged by close slices" in report
+    assert list(json.loads((tmp_path / "results/report.json").read_text())["trainings"]) == ["mine"]
+
+    del project.config["restorations"][0]["only_if_better"]
+    project.run("--until", "plan")
+    assert (
+        json.loads((tmp_path / "results/restored/stack/restorer/steps.json").read_text())["model"] == "mine"
+    )
+    assert "than the shipped emdiffuse-n" in (tmp_path / "logs/plan/stack-restorer.log").read_text()
+
+
 def test_spelled_out_configuration_keeps_its_meaning_and_says_what_it_leaves_out(project):
     project.config["datasets"]["later"] = {"source": "test.tif", "instrument": "fib-sem"}
     project.config["models"]["spare"] = project.config["models"]["gap v1.2"]

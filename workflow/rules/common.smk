@@ -93,6 +93,12 @@ def memory(name):
             return fixed(wildcards, input, attempt)
         return SCHEDULING.megabytes(name, attempt, plan["memory_mb"][name])
 
+    def deciding(wildcards, input, attempt):
+        runs_networks = restoration(wildcards).only_if_better
+        return SCHEDULING.megabytes("check" if runs_networks else name, attempt)
+
+    if name == "decide":
+        return deciding
     return planned if name in ("restore", "stitch", "pyramid") else fixed
 
 

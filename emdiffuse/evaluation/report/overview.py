@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Sequence
 from typing import Any
 
 from emdiffuse.config import Config, Restoration, layout
 from emdiffuse.config.tasks import TASKS
+from emdiffuse.decision.record import ModelChoice
 from emdiffuse.evaluation.procedure import Procedure
 from emdiffuse.evaluation.report.captions import data_kind, restoration_name
 from emdiffuse.evaluation.report.shipped import shipped_beside
@@ -49,8 +50,9 @@ ON_REMOVED_NOISE = {
 class Row:
     """A restoration (`item`) in the report. Its `result` is an evaluation, a check, or empty.
 
-    `shipped` is the gain of a trained model over the shipped one. `restorations.gather` adds what comes from
-    the voxels: the `procedure`, and for some rows `thumbnails` or a `section`.
+    `shipped` is the gain of a trained model over the shipped one, unless there are `choices` that state it.
+    `restorations.gather` adds what comes from the voxels: the `procedure`, and for some rows `thumbnails` or
+    a `section`.
     """
 
     procedure: Procedure
@@ -64,12 +66,14 @@ class Row:
         shipped: Gain | None = None,
         findings: Sequence[Finding] = (),
         number: int = 1,
+        choices: Sequence[ModelChoice] = (),
     ) -> None:
         self.item = item
         self.result = result
         self.shipped = shipped
         self.findings = list(findings)
         self.number = number
+        self.choices = choices
         self.section: dict[str, Any] = {}
 
         self.name = item.dataset
@@ -118,7 +122,7 @@ def summary(rows: list[Row]) -> str:
             for predicate, count in counts.most_common()
         ]
         sentence = f"Of the {total} restorations, {', '.join(others)}, and {last}."
-    return " ".join([sentence, *_training_summary(rows)])
+    return " ".join([sentence, *_choice_summary(rows), *_training_summary(rows)])
 
 
 def soundness(findings: dict[str, list[Finding]]) -> str:
@@ -154,18 +158,33 @@ def _conjugated(predicate: str, count: int) -> str:
     return predicate if count == 1 else f"{plural} {rest}"
 
 
+def _choice_summary(rows: list[Row]) -> list[str]:
+    """Return a sentence for each trained model that was not used on some datasets."""
+    rejected = defaultdict(list)
+    for row in rows:
+        for choice in row.choices:
+            if not choice.use_trained:
+                rejected[choice.trained, choice.fallback].append(row.name)
+    return [
+        f"On {first_few(names, 5)}, the trained model '{trained}' was no better than {fallback}, which was "
+        "used instead."
+        for (trained, fallback), names in rejected.items()
+    ]
+
+
 def _training_summary(rows: list[Row]) -> list[str]:
     """Return a sentence on how often a trained model is better than the shipped one, if any was trained."""
     outcomes = [row.shipped.outcome for row in rows if row.shipped]
     compared = [outcome for outcome in outcomes if outcome in ("better", "worse", "same")]
     if not compared:
         return ["Whether training gained anything over the shipped model is unknown."] if outcomes else []
+    scope = " on the test data" if any(row.choices for row in rows) else ""
     better = compared.count("better")
     count = len(compared)
     if not better:
-        return ["Training did not improve on the shipped model."]
+        return [f"Training did not improve on the shipped model{scope}."]
     portion = f" in {better} of {count} comparisons" if better < count else ""
-    return [f"Training improved on the shipped model{portion}."]
+    return [f"Training improved on the shipped model{scope}{portion}."]
 
 
 def _task_summary(config: Config, item: Restoration) -> str:

@@ -16,7 +16,7 @@ from emdiffuse.config import Config, Model, Restoration, layout
 from emdiffuse.config.shipped import SHIPPED
 from emdiffuse.core.boxes import coarsened
 from emdiffuse.core.slice_grid import ImageStack
-from emdiffuse.decision.record import read_decision
+from emdiffuse.decision.record import choices_of, read_decision
 from emdiffuse.evaluation.history import cited_weights, shortened
 from emdiffuse.evaluation.methods import is_beside
 from emdiffuse.evaluation.provenance import needs_excerpt
@@ -68,8 +68,10 @@ def gather(
     rows = []
     for number, item in enumerate(config.restorations, 1):
         result = _result(config, item, results) or {}
-        shipped = gain_of(config, item, tested[item.model], result) if item.model in tested else None
-        rows.append(Row(config, item, result, shipped, findings.get(item.dataset, ()), number))
+        choices = choices_of(item, results)
+        is_named = item.model in tested and not choices
+        shipped = gain_of(config, item, tested[item.model], result) if is_named else None
+        rows.append(Row(config, item, result, shipped, findings.get(item.dataset, ()), number, choices))
     budget -= CARDS * pictures.CARD_BYTES
 
     # A long table has thumbnails, which take at most half of the budget.
@@ -143,7 +145,7 @@ def _section(config: Config, row: Row, results: Path, view: View, budget: int) -
     elif result:
         picture = layout.check(results, item.dataset, item.label).with_suffix(".png")
         section["check"] = check = check_section(
-            result, picture, row.name, row.model, is_trained=bool(row.shipped)
+            result, picture, row.name, row.model, is_trained=bool(row.shipped or row.choices)
         )
         used = picture_bytes(check["image"])
 

@@ -38,8 +38,8 @@ def gains_on_test_data(config: Config, results: Path) -> dict[str, dict[str, Gai
 def gain_of(config: Config, item: Restoration, tested: dict[str, Gain], result: dict[str, Any]) -> Gain:
     """Return the best evidence on a restoration by a trained model.
 
-    Its own ground truth comes first, then a clear `result` of its check, and then the other test data of the
-    model, which are `tested`.
+    Its own ground truth comes first, then the `result` of its check. The other test data of the model, which
+    are `tested`, count only if that check shows neither a clear gain nor a loss in PSNR.
     """
     seen = item.dataset in config.models[item.model].datasets  # which favours the trained model
     test = "a check of the training data, not of test data" if seen else "a check without ground truth"
@@ -47,7 +47,8 @@ def gain_of(config: Config, item: Restoration, tested: dict[str, Gain], result: 
     checked = Gain(**figures | {"rival": f"{SHIPPED_MODEL} in {test}"})
     if item.dataset in tested:
         return tested[item.dataset]
-    if checked.outcome in ("better", "worse"):
+    has_lost = checked.measure == "PSNR" and (checked.mean or 0) < 0
+    if has_lost or checked.outcome in ("better", "worse"):
         return checked
     return next(iter(with_datasets(tested)), checked)
 

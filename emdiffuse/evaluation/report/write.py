@@ -20,6 +20,7 @@ from typing import Any
 import jinja2
 
 from emdiffuse.config import Config, Restoration
+from emdiffuse.decision.record import choices_of
 from emdiffuse.evaluation.findings import as_json, tally
 from emdiffuse.evaluation.methods import label
 from emdiffuse.evaluation.provenance import has_stores, report_hash
@@ -64,7 +65,7 @@ def write_report(
     with suppress(*NOT_WRITABLE):
         keep_metadata(config, results)
     aligned = alignments(config, results)
-    runs = _training_runs(config, experiments)
+    runs = _training_runs(config, results, experiments)
     tested = gains_on_test_data(config, results)
     trained = [training(config, experiments, name, entry, tested[name]) for name, entry in runs.items()]
     findings = all_findings(config, results)
@@ -89,6 +90,11 @@ def write_report(
             {"dataset": row.name, "model": row.item.label, **asdict(row.shipped)}
             for row in restorations
             if row.shipped
+        ],
+        "choices": [
+            {"dataset": row.name, "model": row.item.label, **choice.model_dump()}
+            for row in restorations
+            for choice in row.choices
         ],
         "trainings": runs,
         "times": times,
@@ -133,9 +139,10 @@ def keep_excerpts(config: Config, finished: Sequence[Restoration], results: Path
     gather(config, results, _bytes_left(0), tested={}, findings={})
 
 
-def _training_runs(config: Config, experiments: Path) -> dict[str, Any]:
-    """Return the metrics of each model that the project has trained."""
-    trained = [name for name in models_of(config) if not config.models[name].weights]
+def _training_runs(config: Config, results: Path, experiments: Path) -> dict[str, Any]:
+    """Return the metrics of each model that the project has trained, also if another was chosen."""
+    candidates = [choice.trained for item in config.restorations for choice in choices_of(item, results)]
+    trained = [name for name in (*models_of(config), *candidates) if not config.models[name].weights]
     histories = {name: read_json(experiments / name / "best" / "metrics.json") for name in trained}
     return {name: history for name, history in histories.items() if history}
 

@@ -18,6 +18,8 @@ from emdiffuse.project.creation.survey import RawData
 
 GIVEN_DENOISER = "denoiser"
 """The entry of the model that ``--denoiser`` names."""
+SHIPPED_ZOOM = 2
+"""Largest ratio of the pixel sizes at which a shipped model restores pairs."""
 
 
 @dataclass(frozen=True)
@@ -29,6 +31,7 @@ class Entry:
     model: str | None = None
     denoiser: str | None = None
     neighbours: bool | None = None
+    only_if_better: bool = False
 
 
 def entry_for(data: RawData, proposal: Proposal, denoiser: GivenModel | None) -> Entry:
@@ -37,7 +40,12 @@ def entry_for(data: RawData, proposal: Proposal, denoiser: GivenModel | None) ->
     entry = Entry(data.name, denoiser=GIVEN_DENOISER if denoiser else None)
     if isinstance(model, GivenModel):
         return replace(entry, model=proposal.model_name) if model.named else entry
+    if model.factors and not data.anisotropic:  # there are no gaps to fill
+        return entry
 
+    # The published recipe is asked for by name, and no other model has a higher zoom.
+    has_alternative = not model.is_published and all(each.scale <= SHIPPED_ZOOM for each in proposal.training)
+    entry = replace(entry, only_if_better=has_alternative)
     suits_chain = not (model.noisy or model.is_published)  # these work without neighbours or further steps
     denoises_slices = model.task == "emdiffuse-n" and suits_chain and data.kind == "volume"
     for part in proposal.further:
@@ -65,7 +73,7 @@ def as_training_data(data: RawData, proposal: Proposal) -> RawData:
     if data.kind != "volume" or data.instrument:
         return data
     if all(model.noisy for model in models) and not data.opening.needs_volume:
-        return replace(data, kind="images")
+        return data  # an alignment would blur the noise
     return replace(data, alignment=IF_NEEDED)
 
 

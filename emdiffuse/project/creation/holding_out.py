@@ -158,14 +158,14 @@ def thinned(volume: RawData, factor: int, thickness: float) -> Derived:
     return Derived(f"{volume.name}_thin", {"keep_every": keys}, "the omitted slices are the ground truth")
 
 
-def degraded_pairs(clean: RawData, task: str) -> Derived:
-    """Return the pairs on which a task is trained, if there are only clean images."""
+def degraded_pairs(clean: RawData, task: str, entry: str) -> Derived:
+    """Return the pairs on which a task is trained, if there are only clean images, in a dataset `entry`."""
     every = ceil(clean.shape[0] / MOST_DEGRADED)
-    keys = {"dataset": clean.name, **DEGRADATIONS[task], **({"every": every} if every > 1 else {})}
+    keys = {"dataset": entry, **DEGRADATIONS[task], **({"every": every} if every > 1 else {})}
     return Derived(f"{clean.name}_pairs", {"degrade": keys}, "simulated scans; make them resemble yours")
 
 
-def degraded_test(clean: RawData, task: str) -> Derived:
+def degraded_test(clean: RawData, task: str, entry: str) -> Derived:
     """Return the degraded images on which such a model is scored."""
-    keys = {"degrade": {"dataset": clean.name, **DEGRADATIONS[task], "seed": 1}, "images": True}
+    keys = {"degrade": {"dataset": entry, **DEGRADATIONS[task], "seed": 1}, "images": True}
     return Derived(f"{clean.name}_degraded", keys, "held out from training, to evaluate the model")

@@ -36,6 +36,7 @@ from emdiffuse.project.creation.proposal import (
     shipped_for,
     suitable,
     with_given_model,
+    with_remaining,
 )
 from emdiffuse.project.creation.settings import with_recipe
 from emdiffuse.project.creation.survey import Kind, RawData, first_scans, survey, with_unique_names
@@ -192,7 +193,7 @@ def _proposal(datasets: Sequence[RawData], options: InitOptions, device: Device)
         logger.info("%s", proposal.reason)
         return proposal
     wish = _wish(options).with_recipe_of_start()
-    proposal = with_recipe(propose(datasets, wish), wish, device)
+    proposal = with_remaining(with_recipe(propose(datasets, wish), wish, device), datasets)
     if not any(part.restored or part.test_scales for part in proposal.parts):
         raise ConfigError(
             f"{datasets[0].typed_path}: a single field to learn from, and nothing to restore; add images or "

@@ -9,6 +9,7 @@ Conventions
 * Volumes and images whose names say "test" or "validation" are not trained on either.
 * Without pairs, clean images are degraded, and a denoiser learns from noisy ones alone.
 * A shipped model is fine-tuned on every device, and kept unless the result is better.
+* A project restores all the images and volumes that it was given, except isotropic ones that teach gaps.
 * A *given* model is used unchanged: its folder, or the name of a shipped one. If none is named and the data
   contain nothing to learn from, a shipped model is proposed. A named model is scored on any pairs.
 """
@@ -259,6 +260,12 @@ def propose(datasets: Sequence[RawData], wish: Wish) -> Proposal:
     return _from_clean(task, training, wish)
 
 
+def with_remaining(proposal: Proposal, datasets: Sequence[RawData]) -> Proposal:
+    """Return a proposal that also restores the images and volumes for which it had no purpose."""
+    remaining = [data for data in _without_pairs(datasets) if data.typed_path not in proposal.used]
+    return replace(proposal, restored=(*proposal.restored, *remaining))
+
+
 def other_tasks(datasets: Sequence[RawData], *tasks: str) -> list[str]:
     """Return the tasks that the data also suit."""
     return [task for task in TASKS if task not in tasks and suitable(datasets, task)]
@@ -343,7 +350,7 @@ def _from_noisy(images: tuple[RawData, ...], wish: Wish) -> Proposal:
 
 
 def _from_clean(task: str, images: tuple[RawData, ...], wish: Wish) -> Proposal:
-    """Propose a model that learns from degraded copies. Super-resolution restores any coarser images."""
+    """Propose a model that learns from degraded copies; for super-resolution, those of the finest images."""
     pixels = {data.name: data.size[2] or 1 for data in images if data.sized and task == "emdiffuse-r"}
     finest = min(pixels.values(), default=1)
     coarse = tuple(data for data in images if pixels.get(data.name, finest) > SAME_PIXEL * finest)
@@ -352,12 +359,22 @@ def _from_clean(task: str, images: tuple[RawData, ...], wish: Wish) -> Proposal:
         tests = ()
     elif not tests:
         training, tests = holding_out.divide_images(training)
+    restored = images if wish.for_project else coarse
     training = _trainable(training)
-    pairs = [holding_out.degraded_pairs(data, task) for data in training]
+    pairs = [holding_out.degraded_pairs(data, task, _name_beside(data, restored)) for data in training]
     model = ModelToTrain(_model_name(task), task, tuple(each.name for each in pairs))
-    reason = f"a model learns from degraded copies of the images, which count as clean ({TASKS[task].title})"
-    degraded_tests = [holding_out.degraded_test(test, task) for test in tests]
-    return Proposal(model, coarse, training, (*pairs, *degraded_tests), reason, tests)
+    reason = f"a model learns from degraded copies of the images ({TASKS[task].title})"
+    degraded_tests = [holding_out.degraded_test(test, task, _name_beside(test, restored)) for test in tests]
+    training, tests = (
+        tuple(replace(data, name=_name_beside(data, restored)) for data in part) for part in (training, tests)
+    )
+    return Proposal(model, restored, training, (*pairs, *degraded_tests), reason, tests)
+
+
+def _name_beside(clean: RawData, restored: Sequence[RawData]) -> str:
+    """Return a name for clean images; it is a new one if the same file is restored with other keys."""
+    is_taken = clean.name in _names(restored) and clean not in restored
+    return f"{clean.name}_clean" if is_taken else clean.name
 
 
 def _as_images(data: RawData) -> RawData:
@@ -372,7 +389,7 @@ def _from_everything(pairs: tuple[RawData, ...], datasets: Sequence[RawData], wi
     images = tuple(data for data in datasets if data.kind == "images")
     isotropic, anisotropic = (suitable(datasets, task) for task in ("vemdiffuse-i", "vemdiffuse-a"))
     if not (isotropic and anisotropic):
-        return _from_pairs(pairs, images or anisotropic or isotropic)
+        return _from_pairs(pairs, _without_pairs(datasets))
     proposal = _from_pairs(pairs, images + anisotropic)
     gaps = _for_gaps("vemdiffuse-i", isotropic, anisotropic, wish)
     return replace(proposal, reason=f"{proposal.reason}; {gaps.reason}", further=(*proposal.further, gaps))

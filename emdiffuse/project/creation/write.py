@@ -20,7 +20,7 @@ from emdiffuse.config.sheet import EVERY
 from emdiffuse.config.shipped import SHIPPED, shipped_model_for
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.project.creation.cluster import Cluster
-from emdiffuse.project.creation.entries import GIVEN_DENOISER, Entry
+from emdiffuse.project.creation.entries import GIVEN_DENOISER, SHIPPED_ZOOM, Entry
 from emdiffuse.project.creation.holding_out import held_out
 from emdiffuse.project.creation.proposal import GivenModel, ModelToTrain, Proposal
 from emdiffuse.project.creation.survey import RawData
@@ -32,8 +32,6 @@ from emdiffuse.version import __version__
 
 MAX_INLINE_DATASETS = 1
 """Maximum number of restored datasets in the configuration itself; more are written to a sheet."""
-SHIPPED_ZOOM = 2
-"""Largest ratio of the pixel sizes at which a shipped model restores pairs."""
 FORMULA = ("=", "+", "-", "@")
 """First characters by which spreadsheets recognise a formula."""
 SNAKEMAKE_NAMES = ("attempt", "branch", "collect", "evaluate", "exists", "lookup", "threads", "wildcards")

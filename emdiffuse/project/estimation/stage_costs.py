@@ -186,6 +186,8 @@ class _Run(NamedTuple):
             yield export._replace(shares=costs.MAX_EXPORT_THREADS if is_long else 1)
         if config.is_checked(cost.item):
             yield Work("check", seconds_of("check", size))
+        if cost.item.only_if_better:
+            yield Work("decide", seconds_of("check", size))
         for kind, runs in (("decide", cost.item.decide), ("calibrate", cost.item.calibration)):
             if runs:
                 yield self._work(kind, size)

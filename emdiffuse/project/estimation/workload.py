@@ -58,7 +58,7 @@ class Workload:
     `sizes` has each dataset, each restoration under ``dataset/model``, a model's training data under
     ``/model``, and all restorations under an empty name. `limits` has the most workers by rule, or 0.
     `gpu_cores` are those of a job that restores on a GPU, or 0, and `export_cores` those of a long export.
-    The inputs of the `unmeasured` restorations have no record.
+    The inputs of the `unmeasured` restorations have no record, and the `compared` ones have `only_if_better`.
     """
 
     datasets: Mapping[str, Dataset]
@@ -68,6 +68,7 @@ class Workload:
     on_cluster: bool = True
     unmeasured: Collection[str] = ()
     export_cores: int = costs.USUAL_CORES
+    compared: Collection[str] = ()
 
     def seconds(self, rule: str, wildcards: Mapping[str, str], skipped: float = 0.0) -> float:
         """Return the estimated time of a job; a restoration's plan has `skipped` a share of its tiles."""
@@ -137,6 +138,8 @@ class Workload:
             return [kind for kind in kinds if (rule, kind) != ("displacements", "align")]
         if rule == "plan" and name in self.unmeasured:
             return [rule, "record"]
+        if rule == "decide" and name in self.compared:
+            return [rule, "check"]
         return [rule]
 
 
@@ -186,7 +189,8 @@ def measure(config: Config, folder: Path, raw_paths: Callable[[str], Sequence[Pa
         if task.volumetric and _lacks_record(item, folder):
             unmeasured.append(name)
     sizes[""] = Size(len(config.restorations), restored=total)
-    return {"sizes": sizes, "unmeasured": unmeasured}
+    compared = [f"{item.dataset}/{item.label}" for item in config.restorations if item.only_if_better]
+    return {"sizes": sizes, "unmeasured": unmeasured, "compared": compared}
 
 
 def _lacks_record(item: Restoration, folder: Path) -> bool:

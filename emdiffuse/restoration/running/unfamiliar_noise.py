@@ -20,8 +20,13 @@ def warn_if_noisy(volume: Volume, description: Description, slices: Sequence[int
     """Warn if the noise of slices is far from that which a model learned from."""
     if description.noise is None and description.input_noise is None:
         return
+    if warning := unfamiliar_noise(volume, description, slices):
+        logger.warning("%s: %s", volume.path, warning)
+
+
+def unfamiliar_noise(volume: Volume, description: Description, slices: Sequence[int]) -> str | None:
+    """Return how the noise of slices differs from that which a model learned from, if it does."""
     images = [each.read(volume) for each in spread_windows(volume, slices, side=256, count=3)]
     ratios = directional_noise_ratios(enlarge(image, description.scale) for image in images)
     unlike = description.input_noise_warning(map(median, zip(*ratios, strict=True)))
-    if warning := unlike or description.noise_warning(median_haar_noise_ratio(images)):
-        logger.warning("%s: %s", volume.path, warning)
+    return unlike or description.noise_warning(median_haar_noise_ratio(images))

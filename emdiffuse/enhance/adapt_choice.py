@@ -1,0 +1,101 @@
+"""Keep the model that `adapt` has trained only if it also wins on the data that it is to restore.
+
+The training compares it with its start on held-out training data, and without the other steps. Here both
+restore the user's own data, with all steps (`choosing`).
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable
+from dataclasses import replace
+from pathlib import Path
+from typing import NamedTuple
+
+from emdiffuse.config.shipped import model_folder, model_in
+from emdiffuse.decision.decision import decide
+from emdiffuse.enhance.choosing import Comparison, compare, steps_of, verdict_on
+from emdiffuse.enhance.inputs import OpenedInput
+from emdiffuse.models.card import write_card
+from emdiffuse.models.description import Description, read_description, training_sources
+from emdiffuse.models.importing import same_weights
+from emdiffuse.models.networks.build import load_network
+from emdiffuse.models.networks.weights import save_model
+from emdiffuse.models.specs import UNCERTAINTY
+from emdiffuse.runtime.errors import DataError
+from emdiffuse.runtime.files.atomic import write_json
+from emdiffuse.runtime.progress import logger
+from emdiffuse.stores.volume import Volume
+from emdiffuse.training.convergence import Choice, assess
+from emdiffuse.training.launch import TrainingJob
+from emdiffuse.training.result import as_starting_model
+
+
+class Target(NamedTuple):
+    """Data that the model is meant for: as they were `opened`, and as a `volume`."""
+
+    opened: OpenedInput
+    volume: Volume
+
+
+def has_new_weights(job: TrainingJob) -> bool:
+    """Return whether a finished training has kept other weights than those of its start."""
+    start = model_folder(str(job.model.training.init_from))
+    return not same_weights(job.experiment / "best", start, UNCERTAINTY)
+
+
+def choose_on(targets: Iterable[Target], job: TrainingJob) -> None:
+    """Replace a trained model by its start if it loses on any of the targets."""
+    description = read_description(job.experiment / "best")
+    if not (description.native and has_new_weights(job)):  # the published networks are too slow for this
+        return
+    gains = []
+    for target in targets:
+        name = Path(target.opened.raw.name).name
+        logger.info("%s: comparing it with the starting model on %s", job.name, name)
+        try:
+            comparison = _compare(target, job, description)
+        except DataError:  # there is too little to test on
+            continue
+        if _has_lost(comparison, target.volume, description):
+            apply_choice(Choice.unmeasured(f"the trained one was no better on {name}: {comparison}"), job)
+            return
+        gains.append((comparison.gain, name))
+    if gains and description.fills_gaps:
+        gain, name = min(gains, key=lambda each: each[0].mean or 0)
+        mean = gain.mean or 0.0
+        data = f"slices left out of {name} (the gain at the real spacing, which is half as wide, is unknown)"
+        apply_choice(Choice(True, mean, (gain.high or 2 * mean) - mean, data), job)
+
+
+def _compare(target: Target, job: TrainingJob, description: Description) -> Comparison:
+    """Compare the steps with the option that `adapt` advises, and those with the starting model."""
+    model = model_in(job.experiment / "best")
+    settings = target.opened.settings
+    if description.denoises_images:
+        requests = [replace(settings, denoiser=each) for each in (model, settings.given_model)]
+    else:
+        requests = [replace(settings, model=model, model_named=True), settings]
+    ours, theirs = (steps_of(model, decide(request, target.opened.survey)) for request in requests)
+    return compare(target.volume, ours, theirs)
+
+
+def _has_lost(comparison: Comparison, volume: Volume, model: Description) -> bool:
+    if model.denoises_images:  # it has learned from these images, and may be meant for noisier ones
+        return bool(comparison.fault) or comparison.gain.outcome == "worse"
+    return not verdict_on(comparison, volume, model).use_trained
+
+
+def apply_choice(choice: Choice, job: TrainingJob) -> None:
+    """Put a choice in place of that of the training: in the weights, the metrics, the card and the log."""
+    folder = job.experiment / "best"
+    if not choice.trained:
+        start = model_folder(str(job.model.training.init_from))
+        description = as_starting_model(read_description(folder), read_description(start))
+        save_model(folder, load_network(start), description.but(sources=training_sources(folder)))
+    path = folder / "metrics.json"
+    metrics = json.loads(path.read_text(encoding="utf-8"))
+    assessment = assess(metrics["history"], metrics["outlook"]["ended"], choice)
+    write_json(path, metrics | {"outlook": assessment.as_json()})
+    write_card(folder)
+    logger.info("%s: in the end, %s", job.name, assessment.kept)

@@ -1,0 +1,204 @@
+"""Decide whether a trained model restores a dataset better than the model that it would replace.
+
+Both run on the dataset itself, with their own steps. There is no truth, so the tests are those of `check`:
+
+=====================  ==========================================  ===================================
+task                   the gain comes from                         the model also loses if it alone
+=====================  ==========================================  ===================================
+filling gaps           slices that are left out                    erases detail of measured slices
+denoising a stack      the noise that close slices reveal
+denoising images       the noise that is removed                   erases texture, or invents detail
+enlarging images       a binned copy                               erases texture
+=====================  ==========================================  ===================================
+
+A clear gain or loss decides. If it is unclear, a model needs a positive estimate, and must have won against a
+measured truth in its training.
+
+The two tests of single images rely on the shipped denoiser to tell noise from tissue. They call a model worse
+that has learned to remove streaks, although it gains 0.4 dB. If the images have the noise of the pairs that a
+model was trained on, the held-out pairs therefore decide, and these tests only look for faults.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from functools import partial
+from typing import NamedTuple
+
+import numpy as np
+
+from emdiffuse.config import Sampler
+from emdiffuse.config.shipped import ModelRef
+from emdiffuse.decision.record import Verdict
+from emdiffuse.decision.request import Request
+from emdiffuse.decision.steps import Decision, Denoise
+from emdiffuse.enhance.check import (
+    Decided,
+    measure_binned_copy,
+    measure_gaps,
+    measure_noise,
+    measure_section,
+)
+from emdiffuse.enhance.settings import Enhancement
+from emdiffuse.evaluation.verdict import Gain
+from emdiffuse.models.description import Description, read_description
+from emdiffuse.models.importing import same_weights
+from emdiffuse.models.inference import RestorationModel
+from emdiffuse.models.neighbours.bands import Floats
+from emdiffuse.models.neighbours.fusion import GAINS
+from emdiffuse.models.neighbours.risk import error_estimator
+from emdiffuse.models.neighbours.wiener import WienerFilter
+from emdiffuse.models.specs import UNCERTAINTY
+from emdiffuse.restoration.corrections.denoising import fuse, posterior_mean
+from emdiffuse.restoration.planning.probes import probe_stacks
+from emdiffuse.restoration.running.unfamiliar_noise import unfamiliar_noise
+from emdiffuse.runtime.errors import DataError
+from emdiffuse.runtime.mentions import filtered
+from emdiffuse.stores.volume import Volume
+from emdiffuse.training.comparison import Improvement
+from emdiffuse.training.result import is_degraded
+
+STACK_WINDOWS = 8
+"""Number of regions of a stack in which the errors of two denoisers are estimated."""
+ALTERNATIVE = "the alternative"
+REMOVED_NOISE, BINNED_COPY = "judged by the noise that it removes", "on a binned copy"
+DENOISER_FAULTS = {
+    "smooths": "it erases dense texture",
+    "invents": "it invents detail",
+    "ineffective": "it leaves most of the noise",
+}
+"""The outcomes of `NoiseCheck` that disqualify a model. A pattern that it erases may be an interference."""
+
+
+class Comparison(NamedTuple):
+    """The `gain` of a trained model in some `test`, and any `fault` that only this model has."""
+
+    gain: Gain
+    test: str
+    fault: str = ""
+
+    def __str__(self) -> str:
+        gain = self.gain
+        figures = (
+            f"{self.test}, its gain in {gain.measure} is {gain.amount} ({gain.interval or 'no interval'})"
+        )
+        return f"{self.fault}; {figures}" if self.fault else figures
+
+
+def judge(volume: Volume, model: ModelRef, trained: Decision[Request], default: Decision[Request]) -> Verdict:
+    """Return whether the steps with a `trained` model restore a volume better than the `default` ones."""
+    ours, theirs = (steps_of(model, decision) for decision in (trained, default))
+    if same_weights(model.folder, theirs.model.folder, UNCERTAINTY):
+        has_same_steps = ours.denoising == theirs.denoising  # if so, its own uncertainty is worth having
+        return Verdict(has_same_steps, "training brought no gain, so the two have the same weights")
+    try:
+        comparison = compare(volume, ours, theirs)
+    except DataError:
+        is_proven = _has_won_against_truth(read_description(model))
+        held_out = "it did better on held-out data" if is_proven else "nothing shows that it is better"
+        return Verdict(is_proven, f"these data are too few for a test, and {held_out}")
+    return verdict_on(comparison, volume, read_description(model))
+
+
+def verdict_on(comparison: Comparison, volume: Volume, model: Description) -> Verdict:
+    """Return what follows from a comparison on a volume, and from how the model did in its training."""
+    gain = comparison.gain
+    if comparison.fault:
+        return Verdict(False, str(comparison))
+    if comparison.test in (REMOVED_NOISE, BINNED_COPY) and _knows_the_noise(model, volume):
+        return Verdict(
+            True, "it did better on held-out pairs with the same noise, and shows no new fault here"
+        )
+    if gain.outcome in ("better", "worse"):
+        return Verdict(gain.outcome == "better", str(comparison))
+    if (gain.mean or 0) > 0 and _has_won_against_truth(model):
+        return Verdict(True, f"{comparison}, and it also did better on held-out data")
+    return Verdict(False, f"{comparison}, which is no clear gain")
+
+
+def steps_of(model: ModelRef, decision: Decision[Request]) -> Decided:
+    """Return the steps of a decision on which a model bears; for a denoiser, later ones do not count."""
+    asked = decision.request
+    request = Enhancement(None, device=asked.device, precision=asked.precision, tiling=asked.tiling)
+    denoise = decision.step(Denoise)
+    if denoise is None or not decision.fills_gaps or read_description(model).fills_gaps:
+        return Decision(decision.steps, request, decision.sampler)
+    sampler = Sampler(neighbours=denoise.neighbours, strength=decision.sampler.strength)
+    return Decision((replace(denoise, slices="all"),), request, sampler)
+
+
+def compare(volume: Volume, ours: Decided, theirs: Decided) -> Comparison:
+    """Test two ways to restore a volume on the same regions; too little data raises `DataError`."""
+    with filtered(lambda record: hasattr(record, "share")):  # only the progress; one of the two is not used
+        if ours.fills_gaps:
+            return _on_left_out_slices(volume, ours, theirs)
+        if ours.step(Denoise) is None:
+            return _on_binned_copy(volume, ours, theirs)
+        return _by_neighbours(volume, ours, theirs) or _on_removed_noise(volume, ours, theirs)
+
+
+def _on_left_out_slices(volume: Volume, ours: Decided, theirs: Decided) -> Comparison:
+    trained, default = (measure_gaps(volume, each, volume.path.name) for each in (ours, theirs))
+    window = default.compared[default.typical].window
+    section = measure_section(volume, ours, window)
+    smooths = section.is_smoothed and section.kept < measure_section(volume, theirs, window).kept
+    fault = "it erases detail of the measured slices" if smooths else ""
+    return Comparison(trained.gain_over(default, ALTERNATIVE), "on left-out slices", fault)
+
+
+def _on_binned_copy(volume: Volume, ours: Decided, theirs: Decided) -> Comparison:
+    trained, default = (measure_binned_copy(volume, each, volume.path.name) for each in (ours, theirs))
+    fault = "it erases dense texture" if trained.smooths and not default.smooths else ""
+    return Comparison(trained.gain_over(default, ALTERNATIVE), BINNED_COPY, fault)
+
+
+def _on_removed_noise(volume: Volume, ours: Decided, theirs: Decided) -> Comparison:
+    trained, default = (measure_noise(volume, each, volume.path.name) for each in (ours, theirs))
+    fault = DENOISER_FAULTS.get(trained.outcome, "") if trained.outcome != default.outcome else ""
+    return Comparison(trained.gain_over(default, ALTERNATIVE), REMOVED_NOISE, fault)
+
+
+def _by_neighbours(volume: Volume, ours: Decided, theirs: Decided) -> Comparison | None:
+    """Compare two denoisers on a stack; None if its slices differ too much to tell noise from tissue."""
+    decisions = (ours, theirs)
+    is_stack = theirs.denoising.neighbours and volume.array.shape[0] > 1
+    if not (is_stack and all(read_description(each.model).denoises_images for each in decisions)):
+        return None
+    trained, default = (replace(each.request, model=each.model).load_model() for each in decisions)
+
+    # An estimate favours the model whose noise spectrum it assumes, so that one must have earned it.
+    knows_the_noise = _knows_the_noise(trained.description, volume)
+    stacks = [stack for stack in probe_stacks(volume, STACK_WINDOWS) if len(stack) > 1]
+    estimators = []
+    for stack in stacks:
+        wiener = WienerFilter(stack, posterior_mean(trained, stack[0]) if knows_the_noise else None)
+        if wiener.gain > GAINS[0]:
+            estimators.append(error_estimator(stack, wiener))
+    if 2 * len(estimators) <= len(stacks):
+        return None
+
+    def errors(model: RestorationModel, decision: Decided) -> Floats:
+        method = partial(_denoised, model, neighbours=decision.denoising.neighbours)
+        return np.array([error(method) for error in estimators])
+
+    gain, error = Improvement.of(errors(trained, ours), errors(default, theirs))
+    return Comparison(Gain("PSNR", ALTERNATIVE, gain, gain - error, gain + error), "judged by close slices")
+
+
+def _denoised(model: RestorationModel, stack: Floats, neighbours: bool) -> Floats:
+    return fuse(model, stack).denoised if neighbours else posterior_mean(model, stack[0])
+
+
+def _has_won_against_truth(model: Description) -> bool:
+    """Return whether a model has not lost on held-out data whose input and truth were both measured."""
+    if model.made is None or model.shortfall is not None:
+        return False
+    patches, *_ = model.made.inputs
+    return model.learned_from != "hidden pixels" and not is_degraded(patches)
+
+
+def _knows_the_noise(model: Description, volume: Volume) -> bool:
+    """Return whether a model has won on real pairs whose noise is like that of a volume."""
+    if model.input_noise is None or not _has_won_against_truth(model):
+        return False
+    return unfamiliar_noise(volume, model, range(volume.array.shape[0])) is None

@@ -1,0 +1,66 @@
+"""A trained model is tested on the data that it is to restore, against the steps without it."""
+
+from types import SimpleNamespace
+
+import numpy as np
+import pytest
+
+from emdiffuse.config.shipped import model_in
+from emdiffuse.enhance import choosing
+from emdiffuse.enhance.check import volume_to_test
+from emdiffuse.enhance.choosing import REMOVED_NOISE, Comparison, judge, verdict_on
+from emdiffuse.enhance.lazy import Restored
+from emdiffuse.evaluation.verdict import Gain
+from emdiffuse.stores.provenance import made_by
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("shipped", "slices", "noise", "test"),
+    [
+        ("vemdiffuse", np.s_[:21:4], 3, "left-out slices"),
+        ("emdiffuse-n", np.s_[:4], 25, "close slices"),
+        ("emdiffuse-n", 0, 25, "noise that it removes"),
+        ("emdiffuse-r", 0, 10, "binned copy"),
+    ],
+)
+def test_untrained_network_loses_to_the_shipped_one_and_not_conversely(
+    shipped, slices, noise, test, specimen, small_model, image_models
+):
+    values = np.random.default_rng(0).normal(specimen[slices, :96, :96], noise).astype(np.float32)
+    poor = small_model if shipped == "vemdiffuse" else image_models / shipped
+    options = {"factor": 4} if shipped == "vemdiffuse" else {"neighbours": values.ndim == 3}
+    worse, better = (Restored.of(values, model, **options) for model in (poor, shipped))
+    volume = volume_to_test(better)
+    lost = judge(volume, model_in(poor), worse.decision, better.decision)
+    won = judge(volume, better.decision.model, better.decision, worse.decision)
+    assert won.use_trained and not lost.use_trained and test in lost.reason
+
+
+def trained_on(stage="register", **keys):
+    made = made_by("train", "m", {}, made_by("patches", "m", {}, made_by(stage, "data", {})))
+    defaults = {"made": made, "shortfall": None, "learned_from": None, "input_noise": None}
+    return SimpleNamespace(**defaults | keys)
+
+
+@pytest.mark.parametrize(
+    ("model", "mean", "test", "fault", "is_used"),
+    [
+        (trained_on(), 2, "", "it erases detail", False),
+        (trained_on(), 0.5, "", "", True),
+        (trained_on(), -0.5, "", "", False),
+        (trained_on(shortfall=0.3), 0.5, "", "", False),
+        (trained_on(shortfall=0.3), 2, "", "", True),
+        (trained_on(learned_from="hidden pixels"), 0.5, REMOVED_NOISE, "", False),
+        (trained_on("degrade", input_noise=()), 0.5, REMOVED_NOISE, "", False),
+        (trained_on(input_noise=()), -2, REMOVED_NOISE, "", True),
+        (trained_on(input_noise=()), -2, "judged by close slices", "", False),
+    ],
+)
+def test_only_a_measured_truth_settles_what_the_data_leave_open(
+    model, mean, test, fault, is_used, monkeypatch
+):
+    monkeypatch.setattr(choosing, "unfamiliar_noise", lambda *_: None)
+    comparison = Comparison(Gain("PSNR", "", mean, mean - 1, mean + 1), test, fault)
+    volume = SimpleNamespace(array=np.zeros((1, 1, 1)))
+    assert verdict_on(comparison, volume, model).use_trained == is_used
