@@ -152,10 +152,10 @@ def adapt(
                 prepare_for_stacks(job, held_out_pages(job, registered, pairs.pairs, reading))
             else:
                 _train_without_pairs(inputs, proposal, job, settings)
-    logger.info("%s: use it with `%s`", out, _option_for(out))
+    logger.info("%s: use it with `%s`", out, option_for(out))
 
 
-def _option_for(model: Path) -> str:
+def option_for(model: Path) -> str:
     """Return the option that replaces the shipped model of a task, and keeps all other steps."""
     description = read_description(model)
     is_step = description.denoises_images and not description.learned_from

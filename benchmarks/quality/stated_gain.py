@@ -1,0 +1,198 @@
+"""The gain that a training on real data states, beside the one that its advice gives on other data.
+
+    python -m benchmarks stated_gain DATA --seconds 75
+
+DATA is the folder of public files. `adapt` trains each task, and the option that it prints is added to the
+usual call of `enhance`. Noisy images alone are trained as `init` proposes. Times are CPU seconds on one
+thread, and gains are in dB over the same call without that option. The last column is the gain of the model
+when it is named, whatever was chosen.
+"""
+
+import json
+import logging
+import re
+import time
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Annotated, Any
+
+import numpy as np
+import tifffile
+import torch
+from scipy.signal import lfilter
+
+from benchmarks.support.data import Images, acquired, temporary_folder, to_uint8
+from benchmarks.support.tables import Table
+from emdiffuse.config import read_config
+from emdiffuse.config.shipped import model_in, model_ref
+from emdiffuse.enhance.adapt import adapt, option_for
+from emdiffuse.enhance.check import volume_to_test
+from emdiffuse.enhance.choosing import judge
+from emdiffuse.enhance.lazy import Restored
+from emdiffuse.enhance.settings import Enhancement
+from emdiffuse.models.description import read_description
+from emdiffuse.patches.cut import cut_patches
+from emdiffuse.project.creation.initialise import InitOptions, initialise
+from emdiffuse.runtime.allocator import keep_freed_memory
+from emdiffuse.runtime.progress import logger
+from emdiffuse.training import run as bookkeeping
+from emdiffuse.training.train import train
+
+Row = tuple[Any, ...]
+
+
+@dataclass
+class Trial:
+    """A training of some `minutes` in a `folder`, on files from `data`."""
+
+    data: Path
+    folder: Path
+    minutes: float
+
+    @property
+    def model(self) -> Path:
+        return self.folder / "model" / "best"
+
+    @property
+    def metrics(self) -> dict[str, Any]:
+        return dict(json.loads((self.model / "metrics.json").read_bytes()))
+
+    def read(self, name: str) -> Images:
+        return tifffile.imread(self.data / "more" / f"{name}.tif")
+
+    def write(self, name: str, values: Images) -> Path:
+        path = self.folder / "raw" / f"{name}.tif"
+        path.parent.mkdir(parents=True, exist_ok=True)
+        tifffile.imwrite(path, values, photometric="minisblack")
+        return path
+
+    def adapt(self, source: Path, **settings: Any) -> None:
+        self.model.parent.mkdir()
+        adapt(source, self.model, Enhancement(settings.pop("model", None), **settings), self.minutes)
+
+    def adapt_to_pairs(self, inputs: Sequence[Images], targets: Sequence[Images]) -> None:
+        for number, (scan, clean) in enumerate(zip(inputs, targets, strict=True)):
+            self.write(f"noisy/{number}", scan)
+            self.write(f"clean/{number}", clean)
+        self.adapt(self.folder / "raw")
+
+    def restored(self, scan: Images, trained: bool, **options: Any) -> Restored:
+        """Return the usual restoration, or that with the advised option."""
+        if trained:
+            key = re.match(r"--(\w+)", option_for(self.model))
+            assert key is not None
+            options |= {key[1]: self.model}
+        return Restored.of(scan, **options)
+
+    def gain(
+        self, scans: Sequence[Images], truths: Sequence[Images], fit: bool = False, **options: Any
+    ) -> float:
+        """Return the gain of the advice; with `fit`, brightness and contrast are fitted to the truth."""
+        errors = np.zeros(2)
+        for scan, truth in zip(scans, truths, strict=True):
+            for trained in (False, True):
+                result = np.asarray(self.restored(scan, trained, **options), float)
+                if fit:
+                    result = np.polyval(np.polyfit(result.ravel(), truth.ravel(), 1), result)
+                errors[int(trained)] += np.square(result - truth[: len(result)]).sum()
+        return float(10 * np.log10(errors[0] / errors[1]))
+
+    def row(self, name: str, gain: float) -> Row:
+        return name, self.metrics["steps"], self.metrics["outlook"]["kept_step"] > 0, self.stated, gain
+
+    @property
+    def stated(self) -> str:
+        return str(self.metrics["outlook"]["sentences"][1])
+
+    def judged_row(self, name: str, scan: Images, gain: float, **options: Any) -> Row:
+        """Return the row of a project, which chooses its model on the data to restore."""
+        default, trained = (self.restored(scan, each, **options) for each in (False, True))
+        used, reason = judge(
+            volume_to_test(default), model_in(self.model), trained.decision, default.decision
+        )
+        return name, self.metrics["steps"], used, reason, gain if used else 0.0, gain
+
+
+def denoising(trial: Trial) -> Iterator[Row]:
+    """Real pairs of fast and slow scans of metal spheres."""
+    noisy, clean = (trial.read(f"kriss_sem_dwell_{role}")[:, :256, :256] for role in ("noisy", "clean"))
+    trial.adapt_to_pairs(noisy[:9], clean[:9])
+    yield trial.row("emdiffuse-n", trial.gain(noisy[9:], clean[9:], fit=True))
+
+
+def stacks(trial: Trial) -> Iterator[Row]:
+    """Pairs of FIB-SEM stacks, with simulated streaks."""
+    tissue = trial.read("medulla_validation_far_250")
+    clean = np.stack([tissue[z : z + 24, y : y + 120, :128] for z, y in ((60, 0), (10, 130), (200, 130))])
+    random = np.random.default_rng(0)
+    streaks = lfilter([0.6], [1, -0.8], random.standard_normal(clean.shape))
+    noisy = to_uint8(random.normal(clean + 14 * streaks, 6))
+    trial.adapt_to_pairs(noisy[:1], clean[:1])
+    yield trial.row("emdiffuse-n on stacks", trial.gain(noisy[1:], clean[1:]))
+
+
+def enlarging(trial: Trial) -> Iterator[Row]:
+    """Sections of cortex, and copies that are binned and given noise; the test is another field."""
+    fine = np.stack(
+        [trial.read(f"mouse_cortex_atum_{part}_63x480")[::7, :256, :256] for part in ("nw", "sw")]
+    )
+    binned = fine.reshape(2, -1, 128, 2, 128, 2).mean((3, 5))
+    coarse = to_uint8(np.random.default_rng(0).normal(binned, 12))
+    trial.adapt_to_pairs(coarse[0], fine[0])
+    yield trial.row("emdiffuse-r", trial.gain(coarse[1, :4], fine[1, :4], model="emdiffuse-r"))
+
+
+def isotropic(trial: Trial) -> Iterator[Row]:
+    """FIB-SEM of hippocampus. Every sixth slice of another part is restored, and then of another tissue."""
+    tissue = trial.read("hippocampus_5nm_80x160")
+    trial.adapt(trial.write("volume", tissue[..., :96]), model=model_ref("vemdiffuse"), voxel_size=(5, 5, 5))
+    truth = tissue[..., 96:]
+    yield trial.row("vemdiffuse-i", trial.gain([truth[::6]], [truth], model="vemdiffuse", factor=6))
+    truth = trial.read("medulla_validation_far_250")[:61, :128, :128]
+    gain = trial.gain([truth[::6]], [truth], model="vemdiffuse", factor=6)
+    yield trial.judged_row("the same on fly tissue", truth[::6], gain, model="vemdiffuse", factor=6)
+
+
+def anisotropic(trial: Trial) -> Iterator[Row]:
+    """Every fourth slice of that hippocampus; the other slices are the truth."""
+    truth = trial.read("hippocampus_5nm_80x160")
+    trial.adapt(trial.write("volume", truth[::4]), model=model_ref("vemdiffuse"), voxel_size=(20, 5, 5))
+    yield trial.row("vemdiffuse-a", trial.gain([truth[::4]], [truth], model="vemdiffuse", factor=4))
+
+
+def noisy_alone(trial: Trial) -> Iterator[Row]:
+    """The fast scans of the spheres; the slow ones only score the result."""
+    noisy, clean = (trial.read(f"kriss_sem_dwell_{role}")[:9, :256, :256] for role in ("noisy", "clean"))
+    raw = (str(trial.write("scans", noisy)),)
+    initialise(trial.folder / "run", InitOptions(raw, images=True, task="emdiffuse-n", minutes=trial.minutes))
+    model = read_config(trial.folder / "run" / "config.yaml").models["denoise"]
+    store = acquired(noisy, trial.folder / "scans.ome.zarr", (1, 1, 1), images=True)
+    cut_patches([store], model, trial.folder / "patches.zarr")
+    train(trial.folder / "patches.zarr", model, "denoise", trial.model.parent, "cpu")
+    gain = trial.gain(noisy[:4], clean[:4], fit=True)
+    name, steps, used, reason, *gains = trial.judged_row("noisy images alone", noisy[0], gain)
+    yield name, steps, used, f"{read_description(trial.model).deficit_warning}; {reason}", *gains
+
+
+TRIALS: dict[str, Callable[[Trial], Iterator[Row]]] = {
+    trial.__name__: trial for trial in (denoising, isotropic, anisotropic, noisy_alone, enlarging, stacks)
+}
+
+
+def main(
+    data: Path,
+    *,
+    trials: Annotated[Sequence[str], "names from TRIALS"] = tuple(TRIALS),
+    seconds: float = 75,
+) -> None:
+    torch.set_num_threads(1)
+    keep_freed_memory()
+    logger.setLevel(logging.ERROR)
+    bookkeeping.time = SimpleNamespace(monotonic=time.process_time)  # type: ignore[assignment]
+    table = Table("training", "steps", "is used", "stated", "measured", "if named")
+    for name in trials:
+        with temporary_folder() as folder:
+            for row in TRIALS[name](Trial(data, folder, seconds / 60)):
+                table.row(*row)
