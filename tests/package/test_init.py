@@ -78,7 +78,7 @@ CASES = {
     "two isotropic ones": (("cubes.tif", "more_cubes.tif"), (CUBE,), "vemdiffuse-i", ["cubes"], ["more_cubes_thin"]),
     "an isotropic volume alone": (("deep.tif",), (CUBE,), "vemdiffuse-i", ["deep"], ["deep_held_out_thin"]),
     "noisy isotropic ones": (("grainy.tif", "cubes.tif"), (CUBE,), "emdiffuse-n", ["grainy", "cubes"], ["grainy", "cubes"]),
-    "clean images": (("clean.tif",), (CUBE,), "emdiffuse-n", ["clean_pairs"], ["clean_held_out_degraded"]),
+    "clean images": (("clean.tif",), (CUBE,), "emdiffuse-n", ["clean_pairs"], ["clean", "clean_held_out_degraded"]),
     "pairs and images": (("pairs", "scans"), (CUBE,), "emdiffuse-n", ["pairs"], ["cell_a", "cell_b", "cell_c", "pairs_test"]),
     "pairs alone": (("pairs",), (CUBE,), "emdiffuse-n", ["pairs"], ["pairs_test"]),
     "pairs and a volume": (("pairs", "thick.tif"), (CUBE, THICK), "emdiffuse-n", ["pairs"], ["thick", "pairs_test"]),
@@ -93,11 +93,14 @@ def test_init_configures_every_kind_of_data(case, raw, tmp_path):
     assert (model.task, list(model.datasets)) == (task, learned)
     trained = [item for item in config.restorations if item.model != "shipped"]
     assert [item.dataset for item in trained] == restored
+    assert all(item.only_if_better == (not config.truth(item)) for item in trained)
     for item in trained:  # the shipped model restores the test data, and nothing else
         baselines = [config.models[other.model].weights for other in config.beside(item)]
         assert baselines == ([shipped_model_for(task)] if config.truth(item) else [])
     assert all(config.truth(item) for item in config.restorations if item not in trained)
-    assert (tmp_path / "run/datasets.tsv").exists() == (len({*restored} - {"pairs_test"}) > 1)
+    assert (tmp_path / "run/datasets.tsv").exists() == (
+        len({*restored} - {"pairs_test", "clean_held_out_degraded"}) > 1
+    )
     assert bool(model.training.init_from) == (case != "noisy isotropic ones")
 
 
