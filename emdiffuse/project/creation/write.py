@@ -61,16 +61,15 @@ def config_text(
 ) -> str:
     """Return ``config.yaml``. A `thorough` report also shows samples, and always the shipped model."""
     listed = () if sheet else proposal.restored
-    training = [
-        data for part in proposal.parts for data in (*part.training, *part.tests) if data not in listed
-    ]
+    supporting = (data for part in proposal.parts for data in (*part.training, *part.tests))
+    training = [data for data in supporting if data not in proposal.restored]
     tested = [data for part in proposal.parts for data in part.tested]
     alike = {replace(entry, dataset=EVERY) for entry in entries}
     if sheet and len(alike) == 1:
         entries = list(alike)
     is_decided = isinstance(proposal.model, GivenModel) and not proposal.model.named
     shown = [data.name for data in (*proposal.restored, *tested)]
-    shown += [data.name for part in proposal.parts for data in part.tests]
+    shown += [data.name for part in proposal.parts for data in part.tests if data not in proposal.restored]
     return _render(
         "config.yaml.j2",
         version=__version__,

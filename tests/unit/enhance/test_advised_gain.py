@@ -53,7 +53,9 @@ def poor_model(folder, task):
     spec |= {} if fills_gaps else {"conditions": 1}
     network = NativeNetwork(**spec)
     torch.nn.init.normal_(network.head.exit.weight, std=0.3)
-    save_model(folder, network, Description(task=task, network={"architecture": "native", **spec}))
+    factors = (2, 2 * FACTOR) if fills_gaps else ()
+    description = Description(task=task, factors=factors, network={"architecture": "native", **spec})
+    save_model(folder, network, description)
     return folder
 
 
