@@ -34,6 +34,7 @@ def _brief(monkeypatch):
     """Take few and large steps, and leave out the comparison with the shipped model."""
     torch.set_num_threads(1)
     train_briefly(monkeypatch, steps=20)
+    monkeypatch.setattr("emdiffuse.patches.held_out.MOST_VOLUMES", 3)
     monkeypatch.setattr("emdiffuse.enhance.check.WINDOWS", 3)
     monkeypatch.setattr("emdiffuse.training.result._Comparison.deficit", lambda *_: None)
 
@@ -88,9 +89,11 @@ def write_pairs(folder, tissue, scale):
 
 def write_volumes(folder, tissue, task):
     """Write a training volume and a new one with the gaps of the stated gain, and return its truth."""
-    spacing = 1 if task == "vemdiffuse-i" else FACTOR
-    save(folder / "data/block.tif", tissue[:43:spacing, :96, :48], 10 * spacing)
-    new = tissue[:25, :96, 88:]
+    if task == "vemdiffuse-i":
+        save(folder / "data/block.tif", tissue[:, :96, :48], 10)
+    else:
+        save(folder / "data/block.tif", tissue[:43:FACTOR, :96, :128], 10 * FACTOR)
+    new = tissue[:25, 100:164, 88:]
     save(folder / "new.tif", new[:: 2 * FACTOR], 20 * FACTOR)
     return new
 

@@ -126,7 +126,9 @@ def test_trained_model_without_ground_truth_takes_the_best_evidence():
     config = parse(Config, CONFIG)
     item, tested = config.restorations[0], {"held": Gain("PSNR", "the shipped model", 0.5, 0.4, 0.6)}
     unclear, worse = ({"over_shipped": asdict(Gain("PSNR", "", -0.2, -0.4, high))} for high in (0.1, -0.1))
-    assert gain_of(config, item, tested, unclear).rival == "the shipped model on held"
+    hopeful = {"over_shipped": asdict(Gain("PSNR", "", 0.1, -0.1, 0.3))}
+    assert gain_of(config, item, tested, hopeful).rival == "the shipped model on held"
+    assert gain_of(config, item, tested, unclear).mean == -0.2
     assert gain_of(config, item, tested, worse).outcome == "worse"
     assert gain_of(config, item, {}, unclear).outcome == "same"
     assert (
