@@ -90,7 +90,7 @@ def write_pairs(folder, tissue, scale):
 def write_volumes(folder, tissue, task):
     """Write a training volume and a new one with the gaps of the stated gain, and return its truth."""
     if task == "vemdiffuse-i":
-        save(folder / "data/block.tif", tissue[:, :96, :48], 10)
+        save(folder / "data/block.tif", tissue[:, :96, :96], 10)
     else:
         save(folder / "data/block.tif", tissue[:43:FACTOR, :96, :128], 10 * FACTOR)
     new = tissue[:25, 100:164, 88:]
@@ -122,7 +122,6 @@ def test_task_learns_and_its_advice_gives_the_stated_gain(task, tissue, tmp_path
 
     before, after = (error_with([option, str(each)], tmp_path, truth, slices) for each in (start, model))
     gain = 10 * np.log10(before / after)
-    print(task, stated, gain)
     assert json.loads((tmp_path / "mine/model.json").read_text())["task"] == task
     assert gain > 0.5 and stated == pytest.approx(gain, rel=1 / 3)
 
