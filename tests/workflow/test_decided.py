@@ -75,7 +75,6 @@ def test_trained_model_that_loses_gives_way_unless_it_is_named(tmp_path, specime
     assert (
         json.loads((tmp_path / "results/restored/stack/restorer/steps.json").read_text())["model"] == "mine"
     )
-    assert "than the shipped emdiffuse-n" in (tmp_path / "logs/plan/stack-restorer.log").read_text()
 
 
 def test_spelled_out_configuration_keeps_its_meaning_and_says_what_it_leaves_out(project):

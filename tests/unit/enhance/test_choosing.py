@@ -4,10 +4,13 @@ from types import SimpleNamespace
 
 import numpy as np
 import pytest
+from helpers import write_volume
 
+from emdiffuse.config import Restoration
 from emdiffuse.config.shipped import model_in
 from emdiffuse.enhance import choosing
 from emdiffuse.enhance.check import volume_to_test
+from emdiffuse.enhance.check_files import check_dataset
 from emdiffuse.enhance.choosing import REMOVED_NOISE, Comparison, judge, verdict_on
 from emdiffuse.enhance.lazy import Restored
 from emdiffuse.evaluation.verdict import Gain
@@ -35,6 +38,15 @@ def test_untrained_network_loses_to_the_shipped_one_and_not_conversely(
     lost = judge(volume, model_in(poor), worse.decision, better.decision)
     won = judge(volume, better.decision.model, better.decision, worse.decision)
     assert won.use_trained and not lost.use_trained and test in lost.reason
+
+
+@pytest.mark.slow
+def test_check_of_a_project_warns_of_a_named_model_that_loses(specimen, image_models, tmp_path, caplog):
+    values = np.random.default_rng(0).normal(specimen[:1, :96, :96], 25).astype(np.float32)
+    store = write_volume(tmp_path / "scan.ome.zarr", values, (10, 10, 10), kind="images")
+    item = Restoration(dataset="scan", model="mine")
+    check_dataset(store, image_models / "emdiffuse-n", item, tmp_path / "check.json")
+    assert any(each.levelname == "WARNING" and "Worse than" in each.getMessage() for each in caplog.records)
 
 
 def trained_on(stage="register", **keys):
