@@ -9,9 +9,10 @@ Each seed cuts a stack from one of them: a field of 96 to 512 pixels, and 5 to 2
 slices at an anisotropy factor of up to 10. Half of the stacks get noise, and a third are enlarged two or
 three times. The instrument is a block face, serial sections, or not stated.
 
-Each stack is aligned as it is, and again after up to a third of its slices were displaced by 4 to 12 of the
-volume's pixels. A stack is *harmed* if an intact slice changes at all, and *badly* if one moves by more than
-the slice spacing. The last column is the median distance of a displaced slice from its place afterwards.
+Each stack is aligned as it is, after one slice was displaced by 10 to 40 % of the field, and after up to a
+third of its slices were displaced by 4 to 12 of the volume's pixels. A stack is *harmed* if an intact slice
+changes at all, and *badly* if one moves by more than the slice spacing. The last column is the median
+distance of a displaced slice from its place afterwards.
 """
 
 from __future__ import annotations
@@ -33,7 +34,10 @@ from emdiffuse.readers.arrays import ArraySource
 from emdiffuse.registration.stacks.estimation import estimate
 
 JOLT = (4, 12)
-"""Range of the displacement of a slice, in pixels of the volume."""
+"""Range of the displacements of several slices, in pixels of the volume."""
+FAR_JOLT = (0.1, 0.4)
+"""Range of the displacement of a single slice, as a fraction of the field."""
+DISPLACED = ("none", "one", "several")
 
 
 @dataclass(frozen=True)
@@ -57,12 +61,11 @@ class Outcome:
     errors: list[float]
 
 
-def draw(volume: NDArray[np.uint8], pixel: float, spacing: float, seed: int, jolted: bool) -> Stack:
-    """Cut a random stack from a volume whose slices are `spacing` pixels apart."""
+def draw(volume: NDArray[np.uint8], pixel: float, spacing: float, seed: int, displaced: str) -> Stack:
+    """Cut a random stack from a volume whose slices are `spacing` pixels apart; see `DISPLACED`."""
     rng = np.random.default_rng(seed)
     step = int(rng.integers(1, max(min(int(10 // spacing), len(volume) // 8), 1) + 1))
     count = min(len(volume) // step, int(rng.integers(5, 25)))
-    margin = JOLT[1] if jolted else 0
     side = int(rng.integers(96, min(*volume.shape[1:], 512) + 1))
     z, y, x = rng.integers(np.subtract(volume.shape, (count * step, side, side)) + 1)
     slabs = volume[z : z + count * step, y : y + side, x : x + side].reshape(count, step, side, side)
@@ -73,13 +76,10 @@ def draw(volume: NDArray[np.uint8], pixel: float, spacing: float, seed: int, jol
     zoom = min(int(rng.choice([1, 1, 1, 1, 2, 3])), int(MAXIMUM_FACTOR // (step * spacing)))
     noise = rng.choice([0, 0, 0.2, 0.5]) * slices.std()
 
-    jolts = np.zeros((count, 2), np.int64)
-    if jolted:
-        for n in rng.choice(count, rng.integers(1, count // 3 + 1), replace=False):
-            angle = rng.uniform(0, 2 * np.pi)
-            jolts[n] = np.rint(rng.uniform(*JOLT) * np.array([np.sin(angle), np.cos(angle)]))
-    inner = side - 2 * margin
-    fields = [image[y:, x:][:inner, :inner] for image, (y, x) in zip(slices, margin - jolts, strict=True)]
+    jolts = _jolts(count, side, displaced, rng)
+    corners = jolts.max(0) - jolts
+    height, width = side - np.ptp(jolts, axis=0)
+    fields = [image[y:, x:][:height, :width] for image, (y, x) in zip(slices, corners, strict=True)]
     slices = np.stack(
         [cv2.resize(each, None, fx=zoom, fy=zoom, interpolation=cv2.INTER_CUBIC) for each in fields]
     )
@@ -87,6 +87,19 @@ def draw(volume: NDArray[np.uint8], pixel: float, spacing: float, seed: int, jol
     source = ArraySource(to_uint8(slices))
     source.voxel_size = (step * spacing * pixel, pixel / zoom, pixel / zoom)
     return Stack(source, step * spacing * zoom, zoom, instrument, zoom * jolts)
+
+
+def _jolts(count: int, side: int, displaced: str, rng: np.random.Generator) -> NDArray[np.int64]:
+    """Return the displacements (z, 2) of some slices, which must stay within a square of a `side`."""
+    jolts = np.zeros((count, 2), np.int64)
+    if displaced == "none":
+        return jolts
+    number = 1 if displaced == "one" else rng.integers(1, count // 3 + 1)
+    sizes = [side * share / (1 + share) for share in FAR_JOLT] if displaced == "one" else JOLT
+    for z in rng.choice(count, number, replace=False):
+        angle = rng.uniform(0, 2 * np.pi)
+        jolts[z] = np.rint(rng.uniform(*sizes) * np.array([np.sin(angle), np.cos(angle)]))
+    return jolts
 
 
 def outcome_of(stack: Stack) -> Outcome:
@@ -110,15 +123,15 @@ def main(
     count: int = 50,
     seed: int = 0,
 ) -> None:
-    table = Table("volume", "slices", "stacks", "harmed", "badly", "warned", "error (pixels)")
+    table = Table("volume", "displaced slices", "stacks", "harmed", "badly", "warned", "error (pixels)")
     sizes = zip(pixels or [10] * len(volumes), spacings or [1] * len(volumes), strict=True)
     for path, (pixel, spacing) in zip(volumes, sizes, strict=True):
         volume = tifffile.imread(path)
-        for jolted in (False, True):
-            outcomes = [outcome_of(draw(volume, pixel, spacing, seed + n, jolted)) for n in range(count)]
+        for displaced in DISPLACED:
+            outcomes = [outcome_of(draw(volume, pixel, spacing, seed + n, displaced)) for n in range(count)]
             table.row(
                 path.stem,
-                "some displaced" if jolted else "intact",
+                displaced,
                 count,
                 sum(each.is_harmed for each in outcomes),
                 sum(each.is_badly_harmed for each in outcomes),

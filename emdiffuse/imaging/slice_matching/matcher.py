@@ -14,6 +14,7 @@ from emdiffuse.imaging.slice_matching.patches import (
     Matches,
     PatchGrid,
     Search,
+    Values,
     texture_of,
 )
 from emdiffuse.imaging.slice_matching.poses import Pose, nearby_pose, searched_pose
@@ -102,6 +103,12 @@ class Matcher:
             if best.significance > SIGNIFICANCE and self._beats_chance(first, second, best):
                 return best
         return best if self._beats_chance(first, second, best) else None
+
+    def match_near(self, first: int, second: int, shift: Values) -> Matches | None:
+        """Match two slices around an expected shift (y, x) in unbinned pixels."""
+        y, x = shift / self.binning
+        matches = self._descend(first, second, Pose(shift=(x, y)))
+        return matches if self._beats_chance(first, second, matches) else None
 
     def _beats_chance(self, first: int, second: int, matches: Matches) -> bool:
         """Judge a match by the agreement of its patches, or if that leaves a doubt, by a control."""

@@ -21,7 +21,7 @@ from typing import Any
 import numpy as np
 
 from emdiffuse.core.boxes import Box, cells_in, expand, relative_to, shape_of
-from emdiffuse.imaging.slice_matching.matcher import Matcher
+from emdiffuse.imaging.slice_matching.matcher import CONTROL_GAIN, Matcher
 from emdiffuse.imaging.slice_matching.patches import (
     CONTRAST_WINDOW,
     RADIUS,
@@ -88,6 +88,11 @@ class Link:
     def significance(self) -> float:
         """That of its matches, or 0 without any."""
         return significance_of(self.matches)
+
+    @property
+    def similarity(self) -> float:
+        """That of its matches, or 0 without any."""
+        return self.matches.similarity if self.matches else 0.0
 
     @property
     def is_unmatched(self) -> bool:
@@ -240,15 +245,18 @@ class _Stretch(Matcher):
                 # Lone matches among many failures do not pay for more searches.
                 is_firm = links[z].significance > SIGNIFICANCE
                 failures = max(failures - 0.25, 0) if is_firm else min(failures + 1, PATIENCE + 1)
+        links = {z: self._with_return(link, links) for z, link in links.items()}
         return {z: replace(link, is_swapped=self._is_swapped(z, links)) for z, link in links.items()}
 
     def _link(self, z: int, candidates: list[int], links: dict[int, Link], is_hopeful: bool) -> Link:
         """Link a slice to the first of the candidates that it matches, given their own `links`.
 
         A weak match beyond a slice that is better linked is chance, because that slice is intact and nearer.
-        Across lost sections, so is any match beyond a linked slice.
+        Across lost sections, so is any match beyond a linked slice. A doubtful match far away is chance if
+        the slice before matches clearly better, as it does beside a mirrored one.
         """
         has_tissue = self.has_tissue(z)
+        link = Link(z, z - 1, has_tissue=has_tissue)
         for number, earlier in enumerate(candidates if is_hopeful else candidates[:1]):
             skipped = max((links[n].significance for n in candidates[:number] if n in links), default=0)
             if skipped and z - candidates[0] > 1:
@@ -256,9 +264,32 @@ class _Stretch(Matcher):
             matches = self.match(earlier, z, any_angle=has_tissue and is_hopeful and number < 2)
             if z - earlier > 1 and not number:
                 matches = self._across_gap(earlier, z, matches)
-            if matches and matches.significance > min(skipped, SIGNIFICANCE):
-                return Link(z, earlier, matches)
-        return Link(z, z - 1, has_tissue=has_tissue)
+            found = Link(z, earlier, matches)
+            is_credible = found.significance > min(skipped, SIGNIFICANCE)
+            if is_credible and found.similarity > CONTROL_GAIN * link.similarity:
+                link = found
+            if link.matches and (number or link.matches.is_convincing or not self._is_far(link.matches)):
+                break
+        return link
+
+    def _is_far(self, matches: Matches) -> bool:
+        """Return whether a shift lies beyond the reach of the patches, so that it had to be searched for."""
+        return bool(np.abs(matches.shift).max() > RADIUS * self.finest)
+
+    def _with_return(self, link: Link, links: dict[int, Link]) -> Link:
+        """Return a link, or a better one that undoes a large step just before or after it.
+
+        A displaced slice has two opposite steps. If only one were found, it would pass for a lasting jump.
+        """
+        z = link.z
+        if link.earlier != z - 1 or z - 1 not in self.overviews:
+            return link
+        for beside in filter(None, map(links.get, (z - 1, z + 1))):
+            step = beside.matches
+            if step and self._is_far(step) and beside.similarity > link.similarity:
+                returning = replace(link, matches=self.match_near(z - 1, z, -step.shift))
+                link = max(link, returning, key=lambda each: each.similarity)
+        return link
 
     def _across_gap(self, first: int, second: int, matches: Matches | None) -> Matches | None:
         """Return the finest firm match of two slices with a gap between them, or else the best one."""

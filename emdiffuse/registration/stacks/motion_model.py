@@ -9,7 +9,7 @@ normally distributed::
 The variances maximise the marginal likelihood, by the fixed point of sparse Bayesian learning (Tipping 2001).
 A component is admitted only if it raises the log-likelihood by its penalty, so an aligned stack has none but
 tissue. The displacements of each one are then its posterior mean. Jitter is confined to the slices that need
-it, if they are a minority and explain the steps as well.
+it, if they are a minority and explain the steps as well. Such displaced slices are finally judged one by one.
 """
 
 from __future__ import annotations
@@ -18,9 +18,11 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property
 from math import comb, log
+from typing import NamedTuple
 
 import numpy as np
 from scipy.linalg.lapack import dpotrf, dtrtri
+from scipy.ndimage import binary_dilation
 
 from emdiffuse.imaging.slice_matching.patches import Values
 
@@ -28,6 +30,8 @@ ITERATIONS, CONVERGED = 25, 0.05
 """Most updates of the variances, and the change of the log-likelihood at which they end."""
 MAX_EVENTS = 16
 """Most events in a window. Any more are common enough to count as jitter or as a walk."""
+DISPLACED = 3.0
+"""Standard errors by which the move of a slice among aligned ones must exceed the tolerance."""
 
 
 @dataclass(frozen=True, eq=False)
@@ -48,6 +52,25 @@ class Component:
     def covariance(self) -> Values:
         """The covariance of the steps, for a variance of 1."""
         return self.steps @ self.steps.T
+
+    def of_slices(self, zs: Sequence[int], penalty: float = 0.0) -> Component:
+        """Return the displacements of only some of the slices that this jitter moves."""
+        return Component("displaced", self.paths[:, zs], self.steps[:, zs], penalty)
+
+
+class _Posterior(NamedTuple):
+    """The `means` (paths, series) of the sizes of some paths, and their `covariance` in each series."""
+
+    means: Values
+    covariance: Values
+
+    def with_path_at_rest(self, path: int) -> _Posterior:
+        """Condition on the size of one path being 0."""
+        means, covariance = self
+        gains = covariance[:, path] / max(covariance[path, path], 1e-12)
+        return _Posterior(
+            means - np.outer(gains, means[path]), covariance - np.outer(gains, covariance[path])
+        )
 
 
 class _Model:
@@ -105,24 +128,30 @@ class _Model:
             self.steps, {other: size for other, size in self.variances.items() if other != component}
         )
 
+    def motion(self, component: Component) -> Values:
+        """Return the posterior mean (slices, series) of the displacements by a component."""
+        return np.asarray(self.variances[component] * component.paths @ (component.steps.T @ self.weighted))
+
+    def posterior(self, component: Component) -> _Posterior:
+        """Return what the steps say about the size of each path of a component."""
+        variance = self.variances[component]
+        steps = variance * component.steps
+        covariance = variance * np.eye(steps.shape[1]) - steps.T @ self.precision @ steps
+        return _Posterior(steps.T @ self.weighted, covariance)
+
     def ranked_paths(self, component: Component) -> tuple[list[int], Values]:
         """Return the paths of a component from the smallest to the largest, and their mean squares.
 
         Each is measured with the smaller ones held at rest, so that outliers do not offset the others.
         """
-        variance = self.variances[component]
-        steps = variance * component.steps
-        means = steps.T @ self.weighted
-        covariance = variance * np.eye(len(means)) - steps.T @ self.precision @ steps
-        free = list(range(len(means)))
+        posterior = self.posterior(component)
+        free = list(range(len(posterior.means)))
         held, squares = [], []
         while free:
-            path = free.pop(int(np.argmin(np.sum(means[free] ** 2, axis=1))))
+            path = free.pop(int(np.argmin(np.sum(posterior.means[free] ** 2, axis=1))))
             held.append(path)
-            squares.append(np.mean(means[path] ** 2) + 1e-12)
-            gains = covariance[:, path] / max(covariance[path, path], 1e-12)
-            means = means - np.outer(gains, means[path])
-            covariance = covariance - np.outer(gains, covariance[path])
+            squares.append(np.mean(posterior.means[path] ** 2) + 1e-12)
+            posterior = posterior.with_path_at_rest(path)
         return held, np.array(squares)
 
     def confined(self) -> _Model:
@@ -143,19 +172,49 @@ class _Model:
             return sum(len(each) * log(each.mean()) for each in groups) * series / 2 + penalty(outliers)
 
         outliers = min(range(1, (count + 1) // 2), key=cost)
-        zs = zs[-outliers:]
-        displaced = Component("displaced", jitter.paths[:, zs], jitter.steps[:, zs], penalty(outliers))
+        displaced = jitter.of_slices(zs[-outliers:], penalty(outliers))
         others = {each: size for each, size in self.variances.items() if each is not jitter}
         sparse = _Model(self.steps, others | {displaced: squares[-outliers:].mean()})
         return max(sparse, sparse.plus(jitter), key=lambda other: other.score)
 
+    def pruned(self, jitter: Component, tolerance: float) -> _Model:
+        """Return the model in which only slices that are certainly beyond a tolerance count as displaced.
+
+        A run of displaced slices may include an intact one, or miss the right one beside it. All of these
+        therefore get a move of their own, and the least certain are put to rest one by one. The error of a
+        move grows with the distance from the slices at rest, and doubles at the end of a stack.
+        """
+        others = {each: size for each, size in self.variances.items() if each.name != "displaced"}
+        moves = np.sum([self.motion(each) for each in self.variances if each not in others], axis=0)
+        if not moves.any():
+            return self
+        is_moved = moves.any(1)
+        variance = float(np.mean(moves[is_moved] ** 2))
+        suspects = np.flatnonzero(binary_dilation(is_moved))
+        movable = replace(jitter.of_slices(suspects.tolist()), limits=(variance, variance))
+        posterior = _Model(self.steps, others | {movable: variance}).posterior(movable)
+        free = list(range(len(suspects)))
+        while free:
+            errors = np.sqrt(posterior.covariance.diagonal()[free].clip(1e-12))
+            excess = (np.linalg.norm(posterior.means[free], axis=1) - tolerance) / errors
+            if excess.min() > DISPLACED:
+                others[jitter.of_slices(suspects[free].tolist())] = variance
+                break
+            posterior = posterior.with_path_at_rest(free.pop(int(excess.argmin())))
+        model = _Model(self.steps, others)
+        return max(model, model.plus(jitter), key=lambda other: other.score)
+
 
 def decompose(
-    steps: Values, tissue: Sequence[Component], candidates: Sequence[Component]
+    steps: Values,
+    tissue: Sequence[Component],
+    candidates: Sequence[Component],
+    tolerance: float | None = None,
 ) -> dict[str, Values]:
     """Return the displacements (slices, series) of each kind of candidate that the steps call for.
 
-    The `steps` are (links, series), and their series share the variances, as y and x do.
+    The `steps` are (links, series), and their series share the variances, as y and x do. With a
+    `tolerance` in pixels, each displaced slice must certainly exceed it.
     """
     if not steps.size:
         return {}
@@ -172,10 +231,11 @@ def decompose(
     # Backward elimination: a component may have stood in for one that was admitted after it.
     for component in list(model.variances)[len(tissue) :]:
         model = max(model, model.minus(component), key=lambda other: other.score)
+    if tolerance is not None:
+        model = model.pruned(next(each for each in candidates if each.name == "jitter"), tolerance)
 
     # The posterior means of the admitted components are summed by their names.
     motions: dict[str, Values] = {}
-    for component, variance in list(model.variances.items())[len(tissue) :]:
-        mean = variance * component.paths @ (component.steps.T @ model.weighted)
-        motions[component.name] = motions.get(component.name, 0) + mean
+    for component in list(model.variances)[len(tissue) :]:
+        motions[component.name] = motions.get(component.name, 0) + model.motion(component)
     return motions

@@ -27,6 +27,7 @@ from emdiffuse.imaging.slice_matching.patches import CHANCE, MIN_ERROR, Matches,
 from emdiffuse.imaging.warping import about_centre, smoothed
 from emdiffuse.registration.stacks.fine_shift import steadied
 from emdiffuse.registration.stacks.measuring import SMALL_FIELD, STRETCH, Measurements
+from emdiffuse.registration.stacks.motion_model import DISPLACED
 from emdiffuse.registration.stacks.trajectory import Chain, Path, Trajectory, fading_windows
 from emdiffuse.runtime.journal import Journal
 from emdiffuse.stores.transforms import BEND_STEP, Transforms
@@ -50,10 +51,8 @@ They are not squared, since single links have errors of up to 5. In fields of 11
 up to 6, aligned medulla mostly has 0, and a jitter of 2 pixels has 15 or more. The limit rises with the
 length of a stack, which sums more errors; 99 aligned draws of `sweep` with ten slices had at most 3.3.
 """
-DISPLACED = 3.0
-"""Standard errors by which the move of a slice among aligned ones must exceed the tolerance."""
 DEFORMED = 2 * DISPLACED
-"""The same for its rotation and deformation, which have more ways to fit the tissue."""
+"""Standard errors that a rotation or deformation needs, as it has more ways to fit the tissue."""
 WITH_PARTS = 2
 """Multiple of the `smallest_field` from which a mesh or a fold can be resolved."""
 UNDERSTATED = 1.5
@@ -318,10 +317,14 @@ class _Window:
         sparse_mesh = isolated_mesh * is_deformed[:, None, None, None]
 
         remaining = origins(path.total) + mesh - origins(sparse) - sparse_mesh
-        excess = (self._offsets(remaining, has_tissue) - tolerance).clip(0) / errors
+        # Tissue imitates a rotation or a deformation more easily than a shift, so these count half.
+        shifts = np.broadcast_to((path.total - sparse)[:, None, None, SHIFT], remaining.shape)
+        offsets = np.stack([self._offsets(each, has_tissue) for each in (remaining, shifts)])
+        excess = (offsets - tolerance).clip(0).mean(0) / errors
         is_evident = _nearby_sums(excess) >= np.interp(len(excess), (2, STRETCH), CERTAINTY)
         jitter = origins(path.total) + mesh - origins(displaced) - isolated_mesh
-        is_off = self._offsets(jitter, has_tissue) > tolerance
+        # In a small field, the motion of tissue alone puts most slices beyond the tolerance.
+        is_off = self._offsets(jitter, has_tissue) > tolerance + (0 if self.is_large else errors)
         is_common = _nearby_sums(is_off) >= _nearby_sums(self.is_inner[:, None, None]) / 2
         moves = is_evident & (is_common | is_certain(remaining))
         parameters = np.where(moves[:, None], path.total, sparse)

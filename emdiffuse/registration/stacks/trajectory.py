@@ -237,11 +237,11 @@ class Trajectory:
         """
         erratic, steady, *_ = tissue
         calm = [erratic, replace(steady, limits=(STEADY[0], STEADY[0]))]
-        motions = decompose(steps, tissue, list(chain.components.values()))
+        motions = decompose(steps, tissue, list(chain.components.values()), self.tolerance)
         if "jitter" in motions and motions["jitter"].std() > WIDE_JITTER:
             # The chance trend of such offsets is far steeper than tissue, and must not be kept as its slope.
             tissue = calm
-            motions = decompose(steps, tissue, list(chain.components.values()))
+            motions = decompose(steps, tissue, list(chain.components.values()), self.tolerance)
         walked = self._walked
         jumps = {rank - STRETCH: size for rank, size in self._jumps.items() if rank <= STRETCH}
         walk = motions.pop("walk", None)
@@ -262,7 +262,7 @@ class Trajectory:
             return motions
         if jumps:
             candidates.append(chain.settling(jumps, penalty))
-        return decompose(steps, tissue, candidates)
+        return decompose(steps, tissue, candidates, self.tolerance)
 
     def _continued(self, path: Path, chain: Chain, must_last: bool) -> Path:
         """Move a path so that it continues the previous one, in the middle of their overlap."""

@@ -43,6 +43,15 @@ def run(*command) -> str:
     return done.stdout
 
 
+def restore_and_report(folder, config):
+    plan = layout.plan(RESULTS, "a", "m")
+    run("import-weights", "linear", "--task", "vemdiffuse-i", "--out", "experiments/m/best")
+    run("plan", STORES[1], "experiments/m/best", plan, "--settings", json.dumps(RESTORATION))
+    for stage in ("restore", "stitch", "pyramid"):
+        run(stage, plan)
+    report(folder, config)
+
+
 @pytest.fixture(scope="module")
 def finished(specimen, tmp_path_factory):
     """A project whose slice 1 is excluded, slice 5 blurred, and slice 9 blank."""
@@ -53,16 +62,11 @@ def finished(specimen, tmp_path_factory):
     (folder / "raw").mkdir()
     for number, image in enumerate(stack, 101):
         tifffile.imwrite(folder / f"raw/s&{number}.tif", image)
-    plan = layout.plan(RESULTS, "a", "m")
     with pytest.MonkeyPatch.context() as patch:
         patch.chdir(folder)
         run("acquire", "a", STORES[0], "--settings", json.dumps(DATASET))
         run("register", *STORES, QUALITY, QUALITY.with_suffix(".png"), "--settings", '{"tolerance": 9}')
-        run("import-weights", "linear", "--task", "vemdiffuse-i", "--out", "experiments/m/best")
-        run("plan", STORES[1], "experiments/m/best", plan, "--settings", json.dumps(RESTORATION))
-        for stage in ("restore", "stitch", "pyramid"):
-            run(stage, plan)
-        report(folder, CONFIG)
+        restore_and_report(folder, CONFIG)
     return folder
 
 
@@ -162,6 +166,30 @@ def test_failed_alignment_is_a_finding_unless_a_defect_explains_it(folder):
     QUALITY.write_text(json.dumps(failure))
     found = [(each.kind, each.first, each.region) for each in findings_of(RESULTS, "a") if each.is_open]
     assert found == [("unrelated", 2, None), ("blurred", 5, None), ("displaced", 11, (0, 96, 48, 96))]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("instrument", "statements"),
+    [
+        ("serial-sections", ["3 (raw.tif) is mirrored", "7 (raw.tif) is rotated far", "was turned back"]),
+        ("fib-sem", ["3 (raw.tif) is unlike the slices", "7 (raw.tif) is unlike the slices"]),
+    ],
+)
+def test_report_shows_mirrored_and_rotated_slices(specimen, tmp_path, monkeypatch, instrument, statements):
+    stack = specimen[:22:2, :128, :128].copy()
+    stack[3] = stack[3, :, ::-1]
+    stack[7] = np.rot90(stack[7])
+    monkeypatch.chdir(tmp_path)
+    tifffile.imwrite("raw.tif", stack)
+    dataset = {"source": "raw.tif", "voxel_size": {"z": 20, "y": 10, "x": 10}, "instrument": instrument}
+    run("acquire", "a", STORES[0], "--settings", json.dumps(dataset))
+    options = ("--settings", '{"method": "if-needed"}', "--instrument", instrument)
+    run("register", *STORES, QUALITY, QUALITY.with_suffix(".png"), *options)
+    restore_and_report(tmp_path, CONFIG | {"datasets": {"a": dataset}})
+    page = (tmp_path / "report.html").read_text()
+    assert [text for text in statements if text not in page] == []
+    assert page.count('<img class="of-finding"') == 4
 
 
 @pytest.mark.parametrize("name", ["a.tif", "a.mrc", "a.h5", "a.ome.zarr", "a.precomputed", "slices"])

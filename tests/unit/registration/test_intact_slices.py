@@ -1,6 +1,7 @@
 """A slice stays where it is until the evidence says otherwise."""
 
 import json
+from dataclasses import replace
 
 import cv2
 import numpy as np
@@ -9,9 +10,10 @@ import tifffile
 from helpers import write_volume
 
 import emdiffuse
-from benchmarks.registration.needless_alignment import draw, outcome_of
+from benchmarks.registration.needless_alignment import DISPLACED, draw, outcome_of
 from emdiffuse.config import Alignment
 from emdiffuse.config.instruments import Instrument
+from emdiffuse.imaging.slice_matching.matcher import Matcher
 from emdiffuse.imaging.slice_matching.poses import Pose
 from emdiffuse.readers.arrays import ArraySource
 from emdiffuse.registration.align_stack import aligned
@@ -38,6 +40,30 @@ def test_only_displaced_slices_move_and_all_keep_their_values(specimen, jolts):
     result, alignment = aligned(ArraySource(stack), 2)
     assert alignment.transforms.moved == list(jolts)
     np.testing.assert_array_equal(result.read(0, 12)[:, 10:80, 10:110], truth[:, 10:80, 10:110])
+
+
+@pytest.mark.parametrize("missed", [4, 5])
+def test_half_found_displacement_is_no_jump(specimen, monkeypatch, missed):
+    """Of the steps into a displaced slice and back, one is found, and the other is a chance match."""
+    match = Matcher.match
+
+    def with_chance_match(self, first, second, any_angle=False):
+        if (first, second) != (missed - 1, missed):
+            return match(self, first, second, any_angle)
+        still = match(self, 0, 1)
+        return replace(still, correlations=still.correlations / 2)
+
+    monkeypatch.setattr(Matcher, "match", with_chance_match)
+    stack = specimen[:18:2, 40:168, 40:168].copy()
+    stack[4] = specimen[8, 40:168, 8:136]
+    assert estimate(ArraySource(stack), 2).transforms.moved == [4]
+
+
+def test_mirrored_block_face_is_not_shifted_to_a_chance_match(specimen):
+    stack = specimen[:12:2, :128, :128].copy()
+    stack[3] = stack[3, :, ::-1]
+    alignment = estimate(ArraySource(stack), 2, any_angle=False)
+    assert not alignment.transforms.moved and alignment.quality["bridged"] == [3]
 
 
 @pytest.mark.slow
@@ -98,8 +124,19 @@ def test_weakly_matching_hippocampus_is_neither_moved_nor_doubted(real_data, sid
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("jolted", [False, True])
-def test_seeded_part_of_the_benchmark(real_data, jolted):
+@pytest.mark.parametrize("displaced", DISPLACED)
+def test_seeded_part_of_the_benchmark(real_data, displaced):
     volume = tifffile.imread(real_data / "more/hippocampus_5nm_80x160.tif")
-    outcomes = [outcome_of(draw(volume, 5, 1, seed, jolted)) for seed in range(8)]
+    outcomes = [outcome_of(draw(volume, 5, 1, seed, displaced)) for seed in range(8)]
     assert not any(each.is_harmed or each.has_warning for each in outcomes)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("name", "pixel", "seed", "displaced"),
+    [("more/hemibrain_8nm_92x128x128", 8, 2053, "one"), ("medulla_training2_250", 10, 5000, "none")],
+    ids=["chance match after a jolt", "tissue that seems to rotate"],
+)
+def test_misleading_stacks_of_the_benchmark(real_data, name, pixel, seed, displaced):
+    volume = tifffile.imread(real_data / f"{name}.tif")
+    assert not outcome_of(draw(volume, pixel, 1, seed, displaced)).is_harmed

@@ -107,6 +107,21 @@ def test_displaced_slices_are_put_back_and_move_no_others(run):
     np.testing.assert_allclose(solved(path), path, atol=0.5)
 
 
+@pytest.mark.parametrize("seed", range(3))
+def test_intact_slices_among_displaced_ones_stay_at_rest(seed):
+    """Also beside two displaced neighbours, and at the ends, where tissue and errors add up most."""
+    rng = np.random.default_rng(seed)
+    chain = Chain(list(pairwise(range(12))), np.arange(12), 4)
+    tissue = [*chain.tissue(np.full(11, 0.4), coherence=20), chain.slope(0.4)]
+    for _ in range(15):
+        zs = rng.choice(12, 3, replace=False)
+        jolts = np.zeros((12, 2))
+        jolts[zs] = rng.choice([-1, 1], (3, 2)) * rng.uniform(3, 9, (3, 2))
+        steps = chain.steps_of(jolts + wandering_tissue(12, rng)) + rng.normal(0, 0.4, (11, 2))
+        isolated = Trajectory(1).extend(chain, steps, tissue).isolated
+        assert set(np.flatnonzero(isolated.any(1))) <= set(zs)
+
+
 @pytest.mark.parametrize("seed", range(5))
 def test_burst_of_jitter_does_not_move_the_rest_of_the_stack(seed):
     path = np.zeros((120, 2))
