@@ -120,7 +120,7 @@ def ask(sample: Sample) -> Answers:
         store = folder / "sample.ome.zarr"
         acquire(
             ArraySource(sample.pixels),
-            (10 * max(spacing or 1, 1), 10, 10),
+            (sample.pixel * max(spacing or 1, 1), sample.pixel, sample.pixel),
             store,
             "sample",
             images=spacing is None,

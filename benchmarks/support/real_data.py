@@ -26,7 +26,8 @@ CROPS = (64, 224)
 class RealFile(NamedTuple):
     """A file whose slices are `spacing` pixels apart; None stands for separate images.
 
-    `has` names the steps that it does need. `damaged` is a slice with real debris.
+    `has` names the steps that it does need. `damaged` is a slice with real debris. The `pixel` size in
+    nanometers matters only for those that need no denoising.
     """
 
     name: str
@@ -34,6 +35,7 @@ class RealFile(NamedTuple):
     has: tuple[str, ...] = ()
     thick: bool = False
     damaged: int | None = None
+    pixel: float = 10
 
 
 NOISE = ("denoising first",)
@@ -44,13 +46,13 @@ FILES = (
     RealFile("medulla_training1_250", 1),
     RealFile("medulla_training2_250", 1),
     RealFile("more/medulla_validation_far_250", 1),
-    RealFile("more/hemibrain_8nm_92x128x128", 1),
+    RealFile("more/hemibrain_8nm_92x128x128", 1, pixel=8),
     RealFile("more/gala_flyem_50x100x200", 1),
-    RealFile("more/mef_hsv1_fibsem_26x94x302", 1, FLICKER),
+    RealFile("more/mef_hsv1_fibsem_26x94x302", 1, FLICKER, pixel=5),
     RealFile("more/celegans_21x256x188", 1, NOISE + FLICKER),
     RealFile("more/hippocampus_5nm_80x160", 1, NOISE),
     RealFile("more/hippocampus_every_8th_11x512", 8, NOISE),
-    RealFile("more/mouse_cortex_atum_30nm_63x204", 1, FLICKER, damaged=12),
+    RealFile("more/mouse_cortex_atum_30nm_63x204", 1, FLICKER, damaged=12, pixel=30),
     RealFile("more/mouse_cortex_atum_nw_63x480", 5, SECTIONS, thick=True),
     RealFile("more/mouse_cortex_atum_ne_63x480", 5, SECTIONS, thick=True),
     RealFile("more/mouse_cortex_atum_sw_63x480", 5, SECTIONS, thick=True),
@@ -83,11 +85,12 @@ FILES = (
 
 
 class Sample(NamedTuple):
-    """Some slices or one image (z, y, x), their spacing in pixels, and whether they are thick."""
+    """Some slices or one image (z, y, x), their spacing in pixels, their kind and their pixel size."""
 
     pixels: Pixels
     spacing: float | None
     thick: bool
+    pixel: float = 10
 
 
 def read(data: Path, file: RealFile) -> Pixels:
@@ -108,8 +111,8 @@ def draw_sample(pages: Pixels, file: RealFile, depth: int, random: Random) -> Sa
     first = random.integers(len(pages) - count * step + 1)
     slabs = pages[first : first + count * step].reshape(count, step, *pages.shape[1:])
     if file.spacing == 1 and step > 1 and random.random() < 0.5:
-        return Sample(_like(pages, slabs.mean(1)), step, True)
-    return Sample(slabs[:, 0], file.spacing * step, file.thick and step == 1)
+        return Sample(_like(pages, slabs.mean(1)), step, True, file.pixel)
+    return Sample(slabs[:, 0], file.spacing * step, file.thick and step == 1, file.pixel)
 
 
 def _field(pages: Pixels, shape: Pixels, random: Random) -> Pixels:
@@ -123,7 +126,7 @@ def _like(pixels: Pixels, values: Pixels) -> Pixels:
 
 def _rescaled(sample: Sample, images: list[Pixels], scale: float) -> Sample:
     spacing = sample.spacing and sample.spacing * scale
-    return Sample(_like(sample.pixels, np.stack(images)), spacing, sample.thick)
+    return Sample(_like(sample.pixels, np.stack(images)), spacing, sample.thick, sample.pixel / scale)
 
 
 def bin_pixels(sample: Sample, random: Random) -> Sample:

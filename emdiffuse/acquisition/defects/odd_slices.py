@@ -354,7 +354,7 @@ def _unmatched(zs: Sequence[int], heights: Heights) -> Slices:
     if not weak:
         return ()
     usual = np.median([max(heights[pair]) for pair in pairwise(zs) if pair in heights])
-    chance = np.clip(usual / 3, WEAK_PEAK * SIGNIFICANCE, SIGNIFICANCE)
+    chance = min(usual / 3, SIGNIFICANCE)  # where all matches are weak, a miss proves nothing
     breaks = sorted(b for a, b in weak if b == a + 1 and max(heights[a, b]) < chance)
     unmatched: list[int] = []
     for start, stop in pairwise(breaks):

@@ -59,8 +59,10 @@ def judge(
     extent = float(np.sqrt(np.prod(links.size)) / smallest_field(settings.spacing))
     is_large = extent >= 1
     unmatched = _unmatched(links, pairs, limits["drift"], is_large)
+    # Pixels of an unknown size may be so fine that a patch holds too little tissue to match.
+    must_match = extent >= (1 if settings.pixel_size else WITH_PARTS)
     unrelated = {
-        *(z for z in unmatched if _is_unrelated(links, z, is_large)),
+        *(z for z in unmatched if _is_unrelated(links, z, must_match)),
         *_out_of_place(links, solution),
     }
     quality: Quality = {
@@ -177,10 +179,11 @@ def _unmatched(
     return unmatched
 
 
-def _is_unrelated(links: Measurements, z: int, is_large: bool) -> bool:
+def _is_unrelated(links: Measurements, z: int, must_match: bool) -> bool:
     """Return whether an unmatched slice is evidence of other tissue.
 
-    It is before a gap, and where the slices nearby match firmly, or hardly ever despite a large field.
+    It is before a gap, and where the slices nearby match firmly, or hardly ever in a field so large that
+    they `must_match`.
     """
     if links[z + 1].is_blank:
         return True
@@ -188,7 +191,7 @@ def _is_unrelated(links: Measurements, z: int, is_large: bool) -> bool:
     nearby = [links[n] for n in zs if links[n].has_tissue and not links[n].is_blank]
     significances = [link.significance for link in nearby if link.matches]
     if len(significances) <= CHANCE_LINKS * len(nearby):
-        return is_large
+        return must_match
     return bool(np.median(significances) >= FIRM_SIGNIFICANCE)
 
 

@@ -53,6 +53,13 @@ Interpolation passes all their noise on, so they are denoised sooner than others
 """
 CUBIC_THICK_NOISE_RANGE = (0.08, 0.14)
 """The same range for thick slices."""
+REFERENCE_PIXEL_SIZE = 10.0
+"""Pixel size in nanometers up to which the limits for denoising hold. They rise in proportion beyond it.
+
+The finest detail of larger pixels is tissue that no other slice shares, and so passes for noise.
+"""
+MAX_NOISE_DISCOUNT = 3.0
+"""Largest factor by which they rise. Clean cortex measures 0.5 at both 30 and 60 nm."""
 WEIGHT_LEVELS = 8
 """Weights are rounded to this many steps, so that they hardly depend on which pixels were measured."""
 
@@ -130,9 +137,10 @@ def judge(plan: Plan, volume: Volume, z: int, cells: Box) -> Verdicts:
     nearby = surroundings(volume, z, cells)
     noise = relative_noise(nearby, float(volume.intensity.at(z).span))
     trust = 1 - plan.sampler.strength * noise_ramp(np.nan_to_num(noise), DISTRUST_NOISE_RANGE)
-    return Verdicts(
-        _denoised_weight(plan, noise), _replaced_weight(plan, noise), trust, _inversion_flags(plan, nearby)
-    )
+    discounted = noise / np.clip(volume.voxel_size[2] / REFERENCE_PIXEL_SIZE, 1, MAX_NOISE_DISCOUNT)
+    denoised = _denoised_weight(plan, discounted)
+    replaced = _replaced_weight(plan, discounted)
+    return Verdicts(denoised, replaced, trust, _inversion_flags(plan, nearby))
 
 
 def mean_verdict(verdicts: Values) -> float:

@@ -124,6 +124,14 @@ def test_weakly_matching_hippocampus_is_neither_moved_nor_doubted(real_data, sid
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize(("side", "y", "x"), [(200, 198, 172), (256, 222, 85), (256, 248, 81)])
+def test_hippocampus_continues_without_a_pixel_size(real_data, caplog, side, y, x):
+    slices = tifffile.imread(real_data / "more/hippocampus_every_8th_11x512.tif")[:, y:, x:][:, :side, :side]
+    _, alignment = aligned(ArraySource(slices), 8, any_angle=False)
+    assert not alignment.transforms.moved and "does not continue" not in caplog.text
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize("displaced", DISPLACED)
 def test_seeded_part_of_the_benchmark(real_data, displaced):
     volume = tifffile.imread(real_data / "more/hippocampus_5nm_80x160.tif")

@@ -223,3 +223,14 @@ def test_thick_slices_are_denoised_at_less_noise_than_thin_ones(
         )
         plan, _ = restored.volume.around(0, len(restored))
         assert plan.denoised_share(1) == expected
+
+
+@pytest.mark.parametrize(
+    ("pixel", "noise", "is_denoised"), [(5, 0.15, False), (10, 0.5, True), (30, 0.5, False), (60, 0.7, True)]
+)
+def test_detail_of_large_pixels_is_not_taken_for_noise(monkeypatch, pixel, noise, is_denoised):
+    monkeypatch.setattr(trust, "relative_noise", lambda *_: np.full((1, 1), noise))
+    size = (4 * pixel, pixel, pixel)
+    restored = emdiffuse.restore(sections()[:4, :48, :48], instrument="fib-sem", voxel_size=size, align=False)
+    plan, _ = restored.volume.around(0, len(restored))
+    assert plan.replaces(1) == is_denoised
