@@ -37,7 +37,7 @@ from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.stores.survey import Survey
 
 UNKNOWN_FACTOR = 6
-"""The anisotropy that is assumed if only the raw files state the voxel size."""
+"""The anisotropy factor that is assumed if only the raw files state the voxel size."""
 
 
 class Project(Config):
@@ -76,9 +76,9 @@ def _unmarked_images(config: Config, project: Project, folder: Path) -> dict[str
 
     If a model or a key asks for a volume, the entry stays, so that only its own job fails.
     """
-    fillers = {name for name, model in project.models.items() if model.volumetric}
-    volumes = {item.dataset for item in config.restorations if item.model in fillers}
-    volumes.update(*(project.models[name].datasets for name in fillers))
+    gap_fillers = {name for name, model in project.models.items() if model.volumetric}
+    volumes = {item.dataset for item in config.restorations if item.model in gap_fillers}
+    volumes.update(*(project.models[name].datasets for name in gap_fillers))
     images = {}
     for name, dataset in config.datasets.items():
         is_settled = name in volumes or "images" in dataset.model_fields_set or project.datasets[name].images
@@ -142,17 +142,17 @@ def expected_decision(
     request: ProjectRequest, models: Mapping[str, Model], survey: Survey | None = None
 ) -> Decision[Request]:
     """Return the decision for a dataset; without a `survey`, it is as its entry says."""
-    asked = request.as_request(lambda name: _stand_in(models[name]))
-    return _decide(asked, survey or stated_survey(request.dataset))
+    resolved = request.as_request(lambda name: _stand_in(models[name]))
+    return _decide(resolved, survey or stated_survey(request.dataset))
 
 
-@lru_cache(64)  # most rows of a sheet ask the same
+@lru_cache(maxsize=64)  # most rows of a sheet have the same request
 def _decide(request: Request, survey: Survey) -> Decision[Request]:
     return decide(request, survey)
 
 
 def _stand_in(model: Model) -> ModelRef:
-    """Return a model, or a shipped one for the same task if it has no folder yet."""
+    """Return the reference of a model, or of a shipped one for the same task if it has no folder yet."""
     if model.weights and model_folder(model.weights).is_dir():
         return model_ref(model.weights)
     return model_ref(shipped_model_for(model.task))
@@ -167,7 +167,7 @@ class _Completion:
         self.models = dict(config.models)
         self.requests: dict[str, ProjectRequest] = {}
         self._expected: dict[str, list[Decision[Request]]] = {}
-        self._used_otherwise = config.supporting_datasets()
+        self._fixed_datasets = config.supporting_datasets()
 
     def restoration(self, item: Restoration, index: int) -> Restoration:
         """Return a restoration with the models and settings that are expected for it."""
@@ -177,7 +177,7 @@ class _Completion:
             if name not in self.models:
                 self._add_shipped(name, name)
         if not is_decided:
-            self._used_otherwise.add(item.dataset)
+            self._fixed_datasets.add(item.dataset)
             return item
 
         fallbacks = self._fallbacks(item)
@@ -215,14 +215,14 @@ class _Completion:
     def dataset(self, name: str) -> Dataset:
         """Return a dataset as `enhance` would convert it, unless anything else depends on its conversion."""
         dataset = self.config.datasets[name]
-        decisions = self._expected.get(name)
-        if not decisions or name in self._used_otherwise:
+        expected_decisions = self._expected.get(name)
+        if not expected_decisions or name in self._fixed_datasets:
             return dataset
         if "float32" not in dataset.model_fields_set and not dataset.frames:  # whose average is judged anyway
             dataset = dataset.but(float32="auto")
         if dataset.images:
             return dataset
-        if all(decision.images for decision in decisions) and not self._needs_volume(name):
+        if all(decision.images for decision in expected_decisions) and not self._needs_volume(name):
             return dataset.but(images=True)
         if "method" not in dataset.alignment.model_fields_set:  # which an instrument sets
             return dataset.but(alignment=dataset.alignment.but(method=IF_NEEDED))
@@ -252,7 +252,7 @@ class _Completion:
         if model.training.init_from in self.config.models:
             return start
         if is_shipped_name(start):
-            return self._entry_of(start)
+            return self._shipped_entry(start)
         name = f"{trained}-start"
         self.models.setdefault(name, parse(Model, {"task": read_description(start).task, "weights": start}))
         return name
@@ -284,14 +284,14 @@ class _Completion:
     ) -> ProjectRequest:
         """Return a request with the entries of the shipped models that its decision may add."""
         if request.model is None and (decision.fills_gaps or is_uncertain):
-            request = request.but(default_filler=self._entry_of("vemdiffuse"))
+            request = request.but(default_filler=self._shipped_entry("vemdiffuse"))
         only_denoises = request.model is None and (is_uncertain or not decision.fills_gaps)
         if request.denoiser is None and (only_denoises or decision.denoiser):
             weights = default_denoiser(decision.request).as_typed
-            request = request.but(default_denoiser=self._entry_of(weights))
+            request = request.but(default_denoiser=self._shipped_entry(weights))
         return request
 
-    def _entry_of(self, shipped: str) -> str:
+    def _shipped_entry(self, shipped: str) -> str:
         """Return the entry for a shipped model. One of that name replaces it, if it has `weights`."""
         name = shipped
         while name in self.models and not self.models[name].weights:

@@ -46,9 +46,9 @@ def _datasets_left_out(project: Project) -> Iterator[str]:
 
 
 def _models_left_out(project: Project) -> Iterator[str]:
-    made = set(project.models_to_make())
-    made.update(name for request in project.requests.values() for name in request.models)
-    unused = [name for name in project.models if name not in made]
+    used = set(project.models_to_make())
+    used.update(name for request in project.requests.values() for name in request.models)
+    unused = [name for name in project.models if name not in used]
     if unused:
         yield (
             f"Left out, as no restoration uses these models: {_listed(unused)}. To make one, add it to a "

@@ -24,7 +24,7 @@ SHIPPED_ZOOM = 2
 
 @dataclass(frozen=True)
 class Entry:
-    """The keys of a restoration. The workflow decides whatever is None."""
+    """The keys of a restoration in the configuration. The workflow decides whatever is None."""
 
     dataset: str
     name: str | None = None
@@ -35,7 +35,7 @@ class Entry:
 
 
 def entry_for(data: RawData, proposal: Proposal, denoiser: GivenModel | None) -> Entry:
-    """Return the request for a dataset: the models that the user has named, or that are trained for it."""
+    """Return the restoration entry for a dataset, with the models that the user named or that are trained."""
     model = proposal.model
     entry = Entry(data.name, denoiser=GIVEN_DENOISER if denoiser else None)
     if isinstance(model, GivenModel):
@@ -44,7 +44,9 @@ def entry_for(data: RawData, proposal: Proposal, denoiser: GivenModel | None) ->
         return entry
 
     # The published recipe is asked for by name, and no other model has a higher zoom.
-    has_alternative = not model.is_published and all(each.scale <= SHIPPED_ZOOM for each in proposal.training)
+    has_alternative = not model.is_published and all(
+        pairs.scale <= SHIPPED_ZOOM for pairs in proposal.training
+    )
     entry = replace(entry, only_if_better=has_alternative)
     suits_chain = not (model.noisy or model.is_published)  # these work without neighbours or further steps
     denoises_slices = model.task == "emdiffuse-n" and suits_chain and data.kind == "volume"
@@ -62,7 +64,7 @@ def entry_for(data: RawData, proposal: Proposal, denoiser: GivenModel | None) ->
 def as_training_data(data: RawData, proposal: Proposal) -> RawData:
     """Return a dataset with the keys that it needs if a model is trained or tested on it.
 
-    Such data are converted as their entry says, so that no restoration can cause another training.
+    Such data are converted as their entry says, so that no restoration can cause retraining.
     """
     models = [part.model for part in proposal.parts if isinstance(part.model, ModelToTrain)]
     is_trained_on = any(data.name in model.datasets for model in models)
@@ -85,7 +87,7 @@ def surveyed_decision(project: Project, item: Restoration) -> Decision[Request]:
 
 
 def lines_of(decision: Decision[Request], proposal: Proposal) -> list[str]:
-    """Return the steps in words. A shipped model has stood in for the one that will be trained."""
+    """Return the steps in words, naming the trained model instead of its shipped placeholder."""
     lines = ["".join(filter(str.isprintable, line)) for line in decision.lines]
     if isinstance(proposal.model, GivenModel):
         return lines

@@ -84,7 +84,7 @@ def fewest_slices(factor: int, thickness: float = 0) -> int:
 
 
 def require_depth(volume: RawData, factor: int, thickness: float) -> int:
-    """Return the `fewest_slices`, and refuse a volume that does not have them."""
+    """Return the minimum number of slices (`fewest_slices`), and refuse a volume that has fewer."""
     depth = volume.shape[0]
     needed = fewest_slices(factor, thickness)
     if depth < needed:
@@ -102,8 +102,8 @@ def divide_volumes(volumes: Sequence[RawData], factor: int, thickness: float) ->
         return tuple(others), (last,)
     depth, height, _ = last.shape
     needed = require_depth(last, factor, thickness)
-    fewest, most = TEST_GAPS
-    length = factor * min(max(round(depth * HELD_OUT_FRACTION / factor), fewest), most) + 1
+    min_gaps, max_gaps = TEST_GAPS
+    length = factor * min(max(round(depth * HELD_OUT_FRACTION / factor), min_gaps), max_gaps) + 1
     return _split(last, 0, length) if depth - length >= needed else _split(last, 1, height // 4)
 
 
@@ -118,7 +118,7 @@ def divide_images(stacks: Sequence[RawData]) -> Divided:
 
 
 def far_end(volume: RawData) -> RawData:
-    """Return some slices of the last rows of an anisotropic volume, which its training only validates on."""
+    """Return some slices of the last rows of an anisotropic volume, which are only used for validation."""
     depth, height, _ = volume.shape
     rows = max(int(height * HELD_OUT_FRACTION), FEWEST_ROWS)
     _, (strip,) = _split(volume, 1, min(rows, height - 1))
@@ -126,13 +126,13 @@ def far_end(volume: RawData) -> RawData:
 
 
 def last_image(images: RawData, patch: int) -> RawData:
-    """Return the last of some noisy images, or the last rows of one, which a training only validates on."""
+    """Return the last of some noisy images, or the last rows of one, which are only used for validation."""
     _, (test,) = _split(images, 0, 1) if images.shape[0] > 1 else _split(images, 1, patch)
     return test
 
 
 def _split(data: RawData, axis: int, length: int) -> Divided:
-    """Divide data along an axis, so that the second part has some `length`."""
+    """Split data along an axis into a training part and a test part of the given `length`."""
     border = data.shape[axis] - length
     test = replace(_part(data, axis, border, data.shape[axis]), name=f"{data.name}_held_out")
     return (_part(data, axis, 0, border),), (test,)

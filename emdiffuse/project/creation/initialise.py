@@ -73,9 +73,11 @@ MAX_LISTED = 4
 class InitOptions:
     """The options of `emdiffuse init`.
 
-    An item of `raw` is a path, or all those to which the shell has expanded a pattern.
-    `sizes` are voxel sizes (z, y, x) in nanometers, and `thickness` is the fraction of the slice spacing that
-    each slice averages over. Like `instrument`, they have one value for all of `raw`, or one for each.
+    * raw: each item is a path, or all the paths to which the shell has expanded a pattern.
+    * sizes: voxel sizes (z, y, x) in nanometers.
+    * thickness: the fraction of the slice spacing that each slice averages over.
+
+    `sizes`, `thickness` and `instrument` have one value for all of `raw`, or one for each item.
     """
 
     raw: tuple[str | tuple[str, ...], ...]
@@ -96,7 +98,7 @@ class InitOptions:
 
     @property
     def trains(self) -> bool:
-        """Whether the user asks for a training, of which `model` is then the start."""
+        """Whether the user asks for training; `model` is then the starting model."""
         return bool(self.train or self.task or self.recipe or self.minutes)
 
     @property
@@ -107,7 +109,7 @@ class InitOptions:
 
     @property
     def fills_gaps(self) -> bool | None:
-        """Whether the task or the model is one of volumes; None if neither is named."""
+        """Whether the task or the model fills gaps in volumes; None if neither is named."""
         task = self.task or (self.model.task if self.model else None)
         return TASKS[task].volumetric if task else None
 
@@ -120,6 +122,8 @@ def initialise(folder: Path, options: InitOptions, ask: Ask | None = None) -> Pr
         raise ConfigError(
             f"--factor: a model can be trained for at most {MAXIMUM_FACTOR}; give a smaller one"
         )
+
+    # Inspect the data, and complete what their files do not state.
     datasets = _inspect(folder, options)
     if not WINDOWS and any(data.kind == "pairs" for data in datasets):
         require_extra("pairs", "Registering image pairs")
@@ -127,8 +131,10 @@ def initialise(folder: Path, options: InitOptions, ask: Ask | None = None) -> Pr
         logger.info("%s", data)
     datasets = [_with_square_pixels(_complete(data, options, ask)) for data in datasets]
     if options.task == "vemdiffuse-i" and not suitable(datasets, options.task):
-        datasets = list(map(_as_isotropic, datasets))
+        datasets = [_as_isotropic(data) for data in datasets]
     _warn_of_ignored(options, datasets)
+
+    # Choose the models, and the entries that use them.
     gpus = _gpu_count()
     options, proposal = _feasible_proposal(datasets, options, _training_device(options.cluster, gpus))
     for data in datasets:
@@ -138,6 +144,8 @@ def initialise(folder: Path, options: InitOptions, ask: Ask | None = None) -> Pr
             )
     entries = [entry_for(data, proposal, options.denoiser) for data in proposal.restored]
     proposal = proposal.with_data(partial(as_training_data, proposal=proposal))
+
+    # Write the files.
     sheet = bool(proposal.restored) and (options.sheet or len(proposal.restored) > MAX_INLINE_DATASETS)
     files = {
         "config.yaml": config_text(proposal, entries, options.denoiser, sheet, _wish(options).is_stated),
@@ -148,6 +156,8 @@ def initialise(folder: Path, options: InitOptions, ask: Ask | None = None) -> Pr
     if sheet:
         files["datasets.tsv"] = sheet_text(proposal.restored)
     write_folder(folder, files)
+
+    # Validate the configuration as a run would, and remove the files if it is invalid.
     try:
         with contextlib.chdir(folder):
             config_path = str(folder / "config.yaml")
@@ -282,15 +292,17 @@ def _survey_all(folder: Path, options: InitOptions, options_are_shared: bool) ->
         if options.training_factor:
             opening = replace(opening, factor=None)
         stated = _stated(options, opening, instrument, thickness)
-        is_meant = canvas or not options_are_shared
+        options_apply = canvas or not options_are_shared
         search = PairSearch(
             options.roles,
             for_project=options.trains or options.model is None,
-            described=is_meant and stated.explicit,
-            has_slices=is_meant and stated.kind == "volume",
+            described=options_apply and stated.explicit,
+            has_slices=options_apply and stated.kind == "volume",
         )
-        for found in find_datasets([raw] if isinstance(raw, str) else raw, replace(stated, pairs=search)):
-            inspected = survey(found, folder, opening)
+        for dataset_input in find_datasets(
+            [raw] if isinstance(raw, str) else raw, replace(stated, pairs=search)
+        ):
+            inspected = survey(dataset_input, folder, opening)
             datasets += [replace(data, instrument=instrument, thickness=thickness) for data in inspected]
     return datasets
 

@@ -1,4 +1,4 @@
-"""Propose how to restore data: with which model, and what it learns from. `init` and `adapt` both ask here.
+"""Propose how to restore data: with which model, and on which training data; for `init` and `adapt`.
 
 Conventions
 -----------
@@ -36,8 +36,10 @@ from emdiffuse.stores.survey import Survey
 from emdiffuse.training.recipes import is_noisy
 from emdiffuse.training.starting_model import network_like
 
-PATCH, MARGIN = 64, 16
-"""Side of a patch, and distance between training and validation patches, in pixels."""
+PATCH = 64
+"""Side of a patch, in pixels."""
+MARGIN = 16
+"""Distance between training and validation patches, in pixels."""
 THINNING = 6
 """Factor by which an isotropic volume is thinned, if no volume with gaps is given."""
 SAME_PIXEL = 1.2
@@ -48,15 +50,17 @@ NEEDS = {
     "vemdiffuse-i": "an isotropic volume",
     "vemdiffuse-a": "an anisotropic volume",
 }
-"""What each task learns from."""
+"""The data that each task is trained on."""
 
 
 @dataclass(frozen=True)
 class GivenModel:
-    """An existing model: its `weights` in the configuration and its task.
+    """An existing model.
 
-    Unless the user has `named` it, it is not written, and the workflow chooses a model for each dataset.
-    `typed` is its name from the working directory, where that differs.
+    * weights: the value of that key in the configuration.
+    * named: whether the user named it. Otherwise it is not written, and the workflow chooses a model for each
+      dataset.
+    * typed: its name from the working directory, where that differs from `weights`.
     """
 
     weights: str
@@ -72,13 +76,13 @@ class GivenModel:
 
 @dataclass(frozen=True)
 class Wish:
-    """The user's choices for a training; `start` is the model to fine-tune.
+    """The user's choices for training.
 
-    `factor` is the anisotropy factor for which isotropic volumes are to train a model, and `minutes` the time
-    of the training.
-
-    Outside a project, there is no report to hold out test data for, and a denoiser learns from the
-    neighbouring slices of a volume, however clean these are.
+    * start: the model to fine-tune.
+    * for_project: whether a project is created. Otherwise there is no report to hold out test data for, and a
+      denoiser is trained on the neighbouring slices of a volume, however clean these are.
+    * factor: the anisotropy factor for which isotropic volumes are to train a model.
+    * minutes: the training time.
     """
 
     task: str | None = None
@@ -90,7 +94,7 @@ class Wish:
 
     @property
     def is_stated(self) -> bool:
-        """Whether more than the time was said; the report then always has the shipped model too."""
+        """Whether the user chose more than the time; the report then always shows the shipped model too."""
         return self != Wish(minutes=self.minutes)
 
     def with_recipe_of_start(self) -> Wish:
@@ -131,9 +135,13 @@ class ModelToTrain:
 class Proposal:
     """A proposed configuration.
 
-    `training` data are not restored. `reason` explains the choice in one sentence. `tests` only evaluate the
-    model: they are pairs, a part of what is restored, or the truths of the last `derived`
-    datasets. `further` holds a proposal for each other model.
+    * restored: the data to restore.
+    * training: the data that are only trained on.
+    * derived: the datasets that are made from others.
+    * reason: explains the choice in one sentence.
+    * tests: the data that only evaluate the model: pairs, a part of what is restored, or the truths of the
+      last `derived` datasets.
+    * further: a proposal for each other model.
     """
 
     model: GivenModel | ModelToTrain
@@ -153,15 +161,15 @@ class Proposal:
         """Return this proposal with a `change` to each volume and each stack of images."""
         return replace(
             self,
-            restored=tuple(map(change, self.restored)),
-            training=tuple(map(change, self.training)),
-            tests=tuple(map(change, self.tests)),
+            restored=tuple(change(data) for data in self.restored),
+            training=tuple(change(data) for data in self.training),
+            tests=tuple(change(data) for data in self.tests),
             further=tuple(part.with_data(change) for part in self.further),
         )
 
     @property
     def sources(self) -> tuple[RawData, ...]:
-        """The data that the model learns from."""
+        """The data that the model is trained on."""
         assert isinstance(self.model, ModelToTrain)
         return self.training or tuple(data for data in self.restored if data.name in self.model.datasets)
 
@@ -362,7 +370,7 @@ def _from_clean(task: str, images: tuple[RawData, ...], wish: Wish) -> Proposal:
     restored = images if wish.for_project else coarse
     training = _trainable(training)
     pairs = [holding_out.degraded_pairs(data, task, _name_beside(data, restored)) for data in training]
-    model = ModelToTrain(_model_name(task), task, tuple(each.name for each in pairs))
+    model = ModelToTrain(_model_name(task), task, tuple(derived.name for derived in pairs))
     reason = f"a model learns from degraded copies of the images ({TASKS[task].title})"
     degraded_tests = [holding_out.degraded_test(test, task, _name_beside(test, restored)) for test in tests]
     training, tests = (
@@ -423,22 +431,24 @@ def _from_one_kind(pairs: Sequence[RawData], taken: Sequence[str]) -> Proposal:
     if name in taken:
         name += "_scans" if repeated else f"_{scale}x"
     model = ModelToTrain(name, task, _names(training), noisy=repeated)
-    learner = f"'{name}'" if taken else "a model"
+    subject = f"'{name}'" if taken else "a model"
     if repeated:
         reason = (
-            f"the scans are equally noisy, so {learner} learns to predict one from the other (Noise2Noise)"
+            f"the scans are equally noisy, so {subject} learns to predict one from the other (Noise2Noise)"
         )
         return Proposal(model, (), training, reason=reason)
-    reason = f"{learner} learns from the pairs ({TASKS[task].title})"
+    reason = f"{subject} learns from the pairs ({TASKS[task].title})"
     return Proposal(model, (), training, reason=reason, tests=tests)
 
 
 def _for_gaps(
     task: str, training: tuple[RawData, ...], anisotropic: tuple[RawData, ...], wish: Wish
 ) -> Proposal:
-    """Propose to fill the gaps of anisotropic volumes, learned from isotropic ones or their own planes."""
+    """Propose to fill the gaps of anisotropic volumes, trained on isotropic ones or their own planes."""
     _require_supported_ratios(anisotropic)
     training, tests = holding_out.split_by_name(training)
+
+    # Choose the anisotropy factors to train for.
     ratios = [data.ratio for data in anisotropic]
     if wish.factor or not ratios:
         ratios.append(wish.factor or THINNING)
@@ -454,6 +464,7 @@ def _for_gaps(
     if not wish.for_project or (anisotropic and not (wish.is_stated or tests)):
         return Proposal(model, anisotropic, training, reason=reason)
 
+    # Thin some held-out isotropic data, so that the omitted slices are the ground truth.
     factor = training_factors(ratios[-1:])[-1] if wish.factor else factors[-1]
     thickness = max((data.slice_thickness for data in anisotropic), default=0)
     if not tests:

@@ -59,14 +59,19 @@ def _render(template: str, **values: object) -> str:
 def config_text(
     proposal: Proposal, entries: list[Entry], denoiser: GivenModel | None, sheet: bool, thorough: bool
 ) -> str:
-    """Return ``config.yaml``. A `thorough` report also shows samples, and always the shipped model."""
+    """Return the text of ``config.yaml``.
+
+    * denoiser: the model that ``--denoiser`` names.
+    * sheet: whether the restored datasets are listed in a sample sheet instead.
+    * thorough: whether the report also shows samples, and always the shipped model.
+    """
     listed = () if sheet else proposal.restored
     supporting = (data for part in proposal.parts for data in (*part.training, *part.tests))
     training = [data for data in supporting if data not in proposal.restored]
     tested = [data for part in proposal.parts for data in part.tested]
-    alike = {replace(entry, dataset=EVERY) for entry in entries}
-    if sheet and len(alike) == 1:
-        entries = list(alike)
+    distinct_entries = {replace(entry, dataset=EVERY) for entry in entries}
+    if sheet and len(distinct_entries) == 1:
+        entries = list(distinct_entries)
     is_decided = isinstance(proposal.model, GivenModel) and not proposal.model.named
     shown = [data.name for data in (*proposal.restored, *tested)]
     shown += [data.name for part in proposal.parts for data in part.tests if data not in proposal.restored]

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterator
 from math import inf
-from pathlib import Path
 from typing import NamedTuple
 
 from emdiffuse.config import Config
@@ -30,21 +29,26 @@ REPORT_BYTES = 12e6
 COMPARISON_SECONDS = 150
 """Time to compare a fine-tuned model with its start, on the reference machine."""
 TRAINING_THREADS = 8
-"""Maximum number of threads that speed up a training."""
+"""Maximum number of threads that speed up training."""
 THREADED = ("train", "export_result")
 """The stages whose work is shared by the threads of one job."""
 SAVED_COPIES = 6
 """Copies of the weights on disk: the network, its average, two moments of Adam, the best state, the model."""
-FLOAT_COMPRESSION, STRIPS = 0.85, 0.1
-"""Compressed size of computed floats, and temporary files of workers as a fraction of their result."""
+FLOAT_COMPRESSION = 0.85
+"""Compressed size of computed floats, as a fraction."""
+STRIPS = 0.1
+"""Size of the temporary files of workers, as a fraction of their result."""
 PACKED_SEAMS = 0.3
 """Bytes per voxel that seams add to a stored tile."""
 
 
 class Work(NamedTuple):
-    """One stage's work for one dataset, model or restoration, which up to `shares` workers can share.
+    """One stage's work for one dataset, model or restoration.
 
-    Its times are seconds on the cores and on a GPU of this machine, and on a `modelled` GPU.
+    * cpu, gpu: seconds on the cores and on a GPU of this machine.
+    * shares: largest number of workers that can share it.
+    * bytes: what it adds to the disk.
+    * modelled: seconds on a modelled GPU.
     """
 
     stage: str
@@ -66,13 +70,17 @@ class StageCost(NamedTuple):
 
 
 def stage_costs(estimate: Estimate, trials: Trials, workers: int, gpus: int) -> dict[str, StageCost]:
-    """Return the cost of each stage that has work, for `workers` jobs at a time, of which `gpus` on GPUs."""
+    """Return the cost of each stage that has work.
+
+    * workers: number of jobs that run at a time.
+    * gpus: how many of these run on a GPU.
+    """
     by_stage = defaultdict(list)
     for work in _Run(estimate, trials, workers).works():
         by_stage[work.stage].append(work)
 
     stages = {}
-    for stage in filter(by_stage.get, RULES):
+    for stage in (rule for rule in RULES if by_stage.get(rule)):
         works = by_stage[stage]
         start = trials.slowness * RULES[stage].start
         on_gpu = any(work.gpu for work in works)
@@ -88,7 +96,8 @@ def stage_costs(estimate: Estimate, trials: Trials, workers: int, gpus: int) -> 
         # The stage ends when its longest part and all workers are done.
         wall = max(longest, occupied / available)
         size = sum(work.bytes for work in works)
-        stages[stage] = StageCost(cpu, on_gpu * occupied, wall, size, sum(work.modelled for work in works))
+        gpu = occupied if on_gpu else 0.0
+        stages[stage] = StageCost(cpu, gpu, wall, size, sum(work.modelled for work in works))
     return stages
 
 
@@ -124,11 +133,12 @@ class _Run(NamedTuple):
         extent = self.estimate.extents[name]
         size = extent.work
         stored = size.voxels * extent.source.dtype.itemsize * self.trials.ratio(extent)
-        stored *= 1 + dataset.holds_pairs
+        if dataset.holds_pairs:
+            stored *= 2
         for kind in (costs.conversion(dataset), *costs.alignment(dataset)):
             writes = kind not in ("motion", "check_alignment")
             shares = 1 if dataset.pairs else costs.helper_count(kind, size)
-            yield self._work(kind, size, writes * stored, shares)
+            yield self._work(kind, size, stored if writes else 0.0, shares)
 
     def _training(self, name: str) -> Iterator[Work]:
         model = self.estimate.config.models[name]
@@ -136,7 +146,7 @@ class _Run(NamedTuple):
         training = model.training
         pixels = model.patches.size**2
         size = costs.size_of_patches(
-            model, sum(self.estimate.extents[each].work.voxels for each in model.datasets)
+            model, sum(self.estimate.extents[dataset].work.voxels for dataset in model.datasets)
         )
         planes = len(CONDITION_OFFSETS) + max(model.factors) - 1 if description.fills_gaps else 2
         yield self._work("patches", size, size.items * planes * pixels * 2 * FLOAT_COMPRESSION)  # in float16
@@ -154,7 +164,8 @@ class _Run(NamedTuple):
             yield Work("train", seconds, 1, stored, gpu=seconds)
         else:
             seconds = min(seconds, limit * min(cores(), TRAINING_THREADS))
-            seconds += self.trials.slowness * COMPARISON_SECONDS * bool(training.init_from)
+            if training.init_from:
+                seconds += self.trials.slowness * COMPARISON_SECONDS
             yield Work("train", seconds, TRAINING_THREADS, stored, modelled=modelled)
 
     def _restoration(self, config: Config, cost: RestorationCost) -> Iterator[Work]:
@@ -197,9 +208,11 @@ class _Run(NamedTuple):
 def _import_work(weights: str) -> Work:
     """Return the work of copying a model; shipped weights double in size, as they become float32."""
     source = model_folder(weights)
-    files = source.glob("*.safetensors") if source.is_dir() else filter(Path.exists, [source])
+    files = source.glob("*.safetensors") if source.is_dir() else (path for path in [source] if path.exists())
     size = sum(file.stat().st_size for file in files)
-    return Work("import_weights", 0, bytes=size * (1 + (weights in SHIPPED)))
+    if weights in SHIPPED:
+        size *= 2
+    return Work("import_weights", cpu=0, bytes=size)
 
 
 def _checkpoint_bytes(cost: RestorationCost, seconds: float, workers: int) -> float:

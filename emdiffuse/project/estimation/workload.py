@@ -23,16 +23,22 @@ from emdiffuse.project.rules import RULES
 from emdiffuse.runtime.errors import EmdiffuseError
 from emdiffuse.runtime.journal import slices_per_task
 
-PUBLISHED_COST, GPU_SPEEDUP = 10, 50
-"""How many times slower a published network is assumed to be, and how many times faster an old GPU."""
+PUBLISHED_COST = 10
+"""How many times slower a published network is assumed to be than a shipped one."""
+GPU_SPEEDUP = 50
+"""How many times faster an old GPU is assumed to be than a core."""
 USUAL_STEPS = 8
 """Assumed steps of a sampler."""
 LOCAL_WORKER_SECONDS = 30
 """Least work that is worth a worker of its own on one machine."""
 SLOWEST_STEP_MINUTES = 0.5
 """The time that a training job requests for each step; one that needs more requeues itself."""
-MARGIN, MIN_MINUTES, MAX_MINUTES = 3, 10, 1440
-"""A job requests `MARGIN` times its estimate plus `MIN_MINUTES`, but at most `MAX_MINUTES`."""
+MARGIN = 3
+"""Factor by which the time that a job requests exceeds its estimate."""
+MIN_MINUTES = 10
+"""Time that every job requests in addition."""
+MAX_MINUTES = 1440
+"""Longest time that a job requests."""
 UNKNOWN_VOXELS = 10**11
 """Assumed size of a remote volume."""
 FEW_DATASETS = 50
@@ -71,7 +77,7 @@ class Workload:
     compared: Collection[str] = ()
 
     def seconds(self, rule: str, wildcards: Mapping[str, str], skipped: float = 0.0) -> float:
-        """Return the estimated time of a job; a restoration's plan has `skipped` a share of its tiles."""
+        """Return the estimated time of a job; `skipped` is the fraction of tiles that its plan skips."""
         workers = int(wildcards.get("scatteritem", "1-of-1").rpartition("-")[2])
         return RULES[rule].start + self._total_seconds(rule, wildcards, skipped) / workers
 
@@ -166,8 +172,11 @@ def measure(config: Config, folder: Path, raw_paths: Callable[[str], Sequence[Pa
         step = dataset.keep_every.factor if dataset.keep_every else 1
         sizes[name] = Size(*(count // step for count in raw[config.origin(name)]))
     for name, model in config.models.items():
-        sizes[f"/{name}"] = costs.size_of_patches(model, sum(sizes[each].voxels for each in model.datasets))
+        sizes[f"/{name}"] = costs.size_of_patches(
+            model, sum(sizes[dataset].voxels for dataset in model.datasets)
+        )
 
+    # Add the size of each restoration, and their total.
     unmeasured = []
     evaluations: dict[object, float] = {}
     total = 0.0
