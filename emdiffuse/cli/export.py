@@ -43,8 +43,8 @@ def import_weights(
     import_model(source, task, out)
 
 
-def _source(text: str) -> Path | str:
-    """Return the folder of a model, a path, or a URL as it is."""
+def _parse_export_source(text: str) -> Path | str:
+    """Parse the source of an export: a model becomes its folder, and a URL stays text."""
     if "://" in text:
         return source_text(text)
     return folder(text) if text.endswith("zarr.json") else model_folder(text)
@@ -58,7 +58,7 @@ def export(
         Path,
         typer.Argument(
             metavar="SOURCE",
-            parser=_source,
+            parser=_parse_export_source,
             help="A pretrained model, a model folder, or any file, folder or URL that `enhance` reads.",
         ),
     ],
@@ -126,8 +126,9 @@ def export(
             raise ConfigError(f"{out}: options for reading a volume do not apply to a model; omit them")
         from emdiffuse.models import sharing
 
-        unused = ["bits", "span", "voxel_size", "side" if format == "bioimageio" else "license"]
-        warn_if_given(context, unused, f"a model is exported in the format {format}")
+        other_format_option = "side" if format == "bioimageio" else "license"
+        unused_options = ["bits", "span", "voxel_size", other_format_option]
+        warn_if_given(context, unused_options, f"a model is exported in the format {format}")
         if format == "bioimageio":
             sharing.export_bioimageio(Path(source), out, factor, license)
         else:
@@ -141,7 +142,7 @@ def export(
         raise ConfigError(f"--bits: {bits} is neither 8 nor 16")
     if span is not None and bits is None:
         raise ConfigError("--range: this sets the limits for `--bits`; add `--bits 8` or `--bits 16`")
-    kind = None if format is None else VolumeFormat(format)
+    volume_format = None if format is None else VolumeFormat(format)
     limits = None if span is None else parse_range(span)
     size = None if voxel_size is None else parse_voxel_size(voxel_size, "--voxel-size")
     source = restored_store_in(source) or source
@@ -149,7 +150,7 @@ def export(
     export_volume(
         source,
         out,
-        kind,
+        volume_format,
         bits,
         limits,
         size,

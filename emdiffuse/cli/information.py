@@ -13,7 +13,7 @@ from emdiffuse.config.shipped import SHIPPED, model_folder, versions
 from emdiffuse.config.sources import ENDINGS, SUFFIXES
 from emdiffuse.runtime.errors import DataError
 
-PURPOSES = {
+MODEL_PURPOSES = {
     "emdiffuse-n": ("Removes noise from images and stacks. The default.", "scan.tif"),
     "emdiffuse-r": (
         "Halves the pixel size of images scanned with coarse pixels.",
@@ -45,14 +45,16 @@ def list_models(context: typer.Context) -> None:
     if context.invoked_subcommand is None:
         for name in SHIPPED:
             folder = model_folder(name)
-            (purpose, example) = PURPOSES[name]
+            purpose, example = MODEL_PURPOSES[name]
             print(f"{name}\n  {purpose}\n  emdiffuse enhance {example}")
-            licence, of_data = licences(folder)
-            named = ", ".join(each for each in of_data if " " not in each)
-            data = f"training data under {named}" if of_data else "no training data"
-            print(f"  {(folder / WEIGHTS_FILE).stat().st_size / 2**20:.1f} MiB, licence {licence}, {data}")
-            if earlier := versions(name)[1:]:
-                print(f"  earlier versions: {', '.join(earlier)}")
+            licence, data_licences = licences(folder)
+            identifiers = ", ".join(identifier for identifier in data_licences if " " not in identifier)
+            data_terms = f"training data under {identifiers}" if data_licences else "no training data"
+            print(
+                f"  {(folder / WEIGHTS_FILE).stat().st_size / 2**20:.1f} MiB, licence {licence}, {data_terms}"
+            )
+            if earlier_versions := versions(name)[1:]:
+                print(f"  earlier versions: {', '.join(earlier_versions)}")
             print(f"  training data, results and limits: {folder / 'README.md'}\n")
 
 

@@ -1,4 +1,4 @@
-"""The options that several commands share, and the records that they become."""
+"""The options that several commands share, and the settings that are built from them."""
 
 from dataclasses import replace
 from typing import TYPE_CHECKING, Annotated, Any
@@ -19,7 +19,9 @@ from emdiffuse.config.voxel_sizes import parse_voxel_size
 if TYPE_CHECKING:
     from emdiffuse.enhance.settings import Enhancement
 
-RESTORING, READING = "Advanced options", "Advanced options for reading the input"
+# Headings in the help of a command.
+RESTORING = "Advanced options"
+READING = "Advanced options for reading the input"
 
 SAMPLER_KEYS = (
     Key("strength", "0..1", "How strongly images or slices are denoised; 0 leaves them unchanged."),
@@ -82,15 +84,15 @@ selection_options = section_options(
 
 
 # Typer passes these defaults to the parser, like the names that users type.
-DENOISER: Any = "emdiffuse-n"
-FILLER: Any = "vemdiffuse"
+DEFAULT_DENOISER: Any = "emdiffuse-n"
+DEFAULT_GAP_FILLER: Any = "vemdiffuse"
 
 
 def _model_option(name: str, help: str) -> Any:
     return typer.Option(name, parser=model_ref, metavar="MODEL", help=help, show_default=False)
 
 
-Model = Annotated[
+ModelOption = Annotated[
     ModelRef,
     _model_option(
         "--model",
@@ -101,7 +103,7 @@ Model = Annotated[
 Denoiser = Annotated[
     ModelRef | None, _model_option("--denoiser", "The model of the denoising step; the other steps stay.")
 ]
-StartingModel = Annotated[
+StartingModelOption = Annotated[
     ModelRef,
     _model_option(
         "--model",
@@ -109,7 +111,7 @@ StartingModel = Annotated[
         "emdiffuse-n otherwise.",
     ),
 ]
-ViewedModel = Annotated[
+ViewedModelOption = Annotated[
     ModelRef | None,
     _model_option(
         "--model", "Also restore what is on screen, with a pretrained model or the folder of a trained one."
@@ -134,7 +136,7 @@ PairRoles = Annotated[
         "noisier or coarser images are the inputs.",
     ),
 ]
-InstrumentName = Annotated[
+InstrumentOption = Annotated[
     Instrument | None,
     typer.Option(
         metavar="NAME",
@@ -143,7 +145,7 @@ InstrumentName = Annotated[
         "and made isotropic, as far as it needs.",
     ),
 ]
-Thickness = Annotated[
+ThicknessOption = Annotated[
     float,
     typer.Option(
         min=0,
@@ -154,14 +156,16 @@ Thickness = Annotated[
         show_default=False,
     ),
 ]
-Even = Annotated[bool, typer.Option(help="Give measured slices the texture of the new ones.", hidden=True)]
-Align = Annotated[
+EvenOption = Annotated[
+    bool, typer.Option(help="Give measured slices the texture of the new ones.", hidden=True)
+]
+AlignOption = Annotated[
     bool,
     typer.Option(
         help="First align the slices of a volume; by default --instrument decides.", show_default=False
     ),
 ]
-SteadyDrift = Annotated[
+DriftOption = Annotated[
     Drift, typer.Option(help="What to do with a steady drift of the slices, which looks like oblique tissue.")
 ]
 Frames = Annotated[bool, typer.Option("--frames", help=Reading.model_fields["frames"].description)]
@@ -188,7 +192,7 @@ TissueMask = Annotated[
         rich_help_panel=RESTORING,
     ),
 ]
-Tile = Annotated[
+TileOption = Annotated[
     int,
     typer.Option(
         help="Tile size in pixels; by default the fastest that needs at most 0.8 GB.",
@@ -197,8 +201,8 @@ Tile = Annotated[
         rich_help_panel=RESTORING,
     ),
 ]
-Device = Annotated[str, typer.Option(help=DEVICES, rich_help_panel=RESTORING)]
-NetworkPrecision = Annotated[
+AdvancedDeviceOption = Annotated[str, typer.Option(help=DEVICES, rich_help_panel=RESTORING)]
+PrecisionOption = Annotated[
     Precision,
     typer.Option(
         help="Numerical precision of the network. auto: half precision on a GPU, float32 on a CPU. "
@@ -211,15 +215,15 @@ NetworkPrecision = Annotated[
 @with_options(reading=reading_options)
 def input_options(
     *,
-    instrument: InstrumentName = None,
+    instrument: InstrumentOption = None,
     factor: Factor = None,
     voxel_size: VoxelSize = None,
-    thickness: Thickness = 0.0,
+    thickness: ThicknessOption = 0.0,
     reading: Reading,
     repair: Repair = False,
     override: Override = False,
     tissue_mask: TissueMask = None,
-    device: Device = "auto",
+    device: AdvancedDeviceOption = "auto",
 ) -> "Enhancement":
     """Return a request without a model, with what the options say about the input."""
     from emdiffuse.enhance.settings import Enhancement
@@ -242,16 +246,16 @@ def input_options(
 def enhancement_options(
     context: typer.Context,
     *,
-    model: Model = DENOISER,
+    model: ModelOption = DEFAULT_DENOISER,
     denoiser: Denoiser = None,
     sampler: Sampler,
     request: "Enhancement",
-    even: Even = False,
-    align: Align = False,
-    drift: SteadyDrift = Drift.keep,
+    even: EvenOption = False,
+    align: AlignOption = False,
+    drift: DriftOption = Drift.keep,
     frames: Frames = False,
-    tile: Tile = 256,
-    precision: NetworkPrecision = Precision.auto,
+    tile: TileOption = 256,
+    precision: PrecisionOption = Precision.auto,
 ) -> "Enhancement":
     """Return the settings of `enhance`, `watch` and `check`."""
     tiling = parse_options(Tiling, {"tile": tile} if was_given(context, "tile") else {"fit": True})
@@ -265,58 +269,67 @@ def enhancement_options(
         tiling=tiling,
         precision=str(precision),
     )
-    return _as_typed(context, request, even=even, frames=frames)
+    return _apply_typed_options(context, request, even=even, frames=frames)
 
 
 @with_options(sampler=sampler_options, request=input_options)
 def viewing_options(
     context: typer.Context,
     *,
-    model: ViewedModel = None,
+    model: ViewedModelOption = None,
     denoiser: Denoiser = None,
     sampler: Sampler,
     request: "Enhancement",
     uncertainty: Annotated[
         bool, typer.Option("--uncertainty", help="Also show the uncertainty.", rich_help_panel=RESTORING)
     ] = False,
-    even: Even = True,
-    align: Align = False,
-    drift: SteadyDrift = Drift.keep,
+    even: EvenOption = True,
+    align: AlignOption = False,
+    drift: DriftOption = Drift.keep,
     frames: Frames = False,
 ) -> "Enhancement":
     """Return the settings of `view`, for which the model is optional."""
     if not (model or denoiser or request.instrument):
-        restoring = [key.name for key in SAMPLER_KEYS]
-        restoring += ["even", "uncertainty", "thickness", "repair", "tissue_mask", "device", "align", "drift"]
-        warn_if_given(context, restoring, "nothing is restored without `--instrument` or `--model`")
-    is_open = not was_given(context, "even")
+        restoration_options = [key.name for key in SAMPLER_KEYS]
+        restoration_options += [
+            "even",
+            "uncertainty",
+            "thickness",
+            "repair",
+            "tissue_mask",
+            "device",
+            "align",
+            "drift",
+        ]
+        warn_if_given(context, restoration_options, "nothing is restored without `--instrument` or `--model`")
+    even_is_unset = not was_given(context, "even")
     if uncertainty and sampler.samples == 1:
         sampler = sampler.but(uncertainty=True)
     request = replace(
         request,
         model=model or denoiser,
-        even_if_thin=is_open,
+        even_if_thin=even_is_unset,
         sampler=sampler,
         align=align,
         drift=str(drift),
         denoiser=denoiser,
     )
-    return _as_typed(context, request, even=even and not is_open, frames=frames)
+    return _apply_typed_options(context, request, even=even and not even_is_unset, frames=frames)
 
 
 @with_options(request=input_options)
 def volume_options(
-    context: typer.Context, *, model: StartingModel = FILLER, request: "Enhancement"
+    context: typer.Context, *, model: StartingModelOption = DEFAULT_GAP_FILLER, request: "Enhancement"
 ) -> "Enhancement":
     """Return the settings of `adapt`, which does not sample."""
-    return _as_typed(context, replace(request, model=model), even=False, frames=False)
+    return _apply_typed_options(context, replace(request, model=model), even=False, frames=False)
 
 
-def _as_typed(context: typer.Context, request: "Enhancement", **switches: bool) -> "Enhancement":
+def _apply_typed_options(context: typer.Context, request: "Enhancement", **switches: bool) -> "Enhancement":
     """Return a request in which only the options that were typed override those of the instrument."""
     from emdiffuse.enhance.settings import with_settings
 
     keys = ("instrument", "thickness", "align", "drift")
-    typed = {key: getattr(request, key) for key in keys if was_given(context, key)}
+    typed_options = {key: getattr(request, key) for key in keys if was_given(context, key)}
     request = replace(request, model_named=was_given(context, "model"))
-    return with_settings(request, typed | switches)
+    return with_settings(request, typed_options | switches)

@@ -35,8 +35,10 @@ from emdiffuse.runtime.errors import ConfigError, StoreError
 from emdiffuse.runtime.system import NO_WORKFLOW, WINDOWS
 from emdiffuse.runtime.wording import plural
 
-WATCH_SECONDS, DISK_UPDATES = 5, 60
-"""Time between the updates of `progress --watch`, and updates between its measurements of disk use."""
+WATCH_SECONDS = 5
+"""Time between the updates of `progress --watch`."""
+UPDATES_PER_DISK_SCAN = 60
+"""Number of those updates between two measurements of disk use."""
 
 
 @app.command(rich_help_panel=PROJECTS)
@@ -134,8 +136,8 @@ def init(
         raise ConfigError(f"{more[0]}: it is unclear where this path belongs; put each pattern in quotes")
     if raw_layout:
         reading = reading.but(raw=parse(Raw, parse_raw(raw_layout, "--raw-layout: "), "--raw-layout"))
-    ratio = None if factor is None else parse_factor(factor)
-    request = InitOptions(
+    anisotropy = None if factor is None else parse_factor(factor)
+    options = InitOptions(
         raw=((*raw, *more),) if more else tuple(raw),
         sizes=tuple(parse_voxel_size(text, "--voxel-size") for text in voxel_size or ()),
         images=images,
@@ -150,9 +152,10 @@ def init(
         cluster=Cluster(partition, gpu_partition, account),
         thickness=tuple(thickness or ()),
         instrument=tuple(instrument or ()),
-        opening=Opening(reading.but(frames=frames), repair, override, tissue_mask, ratio),
+        opening=Opening(reading.but(frames=frames), repair, override, tissue_mask, anisotropy),
     )
-    initialise(folder, request, _ask if not yes and sys.stdin and sys.stdin.isatty() else None)
+    is_interactive = not yes and sys.stdin and sys.stdin.isatty()
+    initialise(folder, options, _ask if is_interactive else None)
     print(f"{folder} is ready. Check {folder / 'config.yaml'}, then run:")
     is_for_slurm = gpu_partition or account or names_a_partition(folder / "profiles/slurm/profile.yaml")
     profile = "slurm" if is_for_slurm else "local"
@@ -200,12 +203,12 @@ def estimate(
 ) -> None:
     """Estimate the CPU hours, GPU hours, disk space and wall time of a configuration, stage by stage."""
     from emdiffuse.project.estimation import summary
-    from emdiffuse.project.estimation.estimate import estimate as count
+    from emdiffuse.project.estimation.estimate import estimate as estimate_work
     from emdiffuse.project.estimation.speed import Trials
     from emdiffuse.project.estimation.stage_costs import stage_costs
     from emdiffuse.runtime import machine
 
-    work = count(read_config(config), [config.parent])
+    work = estimate_work(read_config(config), [config.parent])
     trials = Trials(device)
     jobs = workers or machine.cores()
     stages = stage_costs(work, trials, jobs, workers or 1)
@@ -225,20 +228,23 @@ def progress(
 
     folder, results = run_folder(results)
     for update in itertools.count():
-        active = is_running(folder)
+        is_active = is_running(folder)
         stages = stages_of(folder, results)
-        last = not (watch and (active or any(stage.state in ("running", "queued") for stage in stages)))
-        if last or update % DISK_UPDATES == 0:
+        has_work = is_active or any(stage.state in ("running", "queued") for stage in stages)
+        is_last_update = not (watch and has_work)
+        if is_last_update or update % UPDATES_PER_DISK_SCAN == 0:
             disk = disk_use(folder, results)
-            by_dataset = findings.findings_by_dataset(results, (s.name.partition("/")[0] for s in stages))
+            datasets = (stage.name.partition("/")[0] for stage in stages)
+            dataset_findings = findings.findings_by_dataset(results, datasets)
         if as_json:
-            values = {"running": active, "stages": list(map(dataclasses.asdict, stages)), "disk": disk}
-            print(json.dumps(values | {"findings": findings.as_json(by_dataset)}), flush=True)
+            stage_values = [dataclasses.asdict(stage) for stage in stages]
+            values = {"running": is_active, "stages": stage_values, "disk": disk}
+            print(json.dumps(values | {"findings": findings.as_json(dataset_findings)}), flush=True)
         else:
-            clear = "\x1b[H\x1b[2J" if watch and sys.stdout.isatty() else ""
-            lines = [as_text(stages, disk, active), *findings.finding_lines(by_dataset)]
-            print(clear + "\n".join(lines), flush=True)
-        if last:
+            clear_screen = "\x1b[H\x1b[2J" if watch and sys.stdout.isatty() else ""
+            lines = [as_text(stages, disk, is_active), *findings.finding_lines(dataset_findings)]
+            print(clear_screen + "\n".join(lines), flush=True)
+        if is_last_update:
             return
         time.sleep(WATCH_SECONDS)
 
@@ -270,14 +276,14 @@ def clean(
         unneeded = [store.path for store in stores if not store.kept]
         if dry_run or not unneeded:
             return
-        if not (yes or _confirms("Delete them?")):
+        if not (yes or _user_confirms("Delete them?")):
             print("Nothing was deleted. To delete these stores, add --yes.")
             return
         cleaning.delete(unneeded)
     print(f"Deleted {plural(len(unneeded), 'store')}.")
 
 
-def _confirms(question: str) -> bool:
+def _user_confirms(question: str) -> bool:
     return bool(sys.stdin and sys.stdin.isatty()) and typer.confirm(question, err=True)
 
 

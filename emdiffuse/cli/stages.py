@@ -25,13 +25,13 @@ from emdiffuse.runtime.files.atomic import write_atomically
 from emdiffuse.runtime.files.work_folders import work_folder
 
 # Rules pass the zarr.json of a store and the model.json of a model; users name the folder.
-Store = Annotated[Path, typer.Argument(parser=folder)]
-Stores = Annotated[list[Path], typer.Argument(parser=folder)]
-ModelFolder = Annotated[Path, typer.Argument(parser=model_folder)]
-Settings = Annotated[
+StoreArgument = Annotated[Path, typer.Argument(parser=folder)]
+StoresArgument = Annotated[list[Path], typer.Argument(parser=folder)]
+ModelArgument = Annotated[Path, typer.Argument(parser=model_folder)]
+SettingsOption = Annotated[
     str, typer.Option(callback=text_or_file, help="Section of the configuration as JSON or YAML, or @FILE.")
 ]
-Share = Annotated[
+WorkerSlotOption = Annotated[
     str, typer.Option(metavar="I-of-N", help="This worker's number, and the number of workers, e.g. 1-of-4.")
 ]
 StopIfGpuUnusable = Annotated[
@@ -41,10 +41,12 @@ StopIfGpuUnusable = Annotated[
         help="Stop if the job holds a GPU that PyTorch cannot use, instead of using the CPU.",
     ),
 ]
-Done = Annotated[Path | None, typer.Option(help="File to write when this worker's share is done.")]
-Workers = Annotated[int | None, typer.Option(hidden=True)]
+DoneMarkerOption = Annotated[
+    Path | None, typer.Option(help="File to write when this worker's share is done.")
+]
+ObsoleteWorkersOption = Annotated[int | None, typer.Option(hidden=True)]
 """An option of earlier versions: the number of threads is now set by `--threads`."""
-Worker = Annotated[
+OptionalWorkerOption = Annotated[
     str | None,
     typer.Option(
         metavar="I-of-N",
@@ -52,15 +54,15 @@ Worker = Annotated[
         "finishes it.",
     ),
 ]
-AcquiredBy = Annotated[
+StageInstrumentOption = Annotated[
     Instrument | None,
     typer.Option(help="How a volume was acquired, which limits how far its slices may turn."),
 ]
-Decided = Annotated[
+DecisionOption = Annotated[
     Path | None,
     typer.Option(help="Output of `decide`, whose sampler and models are used; they must lie beside MODEL."),
 ]
-Lpips = Annotated[
+LpipsOption = Annotated[
     Path | None,
     typer.Option(help="Also measure LPIPS: AlexNet weights (.pth), or `torchvision` to fetch them."),
 ]
@@ -69,17 +71,17 @@ Lpips = Annotated[
 @app.command(rich_help_panel=STAGES)
 def acquire(
     name: str,
-    out: Store,
-    settings: Settings,
-    worker: Worker = None,
-    done: Done = None,
+    out: StoreArgument,
+    settings: SettingsOption,
+    worker: OptionalWorkerOption = None,
+    done: DoneMarkerOption = None,
     survey: Annotated[
         bool, typer.Option("--survey", help="Also measure what the stage `decide` needs to know.")
     ] = False,
     last_file: Annotated[
         Path | None, typer.Option(help="End a stack with this file, whatever has arrived since.")
     ] = None,
-    workers: Workers = None,
+    workers: ObsoleteWorkersOption = None,
 ) -> None:
     """Convert a raw volume of any supported format, or image pairs, to OME-Zarr."""
     warn_obsolete("--workers", workers)
@@ -87,11 +89,18 @@ def acquire(
 
     dataset = parse(Dataset, settings, f"datasets.{name}")
     with ending_at(last_file):
-        _acquire(dataset, name, out, _share(worker), survey)
+        _acquire(dataset, name, out, _optional_worker_slot(worker), survey)
     _mark_done(done)
 
 
-def _acquire(dataset: Dataset, name: str, out: Path, share: tuple[int, int] | None, survey: bool) -> None:
+def _acquire(
+    dataset: Dataset, name: str, out: Path, worker_slot: tuple[int, int] | None, survey: bool
+) -> None:
+    """Convert a raw dataset.
+
+    * worker_slot: this worker's number and the number of workers; None for the job that finishes the store.
+    * survey: whether to measure what the stage `decide` needs to know.
+    """
     from emdiffuse.acquisition.acquire import convert, warn_of_lost_tilt_angles
     from emdiffuse.acquisition.conversion.provenance import Conversion
     from emdiffuse.acquisition.conversion.surveying import inspect_dataset
@@ -99,16 +108,21 @@ def _acquire(dataset: Dataset, name: str, out: Path, share: tuple[int, int] | No
     from emdiffuse.project.running.data.raw_inputs import RawInput
     from emdiffuse.runtime.files.replacing import Successor, require_replaceable
 
+    # Refuse what cannot be converted, and an output that must not be replaced.
     if dataset.derived is not None:
         raise ConfigError(f"datasets.{name}: only raw data can be acquired; see `keep-every` and `degrade`")
     pairs = dataset.pairs
-    if pairs is not None and share is not None:
+    if pairs is not None and worker_slot is not None:
         raise ConfigError(f"datasets.{name}: image pairs are converted by one job; remove `--worker`")
-    raw = RawInput(dataset, name, out)
-    loss = DataError(raw.refusal) if raw.refusal else None
-    require_replaceable(out, Successor(is_folder=True, inputs=[parse_source(raw.location).path], loss=loss))
-    if share is None:
-        raw.spare_last_exports()
+    raw_input = RawInput(dataset, name, out)
+    data_loss_error = DataError(raw_input.refusal) if raw_input.refusal else None
+    require_replaceable(
+        out, Successor(is_folder=True, inputs=[parse_source(raw_input.location).path], loss=data_loss_error)
+    )
+    if worker_slot is None:
+        raw_input.spare_last_exports()
+
+    # Convert the pairs, or the volume.
     if pairs is not None and dataset.whole_voxel_size is not None:
         acquire_pairs(
             pairs.folder,
@@ -126,71 +140,91 @@ def _acquire(dataset: Dataset, name: str, out: Path, share: tuple[int, int] | No
             dataset.reading,
         )
     elif dataset.source is not None:
-        work = work_folder(out, "aligning")
-        findings = inspect_dataset(dataset, survey and share is None, raw.open_source)
+        alignment_folder = work_folder(out, "aligning")
+        findings = inspect_dataset(dataset, survey and worker_slot is None, raw_input.open_source)
         dataset = dataset.but(float32=findings.float32)
         if dataset.aligned_by:
             from emdiffuse.enhance.inputs import aligned_images
 
-            source = aligned_images(dataset, work, share)
+            source = aligned_images(dataset, alignment_folder, worker_slot)
         else:
-            source = raw.open_source()
-        convert(source, Conversion.of(dataset), out, name, share, findings.survey)
-        if dataset.aligned_by and share is None:
-            shutil.rmtree(work, ignore_errors=True)
-        if share is None:
+            source = raw_input.open_source()
+        convert(source, Conversion.of(dataset), out, name, worker_slot, findings.survey)
+        if dataset.aligned_by and worker_slot is None:
+            shutil.rmtree(alignment_folder, ignore_errors=True)
+        if worker_slot is None:
             warn_of_lost_tilt_angles(out)
-    if share is None:
-        raw.forget_confirmation()
+    if worker_slot is None:
+        raw_input.forget_confirmation()
 
 
 @app.command(rich_help_panel=STAGES)
 def keep_every(
-    volume: Store,
+    volume: StoreArgument,
     factor: int,
     name: str,
-    out: Store,
+    out: StoreArgument,
     thickness: Annotated[
         float, typer.Option(min=0, max=1, help="Fraction of the slice spacing that each slice averages over.")
     ] = 0.0,
     disturbances: Annotated[
         str | None, typer.Option(help="The section `keep_every.disturbances`, as JSON or YAML.")
     ] = None,
-    worker: Worker = None,
-    done: Done = None,
-    workers: Workers = None,
+    worker: OptionalWorkerOption = None,
+    done: DoneMarkerOption = None,
+    workers: ObsoleteWorkersOption = None,
 ) -> None:
     """Make an anisotropic volume from an isotropic one by keeping every n-th slice."""
     warn_obsolete("--workers", workers)
     from emdiffuse.acquisition.acquire import keep_every as run
 
-    added = parse(Disturbances, disturbances, "--disturbances") if disturbances else None
-    run(volume, factor, out, name, thickness, share=_share(worker), disturbances=added)
+    added_disturbances = parse(Disturbances, disturbances, "--disturbances") if disturbances else None
+    run(
+        volume,
+        factor,
+        out,
+        name,
+        thickness,
+        share=_optional_worker_slot(worker),
+        disturbances=added_disturbances,
+    )
     _mark_done(done)
 
 
 @app.command(rich_help_panel=STAGES)
 def degrade(
-    volume: Store,
+    volume: StoreArgument,
     name: str,
-    out: Store,
-    settings: Settings,
+    out: StoreArgument,
+    settings: SettingsOption,
     images: Annotated[
         bool, typer.Option("--images", help="Write only the degraded images, not pairs.")
     ] = False,
-    worker: Worker = None,
-    done: Done = None,
+    worker: OptionalWorkerOption = None,
+    done: DoneMarkerOption = None,
 ) -> None:
     """Make image pairs, degraded and clean, from the slices of a clean volume."""
     from emdiffuse.acquisition.degradation import degrade as run
 
-    run(volume, parse(Degrade, settings, f"datasets.{name}.degrade"), out, name, images, _share(worker))
+    run(
+        volume,
+        parse(Degrade, settings, f"datasets.{name}.degrade"),
+        out,
+        name,
+        images,
+        _optional_worker_slot(worker),
+    )
     _mark_done(done)
 
 
 @app.command(rich_help_panel=STAGES)
 def register(
-    volume: Store, out: Store, quality: Path, figure: Path, settings: Settings, instrument: AcquiredBy = None
+    volume: StoreArgument,
+    out: StoreArgument,
+    quality: Path,
+    figure: Path,
+    settings: SettingsOption,
+    instrument: StageInstrumentOption = None,
 ) -> None:
     """Register image pairs, or check that the slices of a volume are aligned."""
     from emdiffuse.acquisition.conversion.checksums import require_unchanged
@@ -201,7 +235,9 @@ def register(
 
 
 @app.command(rich_help_panel=STAGES)
-def split_pairs(pairs: Store, inputs: Store, truth: Store, settings: Settings) -> None:
+def split_pairs(
+    pairs: StoreArgument, inputs: StoreArgument, truth: StoreArgument, settings: SettingsOption
+) -> None:
     """Split held-out pairs into the images to restore and their registered ground truth."""
     from emdiffuse.acquisition.conversion.checksums import require_unchanged
     from emdiffuse.registration.pairs.split import split_pairs as run
@@ -212,9 +248,9 @@ def split_pairs(pairs: Store, inputs: Store, truth: Store, settings: Settings) -
 
 @app.command(rich_help_panel=STAGES)
 def move_slices(
-    volume: Store,
-    out: Store,
-    settings: Settings,
+    volume: StoreArgument,
+    out: StoreArgument,
+    settings: SettingsOption,
     worker: Annotated[
         str | None,
         typer.Option(
@@ -225,21 +261,28 @@ def move_slices(
         bool,
         typer.Option("--measure", help="Only measure the motion between slices; workers can share this too."),
     ] = False,
-    done: Done = None,
-    instrument: AcquiredBy = None,
+    done: DoneMarkerOption = None,
+    instrument: StageInstrumentOption = None,
 ) -> None:
     """Align a very large volume in several jobs, before `register` finishes it."""
     from emdiffuse.registration.register import move_slices as run
 
-    run(volume, parse(Alignment, settings, "alignment"), out, _share(worker), measure, instrument)
+    run(
+        volume,
+        parse(Alignment, settings, "alignment"),
+        out,
+        _optional_worker_slot(worker),
+        measure,
+        instrument,
+    )
     _mark_done(done)
 
 
 @app.command(rich_help_panel=STAGES)
 def patches(
-    volumes: Stores,
+    volumes: StoresArgument,
     out: Annotated[Path, typer.Option(parser=folder)],
-    settings: Settings,
+    settings: SettingsOption,
     tissue_mask: Annotated[
         list[str] | None,
         typer.Option(metavar="DATASET=FILE", help="The tissue mask of one of the model's datasets."),
@@ -257,10 +300,10 @@ def patches(
 
 @app.command(rich_help_panel=STAGES)
 def train(
-    store: Store,
+    store: StoreArgument,
     name: str,
     experiment: Path,
-    settings: Settings,
+    settings: SettingsOption,
     device: Device = "auto",
     processes: Annotated[
         int, typer.Option(min=1, max=1024, help="Processes on this machine that share a batch: one per GPU.")
@@ -292,10 +335,10 @@ def train(
 
 @app.command(rich_help_panel=STAGES)
 def decide(
-    dataset: Store,
+    dataset: StoreArgument,
     run: Annotated[Path, typer.Argument(help="The folder of the run, whose `experiments` holds the models.")],
     out: Path,
-    settings: Settings,
+    settings: SettingsOption,
 ) -> None:
     """Choose the steps and models for a volume, from its instrument and voxel size."""
     from emdiffuse.decision.in_project import ProjectRequest, decide_restoration
@@ -311,16 +354,16 @@ def decide(
 
 @app.command(rich_help_panel=STAGES)
 def plan(
-    dataset: Store,
-    model: ModelFolder,
+    dataset: StoreArgument,
+    model: ModelArgument,
     out: Path,
-    settings: Settings,
+    settings: SettingsOption,
     calibration: Annotated[
         Path | None, typer.Option(help="Output of `calibrate`: also write intervals.")
     ] = None,
     tissue_mask: TissueMask = None,
     denoiser: Denoiser = None,
-    decision: Decided = None,
+    decision: DecisionOption = None,
     workers: Annotated[int, typer.Option(min=1, hidden=True)] = 1,  # of earlier versions; no effect
 ) -> None:
     """Plan the restoration of a volume: tiles, settings and their hash."""
@@ -331,7 +374,7 @@ def plan(
     denoiser_folder = denoiser.folder if denoiser else None
     denoising = None
     if decision is not None:
-        restoration, model, denoiser_folder = _as_decided(decision, restoration, model)
+        restoration, model, denoiser_folder = _apply_decision(decision, restoration, model)
         denoising = read_decision(decision).denoising
     make_plan(
         dataset,
@@ -348,8 +391,8 @@ def plan(
 @app.command(rich_help_panel=STAGES)
 def restore(
     plan: Annotated[Path, typer.Argument(help="The plan.json that `plan` wrote.")],
-    worker: Share = "1-of-1",
-    done: Done = None,
+    worker: WorkerSlotOption = "1-of-1",
+    done: DoneMarkerOption = None,
     device: Device = "auto",
     batch: Annotated[
         str,
@@ -385,17 +428,17 @@ def restore(
     from emdiffuse.runtime.machine import cores
     from emdiffuse.runtime.threads import thread_count
 
-    (number, workers) = parse_share(worker)
-    tiles = parse_batch(batch)
+    worker_number, worker_count = parse_share(worker)
+    batch_size = parse_batch(batch)
     if stop_if_gpu_unusable:
         require_usable_gpu()
-    with claimed_devices(device, 1, number) as (chosen,):
+    with claimed_devices(device, 1, worker_number) as (claimed_device,):
         run(
             read_plan(plan),
-            number,
-            workers,
-            chosen,
-            batch=tiles,
+            worker_number,
+            worker_count,
+            claimed_device,
+            batch=batch_size,
             compilation=compilation,
             precision=precision,
             done=done,
@@ -404,13 +447,13 @@ def restore(
 
 
 @app.command(rich_help_panel=STAGES)
-def stitch(plan: Path, worker: Share = "1-of-1", done: Done = None) -> None:
+def stitch(plan: Path, worker: WorkerSlotOption = "1-of-1", done: DoneMarkerOption = None) -> None:
     """Build a worker's share of the coarser levels, the layer of empty regions and the scores."""
     from emdiffuse.restoration.output.stitch import stitch as run
     from emdiffuse.restoration.planning.plan import read_plan
 
-    number, workers = parse_share(worker)
-    run(read_plan(plan), number, workers, done)
+    worker_number, worker_count = parse_share(worker)
+    run(read_plan(plan), worker_number, worker_count, done)
 
 
 @app.command(rich_help_panel=STAGES)
@@ -426,7 +469,7 @@ def pyramid(plan: Path) -> None:
 
 @app.command(rich_help_panel=STAGES)
 def export_result(
-    restored: Store,
+    restored: StoreArgument,
     out: Path,
     format: Annotated[layout.ExportFormat, typer.Option(help="The format to write.")],
     done: Annotated[Path, typer.Option(help="File that records which result was exported.")],
@@ -443,7 +486,7 @@ def verify(
     repair: Annotated[
         bool, typer.Option("--repair", help="Have the next run of the workflow recompute lost parts.")
     ] = False,
-    worker: Share = "1-of-1",
+    worker: WorkerSlotOption = "1-of-1",
 ) -> None:
     """Read every chunk and all metadata of a store or a restored volume, and list what is missing or damaged.
 
@@ -465,11 +508,11 @@ def verify(
 
 @app.command(rich_help_panel=STAGES)
 def calibrate(
-    restored: Store,
-    dataset: Store,
-    truth: Store,
+    restored: StoreArgument,
+    dataset: StoreArgument,
+    truth: StoreArgument,
     out: Path,
-    settings: Settings,
+    settings: SettingsOption,
     second_scan: Annotated[
         bool, typer.Option("--second-scan", help="TRUTH is a second noisy scan of the same fields.")
     ] = False,
@@ -482,14 +525,14 @@ def calibrate(
 
 @app.command(rich_help_panel=STAGES)
 def check_dataset(
-    dataset: Store,
-    model: ModelFolder,
+    dataset: StoreArgument,
+    model: ModelArgument,
     out: Path,
-    settings: Settings,
+    settings: SettingsOption,
     device: Device = "auto",
     tissue_mask: TissueMask = None,
     denoiser: Denoiser = None,
-    decision: Decided = None,
+    decision: DecisionOption = None,
 ) -> None:
     """Test a model on a dataset that it restores without ground truth."""
     from emdiffuse.enhance.check_files import check_dataset as run
@@ -497,19 +540,19 @@ def check_dataset(
     restoration = parse(Restoration, settings)
     denoiser_folder = denoiser.folder if denoiser else None
     if decision is not None:
-        restoration, model, denoiser_folder = _as_decided(decision, restoration, model)
+        restoration, model, denoiser_folder = _apply_decision(decision, restoration, model)
     run(dataset, model, restoration, out, device, tissue_mask, denoiser_folder)
 
 
 @app.command(rich_help_panel=STAGES)
 def baselines(
-    dataset: Store,
-    truth: Store,
+    dataset: StoreArgument,
+    truth: StoreArgument,
     out: Path,
     task: Annotated[
         str, typer.Option(help="Task of the models that restore the dataset, such as vemdiffuse-i.")
     ],
-    lpips: Lpips = None,
+    lpips: LpipsOption = None,
 ) -> None:
     """Measure classical methods against ground truth, once for all restorations of a dataset."""
     from emdiffuse.evaluation.evaluate import measure_baselines as run
@@ -521,14 +564,14 @@ def baselines(
 
 @app.command(rich_help_panel=STAGES)
 def evaluate(
-    restored: Store,
-    dataset: Store,
-    truth: Store,
+    restored: StoreArgument,
+    dataset: StoreArgument,
+    truth: StoreArgument,
     out: Path,
     baselines: Annotated[
         Path | None, typer.Option(help="Output of `emdiffuse baselines`; measured here by default.")
     ] = None,
-    lpips: Lpips = None,
+    lpips: LpipsOption = None,
     beside: Annotated[list[Path] | None, typer.Option(hidden=True)] = None,
 ) -> None:
     """Evaluate a restored volume against ground truth, alongside classical methods on the same voxels."""
@@ -543,7 +586,7 @@ def report(
     results: Path,
     experiments: Path,
     out: Path,
-    settings: Settings,
+    settings: SettingsOption,
     failures: Annotated[str, typer.Option(callback=text_or_file, hidden=True)] = "[]",
     left_out: Annotated[str, typer.Option(callback=text_or_file, hidden=True)] = "{}",
 ) -> None:
@@ -553,26 +596,31 @@ def report(
     from emdiffuse.project.completion import complete
 
     config = parse(Config, settings)
-    if not config.lists_all_models:  # those of the workflow do
+    if not config.lists_all_models:  # a configuration from the workflow is already complete
         config = complete(config)
     config = with_decisions(config, results)
     write_report(config, results, experiments, out, json.loads(failures), json.loads(left_out))
 
 
-def _as_decided(decision: Path, item: Restoration, model: Path) -> tuple[Restoration, Path, Path | None]:
-    """Return a restoration as it was decided, and its model and denoiser in the same run as `model`."""
+def _apply_decision(
+    decision: Path, restoration: Restoration, model: Path
+) -> tuple[Restoration, Path, Path | None]:
+    """Apply a saved decision; return the restoration, and the folders of its model and denoiser.
+
+    These folders lie in the same run as `model`.
+    """
     from emdiffuse.decision.record import read_decision
 
-    item = read_decision(decision).applied_to(item)
+    restoration = read_decision(decision).applied_to(restoration)
     run = model.parent.parent.parent
-    denoiser = layout.model(run, item.denoiser) if item.denoiser else None
-    return item, layout.model(run, item.model), denoiser
+    denoiser = layout.model(run, restoration.denoiser) if restoration.denoiser else None
+    return restoration, layout.model(run, restoration.model), denoiser
 
 
-def _share(worker: str | None) -> tuple[int, int] | None:
+def _optional_worker_slot(worker: str | None) -> tuple[int, int] | None:
     return None if worker is None else parse_share(worker)
 
 
-def _mark_done(flag: Path | None) -> None:
-    if flag is not None:
-        write_atomically(flag, "done\n")
+def _mark_done(marker: Path | None) -> None:
+    if marker is not None:
+        write_atomically(marker, "done\n")

@@ -30,7 +30,7 @@ class ScanNoise(Section):
     )
 
     @model_validator(mode="after")
-    def _check_order(self) -> ScanNoise:
+    def _check_level_order(self) -> ScanNoise:
         if self.level[0] > self.level[1]:
             raise ValueError("`level` must list the lower number first")
         return self

@@ -72,27 +72,33 @@ class Entries(Section):
 
     @model_validator(mode="before")
     @classmethod
-    def _without_models(cls, values: Any) -> Any:
+    def _default_to_no_models(cls, values: Any) -> Any:
         return {"models": {}, **values} if isinstance(values, dict) else values
 
     @property
     def decides(self) -> bool:
-        """The value of `decide`, whose default is the meaning that a configuration has always had."""
+        """The value of `decide`. It defaults to true without `models`, so older files keep their meaning."""
         return not self.models if self.decide is None else self.decide
 
     @property
     def lists_all_models(self) -> bool:
-        """Whether there are models, and every restoration names entries of them."""
-        named = (name for item in self.restorations for name in (item.model, *item.models))
-        return bool(self.models) and all(name in self.models for name in named)
+        """Whether `models` is not empty, and contains every model that a restoration names."""
+        model_names = (
+            name for restoration in self.restorations for name in (restoration.model, *restoration.models)
+        )
+        return bool(self.models) and all(name in self.models for name in model_names)
 
     @property
     def has_requests(self) -> bool:
-        """Whether anything is left for the workflow to fill in."""
-        return self.decides or not self.lists_all_models or any(item.decide for item in self.restorations)
+        """Whether the workflow still has to fill in any models or steps."""
+        return (
+            self.decides
+            or not self.lists_all_models
+            or any(restoration.decide for restoration in self.restorations)
+        )
 
     def can_be_decided(self, item: Restoration) -> bool:
-        """Return whether the input of a restoration is one that `enhance` could be given."""
+        """Return whether the steps of a restoration can be chosen automatically, which needs a raw input."""
         return self.datasets[item.dataset].source is not None and item.real_slices is None
 
     def is_decided(self, item: Restoration) -> bool:
@@ -106,27 +112,33 @@ class Entries(Section):
         return self.decides or item.model not in self.models
 
     def supporting_datasets(self) -> set[str]:
-        """Return the datasets that are trained on, compared with, or made into others."""
+        """Return the datasets that serve as training data, as a reference, or as the origin of another."""
         names = {name for model in self.models.values() for name in model.datasets}
         names |= {dataset.derived.dataset for dataset in self.datasets.values() if dataset.derived}
-        names |= {name for item in self.restorations for name in (item.truth, item.second_scan) if name}
+        names |= {
+            name
+            for restoration in self.restorations
+            for name in (restoration.truth, restoration.second_scan)
+            if name
+        }
         return names
 
     def models_to_make(self) -> list[str]:
         """Return the models that a run trains or imports; without `decide`, an unused one is left out."""
         if self.decides or not self.restorations:
             return list(self.models)
-        used = {each for item in self.restorations for name in item.models for each in self.lineage(name)}
+        named = [name for restoration in self.restorations for name in restoration.models]
+        used = {ancestor for name in named for ancestor in self.lineage(name)}
         return [name for name in self.models if name in used]
 
     def learns_from_noisy(self, model: str) -> bool:
-        """Return whether a model learns from noisy images alone, as some of its data have no ground truth.
+        """Return whether a denoiser is trained on noisy images alone, because some data have no ground truth.
 
-        Pairs with ground truth among its data then only evaluate the model.
+        Any of its datasets that do have ground truth are then used only to evaluate it.
         """
         settings = self.models[model]
-        clean = (self.datasets[name].holds_clean_images for name in settings.datasets)
-        return settings.task == "emdiffuse-n" and not all(clean)
+        has_clean_images = (self.datasets[name].holds_clean_images for name in settings.datasets)
+        return settings.task == "emdiffuse-n" and not all(has_clean_images)
 
     def task_of(self, item: Restoration) -> Task:
         """Return the task of the model of a restoration."""
@@ -134,10 +146,10 @@ class Entries(Section):
 
     def restorations_of(self, dataset: str) -> list[Restoration]:
         """Return the restorations of a dataset."""
-        return [item for item in self.restorations if item.dataset == dataset]
+        return [restoration for restoration in self.restorations if restoration.dataset == dataset]
 
     def calibrated_on(self, item: Restoration) -> Restoration | None:
-        """Return the restoration on which another is calibrated, if any."""
+        """Return the restoration that provides the calibration of this one, if any."""
         if item.calibration is None:
             return None
         others = self.restorations_of(item.calibration.dataset)
@@ -145,16 +157,16 @@ class Entries(Section):
         for other in by_same_model:
             if other.sampler.but(seed=item.sampler.seed) == item.sampler:
                 return other
-        return next(iter(by_same_model), None)  # which `references` refuses, naming the sampler
+        return next(iter(by_same_model), None)  # its sampler differs, which `references` reports
 
     def beside(self, item: Restoration) -> list[Restoration]:
-        """Return the other restorations of a dataset with the same task, and the same truth or none."""
+        """Return the other restorations of the same dataset that have the same task and ground truth."""
         others = [other for other in self.restorations_of(item.dataset) if other.label != item.label]
         same_task = [other for other in others if self.baselines_task(other) == self.baselines_task(item)]
         return [other for other in same_task if self.truth(other) == self.truth(item)]
 
     def baselines_task(self, item: Restoration) -> str:
-        """Return the task that sets a restoration's baselines; all gap-filling tasks share theirs."""
+        """Return the task whose baselines a restoration uses; all gap-filling tasks use the same ones."""
         task = self.models[item.model].task
         return "vemdiffuse-i" if TASKS[task].volumetric else task
 
@@ -165,8 +177,12 @@ class Entries(Section):
         return f"{kind}-of-{self.truth(item)}{between}"
 
     def restoration_with(self, dataset: str, baselines: str) -> Restoration:
-        """Return one of the restorations that share these baselines, and thus input, truth and task."""
-        return next(item for item in self.restorations_of(dataset) if self.baselines(item) == baselines)
+        """Return the first restoration that uses these baselines; all have the same input, truth and task."""
+        return next(
+            restoration
+            for restoration in self.restorations_of(dataset)
+            if self.baselines(restoration) == baselines
+        )
 
     def alignment(self, dataset: str) -> Alignment:
         """Return the alignment of a dataset; degraded data are aligned by construction, and only checked."""
@@ -178,16 +194,16 @@ class Entries(Section):
     def model_to_train(self, name: str, run: Path) -> Model:
         """Return a model's settings, with the folder of its starting model if that is made in this run."""
         model = self.models[name]
-        start = model.training.init_from
-        if start is None or start not in self.models:
+        starting_model = model.training.init_from
+        if starting_model is None or starting_model not in self.models:
             return model
-        training = model.training.but(init_from=layout.model(run, start).as_posix())
+        training = model.training.but(init_from=layout.model(run, starting_model).as_posix())
         return model.but(training=training)
 
     def lineage(self, model: str) -> list[str]:
-        """Return a model, the model it starts from, and so on to the first."""
-        start = self.models[model].training.init_from or ""
-        return [model, *self.lineage(start)] if start in self.models else [model]
+        """Return the name of a model, followed by the entries that it is fine-tuned from, nearest first."""
+        starting_model = self.models[model].training.init_from or ""
+        return [model, *self.lineage(starting_model)] if starting_model in self.models else [model]
 
     def origin(self, dataset: str) -> str:
         """Return the raw dataset that a dataset derives from (itself if it is raw)."""
@@ -196,23 +212,28 @@ class Entries(Section):
 
     def tissue_mask(self, dataset: str) -> str | None:
         """Return the tissue mask of a dataset, or of the one that it derives from."""
-        own = self.datasets[dataset]
+        settings = self.datasets[dataset]
         origin = self.datasets[self.origin(dataset)]
-        return None if own.holds_pairs else own.tissue_mask or origin.tissue_mask
+        return None if settings.holds_pairs else settings.tissue_mask or origin.tissue_mask
 
     def restoration_mask(self, item: Restoration) -> str | None:
-        """Return the tissue mask of a restoration; one that another reads or is calibrated on has none."""
-        is_read = any(
+        """Return the tissue mask of a restoration.
+
+        It has none if another restoration reads its result, or is calibrated on it.
+        """
+        is_used_by_another = any(
             (other.dataset, other.real_slices) == (item.dataset, item.label)
             or self.calibrated_on(other) == item
             for other in self.restorations
         )
-        return None if is_read else self.tissue_mask(item.dataset)
+        return None if is_used_by_another else self.tissue_mask(item.dataset)
 
     def holds_images(self, dataset: str) -> bool:
         """Return whether a dataset contains separate images, rather than the slices of a volume."""
-        own = self.datasets[dataset]
-        return own.images or (own.keep_every is not None and self.datasets[own.keep_every.dataset].images)
+        settings = self.datasets[dataset]
+        return settings.images or (
+            settings.keep_every is not None and self.datasets[settings.keep_every.dataset].images
+        )
 
     def truth(self, item: Restoration) -> str | None:
         """Return the dataset that is the ground truth of a restoration, if any."""
@@ -241,7 +262,7 @@ class Entries(Section):
         return names
 
     def zoom(self, model: Model) -> Literal[3, 4] | None:
-        """Return the magnification that a model will learn, if its datasets state one above 2."""
+        """Return the magnification that a model is trained for, if its datasets state one above 2."""
         if model.task != "emdiffuse-r":
             return None
         datasets = [self.datasets[name] for name in model.datasets]
@@ -268,6 +289,6 @@ class Entries(Section):
         z, y, x = size
         if origin.square_pixels:
             y = x = min(y, x)
-        axial = settings.keep_every.factor if settings.keep_every else 1
-        lateral = settings.degrade.bin if settings.degrade and settings.images else 1
-        return (z * axial, y * lateral, x * lateral)
+        axial_factor = settings.keep_every.factor if settings.keep_every else 1
+        lateral_factor = settings.degrade.bin if settings.degrade and settings.images else 1
+        return (z * axial_factor, y * lateral_factor, x * lateral_factor)

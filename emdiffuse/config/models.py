@@ -22,14 +22,14 @@ from emdiffuse.config.registry import (
 from emdiffuse.config.settings import PathText, Section, added_field
 from emdiffuse.config.tasks import TASKS
 
-Steps = Annotated[int, Field(ge=1)]
+StepCount = Annotated[int, Field(ge=1)]
 Reach = Annotated[int, Field(ge=0, le=16)]
 Channels = Annotated[int, Field(ge=8, le=2048, multiple_of=8)]
 Multipliers = Annotated[tuple[Annotated[int, Field(ge=1, le=64)], ...], Field(min_length=1, max_length=8)]
 Blocks = Annotated[int, Field(ge=1, le=16)]
-BUILT_IN = ("native", "unet", "unet3d", "mse", "difficulty", "even")
-BuiltInOrPlugIn = Annotated[
-    str, AfterValidator(lambda name: name.lower() if name.lower() in BUILT_IN else name)
+BUILT_IN_NAMES = ("native", "unet", "unet3d", "mse", "difficulty", "even")
+ComponentName = Annotated[
+    str, AfterValidator(lambda name: name.lower() if name.lower() in BUILT_IN_NAMES else name)
 ]
 """The name of a network or a loss; letter case matters only in that of a plug-in."""
 
@@ -102,20 +102,20 @@ class Patches(Section):
     )
 
 
-Shares = dict[Name, Annotated[float, Field(gt=0)]]
+DatasetWeights = dict[Name, Annotated[float, Field(gt=0)]]
 
 
 class Examples(Section):
     """The mixture of training examples, as relative shares of datasets. Other datasets only validate."""
 
-    simulated: Shares = Field(
+    simulated: DatasetWeights = Field(
         {},
         description="Datasets from which new examples are simulated at every step, such as `{cortex: 3, "
         "liver: 1}`. The clean images of pairs get noise of many kinds, and isotropic volumes are rotated "
         "and scaled. Some examples show particles, lattices or random fields instead.",
     )
-    recorded: Shares = Field({}, description="Datasets whose patches are used as they are.")
-    heavy: Shares = added_field(
+    recorded: DatasetWeights = Field({}, description="Datasets whose patches are used as they are.")
+    heavy: DatasetWeights = added_field(
         {},
         description="Datasets of pairs whose clean images are rotated, enlarged, and given noise of up to "
         "twice their contrast. If there are any, they alone train the later steps of the reverse process.",
@@ -139,7 +139,7 @@ class MeanNetwork(Section):
 class Network(Section):
     """The network."""
 
-    architecture: BuiltInOrPlugIn = Field(
+    architecture: ComponentName = Field(
         "native",
         pattern=NAME_PATTERN,
         description="`native`: the efficient network; `unet`: the published U-Net; `unet3d`: that U-Net in "
@@ -184,7 +184,7 @@ class Network(Section):
 
     @property
     def kind(self) -> Architecture:
-        """What can be configured for this architecture."""
+        """The keys and losses that this architecture supports."""
         return ARCHITECTURES.get(self.architecture, PLUGIN)
 
     @model_validator(mode="after")
@@ -210,7 +210,7 @@ class Training(Section):
         ge=1,
         description="Optimiser steps. Changing them starts a new training run; see `extra_steps`.",
     )
-    extra_steps: Steps | tuple[Steps, ...] = added_field(
+    extra_steps: StepCount | tuple[StepCount, ...] = added_field(
         (),
         description="Continue a finished run for this many steps, with a new warm-up and decay of the "
         "learning rate. To continue once more, make it a list and append a number.",
@@ -230,7 +230,7 @@ class Training(Section):
     warmup: int = Field(100, ge=0, description="Steps of linear warm-up, before the cosine decay.")
     weight_decay: float = Field(1e-4, ge=0, description="Decoupled weight decay, as in AdamW.")
     ema: float = Field(0.999, ge=0, lt=1, description="Decay of the moving average of the weights.")
-    loss: BuiltInOrPlugIn = Field(
+    loss: ComponentName = Field(
         "mse",
         pattern=NAME_PATTERN,
         description="`mse`: the squared error; `difficulty`: the published difficulty-aware loss (U-Nets); "
@@ -293,14 +293,14 @@ class Training(Section):
         return round(self.mean_share * self.batch) < self.batch
 
     def part(self, share: float) -> Training:
-        """Return the settings for a share of the steps and of the minutes; it has at least one step."""
+        """Return the settings for a fraction of the steps and minutes, with at least one step."""
         steps = max(round(share * self.steps), 1)
         minutes = share * self.minutes if share and self.minutes else None
         return self.but(steps=steps, minutes=minutes, uncertainty_share=0.0)
 
     @field_validator("extra_steps")
     @classmethod
-    def _as_list(cls, steps: int | tuple[int, ...]) -> tuple[int, ...]:
+    def _wrap_in_tuple(cls, steps: int | tuple[int, ...]) -> tuple[int, ...]:
         return (steps,) if isinstance(steps, int) else steps  # both spellings have the same hash
 
 
@@ -358,7 +358,7 @@ class Model(Section):
 
     @property
     def volumetric(self) -> bool:
-        """Whether it fills the gaps between slices."""
+        """Whether the model fills the gaps between slices."""
         return TASKS[self.task].volumetric
 
     @property
@@ -380,7 +380,7 @@ class Model(Section):
 
     @model_validator(mode="before")
     @classmethod
-    def _with_recipe(cls, values: Any) -> Any:
+    def _apply_recipe_defaults(cls, values: Any) -> Any:
         is_published = isinstance(values, dict) and values.get("recipe") == "published"
         return with_published_defaults(values) if is_published else values
 
@@ -391,9 +391,9 @@ class Model(Section):
             return self
         if not self.datasets:
             raise ValueError("`datasets` is missing: name the training data, or give `weights`")
-        self._check_keys_of_volumes()
+        self._check_volume_keys()
         self._check_patches()
-        self._check_learning()
+        self._check_training_options()
         return self
 
     def _refuse_training_keys(self) -> None:
@@ -405,7 +405,7 @@ class Model(Section):
             if value and value != field.get_default(call_default_factory=True):
                 raise ValueError(f"`{key}` is for training, but `weights` are given; remove one of the two")
 
-    def _check_keys_of_volumes(self) -> None:
+    def _check_volume_keys(self) -> None:
         """Require the keys that describe gaps for a model of volumes, and refuse them for one of images."""
         volumetric = self.volumetric
         if volumetric:
@@ -435,8 +435,8 @@ class Model(Section):
             raise ValueError("`patches.axes` is for vemdiffuse-i; remove it")
         if patches.left_out_slices and self.task != "vemdiffuse-a":
             raise ValueError("`patches.left_out_slices` is for vemdiffuse-a; remove it")
-        learns_from_planes = self.task == "vemdiffuse-a" and not patches.left_out_slices
-        if patches.restored_planes and not learns_from_planes:
+        trains_on_planes = self.task == "vemdiffuse-a" and not patches.left_out_slices
+        if patches.restored_planes and not trains_on_planes:
             raise ValueError("`patches.restored_planes` is for vemdiffuse-a without `left_out_slices`")
         if patches.measured_planes and self.task != "vemdiffuse-a":
             raise ValueError("`patches.measured_planes` is for vemdiffuse-a; remove it")
@@ -445,8 +445,8 @@ class Model(Section):
         if patches.context and self.task != "emdiffuse-n":
             raise ValueError("`patches.context` is for emdiffuse-n; remove it")
 
-    def _check_learning(self) -> None:
-        """Refuse the ways of training that do not suit the task."""
+    def _check_training_options(self) -> None:
+        """Refuse the training options that do not suit the task."""
         sees_single_images = not (self.volumetric or self.patches.context)
         is_denoiser = self.task == "emdiffuse-n"
         noise = self.augmentation.scan_noise
@@ -466,10 +466,10 @@ class Model(Section):
     def _check_examples(self) -> Model:
         if self.examples is None:
             return self
-        named = {*self.examples.simulated, *self.examples.recorded, *self.examples.heavy}
-        if not named:
+        example_datasets = {*self.examples.simulated, *self.examples.recorded, *self.examples.heavy}
+        if not example_datasets:
             raise ValueError("`examples` names no dataset; give `simulated` or `recorded`, or remove it")
-        if unknown := named - set(self.datasets):
+        if unknown := example_datasets - set(self.datasets):
             raise ValueError(f"`examples` names {min(unknown)}, which is not in `datasets`")
         if self.examples.simulated and (self.task == "vemdiffuse-a" or self.patches.context):
             raise ValueError("`examples.simulated` is for single images and isotropic volumes; remove it")
@@ -484,8 +484,10 @@ class Model(Section):
     @model_validator(mode="after")
     def _check_architecture(self) -> Model:
         name = self.network.architecture
-        kind = self.network.kind
+        support = self.network.kind
         loss = self.training.loss
+
+        # The network and the loss must exist.
         for key, registry, value in (
             ("network.architecture", NETWORKS, name),
             ("training.loss", LOSSES, loss),
@@ -493,19 +495,27 @@ class Model(Section):
             # plug-in files are not imported here, so their names are checked when training starts
             if not (self.plugins or plugin_files() or registry.knows(value)):
                 raise ValueError(f"`{key}`: {registry.missing(value)}")
-        kinds = {**ARCHITECTURES, "plug-ins": PLUGIN}
-        keys_of_others = {key for other in kinds.values() for key in other.keys} - kind.keys
-        for key in sorted(keys_of_others):
+
+        # Keys that only other architectures support must keep their defaults.
+        support_by_name = {**ARCHITECTURES, "plug-ins": PLUGIN}
+        unsupported_keys = {key for other in support_by_name.values() for key in other.keys} - support.keys
+        for key in sorted(unsupported_keys):
             section_name, _, field = key.partition(".")
             section = getattr(self, section_name)
             if getattr(section, field) != type(section).model_fields[field].default:
-                users = " and ".join(user for user, other in kinds.items() if key in other.keys)
-                raise ValueError(f"`{key}` is for {users}, not for the architecture {name}; remove it")
-        if loss in LOSSES.built_in and loss not in kind.losses:
-            users = " and ".join(user for user, other in kinds.items() if loss in other.losses)
-            raise ValueError(f"`training.loss: {loss}` is for {users}, not for the architecture {name}")
-        if kind.whole_gaps and not self.volumetric:
+                supporters = " and ".join(
+                    supporter for supporter, other in support_by_name.items() if key in other.keys
+                )
+                raise ValueError(f"`{key}` is for {supporters}, not for the architecture {name}; remove it")
+
+        # The architecture must suit the loss and the task.
+        if loss in LOSSES.built_in and loss not in support.losses:
+            supporters = " and ".join(
+                supporter for supporter, other in support_by_name.items() if loss in other.losses
+            )
+            raise ValueError(f"`training.loss: {loss}` is for {supporters}, not for the architecture {name}")
+        if support.whole_gaps and not self.volumetric:
             raise ValueError(f"`network.architecture: {name}` is for volumes; {self.task} needs unet")
-        if kind.whole_gaps and len(self.factors) > 1:
+        if support.whole_gaps and len(self.factors) > 1:
             raise ValueError(f"`network.architecture: {name}` is trained for one `factor`; name only one")
         return self

@@ -27,7 +27,7 @@ from emdiffuse.runtime.paths import absolute
 
 Folders = Sequence[Path]
 NAMED_WEIGHTS = (("weights", "shipped"), ("weights", "torchvision"))
-"""Values of the optical flow's `weights` that are no paths."""
+"""Pairs of a key and a value that name the optical flow's weights, and are not paths."""
 ALEXNET = "download.pytorch.org/models/alexnet-owt-7be5be79.pth"
 FETCHED = Path("torchvision")
 """The value of `lpips` with which torchvision fetches these weights."""
@@ -42,11 +42,13 @@ def converted(name: str, folders: Folders) -> Path | None:
 def with_existing_paths(
     config: Entries, folders: Folders, where: str, require_raw: bool = True
 ) -> dict[str, Any]:
-    """Return the entries with resolved paths, searching the working directory and `folders`.
+    """Return the datasets, models and restorations of a configuration with their paths resolved.
 
-    A missing path raises a `ConfigError` that begins with `where`.
+    * folders: where to search after the working directory.
+    * where: the name of the configuration, with which the `ConfigError` for a missing path begins.
+    * require_raw: whether raw data must exist, unless they are already converted.
     """
-    datasets = {name: _located(dataset, folders) for name, dataset in config.datasets.items()}
+    datasets = {name: _with_resolved_paths(dataset, folders) for name, dataset in config.datasets.items()}
     for name, dataset in datasets.items():
         if require_raw and (message := missing_raw_data(name, dataset, folders, where)):
             raise ConfigError(message)
@@ -54,44 +56,50 @@ def with_existing_paths(
         name: _resolve_model(model, f"{where}: models.{name}", folders, config)
         for name, model in config.models.items()
     }
-    restorations = tuple(_located(item, folders) for item in config.restorations)
+    restorations = tuple(_with_resolved_paths(restoration, folders) for restoration in config.restorations)
     return {"datasets": datasets, "models": models, "restorations": restorations}
 
 
 def existing_path(text: str, folders: Folders, exists: Callable[[str], bool]) -> str | None:
     """Return the first interpretation of a path that exists, or None."""
-    return next(filter(exists, _candidates(text, folders)), None)
+    return next((path for path in _candidate_paths(text, folders) if exists(path)), None)
 
 
 def searched(text: str, folders: Folders) -> str:
     """Describe where a path was searched for, as the end of an error message."""
-    expanded = _candidates(text, folders)[1]
+    expanded = _candidate_paths(text, folders)[1]
     if unset := re.search(r"\$(\w+|\{\w+\})", expanded):
         return f" (the variable {unset[0]} is not set)"
     if expanded != text:
         return f" ({expanded})"
     if Path(expanded).is_absolute():
         return ""
-    return f" in {' or '.join(dict.fromkeys(str(absolute(folder)) for folder in (Path(), *folders)))}"
+    searched_folders = dict.fromkeys(str(absolute(folder)) for folder in (Path(), *folders))
+    return f" in {' or '.join(searched_folders)}"
 
 
-def _candidates(text: str, folders: Folders) -> list[str]:
-    """Return a path as it was typed, with variables replaced, and below each folder."""
+def _candidate_paths(text: str, folders: Folders) -> list[str]:
+    """Return the readings of a path: as typed, with variables expanded, and relative to each folder."""
     scheme, separator, rest = text.partition("://")
-    prefix, path = (scheme + separator, rest) if scheme in SCHEMES and separator else ("", text)
+    if scheme in SCHEMES and separator:
+        prefix = scheme + separator
+        path = rest
+    else:
+        prefix = ""
+        path = text
     expanded = os.path.expanduser(os.path.expandvars(path))  # noqa: PTH111 (it may be a URL)
     is_absolute = "://" in expanded or Path(expanded).is_absolute()
     relative = [] if is_absolute else [f"{folder}/{expanded}" for folder in folders]
     return [text, *(prefix + candidate for candidate in (expanded, *relative))]
 
 
-def _located(section: SectionType, folders: Folders) -> SectionType:
-    """Return a section and its subsections with each path as it was found; a missing one stays as it is."""
+def _with_resolved_paths(section: SectionType, folders: Folders) -> SectionType:
+    """Resolve the paths in a section and its subsections; a path that is not found stays as it is."""
     updates: dict[str, Any] = {}
     for key, value in section:
         # A subsection that was left out must not count as given, because a decision may choose it.
         if isinstance(value, Section) and key in section.model_fields_set:
-            updates[key] = _located(value, folders)
+            updates[key] = _with_resolved_paths(value, folders)
     for key in path_keys(type(section)):
         text = getattr(section, key)
         if text is not None and (key, text) not in NAMED_WEIGHTS:
@@ -100,7 +108,12 @@ def _located(section: SectionType, folders: Folders) -> SectionType:
 
 
 def missing_raw_data(name: str, dataset: Dataset, folders: Folders, where: str) -> str | None:
-    """Return the error message if the raw data of a dataset are neither present nor converted."""
+    """Return an error message if the raw data of a dataset are neither present nor converted.
+
+    * name: the name of the dataset.
+    * folders: where to search after the working directory.
+    * where: the name of the configuration, with which the message begins.
+    """
     if converted(name, folders):
         return None
     key = f"{where}: datasets.{name}"
@@ -114,14 +127,15 @@ def missing_raw_data(name: str, dataset: Dataset, folders: Folders, where: str) 
     return None
 
 
-def _without_alias(model: str | None, folders: Folders) -> str | None:
-    """Return the name of the shipped model for the paper's name of it, unless a folder is called so."""
+def _resolve_alias(model: str | None, folders: Folders) -> str | None:
+    """Replace the paper's name for a shipped model by ours, unless a folder of that name exists."""
     if model not in ALIASES:
         return model
     return existing_path(model, folders, os.path.exists) or ALIASES[model]
 
 
 def _resolve_model(model: Model, key: str, folders: Folders, config: Entries) -> Model:
+    """Resolve the paths of a model's plug-ins, and of its weights or its starting model."""
     plugins = [existing_path(file, folders, os.path.isfile) for file in model.plugins]
     if None in plugins:
         file = model.plugins[plugins.index(None)]
@@ -129,7 +143,7 @@ def _resolve_model(model: Model, key: str, folders: Folders, config: Entries) ->
             f"{key}.plugins: there is no file '{file}'{searched(file, folders)}; check the path"
         )
     model = model.but(plugins=tuple(plugins))
-    weights = _without_alias(model.weights, folders)
+    weights = _resolve_alias(model.weights, folders)
     init_from = model.training.init_from
     shipped = ", ".join(SHIPPED)
     if weights is not None:
@@ -151,7 +165,7 @@ def _resolve_model(model: Model, key: str, folders: Folders, config: Entries) ->
     if str(init_from).partition("@")[0] == "linear":
         raise ConfigError(f"{key}.training.init_from: `linear` has no weights to start from; use vemdiffuse")
     path = existing_path(
-        source_text(_without_alias(init_from, folders) or init_from),
+        source_text(_resolve_alias(init_from, folders) or init_from),
         folders,
         lambda text: (model_folder(text) / "model.json").exists(),
     )

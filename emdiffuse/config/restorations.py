@@ -129,7 +129,7 @@ class Sampler(Section):
 
     @property
     def smooths_map(self) -> bool:
-        """Whether the uncertainty is the smoothed spread of samples; that of the head is smooth as it is."""
+        """Whether the uncertainty is the smoothed spread of samples; the head's is already smooth."""
         return bool(self.smooth_uncertainty) and self.samples > 1
 
     @property
@@ -138,7 +138,7 @@ class Sampler(Section):
         return self.uncertainty or self.samples > 1
 
     @model_validator(mode="after")
-    def _drawn(self) -> Sampler:
+    def _check_sampling_options(self) -> Sampler:
         if self.steps == 1 and self.name is None and self.texture:
             raise ValueError("`texture` needs a diffusion sample: omit `steps`, or set it to 2 or more")
         if self.sharpen and self.steps == 1:
@@ -178,7 +178,7 @@ class Tiling(Section):
     )
 
     @model_validator(mode="after")
-    def _room(self) -> Tiling:
+    def _check_sizes(self) -> Tiling:
         if min(self.block) < 1:
             raise ValueError("`block` must have at least one gap and one tile along each axis")
         if 2 * self.halo + 3 * self.blend > min(self.tile, self.width or self.tile):
@@ -266,18 +266,18 @@ class Restoration(Section):
 
     @model_validator(mode="before")
     @classmethod
-    def _without_model(cls, values: Any) -> Any:
+    def _default_to_no_model(cls, values: Any) -> Any:
         return {"model": "", **values} if isinstance(values, dict) else values
 
     @field_validator("model", mode="wrap")
     @classmethod
-    def _empty_or_name(cls, name: Any, validate: ValidatorFunctionWrapHandler) -> Any:
+    def _accept_empty_model(cls, name: Any, validate: ValidatorFunctionWrapHandler) -> Any:
         """Keep the model empty until the workflow has chosen one."""
         return "" if name in ("", None) else validate(name)
 
     @property
     def label(self) -> str:
-        """The name that tells the restorations of a dataset apart, in paths and in the report."""
+        """The name that distinguishes the restorations of a dataset, in paths and in the report."""
         return self.name or self.model or DEFAULT_LABEL
 
     @property
@@ -291,7 +291,7 @@ class Restoration(Section):
         return [name for name in (self.model, self.denoiser, self.real_slices) if name]
 
     @model_validator(mode="after")
-    def _no_duplicates(self) -> Restoration:
+    def _refuse_conflicting_keys(self) -> Restoration:
         if self.second_scan is not None and self.second_scan == self.dataset:
             raise ValueError("`second_scan` is the dataset itself; name its repeated scan")
         if self.denoiser and self.real_slices:
@@ -301,7 +301,7 @@ class Restoration(Section):
         return self
 
     @model_validator(mode="after")
-    def _can_be_calibrated(self) -> Restoration:
+    def _check_calibration(self) -> Restoration:
         if self.calibration is None:
             return self
         if not self.sampler.has_map:

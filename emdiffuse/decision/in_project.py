@@ -63,7 +63,7 @@ class ProjectRequest(Section):
         return request.but(denoiser=fallback) if denoises else request
 
     def as_request(self, model_of: Callable[[str], ModelRef]) -> Request:
-        """Return the request of `enhance` with the same options; `model_of` finds a model."""
+        """Return the equivalent request of `enhance`; `model_of` resolves the name of an entry."""
         dataset = self.dataset
         method = dataset.alignment.method
         aligns = dataset.alignment.moves_slices
@@ -80,7 +80,7 @@ class ProjectRequest(Section):
         )
 
     def entries_of(self, decision: Decision[Request]) -> tuple[str, str | None]:
-        """Return the entries of a decision's last model, and of the denoiser before it."""
+        """Return the entry names of a decision's last model, and of the denoiser before it, if any."""
         denoiser = self.denoiser or self.default_denoiser
         if decision.fills_gaps:
             model = self.model or self.default_filler
@@ -115,32 +115,35 @@ def decide_restoration(
     volume = open_volume(source)
     name = volume.facts.dataset or source.name
     folders = {entry: layout.model(run, entry) for entry in request.models}
-    made = decision_link(name, request, volume.made, list(map(model_link, folders.values())))
-    known_as = {entry: _known_as(folder, entry in request.pinned) for entry, folder in folders.items()}
+    provenance = decision_link(
+        name, request, volume.made, [model_link(folder) for folder in folders.values()]
+    )
+    models = {entry: _identify_model(folder, entry in request.pinned) for entry, folder in folders.items()}
     defaults = DefaultModels(
-        denoiser=known_as.get(request.default_denoiser or "", DENOISER),
-        filler=known_as.get(request.default_filler or "", FILLER),
+        denoiser=models.get(request.default_denoiser or "", DENOISER),
+        filler=models.get(request.default_filler or "", FILLER),
     )
 
     def decision_for(request: ProjectRequest) -> Decision[Request]:
-        return decide(request.as_request(known_as.__getitem__), _survey_of(volume, request), defaults)
+        return decide(request.as_request(models.__getitem__), _survey_of(volume, request), defaults)
 
+    # Test each trained model against its fallback, and keep the better one in the request.
     choices = []
     for trained, fallback in request.fallbacks:
-        candidate = known_as[trained]
+        candidate = models[trained]
         if candidate not in decision_for(request).models:
             continue
         assert judge is not None
         denoises = read_description(candidate).task == "emdiffuse-n"
-        default = request.falling_back(trained, fallback, denoises)
+        fallback_request = request.falling_back(trained, fallback, denoises)
         tissue = masked(volume, request.dataset.tissue_mask)
-        use_trained, reason = judge(tissue, candidate, decision_for(request), decision_for(default))
+        use_trained, reason = judge(tissue, candidate, decision_for(request), decision_for(fallback_request))
         choices.append(
             ModelChoice(trained=trained, fallback=fallback, use_trained=use_trained, reason=reason)
         )
         announce("%s: %s", name, choices[-1])
         if not use_trained:
-            request = default
+            request = fallback_request
 
     decision = decision_for(request)
     announce("%s: the steps are\n  %s", name, "\n  ".join(decision.lines))
@@ -151,14 +154,14 @@ def decide_restoration(
         denoiser=denoiser,
         denoising=decision.denoising,
         sampler=decision.sampler,
-        made=made,
+        made=provenance,
         choices=tuple(choices),
     )
     write_json(out, saved.as_json())
 
 
-def _known_as(folder: Path, pinned: bool) -> ModelRef:
-    """Return the shipped model of which a folder holds a copy, so that both get the same steps."""
+def _identify_model(folder: Path, pinned: bool) -> ModelRef:
+    """Return the model in a folder. A copy of a shipped model counts as that one, to get the same steps."""
     version = shipped_version(folder)
     if version is None:
         return model_in(folder)
@@ -166,7 +169,7 @@ def _known_as(folder: Path, pinned: bool) -> ModelRef:
 
 
 def is_numbered(weights: str | None) -> bool:
-    """Return whether the `weights` of a model name one of several versions of a shipped one."""
+    """Return whether `weights` name a shipped model by its version, and that model has several."""
     if weights is None:
         return False
     model = model_ref(weights)
@@ -174,13 +177,19 @@ def is_numbered(weights: str | None) -> bool:
 
 
 def _survey_of(volume: Volume, request: ProjectRequest) -> Survey:
-    """Return the survey of the raw data, or else one of the volume."""
-    facts = volume.facts
-    spacing, pixel, _ = volume.voxel_size
-    if facts.kind == "images":
+    """Return the stored survey of the raw data, or else derive one from the volume's metadata."""
+    metadata = volume.facts
+    spacing, pixel_size, _ = volume.voxel_size
+    if metadata.kind == "images":
         are_slices = bool(request.dataset.instrument) or not request.dataset.images
-        return Survey(stack=are_slices and volume.array.shape[0] > 1, pixel_size=known_size(pixel))
-    if facts.survey is not None:
-        return facts.survey
+        return Survey(stack=are_slices and volume.array.shape[0] > 1, pixel_size=known_size(pixel_size))
+    if metadata.survey is not None:
+        return metadata.survey
     is_stack = volume.array.shape[0] > 1
-    return Survey(is_stack, spacing / pixel, bool(facts.positions), bool(facts.missing), known_size(pixel))
+    return Survey(
+        stack=is_stack,
+        factor=spacing / pixel_size,
+        uneven=bool(metadata.positions),
+        missing=bool(metadata.missing),
+        pixel_size=known_size(pixel_size),
+    )

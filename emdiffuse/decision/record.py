@@ -17,7 +17,7 @@ from emdiffuse.runtime.files.disks import read_regular_file
 from emdiffuse.stores.provenance import Link
 
 AnyConfig = TypeVar("AnyConfig", bound=Config)
-REMEDY = "run the stage `decide`"
+DECISION_REMEDY = "run the stage `decide`"
 
 
 class Verdict(NamedTuple):
@@ -56,9 +56,11 @@ class SavedDecision(Record):
     made: Link
     choices: tuple[ModelChoice, ...] = added_field(())
 
-    def applied_to(self, item: Restoration) -> Restoration:
-        """Return a restoration with the decided models and settings."""
-        return item.but(name=item.label, model=self.model, denoiser=self.denoiser, sampler=self.sampler)
+    def applied_to(self, restoration: Restoration) -> Restoration:
+        """Return a copy of a restoration with the decided models and settings."""
+        return restoration.but(
+            name=restoration.label, model=self.model, denoiser=self.denoiser, sampler=self.sampler
+        )
 
 
 def read_decision(path: Path) -> SavedDecision:
@@ -66,8 +68,8 @@ def read_decision(path: Path) -> SavedDecision:
     try:
         content = read_regular_file(path)
     except OSError as error:
-        raise StoreError(f"{path}: cannot be read ({error.strerror}); {REMEDY}", path) from None
-    return parse_record(SavedDecision, content, path, StoreError, REMEDY)
+        raise StoreError(f"{path}: cannot be read ({error.strerror}); {DECISION_REMEDY}", path) from None
+    return parse_record(SavedDecision, content, path, StoreError, DECISION_REMEDY)
 
 
 def choices_of(item: Restoration, results: Path) -> tuple[ModelChoice, ...]:
@@ -78,15 +80,20 @@ def choices_of(item: Restoration, results: Path) -> tuple[ModelChoice, ...]:
 
 def with_decisions(config: AnyConfig, results: Path) -> AnyConfig:
     """Return a configuration whose restorations have the steps that were decided for them, if any."""
-    return config.but(restorations=tuple(_as_decided(item, config, results) for item in config.restorations))
+    return config.but(
+        restorations=tuple(
+            _apply_saved_decision(restoration, config, results) for restoration in config.restorations
+        )
+    )
 
 
-def _as_decided(item: Restoration, config: Config, results: Path) -> Restoration:
-    if not item.decide:
-        return item
+def _apply_saved_decision(restoration: Restoration, config: Config, results: Path) -> Restoration:
+    """Apply the saved decision to a restoration, unless it is missing, unreadable or outdated."""
+    if not restoration.decide:
+        return restoration
     with suppress(StoreError):
-        decision = read_decision(layout.decision(results, item.dataset, item.label))
-        decided = decision.applied_to(item)
+        decision = read_decision(layout.decision(results, restoration.dataset, restoration.label))
+        decided = decision.applied_to(restoration)
         if all(name in config.models for name in decided.models):  # or else the request has changed
             return decided
-    return item
+    return restoration

@@ -1,6 +1,6 @@
 """Compare the noise of an input with that of a model's training data.
 
-A model's description states its noise by other estimators than the record's, so this reads a few windows.
+A model's description uses other noise estimators than a store's statistics, so a few windows are read here.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from emdiffuse.stores.volume import Volume
 
 
 def warn_if_noisy(volume: Volume, description: Description, slices: Sequence[int]) -> None:
-    """Warn if the noise of slices is far from that which a model learned from."""
+    """Warn if the noise of these slices differs greatly from that of a model's training data."""
     if description.noise is None and description.input_noise is None:
         return
     if warning := unfamiliar_noise(volume, description, slices):
@@ -25,8 +25,9 @@ def warn_if_noisy(volume: Volume, description: Description, slices: Sequence[int
 
 
 def unfamiliar_noise(volume: Volume, description: Description, slices: Sequence[int]) -> str | None:
-    """Return how the noise of slices differs from that which a model learned from, if it does."""
-    images = [each.read(volume) for each in spread_windows(volume, slices, side=256, count=3)]
+    """Describe how the noise of these slices differs from that of a model's training data, if it does."""
+    images = [window.read(volume) for window in spread_windows(volume, slices, side=256, count=3)]
     ratios = directional_noise_ratios(enlarge(image, description.scale) for image in images)
-    unlike = description.input_noise_warning(map(median, zip(*ratios, strict=True)))
-    return unlike or description.noise_warning(median_haar_noise_ratio(images))
+    median_ratios = (median(values) for values in zip(*ratios, strict=True))
+    warning = description.input_noise_warning(median_ratios)
+    return warning or description.noise_warning(median_haar_noise_ratio(images))
