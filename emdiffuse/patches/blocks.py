@@ -6,7 +6,7 @@ Conventions
   Gaps run along its depth. For images, its planes are those of the condition, followed by the target.
 * The offsets at which a patch is neither blank nor flawed are listed as boxes, the *cells*. A cell is about
   half a patch wide, and all cells are equally likely in training.
-* The group ``blocks`` of a patch store has the float16 ``values`` of all blocks in a row, and three tables:
+* The group ``blocks`` of a patch store has the float16 ``values`` of all blocks end to end, and three tables:
   ``origin`` (`Origin`) and ``layout`` (`Layout`) for each block, and ``cells``. A row of the cells has the
   number of its block, its first offset (3), and its number of offsets (3).
 """
@@ -37,16 +37,21 @@ TILE = 2
 """Side of the tile of a block, in patches: a larger one stores less overlap, but spreads the blocks less."""
 MAX_TILE = 256
 """Largest side of a tile in voxels, which bounds the memory."""
-CHUNK, SHARD = 2**16, 2**22
-"""Number of values that are compressed as one, and that share a file."""
+CHUNK = 2**16
+"""Number of values that are compressed together."""
+SHARD = 2**22
+"""Number of values in one file."""
 UNKNOWN_LENGTH = 2**50
 """Length of the array of values while it is written."""
 
 
 class Layout(NamedTuple):
-    """Where a block starts among the values, and its shape.
+    """The position and shape of a block in the flat array of values.
 
-    A patch takes `depth` of its `planes`, and its offsets along rows and columns are multiples of `step`.
+    * start: index of the block's first value.
+    * planes, height, width: shape of the block.
+    * depth: number of planes in one patch.
+    * step: the offsets of a patch along rows and columns are multiples of this.
     """
 
     start: int
@@ -64,9 +69,12 @@ class Layout(NamedTuple):
 
 @dataclass(frozen=True)
 class Blocks:
-    """The blocks of a store; `read` returns the values of one.
+    """The blocks of a patch store.
 
-    A block with `positions` is a finished patch of an earlier version, whose only offset is zero.
+    * origins, layouts: one entry per block.
+    * cells: (N, 7), the boxes of valid offsets; see the module.
+    * read: returns the values of one block.
+    * positions: only for stores of earlier versions, in which each block is a single patch at offset zero.
     """
 
     origins: list[Origin]
@@ -74,7 +82,7 @@ class Blocks:
     cells: NDArray[np.int64]
     read: Callable[[Layout], NDArray[np.float16]]
     positions: NDArray[np.float32] | None = None
-    _shares: Memo[tuple[list[int], NDArray[np.int64]]] = field(default_factory=lambda: Memo(64))
+    _partitions: Memo[tuple[list[int], NDArray[np.int64]]] = field(default_factory=lambda: Memo(64))
 
     @cached_property
     def size(self) -> int:
@@ -82,19 +90,22 @@ class Blocks:
         return sum(layout.size for layout in self.layouts)
 
     def share(self, part: int, parts: int, dataset: int | None) -> tuple[list[int], NDArray[np.int64]]:
-        """Return the blocks in one of several parts, of one dataset or of all, and the rows of their cells.
+        """Return the block numbers in one partition of the blocks, and the row numbers of their cells.
 
-        The blocks are dealt out in turn, and again if they are fewer than the parts.
+        Blocks are assigned round-robin, and are reused if there are fewer blocks than partitions.
+
+        * part, parts: index of the partition, and number of partitions.
+        * dataset: number of the dataset whose blocks are partitioned, or None for all.
         """
 
-        def deal() -> tuple[list[int], NDArray[np.int64]]:
-            group = [
+        def select() -> tuple[list[int], NDArray[np.int64]]:
+            candidates = [
                 number for number, origin in enumerate(self.origins) if dataset in (None, origin.dataset)
             ]
-            numbers = group[part % max(len(group), 1) :: parts]
+            numbers = candidates[part % max(len(candidates), 1) :: parts]
             return numbers, np.flatnonzero(np.isin(self.cells[:, 0], numbers))
 
-        return self._shares.get((part, parts, dataset), deal)
+        return self._partitions.get((part, parts, dataset), select)
 
     @classmethod
     def open(cls, store: Path) -> Blocks:
@@ -114,7 +125,7 @@ class Blocks:
     def of_patches(
         cls, condition: Array, target: Array, origins: NDArray[np.int64], positions: NDArray[np.float32]
     ) -> Blocks:
-        """Take the training patches among the rows of a store as blocks."""
+        """Treat each fixed training patch of a store as a block."""
         training = {row: Origin(*o) for row, o in enumerate(origins.tolist()) if Origin(*o).split == TRAINING}
         planes = condition.shape[1] + target.shape[1]
         height, width = target.shape[2:]
@@ -129,17 +140,21 @@ class Blocks:
 
 
 def write_blocks(store: Path, sources: Sequence[PatchSource], budget: int) -> set[int]:
-    """Write blocks with about `budget` values, but one of each dataset and factor; return the factors."""
+    """Write the blocks of a store, and return the factors that they cover.
+
+    Writing stops at about `budget` values, but includes at least one block of each dataset and factor.
+    """
     folder = store / FOLDER
-    create = partial(create_array, folder / "values", dtype=np.float16, chunk=(CHUNK,), shard=(SHARD,))
-    values = create((UNKNOWN_LENGTH,))
+    create_values = partial(create_array, folder / "values", dtype=np.float16, chunk=(CHUNK,), shard=(SHARD,))
+    values = create_values((UNKNOWN_LENGTH,))
     origins: list[Origin] = []
     layouts: list[Layout] = []
     cells: list[list[int]] = []
     pending = np.empty(0, np.float16)
     written = 0
-    for origin, layout, their_cells, planes in _usable_blocks(sources, budget):
-        cells += [[len(origins), *cell] for cell in their_cells]
+    # Buffer the values, and write them one whole shard at a time.
+    for origin, layout, block_cells, planes in _usable_blocks(sources, budget):
+        cells += [[len(origins), *cell] for cell in block_cells]
         origins.append(origin)
         layouts.append(layout._replace(start=written + len(pending)))
         pending = np.concatenate([pending, planes.astype(np.float16).ravel()])
@@ -149,14 +164,17 @@ def write_blocks(store: Path, sources: Sequence[PatchSource], budget: int) -> se
             written += SHARD
     if not origins:
         raise DataError(f"{sources[0].path}: nearly all training patches are blank; raise `patches.size`")
+    # Shrink the array to its final length, and write the remaining values and the tables.
     length = written + len(pending)
-    create((length,), keep_chunks=True)[(slice(written, length),)] = pending
+    create_values((length,), keep_chunks=True)[(slice(written, length),)] = pending
     for name, rows in (("origin", origins), ("layout", layouts), ("cells", cells)):
         table = np.array(rows, np.int64)
         create_array(folder / name, table.shape, table.dtype, chunk=table.shape)[:, :] = table
     write_group(folder, {})
-    offsets = sum(prod(cell[4:]) for cell in cells)
-    logger.info("stored %d blocks (%.0f MB), with %d places for a patch", len(origins), length / 5e5, offsets)
+    offset_count = sum(prod(cell[4:]) for cell in cells)
+    logger.info(
+        "stored %d blocks (%.0f MB), with %d places for a patch", len(origins), length / 5e5, offset_count
+    )
     return {origin.factor for origin in origins}
 
 
@@ -171,18 +189,18 @@ def _usable_blocks(
         for tile in sample_tiles(source.grids(number, TRAINING), partial(_tile_shape, source), random)
     ]
     order = balanced_order([tile.kind for tile in tiles]).tolist()
-    kinds = set()
-    stored = 0
+    stored_kinds = set()
+    stored_values = 0
     tracker = Progress(100, "blocks", "percent")
     with tracker.bar:
         for tried, tile in enumerate((tiles[index] for index in order), 1):
             kind = (tile.kind.dataset, tile.kind.factor)
-            is_wanted = stored < budget or kind not in kinds
-            if is_wanted and (block := _block(sources[tile.kind.dataset], tile)):
-                kinds.add(kind)
-                stored += block[0].size
+            is_needed = stored_values < budget or kind not in stored_kinds
+            if is_needed and (block := _block(sources[tile.kind.dataset], tile)):
+                stored_kinds.add(kind)
+                stored_values += block[0].size
                 yield tile.first, *block
-            percent = min(100 * max(stored / budget, tried / len(tiles)), 100)
+            percent = min(100 * max(stored_values / budget, tried / len(tiles)), 100)
             if percent > tracker.completed:
                 tracker.advance(percent - tracker.completed)
 
@@ -194,7 +212,7 @@ def _tile_shape(source: PatchSource, grid: Grid) -> list[int]:
 
 
 def _equal_parts(corners: range, voxels: float) -> int:
-    """Return the number of origins in each of as few equal parts as span at most so many voxels."""
+    """Return the origins per part when a range is split into the fewest equal parts of at most `voxels`."""
     count = max(len(corners), 1)
     return ceil(count / ceil(count * corners.step / voxels))
 
@@ -203,16 +221,18 @@ def _block(source: PatchSource, tile: Grid) -> tuple[Layout, list[list[int]], ND
     """Return the layout, the cells and the planes of a tile, if a patch in it is usable."""
     origin = tile.first
     extent = source.extent(origin)
+    # Find the offsets at which a patch avoids padding and masked voxels.
     box = tuple(slice(corners[0], corners[-1] + n) for corners, n in zip(tile.corners, extent, strict=True))
     offsets = [range(0, len(corners) * corners.step, corners.step) for corners in tile.corners]
-    sound = source.sound_corners(origin, box)[tuple(slice(None, None, side.step) for side in offsets)]
-    if not sound.any():
+    is_valid = source.sound_corners(origin, box)[tuple(slice(None, None, side.step) for side in offsets)]
+    if not is_valid.any():
         return None
     planes = source.planes(origin, box)
     depth = len(planes) - source.in_planes(origin, offsets)[0][-1]
-    sides = [_equal_parts(side, length / 2) for side, length in zip(offsets, extent, strict=True)]
+    # Group these offsets into cells, and keep the cells whose central patch is not blank.
+    cell_shape = [_equal_parts(side, length / 2) for side, length in zip(offsets, extent, strict=True)]
     cells = []
-    for part in _sound_boxes(sound, sides):
+    for part in _sound_boxes(is_valid, cell_shape):
         cell = source.in_planes(origin, [side[chosen] for side, chosen in zip(offsets, part, strict=True)])
         z, y, x = (side[len(side) // 2] for side in cell)
         if source.has_contrast(planes[z : z + depth, y : y + source.size, x : x + source.size]):
@@ -221,17 +241,19 @@ def _block(source: PatchSource, tile: Grid) -> tuple[Layout, list[list[int]], ND
     return (Layout(0, count, height, width, depth, offsets[2].step), cells, planes) if cells else None
 
 
-def _sound_boxes(sound: NDArray[np.bool_], sides: Sequence[int]) -> Iterator[Box]:
-    """Divide a mask into boxes with these sides, and yield a box within the mask for each that has one."""
-    for corner in product(*(range(0, length, side) for length, side in zip(sound.shape, sides, strict=True))):
-        part = sound[tuple(slice(start, start + side) for start, side in zip(corner, sides, strict=True))]
+def _sound_boxes(mask: NDArray[np.bool_], tile_shape: Sequence[int]) -> Iterator[Box]:
+    """Tile a mask, and yield one box of true values from each tile that has any."""
+    for corner in product(
+        *(range(0, length, side) for length, side in zip(mask.shape, tile_shape, strict=True))
+    ):
+        part = mask[tuple(slice(start, start + side) for start, side in zip(corner, tile_shape, strict=True))]
         if not part.any():
             continue
         box = [slice(int(i), int(i) + 1) for i in np.unravel_index(part.argmax(), part.shape)]
         for axis, first in enumerate(box):  # grow it along one axis after the other
             box[axis] = slice(first.start, None)
-            is_sound = np.moveaxis(part[tuple(box)], axis, 0).all((1, 2))
-            box[axis] = slice(first.start, first.start + int(np.cumprod(is_sound).sum()))
+            is_valid = np.moveaxis(part[tuple(box)], axis, 0).all((1, 2))
+            box[axis] = slice(first.start, first.start + int(np.cumprod(is_valid).sum()))
         yield tuple(
             slice(start + side.start, start + side.stop) for start, side in zip(corner, box, strict=True)
         )

@@ -28,7 +28,7 @@ LAGS = 8
 BLOCK = 32
 """Side of the blocks of an image, in pixels."""
 FLAT_FRACTION = 0.25
-"""Fraction of the blocks that counts."""
+"""Fraction of the blocks, the flattest ones, in which the correlation is measured."""
 MIN_CORRELATION = 0.1
 """Correlation that a blind spot must cover; below it, less than 1 % of the noise variance is predictable."""
 
@@ -42,7 +42,7 @@ def noise_correlation(images: Iterable[NDArray[np.float32]]) -> NoiseCorrelation
     for image in images:
         flat = _flat_blocks(image)
         for axis, blocks in enumerate((flat.transpose(0, 2, 1), flat)):
-            sums[axis] += _autocovariance(np.diff(blocks, 2, axis=1))
+            sums[axis] += _autocovariance(np.diff(blocks, n=2, axis=1))
     variance = np.where(sums[:, :1] > 0, sums[:, :1], 1)
     along_y, along_x = (sums / variance)[:, 1:].round(4).tolist()
     return NoiseCorrelation(y=tuple(along_y), x=tuple(along_x))
@@ -54,12 +54,14 @@ def reach(correlation: tuple[float, ...]) -> int:
 
 
 def noise_like(image: NDArray[np.float32], correlation: NoiseCorrelation, seed: int) -> NDArray[np.float32]:
-    """Return Gaussian noise with a correlation, as strong as that of an image in the finest detail."""
+    """Return correlated Gaussian noise whose level at the finest scale matches that of an image."""
     spectrum = np.fft.fft2(np.random.default_rng(seed).standard_normal(image.shape))
+    # Shape the white spectrum by the power spectrum of the correlation, one axis at a time.
     for axis, values in enumerate((correlation.y, correlation.x)):
         lags = np.arange(1, reach(values) + 1)
         waves = np.cos(2 * np.pi * np.outer(np.fft.fftfreq(image.shape[axis]), lags))
-        spectrum *= np.expand_dims(np.sqrt(np.maximum(1 + 2 * waves @ values[: len(lags)], 0.01)), 1 - axis)
+        power = np.maximum(1 + 2 * waves @ values[: len(lags)], 0.01)
+        spectrum *= np.expand_dims(np.sqrt(power), axis=1 - axis)
     noise = np.fft.ifft2(spectrum).real
     return np.asarray(noise * haar_noise(image) / haar_noise(noise), np.float32)
 
@@ -69,6 +71,7 @@ def _flat_blocks(image: NDArray[np.float32]) -> NDArray[np.float32]:
     rows, columns = (side // BLOCK for side in image.shape)
     parts = image[: rows * BLOCK, : columns * BLOCK].reshape(rows, BLOCK, columns, BLOCK)
     blocks = parts.transpose(0, 2, 1, 3).reshape(-1, BLOCK, BLOCK)
+    # Rank the blocks by the variation of their local means, over 8 x 8 pixels.
     means = blocks.reshape(-1, BLOCK // 8, 8, BLOCK // 8, 8).mean((2, 4))
     order = np.argsort(means.std((1, 2)))
     return blocks[order[: max(round(FLAT_FRACTION * len(blocks)), 1)]]

@@ -93,16 +93,16 @@ def cut_patches(
     DataError
         If a dataset does not suit the task, or is too small for a training and a validation patch.
     """
-    stores = list(map(local_path, stores))
+    stores = [local_path(store) for store in stores]
     out = local_path(out)
     model = settings_of_store(model, out)
     masks = [(tissue_masks or {}).get(name) for name in model.datasets]
     datasets = zip(stores, validated(model), masks, strict=True)
     sources = [_source(path, model, held_out, mask) for path, held_out, mask in datasets]
-    noisy = _self_supervision(sources)
+    supervision = _self_supervision(sources)
     zoom = _zoom(sources)
     provenance = patches_link(model, [source.made for source in sources])
-    training_files = _training_files(sources, noisy)
+    training_files = _training_files(sources, supervision)
     if reuse(
         out,
         lambda: provenance,
@@ -110,49 +110,51 @@ def cut_patches(
     ):
         return
     restored = [source for source in sources if isinstance(source, RestoredSource)]
-    with keeping_blocks(restored, out) if restored else nullcontext(), replaced(out, stores) as partial:
-        chosen = _draw(sources, model)
+    with keeping_blocks(restored, out) if restored else nullcontext(), replaced(out, stores) as temporary:
+        fixed_patches = _draw(sources, model)
         lateral = _lateral_planes(restored) if restored else None
-        _write_patches(partial, sources, chosen)
-        write_regions(partial, sources, chosen)
-        _write_cubes(partial, sources, model)
-        planes = sum(Array(partial / name).shape[1] for name in ("condition", "target"))
-        factors = write_blocks(partial, sources, budget=model.patches.limit * planes * model.patches.size**2)
-        facts = PatchFacts(
+        _write_patches(temporary, sources, fixed_patches)
+        write_regions(temporary, sources, fixed_patches)
+        _write_cubes(temporary, sources, model)
+        planes = sum(Array(temporary / name).shape[1] for name in ("condition", "target"))
+        factors = write_blocks(
+            temporary, sources, budget=model.patches.limit * planes * model.patches.size**2
+        )
+        metadata = PatchFacts(
             made=provenance,
             task=model.task,
             factors=tuple(sorted(factors)),
             datasets=model.datasets,
             columns=ORIGIN_COLUMNS,
             sources=training_files,
-            noisy=noisy,
-            measured=not noisy or any(source.validation_only for source in sources),
-            noise=_correlation(sources) if noisy == "hidden pixels" else None,
+            noisy=supervision,
+            measured=not supervision or any(source.validation_only for source in sources),
+            noise=_correlation(sources) if supervision == "hidden pixels" else None,
             pixels=_pixel_range(sources, model),
             lateral=lateral,
             zoom=zoom,
             blocks=True,
             published_range=bool(model.patches.published_range),
         )
-        write_group(partial, {"emdiffuse": facts.as_json()})
+        write_group(temporary, {"emdiffuse": metadata.as_json()})
 
 
-def _write_patches(store: Path, sources: list[PatchSource], chosen: list[Origin]) -> None:
-    """Cut the chosen patches, and write their arrays shard by shard."""
+def _write_patches(store: Path, sources: list[PatchSource], origins: list[Origin]) -> None:
+    """Cut the fixed patches, and write their arrays shard by shard."""
     arrays: dict[str, Array] = {}
     positions: list[NDArray[np.float32]] = []
-    starts = range(0, len(chosen), PATCHES_PER_SHARD)
+    starts = range(0, len(origins), PATCHES_PER_SHARD)
     for start in progress(starts, len(starts), "patches", "shard"):
-        cuts = [sources[origin.dataset].cut(origin) for origin in chosen[start : start + PATCHES_PER_SHARD]]
-        conditions, targets, their_positions = zip(*cuts, strict=True)
-        positions += their_positions
+        cuts = [sources[origin.dataset].cut(origin) for origin in origins[start : start + PATCHES_PER_SHARD]]
+        conditions, targets, shard_positions = zip(*cuts, strict=True)
+        positions += shard_positions
         for name, images in (("condition", conditions), ("target", targets)):
             if name not in arrays:
-                shape, chunk, shard = ((n, *images[0].shape) for n in (len(chosen), 1, PATCHES_PER_SHARD))
+                shape, chunk, shard = ((n, *images[0].shape) for n in (len(origins), 1, PATCHES_PER_SHARD))
                 arrays[name] = create_array(store / name, shape, np.float16, chunk=chunk, shard=shard)
             arrays[name][start : len(positions), :, :, :] = np.array(images, np.float16)
     table: NDArray[Any]
-    for name, table in (("origin", np.array(chosen, np.int64)), ("positions", np.array(positions))):
+    for name, table in (("origin", np.array(origins, np.int64)), ("positions", np.array(positions))):
         create_array(store / name, table.shape, table.dtype, chunk=table.shape)[:, :] = table
 
 
@@ -171,30 +173,34 @@ def _write_cubes(store: Path, sources: list[PatchSource], model: Model) -> None:
 def _source(path: Path, model: Model, validated: bool, tissue_mask: Any) -> PatchSource:
     """Open a dataset as a source of patches for a task."""
     if TASKS[model.task].volumetric:
-        kind = RestoredSource if model.patches.restored_planes else GapSource
-        return kind(path, model, validated, tissue_mask)
+        source_class = RestoredSource if model.patches.restored_planes else GapSource
+        return source_class(path, model, validated, tissue_mask)
     if holds_pairs(path):
         return PairSource(path, model, validated)
     return NoisySource(path, model, validated, tissue_mask)
 
 
 def _self_supervision(sources: list[PatchSource]) -> Noisy | None:
-    """Return how to learn from data without ground truth, if any; pairs then only evaluate."""
+    """Return the kind of self-supervision that the datasets need, or None if all have ground truth.
+
+    With self-supervision, any pairs with clean images are marked as validation data, and nothing is held out
+    of the noisy datasets.
+    """
     pairs = [s for s in sources if isinstance(s, PairSource)]
     scans = [s for s in pairs if s.facts.scans]
-    single = [s for s in sources if isinstance(s, NoisySource)]
-    if scans and single:
+    singles = [s for s in sources if isinstance(s, NoisySource)]
+    if scans and singles:
         raise DataError(
-            f"{single[0].path}: a model cannot learn from both these single noisy images and the repeated "
+            f"{singles[0].path}: a model cannot learn from both these single noisy images and the repeated "
             f"scans of {scans[0].path}; train one model for each"
         )
-    if not scans and not single:
+    if not scans and not singles:
         return None
     clean = [s for s in pairs if s not in scans]
     for source in clean:
         source.validation_only = True
     if clean:
-        for noisy_source in (*scans, *single):
+        for noisy_source in (*scans, *singles):
             noisy_source.validated = False
         names = ", ".join(str(source.path) for source in clean)
         logger.info("%s: the clean images are only used to evaluate, not to train", names)
@@ -202,7 +208,7 @@ def _self_supervision(sources: list[PatchSource]) -> Noisy | None:
 
 
 def _zoom(sources: list[PatchSource]) -> int | None:
-    """Return the scale that all pairs must share, if it is above 2."""
+    """Require that all pairs have the same scale, and return it if it is above 2."""
     paths = {source.scale: source.path for source in sources if isinstance(source, PairSource)}
     if len(paths) > 1:
         raise DataError(
@@ -213,7 +219,7 @@ def _zoom(sources: list[PatchSource]) -> int | None:
 
 
 def _training_files(sources: list[PatchSource], noisy: Noisy | None) -> tuple[SourceFile, ...]:
-    """Return the files that the model learns from, with noisy ones marked."""
+    """Return the files that the model is trained on, with noisy ones marked."""
     files = [file for source in sources if not source.validation_only for file in source.facts.sources]
     if noisy:
         files = [file.but(seen_as=file.seen_as or "noisy") for file in files]
@@ -221,7 +227,7 @@ def _training_files(sources: list[PatchSource], noisy: Noisy | None) -> tuple[So
 
 
 def _pixel_range(sources: list[PatchSource], model: Model) -> tuple[float, float]:
-    """Return the smallest and the largest pixel of the images, in nanometers."""
+    """Return the smallest and the largest pixel size of the images, in nanometers."""
     sizes = [source.pixel for source in sources]
     sizes += [sizes[number] * scale for number in datasets_with_blocks(model) for scale in BLOCK_SCALES]
     return min(sizes), max(sizes)
@@ -255,7 +261,7 @@ def _correlation(sources: list[PatchSource]) -> NoiseCorrelation:
 
 def _draw(sources: list[PatchSource], model: Model) -> list[Origin]:
     """Draw the fixed patches of both splits, without blank or flawed ones; see the module."""
-    origins = [o for number, source in enumerate(sources) for o in source.origins(number)]
+    origins = [origin for number, source in enumerate(sources) for origin in source.origins(number)]
     paths = ", ".join(str(source.path) for source in sources)
     _require_factors(paths, origins, model)
     order = balanced_order(origins).tolist()
@@ -275,7 +281,7 @@ def _draw(sources: list[PatchSource], model: Model) -> list[Origin]:
 
 def _require_factors(paths: str, origins: list[Origin], model: Model) -> None:
     """Require that every factor has a patch in some dataset."""
-    if missing := set(model.factors) - {o.factor for o in origins if o.split == TRAINING}:
+    if missing := set(model.factors) - {origin.factor for origin in origins if origin.split == TRAINING}:
         subject = f"patches of {model.patches.size} x {model.patches.size} pixels"
         keys = "`patches.size`"
         if max(missing) > 1:
@@ -292,7 +298,7 @@ class PatchStore:
     * factor, thickness: (N,), anisotropy factor (1 for images) and slice thickness.
     * origins: (N, 9), with the columns `ORIGIN_COLUMNS`.
     * training, validation: row indices of each split.
-    * pool: holds the blocks that training crops from at present; see `training.crops`.
+    * pool: holds the blocks that training currently crops from; see `training.crops`.
     """
 
     def __init__(self, path: Path) -> None:
@@ -320,7 +326,7 @@ class PatchStore:
 
     @cached_property
     def cubes(self) -> dict[int, NDArray[np.float32]]:
-        """The cubes (N, z, y, x) that the store has of some volumes, by the number of the dataset."""
+        """The cubes (N, z, y, x) in which gaps are simulated, by dataset number."""
         paths = enumerate(self.path / f"blocks_{number}" for number in range(len(self.facts.datasets)))
         return {number: Array(path)[:, :, :, :].astype(np.float32) for number, path in paths if path.exists()}
 

@@ -8,16 +8,16 @@ Conventions
   middle two real slices, without these if they are one voxel thick.
 * With thick slices, some gaps represent the first one of a volume: there is no slice before them, and the
   target begins with the first slice's thickness, at a position below 0.
-* vemdiffuse-i takes z of an isotropic volume as depth, or the axes of `patches.axes`. vemdiffuse-a learns
-  from an anisotropic volume alone: y or x is depth, and in the remaining plane (z by x, or z by y) the coarse
+* vemdiffuse-i takes z of an isotropic volume as depth, or the axes of `patches.axes`. vemdiffuse-a trains
+  on an anisotropic volume alone: y or x is depth, and in the remaining plane (z by x, or z by y) the coarse
   z axis is first interpolated linearly to the pixel size of the other, so that structures have their true
   shape, and mirrored if it is shorter than a patch. For restored planes, see `patches.lateral`.
 * With `patches.measured_planes`, y is depth and each row of a plane is a slice, so structures are flattened
   (Lu et al., doi 10.1038/s41467-024-49125-z).
-* With `patches.left_out_slices`, vemdiffuse-a also learns from gaps along z, of twice the volume's factor:
+* With `patches.left_out_slices`, vemdiffuse-a also trains on gaps along z, of twice the volume's factor:
   every second slice is left out and is the target between its neighbours. These planes are as sharp as those
   that the model is applied to, whereas the lateral ones are partly interpolated; but they are fewer. Slices
-  must be thin: a thick slice is an average of the wanted slices.
+  must be thin: a thick slice is an average of the target slices.
 * Training and validation are separated along z (vemdiffuse-i: the far end in z; vemdiffuse-a: the far end in
   y, since such a volume has few slices), by one gap. A volume contributes the factors that it is large enough
   for.
@@ -59,15 +59,22 @@ from emdiffuse.patches.origins import (
 from emdiffuse.runtime.errors import DataError
 
 END_FRACTION = 0.15
-"""Fraction of the gaps of thick slices that represent the first of a volume."""
-BLOCK_SIDE, MAX_BLOCKS = 256, 8
-"""Largest side and number of the blocks that are kept of a volume; training holds them in memory."""
+"""Fraction of the gaps of thick slices that are cut as the first gap of a volume."""
+BLOCK_SIDE = 256
+"""Largest side in voxels of the blocks that are kept of a volume; training holds them in memory."""
+MAX_BLOCKS = 8
+"""Largest number of these blocks per volume."""
 BLOCK_SCALES = (0.55, 3.2)
 """Range of the voxel sizes to which blocks are resampled, relative to their own."""
 
 
 class GapSource(VolumeSource):
-    """A volume from which gaps are cut; see the module."""
+    """A volume from which gaps are cut; see the module.
+
+    * stretch: the anisotropy factor; 1 for an isotropic volume.
+    * rows_per_slice: rows of a lateral plane per slice of the volume.
+    * left_out: the factor of gaps made by leaving out every second slice, or None if there are none.
+    """
 
     def __init__(self, path: Path, model: Model, validated: bool = True, tissue_mask: Any = None) -> None:
         super().__init__(path, model, validated, tissue_mask)
@@ -84,9 +91,11 @@ class GapSource(VolumeSource):
         else:
             self.stretch = 1.0
         self.rows_per_slice = 1.0 if model.patches.measured_planes else self.stretch
-        thin = window(self.stretch, self.facts.thickness) == 1
-        doubled = left_out_factor(self.stretch)
-        self.left_out = doubled if model.patches.left_out_slices and thin and depth >= 3 else None
+        has_thin_slices = window(self.stretch, self.facts.thickness) == 1
+        doubled_factor = left_out_factor(self.stretch)
+        self.left_out = (
+            doubled_factor if model.patches.left_out_slices and has_thin_slices and depth >= 3 else None
+        )
 
     def extent(self, origin: Origin) -> Sequence[int]:
         """Return the extent (z, y, x) of a patch in voxels; a left-out slice includes its two neighbours."""
@@ -120,7 +129,11 @@ class GapSource(VolumeSource):
         if split != TRAINING and not self.validated:
             return
         kinds = itertools.product(self.model.factors, self._gap_axes(split))
-        grids = [grid for f, axis in kinds for grid in self._grids(Origin(number, axis, 0, 0, 0, f, split))]
+        grids = [
+            grid
+            for factor, axis in kinds
+            for grid in self._grids_of_kind(Origin(number, axis, 0, 0, 0, factor, split))
+        ]
         if not grids:
             shape = " x ".join(map(str, self.shape))
             missing = self._missing.sum()
@@ -135,14 +148,15 @@ class GapSource(VolumeSource):
             )
         yield from grids
         if self.left_out is not None:
-            yield from self._grids(Origin(number, 0, 0, 0, 0, self.left_out, split))
+            yield from self._grids_of_kind(Origin(number, 0, 0, 0, 0, self.left_out, split))
 
     def blocks(self) -> NDArray[np.float16]:
         """Return blocks of tissue (N, z, y, x) from the training region, in which gaps are simulated."""
         blocks = []
-        for box in map(self._without_margins, self._divided(TRAINING, (BLOCK_SIDE,) * 3)):
-            intact = not self._overlaps_missing(box[0].start, box[0].stop)
-            if not (intact and self.volume.is_tissue(box)):
+        for tile in self._divided(TRAINING, (BLOCK_SIDE,) * 3):
+            box = self._without_margins(tile)
+            is_intact = not self._overlaps_missing(box[0].start, box[0].stop)
+            if not (is_intact and self.volume.is_tissue(box)):
                 continue
             if padding(self.volume, box).mean((1, 2)).max() > PADDED:
                 continue
@@ -165,13 +179,13 @@ class GapSource(VolumeSource):
         sides = [slice(side.start + first, side.start + last) for side, (first, last) in ends]
         return (box[0], *sides) if min(shape_of(tuple(sides))) >= self.size else box
 
-    def _divided(self, split: int, longest: Sequence[int]) -> Iterator[Box]:
+    def _divided(self, split: int, max_shape: Sequence[int]) -> Iterator[Box]:
         """Divide the region of a split into equal boxes, and yield them in random order."""
-        ranges = self._region(split)
+        ranges = self._split_ranges(split)
         if any(high <= low for low, high in ranges):
             return
         sides = [
-            (high - low) // ceil((high - low) / n) for (low, high), n in zip(ranges, longest, strict=True)
+            (high - low) // ceil((high - low) / n) for (low, high), n in zip(ranges, max_shape, strict=True)
         ]
         starts = (range(low, high - n + 1, n) for (low, high), n in zip(ranges, sides, strict=True))
         for corner in np.random.default_rng(0).permutation(list(itertools.product(*starts))).tolist():
@@ -179,17 +193,17 @@ class GapSource(VolumeSource):
 
     def _parts(self, split: int) -> list[Box]:
         """Return the boxes within which the patches of a split lie."""
-        return [tuple(slice(*ends) for ends in self._region(split))]
+        return [tuple(slice(*ends) for ends in self._split_ranges(split))]
 
-    def _region(self, split: int) -> list[tuple[int, int]]:
+    def _split_ranges(self, split: int) -> list[tuple[int, int]]:
         """Return start and stop of the region of a split, along z, y and x."""
         settings = self.model.patches
         ranges = [tissue_range(self.volume, axis) for axis in range(3)]
-        lateral = self.stretch > 1
-        split_axis = 1 if lateral else 0
+        is_lateral = self.stretch > 1
+        split_axis = 1 if is_lateral else 0
         shortest = self.length(min(self.model.factors))
         longest = self.length(max(self.model.factors))
-        min_length = max(longest, settings.size) if lateral else shortest
+        min_length = max(longest, settings.size) if is_lateral else shortest
         low, high = ranges[split_axis]
         if self.validated:
             fraction = validation_length(self.volume, split_axis, settings.validation)
@@ -210,23 +224,24 @@ class GapSource(VolumeSource):
         strides[grid.kind.axis] = grid.kind.factor  # so that their targets adjoin
         return strides
 
-    def _grids(self, kind: Origin) -> Iterator[Grid]:
+    def _grids_of_kind(self, kind: Origin) -> Iterator[Grid]:
         """Yield the grids of a kind of gap, if it fits; each left-out slice has its own."""
         extent = self.extent(kind)
-        left_out = leaves_out(kind, self.model)
-        lateral = self.stretch > 1 and not left_out
+        is_left_out = leaves_out(kind, self.model)
+        is_lateral = self.stretch > 1 and not is_left_out
         for part in self._parts(kind.split):
             stops = [side.stop for side in part]
-            if lateral:
+            if is_lateral:
                 stops[0] = max(stops[0], extent[0])
             zs, ys, xs = (
                 range(side.start, stop - length + 1)
                 for side, stop, length in zip(part, stops, extent, strict=True)
             )
-            may_repeat = lateral and self.model.patches.measured_planes
+            # Drop the starts whose patch overlaps a missing slice, and make a grid of each remaining run.
+            may_repeat = is_lateral and self.model.patches.measured_planes
             intact = [z for z in zs if may_repeat or not self._overlaps_missing(z, z + extent[0])]
             if intact and ys and xs:
-                breaks = np.flatnonzero((np.diff(intact) > 1) | left_out) + 1
+                breaks = np.flatnonzero((np.diff(intact) > 1) | is_left_out) + 1
                 yield from (
                     Grid(kind, (range(run[0], run[-1] + 1), ys, xs)) for run in np.split(intact, breaks)
                 )
@@ -258,7 +273,7 @@ class GapSource(VolumeSource):
         return self.size + floor((shape_of(box)[0] - self._slices_in_plane) * self.rows_per_slice)
 
     def in_planes(self, origin: Origin, offsets: Sequence[range]) -> Sequence[range]:
-        """Convert slices into rows, and put the gaps' axis first."""
+        """Convert offsets in slices to offsets in rows, and put the gaps' axis first."""
         slices, *others = offsets
         first, last = (floor(z * self.rows_per_slice) for z in (slices[0], slices[-1]))
         sides = [range(first, last + 1), *others]
@@ -268,7 +283,8 @@ class GapSource(VolumeSource):
         # An absent or missing outer neighbour is replaced by the inner one, as at the ends of a volume.
         before = origin.z
         after = before + 2
-        first, last = before - 2, after + 2
+        first = before - 2
+        last = after + 2
         if first < 0 or self._overlaps_missing(first, before):
             first = before
         if last >= self.shape[0] or self._overlaps_missing(after + 1, last + 1):
@@ -277,7 +293,7 @@ class GapSource(VolumeSource):
         return values[np.arange(before - 2, after + 3).clip(first, last) - first]
 
     def cut(self, origin: Origin) -> Cut:
-        """See `gap_in`."""
+        """Cut the gap at an origin; see `gap_in`."""
         return gap_in(self.planes(origin, self.box(origin)), origin, self.model)
 
 
@@ -295,7 +311,11 @@ def with_thickness(origin: Origin, model: Model, random: np.random.Generator) ->
 
 
 def gap_in(planes: NDArray[np.float32], origin: Origin, model: Model) -> Cut:
-    """Return condition (4, H, W), target (D, H, W) and positions (D,); D is that of the deepest gap."""
+    """Cut a gap from its planes.
+
+    The result has condition (4, H, W), target (D, H, W) and positions (D,), where D is the depth of the
+    model's deepest gap.
+    """
     depth = max(len(target_slices(f, window(f, model.thicknesses[1]), end=True)) for f in model.factors)
     if leaves_out(origin, model):
         return cut_gap(planes, factor=2, window=1, end=False, depth=depth)
@@ -310,25 +330,34 @@ def gap_length(factor: int, thickness: float) -> int:
 
 
 def draw_thickness(model: Model, factor: int, random: np.random.Generator) -> tuple[int, int]:
-    """Draw a thickness in thousandths, a third at each end of its range, and whether to cut an end."""
+    """Draw a slice thickness in thousandths of the spacing, and 1 if the gap is the first of a volume.
+
+    A third of the draws fall on each end of the model's range of thicknesses.
+    """
     low, high = model.thicknesses
     thickness = low + (high - low) * float(np.clip(3 * random.random() - 1, 0, 1))
-    end = random.random() < END_FRACTION
+    is_first_gap = random.random() < END_FRACTION
     if window(factor, thickness) == 1:
         return 0, 0
-    return round(1000 * thickness), int(end)
+    return round(1000 * thickness), int(is_first_gap)
 
 
 def cut_gap(stack: NDArray[np.float32], factor: int, window: float, end: bool, depth: int) -> Cut:
-    """Return the gap in an isotropic stack (z, y, x), with its target padded to `depth` slices.
+    """Cut a gap from an isotropic stack.
 
-    For the other arguments see `target_slices`.
+    * stack: (z, y, x), starting at the first of the four real slices.
+    * factor: spacing of the real slices, in slices of the stack.
+    * window: number of slices that a real slice integrates over.
+    * end: whether the gap is the first of a volume, with no real slice before it.
+    * depth: number of slices to which the target is padded with NaN.
     """
+    # Simulate the four real slices by averaging over their thickness.
     weights = slab_weights(window).astype(np.float32)
     condition = np.stack([np.tensordot(weights, stack[i * factor :][: len(weights)], 1) for i in range(4)])
     indices = target_slices(factor, window, end)
     if end:
         condition[0] = condition[1]
+    # Positions are in slice spacings, from the centre of the second real slice.
     target = np.full((depth, *stack.shape[1:]), np.nan, np.float32)
     target[: len(indices)] = stack[indices]
     positions = np.full(depth, np.nan, np.float32)
@@ -366,6 +395,6 @@ def stretched(values: NDArray[np.float32], factor: float, length: int) -> NDArra
     """Interpolate the first axis linearly to `length` samples, `factor` per input sample."""
     position = np.arange(length, dtype=np.float32) / np.float32(factor)
     before = np.minimum(position.astype(np.int64), len(values) - 2)
-    t = (position - before)[:, None, None]
-    out: NDArray[np.float32] = (1 - t) * values[before] + t * values[before + 1]
+    weight = (position - before)[:, None, None]
+    out: NDArray[np.float32] = (1 - weight) * values[before] + weight * values[before + 1]
     return out

@@ -34,8 +34,10 @@ from emdiffuse.stores.provenance import made_by
 from emdiffuse.stores.volume import Volume, open_volume, write_group, write_image
 
 FOLDER = "held_out"
-MOST_IMAGES, MOST_VOLUMES = 16, 6
-"""Most regions that are kept for a model of images, and for one of volumes."""
+MOST_IMAGES = 16
+"""Largest number of regions that are kept for an image model."""
+MOST_VOLUMES = 6
+"""Largest number of regions that are kept for a volume model."""
 SIDE = 192
 """Largest height and width of a region, in input pixels."""
 GAPS = 8
@@ -72,8 +74,8 @@ def write_regions(store: Path, sources: Sequence[PatchSource], patches: Sequence
     regions = partial(_lateral_regions, restored) if restored else partial(_candidates, sources, patches)
     count = sum(1 for _ in regions())  # not a list, which would hold the voxels of all datasets
     (store / FOLDER).mkdir()
-    most = MOST_VOLUMES if isinstance(sources[0], GapSource) else MOST_IMAGES
-    chosen = np.linspace(0, count - 1, min(count, most)).astype(int)
+    max_count = MOST_VOLUMES if isinstance(sources[0], GapSource) else MOST_IMAGES
+    chosen = np.linspace(0, count - 1, min(count, max_count)).astype(int)
     for number, write in enumerate(region for index, region in enumerate(regions()) if index in chosen):
         group = store / FOLDER / f"{number:02d}"
         write(group)
@@ -119,19 +121,21 @@ def validation_boxes(
 
 
 def _regions_around(patch_boxes: list[Box], source: PairSource | GapSource) -> Iterator[Box]:
-    """Yield the regions that overlap some of the patches, and lack no slice."""
+    """Yield the regions that overlap some of the patches, and have no missing slice."""
     gap = max(source.model.factors) if source.model.task == "vemdiffuse-i" else 2
     depth = GAPS * gap + 1
     missing = source.facts.missing if isinstance(source, GapSource) else ()
-    for box in product(*map(_divided, hull(patch_boxes), (depth, SIDE, SIDE))):
-        intact = not any(box[0].start <= z < box[0].stop for z in missing)
-        if intact and any(overlaps(box, patch) for patch in patch_boxes):
+    limits = zip(hull(patch_boxes), (depth, SIDE, SIDE), strict=False)
+    for box in product(*(_divided(side, longest) for side, longest in limits)):
+        is_intact = not any(box[0].start <= z < box[0].stop for z in missing)
+        if is_intact and any(overlaps(box, patch) for patch in patch_boxes):
             yield box
 
 
 def _divided(side: slice, longest: int) -> list[slice]:
-    """Divide a range into as few equal parts as are no longer than `longest`."""
-    edges = np.linspace(side.start, side.stop, -((side.start - side.stop) // longest) + 1).astype(int)
+    """Split a range into the fewest equal parts that are no longer than `longest`."""
+    count = -((side.start - side.stop) // longest)  # rounded up
+    edges = np.linspace(side.start, side.stop, count + 1).astype(int)
     return [slice(begin, end) for begin, end in pairwise(edges.tolist())]
 
 
@@ -151,26 +155,26 @@ def _write_pair(source: PairSource, field: int, box: Box, group: Path) -> None:
     """Write a box of the input of a field, and its target."""
     scan = source.image(field, "moving")
     clean = source.image(field, "fixed")
-    _write(group / "input", scan.array[box], scan, 0)
-    _write(group / "truth", source.truth(field, box), clean, 0)
+    _write(group / "input", scan.array[box], scan, z=0)
+    _write(group / "truth", source.truth(field, box), clean, z=0)
 
 
 def _write(path: Path, values: NDArray[Any], whole: Volume, z: int) -> None:
     """Write a part of an image or a volume, with the intensity range of its slice `z`."""
     scaling = whole.intensity.at(z)
-    facts = whole.facts
+    metadata = whole.facts
     intensity = Intensity(low=scaling.low.item(), high=scaling.high.item(), invert=whole.intensity.invert)
     write_region_image(
-        path, values, whole.voxel_size, kind=facts.kind, intensity=intensity, thickness=facts.thickness
+        path, values, whole.voxel_size, kind=metadata.kind, intensity=intensity, thickness=metadata.thickness
     )
 
 
 def write_region_image(
-    path: Path, values: NDArray[Any], voxel_size: tuple[float, float, float], **facts: Any
+    path: Path, values: NDArray[Any], voxel_size: tuple[float, float, float], **metadata: Any
 ) -> None:
-    """Write an array (z, y, x) as a volume with these facts."""
+    """Write an array (z, y, x) as a volume with the given metadata fields."""
     array = create_image_array(path / "0", values.shape, values.dtype)
     for box in array.boxes():
         array[box] = values[box]
-    made = made_by("patches", FOLDER, {"region": path.parent.name})
-    write_image(path, path.name, voxel_size, VolumeFacts(stage="register", made=made, **facts))
+    provenance = made_by("patches", FOLDER, {"region": path.parent.name})
+    write_image(path, path.name, voxel_size, VolumeFacts(stage="register", made=provenance, **metadata))

@@ -64,9 +64,10 @@ OPEN_IMAGES = 4096
 
 
 class FieldSource(PatchSource):
-    """Fields from which patches are cut; see the module.
+    """A dataset of separate fields of view, from which patches are cut; see the module.
 
-    `count` is the number of fields, and `scale` the target pixels per condition pixel.
+    * count: number of fields.
+    * scale: target pixels per condition pixel, along each axis.
     """
 
     count: int
@@ -85,6 +86,7 @@ class FieldSource(PatchSource):
         sites = self.sites()
         training_end, validation_start = training_length(len(set(sites)), fraction, 1, margin)
         for field, site in enumerate(sites):
+            # Assign the rows of the field to the splits.
             (top, bottom), (left, right) = self.area(field)
             regions = {TRAINING: (top, bottom)}
             if self.validation_only:
@@ -98,6 +100,7 @@ class FieldSource(PatchSource):
                 continue  # a neighbour of validation fields
             if split not in regions:
                 continue
+            # A patch must begin at a whole pixel of the moving image.
             sides = (regions[split], (left, right))
             rows, columns = (
                 range(ceil_to(low, self.scale), high - size + 1, self.scale) for low, high in sides
@@ -106,7 +109,7 @@ class FieldSource(PatchSource):
                 yield Grid(Origin(number, field, 0, 0, 0, 1, split, end=end), (range(1), rows, columns))
 
     def sites(self) -> list[int]:
-        """Return a number for each field, from 0, which those that show the same tissue share."""
+        """Return the site number of each field, from 0; fields of the same tissue have the same one."""
         return list(range(self.count))
 
     def directions(self, field: int) -> tuple[int, ...]:
@@ -135,11 +138,12 @@ class PairSource(FieldSource):
     def __init__(self, path: Path, model: Model, validated: bool = True) -> None:
         super().__init__(path, model, validated)
         self.pairs = open_pairs(path)
-        self.facts, self.scale = self.pairs.facts, self.pairs.scale
+        self.facts = self.pairs.facts
+        self.scale = self.pairs.scale
         self.image = lru_cache(OPEN_IMAGES)(self._open)
-        expected = TASKS[model.task].scale
-        if (self.scale > 1) != (expected > 1):
-            scales = f"{expected} to 4" if expected > 1 else expected
+        task_scale = TASKS[model.task].scale
+        if (self.scale > 1) != (task_scale > 1):
+            scales = f"{task_scale} to 4" if task_scale > 1 else task_scale
             raise DataError(
                 f"{path}: {model.task} learns from pairs of scale {scales}, but these have scale {self.scale}"
             )
@@ -150,8 +154,8 @@ class PairSource(FieldSource):
         self.pixel = self.image(0, "fixed").voxel_size[2]
         self.made = require_made(self.facts, path)
         degraded = self.facts.degraded or {}
-        neighbours = degraded.get("every") == 1 and len(self.fields) == len(self.pairs.fields)
-        if model.patches.context and not neighbours:
+        has_neighbours = degraded.get("every") == 1 and len(self.fields) == len(self.pairs.fields)
+        if model.patches.context and not has_neighbours:
             raise DataError(
                 f"{path}: `patches.context` needs neighbouring slices, but these pairs are separate fields; "
                 "use pairs made by `degrade` from every slice, or a noisy volume"
@@ -179,14 +183,14 @@ class PairSource(FieldSource):
         return inner_rectangle(self.image(field, "mask").array[:, :, :][0] > 0)
 
     def truth(self, field: int, box: Box) -> NDArray[np.float32]:
-        """Return the clean image in a box of the input, with its brightness; NaN outside the mask."""
-        fine = (box[0], *(slice(side.start * self.scale, side.stop * self.scale) for side in box[1:]))
+        """Return the clean image for a box of the input, matched in brightness; NaN outside the mask."""
+        target_box = (box[0], *(slice(side.start * self.scale, side.stop * self.scale) for side in box[1:]))
         entry = self.fields[field]
         contrast, brightness = entry.likeness or (1.0, 0.0)
-        clean = self.image(field, "fixed").array[fine].astype(np.float32)
+        clean = self.image(field, "fixed").array[target_box].astype(np.float32)
         truth: NDArray[np.float32] = contrast * clean + brightness
         if self.pairs.has_mask(entry):
-            truth[self.image(field, "mask").array[fine] == 0] = np.nan
+            truth[self.image(field, "mask").array[target_box] == 0] = np.nan
         return truth
 
     def input_box(self, box: Box) -> Box:
@@ -211,11 +215,13 @@ class PairSource(FieldSource):
         _, height, width = shape_of(box)
         context = self.model.patches.context
         fields = context_slices(origin.axis, self.count) if context else (origin.axis,)
+        # Scale each input image by its own range, and enlarge it to the grid of the target.
         parts = []
         for field in fields:
             image = self.image(field, condition_name)
             values = image.array[self.input_box(box)]
             parts.append(enlarge(network_input(values, image.intensity.at([0])), self.scale))
+        # Match the contrast and brightness of the target to those of the input.
         target = self.image(origin.axis, target_name).array[box]
         if likeness := self.fields[origin.axis].likeness:
             contrast, brightness = likeness
@@ -261,5 +267,5 @@ class NoisySource(FieldSource, VolumeSource):
         z = self.slices[origin.axis]
         context = self.model.patches.context
         slices = context_slices(z, self.shape[0], self.facts.missing) if context else (z,)
-        condition = [self._read((slice(each, each + 1), *box[1:])) for each in slices]
+        condition = [self._read((slice(index, index + 1), *box[1:])) for index in slices]
         return np.concatenate([*condition, condition[len(slices) // 2]])

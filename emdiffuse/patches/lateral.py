@@ -37,7 +37,7 @@ from emdiffuse.runtime.progress import progress
 from emdiffuse.stores.provenance import digest
 
 RESTORER = "vemdiffuse@4"
-"""The model for settings without a `restorer`. It is fixed, so that patches depend on them alone."""
+"""The model used if no `restorer` is set. It is pinned, so that patches depend only on the settings."""
 PATCHES_PER_BLOCK = 750
 MOST_BLOCKS = {TRAINING: MAX_BLOCKS, VALIDATION: 2}
 
@@ -48,57 +48,59 @@ class RestoredSource(GapSource):
     """An anisotropic volume whose gaps along y and x are cut from restored blocks."""
 
     work: Path
-    """The folder in which restored blocks outlast an interruption; see `keeping_blocks`."""
+    """The folder that keeps restored blocks across an interruption; see `keeping_blocks`."""
 
     @cached_property
     def _blocks(self) -> dict[int, list[Box]]:
         """Blocks with tissue in the region of each split, chosen at random."""
         splits = (TRAINING, VALIDATION) if self.validated else (TRAINING,)
-        most = dict(MOST_BLOCKS)
+        max_counts = dict(MOST_BLOCKS)
         if self.model.patches.restorer:
-            most[TRAINING] = ceil(self.model.patches.limit / PATCHES_PER_BLOCK / len(self.model.datasets))
-        return {split: list(islice(self._with_tissue(split), most[split])) for split in splits}
+            max_counts[TRAINING] = ceil(
+                self.model.patches.limit / PATCHES_PER_BLOCK / len(self.model.datasets)
+            )
+        return {split: list(islice(self._tissue_boxes(split), max_counts[split])) for split in splits}
 
     @property
     def _boxes(self) -> list[Box]:
         return [box for boxes in self._blocks.values() for box in boxes]
 
     @cached_property
-    def _restored(self) -> list[tuple[Box, Path]]:
+    def _restored_files(self) -> list[tuple[Box, Path]]:
         boxes = progress(self._boxes, len(self._boxes), "restoring lateral planes", "block")
         return [(box, self._restore(box)) for box in boxes]
 
     def _restore(self, box: Box) -> Path:
-        """Restore a block into a file, which is mapped for each use, so that memory does not add up."""
+        """Restore a block into a file, which is memory-mapped for each use to keep memory bounded."""
         from emdiffuse.models.blocks import restore_block  # which loads PyTorch
 
         restorer = self.model.patches.restorer or RESTORER
         path = self.work / f"{digest(self.made.hash, restorer, str(box))}.npy"
         if not path.exists():
-            block = restore_block(model_folder(restorer), self._read(box), self._grid_of(box))
+            block = restore_block(model_folder(restorer), self._read(box), self._slice_grid(box))
             with replaced_file(path) as temporary, temporary.open("wb") as file:
                 np.save(file, block.astype(np.float16))
         return path
 
     def held_out(self) -> Iterator[tuple[Images, Images]]:
         """Yield each restored validation block and its slices, in network units; missing slices are NaN."""
-        for box, path in self._restored:
+        for box, path in self._restored_files:
             if box in self._blocks.get(VALIDATION, ()):
                 slices = self._read(box)
-                slices[list(self._grid_of(box).missing)] = np.nan
+                slices[list(self._slice_grid(box).missing)] = np.nan
                 yield np.load(path).astype(np.float32), slices
 
     def roughness(self) -> float:
-        """Return how many times more the blocks change from slice to slice than over that distance in x-y."""
+        """Return the mean squared change between slices, relative to that over the same distance in x-y."""
         thickness = round(window(self.stretch, self.facts.thickness))
         changes = [_changes(self._read(box), self.stretch, thickness) for box in self._boxes]
-        along_z, sideways = np.average(changes, axis=0, weights=[prod(shape_of(box)) for box in self._boxes])
-        return float(along_z / max(sideways, 1e-12))
+        along_z, in_plane = np.average(changes, axis=0, weights=[prod(shape_of(box)) for box in self._boxes])
+        return float(along_z / max(in_plane, 1e-12))
 
     def planes(self, origin: Origin, box: Box) -> Images:
         """Return the planes of the gaps in a box, (depth, z, x or y)."""
         corner = tuple(slice(side.start, side.start + 1) for side in box)
-        block, path = next(pair for pair in self._restored if overlaps(pair[0], corner))
+        block, path = next(pair for pair in self._restored_files if overlaps(pair[0], corner))
         slices, rows, columns = relative_to(box, block)
         height = self._rows(box)
         values = np.load(path, mmap_mode="r")[floor(slices.start * self.stretch) :, rows, columns][:height]
@@ -107,16 +109,17 @@ class RestoredSource(GapSource):
     def _parts(self, split: int) -> list[Box]:
         return self._blocks[split]
 
-    def _with_tissue(self, split: int) -> Iterator[Box]:
+    def _tissue_boxes(self, split: int) -> Iterator[Box]:
         side = max(BLOCK_SIDE, 5 * self.size // 2)  # a block may be half as large
         mask = self.volume.tissue_mask
         for box in self._divided(split, (ceil(side / self.stretch), side, side)):
-            marked = mask is None or mask.cells[mask.in_cells(box)].any()
-            if marked and shape_of(box)[0] > 1 and self._read(box).std() >= BLANK:
+            has_tissue = mask is None or mask.cells[mask.in_cells(box)].any()
+            if has_tissue and shape_of(box)[0] > 1 and self._read(box).std() >= BLANK:
                 yield box
 
-    def _grid_of(self, box: Box) -> SliceGrid:
-        start, stop = box[0].start, box[0].stop
+    def _slice_grid(self, box: Box) -> SliceGrid:
+        start = box[0].start
+        stop = box[0].stop
         missing = tuple(z - start for z in self.facts.missing if start <= z < stop)
         factor, thickness = (
             Fraction(value).limit_denominator(1000) for value in (self.stretch, self.facts.thickness)
@@ -136,14 +139,15 @@ def keeping_blocks(sources: Sequence[RestoredSource], out: Path) -> Iterator[Non
 def _changes(slices: Images, spacing: float, thickness: int) -> tuple[float, float]:
     """Return the mean squared change from slice to slice, and that over the same distance along y and x.
 
-    The slices are first averaged sideways over their own thickness, so that z is no special direction.
+    The slices are first averaged in the plane over their own thickness, so that all axes are comparable.
     """
-    along_z = sideways = 0.0
+    along_z = in_plane = 0.0
     for planes in (slices, slices.swapaxes(1, 2)):
         for axis, width in ((1, thickness), (2, round(spacing))):
             planes = sliding_window_view(planes, width, axis).mean(-1)
         along_z += np.diff(planes, axis=0).var((1, 2)).mean()  # a change of brightness does not count
+        # The spacing may be fractional, so interpolate between the two nearest whole distances.
         steps = [floor(spacing), floor(spacing) + 1]
         changes = [np.square(planes[:, step:] - planes[:, :-step]).mean() for step in steps]
-        sideways += np.interp(spacing, steps, changes)
-    return along_z, sideways
+        in_plane += np.interp(spacing, steps, changes)
+    return along_z, in_plane

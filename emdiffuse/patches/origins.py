@@ -4,7 +4,7 @@ Conventions
 -----------
 * An *origin* records where a patch was cut; its first voxel is (z, y, x), in voxels of its dataset.
 * A *grid* holds every origin at which patches of one kind fit into a part of a dataset.
-* A cut consists of condition (C, H, W) and target (D, H, W), float32 in [-1, 1], and the positions (D,) of
+* A patch consists of condition (C, H, W) and target (D, H, W), float32 in [-1, 1], and the positions (D,) of
   the target's slices in their gap (`core.batch`); absent slices come last, as NaN.
 """
 
@@ -29,16 +29,20 @@ from emdiffuse.stores.provenance import Link
 from emdiffuse.stores.tissue import masked_link
 from emdiffuse.stores.volume import Volume, open_volume
 
-TRAINING, VALIDATION = 0, 1
-"""The values of a patch's `split`."""
+# The values of a patch's `split`.
+TRAINING = 0
+VALIDATION = 1
+
 BLANK = 0.02
 """Minimum standard deviation of a patch (range [-1, 1]); blank patches are discarded."""
 PADDED = 0.01
 """Largest fraction of any slice of a patch that may be padding; specks of clipped tissue look the same."""
 FEW_COUNTS = 0.05
 """Fraction of scattered zeros from which runs of zeros occur by chance."""
-PADDING, EXCLUDED = 1, 2
-"""The flaws of a voxel: a patch may hold a little padding, but nothing that a mask excludes."""
+PADDING = 1
+"""Flaw of a voxel that was not imaged; a patch may hold a few of these."""
+EXCLUDED = 2
+"""Flaw of a voxel that a mask excludes; a patch may hold none of these."""
 MAX_POSITIONS = 200_000
 """Number of candidate positions that are drawn from a larger grid: a terabyte has a billion, most of which
 would never be seen."""
@@ -53,10 +57,16 @@ class Cut(NamedTuple):
 
 
 class Origin(NamedTuple):
-    """Number of the dataset, axis taken as depth (or number of the field), first voxel, factor, split.
+    """Where and how a patch was cut.
 
-    For gaps also the slice thickness, in thousandths of the slice spacing, and whether the gap represents the
-    first of a volume, with no slice before it.
+    * dataset: number of the dataset.
+    * axis: the axis taken as depth; for images, the number of the field.
+    * z, y, x: the first voxel.
+    * factor: the anisotropy factor; 1 for images.
+    * split: `TRAINING` or `VALIDATION`.
+    * permille: the slice thickness of a gap, in thousandths of the slice spacing.
+    * end: 1 for the first gap of a volume, which has no slice before it; for repeated scans, 1 if the fixed
+      image is the condition.
     """
 
     dataset: int
@@ -74,7 +84,11 @@ ORIGIN_COLUMNS = Origin._fields
 
 
 class Grid(NamedTuple):
-    """The first voxels (z, y, x) that patches of a `kind` may have; the position of that origin is unused."""
+    """All origins at which patches of one kind fit.
+
+    * kind: the fields that the origins have in common; its z, y and x are unused.
+    * corners: the range of first voxels along z, y and x.
+    """
 
     kind: Origin
     corners: tuple[range, ...]
@@ -95,9 +109,10 @@ def sample_tiles(
         sides = tile_shape(grid)
         counts = [ceil(len(corners) / side) for corners, side in zip(grid.corners, sides, strict=True)]
         tilings.append((grid, sides, counts))
-    share = min(MAX_POSITIONS / max(sum(prod(counts) for *_, counts in tilings), 1), 1)
+    # Draw a random subset of each grid's tiles, with the same probability in all grids.
+    probability = min(MAX_POSITIONS / max(sum(prod(counts) for *_, counts in tilings), 1), 1)
     for grid, sides, counts in tilings:
-        drawn = random.choice(prod(counts), random.binomial(prod(counts), share), replace=False)
+        drawn = random.choice(prod(counts), random.binomial(prod(counts), probability), replace=False)
         starts = np.transpose(np.unravel_index(np.sort(drawn), counts)) * sides if len(drawn) else drawn
         for start in starts.tolist():
             parts = zip(grid.corners, start, sides, strict=True)
@@ -105,22 +120,24 @@ def sample_tiles(
 
 
 def balanced_order(origins: Sequence[Origin]) -> NDArray[np.int64]:
-    """Return a random order whose prefixes sample each dataset and factor by the root of its share.
+    """Return a random order whose prefixes sample each dataset and factor by the square root of its count.
 
     Weighted sampling without replacement by exponential keys (Efraimidis and Spirakis 2006,
     doi 10.1016/j.ipl.2005.11.003).
     """
-    kinds = np.array([(o.dataset, o.factor, o.split) for o in origins])
-    _, kind, counts = np.unique(kinds, axis=0, return_inverse=True, return_counts=True)
-    keys = np.random.default_rng(0).exponential(size=len(origins)) * np.sqrt(counts)[kind.ravel()]
+    kinds = np.array([(origin.dataset, origin.factor, origin.split) for origin in origins])
+    _, kind_indices, counts = np.unique(kinds, axis=0, return_inverse=True, return_counts=True)
+    keys = np.random.default_rng(0).exponential(size=len(origins)) * np.sqrt(counts)[kind_indices.ravel()]
     return np.argsort(keys)
 
 
 class PatchSource(ABC):
-    """A dataset from which patches are cut, with a part held out for validation if `validated`.
+    """A dataset from which patches are cut.
 
-    `made` is its provenance, with that of its tissue mask, and `pixel` the size of a pixel of the target, in
-    nanometers. If `validation_only` is set, all of it is held out.
+    * made: its provenance, including that of its tissue mask.
+    * pixel: pixel size of the target, in nanometers.
+    * validated: whether a part is held out for validation.
+    * validation_only: whether all of it is held out.
     """
 
     facts: VolumeFacts | PairsFacts
@@ -175,17 +192,18 @@ class PatchSource(ABC):
 
     def _strides(self, grid: Grid) -> list[int]:
         """Return the number of origins from one fixed patch to the next, along each axis."""
-        share = 1 - self.model.patches.overlap if grid.kind.split == TRAINING else 1
+        stride_fraction = 1 - self.model.patches.overlap if grid.kind.split == TRAINING else 1
         sides = zip(self.extent(grid.kind), grid.corners, strict=True)
-        return [ceil(max(round(share * length), 1) / corners.step) for length, corners in sides]
+        return [ceil(max(round(stride_fraction * length), 1) / corners.step) for length, corners in sides]
 
     def sound_corners(self, origin: Origin, box: Box) -> NDArray[np.bool_]:
-        """Return at which offsets (z, y, x) in a box a patch is within any mask, and outside the padding."""
+        """Return a mask of the offsets (z, y, x) in a box at which a patch avoids padding and masks."""
         depth, height, width = self.extent(origin)
         counts = np.subtract(shape_of(box), (depth, height, width)) + 1
         flaws = self.flaws(origin, box)
         if not flaws.any():
             return np.ones(counts, np.bool_)
+        # Count the flawed pixels under a patch in each slice; a patch is valid if none of its slices fails.
         padded, excluded = (
             _running_sums(_running_sums(flaws == flaw, height, axis=1), width, axis=2)
             for flaw in (PADDING, EXCLUDED)
@@ -201,7 +219,7 @@ class PatchSource(ABC):
     def _in_range_of_model(
         self, unit: NDArray[np.float32], scaling: Scaling, dtype: np.dtype[Any]
     ) -> NDArray[np.float32]:
-        """Convert images (z, y, x) that were scaled by their measured range, if the model sees another."""
+        """Convert images (z, y, x) from their measured range to the published one, if the model uses it."""
         if not self.model.patches.published_range:
             return unit
         gain, offset = to_published_range(scaling, dtype)
@@ -215,7 +233,8 @@ class VolumeSource(PatchSource):
 
     def __init__(self, path: Path, model: Model, validated: bool = True, tissue_mask: Any = None) -> None:
         super().__init__(path, model, validated)
-        self.volume = volume = masked(open_volume(path), tissue_mask)
+        volume = masked(open_volume(path), tissue_mask)
+        self.volume = volume
         self.facts = volume.facts
         self.shape = volume.array.shape
         self.pixel = volume.voxel_size[2]
@@ -228,7 +247,7 @@ class VolumeSource(PatchSource):
 
 
 def _running_sums(values: NDArray[Any], length: int, axis: int) -> NDArray[np.int32]:
-    """Return the sums of all runs of a length along an axis."""
+    """Return the sums over a sliding window along an axis."""
     totals = np.cumsum(values, axis, np.int32).swapaxes(0, axis)
     sums = totals[length - 1 :].copy()
     sums[1:] -= totals[:-length]
@@ -236,16 +255,17 @@ def _running_sums(values: NDArray[Any], length: int, axis: int) -> NDArray[np.in
 
 
 def padding(volume: Volume, box: Box) -> NDArray[np.bool_]:
-    """Return what was not imaged in a box (z, y, x): NaN, and fill that is 0 or outside the range."""
+    """Return a mask of the voxels in a box that were not imaged: NaN, and fill that is 0 or out of range."""
     shape = volume.array.shape
-    around = (*expand(box[:1], 0, shape[:1]), *expand(box[1:], RUN, shape[1:]))
-    values = volume.array[around]
+    expanded = (*expand(box[:1], 0, shape[:1]), *expand(box[1:], RUN, shape[1:]))
+    values = volume.array[expanded]
     with np.errstate(over="ignore", invalid="ignore"):
-        unit = to_unit(values, volume.intensity.at(range(around[0].start, around[0].stop)))
+        unit = to_unit(values, volume.intensity.at(range(expanded[0].start, expanded[0].stop)))
     filled = np.stack([fill(plane) for plane in values])
+    # At a low dose, runs of zeros occur by chance and are not padding.
     zeros = values == 0
     black = zeros & (np.mean(zeros & ~filled) < FEW_COUNTS)
-    return np.asarray(np.isnan(unit) | (filled & (black | (np.abs(unit) > 1))))[relative_to(box, around)]
+    return np.asarray(np.isnan(unit) | (filled & (black | (np.abs(unit) > 1))))[relative_to(box, expanded)]
 
 
 def flaws_of(volume: Volume, box: Box) -> NDArray[np.uint8]:
@@ -270,11 +290,11 @@ def tissue_range(volume: Volume, axis: int) -> tuple[int, int]:
 
 
 def validation_length(volume: Volume, axis: int, fraction: float) -> float:
-    """Return the fraction of the `tissue_range` whose far end holds a fraction of the tissue."""
+    """Convert a fraction of the tissue into the fraction of `tissue_range`, at its far end, that holds it."""
     if volume.tissue_mask is None:
         return fraction
-    amounts = volume.tissue_mask.profile(axis)[slice(*tissue_range(volume, axis))].cumsum()
-    return float(np.mean(amounts > (1 - fraction) * amounts[-1])) if len(amounts) else fraction
+    cumulative = volume.tissue_mask.profile(axis)[slice(*tissue_range(volume, axis))].cumsum()
+    return float(np.mean(cumulative > (1 - fraction) * cumulative[-1])) if len(cumulative) else fraction
 
 
 def training_length(length: int, fraction: float, minimum: int, gap: int) -> tuple[int, int]:

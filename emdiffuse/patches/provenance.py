@@ -12,7 +12,7 @@ SWITCHES = ("measured_planes", "published_range")
 
 
 def validated(model: Model) -> list[bool]:
-    """Return from which of a model's datasets a part is held out for validation."""
+    """Return, for each of a model's datasets, whether a part of it is held out for validation."""
     return [name in (model.patches.validation_datasets or model.datasets) for name in model.datasets]
 
 

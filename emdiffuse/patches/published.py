@@ -1,8 +1,8 @@
-"""Which patches the published network gets if its settings leave that open.
+"""Default patch settings for the published network.
 
 `recipe: published` follows the authors in their intensity range and in their lateral planes. Fine-tuning
 keeps the range of the starting model instead. Before version 0.5.0 there was only the measured range, and
-planes were interpolated; work that began so keeps both, and with them its hash.
+planes were interpolated; work begun with those defaults keeps them, and so keeps its hash.
 """
 
 from __future__ import annotations
@@ -19,7 +19,10 @@ from emdiffuse.stores.provenance import metadata_file, read_link
 
 
 def with_published_patches(model: Model, start_has_range: bool) -> Model:
-    """Switch on the open keys that follow from the recipe, or from the range of any starting model."""
+    """Fill in the unset patch keys that follow from the recipe or from the starting model.
+
+    `start_has_range` says whether the starting model was trained in the authors' intensity range.
+    """
     if model.network.architecture != "unet":
         return model
     patches = model.patches
@@ -33,7 +36,7 @@ def with_published_patches(model: Model, start_has_range: bool) -> Model:
 
 
 def has_published_range(name: str | None) -> bool:
-    """Return whether a name or folder stands for a model that was trained in the authors' range."""
+    """Return whether a name or folder refers to a model that was trained in the authors' range."""
     if name is None or not (model_folder(name) / DESCRIPTION_FILE).is_file():
         return False
     return read_description(model_folder(name)).needs_published_range
