@@ -33,20 +33,28 @@ from emdiffuse.models.filters import gaussian
 from emdiffuse.models.inference import shared_model
 from emdiffuse.restoration.corrections.denoising import fuse_tensors
 
-MAX_WEIGHT_X, MAX_WEIGHT_Y = 0.6, 0.4
-"""Largest weight of the pixels on both sides, and above and below, in correlated noise."""
+MAX_WEIGHT_X = 0.6
+"""Largest weight of the left and right neighbours of a pixel in correlated noise."""
+MAX_WEIGHT_Y = 0.4
+"""Largest weight of its neighbours above and below."""
 SIGNAL_DEPENDENT = 0.5
 """Fraction of examples whose noise depends on brightness."""
-STREAKED, STREAK = 0.1, 0.4
-"""Fraction of examples with shifted lines, and the largest shift relative to the noise."""
-CLEAN, NOISY = 0.4, 0.8
-"""Shares of the undisturbed and of the disturbed gaps that are denoised."""
-WITH_NEIGHBOURS, IN_PART = 0.5, 0.15
-"""Shares of these whose slices are denoised together, and in which only some slices are denoised."""
+STREAKED = 0.1
+"""Fraction of examples whose scan lines get random brightness offsets."""
+STREAK = 0.4
+"""Largest standard deviation of these offsets, relative to the noise."""
+CLEAN = 0.4
+"""Fraction of the undisturbed gaps that are denoised."""
+NOISY = 0.8
+"""Fraction of the disturbed gaps that are denoised."""
+WITH_NEIGHBOURS = 0.5
+"""Fraction of the denoised gaps whose slices are denoised together."""
+IN_PART = 0.15
+"""Fraction of the denoised gaps in which only some slices are denoised."""
 
 
 class Choice(IntEnum):
-    """Columns of the uniform numbers."""
+    """The column of the uniform random numbers that controls each augmentation."""
 
     FLIP_Z = 0
     FLIP_Y = auto()
@@ -80,27 +88,29 @@ def augment(
     choices: Tensor,
     noise: Callable[[], Tensor],
 ) -> tuple[Tensor, Tensor, Tensor]:
-    """Return the augmented condition (N, C, H, H), target (N, D, H, H) and positions (N, D).
+    """Return the augmented condition, target and positions.
 
-    Absent slices are NaN and come last. `choices` is (N, `CHOICES`), uniform in [0, 1). `noise` returns
-    standard normal noise like the condition, and is called only if needed.
+    * condition: (N, C, H, H).
+    * target, positions: (N, D, H, H) and (N, D); absent slices are NaN and come last.
+    * choices: (N, `CHOICES`), uniform in [0, 1).
+    * noise: returns standard normal noise in the shape of the condition; called only if needed.
     """
-    gap = condition.shape[1] == len(CONDITION_OFFSETS)
-    blurred = (choices[:, Choice.BLUR] < settings.blur).nonzero().flatten()  # a GPU would wait for this
+    is_gap = condition.shape[1] == len(CONDITION_OFFSETS)
+    blurred_rows = (choices[:, Choice.BLUR] < settings.blur).nonzero().flatten()  # a GPU would wait for this
     columns = to_device(choices, condition.device).T[:, :, None, None, None]
-    heads = columns < 0.5
+    coin_flips = columns < 0.5
 
     # Flips and the transposition, which together include all 90-degree rotations.
-    condition = torch.where(heads[Choice.FLIP_Z], condition.flip(1), condition)
-    if gap:
-        target, positions = _flip_z(target, positions, heads[Choice.FLIP_Z].flatten(1))
-    condition, target = (_flip_in_plane(images, settings, heads) for images in (condition, target))
+    condition = torch.where(coin_flips[Choice.FLIP_Z], condition.flip(1), condition)
+    if is_gap:
+        target, positions = _flip_z(target, positions, coin_flips[Choice.FLIP_Z].flatten(1))
+    condition, target = (_flip_in_plane(images, settings, coin_flips) for images in (condition, target))
 
     # Degradations of the condition.
-    if len(blurred):
-        blurred = to_device(blurred, condition.device)
-        condition = condition.index_copy(0, blurred, gaussian(condition[blurred], BLUR))
-    condition = _degrade(condition, gap, settings, columns, noise)
+    if len(blurred_rows):
+        blurred_rows = to_device(blurred_rows, condition.device)
+        condition = condition.index_copy(0, blurred_rows, gaussian(condition[blurred_rows], BLUR))
+    condition = _degrade(condition, is_gap, settings, columns, noise)
     return *_adjust_tone(condition, target, settings, columns), positions
 
 
@@ -114,17 +124,17 @@ def _flip_z(target: Tensor, positions: Tensor, flip: Tensor) -> tuple[Tensor, Te
     return target, torch.where(flip, 1 - reordered, reordered)
 
 
-def _flip_in_plane(images: Tensor, settings: Augmentation, heads: Tensor) -> Tensor:
-    """Flip along y and x, and transpose, wherever the coin of that choice shows `heads`."""
-    images = torch.where(heads[Choice.FLIP_Y], images.flip(2), images)
-    images = torch.where(heads[Choice.FLIP_X], images.flip(3), images)
+def _flip_in_plane(images: Tensor, settings: Augmentation, coin_flips: Tensor) -> Tensor:
+    """Flip along y and x, and transpose, each example whose coin flip for that operation is true."""
+    images = torch.where(coin_flips[Choice.FLIP_Y], images.flip(2), images)
+    images = torch.where(coin_flips[Choice.FLIP_X], images.flip(3), images)
     if settings.transposition:
-        images = torch.where(heads[Choice.TRANSPOSE], images.mT, images)
+        images = torch.where(coin_flips[Choice.TRANSPOSE], images.mT, images)
     return images.contiguous()
 
 
 def _degrade(
-    condition: Tensor, gap: bool, settings: Augmentation, columns: Tensor, noise: Callable[[], Tensor]
+    condition: Tensor, is_gap: bool, settings: Augmentation, columns: Tensor, noise: Callable[[], Tensor]
 ) -> Tensor:
     """Change contrast and add noise; in gaps also brighten one real slice and drop outer ones."""
     signed = 2 * columns - 1
@@ -132,13 +142,13 @@ def _degrade(
         condition = condition * (1 + contrast * signed[Choice.SLOPE]) + contrast * signed[Choice.OFFSET]
     if settings.noise:
         condition = condition + settings.noise * columns[Choice.NOISE] * noise()
-    if not gap:
+    if not is_gap:
         return condition
     if settings.brightness_jump:
         count = len(CONDITION_OFFSETS)
         slices = torch.arange(count, device=condition.device)[:, None, None]
-        jumping = (count * columns[Choice.JUMPING]).long() == slices
-        condition = condition + settings.brightness_jump * signed[Choice.JUMP] * jumping
+        is_jumping = (count * columns[Choice.JUMPING]).long() == slices
+        condition = condition + settings.brightness_jump * signed[Choice.JUMP] * is_jumping
     first, before, after, last = condition.split(1, 1)
     first = torch.where(columns[Choice.NO_FIRST] < MISSING, before, first)
     last = torch.where(columns[Choice.NO_LAST] < MISSING, after, last)
@@ -161,40 +171,50 @@ def _adjust_tone(
 def add_scan_noise(condition: Tensor, settings: ScanNoise, draws: Draws) -> Tensor:
     """Add noise to images (N, C, H, W)."""
     _, channels, height, width = condition.shape
-    level, kind, weight_x, weight_y, shaded, shade, streaked, streak = (
+    level, correlation_draw, weight_x, weight_y, dependence_draw, slope_draw, streak_draw, streak_strength = (
         draws.uniform(8).T[:, :, None, None, None].to(condition.device)
     )
+    # Correlate white noise with its neighbours, and scale it back to unit variance.
     white = draws.normal(channels, height + 2, width + 2).to(condition.device)
-    weight_x = MAX_WEIGHT_X * weight_x * (kind < settings.correlated)
-    weight_y = MAX_WEIGHT_Y * weight_y * (kind < settings.correlated / 2)
+    weight_x = MAX_WEIGHT_X * weight_x * (correlation_draw < settings.correlated)
+    weight_y = MAX_WEIGHT_Y * weight_y * (correlation_draw < settings.correlated / 2)
     noise = white[..., 1:-1] + weight_x * (white[..., 2:] + white[..., :-2])
     noise = noise[..., 1:-1, :] + weight_y * (noise[..., 2:, :] + noise[..., :-2, :])
     noise = noise / ((1 + 2 * weight_x**2) * (1 + 2 * weight_y**2)).sqrt()
-    slope = torch.where(shaded < SIGNAL_DEPENDENT, 1.5 * shade - 0.5, 0.0)
+    # Let the variance depend linearly on the brightness.
+    slope = torch.where(dependence_draw < SIGNAL_DEPENDENT, 1.5 * slope_draw - 0.5, 0.0)
     mean = condition.mean((2, 3), keepdim=True)
     noise = noise * (1 + slope * (condition - mean)).clamp(0.25, 4).sqrt()
-    lines = draws.normal(channels, height, 1).to(condition.device)
-    noise = noise + torch.where(streaked < STREAKED, STREAK * streak, 0.0) * lines
+    # Offset whole scan lines.
+    line_offsets = draws.normal(channels, height, 1).to(condition.device)
+    noise = noise + torch.where(streak_draw < STREAKED, STREAK * streak_strength, 0.0) * line_offsets
+    # Scale to a log-uniform level; the range of intensities is 2.
     low, high = settings.level
     return condition + 2 * low * (high / low) ** level * noise
 
 
 def behind_denoiser(slices: Tensor, clean: Tensor, denoiser: str, draws: Draws) -> Tensor:
-    """Return the condition (N, 8, H, W) of gaps, given their slices with and without disturbances.
+    """Denoise a random subset of gaps, and return the condition (N, 8, H, W): slices, then what was removed.
 
-    As in a restoration, some gaps are denoised, and shown beside what was removed. That step takes some fine
-    tissue for noise and misses some noise, and users force or forbid it. So any gap may be denoised or not,
-    which leaves the network indifferent to where the step draws the line.
+    This imitates the denoising step of a restoration. That step mistakes some fine tissue for noise and
+    misses some noise, and users can force or forbid it. So any gap may be denoised or not, which makes the
+    network insensitive to that decision.
+
+    * slices, clean: (N, 4, H, W), the real slices with and without disturbances.
+    * denoiser: name or folder of the denoising model.
     """
-    chosen, together, in_part = draws.uniform(3).T
-    chosen = chosen < torch.where((slices == clean).flatten(1).all(1), CLEAN, NOISY)
-    spared = (in_part < IN_PART)[:, None] & (draws.uniform(slices.shape[1]) < 0.5)
+    denoise_draw, joint_draw, partial_draw = draws.uniform(3).T
+    is_clean = (slices == clean).flatten(1).all(1)
+    chosen = denoise_draw < torch.where(is_clean, CLEAN, NOISY)
+    is_skipped = (partial_draw < IN_PART)[:, None] & (draws.uniform(slices.shape[1]) < 0.5)
     model = shared_model(model_folder(denoiser), str(slices.device))
     denoised = slices.clone()
     for gap in chosen.nonzero().flatten().tolist():
         stack = slices[gap]
         distinct = [z for z in range(len(stack)) if not z or not stack[z].equal(stack[z - 1])]
         for z in distinct:  # the later ones overwrite, so that a repeated slice stays a copy
-            others = sorted(distinct, key=lambda n: abs(n - z)) if together[gap] < WITH_NEIGHBOURS else [z]
-            denoised[gap, z:] = stack[z] if spared[gap, z] else fuse_tensors(model, stack[others]).denoised
+            others = sorted(distinct, key=lambda n: abs(n - z)) if joint_draw[gap] < WITH_NEIGHBOURS else [z]
+            denoised[gap, z:] = (
+                stack[z] if is_skipped[gap, z] else fuse_tensors(model, stack[others]).denoised
+            )
     return torch.cat([denoised, slices - denoised], 1)

@@ -79,29 +79,33 @@ def hide(
 ) -> tuple[Tensor, Tensor]:
     """Return the condition with pixels replaced, and the target with NaN wherever nothing is hidden.
 
-    Only the middle channel of the condition (N, C, H, W) changes. ``uniform(*shape)`` returns numbers in [0,
-    1) of shape (N, *shape).
+    * condition: (N, C, H, W); only its middle channel changes.
+    * spot: radius of the blind spot along y and x, in pixels.
+    * uniform: ``uniform(*shape)`` returns numbers in [0, 1) of shape (N, *shape).
     """
     _, channels, height, width = condition.shape
     device = condition.device
     middle = channels // 2
-    cell = [CELL_RATIO * (2 * r + 1) for r in spot]
-    sides, cells, reaches = to_device(torch.tensor([(height, width), cell, spot]), device)
+    cell = [CELL_RATIO * (2 * half_width + 1) for half_width in spot]
+    sides, cells, half_widths = to_device(torch.tensor([(height, width), cell, spot]), device)
 
     # Choose a centre in each cell. Positions are (N, cell, pixel of its blind spot, 2), with y first.
-    rows, columns = ceil(height / cell[0]), ceil(width / cell[1])
+    rows = ceil(height / cell[0])
+    columns = ceil(width / cell[1])
     corners = cells * to_device(torch.ones(rows, columns).nonzero(), device)
-    jitter = uniform(2, rows, columns).flatten(2).mT * (cells - 2 * reaches)
+    jitter = uniform(2, rows, columns).flatten(2).mT * (cells - 2 * half_widths)
     centres = (corners + jitter.long())[:, :, None]
     inside = (centres < sides).all(-1)
 
     # Find the pixels of each blind spot, and the source of their new values.
-    arms = to_device(_offsets(cross(spot, max(spot))), device)
-    hidden = centres + arms
+    spot_offsets = to_device(_offsets(cross(spot, max(spot))), device)
+    hidden = centres + spot_offsets
     valid = inside & ((hidden >= 0) & (hidden < sides)).all(-1)
     radius = min(max(MIN_RADIUS, 2 * max(spot)), (min(height, width) - 1) // 2)
-    donors = to_device(_offsets(~cross(spot, radius)), device)
-    sources = centres + donors[(uniform(rows * columns, len(arms)) * len(donors)).long()]
+    donor_offsets = to_device(_offsets(~cross(spot, radius)), device)
+    sources = (
+        centres + donor_offsets[(uniform(rows * columns, len(spot_offsets)) * len(donor_offsets)).long()]
+    )
 
     # Replace these pixels in the condition, and keep only the centres of the target.
     image = condition[:, middle]
@@ -112,9 +116,11 @@ def hide(
 
 
 def _copy_pixels(source: Tensor, origins: Tensor, images: Tensor, positions: Tensor, valid: Tensor) -> Tensor:
-    """Return N `images` whose `valid` positions (N, ..., 2) have the values of `source` at the `origins`.
+    """Return a copy of N `images` with pixels of `source` written into it.
 
-    The others go to a spare pixel, because selecting by a mask would wait for a GPU.
+    * origins, positions: (N, ..., 2), the pixels (y, x) to read and to write.
+    * valid: (N, ...), which pixels to copy. The others are written to a spare pixel, because selecting by a
+      mask would wait for the GPU.
     """
 
     def indices(points: Tensor) -> Tensor:

@@ -80,6 +80,6 @@ def training_lock(path: Path) -> Iterator[None]:
 
 
 def saved_steps(folder: Path) -> dict[Path, tuple[object, object]]:
-    """Return the identity and the step of each readable state of a training, to tell whether it advances."""
+    """Return the identity and the step of each readable saved state, to tell whether training advances."""
     states = {path: peek(path) for path in folder.rglob("state.pt")}
     return {path: (state.get("identity"), state.get("step")) for path, state in states.items() if state}

@@ -9,9 +9,9 @@ Conventions
 * An anisotropic region has no truth between its slices, so every second slice is left out and predicted. That
   is the only test along z, and a strict one: the gaps are twice as wide, and the noise of the slices hides a
   part of any gain.
-* Restored lateral planes are thinned like an isotropic region. The result is averaged along z as the
+* Restored lateral planes are subsampled like an isotropic region. The result is averaged along z as the
   microscope did, and scored against the measured slices, because the planes themselves would reward a model
-  for imitating the one that restored them. What the slices add to them is taken for noise. A gain there
+  for imitating the one that restored them. Their difference from the slices is treated as noise. A gain there
   need not hold along z, so the measured slices of these regions are tested by leaving some out, too.
 * A model of another zoom is followed by cubic interpolation.
 * Denoisers that see neighbouring slices, or that have no clean images, are compared on patches instead.
@@ -64,11 +64,15 @@ CONFIDENCE = 0.95
 SMALLEST_GAIN = 0.05
 """Gain in dB below which a model is not replaced: gains differ by as much between parts of one volume."""
 MOST_NOISE = 0.9
-"""Largest part of an error against noisy pixels that is put down to their noise, whose level is uncertain."""
+"""Largest fraction of an error against noisy pixels that is attributed to their (uncertain) noise level."""
 
 
 class Improvement(NamedTuple):
-    """By how many dB one model is better than another, and the half width of the 95 % interval."""
+    """The gain of one model over another.
+
+    * decibels: the gain in dB.
+    * error: half width of its 95 % confidence interval, in dB.
+    """
 
     decibels: float
     error: float
@@ -76,16 +80,18 @@ class Improvement(NamedTuple):
     @classmethod
     def of(cls, errors: Errors, others: Errors) -> Improvement:
         """Return the gain of a model over another, from their squared errors on the same blocks."""
-        errors, others = (np.maximum(each, np.finfo(np.float32).tiny) for each in (errors, others))
+        errors, others = (np.maximum(values, np.finfo(np.float32).tiny) for values in (errors, others))
         decibels = 10 * float(np.log10(others.mean() / errors.mean()))
         if len(errors) < 2:
             return cls(decibels, abs(decibels))
-        spread = np.std(others / others.mean() - errors / errors.mean(), ddof=1) / sqrt(len(errors))
-        return cls(decibels, 10 / log(10) * float(stdtrit(len(errors) - 1, (1 + CONFIDENCE) / 2) * spread))
+        standard_error = np.std(others / others.mean() - errors / errors.mean(), ddof=1) / sqrt(len(errors))
+        return cls(
+            decibels, 10 / log(10) * float(stdtrit(len(errors) - 1, (1 + CONFIDENCE) / 2) * standard_error)
+        )
 
     @property
     def clear(self) -> bool:
-        """Whether the gain exceeds its uncertainty, and is worth having."""
+        """Whether the gain exceeds both its uncertainty and `SMALLEST_GAIN`."""
         return self.decibels > max(self.error, SMALLEST_GAIN)
 
     @property
@@ -108,10 +114,13 @@ class Scores(NamedTuple):
 
 @dataclass(frozen=True)
 class Trial:
-    """An input, and the truth (n, y, x) of n weighted sums of its restored slices, with `weights` (n, z).
+    """An input volume to restore, and the truth against which the result is scored.
 
-    In lateral planes, the rows are weighted too, with `row_weights` (y, y), and the truth is also known
-    `denoised`. A truth of measured slices has `noise` of some variance.
+    * truth: (n, y, x); each image corresponds to a weighted sum of restored slices.
+    * weights: (n, z), the weights of these sums.
+    * row_weights: (y, y); in lateral planes, the rows are averaged too.
+    * denoised: in lateral planes, a denoised version of the truth.
+    * noise: noise variance of a truth that consists of measured slices.
     """
 
     input: Volume
@@ -122,39 +131,39 @@ class Trial:
     noise: float = 0.0
 
     def restore(self, model: RestorationModel, sampler: Sampler) -> NDArray[np.float64]:
-        """Return what a model makes of the input, in the form of the truth."""
+        """Restore the input with a model, and return the result in the shape of the truth."""
         return self.outputs(model, sampler)[0]
 
     def outputs(self, model: RestorationModel, sampler: Sampler) -> list[NDArray[np.float64]]:
-        """Return the result of a model and any uncertainty, in the form of the truth."""
+        """Return the result of a model and any uncertainty, in the shape of the truth."""
         volume = self.input
         settings = Restoration(dataset="held_out", model="m", sampler=sampler, tiling=Tiling(fit=True))
         chain = chain_of_entry(volume, model.directory, settings)
         plan = with_noise(prepare(volume, chain, settings), volume)
         box = tuple(slice(0, length) for length in plan.shape)
-        return [self._as_truth(output) for output in restore_box(plan, volume, model, box)]
+        return [self._in_shape_of_truth(output) for output in restore_box(plan, volume, model, box)]
 
     def enlarged(self, images: NDArray[Any]) -> NDArray[Any]:
-        """Enlarge images (n, y, x) to the truth by a cubic spline, which is sharper than convolution."""
+        """Enlarge images (n, y, x) to the truth's size by a cubic spline, sharper than convolution."""
         factor = self.truth.shape[2] / images.shape[2]
         if factor == 1:
             return images
         return np.asarray(zoom(images, (1, factor, factor), np.float32, mode="reflect", grid_mode=True))
 
-    def _as_truth(self, output: NDArray[Any]) -> NDArray[np.float64]:
+    def _in_shape_of_truth(self, output: NDArray[Any]) -> NDArray[np.float64]:
         restored = self.enlarged(output[: self.weights.shape[1]])
         estimate = np.tensordot(self.weights, restored, 1)
         return estimate if self.row_weights is None else self.row_weights @ estimate
 
     def voxel_errors(self, estimate: NDArray[np.float64]) -> Errors:
-        """Return the errors of an estimate, at the size that they have in single voxels without noise.
+        """Return the errors of an estimate, rescaled to single voxels and a truth without noise.
 
         Errors are correlated along z, so the average over a thick slice has about half of their variance.
         """
         errors = estimate - self.truth
         weights = self.weights if self.row_weights is None else self.row_weights
-        noise = min(self.noise / np.nanmean(errors**2), MOST_NOISE) if self.noise else 0.0
-        return np.asarray(errors * sqrt((1 - noise) * (2 - np.square(weights).sum(1).mean())))
+        noise_fraction = min(self.noise / np.nanmean(errors**2), MOST_NOISE) if self.noise else 0.0
+        return np.asarray(errors * sqrt((1 - noise_fraction) * (2 - np.square(weights).sum(1).mean())))
 
     def in_blocks(self, errors: NDArray[np.float64], power: int = 2) -> Errors:
         """Return the mean `power` of errors (n, y, x) in the blocks with a truth, in units of the range."""
@@ -163,13 +172,13 @@ class Trial:
 
 
 def trials_of(regions: Sequence[Region], model: Model, folder: Path) -> Iterator[Trial]:
-    """Yield a trial for each region that is deep enough; thinned volumes are written into a folder."""
+    """Yield a trial for each region that is deep enough; subsampled volumes are written into a folder."""
     for number, region in enumerate(regions):
         volume = region.truth
         path = folder / f"{number}.ome.zarr"
         depth = volume.array.shape[0]
         if region.input is not None:
-            yield Trial(_without_size(region.input, 1), volume.array[:, :, :], np.ones((1, 1)))
+            yield Trial(_without_size(region.input, factor=1), volume.array[:, :, :], np.ones((1, 1)))
         elif model.task == "vemdiffuse-a" and not model.patches.restored_planes:
             if depth > 2:
                 yield _leaving_out(volume, path)
@@ -189,16 +198,19 @@ def trials_along_z(regions: Sequence[Region], folder: Path) -> Iterator[Trial]:
         if len(slices) < 3 or np.isnan(slices).any():
             continue
         pixel, spacing, _ = region.slices.voxel_size
-        facts = region.slices.facts
+        metadata = region.slices.facts
         path = folder / f"slices_{number}.ome.zarr"
-        size = (spacing, pixel, pixel)
-        write_region_image(path, slices, size, intensity=facts.intensity, thickness=facts.thickness)
+        voxel_size = (spacing, pixel, pixel)
+        write_region_image(
+            path, slices, voxel_size, intensity=metadata.intensity, thickness=metadata.thickness
+        )
         yield _leaving_out(open_volume(path), folder / f"left_out_{number}.ome.zarr")
 
 
 def scores_of(model: RestorationModel, trials: Sequence[Trial]) -> Scores:
     """Return the scores of a model's default restoration, in units of the range."""
-    errors, noise = [], []
+    errors = []
+    noise = []
     for trial in trials:
         estimate = trial.restore(model, Sampler())
         errors.append(trial.in_blocks(estimate - trial.truth))
@@ -224,9 +236,10 @@ def denoising_scores(model: RestorationModel, patches: PatchStore, augmentation:
     """Return the score of a denoiser on the validation patches.
 
     Without clean images it is Stein's estimate (see `neighbours.risk`), for noise with the measured
-    correlation. Hidden pixels would not do, because the shipped model relies on the pixel itself.
+    correlation. Hiding pixels is no option, because the shipped model relies on the pixel itself.
     """
-    errors, variances = [], []
+    errors = []
+    variances = []
     for row in validation_rows(patches):
         batch, target = read_batch(patches, row, augmentation if patches.facts.measured else None)
         stack = batch.condition[0]
@@ -270,15 +283,15 @@ def sample_errors(model: RestorationModel, trials: Sequence[Trial]) -> Errors:
 
 
 def _thinned(volume: Volume, path: Path, model: Model, factor: int, number: int) -> Trial:
-    """Return the trial of an isotropic volume, as `keep_every` would turn it into a dataset."""
+    """Subsample an isotropic volume into slices with `keep_every`, and return the trial that restores it."""
     thickness = model.thicknesses[-1 - number % 2]
-    stated = model.augmentation.disturbances
-    typical = TYPICAL_SECTIONS if stated and window(factor, thickness) > 1 else None
-    disturbances = stated if isinstance(stated, Disturbances) else typical
+    configured = model.augmentation.disturbances
+    typical = TYPICAL_SECTIONS if configured and window(factor, thickness) > 1 else None
+    disturbances = configured if isinstance(configured, Disturbances) else typical
     keep_every(volume.path, factor, path, "held_out", thickness, disturbances=disturbances)
     slices = _without_size(open_volume(path), factor)
     grid = slice_grid(slices)
-    # the ends would count far more in a shallow region than they do in a volume
+    # The ends would count far more in a shallow region than they do in a volume.
     inner = range(ceil(grid.centre(0)), ceil(grid.centre(grid.slices - 1)))
     generated = [z for z in inner if grid.real(z) is None]
     return Trial(slices, volume.array[:, :, :][generated], np.eye(grid.length)[generated])
@@ -307,7 +320,7 @@ def _against_slices(trial: Trial, slices: Volume) -> Trial:
     planes = slices.array[:, :, :]
     measured = planes[trial.weights.argmax(1)][:, nearest]
     denoised = np.where(np.isnan(measured), np.nan, weights @ trial.truth)
-    # what the restoration removed includes coarse grain, but is nothing if it kept the slices
+    # What the restoration removed includes coarse grain, but is zero if it kept the slices.
     noise = max(_noise_variance(planes.swapaxes(0, 1)), float(np.nanmean((measured - denoised) ** 2)))
     return replace(trial, truth=measured, row_weights=weights, denoised=denoised, noise=noise)
 
@@ -319,11 +332,12 @@ def _noise_variance(slices: NDArray[Any]) -> float:
 def _slice_weights(grid: SliceGrid, slices: Sequence[int], length: int) -> NDArray[np.float64]:
     """Return the weights (slices, length) with which real slices average the restored ones."""
     weights = np.zeros((len(slices), length))
-    for row, (first, shares) in zip(weights, map(grid.integrated, slices), strict=True):
-        row[first : first + len(shares)] = shares
+    for row, z in zip(weights, slices, strict=True):
+        first, fractions = grid.integrated(z)
+        row[first : first + len(fractions)] = fractions
     return weights
 
 
 def _without_size(volume: Volume, factor: float) -> Volume:
-    """Return a volume of an anisotropy factor, whose pixel size no model warns of."""
+    """Return a volume with this anisotropy factor and an unknown pixel size, so that no model warns of it."""
     return replace(volume, voxel_size=(factor * UNKNOWN_PIXEL, UNKNOWN_PIXEL, UNKNOWN_PIXEL))

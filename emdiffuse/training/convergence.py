@@ -48,9 +48,14 @@ TIMED_SECONDS = 10.0
 
 
 class Choice(NamedTuple):
-    """Whether the `trained` weights are kept, and their gain in dB over a `baseline` on some `data`.
+    """The decision between the trained weights and the starting model.
 
-    The `objection` says why they do not, despite a clear gain. `samples` is any clear gain of samples.
+    * trained: whether the trained weights are kept.
+    * gain, error: their gain over the baseline, and its uncertainty, in dB.
+    * data: the data on which they were compared, in words; empty if there were none.
+    * objection: why they are not kept despite a clear gain.
+    * baseline: what they were compared with, in words.
+    * samples: the gain of their samples in dB, if it is clear.
     """
 
     trained: bool
@@ -63,17 +68,17 @@ class Choice(NamedTuple):
 
     @classmethod
     def unmeasured(cls, reason: str) -> Choice:
-        """Return the choice of the starting model for want of data."""
+        """Return the choice of the starting model when no comparison is possible."""
         return cls(trained=False, gain=0.0, error=0.0, data="", objection=reason)
 
 
 class Convergence(Record):
     """Assessment of a training curve, for ``metrics.json``, the card and the report.
 
-    * ended: why the training stopped.
+    * ended: why training stopped.
     * kept_step: step of the saved weights; 0 is the starting model.
     * gain: gain of the saved weights over the starting model or, at another zoom, the best baseline, in dB.
-    * choice: the comparison on which that rests.
+    * choice: the comparison that measured the gain.
     * rise, error: rise of the last third of the curve in dB, and its standard error.
     """
 
@@ -130,12 +135,12 @@ def assess(history: History, ended: str, choice: Choice | None = None) -> Conver
         return Convergence(**fields)
     rise, error = trend
     verdict: Verdict = "unclear"
-    significant = SIGNIFICANCE * error
-    if rise < -significant:
+    threshold = SIGNIFICANCE * error
+    if rise < -threshold:
         verdict = "enough"
-    elif rise > significant and best["step"] < history[-1]["step"] * (1 - TAIL_FRACTION):
+    elif rise > threshold and best["step"] < history[-1]["step"] * (1 - TAIL_FRACTION):
         verdict = "past"
-    elif rise > significant:
+    elif rise > threshold:
         # against noisy pixels, whose noise remains, even a small rise can be a large gain
         verdict = "little" if "validation_psnr" in best and rise < WORTHWHILE else "more"
     return Convergence(**fields, rise=rise, error=error, verdict=verdict)
@@ -155,20 +160,23 @@ def slope(history: History) -> tuple[float, float] | None:
     if len(history) < MIN_VALIDATIONS:
         return None
     steps = np.array([entry["step"] for entry in history])
-    values = np.array(list(map(score, history)))
+    values = np.array([score(entry) for entry in history])
     tail = np.searchsorted(steps, math.floor(steps[-1] * (1 - TAIL_FRACTION)))
     first = min(tail, len(steps) - MIN_VALIDATIONS)
+    # Scale the steps to a span of 1, so that the fitted slope is the rise over the whole tail.
     x = steps[first:] / np.ptp(steps[first:])
-    (rise, _), covariance = np.polyfit(x, values[first:] - values[first], 1, cov=True)
+    (rise, _), covariance = np.polyfit(x, values[first:] - values[first], deg=1, cov=True)
     return float(rise), math.sqrt(covariance[0, 0])
 
 
 @dataclass
 class Timing:
-    """Estimate of a training's duration, reported once, when its first steps have been timed.
+    """Estimates the duration of a training run once, when its first steps have been timed.
 
-    `limit` is the total number of steps, and `seconds` the time that was spent before this run. The first
-    step is not timed, because it loads libraries and connects the processes.
+    * limit: total number of steps.
+    * seconds: training time spent before this process started.
+    * first: step and clock time at which timing began. The first step is not timed, because it loads
+      libraries and connects the processes.
     """
 
     training: Training
@@ -178,22 +186,27 @@ class Timing:
     reported: bool = False
 
     def after(self, step: int) -> str | None:
-        """Return the sentence once, when enough steps have been timed; otherwise None."""
-        first, begin = self.first = self.first or (step, time.monotonic())
+        """Return the estimate in words once, when enough steps have been timed; otherwise None."""
+        self.first = self.first or (step, time.monotonic())
+        first, begin = self.first
         elapsed = time.monotonic() - begin
-        taken = step - first
-        if self.reported or taken < 2 or elapsed < TIMED_SECONDS:
+        timed_steps = step - first
+        if self.reported or timed_steps < 2 or elapsed < TIMED_SECONDS:
             return None
         self.reported = True
-        return expected(self.training, self.limit, first, self.seconds, taken / elapsed)
+        return expected(self.training, self.limit, first, self.seconds, timed_steps / elapsed)
 
 
 def expected(training: Training, limit: int, step: int, seconds: float, rate: float) -> str:
-    """Describe the remaining training time at `rate` steps per second."""
-    by_steps = (limit - step) / rate
-    by_time = 60 * training.minutes - seconds if training.minutes else math.inf
-    remaining = min(by_steps, by_time)
-    steps = limit if by_steps <= by_time else step + int(by_time * rate)
+    """Describe the remaining training time at `rate` steps per second.
+
+    * limit, step: the last step and the current one.
+    * seconds: training time spent so far.
+    """
+    seconds_for_steps = (limit - step) / rate
+    seconds_allowed = 60 * training.minutes - seconds if training.minutes else math.inf
+    remaining = min(seconds_for_steps, seconds_allowed)
+    steps = limit if seconds_for_steps <= seconds_allowed else step + int(seconds_allowed * rate)
     early_stop = (
         f", less if {training.patience} validations in a row are no better" if training.patience else ""
     )

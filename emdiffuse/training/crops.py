@@ -3,7 +3,7 @@
 Conventions
 -----------
 * The blocks of one *pool* at a time are in the memory of the device. Most stores are a single pool. A larger
-  one is dealt out to several, which take turns. For the key `examples`, each has blocks of every dataset.
+  one is divided into pools that alternate. With the key `examples`, each has blocks of every dataset.
 * The pool of a step depends only on the store and the settings, so that all devices see the same crops.
 * The images of an example are weighted sums of the planes of its crop, which also makes thick slices.
 """
@@ -31,12 +31,17 @@ from emdiffuse.runtime.errors import DataError
 POOL = 2**28
 """Approximate number of values in a pool, which then takes half a gigabyte."""
 TURN = 2
-"""A pool is replaced when its batches have had this many times as many pixels, which dwarfs its loading."""
+"""A pool is replaced after this many times its size has been cropped, so that loading time is negligible."""
 CPU = torch.device("cpu")
 
 
 class Crop(NamedTuple):
-    """The `number` of a block, its origin with the thickness of this crop, and the offset in its planes."""
+    """The position of one training patch.
+
+    * number: number of its block.
+    * block: origin of that block, with the slice thickness drawn for this crop.
+    * offset: (depth, row, column) within the planes of the block.
+    """
 
     number: int
     block: Origin
@@ -44,15 +49,15 @@ class Crop(NamedTuple):
 
 
 class Crops:
-    """The crops that a model can be given at a step."""
+    """Draws and cuts random crops from the pool of one training step."""
 
     def __init__(self, patches: PatchStore, model: Model, step: int) -> None:
         self.patches = patches
         self.model = model
         self.size = patches.target.shape[-1]
-        pools = ceil(patches.blocks.size / POOL)
-        steps_per_turn = ceil(TURN * POOL / (model.training.batch * self.size**2))
-        self.pool = (step // steps_per_turn % pools, pools)
+        pool_count = ceil(patches.blocks.size / POOL)
+        steps_per_pool = ceil(TURN * POOL / (model.training.batch * self.size**2))
+        self.pool = (step // steps_per_pool % pool_count, pool_count)
         self.datasets = tuple(range(len(model.datasets))) if model.examples else (None,)
 
     def choose(self, random: np.random.Generator, count: int, dataset: int | None = None) -> list[Crop]:
@@ -65,22 +70,26 @@ class Crops:
                 f"{self.patches.path}: `examples` names {name}, which has no training patch; raise "
                 "`patches.limit`, or lower `patches.size`"
             )
+        # Draw a cell for each crop, and an offset within that cell.
         cells = blocks.cells[random.choice(rows, count)]
         steps = np.array([[blocks.layouts[number].step] for number in cells[:, 0]])
         offsets = cells[:, 1:4] + steps * random.integers(cells[:, 4:])
         origins = [blocks.origins[number] for number in cells[:, 0]]
         if self.model.thicknesses[1] and blocks.positions is None:
             origins = [with_thickness(origin, self.model, random) for origin in origins]
-        return list(map(Crop, cells[:, 0].tolist(), origins, map(tuple, offsets.tolist())))
+        fields = zip(cells[:, 0].tolist(), origins, offsets.tolist(), strict=True)
+        return [Crop(number, origin, tuple(offset)) for number, origin, offset in fields]
 
     def cut(self, crops: Sequence[Crop], device: torch.device = CPU) -> tuple[Batch, Tensor]:
         """Return the batch and the target (N, D, H, W) of some crops; absent slices are NaN."""
         planes = self._planes(crops, device)
-        condition, target, positions = map(np.stack, zip(*self._weights(crops, planes.shape[1]), strict=True))
+        plane_weights = self._weights(crops, planes.shape[1])
+        condition, target, positions = (np.stack(part) for part in zip(*plane_weights, strict=True))
         weights = np.nan_to_num(np.concatenate([condition, target], 1)[..., 0])
         factors = [crop.block.factor for crop in crops]
         thicknesses = [crop.block.permille / 1000 for crop in crops]
         columns = [upload(np.asarray(part, np.float32), device) for part in (positions, factors, thicknesses)]
+        # One matrix product turns the planes into the images of both condition and target.
         images = (upload(weights, device) @ planes.flatten(2)).unflatten(2, (self.size, self.size))
         batch = Batch(images[:, : condition.shape[1]], *columns)
         absent = batch.positions.isnan()[:, :, None, None]
@@ -90,16 +99,18 @@ class Crops:
         """Return the planes (N, depth, H, W) of crops; a shallower one repeats its last plane."""
         key = (self.pool, self.datasets, device)
         values, starts = self.patches.pool.get(key, partial(self._load, device))
+        # For each crop: the index of its first value in the pool, its strides, and its last plane.
         table = []
         for number, _, (z, y, x) in crops:
             _, _, height, width, depth, _ = self.patches.blocks.layouts[number]
             table.append((starts[number] + (z * height + y) * width + x, height * width, width, depth - 1))
         columns = upload(np.array(table, np.int32).T, device)
-        first, per_plane, per_row, last_plane = columns[..., None, None, None]
+        first, plane_stride, row_stride, last_plane = columns[..., None, None, None]
+        # Gather all crops with a single index.
         planes = torch.arange(max(row[-1] for row in table) + 1, dtype=torch.int32, device=device)
         pixels = torch.arange(self.size, dtype=torch.int32, device=device)
-        corners = first + per_plane * planes[:, None, None].minimum(last_plane)
-        index = corners + per_row * pixels[:, None] + pixels
+        corners = first + plane_stride * planes[:, None, None].minimum(last_plane)
+        index = corners + row_stride * pixels[:, None] + pixels
         selected: Tensor = values.index_select(0, index.flatten())
         return selected.view(index.shape).float()
 

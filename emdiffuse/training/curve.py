@@ -1,4 +1,4 @@
-"""The validations of a training in words, for its log and for ``emdiffuse progress``."""
+"""Describe the validations of a training run, for its log and for ``emdiffuse progress``."""
 
 from __future__ import annotations
 
@@ -6,11 +6,11 @@ import json
 from pathlib import Path
 
 STATS_FILE = "stats.jsonl"
-"""File in a training's ``run`` folder with one validation per line."""
+"""File in an experiment's ``run`` folder with one validation per line."""
 
 
 def describe_validation(entry: dict[str, float]) -> str:
-    """Return the loss and the validation scores of an entry, beside those of the input.
+    """Return the loss and the validation scores of an entry, with those of the input for comparison.
 
     For gaps and for super-resolution, the input is interpolated.
     """
@@ -29,7 +29,7 @@ def describe_validation(entry: dict[str, float]) -> str:
 
 
 def latest_validation(run: Path) -> str:
-    """Return the latest validation of a training in words; empty if there has been none."""
+    """Return the latest validation of a run in words; empty if there has been none."""
     try:
         entry = json.loads((run / STATS_FILE).read_text(encoding="utf-8").splitlines()[-1])
         return f"step {entry['step']}: {describe_validation(entry)}"

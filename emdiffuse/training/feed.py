@@ -35,13 +35,18 @@ from emdiffuse.training.lateral import slice_axis
 
 MAX_WORKERS = 16
 """Largest number of threads that each simulate a batch while the network works."""
-DIFFUSION, AUGMENTATION, DROPOUT, VALIDATION, ADDED_NOISE, MASKING, MICROSCOPE = 1, 5, 3, 2, 4, 6, 7
-"""Streams of random numbers: levels and noise, augmentation, dropout, validation samples,
-augmentation noise, hidden pixels, and what a microscope adds."""
-EXAMPLES, OTHER_NOISE = 20, 21
-"""The streams of `training.examples`, and of the pairs that get simulated noise."""
-CROPS = 8
-"""The stream of the places of crops."""
+
+# Independent streams of random numbers; see `seed_of`.
+DIFFUSION = 1  # noise levels and noise of the diffusion process
+VALIDATION = 2  # validation samples
+DROPOUT = 3
+ADDED_NOISE = 4  # white noise added by augmentation
+AUGMENTATION = 5
+MASKING = 6  # hidden pixels
+MICROSCOPE = 7  # disturbances and scan noise
+CROPS = 8  # positions of crops
+EXAMPLES = 20  # `training.examples`
+OTHER_NOISE = 21  # which pairs get simulated noise instead of their own
 
 
 def seed_of(seed: int, step: int, stream: int) -> int:
@@ -65,7 +70,7 @@ def draw_batch(
 def batches(
     patches: PatchStore, model: Model, slots: NDArray[np.int64], step: int, device: torch.device = CPU
 ) -> Iterator[tuple[Batch, Tensor]]:
-    """Yield the augmented examples of a process, from a step on."""
+    """Yield the augmented examples of a process, starting at `step`; `slots` are its rows of each batch."""
     if not model.examples:
         yield from (draw_batch(patches, model, number, slots, device) for number in count(step))
     workers = thread_count(MAX_WORKERS)
@@ -101,33 +106,35 @@ def _augmented(
 
     spot = blind_spot_of(patches, training)
     axis = slice_axis(patches, model, step)
+    # Hide pixels, or replace some inputs by their targets, which then get simulated noise.
     if spot is not None:
         condition, target = hide(condition, target, spot, draws(MASKING).uniform)
     elif (scan_noise := settings.scan_noise) and scan_noise.share and not patches.facts.noisy:
         condition = torch.where(draws(OTHER_NOISE).uniform(1, 1, 1) < scan_noise.share, target, condition)
-    clean = _is_target(condition, target)
+    is_clean = _is_target(condition, target)
     if axis or (spot and spot[0] != spot[1]):  # rows and columns are not interchangeable
         settings = settings.but(transposition=False)
     if axis and axis.transposed:
         condition, target = condition.mT, target.mT
-    choices = draws(AUGMENTATION, "cpu").uniform(CHOICES)
+    # Augment, and then add the flaws of a microscope.
+    choices = draws(AUGMENTATION, device="cpu").uniform(CHOICES)
     condition, target, positions = augment(
         condition, target, batch.positions, settings, choices, lambda: draws(ADDED_NOISE).normal(*shape)
     )
     batch = batch._replace(condition=condition, positions=positions)
-    return _recorded(batch, clean, settings, draws(MICROSCOPE)), target
+    return _recorded(batch, is_clean, settings, draws(MICROSCOPE)), target
 
 
-def _recorded(batch: Batch, clean: Tensor, settings: Augmentation, draws: Draws) -> Batch:
-    """Return a batch with the disturbances of gaps, or with scan noise in the images that are `clean`."""
+def _recorded(batch: Batch, is_clean: Tensor, settings: Augmentation, draws: Draws) -> Batch:
+    """Return a batch with the disturbances of gaps, or with scan noise in the images marked by `is_clean`."""
     condition = batch.condition
     if settings.disturbances:
-        stated = None if settings.disturbances is True else settings.disturbances
-        condition = disturbed_gaps(condition, batch.thickness, draws, stated)
+        configured = None if settings.disturbances is True else settings.disturbances
+        condition = disturbed_gaps(condition, batch.thickness, draws, configured)
     if settings.denoiser:
         condition = behind_denoiser(condition, batch.condition, settings.denoiser, draws)
     if settings.scan_noise is not None:
-        condition = torch.where(clean, add_scan_noise(condition, settings.scan_noise, draws), condition)
+        condition = torch.where(is_clean, add_scan_noise(condition, settings.scan_noise, draws), condition)
     return batch._replace(condition=condition)
 
 

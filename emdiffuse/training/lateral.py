@@ -1,4 +1,4 @@
-"""Learning from restored lateral planes (`patches.lateral`): only what the slices measured counts.
+"""Training on restored lateral planes (`patches.lateral`), with errors averaged as the slices were.
 
 The z axis of the volume runs along the rows of a patch. Every second step transposes its whole batch, so that
 the network learns fine detail in both directions.
@@ -25,6 +25,7 @@ class SliceAxis(NamedTuple):
         """Return an estimate (..., H, W) whose errors are averaged along z, over a slice spacing."""
         truth = truth.nan_to_num(0.0)
         errors = (estimate - truth).mT if self.transposed else estimate - truth
+        # Apply a box filter one slice spacing wide, normalised so that it also holds at the edges.
         rows = torch.arange(errors.shape[-2], device=errors.device)
         weights = (self.spacing / 2 + 0.5 - (rows[:, None] - rows).abs()).clamp(0, 1).to(errors.dtype)
         errors = weights / weights.sum(1, keepdim=True) @ errors

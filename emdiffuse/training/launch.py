@@ -1,4 +1,4 @@
-"""Run a training in this process, in several processes on this machine, or as the task of a SLURM job.
+"""Train in this process, in several processes on this machine, or as the task of a SLURM job.
 
 Conventions
 -----------
@@ -52,7 +52,11 @@ GRACE_SECONDS = 3
 
 @dataclass(frozen=True)
 class TrainingJob:
-    """A training as a callable for jobs, with the arguments of `training.train`."""
+    """A training run as a callable that can be submitted; most fields are the arguments of `training.train`.
+
+    * requeues: largest number of requeues; None allows any number, as long as training advances.
+    * stop_if_gpu_unusable: whether to fail on an unusable GPU instead of training on the CPU.
+    """
 
     store: Path
     model: Model
@@ -81,13 +85,13 @@ class TrainingJob:
         return round_links(model, self.name, patches, self.experiment)[-1].hash
 
     def is_finished(self) -> bool:
-        """Return whether ``best`` holds the complete model of this training, and not the previous one."""
+        """Return whether ``best`` holds the complete model of this run, and not a previous one."""
         best = self.experiment / "best"
         complete = all((best / name).exists() for name in ("metrics.json", "model.json"))
         return complete and read_link(best).hash == self.identity
 
     def restore_from_copy(self) -> bool:
-        """Return whether Snakemake removed the finished model of this training, and it was restored."""
+        """Restore the finished model from its backup if Snakemake removed it; return True on success."""
         best = self.experiment / "best"
         if not restore_backup(best, lambda backup: read_link(backup).hash == self.identity):
             if keep_previous(best, self.run / "previous"):
@@ -107,21 +111,21 @@ class TrainingJob:
         address = os.environ.get("SLURM_LAUNCH_NODE_IPADDR") or environment.hostnames[0]
         port = 20000 + int(environment.raw_job_id) % 12000
         _set_rank(environment.global_rank, environment.local_rank, environment.num_tasks, address, port)
-        warning = signal.Signals[f"SIG{environment.USR_SIG}"]
-        requeue = signal.getsignal(warning)  # submitit's handler
+        time_limit_signal = signal.Signals[f"SIG{environment.USR_SIG}"]
+        requeue = signal.getsignal(time_limit_signal)  # submitit's handler
         steps_at_start = saved_steps(self.run)
         try:
-            train(self, signal.SIGTERM, signal.SIGINT, warning)
+            train(self, signal.SIGTERM, signal.SIGINT, time_limit_signal)
         except Interrupted as interrupted:
             logger.info("%s", interrupted)
-            if interrupted.number != warning and not is_preempted(environment.raw_job_id):
+            if interrupted.number != time_limit_signal and not is_preempted(environment.raw_job_id):
                 sys.exit(interrupted.exit_code)  # without a result: SLURM decides whether it runs again
             if obstacle := self._obstacle_to_requeue(steps_at_start):
                 return LaunchError(f"{self.run}: {obstacle}")
             signal.signal(signal.SIGTERM, signal.SIG_DFL)  # SLURM ends a requeued job by SIGTERM
             try:
                 assert callable(requeue)
-                requeue(warning, None)  # ends the first process through scontrol
+                requeue(time_limit_signal, None)  # ends the first process through scontrol
             except subprocess.CalledProcessError as error:
                 if error.returncode >= 0:
                     raise
@@ -156,34 +160,41 @@ class TrainingJob:
         return submitit.helpers.DelayedSubmission(self)
 
 
-def train(work: TrainingJob, *signals: int) -> None:
+def train(training_job: TrainingJob, *signals: int) -> None:
     """Train in this process; save the state and stop when one of the signals arrives."""
     from emdiffuse.models.devices import require_usable_gpu
     from emdiffuse.training.train import train as run
 
-    if work.stop_if_gpu_unusable:
+    if training_job.stop_if_gpu_unusable:
         require_usable_gpu()
     keep_freed_memory()
     try:
         with caught(*signals) as stop:
-            run(work.store, work.model, work.name, work.experiment, work.device, stop)
-    except OSError as error:  # so that other processes also learn the cause in a sentence
+            run(
+                training_job.store,
+                training_job.model,
+                training_job.name,
+                training_job.experiment,
+                training_job.device,
+                stop,
+            )
+    except OSError as error:  # so that other processes get a readable cause too
         if failure := as_user_error(error):
             raise failure from error
         raise
 
 
-def train_locally(work: TrainingJob, processes: int = 1) -> None:
+def train_locally(training_job: TrainingJob, processes: int = 1) -> None:
     """Train on this machine, in one process or several that share each batch.
 
     SIGINT and SIGTERM save the state and raise `Interrupted`. If one process dies, the others are terminated.
     """
-    if work.restore_from_copy():
+    if training_job.restore_from_copy():
         return
     from emdiffuse.models.gpus import claimed_devices
 
-    with claimed_devices(work.device, processes) as devices:
-        jobs = [replace(work, device=device) for device in devices]
+    with claimed_devices(training_job.device, processes) as devices:
+        jobs = [replace(training_job, device=device) for device in devices]
         if processes == 1:
             train(jobs[0], signal.SIGINT, signal.SIGTERM)
         else:
@@ -197,43 +208,55 @@ def _train_in_processes(jobs: list[TrainingJob]) -> None:
     processes = len(jobs)
     cores = int(os.environ.get("OMP_NUM_THREADS", os.cpu_count() or 1))
     os.environ["OMP_NUM_THREADS"] = str(max(cores // processes, 1))
-    log = next((Path(h.baseFilename) for h in logger.handlers if isinstance(h, logging.FileHandler)), None)
+    log = next(
+        (
+            Path(handler.baseFilename)
+            for handler in logger.handlers
+            if isinstance(handler, logging.FileHandler)
+        ),
+        None,
+    )
     failures = get_context("spawn").SimpleQueue()
     with caught(signal.SIGINT, signal.SIGTERM) as stop:
         arguments = (jobs, free_port(), log, failures)
         workers = start_processes(_train_rank, arguments, processes, join=False, start_method="spawn")
-        forwarded = False
+        has_forwarded_signal = False
         try:
             while not workers.join(0.5, grace_period=GRACE_SECONDS):
-                if stop.number and not forwarded:
-                    forwarded = True
+                if stop.number and not has_forwarded_signal:
+                    has_forwarded_signal = True
                     for process in workers.processes:
                         os.kill(process.pid, stop.number)
         except ProcessExitedException as error:
             failure = None if failures.empty() else failures.get()
-            codes = {error.error_index: error.exit_code}  # the first to end comes first
-            codes |= {number: process.exitcode or 0 for number, process in enumerate(workers.processes)}
-            raise _cause(failure, codes, stop.number, jobs[0].run) from None
+            exit_codes = {error.error_index: error.exit_code}  # the first to end comes first
+            exit_codes |= {number: process.exitcode or 0 for number, process in enumerate(workers.processes)}
+            raise _cause(failure, exit_codes, stop.number, jobs[0].run) from None
 
 
 def _cause(failure: Exception | None, codes: dict[int, int], received: int, run: Path) -> Exception:
-    """Return what ended the processes, given the first reported failure, their exit codes and any signal."""
+    """Return the exception that explains why the processes ended.
+
+    * failure: the first error that a process reported, if any.
+    * codes: exit code by rank, starting with the process that ended first.
+    * received: the signal that this process received, or 0.
+    """
     from emdiffuse.training.parallel import LostProcess
 
     if failure is not None and not isinstance(failure, LostProcess):
         return failure
-    number = next(iter(codes))
+    rank = next(iter(codes))
     if failure is not None:  # it is only a consequence if a process was killed
-        killed = [number for number, code in codes.items() if code < 0 and code != -signal.SIGTERM]
+        killed = [rank for rank, code in codes.items() if code < 0 and code != -signal.SIGTERM]
         if not killed:
             return failure
-        number = killed[0]
-    code = codes[number]
+        rank = killed[0]
+    code = codes[rank]
     if code == 128 + received:
         return Interrupted(received, f"{run}: the state is saved; start again to resume")
     cause = signal.Signals(-code).name if code < 0 else f"exit code {code}"
     return LaunchError(
-        f"{run}: process {number + 1} of {len(codes)} ended with {cause}; start again to resume from the "
+        f"{run}: process {rank + 1} of {len(codes)} ended with {cause}; start again to resume from the "
         "last saved state"
     )
 
@@ -270,8 +293,8 @@ def _report_for_job(error: Exception, environment: submitit.JobEnvironment) -> N
     result = JobPaths(environment.paths.folder, environment.job_id, 0).result_pickle
     slurm_knows_better = isinstance(error, LostProcess)  # after a lost node, the job runs again
     if not result.exists() and not slurm_knows_better:
-        with replaced_file(result) as partial:
-            partial.write_bytes(pickle.dumps(outcome))
+        with replaced_file(result) as temporary:
+            temporary.write_bytes(pickle.dumps(outcome))
 
 
 def _exit_at_once() -> NoReturn:
@@ -289,6 +312,6 @@ def free_port() -> int:
 
 
 def _set_rank(rank: int, local_rank: int, size: int, address: str, port: int) -> None:
-    """Set torchrun's environment variables, by which the processes of a training find each other."""
+    """Set torchrun's environment variables, by which the processes of a run find each other."""
     os.environ.update(RANK=str(rank), LOCAL_RANK=str(local_rank), WORLD_SIZE=str(size))
     os.environ.update(MASTER_ADDR=address, MASTER_PORT=str(port))

@@ -30,9 +30,9 @@ NEWTON_SCHULZ = ((3.4445, -4.7750, 2.0315),) * 5
 
 
 def learning_rate(training: Training, step: int, fraction: float) -> float:
-    """Return the learning rate at a step of a round, of which `fraction` has passed."""
-    warm = min(1.0, (step + 1) / max(training.warmup, 1))
-    return training.learning_rate * warm * (0.01 + 0.99 * 0.5 * (1 + math.cos(math.pi * fraction)))
+    """Return the learning rate with warm-up and cosine decay; `fraction` of the round has passed."""
+    warmup_factor = min(1.0, (step + 1) / max(training.warmup, 1))
+    return training.learning_rate * warmup_factor * (0.01 + 0.99 * 0.5 * (1 + math.cos(math.pi * fraction)))
 
 
 def update(
@@ -61,7 +61,7 @@ def update_average(average: nn.Module, network: nn.Module, decay: float, step: i
 
 
 def new_optimizer(network: nn.Module, training: Training) -> torch.optim.Optimizer:
-    """Return the optimizer of a training."""
+    """Create the optimizer that the training settings name."""
     if training.optimizer == "muon":
         return Muon(network.parameters(), training.learning_rate, training.weight_decay)
     return torch.optim.AdamW(network.parameters(), training.learning_rate, weight_decay=training.weight_decay)
@@ -78,25 +78,26 @@ class Muon(torch.optim.AdamW):
     ) -> None:
         weights = list(parameters)
         large = [p for p in weights if p.ndim > 2 and min(p.shape[:2]) > 4]
-        large_ids = set(map(id, large))
+        large_ids = {id(weight) for weight in large}
         groups = [
             {"params": [p for p in weights if id(p) not in large_ids], "turned": False},
             {"params": large, "turned": True},
         ]
-        used = [group for group in groups if group["params"]]
-        super().__init__(used, learning_rate, (0.9, 0.98), weight_decay=weight_decay)
+        nonempty_groups = [group for group in groups if group["params"]]
+        super().__init__(nonempty_groups, learning_rate, betas=(0.9, 0.98), weight_decay=weight_decay)
 
     @torch.no_grad()
     def step(self, closure: Callable[[], Any] | None = None) -> Any:
         """Take a step."""
         groups = self.param_groups
         for group in (group for group in groups if group["turned"]):
-            by_shape = defaultdict(list)  # which are updated together, to launch fewer kernels on a GPU
+            by_shape = defaultdict(list)  # weights of one shape are updated together, to launch fewer kernels
             for weight in group["params"]:
                 if weight.grad is not None:
                     by_shape[weight.shape].append(weight)
             for weights in by_shape.values():
                 self._step_together(weights, group["lr"], group["weight_decay"])
+        # Let AdamW update only the other weights.
         self.param_groups = [group for group in groups if not group["turned"]]
         try:
             return super().step(closure)
@@ -108,6 +109,7 @@ class Muon(torch.optim.AdamW):
         for weight in weights:
             if not self.state[weight]:  # AdamW looks for a step in a saved state
                 self.state[weight].update(average=torch.zeros_like(weight), step=torch.zeros(()))
+        # Orthogonalise the Nesterov momentum, and apply it with decoupled weight decay.
         averages = [self.state[w]["average"] for w in weights]
         gradients = [w.grad for w in weights]
         torch._foreach_lerp_(averages, gradients, 1 - MOMENTUM)
@@ -123,8 +125,8 @@ def orthogonal(gradients: Tensor) -> Tensor:
     The Newton-Schulz iteration acts on the Gram matrix, which is small, but too ill-conditioned for TF32.
     """
     matrix = gradients.flatten(2).float()
-    tall = matrix.shape[1] > matrix.shape[2]
-    matrix = matrix.mT if tall else matrix
+    is_tall = matrix.shape[1] > matrix.shape[2]
+    matrix = matrix.mT if is_tall else matrix
     matrix = matrix / (torch.linalg.matrix_norm(matrix, keepdim=True) + 1e-12)
     with arithmetic(matrix.device):
         gram = matrix @ matrix.mT
@@ -135,4 +137,4 @@ def orthogonal(gradients: Tensor) -> Tensor:
             result = factor @ result
             gram = factor @ gram @ factor
         matrix = result @ matrix
-    return (matrix.mT if tall else matrix).reshape(gradients.shape).to(gradients.dtype)
+    return (matrix.mT if is_tall else matrix).reshape(gradients.shape).to(gradients.dtype)

@@ -1,4 +1,4 @@
-"""The processes that share a training, and their communication.
+"""The processes of a distributed training run, and their communication.
 
 Conventions
 -----------
@@ -42,7 +42,7 @@ class LostProcess(LaunchError):
 
 @dataclass(frozen=True)
 class Ranks:
-    """One process of a training: its device, its rank, and the number of processes."""
+    """One process of a training run: its device, its rank, and the number of processes."""
 
     device: torch.device
     rank: int = 0
@@ -66,13 +66,15 @@ class Ranks:
 
     def share_weights(self, network: nn.Module) -> None:
         """Give all processes the weights of the first."""
-        for values in (*network.parameters(), *network.buffers()) if self.size > 1 else ():
+        if self.size <= 1:
+            return
+        for values in (*network.parameters(), *network.buffers()):
             shared = values.detach().contiguous()
-            dist.broadcast(shared, 0)
+            dist.broadcast(shared, src=0)
             values.detach().copy_(shared)
 
     def average_gradients(self, network: nn.Module) -> None:
-        """Average the gradients over all processes; a weight that none of them used keeps having none.
+        """Average the gradients over all processes; a weight that none of them used gets no gradient.
 
         Unlike `DistributedDataParallel`, this exchanges nothing during a backward pass, so a process that
         runs out of memory can repeat its pass alone.
@@ -82,17 +84,19 @@ class Ranks:
         weights = list(network.parameters())
         used = [weight.grad is not None for weight in weights]
         gradients = [torch.zeros_like(weight) if weight.grad is None else weight.grad for weight in weights]
-        flat = torch.cat([*map(torch.flatten, gradients), upload(np.array(used, np.float32), self.device)])
+        # One exchange averages all gradients, and also the flags that say which weights were used.
+        flags = upload(np.array(used, np.float32), self.device)
+        flat = torch.cat([*(gradient.flatten() for gradient in gradients), flags])
         dist.all_reduce(flat.div_(self.size))
-        *means, users = flat.split([*map(torch.numel, weights), len(used)])
-        used = used if all(used) else users.bool().tolist()  # this waits for a GPU
+        *means, mean_flags = flat.split([*(weight.numel() for weight in weights), len(used)])
+        used = used if all(used) else mean_flags.bool().tolist()  # this waits for a GPU
         for weight, gradient, mean, is_used in zip(weights, gradients, means, used, strict=True):
             weight.grad = gradient.copy_(mean.view_as(weight)) if is_used else None
 
     def gather(self, *values: float | Tensor) -> list[list[float]]:
         """Return the values of each process, in order of rank; this waits once for a GPU."""
         if self.size == 1:
-            return [list(map(float, values))]
+            return [[float(value) for value in values]]
         local = torch.stack([to_device(torch.as_tensor(v, dtype=torch.float64), self.device) for v in values])
         gathered = [torch.empty_like(local) for _ in range(self.size)]
         dist.all_gather(gathered, local)
@@ -106,16 +110,18 @@ class Ranks:
 @contextmanager
 def process_group(device: str) -> Iterator[Ranks]:
     """Join the process group; with "auto" or "cuda", each process uses its own GPU."""
-    kind = resolve_device(device)
+    device_name = resolve_device(device)
     size = int(os.environ.get("WORLD_SIZE", 1))
     rank = int(os.environ.get("RANK", 0))
-    if size > 1 and kind == "cuda":
-        local = int(os.environ.get("LOCAL_RANK", rank))
-        if local >= torch.cuda.device_count():
-            raise ConfigError(f"{local + 1} processes on a machine with {torch.cuda.device_count()} GPUs")
-        kind = f"cuda:{local}"
-    ranks = Ranks(torch.device(kind), rank if size > 1 else 0, size)
-    if kind.startswith("cuda:"):  # otherwise pinned memory and NCCL also occupy GPU 0
+    if size > 1 and device_name == "cuda":
+        local_rank = int(os.environ.get("LOCAL_RANK", rank))
+        if local_rank >= torch.cuda.device_count():
+            raise ConfigError(
+                f"{local_rank + 1} processes on a machine with {torch.cuda.device_count()} GPUs"
+            )
+        device_name = f"cuda:{local_rank}"
+    ranks = Ranks(torch.device(device_name), rank if size > 1 else 0, size)
+    if device_name.startswith("cuda:"):  # otherwise pinned memory and NCCL also occupy GPU 0
         torch.cuda.set_device(ranks.device)
     if size == 1:
         yield ranks

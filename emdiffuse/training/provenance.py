@@ -1,4 +1,4 @@
-"""Provenance of a training, used to resume it and to follow its job."""
+"""Provenance of a training run, used to resume it and to follow its job."""
 
 from __future__ import annotations
 
@@ -23,10 +23,10 @@ from emdiffuse.stores.provenance import Link, made_by, raw_file, read_link
 from emdiffuse.training import checkpoints
 
 SETTINGS_FILE = "settings.json"
-"""The file beside the state of a training that records the provenance of its first round."""
+"""The file next to the saved state that records the provenance of its first round."""
 NEWER_START = "set `init_from: {}`"
 ROUNDING = {"training": ("accumulate", "feed", "precision"), "network": ("checkpointing",)}
-"""Keys that affect only rounding, memory or speed, and may therefore change while a training is under way."""
+"""Keys that affect only rounding, memory or speed, and may therefore change during a training run."""
 
 
 def training_link(model: Model, name: str, patches: Link, rounding: Mapping[str, Any] | None = None) -> Link:
@@ -36,7 +36,7 @@ def training_link(model: Model, name: str, patches: Link, rounding: Mapping[str,
     the values in the sections of `rounding`. Datasets, plug-ins and the starting model are identified by
     their content.
     """
-    initial = model.training.init_from
+    start_name = model.training.init_from
     settings: dict[str, Any] = {
         "task": model.task,
         "factors": list(model.factors),
@@ -53,9 +53,9 @@ def training_link(model: Model, name: str, patches: Link, rounding: Mapping[str,
         settings[section] |= {key: rounding.get(section, {}).get(key) for key in keys}
     if model.examples:  # in the order of the datasets, whose names do not matter
         kinds = model.examples.model_dump(exclude={"teacher"}).items()
-        settings["examples"] = {kind: [shares.get(n, 0) for n in model.datasets] for kind, shares in kinds}
+        settings["examples"] = {kind: [weights.get(n, 0) for n in model.datasets] for kind, weights in kinds}
         settings["examples"] |= model.examples.model_dump(include={"teacher"})
-    start = [] if initial is None else [model_link(model_folder(initial))]
+    start = [] if start_name is None else [model_link(model_folder(start_name))]
     installed = [
         NETWORKS.installed_file(model.network.architecture),
         LOSSES.installed_file(model.training.loss),
@@ -65,17 +65,17 @@ def training_link(model: Model, name: str, patches: Link, rounding: Mapping[str,
 
 
 def round_links(model: Model, name: str, patches: Link, experiment: Path) -> list[Link]:
-    """Return the provenance of the training in a folder after each of its rounds; see `training.rounds`."""
-    extra = model.training.rounds[1:]
-    sections = [model.training.but(extra_steps=extra[:n]) for n in range(len(extra) + 1)]
+    """Return the provenance of the run in a folder after each of its rounds; see `training.rounds`."""
+    extra_steps = model.training.rounds[1:]
+    sections = [model.training.but(extra_steps=extra_steps[:n]) for n in range(len(extra_steps) + 1)]
 
     def links(rounding: Mapping[str, Any] | None = None) -> list[Link]:
         models = (model.but(training=training) for training in sections)
         return [training_link(shorter, name, patches, rounding) for shorter in models]
 
-    begun = links_as_begun(links, _recorded_links(experiment))
-    if begun is not None:
-        return begun
+    as_recorded = links_as_begun(links, _recorded_links(experiment))
+    if as_recorded is not None:
+        return as_recorded
 
     # The first versions left only a state, whose hash covers the keys of `ROUNDING` as they are set.
     current = links()
@@ -93,12 +93,12 @@ def _hashes(links: list[Link]) -> list[str]:
 
 
 def record_settings(run: Path, first_round: Link) -> None:
-    """Record the settings, the data and the starting model of the training whose state is in `run`."""
+    """Record the settings, the data and the starting model of the run whose state is in `run`."""
     write_json(run / SETTINGS_FILE, {"made": first_round.as_json()})
 
 
 def recorded_start(model: Model, name: str, patches: Link, experiment: Path) -> str | None:
-    """Return the version of a shipped starting model with which this training began in a folder, if any."""
+    """Return the version of a shipped starting model with which this run began in a folder, if any."""
     initial = model.training.init_from or ""
     run = experiment / "run"
     if not versions(initial):
@@ -117,7 +117,7 @@ def recorded_start(model: Model, name: str, patches: Link, experiment: Path) -> 
 
 
 def has_begun(model: Model, name: str, experiment: Path) -> bool:
-    """Return whether a folder holds a finished or stopped training with these settings, on whatever data."""
+    """Return whether a folder holds a finished or stopped run with these settings, on whatever data."""
     for recorded in _recorded_links(experiment):
         if recorded.stage != "train" or not is_link_of(model, patches := recorded.inputs[0]):
             continue
@@ -128,13 +128,13 @@ def has_begun(model: Model, name: str, experiment: Path) -> bool:
 
 
 def starting_from(model: Model, start: Path | str) -> Model:
-    """Return the settings of a training with another starting model."""
+    """Return the model's settings with another starting model."""
     training = model.training.but(init_from=str(start))
     return model.but(training=training)
 
 
 def pin_starting_model(model: Model, name: str, patches: Link, experiment: Path) -> Model:
-    """Return the settings, pinned to the starting model's version that an existing training recorded."""
+    """Return the settings, pinned to the starting model's version that an existing run recorded."""
     version = recorded_start(model, name, patches, experiment)
     return starting_from(model, version) if version and announce(version, name, NEWER_START) else model
 
@@ -144,7 +144,7 @@ def _is_input(training: Link, model: Path) -> bool:
 
 
 def _recorded_links(experiment: Path) -> Iterator[Link]:
-    """Yield the provenance of the finished and of the interrupted training in a folder."""
+    """Yield the provenance of the finished and of the interrupted run in a folder."""
     best, run = experiment / "best", experiment / "run"
     for path in (best, kept_model(best), run / SETTINGS_FILE, run / "previous"):
         with suppress(StoreError):

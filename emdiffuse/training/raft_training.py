@@ -41,9 +41,9 @@ from emdiffuse.training import checkpoints
 from emdiffuse.training.optimizers import update, update_average
 
 VALIDATION_SAMPLES = 24
-"""Least number of held-out pairs on which the error is reported."""
+"""Minimum number of held-out pairs on which the error is reported."""
 THICK = 64
-"""Minimum number of slices of a volume, in which planes are taken along all three axes."""
+"""Number of slices from which a stack counts as a volume, whose planes are taken along all three axes."""
 REPORT_SECONDS = 120.0
 """Time between two reports, each of which also saves a checkpoint."""
 Image = NDArray[np.float32]
@@ -120,23 +120,26 @@ def sample(
         top, left = (rng.integers(max(n - MAX_REMAP_SIDE, 0) + 1) for n in sides)
         planes = [plane[top : top + MAX_REMAP_SIDE, left : left + MAX_REMAP_SIDE] for plane in planes]
 
+    # Draw the rotation, scale, mirroring and centre that both crops have in common, and the flow.
     angle = rng.uniform(0, 2 * np.pi)
     scale = np.exp(rng.uniform(np.log(0.5), np.log(1.2)))
-    cos, sin = np.cos(angle), np.sin(angle)
+    cos = np.cos(angle)
+    sin = np.sin(angle)
     rotation = scale * np.array([[cos, -sin], [sin, cos]])
     rotation[0] *= rng.choice([-1, 1])
     grid = np.indices((size, size)) - (size - 1) / 2
     flow = _flow(rng, grid, strength)
     extent = scale * size / 2
     centre = np.array([rng.uniform(min(extent, n / 2), max(n - extent, n / 2)) for n in planes[0].shape])
+    # Interpolate each crop once, and degrade it; one of the two gets more noise.
     crops = []
     noisier = rng.integers(2)
     for index, (plane, positions) in enumerate(zip(planes, (grid, grid + flow), strict=True)):
         y, x = (np.einsum("ij,jyx->iyx", rotation, positions) + centre[:, None, None]).astype(np.float32)
         crop = cv2.remap(plane, x, y, cv2.INTER_CUBIC, borderMode=cv2.BORDER_REFLECT_101)
         keep_noise = len(source.images) == 2 and rng.random() < 0.7
-        highest = 1.4 if index == noisier else 0.3
-        level = 0.0 if keep_noise else rng.uniform(0, highest)
+        max_level = 1.4 if index == noisier else 0.3
+        level = 0.0 if keep_noise else rng.uniform(0, max_level)
         crops.append(normalised(degraded(rng, np.asarray(crop, np.float32), level)))
     return crops[0], crops[1], flow
 
@@ -144,8 +147,8 @@ def sample(
 def _flow(rng: np.random.Generator, grid: NDArray[np.floating], strength: float) -> Image:
     """Return a random flow, the sum of a smooth and a small affine one."""
     wavelength = rng.uniform(24, 90)
-    largest = rng.uniform(0, 8) if rng.random() < 0.85 else rng.uniform(8, 15)
-    flow = smooth_flow(rng, grid.shape[1], strength * min(largest, wavelength / 4), wavelength)
+    amplitude = rng.uniform(0, 8) if rng.random() < 0.85 else rng.uniform(8, 15)
+    flow = smooth_flow(rng, grid.shape[1], strength * min(amplitude, wavelength / 4), wavelength)
     linear = np.einsum("ij,jyx->iyx", rng.uniform(-0.02, 0.02, (2, 2)), grid)
     shift = rng.uniform(-2, 2, 2)[:, None, None]
     return np.asarray(flow + strength * (linear + shift), np.float32)
@@ -182,7 +185,7 @@ def train_raft(
 ) -> None:
     """Train `raft_small` from scratch, or resume, and write float16 safetensors.
 
-    The checkpoint stays beside `out` until training ends. `inputs` are protected from being overwritten.
+    The checkpoint stays next to `out` until training ends. `inputs` are protected from being overwritten.
     """
     if not sources:
         raise ConfigError("train-raft: there are no images to train on; give --stack or --pair")
@@ -197,8 +200,8 @@ def train_raft(
     out.parent.mkdir(parents=True, exist_ok=True)
     weights = _train(sources, recipe, checkpoint).state_dict()
     half = {name: value.half().contiguous() for name, value in weights.items()}
-    with replaced_file(out) as partial:
-        save_file(half, partial, metadata={"program": PROGRAM, "network": "raft_small"})
+    with replaced_file(out) as temporary:
+        save_file(half, temporary, metadata={"program": PROGRAM, "network": "raft_small"})
     checkpoint.unlink(missing_ok=True)
 
 
@@ -214,16 +217,17 @@ def _train(sources: Sequence[Micrographs], recipe: Recipe, checkpoint: Path) -> 
     stateful: dict[str, Any] = {"network": network, "average": average, "optimizer": optimizer}
     step = 0
     seconds = 0.0
-    allowed = 60 * recipe.minutes
+    total_seconds = 60 * recipe.minutes
     losses = []
     saved = checkpoints.read(checkpoint, identity)
     if saved is not None:
         for name, part in stateful.items():
             part.load_state_dict(saved[name])
-        step, seconds = saved["step"], saved["seconds"]
-    began = time.monotonic() - seconds
-    reported = seconds
-    while (progress := seconds / allowed) < 1:
+        step = saved["step"]
+        seconds = saved["seconds"]
+    start_time = time.monotonic() - seconds
+    last_report = seconds
+    while (progress := seconds / total_seconds) < 1:
         rng = np.random.default_rng((recipe.seed, 1, step))
         strength = min(1.0, 0.25 + 2.25 * progress)  # full strength after a third of the time
         moving, fixed, truth = _batch(rng, training, recipe, strength)
@@ -234,15 +238,15 @@ def _train(sources: Sequence[Micrographs], recipe: Recipe, checkpoint: Path) -> 
         losses.append(loss.item())
         step += 1
         update_average(average, network, recipe.ema, step)
-        seconds = time.monotonic() - began
-        if seconds - reported >= REPORT_SECONDS or seconds >= allowed:
+        seconds = time.monotonic() - start_time
+        if seconds - last_report >= REPORT_SECONDS or seconds >= total_seconds:
             state = {name: part.state_dict() for name, part in stateful.items()}
             checkpoints.write(checkpoint, {**state, "step": step, "seconds": seconds, "identity": identity})
             logger.info(
                 "step %d, %.0f min: loss %.3f; validation: error %.3f px, %.3f px without registration",
                 *(step, seconds / 60, np.mean(losses), *validate(average, held_out, recipe)),
             )
-            reported = seconds
+            last_report = seconds
             losses = []
     return average
 
@@ -270,7 +274,7 @@ def validate(network: torch.nn.Module, sources: Sequence[Micrographs], recipe: R
     errors = []
     with torch.inference_mode():
         for _ in range(0, VALIDATION_SAMPLES, recipe.batch):
-            moving, fixed, truth = _batch(rng, sources, recipe, 1.0)
+            moving, fixed, truth = _batch(rng, sources, recipe, strength=1.0)
             flow = network(fixed, moving, num_flow_updates=UPDATES)[-1]
             errors.append([(flow - truth).norm(dim=1).mean().item(), truth.norm(dim=1).mean().item()])
     error, baseline = np.mean(errors, axis=0)

@@ -35,14 +35,18 @@ LEFT_OVER = {"flicker": 0.01, "contrast": 0.02, "warp": 0.15}
 """What is typically left of them after alignment and the correction of brightness."""
 COMMON = {"optimizer": "muon", "learning_rate": 1e-3, "ema": 0.99, "uncertainty_share": 0.1}
 """Training settings of every fine-tuning."""
-CPU_MINUTES, GPU_MINUTES = 10, 20
-"""The usual time of a training, for which a recipe has its amount of data."""
+CPU_MINUTES = 10
+"""Default training time on a CPU, to which the amount of data in a recipe is matched."""
+GPU_MINUTES = 20
+"""The same for a GPU."""
 DATA_SCALES = (0.1, 12)
 """Range of the factor by which another time changes that amount; the upper end bounds the size of a store."""
 STEPS_PER_MINUTE = 3000
-"""More steps than any device takes with these recipes, so that a training uses all its time."""
-WINDOWS, WINDOW = 8, 256
-"""Number and side of the windows in which the noise of a volume is measured."""
+"""More steps than any device takes with these recipes, so that a run uses all its time."""
+WINDOWS = 8
+"""Number of windows in which the noise of a volume is measured."""
+WINDOW = 256
+"""Side of these windows, in pixels."""
 NOISY = 0.2
 """Ratio of noise to contrast above which images do not count as clean; slow scans have about 0.15."""
 
@@ -55,7 +59,8 @@ def this_cpu() -> Device:
 def fine_tuning(task: str, start: str, device: Device, side: int = 0) -> Recipe:
     """Return the sections `patches`, `augmentation`, `network` and `training` for fine-tuning a native model.
 
-    `side` is the shortest side of the training images, in pixels.
+    * start: name or folder of the starting model.
+    * side: the shortest side of the training images, in pixels.
     """
     description = read_description(model_folder(start))
     inherited = network_like(start)
@@ -80,7 +85,7 @@ def fine_tuning(task: str, start: str, device: Device, side: int = 0) -> Recipe:
         network["reverse_process"] = has_mean
         training["mean_share"] = 0.75 if has_mean else 1.0
         augmentation["transposition"] = False  # scan noise has a direction
-    if task == "emdiffuse-n":  # or it forgets all other noise
+    if task == "emdiffuse-n":  # without simulated noise, it would forget all other kinds
         augmentation["scan_noise"] = {"share": 0.25, "level": [0.01, 0.12]}
     return {"patches": patches, "augmentation": augmentation, "network": network, "training": training}
 
@@ -102,21 +107,21 @@ def from_noisy_images(start: str | None, device: Device, side: int = 0) -> Recip
 def within_budget(recipe: Recipe, device: Device, minutes: float | None = None) -> Recipe:
     """Return a recipe whose steps and amount of data follow from its time.
 
-    Without `minutes`, a recipe keeps any steps of its own, and otherwise gets the usual time.
+    Without `minutes`, a recipe keeps any steps of its own, and otherwise gets the default time.
     """
-    usual = GPU_MINUTES if device == "gpu" else CPU_MINUTES
+    default_minutes = GPU_MINUTES if device == "gpu" else CPU_MINUTES
     patches = dict(recipe["patches"])
     training = dict(recipe["training"])
     if minutes or "steps" not in training:
-        minutes = minutes or usual
+        minutes = minutes or default_minutes
         training |= {"steps": steps_in(minutes), "minutes": minutes}
-    scale = float(np.clip((minutes or usual) / usual, *DATA_SCALES))
+    scale = float(np.clip((minutes or default_minutes) / default_minutes, *DATA_SCALES))
     patches["limit"] = round(scale * patches.get("limit", Patches().limit))
     return recipe | {"patches": patches, "training": training}
 
 
 def steps_in(minutes: float) -> int:
-    """Return a number of steps that outlasts a time."""
+    """Return more steps than any device completes in this time."""
     return ceil(STEPS_PER_MINUTE * minutes)
 
 

@@ -5,7 +5,7 @@ Conventions
 * Every round has its own warm-up and decay of the learning rate, and its own `minutes` and `patience`. It
   starts from the weights and the optimizer with which the previous round ended.
 * A model depends on its settings alone: it is the same whether its rounds ran at once or weeks apart.
-* A round is identified by the provenance of the training that ends with it. Its final state is kept in
+* A round is identified by the provenance of the run that ends with it. Its final state is kept in
   ``run/round-N``, so that the rounds after it can be changed without repeating it.
 """
 
@@ -22,7 +22,7 @@ from emdiffuse.runtime.progress import logger
 from emdiffuse.training import checkpoints
 
 FILES = ("best.pt", "state.pt")
-"""Files of a saved training; the last one identifies it."""
+"""Files of a saved training state; the last one identifies it."""
 
 
 def keep_round(run: Path, number: int) -> None:
@@ -34,9 +34,9 @@ def latest_round(run: Path, identities: Sequence[str]) -> int:
     """Return the last round whose state is saved, and make that state the current one; 0 if there is none."""
     current = checkpoints.identity_of(run) if len(identities) > 1 else None
     for number in reversed(range(len(identities))):
-        kept = run / f"round-{number}"
-        if number < len(identities) - 1 and checkpoints.identity_of(kept) == identities[number]:
-            link_files(kept, run, FILES)
+        round_folder = run / f"round-{number}"
+        if number < len(identities) - 1 and checkpoints.identity_of(round_folder) == identities[number]:
+            link_files(round_folder, run, FILES)
             return number
         if current == identities[number]:
             return number
@@ -48,16 +48,16 @@ def latest_round(run: Path, identities: Sequence[str]) -> int:
 def warn_of_raised_steps(model: Model, finished: Path) -> None:
     """Point to `extra_steps` if a finished model is about to be trained anew, only with more steps."""
     try:
-        before = read_description(finished).training or {}
+        previous = read_description(finished).training or {}
     except ModelError:
         return
-    now = model.training.model_dump(mode="json")
-    steps = before.get("steps")
-    changed = {key for key in now if now[key] != before.get(key)}
-    if changed == {"steps"} and isinstance(steps, int) and steps < now["steps"]:
+    current = model.training.model_dump(mode="json")
+    steps = previous.get("steps")
+    changed = {key for key in current if current[key] != previous.get(key)}
+    if changed == {"steps"} and isinstance(steps, int) and steps < current["steps"]:
         logger.warning(
             "`steps` was raised, so the training starts again from step 0; to continue the finished model "
             "instead, stop now and set `steps: %d` and `extra_steps: %d`",
             steps,
-            now["steps"] - steps,
+            current["steps"] - steps,
         )

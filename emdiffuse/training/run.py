@@ -1,4 +1,4 @@
-"""All that surrounds the steps of a training run: checking its inputs, resuming, saving and stopping."""
+"""The bookkeeping of a training run: checking its inputs, resuming, saving and stopping."""
 
 from __future__ import annotations
 
@@ -87,9 +87,13 @@ def open_run(
 
 @dataclass
 class Run:
-    """A training run in one process; only the first process has a `board`, validates and saves.
+    """A training run in one process; only the first process validates and saves.
 
-    `rounds` holds the provenance of the model after each round, and `round` is the number of the current one.
+    * folder: holds the saved state.
+    * rounds: the provenance of the model after each round.
+    * stop: records a signal that asks the run to stop.
+    * board: the TensorBoard writer, in the first process only.
+    * round: number of the current round.
     """
 
     state: TrainingState
@@ -103,9 +107,9 @@ class Run:
     round: int = 0
     stop_reason: str = ""
     _signal: int = 0
-    _begin: float = 0.0
+    _start_time: float = 0.0
     _seconds: float = 0.0
-    _saved: float = 0.0
+    _last_save_time: float = 0.0
 
     def resume(self) -> None:
         """Load the latest saved state of the same settings and data, if there is one."""
@@ -143,17 +147,17 @@ class Run:
                 state.round_starts.append((state.step, state.seconds))
                 state.stale = 0
             yield from self._steps_of_round()
-            validated = bool(state.history) and state.history[-1]["step"] == state.step
-            if not self.ranks.gather(validated)[0][0]:
+            is_validated = bool(state.history) and state.history[-1]["step"] == state.step
+            if not self.ranks.gather(is_validated)[0][0]:
                 self.validate()
             self._save()
             if self.ranks.first:
                 keep_round(self.folder, number)
 
-    def mean_over_processes(self, own: Tensor) -> float:
+    def mean_over_processes(self, local_loss: Tensor) -> float:
         """Return the loss of the whole batch, which must be finite; signals and the time are shared too."""
         losses, signals, seconds = zip(
-            *self.ranks.gather(own, self.stop.number, time.monotonic() - self._begin), strict=True
+            *self.ranks.gather(local_loss, self.stop.number, time.monotonic() - self._start_time), strict=True
         )
         loss = sum(losses) / self.ranks.size
         self._signal = int(max(signals))
@@ -181,11 +185,11 @@ class Run:
 
     def save_if_due(self) -> None:
         """Save the state from time to time, and after a signal, which then raises `Interrupted`."""
-        interrupted = self._signal and self.state.step < self._last_step
-        due = time.monotonic() - self._saved > 60 * self.model.training.checkpoint_minutes
-        if interrupted or due:
+        is_interrupted = self._signal and self.state.step < self._last_step
+        is_due = time.monotonic() - self._last_save_time > 60 * self.model.training.checkpoint_minutes
+        if is_interrupted or is_due:
             self._save()
-        if interrupted:
+        if is_interrupted:
             self.ranks.wait()  # until it is saved
             raise Interrupted(
                 self._signal,
@@ -217,20 +221,22 @@ class Run:
         ranks = self.ranks
         training = self._training
         limit = self._last_step
-        (first_step, first_second) = state.round_starts[-1]
-        allowed = 60 * (training.minutes or math.inf)
+        first_step, first_second = state.round_starts[-1]
+        allowed_seconds = 60 * (training.minutes or math.inf)
         examples = batches(self.patches, self.model, ranks.part(training.batch), state.step, ranks.device)
         if state.step < limit:  # the first examples may need an upload, which is not training time
             examples = chain([next(examples)], examples)
-        self._begin = time.monotonic() - state.seconds
-        self._saved = time.monotonic()
+        self._start_time = time.monotonic() - state.seconds
+        self._last_save_time = time.monotonic()
         steps = range(state.step, limit)
         seconds = state.seconds - first_second
-        bar = progress(steps, limit, "training", "step", state.step, allowed - seconds, self.status)
+        bar = progress(steps, limit, "training", "step", state.step, allowed_seconds - seconds, self.status)
         timing = Timing(training, limit, seconds)
         self.stop_reason = f"all {limit} steps were completed"
         for step in bar if ranks.first else steps:
-            fraction = max((step - first_step) / self._round_length, (state.seconds - first_second) / allowed)
+            fraction = max(
+                (step - first_step) / self._round_length, (state.seconds - first_second) / allowed_seconds
+            )
             if reason := _stop_reason(state, training, fraction):
                 self.stop_reason = f"{reason} after {step} steps"
                 return
@@ -241,23 +247,23 @@ class Run:
     def _save(self) -> None:
         if self.ranks.first:
             save(self.folder, self.rounds[self.round].hash, self.state)
-        self._saved = time.monotonic()
+        self._last_save_time = time.monotonic()
 
     def _fail(self, loss: float) -> None:
         """Save the state before a step whose loss is not finite, list the patches of its batch, and raise."""
         state = self.state
         patches = self.patches
-        batch = self.folder / "failed_batch.json"
+        batch_file = self.folder / "failed_batch.json"
         self._save()
         if self.ranks.first and not self.model.examples:
-            named = [
+            crop_records = [
                 crop.block._asdict()
                 | {"dataset": patches.facts.datasets[crop.block.dataset], "offset": crop.offset}
                 for crop in crops_of_step(patches, self.model, state.step)
             ]
-            write_json(batch, {"step": state.step, "loss": str(loss), "patches": named})
+            write_json(batch_file, {"step": state.step, "loss": str(loss), "patches": crop_records})
         self.ranks.wait()  # until it is saved
-        check = f", or check the patches of this batch, whose origins are in {batch}"
+        check = f", or check the patches of this batch, whose origins are in {batch_file}"
         raise EmdiffuseError(
             f"{self.folder}: the loss is {loss} at step {state.step}; the state before it is saved; lower "
             f"`learning_rate`{'' if self.model.examples else check}"
@@ -265,7 +271,7 @@ class Run:
 
 
 def require_cut_for(patches: PatchStore, model: Model) -> None:
-    """Refuse patches of other gaps, because a model must have seen what it claims to be trained for."""
+    """Refuse patches cut with other settings, because a model must be trained on what it claims to handle."""
     recorded = require_made(patches.facts, patches.path).settings
     expected = {"task": model.task, "factors": [*model.factors], "thicknesses": [*model.thicknesses]}
     for key, value in expected.items():
@@ -282,7 +288,7 @@ def require_cut_for(patches: PatchStore, model: Model) -> None:
 
 
 def _stop_reason(state: TrainingState, training: Training, fraction: float) -> str | None:
-    """Return why a training stops before its last step, or None."""
+    """Return why a run stops before its last step, or None."""
     if fraction >= 1:
         return f"the limit of {training.minutes:g} minutes was reached"
     if training.patience and state.stale >= training.patience:
@@ -299,10 +305,10 @@ def _open_board(run: Path, state: TrainingState) -> Iterator[SummaryWriter]:
     folder = str(run / "tensorboard")
     logger.info("to watch the curves, run: tensorboard --logdir %s", shlex.quote(folder))
     if not state.history:
-        (run / STATS_FILE).unlink(missing_ok=True)  # of a training with other settings
-    undone = state.step + 1 if state.step else 0
+        (run / STATS_FILE).unlink(missing_ok=True)  # left by a run with other settings
+    first_discarded_step = state.step + 1 if state.step else 0
     try:
-        with SummaryWriter(folder, purge_step=undone, flush_secs=10) as board:
+        with SummaryWriter(folder, purge_step=first_discarded_step, flush_secs=10) as board:
             yield board
     except OSError as error:
         error.filename = error.filename or folder  # its writer does not name the file

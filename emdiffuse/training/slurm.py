@@ -34,14 +34,15 @@ CONNECTION = ("SLURM_CONF", "SLURM_CONF_SERVER", "SLURM_CLUSTERS", "SLURM_JWT")
 def sbatch_options(text: str) -> dict[str, str | bool]:
     """Parse sbatch options: ``--name=value``, ``--name value`` or ``--name``."""
     options: dict[str, str | bool] = {}
-    awaiting = ""  # the previous option, if it has no value yet
+    pending_option = ""  # the previous option, if it has no value yet
     for word in shlex.split(text):
         name, equals, value = word.removeprefix("--").partition("=")
         if word.startswith("--") and name:
-            options[name], awaiting = value if equals else True, "" if equals else name
-        elif awaiting and not word.startswith("-"):
-            options[awaiting] = word
-            awaiting = ""
+            options[name] = value if equals else True
+            pending_option = "" if equals else name
+        elif pending_option and not word.startswith("-"):
+            options[pending_option] = word
+            pending_option = ""
         else:
             raise ConfigError(f"slurm_extra: '{word}' is not of the form --name=value")
     return options
@@ -61,11 +62,13 @@ def failure(state: JobState | None) -> str | None:
         return "SLURM no longer lists it, and it left no result"
     if state.state not in FAILED:
         return None
-    code, number = map(int, (state.exit_code or "0:0").split(":"))  # the second is a signal
-    if code > 128:  # by which srun reports one
-        number = code - 128
-    if state.state == "FAILED" and number:
-        return f"it was killed by signal {number}" + (", perhaps out of memory" if number == 9 else "")
+    code, signal_number = (int(part) for part in (state.exit_code or "0:0").split(":"))
+    if code > 128:  # srun reports a signal as 128 plus its number
+        signal_number = code - 128
+    if state.state == "FAILED" and signal_number:
+        return f"it was killed by signal {signal_number}" + (
+            ", perhaps out of memory" if signal_number == 9 else ""
+        )
     return FAILED[state.state].format(code=code)
 
 
@@ -78,8 +81,8 @@ def require_plain_folder(folder: Path) -> None:
 def cancel(job: str) -> None:
     """Cancel a job, which first saves its state, and wait for its end."""
     commands.run("scancel", job, seconds=60)
-    end = time.monotonic() + 60
-    while time.monotonic() < end:
+    deadline = time.monotonic() + 60
+    while time.monotonic() < deadline:
         state = query_job(job)
         if state is None or state.state in FAILED:
             return
@@ -94,7 +97,8 @@ def submission_environment(overridden: Collection[str] = ()) -> Iterator[None]:
     ``SBATCH_`` and one of `overridden`: they would take precedence over the options in the job's script.
     """
     prefixes = [f"SBATCH_{name}" for name in overridden]
-    prefixes += ["SLURM_", "SRUN_"] if "SLURM_JOB_ID" in os.environ else []
+    if "SLURM_JOB_ID" in os.environ:
+        prefixes += ["SLURM_", "SRUN_"]
     names = [key for key in os.environ if key.startswith(tuple(prefixes)) and key not in CONNECTION]
     hidden = {key: os.environ.pop(key) for key in names}
     try:

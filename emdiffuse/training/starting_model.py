@@ -13,7 +13,7 @@ from emdiffuse.runtime.errors import ConfigError
 
 
 def network_like(start: str) -> dict[str, Any]:
-    """Return the section `network` that takes the weights of the model that ``--model`` names."""
+    """Return the section `network` that fits the weights of the model that ``--model`` names."""
     spec = read_description(model_folder(start)).network
     if isinstance(spec, LinearSpec):
         raise ConfigError("--model linear: this baseline has no weights to adapt; use `--model vemdiffuse`")

@@ -1,4 +1,4 @@
-"""The state of a training at a step: its creation, saving and resuming.
+"""The state of a training run at a step: its creation, saving and resuming.
 
 Conventions
 -----------
@@ -61,17 +61,21 @@ SCALE_PATCHES = 256
 STATEFUL = ("network", "average", "optimizer", "scaler")
 OF_THE_MEAN = ("mean.", "timing.", "adapters.")
 LAST_WITH_SAMPLER = {"emdiffuse-n": "emdiffuse-n@8", "emdiffuse-r": "emdiffuse-r@4"}
-"""They provide the native network that a starting model with a reverse process lacks, as for a blind spot."""
+"""Models that supply the native network (e.g. for a blind spot) if the starting one has a reverse process."""
 
 
 @dataclass
 class TrainingState:
-    """The complete state of a training at a step.
+    """The complete state of a training run at a step.
 
-    `best` is the highest validation score, `stale` the number of validations since then, and `losses` those
-    of the steps since the last validation. `round_starts` holds the step and the seconds at which each round
-    began (see `training.rounds`). `start` is the starting model, if it can be compared with this one.
-    `revision` is that of the version that began the training, so that its model stays the same.
+    * average: the network with the moving average of the weights.
+    * start: the starting model, if it can be compared with this one.
+    * revision: that of the version that began the run, so that its model stays the same.
+    * best: the highest validation score, in dB.
+    * stale: number of validations since that score.
+    * losses: those of the steps since the last validation.
+    * history: one entry per validation; see `training.convergence`.
+    * round_starts: the step and the seconds at which each round began; see `training.rounds`.
     """
 
     process: Process
@@ -100,17 +104,20 @@ def new_state(
     training = model.training
     import_plugins(model.plugins)
     torch.manual_seed(training.seed)
+    # Measure the scale of the network's output.
     spot = blind_spot_of(patches, training)
     scale = _residual_scale(patches, spot)
     noise = model.augmentation.scan_noise
     if noise is not None:
         scale = math.hypot(scale, 2 * math.sqrt(math.prod(noise.level)))  # what a typical example adds
+    # Load any starting model.
     start = None
     if training.init_from:
         start = RestorationModel.load(model_folder(training.init_from), str(device))
     initial = start.description.network if start else None
     if start and start.description.zoom != patches.facts.zoom and isinstance(initial, NativeSpec):
         initial = initial.but(uncertainty=False, reverse_process=False, adapter_rank=0)  # of another zoom
+    # Refuse data and settings that cannot be trained.
     if scale == 0 and initial is None:
         raise DataError(f"{patches.path}: every target equals its plain estimate; there is nothing to learn")
     for message in self_supervision_summary(patches, training).values():
@@ -126,6 +133,7 @@ def new_state(
             )
         if model.network.reverse_process:
             raise ConfigError("network.reverse_process: it cannot be learned without clean images; remove it")
+    # Build the network and everything that updates it.
     spec = _as_begun(network_spec(model, scale, initial, spot), model, saved_weights)
     network, average = (build_network(spec, model.network.checkpointing) for _ in range(2))
     if start:
@@ -149,7 +157,7 @@ def _residual_scale(patches: PatchStore, spot: Reach | None) -> float:
 
     With a blind spot, it includes the noise, which cannot be predicted.
     """
-    if spot is None and patches.facts.residual_scale:  # with which a training may have begun
+    if spot is None and patches.facts.residual_scale:  # a saved run may have begun with it
         return patches.facts.residual_scale
     squares = []
     for row in patches.training[:: max(len(patches.training) // SCALE_PATCHES, 1)]:
@@ -171,8 +179,11 @@ def _load_initial_weights(network: nn.Module, spec: NetworkSpec, start: Restorat
     if not (isinstance(spec, NativeSpec) and isinstance(initial, NativeSpec)):
         load_weights(start.directory, network)
         return
-    new, old = (each.mean and each.mean.model_dump(exclude=FILTERS) for each in (spec, initial))
-    if new and old and new != old:
+    new_mean, old_mean = (
+        network_settings.mean and network_settings.mean.model_dump(exclude=FILTERS)
+        for network_settings in (spec, initial)
+    )
+    if new_mean and old_mean and new_mean != old_mean:
         logger.warning(
             "network.mean: it differs from that of '%s', so the mean is trained from scratch; remove this "
             "key to fine-tune it",
@@ -181,23 +192,24 @@ def _load_initial_weights(network: nn.Module, spec: NetworkSpec, start: Restorat
     if initial.reverse_process and not spec.reverse_process:
         predecessor = RestorationModel.load(model_folder(LAST_WITH_SAMPLER[start.description.task]))
         _copy_fitting_weights(predecessor.network, network, with_mean=False)
-    shape = {"conditions", "channels", "multipliers"}
+    shape_keys = {"conditions", "channels", "multipliers"}
     if spec.reverse_process or initial.reverse_process:
-        _copy_fitting_weights(start.network, network, with_mean=new == old)
+        _copy_fitting_weights(start.network, network, with_mean=new_mean == old_mean)
     elif (
-        spec.model_dump(include=shape) == initial.model_dump(include=shape) and initial.blocks != spec.blocks
+        spec.model_dump(include=shape_keys) == initial.model_dump(include=shape_keys)
+        and initial.blocks != spec.blocks
     ):
         assert isinstance(start.network, NativeNetwork) and isinstance(network, NativeNetwork)
-        grow(start.network, network, with_mean=new == old)
+        grow(start.network, network, with_mean=new_mean == old_mean)
     else:
-        fresh = []  # the parts that only one of the two networks has
-        if new != old:
-            fresh.append("mean.")
+        fresh_prefixes = []  # the parts that only one of the two networks has
+        if new_mean != old_mean:
+            fresh_prefixes.append("mean.")
         if spec.uncertainty != initial.uncertainty:
-            fresh.append(UNCERTAINTY)
+            fresh_prefixes.append(UNCERTAINTY)
         if spec.sees_removed != initial.sees_removed:
-            fresh += ["removed_entry.", "bypass."]
-        load_weights(start.directory, network, tuple(fresh))
+            fresh_prefixes += ["removed_entry.", "bypass."]
+        load_weights(start.directory, network, tuple(fresh_prefixes))
 
 
 def _copy_fitting_weights(start: nn.Module, network: nn.Module, with_mean: bool) -> None:
@@ -221,6 +233,9 @@ def network_spec(
     network for the mean, unless it can no longer see the whole image. That is trained without the filter that
     keeps periodic structure, which would put back an interference that it learns to remove (see `result`).
     The networks of the uncertainty are kept too, unless the training asks only for a sampler of its own.
+
+    * residual_scale: standard deviation of the targets about their plain estimates.
+    * initial: the network of the starting model, if any.
     """
     settings = model.network
     if settings.kind is PLUGIN:
@@ -245,6 +260,7 @@ def _native_spec(
     volumetric = TASKS[model.task].volumetric
     start = initial if isinstance(initial, NativeSpec) else None
 
+    # Cover the factors and thicknesses of both the data and the starting model.
     factors: list[float] = [*model.factors]
     if volumetric and model.simulates_examples:
         factors.append(min(factors) - NARROWING)
@@ -254,7 +270,7 @@ def _native_spec(
         factors += start.factors
         thicknesses += start.thickness
 
-    # for an estimate, a starting model is named but not known
+    # When only a time estimate is made, the starting model is named but not loaded.
     starts_with_uncertainty = getattr(initial, "uncertainty", bool(training.init_from))
     mean = _mean_spec(model, start, blind_spot)
     reverse_process = settings.reverse_process or bool(mean and start and start.reverse_process)
@@ -264,9 +280,9 @@ def _native_spec(
         raise ConfigError("training.uncertainty_share: the reverse process needs the variance; set it to 0.1")
     if reverse_process and mean is None:
         mean = _mean_like(settings, start)
-    optional = _multipliers(settings)
+    optional_keys = _multipliers(settings)
     if not volumetric:
-        optional["conditions"] = 1 + 2 * model.patches.context
+        optional_keys["conditions"] = 1 + 2 * model.patches.context
     spec = NativeSpec(
         blind_spot=blind_spot,
         factors=(min(factors), max(factors)),
@@ -279,7 +295,7 @@ def _native_spec(
         sees_removed=bool(model.augmentation.denoiser or getattr(initial, "sees_removed", False)),
         reverse_process=reverse_process,
         adapter_rank=ADAPTER_RANK if reverse_process else 0,
-        **optional,
+        **optional_keys,
     )
     if start is None:
         return spec
@@ -290,10 +306,10 @@ def _native_spec(
 
 def _mean_spec(model: Model, start: NativeSpec | None, blind_spot: Reach | None) -> MeanSpec | None:
     """Return the separate network for the mean: that of the settings, or that of the starting model."""
-    asked = model.network.mean
-    if asked is not None and blind_spot is not None:
+    configured = model.network.mean
+    if configured is not None and blind_spot is not None:
         raise ConfigError("network.mean: a model that learns from noisy images alone has none; remove it")
-    mean = None if asked is None else MeanSpec(**dict(asked))
+    mean = None if configured is None else MeanSpec(**dict(configured))
     if start is None or start.mean is None:
         return mean
     if mean is None:
@@ -351,7 +367,7 @@ def save(run: Path, identity: str, state: TrainingState) -> None:
 
 
 def saved_weight_names(run: Path, identities: Sequence[str]) -> Collection[str]:
-    """Return the names of the weights of a saved training, if it has one of the `identities`."""
+    """Return the names of the weights of a saved run, if it has one of the `identities`."""
     for folder in (run, run / "round-0"):
         saved = checkpoints.peek(folder / "state.pt")
         if saved.get("identity") in identities:
@@ -361,7 +377,7 @@ def saved_weight_names(run: Path, identities: Sequence[str]) -> Collection[str]:
 
 
 def _as_begun(spec: NetworkSpec, model: Model, saved_weights: Collection[str]) -> NetworkSpec:
-    """Return the network with which a saved training must go on, if an earlier version began it."""
+    """Return the network with which a saved run must resume, if an earlier version began it."""
     if model.network.kind.whole_gaps and "cond_embed.0.weight" in saved_weights:
         return _published_spec(model)  # without a residual
     if isinstance(spec, NativeSpec) and saved_weights and "adapters.0.filters" not in saved_weights:

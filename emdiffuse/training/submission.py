@@ -1,4 +1,4 @@
-"""Run a training as a SLURM job: submit it, or find it running, and follow it to its end.
+"""Train as a SLURM job: submit it, or find it running, and follow it to its end.
 
 Conventions
 -----------
@@ -115,10 +115,10 @@ def train_on_slurm(work: TrainingJob, resources: Resources) -> None:
         os.environ["SLURM_CLUSTERS"] = resources.cluster
     with caught(signal.SIGINT, signal.SIGTERM) as stop:
         attempts = 2  # resubmit once if the job ended while Snakemake removed its outputs
-        losses: list[object] = []  # the saved steps at each lost node
+        node_losses: list[object] = []  # the saved steps at each lost node
         while attempts:
-            job, fresh = _wait_for_room(work, resources, stop)
-            log = Log(JobPaths(work.run / "slurm", job, 0).stdout, fresh)
+            job, is_new = _wait_for_room(work, resources, stop)
+            log = Log(JobPaths(work.run / "slurm", job, 0).stdout, is_new)
             try:
                 _follow(job, work, log, stop, resources.stuck_minutes)
                 attempts -= 1
@@ -126,8 +126,8 @@ def train_on_slurm(work: TrainingJob, resources: Resources) -> None:
                 logger.warning("%s; submitting it again, to resume", preempted)
                 continue
             except NodeLost as lost:
-                losses.append(saved_steps(work.run))
-                _require_hope(lost, losses, resources.requeues)
+                node_losses.append(saved_steps(work.run))
+                _require_hope(lost, node_losses, resources.requeues)
                 logger.warning("%s; submitting it again, to resume", lost)
                 continue
             finally:
@@ -137,11 +137,11 @@ def train_on_slurm(work: TrainingJob, resources: Resources) -> None:
     raise LaunchError(f"job {job} ({work.job_name}) completed but left no {work.experiment / 'best'}")
 
 
-def _require_hope(lost: NodeLost, losses: list[object], limit: int | None) -> None:
-    """Give up a training that loses more nodes than the user's `limit`, or keeps losing them at one step."""
-    if limit is not None and len(losses) > limit:
+def _require_hope(lost: NodeLost, node_losses: list[object], limit: int | None) -> None:
+    """Raise an error if a run loses more nodes than the user's `limit`, or keeps losing them at one step."""
+    if limit is not None and len(node_losses) > limit:
         raise LaunchError(f"{lost}, and `requeues` allows no further job; start again to resume")
-    if losses.count(losses[-1]) > MAX_FRUITLESS_LOSSES:
+    if node_losses.count(node_losses[-1]) > MAX_FRUITLESS_LOSSES:
         raise LaunchError(f"{lost}, as were others before it advanced; check the nodes, and start again")
 
 
@@ -179,7 +179,7 @@ def _attach_or_submit(work: TrainingJob, resources: Resources) -> tuple[str, boo
 
 
 def _may_follow(record: dict[str, Any], state: JobState, work: TrainingJob, resources: Resources) -> bool:
-    """Return whether the job of an earlier start is the one that is wanted now, and say why."""
+    """Return whether the job of an earlier start matches the current request, and log why."""
     job = record["job"]
     if record["identity"] != work.identity:
         logger.info("job %s is training with other settings or data; cancelling it", job)
@@ -246,14 +246,14 @@ def _submit(work: TrainingJob, resources: Resources) -> str:
 
 @dataclass
 class _Follower:
-    """What is known of a job between two queries; `poll` raises an error once it has no future."""
+    """Tracks a job between queries; `poll` raises an error once the job can no longer finish."""
 
     job: str
     label: str
     log: Log
     stuck_minutes: int
     _watch: Watch = field(default_factory=lambda: Watch(logger.warning))
-    _running: JobState | None = None  # the last state in which it had nodes
+    _last_running_state: JobState | None = None  # the last state in which it had nodes
 
     def poll(self, now: float) -> None:
         """Ask SLURM for the state of the job, at a time of the monotonic clock."""
@@ -277,22 +277,24 @@ class _Follower:
         if state and _was_preempted(state):
             raise Preempted(f"{self.label}: it {NOT_REQUEUED}")
         # Its tasks may have been reported dead before the node was.
-        if loss := self._loss() or (state and state.state in NODE_FAILURES and reason):
+        if loss := self._lost_nodes_message() or (state and state.state in NODE_FAILURES and reason):
             raise NodeLost(f"{self.label}: {loss}")
         self._fail(f"{reason}; its log is {self.log.path}" if self.log.path.exists() else reason)
 
     def _follow_nodes(self, state: JobState) -> None:
         """Remember where the job runs, and say if it was requeued because one of those nodes was lost."""
-        if self._running and (state.state == "PENDING" or state.restarts > self._running.restarts):
-            if loss := self._loss():
+        if self._last_running_state and (
+            state.state == "PENDING" or state.restarts > self._last_running_state.restarts
+        ):
+            if loss := self._lost_nodes_message():
                 self._watch.warn_once(f"{self.label}: {loss}; attempt {state.restarts + 1} will resume")
-            self._running = None
+            self._last_running_state = None
         if state.nodes:
-            self._running = state
+            self._last_running_state = state
 
-    def _loss(self) -> str:
+    def _lost_nodes_message(self) -> str:
         """Return which of the job's latest nodes are lost, or "" if none is."""
-        lost = slurm.nodes_down(self._running.nodes) if self._running else []
+        lost = slurm.nodes_down(self._last_running_state.nodes) if self._last_running_state else []
         return f"its node {', '.join(lost)} was lost" if lost else ""
 
     def _fail(self, reason: str) -> NoReturn:
@@ -312,8 +314,8 @@ def _follow(job: str, work: TrainingJob, log: Log, stop: Stop, stuck_minutes: in
 
     label = f"job {job} ({work.job_name})"
     result = JobPaths(work.run / "slurm", job, 0).result_pickle
-    follower = _Follower(job, label, log, stuck_minutes)
-    begin = time.monotonic()
+    monitor = _Follower(job, label, log, stuck_minutes)
+    start_time = time.monotonic()
     last_poll = -POLL_SECONDS
     while not result.exists():
         if stop.number:
@@ -324,10 +326,12 @@ def _follow(job: str, work: TrainingJob, log: Log, stop: Stop, stuck_minutes: in
             )
         log.drain()
         now = time.monotonic()
-        interval = min(1 + (now - begin) / 20, POLL_SECONDS)  # short at first, when most jobs start or fail
+        interval = min(
+            1 + (now - start_time) / 20, POLL_SECONDS
+        )  # short at first, when most jobs start or fail
         if now - last_poll > interval:
             last_poll = now
-            follower.poll(now)
+            monitor.poll(now)
         time.sleep(0.5)
     outcome, value = pickle_load(result)
     if outcome == "error":

@@ -2,13 +2,13 @@
 
 Conventions
 -----------
-* Every random generator is seeded anew at each step, so that a resumed training gives the same result.
+* Every random generator is seeded anew at each step, so that a resumed run gives the same result.
 * The diffusion process (`core.process`) defines the loss of a batch, and the sampling.
 * A batch is divided among processes (`training.parallel`), and each part into accumulated ones: their numbers
   only affect rounding.
 * A step waits for a GPU once, to read the loss, and in float16 once more, to look for overflows.
-* `feed` provides the examples of a step, `run` keeps the books, `state` holds the weights, and `validation`
-  measures them. A last round in the same loop learns the errors of the result (`uncertainty`).
+* `feed` provides the examples of a step, `run` does the bookkeeping, `state` holds the weights, and
+  `validation` measures them. A last round in the same loop learns the errors of the result (`uncertainty`).
 """
 
 from __future__ import annotations
@@ -92,12 +92,12 @@ def _take_steps(run: Run) -> None:
     state = run.state
     training = run.model.training
     ranks = run.ranks
-    at_once = ceil(training.batch / ranks.size / training.accumulate)
+    micro_batch_size = ceil(training.batch / ranks.size / training.accumulate)
     with arithmetic(ranks.device, training.precision):  # released for `finish`, whose threads need the GPU
         for examples, fraction in run.steps():
-            own_loss, at_once = _within_memory(partial(_backward, run, examples), at_once)
+            local_loss, micro_batch_size = _within_memory(partial(_backward, run, examples), micro_batch_size)
             ranks.average_gradients(state.network)
-            loss = run.mean_over_processes(own_loss)
+            loss = run.mean_over_processes(local_loss)
             rate = learning_rate(training, state.step - state.round_starts[-1][0], fraction)
             update(state.network, state.optimizer, rate, state.scaler)
             update_average(state.average, state.network, training.ema, state.step)
@@ -107,20 +107,22 @@ def _take_steps(run: Run) -> None:
             run.save_if_due()
 
 
-def _within_memory(backward: Callable[[int], Tensor], at_once: int) -> tuple[Tensor, int]:
+def _within_memory(backward: Callable[[int], Tensor], micro_batch_size: int) -> tuple[Tensor, int]:
     """Halve the number of patches in a pass until it fits the device; return the loss and that number."""
     while True:
         try:
-            return backward(at_once), at_once
+            return backward(micro_batch_size), micro_batch_size
         except RuntimeError as error:
-            if at_once == 1 or not may_be_full(error):
+            if micro_batch_size == 1 or not may_be_full(error):
                 raise
         torch.cuda.empty_cache()  # cuDNN also needs memory outside PyTorch's cache
-        at_once = ceil(at_once / 2)
-        logger.info("the GPU's memory is full; accumulating the gradients of %d patches at a time", at_once)
+        micro_batch_size = ceil(micro_batch_size / 2)
+        logger.info(
+            "the GPU's memory is full; accumulating the gradients of %d patches at a time", micro_batch_size
+        )
 
 
-def _backward(run: Run, examples: tuple[Batch, Tensor], at_once: int) -> Tensor:
+def _backward(run: Run, examples: tuple[Batch, Tensor], micro_batch_size: int) -> Tensor:
     """Compute the gradients of this process's part of a batch, and return its loss."""
     state = run.state
     training = run.model.training
@@ -135,11 +137,13 @@ def _backward(run: Run, examples: tuple[Batch, Tensor], at_once: int) -> Tensor:
     state.optimizer.zero_grad(set_to_none=True)
     torch.manual_seed(seed_of(training.seed, state.step, DROPOUT))
     losses = []
-    for *part, wanted in zip(*(each.split(at_once) for each in (*arguments, objective)), strict=True):
+    for *part, part_objective in zip(
+        *(tensor.split(micro_batch_size) for tensor in (*arguments, objective)), strict=True
+    ):
         with state.autocast:
             output = state.network(*part)
-        output = axis.as_measured(output, wanted) if axis else output
-        loss = state.loss(output, wanted) * (len(wanted) / len(objective))
+        output = axis.as_measured(output, part_objective) if axis else output
+        loss = state.loss(output, part_objective) * (len(part_objective) / len(objective))
         state.scaler.scale(loss).backward()
         losses.append(loss.detach())
     return torch.stack(losses).sum()

@@ -5,8 +5,9 @@ Conventions
 * The round learns the errors of the mean that the earlier rounds left (`result`), filters included. That
   model waits in ``run/mean`` and does not change; the state of this round is in ``run/uncertainty``.
 * Its networks start from those of the starting model, if it has them.
-* A mean errs less on its training patches than elsewhere. The standard deviation is therefore scaled at the
-  end, so that the nominal 90 % interval holds 90 % of the held-out regions, restored as a user's would be.
+* A mean has smaller errors on its training patches than elsewhere. The standard deviation is therefore
+  scaled at the end, so that the nominal 90 % interval holds 90 % of the held-out regions, restored as a
+  user's would be.
   Measured slices that serve as the truth are noisy and thick, which `Trial.voxel_errors` allows for.
   It is never reduced for a model that is trained on simulated examples, since that serves other tissues too.
 """
@@ -51,8 +52,10 @@ NO_EXAMPLES = 1e-9
 """A `mean_share` that rounds to no example of any batch; the key does not allow 0."""
 SETTINGS = {"optimizer": "muon", "learning_rate": 3e-3, "warmup": 10, "weight_decay": 0.01, "ema": 0.98}
 """The settings of the round that do not depend on those of the mean."""
-COVERAGE, HALF_WIDTH = 0.9, 1.645
-"""A share of a normal distribution, and the half width of its interval in standard deviations."""
+COVERAGE = 0.9
+"""Fraction of the errors that the calibrated interval must contain."""
+HALF_WIDTH = 1.645
+"""Half width of that interval for a normal distribution, in standard deviations."""
 LARGEST_SCALING = 4.0
 """Largest factor by which held-out regions may change the standard deviation, either way."""
 
@@ -63,15 +66,17 @@ class UncertaintyRound(Run):
 
     @classmethod
     def after(cls, run: Run) -> UncertaintyRound:
-        """Settle the mean of a run whose steps are done, and begin or resume the round that follows."""
-        settled = run.folder / "mean"
+        """Write the mean model of a run whose steps are done, and begin or resume the round that follows."""
+        mean_folder = run.folder / "mean"
         device = run.ranks.device
-        finish(run, settled)
-        mean = RestorationModel.load(settled, str(device))
+        finish(run, mean_folder)
+        mean = RestorationModel.load(mean_folder, str(device))
         assert isinstance(mean.process, NativeProcess)
-        asked = run.model.training
-        training = asked.part(asked.uncertainty_share).but(**SETTINGS)
-        training = training.but(extra_steps=(), patience=None, mean_share=NO_EXAMPLES, seed=asked.seed + 1)
+        configured = run.model.training
+        training = configured.part(configured.uncertainty_share).but(**SETTINGS)
+        training = training.but(
+            extra_steps=(), patience=None, mean_share=NO_EXAMPLES, seed=configured.seed + 1
+        )
         torch.manual_seed(training.seed)
         network = (mean.uncertainty or UncertaintyNetwork(not mean.description.fills_gaps)).to(device)
         process = UncertaintyProcess(partial(mean.process.mean, mean.network), network)
@@ -85,14 +90,14 @@ class UncertaintyRound(Run):
             *autocast_for(device, training.precision, training=True),
         )
         folder = run.folder / "uncertainty"
-        link = model_link(mean.directory)
+        provenance = model_link(mean.directory)
         folder.mkdir(exist_ok=True)
-        resume(folder, link.hash, state)
+        resume(folder, provenance.hash, state)
         run.ranks.share_weights(network)
-        logger.info("%s: learning the errors of the mean, for the uncertainty", link.name)
+        logger.info("%s: learning the errors of the mean, for the uncertainty", provenance.name)
         # the variance is that of the first step, so it learns from the examples of that step
         model = run.model.but(training=training, network=run.model.network.but(reverse_process=False))
-        return cls(state, model, run.patches, folder, [link], run.ranks, run.stop)
+        return cls(state, model, run.patches, folder, [provenance], run.ranks, run.stop)
 
     @property
     def status(self) -> Path:
@@ -108,13 +113,14 @@ class UncertaintyRound(Run):
         """Write the mean and its uncertainty as one model."""
         if self.ranks.first:
             mean = RestorationModel.load(self.folder.with_name("mean"), str(self.ranks.device))
-            mean.network.uncertainty = network = self.state.average
+            network = self.state.average
+            mean.network.uncertainty = network
             spec = mean.description.network.but(uncertainty=True)
             sources = training_sources(mean.directory)
             description = mean.description.but(network=spec, sources=sources)
             unscaled = self.folder / "model"
             save_model(unscaled, mean.network, description)
-            network.get_buffer("gain").mul_(self._scaling(unscaled))
+            network.get_buffer("gain").mul_(self._calibration_factor(unscaled))
             for name in ("batch.png", "metrics.json"):
                 with replaced_file(out / name) as copy:
                     copy.write_bytes((mean.directory / name).read_bytes())
@@ -125,15 +131,15 @@ class UncertaintyRound(Run):
             self.status.unlink(missing_ok=True)
         self.ranks.wait()
 
-    def _scaling(self, folder: Path) -> float:
-        """Return the factor that the map of a model needs on the held-out regions, and remove its folder."""
+    def _calibration_factor(self, folder: Path) -> float:
+        """Return the factor that calibrates a model's uncertainty on held-out regions; remove its folder."""
         model = RestorationModel.load(folder, str(self.ranks.device))
         ratios = [np.empty(0)]
         with filtered(lambda record: False):  # the messages would be about temporary files
             for trial in trials_of(read_regions(self.patches.path), self.model, folder / "regions"):
                 restored, deviation = trial.outputs(model, Sampler(uncertainty=True))
-                known = (deviation > 0) & np.isfinite(trial.truth)
-                ratios.append(np.abs(trial.voxel_errors(restored))[known] / deviation[known])
+                is_valid = (deviation > 0) & np.isfinite(trial.truth)
+                ratios.append(np.abs(trial.voxel_errors(restored))[is_valid] / deviation[is_valid])
         remove(folder)
         errors = np.concatenate(ratios)
         scaling = float(np.quantile(errors, COVERAGE)) / HALF_WIDTH if len(errors) else 1.0

@@ -4,7 +4,7 @@ It selects the best state. Whether that is better than the starting model is dec
 
 Conventions
 -----------
-* A native network is validated by its posterior mean in one evaluation, beside the plain estimate (the input,
+* A native network is validated by its posterior mean in one evaluation, like the plain estimate (the input,
   or linear interpolation). The published one draws two samples of fewer patches, and is judged by their
   `crps`, because the PSNR of a sample favours blur.
 * Without clean images there is no PSNR against a truth: instead the mean squared error against hidden noisy
@@ -52,18 +52,21 @@ if TYPE_CHECKING:  # only installed for training
 PATCHES = 64
 """Number of patches restored, or of network evaluations, per validation."""
 MAX_PSNR = 99.0
-"""PSNR that stands for identical images, so that means stay finite."""
+"""PSNR reported for identical images, so that means stay finite."""
 PREVIEWS = 6
-"""Number of examples in an image."""
+"""Number of examples in a preview image."""
 
 Picture = NDArray[np.uint8]
 Images = NDArray[np.float32]
 
 
 class Restored(NamedTuple):
-    """A validation patch: the input (H, W), and its estimates and target (D, H, W), NaN where it has none.
+    """A restored validation patch.
 
-    If `restored` is a sample, `second` is another one, and otherwise the same array.
+    * source: (H, W), the input.
+    * plain, restored: (D, H, W), the plain estimate and the network's.
+    * target: (D, H, W), NaN where there is none.
+    * second: a second sample if `restored` is a sample, and otherwise the same array.
     """
 
     source: Images
@@ -137,10 +140,10 @@ def restored_patches(
     few: bool = False,
     stretch: bool = False,
 ) -> Iterator[Restored]:
-    """Restore an even choice of the validation patches, with hidden pixels if there is no other truth.
+    """Restore evenly spaced validation patches, with hidden pixels if there is no other truth.
 
-    With `few`, they are those that a published network has time for. With `stretch`, the network sees each
-    patch in its measured range, although the store has that of the authors.
+    * few: restore only as many patches as a published network has time for.
+    * stretch: show the network each patch in its measured range, although the store has the authors' range.
     """
     steps = PUBLISHED_SAMPLER.steps if isinstance(process, PublishedProcess) else 1
     sampler = Sampler(name=PUBLISHED_SAMPLER.name, steps=steps)
@@ -154,19 +157,20 @@ def restored_patches(
                 batch.condition, target, spot, Draws(seed_of(row, 0, MASKING), 1).uniform
             )
             batch = batch._replace(condition=condition)
-        middle, radius = _measured_range(batch.condition) if stretch else (0.0, 1.0)
-        shown = batch._replace(condition=(batch.condition - middle) / radius).to(device)
+        centre, half_range = _measured_range(batch.condition) if stretch else (0.0, 1.0)
+        network_batch = batch._replace(condition=(batch.condition - centre) / half_range).to(device)
+        # Draw two samples, or compute the mean if the sampler has a single step.
         with torch.inference_mode():
             noises = [partial(_noise, row, batch, device, draw * steps) for draw in range(min(steps, 2))]
-            samples = [process.sample(network, shown, sampler, noise) for noise in noises]
-        present = ~batch.positions[0].isnan()
+            samples = [process.sample(network, network_batch, sampler, noise) for noise in noises]
+        is_present = ~batch.positions[0].isnan()
         plain = plain_estimate(batch.condition, batch.positions, spot)
-        estimates = [plain, *(sample.float().cpu() * radius + middle for sample in samples)]
+        estimates = [plain, *(sample.float().cpu() * half_range + centre for sample in samples)]
         if axis := slice_axis(patches):
             estimates = [axis.as_measured(estimate, target) for estimate in estimates]
-        baseline, *restored = (image[0, present].numpy() for image in estimates)
+        baseline, *restored = (image[0, is_present].numpy() for image in estimates)
         source = batch.condition[0, min(batch.condition.shape[1] // 2, 2)].numpy()
-        yield Restored(source, baseline, restored[0], target[0, present].numpy(), restored[-1])
+        yield Restored(source, baseline, restored[0], target[0, is_present].numpy(), restored[-1])
 
 
 def _measured_range(images: Tensor) -> tuple[float, float]:
@@ -176,8 +180,9 @@ def _measured_range(images: Tensor) -> tuple[float, float]:
 
 
 def validation_rows(patches: PatchStore, count: int = PATCHES) -> list[int]:
-    """Return an even choice of the validation patches."""
-    return list(map(int, patches.validation[:: max(len(patches.validation) // count, 1)][:count]))
+    """Return the rows of up to `count` evenly spaced validation patches."""
+    stride = max(len(patches.validation) // count, 1)
+    return [int(row) for row in patches.validation[::stride][:count]]
 
 
 def _noise(row: int, batch: Batch, device: torch.device, offset: int, step: int) -> Tensor:
@@ -203,7 +208,7 @@ def _scores(examples: Sequence[Restored], measured: bool) -> dict[str, float]:
 
 
 def _preview(examples: Sequence[Restored]) -> Picture:
-    """Draw the first examples; where a target has only hidden pixels, the input stands in for the others."""
+    """Draw the first examples; where a target has only hidden pixels, the input fills the others."""
     rows = []
     for source, plain, restored, target, _ in examples[:PREVIEWS]:
         images = [stack[len(stack) // 2] for stack in (plain, restored, target)]

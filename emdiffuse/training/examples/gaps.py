@@ -1,7 +1,7 @@
 """Simulated gaps for vemdiffuse-i: varied tissue, made from blocks of isotropic volumes.
 
 There are only a few isotropic volumes, so blocks are rotated freely, scaled, and given other tone curves and
-grain. Some get particles or lattices, which a network must not take for noise, and some are replaced by
+grain. Some get particles or lattices, which a network must not mistake for noise, and some are replaced by
 Gaussian noise with their spectrum, in which it must not find structure. Values are in network units.
 """
 
@@ -24,8 +24,14 @@ from emdiffuse.patches.gaps import BLOCK_SCALES, cut_gap, draw_thickness
 from emdiffuse.patches.origins import Cut
 from emdiffuse.training.examples.images import choose
 
-ROTATED, PARTICLES, LATTICES, SCRAMBLED = 0.5, 0.12, 0.04, 0.04
-"""Shares of the examples that are rotated and scaled, get particles or a lattice, and are made noise."""
+ROTATED = 0.5
+"""Fraction of the examples that are rotated and scaled."""
+PARTICLES = 0.12
+"""Fraction of the examples that get particles."""
+LATTICES = 0.04
+"""Fraction of the examples that get a lattice."""
+SCRAMBLED = 0.04
+"""Fraction of the examples that are replaced by noise with the same spectrum."""
 NARROWING = 0.8
 """Largest amount by which the factor of a rotated block falls short of the whole number, in pixels."""
 MIN_STEPS = 4
@@ -41,15 +47,16 @@ def simulated_gap(
 ) -> tuple[Cut, float, float]:
     """Return a gap with its target padded to `depth` slices, and its factor and slice thickness."""
     factor = choose(random, {factor: factor**-0.5 for factor in model.factors})  # wide gaps are rarer
-    permille, end = draw_thickness(model, factor, random)
-    rotated = random.random() < ROTATED
+    permille, is_first_gap = draw_thickness(model, factor, random)
+    is_rotated = random.random() < ROTATED
     side = model.patches.size
-    steps = max(factor, min(MIN_STEPS, max(model.factors))) if rotated else factor
-    spacing = factor - rotated * random.uniform(0, NARROWING)
-    # finer steps average over the same second moment as whole slices would
+    steps = max(factor, min(MIN_STEPS, max(model.factors))) if is_rotated else factor
+    narrowing = random.uniform(0, NARROWING)  # drawn for every example, rotated or not
+    spacing = factor - narrowing if is_rotated else float(factor)
+    # Choose the slice width in steps so that its second moment equals that of whole slices.
     width = sqrt(1 + (window(spacing, permille / 1000) ** 2 - 1) * (steps / spacing) ** 2)
     shape = (3 * steps + ceil(width), side, side)
-    if rotated:
+    if is_rotated:
         block = _toned(_rotated_block(torch.from_numpy(volume), shape, spacing / steps, random), random)
         block += random.uniform(0, 0.16) * _grain(shape, random)
     else:
@@ -60,7 +67,11 @@ def simulated_gap(
         block = _with_lattice(block, random)
     if random.random() < PARTICLES:
         _add_particles(block, random)
-    return cut_gap(block.astype(np.float32), steps, width, bool(end), depth), spacing, permille / 1000
+    return (
+        cut_gap(block.astype(np.float32), steps, width, bool(is_first_gap), depth),
+        spacing,
+        permille / 1000,
+    )
 
 
 def _upright_block(volume: Block, shape: tuple[int, int, int], random: np.random.Generator) -> Block:
@@ -68,20 +79,23 @@ def _upright_block(volume: Block, shape: tuple[int, int, int], random: np.random
     volume = np.flip(volume.transpose(random.permutation(3)), tuple(np.flatnonzero(random.random(3) < 0.5)))
     corner = random.integers(np.maximum(np.subtract(volume.shape, shape), 0) + 1)
     block = volume[tuple(slice(start, start + n) for start, n in zip(corner, shape, strict=True))]
-    return np.pad(block, [(0, n - found) for n, found in zip(shape, block.shape, strict=True)], "reflect")
+    return np.pad(block, [(0, n - length) for n, length in zip(shape, block.shape, strict=True)], "reflect")
 
 
 def _rotated_block(
     volume: Tensor, shape: tuple[int, int, int], z_step: float, random: np.random.Generator
 ) -> Block:
     """Sample a block in any orientation and scale; a volume that is too small is mirrored."""
+    # Draw the axes of the block: a rotation, a log-uniform scale, and a stretch of each axis.
     scale = random.uniform(*np.log([BLOCK_SCALES[0] / z_step, BLOCK_SCALES[1]]))
     axes = Rotation.random(rng=random).as_matrix() * np.exp(random.normal(scale, STRETCH, 3))
     axes[0] *= z_step
+    # Draw a centre at which the block fits into the volume, if it can.
     sides = np.array(volume.shape)
     halves = np.array(shape) // 2
     margin = np.minimum(np.abs(axes).T @ halves, (sides - 1) / 2)
     centre = np.rint(random.uniform(margin, sides - 1 - margin))
+    # Convert to the coordinates of `grid_sample`: from -1 to 1, with x first.
     steps, origin = (torch.from_numpy(np.float32(v / (sides - 1) * 2)).flip(-1) for v in (axes, centre))
     z, y, x = ((torch.arange(n) - n // 2)[:, None] * step for n, step in zip(shape, steps, strict=True))
     grid = (origin - 1 + z[:, None, None] + y[:, None]) + x
@@ -98,11 +112,11 @@ def _toned(block: Block, random: np.random.Generator) -> Block:
 
 
 def _grain(shape: tuple[int, int, int], random: np.random.Generator) -> Block:
-    """Return fine isotropic texture of unit variance, which interpolation takes out of a rotated block."""
+    """Return fine isotropic texture of unit variance, which interpolation removes from a rotated block."""
     grain = random.standard_normal(np.add(shape, 1), np.float32)
-    share = np.float32(random.random())
+    neighbour_weight = np.float32(random.random())
     for _ in range(3):
-        grain = np.moveaxis(grain[1:] + share * grain[:-1], 0, -1)
+        grain = np.moveaxis(grain[1:] + neighbour_weight * grain[:-1], 0, -1)
     return grain / grain.std()
 
 
@@ -114,11 +128,11 @@ def _scrambled(block: Block, random: np.random.Generator) -> Block:
 
 def _with_lattice(block: Block, random: np.random.Generator) -> Block:
     """Add fringes or a lattice that run through all slices, almost along z, to fainter tissue."""
-    z, y, x = np.ogrid[tuple(map(slice, block.shape))]
+    z, y, x = np.ogrid[tuple(slice(length) for length in block.shape)]
     period = np.exp(random.uniform(*np.log((2.5, 10))))
     angle = random.uniform(0, np.pi)
-    count = 2
-    angles = angle + np.pi / count * np.arange(random.integers(1, count + 1))
+    max_directions = 2
+    angles = angle + np.pi / max_directions * np.arange(random.integers(1, max_directions + 1))
     tilts = random.normal(0, 0.02, len(angles)) * random.integers(2)
     waves = (np.cos(a) * y + np.sin(a) * x + tilt * z for a, tilt in zip(angles, tilts, strict=True))
     lattice = sum(np.cos(2 * np.pi * (wave / period + random.random())) for wave in waves)
@@ -127,11 +141,11 @@ def _with_lattice(block: Block, random: np.random.Generator) -> Block:
 
 def _add_particles(block: Block, random: np.random.Generator) -> None:
     """Add small dense particles in place; most lie within one thick slice."""
-    reach = 5
+    max_radius = 5
     density = random.uniform(0.6, 2) * random.choice([-1, 1], p=[0.8, 0.2])
-    distance = np.linalg.norm(np.mgrid[(slice(-reach, reach + 1),) * 3], axis=0)
-    padded = np.pad(block, reach)
+    distance = np.linalg.norm(np.mgrid[(slice(-max_radius, max_radius + 1),) * 3], axis=0)
+    padded = np.pad(block, max_radius)
     for corner in random.integers(block.shape, size=(random.integers(2, 4 + len(block) // 2), 3)):
-        box = tuple(slice(start, start + 2 * reach + 1) for start in corner)
+        box = tuple(slice(start, start + 2 * max_radius + 1) for start in corner)
         padded[box] += density * np.clip(random.uniform(1.5, 4) - distance, 0, 1)
-    block[:] = padded[(slice(reach, -reach),) * 3]
+    block[:] = padded[(slice(max_radius, -max_radius),) * 3]

@@ -36,21 +36,22 @@ MAX_CONTRAST = 45
 LEAST_CONTRAST = 20
 """Standard deviation that is assumed for the tissue around a plain patch."""
 GRAIN = 0.08
-"""Share of light noise that stays in the target of a denoiser.
+"""Fraction of light noise that stays in the target of a denoiser.
 
 Real specimens have a fine grain that looks like noise, which binned and synthetic targets lack. A network
 that learns to remove all noise erases it.
 """
 HEAVY_FIELDS = 0.15
-"""Share of random fields among the heavy examples of the mean. Without them, `emdiffuse-r` invented up to
-three times as much detail in noise."""
+"""Fraction of random fields among the heavy-noise examples of the mean. Without them, `emdiffuse-r` invented
+up to three times as much detail in noise."""
 INTERPOLATIONS = (*(cv2.INTER_LINEAR, cv2.INTER_CUBIC) * 2, cv2.INTER_LANCZOS4, cv2.INTER_NEAREST)
 
 
 class Scans:
-    """Draws an example for a denoiser from a clean patch (y, x) in network units.
+    """Simulates training examples for a denoiser from one clean patch.
 
-    `real_pair` draws a recorded scan and its target, if there are any.
+    * clean: the patch (y, x), in network units.
+    * real_pair: draws a recorded scan and its target; None if there are no recorded pairs.
     """
 
     scale = 1
@@ -64,13 +65,15 @@ class Scans:
         self.clean = _on_canvas(clean)
         self.real_pair = real_pair
         self.random = random
-        self.side = side = len(self.clean)
+        side = len(self.clean)
+        self.side = side
         self.fy, self.fx = np.meshgrid(fftfreq(side), rfftfreq(side), indexing="ij")
 
     def draw(self, for_mean: bool) -> tuple[NDArray[np.float32], NDArray[np.float32]]:
         """Return a scan and its target, in network units; only the mean learns from Wiener estimates."""
         truths, estimates = self.kinds()
-        return self.in_network_units(choose(self.random, truths | estimates if for_mean else truths)())
+        simulate = choose(self.random, truths | estimates if for_mean else truths)
+        return self.in_network_units(simulate())
 
     def draw_heavy(self, for_mean: bool) -> tuple[NDArray[np.float32], NDArray[np.float32]]:
         """Return a fast scan of finely sampled tissue, and that tissue, in network units.
@@ -102,8 +105,8 @@ class Scans:
         return scan, irfft2(gain * rfft2(scan))
 
     def fast_scan(self, clean: Image, level: float) -> Pair:
-        """Add noise, which is mostly white. Behind a slow detector, it is correlated and weaker."""
-        amplitude = self.noise_filter(0.7) if self.chance(0.4) else np.ones_like(self.fx)
+        """Add noise, which is mostly white. With a slow detector, it is correlated and weaker."""
+        amplitude = self.noise_filter(widest=0.7) if self.chance(0.4) else np.ones_like(self.fx)
         return self.scan(clean, level * amplitude / np.sqrt(amplitude[0, 0]))
 
     def magnified(self) -> Image:
@@ -132,7 +135,9 @@ class Scans:
         """Return the patch with noise, which is mostly light, and sometimes heavy or strongly correlated."""
         low, high, widest = choose(self.random, {(5, 30, 0.5): 55, (2, 75, 0.6): 30, (5, 45, 0.95): 15})
         scan, clean = self.scan(self.clean, self.between(low, high) * self.noise_filter(widest))
-        return scan, clean + GRAIN * clean.var() / (clean.var() + np.var(scan - clean)) * (scan - clean)
+        noise = scan - clean
+        kept_fraction = GRAIN * clean.var() / (clean.var() + np.var(noise))
+        return scan, clean + kept_fraction * noise
 
     def field(self) -> Pair:
         """Return a Gaussian random field with noise, sometimes beside tissue, and its Wiener estimate."""
@@ -151,7 +156,7 @@ class Scans:
         if self.real_pair is None or self.chance(0.15):
             noisy, clean = self.specimen()
         else:
-            noisy, clean = map(_on_canvas, self.real_pair())
+            noisy, clean = (_on_canvas(image) for image in self.real_pair())
             if self.chance(0.6):
                 noise = noisy - clean
                 clean = self.clean * self.between(0.25, 2) * noise.std() / (self.clean.std() + 1)
@@ -163,11 +168,11 @@ class Scans:
     def wiener_filter(self, noisy: Image, clean: Image) -> Pair:
         """Return the power spectrum of a scan, and the gains of the best linear estimate of its specimen."""
         spectra = [_spectrum(noisy), _spectrum(clean)]
-        power, shared = (
+        power, cross_power = (
             gaussian_filter((spectra[0] * other.conj()).real, 1.5, mode="wrap")[:, : self.fx.shape[1]]
             for other in spectra
         )
-        return power, np.maximum(shared / (power + 1e-3), 0)
+        return power, np.maximum(cross_power / (power + 1e-3), 0)
 
     def particles(self) -> Pair:
         """Return sparse particles, like ribosomes or gold labels, on a smooth background."""
@@ -176,7 +181,7 @@ class Scans:
         shape = self.clean.shape
         centres = self.random.random(shape) < self.between(0.002, 0.04) / radius**2
         dots = 2 * np.pi * radius**2 * gaussian_filter(centres * self.random.uniform(0.6, 1.4, shape), radius)
-        clean = level * (self.between(1.5, 8) * dots + self.random.random() * self.smooth_field(6))
+        clean = level * (self.between(1.5, 8) * dots + self.random.random() * self.smooth_field(sigma=6))
         return self.scan(clean, level * self.noise_filter())
 
     def lattice(self) -> Pair:
@@ -187,22 +192,26 @@ class Scans:
         angle = self.random.uniform(0, np.pi)
         count = self.random.choice([1, 1, 2, 2, 3])
         bend = self.between(0.3, 4) * self.chance(0.5)
-        y, x = (axis + bend * self.smooth_field(20) for axis in np.indices(self.clean.shape))
+        y, x = (axis + bend * self.smooth_field(sigma=20) for axis in np.indices(self.clean.shape))
+        # Sum one to three bent waves, each scaled to stand out from the noise at its frequency.
         pattern = np.zeros(self.clean.shape)
         for direction in angle + np.pi * np.arange(count) / count + self.random.normal(0, 0.1, count):
-            fy, fx = np.sin(direction) / period, np.cos(direction) / period
+            fy = np.sin(direction) / period
+            fx = np.cos(direction) / period
             density = noise_filter[round(abs(fy) * self.side), round(abs(fx) * self.side)]
             phase = (fx * x + fy * y) / self.scale + self.random.random()
             pattern += max(density, 0.7) * np.cos(2 * np.pi * phase)
+        # Add a harmonic where the pixels can resolve it.
         if period > 5 and self.chance(0.5):
             pattern += self.random.uniform(-0.3, 0.3) * pattern**2 / pattern.std()
+        # Confine some lattices to a region, and add the tissue as a background.
         mask = self.region() if self.chance(0.6) else 1
         background = self.clean * max(self.random.uniform(-0.5, 1), 0)
         return self.scan(level * self.between(0.9, 4) * pattern * mask + background, level * noise_filter)
 
     def enlarged(self) -> Pair:
         """Return a noisy image that was enlarged by interpolation, and its target enlarged smoothly."""
-        noisy, target = self.scan(self.clean, self.between(6, 45) * self.noise_filter(0.45))
+        noisy, target = self.scan(self.clean, self.between(6, 45) * self.noise_filter(widest=0.45))
         factor = 2 if self.chance(0.35) else self.between(1.2, 4)
         method = INTERPOLATIONS[self.random.integers(len(INTERPOLATIONS))]
         smooth = cv2.INTER_LINEAR if method == cv2.INTER_LINEAR else cv2.INTER_CUBIC
@@ -220,7 +229,7 @@ class Scans:
     def random_field(self) -> tuple[Image, Image, Image]:
         """Return the scan of a Gaussian random field, its Wiener estimate, and its noise."""
         level = self.between(5, 25)
-        noise_filter = level * self.noise_filter(1.2)
+        noise_filter = level * self.noise_filter(widest=1.2)
         field_filter = level * self.between(0.15, 4) * self.field_filter() * self.chance(0.88)
         noise = self.filtered(noise_filter)
         scan = self.filtered(field_filter) + noise
@@ -230,6 +239,7 @@ class Scans:
 
     def noise_filter(self, widest: float = 0.95) -> Image:
         """Return the amplitude spectrum of noise of unit variance, blurred by up to `widest` pixels."""
+        # Choose the blur along and across the scan lines: none, along only, isotropic, or independent.
         first, second = self.random.uniform(0.3, widest, 2)
         widths = [(0.1, 0.1), (first, 0.1), (first, first), (first, second)]
         along, across = widths[self.random.choice(4, p=[0.4, 0.2, 0.2, 0.2])]
@@ -238,6 +248,7 @@ class Scans:
             np.cos(2 * np.pi * frequency[..., None] * taps) @ np.exp(-0.5 * (taps / sigma) ** 2)
             for sigma, frequency in ((across, self.fy[:, :1]), (along, self.fx[:1]))
         )
+        # Add a floor of white noise to half of the spectra.
         white = self.between(0.003, 0.3) * self.chance(0.5)
         return _normalised(np.sqrt(_normalised(rows * columns) ** 2 + white))
 
@@ -247,10 +258,12 @@ class Scans:
         fx = self.fx
         side = self.side
         if self.chance(0.5):
+            # Use the radial average of the patch's power spectrum.
             power = np.abs(_spectrum(self.clean)).ravel() ** 2 + 1e-3
             rings = np.rint(np.hypot(*np.meshgrid(*[fftfreq(side)] * 2)) * side).astype(int).ravel()
             profile = gaussian_filter(np.log(np.bincount(rings, power) / np.bincount(rings)), 1.5)
             return _normalised(np.exp(np.interp(np.hypot(fy, fx) * side, range(len(profile)), profile) / 2))
+        # Use a power law that is stretched in a random direction.
         angle = self.random.uniform(0, np.pi)
         stretch = self.between(1, 1.5)
         along = fx * np.cos(angle) + fy * np.sin(angle)
@@ -282,16 +295,16 @@ class Scans:
         return np.asarray(gaussian_filter((field > np.median(field)).astype(float), 1))
 
     def between(self, low: float, high: float) -> float:
-        """Return a number whose logarithm is uniformly distributed."""
+        """Draw a number from a log-uniform distribution."""
         return float(low * (high / low) ** self.random.random())
 
     def chance(self, probability: float) -> bool:
-        """Return True with a probability."""
+        """Return True with the given probability."""
         return bool(self.random.random() < probability)
 
 
 class CoarseScans(Scans):
-    """Draws an example for super-resolution: a scan with pixels twice as large, enlarged by interpolation."""
+    """Simulates super-resolution examples: scans with pixels twice as large, enlarged by interpolation."""
 
     scale = 2
     resin_probability = 0.0  # with resin, the later steps learn to add no more than grain
@@ -310,13 +323,13 @@ class CoarseScans(Scans):
 
     def specimen(self) -> Pair:
         """Return the patch with moderate noise, which is mostly nearly white."""
-        return self.scan(self.clean, self.between(6, 35) * self.noise_filter(0.65))
+        return self.scan(self.clean, self.between(6, 35) * self.noise_filter(widest=0.65))
 
     def clean_specimen(self) -> Pair:
         """Return the patch with hardly any noise. Some are softened, like the images of a TEM."""
         softening = self.random.uniform(0.3, 0.8) * self.chance(0.35)
         return self.scan(
-            gaussian_filter(self.clean, softening), self.between(0.5, 6) * self.noise_filter(0.5)
+            gaussian_filter(self.clean, softening), self.between(0.5, 6) * self.noise_filter(widest=0.5)
         )
 
     def dense_texture(self) -> Pair:
@@ -365,7 +378,7 @@ class CoarseScans(Scans):
     def coarse_grain(self) -> Pair:
         """Return a random field under strongly correlated noise, in which a network would draw membranes."""
         grain = self.smooth_field(self.random.uniform(0.35, 1.2))
-        grain += self.random.uniform(0, 0.15) * self.smooth_field(0)
+        grain += self.random.uniform(0, 0.15) * self.smooth_field(sigma=0)
         field = self.random.uniform(0, 0.8) * self.filtered(self.field_filter())
         kept_grain = 0.2  # such grain may also be texture
         scan, target = self.with_wiener_estimate(field + grain, field + kept_grain * grain)
@@ -398,17 +411,17 @@ class CoarseScans(Scans):
         """Warp noise smoothly. It is blurred most where it moves by half a pixel."""
         bend = self.between(0.1, 0.6)
         y, x = (
-            (axis + self.random.random() + bend * self.smooth_field(20)[::2, ::2]).astype(np.float32)
+            (axis + self.random.random() + bend * self.smooth_field(sigma=20)[::2, ::2]).astype(np.float32)
             for axis in np.indices(noise.shape)
         )
         method = choose(self.random, {cv2.INTER_LINEAR: 65, cv2.INTER_CUBIC: 35})
         return cv2.remap(noise, x, y, method, borderMode=cv2.BORDER_REFLECT).astype(float)
 
 
-def choose(random: np.random.Generator, shares: Mapping[Option, float]) -> Option:
-    """Return a key of a mapping, with a probability in proportion to its value."""
-    values = np.array(list(shares.values()), float)
-    return list(shares)[random.choice(len(values), p=values / values.sum())]
+def choose(random: np.random.Generator, weights: Mapping[Option, float]) -> Option:
+    """Draw a key of a mapping, with a probability proportional to its value."""
+    values = np.array(list(weights.values()), float)
+    return list(weights)[random.choice(len(values), p=values / values.sum())]
 
 
 def _on_canvas(patch: Image) -> Image:

@@ -29,11 +29,15 @@ Example = tuple[Cut, float, float]
 """A patch, with its anisotropy factor and slice thickness."""
 SCANS = {1: Scans, 2: CoarseScans}
 TEACHER_WEIGHT = 0.75
-"""Share of the teacher's result in a target; without the truth, a network only loses to its teacher."""
+"""Weight of the teacher's result in a target; without the truth, a network cannot surpass its teacher."""
 
 
 def draw_examples(crops: Crops, model: Model, seed: int, slots: NDArray[np.int64]) -> tuple[Batch, Tensor]:
-    """Return the batch and target (N, D, H, W) of some slots, given the seed of their step."""
+    """Return the batch and target (N, D, H, W) for some examples of a step.
+
+    * seed: the seed of the step.
+    * slots: the indices of these examples within the whole batch.
+    """
     patches = crops.patches
     if patches.facts.noisy:
         raise DataError(f"{patches.path}: `examples` needs pairs with clean images; remove this key")
@@ -41,23 +45,24 @@ def draw_examples(crops: Crops, model: Model, seed: int, slots: NDArray[np.int64
     if patches.facts.zoom and model.simulates_examples:
         raise DataError(f"{patches.path}: `examples.simulated` needs pairs of scale 1 or 2; remove this key")
     examples = []
-    taught = []
+    teacher_rows = []
     for row, slot in enumerate(slots.tolist()):
         random = np.random.default_rng([seed, slot])
         for_mean = slot < round(model.training.mean_share * model.training.batch)
-        heavy = _is_heavy(model, for_mean, random)
-        draw = _heavy_example if heavy else _example
+        is_heavy = _is_heavy(model, for_mean, random)
+        draw = _heavy_example if is_heavy else _example
         examples.append(draw(crops, model, for_mean, random))
-        if for_mean and not heavy:
-            taught.append(row)
+        if for_mean and not is_heavy:
+            teacher_rows.append(row)
     cuts, factors, thicknesses = zip(*examples, strict=True)
     condition, target, positions, factor, thickness = (
         torch.from_numpy(np.array(part, np.float32))
         for part in (*zip(*cuts, strict=True), factors, thicknesses)
     )
-    if model.examples.teacher and taught:
-        estimates = _estimates_of(model.examples.teacher, condition[taught])
-        target[taught] = torch.lerp(target[taught], estimates, TEACHER_WEIGHT)
+    # Blend the teacher's results into the targets of the mean.
+    if model.examples.teacher and teacher_rows:
+        estimates = _estimates_of(model.examples.teacher, condition[teacher_rows])
+        target[teacher_rows] = torch.lerp(target[teacher_rows], estimates, TEACHER_WEIGHT)
     return Batch(condition, positions, factor, thickness), target
 
 
@@ -77,14 +82,14 @@ def _is_heavy(model: Model, for_mean: bool, random: np.random.Generator) -> bool
         return False
     if model.network.reverse_process and not for_mean:
         return True
-    others = sum(examples.simulated.values()) + sum(examples.recorded.values())
-    return choose(random, {True: sum(examples.heavy.values()), False: others})
+    other_weight = sum(examples.simulated.values()) + sum(examples.recorded.values())
+    return choose(random, {True: sum(examples.heavy.values()), False: other_weight})
 
 
 def _heavy_example(crops: Crops, model: Model, for_mean: bool, random: np.random.Generator) -> Example:
     assert model.examples is not None
     _, clean = _pair(crops, _by_number(model, model.examples.heavy), random)
-    scans = SCANS[TASKS[model.task].scale](clean, None, random)
+    scans = SCANS[TASKS[model.task].scale](clean, real_pair=None, random=random)
     return _of_image(*scans.draw_heavy(for_mean))
 
 
@@ -103,21 +108,21 @@ def _example(crops: Crops, model: Model, for_mean: bool, random: np.random.Gener
     return _of_image(*scans.draw(for_mean))
 
 
-def _by_number(model: Model, shares: Mapping[str, float]) -> dict[int, float]:
-    return {number: shares[name] for number, name in enumerate(model.datasets) if name in shares}
+def _by_number(model: Model, weights: Mapping[str, float]) -> dict[int, float]:
+    return {number: weights[name] for number, name in enumerate(model.datasets) if name in weights}
 
 
 def _of_image(scan: NDArray[np.float32], target: NDArray[np.float32]) -> Example:
     return Cut(scan[None], target[None]), 1, 0
 
 
-def _stored(crops: Crops, shares: Mapping[int, float], random: np.random.Generator) -> Example:
-    """Return a crop from one of the datasets, which are given by their numbers."""
-    batch, target = crops.cut(crops.choose(random, count=1, dataset=choose(random, shares)))
+def _stored(crops: Crops, weights: Mapping[int, float], random: np.random.Generator) -> Example:
+    """Return a crop from a dataset that is drawn by weight; `weights` is keyed by dataset number."""
+    batch, target = crops.cut(crops.choose(random, count=1, dataset=choose(random, weights)))
     cut = Cut(batch.condition[0].numpy(), target[0].numpy(), batch.positions[0].numpy())
     return cut, batch.factor.item(), batch.thickness.item()
 
 
-def _pair(crops: Crops, shares: Mapping[int, float], random: np.random.Generator) -> Pair:
-    (condition, target, _), _, _ = _stored(crops, shares, random)
+def _pair(crops: Crops, weights: Mapping[int, float], random: np.random.Generator) -> Pair:
+    (condition, target, _), _, _ = _stored(crops, weights, random)
     return condition[0], target[0]
