@@ -4,7 +4,7 @@
   would store, for the requested slices and the trusted ones around them. It is not valid for other slices.
 * Each slice is measured once; its statistics take a few hundred bytes.
 * A large stack is screened in parts of `PART` slices, each when it is first read. That misses only a defect
-  that lasts for many slices, or lies at the side of a very wide one; see `screening.MARGIN`.
+  that lasts for many slices, or lies at the side of a very wide one; see `screening.MARGIN_SLICES`.
 * Sources that decode only whole slices get an LRU cache of `CACHE_BYTES`.
 """
 

@@ -1,4 +1,4 @@
-"""Describe a thumbnail for the search for `damage`, and tell its tissue from what surrounds it."""
+"""Describe a thumbnail for the search for `damage`, and separate tissue from background."""
 
 from __future__ import annotations
 
@@ -12,22 +12,37 @@ from emdiffuse.imaging.fill import fill
 from emdiffuse.imaging.morphology import Mask, coverage, dilate
 from emdiffuse.imaging.warping import Image, gradient_of, smoothed
 
-SIGMA = 1.5
+SMOOTHING_SIGMA = 1.5
 """Smoothing of the thumbnails, in their pixels."""
-TEXTURE, PLAIN, NEARLY_ALL = 4.0, 0.2, 0.8
-"""Scale of the texture of a thumbnail, in its pixels; the fraction of the strongest texture below which a
-pixel is resin; and the fraction of tissue above which resin is not told from pale tissue."""
-WIDEST_TEAR, PADDING_EDGE, RESIN_EDGE = 20, 2, 10
-"""Half the width up to which a gap belongs to the specimen, and the widths of its edges, in pixels."""
-SMOOTH, MIN_GROUND = 0.35, 0.02
-"""A ground has at most this fraction of the usual gradient, and covers at least this fraction of a slice."""
-SPARSE = np.s_[::4, ::4]
+TEXTURE_SIGMA = 4.0
+"""Scale of the texture of a thumbnail, in its pixels."""
+MAX_RESIN_TEXTURE = 0.2
+"""Fraction of the strongest texture below which a pixel is resin."""
+FULL_TISSUE_FRACTION = 0.8
+"""Fraction of tissue above which resin is not distinguished from pale tissue."""
+MAX_TEAR_RADIUS = 20
+"""Half the width up to which a gap belongs to the specimen, in pixels."""
+PADDING_EDGE_WIDTH = 2
+"""Distance by which padding is widened to cover its edge, in pixels."""
+RESIN_EDGE_WIDTH = 10
+"""Distance by which resin or bare support is widened to cover its edge, in pixels."""
+MAX_BACKGROUND_GRADIENT = 0.35
+"""Largest gradient of the background beside a section, as a fraction of the median gradient."""
+MIN_BACKGROUND_FRACTION = 0.02
+"""Smallest fraction of a slice that such a background covers."""
+SUBSAMPLE = np.s_[::4, ::4]
 """The pixels from which percentiles are computed."""
 CORNERS = np.ix_((0, -1), (0, -1))
 
 
-class Appearance(NamedTuple):
-    """A slice's smoothed thumbnail, the strength of its texture, its margin and the thumbnail itself."""
+class SliceAppearance(NamedTuple):
+    """The views of a slice's thumbnail in which damage is searched for, all of shape (y, x).
+
+    * image: the smoothed thumbnail.
+    * texture: the local strength of its texture.
+    * margin: the padding and the background around the specimen.
+    * sharp: the thumbnail without smoothing.
+    """
 
     image: Image
     texture: Image
@@ -35,60 +50,67 @@ class Appearance(NamedTuple):
     sharp: Image
 
 
-def appearance_of(thumbnail: Image) -> Appearance:
+def appearance_of(thumbnail: Image) -> SliceAppearance:
     """Describe a slice by its thumbnail."""
-    margin = dilate(_outside(fill(thumbnail)), PADDING_EDGE) | _ground(thumbnail)
+    margin = dilate(_outside_specimen(fill(thumbnail)), PADDING_EDGE_WIDTH) | _noisy_background(thumbnail)
     if 0 < coverage(margin) < 1:
         thumbnail = np.where(margin, np.median(thumbnail[~margin]), thumbnail)
     thumbnail = _without_spikes(thumbnail)
-    image = smoothed(thumbnail, SIGMA)
-    texture = smoothed(np.abs(image - smoothed(image, TEXTURE / 2)), TEXTURE)
-    return Appearance(image, texture, margin, thumbnail)
+    image = smoothed(thumbnail, SMOOTHING_SIGMA)
+    texture = smoothed(np.abs(image - smoothed(image, TEXTURE_SIGMA / 2)), TEXTURE_SIGMA)
+    return SliceAppearance(image, texture, margin, thumbnail)
 
 
-def _ground(thumbnail: Image) -> Mask:
+def _noisy_background(thumbnail: Image) -> Mask:
     """Return a dark or bright margin that has noise, such as the bare support beside a section."""
-    image = smoothed(thumbnail, SIGMA)
+    image = smoothed(thumbnail, SMOOTHING_SIGMA)
     gradient = cv2.blur(gradient_of(image), (5, 5))
-    distance = np.abs(image - np.median(image[SPARSE]))
-    plain = gradient < SMOOTH * np.median(gradient[SPARSE])
-    distinct = distance > np.median(distance[SPARSE])
-    ground = _outside(plain & distinct)
-    margin = dilate(ground, RESIN_EDGE)
+    distance = np.abs(image - np.median(image[SUBSAMPLE]))
+    is_smooth = gradient < MAX_BACKGROUND_GRADIENT * np.median(gradient[SUBSAMPLE])
+    is_distinct = distance > np.median(distance[SUBSAMPLE])
+    background = _outside_specimen(is_smooth & is_distinct)
+    margin = dilate(background, RESIN_EDGE_WIDTH)
     # The outline of a section cuts off a corner of the field, unlike most debris and tears at its edge.
-    return margin & (coverage(ground) >= MIN_GROUND and margin[CORNERS].any())
+    is_background = coverage(background) >= MIN_BACKGROUND_FRACTION and margin[CORNERS].any()
+    return margin & is_background
 
 
-def _outside(empty: Mask) -> Mask:
+def _outside_specimen(empty: Mask) -> Mask:
     """Return the empty pixels around a specimen, without the holes and tears in it."""
     if not empty.any():
         return empty
-    reach = 2 * WIDEST_TEAR + 1
-    wide = dilate(~dilate(~np.pad(empty, reach, constant_values=True), WIDEST_TEAR), WIDEST_TEAR)
+    padding = 2 * MAX_TEAR_RADIUS + 1
+    wide = dilate(~dilate(~np.pad(empty, padding, constant_values=True), MAX_TEAR_RADIUS), MAX_TEAR_RADIUS)
     labels = cv2.connectedComponents(wide.view(np.uint8))[1]
-    return np.asarray(labels[reach:-reach, reach:-reach] == labels[0, 0])
+    return np.asarray(labels[padding:-padding, padding:-padding] == labels[0, 0])
 
 
-def common_tissue(slices: Sequence[Appearance]) -> tuple[Mask, list[Mask]]:
-    """Return where the neighbours of a slice both show tissue, and what is outside each of the three."""
-    limit = PLAIN * np.median([np.percentile(each.texture[SPARSE], 99) for each in slices])
-    resin = [each.texture <= limit for each in slices]
-    content = ~np.any([each.margin for each in slices], axis=0)
+def common_tissue(slices: Sequence[SliceAppearance]) -> tuple[Mask, list[Mask]]:
+    """Return where both neighbours of a slice show tissue, and what lies outside each slice's specimen.
+
+    The three `slices` are one neighbour, the slice itself and the other neighbour.
+    """
+    limit = MAX_RESIN_TEXTURE * np.median([np.percentile(view.texture[SUBSAMPLE], 99) for view in slices])
+    resin = [view.texture <= limit for view in slices]
+    content = ~np.any([view.margin for view in slices], axis=0)
     tissue = content & ~resin[0] & ~resin[2]
-    if content.all() and coverage(tissue) >= NEARLY_ALL:
-        return content, [each.margin for each in slices]
+    if content.all() and coverage(tissue) >= FULL_TISSUE_FRACTION:
+        return content, [view.margin for view in slices]
 
     # A wide fold is as plain as resin, but has another brightness than the resin of the slice before.
-    before, own, _ = (each.image for each in slices)
+    before, current, _ = (view.image for view in slices)
     if tissue.any() and resin[0].any():
-        resin[1] &= np.abs(own - np.median(before[resin[0]])) < 2 * before[tissue].std()
+        resin[1] &= np.abs(current - np.median(before[resin[0]])) < 2 * before[tissue].std()
     sides = zip(slices, resin, strict=True)
-    return tissue, [each.margin | dilate(_outside(plain) & ~each.margin, RESIN_EDGE) for each, plain in sides]
+    return tissue, [
+        view.margin | dilate(_outside_specimen(plain) & ~view.margin, RESIN_EDGE_WIDTH)
+        for view, plain in sides
+    ]
 
 
 def _without_spikes(image: Image) -> Image:
     """Replace hot pixels and X-ray hits, which are no debris, by the median around them."""
-    low, high = np.percentile(image[SPARSE], (1, 99)).tolist()
+    low, high = np.percentile(image[SUBSAMPLE], (1, 99)).tolist()
     bounded = np.clip(image, low - 100 * (high - low), high + 100 * (high - low))  # squares must not overflow
     median = cv2.medianBlur(bounded, 3)
     return np.where(np.abs(bounded - median) > high - low, median, bounded)

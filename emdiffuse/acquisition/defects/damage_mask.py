@@ -11,7 +11,7 @@ from math import prod
 
 import numpy as np
 
-from emdiffuse.acquisition.defects.local_repair import REACH
+from emdiffuse.acquisition.defects.local_repair import MAX_FILL_DISTANCE
 from emdiffuse.acquisition.defects.thumbnails import READ_DEPTH, Area
 from emdiffuse.core.boxes import ceil_to, shape_of
 from emdiffuse.readers.base import Source
@@ -21,41 +21,43 @@ from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.journal import NO_JOURNAL, Journal
 from emdiffuse.runtime.mentions import announce
 
-MAX_MARKED, MAX_PERSISTENT = 0.5, 0.01
-"""Largest plausible fractions of a stack that are marked, and that are marked through `RUN` slices."""
-RUN = 2 * REACH + 1
+MAX_MARKED_FRACTION = 0.5
+"""Largest plausible fraction of a stack that is marked."""
+MAX_PERSISTENT_FRACTION = 0.01
+"""Largest plausible fraction that is marked in `UNFILLABLE_RUN` consecutive slices."""
+UNFILLABLE_RUN = 2 * MAX_FILL_DISTANCE + 1
 """Number of consecutive damaged slices whose middle one has no intact pixel within reach."""
 MAX_READ = 2**28
 """Number of voxels above which only a sample of a mask is read."""
-SIDE = 256
+SAMPLE_SIDE = 256
 """Side of the regions of that sample, in pixels."""
 
 
 def check_damage_mask(source: Source, mask: Source, journal: Journal = NO_JOURNAL) -> list[int]:
-    """Refuse an implausible mask of a source, or state the fraction that it marks and return its slices.
+    """Refuse an implausible mask; otherwise log the marked fraction, and return the marked slices.
 
-    Of a large mask, only a conversion with its `journal` reads more than a sample.
+    A large mask is only sampled, except during a conversion, which passes its `journal`.
     """
-    marked, persistent, exact, zs = _coverage(mask)
-    if journal.folder and not exact:
+    marked, persistent, is_exact, zs = _measure_mask(mask)
+    if journal.folder and not is_exact:
         search = partial(_are_marked, mask)
         by_slice = journal.map(
             "marked", search, mask.shape[0], f"reading {mask.name}", "slice", size=READ_DEPTH
         )
         zs = np.flatnonzero(by_slice).tolist()
-    share = f"{'' if exact else 'about '}{100 * marked:.3g} % of {source.name}"
-    if marked > MAX_MARKED or persistent > max(MAX_PERSISTENT, marked / 2):
+    amount = f"{'' if is_exact else 'about '}{100 * marked:.3g} % of {source.name}"
+    if marked > MAX_MARKED_FRACTION or persistent > max(MAX_PERSISTENT_FRACTION, marked / 2):
         raise DataError(
-            f"{mask.name}: this mask marks {share} as damaged, which leaves too little to fill it in from; "
+            f"{mask.name}: this mask marks {amount} as damaged, which leaves too little to fill it in from; "
             "give a mask that is 0 wherever the stack is intact"
         )
     if not zs:
-        warn_once("%s: this mask marks %s; check that it is not 0 where there is damage", mask.name, share)
+        warn_once("%s: this mask marks %s; check that it is not 0 where there is damage", mask.name, amount)
         return []
-    announce("%s: %s is marked as damaged, and is filled in from the neighbouring slices", mask.name, share)
+    announce("%s: %s is marked as damaged, and is filled in from the neighbouring slices", mask.name, amount)
     if persistent:
         message = "%s: pixels stay as they are if they are also marked in the %d slices on both sides"
-        warn_once(message, mask.name, REACH)
+        warn_once(message, mask.name, MAX_FILL_DISTANCE)
     return zs
 
 
@@ -63,22 +65,29 @@ def _are_marked(mask: Source, zs: range) -> list[bool]:
     return [bool(image.any()) for image in Area.of(mask.valid).read(mask, zs)]
 
 
-def _coverage(mask: Source) -> tuple[float, float, bool, list[int]]:
-    """Return the fractions marked at all and through `RUN` slices, whether they are exact, and the slices."""
-    cell = list(map(ceil_to, (RUN, SIDE, SIDE), mask.block))
-    exact = prod(mask.shape) <= MAX_READ
-    most = MAX_READ if exact else max(MAX_READ // prod(cell), 3)
-    regions = sorted(random_cells(mask.shape, cell, most))  # in the order of the file
+def _measure_mask(mask: Source) -> tuple[float, float, bool, list[int]]:
+    """Measure how much a mask marks.
+
+    Return the marked fraction, the fraction that is marked in `UNFILLABLE_RUN` consecutive slices, whether
+    the whole mask was read, and the marked slices.
+    """
+    cell = [
+        ceil_to(side, block)
+        for side, block in zip((UNFILLABLE_RUN, SAMPLE_SIDE, SAMPLE_SIDE), mask.block, strict=True)
+    ]
+    is_exact = prod(mask.shape) <= MAX_READ
+    max_regions = MAX_READ if is_exact else max(MAX_READ // prod(cell), 3)
+    regions = sorted(random_cells(mask.shape, cell, max_regions))  # in the order of the file
     marked = persistent = 0
     zs: set[int] = set()
     for z, y, x in regions:
-        throughout = np.ones(shape_of((y, x)), np.bool_)
+        always_marked = np.ones(shape_of((y, x)), np.bool_)
         for first in range(z.start, z.stop, mask.block[0]):
             values = mask.read(first, min(first + mask.block[0], z.stop), y, x)
             marked += int(np.count_nonzero(values))
             zs.update((first + np.flatnonzero(values.any((1, 2)))).tolist())
-            throughout &= values.all(axis=0)
-        if z.stop - z.start >= min(RUN, mask.shape[0]):
-            persistent += int(np.count_nonzero(throughout)) * (z.stop - z.start)
+            always_marked &= values.all(axis=0)
+        if z.stop - z.start >= min(UNFILLABLE_RUN, mask.shape[0]):
+            persistent += int(np.count_nonzero(always_marked)) * (z.stop - z.start)
     total = sum(prod(shape_of(region)) for region in regions)
-    return marked / total, persistent / total, exact, sorted(zs)
+    return marked / total, persistent / total, is_exact, sorted(zs)

@@ -10,7 +10,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections import deque
 from collections.abc import Collection, Iterable, Iterator, Sequence
-from itertools import product, starmap
+from itertools import product
 from math import ceil, prod
 from typing import Any, NamedTuple
 
@@ -18,7 +18,7 @@ import cv2
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.acquisition.defects.appearance import Appearance, appearance_of
+from emdiffuse.acquisition.defects.appearance import SliceAppearance, appearance_of
 from emdiffuse.acquisition.defects.damage import find_damage
 from emdiffuse.acquisition.defects.thumbnails import Area
 from emdiffuse.core.boxes import Box, expand, hull, intersect, overlaps, relative_to, shape_of
@@ -28,22 +28,27 @@ from emdiffuse.readers.base import Source
 from emdiffuse.runtime.journal import NO_JOURNAL, Journal
 from emdiffuse.stores.findings import Action, Finding
 
-BLOCK = 1024
+MAX_BLOCK_SIDE = 1024
 """Largest side of a block without its overlap, in pixels."""
-OVERLAP = 16
-"""Bins that a block is widened by on each side, so that it shows all of the debris on its border."""
-DEPTHS = (8, 64)
-"""Fewest and most slices of a task, which otherwise takes those that the source decodes at once."""
-BINS_AT_ONCE = 2**25
-"""Most bins of a task, which takes fewer slices if they are very wide."""
+OVERLAP_BINS = 16
+"""Number of bins by which a block is widened on each side, so that debris on its border is seen whole."""
+TASK_DEPTH_RANGE = (8, 64)
+"""Range of the number of slices in a task. Within it, a task takes those that the source decodes at once."""
+MAX_TASK_BINS = 2**25
+"""Maximum number of bins in a task, which takes fewer slices if they are very wide."""
 Outline = NDArray[Any]
 """The corners (n, 1, 2) of a piece of damage as (x, y), in the bins of a thumbnail."""
-Pieces = list[tuple[int, Outline, bool]]
+DamageOutlines = list[tuple[int, Outline, bool]]
 """The separate pieces of damage, each with the number of its slice, and whether it is certain."""
 
 
 class Damage(NamedTuple):
-    """A piece of damage that an `area` shows in slice `z`. Only one that `is_certain` is ever filled in."""
+    """A piece of damage in one slice.
+
+    * area: the part of the slice in whose thumbnail it was found.
+    * outline: its corners, in the bins of that thumbnail.
+    * is_certain: whether it may be filled in.
+    """
 
     area: Area
     z: int
@@ -52,12 +57,12 @@ class Damage(NamedTuple):
 
     @property
     def box(self) -> Box:
-        """The pixels around it."""
+        """The bounding box (y, x), in pixels of the slice."""
         x, y, width, height = cv2.boundingRect(self.outline)
         return self.area.part((slice(y, y + height), slice(x, x + width))).box
 
     def mark(self, mask: Mask, box: Box) -> None:
-        """Set its pixels in the mask of a box (y, x)."""
+        """Set the damaged pixels in a mask that covers a box (y, x) of the slice."""
         area = self.area
         if overlaps(box, area.box):
             bins = self.bins_in(area)
@@ -66,7 +71,7 @@ class Damage(NamedTuple):
             mask[relative_to(part, box)] |= bins.take(rows, 0, mode="clip").take(columns, 1, mode="clip")
 
     def bins_in(self, area: Area) -> Mask:
-        """Return its bins in the thumbnail of any area."""
+        """Return the mask of this damage in the thumbnail of any area."""
         offset = [own.start - other.start for own, other in zip(self.area.box, area.box, strict=True)]
         outline = (self.outline * self.area.binning + offset[::-1]) // area.binning
         return np.asarray(cv2.fillPoly(np.zeros(area.shape, np.uint8), [outline.astype(np.int32)], 1) > 0)
@@ -82,31 +87,37 @@ class Damage(NamedTuple):
 
 
 def findings_of_damage(damage: Collection[Damage], action: Action = "kept") -> list[Finding]:
-    """Return the findings about certain damage, which gets the `action`, and about the rest."""
+    """Return the findings about damage; the `action` applies only to certain damage."""
     certain = [piece for piece in damage if piece.is_certain]
     uncertain = [piece for piece in damage if not piece.is_certain and not piece.lies_within(certain)]
-    findings = [finding.but(action=action) for finding in _by_slice(certain)]
-    findings += [finding.but(uncertain=True) for finding in _by_slice(uncertain)]
+    findings = [finding.but(action=action) for finding in _findings_by_slice(certain)]
+    findings += [finding.but(uncertain=True) for finding in _findings_by_slice(uncertain)]
     return sorted(findings, key=lambda finding: finding.first)
 
 
-def _by_slice(damage: Iterable[Damage]) -> Iterator[Finding]:
-    """Yield one finding for each damaged slice; a place that several areas show counts once."""
-    places: dict[int, list[Box]] = {}
+def _findings_by_slice(damage: Iterable[Damage]) -> Iterator[Finding]:
+    """Yield one finding for each damaged slice; a region that several areas show counts once."""
+    boxes_by_slice: dict[int, list[Box]] = {}
     for piece in sorted(damage, key=lambda piece: -prod(shape_of(piece.box))):
-        boxes = places.setdefault(piece.z, [])
+        boxes = boxes_by_slice.setdefault(piece.z, [])
         if not any(overlaps(piece.box, larger) for larger in boxes):
             boxes.append(piece.box)
-    for z, boxes in places.items():
+    for z, boxes in boxes_by_slice.items():
         largest, *others = ((y.start, y.stop, x.start, x.stop) for y, x in boxes)
         yield Finding(kind="damaged", first=z, last=z, region=largest, elsewhere=others)
 
 
-def damaged_thumbnails(
+def search_thumbnails(
     thumbnails: Iterable[tuple[int, Image]], ends: Collection[int], binning: int, core: Box = ()
-) -> Pieces:
-    """Return the damage in a series of numbered thumbnails; the outer ones count if they are the `ends`."""
-    recent: deque[tuple[int, Appearance]] = deque(maxlen=3)
+) -> DamageOutlines:
+    """Return the damage in a series of thumbnails.
+
+    * thumbnails: pairs of a slice number and its thumbnail, in order.
+    * ends: the first and last slice of the stack. Other slices are examined only between two neighbours.
+    * binning: the side of a thumbnail's pixel, in pixels of the stack.
+    * core: the part of a block that damage must reach to count.
+    """
+    recent: deque[tuple[int, SliceAppearance]] = deque(maxlen=3)
     damaged = []
     for last, thumbnail in thumbnails:
         if thumbnail.min() == thumbnail.max():  # the slices beside a blank one are compared across it
@@ -125,27 +136,28 @@ def _outlines(mask: Mask) -> Sequence[Outline]:
     return outlines
 
 
-def ends_among(source: Source, zs: Iterable[int]) -> list[int]:
-    """Return those of some slices that are the first or the last one of a stack, without missing ones."""
-    present = _present(source)
+def end_slices(source: Source, zs: Iterable[int]) -> list[int]:
+    """Return those of `zs` that are the first or the last slice of the stack, ignoring missing slices."""
+    present = _present_slices(source)
     return [z for z in zs if z in (present[0], present[-1])]
 
 
 def search_blocks(source: Source, tissue: Box, zs: range, journal: Journal | None) -> list[Damage]:
     """Return the damage in the blocks that overlap the `tissue`; with a journal, progress is shown."""
-    if max(shape_of(tissue)) <= BLOCK:
+    if max(shape_of(tissue)) <= MAX_BLOCK_SIDE:
         return []
-    block = Area.of(tuple(slice(0, min(length, BLOCK)) for length in shape_of(source.valid)))
+    block = Area.of(tuple(slice(0, min(length, MAX_BLOCK_SIDE)) for length in shape_of(source.valid)))
     field = Area(source.valid, block.binning)
-    deepest = np.clip(source.block[0], *DEPTHS)
+    # Each task searches a few slices of one group of blocks.
+    max_depth = np.clip(source.block[0], *TASK_DEPTH_RANGE)
     tasks = []
     for blocks in _blocks_read_together(source, field, tissue):
-        depth = int(np.clip(BINS_AT_ONCE // prod(shape_of(hull(blocks))), 1, deepest))
+        depth = int(np.clip(MAX_TASK_BINS // prod(shape_of(hull(blocks))), 1, max_depth))
         tasks += [(blocks, zs[start : start + depth]) for start in range(0, len(zs), depth)]
 
-    def search(numbers: range) -> Iterator[list[Pieces]]:
+    def search(numbers: range) -> Iterator[list[DamageOutlines]]:
         for number in numbers:
-            yield _search(source, field, *tasks[number], journal or NO_JOURNAL)
+            yield _search_group(source, field, *tasks[number], journal or NO_JOURNAL)
 
     if journal is None:
         results = list(search(range(len(tasks))))
@@ -155,7 +167,7 @@ def search_blocks(source: Source, tissue: Box, zs: range, journal: Journal | Non
     damage = []
     for (blocks, _), result in zip(tasks, results, strict=True):
         for bins, pieces in zip(blocks, result, strict=True):
-            area = field.part(expand(bins, OVERLAP, field.shape))
+            area = field.part(expand(bins, OVERLAP_BINS, field.shape))
             damage += [Damage(area, *piece) for piece in pieces]
     return damage
 
@@ -164,31 +176,33 @@ def _blocks_read_together(source: Source, field: Area, tissue: Box) -> Iterator[
     """Yield the bins of the blocks that overlap the tissue, in groups that the source decodes at once."""
     axes = []
     for length, decoded in zip(field.shape, source.block[1:], strict=True):
-        count = ceil(length * field.binning / BLOCK)
+        count = ceil(length * field.binning / MAX_BLOCK_SIDE)
         sides = [slice(n * length // count, (n + 1) * length // count) for n in range(count)]
-        together = ceil(decoded / BLOCK)
-        axes.append([sides[n : n + together] for n in range(0, count, together)])
+        group_size = ceil(decoded / MAX_BLOCK_SIDE)
+        axes.append([sides[n : n + group_size] for n in range(0, count, group_size)])
     for rows, columns in product(*axes):
         blocks = [bins for bins in product(rows, columns) if overlaps(field.part(bins).box, tissue)]
         if blocks:
             yield blocks
 
 
-def _search(source: Source, field: Area, blocks: Sequence[Box], zs: range, journal: Journal) -> list[Pieces]:
+def _search_group(
+    source: Source, field: Area, blocks: Sequence[Box], zs: range, journal: Journal
+) -> list[DamageOutlines]:
     """Return the damage of some slices in each block of a group."""
-    bins = expand(hull(blocks), OVERLAP, field.shape)
+    bins = expand(hull(blocks), OVERLAP_BINS, field.shape)
     area = field.part(bins)
     images = dict(zip(zs, area.read(source, zs), strict=True))
-    present = _present(source)
+    present = _present_slices(source)
     numbers = present[max(bisect_left(present, zs.start) - 1, 0) : bisect_left(present, zs.stop) + 1]
-    images |= {z: area.of_slice(source, z) for z in numbers if z not in zs}
+    images |= {z: area.read_slice(source, z) for z in numbers if z not in zs}
     inputs = []
     for block in blocks:
-        seen = expand(block, OVERLAP, field.shape)
-        thumbnails = [(z, images[z][relative_to(seen, bins)]) for z in numbers]
-        inputs.append((thumbnails, ends_among(source, numbers), field.binning, relative_to(block, seen)))
-    return journal.recalled(("damage", inputs), lambda: list(starmap(damaged_thumbnails, inputs)))
+        padded = expand(block, OVERLAP_BINS, field.shape)
+        thumbnails = [(z, images[z][relative_to(padded, bins)]) for z in numbers]
+        inputs.append((thumbnails, end_slices(source, numbers), field.binning, relative_to(block, padded)))
+    return journal.recalled(("damage", inputs), lambda: [search_thumbnails(*args) for args in inputs])
 
 
-def _present(source: Source) -> list[int]:
+def _present_slices(source: Source) -> list[int]:
     return sorted(set(range(source.shape[0])) - set(source.missing))

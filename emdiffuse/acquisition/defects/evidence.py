@@ -25,14 +25,14 @@ from emdiffuse.stores.findings import KINDS, Finding, slices_of
 FILE = ".findings.npz"
 SIDE = 256
 """Largest side of a picture, in its pixels."""
-MAX_PICTURED = 40
-"""Most findings of a stack that get a picture."""
-MAX_WINDOW = 4096
+MAX_PICTURES = 40
+"""Maximum number of findings of a stack that get a picture."""
+MAX_WINDOW_SIDE = 4096
 """Largest side of the region that a picture shows."""
-IN_DETAIL = ("blurred", "noisy", "repeated", "thin cut", "displaced")
+FULL_RESOLUTION_KINDS = ("blurred", "noisy", "repeated", "thin cut", "displaced")
 """Kinds that show only at full resolution."""
 Pictures = dict[str, NDArray[np.uint8]]
-"""Pairs of images (2, y, x) by the `key_of` their finding."""
+"""Pairs of images (2, y, x), each under the key that `key_of` gives its finding."""
 
 
 def key_of(finding: Finding) -> str:
@@ -41,28 +41,32 @@ def key_of(finding: Finding) -> str:
     return f"{kind} {finding.first}-{finding.last}"
 
 
-def foremost(findings: Sequence[Finding], count: int = MAX_PICTURED) -> list[Finding]:
-    """Return at most `count` findings; the kinds take turns, so that a frequent one hides no other."""
+def foremost(findings: Sequence[Finding], count: int = MAX_PICTURES) -> list[Finding]:
+    """Return at most `count` findings, alternating between kinds so that a frequent kind hides no other."""
     longest_first = sorted(findings, key=lambda finding: -len(finding.slices))
     by_kind = [[finding for finding in longest_first if finding.kind == kind] for kind in KINDS]
-    chosen = [finding for turn in zip_longest(*by_kind) for finding in turn if finding][:count]
+    chosen = [finding for group in zip_longest(*by_kind) for finding in group if finding][:count]
     return sorted(chosen, key=lambda finding: finding.first)
 
 
 def take_pictures(
     voxels: Voxels, findings: Sequence[Finding], tissue: Box, missing: Sequence[int] = ()
 ) -> Pictures:
-    """Return the pictures of some findings; those of whole slices are centred on a window in the `tissue`."""
+    """Return a picture of the affected slice and of an intact one, for the main findings.
+
+    * tissue: the box (y, x) on which the pictures of whole slices are centred.
+    * missing: the slices that cannot be shown.
+    """
     brief = slices_of(finding for finding in findings if not finding.is_lasting)
     pictures = {}
     for finding in foremost(findings):
         present = [z for z in finding.slices if z not in missing] or [finding.first]
         affected = present[len(present) // 2]
         others = set(range(voxels.shape[0])).difference(brief, missing, finding.slices)
-        beside = finding.last + 1 if finding.kind == "unrelated" else finding.first - 1
-        intact = min(others, key=lambda z: abs(z - beside), default=affected)
+        adjacent = finding.last + 1 if finding.kind == "unrelated" else finding.first - 1
+        intact = min(others, key=lambda z: abs(z - adjacent), default=affected)
         window = _window(finding, voxels.shape[1:], tissue)
-        images = np.stack([_reduced(voxels, z, window) for z in (affected, intact)])
+        images = np.stack([_binned_window(voxels, z, window) for z in (affected, intact)])
         black, white = display_range(images[1])
         margin = (white - black) / 4 or 1.0
         grey = np.interp(images, (black - margin, white + margin), (0, 255))
@@ -73,11 +77,11 @@ def take_pictures(
 def _window(finding: Finding, size: Sequence[int], tissue: Box) -> Box:
     """Return the pixels (y, x) that show a finding."""
     centre = tissue
-    side = MAX_WINDOW
+    side = MAX_WINDOW_SIDE
     if finding.region:
         centre = (slice(*finding.region[:2]), slice(*finding.region[2:]))
-        side = int(np.clip(2 * max(shape_of(centre)), SIDE, MAX_WINDOW))
-    if finding.kind in IN_DETAIL:
+        side = int(np.clip(2 * max(shape_of(centre)), SIDE, MAX_WINDOW_SIDE))
+    if finding.kind in FULL_RESOLUTION_KINDS:
         side = SIDE
     window = []
     for part, length in zip(centre, size, strict=True):
@@ -86,7 +90,7 @@ def _window(finding: Finding, size: Sequence[int], tissue: Box) -> Box:
     return tuple(window)
 
 
-def _reduced(voxels: Voxels, z: int, window: Box) -> NDArray[np.float32]:
+def _binned_window(voxels: Voxels, z: int, window: Box) -> NDArray[np.float32]:
     from emdiffuse.imaging.warping import binned  # loads OpenCV
 
     image = voxels[(slice(z, z + 1), *window)][0]

@@ -1,10 +1,10 @@
-"""Complete the findings about a converted stack from its record, and take their pictures."""
+"""Complete the findings about a converted stack from its cell statistics, and take their pictures."""
 
 from __future__ import annotations
 
 from emdiffuse.acquisition.defects import evidence
 from emdiffuse.acquisition.defects.changes import find_changes
-from emdiffuse.acquisition.defects.findings import slice_files, warn_of, with_rest
+from emdiffuse.acquisition.defects.findings import slice_files, warn_of_findings, with_rest
 from emdiffuse.imaging.sampling import tissue_field
 from emdiffuse.readers.base import Source
 from emdiffuse.stores.facts import VolumeFacts
@@ -14,8 +14,8 @@ from emdiffuse.stores.volume import Volume
 
 
 def examined(volume: Volume, source: Source, has_record: bool) -> VolumeFacts:
-    """Return the facts of a stack that was converted from a source, and save the pictures of its findings."""
-    findings = with_changes(volume, source) if has_record else volume.facts.findings or ()
+    """Return the metadata of a converted stack with all its findings, and save their pictures."""
+    findings = findings_with_changes(volume, source) if has_record else volume.facts.findings or ()
     # A slice that the user excludes may be unreadable.
     if pictured := [finding for finding in findings if finding.kind != "excluded"]:
         tissue = tissue_field(volume.array, evidence.SIDE, volume.valid)
@@ -24,19 +24,19 @@ def examined(volume: Volume, source: Source, has_record: bool) -> VolumeFacts:
     return volume.facts.but(findings=findings, slice_files=slice_files(source))
 
 
-def with_changes(volume: Volume, source: Source) -> tuple[Finding, ...]:
-    """Return the findings of a stack with the changes that its record shows, and warn of any new ones."""
+def findings_with_changes(volume: Volume, source: Source) -> tuple[Finding, ...]:
+    """Return a stack's findings, including changes of focus, noise and brightness; warn of new ones."""
     known = volume.facts.findings or ()
     screened = [finding for finding in known if finding.kind not in CHANGES]
     explained = slices_of(finding for finding in screened if finding.kind in ("damaged", "blank"))
     crop = volume.facts.sources[0].crop
     changes = find_changes(record_of(volume), explained)
-    changes = [each for each in changes if not _is_only_motion(source, each)]
-    changes = [with_rest(each, source.shape[0], crop) for each in changes]
-    warn_of(source, [finding for finding in changes if finding not in known])
+    changes = [entry for entry in changes if not _is_only_motion(source, entry)]
+    changes = [with_rest(entry, source.shape[0], crop) for entry in changes]
+    warn_of_findings(source, [finding for finding in changes if finding not in known])
 
     blurred = slices_of(finding for finding in changes if finding.kind == "blurred")
-    return *(each for each in screened if each.kind != "unmatched" or each.first not in blurred), *changes
+    return *(entry for entry in screened if entry.kind != "unmatched" or entry.first not in blurred), *changes
 
 
 def _is_only_motion(source: Source, finding: Finding) -> bool:
@@ -47,5 +47,5 @@ def _is_only_motion(source: Source, finding: Finding) -> bool:
     from emdiffuse.acquisition.defects.thumbnails import Area  # both load OpenCV
     from emdiffuse.imaging.slice_matching.overlay import common_change
 
-    usual, changed = (Area.of(source.valid).of_slice(source, z) for z in zs)
+    usual, changed = (Area.of(source.valid).read_slice(source, z) for z in zs)
     return bool(abs(common_change(usual, changed)) < abs(changed.mean() - usual.mean()) / 2)

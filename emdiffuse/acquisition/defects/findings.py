@@ -12,7 +12,7 @@ from emdiffuse.runtime.mentions import announce
 from emdiffuse.stores.findings import HARMLESS, Finding, slices_of
 
 MAX_WARNINGS = 20
-"""Most findings that one detector warns of."""
+"""Maximum number of findings that one detector warns of individually."""
 
 
 def slice_files(source: Source) -> tuple[str, ...]:
@@ -23,7 +23,11 @@ def slice_files(source: Source) -> tuple[str, ...]:
 
 
 def with_rest(finding: Finding, count: int, crop: Crop | None) -> Finding:
-    """Add to a lasting finding the crop that avoids it, in a stack of `count` slices that has a `crop`."""
+    """Add to a lasting finding the crop that avoids it.
+
+    * count: the number of slices in the stack.
+    * crop: the crop with which the stack was read, if any.
+    """
     rest = max(range(finding.first), range(finding.last + 1, count), key=len)
     if not finding.is_lasting or len(rest) < 2:
         return finding
@@ -32,7 +36,7 @@ def with_rest(finding: Finding, count: int, crop: Crop | None) -> Finding:
     return finding.but(rest=crop.but(z=(skipped + rest.start, skipped + rest.stop)))
 
 
-def warn_of(source: Source, findings: Sequence[Finding]) -> None:
+def warn_of_findings(source: Source, findings: Sequence[Finding]) -> None:
     """Log a warning for each finding, or only a remark if it is harmless."""
     for finding in findings[:MAX_WARNINGS]:
         finding = finding.named(source.file_of)

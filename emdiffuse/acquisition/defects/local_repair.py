@@ -25,19 +25,21 @@ from emdiffuse.readers.corrected import Corrected, Corrections
 from emdiffuse.runtime.threads import Memo
 from emdiffuse.stores.intensity import cast_to
 
-TILE, HALO = 512, 64
-"""Side of a tile and width of its surroundings, in pixels."""
-MIN_INTACT = 0.5
-"""Fraction of these surroundings that must be intact to match a neighbour by; otherwise they are widened."""
-REACH = 4
+TILE = 512
+"""Side of a tile, in pixels."""
+HALO_WIDTH = 64
+"""Width of the surroundings that are read with a tile, in pixels."""
+MIN_INTACT_FRACTION = 0.5
+"""Fraction of the surroundings that must be intact for matching a neighbour; otherwise they are widened."""
+MAX_FILL_DISTANCE = 4
 """Number of slices on each side among which an intact pixel is looked for."""
-SMOOTHING = (0.3, 0.7, 1.4, 2.0)
-"""Gaussians that are tried on the interpolated slice, in pixels."""
-SIGMAS = (32.0, 4.0, 1.5)
+SMOOTHING_SIGMAS = (0.3, 0.7, 1.4, 2.0)
+"""Sigmas of the Gaussians that are tried on the interpolated slice, in pixels."""
+BLENDING_SIGMAS = (32.0, 4.0, 1.5)
 """Distances in pixels over which the difference between the slice and its estimate is continued inwards."""
 
 
-class _Blanked(Corrected):
+class _BlankedSource(Corrected):
     """A corrected stack in which the regions of the user's mask and the detected ones are 0."""
 
     def __init__(self, source: Source, corrections: Corrections, detected: Sequence[Damage]) -> None:
@@ -73,16 +75,17 @@ class _Blanked(Corrected):
         positions = positions.clip(0, np.subtract(self.shape[1:], 1))
         start = positions.min((0, 1)).astype(int)
         stop = np.ceil(positions.max((0, 1))).astype(int) + 1
-        image = self.intact(z, tuple(map(slice, start.tolist(), stop.tolist())))
+        box = tuple(slice(low, high) for low, high in zip(start.tolist(), stop.tolist(), strict=True))
+        image = self.intact(z, box)
         return warp(image, np.moveaxis(positions - start, -1, 0).astype(np.float32), cubic=False)
 
 
-class Repaired(Corrected):
+class RepairedSource(Corrected):
     """A corrected stack in which the regions of the user's mask and the detected ones are filled in."""
 
     def __init__(self, source: Source, corrections: Corrections, detected: Sequence[Damage] = ()) -> None:
         super().__init__(source, corrections)
-        self._blanked = _Blanked(source, corrections, detected)
+        self._blanked = _BlankedSource(source, corrections, detected)
         self._tiles: Memo[NDArray[Any]] = Memo(64)
         self.altered += "filled in "
 
@@ -104,25 +107,25 @@ class Repaired(Corrected):
         """Return an area around a box in which enough of a slice is intact, and its thumbnail."""
         while True:
             area = Area.of(box)
-            thumbnail = area.of_slice(self._blanked, z)
-            if coverage(thumbnail != 0) >= MIN_INTACT or shape_of(box) == self.shape[1:]:
+            thumbnail = area.read_slice(self._blanked, z)
+            if coverage(thumbnail != 0) >= MIN_INTACT_FRACTION or shape_of(box) == self.shape[1:]:
                 return area, thumbnail
             box = expand(box, max(shape_of(box)), self.shape[1:])
 
     def _neighbours(self, z: int, box: Box, others: range) -> Iterator[tuple[int, Image]]:
-        """Yield the distances of other slices, and their intact pixels as they lie on a box of slice z."""
+        """Yield the distances of other slices, and their intact pixels warped onto a box of slice z."""
         area, thumbnail = self._surroundings(z, box)
         centre = np.array([(side.start + side.stop - 1) / 2 for side in area.box])
         pixels = np.moveaxis(np.mgrid[box], 0, -1)
         for other in (n for n in others if n not in self.missing):
             positions = pixels
-            if matches := match_thumbnails(thumbnail, area.of_slice(self._blanked, other), any_angle=True):
+            if matches := match_thumbnails(thumbnail, area.read_slice(self._blanked, other), any_angle=True):
                 positions = matches.affine((pixels - centre) / area.binning) * area.binning + centre
             yield abs(other - z), self._blanked.intact_at(other, positions)
 
     def _repair(self, z: int, tile: Box) -> NDArray[Any]:
         """Return a tile (y, x) of a slice, filled in wherever a neighbouring slice is intact."""
-        box = expand(tile, HALO, self.shape[1:])
+        box = expand(tile, HALO_WIDTH, self.shape[1:])
         image = self._blanked.intact(z, box)
         damaged = self._blanked.damaged(z, box)
         before = _nearest_intact(image, damaged, self._neighbours(z, box, range(z - 1, -1, -1)))
@@ -134,17 +137,17 @@ class Repaired(Corrected):
         return values[relative_to(tile, box)]
 
 
-class _Side(NamedTuple):
+class _IntactPixels(NamedTuple):
     """The nearest intact pixels on one side of a slice, and their inverse distances, or 0."""
 
     image: Image
     weight: Image
 
 
-def _nearest_intact(image: Image, damaged: Mask, slices: Iterable[tuple[int, Image]]) -> _Side:
+def _nearest_intact(image: Image, damaged: Mask, slices: Iterable[tuple[int, Image]]) -> _IntactPixels:
     """Collect intact pixels from the slices on one side, given with their distances, nearest first."""
-    side = _Side(np.zeros_like(image), np.zeros_like(image))
-    for distance, other in islice(slices, REACH):
+    side = _IntactPixels(np.zeros_like(image), np.zeros_like(image))
+    for distance, other in islice(slices, MAX_FILL_DISTANCE):
         usable = np.isfinite(other) & (side.weight == 0)
         side.image[usable] = other[usable]
         side.weight[usable] = 1 / distance
@@ -153,7 +156,7 @@ def _nearest_intact(image: Image, damaged: Mask, slices: Iterable[tuple[int, Ima
     return side
 
 
-def _interpolations(before: _Side, after: _Side) -> list[Image]:
+def _interpolations(before: _IntactPixels, after: _IntactPixels) -> list[Image]:
     """Interpolate linearly, with NaN where both sides are damaged, and along the flow if neither is."""
     with np.errstate(invalid="ignore"):
         position = after.weight / (before.weight + after.weight)
@@ -169,13 +172,17 @@ def _best_estimate(interpolations: list[Image], image: Image) -> Image:
     known = estimated & np.isfinite(image)
     if not known.any():
         return interpolations[0]
+    # The candidate that is closest to the intact pixels wins.
     offset = np.median((image - interpolations[0])[known])
     mean = image[known].mean()
     candidates = (
-        smoothed(np.nan_to_num(plane + offset, nan=mean), s) for plane in interpolations for s in SMOOTHING
+        smoothed(np.nan_to_num(plane + offset, nan=mean), s)
+        for plane in interpolations
+        for s in SMOOTHING_SIGMAS
     )
     estimate = min(candidates, key=lambda candidate: float(np.abs(image - candidate).mean(where=known)))
-    for sigma in SIGMAS:
+    # The remaining difference is continued into the damage, from coarse to fine, to hide the seam.
+    for sigma in BLENDING_SIGMAS:
         difference = np.where(known, image - estimate, 0)
         estimate = estimate + smoothed(difference, sigma) / (smoothed(known.astype(np.float32), sigma) + 0.1)
     return np.where(estimated, estimate, np.float32(np.nan))

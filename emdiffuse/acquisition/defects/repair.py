@@ -1,7 +1,7 @@
 """Mark the unusable slices of a volume as missing, and correct odd ones.
 
-* Missing slices are listed in the fact ``missing`` and hold a copy of the nearest trusted slice. Restoration
-  fills them; training and the alignment check ignore them.
+* Missing slices are listed in the metadata (``missing``) and hold a copy of the nearest trusted slice.
+  Restoration fills them; training and the alignment check ignore them.
 * Corrections follow from the pixels and the settings, so an existing store stays valid with those it
   recorded, even if the version that wrote it did not look for odd slices.
 """
@@ -16,7 +16,7 @@ from typing import Any
 
 import numpy as np
 
-from emdiffuse.acquisition.defects.findings import warn_of
+from emdiffuse.acquisition.defects.findings import warn_of_findings
 from emdiffuse.acquisition.intensities.ranges import ENDS
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.corrected import Corrected
@@ -28,16 +28,17 @@ from emdiffuse.stores.digests import record_copies
 from emdiffuse.stores.findings import Finding, findings_for
 from emdiffuse.stores.provenance import kept_copy, read_link
 
-REASONS = {
+REASON_DESCRIPTIONS = {
     ENDS: "slices without an image at an end of the stack",
     "blank": "slices without an image",
     "repeated": "slices identical to the previous one",
     "saturated": "slices that are mostly black or white",
 }
 MAX_SLICES = 512
-MAX_VOXELS = 2**28
-"""Size up to which a stack is screened as a whole even for a viewer."""
-CORRECTIONS = "corrections"
+"""Number of slices up to which a stack is screened as a whole even for a viewer."""
+MAX_WHOLE_SCREENING_VOXELS = 2**28
+"""The same limit on the number of voxels."""
+CORRECTIONS_KEY = "corrections"
 """Key of the settings in a store's provenance that lists what was corrected."""
 
 
@@ -51,9 +52,12 @@ def untrusted_slices(source: Source, doubtful: Mapping[str, Sequence[int]]) -> l
     ends = {ENDS: doubtful[ENDS]}
     unusable = len(untrusted) + len(doubtful[ENDS])
     if unusable and source.shape[0] - unusable < 2:
-        reason = _describe(source, ends | left_out) or f"{unusable} of {source.shape[0]} slices are missing"
+        reason = (
+            _describe_doubtful(source, ends | left_out)
+            or f"{unusable} of {source.shape[0]} slices are missing"
+        )
         raise DataError(f"{source.name}: {reason}; too few other slices are left to restore them from")
-    warn_of(source, doubtful_findings(source, doubtful))
+    warn_of_findings(source, doubtful_findings(source, doubtful))
     return untrusted
 
 
@@ -66,14 +70,14 @@ def doubtful_findings(source: Source, doubtful: Mapping[str, Sequence[int]]) -> 
     return findings
 
 
-def _describe(source: Source, doubtful: Mapping[str, Sequence[int]]) -> str:
+def _describe_doubtful(source: Source, doubtful: Mapping[str, Sequence[int]]) -> str:
     def name(z: int) -> str:
         return (
             f"{z} ({Path(source.where(z)).name})" if source.separate and z not in source.missing else str(z)
         )
 
     return "; ".join(
-        f"{REASONS[reason]} (counted from 0): {first_few([name(z) for z in numbers])}"
+        f"{REASON_DESCRIPTIONS[reason]} (counted from 0): {first_few([name(z) for z in numbers])}"
         for reason, numbers in doubtful.items()
         if numbers
     )
@@ -85,7 +89,7 @@ def recorded_corrections(out: Path) -> dict[str, Any]:
         settings = read_link(kept_copy(out / "zarr.json")).settings
     except StoreError:
         return {}
-    return {key: value for key, value in settings.items() if key == CORRECTIONS}
+    return {key: value for key, value in settings.items() if key == CORRECTIONS_KEY}
 
 
 def corrections_to_record(
@@ -99,7 +103,7 @@ def corrections_to_record(
     if isinstance(source, Corrected):
         missing = sorted(set(source.corrections.missing).difference(*doubtful.values()))
         settings |= replace(source.corrections, missing=tuple(missing)).settings()
-    return {CORRECTIONS: settings} if settings else {}
+    return {CORRECTIONS_KEY: settings} if settings else {}
 
 
 def correct_odd_slices(source: Source, journal: Journal = NO_JOURNAL, among: range | None = None) -> Source:
@@ -111,11 +115,13 @@ def correct_odd_slices(source: Source, journal: Journal = NO_JOURNAL, among: ran
 
 def is_screened_in_parts(source: Source) -> bool:
     """Return whether a stack is too large to be screened as a whole when only a region is needed."""
-    return source.odd_slices == "auto" and (source.shape[0] > MAX_SLICES or prod(source.shape) > MAX_VOXELS)
+    return source.odd_slices == "auto" and (
+        source.shape[0] > MAX_SLICES or prod(source.shape) > MAX_WHOLE_SCREENING_VOXELS
+    )
 
 
 def nearest_trusted(untrusted: Sequence[int], slices: range) -> dict[int, int]:
-    """Return the nearest of the other slices for each untrusted one."""
+    """Map each untrusted slice to the nearest trusted one among `slices`."""
     good = np.setdiff1d(slices, untrusted)
     return {z: int(good[np.abs(good - z).argmin()]) for z in untrusted}
 
@@ -126,7 +132,7 @@ def fill_untrusted(array: Array, untrusted: Sequence[int], journal: Journal) -> 
     rows = {z // array.chunk[0] for z in untrusted}
     shards = [index for index in np.ndindex(*array.grid) if index[0] in rows]
 
-    def stamp(number: int) -> tuple[int, int]:
+    def file_signature(number: int) -> tuple[int, int]:
         """Return what changes if a shard is copied again, as a slow worker without locks may do."""
         status = array.chunk_path(shards[number]).stat()
         return status.st_size, status.st_mtime_ns
@@ -138,8 +144,10 @@ def fill_untrusted(array: Array, untrusted: Sequence[int], journal: Journal) -> 
             for z in nearest.keys() & range(depth.start, depth.stop):
                 values[z - depth.start] = array[slice(nearest[z], nearest[z] + 1), y, x][0]
             array[depth, y, x] = values
-            yield stamp(number)
+            yield file_signature(number)
 
     label = "fill missing slices"
-    journal.map("fill", fill, len(shards), label, "shard", is_intact=lambda n, filled: stamp(n) == filled)
+    journal.map(
+        "fill", fill, len(shards), label, "shard", is_intact=lambda n, filled: file_signature(n) == filled
+    )
     record_copies(array, nearest, journal)

@@ -11,27 +11,27 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from functools import lru_cache, partial
-from itertools import chain, groupby, islice, pairwise, starmap
+from itertools import chain, groupby, islice, pairwise
 
 import numpy as np
 
 from emdiffuse.acquisition.defects.damage_mask import check_damage_mask
 from emdiffuse.acquisition.defects.damage_search import (
     Damage,
-    Pieces,
-    damaged_thumbnails,
-    ends_among,
+    DamageOutlines,
+    end_slices,
     findings_of_damage,
     search_blocks,
+    search_thumbnails,
 )
-from emdiffuse.acquisition.defects.findings import warn_of
-from emdiffuse.acquisition.defects.local_repair import Repaired
+from emdiffuse.acquisition.defects.findings import warn_of_findings
+from emdiffuse.acquisition.defects.local_repair import RepairedSource
 from emdiffuse.acquisition.defects.odd_slices import OddSlices, find_odd_slices, matching_slices
 from emdiffuse.acquisition.defects.slice_comparison import (
     MAX_LAG,
     Comparer,
-    Comparison,
-    Features,
+    SliceComparison,
+    SliceFeatures,
     features_of,
 )
 from emdiffuse.acquisition.defects.thumbnails import READ_DEPTH, Area
@@ -47,27 +47,34 @@ from emdiffuse.runtime.mentions import announce
 from emdiffuse.runtime.threads import in_order, thread_count
 from emdiffuse.stores.findings import findings_for, slices_of
 
-MARGIN, FIELD = 12, 2048
-"""Slices on each side of a part of a stack that are screened with it, and the most pixels along y and x."""
-STRETCH = 32
-"""Slices whose comparisons are remembered together."""
+MARGIN_SLICES = 12
+"""Number of slices on each side of a part of a stack that are screened with it."""
+MAX_FIELD_SIDE = 2048
+"""Maximum side of the region that is screened for a viewer, in pixels."""
+GROUP_SLICES = 32
+"""Number of slices whose comparisons are cached together."""
 FULL_SCALES = 2.0 ** np.arange(8, 17) - 1
 """Maximum values of detectors with 8 to 16 bits."""
-NEARLY_FULL_SCALE = (0.08, 0.25)
+FULL_SCALE_TOLERANCES = (0.08, 0.25)
 """Limits of the difference from a full scale that is taken for flicker, relative to the contrast."""
-FLICKER_MULTIPLE, FLICKER_REACH = 2, 8
-"""Within these limits, it is this multiple of the flicker of so many slices on each side."""
-NOT_JUDGED = (
+FLICKER_MULTIPLE = 2
+"""Within these limits, a difference of up to this multiple of the measured flicker is tolerated."""
+FLICKER_SLICES = 8
+"""Number of slices on each side in which the flicker is measured."""
+NOT_JUDGED_MESSAGE = (
     "the slices are too few, too small or too unlike each other to judge, so defects can go unnoticed"
 )
-Compared = tuple[float, Comparison, Pieces]
-"""The median of a slice, its comparison with the preceding ones, and, once in a stretch, its damage."""
+ComparedSlice = tuple[float, SliceComparison, DamageOutlines]
+"""A slice's median and its comparison with earlier slices; the last of a group has the group's damage."""
 
 
-def _region_of(source: Source, bounded: bool = False) -> Area:
-    """Return where slices are compared, so that a small specimen fills it; see `FIELD` if it is `bounded`."""
-    if bounded and max(shape_of(source.valid)) > FIELD:
-        return Area.of(tissue_field(source.voxels, FIELD, source.valid))
+def _comparison_area(source: Source, bounded: bool = False) -> Area:
+    """Return the area in which slices are compared, chosen so that a small specimen fills it.
+
+    If it is `bounded`, its sides are at most `MAX_FIELD_SIDE`.
+    """
+    if bounded and max(shape_of(source.valid)) > MAX_FIELD_SIDE:
+        return Area.of(tissue_field(source.voxels, MAX_FIELD_SIDE, source.valid))
     return Area.of(widened(tissue_region(source.voxels, source.valid), source.valid))
 
 
@@ -76,24 +83,25 @@ def screened(
 ) -> Source:
     """Return a stack with its odd slices corrected and named in a warning, if its settings ask for that.
 
-    With `among`, the result holds only for those slices, and the caller checks the mask of damage.
+    * aligning: whether the stack will be aligned, in which case unmatched slices are not reported.
+    * among: the only slices for which the result must hold. The caller then checks the mask of damage.
     """
     marked = [] if source.damage is None or among else check_damage_mask(source, source.damage, journal)
     masked = tuple(findings_for("masked", marked, "filled in"))
     # Only what is still odd once the user's mask is filled in needs another finding.
-    filled = source if source.damage is None else Repaired(source, Corrections(findings=masked))
+    filled = source if source.damage is None else RepairedSource(source, Corrections(findings=masked))
     if source.odd_slices == "keep":
         return filled
-    region = _region_of(source, bounded=among is not None)
+    region = _comparison_area(source, bounded=among is not None)
     odd, medians = classify(filled, journal, region, among)
-    corrections = _decide(source, region, aligning, odd, medians)
+    corrections = _choose_corrections(source, region, aligning, odd, medians)
     corrections = replace(corrections, findings=masked + corrections.findings)
     if corrections.repaired or source.damage is not None:
-        return Repaired(source, corrections, odd.certain_damage if source.repair else ())
+        return RepairedSource(source, corrections, odd.certain_damage if source.repair else ())
     return Corrected(source, corrections)
 
 
-def _decide(
+def _choose_corrections(
     source: Source, region: Area, aligning: bool, odd: OddSlices, medians: Mapping[int, float]
 ) -> Corrections:
     """Return the corrections of a stack, and warn about them and about what is left as it is."""
@@ -109,7 +117,7 @@ def _decide(
     findings += findings_for("inverted", inverted, "inverted back")
     for kind, zs in odd.unusable.items():
         findings += findings_for(kind, zs, "left out" if missing else "kept")
-    warn_of(source, findings)
+    warn_of_findings(source, findings)
     levels: list[float] = []
     for run, neighbours in _inverted_runs(list(usable), inverted):
         levels += [_inversion_level(source, region, run, neighbours, usable)] * len(run)
@@ -121,31 +129,39 @@ def classify(
 ) -> tuple[OddSlices, dict[int, float]]:
     """Return the odd slices of a stack or of its part, and the median of each slice that was compared."""
     count = source.shape[0]
-    zs = range(max(among.start - MARGIN, 0), min(among.stop + MARGIN, count)) if among else range(count)
+    zs = (
+        range(max(among.start - MARGIN_SLICES, 0), min(among.stop + MARGIN_SLICES, count))
+        if among
+        else range(count)
+    )
     present = sorted(set(zs) - set(source.missing))
     if len(present) < 2:
         return OddSlices(), {}
-    region = region or _region_of(source)
+    region = region or _comparison_area(source)
     label = f"comparing the slices of {source.name}"
-    compare = partial(_compare, source, region, journal)
+    compare = partial(_compare_slices, source, region, journal)
     if among:
         rows = list(compare(zs))
     else:
         size = slices_per_task(source.shape)
         rows = journal.map("compared slices", compare, count, label, "slice", size=size)
     medians = {z: row[0] for z, row in zip(zs, rows, strict=True) if row}
-    compared = {z: Comparison(*row[1]) for z, row in zip(zs, rows, strict=True) if row}
+    compared = {z: SliceComparison(*row[1]) for z, row in zip(zs, rows, strict=True) if row}
 
     @lru_cache(8)
-    def reread(z: int) -> Features:
-        return features_of(region.of_slice(source, z))
+    def reread(z: int) -> SliceFeatures:
+        return features_of(region.read_slice(source, z))
 
-    cuts = present[:1] * (zs.start > 0) + present[-1:] * (zs.stop < count)
-    odd = find_odd_slices(compared, reread, cuts)
+    open_ends = []
+    if zs.start > 0:
+        open_ends.append(present[0])
+    if zs.stop < count:
+        open_ends.append(present[-1])
+    odd = find_odd_slices(compared, reread, open_ends)
     if not source.evenly_spaced:  # close slices would look repeated, and distant ones unmatched
         odd = OddSlices(odd.inverted, {kind: zs for kind, zs in odd.unusable.items() if kind != "repeated"})
     if len(matching_slices(compared)) <= max(len(compared) / 2, 2) and not among:
-        announce("%s: %s", source.name, NOT_JUDGED)
+        announce("%s: %s", source.name, NOT_JUDGED_MESSAGE)
 
     # The blocks of a wide slice are compared with the nearest usable slices.
     explained = {*odd.inverted, *chain(*odd.unusable.values())}
@@ -155,13 +171,13 @@ def classify(
         Damage(region, z, outline, is_certain) for z, outline, is_certain in pieces if z not in explained
     ]
     if among:  # only a repair is worth reading whole slices for a region
-        damage += search_blocks(usable, source.valid if source.repair else region.box, zs, None)
+        damage += search_blocks(usable, source.valid if source.repair else region.box, zs, journal=None)
     else:
         damage += search_blocks(usable, region.box, zs, journal)
 
     # Beside a fold, ordinary slices look alike, and so does what was filled in.
-    damaged = {each.z for each in damage}
-    disturbed = damaged | slices_of(each for each in source.findings if each.kind == "masked")
+    damaged = {item.z for item in damage}
+    disturbed = damaged | slices_of(item for item in source.findings if item.kind == "masked")
     thin = tuple(z for z in odd.thin if all(abs(z - other) > MAX_LAG for other in disturbed))
     return replace(odd, damaged=tuple(sorted(damaged)), damage=tuple(damage), thin=thin), medians
 
@@ -189,64 +205,69 @@ def _inversion_level(
     """
     if not neighbours:
         return 0.0
-    of_tissue = []
-    of_medians = []
+    tissue_levels = []
+    median_levels = []
     contrasts = []
     for neighbour in neighbours:
         end = run[0] if neighbour < run[0] else run[-1]
-        normal = region.of_slice(source, neighbour)
-        change = change_between(_cells(normal), _cells(-region.of_slice(source, end)))
+        normal = region.read_slice(source, neighbour)
+        change = change_between(_thumbnail_cells(normal), _thumbnail_cells(-region.read_slice(source, end)))
         if change:
-            of_tissue.append(change.before - change.after)
-        of_medians.append(medians[neighbour] + medians[end])
+            tissue_levels.append(change.before - change.after)
+        median_levels.append(medians[neighbour] + medians[end])
         contrasts.append(float(np.std(normal, where=~fill(normal))))
-    levels = of_tissue or of_medians  # a median also follows the content, as at the specimen's surface
+    levels = tissue_levels or median_levels  # a median also follows the content, as at the specimen's surface
     level = float(np.mean(levels))
     if source.dtype.kind == "f":
         return level
+    # The nearest full scale is taken if its distance from the estimate is within the uncertainty.
     full_scale = float(FULL_SCALES[np.abs(FULL_SCALES - level).argmin()])
-    least, most = np.multiply(NEARLY_FULL_SCALE, max(contrasts))
-    if not of_tissue:
-        tolerance = most + np.ptp(levels) / 2
-    elif least < abs(level - full_scale) <= most:  # only then is it worth reading more slices
+    min_tolerance, max_tolerance = np.multiply(FULL_SCALE_TOLERANCES, max(contrasts))
+    if not tissue_levels:
+        tolerance = max_tolerance + np.ptp(levels) / 2
+    elif (
+        min_tolerance < abs(level - full_scale) <= max_tolerance
+    ):  # only then is it worth reading more slices
         tolerance = FLICKER_MULTIPLE * _flicker(source, region, run, medians)
     else:
-        tolerance = least
+        tolerance = min_tolerance
     return full_scale if abs(level - full_scale) <= tolerance else float(round(level))
 
 
 def _flicker(source: Source, region: Area, run: Sequence[int], usable: Collection[int]) -> float:
     """Return the usual second difference of the brightness beside a run of slices; infinite if unknown."""
-    before = range(run[0] - FLICKER_REACH, run[0])
-    after = range(run[-1] + 1, run[-1] + 1 + FLICKER_REACH)
-    bends = []
+    before = range(run[0] - FLICKER_SLICES, run[0])
+    after = range(run[-1] + 1, run[-1] + 1 + FLICKER_SLICES)
+    second_differences = []
     for side in (before, after):
-        cells = [_cells(region.of_slice(source, z)) for z in side if z in usable]
-        changes = starmap(change_between, pairwise(cells))
+        cells = [_thumbnail_cells(region.read_slice(source, z)) for z in side if z in usable]
+        changes = (change_between(earlier, later) for earlier, later in pairwise(cells))
         steps = [change.after - change.before if change else np.nan for change in changes]
-        bends += np.abs(np.diff(steps)).tolist()
-    return float(np.nanmedian(bends)) if np.isfinite(bends).any() else np.inf
+        second_differences += np.abs(np.diff(steps)).tolist()
+    return float(np.nanmedian(second_differences)) if np.isfinite(second_differences).any() else np.inf
 
 
-def _cells(thumbnail: Image) -> Cells:
+def _thumbnail_cells(thumbnail: Image) -> Cells:
     return Cells(*measure_cells(thumbnail, fill(thumbnail), 1))
 
 
-def _compare(source: Source, region: Area, journal: Journal, zs: range) -> Iterator[Compared | None]:
+def _compare_slices(
+    source: Source, region: Area, journal: Journal, zs: range
+) -> Iterator[ComparedSlice | None]:
     """Yield what `_compare_previews` finds in some slices, or None for a missing one.
 
-    They are compared in fixed stretches, so that those which a change leaves alone are recalled.
+    They are compared in fixed groups, so that the cached results of unchanged groups can be reused.
     """
     missing = set(source.missing)
     first = min([z for z in range(zs.start) if z not in missing][-MAX_LAG:], default=zs.start)
-    previews = enumerate(_all_previews(source, region, range(first, zs.stop)), first)
+    previews = enumerate(_read_previews(source, region, range(first, zs.stop)), first)
     preceding = [(z, preview) for z, preview in islice(previews, zs.start - first) if z not in missing]
-    for _, group in groupby(zs, lambda z: z // STRETCH):
-        stretch = list(group)
-        present = [(z, preview) for z, preview in islice(previews, len(stretch)) if z not in missing]
-        inputs = preceding, present, ends_among(source, dict(preceding + present)), region.binning
+    for _, group in groupby(zs, lambda z: z // GROUP_SLICES):
+        group_zs = list(group)
+        present = [(z, preview) for z, preview in islice(previews, len(group_zs)) if z not in missing]
+        inputs = preceding, present, end_slices(source, dict(preceding + present)), region.binning
         rows = iter(journal.recalled(("comparisons", *inputs), partial(_compare_previews, *inputs)))
-        yield from (None if z in missing else next(rows) for z in stretch)
+        yield from (None if z in missing else next(rows) for z in group_zs)
         preceding = [*preceding, *present][-MAX_LAG:]
         present.clear()  # before the next previews are read
 
@@ -256,10 +277,10 @@ def _compare_previews(
     previews: Sequence[tuple[int, Image]],
     ends: list[int],
     binning: int,
-) -> list[Compared]:
+) -> list[ComparedSlice]:
     """Compare some numbered thumbnails, which follow the `preceding` ones."""
     comparer = Comparer()
-    damaged = damaged_thumbnails([*preceding[-2:], *previews], ends, binning)
+    damaged = search_thumbnails([*preceding[-2:], *previews], ends, binning)
     last = max(dict(previews), default=None)
     rows = []
     for z, thumbnail in (*preceding, *previews):
@@ -268,7 +289,7 @@ def _compare_previews(
     return rows[len(preceding) :]
 
 
-def _all_previews(source: Source, region: Area, zs: range) -> Iterator[Image]:
+def _read_previews(source: Source, region: Area, zs: range) -> Iterator[Image]:
     """Yield the previews of slices, reading ahead in several threads."""
     step = min(source.block[0], READ_DEPTH)
     threads = thread_count(8)

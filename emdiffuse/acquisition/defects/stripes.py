@@ -1,12 +1,12 @@
 """Detect stripes, line noise, brightness bands and line jitter, and remove the stripes.
 
 * *Vertical stripes* are offsets of columns (curtaining), *horizontal stripes* of lines, and *brightness
-  bands* of groups of lines, all narrower than `WIDEST` pixels. *Line jitter* displaces lines along x. Amounts
-  are standard deviations, in stored grey levels or pixels.
-* Unlike tissue and noise, an artefact is constant along a line. The image is cut into `BANDS` bands across
-  the lines, and the covariance of their profiles estimates the artefact's variance.
-* An artefact is reported if its mean over `SAMPLED_SLICES` slices exceeds `SIGNIFICANCE` standard errors, and
-  `MIN_STRIPES` of the intensity range or `MIN_JITTER` pixels.
+  bands* of groups of lines, all narrower than `MAX_STRIPE_WIDTH` pixels. *Line jitter* displaces lines
+  along x. Amounts are standard deviations, in stored grey levels or pixels.
+* Unlike tissue and noise, an artefact is constant along a line. The image is cut into `BAND_COUNT` bands
+  across the lines, and the covariance of their profiles estimates the artefact's variance.
+* An artefact is reported if its mean over `SAMPLED_SLICES` slices exceeds `MIN_SIGNIFICANCE` standard errors,
+  and `MIN_STRIPE_AMPLITUDE` of the intensity range or `MIN_JITTER` pixels.
 * Only directions with stripes are filtered, with the wavelet-Fourier filter of Münch et al. 2009 (doi
   10.1364/OE.17.008567). Of the alternatives, pyvsnr takes minutes per slice without a GPU and pystripe is
   unmaintained.
@@ -30,21 +30,25 @@ from emdiffuse.runtime.progress import logger
 from emdiffuse.stores.facts import Artefact
 from emdiffuse.stores.intensity import cast_to
 
-BANDS = 4
+BAND_COUNT = 4
 """Number of bands whose profiles are compared."""
-WIDEST = 32
+MAX_STRIPE_WIDTH = 32
 """Maximum width of a stripe, in pixels; wider structures are brightness drift."""
-NARROW, BANDED = 3.0, 0.3
-"""Width of a Gaussian, in lines, and the fraction of the variance of line offsets below which it removes so
-little that they are bands: 0.4 for stripes 5 lines wide, 0.2 for 10 lines."""
+NARROW_STRIPE_SIGMA = 3.0
+"""Sigma of the Gaussian that separates narrow stripes from brightness bands, in lines."""
+MIN_NARROW_FRACTION = 0.3
+"""Fraction of the variance of line offsets in narrow stripes, below which the offsets count as bands.
+
+It is 0.4 for stripes 5 lines wide, and 0.2 for 10 lines.
+"""
 SAMPLED_SLICES = 8
 """Slices, evenly spread over the stack, in which artefacts are measured."""
-SIDE = 768
+MAX_MEASURED_SIDE = 768
 """Maximum side of the part of a slice's tissue that is measured, in pixels."""
-SIGNIFICANCE = 5.0
+MIN_SIGNIFICANCE = 5.0
 """Standard errors by which an artefact must stand out. The error is estimated from only six pairs of bands:
 at 3, tissue passes for stripes in 6 % of the profiles of real images, and at 5 in 1 %."""
-MIN_STRIPES = 0.005
+MIN_STRIPE_AMPLITUDE = 0.005
 """Weakest stripes that are reported, as a fraction of the intensity range."""
 MIN_JITTER = 0.1
 """Smallest jitter of scan lines that is reported, in pixels."""
@@ -53,11 +57,11 @@ SPIKE_MARGIN = 1.0
 SMALLEST = 64
 """Minimum side of an image that is measured, in pixels."""
 WAVELET = "db6"
-DAMPED = 1.0
+DAMPING_SIGMA = 1.0
 """Width of the Gaussian that the Fourier filter removes, in periods along the image. Of 0.5 to 3, this gave
 the highest PSNR for stripes of 12 grey levels on medulla, brain, liver and C. elegans."""
 
-Kind = Literal["vertical stripes", "horizontal stripes", "brightness bands", "line jitter"]
+ArtefactKind = Literal["vertical stripes", "horizontal stripes", "brightness bands", "line jitter"]
 Image = NDArray[Any]
 
 
@@ -65,8 +69,8 @@ def find_artefacts(source: Source) -> tuple[Artefact, ...]:
     """Measure the structured artefacts of a source, and log those that are present."""
     present = [z for z in range(source.shape[0]) if z not in source.missing]
     chosen = [present[int(i)] for i in np.unique(np.linspace(0, len(present) - 1, SAMPLED_SLICES).round())]
-    centre = central_box([side.stop for side in source.valid], SIDE)
-    windows = central_windows(source.voxels, chosen, SIDE, len(chosen), source.valid)
+    centre = central_box([side.stop for side in source.valid], MAX_MEASURED_SIDE)
+    windows = central_windows(source.voxels, chosen, MAX_MEASURED_SIDE, len(chosen), source.valid)
 
     def read(window: Window) -> Image:
         z, y, x = window
@@ -75,12 +79,12 @@ def find_artefacts(source: Source) -> tuple[Artefact, ...]:
         return without_padding(image[edge : -edge or None, edge : -edge or None])  # an outline is no stripe
 
     # one slice in memory at a time; a sixteenth of the pixels suffices for the range
-    images = enumerate(map(read, windows))
+    images = enumerate(read(window) for window in windows)
     samples = {n: image[::4, ::4].ravel() for n, image in images if min(image.shape) >= SMALLEST}
     if not samples:
         logger.info("%s: the images are too small to look for stripes", source.name)
         return ()
-    low, high = _bounds(np.concatenate(list(samples.values())))
+    low, high = _range_without_spikes(np.concatenate(list(samples.values())))
     clipped = (np.clip(read(windows[n]), low, high) for n in samples)
     detected = artefacts(clipped, (high - low) / (1 + 2 * SPIKE_MARGIN))
     for artefact in detected:
@@ -88,7 +92,7 @@ def find_artefacts(source: Source) -> tuple[Artefact, ...]:
     return detected
 
 
-def _bounds(values: NDArray[Any]) -> tuple[float, float]:
+def _range_without_spikes(values: NDArray[Any]) -> tuple[float, float]:
     """Return the range of values of an image without spikes, which would dominate any filter."""
     low, high = np.percentile(values, [0.5, 99.5]).astype(float)
     return float(low - SPIKE_MARGIN * (high - low)), float(high + SPIKE_MARGIN * (high - low))
@@ -97,54 +101,65 @@ def _bounds(values: NDArray[Any]) -> tuple[float, float]:
 def artefacts(images: Iterable[Image], span: float) -> tuple[Artefact, ...]:
     """Return the artefacts of images (y, x) with the intensity range `span`; see the module."""
     detected = []
-    kinds: list[tuple[Kind, float]] = [
-        ("vertical stripes", MIN_STRIPES * span),
-        ("horizontal stripes", MIN_STRIPES * span),
+    kinds: list[tuple[ArtefactKind, float]] = [
+        ("vertical stripes", MIN_STRIPE_AMPLITUDE * span),
+        ("horizontal stripes", MIN_STRIPE_AMPLITUDE * span),
         ("line jitter", MIN_JITTER),
     ]
     measured = np.array(
-        [(stripes(image), stripes(image.T), jitter(image), stripes(image.T, NARROW)) for image in images]
+        [
+            (
+                stripes(image),
+                stripes(image.T),
+                jitter_covariances(image),
+                stripes(image.T, NARROW_STRIPE_SIGMA),
+            )
+            for image in images
+        ]
     )
     *by_kind, narrow = measured.swapaxes(0, 1)  # image by pair of bands
     for (kind, threshold), pairs in zip(kinds, by_kind, strict=True):
         mean = float(pairs.mean())
-        banded = kind == "horizontal stripes" and narrow.mean() < BANDED * mean
+        is_banded = kind == "horizontal stripes" and narrow.mean() < MIN_NARROW_FRACTION * mean
         estimates = pairs.mean(1) if len(pairs) > 2 else pairs.ravel()
+        # The standard error comes from the scatter among the images.
         error = float(estimates.std(ddof=1)) / sqrt(len(estimates))
         # slices show the same tissue, so the scatter over pairs of bands within an image counts too
         error = max(error, float(pairs.mean(0).std(ddof=1)) / sqrt(pairs.shape[1]))
-        if mean > SIGNIFICANCE * error and sqrt(mean) >= threshold:
+        if mean > MIN_SIGNIFICANCE * error and sqrt(mean) >= threshold:
             unit = "pixels" if kind == "line jitter" else "grey levels"
-            named: Kind = "brightness bands" if banded else kind
-            detected.append(Artefact(kind=named, amount=float(f"{sqrt(mean):.3g}"), unit=unit))
+            reported_kind: ArtefactKind = "brightness bands" if is_banded else kind
+            detected.append(Artefact(kind=reported_kind, amount=float(f"{sqrt(mean):.3g}"), unit=unit))
     return tuple(detected)
 
 
-def stripes(image: Image, sigma: float = WIDEST / 2) -> NDArray[np.float64]:
+def stripes(image: Image, sigma: float = MAX_STRIPE_WIDTH / 2) -> NDArray[np.float64]:
     """Return the covariances of the column profiles of bands, one for each pair of bands."""
-    bands = (np.sort(band, 0) for band in np.array_split(image, BANDS))  # faster than `np.median`
+    bands = (np.sort(band, 0) for band in np.array_split(image, BAND_COUNT))  # faster than `np.median`
     medians = [band[[(len(band) - 1) // 2, len(band) // 2]].mean(0) for band in bands]
     profiles = np.stack(medians, dtype=np.float64)
-    return _covariances(profiles - _smooth(profiles, sigma))
+    return _covariances(profiles - _smooth_rows(profiles, sigma))
 
 
-def jitter(image: Image) -> NDArray[np.float64]:
+def jitter_covariances(image: Image) -> NDArray[np.float64]:
     """Return the covariances of the displacements of lines in bands of columns, in pixels squared.
 
     The displacement of a line against the mean of its neighbours follows from its gradient by least squares
     (Lucas and Kanade 1981); lines that move independently differ from that mean by 3/2 of their variance.
     """
-    smooth = _smooth(image, 1)
+    smooth = _smooth_rows(image, 1)
     smooth -= smooth.mean(1, keepdims=True)
-    moved = []
-    for lines in np.array_split(smooth, BANDS, axis=1):
-        around = (lines[:-2] + lines[2:]) / 2
-        slope = np.gradient(around, axis=1)
-        moved.append(((around - lines[1:-1]) * slope).sum(1) / np.maximum((slope**2).sum(1), 1e-12))
-    return _covariances(np.stack(moved).astype(np.float64)) / 1.5
+    displacements = []
+    for lines in np.array_split(smooth, BAND_COUNT, axis=1):
+        neighbour_mean = (lines[:-2] + lines[2:]) / 2
+        slope = np.gradient(neighbour_mean, axis=1)
+        displacements.append(
+            ((neighbour_mean - lines[1:-1]) * slope).sum(1) / np.maximum((slope**2).sum(1), 1e-12)
+        )
+    return _covariances(np.stack(displacements).astype(np.float64)) / 1.5
 
 
-def _smooth(lines: Image, sigma: float) -> Image:
+def _smooth_rows(lines: Image, sigma: float) -> Image:
     """Filter along x with a Gaussian, mirrored at the edges."""
     import cv2
 
@@ -169,31 +184,31 @@ def destripe(image: NDArray[Any], detected: Sequence[Artefact]) -> NDArray[Any]:
     kept = fill(image) | ~np.isfinite(image)  # padding has no stripes
     if kept.all():
         return image
-    low, high = _bounds(image[~kept])
+    low, high = _range_without_spikes(image[~kept])
     kept |= (image < low) | (image > high)
     values = np.where(np.isfinite(image), image, np.median(image[~kept])).astype(np.float64)
     values = np.clip(values, low, high)
     if "vertical stripes" in kinds:
-        values = _without_columns(values)
+        values = _remove_vertical_stripes(values)
     if kinds & {"horizontal stripes", "brightness bands"}:
-        values = _without_columns(values.T).T
+        values = _remove_vertical_stripes(values.T).T
     return np.where(kept, image, cast_to(values, image.dtype))
 
 
-def _without_columns(image: Image) -> Image:
+def _remove_vertical_stripes(image: Image) -> Image:
     """Damp low frequencies along y in the detail coefficients along x of every scale."""
     import pywt
 
     rows, columns = image.shape
-    margin = [min(WIDEST, n - 1) for n in image.shape]
-    wide = np.pad(image, [(m, m) for m in margin], mode="reflect")
-    levels = min(int(np.log2(WIDEST)), pywt.dwt_max_level(min(wide.shape), WAVELET))
-    base, *details = pywt.wavedec2(wide, WAVELET, mode="symmetric", level=levels)
+    margin = [min(MAX_STRIPE_WIDTH, n - 1) for n in image.shape]
+    padded = np.pad(image, [(m, m) for m in margin], mode="reflect")
+    levels = min(int(np.log2(MAX_STRIPE_WIDTH)), pywt.dwt_max_level(min(padded.shape), WAVELET))
+    base, *details = pywt.wavedec2(padded, WAVELET, mode="symmetric", level=levels)
     filtered = []
     for across, along, diagonal in details:
         spectrum = np.fft.rfft(along, axis=0)
         frequency = np.arange(len(spectrum))[:, None]
-        spectrum *= 1 - np.exp(-(frequency**2) / (2 * DAMPED**2))
+        spectrum *= 1 - np.exp(-(frequency**2) / (2 * DAMPING_SIGMA**2))
         filtered.append((across, np.fft.irfft(spectrum, len(along), axis=0), diagonal))
     out: Image = pywt.waverec2([base, *filtered], WAVELET, mode="symmetric")
     return out[margin[0] : margin[0] + rows, margin[1] : margin[1] + columns]

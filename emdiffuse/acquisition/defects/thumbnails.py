@@ -12,23 +12,25 @@ from emdiffuse.imaging.warping import Image, binned
 from emdiffuse.readers.base import Source
 from emdiffuse.stores.grids import whole_box
 
-THUMBNAIL = 256
+THUMBNAIL_SIDE = 256
 """Maximum side of a square thumbnail, in pixels; other shapes have at most the same area."""
-READ_DEPTH, READ_SIDE = 64, 512
-"""Slices, and pixels along a side, that are read at once."""
+READ_DEPTH = 64
+"""Maximum number of slices that are read at once."""
+READ_SIDE = 512
+"""Minimum side of the pieces that are read at once, in pixels."""
 
 
 class Area(NamedTuple):
-    """Rows and columns of a slice, and the side of the bins in which they are looked at."""
+    """A box (y, x) of a slice, and the binning that reduces it to a thumbnail."""
 
     box: Box
     binning: int
 
     @classmethod
     def of(cls, box: Box) -> Area:
-        """Return the area whose bins make a thumbnail of a box."""
+        """Return a box with the binning that reduces it to the size of a thumbnail."""
         height, width = shape_of(box)
-        return cls(box, min(ceil(sqrt(height * width) / THUMBNAIL), height, width))
+        return cls(box, min(ceil(sqrt(height * width) / THUMBNAIL_SIDE), height, width))
 
     @property
     def shape(self) -> tuple[int, ...]:
@@ -36,7 +38,7 @@ class Area(NamedTuple):
         return tuple(length // self.binning for length in shape_of(self.box))
 
     def part(self, bins: Box) -> Area:
-        """Return the area of some bins."""
+        """Return the part of this area that a box of its bins covers."""
         box = []
         for side, within in zip(self.box, bins, strict=True):
             box.append(
@@ -57,6 +59,6 @@ class Area(NamedTuple):
                 images[z - zs.start][piece[1:]] = binned(image, self.binning)
         return images
 
-    def of_slice(self, source: Source, z: int) -> Image:
+    def read_slice(self, source: Source, z: int) -> Image:
         """Return the bins (y, x) of one slice."""
         return np.asarray(self.read(source, range(z, z + 1))[0])

@@ -9,7 +9,7 @@ from typing import Any
 
 from numpy.typing import NDArray
 
-from emdiffuse.acquisition.defects.examination import with_changes
+from emdiffuse.acquisition.defects.examination import findings_with_changes
 from emdiffuse.acquisition.defects.repair import is_screened_in_parts
 from emdiffuse.config import Alignment
 from emdiffuse.core.boxes import Box, shape_of
@@ -170,7 +170,7 @@ def link_registered(
     }
     facts = volume.facts
     if facts.findings is not None:  # derived volumes and those of earlier versions were never examined
-        facts = facts.but(findings=with_changes(volume, CachedVolume(volume)))
+        facts = facts.but(findings=findings_with_changes(volume, CachedVolume(volume)))
     with replaced(out, [volume.path]) as partial:
         link(volume.array.path, partial / "0")
         if memory is not None:
