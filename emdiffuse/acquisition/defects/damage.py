@@ -38,7 +38,7 @@ from emdiffuse.acquisition.defects.appearance import SliceAppearance, common_tis
 from emdiffuse.core.boxes import Box
 from emdiffuse.imaging.morphology import Mask, close, dilate
 from emdiffuse.imaging.noise import TINY
-from emdiffuse.imaging.slice_matching.overlay import match_thumbnails, positions_of
+from emdiffuse.imaging.slice_matching.overlay import match_thumbnails, matched_positions
 from emdiffuse.imaging.slice_matching.patches import Matches, significance_of
 from emdiffuse.imaging.warping import Image, binned, correlation, gradient_of, inside, smoothed, warp
 
@@ -155,7 +155,7 @@ class NormalisedSlice(NamedTuple):
 
     def warped(self, matches: Matches | None) -> NormalisedSlice:
         """Warp this neighbour onto the reference slice, using the matches of that slice's patches."""
-        positions = positions_of(matches, self.image.shape)
+        positions = matched_positions(matches, self.image.shape)
         planes = (self.image, self.texture, self.is_valid.astype(np.float32))
         image, texture, known = (warp(plane, positions, cubic=False) for plane in planes)
         is_valid = inside(positions, image.shape) & (known == 1)

@@ -45,7 +45,7 @@ def _is_only_motion(source: Source, finding: Finding) -> bool:
     if finding.kind not in ("brighter", "darker") or set(zs) & {*source.missing, source.shape[0]}:
         return False
     from emdiffuse.acquisition.defects.thumbnails import Area  # both load OpenCV
-    from emdiffuse.imaging.slice_matching.overlay import common_change
+    from emdiffuse.imaging.slice_matching.overlay import brightness_change
 
     usual, changed = (Area.of(source.valid).read_slice(source, z) for z in zs)
-    return bool(abs(common_change(usual, changed)) < abs(changed.mean() - usual.mean()) / 2)
+    return bool(abs(brightness_change(usual, changed)) < abs(changed.mean() - usual.mean()) / 2)

@@ -17,9 +17,9 @@ from emdiffuse.evaluation.verdict import Gain, overall, percent
 from emdiffuse.runtime.wording import first_few, in_letters
 from emdiffuse.stores.findings import Finding
 
-PLURALS = {"is": "are", "has": "have"}
+IRREGULAR_PLURALS = {"is": "are", "has": "have"}
 """The verbs of the predicates whose plural does not simply lack the final s."""
-AGAINST_TRUTH = {
+TRUTH_PREDICATES = {
     "better": "is better than the best classical method",
     "worse": "is worse than the best classical method",
     "same": "is not clearly different from the best classical method",
@@ -30,13 +30,13 @@ AGAINST_TRUTH = {
     "warning": "erases detail that was measured",
     "unmeasured": "has not been compared with a ground truth",
 }
-AGAINST_INTERPOLATION = {
+INTERPOLATION_PHRASES = {
     "better": "better than interpolation",
     "worse": "worse than interpolation",
     "same": "about as well as interpolation",
     "mixed": "better than interpolation in one measure but worse in another",
 }
-ON_REMOVED_NOISE = {
+REMOVED_NOISE_PREDICATES = {
     "better": "is estimated to be better than a Gaussian filter",
     "worse": "is estimated to be worse than a Gaussian filter",
     "same": "is estimated to be about as good as a Gaussian filter",
@@ -48,9 +48,15 @@ ON_REMOVED_NOISE = {
 
 
 class Row:
-    """A restoration (`item`) in the report. Its `result` is an evaluation, a check, or empty.
+    """A restoration in the report.
 
-    `shipped` is the gain of a trained model over the shipped one, unless there are `choices` that state it.
+    * item: its entry in the configuration.
+    * result: its evaluation or its check; empty if it has neither.
+    * shipped: the gain of a trained model over the shipped one, unless the `choices` state it.
+    * findings: the defects of its stack.
+    * number: its position in the configuration, counted from 1.
+    * choices: the decisions between a trained model and its fallback.
+
     `restorations.gather` adds what comes from the voxels: the `procedure`, and for some rows `thumbnails` or
     a `section`.
     """
@@ -81,14 +87,16 @@ class Row:
         self.path = layout.restored(layout.RESULTS, item.dataset, item.label).as_posix()
         self.data_kind = data_kind(config, [item.dataset])
         self.done = _task_summary(config, item)
-        self.trust = _trust(item, result)
+        self.trust = _describe_uncertainty(item, result)
 
-        self.gains = gains = gains_of(result)
+        gains = gains_of(result)
+        self.gains = gains
         self.verdict = verdict_of(result)
         outcome = overall(gains) if gains else "unmeasured"
         self.outcome: str = "warning" if warning_of(result) else outcome
         if _is_sample_beside_mean(config, item):  # the model is judged by that mean
-            self.shipped = shipped = None
+            shipped = None
+            self.shipped = None
             if self.outcome == "worse":
                 self.outcome = "sample"
                 self.verdict = "A sample, which trades PSNR for texture"
@@ -98,18 +106,18 @@ class Row:
 
 
 def _is_sample_beside_mean(config: Config, item: Restoration) -> bool:
-    def is_sample(each: Restoration) -> bool:
-        return each.sampler.draws and each.sampler.samples == 1
+    def is_sample(restoration: Restoration) -> bool:
+        return restoration.sampler.draws and restoration.sampler.samples == 1
 
     others = (other for other in config.beside(item) if other.model == item.model)
-    return is_sample(item) and not all(map(is_sample, others))
+    return is_sample(item) and not all(is_sample(other) for other in others)
 
 
 def summary(rows: list[Row]) -> str:
     """Return one sentence that compares the restorations with the best classical methods."""
     if not rows:
         return "There are no restorations to report."
-    counts = Counter(map(_predicate, rows))
+    counts = Counter(_predicate(row) for row in rows)
     total = in_letters(len(rows))
     if len(counts) == 1:
         (predicate,) = counts
@@ -142,19 +150,19 @@ def _predicate(row: Row) -> str:
         return "is identical to that of the shipped model"
     test = row.result.get("kind")
     outcome = row.outcome
-    if test == "left-out slices" and outcome in AGAINST_INTERPOLATION:
-        return f"predicts left-out slices {AGAINST_INTERPOLATION[outcome]}"
-    if test == "binned copy" and outcome in AGAINST_INTERPOLATION:
-        return f"enlarges a binned copy {AGAINST_INTERPOLATION[outcome]}"
-    if test == "removed noise" and outcome in ON_REMOVED_NOISE:
-        return ON_REMOVED_NOISE[outcome]
-    return AGAINST_TRUTH[outcome]
+    if test == "left-out slices" and outcome in INTERPOLATION_PHRASES:
+        return f"predicts left-out slices {INTERPOLATION_PHRASES[outcome]}"
+    if test == "binned copy" and outcome in INTERPOLATION_PHRASES:
+        return f"enlarges a binned copy {INTERPOLATION_PHRASES[outcome]}"
+    if test == "removed noise" and outcome in REMOVED_NOISE_PREDICATES:
+        return REMOVED_NOISE_PREDICATES[outcome]
+    return TRUTH_PREDICATES[outcome]
 
 
 def _conjugated(predicate: str, count: int) -> str:
-    """Return a predicate for a number of restorations."""
+    """Return a predicate with its verb in the singular or the plural, to suit a number of restorations."""
     verb, _, rest = predicate.partition(" ")
-    plural = PLURALS.get(verb, verb.removesuffix("s"))
+    plural = IRREGULAR_PLURALS.get(verb, verb.removesuffix("s"))
     return predicate if count == 1 else f"{plural} {rest}"
 
 
@@ -195,16 +203,16 @@ def _task_summary(config: Config, item: Restoration) -> str:
     return "images enlarged" if task.scale > 1 else "images denoised"
 
 
-def _trust(item: Restoration, result: dict[str, Any]) -> str:
+def _describe_uncertainty(item: Restoration, result: dict[str, Any]) -> str:
     """Describe the uncertainty of a restoration, with the observed coverage of its intervals if known."""
     if item.calibration is None:
         if item.sampler.samples > 1:
             return f"Spread of {item.sampler.samples} diffusion samples"
         return "Predicted error" if item.sampler.uncertainty else ""
-    promised = 1 - item.calibration.alpha
-    intervals = f"Calibrated {percent(promised)} intervals"
+    nominal = 1 - item.calibration.alpha
+    intervals = f"Calibrated {percent(nominal)} intervals"
     coverage = (result.get("trust") or {}).get("coverage")
     if not coverage:
         return intervals
-    only = "only " if coverage[0]["high"] < promised else ""
+    only = "only " if coverage[0]["high"] < nominal else ""
     return f"{intervals}, which contain {only}{percent(coverage[0]['mean'], 1)} of the true values"

@@ -40,17 +40,19 @@ from emdiffuse.stores.facts import EMPTY_LAYER, RestoredFacts, VolumeFacts
 from emdiffuse.stores.findings import Finding
 from emdiffuse.stores.volume import open_volume
 
-WITHOUT_TRUTH = "There is no ground truth to compare with: the report shows images, but no metrics."
-TESTED = "There is no ground truth, so the restoration was tested on the data themselves."
+NO_TRUTH_SENTENCE = "There is no ground truth to compare with: the report shows images, but no metrics."
+CHECKED_SENTENCE = "There is no ground truth, so the restoration was tested on the data themselves."
 DETAILED = 12
 """Maximum number of restorations with a section of their own; the others have a row and thumbnails."""
 CARDS = 3
 """Maximum number of restorations that are pictured on the first screen."""
-THUMBNAIL_SIDE, THUMBNAIL_BYTES = 64, 2_400
-"""Side of a thumbnail in pixels, and the budget of a pair of them."""
-MAX_BESIDE = 2
+THUMBNAIL_SIDE = 64
+"""Side of a thumbnail, in pixels."""
+THUMBNAIL_BYTES = 2_400
+"""Budget of a pair of thumbnails, in bytes."""
+MAX_OTHERS_PICTURED = 2
 """Maximum number of other restorations of a dataset that are pictured beside one; the viewer has all."""
-PERIOD = 8
+HATCH_SPACING = 8
 """Distance between hatching lines, in pixels."""
 
 
@@ -58,19 +60,21 @@ def gather(
     config: Config,
     results: Path,
     budget: int,
-    tested: dict[str, dict[str, Gain]],
+    test_gains: dict[str, dict[str, Gain]],
     findings: dict[str, list[Finding]],
 ) -> list[Row]:
-    """Return a row for each restoration, with images of at most `budget` bytes in all.
+    """Return a row for each restoration.
 
-    `tested` holds the `gains_on_test_data` of the trained models, and `findings` those of the stacks.
+    * budget: the maximum size of all images together, in bytes.
+    * test_gains: the result of `gains_on_test_data`.
+    * findings: the defects of each stack, by dataset.
     """
     rows = []
     for number, item in enumerate(config.restorations, 1):
-        result = _result(config, item, results) or {}
+        result = _read_scores(config, item, results) or {}
         choices = choices_of(item, results)
-        is_named = item.model in tested and not choices
-        shipped = gain_of(config, item, tested[item.model], result) if is_named else None
+        compare_with_shipped = item.model in test_gains and not choices
+        shipped = gain_of(config, item, test_gains[item.model], result) if compare_with_shipped else None
         rows.append(Row(config, item, result, shipped, findings.get(item.dataset, ()), number, choices))
     budget -= CARDS * pictures.CARD_BYTES
 
@@ -84,13 +88,13 @@ def gather(
                 row.thumbnails = pictures.side_by_side(view, ("input", "restored"), THUMBNAIL_BYTES)
                 budget -= THUMBNAIL_BYTES
 
-    def voxels(row: Row) -> int:
+    def voxel_count(row: Row) -> int:
         return math.prod(open_volume(layout.restored(results, row.name, row.item.label)).array.shape)
 
     # Small volumes get their sections first, and leave budget for the others.
-    detailed = sorted(urgent_first(rows)[:DETAILED], key=voxels)
-    for done, row in enumerate(detailed):
-        allowance = budget // (len(detailed) - done)
+    detailed = sorted(urgent_first(rows)[:DETAILED], key=voxel_count)
+    for position, row in enumerate(detailed):
+        allowance = budget // (len(detailed) - position)
         view = _view(config, row, results, pictures.affordable_side(allowance))
         row.procedure = procedure_shown(config, row.item, view)
         row.section, used = _section(config, row, results, view, allowance)
@@ -111,7 +115,7 @@ def _view(config: Config, row: Row, results: Path, side: int) -> View:
     return view
 
 
-def _result(config: Config, item: Restoration, results: Path) -> dict[str, Any] | None:
+def _read_scores(config: Config, item: Restoration, results: Path) -> dict[str, Any] | None:
     """Read the evaluation or the check of a restoration, but none that an earlier configuration has left."""
     if config.truth(item):
         return read_evaluation(results, item)
@@ -129,7 +133,7 @@ def _section(config: Config, row: Row, results: Path, view: View, budget: int) -
     """Return the section of one restoration, and the bytes of its images, which stay within `budget`."""
     item = row.item
     result = row.result
-    facts = view.facts
+    metadata = view.facts
     used = 0
 
     # The scores beside those of the other restorations, or else the check.
@@ -137,7 +141,7 @@ def _section(config: Config, row: Row, results: Path, view: View, budget: int) -
     evaluation = None
     if "best" in result:
         scores = [read_evaluation(results, other) for other in config.beside(item)]
-        evaluation = with_others(result, list(filter(None, scores)))
+        evaluation = with_others(result, [score for score in scores if score])
         section = {
             "conclusion": f"{verdict(evaluation)} {surpassing(evaluation)}",
             "table": metric_table(evaluation),
@@ -151,7 +155,7 @@ def _section(config: Config, row: Row, results: Path, view: View, budget: int) -
 
     # The panels take a quarter of the remaining bytes, and the viewer the rest.
     baseline = [] if view.images else [view.baseline]
-    others = [name for name in view.volumes if is_beside(name)][:MAX_BESIDE]
+    others = [name for name in view.volumes if is_beside(name)][:MAX_OTHERS_PICTURED]
     truth = ["truth"] if "truth" in view.volumes else []
     names = ["input", *baseline, "restored", *others, *truth]
     panels, white = pictures.panels(view, names, (budget - used) // 4, hatched(view))
@@ -159,7 +163,7 @@ def _section(config: Config, row: Row, results: Path, view: View, budget: int) -
     viewer_data = viewer(view, config.models[item.model].task, white, budget - used)
     used += sum(picture_bytes(sheet["image"]) for sheet in viewer_data["sheets"].values())
 
-    weights = cited_weights(facts, row.procedure.model)
+    weights = cited_weights(metadata, row.procedure.model)
     unit = "image" if view.images else "slice"
     section |= {
         "view": view,
@@ -167,9 +171,9 @@ def _section(config: Config, row: Row, results: Path, view: View, budget: int) -
         "evaluation": evaluation,
         "steps": _decided_steps(item, results),
         "card": pictures.card(view, evaluation),
-        "sentences": _sentences(config, row, view) + sentence(facts, view.images),
-        "reliability": trust_section(result, facts.reliability, unit, facts.calibration),
-        "provenance": shortened(facts.made, weights).describe() if facts.made else "",
+        "sentences": _describe_restoration(config, row, view) + sentence(metadata, view.images),
+        "reliability": trust_section(result, metadata.reliability, unit, metadata.calibration),
+        "provenance": shortened(metadata.made, weights).describe() if metadata.made else "",
         "panels": panels,
         "percentiles": figures.PERCENTILES,
         "viewer": viewer_data,
@@ -186,43 +190,43 @@ def _decided_steps(item: Restoration, results: Path) -> tuple[str, ...]:
     return tuple(f"{capitalized(step)}." for step in steps)
 
 
-def _sentences(config: Config, row: Row, view: View) -> list[str]:
+def _describe_restoration(config: Config, row: Row, view: View) -> list[str]:
     """Return a few sentences on what was done."""
     item = row.item
     model = config.models[item.model]
     truth = config.truth(item)
     source = view.input
     name = model_name(config, item.model) if model.weights else item.model
-    means = f"the model {name}, {model_origin(model)}"
-    (depth, _, lateral) = source.voxel_size
-    unseen = _unseen(item, model)
+    method = f"the model {name}, {model_origin(model)}"
+    depth, _, lateral = source.voxel_size
+    unseen = _held_out_clause(item, model)
     if isinstance(view.grid, ImageStack):
         pixels = f" with {lateral:.4g} nm pixels" if view.pixel_size else ""
-        done = f"({plural(view.grid.length, 'image')}{pixels}) was restored"
+        action = f"({plural(view.grid.length, 'image')}{pixels}) was restored"
         clean = "the clean images of these pairs" if truth == item.dataset else truth
         compared = f"The images are compared with {clean}{unseen}."
     else:
         spacing = distance(depth / lateral, view.pixel_size)
         new_spacing = f", {lateral:.4g} nm apart," if view.pixel_size else ""
-        done = f"({view.grid.slices} slices, {spacing} apart) was restored to {view.grid.length} slices"
-        done += new_spacing
+        action = f"({view.grid.slices} slices, {spacing} apart) was restored to {view.grid.length} slices"
+        action += new_spacing
         if row.procedure.is_cubic:
-            means = "cubic interpolation"
+            method = "cubic interpolation"
         compared = (
             f"Generated slices are compared with {truth}{unseen}, and so are interpolated slices, on the "
             "same voxels."
         )
     if truth is None:
-        compared = TESTED if row.result else WITHOUT_TRUTH
-    real = [] if view.images else list(_real_slices(item, view))
-    return [f"{item.dataset} {done} by {means}.", *_artefacts(source.facts), *real, compared]
+        compared = CHECKED_SENTENCE if row.result else NO_TRUTH_SENTENCE
+    real = [] if view.images else list(_describe_real_slices(item, view))
+    return [f"{item.dataset} {action} by {method}.", *_artefacts(source.facts), *real, compared]
 
 
-def _real_slices(item: Restoration, view: View) -> Iterator[str]:
+def _describe_real_slices(item: Restoration, view: View) -> Iterator[str]:
     """Say how the real slices were denoised, and what texture they have if they are in the result."""
-    if before := view.facts.real_slices:
+    if first_pass := view.facts.real_slices:
         yield (
-            f"Its real slices were first restored by the model {before.model} ({before.estimator}); "
+            f"Its real slices were first restored by the model {first_pass.model} ({first_pass.estimator}); "
             "the gaps were filled, and interpolated, between the restored slices."
         )
     if step := view.facts.denoising:
@@ -240,12 +244,12 @@ def _real_slices(item: Restoration, view: View) -> Iterator[str]:
         )
 
 
-def _artefacts(facts: VolumeFacts) -> list[str]:
+def _artefacts(metadata: VolumeFacts) -> list[str]:
     """Return a sentence on the structured artefacts of the raw data."""
-    if not facts.artefacts:
+    if not metadata.artefacts:
         return []
-    listing = "; ".join(artefact.description for artefact in facts.artefacts)
-    treatment = "stripes were removed (`repair: stripes`)" if facts.destriped else "they were not removed"
+    listing = "; ".join(artefact.description for artefact in metadata.artefacts)
+    treatment = "stripes were removed (`repair: stripes`)" if metadata.destriped else "they were not removed"
     return [f"The raw slices have {listing} (standard deviations); {treatment}."]
 
 
@@ -260,7 +264,7 @@ def model_origin(model: Model) -> str:
     return f"trained on {' and '.join(model.datasets)}"
 
 
-def _unseen(item: Restoration, model: Model) -> str:
+def _held_out_clause(item: Restoration, model: Model) -> str:
     """Return a clause that the model was not trained on the pixels of the ground truth, if that is known."""
     if model.weights is not None:
         return ""
@@ -269,16 +273,16 @@ def _unseen(item: Restoration, model: Model) -> str:
 
 
 def sentence(restored: RestoredFacts, images: bool) -> list[str]:
-    """Return a sentence on the portion of empty regions, and what became of them."""
-    facts = restored.empty
-    if facts is None or not facts.share:
+    """Return a sentence on the fraction of empty regions, and what became of them."""
+    empty = restored.empty
+    if empty is None or not empty.share:
         return []
     if restored.sampler is None or restored.sampler.empty != "mark":
         fallback = "averaged" if images else "interpolated"
         treatment = f"Nothing was generated there; the input was {fallback}."
     else:
         treatment = "They were restored like the rest, so do not trust any detail there."
-    portion = percent(facts.share, 1) if facts.share >= 0.001 else "less than 0.1 %"
+    portion = percent(empty.share, 1) if empty.share >= 0.001 else "less than 0.1 %"
     return [
         f"Empty regions, such as resin, make up {portion} of the result, and are marked in its layer "
         f"'{EMPTY_LAYER}'. {treatment}"
@@ -287,18 +291,18 @@ def sentence(restored: RestoredFacts, images: bool) -> list[str]:
 
 def hatched(view: View) -> NDArray[np.float32] | None:
     """Return the xy plane that is shown, with empty regions hatched, or None if there are none."""
-    facts = view.facts.empty
-    if facts is None:
+    regions = view.facts.empty
+    if regions is None:
         return None
     window = view.box[1:]
     layer = open_volume(view.restored.path / EMPTY_LAYER).array
-    (blocks,) = layer[view.slices(1), *coarsened(window, facts.block)]
-    y, x = (np.r_[side] // facts.block for side in window)  # the block of each pixel
+    (blocks,) = layer[view.slices(1), *coarsened(window, regions.block)]
+    y, x = (np.r_[side] // regions.block for side in window)  # the block of each pixel
     empty = blocks[np.ix_(y - y[0], x - x[0])] > 127
     if not empty.any():
         return None
     values = view.plane("restored", 0)
-    lines = np.indices(values.shape).sum(0) % PERIOD < 2
+    lines = np.indices(values.shape).sum(0) % HATCH_SPACING < 2
     black, white = view.contrast
     # black on resin, which is bright, and white outside of the field, which is black
     ink = np.where(values > (black + white) / 2, black, white).astype(values.dtype)

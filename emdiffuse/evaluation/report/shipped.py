@@ -35,27 +35,34 @@ def gains_on_test_data(config: Config, results: Path) -> dict[str, dict[str, Gai
     return gains
 
 
-def gain_of(config: Config, item: Restoration, tested: dict[str, Gain], result: dict[str, Any]) -> Gain:
+def gain_of(config: Config, item: Restoration, test_gains: dict[str, Gain], result: dict[str, Any]) -> Gain:
     """Return the best evidence on a restoration by a trained model.
 
-    Its own ground truth comes first, then the `result` of its check. The other test data of the model, which
-    are `tested`, count only if that check shows neither a clear gain nor a loss in PSNR.
+    Its own ground truth comes first, then its check. The model's other test data count only if that check
+    shows neither a clear gain nor a loss in PSNR.
+
+    * test_gains: the model's gains on test data, by dataset.
+    * result: the restoration's check, if it has one.
     """
-    seen = item.dataset in config.models[item.model].datasets  # which favours the trained model
-    test = "a check of the training data, not of test data" if seen else "a check without ground truth"
-    figures: dict[str, Any] = result.get("over_shipped") or {"measure": "PSNR", "mean": None}
-    checked = Gain(**figures | {"rival": f"{SHIPPED_MODEL} in {test}"})
-    if item.dataset in tested:
-        return tested[item.dataset]
+    is_training_data = item.dataset in config.models[item.model].datasets  # which favours the trained model
+    test = (
+        "a check of the training data, not of test data"
+        if is_training_data
+        else "a check without ground truth"
+    )
+    values: dict[str, Any] = result.get("over_shipped") or {"measure": "PSNR", "mean": None}
+    checked = Gain(**values | {"rival": f"{SHIPPED_MODEL} in {test}"})
+    if item.dataset in test_gains:
+        return test_gains[item.dataset]
     has_lost = checked.measure == "PSNR" and (checked.mean or 0) < 0
     if has_lost or checked.outcome in ("better", "worse"):
         return checked
-    return next(iter(with_datasets(tested)), checked)
+    return next(iter(with_datasets(test_gains)), checked)
 
 
-def with_datasets(tested: dict[str, Gain]) -> list[Gain]:
+def with_datasets(test_gains: dict[str, Gain]) -> list[Gain]:
     """Return the gains of a model, each naming the dataset on which it was measured."""
-    return [replace(gain, rival=f"{SHIPPED_MODEL} on {dataset}") for dataset, gain in tested.items()]
+    return [replace(gain, rival=f"{SHIPPED_MODEL} on {dataset}") for dataset, gain in test_gains.items()]
 
 
 def shipped_beside(config: Config, item: Restoration) -> list[Restoration]:
@@ -72,25 +79,27 @@ def _gain(config: Config, item: Restoration, results: Path) -> Gain | None:
     """Return the gain over a restoration by the shipped model that was measured on the same voxels."""
     for other in shipped_beside(config, item):
         if other in config.beside(item):
-            ours = read_evaluation(results, item)
-            theirs = read_evaluation(results, other)
-            if ours and theirs and ours.get("ground") and ours["ground"] == theirs.get("ground"):
-                return paired(ours, theirs)
+            trained = read_evaluation(results, item)
+            shipped = read_evaluation(results, other)
+            if trained and shipped and trained.get("ground") and trained["ground"] == shipped.get("ground"):
+                return paired_gain(trained, shipped)
     return None
 
 
-def paired(ours: dict[str, Any], theirs: dict[str, Any]) -> Gain | None:
+def paired_gain(trained: dict[str, Any], shipped: dict[str, Any]) -> Gain | None:
     """Return the difference in PSNR of two evaluations, with the interval of their paired differences."""
-    means = [one["methods"]["restored"]["xy"]["psnr"]["mean"] for one in (ours, theirs)]
+    means = [evaluation["methods"]["restored"]["xy"]["psnr"]["mean"] for evaluation in (trained, shipped)]
     if None in means:  # equal to the ground truth
         return None
     mean = means[0] - means[1]
     gain = Gain("PSNR", SHIPPED_MODEL, mean)
-    if "parts" not in ours or "parts" not in theirs:  # of an earlier version
+    if "parts" not in trained or "parts" not in shipped:  # of an earlier version
         return gain
     with np.errstate(invalid="ignore"):
-        differences = np.subtract(*(scores_from_json(one["parts"]["psnr"]) for one in (ours, theirs)))
-    spread = summary(differences, np.array(ours["parts"]["groups"]))
+        differences = np.subtract(
+            *(scores_from_json(evaluation["parts"]["psnr"]) for evaluation in (trained, shipped))
+        )
+    spread = summary(differences, np.array(trained["parts"]["groups"]))
     centre, low, high = (spread[key] for key in ("mean", "low", "high"))
     if centre is None or low is None or high is None:
         return gain

@@ -42,8 +42,10 @@ from emdiffuse.runtime.files.embedded import PROGRAM
 from emdiffuse.runtime.files.outputs import require_free
 from emdiffuse.runtime.wording import significant
 
-IMAGE_BUDGET, MIN_RESTORATION_BUDGET = 14_000_000, 4_000_000
-"""Maximum number of characters of all images together, and the share reserved for restorations."""
+IMAGE_BUDGET = 14_000_000
+"""Maximum number of characters of all encoded images together."""
+MIN_RESTORATION_BUDGET = 4_000_000
+"""Number of characters that is reserved for the images of restorations."""
 
 
 def write_report(
@@ -56,24 +58,26 @@ def write_report(
 ) -> None:
     """Write the report as HTML, with its numbers as ``.json`` and its tables as ``.csv`` beside it.
 
-    `failures` are the jobs that failed in a run, each with ``name``, ``stage``, ``reason`` and ``log``.
-    `left_out` has the raw files of each dataset that the run did not take.
+    * failures: the jobs that failed in a run, each with ``name``, ``stage``, ``reason`` and ``log``.
+    * left_out: the raw files of each dataset that the run did not take.
     """
     require_free(out)
     for suffix in (".html", ".csv", ".json"):
         require_free(out.with_suffix(suffix))
     with suppress(*NOT_WRITABLE):
         keep_metadata(config, results)
+    # The restorations get the bytes that the other figures leave.
     aligned = alignments(config, results)
     runs = _training_runs(config, results, experiments)
-    tested = gains_on_test_data(config, results)
-    trained = [training(config, experiments, name, entry, tested[name]) for name, entry in runs.items()]
+    test_gains = gains_on_test_data(config, results)
+    trained = [training(config, experiments, name, entry, test_gains[name]) for name, entry in runs.items()]
     findings = all_findings(config, results)
     figures = [entry["image"] for entry in aligned] + [entry["batch"] for entry in trained]
-    budget = _bytes_left(sum(map(len, filter(None, figures))) + reserved_characters(len(findings)))
+    budget = _bytes_left(sum(len(image) for image in figures if image) + reserved_characters(len(findings)))
     origins = [origin_of(name, config.models[name], experiments / name / "best", runs[name]) for name in runs]
-    restorations = gather(config, results, budget, tested, findings)
+    restorations = gather(config, results, budget, test_gains, findings)
     stacks = stack_sections(config, results, findings, restorations)
+    # The numbers are saved as JSON too.
     evaluations = [row.result for row in restorations if "best" in row.result]
     checks = [row.result for row in restorations if "kind" in row.result]
     seconds = {name: entry["seconds"] for name, entry in runs.items() if "seconds" in entry}
@@ -100,6 +104,7 @@ def write_report(
         "times": times,
         "versions": versions(),
     }
+    # The page shows the restorations with warnings first.
     detailed = [row for row in urgent_first(restorations) if row.section]
     used_models = [(row.name, row.procedure.model.name) for row in restorations]
     table_first = len({item.dataset for item in config.restorations}) > 1
@@ -136,7 +141,7 @@ def keep_excerpts(config: Config, finished: Sequence[Restoration], results: Path
     """Keep the excerpts that a report of the finished restorations would, without writing it."""
     shown = tuple(item for item in finished if has_stores(config, item, results))
     config = config.but(restorations=shown)
-    gather(config, results, _bytes_left(0), tested={}, findings={})
+    gather(config, results, _bytes_left(used=0), test_gains={}, findings={})
 
 
 def _training_runs(config: Config, results: Path, experiments: Path) -> dict[str, Any]:

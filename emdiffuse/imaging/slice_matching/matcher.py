@@ -1,4 +1,4 @@
-"""Find how one slice lies on another, by their `patches` and, if these are out of reach, their `poses`."""
+"""Match two slices by their `patches`, with a search for their `poses` if they are too far apart for that."""
 
 from __future__ import annotations
 
@@ -11,34 +11,37 @@ from emdiffuse.core.boxes import Box, intersect, relative_to, shape_of
 from emdiffuse.imaging.slice_matching.patches import (
     RADIUS,
     SIGNIFICANCE,
+    Float64Array,
     Matches,
     PatchGrid,
-    Search,
-    Values,
-    texture_of,
+    PatchSearch,
+    normalised_texture,
 )
 from emdiffuse.imaging.slice_matching.poses import Pose, nearby_pose, searched_pose
 from emdiffuse.imaging.warping import Image, binned
 from emdiffuse.runtime.threads import Memo
 
-CONTROL_GAIN = 1.35
-"""Factor by which a weak match must exceed its control. Neighbours at a factor of 10 reach about 1.9."""
-ROUNDS = 3
-"""Most searches at one level. Each extends the match from the part of the field that was within reach."""
-LOST_SIDE = 0.92
+MIN_CONTROL_RATIO = 1.35
+"""Factor by which a weak match must exceed its control. Neighbours at an anisotropy of 10 reach about 1.9."""
+MAX_SEARCH_ROUNDS = 3
+"""Maximum searches at one level. Each extends the match from the part of the field that was within reach."""
+MIN_KEPT_SIMILARITY = 0.92
 """Fraction of the similarity below which a further search is discarded. One that is centred on one side of a
 fold agrees better with an affine map, but loses the other side, which a mesh could move back."""
-STRUCTURE = 0.65
+MIN_TISSUE_CORRELATION = 0.65
 """Correlation between adjacent pixels of a texture that noise stays below; tissue has about 0.8."""
-CACHED = 5
+CACHED_SLICES = 5
 """Number of slices whose textures are kept."""
 
 
 class Matcher:
-    """Matches slices by their `overviews`, which have a `binning`, on some `levels` from coarse to fine.
+    """Matches pairs of slices from coarse to fine.
 
-    A weak match counts only at the `finest` binning, which is that of the last level unless it is given.
-    Rotations beyond the reach of the patches are searched only if the slices `may_turn`.
+    * overviews: the binned slices, by their numbers.
+    * binning: the binning of the overviews.
+    * levels: the grids of patches, from coarse to fine.
+    * finest: the only binning at which a weak match counts; by default that of the last level.
+    * may_rotate: whether rotations beyond the reach of the patches are searched.
     """
 
     def __init__(
@@ -47,67 +50,69 @@ class Matcher:
         binning: int,
         levels: Sequence[PatchGrid],
         finest: int = 0,
-        may_turn: bool = True,
+        may_rotate: bool = True,
     ) -> None:
         self.overviews = overviews
         self.binning = binning
         self.levels = levels
         self.finest = finest or levels[-1].binning
-        self.may_turn = may_turn
+        self.may_rotate = may_rotate
         self.size = levels[-1].size
-        self._textures: Memo[Image] = Memo(CACHED * len(levels))
+        self._textures: Memo[Image] = Memo(CACHED_SLICES * len(levels))
 
-    def _whole(self, binning: int) -> Box:
+    def _whole_box(self, binning: int) -> Box:
         return tuple(slice(0, n // binning) for n in self.size)
 
     def _texture_within(self, z: int, binning: int, box: Box) -> Image:
         ratio = binning // self.binning
-        return self._textures.get((z, binning), lambda: texture_of(binned(self.overviews[z], ratio)))[box]
+        return self._textures.get((z, binning), lambda: normalised_texture(binned(self.overviews[z], ratio)))[
+            box
+        ]
 
     def _texture(self, z: int, binning: int, box: Box) -> Image:
         """Return a box of the texture of a binned slice, which is 0 beyond its edges."""
         texture = np.zeros(shape_of(box), np.float32)
-        inside = intersect(box, self._whole(binning))
+        inside = intersect(box, self._whole_box(binning))
         if min(shape_of(inside)) > 0:
             texture[relative_to(inside, box)] = self._texture_within(z, binning, inside)
         return texture
 
     def has_tissue(self, z: int) -> bool:
         """Return whether a slice is smoother than noise along both axes, which stripes are not."""
-        texture = self._texture_within(z, self.binning, self._whole(self.binning))
+        texture = self._texture_within(z, self.binning, self._whole_box(self.binning))
         along_y = np.sum(texture[1:] * texture[:-1])
         along_x = np.sum(texture[:, 1:] * texture[:, :-1])
-        return bool(min(along_y, along_x) > STRUCTURE * np.sum(texture**2))
+        return bool(min(along_y, along_x) > MIN_TISSUE_CORRELATION * np.sum(texture**2))
 
-    def run(self, search: Search, first: int, second: int, *region: Box) -> None:
+    def run(self, search: PatchSearch, first: int, second: int, *region: Box) -> None:
         """Search for the patches of one slice in another."""
         binning = search.grid.binning
         search.run(partial(self._texture, first, binning), partial(self._texture, second, binning), *region)
 
     def match(self, first: int, second: int, any_angle: bool = False) -> Matches | None:
-        """Match two slices as they lie, or else in the pose that their thumbnails suggest."""
-        best = self._descend(first, second, Pose())
+        """Match two slices as they are, or else in the pose that their thumbnails suggest."""
+        best = self._refine_pose(first, second, Pose())
         if best.is_convincing:
             return best
-        searches = [partial(nearby_pose, may_turn=self.may_turn)]
-        if any_angle and self.may_turn:
+        searches = [partial(nearby_pose, may_rotate=self.may_rotate)]
+        if any_angle and self.may_rotate:
             searches.append(partial(searched_pose))
         for find_pose in searches:
             pose = find_pose(self.overviews[first], self.overviews[second])
-            posed = self._descend(first, second, pose) if pose else best
+            posed = self._refine_pose(first, second, pose) if pose else best
             # A large shift leaves fewer patches to agree, so clearly better correlations count too.
-            margin = 0 if posed.similarity > CONTROL_GAIN * best.similarity else 1
-            is_whole = posed.is_broad and posed.similarity > LOST_SIDE * best.similarity
-            if is_whole and posed.significance > max(best.significance + margin, SIGNIFICANCE / 2):
+            margin = 0 if posed.similarity > MIN_CONTROL_RATIO * best.similarity else 1
+            covers_field = posed.is_broad and posed.similarity > MIN_KEPT_SIMILARITY * best.similarity
+            if covers_field and posed.significance > max(best.significance + margin, SIGNIFICANCE / 2):
                 best = posed
             if best.significance > SIGNIFICANCE and self._beats_chance(first, second, best):
                 return best
         return best if self._beats_chance(first, second, best) else None
 
-    def match_near(self, first: int, second: int, shift: Values) -> Matches | None:
+    def match_near(self, first: int, second: int, shift: Float64Array) -> Matches | None:
         """Match two slices around an expected shift (y, x) in unbinned pixels."""
         y, x = shift / self.binning
-        matches = self._descend(first, second, Pose(shift=(x, y)))
+        matches = self._refine_pose(first, second, Pose(shift=(x, y)))
         return matches if self._beats_chance(first, second, matches) else None
 
     def _beats_chance(self, first: int, second: int, matches: Matches) -> bool:
@@ -123,29 +128,30 @@ class Matcher:
 
         Between thick sections the patches move in all directions, so their agreement alone says little.
         """
-        control = Search(matches.grid, Matches.assumed(matches.grid, -matches.linear, matches.shift))
+        control = PatchSearch(matches.grid, Matches.from_affine(matches.grid, -matches.linear, matches.shift))
         self.run(control, first, second)
-        return matches.similarity > CONTROL_GAIN * control.result().similarity
+        return matches.similarity > MIN_CONTROL_RATIO * control.result().similarity
 
-    def _descend(self, first: int, second: int, pose: Pose) -> Matches:
+    def _refine_pose(self, first: int, second: int, pose: Pose) -> Matches:
         """Refine a pose on each level of the overviews."""
         shift = self.binning * np.array(pose.shift[::-1])
-        matches = Matches.assumed(self.levels[0], pose.linear[::-1, ::-1], shift)
+        matches = Matches.from_affine(self.levels[0], pose.linear[::-1, ::-1], shift)
         for grid in self.levels:
+            # The search is repeated around its own result until that hardly changes.
             guess = matches
-            for _ in range(ROUNDS):
-                search = Search(grid, guess)
+            for _ in range(MAX_SEARCH_ROUNDS):
+                search = PatchSearch(grid, guess)
                 self.run(search, first, second)
-                found = search.result()
-                if guess is not matches and found.similarity < LOST_SIDE * guess.similarity:
-                    found = guess
-                change = np.abs(found.affine(grid.centres) - guess.affine(grid.centres)).max()
+                result = search.result()
+                if guess is not matches and result.similarity < MIN_KEPT_SIMILARITY * guess.similarity:
+                    result = guess
+                change = np.abs(result.affine(grid.centres) - guess.affine(grid.centres)).max()
                 # Widely scattered patches reach the border of the search, which must then be well centred.
-                slack = RADIUS * grid.binning * found.agreement / 2
-                if change < slack or found.significance < SIGNIFICANCE / 2:
+                slack = RADIUS * grid.binning * result.agreement / 2
+                if change < slack or result.significance < SIGNIFICANCE / 2:
                     break
-                guess = found
+                guess = result
             is_last_resort = grid.binning == self.finest and not matches.significance
-            if found.significance > SIGNIFICANCE or is_last_resort:
-                matches = found
+            if result.significance > SIGNIFICANCE or is_last_resort:
+                matches = result
         return matches

@@ -1,4 +1,4 @@
-"""Lay the thumbnail of a neighbouring slice on that of a slice, as the alignment of the stack would."""
+"""Warp the thumbnail of a neighbouring slice onto that of a slice, as the alignment of the stack would."""
 
 from __future__ import annotations
 
@@ -9,12 +9,14 @@ from emdiffuse.imaging.slice_matching.matcher import Matcher
 from emdiffuse.imaging.slice_matching.patches import RADIUS, SIDE, Matches, PatchGrid
 from emdiffuse.imaging.warping import Image, Map, binned, identity, inside, warp
 
-BINNING = 2
+MATCH_BINNING = 2
 """Binning at which thumbnails are matched, unless they are too narrow for it."""
-SEARCHED_SIDE = 128
+MIN_ANGLE_SEARCH_SIDE = 128
 """Side from which all angles are searched. That is slow, and smaller thumbnails often fail to match."""
-NODES, WARP_SIGMA = 8, 1.5
-"""Distance in pixels at which a map is computed, and the width in patches over which warps are averaged."""
+NODE_SPACING = 8
+"""Distance between the points at which a map is computed, in pixels."""
+WARP_SIGMA = 1.5
+"""Width over which local displacements are averaged, in patches."""
 
 
 def match_thumbnails(image: Image, other: Image, any_angle: bool = False) -> Matches | None:
@@ -22,23 +24,26 @@ def match_thumbnails(image: Image, other: Image, any_angle: bool = False) -> Mat
     height, width = image.shape
     if min(height, width) < SIDE + RADIUS:
         return None
-    binning = BINNING if min(height, width) >= 2 * BINNING * SIDE else 1
+    binning = MATCH_BINNING if min(height, width) >= 2 * MATCH_BINNING * SIDE else 1
     overviews = {0: binned(image, binning), 1: binned(other, binning)}
     matcher = Matcher(overviews, binning, [PatchGrid((height, width), binning)])
     matches = matcher.match(0, 1)
-    if any_angle and not matches and min(height, width) >= SEARCHED_SIDE and matcher.has_tissue(0):
+    if any_angle and not matches and min(height, width) >= MIN_ANGLE_SEARCH_SIDE and matcher.has_tissue(0):
         return matcher.match(0, 1, any_angle=True)
     return matches
 
 
-def positions_of(matches: Matches | None, shape: tuple[int, ...]) -> Map:
-    """Return where each pixel of a thumbnail lies in the other one; without matches, in the same place."""
+def matched_positions(matches: Matches | None, shape: tuple[int, ...]) -> Map:
+    """Return where each pixel of a thumbnail lies in the other (2, y, x); without matches, it stays."""
     pixels = identity(shape)
     if matches is None:
         return pixels
     y, x = (np.arange(side, dtype=np.float32) - (side - 1) / 2 for side in shape)
-    nodes = np.dstack(np.meshgrid(y[NODES // 2 :: NODES], x[NODES // 2 :: NODES], indexing="ij"))
-    shifts = cv2.split(matches.warps(nodes, WARP_SIGMA) + np.float32(matches.shift))
+    nodes = np.dstack(
+        np.meshgrid(y[NODE_SPACING // 2 :: NODE_SPACING], x[NODE_SPACING // 2 :: NODE_SPACING], indexing="ij")
+    )
+    # The local displacements are interpolated from the nodes, and the linear part is added exactly.
+    shifts = cv2.split(matches.local_displacements(nodes, WARP_SIGMA) + np.float32(matches.shift))
     strain = (matches.linear - np.eye(2)).tolist()
     for along_axis, shift, (per_y, per_x) in zip(pixels, shifts, strain, strict=True):
         along_axis += per_y * y[:, None] + per_x * x
@@ -46,7 +51,7 @@ def positions_of(matches: Matches | None, shape: tuple[int, ...]) -> Map:
     return pixels
 
 
-def common_change(image: Image, other: Image) -> float:
-    """Return how much brighter another thumbnail is, in what both show."""
-    positions = positions_of(match_thumbnails(image, other), image.shape)
+def brightness_change(image: Image, other: Image) -> float:
+    """Return how much brighter another thumbnail is on average, where the two overlap after matching."""
+    positions = matched_positions(match_thumbnails(image, other), image.shape)
     return float(np.mean(warp(other, positions) - image, where=inside(positions, image.shape)))

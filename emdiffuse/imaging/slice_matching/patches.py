@@ -24,32 +24,36 @@ from emdiffuse.core.boxes import Box
 from emdiffuse.imaging.phase_correlation import peaks
 from emdiffuse.imaging.warping import Image, gradient_of, smoothed, warp
 
-SIDE, RADIUS = 20, 6
-"""Side of a patch and radius of its search, in binned pixels."""
-SPACING = 32
+SIDE = 20
+"""Side of a patch, in binned pixels."""
+RADIUS = 6
+"""Radius within which a patch is searched for, in binned pixels."""
+PATCH_SPACING = 32
 """Distance between patches, in binned pixels."""
-CLOSER = ((32, 96, 512), (6, 14, SPACING))
+SPACING_BY_FIELD_SIDE = ((32, 96, 512), (6, 14, PATCH_SPACING))
 """Sides of small fields and their closer spacings, which leave enough patches to compare with each other."""
-NOISE_SIGMA, CONTRAST_WINDOW = 0.6, 17
-"""Scales in binned pixels below and above which a texture has no detail."""
-CHANCE = 0.3
+NOISE_SIGMA = 0.6
+"""Sigma of the smoothing that removes noise from a texture, in binned pixels."""
+CONTRAST_WINDOW = 17
+"""Side of the window whose mean and contrast a texture is normalised by, in binned pixels."""
+CHANCE_CORRELATION = 0.3
 """Correlation that the noise of resin or of a ruined slice reaches somewhere in a search area."""
-AGREEMENT = 2.0
+AGREEMENT_RADIUS = 2.0
 """Distance from the common motion within which a patch agrees with it, in binned pixels."""
 SIGNIFICANCE = 4.0
-"""Agreement of the patches that makes a link. Unrelated medulla reaches it in less than 1 % of pairs."""
-FITTED = 3
-"""Number of patches that an affine map fits whatever they show."""
-MIN_ERROR = 0.02
+"""Significance from which two slices match. Unrelated medulla reaches it in less than 1 % of pairs."""
+AFFINE_FIT_PATCHES = 3
+"""Number of patches that an affine map fits exactly, whatever they show."""
+MIN_STEP_ERROR = 0.02
 """Smallest standard error of a step, in pixels."""
-BATCH = 128
+BATCH_PATCHES = 128
 """Number of patches whose search areas fit into the processor's cache."""
-Values = NDArray[np.float64]
-Texture = Callable[[Box], Image]
+Float64Array = NDArray[np.float64]
+TextureReader = Callable[[Box], Image]
 """Returns a box of the texture of a binned slice; it may reach beyond the slice."""
 
 
-def texture_of(image: Image) -> Image:
+def normalised_texture(image: Image) -> Image:
     """Return the detail of an image with the same contrast everywhere, and 0 in and beside its padding.
 
     A strong edge, such as the outline of the specimen, would otherwise decide a match, although it moves
@@ -76,12 +80,12 @@ class PatchGrid:
     def corners(self) -> list[NDArray[np.int64]]:
         """The first rows and the first columns of the patches, in binned pixels."""
         sides = np.array(self.size) // self.binning
-        spacing = np.interp(np.sqrt(sides.prod()), *CLOSER)
+        spacing = np.interp(np.sqrt(sides.prod()), *SPACING_BY_FIELD_SIDE)
         free = np.maximum(sides - SIDE, 0)
         return [np.linspace(0, n, round(n / spacing) + 1).astype(int) for n in free]
 
     @cached_property
-    def centres(self) -> Values:
+    def centres(self) -> Float64Array:
         """The positions (rows, columns, 2) of the patches."""
         corners = np.stack(np.meshgrid(*self.corners, indexing="ij"), -1)
         return np.asarray((corners + SIDE / 2) * self.binning - np.divide(self.size, 2))
@@ -94,83 +98,96 @@ class PatchGrid:
 
     def regions(self, side: int) -> list[Box]:
         """Divide the rows and columns of patches into regions of about `side` unbinned pixels."""
-        count = max(side // (SPACING * self.binning), 1)
+        count = max(side // (PATCH_SPACING * self.binning), 1)
         parts = [[slice(n, n + count) for n in range(0, len(lines), count)] for lines in self.corners]
         return list(product(*parts))
 
-    def sample(self, values: NDArray[np.floating], positions: Values) -> Image:
+    def sample(self, values: NDArray[np.floating], positions: Float64Array) -> Image:
         """Interpolate the values (rows, columns, ...) of the patches at positions (n, m, 2)."""
         return warp(values, self._indices(positions).astype(np.float32), cubic=False)
 
-    def nearest(self, positions: Values) -> tuple[NDArray[np.int64], ...]:
+    def nearest(self, positions: Float64Array) -> tuple[NDArray[np.int64], ...]:
         """Return the rows and the columns of the patches that are nearest to positions (n, m, 2)."""
         return tuple(np.rint(self._indices(positions)).astype(int))
 
-    def _indices(self, positions: Values) -> Values:
-        first, last = self.centres[0, 0], self.centres[-1, -1]
+    def _indices(self, positions: Float64Array) -> Float64Array:
+        first = self.centres[0, 0]
+        last = self.centres[-1, -1]
         fractions = np.clip((positions - first) / np.maximum(last - first, 1), 0, 1)
         return np.moveaxis(fractions * np.subtract(self.centres.shape[:2], 1), -1, 0)
 
 
-class Spread(NamedTuple):
-    """The `centre` of the matching patches, and their RMS distances (y, x) from it, the `levers`.
+class PatchSpread(NamedTuple):
+    """How well the matching patches determine an affine map.
 
-    They `scatter` around the affine map by so many pixels, and are worth so many `independent` ones.
+    * centre: their weighted mean position (y, x).
+    * radii: their RMS distances (y, x) from that centre.
+    * scatter: their RMS residual around the affine map, in pixels.
+    * effective_count: the number of independent patches that they are worth.
     """
 
-    centre: Values
-    levers: Values
+    centre: Float64Array
+    radii: Float64Array
     scatter: float
-    independent: float
+    effective_count: float
 
     @property
     def error(self) -> float:
         """The standard error of their common step."""
-        return float(self.scatter / np.sqrt(self.independent))
+        return float(self.scatter / np.sqrt(self.effective_count))
 
 
 @dataclass(frozen=True)
 class Matches:
-    """Where the patches of a `grid` lie in another slice: at ``linear @ centre + shift + residual``.
+    """Where the patches of a grid lie in another slice: at ``linear @ centre + shift + residual``.
 
-    The `correlations` (rows, columns) are 0 for patches that show nothing in one of the slices.
+    * linear: a 2 x 2 matrix for positions (y, x).
+    * shift: the common shift (y, x), in unbinned pixels.
+    * residuals: each patch's offset (rows, columns, 2) from the affine map.
+    * correlations: each patch's correlation (rows, columns); 0 if it shows nothing in one of the slices.
     """
 
     grid: PatchGrid
-    linear: Values
-    shift: Values
+    linear: Float64Array
+    shift: Float64Array
     residuals: NDArray[np.float16]
     correlations: NDArray[np.float16]
 
     @classmethod
-    def assumed(cls, grid: PatchGrid, linear: Values, shift: Values) -> Matches:
+    def from_affine(cls, grid: PatchGrid, linear: Float64Array, shift: Float64Array) -> Matches:
         """Return an affine map that no patch has confirmed yet."""
         zeros = np.zeros(grid.centres.shape, np.float16)
         return cls(grid, linear, shift, zeros, zeros[..., 0])
 
     @cached_property
-    def spread(self) -> Spread:
+    def spread(self) -> PatchSpread:
         """How well the patches determine the affine map."""
         weights = robust_weights(self.residuals, self.correlations).ravel()
         weights /= weights.sum()
         positions = self.grid.centres.reshape(-1, 2)
         centre = weights @ positions
-        levers = np.sqrt(weights @ (positions - centre) ** 2 + 1)
-        scatter = float(np.sqrt(weights @ _squares(self.residuals).ravel() / 2))
+        radii = np.sqrt(weights @ (positions - centre) ** 2 + 1)
+        scatter = float(np.sqrt(weights @ _squared_lengths(self.residuals).ravel() / 2))
         independent = 1 / np.sum(weights**2) / self.grid.overlap
-        doubt = 1 + (SIGNIFICANCE / max(self.significance, 1)) ** 4  # many patches of a weak match are false
-        return Spread(centre, levers, scatter, max(independent - FITTED, independent / 4) / doubt)
+        penalty = (
+            1 + (SIGNIFICANCE / max(self.significance, 1)) ** 4
+        )  # many patches of a weak match are false
+        return PatchSpread(
+            centre, radii, scatter, max(independent - AFFINE_FIT_PATCHES, independent / 4) / penalty
+        )
 
     @property
     def roughness(self) -> float:
-        """The scatter that the patches have among their nearest neighbours, which a smooth warp spares."""
+        """The scatter between neighbouring patches, in pixels. A smooth warp does not add to it."""
         lag = ceil(np.sqrt(self.grid.overlap))  # patches that overlap move alike
-        later, earlier, every = slice(lag, None), slice(-lag), slice(None)
+        later = slice(lag, None)
+        earlier = slice(-lag)
+        every = slice(None)
         pairs = [((later, every), (earlier, every)), ((every, later), (every, earlier))]
         differences = np.vstack([(self.residuals[a] - self.residuals[b]).reshape(-1, 2) for a, b in pairs])
         weaker = np.hstack([np.minimum(self.correlations[a], self.correlations[b]).ravel() for a, b in pairs])
         weights = robust_weights(differences, weaker)
-        return float(np.sqrt(weights @ _squares(differences) / (4 * weights.sum() + 1e-12)))
+        return float(np.sqrt(weights @ _squared_lengths(differences) / (4 * weights.sum() + 1e-12)))
 
     @property
     def similarity(self) -> float:
@@ -179,40 +196,44 @@ class Matches:
 
     @cached_property
     def agreement(self) -> float:
-        """The share of the matching patches that agree with the affine map."""
-        squares = _squares(self.residuals[self.correlations > CHANCE])
-        agreeing = int(np.sum(squares < (AGREEMENT * self.grid.binning) ** 2))
-        return float(max(agreeing - FITTED, 0) / max(len(squares) - FITTED, 1))
+        """The fraction of the matching patches that agree with the affine map."""
+        squares = _squared_lengths(self.residuals[self.correlations > CHANCE_CORRELATION])
+        agreeing = int(np.sum(squares < (AGREEMENT_RADIUS * self.grid.binning) ** 2))
+        return float(max(agreeing - AFFINE_FIT_PATCHES, 0) / max(len(squares) - AFFINE_FIT_PATCHES, 1))
 
     @cached_property
     def significance(self) -> float:
         """By how many standard deviations the agreement exceeds that of chance."""
-        chance = np.pi * AGREEMENT**2 / (2 * RADIUS - 1) ** 2
-        matching = int(np.count_nonzero(self.correlations > CHANCE))
-        independent = max(matching - FITTED, 0) / self.grid.overlap
+        chance = np.pi * AGREEMENT_RADIUS**2 / (2 * RADIUS - 1) ** 2
+        matching = int(np.count_nonzero(self.correlations > CHANCE_CORRELATION))
+        independent = max(matching - AFFINE_FIT_PATCHES, 0) / self.grid.overlap
         return float((self.agreement - chance) * np.sqrt(independent / (chance * (1 - chance))))
 
     @property
     def is_convincing(self) -> bool:
         """Whether so much of the field agrees that no other pose can be better."""
-        agreeing = self.agreement * np.count_nonzero(self.correlations > CHANCE)
-        needed = max(np.count_nonzero(self.correlations) / 3, 2 * FITTED)
-        return bool(self.significance > SIGNIFICANCE and agreeing > needed)
+        agreeing = self.agreement * np.count_nonzero(self.correlations > CHANCE_CORRELATION)
+        min_agreeing = max(np.count_nonzero(self.correlations) / 3, 2 * AFFINE_FIT_PATCHES)
+        return bool(self.significance > SIGNIFICANCE and agreeing > min_agreeing)
 
     @property
     def is_broad(self) -> bool:
         """Whether more patches match than lie on one line, such as the moving outline of the specimen."""
         return bool(
-            np.count_nonzero(self.correlations > CHANCE) >= 1.5 * np.count_nonzero(self.correlations) ** 0.5
+            np.count_nonzero(self.correlations > CHANCE_CORRELATION)
+            >= 1.5 * np.count_nonzero(self.correlations) ** 0.5
         )
 
-    def affine(self, positions: Values) -> Values:
+    def affine(self, positions: Float64Array) -> Float64Array:
         """Return where the affine map takes positions."""
         return positions @ self.linear.T + self.shift
 
-    def warps(self, positions: Values, sigma: float) -> Image:
-        """Return the residuals at positions (n, m, 2), averaged over `sigma` patches and without outliers."""
-        residuals = self.residuals.astype(np.float32) * (self.correlations > CHANCE)[..., None]
+    def local_displacements(self, positions: Float64Array, sigma: float) -> Image:
+        """Return the local displacements from the affine map at positions (n, m, 2).
+
+        They are the residuals without outliers, averaged over `sigma` patches.
+        """
+        residuals = self.residuals.astype(np.float32) * (self.correlations > CHANCE_CORRELATION)[..., None]
         medians = np.dstack([cv2.medianBlur(part, 3) for part in cv2.split(residuals)])
         weights = robust_weights(residuals - medians, self.correlations)
         weighted = np.dstack([residuals * weights[..., None], weights])
@@ -226,40 +247,50 @@ def significance_of(matches: Matches | None) -> float:
     return matches.significance if matches else 0.0
 
 
-class Search:
-    """The search for the patches of a grid near a `guess`, which can go on region by region."""
+class PatchSearch:
+    """The search for the patches of a grid near a `guess`, which can proceed region by region."""
 
     def __init__(self, grid: PatchGrid, guess: Matches) -> None:
         self.grid = grid
         self.guess = guess
         expected = guess.affine(grid.centres)
         if guess.grid.binning > grid.binning:
-            expected += guess.warps(grid.centres, 0.5)
+            expected += guess.local_displacements(grid.centres, sigma=0.5)
         # With steps of whole pixels, a slice that is only shifted is not blurred by interpolation.
-        self.found = grid.centres + np.rint((expected - grid.centres) / grid.binning) * grid.binning
+        self.positions = grid.centres + np.rint((expected - grid.centres) / grid.binning) * grid.binning
         self.correlations = np.zeros(expected.shape[:2], np.float16)
 
-    def run(self, first: Texture, second: Texture, region: Box = (slice(None), slice(None))) -> None:
+    def run(
+        self, first: TextureReader, second: TextureReader, region: Box = (slice(None), slice(None))
+    ) -> None:
         """Locate the patches in some rows and columns of the grid."""
         grid = self.grid
-        rows, columns = grid.corners[0][region[0]], grid.corners[1][region[1]]
+        rows = grid.corners[0][region[0]]
+        columns = grid.corners[1][region[1]]
         image = first((slice(rows[0], rows[-1] + SIDE), slice(columns[0], columns[-1] + SIDE)))
         patches = sliding_window_view(image, (SIDE, SIDE))[np.ix_(rows - rows[0], columns - columns[0])]
-        centres = (self.found[region] + np.divide(grid.size, 2)) / grid.binning - 0.5
+        # Each patch is correlated with the area around its expected position in the second slice.
+        centres = (self.positions[region] + np.divide(grid.size, 2)) / grid.binning - 0.5
         areas = _search_areas(second, centres.reshape(-1, 2), self.guess.linear)
-        cuts = range(BATCH, len(areas), BATCH)
-        surfaces = map(correlate, np.split(patches.reshape(-1, SIDE, SIDE), cuts), np.split(areas, cuts))
-        shifts, heights = summits(np.concatenate(list(surfaces)))
-        slid_away = np.abs(shifts).max(1) == RADIUS
-        heights[slid_away] = np.minimum(heights[slid_away], CHANCE / 2)
-        self.found[region] += (grid.binning * shifts @ self.guess.linear.T).reshape(centres.shape)
+        batch_starts = range(BATCH_PATCHES, len(areas), BATCH_PATCHES)
+        batches = zip(
+            np.split(patches.reshape(-1, SIDE, SIDE), batch_starts),
+            np.split(areas, batch_starts),
+            strict=True,
+        )
+        surfaces = [correlate(patch_batch, area_batch) for patch_batch, area_batch in batches]
+        shifts, heights = subpixel_peaks(np.concatenate(surfaces))
+        # A peak on the border of the search area is no match.
+        is_on_border = np.abs(shifts).max(1) == RADIUS
+        heights[is_on_border] = np.minimum(heights[is_on_border], CHANCE_CORRELATION / 2)
+        self.positions[region] += (grid.binning * shifts @ self.guess.linear.T).reshape(centres.shape)
         self.correlations[region] = heights.reshape(centres.shape[:2])
 
     def result(self) -> Matches:
         """Fit an affine map to the patches."""
-        usable = self.correlations > CHANCE
+        usable = self.correlations > CHANCE_CORRELATION
         centres = self.grid.centres
-        motions = self.found - self.guess.affine(centres)
+        motions = self.positions - self.guess.affine(centres)
         design = np.dstack([centres, np.ones(usable.shape)])
         fitted = np.zeros((3, 2))
         if usable.any():
@@ -269,21 +300,27 @@ class Search:
         return Matches(self.grid, linear, self.guess.shift + fitted[2], residuals, self.correlations)
 
 
-def summits(surfaces: Image) -> tuple[Values, Values]:
-    """Return the `peaks` of surfaces. On the ridge of an oblique membrane, the two axes are coupled."""
+def subpixel_peaks(surfaces: Image) -> tuple[Float64Array, Float64Array]:
+    """Return the subpixel shifts (n, 2) and the heights of the peaks of correlation surfaces (n, y, x).
+
+    Unlike `peaks`, it fits both axes together, as they are coupled on the ridge of an oblique membrane.
+    """
     shifts, heights = peaks(surfaces)
     nearest = np.rint(shifts).astype(int).clip(1 - RADIUS, RADIUS - 1)
     around = sliding_window_view(surfaces, (3, 3), (1, 2))[np.arange(len(shifts)), *(nearest + RADIUS - 1).T]
+    # A quadratic with a mixed term is fitted to the 3 x 3 values around each peak.
     curvatures = np.stack([around[:, :, 1], around[:, 1]], 1) @ [-1, 2, -1]
-    twist = around @ [-1, 0, 1] @ [-1, 0, 1] / 4
-    coupling = twist[:, None] / curvatures.clip(1e-6)
+    mixed_derivative = around @ [-1, 0, 1] @ [-1, 0, 1] / 4
+    coupling = mixed_derivative[:, None] / curvatures.clip(1e-6)
     fractions = shifts - nearest
     joint = (fractions + coupling * fractions[:, ::-1]) / (1 - coupling.prod(1, keepdims=True)).clip(0.2)
     is_inside = (np.abs(shifts) < RADIUS).all(1, keepdims=True)
     return np.where(is_inside, nearest + joint.clip(-0.9, 0.9), shifts), heights
 
 
-def robust_fit(design: Values, motions: Values, correlations: NDArray[np.float16]) -> Values:
+def robust_fit(
+    design: Float64Array, motions: Float64Array, correlations: NDArray[np.float16]
+) -> Float64Array:
     """Fit by iteratively reweighted least squares, with weights so narrow that fixed edges do not pull."""
     fitted = np.zeros((3, 2))
     fitted[2] = np.median(motions, 0)
@@ -294,25 +331,25 @@ def robust_fit(design: Values, motions: Values, correlations: NDArray[np.float16
     return fitted
 
 
-def _squares(motions: NDArray[np.floating]) -> Values:
+def _squared_lengths(motions: NDArray[np.floating]) -> Float64Array:
     return np.square(motions[..., 0], dtype=np.float64) + np.square(motions[..., 1], dtype=np.float64)
 
 
 def robust_weights(
     residuals: NDArray[np.floating], correlations: NDArray[np.float16], width: float = 2
-) -> Values:
+) -> Float64Array:
     """Return Cauchy weights times the squared correlations; weak matches lean towards no motion."""
-    usable = correlations > CHANCE
+    usable = correlations > CHANCE_CORRELATION
     if not usable.any():
         return np.zeros(usable.shape)
-    squares = _squares(residuals)
+    squares = _squared_lengths(residuals)
     median = np.sort(squares[usable])[usable.sum() // 2]
     return np.asarray(
         usable * np.square(correlations, dtype=np.float64) / (1 + squares / (width * median + 0.01))
     )
 
 
-def _search_areas(texture: Texture, centres: Values, linear: Values) -> Image:
+def _search_areas(texture: TextureReader, centres: Float64Array, linear: Float64Array) -> Image:
     """Return the areas (n, y, x) around centres (n, 2) in binned pixels, along the axes of a linear map."""
     side = SIDE + 2 * RADIUS
     offsets = linear @ (np.indices((side, side)).reshape(2, -1) - (side - 1) / 2)

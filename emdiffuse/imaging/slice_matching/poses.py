@@ -1,11 +1,11 @@
 """Coarse alignment: find large shifts, rotations by any angle, and mirrored slices.
 
-* Thumbnails of about `SIDE` pixels are compared by phase correlation. The significance of a match is the
-  height of its peak in standard deviations of the surface.
+* Thumbnails of about `THUMBNAIL_SIDE` pixels are compared by phase correlation. The significance of a
+  match is the height of its peak in standard deviations of the surface.
 * A thumbnail is rotated step by step for as long as the match improves. Without a strong peak, all
   angles are searched on smaller thumbnails, with and without mirroring.
 * Chance reaches higher peaks in a wider search. Each peak is therefore discounted by the number of poses that
-  move a slice no farther, so that a slice stays as it lies unless another pose is clearly better.
+  move a slice no farther, so that a slice stays as it is unless another pose is clearly better.
 """
 
 from __future__ import annotations
@@ -26,11 +26,14 @@ from emdiffuse.imaging.phase_correlation import (
     phase_correlation,
     spectrum_of,
 )
-from emdiffuse.imaging.slice_matching.patches import Values, texture_of
+from emdiffuse.imaging.slice_matching.patches import Float64Array, normalised_texture
 from emdiffuse.imaging.warping import Image, smoothed, warp_linearly
 
-SIDE, SEARCH_SIDE = 256, 96
-BAND = (1.0, 12.0)
+THUMBNAIL_SIDE = 256
+"""Side of the thumbnails that are compared, in pixels."""
+ANGLE_SEARCH_SIDE = 96
+"""Side of the smaller thumbnails on which all angles are searched, in pixels."""
+BAND_SIGMAS = (1.0, 12.0)
 """Scales that are compared, in pixels of a thumbnail."""
 MIN_EVIDENCE = 5.0
 """Discounted significance that a pose needs before patches may confirm it."""
@@ -47,9 +50,9 @@ EDGE_STEP = 3.5
 """Distance by which a step of the rotation moves the edge of a thumbnail, in its pixels."""
 
 
-def discount(poses: ArrayLike) -> Values:
-    """Return the factor by which the best of so many poses must exceed a single match."""
-    return np.asarray(np.sqrt(1 + SEARCH_COST * np.log(poses)))
+def search_discount(pose_count: ArrayLike) -> Float64Array:
+    """Return the factor by which the best of a number of poses must exceed a single match."""
+    return np.asarray(np.sqrt(1 + SEARCH_COST * np.log(pose_count)))
 
 
 class Pose(NamedTuple):
@@ -64,7 +67,7 @@ class Pose(NamedTuple):
     significance: float = 0.0
 
     @property
-    def linear(self) -> Values:
+    def linear(self) -> Float64Array:
         """Mirroring and rotation as a 2 x 2 matrix for (x, y)."""
         rotation = cv2.getRotationMatrix2D((0, 0), -self.angle, 1)[:, :2]
         return np.asarray(rotation * [-1 if self.mirrored else 1, 1], np.float64)
@@ -73,7 +76,7 @@ class Pose(NamedTuple):
     def evidence(self) -> float:
         """The significance, discounted for the orientations that were searched."""
         orientations = (1 + self.mirrored) * 360 / ANGLE_STEP if self.angle or self.mirrored else 1
-        return float(self.significance / discount(orientations))
+        return float(self.significance / search_discount(orientations))
 
 
 class _Thumbnail:
@@ -91,7 +94,7 @@ class _Thumbnail:
     @cached_property
     def small(self) -> _Thumbnail:
         """The thumbnail on which all angles are searched."""
-        scale = max(np.sqrt(self.image.size) / SEARCH_SIDE, 1.0)
+        scale = max(np.sqrt(self.image.size) / ANGLE_SEARCH_SIDE, 1.0)
         return _Thumbnail(resized(smoothed(self.image, scale / 2), 1 / scale))
 
     def rotated(self, pose: Pose) -> _Thumbnail:
@@ -103,7 +106,7 @@ class _Thumbnail:
     def match(self, moving: _Thumbnail, angle: float = 0.0, mirrored: bool = False) -> Pose:
         """Return the pose with this orientation for which ``moving(linear p + shift)`` matches at p."""
         orientation = Pose(angle, mirrored)
-        surface = phase_correlation(self.spectrum, moving.rotated(orientation).spectrum, BAND)
+        surface = phase_correlation(self.spectrum, moving.rotated(orientation).spectrum, BAND_SIGMAS)
         surface = around_centre(surface, np.divide(self.image.shape, 2))
         discounted = surface / _discounts_of_shifts(surface.shape)
         x, y = orientation.linear @ integer_peak(discounted)[::-1]
@@ -112,64 +115,68 @@ class _Thumbnail:
 
 
 @lru_cache(maxsize=2)
-def _discounts_of_shifts(shape: tuple[int, ...]) -> Values:
+def _discounts_of_shifts(shape: tuple[int, ...]) -> Float64Array:
     """Return the discount of each shift on a surface whose centre is no shift."""
     y, x = (np.arange(n) - n // 2 for n in shape)
-    return discount(1 + (y[:, None] ** 2 + x**2) / PEAK_WIDTH**2)
+    return search_discount(1 + (y[:, None] ** 2 + x**2) / PEAK_WIDTH**2)
 
 
-def _climb(fixed: _Thumbnail, moving: _Thumbnail, start: Pose) -> Pose:
+def _refine_angle(fixed: _Thumbnail, moving: _Thumbnail, start: Pose) -> Pose:
     """Rotate a pose for as long as the match improves."""
     step = np.rad2deg(EDGE_STEP / (max(fixed.image.shape) / 2))
 
-    def turned(pose: Pose, angle: float) -> Pose:
+    def match_rotated(pose: Pose, angle: float) -> Pose:
         return fixed.match(moving, pose.angle + angle, pose.mirrored)
 
     best = start
-    below, above = turned(start, -step), turned(start, step)
+    below = match_rotated(start, -step)
+    above = match_rotated(start, step)
     while max(below.significance, above.significance) > best.significance:
         if above.significance > below.significance:
-            below, best, above = best, above, turned(above, step)
+            below, best, above = best, above, match_rotated(above, step)
         else:
-            below, best, above = turned(below, -step), below, best
+            below, best, above = match_rotated(below, -step), below, best
     if best is start and not (start.angle or start.mirrored):
         return start
 
+    # The angle is refined to the vertex of a parabola through the last three steps.
     curvature = 2 * best.significance - below.significance - above.significance
     vertex = step * (above.significance - below.significance) / (2 * curvature + 1e-12)
     return best._replace(angle=best.angle + vertex)
 
 
-def nearby_pose(first: Image, second: Image, may_turn: bool = True) -> Pose | None:
-    """Return the pose of an image that is shifted, and rotated a little if it may turn; None if none fits."""
-    fixed, moving = _thumbnail(first), _thumbnail(second)
+def nearby_pose(first: Image, second: Image, may_rotate: bool = True) -> Pose | None:
+    """Return the pose of an image that is shifted, and slightly rotated if allowed; None if none fits."""
+    fixed = _thumbnail(first)
+    moving = _thumbnail(second)
     pose = fixed.match(moving)
-    if may_turn:
-        pose = max(pose, _climb(fixed, moving, pose), key=lambda each: each.evidence)
-    return _in_pixels(pose, first) if pose.evidence > MIN_EVIDENCE else None
+    if may_rotate:
+        pose = max(pose, _refine_angle(fixed, moving, pose), key=lambda candidate: candidate.evidence)
+    return _at_image_scale(pose, first) if pose.evidence > MIN_EVIDENCE else None
 
 
 def searched_pose(first: Image, second: Image) -> Pose | None:
     """Return the best pose among all angles, with and without mirroring; None if none stands out."""
-    fixed, moving = _thumbnail(first), _thumbnail(second)
+    fixed = _thumbnail(first)
+    moving = _thumbnail(second)
     angles = np.arange(-180, 180, ANGLE_STEP).tolist()
     rough = [fixed.small.match(moving.small, angle, mirror) for mirror in (False, True) for angle in angles]
     rough.sort(key=lambda pose: pose.significance)
     candidates = (fixed.match(moving, pose.angle, pose.mirrored) for pose in rough[-3:])
-    pose = _climb(fixed, moving, max(candidates, key=lambda pose: pose.significance))
+    pose = _refine_angle(fixed, moving, max(candidates, key=lambda pose: pose.significance))
     # A round or symmetrical structure matches about equally well in several orientations.
-    needed = max(MIN_EVIDENCE, fixed.match(moving).evidence)
-    return _in_pixels(pose, first) if pose.evidence > needed else None
+    min_evidence = max(MIN_EVIDENCE, fixed.match(moving).evidence)
+    return _at_image_scale(pose, first) if pose.evidence > min_evidence else None
 
 
-def _scale(image: Image) -> float:
-    return max(float(np.sqrt(image.size)) / SIDE, 1.0)
+def _reduction_factor(image: Image) -> float:
+    return max(float(np.sqrt(image.size)) / THUMBNAIL_SIDE, 1.0)
 
 
 def _thumbnail(image: Image) -> _Thumbnail:
-    return _Thumbnail(texture_of(resized(image, 1 / _scale(image))))
+    return _Thumbnail(normalised_texture(resized(image, 1 / _reduction_factor(image))))
 
 
-def _in_pixels(pose: Pose, image: Image) -> Pose:
+def _at_image_scale(pose: Pose, image: Image) -> Pose:
     x, y = pose.shift
-    return pose._replace(shift=(_scale(image) * x, _scale(image) * y))
+    return pose._replace(shift=(_reduction_factor(image) * x, _reduction_factor(image) * y))

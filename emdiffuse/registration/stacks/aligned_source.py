@@ -29,9 +29,9 @@ from emdiffuse.stores.transforms import Transforms
 
 TILE = 1024
 """Maximum side of a tile that is interpolated at once, in pixels; larger ones leave the cache."""
-NEIGHBOURS = np.ones((3, 3), np.uint8)
-LOWEST = np.finfo(np.float32).min
-Sampler = Callable[[NDArray[Any]], Image]
+NEIGHBOURHOOD = np.ones((3, 3), np.uint8)
+LOWEST_FLOAT = np.finfo(np.float32).min
+Interpolator = Callable[[NDArray[Any]], Image]
 
 
 class Aligned(SourceView):
@@ -48,7 +48,7 @@ class Aligned(SourceView):
         self.missing = tuple(sorted(aligned_index.get(z, z) for z in source.missing))
         self.altered = f"{source.altered}aligned {transforms.identity}"
         self._moves = cache(transforms.moves)
-        if any(map(self._moves, range(source.shape[0]))):
+        if any(self._moves(z) for z in range(source.shape[0])):
             from_top = transforms if source.upright else transforms.flipped()
             self.placement = source.placement.then(Step(shape=source.shape, alignment=from_top.packed()))
 
@@ -74,7 +74,7 @@ class Aligned(SourceView):
         """Resample one tile of a moved slice."""
         origins = self.transforms.origins(z, rows, columns)
         extremes = np.stack([origins.min((1, 2)), origins.max((1, 2))], 1)[..., None]
-        unknown = self._unknown(origins) if self._unknown(extremes).any() else np.False_
+        unknown = self._is_outside(origins) if self._is_outside(extremes).any() else np.False_
         fill_value = np.nan if self.masked and self.dtype.kind == "f" else 0
         if unknown.all():
             return np.full(origins.shape[1:], fill_value, self.dtype)
@@ -84,15 +84,15 @@ class Aligned(SourceView):
             tile: NDArray[Any] = values[*np.clip(nearest, 0, np.array(values.shape)[:, None, None] - 1)]
         else:
             origins -= corner  # exact, so that the positions do not depend on the region
-            lanczos: Sampler = partial(resample, positions=origins)
+            lanczos: Interpolator = partial(resample, positions=origins)
             if (shift := self.transforms.pure_shift(z)) is not None:
                 first = np.rint(shift * STEPS) / STEPS + (rows.start, columns.start) - corner.ravel()
                 lanczos = partial(shifted, first=first, shape=origins.shape[1:])
-            tile = resampled(values, origins, lanczos)
+            tile = resample_with_padding(values, origins, lanczos)
         tile[unknown] = fill_value
         return tile
 
-    def _unknown(self, origins: Map) -> NDArray[np.bool_]:
+    def _is_outside(self, origins: Map) -> NDArray[np.bool_]:
         """Return which positions (2, y, x) lie beyond the margin of a stored slice."""
         last = np.array(self.transforms.size, np.float32)[:, None, None] - 1
         return np.asarray(((origins < -EDGE_MARGIN) | (origins > last + EDGE_MARGIN)).any(0))
@@ -104,14 +104,16 @@ class Aligned(SourceView):
         reach = TAPS + RUN + 2  # of the interpolation, and of the search for padding
         low = np.clip(np.floor(positions.min((1, 2))) - reach, 0, size - 1).astype(int)
         high = np.clip(np.ceil(positions.max((1, 2))) + reach + 1, low + 1, size).astype(int)
-        values = self._source.read(stored, stored + 1, *map(slice, low, high))[0]
+        rows, columns = (slice(start, stop) for start, stop in zip(low, high, strict=True))
+        values = self._source.read(stored, stored + 1, rows, columns)[0]
         return values, low[:, None, None].astype(np.float32)
 
 
-def resampled(values: NDArray[Any], positions: Map, lanczos: Sampler) -> NDArray[Any]:
-    """Sample an image in its type at positions (2, ...), as `lanczos` does; whole shifts are exact.
+def resample_with_padding(values: NDArray[Any], positions: Map, lanczos: Interpolator) -> NDArray[Any]:
+    """Sample an image at positions (2, ...) with the function `lanczos`, and keep its data type.
 
-    Masked pixels and padding of any value do not mix with the tissue. A pixel that touches them joins them.
+    Shifts by whole pixels are exact. Masked pixels and padding of any value do not mix with the tissue: a
+    pixel that touches them becomes masked or padding too.
     """
     masked = np.isnan(values)
     padding = _padding(values)
@@ -119,9 +121,11 @@ def resampled(values: NDArray[Any], positions: Map, lanczos: Sampler) -> NDArray
     if not unknown.any():
         return cast_to(lanczos(values), values.dtype)
     touches_unknown = _touches(unknown, positions)
+    # The known pixels are interpolated alone, and renormalised by their weight.
     known_weight = np.where(touches_unknown, np.float32(1), 1 - lanczos(unknown))
     image = lanczos(np.where(unknown, 0, values)) / known_weight
-    nearby = cv2.dilate(np.where(padding, values, LOWEST).astype(np.float32), NEIGHBOURS)
+    # Pixels that touch padding take its value.
+    nearby = cv2.dilate(np.where(padding, values, LOWEST_FLOAT).astype(np.float32), NEIGHBOURHOOD)
     image[touches_unknown] = resample(nearby, positions, cv2.INTER_NEAREST)[touches_unknown]
     if masked.any():
         image[_touches(masked, positions)] = np.nan

@@ -20,13 +20,13 @@ from emdiffuse.readers.corrected import SourceView
 from emdiffuse.readers.reasons import warn_once
 from emdiffuse.registration.stacks.estimation import measure_and_solve, pixel_size_of
 from emdiffuse.registration.stacks.judging import (
-    Quality,
+    AlignmentQuality,
     describe_drift,
     describe_unrelated,
     is_unaligned,
-    judge,
+    judge_alignment,
 )
-from emdiffuse.registration.stacks.solving import Settings, smallest_field
+from emdiffuse.registration.stacks.solving import SolverSettings, min_field_side
 from emdiffuse.registration.stacks.stack_figure import draw_quality
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.files.atomic import replaced, write_json
@@ -40,9 +40,11 @@ from emdiffuse.stores.provenance import Link, made_by
 from emdiffuse.stores.volume import Volume, open_volume, write_image
 from emdiffuse.writers.footprints import require_same_tissue
 
-CHECKED_VOXELS, HINT_VOXELS = 2**30, 2**27
-"""Most voxels that one job checks, and that are read for a mere hint. Of more, some fields are taken."""
-MIN_SIDE = 256
+MAX_CHECKED_VOXELS = 2**30
+"""Maximum number of voxels that one job checks. Of a larger stack, only some fields are checked."""
+MAX_HINT_VOXELS = 2**27
+"""The same limit for a check that only leads to a hint."""
+MIN_FIELD_SIDE = 256
 """Smallest side of such a field, in pixels."""
 CACHE_BYTES = 2**29
 """Memory for decoded chunks, each of which holds a part of many slices."""
@@ -67,22 +69,27 @@ class CachedVolume(SourceView):
 
 
 def check_stack(
-    source: Source, spacing: float, tolerance: float = 1.0, voxels: int = CHECKED_VOXELS
-) -> Quality:
-    """Return the quality of a stack as it lies; the slice `spacing` and the `tolerance` are in pixels."""
-    settings = Settings(spacing, tolerance=tolerance, pixel_size=pixel_size_of(source))
+    source: Source, spacing: float, tolerance: float = 1.0, voxels: int = MAX_CHECKED_VOXELS
+) -> AlignmentQuality:
+    """Return the quality of a stack's alignment, without moving it.
+
+    * spacing: the distance between slices, in pixels.
+    * tolerance: the displacement that is tolerated, in pixels.
+    * voxels: the maximum number of voxels to read.
+    """
+    settings = SolverSettings(spacing, tolerance=tolerance, pixel_size=pixel_size_of(source))
     tissue = tissue_region(source.voxels)
     fields = _checked_fields(source, tissue, voxels // source.shape[0], spacing)
     qualities = [
-        judge(*measure_and_solve(source, field, settings), settings, field, is_applied=False)
+        judge_alignment(*measure_and_solve(source, field, settings), settings, field, is_applied=False)
         for field in fields
     ]
-    quality = min(qualities, key=lambda each: each["aligned"])
+    quality = min(qualities, key=lambda result: result["aligned"])
     if fields != [tissue]:
-        share = sum(prod(shape_of(field)) for field in fields) / prod(shape_of(tissue))
-        places = "the centre and in corners" if len(fields) > 1 else "the centre"
+        fraction = sum(prod(shape_of(field)) for field in fields) / prod(shape_of(tissue))
+        where = "the centre and in corners" if len(fields) > 1 else "the centre"
         quality["conclusion"] += (
-            f" Only {100 * share:.2f} % of the field was checked, in {places}; an alignment measures all."
+            f" Only {100 * fraction:.2f} % of the field was checked, in {where}; an alignment measures all."
         )
     return quality
 
@@ -92,7 +99,7 @@ def _checked_fields(source: Source, tissue: Box, pixels: int, spacing: float) ->
 
     Rotation, compression and displaced tiles show most in the corners.
     """
-    side = max(isqrt(pixels // 5), MIN_SIDE, int(smallest_field(spacing)) + 1)
+    side = max(isqrt(pixels // 5), MIN_FIELD_SIDE, int(min_field_side(spacing)) + 1)
     if prod(shape_of(tissue)) <= max(pixels, side**2):
         return [tissue]
     top, left = (slice(axis.start, min(axis.start + side, axis.stop)) for axis in tissue)
@@ -105,21 +112,21 @@ def _checked_fields(source: Source, tissue: Box, pixels: int, spacing: float) ->
 
 def is_displaced(source: Source, spacing: float) -> bool:
     """Return whether a stack needs alignment; if not, warn of slices that show unrelated tissue."""
-    if prod(source.shape[1:]) < smallest_field(spacing) ** 2:
+    if prod(source.shape[1:]) < min_field_side(spacing) ** 2:
         return False
-    quality = check_stack(source, spacing, voxels=HINT_VOXELS)
+    quality = check_stack(source, spacing, voxels=MAX_HINT_VOXELS)
     if (quality["unrelated"] or not quality["aligned"]) and not is_screened_in_parts(source):
         from emdiffuse.acquisition.defects.screening import screened
 
         corrected = screened(source)  # odd slices also look displaced
         if corrected.altered != source.altered:
-            quality = check_stack(corrected, spacing, voxels=HINT_VOXELS)
+            quality = check_stack(corrected, spacing, voxels=MAX_HINT_VOXELS)
     if quality["unrelated"] and quality["aligned"]:
         warn_once("%s: %s", source.name, source.with_file_names(describe_unrelated(quality["unrelated"])))
     return not quality["aligned"]
 
 
-def check_volume(volume: Volume, tolerance: float) -> Quality:
+def check_volume(volume: Volume, tolerance: float) -> AlignmentQuality:
     """Return the quality of a stored volume."""
     z, _, x = volume.voxel_size
     return check_stack(CachedVolume(volume), z / x, tolerance)
@@ -128,13 +135,14 @@ def check_volume(volume: Volume, tolerance: float) -> Quality:
 def check_alignment(volume: Path, alignment: Alignment, out: Path, quality: Path, figure: Path) -> None:
     """Write a quality file and a figure, then hard-link the volume to `out`, unless it was never aligned."""
     opened = open_volume(volume)
-    report = report_of(opened, check_volume(opened, alignment.tolerance))
+    report = quality_report(opened, check_volume(opened, alignment.tolerance))
     if report["unrelated"]:
         unrelated = opened.facts.with_file_names(describe_unrelated(report["unrelated"]))
         logger.warning("%s: %s", report["dataset"], unrelated)
         report["conclusion"] += f" However, {describe_unrelated(report['unrelated'])}."
-    for remark in filter(None, (describe_drift(report, known_size(opened.voxel_size[2])), report["caveat"])):
-        report["conclusion"] += f" {remark}"
+    for remark in (describe_drift(report, known_size(opened.voxel_size[2])), report["caveat"]):
+        if remark:
+            report["conclusion"] += f" {remark}"
     write_json(quality, report)
     draw_quality(report, figure)
     if is_unaligned(report):
@@ -146,7 +154,7 @@ def check_alignment(volume: Path, alignment: Alignment, out: Path, quality: Path
     link_registered(opened, report, out)
 
 
-def report_of(volume: Volume, quality: Quality) -> dict[str, Any]:
+def quality_report(volume: Volume, quality: AlignmentQuality) -> dict[str, Any]:
     """Return the content of the quality file."""
     return {"program": PROGRAM, "dataset": volume.facts.dataset or volume.path.name.split(".")[0], **quality}
 
@@ -158,7 +166,12 @@ def link_registered(
     provenance: Link | None = None,
     memory: Memory | None = None,
 ) -> None:
-    """Hard-link a volume to `out`, with a summary of its quality file and the `memory` of its alignment."""
+    """Hard-link a volume to `out`, and add a summary of its quality file to the metadata.
+
+    * report: the content of the quality file.
+    * provenance: that of the result; by default, a registration without settings.
+    * memory: the cached results of the alignment, which are stored with the volume.
+    """
     name = report["dataset"]
     confirmed = report["aligned"] and report["conclusive"]
     conclusion = volume.facts.with_file_names(report["conclusion"])
@@ -168,14 +181,14 @@ def link_registered(
         for key, value in report.items()
         if key not in ("program", "dataset", "pairs", "slices", "regions", "reason", "caveat")
     }
-    facts = volume.facts
-    if facts.findings is not None:  # derived volumes and those of earlier versions were never examined
-        facts = facts.but(findings=findings_with_changes(volume, CachedVolume(volume)))
-    with replaced(out, [volume.path]) as partial:
-        link(volume.array.path, partial / "0")
+    metadata = volume.facts
+    if metadata.findings is not None:  # derived volumes and those of earlier versions were never examined
+        metadata = metadata.but(findings=findings_with_changes(volume, CachedVolume(volume)))
+    with replaced(out, [volume.path]) as temporary:
+        link(volume.array.path, temporary / "0")
         if memory is not None:
-            memory.hand_over(partial)
+            memory.hand_over(temporary)
         made = provenance or made_by("register", name, {}, volume.made)
-        facts = facts.but(stage="register", made=made, alignment=summary)
-        write_image(partial, name, volume.voxel_size, facts, volume.translation)
-        require_same_tissue(out, partial)
+        metadata = metadata.but(stage="register", made=made, alignment=summary)
+        write_image(temporary, name, volume.voxel_size, metadata, volume.translation)
+        require_same_tissue(out, temporary)

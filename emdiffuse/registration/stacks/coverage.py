@@ -8,7 +8,7 @@ from emdiffuse.stores.transforms import Transforms
 
 EDGE_POINTS = 33
 """Number of points at which each edge of a slice is followed through its transform."""
-SLACK = 0.5
+PIXEL_RADIUS = 0.5
 """Distance by which the data of a pixel reach beyond its centre, in pixels."""
 
 
@@ -23,14 +23,14 @@ def common_box(transforms: Transforms) -> tuple[range, range]:
     first = np.zeros(2)
     last = np.array([height - 1.0, width - 1.0])
     for z in transforms.moved:
-        # (axis, edge, point); a slice may have been turned, so the edges are told by where they end up
+        # (axis, edge, point); a slice may have been rotated, so the edges are identified by where they end up
         moved = transforms.destination(z, points)
         for axis, positions in enumerate(moved):
             lowest, *_, highest = positions[np.argsort(positions.mean(axis=1))]
             first[axis] = max(first[axis], lowest.max())
             last[axis] = min(last[axis], highest.min())
-    top, left = np.ceil(first - SLACK).astype(int)
-    bottom, right = np.floor(last + SLACK).astype(int)
+    top, left = np.ceil(first - PIXEL_RADIUS).astype(int)
+    bottom, right = np.floor(last + PIXEL_RADIUS).astype(int)
     return range(top, bottom + 1), range(left, right + 1)
 
 

@@ -21,15 +21,15 @@ from emdiffuse.imaging.sampling import tissue_region
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.corrected import Corrected, Corrections
 from emdiffuse.registration.stacks.judging import (
-    Quality,
+    AlignmentQuality,
     describe_drift,
-    describe_turned,
+    describe_reoriented,
     describe_unrelated,
     doubtful_slices,
-    judge,
+    judge_alignment,
 )
 from emdiffuse.registration.stacks.measuring import Measurements, finest_binning
-from emdiffuse.registration.stacks.solving import Settings, Solution, smallest_field, solve
+from emdiffuse.registration.stacks.solving import SolverSettings, StackSolution, min_field_side, solve
 from emdiffuse.runtime.files.atomic import replaced_file
 from emdiffuse.runtime.journal import NO_JOURNAL, Journal
 from emdiffuse.runtime.memory import fingerprint, this_build
@@ -38,27 +38,31 @@ from emdiffuse.stores.transforms import Transforms
 
 NOTABLE_ANGLE = 5.0
 """Rotations above this many degrees are findings."""
-TOO_SMALL = "the field is too small to tell their displacements from the motion of tissue"
-FINDINGS = ("notes", "unrelated", "drift")
+TOO_SMALL_NOTE = "the field is too small to tell their displacements from the motion of tissue"
+SAVED_FIELDS = ("notes", "unrelated", "drift")
+"""The fields of a `StackAlignment` that are saved beside its transforms and quality."""
 
 
 @dataclass(frozen=True)
 class StackAlignment:
-    """The transforms of a stack, with `notes` on single slices and a sentence on the `drift` that remains.
+    """The result of aligning a stack.
 
-    The `unrelated` slices show other tissue than the next one. Given transforms have no `quality`.
+    * notes: remarks on single slices, or the reason why none was moved.
+    * unrelated: the slices that show other tissue than the next one.
+    * drift: a sentence on the drift that remains.
+    * quality: the content of the quality file; None if the transforms were given.
     """
 
     transforms: Transforms
     notes: list[str] = field(default_factory=list)
     unrelated: list[int] = field(default_factory=list)
     drift: str = ""
-    quality: Quality | None = None
+    quality: AlignmentQuality | None = None
 
     def save(self, path: Path, key: str) -> None:
-        """Save the alignment without rounding, under a `key` that stands for its stack and settings."""
+        """Save the alignment without rounding, under a `key` that identifies its stack and settings."""
         with replaced_file(path) as temporary, temporary.open("wb") as file:
-            findings: dict[str, Any] = {name: getattr(self, name) for name in FINDINGS}
+            findings: dict[str, Any] = {name: getattr(self, name) for name in SAVED_FIELDS}
             np.savez(
                 file, made=key, quality=json.dumps(self.quality).encode(), **findings, **vars(self.transforms)
             )
@@ -71,7 +75,7 @@ class StackAlignment:
             if str(arrays["made"]) == key:
                 size, order = (tuple(arrays[name].tolist()) for name in ("size", "order"))
                 transforms = Transforms(size, arrays["matrices"], arrays["bends"], order)
-                findings = {name: arrays[name].tolist() for name in FINDINGS if name in arrays}
+                findings = {name: arrays[name].tolist() for name in SAVED_FIELDS if name in arrays}
                 quality = json.loads(arrays["quality"].item()) if "quality" in arrays else None
                 return cls(transforms, **findings, quality=quality)
         return None
@@ -81,7 +85,7 @@ class StackAlignment:
         """A summary for the user."""
         warning = f"However, {describe_unrelated(self.unrelated)}." if self.unrelated else ""
         caveat = (self.quality or {}).get("caveat")
-        return " ".join(filter(None, [self._moves, warning, self.drift, caveat]))
+        return " ".join(part for part in (self._describe_moves, warning, self.drift, caveat) if part)
 
     @property
     def warnings(self) -> list[str]:
@@ -89,13 +93,13 @@ class StackAlignment:
         warnings = [describe_unrelated(self.unrelated)] if self.unrelated else []
         quality = self.quality or {}
         if quality.get("mirrored") or quality.get("rotated"):
-            warnings.append(describe_turned(quality["mirrored"], quality["rotated"]))
+            warnings.append(describe_reoriented(quality["mirrored"], quality["rotated"]))
         if quality and not quality["aligned"]:
             warnings.append(f"some slices remain displaced: {quality['reason']}")
         return warnings
 
     @property
-    def _moves(self) -> str:
+    def _describe_moves(self) -> str:
         depth = len(self.transforms.order)
         moved = self.transforms.moved
         if not moved and self.notes:
@@ -126,21 +130,24 @@ def estimate(
     pixel_size: float | None = None,
 ) -> StackAlignment:
     """Estimate the alignment of a stack; see `align_stack.aligned` for the parameters."""
-    settings = Settings(spacing, method, tolerance, drift, any_angle, pixel_size or pixel_size_of(source))
+    settings = SolverSettings(
+        spacing, method, tolerance, drift, any_angle, pixel_size or pixel_size_of(source)
+    )
     y, x = box = tissue_region(source.voxels)
     links, solution = measure_and_solve(source, box, settings, journal)
-    quality = judge(links, solution, settings, box, is_applied=True)
+    quality = judge_alignment(links, solution, settings, box, is_applied=True)
     transforms = solution.transforms
     if links.size != source.shape[1:]:
         transforms = transforms.extended((y.start, x.start), source.shape[1:])
-    orientations = list(map(_orientation, transforms.matrices))
+    # The notes name the slices with unusual transforms, or say why nothing was moved.
+    orientations = [_orientation(matrix) for matrix in transforms.matrices]
     quality["mirrored"] = [z for z, (mirrored, _) in enumerate(orientations) if mirrored]
     quality["rotated"] = [z for z, (_, angle) in enumerate(orientations) if angle > NOTABLE_ANGLE]
     notes = []
     if transforms.moved:
-        notes = _notes(transforms, quality["bridged"])
-    elif np.prod(links.size) < smallest_field(spacing) ** 2:
-        notes = [TOO_SMALL]
+        notes = _slice_notes(transforms, quality["bridged"])
+    elif np.prod(links.size) < min_field_side(spacing) ** 2:
+        notes = [TOO_SMALL_NOTE]
     elif not quality["aligned"]:
         notes = ["no transform explains their displacements"]
     elif doubtful_slices(quality) or not quality["pairs"]:
@@ -150,9 +157,9 @@ def estimate(
 
 
 def measure_and_solve(
-    source: Source, box: Box, settings: Settings, journal: Journal = NO_JOURNAL
-) -> tuple[Measurements, Solution]:
-    """Return the links of a box (y, x) of a stack, and the solution for that box."""
+    source: Source, box: Box, settings: SolverSettings, journal: Journal = NO_JOURNAL
+) -> tuple[Measurements, StackSolution]:
+    """Match the slices in a box (y, x) of a stack, and solve for their transforms."""
     y, x = box
     part = Corrected(source, Corrections())
     part.crop(Crop(y=(y.start, y.stop), x=(x.start, x.stop)))
@@ -180,7 +187,7 @@ def _orientation(matrix: NDArray[np.float64]) -> tuple[bool, float]:
     return mirrored, abs(float(np.degrees(angle)))
 
 
-def _notes(transforms: Transforms, bridged: list[int]) -> list[str]:
+def _slice_notes(transforms: Transforms, bridged: list[int]) -> list[str]:
     """Describe the slices that were rotated, mirrored, swapped or bridged."""
     notes = []
     for z, (matrix, stored) in enumerate(zip(transforms.matrices, transforms.order, strict=True)):

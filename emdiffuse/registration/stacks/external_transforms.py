@@ -32,9 +32,11 @@ from emdiffuse.stores.transforms import Transforms, bend_at, from_entries
 
 MAX_BYTES = 2**28
 """Size limit for the file of another program."""
-FORMATS = "a file of emdiffuse (.json), IMOD (.xf, .xg), TrakEM2 (.xml) or SOFIMA (.npy), or Fiji's folder"
-FOREIGN = (".xf", ".xg", ".prexg", ".xml", ".xml.gz", ".npy")
-_FIJI = re.compile(r"<i?ict_transform\s([^<>]*)>")
+SUPPORTED_FORMATS = (
+    "a file of emdiffuse (.json), IMOD (.xf, .xg), TrakEM2 (.xml) or SOFIMA (.npy), or Fiji's folder"
+)
+FOREIGN_SUFFIXES = (".xf", ".xg", ".prexg", ".xml", ".xml.gz", ".npy")
+_FIJI_TRANSFORM = re.compile(r"<i?ict_transform\s([^<>]*)>")
 _ATTRIBUTE = re.compile(r'\b(class|data)="([^"]*)"')
 _LAYER = re.compile(r"<t2_layer\b(.*?)</t2_layer>", re.S)
 _PATCH = re.compile(r"<t2_patch\b([^>]*)>", re.S)
@@ -54,8 +56,8 @@ def transforms_for(path: Path, source: Source) -> Transforms:
         whole = read_transforms(path, (depth, *placement.raw.shape[1:]), source.upright)
         zs = np.arange(depth)
     if source.upright:
-        return _of_part(whole, zs, placement)
-    return _of_part(whole.flipped(), zs, placement).flipped()
+        return _crop_transforms(whole, zs, placement)
+    return _crop_transforms(whole.flipped(), zs, placement).flipped()
 
 
 def warn_of_level(path: Path, level: int) -> None:
@@ -70,19 +72,22 @@ def warn_of_level(path: Path, level: int) -> None:
 
 
 def _is_foreign(path: Path) -> bool:
-    return path.is_dir() or path.name.lower().endswith(FOREIGN)
+    return path.is_dir() or path.name.lower().endswith(FOREIGN_SUFFIXES)
 
 
-def _of_part(whole: Transforms, zs: NDArray[np.intp], placement: Placement) -> Transforms:
+def _crop_transforms(whole: Transforms, zs: NDArray[np.intp], placement: Placement) -> Transforms:
     """Return the transforms of some raw slices, in the pixels of a volume that was cut from them."""
     _, height, width = placement.shape
-    _, (top, below), (left, beside) = Mapping.backwards(placement.steps)(0, np.arange(2), np.arange(2))
-    scale = np.array([below - top, beside - left])
+    _, (top, second_row), (left, second_column) = Mapping.backwards(placement.steps)(
+        0, np.arange(2), np.arange(2)
+    )
+    scale = np.array([second_row - top, second_column - left])
     to_raw = np.array([[scale[1], 0, left], [0, scale[0], top], [0, 0, 1]])
     matrices = np.linalg.inv(to_raw) @ whole.matrices[zs] @ to_raw
 
     # The bends get as many nodes across the part as they had across the whole.
-    rows, columns = map(np.linspace, (0, 0), (height - 1, width - 1), whole.bends.shape[2:])
+    rows = np.linspace(0, height - 1, whole.bends.shape[2])
+    columns = np.linspace(0, width - 1, whole.bends.shape[3])
     nodes = np.stack(np.meshgrid(top + scale[0] * rows, left + scale[1] * columns, indexing="ij"))
     bends = np.stack([bend_at(whole.bends[z], whole.size, nodes) for z in zs]) / scale[:, None, None]
     return Transforms((height, width), matrices, bends.astype(np.float32), tuple(range(len(zs))))
@@ -91,37 +96,38 @@ def _of_part(whole: Transforms, zs: NDArray[np.intp], placement: Placement) -> T
 def read_transforms(path: Path, shape: tuple[int, int, int], upright: bool = True) -> Transforms:
     """Read the transforms for a stack of a shape, which is `upright` if its first row is the top one."""
     if path.is_dir():
-        return _fiji(path, shape)
+        return _read_fiji(path, shape)
     if not path.is_file():
         raise DataError(f"{path}: there is no such file of transforms")
     suffix = path.suffix.lower()
     if suffix in (".xf", ".xg", ".prexg"):
-        transforms = _imod(path, shape)
+        transforms = _read_imod(path, shape)
         return transforms.flipped() if upright else transforms
     if path.name.lower().endswith((".xml", ".xml.gz")):
-        return _trakem2(path, shape)
+        return _read_trakem2(path, shape)
     if suffix == ".npy":
-        return _sofima(_small(path), shape)
+        return _read_sofima(_require_small(path), shape)
     try:
         content = json.loads(path.read_text(encoding="utf-8"))
     except (ValueError, RecursionError):
-        raise DataError(f"{path}: not readable as JSON; give {FORMATS}") from None
+        raise DataError(f"{path}: not readable as JSON; give {SUPPORTED_FORMATS}") from None
     return from_entries(path, content, shape)
 
 
-def _small(path: Path) -> Path:
+def _require_small(path: Path) -> Path:
+    """Return the path, or refuse a file that is too large to hold transforms."""
     if path.stat().st_size > MAX_BYTES:
         raise DataError(f"{path}: too large for a file of transforms")
     return path
 
 
-def _text(path: Path) -> str:
+def _read_text(path: Path) -> str:
     open_file = gzip.open if path.suffix.lower() == ".gz" else open
-    with read_errors(str(path), "file of transforms"), open_file(_small(path), "rb") as file:
+    with read_errors(str(path), "file of transforms"), open_file(_require_small(path), "rb") as file:
         return file.read(MAX_BYTES).decode("utf-8-sig", errors="replace")
 
 
-def _numbers(text: str) -> list[float]:
+def _parse_numbers(text: str) -> list[float]:
     """Return the numbers of a text; none if it has anything else."""
     try:
         numbers = [float(word) for word in text.replace(",", " ").split()]
@@ -130,7 +136,7 @@ def _numbers(text: str) -> list[float]:
     return numbers if all(abs(number) < 1e9 for number in numbers) else []
 
 
-def _inverted(path: Path, forward: list[Matrix], shape: tuple[int, int, int]) -> Transforms:
+def _from_forward_matrices(path: Path, forward: list[Matrix], shape: tuple[int, int, int]) -> Transforms:
     """Return the transforms for matrices that map each slice to the aligned stack."""
     if len(forward) != shape[0]:
         raise DataError(
@@ -142,29 +148,30 @@ def _inverted(path: Path, forward: list[Matrix], shape: tuple[int, int, int]) ->
     return replace(Transforms.still(shape[0], shape[1:]), matrices=np.linalg.inv(forward).astype(np.float64))
 
 
-def _imod(path: Path, shape: tuple[int, int, int]) -> Transforms:
+def _read_imod(path: Path, shape: tuple[int, int, int]) -> Transforms:
+    lines = [line for line in _read_text(path).splitlines() if line.strip()]
     forward = []
-    for z, line in enumerate(filter(str.strip, _text(path).splitlines())):
-        numbers = _numbers(line)
+    for z, line in enumerate(lines):
+        numbers = _parse_numbers(line)
         if len(numbers) != 6:
             raise DataError(f"{path}: slice {z} needs six numbers; apply IMOD's warping files with newstack")
         forward.append(about_centre(shape[1:], np.reshape(numbers[:4], (2, 2)), numbers[4:]))
-    return _inverted(path, forward, shape)
+    return _from_forward_matrices(path, forward, shape)
 
 
-def _fiji(folder: Path, shape: tuple[int, int, int]) -> Transforms:
+def _read_fiji(folder: Path, shape: tuple[int, int, int]) -> Transforms:
     forward = []
     for file in sorted(folder.glob(f"[!.]{XML_FILES}"), key=lambda file: natural_key(file.name)):
-        entries = [dict(_ATTRIBUTE.findall(entry)) for entry in _FIJI.findall(_text(file))]
+        entries = [dict(_ATTRIBUTE.findall(entry)) for entry in _FIJI_TRANSFORM.findall(_read_text(file))]
         matrix = np.eye(3)
         for entry in entries or [{}]:
             matrix = _fiji_matrix(file, entry) @ matrix
         forward.append(matrix)
-    return _inverted(folder, forward, shape)
+    return _from_forward_matrices(folder, forward, shape)
 
 
 def _fiji_matrix(file: Path, entry: dict[str, str]) -> Matrix:
-    match entry.get("class", "").split(".")[-1], _numbers(entry.get("data", "")):
+    match entry.get("class", "").split(".")[-1], _parse_numbers(entry.get("data", "")):
         case "TranslationModel2D", [x, y]:
             a, b, c, d = 1.0, 0.0, 0.0, 1.0
         case "RigidModel2D", [angle, x, y]:
@@ -180,20 +187,20 @@ def _fiji_matrix(file: Path, entry: dict[str, str]) -> Matrix:
     return np.array([[a, c, x], [b, d, y], [0, 0, 1]])
 
 
-def _trakem2(path: Path, shape: tuple[int, int, int]) -> Transforms:
-    text = _text(path)
-    has_models = _FIJI.search(text)  # a project also declares this element in its document type
+def _read_trakem2(path: Path, shape: tuple[int, int, int]) -> Transforms:
+    text = _read_text(path)
+    has_models = _FIJI_TRANSFORM.search(text)  # a project also declares this element in its document type
     if has_models and "<t2_layer" not in text:
         raise DataError(f"{path}: this is Fiji's transform of one slice; give the folder of all of them")
     if has_models:
         raise DataError(f"{path}: has nonlinear transforms; export the aligned images from TrakEM2 instead")
-    layers = list(filter(None, map(_PATCH.findall, _LAYER.findall(text))))
+    layers = [patches for layer in _LAYER.findall(text) if (patches := _PATCH.findall(layer))]
     if len(layers) != shape[0] or any(len(patches) != 1 for patches in layers):
         raise DataError(f"{path}: expected {shape[0]} layers with one image each; assemble mosaics first")
     corner = np.array([[1, 0, 0.5], [0, 1, 0.5], [0, 0, 1]])  # from pixel centres to their corners
     forward = np.empty((shape[0], 3, 3))
     for z, (patch,) in enumerate(layers):
-        match _numbers(" ".join(_MATRIX.findall(patch))):
+        match _parse_numbers(" ".join(_MATRIX.findall(patch))):
             case [a, b, c, d, x, y]:
                 forward[z] = np.linalg.inv(corner) @ [[a, c, x], [b, d, y], [0, 0, 1]] @ corner
             case _:
@@ -204,10 +211,10 @@ def _trakem2(path: Path, shape: tuple[int, int, int]) -> Transforms:
     offset = np.median(forward @ centre - centre, axis=0)
     if (np.abs(offset) > centre / 2).any():
         forward[:, :, 2] -= offset.round()
-    return _inverted(path, list(forward), shape)
+    return _from_forward_matrices(path, list(forward), shape)
 
 
-def _sofima(path: Path, shape: tuple[int, int, int]) -> Transforms:
+def _read_sofima(path: Path, shape: tuple[int, int, int]) -> Transforms:
     try:
         values = np.load(path, allow_pickle=False)
     except (ValueError, EOFError):

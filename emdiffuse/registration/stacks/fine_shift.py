@@ -18,57 +18,66 @@ import cv2
 import numpy as np
 
 from emdiffuse.imaging.slice_matching.patches import (
-    CHANCE,
-    FITTED,
-    MIN_ERROR,
+    AFFINE_FIT_PATCHES,
+    CHANCE_CORRELATION,
+    MIN_STEP_ERROR,
     RADIUS,
+    Float64Array,
     Matches,
-    Values,
+    normalised_texture,
     robust_fit,
     robust_weights,
-    summits,
-    texture_of,
+    subpixel_peaks,
 )
 from emdiffuse.imaging.warping import Image, smoothed, warp_linearly
 
-BAND = (0.6, 1.2)
+DETAIL_SIGMAS = (0.6, 1.2)
 """Scales of the detail within a texture, in pixels. Finer ones were better only without noise."""
-STRONGEST = 0.2
-"""About the standard deviation of the detail. Without this limit, a sharp outline outweighs the tissue."""
-REACH = 3.0
-"""Most standard errors by which the shift changes, so that a camera's fixed pattern cannot capture it."""
-UNRELATED = 9.0
+MAX_DETAIL = 0.2
+"""Limit of the detail, at about its standard deviation. Without it, a sharp outline outweighs the tissue."""
+MAX_CHANGE_IN_ERRORS = 3.0
+"""Largest change of the shift in standard errors, so that a camera's fixed pattern cannot capture it."""
+CHANCE_SCORE = 9.0
 """Correlation, times the root of the number of pixels, that unrelated detail stays below."""
 
 
-def detail_of(image: Image) -> Image:
+def fine_detail(image: Image) -> Image:
     """Return the finest detail of an image."""
-    smooth = smoothed(texture_of(image), BAND[0])
-    return (smooth - smoothed(smooth, BAND[1])).clip(-STRONGEST, STRONGEST)
+    smooth = smoothed(normalised_texture(image), DETAIL_SIGMAS[0])
+    return (smooth - smoothed(smooth, DETAIL_SIGMAS[1])).clip(-MAX_DETAIL, MAX_DETAIL)
 
 
-def refinement(first: Image, second: Image, matches: Matches) -> Values:
-    """Return what the detail of two slices adds to the shift (y, x) of their matches."""
+def shift_refinement(first: Image, second: Image, matches: Matches) -> Float64Array:
+    """Return the correction (y, x) of the shift of two slices, given their finest detail and matches."""
     centre = matches.spread.centre
-    reach = REACH * matches.spread.error
+    max_change = MAX_CHANGE_IN_ERRORS * matches.spread.error
     patch = first[RADIUS:-RADIUS, RADIUS:-RADIUS]
-    is_far = np.abs(np.mgrid[-RADIUS : RADIUS + 1, -RADIUS : RADIUS + 1]).max(0) > ceil(reach) + 1
-    found = []
+    is_far = np.abs(np.mgrid[-RADIUS : RADIUS + 1, -RADIUS : RADIUS + 1]).max(0) > ceil(max_change) + 1
+    candidates = []
     # The linear map of the patches may be the tissue's, which upright membranes do not follow.
     for linear in (np.eye(2), matches.linear):
         shift = matches.affine(centre) - linear @ centre
         moved = warp_linearly(second, linear[::-1, ::-1], np.rint(shift[::-1]), cv2.INTER_CUBIC)
         surface = np.asarray(cv2.matchTemplate(moved, patch, cv2.TM_CCORR), np.float32)
         surface[is_far] = 0
-        (offset,), (height,) = summits(surface[None] / (cv2.norm(patch) * cv2.norm(second) + 1e-9))
-        found.append((height, linear @ offset + np.rint(shift) - shift))
-    height, change = max(found, key=lambda each: each[0])
-    trust = np.clip(height * np.sqrt(patch.size) / UNRELATED - 1, 0, 1)
-    return np.asarray(trust * change.clip(-reach, reach))
+        (offset,), (height,) = subpixel_peaks(surface[None] / (cv2.norm(patch) * cv2.norm(second) + 1e-9))
+        candidates.append((height, linear @ offset + np.rint(shift) - shift))
+    height, change = max(candidates, key=lambda candidate: candidate[0])
+    # The correction fades out as the correlation approaches that of unrelated detail.
+    confidence = np.clip(height * np.sqrt(patch.size) / CHANCE_SCORE - 1, 0, 1)
+    return np.asarray(confidence * change.clip(-max_change, max_change))
 
 
-def steadied(refinements: Values, errors: Values, links: Sequence[Matches], joints: Sequence[int]) -> Values:
-    """Adjust the refinements (links, 2) by least squares; each of the `joints` leads on to the next link."""
+def steadied(
+    refinements: Float64Array, errors: Float64Array, links: Sequence[Matches], joints: Sequence[int]
+) -> Float64Array:
+    """Adjust the refinements by least squares, so that consecutive links agree on the motion of the tissue.
+
+    * refinements: the corrections (links, 2) of the shifts.
+    * errors: their standard errors (links,).
+    * links: the patch matches of each link.
+    * joints: the indices of the links that end at the slice where the next link begins.
+    """
     unknowns = np.eye(refinements.size).reshape(len(links), 2, -1)
     equations = list(unknowns / errors[:, None, None])
     targets = list(refinements / errors[:, None])
@@ -82,15 +91,15 @@ def steadied(refinements: Values, errors: Values, links: Sequence[Matches], join
     return np.asarray(np.linalg.lstsq(np.vstack(equations), np.hstack(targets))[0].reshape(-1, 2))
 
 
-def _change_of_patches(first: Matches, second: Matches) -> tuple[Values, float]:
+def _change_of_patches(first: Matches, second: Matches) -> tuple[Float64Array, float]:
     """Return the common change (y, x) of the residuals of the same tissue, and its standard error."""
     grid = second.grid
     origins = (grid.centres - first.shift) @ np.linalg.inv(first.linear).T
     earlier = first.grid.nearest(origins)
     changes = second.residuals - first.residuals[earlier] @ second.linear.T
     correlations = np.minimum(first.correlations[earlier], second.correlations)
-    usable = correlations > CHANCE
-    if usable.sum() <= 2 * FITTED:
+    usable = correlations > CHANCE_CORRELATION
+    if usable.sum() <= 2 * AFFINE_FIT_PATCHES:
         return np.zeros(2), np.inf
     design = np.dstack([grid.centres - second.spread.centre, np.ones(usable.shape)])
     fitted = robust_fit(design[usable], changes[usable], correlations[usable])
@@ -98,4 +107,4 @@ def _change_of_patches(first: Matches, second: Matches) -> tuple[Values, float]:
     weights = robust_weights(deviations, correlations)
     weights /= weights.sum()
     variance = np.tensordot(weights, deviations**2).mean() * np.sum(weights**2) * grid.overlap
-    return fitted[2], float(np.sqrt(variance + MIN_ERROR**2))
+    return fitted[2], float(np.sqrt(variance + MIN_STEP_ERROR**2))

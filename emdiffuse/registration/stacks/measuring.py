@@ -21,7 +21,7 @@ from typing import Any
 import numpy as np
 
 from emdiffuse.core.boxes import Box, cells_in, expand, relative_to, shape_of
-from emdiffuse.imaging.slice_matching.matcher import CONTROL_GAIN, Matcher
+from emdiffuse.imaging.slice_matching.matcher import MIN_CONTROL_RATIO, Matcher
 from emdiffuse.imaging.slice_matching.patches import (
     CONTRAST_WINDOW,
     RADIUS,
@@ -29,51 +29,56 @@ from emdiffuse.imaging.slice_matching.patches import (
     SIGNIFICANCE,
     Matches,
     PatchGrid,
-    Search,
+    PatchSearch,
+    normalised_texture,
     significance_of,
-    texture_of,
 )
 from emdiffuse.imaging.warping import Image, binned
 from emdiffuse.readers.base import Source
-from emdiffuse.registration.stacks.fine_shift import detail_of, refinement
+from emdiffuse.registration.stacks.fine_shift import fine_detail, shift_refinement
 from emdiffuse.runtime.journal import Journal
 from emdiffuse.runtime.threads import thread_count
 from emdiffuse.stores.digests import UNKNOWN
 
-STRETCH = 32
+STRETCH_SLICES = 32
 """Number of slices that are measured together."""
 MIN_BINNING = 2
 """Binning that averages out enough noise for a match."""
-BINNED_SPACING = (0.5, 4)
+BINNED_SPACING_RANGE = (0.5, 4)
 """Range of the slice spacing in binned pixels. Finer detail does not continue from one slice to the next."""
-BINNED_PIXEL = 20.0
+BINNED_PIXEL_NM = 20.0
 """Side of a binned pixel in nanometers. Smaller patches share a cell, so they move together."""
-BINNED_SIDE = 50
+MIN_BINNED_SIDE = 50
 """Binned pixels that a field needs for patches to be compared with each other."""
-RATIO = 4
+LEVEL_RATIO = 4
 """Ratio of the binnings of two levels."""
-ACROSS_GAPS = (2, 4)
+GAP_BINNING_FACTORS = (2, 4)
 """Further binnings at which slices are compared across lost ones, where only larger structures continue."""
 OVERVIEW = 2**20
-"""Most pixels of an overview."""
-SMALL_FIELD = 2**19
-"""Most pixels of a slice whose shift is refined. In a larger one, the motion of tissue cancels anyway."""
+"""Maximum number of pixels of an overview, which is a binned slice that is held in memory."""
+MAX_REFINED_PIXELS = 2**19
+"""Maximum number of pixels of a slice whose shift is refined. In larger ones, tissue motion cancels."""
 REGION = 1024
 """Side of the regions in which a chunked volume is read, in pixels."""
-REACH = 4
+MAX_LINK_CANDIDATES = 4
 """Number of earlier slices among which a slice looks for its match."""
-PATIENCE = 5
-"""Number of recent slices without a firm match, after which large rotations are no longer searched."""
-SWAP_GAIN = 1.1
+MAX_RECENT_FAILURES = 5
+"""Number of recent slices without a significant match, after which the search for large rotations stops."""
+MIN_SWAP_GAIN = 1.1
 """Factor by which two slices must match their neighbours better in the other order."""
 
 
 @dataclass(frozen=True)
-class Link:
-    """The `matches` of the patches of an `earlier` slice in slice `z`; None if it matches no slice.
+class SliceMatch:
+    """The link from a slice to the earlier slice that it matches.
 
-    A slice that `is_swapped` belongs before its predecessor. One without an image `is_blank`. The
-    `refinement` (y, x) is added to the shift of the whole field; see `fine_shift`.
+    * z: the number of the slice.
+    * earlier: the number of the earlier slice.
+    * matches: where the earlier slice's patches lie in this one; None if it matches no slice.
+    * is_blank: whether the slice has no image.
+    * has_tissue: whether it shows more than noise.
+    * is_swapped: whether it belongs before its predecessor.
+    * refinement: a correction (y, x) of the shift of the whole field; see `fine_shift`.
     """
 
     z: int
@@ -82,16 +87,16 @@ class Link:
     is_blank: bool = False
     has_tissue: bool = True
     is_swapped: bool = False
-    refinement: Sequence[float] = (0.0, 0.0)
+    shift_refinement: Sequence[float] = (0.0, 0.0)
 
     @property
     def significance(self) -> float:
-        """That of its matches, or 0 without any."""
+        """The significance of the matches, or 0 without any."""
         return significance_of(self.matches)
 
     @property
     def similarity(self) -> float:
-        """That of its matches, or 0 without any."""
+        """The mean correlation of the matches, or 0 without any."""
         return self.matches.similarity if self.matches else 0.0
 
     @property
@@ -103,12 +108,12 @@ class Link:
         """Return the link as a record for a journal."""
         if self.matches is None:
             return vars(self)
-        found = self.matches
-        patches = base64.b64encode(np.dstack([found.residuals, found.correlations]).tobytes()).decode()
-        return vars(self) | {"matches": (found.grid.binning, found.linear, found.shift, patches)}
+        matches = self.matches
+        patches = base64.b64encode(np.dstack([matches.residuals, matches.correlations]).tobytes()).decode()
+        return vars(self) | {"matches": (matches.grid.binning, matches.linear, matches.shift, patches)}
 
     @classmethod
-    def unpacked(cls, record: dict[str, Any], grids: Callable[[int], PatchGrid]) -> Link:
+    def unpacked(cls, record: dict[str, Any], grids: Callable[[int], PatchGrid]) -> SliceMatch:
         """Return the link of a record, given the grid of each binning."""
         if record["matches"] is None:
             return cls(**record)
@@ -123,24 +128,26 @@ def finest_binning(size: tuple[int, int], spacing: float, pixel_size: float | No
 
     Finer pixels of the same tissue thus give the same patches.
     """
-    coarsest, finest = np.divide(spacing, BINNED_SPACING)
-    binning = np.clip(BINNED_PIXEL / pixel_size, finest, coarsest) if pixel_size else finest
-    return max(min(round(binning), min(size) // BINNED_SIDE), MIN_BINNING)
+    coarsest, finest = np.divide(spacing, BINNED_SPACING_RANGE)
+    binning = np.clip(BINNED_PIXEL_NM / pixel_size, finest, coarsest) if pixel_size else finest
+    return max(min(round(binning), min(size) // MIN_BINNED_SIDE), MIN_BINNING)
 
 
-def levels(size: tuple[int, int], finest: int) -> list[PatchGrid]:
+def pyramid_grids(size: tuple[int, int], finest: int) -> list[PatchGrid]:
     """Return the grids on which slices of a size are compared, from coarse to fine."""
     binnings = [finest]
-    while max(size) > 16 * SIDE * binnings[0] and min(size) >= RATIO * SIDE * binnings[0]:
-        binnings.insert(0, RATIO * binnings[0])
+    while max(size) > 16 * SIDE * binnings[0] and min(size) >= LEVEL_RATIO * SIDE * binnings[0]:
+        binnings.insert(0, LEVEL_RATIO * binnings[0])
     return [PatchGrid(size, binning) for binning in binnings]
 
 
 class Measurements:
-    """The links of a stack, which a `journal` keeps on disk instead of in memory.
+    """The links of all slices of a stack, indexed by slice number.
 
-    The links of an earlier run are recalled where the `digests` of the slices show no change. The slices are
-    compared down to a `binning`, and may be mirrored or rotated far only with `any_angle`.
+    * journal: keeps the links on disk instead of in memory.
+    * digests: the checksums of the slices. Where they are unchanged, the links of an earlier run are reused.
+    * binning: the finest binning at which slices are compared.
+    * any_angle: whether slices may be mirrored or rotated far.
     """
 
     def __init__(
@@ -158,47 +165,56 @@ class Measurements:
         self.any_angle = any_angle
         self._journal = journal if digests else replace(journal, memory=None)
         self._grids = cache(partial(PatchGrid, self.size))
-        self._stretch = lru_cache(3 if journal.folder else None)(self._recorded)
+        self._stretch = lru_cache(3 if journal.folder else None)(self._load_or_measure)
         self._digests = digests or [UNKNOWN] * self.depth
-        journal.map("measured", self._measure, self.depth, "measuring shifts", "slice", size=STRETCH)
+        journal.map("measured", self._measure, self.depth, "measuring shifts", "slice", size=STRETCH_SLICES)
 
-    def __getitem__(self, z: int) -> Link:
-        return self._stretch(z - z % STRETCH)[z % STRETCH]
+    def __getitem__(self, z: int) -> SliceMatch:
+        return self._stretch(z - z % STRETCH_SLICES)[z % STRETCH_SLICES]
 
-    def __iter__(self) -> Iterator[Link]:
-        return map(self.__getitem__, range(self.depth))
+    def __iter__(self) -> Iterator[SliceMatch]:
+        return (self[z] for z in range(self.depth))
 
     def _measure(self, zs: range) -> list[None]:
         return [None] * len(self._stretch(zs.start))
 
-    def _recorded(self, start: int) -> list[Link]:
+    def _load_or_measure(self, start: int) -> list[SliceMatch]:
         source = self.source
-        zs = range(start, min(start + STRETCH, self.depth))
-        before = [z for z in range(max(start - STRETCH // 2, 0), start) if z not in source.missing]
+        zs = range(start, min(start + STRETCH_SLICES, self.depth))
+        # The result is cached under the digests of all slices that it depends on.
+        before = [z for z in range(max(start - STRETCH_SLICES // 2, 0), start) if z not in source.missing]
         after = [z for z in range(start, min(zs.stop + 1, self.depth)) if z not in source.missing]
-        needed = before[-REACH:] + after
+        needed = before[-MAX_LINK_CANDIDATES:] + after
         search = (self.binning, self.any_angle)
         inputs = ("links", zs, self.size, source.dtype.name, search, [(z, self._digests[z]) for z in needed])
         measure = partial(measure_stretch, source, zs, needed, *search)
         recall = partial(self._journal.recalled, inputs, measure)
-        return [Link.unpacked(record, self._grids) for record in self._journal.once(f"links-{start}", recall)]
+        return [
+            SliceMatch.unpacked(record, self._grids)
+            for record in self._journal.once(f"links-{start}", recall)
+        ]
 
 
 def measure_stretch(
     source: Source, zs: range, needed: list[int], binning: int, any_angle: bool
 ) -> list[dict[str, Any]]:
-    """Return the packed links of some slices; the `needed` ones are not missing, and include neighbours."""
+    """Return the packed links of consecutive slices.
+
+    * zs: the slices to link.
+    * needed: the slices to read, which include neighbours but no missing slices.
+    * binning, any_angle: see `Measurements`.
+    """
     shorter, longer = sorted(source.shape[1:])
     if shorter < binning * SIDE or longer < binning * (SIDE + RADIUS):  # one patch cannot be verified
-        return [Link(z, z - 1, is_blank=z not in needed).packed() for z in zs]
+        return [SliceMatch(z, z - 1, is_blank=z not in needed).packed() for z in zs]
     with ThreadPoolExecutor(thread_count(4)) as pool:
         stretch = _Stretch(source, needed, pool, binning, any_angle)
-        found = stretch.links(zs.start)
-        links = [found.get(z, Link(z, z - 1, is_blank=True, has_tissue=False)) for z in zs]
+        by_slice = stretch.links(zs.start)
+        links = [by_slice.get(z, SliceMatch(z, z - 1, is_blank=True, has_tissue=False)) for z in zs]
         for grid in stretch.finer_levels:
             links = stretch.refined(links, grid)
-        if shorter * longer <= SMALL_FIELD:
-            links = list(map(stretch.with_fine_shift, links))
+        if shorter * longer <= MAX_REFINED_PIXELS:
+            links = [stretch.with_fine_shift(link) for link in links]
     return [link.packed() for link in links]
 
 
@@ -212,12 +228,13 @@ class _Stretch(Matcher):
         self.pool = pool
         self.region = REGION if source.block[0] > 1 else 4 * REGION
         size = source.shape[1:]
-        coarsest, *others = levels(size, finest)
+        coarsest, *others = pyramid_grids(size, finest)
         self.finer_levels = [grid for grid in others if prod(size) > OVERVIEW * grid.binning**2]
         in_memory = [coarsest, *others[: len(others) - len(self.finer_levels)]]
-        super().__init__({}, in_memory[-1].binning, in_memory, finest, may_turn=any_angle)
+        super().__init__({}, in_memory[-1].binning, in_memory, finest, may_rotate=any_angle)
 
-        whole = self._whole(self.binning)
+        # The overviews are read region by region, for all slices together, because these share chunks.
+        whole = self._whole_box(self.binning)
         overviews = np.empty((len(zs), *shape_of(whole)), np.float32)
         for _, box in cells_in(whole, (self.region // self.binning,) * 2, shape_of(whole)):
             for overview, z in zip(overviews, zs, strict=True):
@@ -231,24 +248,33 @@ class _Stretch(Matcher):
     def _texture_within(self, z: int, binning: int, box: Box) -> Image:
         if binning >= self.binning:
             return super()._texture_within(z, binning, box)
-        known = expand(box, CONTRAST_WINDOW, shape_of(self._whole(binning)))
-        return texture_of(self._read(z, binning, known))[relative_to(box, known)]
+        padded = expand(box, CONTRAST_WINDOW, shape_of(self._whole_box(binning)))
+        return normalised_texture(self._read(z, binning, padded))[relative_to(box, padded)]
 
-    def links(self, start: int) -> dict[int, Link]:
+    def links(self, start: int) -> dict[int, SliceMatch]:
         """Link the slices from the one before `start` on, by their overviews."""
-        links: dict[int, Link] = {}
+        links: dict[int, SliceMatch] = {}
         failures = 0.0
-        shown = list(self.overviews)
-        for number, z in enumerate(shown):
+        with_image = list(self.overviews)
+        for number, z in enumerate(with_image):
             if z >= start - 1:
-                links[z] = self._link(z, shown[:number][::-1][:REACH], links, is_hopeful=failures < PATIENCE)
+                links[z] = self._link(
+                    z,
+                    with_image[:number][::-1][:MAX_LINK_CANDIDATES],
+                    links,
+                    search_widely=failures < MAX_RECENT_FAILURES,
+                )
                 # Lone matches among many failures do not pay for more searches.
-                is_firm = links[z].significance > SIGNIFICANCE
-                failures = max(failures - 0.25, 0) if is_firm else min(failures + 1, PATIENCE + 1)
-        links = {z: self._with_return(link, links) for z, link in links.items()}
+                is_significant = links[z].significance > SIGNIFICANCE
+                failures = (
+                    max(failures - 0.25, 0) if is_significant else min(failures + 1, MAX_RECENT_FAILURES + 1)
+                )
+        links = {z: self._with_opposite_step(link, links) for z, link in links.items()}
         return {z: replace(link, is_swapped=self._is_swapped(z, links)) for z, link in links.items()}
 
-    def _link(self, z: int, candidates: list[int], links: dict[int, Link], is_hopeful: bool) -> Link:
+    def _link(
+        self, z: int, candidates: list[int], links: dict[int, SliceMatch], search_widely: bool
+    ) -> SliceMatch:
         """Link a slice to the first of the candidates that it matches, given their own `links`.
 
         A weak match beyond a slice that is better linked is chance, because that slice is intact and nearer.
@@ -256,18 +282,18 @@ class _Stretch(Matcher):
         the slice before matches clearly better, as it does beside a mirrored one.
         """
         has_tissue = self.has_tissue(z)
-        link = Link(z, z - 1, has_tissue=has_tissue)
-        for number, earlier in enumerate(candidates if is_hopeful else candidates[:1]):
+        link = SliceMatch(z, z - 1, has_tissue=has_tissue)
+        for number, earlier in enumerate(candidates if search_widely else candidates[:1]):
             skipped = max((links[n].significance for n in candidates[:number] if n in links), default=0)
             if skipped and z - candidates[0] > 1:
                 break
-            matches = self.match(earlier, z, any_angle=has_tissue and is_hopeful and number < 2)
+            matches = self.match(earlier, z, any_angle=has_tissue and search_widely and number < 2)
             if z - earlier > 1 and not number:
                 matches = self._across_gap(earlier, z, matches)
-            found = Link(z, earlier, matches)
-            is_credible = found.significance > min(skipped, SIGNIFICANCE)
-            if is_credible and found.similarity > CONTROL_GAIN * link.similarity:
-                link = found
+            candidate = SliceMatch(z, earlier, matches)
+            is_credible = candidate.significance > min(skipped, SIGNIFICANCE)
+            if is_credible and candidate.similarity > MIN_CONTROL_RATIO * link.similarity:
+                link = candidate
             if link.matches and (number or link.matches.is_convincing or not self._is_far(link.matches)):
                 break
         return link
@@ -276,7 +302,7 @@ class _Stretch(Matcher):
         """Return whether a shift lies beyond the reach of the patches, so that it had to be searched for."""
         return bool(np.abs(matches.shift).max() > RADIUS * self.finest)
 
-    def _with_return(self, link: Link, links: dict[int, Link]) -> Link:
+    def _with_opposite_step(self, link: SliceMatch, links: dict[int, SliceMatch]) -> SliceMatch:
         """Return a link, or a better one that undoes a large step just before or after it.
 
         A displaced slice has two opposite steps. If only one were found, it would pass for a lasting jump.
@@ -284,52 +310,54 @@ class _Stretch(Matcher):
         z = link.z
         if link.earlier != z - 1 or z - 1 not in self.overviews:
             return link
-        for beside in filter(None, map(links.get, (z - 1, z + 1))):
-            step = beside.matches
-            if step and self._is_far(step) and beside.similarity > link.similarity:
+        for adjacent in (links[n] for n in (z - 1, z + 1) if n in links):
+            step = adjacent.matches
+            if step and self._is_far(step) and adjacent.similarity > link.similarity:
                 returning = replace(link, matches=self.match_near(z - 1, z, -step.shift))
-                link = max(link, returning, key=lambda each: each.similarity)
+                link = max(link, returning, key=lambda option: option.similarity)
         return link
 
     def _across_gap(self, first: int, second: int, matches: Matches | None) -> Matches | None:
-        """Return the finest firm match of two slices with a gap between them, or else the best one."""
-        for binning in (ratio * self.finest for ratio in ACROSS_GAPS):
+        """Return the finest significant match of two slices with a gap between them, or else the best one."""
+        for binning in (ratio * self.finest for ratio in GAP_BINNING_FACTORS):
             fits = self.binning <= binning <= min(self.size) / (SIDE + RADIUS)
             if fits and significance_of(matches) < SIGNIFICANCE:
                 grids = [PatchGrid(self.size, binning)]
-                matcher = Matcher(self.overviews, self.binning, grids, may_turn=self.may_turn)
+                matcher = Matcher(self.overviews, self.binning, grids, may_rotate=self.may_rotate)
                 coarse = matcher.match(first, second)
                 # Few and overlapping patches also agree by chance.
                 if coarse and matcher.beats_control(first, second, coarse):
                     matches = max(matches, coarse, key=significance_of)
         return matches
 
-    def _is_swapped(self, z: int, links: dict[int, Link]) -> bool:
+    def _is_swapped(self, z: int, links: dict[int, SliceMatch]) -> bool:
         """Return whether slices z - 1 and z both match their other neighbours better in the other order."""
         similarities = []
-        for link in map(links.get, (z - 1, z, z + 1)):
+        for n in (z - 1, z, z + 1):
+            link = links.get(n)
             if link is None or link.matches is None or link.earlier != link.z - 1:
                 return False
             similarities.append(link.matches.similarity)
         before, between, after = similarities
-        if between < SWAP_GAIN * max(before, after):
+        if between < MIN_SWAP_GAIN * max(before, after):
             return False
-        exchanged = zip(map(self.match, (z - 2, z - 1), (z, z + 1)), (before, after), strict=True)
-        return all(matches and matches.similarity > SWAP_GAIN * stored for matches, stored in exchanged)
+        crossed = (self.match(first, first + 2) for first in (z - 2, z - 1))
+        exchanged = zip(crossed, (before, after), strict=True)
+        return all(matches and matches.similarity > MIN_SWAP_GAIN * stored for matches, stored in exchanged)
 
     def _detail(self, z: int) -> Image:
-        return self._textures.get((z, 1), lambda: detail_of(self._read(z, 1, self._whole(1))))
+        return self._textures.get((z, 1), lambda: fine_detail(self._read(z, 1, self._whole_box(1))))
 
-    def with_fine_shift(self, link: Link) -> Link:
+    def with_fine_shift(self, link: SliceMatch) -> SliceMatch:
         """Return a link with the refinement of its shift."""
         if link.matches is None:
             return link
-        change = refinement(self._detail(link.earlier), self._detail(link.z), link.matches)
+        change = shift_refinement(self._detail(link.earlier), self._detail(link.z), link.matches)
         return replace(link, refinement=change.tolist())
 
-    def refined(self, links: list[Link], grid: PatchGrid) -> list[Link]:
+    def refined(self, links: list[SliceMatch], grid: PatchGrid) -> list[SliceMatch]:
         """Repeat the matches on a level that is too large for the memory; very noisy slices keep theirs."""
-        searches = {n: Search(grid, link.matches) for n, link in enumerate(links) if link.matches}
+        searches = {n: PatchSearch(grid, link.matches) for n, link in enumerate(links) if link.matches}
 
         def run(region: Box, n: int) -> None:
             self.run(searches[n], links[n].earlier, links[n].z, region)
@@ -338,7 +366,7 @@ class _Stretch(Matcher):
             list(self.pool.map(partial(run, region), searches))
         refined = list(links)
         for n, search in searches.items():
-            found = search.result()
-            if found.significance > SIGNIFICANCE:
-                refined[n] = replace(links[n], matches=found)
+            result = search.result()
+            if result.significance > SIGNIFICANCE:
+                refined[n] = replace(links[n], matches=result)
         return refined

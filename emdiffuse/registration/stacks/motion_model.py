@@ -24,45 +24,47 @@ import numpy as np
 from scipy.linalg.lapack import dpotrf, dtrtri
 from scipy.ndimage import binary_dilation
 
-from emdiffuse.imaging.slice_matching.patches import Values
+from emdiffuse.imaging.slice_matching.patches import Float64Array
 
-ITERATIONS, CONVERGED = 25, 0.05
-"""Most updates of the variances, and the change of the log-likelihood at which they end."""
+MAX_ITERATIONS = 25
+"""Maximum number of updates of the variances."""
+CONVERGENCE_TOLERANCE = 0.05
+"""Change of the log-likelihood at which the updates end."""
 MAX_EVENTS = 16
-"""Most events in a window. Any more are common enough to count as jitter or as a walk."""
-DISPLACED = 3.0
+"""Maximum number of events in a window. Any more are common enough to count as jitter or as a walk."""
+MIN_SHIFT_SIGNIFICANCE = 3.0
 """Standard errors by which the move of a slice among aligned ones must exceed the tolerance."""
 
 
 @dataclass(frozen=True, eq=False)
-class Component:
+class MotionComponent:
     """A kind of motion, with its `paths` (slices, n) and their `steps` (links, n).
 
     Each path of an event is a component of its own. The variance stays within the `limits`.
     """
 
     name: str
-    paths: Values
-    steps: Values
+    paths: Float64Array
+    steps: Float64Array
     penalty: float = 0.0
     is_event: bool = False
     limits: tuple[float, float] = (1e-8, 1e8)
 
     @cached_property
-    def covariance(self) -> Values:
+    def covariance(self) -> Float64Array:
         """The covariance of the steps, for a variance of 1."""
         return self.steps @ self.steps.T
 
-    def of_slices(self, zs: Sequence[int], penalty: float = 0.0) -> Component:
+    def of_slices(self, zs: Sequence[int], penalty: float = 0.0) -> MotionComponent:
         """Return the displacements of only some of the slices that this jitter moves."""
-        return Component("displaced", self.paths[:, zs], self.steps[:, zs], penalty)
+        return MotionComponent("displaced", self.paths[:, zs], self.steps[:, zs], penalty)
 
 
 class _Posterior(NamedTuple):
     """The `means` (paths, series) of the sizes of some paths, and their `covariance` in each series."""
 
-    means: Values
-    covariance: Values
+    means: Float64Array
+    covariance: Float64Array
 
     def with_path_at_rest(self, path: int) -> _Posterior:
         """Condition on the size of one path being 0."""
@@ -73,10 +75,10 @@ class _Posterior(NamedTuple):
         )
 
 
-class _Model:
+class _MotionModel:
     """Some components, whose `variances` are fitted to steps (links, series)."""
 
-    def __init__(self, steps: Values, start: dict[Component, float]) -> None:
+    def __init__(self, steps: Float64Array, start: dict[MotionComponent, float]) -> None:
         self.steps = steps
         series = steps.shape[1]
         covariances = np.stack([component.covariance.ravel() for component in start])
@@ -84,7 +86,7 @@ class _Model:
         variances = np.clip(list(start.values()), lowest, highest)
         penalties = sum(component.penalty for component in start)
         self.score = -np.inf
-        for _ in range(ITERATIONS):
+        for _ in range(MAX_ITERATIONS):
             # Invert the covariance of the steps by its Cholesky factor.
             factor, _ = dpotrf((variances @ covariances).reshape(len(steps), -1), lower=True)
             inverse, _ = dtrtri(factor, lower=True)
@@ -96,7 +98,7 @@ class _Model:
             previous = self.score
             log_determinant = 2 * series * np.log(factor.diagonal()).sum()
             self.score = -(np.vdot(steps, self.weighted) + log_determinant) / 2 - penalties
-            if abs(self.score - previous) < CONVERGED:
+            if abs(self.score - previous) < CONVERGENCE_TOLERANCE:
                 break
 
             # Scale each variance by the ratio of the observed to the expected power along its paths.
@@ -104,7 +106,7 @@ class _Model:
             expected = series * covariances @ self.precision.ravel()
             variances = np.clip(variances * observed / expected, lowest, highest)
 
-    def plus(self, component: Component) -> _Model:
+    def plus(self, component: MotionComponent) -> _MotionModel:
         """Return the model with one more component, or this one if the steps show no trace of it."""
         # Compare the power of the steps along each path with what the model expects there.
         observed = np.mean((component.steps.T @ self.weighted) ** 2, axis=1)
@@ -120,33 +122,34 @@ class _Model:
         # Without an excess, a fit is not worth its time. Otherwise the excess is its first guess.
         if component in self.variances or observed.sum() <= needed * expected.sum():
             return self
-        return _Model(self.steps, self.variances | {component: observed.mean() / expected.mean() ** 2})
+        return _MotionModel(self.steps, self.variances | {component: observed.mean() / expected.mean() ** 2})
 
-    def minus(self, component: Component) -> _Model:
+    def minus(self, component: MotionComponent) -> _MotionModel:
         """Return the model without a component."""
-        return _Model(
+        return _MotionModel(
             self.steps, {other: size for other, size in self.variances.items() if other != component}
         )
 
-    def motion(self, component: Component) -> Values:
+    def motion(self, component: MotionComponent) -> Float64Array:
         """Return the posterior mean (slices, series) of the displacements by a component."""
         return np.asarray(self.variances[component] * component.paths @ (component.steps.T @ self.weighted))
 
-    def posterior(self, component: Component) -> _Posterior:
+    def posterior(self, component: MotionComponent) -> _Posterior:
         """Return what the steps say about the size of each path of a component."""
         variance = self.variances[component]
         steps = variance * component.steps
         covariance = variance * np.eye(steps.shape[1]) - steps.T @ self.precision @ steps
         return _Posterior(steps.T @ self.weighted, covariance)
 
-    def ranked_paths(self, component: Component) -> tuple[list[int], Values]:
+    def ranked_paths(self, component: MotionComponent) -> tuple[list[int], Float64Array]:
         """Return the paths of a component from the smallest to the largest, and their mean squares.
 
         Each is measured with the smaller ones held at rest, so that outliers do not offset the others.
         """
         posterior = self.posterior(component)
         free = list(range(len(posterior.means)))
-        held, squares = [], []
+        held = []
+        squares = []
         while free:
             path = free.pop(int(np.argmin(np.sum(posterior.means[free] ** 2, axis=1))))
             held.append(path)
@@ -154,9 +157,9 @@ class _Model:
             posterior = posterior.with_path_at_rest(path)
         return held, np.array(squares)
 
-    def confined(self) -> _Model:
-        """Return the model in which a minority of displaced slices takes the place of any jitter."""
-        jitter = next((each for each in self.variances if each.name == "jitter"), None)
+    def with_sparse_jitter(self) -> _MotionModel:
+        """Return the model in which a minority of displaced slices replaces any jitter."""
+        jitter = next((component for component in self.variances if component.name == "jitter"), None)
         if jitter is None or jitter.paths.shape[1] < 3:
             return self
         zs, squares = self.ranked_paths(jitter)
@@ -169,48 +172,52 @@ class _Model:
         def cost(outliers: int) -> float:
             """Return the negative log-likelihood of a split into two groups with their own variances."""
             groups = np.split(squares, [-outliers])
-            return sum(len(each) * log(each.mean()) for each in groups) * series / 2 + penalty(outliers)
+            return sum(len(group) * log(group.mean()) for group in groups) * series / 2 + penalty(outliers)
 
         outliers = min(range(1, (count + 1) // 2), key=cost)
         displaced = jitter.of_slices(zs[-outliers:], penalty(outliers))
-        others = {each: size for each, size in self.variances.items() if each is not jitter}
-        sparse = _Model(self.steps, others | {displaced: squares[-outliers:].mean()})
+        others = {component: size for component, size in self.variances.items() if component is not jitter}
+        sparse = _MotionModel(self.steps, others | {displaced: squares[-outliers:].mean()})
         return max(sparse, sparse.plus(jitter), key=lambda other: other.score)
 
-    def pruned(self, jitter: Component, tolerance: float) -> _Model:
+    def without_doubtful_moves(self, jitter: MotionComponent, tolerance: float) -> _MotionModel:
         """Return the model in which only slices that are certainly beyond a tolerance count as displaced.
 
         A run of displaced slices may include an intact one, or miss the right one beside it. All of these
         therefore get a move of their own, and the least certain are put to rest one by one. The error of a
         move grows with the distance from the slices at rest, and doubles at the end of a stack.
         """
-        others = {each: size for each, size in self.variances.items() if each.name != "displaced"}
-        moves = np.sum([self.motion(each) for each in self.variances if each not in others], axis=0)
+        others = {
+            component: size for component, size in self.variances.items() if component.name != "displaced"
+        }
+        moves = np.sum(
+            [self.motion(component) for component in self.variances if component not in others], axis=0
+        )
         if not moves.any():
             return self
         is_moved = moves.any(1)
         variance = float(np.mean(moves[is_moved] ** 2))
         suspects = np.flatnonzero(binary_dilation(is_moved))
         movable = replace(jitter.of_slices(suspects.tolist()), limits=(variance, variance))
-        posterior = _Model(self.steps, others | {movable: variance}).posterior(movable)
+        posterior = _MotionModel(self.steps, others | {movable: variance}).posterior(movable)
         free = list(range(len(suspects)))
         while free:
             errors = np.sqrt(posterior.covariance.diagonal()[free].clip(1e-12))
             excess = (np.linalg.norm(posterior.means[free], axis=1) - tolerance) / errors
-            if excess.min() > DISPLACED:
+            if excess.min() > MIN_SHIFT_SIGNIFICANCE:
                 others[jitter.of_slices(suspects[free].tolist())] = variance
                 break
             posterior = posterior.with_path_at_rest(free.pop(int(excess.argmin())))
-        model = _Model(self.steps, others)
+        model = _MotionModel(self.steps, others)
         return max(model, model.plus(jitter), key=lambda other: other.score)
 
 
 def decompose(
-    steps: Values,
-    tissue: Sequence[Component],
-    candidates: Sequence[Component],
+    steps: Float64Array,
+    tissue: Sequence[MotionComponent],
+    candidates: Sequence[MotionComponent],
     tolerance: float | None = None,
-) -> dict[str, Values]:
+) -> dict[str, Float64Array]:
     """Return the displacements (slices, series) of each kind of candidate that the steps call for.
 
     The `steps` are (links, series), and their series share the variances, as y and x do. With a
@@ -218,13 +225,17 @@ def decompose(
     """
     if not steps.size:
         return {}
-    model = _Model(steps, {component: float(np.sqrt(np.prod(component.limits))) for component in tissue})
+    model = _MotionModel(
+        steps, {component: float(np.sqrt(np.prod(component.limits))) for component in tissue}
+    )
     # The cheap components enter together, or an expensive one would pass for their sum.
     for component in sorted(candidates, key=lambda component: component.penalty)[:2]:
         model = model.plus(component)
     # Forward selection: admit the best candidate for as long as the score rises.
     for _ in range(MAX_EVENTS):
-        best = max([model, model.confined(), *map(model.plus, candidates)], key=lambda other: other.score)
+        sparse = model.with_sparse_jitter()
+        extended = [model.plus(candidate) for candidate in candidates]
+        best = max([model, sparse, *extended], key=lambda other: other.score)
         if best is model:
             break
         model = best
@@ -232,10 +243,12 @@ def decompose(
     for component in list(model.variances)[len(tissue) :]:
         model = max(model, model.minus(component), key=lambda other: other.score)
     if tolerance is not None:
-        model = model.pruned(next(each for each in candidates if each.name == "jitter"), tolerance)
+        model = model.without_doubtful_moves(
+            next(candidate for candidate in candidates if candidate.name == "jitter"), tolerance
+        )
 
     # The posterior means of the admitted components are summed by their names.
-    motions: dict[str, Values] = {}
+    motions: dict[str, Float64Array] = {}
     for component in list(model.variances)[len(tissue) :]:
         motions[component.name] = motions.get(component.name, 0) + model.motion(component)
     return motions

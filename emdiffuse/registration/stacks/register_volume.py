@@ -28,10 +28,10 @@ from emdiffuse.registration.stacks.alignment_check import (
     CachedVolume,
     check_volume,
     link_registered,
-    report_of,
+    quality_report,
 )
 from emdiffuse.registration.stacks.coverage import describe_common_crop
-from emdiffuse.registration.stacks.estimation import TOO_SMALL, StackAlignment
+from emdiffuse.registration.stacks.estimation import TOO_SMALL_NOTE, StackAlignment
 from emdiffuse.registration.stacks.external_transforms import warn_of_level
 from emdiffuse.registration.stacks.saved_transforms import SavedTransforms
 from emdiffuse.registration.stacks.stack_figure import draw_paths
@@ -55,10 +55,12 @@ def align_volume(job: AlignmentJob, out: Path, quality: Path, figure: Path) -> N
     alignment = job.alignment()
     stack = Aligned(job.source, alignment.transforms)
     result = job.finished(stack)
-    report = report_of(result, alignment.quality or check_volume(result, job.tolerance))
+    report = quality_report(result, alignment.quality or check_volume(result, job.tolerance))
     sentence = job.keep_transforms(alignment)
-    is_said_already = not report["conclusive"] and alignment.notes == [TOO_SMALL] and not alignment.unrelated
-    report["conclusion"] += f" {report['caveat'] if is_said_already else sentence}"
+    is_redundant = (
+        not report["conclusive"] and alignment.notes == [TOO_SMALL_NOTE] and not alignment.unrelated
+    )
+    report["conclusion"] += f" {report['caveat'] if is_redundant else sentence}"
     if crop := describe_common_crop(alignment.transforms):
         report["conclusion"] += f" {crop}"
     write_json(quality, report)
@@ -67,9 +69,10 @@ def align_volume(job: AlignmentJob, out: Path, quality: Path, figure: Path) -> N
 
 
 def write_shards(array: Array, stack: Aligned, digests: Sequence[str], journal: Journal) -> None:
-    """Write the shards of an aligned stack that are still missing, given the digests of its stored slices.
+    """Write the shards of an aligned stack that are still missing.
 
-    A shard with the same pixels and transforms is taken over from the array that this one replaces.
+    The `digests` are those of the stored slices. A shard with the same pixels and transforms as before is
+    reused from the array that this one replaces.
     """
     shards = list(np.ndindex(*array.grid))
     transforms = stack.transforms
@@ -112,8 +115,9 @@ def write_shards(array: Array, stack: Aligned, digests: Sequence[str], journal: 
 class AlignmentJob:
     """The resumable alignment of an acquired volume; the array at `path` exists only if slices move.
 
-    `builds_on` is the earlier result, whose measurements and shards are kept where their inputs are the same.
-    The transforms are saved beside the `quality` file. The `instrument` limits the search, and is not hashed.
+    * builds_on: the earlier result, whose measurements and shards are kept where their inputs are the same.
+    * quality: the quality file, beside which the transforms are saved.
+    * instrument: limits the search, and is not hashed.
     """
 
     def __init__(
@@ -148,21 +152,23 @@ class AlignmentJob:
         self._records = work_folder / digest(this_build(), self.provenance.hash)
         self.memory = Memory(self._records, builds_on)
         self._registration = registration_link("volume", volume, alignment)
-        self._kept = SavedTransforms(quality or work_folder / f"{name}.quality.json")
+        self._saved_transforms = SavedTransforms(quality or work_folder / f"{name}.quality.json")
 
-    def _journal(self, share: Share | None) -> Journal:
+    def _journal(self, slot: Share | None) -> Journal:
         join_work_folder(self.work_folder)
         self._records.mkdir(exist_ok=True)
-        return Journal(self._records, share, self.memory)
+        return Journal(self._records, slot, self.memory)
 
-    def _saved(self) -> StackAlignment | None:
+    def _cached_alignment(self) -> StackAlignment | None:
         return StackAlignment.load(self._cache, self.provenance.hash)
 
-    def measure(self, share: Share | None = None) -> StackAlignment:
+    def measure(self, slot: Share | None = None) -> StackAlignment:
         """Return the saved alignment, or estimate it together with any other process that does so."""
-        if saved := self._saved():
+        if saved := self._cached_alignment():
             return saved
-        earlier = self._kept.read(self._registration, self.source.shape) or self._kept.recover(self.result)
+        earlier = self._saved_transforms.read(
+            self._registration, self.source.shape
+        ) or self._saved_transforms.recover(self.result)
         if earlier:
             logger.info("%s: applying the transforms of its earlier alignment", self.volume.path)
             return StackAlignment(earlier)
@@ -172,7 +178,7 @@ class AlignmentJob:
             self.source.placement = self.volume.placement
         z, _, x = self.volume.voxel_size
         # a file of transforms that is refused leaves nothing behind
-        journal = NO_JOURNAL if self.transforms_file else self._journal(share)
+        journal = NO_JOURNAL if self.transforms_file else self._journal(slot)
         _, alignment = aligned(
             self.source,
             z / x,
@@ -187,7 +193,7 @@ class AlignmentJob:
 
     def alignment(self) -> StackAlignment:
         """Return the saved alignment; if there is none, estimate and save it."""
-        if saved := self._saved():
+        if saved := self._cached_alignment():
             return saved
         alignment = self.measure()
         join_work_folder(self.work_folder)
@@ -201,28 +207,30 @@ class AlignmentJob:
 
     def keep_transforms(self, alignment: StackAlignment) -> str:
         """Save the transforms unless they came from that very file, and return their summary."""
-        is_input = self.transforms_file and self.transforms_file.resolve() == self._kept.path.resolve()
-        if not (is_input or self._kept.read(self._registration, self.source.shape)):
-            self._kept.write(alignment.transforms, self._registration, alignment.sentence)
-        return self._kept.conclusion
+        is_input = (
+            self.transforms_file and self.transforms_file.resolve() == self._saved_transforms.path.resolve()
+        )
+        if not (is_input or self._saved_transforms.read(self._registration, self.source.shape)):
+            self._saved_transforms.write(alignment.transforms, self._registration, alignment.sentence)
+        return self._saved_transforms.conclusion
 
-    def write(self, share: Share | None = None) -> list[SliceStatistics]:
+    def write(self, slot: Share | None = None) -> list[SliceStatistics]:
         """Write the missing shards and measure the slices, together with any other process that does so."""
-        saved = self._saved()
+        saved = self._cached_alignment()
         if saved is None:
             raise StoreError(
                 f"{self.work_folder}: the transforms have not been estimated; first run this without --worker"
             )
         stack = Aligned(self.source, saved.transforms)
-        moves = self.path.exists()
-        array = Array(self.path if moves else self.volume.array.path)
+        slices_move = self.path.exists()
+        array = Array(self.path if slices_move else self.volume.array.path)
         if self.memory.earlier is not None:
             array.earlier = self.memory.earlier / "0"
-        journal = self._journal(share)
+        journal = self._journal(slot)
         label = "measure aligned slices"
         slices: list[SliceStatistics] = []
         digests = self.source.stored_digests
-        if moves:
+        if slices_move:
             if array.attributes.get("hash") not in (self.provenance.hash, None):  # earlier versions had none
                 raise ReplacedError(self.path)
             write_shards(array, stack, digests, journal)
@@ -236,20 +244,21 @@ class AlignmentJob:
         slices = self.write()
         if not slices:  # nothing moves
             return self.volume
-        missing, transforms = stack.missing, stack.transforms
-        ends = min(each.lowest for each in slices), max(each.highest for each in slices)
+        missing = stack.missing
+        transforms = stack.transforms
+        ends = min(entry.lowest for entry in slices), max(entry.highest for entry in slices)
         statistics = Statistics(self.source.dtype, slices, ends)
         name = str(self.volume.path)
         intensity = statistics.intensity(name, missing=missing, invert=self.volume.intensity.invert)
         fill_untrusted(Array(self.path), missing, self._journal(None))
         zs = transforms.moved
-        moved = {"largest": max(map(transforms.largest_move, zs)), "slices": len(zs)}
+        moved = {"largest": max(transforms.largest_move(z) for z in zs), "slices": len(zs)}
         step = Step(shape=self.source.shape, alignment=transforms.packed())
         placement = self.volume.facts.placement_after(step)
-        facts = self.volume.facts.but(
+        metadata = self.volume.facts.but(
             slices_moved=moved, placement=placement, intensity=intensity, missing=missing
         )
         write_image(
-            self.work_folder, self.volume.path.name, self.volume.voxel_size, facts, self.volume.translation
+            self.work_folder, self.volume.path.name, self.volume.voxel_size, metadata, self.volume.translation
         )
         return open_volume(self.work_folder)

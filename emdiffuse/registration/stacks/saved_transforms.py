@@ -1,7 +1,7 @@
 """The transforms of a registered volume, which are a result and outlast its store.
 
 Another version of emdiffuse may estimate other transforms for the same slices and settings, while restored
-volumes and labels lie on the first ones. A store that was deleted is therefore rebuilt from the saved ones.
+volumes and labels depend on the first ones. A deleted store is therefore rebuilt from the saved transforms.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Find the slice spacing of a stack in pixels, which limits how far tissue can move between slices.
 
 If the file does not state it, it is estimated as the lateral distance at which a slice correlates with itself
-as well as it does with the next slice. Too small a spacing would make alignment
-mistake oblique tissue for drift.
+as well as it does with the next slice. Too small a spacing would make alignment mistake oblique tissue for
+drift.
 """
 
 from __future__ import annotations
@@ -16,8 +16,10 @@ from emdiffuse.imaging.sampling import central_windows
 from emdiffuse.readers.base import Source
 from emdiffuse.runtime.progress import logger
 
-PAIRS, SIDE = 9, 192
-"""Number of slice pairs that are compared, and the side of their field in pixels."""
+SAMPLED_PAIRS = 9
+"""Number of slice pairs that are compared."""
+FIELD_SIDE = 192
+"""Side of the field in which they are compared, in pixels."""
 MIN_ESTIMATE = 3
 """Smaller estimates count as 1, since noise alone produces them in isotropic volumes."""
 
@@ -30,7 +32,7 @@ def spacing_of(source: Source) -> float:
     depth, *sides = source.shape
     if depth < 2 or min(sides) < 4 * MAXIMUM_FACTOR:
         return 1.0
-    windows = central_windows(source.voxels, range(depth - 1), SIDE, PAIRS)
+    windows = central_windows(source.voxels, range(depth - 1), FIELD_SIDE, SAMPLED_PAIRS)
     spacing = float(np.median([_equivalent_lag(source, *window) for window in windows] or [1]))
     if spacing < MIN_ESTIMATE:
         return 1.0
@@ -44,7 +46,7 @@ def spacing_of(source: Source) -> float:
 
 def _equivalent_lag(source: Source, z: int, y: slice, x: slice) -> int:
     """Return the lateral shift at which slice z differs from itself as much as from slice z + 1."""
-    first, second = map(features_of, np.nan_to_num(source.read(z, z + 2, y, x)))
+    first, second = (features_of(image) for image in np.nan_to_num(source.read(z, z + 2, y, x)))
     shift = integer_peak(np.abs(phase_correlation(first.spectrum, second.spectrum, band=None)))
     axial = abs(overlap_correlation(first.texture, second.texture, shift))
     for lag in range(1, MAXIMUM_FACTOR):

@@ -22,9 +22,10 @@ from emdiffuse.runtime.files.atomic import replaced_file
 from emdiffuse.runtime.files.embedded import PROGRAM
 from emdiffuse.stores.transforms import Transforms
 
-SIDE = 360
+OVERLAY_SIDE = 360
 """Side of the part of a slice that is shown, in pixels."""
-OVERLAYS = 3
+OVERLAY_COUNT = 3
+"""Number of slices that are shown on their neighbours."""
 FRAME_MS = 800
 
 
@@ -34,8 +35,8 @@ def draw_paths(before: Source, after: Aligned, title: str, path: Path) -> None:
     from matplotlib.figure import Figure
     from PIL import Image, PngImagePlugin
 
-    moved = np.stack([after.transforms.displacement(z) for z in range(before.shape[0])])
-    worst = _most_moved(moved, set(before.missing))
+    displacements = np.stack([after.transforms.displacement(z) for z in range(before.shape[0])])
+    worst = _most_moved(displacements, set(before.missing))
     figure = Figure(figsize=(11, 7.4), dpi=90, layout="constrained")
     figure.suptitle(title, fontsize="medium", wrap=True)
     halves: Any = figure.subfigures(2, 1, height_ratios=(1, 1.5))
@@ -45,11 +46,11 @@ def draw_paths(before: Source, after: Aligned, title: str, path: Path) -> None:
 
     # The second frame covers the pictures of the first, and keeps its layout.
     canvas = FigureCanvasAgg(figure)
-    field = tissue_field(before.voxels, SIDE)
+    field = tissue_field(before.voxels, OVERLAY_SIDE)
     frames = []
     for name, stack in (("before", before), ("after", after)):
         for axis, z in zip(panels, worst, strict=False):
-            pair = (stack.plane(at, *field).astype(np.float32) for at in (z, z - 1 if z else 1))
+            pair = (stack.plane(index, *field).astype(np.float32) for index in (z, z - 1 if z else 1))
             image, neighbour = (normalised(np.nan_to_num(plane)) for plane in pair)
             draw_panel(axis, overlay(image, neighbour), f"slice {z} on its neighbour: {name}")
         canvas.draw()
@@ -57,20 +58,20 @@ def draw_paths(before: Source, after: Aligned, title: str, path: Path) -> None:
         frames.append(Image.fromarray(np.asarray(canvas.buffer_rgba())).convert("RGB"))
     info = PngImagePlugin.PngInfo()
     info.add_text("Software", PROGRAM)  # marks the file as ours
-    with replaced_file(path) as partial:
+    with replaced_file(path) as temporary:
         frames[0].save(
-            partial, "PNG", save_all=True, append_images=frames[1:], duration=FRAME_MS, loop=0, pnginfo=info
+            temporary, "PNG", save_all=True, append_images=frames[1:], duration=FRAME_MS, loop=0, pnginfo=info
         )
 
 
-def _most_moved(moved: NDArray[np.float64], missing: set[int]) -> list[int]:
+def _most_moved(displacements: NDArray[np.float64], missing: set[int]) -> list[int]:
     """Return the slices that moved most relative to their neighbours."""
-    if len(moved) < 2:
+    if len(displacements) < 2:
         return []
-    steps = np.sqrt((np.diff(moved, axis=0) ** 2).sum(1).mean((1, 2)))
+    steps = np.sqrt((np.diff(displacements, axis=0) ** 2).sum(1).mean((1, 2)))
     offsets = np.minimum(np.append(steps, np.inf), np.insert(steps, 0, np.inf))
     ranked = [int(z) for z in np.argsort(-offsets) if int(z) not in missing]
-    return sorted(ranked[:OVERLAYS])
+    return sorted(ranked[:OVERLAY_COUNT])
 
 
 def _plot_transforms(figure: Any, transforms: Transforms, worst: list[int]) -> None:
