@@ -1,4 +1,4 @@
-"""Restoration without a workflow: of one file, or of a watched folder. Start at `decision`."""
+"""Restore single files or a watched folder, without a workflow. Start at `decision`."""
 
 
 class DefaultModel(str):

@@ -9,9 +9,9 @@ Conventions
   It must not lose on the data that it is to restore either (`adapt_choice`), nor on stacks (`adapt_stacks`).
 * The stages work in ``.NAME.adapting`` beside the model; see `runtime.files.work_folders`.
 * The model folder is moved into place by renaming: whenever the work is killed, `out` is the earlier model,
-  missing, or the new one. An earlier model of other data is kept beside it.
-* From a volume, a denoiser learns by the neighbouring slices (`distillation`). One that learned from noisy
-  images itself goes on predicting hidden pixels (`training.blind_spot`).
+  missing, or the new one. An earlier model of other data is kept next to it.
+* From a volume, a denoiser is trained with the neighbouring slices (`distillation`). One that was itself
+  trained on noisy images continues to predict hidden pixels (`training.blind_spot`).
 """
 
 from __future__ import annotations
@@ -82,7 +82,7 @@ from emdiffuse.training.provenance import SETTINGS_FILE
 STATE = "adapting.json"
 """File that marks an interrupted adaptation, and records its settings and starting model."""
 NESTED = 135
-"""Characters that the training adds to the path of the work folder, at most."""
+"""Characters that training adds to the path of the work folder, at most."""
 MOST_TARGETS = 3
 """Number of datasets on which the trained model is tested; each takes up to a minute."""
 SECTIONS = ("patches", "augmentation", "network", "training")
@@ -99,28 +99,31 @@ def adapt(
 ) -> None:
     """Fine-tune a model on image pairs, on clean images, or on volumes without ground truth.
 
-    `minutes` is the wall time of the training, without reading and cutting. An interrupted call resumes.
-    `roles` are the words that mark the inputs and the targets of pairs.
+    An interrupted call resumes.
+
+    * out: the folder of the new model.
+    * minutes: wall time of training, without reading and cutting.
+    * roles: the words in file names that mark the inputs and the targets of pairs.
     """
     require("tensorboard", "workflow", "Training")
     resolve_device(settings.device)  # check before the work begins
     require_short_path(work_folder(out, "adapting"), out, NESTED)
 
-    # Find out what the data can teach.
+    # Find the datasets, and the task that they can be trained for.
     reading = Reading(**{key: getattr(settings.reading, key) for key in PAIR_KEYS})
     paths = [str(source)] if isinstance(source, Path | str) else source
-    found = _find(paths, settings, roles, reading)
-    pairs = found[0].pairs[0] if found[0].pairs else None
+    discovered = _find(paths, settings, roles, reading)
+    pairs = discovered[0].pairs[0] if discovered[0].pairs else None
     if pairs:
         require_torchvision("Registering image pairs")
         _warn_of_volume_options(settings, stacks=pairs.pairs[0].page is not None)
         settings = replace(settings, reading=reading)
-        datasets = [describe_pairs(Path(found[0].source), Path(), pairs, PairsKeys(), reading)]
+        datasets = [describe_pairs(Path(discovered[0].source), Path(), pairs, PairsKeys(), reading)]
     else:
-        datasets = _survey(found, settings)
+        datasets = _survey(discovered, settings)
     proposal = _proposal(datasets, settings)
 
-    # Settle the starting model and the recipe, which stay those of any interrupted work.
+    # Choose the starting model and the recipe; interrupted work keeps its own.
     start = settings.named_model or model_ref(shipped_model_for(proposal.model.task))
     settings = resumed_adaptation(replace(settings, model=start), out)
     recorded = _interrupted(out)
@@ -132,8 +135,9 @@ def adapt(
         "recipe": model.model_dump(mode="json"),
     }
 
+    # Check the inputs and the output, and train in the work folder.
     inputs = [] if pairs else [_opened(data, settings, proposal) for data in proposal.sources]
-    _require_free(out, [*map(Path, paths), *(path for data in inputs for path in data.inputs)])
+    _require_free(out, [*(Path(path) for path in paths), *(path for data in inputs for path in data.inputs)])
     if recorded is not None:
         state["pairs"] = recorded.get("pairs")  # earlier versions took all
     elif pairs:
@@ -143,7 +147,9 @@ def adapt(
             work / "patches.zarr", model, plain_name(out.name, "adapted"), work / "model", settings.device
         )
         names = {
-            store: data.typed_path for n, data in enumerate(proposal.sources) for store in _stores(job, n)
+            store: data.typed_path
+            for number, data in enumerate(proposal.sources)
+            for store in _stores(job, number)
         }
         with with_user_paths(names):
             if pairs:
@@ -178,9 +184,9 @@ def _find(
     stated = replace(Stated.by(settings), any_names=False)
     has_slices = stated.kind == "volume"
     search = PairSearch(roles, pair_reading, described=stated.explicit, has_slices=has_slices)
-    found = find_datasets(paths, replace(stated, canvas=has_slices, pairs=search))
-    with_pairs = [data for data in found if data.pairs]
-    if with_pairs and len(found) > 1:
+    discovered = find_datasets(paths, replace(stated, canvas=has_slices, pairs=search))
+    with_pairs = [data for data in discovered if data.pairs]
+    if with_pairs and len(discovered) > 1:
         raise DataError(
             f"{with_pairs[0].source}: image pairs cannot be adapted to together with other data; give only "
             "the folder that holds all pairs"
@@ -189,17 +195,17 @@ def _find(
         raise DataError(
             f"{paths[0]}: no two names differ only in '{roles[0]}' and '{roles[1]}'; correct `roles`"
         )
-    return found
+    return discovered
 
 
-def _survey(found: Sequence[Input], settings: Enhancement) -> list[RawData]:
+def _survey(discovered: Sequence[Input], settings: Enhancement) -> list[RawData]:
     """Describe datasets as `init` does, with the geometry that `enhance` would give them."""
     canvas = Stated.by(settings).kind == "volume"
     opening = Opening(
         settings.reading, settings.repair, settings.override, size=settings.voxel_size, canvas=canvas
     )
     datasets = []
-    for data in (data for each in found for data in survey(each, Path(), opening)):
+    for data in (data for candidate in discovered for data in survey(candidate, Path(), opening)):
         opened = OpenedInput(data.typed_path, replace(settings, model=settings.named_model))
         pixel = min(opened.size[1:])
         factor = opened.survey.factor
@@ -253,7 +259,7 @@ def _registered(
     data: RawData, pairs: PairListing, count: int | None, job: TrainingJob, settings: Enhancement
 ) -> Path:
     """Acquire and register at most `count` pairs, and return their store."""
-    acquired, registered = _stores(job, 0)
+    acquired, registered = _stores(job, number=0)
     pixel = (settings.voxel_size or data.size)[2] or UNKNOWN_PIXEL
     acquire_pairs(
         data.typed_path,
@@ -358,10 +364,10 @@ def _as_begun(proposed: Model, settings: Enhancement, out: Path) -> Model:
     if not recorded or _settings_in(recorded, out) != ResolvedSettings.of(settings, settings):
         return proposed
     work = work_folder(out, "adapting")
-    begun = recorded.get("recipe") or recipe_as_begun(work / "model" / "run" / SETTINGS_FILE)
-    if begun.get("task") != proposed.task:
+    recorded_recipe = recorded.get("recipe") or recipe_as_begun(work / "model" / "run" / SETTINGS_FILE)
+    if recorded_recipe.get("task") != proposed.task:
         return proposed
-    recipe = {section: begun[section] for section in SECTIONS}
+    recipe = {section: recorded_recipe[section] for section in SECTIONS}
     if recipe["training"].get("minutes") != proposed.training.minutes:
         recipe["training"]["steps"] = proposed.training.steps
     recipe["training"] |= proposed.training.model_dump(include={"minutes", "seed", "init_from"})

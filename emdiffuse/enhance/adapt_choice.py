@@ -1,6 +1,6 @@
 """Keep the model that `adapt` has trained only if it also wins on the data that it is to restore.
 
-The training compares it with its start on held-out training data, and without the other steps. Here both
+Training compares it with its starting model on held-out training data, and without the other steps. Here both
 restore the user's own data, with all steps (`choosing`).
 """
 
@@ -32,20 +32,20 @@ from emdiffuse.training.result import as_starting_model
 
 
 class Target(NamedTuple):
-    """Data that the model is meant for: as they were `opened`, and as a `volume`."""
+    """Data that the model is meant to restore, as an opened input and as a volume."""
 
     opened: OpenedInput
     volume: Volume
 
 
 def has_new_weights(job: TrainingJob) -> bool:
-    """Return whether a finished training has kept other weights than those of its start."""
+    """Return whether a finished training run has kept other weights than those of its starting model."""
     start = model_folder(str(job.model.training.init_from))
     return not same_weights(job.experiment / "best", start, UNCERTAINTY)
 
 
 def choose_on(targets: Iterable[Target], job: TrainingJob) -> None:
-    """Replace a trained model by its start if it loses on any of the targets."""
+    """Replace a trained model by its starting model if it loses on any of the targets."""
     description = read_description(job.experiment / "best")
     if not (description.native and has_new_weights(job)):  # the published networks are too slow for this
         return
@@ -62,7 +62,7 @@ def choose_on(targets: Iterable[Target], job: TrainingJob) -> None:
             return
         gains.append((comparison.gain, name))
     if gains and description.fills_gaps:
-        gain, name = min(gains, key=lambda each: each[0].mean or 0)
+        gain, name = min(gains, key=lambda entry: entry[0].mean or 0)
         mean = gain.mean or 0.0
         data = f"slices left out of {name} (the gain at the real spacing, which is half as wide, is unknown)"
         apply_choice(Choice(True, mean, (gain.high or 2 * mean) - mean, data), job)
@@ -73,21 +73,23 @@ def _compare(target: Target, job: TrainingJob, description: Description) -> Comp
     model = model_in(job.experiment / "best")
     settings = target.opened.settings
     if description.denoises_images:
-        requests = [replace(settings, denoiser=each) for each in (model, settings.given_model)]
+        requests = [replace(settings, denoiser=denoiser) for denoiser in (model, settings.given_model)]
     else:
         requests = [replace(settings, model=model, model_named=True), settings]
-    ours, theirs = (steps_of(model, decide(request, target.opened.survey)) for request in requests)
-    return compare(target.volume, ours, theirs)
+    with_trained, with_start = (
+        steps_of(model, decide(request, target.opened.survey)) for request in requests
+    )
+    return compare(target.volume, with_trained, with_start)
 
 
 def _has_lost(comparison: Comparison, volume: Volume, model: Description) -> bool:
-    if model.denoises_images:  # it has learned from these images, and may be meant for noisier ones
+    if model.denoises_images:  # it was trained on these images, and may be meant for noisier ones
         return bool(comparison.fault) or comparison.gain.outcome == "worse"
     return not verdict_on(comparison, volume, model).use_trained
 
 
 def apply_choice(choice: Choice, job: TrainingJob) -> None:
-    """Put a choice in place of that of the training: in the weights, the metrics, the card and the log."""
+    """Override the choice of the training run: in the weights, the metrics, the card and the log."""
     folder = job.experiment / "best"
     if not choice.trained:
         start = model_folder(str(job.model.training.init_from))

@@ -1,7 +1,7 @@
-"""The recipes of `adapt`, which only its time limits.
+"""The training recipes of `adapt`, which are limited only by time.
 
-That of `init` serves wherever it fine-tunes. Two more serve the published networks, whose own recipe needs
-days, and denoisers that learn from noisy slices.
+The recipe of `init` is used wherever it applies. There are two more: one for the published networks, whose
+own recipe needs days, and one for denoisers that are trained on noisy slices.
 """
 
 from __future__ import annotations
@@ -24,14 +24,14 @@ from emdiffuse.training.recipes import Device, for_gpu, this_cpu, within_budget
 from emdiffuse.training.starting_model import network_like
 
 PATCHES = Patches(size=64, limit=4000)
-"""The largest patches of the two further recipes, and more of them than one core uses in ten minutes."""
+"""Largest patch size of the two extra recipes; the limit exceeds what one core uses in ten minutes."""
 SCHEDULE = {"learning_rate": 3e-4, "warmup": 50, "ema": 0.99, "validate_every": 50, "checkpoint_minutes": 0.5}
 MARGIN = 16
 """Rows between the training part and the validation part of a slice."""
 FIRST_STEPS = 100_000
-"""The steps of the first recipe, whatever its time."""
+"""Number of steps in the recipe of earlier versions, whatever the time limit."""
 FEWEST_PAIRS = 8
-"""Number of pairs that are taken however short the time is, so that two fields can be held out."""
+"""Minimum number of pairs, however short the time is, so that two fields can be held out."""
 SECONDS_PER_PAIR = 4
 """Training time for each pair that is taken; registering a small one takes about a second."""
 CPU_PIXELS_PER_SECOND = 100_000
@@ -67,7 +67,7 @@ def proposed_model(
 
 
 def usable_pairs(minutes: float, pixels: int, settings: Enhancement) -> int:
-    """Return how many pairs of so many `pixels` a training of some minutes can use."""
+    """Return how many pairs a training run can use in its time; `pixels` is the size of one pair."""
     seconds = 60 * minutes
     count = seconds / SECONDS_PER_PAIR
     if not _has_gpu(settings):
@@ -80,7 +80,7 @@ def _has_gpu(settings: Enhancement) -> bool:
 
 
 def _from_noisy_slices(proposal: Proposal, start: Description, name: str) -> dict[str, Any]:
-    """Return the recipe of a denoiser that goes on predicting hidden pixels, or else of `distillation`."""
+    """Return the recipe of a denoiser that continues to predict hidden pixels, or else of `distillation`."""
     size = fitting_size(PATCHES, smallest_shape(proposal), MARGIN)
     patches = {"size": size, "limit": PATCHES.limit, "context": start.context}
     if start.learned_from == "hidden pixels":
@@ -99,15 +99,19 @@ def _from_noisy_slices(proposal: Proposal, start: Description, name: str) -> dic
 def _from_interpolated_planes(
     proposal: Proposal, factors: tuple[int, ...], start: Description, thickness: float
 ) -> dict[str, Any]:
-    """Return the recipe of the published networks for gaps, which at first served all networks."""
+    """Return the recipe of the published networks for gaps, which earlier versions used for all networks."""
     ratio = proposal.sources[0].ratio
-    doubled = left_out_factor(ratio)
-    knows_doubled = isinstance(start.network, NativeSpec) and doubled and doubled <= start.network.factors[1]
-    leaves_out = bool(knows_doubled) and window(ratio, thickness) == 1
+    doubled_factor = left_out_factor(ratio)
+    covers_doubled_factor = (
+        isinstance(start.network, NativeSpec)
+        and doubled_factor
+        and doubled_factor <= start.network.factors[1]
+    )
+    uses_left_out_slices = bool(covers_doubled_factor) and window(ratio, thickness) == 1
     size = fitting_size(PATCHES, smallest_shape(proposal), max(factors), gap_length(max(factors), thickness))
     return {
         "thickness": thickness,
-        "patches": {"size": size, "limit": PATCHES.limit, "left_out_slices": leaves_out},
+        "patches": {"size": size, "limit": PATCHES.limit, "left_out_slices": uses_left_out_slices},
         "augmentation": {"gain": 0.3, "brightness_jump": 0.03, "disturbances": start.corrects_slices},
         "training": {**SCHEDULE, "mean_share": 0.75},
     }

@@ -45,7 +45,12 @@ from emdiffuse.training.launch import TrainingJob
 
 
 class HeldOutPage(NamedTuple):
-    """A region of a noisy `stack`, and the `truth` (1, y, x) of its slice `z`, NaN where there is none."""
+    """A held-out slice with its neighbours.
+
+    * stack: a region of the noisy stack around the slice.
+    * z: index of the slice in that region.
+    * truth: (1, y, x), the clean slice; NaN where there is none.
+    """
 
     stack: Volume
     z: int
@@ -74,9 +79,9 @@ def _read_pages(
             continue
         box = tuple(slice(side.start, min(side.stop, side.start + SIDE)) for side in hull(boxes))
         file = open_side(pair.moving, reading)
-        around = neighbourhood(pair.page, file.shape[0])
-        slices = file.read(around.start, around.stop, *box[1:])
-        z = pair.page - around.start
+        neighbours = neighbourhood(pair.page, file.shape[0])
+        slices = file.read(neighbours.start, neighbours.stop, *box[1:])
+        z = pair.page - neighbours.start
         scan = source.image(field, "moving")
         if not np.array_equal(slices[z], scan.array[box][0]):  # it was cut to the field of its partner
             continue
@@ -86,7 +91,7 @@ def _read_pages(
 
 
 def prepare_for_stacks(job: TrainingJob, pages: Sequence[HeldOutPage] = ()) -> None:
-    """Let a trained denoiser use neighbouring slices, or replace it by its start if it loses on the pages."""
+    """Let a trained denoiser use neighbouring slices, or revert to its starting model if it loses."""
     folder = job.experiment / "best"
     if not read_description(folder).denoises_images:
         return
@@ -99,11 +104,11 @@ def prepare_for_stacks(job: TrainingJob, pages: Sequence[HeldOutPage] = ()) -> N
 def _choose(job: TrainingJob, pages: Sequence[HeldOutPage]) -> Choice:
     """Compare on the pages with the most neighbours; near the end of a stack, training gains more."""
     depth = max(page.stack.array.shape[0] for page in pages)
-    inner = [page for page in pages if page.stack.array.shape[0] == depth]
+    deepest_pages = [page for page in pages if page.stack.array.shape[0] == depth]
     folders = (job.experiment / "best", model_folder(str(job.model.training.init_from)))
     models = (RestorationModel.load(folder, resolve_device(job.device)) for folder in folders)
     with filtered(lambda record: False):  # the messages would be about temporary files
-        gain = Improvement.of(*(_errors(model, inner) for model in models))
+        gain = Improvement.of(*(_errors(model, deepest_pages) for model in models))
     data = "held-out slices of the stacks, with their neighbours"
     if depth - 1 < 2 * NEIGHBOURS:
         data += f" (only {depth - 1} of {2 * NEIGHBOURS}; expect less in a deeper stack)"

@@ -83,10 +83,11 @@ class LazyArray(NDArrayOperatorsMixin, NDArrayMethodsMixin, ABC):
             part is None or isinstance(part, int | np.integer | slice | EllipsisType) for part in keys
         ):
             return np.asarray(self)[key]
-        # raises IndexError as other arrays do
+        # Index a broadcast scalar first, which raises IndexError as other arrays do.
         template = np.broadcast_to(np.zeros((), self.dtype), self.shape)[key]
         if not template.size:
             return template.copy()
+        # Expand any ellipsis, read the positions that each axis needs, and index within them.
         ellipsis = keys.index(Ellipsis) if Ellipsis in keys else len(keys)
         omitted = self.ndim - sum(part is not None and part is not Ellipsis for part in keys)
         lengths = iter(self.shape)
@@ -95,7 +96,7 @@ class LazyArray(NDArrayOperatorsMixin, NDArrayMethodsMixin, ABC):
             for part in (*keys[:ellipsis], *[slice(None)] * omitted, *keys[ellipsis + 1 :])
         ]
         values = self._read_positions([positions for positions, _ in sides if positions is not None])
-        return values[tuple(inside for _, inside in sides)]
+        return values[tuple(local_key for _, local_key in sides)]
 
     def _read_positions(self, positions: list[range]) -> NDArray[Any]:
         """Return the voxels at the positions along each axis; slices in between are not read."""
@@ -151,12 +152,12 @@ class LazyArray(NDArrayOperatorsMixin, NDArrayMethodsMixin, ABC):
 def portions(shape: Sequence[int], block: Sequence[int], itemsize: int) -> tuple[int, ...]:
     """Return the shape of a chunk for dask: several blocks that are decoded at once, along y and x first."""
     chunk = [min(side, length) for side, length in zip(block, shape, strict=True)]
-    largest = min(max(PORTION, prod(shape) * itemsize // 2**15), 8 * PORTION)
-    while 2 * prod(chunk) * itemsize <= largest:
-        growing = [axis for axis in range(len(shape))[-3:] if chunk[axis] < shape[axis]]
-        if not growing:
+    max_bytes = min(max(PORTION, prod(shape) * itemsize // 2**15), 8 * PORTION)
+    while 2 * prod(chunk) * itemsize <= max_bytes:
+        growable_axes = [axis for axis in range(len(shape))[-3:] if chunk[axis] < shape[axis]]
+        if not growable_axes:
             break
-        axis = min(growing, key=lambda axis: (axis < len(shape) - 2, chunk[axis]))
+        axis = min(growable_axes, key=lambda axis: (axis < len(shape) - 2, chunk[axis]))
         chunk[axis] = min(2 * chunk[axis], shape[axis])
     return tuple(chunk)
 

@@ -55,7 +55,7 @@ from emdiffuse.stores.volume import Volume
 WINDOWS = 12
 """Number of regions in which a slice is left out."""
 IMAGES = (2, 6)
-"""Fewest and most regions that are denoised. As many more, with the densest texture, test only its loss."""
+"""Range of the number of denoised regions. As many again, the most densely textured, test texture loss."""
 ENLARGED_WINDOWS = 8
 """Largest number of regions that are enlarged."""
 TESTED_SHARE = 1 / 48
@@ -64,9 +64,10 @@ ALIGNED = 0.75
 """Largest displacement of a second scan, in pixels."""
 SIDE = 256
 """Height and width of a region, in pixels: one tile."""
-REFERENCE, SECTION_REFERENCE = "emdiffuse-n@3", "emdiffuse-n@9"
-"""The denoisers that tell noise from tissue, in images and in the slices around gaps. Their versions are
-fixed, so that figures stay comparable."""
+REFERENCE = "emdiffuse-n@3"
+"""The denoiser that separates noise from tissue in images; it is pinned, so that results stay comparable."""
+SECTION_REFERENCE = "emdiffuse-n@9"
+"""The same for the slices around gaps."""
 MAX_MEASURED = 2**28
 """Number of voxels up to which all slices are examined before the test."""
 Result = TypeVar("Result")
@@ -79,8 +80,8 @@ def check(restored: Restored, second_scan: Any = None) -> AnyCheck:
     second = None if second_scan is None else Restored(second_scan, restored.settings, quiet=True)
     volume = volume_to_test(restored)
     restored.log_hint(partial(command_line, "check", [restored.given]))
-    again = None if second is None else _measured(second)
-    result = check_volume(volume, restored.decision, Path(volume.path).name, again)
+    second_volume = None if second is None else _measured(second)
+    result = check_volume(volume, restored.decision, Path(volume.path).name, second_volume)
     if isinstance(result, GapCheck):
         result = replace(result, displaced=restored.is_displaced)
     return result if restored.voxel_size else replace(result, pixel_size=None)
@@ -120,7 +121,7 @@ def check_volume(volume: Volume, decision: Decided, name: str, second: Volume | 
 
 
 def _asks_about_own_network(volume: Volume, decision: Decided) -> bool:
-    """Return whether a lab's own network has a part in narrow gaps, where otherwise the denoising matters."""
+    """Return whether a user's network contributes in narrow gaps, where otherwise only denoising matters."""
     is_own = shipped_version(decision.model.folder) is None
     factor = volume.voxel_size[0] / volume.voxel_size[2]
     return is_own and read_description(decision.model).helps_in_narrow_gaps and has_gaps(factor)
@@ -213,13 +214,13 @@ def _usable(volume: Volume) -> list[int]:
 
 
 def _affordable_regions(pixels: int) -> tuple[int, int]:
-    """Return the number and the side of regions whose test costs less than denoising so many pixels."""
-    fewest, most = IMAGES
+    """Return the number and side of regions whose test costs less than denoising all `pixels` of the data."""
+    min_count, max_count = IMAGES
     if pixels <= SIDE**2:  # which are tested whole
-        return fewest, SIDE
+        return min_count, SIDE
     tested = TESTED_SHARE * pixels
-    side = SIDE if tested >= most * SIDE**2 else SIDE // 2
-    return int(np.clip(round(tested / side**2), fewest, most)), side
+    side = SIDE if tested >= max_count * SIDE**2 else SIDE // 2
+    return int(np.clip(round(tested / side**2), min_count, max_count)), side
 
 
 def _with_invention(removals: list[Removal], decision: Decided, volume: Volume) -> tuple[Removal, ...]:
@@ -254,16 +255,16 @@ def _lost_texture(
 
 
 def _measure(texture: TextureTest, second: Volume | None, decision: Decided, window: Window) -> Removal:
-    """Measure what is removed from a window of the volume that `texture` knows."""
+    """Measure what is removed from a window of ``texture.volume``."""
     volume = texture.volume
     image = _read(window, volume)
     denoise = partial(_denoise, texture, decision, window)
     removal = measure_removal(window, image, denoise, partial(_denoise_by, REFERENCE, decision, volume))
     if second is None:
         return removal
-    again = _read(window, second)
-    restored = removal.restored, _denoise(texture, decision, window, again, second)
-    return replace(removal, second=compare_scans(image, again, restored))
+    second_image = _read(window, second)
+    restored = removal.restored, _denoise(texture, decision, window, second_image, second)
+    return replace(removal, second=compare_scans(image, second_image, restored))
 
 
 def _denoise_by(model: str, decision: Decided, volume: Volume, image: Image) -> Image:
@@ -275,9 +276,9 @@ def _denoise_by(model: str, decision: Decided, volume: Volume, image: Image) -> 
 def _denoise(
     texture: TextureTest, decision: Decided, window: Window, image: Image, scan: Volume | None = None
 ) -> Image:
-    """Denoise an image in the place of a window, with the slices that its restoration uses.
+    """Denoise an image as if it were at a window's position, with the slices that its restoration uses.
 
-    These come from the volume that `texture` knows, unless another `scan` of it is given.
+    These come from ``texture.volume``, unless another `scan` of it is given.
     """
     volume = texture.volume
     description = read_description(decision.model)
@@ -397,7 +398,12 @@ def measure_section(volume: Volume, decision: Decided, window: Window) -> Restor
 
 
 def _fill(volume: Volume, decision: Decided, kept: NDArray[Any], grid: SliceGrid, zs: slice) -> NDArray[Any]:
-    """Return some slices of the result for `kept` slices of a volume, which lie on a grid."""
+    """Fill the gaps between some slices of a volume, and return a part of the result.
+
+    * kept: (z, y, x), the slices that are not left out.
+    * grid: their geometry.
+    * zs: which slices of the result to return.
+    """
     geometry = {"factor": grid.factor, "thickness": float(grid.thickness), "repair": True}
     decision = _for_region(decision, Reading(odd_slices="keep"), **geometry)
     return restored_slices(kept, decision, zs, volume.intensity.invert)
@@ -414,9 +420,9 @@ def _quiet() -> AbstractContextManager[None]:
 
 def _for_region(decision: Decided, reading: Reading, **geometry: Any) -> Decided:
     """Return the same networks for a bare array, which is aligned already and lies within the tissue mask."""
-    asked = decision.request
-    request = Enhancement(decision.model, reading=reading, tiling=asked.tiling, **geometry)
-    request = replace(request, device=asked.device, precision=asked.precision, memory=asked.memory)
+    original = decision.request
+    request = Enhancement(decision.model, reading=reading, tiling=original.tiling, **geometry)
+    request = replace(request, device=original.device, precision=original.precision, memory=original.memory)
     steps: list[Step] = [
         step for step in decision.steps if isinstance(step, Denoise | DenoiseForNetwork | Enlarge)
     ]
@@ -433,8 +439,8 @@ def restored_slices(images: NDArray[Any], decision: Decided, zs: slice, invert: 
 
     With `invert`, the network sees the contrast inverted.
     """
-    seen = negative(images) if invert else images
-    restored = Restored(seen, decision.request, quiet=True, decision=decision)[zs]
+    network_input = negative(images) if invert else images
+    restored = Restored(network_input, decision.request, quiet=True, decision=decision)[zs]
     return negative(restored) if invert else np.asarray(restored)
 
 

@@ -1,4 +1,4 @@
-"""Check files and datasets, and write the pictures and figures of the results."""
+"""Check files and datasets, and write the pictures and numbers of the results."""
 
 from __future__ import annotations
 
@@ -52,10 +52,13 @@ def check_files(
     figures: Path | None = None,
     second_scan: str | None = None,
 ) -> None:
-    """Check a model on each dataset, and `report` each answer; with `frames`, all files show one field.
+    """Check a model on each dataset; with `frames`, all files show one field.
 
-    Pictures go beside their sources unless `out` is given. It names a PNG and `figures` a JSON file, or both
-    name folders, as they must for several files.
+    * report: is called with the answer for each dataset.
+    * out: the PNG file of the picture; by default next to the source.
+    * figures: the JSON file of the numbers, if any.
+
+    For several datasets, `out` and `figures` must name folders.
     """
     frames = settings.reading.frames
     names_one_output = second_scan or any(_is_file(path) for path in (out, figures) if path)
@@ -64,14 +67,14 @@ def check_files(
     datasets = without_results(
         find_datasets(sources[:1] if frames else sources, Stated.by(settings, results))
     )
-    several = len(datasets) > 1
-    if several and second_scan:
+    has_several = len(datasets) > 1
+    if has_several and second_scan:
         raise ConfigError("--second-scan: this belongs to one image; check the files one by one")
     names = [["/".join([*data.subfolders(), _stem(data.source)])] for data in datasets]
     datasets = with_distinct_names(datasets, names)
-    outputs = {data.source: _outputs_of(data, out, figures, several) for data in datasets}
+    outputs = {data.source: _outputs_of(data, out, figures, has_several) for data in datasets}
     files = list(outputs)
-    _require_free(outputs, [*(sources if frames else files), *filter(None, [second_scan])])
+    _require_free(outputs, [*(sources if frames else files), *([second_scan] if second_scan else [])])
 
     def check_one(file: str) -> None:
         picture, json = outputs[file]
@@ -90,24 +93,24 @@ def check_files(
         answer = restored.scan.source.with_file_names(str(result))
         if restored.command:
             answer = answer.replace(RESTORE_AS_CHECKED, f"To restore it, run: {restored.command}")
-        separator = "\n" if several else ""
+        separator = "\n" if has_several else ""
         report(f"{answer}\nPicture: {picture}{separator}")
 
-    if several:
+    if has_several:
         for_each_file(files, check_one, "checked")
     else:
         check_one(files[0])
 
 
-def _outputs_of(data: Input, out: Path | None, figures: Path | None, several: bool) -> _Outputs:
+def _outputs_of(data: Input, out: Path | None, figures: Path | None, has_several: bool) -> _Outputs:
     """Return the outputs of a dataset; a folder that the user names mirrors its subfolders."""
-    subfolders = data.subfolders() if several else ()
-    picture = _output(data.source, _folder_of(data.source), ".png", several)
+    subfolders = data.subfolders() if has_several else ()
+    picture = _output(data.source, _folder_of(data.source), ".png", has_several)
     if out is not None:
-        picture = _output(data.source, out, ".png", several, subfolders)
+        picture = _output(data.source, out, ".png", has_several, subfolders)
     if figures is None:
         return _Outputs(picture, None)
-    return _Outputs(picture, _output(data.source, figures, ".json", several, subfolders))
+    return _Outputs(picture, _output(data.source, figures, ".json", has_several, subfolders))
 
 
 def _require_free(outputs: Mapping[str, _Outputs], inputs: Sequence[str]) -> None:
@@ -130,11 +133,13 @@ def _stem(source: str) -> str:
     return path.name.removesuffix(".zarr").removesuffix(".ome") if path.is_dir() else path.stem
 
 
-def _output(source: str, target: Path, suffix: str, several: bool, subfolders: Sequence[str] = ()) -> Path:
+def _output(
+    source: str, target: Path, suffix: str, has_several: bool, subfolders: Sequence[str] = ()
+) -> Path:
     """Return the path of an output: the `target` itself, or a file in it that is named after the source."""
     if not _is_file(target):
         return target.joinpath(*subfolders, f"{_stem(source)}.check{suffix}")
-    if several:
+    if has_several:
         raise ConfigError(f"{target}: several files need a folder for their outputs; give one")
     if target.suffix.lower() != suffix:
         raise ConfigError(f"{target}: this output is written as {suffix}; choose such a name")
@@ -156,7 +161,7 @@ def check_dataset(
     tissue_mask: str | None = None,
     denoiser: Path | None = None,
 ) -> None:
-    """Write the result of a check as JSON, and its picture beside it.
+    """Write the result of a check as JSON, and its picture next to it.
 
     Too little data gives a "not tested" result rather than an error, because it can still be restored.
     """
@@ -165,9 +170,9 @@ def check_dataset(
     require_free(picture, [dataset, model])
     volume = masked(open_volume(dataset), tissue_mask)
     names = {"dataset": restoration.dataset, "model": restoration.model}
-    models = map(model_link, filter(None, (model, denoiser)))
-    link = check_link(restoration, masked_link(volume.made, volume.tissue_link), *models)
-    if restore_from_copy(out, link, **names):
+    models = (model_link(folder) for folder in (model, denoiser) if folder)
+    provenance = check_link(restoration, masked_link(volume.made, volume.tissue_link), *models)
+    if restore_from_copy(out, provenance, **names):
         logger.info("%s: already checked on the same data; nothing to do", out)
         return
     chain = chain_of_entry(volume, model, restoration, denoiser)
@@ -184,4 +189,6 @@ def check_dataset(
             logger.warning("%s by '%s': %s", *names.values(), against_shipped(result.over_shipped))
         content = result.as_json()
         replace(result, pixel_size=known_size(volume.voxel_size[2])).save(picture)
-    write_and_keep(out, numbered("evaluation", {"made": link.model_dump(mode="json"), **names, **content}))
+    write_and_keep(
+        out, numbered("evaluation", {"made": provenance.model_dump(mode="json"), **names, **content})
+    )

@@ -61,7 +61,8 @@ from emdiffuse.training.result import is_degraded
 STACK_WINDOWS = 8
 """Number of regions of a stack in which the errors of two denoisers are estimated."""
 ALTERNATIVE = "the alternative"
-REMOVED_NOISE, BINNED_COPY = "judged by the noise that it removes", "on a binned copy"
+REMOVED_NOISE = "judged by the noise that it removes"
+BINNED_COPY = "on a binned copy"
 DENOISER_FAULTS = {
     "smooths": "it erases dense texture",
     "invents": "it invents detail",
@@ -79,20 +80,22 @@ class Comparison(NamedTuple):
 
     def __str__(self) -> str:
         gain = self.gain
-        figures = (
+        numbers = (
             f"{self.test}, its gain in {gain.measure} is {gain.amount} ({gain.interval or 'no interval'})"
         )
-        return f"{self.fault}; {figures}" if self.fault else figures
+        return f"{self.fault}; {numbers}" if self.fault else numbers
 
 
 def judge(volume: Volume, model: ModelRef, trained: Decision[Request], default: Decision[Request]) -> Verdict:
     """Return whether the steps with a `trained` model restore a volume better than the `default` ones."""
-    ours, theirs = (steps_of(model, decision) for decision in (trained, default))
-    if same_weights(model.folder, theirs.model.folder, UNCERTAINTY):
-        has_same_steps = ours.denoising == theirs.denoising  # if so, its own uncertainty is worth having
+    trained_steps, default_steps = (steps_of(model, decision) for decision in (trained, default))
+    if same_weights(model.folder, default_steps.model.folder, UNCERTAINTY):
+        has_same_steps = (
+            trained_steps.denoising == default_steps.denoising
+        )  # if so, its own uncertainty is worth having
         return Verdict(has_same_steps, "training brought no gain, so the two have the same weights")
     try:
-        comparison = compare(volume, ours, theirs)
+        comparison = compare(volume, trained_steps, default_steps)
     except DataError:
         is_proven = _has_won_against_truth(read_description(model))
         held_out = "it did better on held-out data" if is_proven else "nothing shows that it is better"
@@ -117,9 +120,9 @@ def verdict_on(comparison: Comparison, volume: Volume, model: Description) -> Ve
 
 
 def steps_of(model: ModelRef, decision: Decision[Request]) -> Decided:
-    """Return the steps of a decision on which a model bears; for a denoiser, later ones do not count."""
-    asked = decision.request
-    request = Enhancement(None, device=asked.device, precision=asked.precision, tiling=asked.tiling)
+    """Return the steps of a decision that a model affects; for a denoiser, later ones do not count."""
+    original = decision.request
+    request = Enhancement(None, device=original.device, precision=original.precision, tiling=original.tiling)
     denoise = decision.step(Denoise)
     if denoise is None or not decision.fills_gaps or read_description(model).fills_gaps:
         return Decision(decision.steps, request, decision.sampler)
@@ -127,51 +130,63 @@ def steps_of(model: ModelRef, decision: Decision[Request]) -> Decided:
     return Decision((replace(denoise, slices="all"),), request, sampler)
 
 
-def compare(volume: Volume, ours: Decided, theirs: Decided) -> Comparison:
+def compare(volume: Volume, trained_steps: Decided, default_steps: Decided) -> Comparison:
     """Test two ways to restore a volume on the same regions; too little data raises `DataError`."""
     with filtered(lambda record: hasattr(record, "share")):  # only the progress; one of the two is not used
-        if ours.fills_gaps:
-            return _on_left_out_slices(volume, ours, theirs)
-        if ours.step(Denoise) is None:
-            return _on_binned_copy(volume, ours, theirs)
-        return _by_neighbours(volume, ours, theirs) or _on_removed_noise(volume, ours, theirs)
+        if trained_steps.fills_gaps:
+            return _on_left_out_slices(volume, trained_steps, default_steps)
+        if trained_steps.step(Denoise) is None:
+            return _on_binned_copy(volume, trained_steps, default_steps)
+        return _by_neighbours(volume, trained_steps, default_steps) or _on_removed_noise(
+            volume, trained_steps, default_steps
+        )
 
 
-def _on_left_out_slices(volume: Volume, ours: Decided, theirs: Decided) -> Comparison:
-    trained, default = (measure_gaps(volume, each, volume.path.name) for each in (ours, theirs))
+def _on_left_out_slices(volume: Volume, trained_steps: Decided, default_steps: Decided) -> Comparison:
+    trained, default = (
+        measure_gaps(volume, candidate, volume.path.name) for candidate in (trained_steps, default_steps)
+    )
     window = default.compared[default.typical].window
-    section = measure_section(volume, ours, window)
-    smooths = section.is_smoothed and section.kept < measure_section(volume, theirs, window).kept
+    section = measure_section(volume, trained_steps, window)
+    smooths = section.is_smoothed and section.kept < measure_section(volume, default_steps, window).kept
     fault = "it erases detail of the measured slices" if smooths else ""
     return Comparison(trained.gain_over(default, ALTERNATIVE), "on left-out slices", fault)
 
 
-def _on_binned_copy(volume: Volume, ours: Decided, theirs: Decided) -> Comparison:
-    trained, default = (measure_binned_copy(volume, each, volume.path.name) for each in (ours, theirs))
+def _on_binned_copy(volume: Volume, trained_steps: Decided, default_steps: Decided) -> Comparison:
+    trained, default = (
+        measure_binned_copy(volume, candidate, volume.path.name)
+        for candidate in (trained_steps, default_steps)
+    )
     fault = "it erases dense texture" if trained.smooths and not default.smooths else ""
     return Comparison(trained.gain_over(default, ALTERNATIVE), BINNED_COPY, fault)
 
 
-def _on_removed_noise(volume: Volume, ours: Decided, theirs: Decided) -> Comparison:
-    trained, default = (measure_noise(volume, each, volume.path.name) for each in (ours, theirs))
+def _on_removed_noise(volume: Volume, trained_steps: Decided, default_steps: Decided) -> Comparison:
+    trained, default = (
+        measure_noise(volume, candidate, volume.path.name) for candidate in (trained_steps, default_steps)
+    )
     fault = DENOISER_FAULTS.get(trained.outcome, "") if trained.outcome != default.outcome else ""
     return Comparison(trained.gain_over(default, ALTERNATIVE), REMOVED_NOISE, fault)
 
 
-def _by_neighbours(volume: Volume, ours: Decided, theirs: Decided) -> Comparison | None:
+def _by_neighbours(volume: Volume, trained_steps: Decided, default_steps: Decided) -> Comparison | None:
     """Compare two denoisers on a stack; None if its slices differ too much to tell noise from tissue."""
-    decisions = (ours, theirs)
-    is_stack = theirs.denoising.neighbours and volume.array.shape[0] > 1
-    if not (is_stack and all(read_description(each.model).denoises_images for each in decisions)):
+    decisions = (trained_steps, default_steps)
+    is_stack = default_steps.denoising.neighbours and volume.array.shape[0] > 1
+    if not (is_stack and all(read_description(candidate.model).denoises_images for candidate in decisions)):
         return None
-    trained, default = (replace(each.request, model=each.model).load_model() for each in decisions)
+    trained, default = (
+        replace(candidate.request, model=candidate.model).load_model() for candidate in decisions
+    )
 
-    # An estimate favours the model whose noise spectrum it assumes, so that one must have earned it.
-    knows_the_noise = _knows_the_noise(trained.description, volume)
+    # An estimate favours the model whose noise spectrum it assumes, so assume the trained
+    # model's only if it has won on real pairs with this noise.
+    is_trained_for_noise = _knows_the_noise(trained.description, volume)
     stacks = [stack for stack in probe_stacks(volume, STACK_WINDOWS) if len(stack) > 1]
     estimators = []
     for stack in stacks:
-        wiener = WienerFilter(stack, posterior_mean(trained, stack[0]) if knows_the_noise else None)
+        wiener = WienerFilter(stack, posterior_mean(trained, stack[0]) if is_trained_for_noise else None)
         if wiener.gain > GAINS[0]:
             estimators.append(error_estimator(stack, wiener))
     if 2 * len(estimators) <= len(stacks):
@@ -181,7 +196,7 @@ def _by_neighbours(volume: Volume, ours: Decided, theirs: Decided) -> Comparison
         method = partial(_denoised, model, neighbours=decision.denoising.neighbours)
         return np.array([error(method) for error in estimators])
 
-    gain, error = Improvement.of(errors(trained, ours), errors(default, theirs))
+    gain, error = Improvement.of(errors(trained, trained_steps), errors(default, default_steps))
     return Comparison(Gain("PSNR", ALTERNATIVE, gain, gain - error, gain + error), "judged by close slices")
 
 

@@ -1,4 +1,4 @@
-"""The commands that stand for some settings, for viewers and hints to show."""
+"""Build the command line that is equivalent to some settings, for viewers and hints to show."""
 
 from __future__ import annotations
 
@@ -29,12 +29,19 @@ def enhance_command(source: Any, settings: Enhancement, dtype: np.dtype[Any]) ->
     if not isinstance(source, str | Path):
         return None
     output = beside(str(source))
-    rounded = output.suffix.lower() == ".png" and dtype.kind == "f"
-    return command_line("enhance", [source, *([output.with_suffix(".tif")] if rounded else [])], settings)
+    would_be_rounded = output.suffix.lower() == ".png" and dtype.kind == "f"
+    return command_line(
+        "enhance", [source, *([output.with_suffix(".tif")] if would_be_rounded else [])], settings
+    )
 
 
 def command_line(name: str, paths: Sequence[Any], settings: Enhancement, *more: str) -> str | None:
-    """Return a command with paths, the options for some settings, and `more` words, if there is one."""
+    """Return an emdiffuse command line, or None if the command line cannot express these settings.
+
+    * name: the subcommand.
+    * paths: its positional arguments.
+    * more: words to append after the options.
+    """
     changes = _changes(settings)
     if not all(isinstance(path, str | Path) for path in paths):
         return None

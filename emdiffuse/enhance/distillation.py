@@ -1,4 +1,4 @@
-"""Adapt a denoiser to a noisy volume, whose neighbouring slices stand in for clean images.
+"""Adapt a denoiser to a noisy volume, using its neighbouring slices instead of clean images.
 
 Conventions
 -----------
@@ -39,9 +39,14 @@ from emdiffuse.stores.provenance import made_by
 from emdiffuse.stores.tissue import masked_link
 from emdiffuse.stores.volume import Volume, write_image
 
-TRAINING_WINDOWS, TEST_WINDOWS = 48, 8
-HELD_OUT, FEWEST_SLICES = 0.25, 8
-"""Fraction of the slices that is held out, and the smallest volume that allows it."""
+TRAINING_WINDOWS = 48
+"""Number of windows of a volume from which training pairs are made."""
+TEST_WINDOWS = 8
+"""Number of held-out windows on which the models are compared."""
+HELD_OUT = 0.25
+"""Fraction of the slices that is held out."""
+FEWEST_SLICES = 8
+"""Smallest number of slices that allows this split."""
 CLEAR_GAIN = 0.1
 """Estimated gain in dB from which the trained model is kept; smaller ones may well be losses."""
 
@@ -62,19 +67,24 @@ def write_pairs(volume: Volume, start: RestorationModel, out: Path) -> Path:
         for image in (stack[0], fusion.average)
     ]
     fields = tuple(PairField(group=f"{number:04d}") for number in range(len(pairs)))
-    in_units = VolumeFacts(stage="acquire", kind="images", intensity=Intensity(low=-1, high=1))
+    image_metadata = VolumeFacts(stage="acquire", kind="images", intensity=Intensity(low=-1, high=1))
     source = masked_link(volume.made, volume.tissue_link)
-    link = made_by("acquire", "estimated targets", {}, source, model_link(start.directory))
+    provenance = made_by("acquire", "estimated targets", {}, source, model_link(start.directory))
     with replaced(out, [volume.path]) as store:
         for field, images in zip(fields, pairs, strict=True):
             for role, image in zip(("moving", "fixed"), images, strict=True):
                 group = store / field.group / role
                 write_plane(group / "0", image.astype(np.float32))
-                write_image(group, role, volume.voxel_size, in_units)
-        facts = PairsFacts(
-            stage="acquire", dataset="volume", made=link, scale=1, sources=volume.facts.sources, fields=fields
+                write_image(group, role, volume.voxel_size, image_metadata)
+        pairs_metadata = PairsFacts(
+            stage="acquire",
+            dataset="volume",
+            made=provenance,
+            scale=1,
+            sources=volume.facts.sources,
+            fields=fields,
         )
-        finish_pairs(store, facts)
+        finish_pairs(store, pairs_metadata)
     return out
 
 
@@ -83,20 +93,23 @@ def keep_better(volumes: Sequence[Volume], start: RestorationModel, folder: Path
     trained = RestorationModel.load(folder, str(start.device))
     count = ceil(TEST_WINDOWS / len(volumes))
     stacks = [stack for volume in volumes for stack in probe_stacks(volume, count, _split(volume)[1])]
-    # an estimate favours the method whose noise spectrum it assumes, so it assumes that of the start
+    # An estimate favours the method whose noise spectrum it assumes, so assume that of the starting model.
     estimators = []
     for stack in stacks:
         denoised = None if start.description.student else posterior_mean(start, stack[0])
         estimators.append(error_estimator(stack, WienerFilter(stack, denoised)))
-    before, after = np.maximum([model_errors(estimators, model) for model in (start, trained)], TINY)
-    as_volume, alone = 10 * np.log10(before / after)
-    if as_volume > CLEAR_GAIN:
+    start_errors, trained_errors = np.maximum(
+        [model_errors(estimators, model) for model in (start, trained)], TINY
+    )
+    volume_gain, slice_gain = 10 * np.log10(start_errors / trained_errors)
+    if volume_gain > CLEAR_GAIN:
         better = trained
-        gain = f"about {as_volume:.2f} dB on the volume, and {alone:.2f} dB on single slices"
+        gain = f"about {volume_gain:.2f} dB on the volume, and {slice_gain:.2f} dB on single slices"
     else:
         better = start
         gain = "little or nothing on the volume, so the starting weights are kept"
     sentence = f"judged by the neighbours of held-out slices, training gained {gain}"
+    # Save the better weights under the description of the trained model, and add the result to its card.
     keys = {
         key: getattr(better.description, key)
         for key in ("network", "student", "pixels", "input_noise", "shortfall")

@@ -28,19 +28,22 @@ READ_BYTES = 2**28
 
 
 class Forecast:
-    """The `plan` of a restoration as far as the headers tell it; an alignment changes no shape.
+    """The plan of a restoration, made from the headers alone; an alignment changes no shape.
 
-    `volume` is its input before any alignment, and `restoration` its settings. Making one reads no voxel, and
-    raises what planning would raise after the conversion.
+    Creating one reads no voxel, and raises what planning would raise after the conversion.
+
+    * volume: the input, before any alignment.
+    * restoration: the settings of the restoration.
     """
 
     def __init__(self, data: OpenedInput) -> None:
         self.data = data
-        decision, settings = data.decision, data.settings
-        raw = copy(data.raw)  # which must reach the real conversion unchanged
+        decision = data.decision
+        settings = data.settings
+        raw = copy(data.raw)  # the original must reach the real conversion unchanged
         raw.damage = None
-        without_search = settings.reading.but(data_bar=0)
-        source, size = canonical_source(raw, data.size, decision.images, without_search, override=True)
+        without_data_bar = settings.reading.but(data_bar=0)
+        source, size = canonical_source(raw, data.size, decision.images, without_data_bar, override=True)
         self.volume = SourceVolume(
             source,
             size,
@@ -56,9 +59,9 @@ class Forecast:
         """Raise what the conversion would raise about the voxels; of a large stack, read only the ends."""
         raw = self.data.raw
         depth = raw.shape[0]
-        small = prod(raw.shape) * raw.dtype.itemsize <= READ_BYTES
+        is_small = prod(raw.shape) * raw.dtype.itemsize <= READ_BYTES
         statistics = Statistics(raw.dtype)
-        if small:
+        if is_small:
             for z in range(0, depth, raw.block[0]):
                 for image in raw.read(z, min(z + raw.block[0], depth)):
                     statistics.add_image(image)

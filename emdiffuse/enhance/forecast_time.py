@@ -1,4 +1,4 @@
-"""The time of `enhance` for its dry run, from the rates of the stages and a trial of the networks."""
+"""Estimate the time of `enhance` for its dry run, from the stages' rates and a trial of the networks."""
 
 from __future__ import annotations
 
@@ -18,23 +18,26 @@ from emdiffuse.runtime.progress import duration
 def describe_time(forecasts: Sequence[Forecast]) -> str:
     """Return a sentence on how long this machine would take for some restorations."""
     trials = Trials(forecasts[0].data.settings.device, all_threads=True)
-    restoring = if_displaced = 0.0
-    others = RULES["restore"].start  # to load the libraries and the models
+    network_seconds = 0.0
+    optional_seconds = 0.0
+    other_seconds = RULES["restore"].start  # to load the libraries and the models
     for forecast in forecasts:
         cost = _cost_of(forecast)
         size = cost.work(trials.restoration(cost).seconds)
-        restoring += restoring_seconds(size, trials.gpu_cores, trials.slowness)
-        others += seconds_of("acquire", cost.extent.work) + seconds_of("stitch", size)
+        network_seconds += restoring_seconds(size, trials.gpu_cores, trials.slowness)
+        other_seconds += seconds_of("acquire", cost.extent.work) + seconds_of("stitch", size)
 
-        aligning = seconds_of("motion", cost.extent.work) + seconds_of("align", cost.extent.work)
+        alignment_seconds = seconds_of("motion", cost.extent.work) + seconds_of("align", cost.extent.work)
         if forecast.data.decision.alignment == IF_NEEDED:
-            if_displaced += trials.slowness * aligning
+            optional_seconds += trials.slowness * alignment_seconds
         elif forecast.data.decision.alignment:
-            others += aligning
+            other_seconds += alignment_seconds
 
-    sentence = f"this would take about {duration(restoring + trials.slowness * others)} on this machine"
-    if if_displaced:
-        sentence += f", and {duration(if_displaced)} more if the slices need to be aligned"
+    sentence = (
+        f"this would take about {duration(network_seconds + trials.slowness * other_seconds)} on this machine"
+    )
+    if optional_seconds:
+        sentence += f", and {duration(optional_seconds)} more if the slices need to be aligned"
     if not trials.gpu_cores and machine.has_native_bfloat16():
         sentence += f"; that is in float32, and with `--precision bfloat16`, {machine.BFLOAT16_GAIN}"
     return sentence

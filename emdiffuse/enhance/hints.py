@@ -20,7 +20,7 @@ CHOICES = f"{Instrument.fib_sem}, {Instrument.sbf_sem} or {Instrument.serial_sec
 
 
 def log_steps(data: OpenedInput) -> None:
-    """List the steps, and warn of each option that takes no effect."""
+    """List the steps, and warn of each option that has no effect."""
     announce("%s: the steps are\n  %s", data.raw.name, "\n  ".join(data.decision.lines))
     for option, reason in data.decision.unused:
         warn_no_effect([option], reason)
@@ -32,12 +32,16 @@ def log_hint(data: OpenedInput, command: Command | None = None, displaced: bool 
     if not problems:
         return
     request = data.settings
-    likely = likely_instrument(data.size[0] if all(data.known) else None, request.thickness > 0, displaced)
+    instrument = likely_instrument(
+        data.size[0] if all(data.known) else None, request.thickness > 0, displaced
+    )
     if request.model_named and not data.decision.fills_gaps:
         request = replace(request, model_named=False, denoiser=data.decision.model)
-    better = with_settings(request, {"instrument": likely, "thickness": request.thickness or None})
-    complete = command(better) if command else None
-    example = f"run: {complete}" if complete else f"set `--instrument {likely}`"
+    better_settings = with_settings(
+        request, {"instrument": instrument, "thickness": request.thickness or None}
+    )
+    full_command = command(better_settings) if command else None
+    example = f"run: {full_command}" if full_command else f"set `--instrument {instrument}`"
     log = logger.warning if displaced else announce
     log("%s: %s. Name your instrument (%s). For example, %s", data.raw.name, problems, CHOICES, example)
 

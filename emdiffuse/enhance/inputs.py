@@ -50,11 +50,14 @@ from emdiffuse.writers.stamps import Stamp, stamp
 
 
 class OpenedInput:
-    """A path, URL or array (`given`), with its `survey` and the `decision` for the user's `settings`.
+    """An input that is opened and surveyed, with the decision on how to restore it.
 
+    * given: the path, URL or array.
+    * lazy: whether it is restored on demand instead of written.
     * raw: the slices as stored. Data with few counts are read as float32, unless the output can hold only
       `integers`.
-    * size, known: voxel size, and whether spacing and pixel size are known; if not, only their ratio is.
+    * size: the voxel size (z, y, x).
+    * known: whether the slice spacing and the pixel size are known; if not, only their ratio is.
     * inputs: paths that outputs must not replace.
     * work: the folder that keeps the alignment of files for a resumed run, if there is one.
     * bottom_up: whether the output counts its rows from the bottom, as an MRC file does.
@@ -68,31 +71,36 @@ class OpenedInput:
         integers: bool = False,
         decision: Decision[Enhancement] | None = None,
     ) -> None:
-        named = read_description(settings.model) if settings.model else None
-        volumetric = named.fills_gaps if named else bool(settings.instrument or settings.reading.positions)
+        description = read_description(settings.model) if settings.model else None
+        is_volumetric = (
+            description.fills_gaps if description else bool(settings.instrument or settings.reading.positions)
+        )
         self.given = given
         self.settings = settings
         self.lazy = lazy
         self.work: Path | None = None
         self.bottom_up = False
-        self.raw = raw = source_of(given, settings, images=bool(named and not (volumetric or named.context)))
+        as_images = bool(description and not (is_volumetric or description.context))
+        raw = source_of(given, settings, images=as_images)
+        self.raw = raw
         if not integers:
             avoid_rounding(raw)
-        is_movie = raw.frames and not named
-        needs_spacing = volumetric and raw.shape[0] > 1 and not is_movie
+        is_movie = raw.frames and not description
+        needs_spacing = is_volumetric and raw.shape[0] > 1 and not is_movie
         self.size, self.known = _voxel_size(raw, settings, needs_spacing)
         factor = self.size[0] / min(self.size[1:]) if all(self.known) or settings.factor else 1.0
         _, is_pixel_known = self.known
         pixel_size = min(self.size[1:]) if is_pixel_known else None
         self.survey = survey(raw, factor, pixel_size)
-        self.decision = decision = decision or decide(settings, self.survey)
+        decision = decision or decide(settings, self.survey)
+        self.decision = decision
         self.name = plain_name(Path(raw.name).stem, "image" if decision.images else "volume")
         paths = [Path(parse_source(str(given)).path)] if isinstance(given, str | Path) else []
-        self.inputs = [*paths, *raw.files, *map(Path, decision.models)]
+        self.inputs = [*paths, *raw.files, *(Path(model) for model in decision.models)]
         self._require_suitable()
         if decision.fills_gaps and raw.files and not lazy:
             _warn_of_labels(raw)
-        if isinstance(decision.steps[-1], Denoise) and any(map(is_result, paths)):
+        if isinstance(decision.steps[-1], Denoise) and any(is_result(path) for path in paths):
             warn_once("%s: this is already a result of emdiffuse; denoising it again loses detail", raw.name)
 
     def _require_suitable(self) -> None:
@@ -187,9 +195,9 @@ class OpenedInput:
 
     def acquire(self, volume: Path) -> None:
         """Write the data as the pipeline's first stage does."""
-        stored = isinstance(self.given, str | Path) and not self.source.altered
+        is_unaltered_file = isinstance(self.given, str | Path) and not self.source.altered
         acquire(
-            str(self.given) if stored else self.source,
+            str(self.given) if is_unaltered_file else self.source,
             self.source_size,
             volume,
             self.name,
@@ -205,7 +213,7 @@ class OpenedInput:
 def alignment_records(
     work: Path | None, source: Source, size: Sequence[float], reading: Reading, share: Share | None = None
 ) -> tuple[Journal, Path | None]:
-    """Return the journal and the file in a `work` folder by which the alignment of files resumes."""
+    """Return the journal and the result file, in a `work` folder, that let an alignment of files resume."""
     if not (work and source.files):
         return NO_JOURNAL, None
     folder = work / f"alignment-{digest(state_of(source), source.name, size, reading.canonical())}"
@@ -219,12 +227,13 @@ def aligned_images(dataset: Dataset, work: Path, share: Share | None) -> Source:
 
     assert dataset.aligned_by is not None
     source = open_combined(dataset.source, dataset.reading, images=True, canvas=True)
-    asked = Conversion.of(dataset)
+    conversion = Conversion.of(dataset)
     if dataset.float32:
         source.dtype = source.stored = np.dtype(np.float32)
-    z, _, x = size = agreed_voxel_size(
-        source, asked.voxel_size, asked.override, False, not dataset.square_pixels
+    size = agreed_voxel_size(
+        source, conversion.voxel_size, conversion.override, False, not dataset.square_pixels
     )
+    z, _, x = size
     journal, saved = alignment_records(work, source, size, dataset.reading, share)
     stack, alignment = aligned(
         source,
@@ -278,7 +287,7 @@ def _voxel_size(
     if positions:
         return (mean_spacing(positions), *_pixel_beside_positions(source, settings)), (True, True)
     stated = settings.voxel_size
-    measured = pixel is not None
+    is_pixel_known = pixel is not None
     if settings.factor is not None:
         sides = (height or 1.0, pixel or 1.0)
         stated = (float(settings.factor * Fraction(min(sides)).limit_denominator(10**6)), *sides)
@@ -291,7 +300,7 @@ def _voxel_size(
     )
     if spacing and not settings.factor:
         z = spacing
-    return (z, y, x), (bool(settings.factor or spacing), measured)
+    return (z, y, x), (bool(settings.factor or spacing), is_pixel_known)
 
 
 def source_of(given: Any, settings: Enhancement, images: bool) -> Source:

@@ -1,4 +1,4 @@
-"""What `emdiffuse.open` and `emdiffuse.restore` return.
+"""The lazy arrays that `emdiffuse.open` and `emdiffuse.restore` return.
 
 Conventions
 -----------
@@ -63,8 +63,9 @@ OF_READING = (
     "series", "channel", "timepoint", "level", "axes", "crop", "step", "raw", "missing_chunks", "nan",
     "frames", "voxel_size", "override", "place",
 )  # fmt: skip
+"""The settings that affect a `Scan`."""
 OF_COMBINING = ("without", "auto_correct", "data_bar")
-"""The settings that affect a `Scan`, and those that do so if it combines frames or detectors."""
+"""The settings that affect it only if it combines frames or detectors."""
 
 
 def identity_of(source: Source) -> Link:
@@ -105,7 +106,8 @@ class Scan(_Opened):
     """An image or a volume that is read lazily; see `emdiffuse.open`."""
 
     def __init__(self, given: Any, settings: Enhancement, source: Source | None = None) -> None:
-        self.given, self.settings = given, settings
+        self.given = given
+        self.settings = settings
         if source is not None:
             self.source = upright(source)
         source = self.source
@@ -126,10 +128,10 @@ class Scan(_Opened):
         """See `emdiffuse.open`."""
         with python_wording():
             settings = with_settings(_default_settings(source), overrides)
-            effective = (*OF_READING, *(OF_COMBINING if settings.reading.combines else ()))
-            given = [key for key, value in overrides.items() if value is not None and value is not False]
+            effective_keys = (*OF_READING, *(OF_COMBINING if settings.reading.combines else ()))
+            given_keys = [key for key, value in overrides.items() if value is not None and value is not False]
             reason = "`emdiffuse.open` only reads voxels; pass this array to `emdiffuse.restore` to apply it"
-            warn_no_effect((key for key in given if key not in effective), reason)
+            warn_no_effect((key for key in given_keys if key not in effective_keys), reason)
             return cls(_resolved(_snapshot_of(source), replace(Stated.by(settings), kind="images")), settings)
 
     def _read(self, box: Box) -> NDArray[Any]:
@@ -196,8 +198,10 @@ class Restored(_Opened):
         """Return this restoration, with small tiles if a screen shows only a small part of a slice."""
         if not self.settings.tiling.fit or prod(self.shape[-2:]) <= SCREEN:
             return self
-        viewed, data = copy(self), copy(self._data)  # without opening or aligning the data again
-        viewed.settings = data.settings = replace(self.settings, tiling=Tiling())
+        viewed = copy(self)
+        data = copy(self._data)  # without opening or aligning the data again
+        data.settings = replace(self.settings, tiling=Tiling())
+        viewed.settings = data.settings
         data.decision = replace(self.decision, request=replace(self.decision.request, tiling=Tiling()))
         viewed._data = data
         with filtered(lambda record: False):  # planning would repeat its warnings
@@ -215,7 +219,7 @@ class Restored(_Opened):
 
     @property
     def measured(self) -> Scan:
-        """The same without corrections and estimates, for viewers."""
+        """The input without corrections and estimates, for viewers."""
         return Scan(self.given, self.settings, Uncorrected(self._data.source, self._data.raw))
 
     @cached_property
@@ -225,8 +229,8 @@ class Restored(_Opened):
         data = self._data
         decision = self.decision
         token = repr((identity_of(data.source).hash, settings, _mask_identity(settings)))
-        stored = isinstance(self.given, str | Path)  # the values of an array may change
-        if stored and (shared := _SHARED.get(token)) is not None:
+        is_file = isinstance(self.given, str | Path)  # the values of an array may change
+        if is_file and (shared := _SHARED.get(token)) is not None:
             return shared
         source, size = canonical_source(
             data.source, data.source_size, decision.images, settings.reading, override=True
@@ -249,7 +253,7 @@ class Restored(_Opened):
             precision=settings.precision,
             tissue_mask=settings.tissue_mask,
         )
-        if stored:
+        if is_file:
             _SHARED[token] = restored
         return restored
 
@@ -260,9 +264,9 @@ class Restored(_Opened):
     @property
     def voxel_size(self) -> tuple[float, ...] | None:  # type: ignore[override]
         """Size of a voxel along each axis, in nanometers; None if unknown."""
-        known = self._data.known
+        is_spacing_known, is_pixel_known = self._data.known
         size = restored_voxel_size(self.volume.plan, self.volume.source.header)
-        return size[-self.ndim :] if known[1] and (known[0] or self.ndim == 2) else None
+        return size[-self.ndim :] if is_pixel_known and (is_spacing_known or self.ndim == 2) else None
 
     @property
     def chunks(self) -> tuple[int, ...]:  # type: ignore[override]
@@ -294,7 +298,8 @@ class Restored(_Opened):
         spread = copy(self)
         spread.output = "uncertainty"
         spread.dtype = np.dtype(np.float32)
-        spread.volume, spread._data = self.volume, self._data  # shares the tiles
+        spread.volume = self.volume  # shares the tiles
+        spread._data = self._data
         return spread
 
     @property
@@ -329,9 +334,9 @@ class Restored(_Opened):
         return self._token(self._data.source), self.output
 
     def __repr__(self) -> str:
-        facts = self.volume.plan.facts
-        label = facts.estimator if self.output == "restored" else f"{self.output}, {facts.estimator}"
-        return f"<{self._data.source.name} restored by {facts.model}: {self._describe_size()}; {label}>"
+        metadata = self.volume.plan.facts
+        label = metadata.estimator if self.output == "restored" else f"{self.output}, {metadata.estimator}"
+        return f"<{self._data.source.name} restored by {metadata.model}: {self._describe_size()}; {label}>"
 
     def _repr_png_(self) -> bytes:
         """Return a picture of the middle region for a notebook."""
@@ -348,8 +353,10 @@ class Restored(_Opened):
         return preview(self.volume.plan, self.measured, self, self.output)
 
 
-GAPS, TILES = 4, 4
-"""Gaps, and tiles along y and x, of a chunk for dask."""
+GAPS = 4
+"""Number of gaps in a chunk for dask."""
+TILES = 4
+"""Number of tiles along y and along x in such a chunk."""
 SCREEN = 2048**2
 """Pixels of a slice above which a viewer prefers a quick first view to the least total work."""
 _SHARED: WeakValueDictionary[str, RestoredVolume] = WeakValueDictionary()
@@ -360,7 +367,7 @@ def _snapshot_of(source: Any) -> Any:
     if isinstance(source, list | tuple) and all(
         isinstance(item, str | PathLike) or hasattr(item, "shape") for item in source
     ):
-        return tuple(map(_snapshot_of, source))
+        return tuple(_snapshot_of(item) for item in source)
     if isinstance(source, str | PathLike):
         return source_text(source)
     return source if isinstance(source, LazyArray) else snapshot(source)

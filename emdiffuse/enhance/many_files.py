@@ -1,4 +1,4 @@
-"""Tell inputs from outputs on the command line, and restore several datasets in one call.
+"""Distinguish inputs from outputs on the command line, and restore several datasets in one call.
 
 By default, ``scan.png`` becomes ``scan_restored.png`` in the same folder. In an output folder, files keep
 their names and subfolders. JPEG becomes PNG, and formats that emdiffuse cannot write become TIFF.
@@ -44,7 +44,12 @@ class Batch(NamedTuple):
 
 
 def assign_paths(paths: Sequence[str], out: Path | None, settings: Enhancement, plain: bool) -> Job | Batch:
-    """Return what the paths of `enhance` ask for. A `plain` call has no option that a batch lacks."""
+    """Interpret the paths of `enhance` as one restoration, or as several into a folder.
+
+    * paths: the positional arguments, of which the last may be the output.
+    * out: the option ``--out``.
+    * plain: whether the call has no option that works only for a single result.
+    """
     frames = settings.reading.frames
     output = None
     if out is None and len(paths) > 1 and _ends_with_output(paths, frames):
@@ -58,7 +63,7 @@ def assign_paths(paths: Sequence[str], out: Path | None, settings: Enhancement, 
         return Batch(find_datasets(paths, Stated.by(settings, "each")), out)
 
     if frames:
-        sources = [data.source for data in without_results(list(map(Input.at, paths)))]
+        sources = [data.source for data in without_results([Input.at(path) for path in paths])]
         return Job(tuple(sources) if len(sources) > 1 else sources[0], output or beside(paths[0]))
     if output and plain and _is_new_folder(output) and len(paths) == 1 and Path(paths[0]).is_dir():
         datasets = find_datasets(paths, Stated.by(settings))
@@ -76,7 +81,7 @@ def _ends_with_output(paths: Sequence[str], frames: bool) -> bool:
     """Return whether the last of several paths is the output, and not one more slice or frame."""
     last = parse_source(paths[-1])
     if not frames:
-        *_, previous, final = map(Path, paths)
+        *_, previous, final = (Path(path) for path in paths)
         return len(paths) == 2 or not last.exists or (is_result(final) and not is_result(previous))
     if not is_own(Path(paths[-1])):
         return not last.remote and not Path(last.path).exists()
@@ -105,6 +110,7 @@ def enhance_several(
     """
     datasets = [_named_by(data, settings) for data in without_results(datasets)]
     datasets = with_distinct_names(datasets, [map(str, _names(data)) for data in datasets])
+    # Refuse datasets whose results would have the same path.
     owners: dict[Path, str] = {}
     for data in datasets:
         for name in _names(data):
@@ -150,17 +156,20 @@ def _names(data: Input) -> list[Path]:
 
 
 def for_each_file(files: Sequence[str], process: Callable[[str], None], participle: str) -> None:
-    """Process files in turn; one that fails does not stop the others, but raises an error at the end."""
+    """Process files in turn; one that fails does not stop the others, but raises an error at the end.
+
+    `participle` names the action in that error, such as "restored".
+    """
     failed = 0
     for number, file in enumerate(files, 1):
         logger.info("%s (%d of %d)", file, number, len(files))
         try:
             process(file)
         except Exception as error:
-            mistake = as_user_error(error)
-            if mistake is None:
+            user_error = as_user_error(error)
+            if user_error is None:
                 raise
-            fail(mistake)
+            fail(user_error)
             failed += 1
     if failed:
         raise ConfigError(f"{failed} of {len(files)} files were not {participle}, for the reasons above")

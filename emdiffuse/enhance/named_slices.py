@@ -78,7 +78,7 @@ def enhance_series(
     model: RestorationModel | None,
     dry_run: bool,
 ) -> Forecast | None:
-    """Restore a series that `keeps_slices`. `stack` is not written, but names the folder of the work."""
+    """Restore a series that `keeps_slices`. `stack` is not written, but names the work folder."""
     start = time.monotonic()
     data.decision = resumed_decision(data, stack) or data.decision
     files = {file.name: file for file in data.raw.files}
@@ -86,9 +86,9 @@ def enhance_series(
         _Slice(files[name], outputs_for(paths[name], None, None, data.settings))
         for name in slice_files(data.raw)
     ]
-    for each in slices:
-        _require_free(each, data)
-    written = first_few([each.outputs["restored"][0] for each in slices], 1)
+    for slice_outputs in slices:
+        _require_free(slice_outputs, data)
+    output_names = first_few([slice_outputs.outputs["restored"][0] for slice_outputs in slices], 1)
     log_steps(data)
     log_hint(data, displaced=data.is_displaced())
     if dry_run:
@@ -96,33 +96,34 @@ def enhance_series(
         with with_user_paths({}, quiet=True):
             forecast = Forecast(data)
             forecast.check_voxels()
-        logger.info("%s: would be written, %s", written, describe_shape(forecast.plan))
+        logger.info("%s: would be written, %s", output_names, describe_shape(forecast.plan))
         return forecast
     with computed_plan(data, outputs_for(stack, None, None, data.settings), model) as plan:
-        picture = restored_image(plan, data, data.stamp_for(stack))
+        image = restored_image(plan, data, data.stamp_for(stack))
         if "uncertainty" in slices[0].outputs:
-            spread = uncertainty_image(plan, picture, data.stamp_for(stack))
-            _write(plan, data, "uncertainty", spread, slices)
-        _write(plan, data, "restored", picture, slices)
+            uncertainty = uncertainty_image(plan, image, data.stamp_for(stack))
+            _write(plan, data, "uncertainty", uncertainty, slices)
+        _write(plan, data, "restored", image, slices)
     elapsed = duration(time.monotonic() - start)
-    logger.info("%s: written, %s, restored in %s", written, describe_shape(plan), elapsed)
+    logger.info("%s: written, %s, restored in %s", output_names, describe_shape(plan), elapsed)
     return None
 
 
-def _require_free(each: _Slice, data: OpenedInput) -> None:
+def _require_free(slice_outputs: _Slice, data: OpenedInput) -> None:
     """Refuse an output that cannot be written, or holds the result of another file or task."""
     task = read_description(data.decision.model).task
-    for path, format in each.outputs.values():
-        origin = stamp(each.file, path, data.settings.reading)._replace(
-            task=task, evidence=lambda: (file.sha256 for file in file_checksums([each.file], data.name))
+    for path, format in slice_outputs.outputs.values():
+        origin = stamp(slice_outputs.file, path, data.settings.reading)._replace(
+            task=task,
+            evidence=lambda: (file.sha256 for file in file_checksums([slice_outputs.file], data.name)),
         )
-        require_writable(path, [each.file], format, origin)
+        require_writable(path, [slice_outputs.file], format, origin)
 
 
 def _write(plan: Plan, data: OpenedInput, quantity: str, image: OutputImage, slices: list[_Slice]) -> None:
     """Write each slice of an image with the metadata of its own file."""
     reading = data.settings.reading
-    of_one_file = reading.but(step=None, channel=0 if reading.channel == ALL_CHANNELS else reading.channel)
+    file_reading = reading.but(step=None, channel=0 if reading.channel == ALL_CHANNELS else reading.channel)
     sources = {Path(file.path).name: file for file in plan.facts.sources}
     methods = methods_entry(methods_paragraph(plan, data.settings.instrument))
     front, top, left = image.origin
@@ -130,23 +131,23 @@ def _write(plan: Plan, data: OpenedInput, quantity: str, image: OutputImage, sli
     planes = progress(_planes(image), len(slices), f"writing {data.name}", "slice")
     for z, ((file, outputs), plane) in enumerate(zip(slices, planes, strict=True)):
         path, format = outputs[quantity]
-        with closing(open_stack(file, of_one_file)) as original:
-            facts = replace(facts_of(original), stored=data.raw.stored)
-        facts = facts if keeps_pixels(plan, reading) else facts.on_new_pixels()
+        with closing(open_stack(file, file_reading)) as original:
+            tiff_metadata = replace(facts_of(original), stored=data.raw.stored)
+        tiff_metadata = tiff_metadata if keeps_pixels(plan, reading) else tiff_metadata.on_new_pixels()
         history = history_of_result(plan, quantity, stamp(file, path, reading), [sources[file.name]])
-        single = replace(
+        slice_image = replace(
             image,
             voxels=plane[None],
             origin=(front + z * spacing, top, left),
             volume=False,
             history=history + methods,
             labels=(),
-            tiff_metadata=facts if quantity == "restored" else without_calibration(facts),
+            tiff_metadata=tiff_metadata if quantity == "restored" else without_calibration(tiff_metadata),
             mrc_metadata=mrc_metadata_of(original),
             placement=None,
             parallel=False,
         )
-        write(path, single, format)
+        write(path, slice_image, format)
 
 
 def _planes(image: OutputImage) -> Iterator[NDArray[Any]]:

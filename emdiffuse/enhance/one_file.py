@@ -75,14 +75,17 @@ def enhance(
     named: bool = True,
     dry_run: bool = False,
 ) -> Forecast | None:
-    """Restore a file, a folder of slices or an array, and write the result.
+    """Restore a file, a folder of slices or an array, and write the result. An interrupted call resumes.
 
-    An interrupted call resumes. The `format` is by default that of the extension; any uncertainty
-    map goes to `uncertainty`, by default beside the output. `model` saves loading it again,
-    and `computed` is the same restoration on demand, whose tiles are reused. An existing file is replaced
-    only with `overwrite`, unless it is an earlier result of the same input and task. `named` is accepted
-    for earlier programs, and has no effect. A `dry_run` writes nothing: it lists the steps, refuses what
-    the run would refuse, describes the result, and returns its forecast.
+    * how: the settings.
+    * uncertainty: where any uncertainty map is written; by default next to the output.
+    * model: the model if it is already loaded, which saves loading it again.
+    * overwrite: whether to replace an existing file that is not an earlier result of the same input and task.
+    * computed: the same restoration on demand, whose tiles are reused.
+    * format: by default that of the extension.
+    * named: accepted for earlier programs; has no effect.
+    * dry_run: write nothing, but list the steps, refuse what the run would refuse, describe the result, and
+      return its forecast.
     """
     with overwriting(overwrite):
         return _enhance(source, output, how, uncertainty, model, computed, format, dry_run)
@@ -91,7 +94,7 @@ def enhance(
 def _enhance(
     source: Any,
     output: Path,
-    how: Enhancement,
+    settings: Enhancement,
     uncertainty: Path | None,
     model: RestorationModel | None,
     computed: RestoredVolume | None,
@@ -101,28 +104,28 @@ def _enhance(
     start = time.monotonic()
     source = source_text(source) if isinstance(source, str | Path) else source
     output = local_path(output)
-    if uncertainty and how.sampler.samples == 1:
-        how = with_settings(how, {"uncertainty": True})
-    outputs = outputs_for(output, format, local_path(uncertainty) if uncertainty else None, how)
-    data = OpenedInput(source, how, integers=outputs["restored"][1] is VolumeFormat.png)
+    if uncertainty and settings.sampler.samples == 1:
+        settings = with_settings(settings, {"uncertainty": True})
+    outputs = outputs_for(output, format, local_path(uncertainty) if uncertainty else None, settings)
+    data = OpenedInput(source, settings, integers=outputs["restored"][1] is VolumeFormat.png)
     data.bottom_up = outputs["restored"][1] is VolumeFormat.mrc
-    earlier = resumed_decision(data, output)
-    data.decision = earlier or data.decision
-    for path, kind in outputs.values():  # fail before the computation
-        data.require_output(path, kind)
+    earlier_decision = resumed_decision(data, output)
+    data.decision = earlier_decision or data.decision
+    for path, output_format in outputs.values():  # fail before the computation
+        data.require_output(path, output_format)
     outcomes = {name: f"{path}: {outcome(path)}" for name, (path, _) in outputs.items()}
     paths = [source, _beside_isotropic(output)]
-    more = ("--format", format) if format else ()
+    format_option = ("--format", format) if format else ()
     if computed is None:
         log_steps(data)
-    displaced = data.is_displaced()
-    if displaced or computed is None:  # `restore` has given the other hints
-        log_hint(data, lambda settings: command_line("enhance", paths, settings, *more), displaced)
+    is_displaced = data.is_displaced()
+    if is_displaced or computed is None:  # `restore` has given the other hints
+        log_hint(data, lambda better: command_line("enhance", paths, better, *format_option), is_displaced)
     if dry_run:
         return _rehearse(data, outputs)
     with filtered(lambda record: False):  # planning will give its warnings
         _require_outputs(Forecast(data).plan, outputs)
-    reusable = None if earlier or is_screened_in_parts(data.raw) else computed
+    reusable = None if earlier_decision or is_screened_in_parts(data.raw) else computed
     with computed_plan(data, outputs, model, reusable) as plan:
         methods = methods_paragraph(plan, data.settings.instrument)
         _write(plan, data, outputs, methods_entry(methods))
@@ -145,7 +148,7 @@ def computed_plan(
     model: RestorationModel | None,
     computed: RestoredVolume | None = None,
 ) -> Iterator[Plan]:
-    """Restore an input in the work folder of its output, and yield the plan while the voxels are there."""
+    """Restore an input in the work folder of its output, and yield the plan while that folder exists."""
     output, _ = outputs["restored"]
     with resumed(output, "restoring", _has_results) as work:
         data.work = work
@@ -225,7 +228,7 @@ def _require_outputs(plan: Plan, outputs: Outputs) -> None:
 def _compute(
     plan: Plan, request: Enhancement, model: RestorationModel | None, computed: RestoredVolume | None
 ) -> None:
-    """Write what is missing of level 0 of a plan."""
+    """Compute and write the missing parts of the result, at full resolution."""
     from emdiffuse.restoration.running.worker import restore
 
     if model is None or request.model is None or plan.model != request.given_model.folder:
@@ -240,20 +243,20 @@ def _compute(
 def _write(plan: Plan, data: OpenedInput, outputs: Outputs, methods: str) -> None:
     """Write the stitched volume in the formats of the outputs; `methods` ends its history."""
     input_stamp = data.stamp_for(outputs["restored"][0])
-    picture = restored_image(plan, data, input_stamp)
+    image = restored_image(plan, data, input_stamp)
     if "uncertainty" in outputs:
-        path, kind = outputs["uncertainty"]
-        write(path, uncertainty_image(plan, picture, data.stamp_for(path)), kind, identity=plan.hash)
-    path, kind = outputs["restored"]
-    if kind is not VolumeFormat.ome_zarr:
-        write(path, replace(picture, history=picture.history + methods), kind, identity=plan.hash)
+        path, output_format = outputs["uncertainty"]
+        write(path, uncertainty_image(plan, image, data.stamp_for(path)), output_format, identity=plan.hash)
+    path, output_format = outputs["restored"]
+    if output_format is not VolumeFormat.ome_zarr:
+        write(path, replace(image, history=image.history + methods), output_format, identity=plan.hash)
         return
     stitch(plan, 1, 1)
     pyramid(plan, cited_origin(plan))
     if not data.known[1]:
         _forget_unit(plan.restored)
     stamp_store(plan.restored, input_stamp, methods)
-    warn_of_lost_metadata(path, picture, kind)
+    warn_of_lost_metadata(path, image, output_format)
     swap_in(plan.restored, path, sealed=True, tissue=Footprint.of_folder(plan.restored))
 
 
@@ -276,13 +279,13 @@ def _forget_unit(image: Path) -> None:
 
 
 def restored_image(plan: Plan, data: OpenedInput, input_stamp: Stamp) -> OutputImage:
-    """Return the restored volume with all that its source states; unknown sizes are omitted."""
+    """Return the restored volume with all the metadata of its source; unknown sizes are omitted."""
     source = data.raw
     reading = data.settings.reading
-    (spacing_known, pixel_known) = data.known
+    spacing_known, pixel_known = data.known
     z, y, x = restored_voxel_size(plan)
-    facts = facts_of(source, reading)
-    numbers = [z if plan.images else plan.grid.z.real(z) for z in range(plan.shape[0])]  # in the source
+    tiff_metadata = facts_of(source, reading)
+    source_slices = [z if plan.images else plan.grid.z.real(z) for z in range(plan.shape[0])]  # in the source
     spacing = z if spacing_known else None
     _, height, _ = open_volume(plan.input).voxel_size
     return OutputImage(
@@ -293,9 +296,9 @@ def restored_image(plan: Plan, data: OpenedInput, input_stamp: Stamp) -> OutputI
         display=plan.facts.display,
         name=plan.facts.dataset or "restored",
         history=history_of_result(plan, "restored", input_stamp),
-        labels=spread(labels_of(facts, source.shape[0], reading), numbers),
+        labels=spread(labels_of(tiff_metadata, source.shape[0], reading), source_slices),
         mrc_metadata=mrc_metadata_of(source, reading.first_slice),
-        tiff_metadata=facts if keeps_pixels(plan, reading) else facts.on_new_pixels(),
+        tiff_metadata=tiff_metadata if keeps_pixels(plan, reading) else tiff_metadata.on_new_pixels(),
         bottom=None if source.upright else source.translation_at((z, height, height))[1] - (height - y) / 2,
         placement=plan.facts.placement,
         parallel=True,
@@ -305,8 +308,8 @@ def restored_image(plan: Plan, data: OpenedInput, input_stamp: Stamp) -> OutputI
 def keeps_pixels(plan: Plan, reading: Reading) -> bool:
     """Return whether a result has the pixels of its source, to which the tags of a microscope refer."""
     crop = reading.crop
-    cropped = crop is not None and (crop.y is not None or crop.x is not None)
-    return plan.images and plan.scale == 1 and not (cropped or reading.square_pixels)
+    is_cropped = crop is not None and (crop.y is not None or crop.x is not None)
+    return plan.images and plan.scale == 1 and not (is_cropped or reading.square_pixels)
 
 
 def uncertainty_image(plan: Plan, picture: OutputImage, input_stamp: Stamp) -> OutputImage:

@@ -14,8 +14,9 @@ from emdiffuse.restoration.planning.plan import Plan
 
 SIDE = 256
 """Largest side of the region that is shown, in restored pixels."""
-INCHES, DPI = 3.2, 100
-"""Side of a picture, and dots per inch."""
+INCHES = 3.2
+"""Width of each of the two panels."""
+DPI = 100
 
 
 def preview(plan: Plan, scan: LazyArray, restored: LazyArray, title: str) -> bytes:

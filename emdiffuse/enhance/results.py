@@ -32,12 +32,12 @@ def output_name(source: str, tag: str = "") -> str:
     if name.lower().endswith(".ome.zarr"):
         return f"{name[:-9]}{tag}.ome.zarr"
     path = Path(name)
-    writable = has_output_suffix(path)
-    ending = path.suffix
-    if not writable:
-        ending = ".png" if path.suffix.lower() in LOSSY else ".tif"
-    stem = path.stem if path.suffix.lower() in READABLE or writable else name
-    return f"{stem}{tag}{ending}"
+    is_writable = has_output_suffix(path)
+    suffix = path.suffix
+    if not is_writable:
+        suffix = ".png" if path.suffix.lower() in LOSSY else ".tif"
+    stem = path.stem if path.suffix.lower() in READABLE or is_writable else name
+    return f"{stem}{tag}{suffix}"
 
 
 def beside(source: str) -> Path:
@@ -56,8 +56,8 @@ def stamp_picture(picture: Path, input_stamp: Stamp) -> None:
     """Give a PNG figure a manifest with a stamp."""
     from PIL import Image
 
-    with replaced_file(picture) as partial, Image.open(picture) as image:
-        save_png(partial, image, str(input_stamp))
+    with replaced_file(picture) as temporary, Image.open(picture) as image:
+        save_png(temporary, image, str(input_stamp))
     seal(picture)
 
 

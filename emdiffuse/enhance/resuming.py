@@ -34,8 +34,10 @@ from emdiffuse.runtime.files.work_folders import work_folder
 NOT_REQUESTED = ("model", "default_switches", "device", "precision", "memory")
 """Fields of `Enhancement` that are recorded otherwise, or change voxels at most by rounding."""
 SETTINGS = "settings.json"
-OTHER_MODEL, OTHER_FOLDER = "add `--model {}`", "choose another folder"
-"""How to get the newest version of a model."""
+OTHER_MODEL = "add `--model {}`"
+"""How to get the newest version of a model for an output."""
+OTHER_FOLDER = "choose another folder"
+"""How to get it for a watched folder."""
 
 
 class ResolvedSettings(Record):
@@ -52,7 +54,7 @@ class ResolvedSettings(Record):
         return cls(request=_request(requested), model=model_link(resolved.given_model).hash)
 
     def is_for(self, settings: Enhancement) -> bool:
-        """Return whether the same is requested now."""
+        """Return whether this record matches the current settings."""
         recorded = dict(self.request)
         if "denoiser" in recorded:
             recorded["denoiser"] = denoiser_as_typed(str(recorded["denoiser"]))
@@ -87,7 +89,7 @@ def model_with_hash(model: ModelRef, recorded: str, work: Path, instruction: str
 
 
 def record_request(settings: Enhancement, plan: Plan) -> None:
-    """Record beside a plan which request it was made for."""
+    """Record next to a plan which request it was made for."""
     record = ResolvedSettings(request=_request(settings), model=plan.model_link.hash, plan=plan.hash)
     write_json(plan.folder / SETTINGS, record.as_json())
 
@@ -95,27 +97,29 @@ def record_request(settings: Enhancement, plan: Plan) -> None:
 def resumed_decision(data: OpenedInput, output: Path) -> Decision[Enhancement] | None:
     """Return the decision in the plan of the stopped work on an output; None if the work is new."""
     plan = begun_plan(work_folder(output, "restoring") / "plan.json")
-    now = data.decision
+    current = data.decision
     if plan is None or not _is_plan_for(plan, data):
         return None
-    model = model_with_hash(now.model, plan.model_link.hash, output)
+    # Find the versions of the models with which the plan was made.
+    model = model_with_hash(current.model, plan.model_link.hash, output)
     if model_link(model).hash != plan.model_link.hash:
         return None
     denoiser = None
     if plan.denoiser_link:
-        asked = now.denoiser or DENOISER
-        denoiser = model_with_hash(asked, plan.denoiser_link.hash, output, "add `--denoiser {}`")
+        requested = current.denoiser or DENOISER
+        denoiser = model_with_hash(requested, plan.denoiser_link.hash, output, "add `--denoiser {}`")
         if model_link(denoiser).hash != plan.denoiser_link.hash:
             return None
 
+    # Rebuild the steps from the plan.
     steps: list[Step] = []
     if plan.facts.kind == "volume":
-        steps.append(correction(now.request))
-    if align := now.step(Align):
+        steps.append(correction(current.request))
+    if align := current.step(Align):
         steps.append(align)
     steps += stated_chain(model, denoiser, plan.sampler, data.survey, plan.denoising).steps
-    decision = Decision(tuple(steps), replace(now.request, tiling=plan.tiling), plan.sampler)
-    return replace(decision, lines=describe(decision, data.survey), unused=now.unused)
+    decision = Decision(tuple(steps), replace(current.request, tiling=plan.tiling), plan.sampler)
+    return replace(decision, lines=describe(decision, data.survey), unused=current.unused)
 
 
 def _is_plan_for(plan: Plan, data: OpenedInput) -> bool:

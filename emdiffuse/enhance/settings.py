@@ -35,11 +35,11 @@ class Enhancement(Request):
 
 
 def _numbers(name: str, value: Any, *counts: int) -> tuple[float, ...]:
-    """Return one number, or as many as are allowed."""
+    """Parse the setting `name` as finite numbers; `counts` are the allowed lengths, by default 1."""
     with contextlib.suppress(TypeError, ValueError):
-        single = isinstance(value, str) or not hasattr(value, "__len__")
-        numbers = tuple(map(float, [Fraction(value)] if single else value))
-        if len(numbers) in (counts or (1,)) and all(map(math.isfinite, numbers)):
+        is_scalar = isinstance(value, str) or not hasattr(value, "__len__")
+        numbers = (float(Fraction(value)),) if is_scalar else tuple(float(item) for item in value)
+        if len(numbers) in (counts or (1,)) and all(math.isfinite(number) for number in numbers):
             return numbers
     expected = "a number" if not counts else f"{counts[-1]} numbers (z, y, x)"
     raise ConfigError(f"`{name}` is {value!r}, but needs {expected}")
@@ -88,19 +88,22 @@ CONVERTERS: dict[str, Callable[[Any], Any]] = {
     **dict.fromkeys(("device", "align"), lambda value: value.lower() if isinstance(value, str) else value),
     **dict.fromkeys(("denoiser", "override", "repair"), lambda value: value),
 }
-"""Keywords beside the keys of `Reading` and `Sampler`, and how they become attributes of `Enhancement`."""
+"""Keywords other than the keys of `Reading` and `Sampler`, and how they become fields of `Enhancement`."""
 
 
 def with_settings(settings: Enhancement, overrides: Mapping[str, Any]) -> Enhancement:
-    """Return a record with some keywords of `emdiffuse.restore` changed."""
-    known = (*CONVERTERS, *Reading.model_fields, *Sampler.model_fields)
+    """Return a copy of the settings with some keywords of `emdiffuse.restore` changed."""
+    known_keys = (*CONVERTERS, *Reading.model_fields, *Sampler.model_fields)
     for key in overrides:
-        if key not in known:
-            close = [f"; did you mean `{match}`?" for match in difflib.get_close_matches(key, known, 1)]
-            raise ConfigError(f"there is no setting `{key}`{''.join(close)}")
+        if key not in known_keys:
+            suggestions = [
+                f"; did you mean `{match}`?" for match in difflib.get_close_matches(key, known_keys, 1)
+            ]
+            raise ConfigError(f"there is no setting `{key}`{''.join(suggestions)}")
     updates = {
         key: convert(overrides[key]) for key, convert in CONVERTERS.items() if overrides.get(key) is not None
     }
+    # Some keywords reset or imply other settings.
     if {"factor", "voxel_size"} & updates.keys():
         settings = replace(settings, factor=None, voxel_size=None)
     if "instrument" in updates:
@@ -114,6 +117,7 @@ def with_settings(settings: Enhancement, overrides: Mapping[str, Any]) -> Enhanc
         updates["tiling"] = updates.pop("tile")
     if "damage_mask" in overrides:
         overrides = {**overrides, "damage_mask": as_setting(overrides["damage_mask"])}
+    # The remaining keywords belong to the nested sections.
     for key, section in (("reading", Reading), ("sampler", Sampler)):
         chosen = {name: value for name, value in overrides.items() if name in section.model_fields}
         updates[key] = parse(

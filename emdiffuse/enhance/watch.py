@@ -72,10 +72,12 @@ def watch(
     patience: float = 60.0,
     poll: float = 1.0,
 ) -> None:
-    """Restore the images of a folder as they arrive, until interrupted or, with `once`, until none is left.
+    """Restore the images of a folder as they arrive, until interrupted.
 
-    An image is restored after `settle` seconds without a change, and set aside if it is still unreadable
-    after `patience` seconds.
+    * once: stop as soon as no image is left.
+    * settle: seconds without a change after which an image is restored.
+    * patience: seconds after which an image that is still unreadable is set aside.
+    * poll: seconds between two scans of the folder.
     """
     for option, seconds in (("--settle", settle), ("--patience", patience)):
         if not 0 <= seconds < math.inf:
@@ -99,7 +101,7 @@ def watch(
 
 
 def _advise_a_project(folder: Path, settings: Enhancement) -> None:
-    """Say that a watch cannot follow a stack. With a model it goes on, as each file may be a whole volume."""
+    """Say that a watch cannot follow a stack; with a model only warn, as each file may be a whole volume."""
     command = f"emdiffuse init run --raw {shlex.quote(str(folder))} --instrument {settings.instrument}"
     advice = (
         "--instrument: a watch restores each file on its own; to follow a growing stack, make a project with "
@@ -163,8 +165,8 @@ def _done(out: Path, image: FolderEntry) -> bool:
     for path in (out / output_name(image.name), failure_of(out, image.name)):
         with contextlib.suppress(OSError):
             status = path.stat()
-            same = _same_time(status.st_mtime_ns, image.modified)
-            if same and (path.parent != out or _is_output(path, status.st_mtime_ns, status.st_size)):
+            is_current = _same_time(status.st_mtime_ns, image.modified)
+            if is_current and (path.parent != out or _is_output(path, status.st_mtime_ns, status.st_size)):
                 return True
     return False
 
@@ -205,7 +207,8 @@ class _Watcher:
     patience: float
 
     def __post_init__(self) -> None:
-        self.restored = self.set_aside = 0
+        self.restored = 0
+        self.set_aside = 0
         self._model_hash = model_link(self.settings.given_model).hash
         self._model = self.settings.load_model()
         self._first_seen: dict[FolderEntry, float] = {}
@@ -229,7 +232,7 @@ class _Watcher:
         """Process the images that have settled; return whether any image was pending."""
         now = time.monotonic()
         self._first_seen = {image: self._first_seen.get(image, now) for image in _images_in(self.folder)}
-        pending = sorted(filter(self._is_pending, self._first_seen))
+        pending = sorted(image for image in self._first_seen if self._is_pending(image))
         for image in pending:
             age = now - self._first_seen[image]
             if age < self.settle:
@@ -265,10 +268,10 @@ class _Watcher:
             gc.collect()  # closes the image, which the microscope could otherwise not replace on Windows
             if not path.exists() or (may_be_incomplete and isinstance(error, DataError)):
                 return
-            mistake = as_user_error(error)  # a bug keeps its traceback, but does not end the watch
-            write_atomically(failure, f"{printable(image.name)}: {mistake or traceback.format_exc()}\n")
+            user_error = as_user_error(error)  # a bug keeps its traceback, but does not end the watch
+            write_atomically(failure, f"{printable(image.name)}: {user_error or traceback.format_exc()}\n")
             os.utime(failure, ns=(image.modified, image.modified))
-            reason = mistake or f"internal error, see {failure}: {error!r}"
+            reason = user_error or f"internal error, see {failure}: {error!r}"
             logger.warning("%s: set aside: %s", image.name, reason)
             self.set_aside += 1
         else:
@@ -293,6 +296,7 @@ class _Watcher:
         )
         for target in targets.values():
             require_free(target, [path], if_stamped(target, origin) if target == restored else None)
+        # Stage the outputs under hidden names first, since the earlier ones may be open elsewhere.
         if not self._is_finished(restored, image):
             with scratch(restored) as work:
                 with with_user_paths({work / name: target for name, target in targets.items()}):

@@ -222,7 +222,10 @@ def _block(source: PatchSource, tile: Grid) -> tuple[Layout, list[list[int]], ND
     origin = tile.first
     extent = source.extent(origin)
     # Find the offsets at which a patch avoids padding and masked voxels.
-    box = tuple(slice(corners[0], corners[-1] + n) for corners, n in zip(tile.corners, extent, strict=True))
+    box = tuple(
+        slice(corners[0], corners[-1] + patch_side)
+        for corners, patch_side in zip(tile.corners, extent, strict=True)
+    )
     offsets = [range(0, len(corners) * corners.step, corners.step) for corners in tile.corners]
     is_valid = source.sound_corners(origin, box)[tuple(slice(None, None, side.step) for side in offsets)]
     if not is_valid.any():

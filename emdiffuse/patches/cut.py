@@ -268,8 +268,8 @@ def _draw(sources: list[PatchSource], model: Model) -> list[Origin]:
     accepted: list[int] = []
     for split, name in ((TRAINING, "training"), (VALIDATION, "validation")):
         candidates = (i for i in order if origins[i].split == split)
-        usable = (i for i in candidates if sources[origins[i].dataset].usable(origins[i]))
-        drawn = list(islice(usable, min(model.patches.limit, FIXED_PATCHES)))
+        accepted_indices = (i for i in candidates if sources[origins[i].dataset].usable(origins[i]))
+        drawn = list(islice(accepted_indices, min(model.patches.limit, FIXED_PATCHES)))
         if not drawn:
             raise DataError(
                 f"{paths}: no patch is left for {name}: all are blank, padded or beyond the tissue mask, or "

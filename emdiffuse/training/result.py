@@ -1,9 +1,9 @@
-"""The model that a training run leaves: its best state, or the starting model unless that is beaten.
+"""Write the result of a training run: its best state, or the starting model if that is not beaten.
 
 New weights are kept only if their mean or their samples are clearly better (`comparison`), and neither is
 clearly worse. A starting model of another zoom cannot be kept, so the gain is then stated over the best that
 the user could have done without training.
-What was learned from lateral planes must also win along z, and only that gain is stated.
+A model trained on lateral planes must also win along z, and only that gain is stated.
 A model of simulated examples is meant for other data than those held out, and only must not be clearly worse.
 A model that loses to the shipped one records by how much, and warns whenever it is used.
 """
@@ -86,8 +86,10 @@ FILTER_COST = 0.1
 ESTIMATE_ERROR = 2.0
 """Largest error in dB that we saw when two denoisers were compared without clean images."""
 
-NOISE_SAMPLES, NOISE_QUANTILE = 1000, 0.95
-"""Number of training images whose noise is measured, and the quantile that the model records."""
+NOISE_SAMPLES = 1000
+"""Number of training images whose noise is measured."""
+NOISE_QUANTILE = 0.95
+"""Quantile of their noise levels that the model records."""
 
 
 def finish(run: Run, best: Path) -> None:
@@ -124,16 +126,23 @@ def _write_model(run: Run, best: Path) -> None:
     deficit = None
     remove(work)  # of a run that was killed here
     with filtered(lambda record: False):  # the messages would be about temporary files
+        # Keep the trained weights only if they beat the starting model.
         if start:
             description, choice = _Comparison(start, model, patches, work).choose(network, description)
             if not choice.trained:
                 network = start.network
                 description = as_starting_model(description, start.description)
-        same = start is not None and model_link(start.directory).hash == model_link(shipped).hash
-        if not same or description.zoom:
+        # Measure any deficit against the shipped model, unless that was just compared.
+        starts_from_shipped = (
+            start is not None and model_link(start.directory).hash == model_link(shipped).hash
+        )
+        if not starts_from_shipped or description.zoom:
             baseline = RestorationModel.load(shipped, str(run.ranks.device))
-            deficit = _Comparison(baseline, model, patches, work / "shipped", 3).deficit(network, description)
+            deficit = _Comparison(baseline, model, patches, work / "shipped", step=3).deficit(
+                network, description
+            )
     remove(work)
+    # Write the model, its metrics and its card.
     description = description.but(shortfall=deficit, sources=sources)
     save_model(best, network, description)
     assessment = assess(state.history, run.stop_reason, choice)
@@ -157,7 +166,12 @@ def _write_model(run: Run, best: Path) -> None:
 
 
 class _Comparison:
-    """Compares trained weights with the model `start` on every `step`-th region, in the folder `work`."""
+    """Compares trained weights with another model on the held-out data.
+
+    * start: the other model, usually the starting one.
+    * work: folder for temporary files.
+    * step: only every `step`-th region is used.
+    """
 
     def __init__(
         self, start: RestorationModel, model: Model, patches: PatchStore, work: Path, step: int = 1
@@ -195,8 +209,8 @@ class _Comparison:
             return Choice(False, *gain, data)
         samples = self._gain_of_samples(trained)
         # a model of simulated examples is meant for other data too, so it need only be no worse here
-        is_wanted = gain.clear or self.model.simulates_examples
-        if not (is_wanted or samples.clear):
+        is_good_enough = gain.clear or self.model.simulates_examples
+        if not (is_good_enough or samples.clear):
             return Choice(False, *gain, data)
         objection = self._objection() or ("its samples were worse" if samples.reversed.clear else "")
         return Choice(
@@ -204,15 +218,15 @@ class _Comparison:
         )
 
     def deficit(self, network: nn.Module, description: Description) -> float | None:
-        """Return by how many dB a network is worse than the other model, 0 if unclear, or else None."""
+        """Return by how many dB a network is worse than the other model; 0 if unclear, None if not worse."""
         score = self._scores
         if not self.trials and (description.context or description.learned_from == "hidden pixels"):
             score = partial(denoising_scores, patches=self.patches, augmentation=self.model.augmentation)
-        loss = score(self.start).gain_over(score(self._loaded(network, description, "trained"))).decibels
-        if loss > SMALLEST_GAIN:
-            return round(loss, 2)
-        estimated = description.learned_from == "hidden pixels" and not self.patches.facts.measured
-        return 0 if estimated and loss > -ESTIMATE_ERROR else None
+        loss_db = score(self.start).gain_over(score(self._loaded(network, description, "trained"))).decibels
+        if loss_db > SMALLEST_GAIN:
+            return round(loss_db, 2)
+        is_estimated = description.learned_from == "hidden pixels" and not self.patches.facts.measured
+        return 0 if is_estimated and loss_db > -ESTIMATE_ERROR else None
 
     def _choose_along_z(self, trained: RestorationModel, lateral: Improvement) -> Choice:
         """Keep weights only if they predict left-out slices better, as well as the lateral planes."""
@@ -276,8 +290,10 @@ class _Comparison:
     def _gain_of_samples(self, trained: RestorationModel) -> Improvement:
         """Return by how much the samples of a model are better; 0 if they cannot be compared."""
         models = (trained.description, self.start.description)
-        comparable = not any(each.mean_only or each.draws_residuals for each in models)
-        if not (self.trials and comparable and self.model.training.trains_sampler):
+        is_comparable = not any(
+            description.mean_only or description.draws_residuals for description in models
+        )
+        if not (self.trials and is_comparable and self.model.training.trains_sampler):
             return Improvement(0.0, 0.0)
         return Improvement.of(sample_errors(trained, self.trials), sample_errors(self.start, self.trials))
 
@@ -289,7 +305,7 @@ def is_degraded(patches: Link) -> bool:
 
 def _with_periodic_filter(trained: Description, start: Description) -> Description | None:
     """Return a description with the filter that keeps lattices, if the starting model has it."""
-    mean, inherited = (getattr(each.network, "mean", None) for each in (trained, start))
+    mean, inherited = (getattr(description.network, "mean", None) for description in (trained, start))
     if not (mean and inherited and inherited.keep_periodic):
         return None
     network = trained.network.but(mean=mean.but(keep_periodic=True))
@@ -298,8 +314,8 @@ def _with_periodic_filter(trained: Description, start: Description) -> Descripti
 
 def as_starting_model(trained: Description, start: Description) -> Description:
     """Return the description of the starting model, with the name and the history of a trained one."""
-    own = ("name", "made", "task", "training", "augmentation", "emdiffuse")
-    return start.but(**{key: getattr(trained, key) for key in own})
+    kept_keys = ("name", "made", "task", "training", "augmentation", "emdiffuse")
+    return start.but(**{key: getattr(trained, key) for key in kept_keys})
 
 
 def _description(run: Run) -> Description:
@@ -308,11 +324,11 @@ def _description(run: Run) -> Description:
     patches = run.patches
     state = run.state
     provenance = run.rounds[-1]
-    native = isinstance(state.process, NativeProcess)
+    is_native = isinstance(state.process, NativeProcess)
     zoom = patches.facts.zoom
     init_from = model.training.init_from
     start = read_description(model_folder(init_from)) if init_from else None
-    objective = Objective(prediction="flow" if native else "epsilon")
+    objective = Objective(prediction="flow" if is_native else "epsilon")
     is_plain_denoiser = model.task == "emdiffuse-n" and not model.patches.context
     return Description(
         name=provenance.name,
@@ -323,7 +339,7 @@ def _description(run: Run) -> Description:
         learned_from=patches.facts.noisy,
         objective=None if isinstance(state.spec, PluginSpec) else objective,
         sampler=_default_sampler(state.process),
-        untrained_sampler=native
+        untrained_sampler=is_native
         and not patches.facts.noisy
         and not _has_sampler(model.training, state, zoom),
         training={**model.training.model_dump(mode="json"), "ended": run.stop_reason},
@@ -371,16 +387,17 @@ def _input_noise(patches: PatchStore) -> list[list[float]] | None:
 
 def _inputs(patches: PatchStore, channel: int) -> Iterator[NDArray[Any]]:
     """Yield a channel (1, y, x) of some training inputs, one at a time, as they may not fit the memory."""
-    for row in patches.training[:: -(-len(patches.training) // NOISE_SAMPLES)]:
+    stride = -(-len(patches.training) // NOISE_SAMPLES)  # rounded up
+    for row in patches.training[::stride]:
         yield patches.condition[row : row + 1, channel : channel + 1, :, :][0]
 
 
 def _pixel_range(patches: PatchStore, model: Model, start: Description | None) -> tuple[float, float] | None:
     """Return the range of pixel sizes that the model is trained for, if known."""
-    own = patches.facts.pixels
-    if own and UNKNOWN_PIXEL not in own and _is_specialised(model):
-        return own
-    ranges = [own, start.pixels] if start else [own]
+    patch_range = patches.facts.pixels
+    if patch_range and UNKNOWN_PIXEL not in patch_range and _is_specialised(model):
+        return patch_range
+    ranges = [patch_range, start.pixels] if start else [patch_range]
     ends = [end for pixels in ranges if pixels is not None for end in pixels]
     return None if None in ranges else (min(ends), max(ends))
 
@@ -389,7 +406,7 @@ def _still_prefers_dark_membranes(patches: PatchStore, start: Description) -> bo
     """Return whether the starting model prefers dark membranes, and was not trained on bright ones now."""
     if not start.prefers_dark_membranes:
         return False
-    scores = [membrane_darkness(image[0], tissue_pixels(image[0])) for image in _inputs(patches, 1)]
+    scores = [membrane_darkness(image[0], tissue_pixels(image[0])) for image in _inputs(patches, channel=1)]
     return bool(np.mean(scores) >= BRIGHT)
 
 
@@ -404,7 +421,7 @@ def _slices_known(patches: PatchStore, model: Model, start: Description | None) 
     inherited = start.noise if start else 0.0
     if inherited is None or not TASKS[model.task].volumetric:
         return {"noise": None}
-    levels = np.concatenate([haar_noise_ratio(image) for image in _inputs(patches, 1)])
+    levels = np.concatenate([haar_noise_ratio(image) for image in _inputs(patches, channel=1)])
     return {"noise": max(inherited, float(np.quantile(levels, NOISE_QUANTILE)) if levels.size else 0.0)}
 
 
