@@ -59,4 +59,4 @@ models:
       simulated: {sections: 14, organelles: 18, neuropil: 10, membranes: 12, fly: 16, cells: 12}
       heavy: {brain: 12, sections: 6}
     patches: *fewer
-    training: {init_from: r-steps, steps: 300, batch: 3, mean_share: 1, uncertainty_share: 1}
+    training: {init_from: r-steps, steps: 500, batch: 3, mean_share: 1, uncertainty_share: 1}
