@@ -70,7 +70,7 @@ def datasets(data: Path) -> Iterator[tuple[str, list[Pair], bool]]:
         yield (
             f"with {name} noise",
             [(with_noise(scan, NOISE, noise), truth) for scan, truth in sections],
-            False,
+            True,
         )
     yield "ten clean, binned cells", list(map(binned_pair, read(data / "more/cem_patches_10x224.tif"))), False
 

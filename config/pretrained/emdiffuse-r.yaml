@@ -1,4 +1,4 @@
-# The super-resolution model, in three stages from its latest weights; see README.md.
+# The super-resolution model, in three stages from version 7; see README.md.
 #   snakemake --profile profiles/local --configfile config/pretrained/emdiffuse-r.yaml
 datasets:
   # Training simulates its own scans, so only the validation uses the coarse images of these pairs.
@@ -26,7 +26,7 @@ models:
     augmentation: {gain: 0.3, inversion: 0.1}
     network: {reverse_process: true}
     training: &training
-      init_from: pretraining/stages/emdiffuse-r
+      init_from: emdiffuse-r@7
       steps: 2800
       batch: 4
       mean_share: 1

@@ -16,6 +16,7 @@ final."""
 FAULTS = {
     **{f"vemdiffuse@{number}": "erases vesicles and other detail in real sections" for number in (5, 6, 7)},
     "emdiffuse-r@5": "oversharpens some clean images",
+    "emdiffuse-r@6": "can erase cristae and vesicles in clean images",
 }
 """The versions whose results should be made again, and why."""
 

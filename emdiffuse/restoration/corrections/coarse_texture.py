@@ -32,8 +32,10 @@ SCALE = 2
 """The enlargement for which this is made."""
 UNHARMED_FRACTION = 0.25
 """Fraction of the cells that is taken to lose only noise, in each band."""
-MAX_TOLERANCE = 3.0
+MAX_TOLERANCE = 2.0
 """Factor by which the removed power may exceed that of these cells, if the finest band is all noise."""
+KEPT_GRAIN = 0.1
+"""Fraction of the removed part that is always put back, as grainy tissue looks like noise everywhere."""
 DEBLURRING_KERNEL = (1.1750, -0.1093, 0.0257, -0.0039)
 """One side of the filter that undoes the blur of cubic enlargement followed by binning."""
 
@@ -95,7 +97,7 @@ def keep_coarse_texture(condition: Tensor, restored: Tensor, bound: NoiseBound |
     bound = bound or removal_bound([(scan, removed)])
     if bound is None:
         return restored
-    texture = removed_texture(scan, removed, bound)
+    texture = torch.lerp(removed_texture(scan, removed, bound), removed, KEPT_GRAIN)
     enlarged = _enlarge(texture)
     return restored + enlarged + _enlarge(texture - _bin(enlarged))  # one round of back-projection
 

@@ -5,7 +5,6 @@ import json
 import numpy as np
 import pytest
 import tifffile
-from helpers import ROOT
 from scipy.ndimage import gaussian_filter
 from typer.testing import CliRunner
 
@@ -76,7 +75,7 @@ def test_command_warns_of_version_6_and_not_of_a_model_that_keeps_texture(real_d
     section = tifffile.imread(real_data / "more/fly_sections_real_fold_3x1000.tif")[0, 300:622, 300:620]
     tifffile.imwrite(tmp_path / "scan.tif", np.rint(block_means(section, 2)).astype(np.uint8))
     verdicts = []
-    for model in ("emdiffuse-r@6", ROOT / "pretraining/stages/emdiffuse-r"):
+    for model in ("emdiffuse-r@6", "emdiffuse-r"):
         arguments = [tmp_path / "scan.tif", "--model", model, "--json", tmp_path, "--overwrite"]
         result = CliRunner().invoke(app, ["check", *map(str, arguments)], catch_exceptions=False)
         assert "back-projection" in result.output and (tmp_path / "scan.check.png").exists()

@@ -22,6 +22,7 @@ VERSIONS = {
     "emdiffuse-r@4": ("77ebd7ac83a15da1", "13d19715a0be1a4a"),
     "emdiffuse-r@5": ("536610a5ba46155f", "07fc22c2fbc6097a"),
     "emdiffuse-r@6": ("bafc969929eba503", "2f4bc9ca1796a2ad"),
+    "emdiffuse-r@7": ("fe0a40d58df58f84", "968b1b3866d613e6"),
     "vemdiffuse@1": ("339969db38f46dfb", "c2e18481187cc8c4"),
     "vemdiffuse@2": ("339969db38f46dfb", "7fd0eb875af1329d"),
     "vemdiffuse@3": ("308404acb89f53c2", "108ad4ed07aa6b24"),
