@@ -26,13 +26,13 @@ from emdiffuse.config import Model, Sampler
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.core.batch import Batch
 from emdiffuse.imaging.specimen import simulate_specimen
-from emdiffuse.models.description import Description
+from emdiffuse.models.description import ModelDescription
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.networks.build import build_network
 from emdiffuse.models.networks.weights import save_model
 from emdiffuse.models.specs import UnetSpec
 from emdiffuse.patches.cut import cut_patches
-from emdiffuse.runtime.progress import silenced
+from emdiffuse.runtime.progress import silence_logging
 from emdiffuse.training.train import train
 
 SIDE = 64
@@ -56,7 +56,7 @@ def published(device: str, folder: Path) -> Iterator[Row]:
     for parameter in network.parameters():
         if not parameter.any():  # zeros at the exits would hide the network
             torch.nn.init.normal_(parameter, std=0.05)
-    save_model(folder, network, Description(task="emdiffuse-n", network=spec))
+    save_model(folder, network, ModelDescription(task="emdiffuse-n", network=spec))
 
     def evaluate(model: RestorationModel) -> Tensor:
         level = torch.full((1,), 0.5, device=model.device)
@@ -104,7 +104,7 @@ def training(device: str, folder: Path, steps: int = 300, batch: int = 64) -> It
         settings = {"task": "vemdiffuse-i", "datasets": ["tissue"], "factor": 6, "patches": {"size": SIDE}}
         model = Model.model_validate({**settings, "training": schedule})
         cut_patches([volume], model, folder / f"{feed}.zarr")
-        with silenced(), timed() as elapsed:
+        with silence_logging(), timed() as elapsed:
             train(folder / f"{feed}.zarr", model, feed, folder / feed, device)
         yield Row(f"patches per second, with `feed: {feed}`", steps * batch / elapsed.wall)
 

@@ -12,7 +12,7 @@ from benchmarks.support.simulated_gpus import simulated
 from benchmarks.support.simulated_gpus.cards import A100
 from benchmarks.support.tables import Table
 from emdiffuse.imaging.specimen import simulate_specimen
-from emdiffuse.runtime.progress import silenced
+from emdiffuse.runtime.progress import silence_logging
 
 PRECISIONS = ("tf32", "float16", "bfloat16")
 
@@ -22,7 +22,7 @@ def main(*, side: int = 128) -> None:
     noisy = np.random.default_rng(0).normal(tissue[0], 15).clip(0, 255).astype(np.uint8)
     inputs = {"emdiffuse-n": (noisy, None), "vemdiffuse": (tissue[::6], 6)}
     table = Table("model", "precision", "voxels that change", "largest change")
-    with silenced(), simulated(A100):
+    with silence_logging(), simulated(A100):
         for model, (values, factor) in inputs.items():
             exact, *results = (
                 np.asarray(emdiffuse.restore(values, model, factor=factor, precision=precision)).astype(int)

@@ -19,7 +19,7 @@ import docstring_parser
 import typer
 
 from emdiffuse.cli import app
-from emdiffuse.cli.app import STAGES
+from emdiffuse.cli.app import STAGES_PANEL
 from emdiffuse.config import json_schema
 from emdiffuse.config.reading import Reading
 
@@ -120,7 +120,7 @@ def _table_text(text: str) -> str:
 def commands() -> str:
     """Return the help of the users' commands, then their advanced options, then the workflow's stages."""
     leaves = dict(_leaves("", typer.main.get_command(app)))
-    stages = {name: command for name, command in leaves.items() if command.rich_help_panel == STAGES}
+    stages = {name: command for name, command in leaves.items() if command.rich_help_panel == STAGES_PANEL}
     lines = ["", "## Commands for users"]
     explained: dict[str, str] = {}
     panels: dict[str, dict[str, str]] = {}

@@ -12,7 +12,7 @@ from emdiffuse.enhance import DEFAULT_MODEL
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from emdiffuse.config.registry import Registered
+    from emdiffuse.config.registry import ComponentType
     from emdiffuse.enhance.lazy import Restored, Scan
     from emdiffuse.evaluation.checks.denoising import NoiseCheck
     from emdiffuse.evaluation.checks.enlargement import EnlargementCheck
@@ -201,7 +201,7 @@ def check(
         return check(restored, second_scan)
 
 
-def register_network(name: str) -> Callable[[Registered], Registered]:
+def register_network(name: str) -> Callable[[ComponentType], ComponentType]:
     """Return a decorator that makes a `torch.nn.Module` class available as ``network.architecture``.
 
     Parameters
@@ -219,7 +219,7 @@ def register_network(name: str) -> Callable[[Registered], Registered]:
     return NETWORKS.register(name)
 
 
-def register_loss(name: str) -> Callable[[Registered], Registered]:
+def register_loss(name: str) -> Callable[[ComponentType], ComponentType]:
     """Return a decorator that makes a function available as ``training.loss``.
 
     Parameters

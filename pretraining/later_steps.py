@@ -16,7 +16,7 @@ import torch
 from torch import Tensor
 
 from emdiffuse.config.shipped import model_folder
-from emdiffuse.core.networks.mean import own_kernel
+from emdiffuse.core.networks.mean import stored_kernel
 from emdiffuse.core.networks.reverse import LowRankAdapter, ReverseNetwork
 from emdiffuse.models.description import read_description, training_sources
 from emdiffuse.models.networks.build import load_network
@@ -45,7 +45,7 @@ def take_later_steps(network: ReverseNetwork, donor: ReverseNetwork) -> None:
     network.timing.load_state_dict(donor.timing.state_dict())
     for (layer, adapter), donor_layer in zip(network.adapter_of.items(), donor.adapter_of, strict=True):
         assert isinstance(adapter, LowRankAdapter)
-        fit_adapter(adapter, donor.later_kernel(donor_layer) - own_kernel(layer))
+        fit_adapter(adapter, donor.adapted_kernel(donor_layer) - stored_kernel(layer))
 
 
 def fit_adapter(adapter: LowRankAdapter, correction: Tensor) -> None:

@@ -15,7 +15,7 @@ from torch import Tensor, nn
 from emdiffuse.models.description import read_description, training_sources
 from emdiffuse.models.networks.weights import save_model
 from emdiffuse.stores.provenance import SourceFile, file_sha256
-from emdiffuse.training.optimizers import LARGEST_GRADIENT
+from emdiffuse.training.optimizers import MAX_GRADIENT_NORM
 
 
 class Schedule(NamedTuple):
@@ -45,7 +45,7 @@ def take_steps(
         loss = next_loss()
         torch.autograd.backward(loss)
         if clip:
-            nn.utils.clip_grad_norm_(network.parameters(), LARGEST_GRADIENT)
+            nn.utils.clip_grad_norm_(network.parameters(), MAX_GRADIENT_NORM)
         for group in optimizer.param_groups:
             group["lr"] = schedule.at(step)
         optimizer.step()

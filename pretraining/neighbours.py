@@ -27,10 +27,10 @@ from torch import Tensor, nn
 
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.models.inference import RestorationModel
-from emdiffuse.models.neighbours.bands import Floats, as_tensor
-from emdiffuse.models.neighbours.covariance import FEATURES, StackCovariance
-from emdiffuse.models.neighbours.fusion import agreement, draft
-from emdiffuse.models.neighbours.networks import FOLDER, NETWORKS, estimate_error
+from emdiffuse.models.neighbours.bands import FloatArray, as_tensor
+from emdiffuse.models.neighbours.covariance import COVARIANCE_FEATURE_COUNT, StackCovariance
+from emdiffuse.models.neighbours.fusion import agreement_weight, make_draft
+from emdiffuse.models.neighbours.networks import NETWORK_BUILDERS, WEIGHTS_FOLDER, estimate_error
 from emdiffuse.models.neighbours.student import linear_draft
 from emdiffuse.models.neighbours.wiener import WienerFilter
 from emdiffuse.models.networks.precision import autocast_for
@@ -52,21 +52,21 @@ TRUTH = 0.25
 """Share of the clean slice in the student's target. The rest is the teacher's, which is easier to learn."""
 
 
-def noise_example(simulator: Simulator, model: RestorationModel, seed: int) -> list[Floats]:
+def noise_example(simulator: Simulator, model: RestorationModel, seed: int) -> list[FloatArray]:
     """Return the `noise_arrays` of a stack whose first slice is also denoised alone."""
     stack, clean = simulator.draw(seed, SIDES[seed % len(SIDES)])
     return noise_arrays(stack, clean, posterior_mean(model, stack[0]))
 
 
-def student_noise_example(simulator: Simulator, model: RestorationModel, seed: int) -> list[Floats]:
+def student_noise_example(simulator: Simulator, model: RestorationModel, seed: int) -> list[FloatArray]:
     """Return the `noise_arrays` of a stack, without the help of the denoiser."""
     return noise_arrays(*simulator.draw(seed, STUDENT_SIDES[seed % len(STUDENT_SIDES)]))
 
 
-def noise_arrays(stack: Floats, clean: Floats, alone: Floats | None = None) -> list[Floats]:
+def noise_arrays(stack: FloatArray, clean: FloatArray, alone: FloatArray | None = None) -> list[FloatArray]:
     """Return the evidence of a stack, its covariances with itself and its noise, noise power, band sizes."""
     measured = StackCovariance(stack)
-    features, precision, coupling = measured.evidence(alone)
+    features, precision, coupling = measured.noise_features(alone)
     bands, noise, absent = measured.bands, stack[0] - clean, (0, DEPTH - len(coupling))
     spectrum = bands.spectra(as_tensor(noise)[None])
     arrays = [
@@ -83,8 +83,8 @@ def noise_arrays(stack: Floats, clean: Floats, alone: Floats | None = None) -> l
 
 def noise_without_denoiser() -> dict[str, Tensor]:
     """Return the weights of the refiner's noise network, without those for the features of the denoiser."""
-    weights = load_file(FOLDER / "noise.safetensors")
-    return weights | {"entry.weight": weights["entry.weight"][:, [*range(FEATURES - 1), -1]]}
+    weights = load_file(WEIGHTS_FOLDER / "noise.safetensors")
+    return weights | {"entry.weight": weights["entry.weight"][:, [*range(COVARIANCE_FEATURE_COUNT - 1), -1]]}
 
 
 def noise_loss(network: nn.Module, examples: list[Tensor]) -> Tensor:
@@ -100,17 +100,17 @@ def noise_loss(network: nn.Module, examples: list[Tensor]) -> Tensor:
     return loss
 
 
-def refiner_example(simulator: Simulator, model: RestorationModel, seed: int) -> list[Floats]:
+def refiner_example(simulator: Simulator, model: RestorationModel, seed: int) -> list[FloatArray]:
     """Return the error of a draft and its context as channels, in units of that error."""
     stack, clean = simulator.draw(10**6 + seed, SIDE)  # stacks that the noise network has not seen
     alone = denoise(model, as_tensor(stack[0]))
-    drafted = draft(WienerFilter(stack, alone), alone, partial(denoise, model))
+    drafted = make_draft(WienerFilter(stack, alone), alone, partial(denoise, model))
     estimate, _, context = (images.numpy() for images in drafted)
     error = estimate - clean
     return [(np.concatenate([error[None], context]) / error.std()).astype(np.float16)]
 
 
-def student_example(simulator: Simulator, model: RestorationModel, seed: int) -> list[Floats]:
+def student_example(simulator: Simulator, model: RestorationModel, seed: int) -> list[FloatArray]:
     """Return the error of a Wiener estimate and its context as channels, in units of the teacher's error.
 
     Particles and blank canvas are added after the teacher has run, so the target has them in full.
@@ -133,12 +133,12 @@ def student_example(simulator: Simulator, model: RestorationModel, seed: int) ->
     return [(np.concatenate([(estimate - target)[None], context]) / unit).astype(np.float16)]
 
 
-def teacher(stack: Floats, clean: Floats, model: RestorationModel) -> Floats:
+def teacher(stack: FloatArray, clean: FloatArray, model: RestorationModel) -> FloatArray:
     """Return the result of `fusion`, mixed with its own ingredients so that it is closest to the truth."""
     wiener, alone = WienerFilter(stack), denoise(model, as_tensor(stack[0]))
-    estimate, _, context = draft(wiener, alone, partial(denoise, model))
+    estimate, _, context = make_draft(wiener, alone, partial(denoise, model))
     together = estimate - estimate_error(model, "refiner", context)
-    fused = torch.lerp(alone, together, agreement(wiener.image - together, wiener.image - alone))
+    fused = torch.lerp(alone, together, agreement_weight(wiener.image - together, wiener.image - alone))
     changes = (torch.stack([alone, wiener.image, *wiener.estimates(1)]) - fused).flatten(1).numpy()
     weights = np.linalg.lstsq(changes.T, (clean - fused.numpy()).ravel())[0]
     return np.asarray(fused.numpy() + (weights @ changes).reshape(clean.shape))
@@ -159,7 +159,7 @@ def patch_loss(count: int, side: int, network: nn.Module, examples: list[Tensor]
 class Recipe(NamedTuple):
     """How a network is trained."""
 
-    example: Callable[[Simulator, RestorationModel, int], list[Floats]]
+    example: Callable[[Simulator, RestorationModel, int], list[FloatArray]]
     loss: Callable[[nn.Module, list[Tensor]], Tensor]
     shards: int
     steps: int
@@ -190,7 +190,7 @@ RECIPES["student.tuning"] = RECIPES["student"]._replace(
     steps=14_000,
     learning_rate=1e-3,
     simulator=CellSimulator,
-    start=partial(load_file, FOLDER / "student.safetensors"),
+    start=partial(load_file, WEIGHTS_FOLDER / "student.safetensors"),
 )
 
 
@@ -250,7 +250,7 @@ def main() -> None:
     keep_freed_memory()
     torch.manual_seed(0)
     name, _, _ = options.network.partition(".")
-    network = NETWORKS[name]()
+    network = NETWORK_BUILDERS[name]()
     recipe = RECIPES[options.network]
     work = options.work / options.network
     if recipe.start:
@@ -258,7 +258,7 @@ def main() -> None:
     examples = simulate(recipe, options.data, work, options.precision)
     train(network, recipe, examples, work / "checkpoint.pt", options.precision)
     weights = {key: value.half().contiguous() for key, value in network.state_dict().items()}
-    save_file(weights, FOLDER / f"{name}.safetensors")
+    save_file(weights, WEIGHTS_FOLDER / f"{name}.safetensors")
 
 
 if __name__ == "__main__":

@@ -10,12 +10,12 @@ import tifffile
 from scipy.ndimage import correlate1d, gaussian_filter, map_coordinates, shift, zoom
 from skimage.transform import downscale_local_mean
 
-from emdiffuse.models.neighbours.bands import Floats
+from emdiffuse.models.neighbours.bands import FloatArray
 
 DEPTH, CENTRE = 7, 3
 
 
-def read_file(data: Path, name: str) -> Floats:
+def read_file(data: Path, name: str) -> FloatArray:
     """Return the voxels of a public file."""
     return tifffile.imread(data / f"{name}.tif").astype(np.float32)
 
@@ -36,7 +36,7 @@ class Simulator:
         first, _, second = read("more/mouse_cortex_scanned_twice_1008x664")[:, :672]
         self.real_noise = [noise - gaussian_filter(noise, 8) for noise in (first - second, fast - brain)]
 
-    def draw(self, seed: int, side: int) -> tuple[Floats, Floats]:
+    def draw(self, seed: int, side: int) -> tuple[FloatArray, FloatArray]:
         """Return a noisy stack (n, side, side), the nearest slices first, and its clean first slice."""
         self.random, self.shape = np.random.default_rng(seed), (DEPTH, side, side)
         clean = self.tissue()
@@ -64,19 +64,19 @@ class Simulator:
         """Return a number that is uniform in its logarithm."""
         return float(low * (high / low) ** self.random.random())
 
-    def field(self, sigma: float | tuple[float, ...]) -> Floats:
+    def field(self, sigma: float | tuple[float, ...]) -> FloatArray:
         """Return smoothed Gaussian noise of unit variance."""
-        values: Floats = gaussian_filter(self.random.standard_normal(self.shape, np.float32), sigma)
+        values: FloatArray = gaussian_filter(self.random.standard_normal(self.shape, np.float32), sigma)
         return values / values.std()
 
-    def crop(self, arrays: list[Floats], shape: tuple[int, ...]) -> Floats:
+    def crop(self, arrays: list[FloatArray], shape: tuple[int, ...]) -> FloatArray:
         """Return a random part of one of the arrays that are large enough."""
         large = [array for array in arrays if np.all(np.array(array.shape) >= shape)]
         array = large[self.random.integers(len(large))]
         corner = self.random.integers(np.subtract(array.shape, shape) + 1)
         return array[tuple(slice(start, start + n) for start, n in zip(corner, shape, strict=True))]
 
-    def tissue(self) -> Floats:
+    def tissue(self) -> FloatArray:
         """Return consecutive slices, at any scale, spacing and orientation."""
         side, axes = self.shape[1], self.random.permutation(3)
         step = self.random.choice([1, 2, 3, 4], p=[0.7, 0.17, 0.07, 0.06])
@@ -98,7 +98,7 @@ class Simulator:
         stack = np.rot90(stack[:: self.random.choice([1, -1])], int(self.random.integers(4)), (1, 2))
         return -stack if self.chance(0.15) else stack
 
-    def extruded(self) -> Floats:
+    def extruded(self) -> FloatArray:
         """Return a stack in which the structures of an image drift, and fade into those of others."""
         plane, speed, fading = self.shape[1:], self.between(0.3, 1.5), self.between(0.05, 0.4)
         image, other = (self.crop(self.images, plane) for _ in range(2))
@@ -115,7 +115,7 @@ class Simulator:
             ]
         )
 
-    def with_texture(self, stack: Floats, level: float) -> Floats:
+    def with_texture(self, stack: FloatArray, level: float) -> FloatArray:
         """Sharpen a stack, or add fine granules that extend over slices, which are not to be removed."""
         if self.chance(0.25):
             stack = stack + self.between(0.3, 1.5) * (stack - gaussian_filter(stack, self.between(0.8, 2)))
@@ -124,7 +124,7 @@ class Simulator:
             stack = stack + min(self.between(4, 20), level) * self.field((self.between(0.4, 1), size, size))
         return stack
 
-    def with_faults(self, stack: Floats) -> Floats:
+    def with_faults(self, stack: FloatArray) -> FloatArray:
         """Add jitter, flicker, and a slice that is displaced or has particles on it."""
         if self.chance(0.1):
             offsets = self.random.normal(0, self.between(0.3, 2), (DEPTH, 2))
@@ -140,7 +140,7 @@ class Simulator:
             stack[z] += self.random.uniform(-120, 100) * particles
         return stack
 
-    def noise(self) -> Floats:
+    def noise(self) -> FloatArray:
         """Return noise of about unit variance: white, correlated along the lines or in the plane, or real."""
         kind = self.random.choice(["white", "lines", "plane", "real"], p=[0.2, 0.45, 0.25, 0.1])
         noise = self.field(0)
@@ -192,7 +192,7 @@ class VariedSimulator(Simulator):
             read("mef_hsv1_fibsem_26x94x302"),
         ]
 
-    def tissue(self) -> Floats:
+    def tissue(self) -> FloatArray:
         """Return consecutive slices, at any scale, spacing and orientation."""
         step = self.random.choice([1, 2, 3, 4], p=[0.4, 0.25, 0.2, 0.15])
         volumes = [np.moveaxis(volume, axis, 0)[::step] for volume in self.crisp for axis in range(3)]
@@ -204,14 +204,14 @@ class VariedSimulator(Simulator):
             return super().tissue()
         return np.rot90(self.crop(volumes, self.shape), int(self.random.integers(4)), (1, 2))
 
-    def with_texture(self, stack: Floats, level: float) -> Floats:
+    def with_texture(self, stack: FloatArray, level: float) -> FloatArray:
         """Add fine granules, which may be thinner than the distance between the slices."""
         if self.chance(0.04):
             size = self.between(0.7, 1.5)
             return stack + self.between(6, 20) * self.field((self.between(0.2, 0.5), size, size))
         return super().with_texture(stack, level)
 
-    def cells(self) -> Floats:
+    def cells(self) -> FloatArray:
         """Return slices in which regions of even brightness, like organelles, move over fainter tissue."""
         tissue = self.extruded() if self.chance(0.6) else super().tissue()
         tissue = (tissue - tissue.mean()) / tissue.std()
@@ -222,7 +222,7 @@ class VariedSimulator(Simulator):
         contrast = self.between(0.5, 4) * (-1 if self.chance(0.7) else 1)
         return np.asarray(tissue * self.between(0.4, 2) ** (1 - inside) + contrast * inside)
 
-    def particles(self, level: float) -> Floats:
+    def particles(self, level: float) -> FloatArray:
         """Return a few discs and rods (y, x) that stand out from noise of a level."""
         y, x = np.indices(self.shape[1:])
         image = np.zeros(self.shape[1:], np.float32)
@@ -242,11 +242,11 @@ class CellSimulator(VariedSimulator):
 
     particle_share = 0.1
 
-    def draw(self, seed: int, side: int) -> tuple[Floats, Floats]:
+    def draw(self, seed: int, side: int) -> tuple[FloatArray, FloatArray]:
         """Return other stacks than `VariedSimulator` does for the same seed."""
         return super().draw(seed + 10**7, side)
 
-    def tissue(self) -> Floats:
+    def tissue(self) -> FloatArray:
         """Return consecutive slices, at any scale, spacing and orientation."""
         if self.chance(0.25):
             return self.cells() if self.chance(0.7) else self.extruded()

@@ -36,8 +36,8 @@ from skimage.util import montage
 import emdiffuse
 from emdiffuse.registration.align_stack import StackOptions, align_stack
 from emdiffuse.registration.pairs.pair import match_intensity, register_pair
-from emdiffuse.registration.pairs.raft import Flow
-from emdiffuse.runtime.files.replacing import overwriting
+from emdiffuse.registration.pairs.raft import OpticalFlow
+from emdiffuse.runtime.files.replacing import overwrite_option
 
 MARGIN = 8
 """Pixels cut from the edges of a registered pair, where only one image has data."""
@@ -87,7 +87,7 @@ def write_images(data: Path, raw: Path) -> None:
     write(raw / "last_look" / "cells.tif", binned(cells))
     write(raw / "held_out" / "fast_scan.tif", tifffile.imread(more / "mouse_brain_fast_scans_3x256.tif")[0])
 
-    flow = Flow()
+    flow = OpticalFlow()
     noisy, clean = (tifffile.imread(data / f"brain22_level07_{role}.tif") for role in ("input", "gt"))
     brain = registered(noisy[:512], clean[:512], flow)
     tissues = tissues_of(data, raw)
@@ -140,7 +140,7 @@ def write_serial_sections(data: Path, raw: Path) -> None:
         file = raw / "serial" / f"{corner}.tif"
         write(file, tifffile.imread(data / "more" / f"mouse_cortex_atum_{corner}_63x480.tif")[:, :320])
         aligned = file.with_stem(f"{corner}_aligned")
-        with overwriting(is_allowed=True):
+        with overwrite_option(is_allowed=True):
             align_stack(str(file), aligned, StackOptions(voxel_size=(30, 6, 6)))
         sections = tifffile.imread(aligned)[:, 2 * MARGIN : -2 * MARGIN, 2 * MARGIN : -2 * MARGIN]
         write(file, sections)
@@ -244,7 +244,7 @@ def write_organelles(data: Path, raw: Path) -> None:
             pair(raw / "organelles", f"{name}_{number}", image, image)
 
 
-def write_scans(data: Path, raw: Path, flow: Flow) -> None:
+def write_scans(data: Path, raw: Path, flow: OpticalFlow) -> None:
     """Write pairs of scans of one field."""
     first, _, second = tifffile.imread(data / "more" / "mouse_cortex_scanned_twice_1008x664.tif")
     for name, scan in (("first", first), ("second", second)):
@@ -284,7 +284,7 @@ def split(source: Path, raw: Path, name: str, axis: int, begin: int) -> None:
 
 
 def registered(
-    noisy: NDArray[np.generic], clean: NDArray[np.generic], flow: Flow
+    noisy: NDArray[np.generic], clean: NDArray[np.generic], flow: OpticalFlow
 ) -> tuple[NDArray[np.generic], NDArray[np.generic]]:
     """Return a cropped pair with the clean image registered to the noisy one."""
     inner = (slice(MARGIN, -MARGIN),) * 2

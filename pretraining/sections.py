@@ -33,13 +33,13 @@ from emdiffuse.config.shipped import model_folder
 from emdiffuse.core.batch import Batch
 from emdiffuse.core.flow import NativeProcess
 from emdiffuse.core.networks.native import NativeNetwork
-from emdiffuse.core.process import Draws
-from emdiffuse.models.filters import gaussian
-from emdiffuse.models.microscope import disturbed_gaps
+from emdiffuse.core.process import RandomDraws
+from emdiffuse.models.filters import reproducible_gaussian
+from emdiffuse.models.microscope import disturb_gaps
 from emdiffuse.models.networks.build import load_network
 from emdiffuse.patches.cut import PatchStore
-from emdiffuse.runtime.progress import progress, setup
-from emdiffuse.training.augmentation import behind_denoiser
+from emdiffuse.runtime.progress import progress, setup_logging
+from emdiffuse.training.augmentation import denoise_some_gaps
 from emdiffuse.training.feed import draw_batch
 from emdiffuse.training.optimizers import Muon
 
@@ -148,16 +148,16 @@ class Examples:
     def _recorded(self, slices: Tensor, truth: Tensor, thickness: Tensor) -> tuple[Tensor, Tensor]:
         """Return slices (1, S, H, W) behind a microscope and the denoiser, and their truth."""
         random = self.random
-        draws = Draws(int(random.integers(2**31)), 1)
+        draws = RandomDraws(int(random.integers(2**31)), 1)
         if random.random() >= GRAINY:
-            disturbed = disturbed_gaps(slices, thickness, draws)
-            return behind_denoiser(disturbed, slices, self.denoiser, draws), truth
+            disturbed = disturb_gaps(slices, thickness, draws)
+            return denoise_some_gaps(disturbed, slices, self.denoiser, draws), truth
         if random.random() < SOFT:
             sigma = random.uniform(0.7, 1.5)
-            slices, truth = gaussian(slices, sigma), gaussian(truth, sigma)
-        grain = gaussian(draws.normal(*slices.shape[1:]), random.uniform(0.7, 1.3))
+            slices, truth = reproducible_gaussian(slices, sigma), reproducible_gaussian(truth, sigma)
+        grain = reproducible_gaussian(draws.normal(*slices.shape[1:]), random.uniform(0.7, 1.3))
         disturbed = slices + random.uniform(0.06, 0.17) * grain / grain.std()
-        return behind_denoiser(disturbed, slices, self.denoiser, draws), truth
+        return denoise_some_gaps(disturbed, slices, self.denoiser, draws), truth
 
 
 def reused(make: Callable[[], Example], random: np.random.Generator) -> Iterator[Example]:
@@ -178,7 +178,7 @@ def simulated_loss(network: nn.Module, process: NativeProcess, examples: list[Ex
     """Return the usual loss of some gaps with their truth."""
     batches, truths = zip(*examples, strict=True)
     batch = Batch(*map(torch.cat, zip(*batches, strict=True)))
-    arguments, flow = process.example(batch, torch.cat(truths), Draws(seed, len(examples)))
+    arguments, flow = process.example(batch, torch.cat(truths), RandomDraws(seed, len(examples)))
     return process.loss(network(*arguments), flow)
 
 
@@ -190,7 +190,7 @@ def real_loss(network: nn.Module, process: NativeProcess, example: Example, merg
     half = batch.positions.shape[1] // 2
     within = result[half:-half] if merged == 1 else result
     errors = within.unflatten(0, (1, merged, -1)).mean(2) - sections
-    errors = errors - gaussian(errors, FLICKER)
+    errors = errors - reproducible_gaussian(errors, FLICKER)
     loss = errors.square().mean()
     if len(result) > 2:
         curvature = (result - at_start).diff(2, 0) * (half / 3) ** 2
@@ -209,7 +209,7 @@ def main() -> None:
     parser.add_argument("--seed", type=int, default=6, help="Another one for each stage.")
     parser.add_argument("--out", type=Path, default=Path("stages/sections"), help="Where to write.")
     options = parser.parse_args()
-    setup()
+    setup_logging()
     network = load_network(options.model).float().requires_grad_()
     assert isinstance(network, NativeNetwork)
     process = NativeProcess(network.residual_scale, 1 - 1 / SIMULATED)

@@ -23,12 +23,18 @@ import shutil
 import sys
 from pathlib import Path
 
-from emdiffuse.config.shipped import SHIPPED, SHIPPED_FOLDER, TABLE, ShippedFile, read_table
+from emdiffuse.config.shipped import (
+    MODEL_TABLE_FILE,
+    SHIPPED_FOLDER,
+    SHIPPED_TASKS,
+    ShippedFile,
+    read_model_table,
+)
 from emdiffuse.models.card import CARD_FILE
 from emdiffuse.models.description import SOURCES_FILE, WEIGHTS_FILE, read_description, training_sources
 from emdiffuse.models.networks.build import load_network
 from emdiffuse.models.networks.weights import save_model
-from emdiffuse.models.specs import FILTERS
+from emdiffuse.models.specs import MEAN_FILTER_FIELDS
 
 SWITCHES = {"denoiser", "keeps_texture", "neighbours", "student"}
 
@@ -36,7 +42,9 @@ SWITCHES = {"denoiser", "keeps_texture", "neighbours", "student"}
 def main() -> None:
     """Read the command line."""
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    parser.add_argument("name", nargs="?", choices=SHIPPED, help="Without it, only checksums are written.")
+    parser.add_argument(
+        "name", nargs="?", choices=SHIPPED_TASKS, help="Without it, only checksums are written."
+    )
     parser.add_argument("rounds", type=Path, nargs="*", help="Folders of models; experiments/NAME/best.")
     parser.add_argument("--replace", action="store_true", help="Keep no copy of the version shipped so far.")
     parser.add_argument("--stage", type=Path, help="Write the model into this folder instead of shipping it.")
@@ -45,7 +53,7 @@ def main() -> None:
     if options.stage:
         ship(options.name, options.stage, *rounds)
         return
-    rows = list(read_table(SHIPPED_FOLDER))
+    rows = list(read_model_table(SHIPPED_FOLDER))
     if options.name:
         rows = add_version(rows, options.name, rounds, options.replace)
     write_table(rows)
@@ -73,14 +81,14 @@ def ship(name: str, out: Path, *rounds: Path) -> None:
     """Copy a model in half precision; average the weights of several rounds (arXiv 2203.05482)."""
     source = rounds[-1]
     description = read_description(source)
-    if description.task != SHIPPED[name]:
-        sys.exit(f"{source}: its task is {description.task}, but {name} needs {SHIPPED[name]}")
+    if description.task != SHIPPED_TASKS[name]:
+        sys.exit(f"{source}: its task is {description.task}, but {name} needs {SHIPPED_TASKS[name]}")
     sources = (file.but(path=in_raw(file.path)) for file in training_sources(source))
     training, current = description.training or {}, read_description(SHIPPED_FOLDER / name)
     initial = training.get("init_from") and Path(str(training["init_from"])).name
     spec = description.network
     if (mean := getattr(spec, "mean", None)) and (filtered := getattr(current.network, "mean", None)):
-        spec = spec.but(mean=mean.but(**filtered.model_dump(include=FILTERS)))
+        spec = spec.but(mean=mean.but(**filtered.model_dump(include=MEAN_FILTER_FIELDS)))
     updates = {
         **current.model_dump(include=SWITCHES - {"denoiser"} if description.sees_removed else SWITCHES),
         "name": name,
@@ -134,8 +142,8 @@ def write_table(rows: list[ShippedFile]) -> None:
     lines = ["\t".join(ShippedFile._fields)]
     for name, version, file, _ in sorted(rows):
         lines.append(f"{name}\t{version}\t{file}\t{checksum(file)}")
-    (SHIPPED_FOLDER / TABLE).write_text("\n".join(lines) + "\n", encoding="utf-8", newline="\n")
-    read_table.cache_clear()
+    (SHIPPED_FOLDER / MODEL_TABLE_FILE).write_text("\n".join(lines) + "\n", encoding="utf-8", newline="\n")
+    read_model_table.cache_clear()
 
 
 if __name__ == "__main__":

@@ -26,7 +26,7 @@ from skimage.transform import integral_image
 from tqdm import tqdm
 
 from emdiffuse.runtime.errors import DataError, EmdiffuseError
-from emdiffuse.runtime.files.atomic import replaced_file
+from emdiffuse.runtime.files.atomic import atomic_file
 
 HERE = Path(__file__).parent
 GITHUB = "https://raw.githubusercontent.com"
@@ -120,7 +120,7 @@ def _download(address: str, cache: Path) -> Path:
                 f"{address}: the download failed ({error}); try again, or set EMDIFFUSE_DATA to a folder "
                 "with the files that resources/README.md lists"
             ) from None
-        with replaced_file(file) as temporary:
+        with atomic_file(file) as temporary:
             temporary.write_bytes(content)
     return file
 
@@ -146,7 +146,7 @@ def write_demo(folder: Path, cache: Path) -> None:
             parts[f"brain_fields/{name}_{role}.tif"] = fields.reshape(6, 128, 128)
     parts["medulla_far.tif"] = medulla  # last, as the Makefile takes it for a sign that all are written
     for name, values in parts.items():
-        with replaced_file(folder / name) as temporary:
+        with atomic_file(folder / name) as temporary:
             axes = {"axes": "ZYX"[-values.ndim :]}
             tifffile.imwrite(temporary, values, photometric="minisblack", metadata=axes)
 

@@ -17,10 +17,10 @@ from pathlib import Path
 from tqdm import tqdm
 
 from emdiffuse.config.layout import RESULTS
-from emdiffuse.config.stages import STAGES
+from emdiffuse.config.stages import RULES_BY_STAGE
 from emdiffuse.evaluation.findings import finding_lines, findings_by_dataset
 from emdiffuse.project.running.status.jobs import Job, JobRecord
-from emdiffuse.runtime.progress import clock
+from emdiffuse.runtime.progress import format_clock
 from emdiffuse.runtime.wording import plural
 
 LOG = Path("logs/demo.log")
@@ -61,13 +61,13 @@ def snapshots(process: subprocess.Popen[bytes], start: float) -> Iterator[list[J
 
 def show_stages(states: Iterator[list[Job]]) -> bool:
     """Print each stage when it ends, above a bar in a terminal. Return whether there were any jobs."""
-    start, pending, jobs = time.monotonic(), dict(STAGES), []
+    start, pending, jobs = time.monotonic(), dict(RULES_BY_STAGE), []
     layout = "{elapsed:>5}  {n} of {total} jobs done; {desc}"
     with tqdm(total=0, bar_format="starting", leave=False, disable=None, dynamic_ncols=True) as bar:
         for jobs in filter(None, states):
             for stage, rules in list(pending.items()):
                 if result := outcome([job for job in jobs if job.rule in rules]):
-                    bar.write(f"{clock(time.monotonic() - start):>5}  {stage}: {result}")
+                    bar.write(f"{format_clock(time.monotonic() - start):>5}  {stage}: {result}")
                     sys.stdout.flush()
                     del pending[stage]
             bar.bar_format, bar.total, bar.n = layout, len(jobs), sum(job.state == "done" for job in jobs)

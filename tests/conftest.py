@@ -32,7 +32,7 @@ from restoring import run
 
 from emdiffuse.acquisition.samples import write_samples
 from emdiffuse.core.networks.native import NativeNetwork
-from emdiffuse.models.description import Description
+from emdiffuse.models.description import ModelDescription
 from emdiffuse.models.networks.weights import save_model
 from emdiffuse.patches.cut import cut_patches
 
@@ -172,7 +172,7 @@ def small_model(tmp_path_factory: pytest.TempPathFactory) -> Path:
     save_model(
         directory,
         network,
-        Description.model_validate(
+        ModelDescription.model_validate(
             {
                 "name": "small",
                 "task": "vemdiffuse-i",
@@ -223,5 +223,5 @@ def image_models(tmp_path_factory):
         network = NativeNetwork(**spec, residual_scale=0.2)
         torch.nn.init.normal_(network.head.exit.weight, std=0.05)
         spec |= {"architecture": "native", "residual_scale": 0.2}
-        save_model(folder / task, network, Description(task=task, network=spec))
+        save_model(folder / task, network, ModelDescription(task=task, network=spec))
     return folder

@@ -22,9 +22,9 @@ from scipy.ndimage import convolve1d, gaussian_filter
 
 from emdiffuse.evaluation.metrics import ssim
 from emdiffuse.imaging.noise import two_scale_haar_noise
-from emdiffuse.imaging.warping import binned
+from emdiffuse.imaging.warping import bin_image
 from emdiffuse.registration.pairs.pair import match_intensity, register_pair
-from emdiffuse.registration.pairs.raft import Flow
+from emdiffuse.registration.pairs.raft import OpticalFlow
 
 Image = NDArray[Any]
 SIGMAS = (0.4, 0.5, 0.6, 0.7, 0.8, 0.9, 1.0, 1.2, 1.5, 1.8, 2.2, 2.7)
@@ -89,7 +89,7 @@ def cases(held_out: Path) -> Iterator[Case]:
         section = tissue[len(tissue) // 2]
         tissue = middle(section)
         if min(section.shape) >= LARGE:
-            plain = middle(np.rint(binned(section, 2)))
+            plain = middle(np.rint(bin_image(section, 2)))
             yield Case(f"{name}, binned, as it is", plain, plain)
             for level in levels:
                 noisy = plain + level * np.random.default_rng(level).standard_normal(plain.shape)
@@ -105,7 +105,7 @@ def cases(held_out: Path) -> Iterator[Case]:
 
 def real_pairs(held_out: Path) -> Iterator[Case]:
     """Yield the real scans that have a slow or a second scan, registered onto them, as their truth."""
-    flow = Flow("shipped")
+    flow = OpticalFlow("shipped")
     for file in sorted(held_out.glob("*/noisy_*.tif")):
         scan, clean = (read(file.with_name(file.name.replace("noisy", role))) for role in ("noisy", "clean"))
         name = f"{file.parent.name} {file.stem.removeprefix('noisy_')}"

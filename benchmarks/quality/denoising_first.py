@@ -28,7 +28,7 @@ from benchmarks.support.data import Images, to_uint8
 from benchmarks.support.tables import Table
 from emdiffuse.core.slice_grid import SliceGrid
 from emdiffuse.evaluation.metrics import psnr
-from emdiffuse.imaging.warping import binned
+from emdiffuse.imaging.warping import bin_image
 
 SLICES, SIDE = 8, 128
 """Number of measured slices, and their largest side in pixels."""
@@ -64,7 +64,7 @@ def main(
     sized = zip(volumes, pixels or [10] * len(volumes), strict=True)
     for (path, pixel), binning in product(sized, binnings):
         volume = tifffile.imread(path)[-SLICES * factor :, : SIDE * binning, : SIDE * binning]
-        truth = to_uint8(np.stack([binned(image, binning) for image in volume]))
+        truth = to_uint8(np.stack([bin_image(image, binning) for image in volume]))
         for thick in (False, True):
             gain, change = measure(truth, pixel * binning, factor, thick, noise)
             table.row(path.stem, f"{pixel * binning:g}", "thick" if thick else "thin", f"{gain:+.2f}", change)

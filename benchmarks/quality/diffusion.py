@@ -33,7 +33,7 @@ from emdiffuse.config.shipped import model_folder
 from emdiffuse.evaluation.metrics import psnr
 from emdiffuse.evaluation.metrics.features import fsim
 from emdiffuse.imaging.resampling import enlarge
-from emdiffuse.imaging.warping import binned
+from emdiffuse.imaging.warping import bin_image
 from emdiffuse.models.description import read_description
 from emdiffuse.registration.pairs.pair import match_intensity
 
@@ -63,7 +63,7 @@ def main(
     score_noise(data, model)
     if picture:
         for truth in read(data / "more/cem_patches_10x224.tif")[[2, 7]]:
-            scan = with_noise(binned(truth, scale), 1 / scale**2)
+            scan = with_noise(bin_image(truth, scale), 1 / scale**2)
             rows.append({"scan": enlarge(scan, scale), **results_of(scan, model), "truth": truth})
         draw(picture, rows)
 
@@ -116,7 +116,7 @@ def published_pairs(data: Path) -> list[Pair]:
 def coarse_pairs(data: Path) -> Iterator[tuple[str, list[Pair]]]:
     yield "six real pairs", published_pairs(data)
     for name, images in tissues_of(data).items():
-        yield f"{name}, noise 0.5", [(with_noise(binned(image, 2), 0.5), image) for image in images]
+        yield f"{name}, noise 0.5", [(with_noise(bin_image(image, 2), 0.5), image) for image in images]
 
 
 def score_pairs(datasets: Iterator[tuple[str, list[Pair]]], model: str) -> None:

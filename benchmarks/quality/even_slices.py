@@ -19,7 +19,7 @@ from numpy.typing import NDArray
 import emdiffuse
 from benchmarks.support.tables import Table
 from emdiffuse.evaluation.metrics import psnr
-from emdiffuse.evaluation.metrics.structures import overlap, segment
+from emdiffuse.evaluation.metrics.structures import intersection_and_union, segment_structures
 
 VOXEL = 10.0
 PLANES = 8
@@ -57,7 +57,12 @@ def deviations(volume: NDArray[np.uint8], factor: int) -> tuple[float, float]:
 def membranes(volume: NDArray[np.uint8], truth: NDArray[np.uint8]) -> float:
     """Return the overlap of the membranes segmented in xz planes."""
     both = [
-        overlap(*(segment(stack[:, y].astype(np.float32), VOXEL)["membranes"] for stack in (volume, truth)))
+        intersection_and_union(
+            *(
+                segment_structures(stack[:, y].astype(np.float32), VOXEL)["membranes"]
+                for stack in (volume, truth)
+            )
+        )
         for y in range(0, truth.shape[1], PLANES)
     ]
     common, joint = np.sum(both, 0)

@@ -31,7 +31,7 @@ from benchmarks.support.tables import Table
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.imaging.resampling import enlarge
-from emdiffuse.imaging.warping import binned
+from emdiffuse.imaging.warping import bin_image
 from emdiffuse.models.description import read_description
 from emdiffuse.registration.pairs.pair import match_intensity
 
@@ -137,7 +137,7 @@ def lattice(period: float, amplitude: float, scale: int = 1) -> tuple[Image, Ima
     """Return a noisy scan of a rotated square lattice, and the lattice with `scale` times the pixels."""
     y, x = np.mgrid[: 192 * scale, : 192 * scale] * 2 * np.pi / (period * scale)
     truth = amplitude * NOISE * (np.cos(0.98 * x + 0.2 * y) + np.cos(0.98 * y - 0.2 * x))
-    return 128 + binned(truth, scale) + NOISE * white((192, 192)), truth
+    return 128 + bin_image(truth, scale) + NOISE * white((192, 192)), truth
 
 
 def kept(result: Image, truth: Image) -> float:
@@ -149,7 +149,9 @@ def noisy_pairs(raw: Path) -> Iterator[tuple[str, list[tuple[Image, Image]], flo
     held_out = raw / "held_out"
     islet, medulla = read(held_out / "islet.tif")[0], read(held_out / "medulla_far.tif")[125]
     tissues = {
-        "HeLa, binned 2 x 2": [binned(image[600:1400, 600:1400], 2) for image in read(held_out / "hela.tif")],
+        "HeLa, binned 2 x 2": [
+            bin_image(image[600:1400, 600:1400], 2) for image in read(held_out / "hela.tif")
+        ],
         "pancreatic islet": [islet[:, :512]],
         "ten other cells": list(read(raw / "last_look/cells.tif")),
         "medulla": [medulla],
@@ -161,7 +163,7 @@ def noisy_pairs(raw: Path) -> Iterator[tuple[str, list[tuple[Image, Image]], flo
             yield f"{name}, noise of {level} times the contrast", pairs, 0.0
     fine = {
         "mouse cortex with pixels of 30 nm": list(read(held_out / "cortex_30nm.tif")[5::20]),
-        "medulla, binned 3 x 3": [binned(image, 3) for image in read(held_out / "medulla_far.tif")[::60]],
+        "medulla, binned 3 x 3": [bin_image(image, 3) for image in read(held_out / "medulla_far.tif")[::60]],
     }
     for name, images in (
         fine | {name: tissues[name] for name in ("ten other cells", "pancreatic islet")}

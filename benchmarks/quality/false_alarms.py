@@ -41,9 +41,9 @@ from emdiffuse.config.shipped import model_folder
 from emdiffuse.imaging.annotations import find_annotations
 from emdiffuse.readers.arrays import ArraySource
 from emdiffuse.readers.data_bar import detect_data_bar
-from emdiffuse.registration.stacks.spacing import MIN_ESTIMATE, spacing_of
-from emdiffuse.restoration.planning.planner import chain_of_entry, prepare, with_noise
-from emdiffuse.stores.intensity import particles
+from emdiffuse.registration.stacks.spacing import MIN_ESTIMATED_SPACING, slice_spacing
+from emdiffuse.restoration.planning.planner import chain_from_settings, draft_plan, with_noise_verdicts
+from emdiffuse.stores.intensity import particle_mask
 from emdiffuse.stores.volume import Volume, open_volume
 
 DETECTORS = ("odd slices", "other findings", "damage reported", "damage filled", "lettering")
@@ -69,7 +69,7 @@ def ask_about_conversion(volume: Volume, pixels: Pixels) -> Answers:
         for z, image in enumerate(pixels)
         if find_annotations(image) is not None
         or detect_data_bar(image)
-        or particles(image, volume.intensity.at(z)).any()
+        or particle_mask(image, volume.intensity.at(z)).any()
     ]
     stripes = [each.description for each in volume.facts.artefacts if each.kind != "line jitter"]
     return {"lettering": f"in slices {lettered}" if lettered else "", "stripes": "; ".join(stripes)}
@@ -95,8 +95,10 @@ def ask_about_stack(volume: Volume, sample: Sample, spacing: float) -> Answers:
     flicker = np.max(np.abs(np.mean(steady - matched, 0)) / np.ptp(matched, 0))
     answers["flicker"] = f"{flicker:.1%} of the range" if flicker > MAX_FLICKER else ""
 
-    estimate = spacing_of(ArraySource(sample.pixels))
-    ratio = max(estimate, MIN_ESTIMATE - 1) / np.clip(spacing, MIN_ESTIMATE - 1, MAXIMUM_FACTOR)
+    estimate = slice_spacing(ArraySource(sample.pixels))
+    ratio = max(estimate, MIN_ESTIMATED_SPACING - 1) / np.clip(
+        spacing, MIN_ESTIMATED_SPACING - 1, MAXIMUM_FACTOR
+    )
     answers["spacing"] = "" if 1 / 2 <= ratio <= 2 else f"{estimate:g} pixels"
     return answers
 
@@ -104,11 +106,11 @@ def ask_about_stack(volume: Volume, sample: Sample, spacing: float) -> Answers:
 def ask_about_plan(volume: Volume) -> Answers:
     """Return what is planned for the slices before their gaps are filled."""
     settings = Restoration(dataset="sample", model="vemdiffuse", denoiser="emdiffuse-n")
-    chain = chain_of_entry(volume, model_folder("vemdiffuse"), settings, model_folder("emdiffuse-n"))
-    plan = with_noise(prepare(volume, chain, settings), volume)
+    chain = chain_from_settings(volume, model_folder("vemdiffuse"), settings, model_folder("emdiffuse-n"))
+    plan = with_noise_verdicts(draft_plan(volume, chain, settings), volume)
     slices = range(plan.slices)
     inverted = sum(map(plan.inverts, slices))
-    denoised = sum(plan.denoised_share(z) * plan.replaced_share(z) > 0.5 for z in slices)
+    denoised = sum(plan.denoised_weight(z) * plan.replaced_weight(z) > 0.5 for z in slices)
     counts = {"polarity": inverted, "denoising first": denoised}
     return {step: f"{count} of {plan.slices} slices" if count else "" for step, count in counts.items()}
 

@@ -17,7 +17,7 @@ from numpy.typing import NDArray
 
 from benchmarks.support.tables import Table
 from emdiffuse.acquisition.defects.changes import find_changes
-from emdiffuse.stores.record import LazyRecord, MeasuredCells
+from emdiffuse.stores.record import CellCache, LazyCellStatistics
 
 DEFECTS = {
     "one slice, blur 2": (range(9, 10), 2.0, 5),
@@ -34,7 +34,7 @@ def is_found(stack: NDArray[Any], slices: range, blur: float, noise: float) -> b
     for z in slices:
         stack[z] = np.random.default_rng(z).normal(cv2.GaussianBlur(stack[z], (0, 0), blur), noise)
     field = tuple(slice(0, side) for side in stack.shape[1:])
-    findings = find_changes(LazyRecord(stack, field, (), MeasuredCells()))
+    findings = find_changes(LazyCellStatistics(stack, field, (), CellCache()))
     return [finding.slices for finding in findings] == [slices]
 
 

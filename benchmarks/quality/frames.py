@@ -27,7 +27,7 @@ import emdiffuse
 from benchmarks.support.tables import Table
 from benchmarks.support.timing import cpu_seconds
 from emdiffuse.acquisition.frames.averaging import average_frames
-from emdiffuse.acquisition.frames.contrast import detail, relative_gain
+from emdiffuse.acquisition.frames.contrast import high_pass, relative_gain
 from emdiffuse.acquisition.frames.drift import find_displacement
 from emdiffuse.acquisition.frames.sources import open_combined
 from emdiffuse.config.reading import Reading
@@ -69,14 +69,16 @@ def align(first: Image, second: Image) -> Image:
 
 def align_rigidly(first: Image, second: Image) -> Image:
     """Shift the second scan onto the first with scikit-image, as a baseline."""
-    shift = phase_cross_correlation(detail(first), detail(second), upsample_factor=20, normalization=None)[0]
+    shift = phase_cross_correlation(
+        high_pass(first), high_pass(second), upsample_factor=20, normalization=None
+    )[0]
     return np.asarray(ndimage.shift(second, shift, mode="reflect"))
 
 
 def disagreement(first: Image, second: Image) -> Errors:
     """Return the mean squared difference of two scans, without shading, after each kind of alignment."""
     scans = {"as stored": second, "rigid": align_rigidly(first, second), "--frames": align(first, second)}
-    return {name: power(detail(first - scan)) for name, scan in scans.items()}
+    return {name: power(high_pass(first - scan)) for name, scan in scans.items()}
 
 
 def uses_both(pair: Image) -> bool:
@@ -88,7 +90,7 @@ def uses_both(pair: Image) -> bool:
 def estimated_errors(first: Image, second: Image) -> Errors:
     """Estimate mean squared errors from two scans alone; blind to shading and to blur from resampling."""
     aligned = align(first, second)
-    noise = detail(np.asarray(first - aligned / relative_gain(aligned, first), np.float32)) / 2
+    noise = high_pass(np.asarray(first - aligned / relative_gain(aligned, first), np.float32)) / 2
     mean, partner = combine([first, second], FRAMES), first - 2 * noise
 
     def of_one(run: Filter) -> float:

@@ -23,11 +23,11 @@ from scipy.ndimage import gaussian_filter
 from benchmarks.support.data import to_uint8
 from benchmarks.support.tables import Table
 from emdiffuse.acquisition.frames.averaging import average_frames
-from emdiffuse.acquisition.intensities.statistics import Statistics
+from emdiffuse.acquisition.intensities.statistics import StackStatistics
 from emdiffuse.core.boxes import central_box
 from emdiffuse.imaging.annotations import find_annotations
 from emdiffuse.readers.data_bar import detect_data_bar
-from emdiffuse.stores.intensity import particles
+from emdiffuse.stores.intensity import particle_mask
 
 Pixels = NDArray[Any]
 Trial = tuple[str, Pixels, str | None]
@@ -74,8 +74,8 @@ def frame_trials(image: Pixels) -> Iterator[Trial]:
     yield "coarse gain", noisy(frames + gaussian_filter(noisy(0 * frames[0], 200), 2), 15), "fixed pattern"
 
 
-def statistics_of(images: Pixels) -> Statistics:
-    statistics = Statistics(images.dtype)
+def statistics_of(images: Pixels) -> StackStatistics:
+    statistics = StackStatistics(images.dtype)
     for image in images:
         statistics.add_image(image)
     return statistics
@@ -86,7 +86,7 @@ def examine_image(image: Pixels) -> dict[str, bool]:
     return {
         "annotations": find_annotations(image) is not None,
         "data bar": bool(detect_data_bar(image)),
-        "particles": bool(particles(image, scaling).any()),
+        "particles": bool(particle_mask(image, scaling).any()),
     }
 
 
@@ -95,7 +95,7 @@ def examine_frames(frames: Pixels) -> dict[str, bool]:
     return {
         "rejected frames": average is None or bool(average.rejected),
         "bad pixels": bool(average and average.bad_pixels),
-        "fixed pattern": bool(average and average.patterned),
+        "fixed pattern": bool(average and average.has_fixed_pattern),
     }
 
 

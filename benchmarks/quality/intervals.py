@@ -20,7 +20,7 @@ from benchmarks.support.tables import Table
 from emdiffuse.config import Calibration
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.evaluation.calibration import calibrate
-from emdiffuse.restoration.output.intervals import floors
+from emdiffuse.restoration.output.intervals import uncertainty_floor
 from emdiffuse.stores.array import Array
 from emdiffuse.stores.volume import open_volume
 
@@ -45,7 +45,9 @@ def main(data: Path) -> None:
             restored, deviation = (
                 Array(rest / output / "0")[:, :, :].astype(float) for output in ("restored", "uncertainty")
             )
-            reach = np.maximum(deviation, floors(open_volume(rest).intensity.at(range(len(restored)))))
+            reach = np.maximum(
+                deviation, uncertainty_floor(open_volume(rest).intensity.at(range(len(restored))))
+            )
             for by in ("second", "clean"):
                 settings, out = Calibration(dataset="a", block=32), folder / f"{by}.json"
                 scale = calibrate(

@@ -32,16 +32,16 @@ from emdiffuse.config.shipped import model_folder
 from emdiffuse.core.batch import Batch, cubic_interpolation
 from emdiffuse.core.flow import NativeProcess
 from emdiffuse.core.networks.native import NativeNetwork
-from emdiffuse.core.process import Draws
+from emdiffuse.core.process import RandomDraws
 from emdiffuse.models.networks.build import load_network
 from emdiffuse.patches.gaps import cut_gap
-from emdiffuse.patches.origins import Cut
+from emdiffuse.patches.origins import Patch
 from emdiffuse.runtime.allocator import keep_freed_memory
 from emdiffuse.runtime.files.atomic import write_atomically
 from emdiffuse.training import checkpoints
 from emdiffuse.training.examples.gaps import simulated_gap
-from emdiffuse.training.examples.images import choose
-from emdiffuse.training.optimizers import new_optimizer, update, update_average
+from emdiffuse.training.examples.images import weighted_choice
+from emdiffuse.training.optimizers import new_optimizer, optimizer_step, update_average
 
 RECIPE = Path(__file__).parents[2] / "config/pretrained/vemdiffuse.yaml"
 WIDTHS = (32, 64)
@@ -84,7 +84,7 @@ def read_volume(path: Path) -> Volume:
     return np.asarray(2 * (values - low) / (high - low) - 1)
 
 
-def stacked(examples: list[tuple[Cut, float, float]]) -> Gaps:
+def stacked(examples: list[tuple[Patch, float, float]]) -> Gaps:
     """Make a batch of gaps, each of which comes with its factor and slice thickness."""
     rows = [(*cut, factor, thickness) for cut, factor, thickness in examples]
     columns = [torch.from_numpy(np.array(column, np.float32)) for column in zip(*rows, strict=True)]
@@ -129,7 +129,7 @@ class Experiment:
     def examples(self, step: int) -> Gaps:
         """Return the examples of a step, which depend only on its number."""
         random = np.random.default_rng(step)
-        volumes = [self.volumes[choose(random, self.shares)] for _ in range(BATCH)]
+        volumes = [self.volumes[weighted_choice(random, self.shares)] for _ in range(BATCH)]
         return stacked([simulated_gap(volume, self.model, DEPTH, random) for volume in volumes])
 
     def gains(self, network: nn.Module) -> list[float]:
@@ -189,11 +189,11 @@ class Learner:
     def _take_step(self, step: int) -> None:
         process = self.experiment.process
         training = self.experiment.model.training
-        arguments, flow = process.example(*self.experiment.examples(step), Draws(step, BATCH))
+        arguments, flow = process.example(*self.experiment.examples(step), RandomDraws(step, BATCH))
         self.optimizer.zero_grad()
         torch.autograd.backward(process.loss(self.network(*arguments), flow))
         warmed_up = min((step + 1) / WARMUP, 1)
-        update(self.network, self.optimizer, warmed_up * training.learning_rate)
+        optimizer_step(self.network, self.optimizer, warmed_up * training.learning_rate)
         update_average(self.average, self.network, AVERAGING, step)
 
 

@@ -44,7 +44,7 @@ from emdiffuse.core.slice_grid import SliceGrid
 from emdiffuse.evaluation.baselines import interpolate
 from emdiffuse.evaluation.metrics import psnr
 from emdiffuse.imaging.resampling import enlarge
-from emdiffuse.imaging.warping import binned
+from emdiffuse.imaging.warping import bin_image
 from emdiffuse.models.description import read_description
 
 PREDECESSORS = {
@@ -117,7 +117,7 @@ def clean_pairs(data: Path, scale: int) -> Iterator[tuple[str, list[tuple[Images
         if name == "HeLa" and scale > 1:  # its grain is noise, and enlarging would gain by keeping it
             continue
         truth = tifffile.imread(data / file)[box].astype(float)
-        yield f"clean, {name}", [(np.rint(binned(truth, scale)), truth)]
+        yield f"clean, {name}", [(np.rint(bin_image(truth, scale)), truth)]
 
 
 def gain_in_image(scan: Images, truth: Images, model: str) -> float:

@@ -39,8 +39,8 @@ from emdiffuse.evaluation.metrics import fsim, high_frequency_power, psnr, spect
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.patches.cut import cut_patches
 from emdiffuse.runtime.allocator import keep_freed_memory
-from emdiffuse.runtime.progress import setup
-from emdiffuse.stores.intensity import Intensity, to_unit
+from emdiffuse.runtime.progress import setup_logging
+from emdiffuse.stores.intensity import Intensity, to_network_units
 from emdiffuse.training.train import train
 
 FACTOR = 6
@@ -74,7 +74,7 @@ def main(
     folder: Annotated[Path | None, "working folder; its models are not trained again"] = None,
 ) -> None:
 
-    setup()
+    setup_logging()
     keep_freed_memory()
     torch.set_num_threads(threads)
     data = images if kind == "n" else gaps
@@ -201,7 +201,7 @@ def measured(values: NDArray[Any]) -> Intensity:
 def unit(values: NDArray[Any], intensity: Intensity) -> NDArray[Any]:
     """Scale grey levels to [-1, 1]."""
 
-    return to_unit(values, intensity.at())
+    return to_network_units(values, intensity.at())
 
 
 def plain(batch: Batch) -> Any:

@@ -22,11 +22,11 @@ from scipy.ndimage import convolve1d, gaussian_filter
 
 import emdiffuse
 from benchmarks.support.tables import Table
-from emdiffuse.enhance.check import REFERENCE
+from emdiffuse.enhance.check import REFERENCE_DENOISER
 from emdiffuse.evaluation.checks.denoising import NoiseCheck
 from emdiffuse.evaluation.checks.removed import Denoiser, measure_removal
 from emdiffuse.evaluation.checks.second_scan import Image, fine_structure
-from emdiffuse.restoration.planning.probes import Window, spread_windows
+from emdiffuse.restoration.planning.probes import ProbeWindow, spread_windows
 
 SIDE = 256
 SIGMAS = (0.5, 1.0, 1.5, 2.0, 3.0)
@@ -53,9 +53,10 @@ def row(
     table: Table, name: str, method: str, truths: list[Image], scans: list[Image], denoise: Denoiser
 ) -> None:
     """Print the estimate for one method beside the truth."""
-    whole = Window(0, slice(0, SIDE), slice(0, SIDE))
+    whole = ProbeWindow(0, slice(0, SIDE), slice(0, SIDE))
     removals = tuple(
-        measure_removal(whole, scan, denoise, partial(emdiffuse_n, model=REFERENCE)) for scan in scans
+        measure_removal(whole, scan, denoise, partial(emdiffuse_n, model=REFERENCE_DENOISER))
+        for scan in scans
     )
     parts = zip(scans, removals, truths, strict=True)
     true = np.mean([removed_from(scan, removal.restored, truth) for scan, removal, truth in parts])
@@ -70,7 +71,7 @@ def stack_in(path: Path) -> np.ndarray:
     return images[None] if images.ndim == 2 else images
 
 
-def windows_of(images: np.ndarray) -> list[Window]:
+def windows_of(images: np.ndarray) -> list[ProbeWindow]:
     """Return up to three windows of a stack (z, y, x)."""
     volume = emdiffuse.restore(images).volume.source.measured_around(0, len(images) - 1)
     return spread_windows(volume, range(len(images)), SIDE, 3)

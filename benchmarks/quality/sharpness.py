@@ -40,11 +40,11 @@ from emdiffuse.core.batch import Batch
 from emdiffuse.core.flow import NativeProcess
 from emdiffuse.core.slice_grid import SliceGrid
 from emdiffuse.evaluation.metrics import psnr, ssim
-from emdiffuse.evaluation.metrics.structures import overlap, segment
+from emdiffuse.evaluation.metrics.structures import intersection_and_union, segment_structures
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.restoration.planning.grids import slice_grid
 from emdiffuse.restoration.running.conditions import read_condition
-from emdiffuse.stores.intensity import from_unit
+from emdiffuse.stores.intensity import from_network_units
 from emdiffuse.stores.volume import Volume, open_volume
 
 STEPS = 8
@@ -95,7 +95,7 @@ def restored(model: RestorationModel, thin: Volume, grid: SliceGrid) -> dict[str
         t = positions.numpy()[:, None, None]
         for way, values in _ways(model, batch, gap).items():
             image = values[0].numpy()
-            blended = (1 - t) * from_unit(image, before) + t * from_unit(image, after)
+            blended = (1 - t) * from_network_units(image, before) + t * from_network_units(image, after)
             parts.setdefault(way, []).append(blended.astype(np.float32))
     return {way: np.concatenate(images) for way, images in parts.items()}
 
@@ -122,8 +122,8 @@ def scores(images: Images, truth: Images) -> list[float]:
     pairs = list(zip(images, truth, strict=True))
     both, either, hits = 0, 0, np.zeros(4)
     for image, wanted in pairs:
-        mask, true_mask = (segment(plane, VOXEL)["membranes"] for plane in (image, wanted))
-        common, joint = overlap(mask, true_mask)
+        mask, true_mask = (segment_structures(plane, VOXEL)["membranes"] for plane in (image, wanted))
+        common, joint = intersection_and_union(mask, true_mask)
         both, either = both + common, either + joint
         a, b = outline(mask), outline(true_mask)
         near_a, near_b = (binary_dilation(edge, iterations=TOLERANCE) for edge in (a, b))

@@ -22,7 +22,7 @@ from benchmarks.support.data import Images
 from benchmarks.support.tables import Table
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.models.inference import RestorationModel
-from emdiffuse.restoration.corrections.denoising import fuse, posterior_mean
+from emdiffuse.restoration.corrections.denoising import fuse_array, posterior_mean
 
 SIDE, SIGMA, SPACING = 160, 16, 40
 NEAREST_FIRST = [3, 2, 4, 1, 5, 0, 6]
@@ -47,7 +47,7 @@ def main(volume: Path, *, models: Sequence[str] = ("emdiffuse-n",)) -> None:
 
 def central_slice(model: RestorationModel, stack: Images) -> Images:
     """Return the central one of seven slices, denoised with the others."""
-    return fuse(model, stack[NEAREST_FIRST]).denoised
+    return fuse_array(model, stack[NEAREST_FIRST]).denoised
 
 
 def patterns(shape: tuple[int, ...]) -> Iterator[tuple[str, Images, Sequence[int]]]:

@@ -26,8 +26,8 @@ from scipy.signal import lfilter
 from benchmarks.support.data import Images, acquired, temporary_folder, to_uint8
 from benchmarks.support.tables import Table
 from emdiffuse.config import read_config
-from emdiffuse.config.shipped import model_in, model_ref
-from emdiffuse.enhance.adapt import adapt, option_for
+from emdiffuse.config.shipped import model_in_folder, model_ref
+from emdiffuse.enhance.adapt import adapt, usage_option
 from emdiffuse.enhance.check import volume_to_test
 from emdiffuse.enhance.choosing import judge
 from emdiffuse.enhance.lazy import Restored
@@ -81,7 +81,7 @@ class Trial:
     def restored(self, scan: Images, trained: bool, **options: Any) -> Restored:
         """Return the usual restoration, or that with the advised option."""
         if trained:
-            key = re.match(r"--(\w+)", option_for(self.model))
+            key = re.match(r"--(\w+)", usage_option(self.model))
             assert key is not None
             options |= {key[1]: self.model}
         return Restored.of(scan, **options)
@@ -110,7 +110,7 @@ class Trial:
         """Return the row of a project, which chooses its model on the data to restore."""
         default, trained = (self.restored(scan, each, **options) for each in (False, True))
         used, reason = judge(
-            volume_to_test(default), model_in(self.model), trained.decision, default.decision
+            volume_to_test(default), model_in_folder(self.model), trained.decision, default.decision
         )
         return name, self.metrics["steps"], used, reason, gain if used else 0.0, gain
 

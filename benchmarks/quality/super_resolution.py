@@ -28,7 +28,7 @@ from benchmarks.quality.diffusion import INNER, Pair, published_pairs, with_nois
 from benchmarks.quality.faithfulness import Image, correlated, read, restored, white
 from benchmarks.support.tables import Table
 from emdiffuse.evaluation.metrics import psnr
-from emdiffuse.imaging.resampling import back_projected, block_means, enlarge
+from emdiffuse.imaging.resampling import block_means, enlarge, enlarge_by_back_projection
 
 Method = Callable[[Image], Image]
 
@@ -47,7 +47,7 @@ def main(
     picture: Annotated[Path | None, "where to draw a mitochondrion"] = None,
 ) -> None:
     methods: dict[str, Method] = {
-        "back-projection": partial(back_projected, scale=2),
+        "back-projection": partial(enlarge_by_back_projection, scale=2),
         "linear filter": fitted_filter(data),
         **{model: partial(restored, model=model) for model in models},
     }

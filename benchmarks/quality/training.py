@@ -52,7 +52,7 @@ from emdiffuse.patches.cut import PatchStore, cut_patches
 from emdiffuse.runtime.allocator import keep_freed_memory
 from emdiffuse.training import run as bookkeeping
 from emdiffuse.training.feed import draw_batch
-from emdiffuse.training.recipes import disturbances_of, fine_tuning, this_cpu
+from emdiffuse.training.recipes import fine_tuning_recipe, local_cpu_kind, measure_disturbances
 from emdiffuse.training.train import train
 
 Task = Literal["emdiffuse-n", "emdiffuse-r", "vemdiffuse-i", "vemdiffuse-a"]
@@ -144,7 +144,7 @@ class Problem:
     def model(self, init_from: str | None, changes: dict[str, Any]) -> Model:
         """Return the model that `init` would propose, or a small one from scratch, with some changes."""
         keys: dict[str, Any] = {"task": self.task, "datasets": ["data"]}
-        sections = fine_tuning(self.task, init_from or shipped_model_for(self.task), this_cpu())
+        sections = fine_tuning_recipe(self.task, init_from or shipped_model_for(self.task), local_cpu_kind())
         if init_from is None:
             narrow = {"multipliers": [1, 1, 1], "blocks": 1}  # updating wide levels takes the longest
             sections["network"] |= narrow if self.gaps else narrow | {"mean": narrow | {"blocks": 2}}
@@ -153,7 +153,7 @@ class Problem:
             sections["augmentation"].pop("scan_noise", None)
         if self.gaps:
             keys |= {"factor": FACTOR, "thickness": 1}
-            sections["augmentation"]["disturbances"] = disturbances_of(self.test, thick=True)
+            sections["augmentation"]["disturbances"] = measure_disturbances(self.test, thick=True)
         return Model.model_validate(
             keys | changes | {key: part | changes.get(key, {}) for key, part in sections.items()}
         )

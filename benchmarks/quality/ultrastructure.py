@@ -43,7 +43,7 @@ from benchmarks.support.tables import Table
 from emdiffuse.core.slice_grid import SliceGrid
 from emdiffuse.evaluation.baselines import interpolate
 from emdiffuse.evaluation.metrics import psnr
-from emdiffuse.imaging.warping import binned
+from emdiffuse.imaging.warping import bin_image
 from emdiffuse.registration.align_stack import StackOptions, align_stack
 
 EDGE = 12
@@ -124,7 +124,7 @@ def main(
     table = Table("pairs of sections, separated", "factor", *models)
     for name, sections in stacks.items():
         bins = ceil(FIELDS[name].factor / 6)  # keeps the doubled factor within the range of the training
-        sections = np.stack([binned(section, bins) for section in sections])
+        sections = np.stack([bin_image(section, bins) for section in sections])
         for factor in (2 * round(FIELDS[name].factor / bins), 2):
             gains = separation_gains(sections, factor, models)
             table.row(name, factor, *(f"{gain:+.2f}" for gain in gains))

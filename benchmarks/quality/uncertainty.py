@@ -27,7 +27,7 @@ from benchmarks.support.data import to_uint8
 from benchmarks.support.tables import Table
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.evaluation.metrics import decorrelation_resolution, fsim, ring_sums, spectrum
-from emdiffuse.imaging.warping import binned
+from emdiffuse.imaging.warping import bin_image
 from emdiffuse.models.description import read_description
 
 LEVELS = (3, 8, 20)
@@ -64,13 +64,15 @@ def simulated(raw: Path, scale: int) -> Iterator[Case]:
     random = np.random.default_rng(0)
     specimens: dict[str, Iterable[Image]] = {
         "ten cells": tifffile.imread(raw / "last_look" / "cells.tif"),
-        "medulla": [binned(image, 2) for image in tifffile.imread(raw / "held_out/medulla_far.tif")[::125]],
+        "medulla": [
+            bin_image(image, 2) for image in tifffile.imread(raw / "held_out/medulla_far.tif")[::125]
+        ],
     }
     for name, images in specimens.items():
         for level in LEVELS:
             for image in images:
                 truth = image[: len(image) // scale * scale, : len(image) // scale * scale]
-                scan = random.normal(binned(truth.astype(np.float32), scale), level)
+                scan = random.normal(bin_image(truth.astype(np.float32), scale), level)
                 yield Case(f"{name}, sigma {level}", scan, truth)
 
 

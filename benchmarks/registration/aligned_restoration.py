@@ -22,7 +22,7 @@ from numpy.typing import NDArray
 import emdiffuse
 from benchmarks.registration.stack_alignment import MARGIN, Fields, fields_of, side_by_side
 from benchmarks.support.tables import Table
-from emdiffuse.imaging.warping import identity, warp
+from emdiffuse.imaging.warping import identity_map, warp
 
 SPACING, DEPTH, SIDE = 6, 9, 220
 Slices = NDArray[np.uint8]
@@ -31,7 +31,7 @@ Slices = NDArray[np.uint8]
 def shown(fields: list[Slices], z: int, shift: NDArray[np.int64]) -> Slices:
     """Return a slice of the fields side by side, displaced by a shift (y, x)."""
     whole = round(len(fields) ** 0.5) * SIDE
-    at: Fields = identity((whole, whole)).astype(float) + shift[:, None, None]
+    at: Fields = identity_map((whole, whole)).astype(float) + shift[:, None, None]
     return np.asarray(np.rint(side_by_side([field[z] for field in fields], at, SIDE)), np.uint8)
 
 
@@ -40,7 +40,7 @@ def onto(truth: NDArray[np.float32], restored: NDArray[np.float32]) -> NDArray[n
     criteria = (cv2.TERM_CRITERIA_COUNT | cv2.TERM_CRITERIA_EPS, 50, 1e-5)
     start = np.eye(2, 3, dtype=np.float32)
     _, transform = cv2.findTransformECC(truth, restored, start, cv2.MOTION_TRANSLATION, criteria, None, 5)  # type: ignore[call-overload]
-    return warp(restored, identity(truth.shape) + transform[::-1, 2, None, None])
+    return warp(restored, identity_map(truth.shape) + transform[::-1, 2, None, None])
 
 
 def main(

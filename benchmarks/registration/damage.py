@@ -25,12 +25,12 @@ from numpy.typing import NDArray
 
 from benchmarks.support.data import to_uint8
 from benchmarks.support.tables import Table
-from emdiffuse.acquisition.defects.screening import screened
-from emdiffuse.imaging.warping import identity, mapped, warp
+from emdiffuse.acquisition.defects.screening import screen_stack
+from emdiffuse.imaging.warping import apply_homography, identity_map, warp
 from emdiffuse.readers.arrays import ArraySource
 from emdiffuse.registration.align_stack import aligned
-from emdiffuse.stores.findings import slices_of
-from emdiffuse.stores.transforms import matrix_of
+from emdiffuse.stores.findings import affected_slices
+from emdiffuse.stores.transforms import rigid_matrix
 
 Pixels = NDArray[Any]
 Random = np.random.Generator
@@ -44,12 +44,12 @@ def beside_line(image: Pixels, random: Random) -> tuple[Pixels, Pixels]:
     angle = random.uniform(0, 2 * np.pi)
     normal = np.array([np.sin(angle), np.cos(angle)], np.float32)[:, None, None]
     point = random.uniform(1 / 3, 2 / 3, 2) * image.shape
-    return np.sum((identity(image.shape) - point[:, None, None]) * normal, 0), normal
+    return np.sum((identity_map(image.shape) - point[:, None, None]) * normal, 0), normal
 
 
 def drawn_aside(image: Pixels, distance: Pixels, move: Pixels) -> Pixels:
     """Return an image in which the two sides of a line have each moved by half of `move` towards it."""
-    y, x = (identity(image.shape) + np.sign(distance) * move / 2).astype(np.float32)
+    y, x = (identity_map(image.shape) + np.sign(distance) * move / 2).astype(np.float32)
     return np.asarray(cv2.remap(image, x, y, cv2.INTER_LINEAR, borderMode=cv2.BORDER_REFLECT))
 
 
@@ -69,7 +69,7 @@ def tear(image: Pixels, random: Random) -> Pixels:
 def debris(image: Pixels, random: Random) -> Pixels:
     radius = random.uniform(20, min(60, min(image.shape) / 3))
     centre = random.uniform(radius, np.subtract(image.shape, radius))
-    distance = np.hypot(*(identity(image.shape) - centre[:, None, None]))
+    distance = np.hypot(*(identity_map(image.shape) - centre[:, None, None]))
     return np.where(distance < radius, random.normal(image / 10, 3), image)
 
 
@@ -83,8 +83,10 @@ def real_fold(pages: Pixels, image: Pixels, random: Random) -> Pixels:
 def unaligned(stack: Pixels, random: Random) -> Pixels:
     """Shift each slice by about 4 pixels, and rotate it by about a degree."""
     size = stack.shape[1:]
-    matrices = [matrix_of(size, random.normal(0, 4, 2), random.normal(0, 1)) for _ in stack]
-    images = [warp(image, mapped(m, identity(size))) for image, m in zip(stack, matrices, strict=True)]
+    matrices = [rigid_matrix(size, random.normal(0, 4, 2), random.normal(0, 1)) for _ in stack]
+    images = [
+        warp(image, apply_homography(m, identity_map(size))) for image, m in zip(stack, matrices, strict=True)
+    ]
     return np.stack(images)[:, 8:-8, 8:-8]
 
 
@@ -108,12 +110,14 @@ def damaged_stacks(stack: Pixels, defect: Defect, trials: int, random: Random) -
 
 
 def open_slices(stack: Pixels) -> set[int]:
-    return slices_of(each for each in screened(ArraySource(to_uint8(stack))).findings if each.is_open)
+    return affected_slices(
+        each for each in screen_stack(ArraySource(to_uint8(stack))).findings if each.is_open
+    )
 
 
 def is_called_sound(stack: Pixels, spacing: float) -> bool:
     """Return whether neither the screening nor the alignment of a stack leaves an open finding."""
-    source = screened(ArraySource(to_uint8(stack)))
+    source = screen_stack(ArraySource(to_uint8(stack)))
     quality = aligned(source, spacing)[1].quality or {}
     return quality["aligned"] and not (quality["unrelated"] or any(each.is_open for each in source.findings))
 

@@ -33,10 +33,10 @@ from benchmarks.registration.stack_alignment import Fields, emdiffuse_fields, so
 from benchmarks.support.data import to_uint8
 from benchmarks.support.tables import Table
 from benchmarks.support.timing import timed
-from emdiffuse.imaging.phase_correlation import peaks, phase_correlation, spectrum_of
-from emdiffuse.imaging.warping import identity, mapped, warp
+from emdiffuse.imaging.phase_correlation import phase_correlation, subpixel_peaks, windowed_spectrum
+from emdiffuse.imaging.warping import apply_homography, identity_map, warp
 from emdiffuse.runtime.allocator import keep_freed_memory
-from emdiffuse.stores.transforms import matrix_of
+from emdiffuse.stores.transforms import rigid_matrix
 
 Poses = NDArray[np.float64]
 """For each slice, a shift (x, y) in pixels and an angle in degrees."""
@@ -71,28 +71,30 @@ def recorded(
     slices = []
     for z, pose in enumerate(poses):
         section = volume[zs[z * spacing : (z + 1) * spacing]].mean(0, np.float32)
-        inverse = np.linalg.inv(matrix_of((side, side), pose[:2], pose[2])).astype(np.float64)
-        positions = mapped(inverse, identity((side, side)))
+        inverse = np.linalg.inv(rigid_matrix((side, side), pose[:2], pose[2])).astype(np.float64)
+        positions = apply_homography(inverse, identity_map((side, side)))
         slices.append(to_uint8(warp(section, positions + corner) + rng.normal(0, NOISE, (side, side))))
     return np.stack(slices)
 
 
 def fields_of(poses: Poses, size: tuple[int, ...]) -> Fields:
     """Return the displacement of each pixel."""
-    positions = identity(size)
-    matrices = (matrix_of((size[0], size[1]), pose[:2], pose[2]) for pose in poses)
-    return np.stack([mapped(matrix, positions) - positions for matrix in matrices])
+    positions = identity_map(size)
+    matrices = (rigid_matrix((size[0], size[1]), pose[:2], pose[2]) for pose in poses)
+    return np.stack([apply_homography(matrix, positions) - positions for matrix in matrices])
 
 
 def plain(slices: NDArray[np.uint8], spacing: int, rotated: bool) -> Fields:
     """Return the fields of the plain method."""
     size = slices.shape[1:]
     angles = ANGLES if rotated else np.zeros(1)
-    rotations = [mapped(matrix_of(size, degrees=angle), identity(size)) for angle in angles]
+    rotations = [apply_homography(rigid_matrix(size, degrees=angle), identity_map(size)) for angle in angles]
     path = [np.zeros(3)]
     for before, after in pairwise(slices.astype(np.float32)):
         candidates = np.stack([warp(after, positions, cubic=False) for positions in rotations])
-        shifts, heights = peaks(phase_correlation(spectrum_of(before), spectrum_of(candidates)))
+        shifts, heights = subpixel_peaks(
+            phase_correlation(windowed_spectrum(before), windowed_spectrum(candidates))
+        )
         best = int(heights.argmax())
         angle = angles[best]
         if 0 < best < len(angles) - 1:
@@ -110,7 +112,7 @@ def error(estimated: Fields, truth: Fields) -> float:
 def side_view(slices: NDArray[np.uint8], fields: Fields) -> NDArray[np.uint8]:
     """Return the middle row of each aligned slice, as an image (x, z)."""
     middle = np.s_[:, slices.shape[1] // 2, None]
-    row = identity(slices.shape[1:])[middle]
+    row = identity_map(slices.shape[1:])[middle]
     positions = ((row + field[middle]).astype(np.float32) for field in fields)
     return to_uint8(
         np.stack([warp(image / 1.0, at)[0] for image, at in zip(slices, positions, strict=True)]).T

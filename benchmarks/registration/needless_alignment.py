@@ -29,9 +29,9 @@ from numpy.typing import NDArray
 from benchmarks.support.data import to_uint8
 from benchmarks.support.tables import Table
 from emdiffuse.config.datasets import MAXIMUM_FACTOR
-from emdiffuse.config.instruments import Instrument, may_turn
+from emdiffuse.config.instruments import Instrument, searches_large_rotations
 from emdiffuse.readers.arrays import ArraySource
-from emdiffuse.registration.stacks.estimation import estimate
+from emdiffuse.registration.stacks.estimation import estimate_alignment
 
 JOLT = (4, 12)
 """Range of the displacements of several slices, in pixels of the volume."""
@@ -104,10 +104,12 @@ def _jolts(count: int, side: int, displaced: str, rng: np.random.Generator) -> N
 
 def outcome_of(stack: Stack) -> Outcome:
     """Align a stack as its instrument would, and compare the result with its jolts."""
-    alignment = estimate(stack.source, stack.spacing, any_angle=may_turn(stack.instrument))
+    alignment = estimate_alignment(
+        stack.source, stack.spacing, any_angle=searches_large_rotations(stack.instrument)
+    )
     transforms = alignment.transforms
     is_jolted = np.asarray(stack.jolts.any(1))
-    moves = [transforms.largest_move(z) for z in transforms.moved if not is_jolted[z]]
+    moves = [transforms.max_displacement(z) for z in transforms.moved if not is_jolted[z]]
     errors = [
         float(np.hypot(*transforms.displacement(z).mean((1, 2)) - stack.jolts[z])) / stack.zoom
         for z in np.flatnonzero(is_jolted).tolist()

@@ -21,7 +21,7 @@ import tifffile
 from numpy.typing import NDArray
 
 from benchmarks.support.tables import Table
-from emdiffuse.acquisition.defects.screening import classify
+from emdiffuse.acquisition.defects.screening import classify_slices
 from emdiffuse.readers.arrays import ArraySource
 
 DEFECTS = (
@@ -68,7 +68,7 @@ def trial(volume: NDArray[Any], defect: str, side: int, noise: float, rng: np.ra
     z, y, x = rng.integers(np.maximum(np.subtract(volume.shape, (12, side, side)), 0) + 1)
     stack = volume[z : z + 12, y : y + side, x : x + side].astype(np.float32)
     affected = damage(stack, defect, noise, rng)
-    odd, _ = classify(ArraySource(stack))
+    odd, _ = classify_slices(ArraySource(stack))
     named = {"inverted": odd.inverted, **odd.unusable}
     if set().union(*named.values()) - set(affected):
         return "harmful"

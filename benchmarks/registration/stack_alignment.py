@@ -33,9 +33,9 @@ from numpy.typing import NDArray
 from benchmarks.support.data import to_uint8
 from benchmarks.support.tables import Table
 from benchmarks.support.timing import timed
-from emdiffuse.imaging.warping import identity
+from emdiffuse.imaging.warping import identity_map
 from emdiffuse.readers.arrays import ArraySource
-from emdiffuse.registration.stacks.estimation import estimate
+from emdiffuse.registration.stacks.estimation import estimate_alignment
 
 Fields = NDArray[np.float64]
 """Displacements (z, 2, y, x), in pixels, from the aligned slice to the one given."""
@@ -71,7 +71,7 @@ def displaced(
     rng = np.random.default_rng(seed)
     tiles = round(len(fields) ** 0.5)
     whole = tiles * side
-    coordinates, centre = identity((whole, whole)).astype(np.float64), (whole - 1) / 2
+    coordinates, centre = identity_map((whole, whole)).astype(np.float64), (whole - 1) / 2
     slices, per_slice = [], []
     for z in range(len(fields[0])):
         angle = np.deg2rad(rng.uniform(-1, 1)) / tiles  # the edges of a field move alike
@@ -116,10 +116,12 @@ def _sampled(image: NDArray[np.floating], coordinates: Fields) -> NDArray[np.flo
 
 def emdiffuse_fields(slices: NDArray[np.uint8], spacing: int) -> Fields:
     """Return the fields that emdiffuse finds."""
-    estimated = estimate(ArraySource(slices), spacing).transforms
+    estimated = estimate_alignment(ArraySource(slices), spacing).transforms
     size = slices.shape[1:]
     whole = slice(0, size[0]), slice(0, size[1])
-    return np.array([estimated.origins(z, *whole) - identity(size) for z in range(len(slices))], np.float64)
+    return np.array(
+        [estimated.origins(z, *whole) - identity_map(size) for z in range(len(slices))], np.float64
+    )
 
 
 def stackreg(slices: NDArray[np.uint8], spacing: int) -> Fields:
@@ -127,7 +129,7 @@ def stackreg(slices: NDArray[np.uint8], spacing: int) -> Fields:
     from pystackreg import StackReg  # type: ignore[import-not-found]
 
     matrices = StackReg(StackReg.RIGID_BODY).register_stack(slices.astype(float), reference="previous")
-    x, y = identity(slices.shape[1:])[::-1].astype(np.float64)
+    x, y = identity_map(slices.shape[1:])[::-1].astype(np.float64)
     return np.stack(
         [
             np.stack([m[1, 0] * x + m[1, 1] * y + m[1, 2] - y, m[0, 0] * x + m[0, 1] * y + m[0, 2] - x])
@@ -172,7 +174,7 @@ def sofima(slices: NDArray[np.uint8], spacing: int, step: int = 20, points: Any 
         solved.append(np.asarray(moved))
     size = slices.shape[1:]
     rows, columns = solved[0].shape[-2:]
-    y, x = (identity(size)[points] - patch / 2) / step
+    y, x = (identity_map(size)[points] - patch / 2) / step
     at = np.stack([np.clip(y, 0, rows - 1), np.clip(x, 0, columns - 1)])
     # a mesh says where a slice goes, a field where it comes from
     return -np.stack(

@@ -23,7 +23,7 @@ from benchmarks.support.data import (
     to_uint8,
 )
 from benchmarks.support.tables import Table
-from emdiffuse.acquisition.defects.stripes import artefacts, destripe
+from emdiffuse.acquisition.defects.stripes import destripe, detect_artefacts
 from emdiffuse.evaluation.metrics import psnr
 from emdiffuse.stores.facts import Artefact
 
@@ -60,5 +60,5 @@ def mended(images: Images) -> Images:
 
 def detected(images: Images) -> str:
     low, high = np.percentile(images, [0.5, 99.5])
-    named = artefacts([image.astype(float) for image in images], float(high - low))
+    named = detect_artefacts([image.astype(float) for image in images], float(high - low))
     return "; ".join(artefact.description for artefact in named) or "nothing"

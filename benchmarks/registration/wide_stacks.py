@@ -29,13 +29,13 @@ from benchmarks.registration.stack_alignment import Fields, sofima
 from benchmarks.support.data import to_uint8
 from benchmarks.support.tables import Table
 from benchmarks.support.timing import timed
-from emdiffuse.imaging.phase_correlation import peak
-from emdiffuse.imaging.warping import about_centre, binned, identity, inside, warp
+from emdiffuse.imaging.phase_correlation import subpixel_peak
+from emdiffuse.imaging.warping import bin_image, homography_about_centre, identity_map, is_inside, warp
 from emdiffuse.readers.arrays import ArraySource
 from emdiffuse.registration.align_stack import aligned
-from emdiffuse.registration.stacks.estimation import estimate
+from emdiffuse.registration.stacks.estimation import estimate_alignment
 from emdiffuse.runtime.allocator import keep_freed_memory
-from emdiffuse.stores.transforms import Transforms, matrix_of
+from emdiffuse.stores.transforms import SliceTransforms, rigid_matrix
 
 Slices = NDArray[np.uint8]
 PIECE, NOISE, CELL = 150, 6, 128
@@ -69,17 +69,17 @@ ROWS = {
 }
 
 
-def distortions(row: Row, rng: np.random.Generator) -> Transforms:
+def distortions(row: Row, rng: np.random.Generator) -> SliceTransforms:
     """Return where the pixels of each section lie in the specimen."""
     depth, size = row.shape[0], row.shape[1:]
     shifts = rng.normal(0, row.shift, (depth, 2)) + rng.normal(0, row.walk, (depth, 2)).cumsum(0)
     for z in range(40, depth, 300):  # the field creeps back after a jump
         shifts[z:] += np.outer(np.exp(-np.arange(depth - z) / 12), rng.normal(0, row.jumps, 2))
     nodes = np.array(size) // 32 + 1
-    result = replace(Transforms.still(depth, size), bends=np.zeros((depth, 2, *nodes), np.float32))
+    result = replace(SliceTransforms.unmoved(depth, size), bends=np.zeros((depth, 2, *nodes), np.float32))
     for z, bend in enumerate(result.bends):
-        compression = about_centre(size, np.diag([1 + rng.normal(0, row.percent / 100), 1]))
-        result.matrices[z] = compression @ matrix_of(size, shifts[z], rng.normal(0, row.degrees))
+        compression = homography_about_centre(size, np.diag([1 + rng.normal(0, row.percent / 100), 1]))
+        result.matrices[z] = compression @ rigid_matrix(size, shifts[z], rng.normal(0, row.degrees))
         if row.warp:  # it changes over 512 pixels
             knots = rng.normal(0, row.warp, (2, *(nodes // 16 + 2)))
             bend += zoom(knots, (1, 16, 16))[:, : nodes[0], : nodes[1]]
@@ -88,12 +88,12 @@ def distortions(row: Row, rng: np.random.Generator) -> Transforms:
     return result
 
 
-def recorded(volumes: Sequence[Slices], row: Row, seed: int) -> tuple[Slices, Transforms]:
+def recorded(volumes: Sequence[Slices], row: Row, seed: int) -> tuple[Slices, SliceTransforms]:
     """Return the distorted sections of a patchwork, and their distortions."""
     rng = np.random.default_rng(seed)
     truth = distortions(row, rng)
     depth, height, width = row.shape
-    margin = max(map(truth.largest_move, range(depth))) + 1
+    margin = max(map(truth.max_displacement, range(depth))) + 1
     rows, columns = (int(n + 2 * margin) // PIECE + 1 for n in truth.size)
     pieces = []
     for _ in range(rows * columns):
@@ -114,8 +114,8 @@ def recorded(volumes: Sequence[Slices], row: Row, seed: int) -> tuple[Slices, Tr
 
 def ours(slices: Slices, spacing: int) -> Fields:
     """Return the displacements that emdiffuse finds at the `POINTS`."""
-    transforms = estimate(ArraySource(slices), spacing).transforms
-    points = identity(slices.shape[1:])[POINTS].astype(np.float64)
+    transforms = estimate_alignment(ArraySource(slices), spacing).transforms
+    points = identity_map(slices.shape[1:])[POINTS].astype(np.float64)
     return np.stack([transforms.origin(z, points) - points for z in range(len(slices))])
 
 
@@ -126,9 +126,9 @@ def plain_mesh(slices: Slices, spacing: int) -> Fields:
     mesh = np.zeros((len(slices), 2, *cells), np.float32)
 
     def moved(binning: int, z: int) -> NDArray[np.float32]:
-        image = binned(slices[z], binning)
+        image = bin_image(slices[z], binning)
         field = np.stack([cv2.resize(part / binning, image.shape[::-1]) for part in mesh[z]])
-        return warp(image - image.mean(), identity(image.shape) + field.astype(np.float32), cubic=False)
+        return warp(image - image.mean(), identity_map(image.shape) + field.astype(np.float32), cubic=False)
 
     for binning, radius, neighbours in ((4, 32, 3), (2, 8, 1)):
         side = CELL // binning
@@ -138,20 +138,20 @@ def plain_mesh(slices: Slices, spacing: int) -> Fields:
             for y, x in np.ndindex(cells):
                 area = padded[y * side :, x * side :][: side + 2 * radius, : side + 2 * radius]
                 patch = before[y * side :, x * side :][:side, :side]
-                steps[z, :, y, x] = peak(
+                steps[z, :, y, x] = subpixel_peak(
                     np.asarray(cv2.matchTemplate(area, patch, cv2.TM_CCOEFF_NORMED), "f4")
                 )
         path = mesh + binning * median_filter(steps, (1, 1, neighbours, neighbours)).cumsum(0)
         mesh[:] = path - gaussian_filter1d(path, 10, axis=0)
-    points = np.asarray((identity(size)[POINTS] + 0.5) / CELL - 0.5, np.float32)
+    points = np.asarray((identity_map(size)[POINTS] + 0.5) / CELL - 0.5, np.float32)
     return np.array([[warp(part, points, cubic=False) for part in field] for field in mesh], np.float64)
 
 
-def errors(fields: Fields, truth: Transforms) -> tuple[float, float]:
+def errors(fields: Fields, truth: SliceTransforms) -> tuple[float, float]:
     """Return the zigzag and the error of the positions, at the points that every slice has imaged."""
-    points = identity(truth.size)[POINTS].astype(np.float64)
+    points = identity_map(truth.size)[POINTS].astype(np.float64)
     zs = range(len(fields))
-    is_imaged = np.all([inside(truth.destination(z, points).astype("f4"), truth.size) for z in zs], axis=0)
+    is_imaged = np.all([is_inside(truth.destination(z, points).astype("f4"), truth.size) for z in zs], axis=0)
     shown = np.stack([truth.origin(z, points + fields[z])[:, is_imaged] for z in zs])
     zigzag = np.diff(shown, 2, axis=0) / 2
     return float(np.sqrt(2 * np.mean(zigzag**2))), float(np.sqrt(2 * shown.var(0).mean()))

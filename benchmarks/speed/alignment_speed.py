@@ -19,14 +19,14 @@ from benchmarks.support.tables import Table
 from benchmarks.support.timing import timed
 from emdiffuse.acquisition.acquire import acquire
 from emdiffuse.config import Alignment
-from emdiffuse.imaging.warping import identity
+from emdiffuse.imaging.warping import identity_map
 from emdiffuse.registration.stacks.register_volume import AlignmentJob
 from emdiffuse.runtime.allocator import keep_freed_memory
 from emdiffuse.stores.array import Array, create_image_array
-from emdiffuse.stores.transforms import Transforms
+from emdiffuse.stores.transforms import SliceTransforms
 
 
-def plain_warp(source: Array, transforms: Transforms, path: Path) -> None:
+def plain_warp(source: Array, transforms: SliceTransforms, path: Path) -> None:
     """Warp whole slices in memory, and write them."""
     values, flags = source[:, :, :], cv2.INTER_LANCZOS4 | cv2.WARP_INVERSE_MAP
     for image, matrix in zip(values, transforms.matrices, strict=True):
@@ -52,7 +52,7 @@ def main(*, side: int = 2048, slices: int = 8, spacing: int = 2, seed: int = 0) 
         with timed() as warping:
             plain_warp(job.volume.array, transforms, folder / "plain")
     whole = slice(0, side), slice(0, side)
-    fields = np.stack([transforms.origins(z, *whole) - identity((side, side)) for z in range(slices)])
+    fields = np.stack([transforms.origins(z, *whole) - identity_map((side, side)) for z in range(slices)])
     table = Table("estimating (ns)", "writing (ns)", "plain warp (ns)", "steps", "path", "bent")
     times = (1e9 * each.cpu / stack.size for each in (estimating, writing, warping))
     table.row(*times, *error(fields.astype(np.float64), truth))

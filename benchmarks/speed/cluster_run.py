@@ -40,10 +40,10 @@ from benchmarks.support.tables import Table
 from benchmarks.support.timing import timed
 from emdiffuse.config import read_config
 from emdiffuse.project.estimation.estimate import estimate
-from emdiffuse.project.estimation.speed import Trials
+from emdiffuse.project.estimation.speed import SpeedTrials
 from emdiffuse.project.estimation.stage_costs import StageCost, stage_costs
-from emdiffuse.project.rules import PARTS
-from emdiffuse.stores.array import SHARD, Array
+from emdiffuse.project.rules import PARENT_RULES
+from emdiffuse.stores.array import SHARD_SHAPE, Array
 
 CLUSTER = Path(__file__).parents[2] / "tests" / "cluster" / "cluster.sh"
 INSTRUMENT, VOXEL_SIZE = "serial-sections", (10 * FACTOR, 10, 10)
@@ -131,7 +131,7 @@ def differing_voxels(project: Path, regions: int = 4) -> int:
     mean, spread = (Array(store / name / "0") for name in ("restored", "uncertainty"))
     generator, count = np.random.default_rng(0), 0
     for _ in range(regions):
-        corner = (generator.integers(mean.grid) * SHARD).tolist()
+        corner = (generator.integers(mean.grid) * SHARD_SHAPE).tolist()
         sides = zip(corner, REGION, mean.shape, strict=True)
         box = tuple(slice(max(at - half, 0), min(at + half, length)) for at, half, length in sides)
         count += int(
@@ -145,7 +145,7 @@ def print_stages(monitor: Monitor, estimates: dict[str, StageCost], memory: dict
     times = ("CPU (s)", "estimate", "longest job (min)", "its request")
     table = Table("stage", "jobs", *times, "fullest job (MB)", "estimate", "its request")
     for stage, usage in monitor.stages.items():
-        expected = sum(cost.cpu for rule, cost in estimates.items() if PARTS.get(rule, rule) == stage)
+        expected = sum(cost.cpu for rule, cost in estimates.items() if PARENT_RULES.get(rule, rule) == stage)
         seconds = (round(sum(usage.seconds.values())), round(expected))
         minutes = (each / 60 for each in max(usage.jobs.values()))
         megabytes = (usage.memory >> 20, memory.get(stage, "-"), usage.requested >> 20)
@@ -157,7 +157,7 @@ def measure(folder: Path, gigavoxels: float, side: int, linear: bool) -> None:
     """Print the results of one run."""
     write_slices(folder / "raw", gigavoxels, side)
     project = create_project(folder, linear)
-    trials = Trials("cpu")
+    trials = SpeedTrials("cpu")
     with chdir(project):
         work = estimate(read_config(Path("config.yaml")))
         estimates = stage_costs(work, trials, WORKERS, 1)

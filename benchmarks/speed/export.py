@@ -38,15 +38,15 @@ from emdiffuse.config import layout
 from emdiffuse.readers import open_source
 from emdiffuse.runtime.journal import MAX_TASKS, record_folders
 from emdiffuse.stores.array import Array
-from emdiffuse.writers import ACTIVITY
-from emdiffuse.writers.bands import bands_of
+from emdiffuse.writers import WRITING_ACTIVITY
+from emdiffuse.writers.bands import band_boxes
 from emdiffuse.writers.output_image import OutputImage
 
 Format = Literal["tiff", "mrc", "hdf5"]
 CHECKOUT = Path(__file__).parents[2]
 SIDE, FACTOR = 4096, 12
 """Pixels along each side of a slice, and the anisotropy factor."""
-RESULT = layout.restored(layout.RESULTS, "stack", "linear")
+RESULT = layout.restored_store(layout.RESULTS, "stack", "linear")
 MEASURED_COMMAND = """
 import json, os, sys, time
 cores = int(sys.argv[sys.argv.index("--threads") + 1])
@@ -119,7 +119,7 @@ def compare_speeds(
     table = Table(f"{voxels / 1e9:.1f} gigavoxels", "code", "threads", *times, "memory (MB)", "file (GB)")
     runs = [("this", CHECKOUT, count) for count in threads] + ([("other", beside, 2)] if beside else [])
     for format in formats:
-        out = layout.exported(folder, "timed", format)
+        out = layout.exported_path(folder, "timed", format)
         usages = [measure(checkout, store, out, count) for _, checkout, count in runs]
         for (name, _, count), usage in zip(runs, usages, strict=True):
             is_shared = name == "this" and count > 1  # otherwise, the other threads take turns
@@ -140,9 +140,9 @@ def pause_export(project: Path) -> None:
 def export_on_cluster(project: Path, format: Format, minutes: int, table: Table) -> None:
     """Let the project export its result in short jobs, and compare the file with the result."""
     configure(project, format)
-    out = layout.exported(project / layout.RESULTS, "stack-linear", format)
+    out = layout.exported_path(project / layout.RESULTS, "stack-linear", format)
     result = Array(project / RESULT / "restored/0")
-    tasks = min(len(bands_of(OutputImage(result))), MAX_TASKS)
+    tasks = min(len(band_boxes(OutputImage(result))), MAX_TASKS)
     command = ["snakemake", str(layout.export_marker(layout.RESULTS, "stack", "linear"))]
     command += ["--profile", "profiles/slurm", "--retries", "0"]
     command += ["--set-resources", f"export_result:runtime={minutes}", "--set-threads", "export_result=2"]
@@ -153,7 +153,9 @@ def export_on_cluster(project: Path, format: Format, minutes: int, table: Table)
     with timed() as elapsed, subprocess.Popen(command, cwd=project, stderr=subprocess.DEVNULL) as workflow:
         while workflow.poll() is None:
             records = (
-                file for steps in record_folders(out, ACTIVITY) for file in steps.glob("*/[0-9]*.json")
+                file
+                for steps in record_folders(out, WRITING_ACTIVITY)
+                for file in steps.glob("*/[0-9]*.json")
             )
             with suppress(FileNotFoundError):
                 for file in records:

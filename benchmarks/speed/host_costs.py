@@ -30,7 +30,7 @@ from benchmarks.support.data import Images, temporary_folder, tissue, to_uint8
 from benchmarks.support.instant_jobs import Seconds, planned_jobs, restoring_speed, run_job, time_projects
 from benchmarks.support.tables import Table
 from benchmarks.support.timing import in_new_process
-from emdiffuse.restoration.planning.footprint import WORKERS_PER_GPU
+from emdiffuse.restoration.planning.footprint import MAX_PROCESSES_PER_GPU
 
 CHECKOUT = Path(__file__).parents[2]
 SIGMA, TINY = 14, 128
@@ -141,6 +141,6 @@ def main(
         for job in results[0]:
             table.row(job, *(f"{r.get(job, 0):.1f}; {r.get(job, 0) / r['plain copy']:.1f}" for r in results))
         for cores in CORES:
-            workers = [min(cores, WORKERS_PER_GPU), 1]  # version 0.3.0 has one for each card
+            workers = [min(cores, MAX_PROCESSES_PER_GPU), 1]  # version 0.3.0 has one for each card
             shares = (busy(rates, cores, count) for rates, count in zip(results, workers, strict=False))
             table.row(f"card busy with {cores} cores (upper bound)", *(f"{share:.0%}" for share in shares))

@@ -57,7 +57,7 @@ def make_model(folder: Path) -> Path:
     """Write a model of the default size with fresh weights."""
     import torch
 
-    from emdiffuse.models.description import DefaultSampler, Description
+    from emdiffuse.models.description import DefaultSampler, ModelDescription
     from emdiffuse.models.networks.build import build_network
     from emdiffuse.models.networks.weights import save_model
     from emdiffuse.models.specs import NativeSpec
@@ -65,7 +65,7 @@ def make_model(folder: Path) -> Path:
     torch.manual_seed(0)
     network = NativeSpec(channels=32, multipliers=(1, 2, 4), blocks=2, residual_scale=0.2)
     sampler = DefaultSampler(name="unipc", steps=8)
-    description = Description(task="vemdiffuse-i", factors=(6,), network=network, sampler=sampler)
+    description = ModelDescription(task="vemdiffuse-i", factors=(6,), network=network, sampler=sampler)
     save_model(folder, build_network(network), description)
     return folder
 

@@ -77,12 +77,12 @@ def linear_interpolation(slices: Images, factor: int) -> NDArray[np.float64]:
 
 def thick_slices(volume: Images, factor: int, disturbances: Disturbances) -> NDArray[np.uint8]:
     """Average a volume to slices `factor` voxels thick, and disturb them in units of its contrast."""
-    from emdiffuse.models.microscope import disturbed_slice
+    from emdiffuse.models.microscope import disturb_slice
 
     slabs = volume[: len(volume) // factor * factor].reshape(-1, factor, *volume.shape[1:]).mean(1)
     contrast = float(volume.std())
     return to_uint8(
-        np.stack([disturbed_slice(slab, disturbances, contrast, z) for z, slab in enumerate(slabs)])
+        np.stack([disturb_slice(slab, disturbances, contrast, z) for z, slab in enumerate(slabs)])
     )
 
 
@@ -127,17 +127,17 @@ def acquired(
 def write_volume(path: Path, values: Images, voxel_size: tuple[float, float, float]) -> Path:
     """Write 8-bit values as a registered volume with the range `INTENSITY`, without examining them."""
     from emdiffuse.stores.array import create_image_array
-    from emdiffuse.stores.facts import VolumeFacts
-    from emdiffuse.stores.provenance import made_by
-    from emdiffuse.stores.volume import write_image
+    from emdiffuse.stores.facts import VolumeMetadata
+    from emdiffuse.stores.provenance import stage_provenance
+    from emdiffuse.stores.volume import write_image_metadata
 
     name = path.name.partition(".")[0]
     array = create_image_array(path / "0", values.shape, values.dtype)
     for box in array.boxes():
         array[box] = values[box]
-    made = made_by("benchmark", name, {"shape": list(values.shape), "sum": int(values.sum())})
+    made = stage_provenance("benchmark", name, {"shape": list(values.shape), "sum": int(values.sum())})
     facts = {"stage": "register", "dataset": name, "made": made, "intensity": INTENSITY}
-    write_image(path, name, voxel_size, VolumeFacts.model_validate(facts))
+    write_image_metadata(path, name, voxel_size, VolumeMetadata.model_validate(facts))
     return path
 
 

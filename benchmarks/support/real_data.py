@@ -13,7 +13,7 @@ from numpy.typing import NDArray
 from scipy.ndimage import gaussian_filter
 
 from benchmarks.support.data import to_uint8
-from emdiffuse.imaging.warping import binned
+from emdiffuse.imaging.warping import bin_image
 
 Pixels = NDArray[Any]
 Random = np.random.Generator
@@ -132,7 +132,7 @@ def _rescaled(sample: Sample, images: list[Pixels], scale: float) -> Sample:
 def bin_pixels(sample: Sample, random: Random) -> Sample:
     """Average 2 x 2 pixels, or up to 4 x 4 in a large field."""
     binning = int(random.integers(2, np.clip(min(sample.pixels.shape[1:]) // 128, 2, 4) + 1))
-    return _rescaled(sample, [binned(image, binning) for image in sample.pixels], 1 / binning)
+    return _rescaled(sample, [bin_image(image, binning) for image in sample.pixels], 1 / binning)
 
 
 def enlarge(sample: Sample, random: Random) -> Sample:

@@ -11,8 +11,8 @@ from pathlib import Path
 
 import psutil
 
-from emdiffuse.project.rules import PARTS
-from emdiffuse.runtime.slurm.jobs import own_state
+from emdiffuse.project.rules import PARENT_RULES
+from emdiffuse.runtime.slurm.jobs import enclosing_job_state
 
 OVERHEAD = "snakemake"
 """The stage of all processes that run no command of emdiffuse."""
@@ -67,14 +67,14 @@ def _stage(process: psutil.Process) -> str:
         command = each.cmdline()
         if "--log" in command:
             rule = Path(command[command.index("--log") + 1]).relative_to("logs").parts[0].removesuffix(".log")
-            return PARTS.get(rule, rule)
+            return PARENT_RULES.get(rule, rule)
         if any(word.startswith("submitit.") for word in command):
             return "train"
     return OVERHEAD
 
 
 def _times(job: str) -> tuple[int, int]:
-    state = own_state(job)
+    state = enclosing_job_state(job)
     return state.run_time or 0, state.time_limit or 0
 
 

@@ -20,13 +20,21 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.acquisition.conversion.checksums import checksums, require_state, state_of
-from emdiffuse.acquisition.conversion.provenance import Conversion, selection, thinning_link
-from emdiffuse.acquisition.conversion.sizes import agreed_voxel_size, square_size
-from emdiffuse.acquisition.conversion.streaming import default_workers, shared_array, stream
-from emdiffuse.acquisition.defects.evidence import FILE as PICTURES
+from emdiffuse.acquisition.conversion.checksums import require_same_state, source_checksums, source_state
+from emdiffuse.acquisition.conversion.provenance import (
+    ConversionSettings,
+    selection_in_file,
+    thinning_provenance,
+)
+from emdiffuse.acquisition.conversion.sizes import agreed_voxel_size, square_voxel_size
+from emdiffuse.acquisition.conversion.streaming import (
+    copy_into_array,
+    default_thread_count,
+    open_shared_array,
+)
+from emdiffuse.acquisition.defects.evidence import PICTURES_FILE as PICTURES
 from emdiffuse.acquisition.defects.evidence import load_arrays, save_arrays
-from emdiffuse.acquisition.defects.examination import examined
+from emdiffuse.acquisition.defects.examination import examine_stack
 from emdiffuse.acquisition.defects.repair import (
     correct_odd_slices,
     corrections_to_record,
@@ -35,39 +43,47 @@ from emdiffuse.acquisition.defects.repair import (
     recorded_corrections,
     untrusted_slices,
 )
-from emdiffuse.acquisition.defects.stripes import Destriped, find_artefacts
-from emdiffuse.acquisition.intensities.brightness import Evened
-from emdiffuse.acquisition.intensities.ranges import ENDS, with_particles
+from emdiffuse.acquisition.defects.stripes import DestripedSource, find_artefacts
+from emdiffuse.acquisition.intensities.brightness import EqualisedSource
+from emdiffuse.acquisition.intensities.ranges import EMPTY_ENDS, apply_particle_option
 from emdiffuse.config.datasets import Disturbances
 from emdiffuse.config.reading import Reading
-from emdiffuse.config.slice_numbers import in_words
+from emdiffuse.config.slice_numbers import describe_slices
 from emdiffuse.config.slice_positions import mean_spacing
 from emdiffuse.config.sources import parse_source, source_text
-from emdiffuse.imaging.slabs import slab_weights, window
+from emdiffuse.imaging.slabs import slab_depth, slab_weights
 from emdiffuse.readers import open_source
 from emdiffuse.readers.base import Source
-from emdiffuse.readers.corrected import upright
-from emdiffuse.readers.resampled import SquarePixels
+from emdiffuse.readers.corrected import as_upright
+from emdiffuse.readers.resampled import SquarePixelSource
 from emdiffuse.runtime.errors import ConfigError, DataError
-from emdiffuse.runtime.files.inputs import require_apart
-from emdiffuse.runtime.files.outputs import require_own_folder
-from emdiffuse.runtime.journal import Journal, Share, partial_store
-from emdiffuse.runtime.memory import this_build
-from emdiffuse.runtime.mentions import announce, rewritten
+from emdiffuse.runtime.files.inputs import require_not_an_input
+from emdiffuse.runtime.files.outputs import require_replaceable_folder
+from emdiffuse.runtime.journal import Journal, WorkerSlot, partial_store
+from emdiffuse.runtime.memory import current_build_digest
+from emdiffuse.runtime.mentions import announce, rewrite_messages
 from emdiffuse.runtime.paths import local_path
 from emdiffuse.runtime.progress import logger
 from emdiffuse.runtime.wording import plural
 from emdiffuse.stores.array import Array, Box
-from emdiffuse.stores.facts import VolumeFacts
-from emdiffuse.stores.findings import findings_for
+from emdiffuse.stores.facts import VolumeMetadata
+from emdiffuse.stores.findings import findings_for_slices
 from emdiffuse.stores.intensity import cast_to
-from emdiffuse.stores.placement import Placement, Step
-from emdiffuse.stores.provenance import SourceFile, digest, made_by, raw, reuse, sources_as_json, to_build_on
-from emdiffuse.stores.record import StoredRecord
-from emdiffuse.stores.survey import Survey
-from emdiffuse.stores.volume import Volume, open_volume, write_image
+from emdiffuse.stores.placement import GridStep, Placement
+from emdiffuse.stores.provenance import (
+    SourceFile,
+    digest,
+    raw_provenance,
+    reusable_store,
+    reuse_if_current,
+    sources_as_json,
+    stage_provenance,
+)
+from emdiffuse.stores.record import StoredCellStatistics
+from emdiffuse.stores.survey import InputSurvey
+from emdiffuse.stores.volume import Volume, open_volume, write_image_metadata
 from emdiffuse.writers.footprints import require_same_tissue
-from emdiffuse.writers.from_source import display_of
+from emdiffuse.writers.from_source import display_settings
 from emdiffuse.writers.mrc_metadata import read_mrc_metadata
 
 
@@ -87,9 +103,9 @@ def acquire(
     override: bool = False,
     thickness: float = 0.0,
     workers: int | None = None,
-    share: Share | None = None,
+    share: WorkerSlot | None = None,
     aligned_by: str | None = None,
-    survey: Survey | None = None,
+    survey: InputSurvey | None = None,
     canvas: bool = False,
     consecutive: bool = False,
 ) -> None:
@@ -146,7 +162,7 @@ def acquire(
     StoreError
         If `out` cannot be written.
     """
-    conversion = Conversion(
+    conversion = ConversionSettings(
         reading=reading or Reading(),
         voxel_size=voxel_size,
         override=override,
@@ -162,18 +178,18 @@ def acquire(
     if isinstance(source, str | Path):
         text = source_text(source)
         source = open_source(text, repair and not images, reading, images, canvas)
-        require_apart(local_path(out), [parse_source(text).path])
-        conversion = replace(conversion, within=selection(text))
-    convert(source, conversion, local_path(out), name, share, survey, workers, consecutive)
+        require_not_an_input(local_path(out), [parse_source(text).path])
+        conversion = replace(conversion, within=selection_in_file(text))
+    convert_source(source, conversion, local_path(out), name, share, survey, workers, consecutive)
 
 
-def convert(
+def convert_source(
     source: Source,
-    conversion: Conversion,
+    conversion: ConversionSettings,
     out: Path,
     name: str,
-    share: Share | None = None,
-    survey: Survey | None = None,
+    share: WorkerSlot | None = None,
+    survey: InputSurvey | None = None,
     workers: int | None = None,
     consecutive: bool = False,
 ) -> None:
@@ -183,33 +199,37 @@ def convert(
     if conversion.float32:
         source.dtype = source.stored = np.dtype(np.float32)
     # earlier versions did not flip bottom-up files, so their stores must not be reused
-    reader_changes = {"turned": not source.upright, "altered": source.altered}
+    reader_changes = {"turned": not source.upright, "altered": source.correction_history}
     source, size = canonical_source(
         source, conversion.voxel_size, conversion.images, reading, conversion.override
     )
     conversion = replace(conversion, voxel_size=size)
     settings = conversion.settings() | {key: value for key, value in reader_changes.items() if value}
-    require_apart(out, source.files)
+    require_not_an_input(out, source.files)
 
     # Work in a partial store that is specific to this code, these settings and the state of the files.
-    state = state_of(source)
-    key = digest(this_build(), settings, state)
-    with partial_store(out, "acquiring", key, share, to_build_on(out)) as store:
+    state = source_state(source)
+    key = digest(current_build_digest(), settings, state)
+    with partial_store(out, "acquiring", key, share, reusable_store(out)) as store:
         source_files = cache(
-            lambda: tuple(file.but(crop=reading.crop) for file in checksums(source, name, store.journal, out))
+            lambda: tuple(
+                file.but(crop=reading.crop) for file in source_checksums(source, name, store.journal, out)
+            )
         )
-        if reuse(
+        if reuse_if_current(
             out,
-            lambda: made_by("acquire", name, settings | recorded_corrections(out), raw(source_files())),
+            lambda: stage_provenance(
+                "acquire", name, settings | recorded_corrections(out), raw_provenance(source_files())
+            ),
             lambda: {"dataset": name, "sources": sources_as_json(source_files())},
         ):
-            require_state(source.files, state, source.name)
+            require_same_state(source.files, state, source.name)
             return
-        require_own_folder(out)
+        require_replaceable_folder(out)
 
         # Copy and measure the voxels; several workers can divide this.
-        array = shared_array(store.path / "0", source.shape, source.dtype, store.journal)
-        threads = workers or default_workers()
+        array = open_shared_array(store.path / "0", source.shape, source.dtype, store.journal)
+        threads = workers or default_thread_count()
         is_stack = bool(consecutive or conversion.aligned_by or not conversion.images)
         has_record = is_stack and not conversion.is_aligned_later
         journal = store.journal
@@ -219,15 +239,19 @@ def convert(
 
         # The finishing process writes the metadata, and moves the store to its final path.
         if share is None:
-            provenance = made_by("acquire", name, settings | corrections, raw(metadata.sources))
+            provenance = stage_provenance(
+                "acquire", name, settings | corrections, raw_provenance(metadata.sources)
+            )
             metadata = metadata.but(made=provenance, survey=survey)
             if is_stack:
-                metadata = examined(Volume(store.path, array, size, metadata), source, has_record)
+                metadata = examine_stack(Volume(store.path, array, size, metadata), source, has_record)
             if source.archived:  # only the earlier pictures show their findings as they were measured
                 pictures = load_arrays(store.path / PICTURES) | load_arrays(out / PICTURES)
                 save_arrays(store.path / PICTURES, pictures)
-            write_image(store.path, name, size, metadata, _first_voxel_position(source, size, reading))
-            require_state(source.files, state, source.name)
+            write_image_metadata(
+                store.path, name, size, metadata, _first_voxel_position(source, size, reading)
+            )
+            require_same_state(source.files, state, source.name)
             require_same_tissue(out, store.path)
             store.finish()
 
@@ -246,13 +270,13 @@ def _first_voxel_position(
 def _copy_and_measure(
     source: Source,
     array: Array,
-    conversion: Conversion,
+    conversion: ConversionSettings,
     name: str,
     source_files: Callable[[], tuple[SourceFile, ...]],
     journal: Journal,
     threads: int,
     has_record: bool,
-) -> tuple[VolumeFacts, dict[str, Any]]:
+) -> tuple[VolumeMetadata, dict[str, Any]]:
     """Copy a source into an array, and return its metadata and the corrections to record in the provenance.
 
     * source_files: returns the source's files with their checksums, which are computed on first use.
@@ -267,44 +291,48 @@ def _copy_and_measure(
     corrected = source if images else correct_odd_slices(source, journal)
     artefacts = find_artefacts(corrected)
     destripe = conversion.stripes and bool(artefacts)
-    filtered = Destriped(corrected, artefacts) if destripe else corrected
+    filtered = DestripedSource(corrected, artefacts) if destripe else corrected
     if conversion.brightness:
-        filtered = Evened(filtered, threads, journal)
+        filtered = EqualisedSource(filtered, threads, journal)
 
     # Copy the voxels, and measure their intensities on the way.
     read = filtered.voxels.read
-    statistics = stream(array, read, source.valid, f"acquire {name}", journal, threads, filtered.block)
+    statistics = copy_into_array(
+        array, read, source.valid, f"acquire {name}", journal, threads, filtered.block
+    )
     statistics.extremes(source.name)
 
     # Find the unusable slices, and fill them in if this is a volume.
     missing = list(source.missing)
     findings = list(corrected.findings)
     if images:
-        statistics.slices = with_particles(statistics.slices, source.particles == "restore", source.name)
+        statistics.slices = apply_particle_option(
+            statistics.slices, source.particles == "restore", source.name
+        )
         doubtful = statistics.doubtful()
-        blank = doubtful[ENDS] + doubtful["blank"]
+        blank = doubtful[EMPTY_ENDS] + doubtful["blank"]
         for z in sorted(blank):
             logger.warning("%s: this image is almost uniform", source.where(z))
-        findings += findings_for("blank", set(blank).difference(missing))
+        findings += findings_for_slices("blank", set(blank).difference(missing))
     else:
         doubtful = statistics.doubtful(corrected.missing)
         missing = untrusted_slices(corrected, doubtful)
         findings += doubtful_findings(corrected, doubtful)
         fill_untrusted(array, missing, journal)
     if has_record:
-        record = StoredRecord(array, source.valid, missing, statistics.digests)
+        record = StoredCellStatistics(array, source.valid, missing, statistics.digests)
         record.write(f"acquire {name}: noise and sharpness", journal, threads)
 
     # Choose the intensity range of each slice.
     rescaled = [] if images else statistics.locally_changed(missing)
     if rescaled:
         message = "%s: a part of the field is much darker or brighter in %s, so the neighbours set the scale"
-        announce(message, source.name, source.with_file_names(in_words(rescaled)))
-    with rewritten(source.with_file_names):
+        announce(message, source.name, source.with_file_names(describe_slices(rescaled)))
+    with rewrite_messages(source.with_file_names):
         intensity = statistics.intensity(
             source.name, images=images, missing=missing, invert=conversion.invert
         )
-    metadata = VolumeFacts(
+    metadata = VolumeMetadata(
         stage="acquire",
         kind="images" if images else "volume",
         dataset=name,
@@ -318,7 +346,7 @@ def _copy_and_measure(
         evened=conversion.brightness,
         intensity=intensity,
         valid=source.valid_bounds,
-        display=display_of(source),
+        display=display_settings(source),
         placement=source.placement,
         findings=tuple(findings) or None,
     )
@@ -342,27 +370,27 @@ def canonical_source(
     images: bool,
     reading: Reading,
     override: bool = False,
-    states_shape: bool = True,
+    log_shape: bool = True,
 ) -> tuple[Source, tuple[float, float, float]]:
     """Return a source as the pipeline sees it (upright, with square pixels), and its voxel size.
 
-    `states_shape` says whether the shape is logged. For the other parameters and errors see `acquire`.
+    `log_shape` says whether the shape is logged. For the other parameters and errors see `acquire`.
     """
     leaves_out_slices = reading.without and not reading.frames
     if images and (reading.damage_mask or leaves_out_slices):
         raise ConfigError(f"{source.name}: `without` and `damage_mask` are for volumes; remove them")
-    source = upright(source)
+    source = as_upright(source)
     if reading.data_bar == "auto":
         source.look_for_data_bar()
-    if states_shape:
+    if log_shape:
         _log_shape(source, images)
     if source.dtype != source.stored:
         logger.info("%s: %s is stored as %s, with unchanged values", source.name, source.stored, source.dtype)
     size = agreed_voxel_size(source, voxel_size, override, images, not reading.square_pixels)
     source.placement = sized_placement(source, size, images, reading)
-    if square_size(size) != size:
-        source = SquarePixels(source, size)
-        size = square_size(size)
+    if square_voxel_size(size) != size:
+        source = SquarePixelSource(source, size)
+        size = square_voxel_size(size)
         logger.info("%s: resampled to square pixels of %.4g nm", source.name, size[1])
     if source.shape[0] < 2 and not images:
         raise DataError(
@@ -390,7 +418,7 @@ def keep_every(
     out: Path,
     name: str,
     thickness: float = 0.0,
-    share: Share | None = None,
+    share: WorkerSlot | None = None,
     disturbances: Disturbances | None = None,
 ) -> None:
     """Make an anisotropic volume from every `factor`-th slice of an acquired one.
@@ -402,16 +430,16 @@ def keep_every(
     if factor < 2:
         raise ConfigError(f"factor: {factor} leaves nothing out; give 2 or more")
     original = open_volume(volume)
-    provenance = thinning_link(name, factor, thickness, original.made, disturbances)
+    provenance = thinning_provenance(name, factor, thickness, original.made, disturbances)
     sources = tuple(source.but(kept_every=factor) for source in original.facts.sources)
     parent = original.facts.dataset or volume.name
     labels = {"dataset": name, "derived_from": parent, "sources": sources_as_json(sources)}
-    if reuse(out, lambda: provenance, lambda: labels):
+    if reuse_if_current(out, lambda: provenance, lambda: labels):
         return
 
     # Each kept slice is the weighted mean of a slab of original slices.
     depth, height, width = original.array.shape
-    slab_thickness = window(factor, thickness)
+    slab_thickness = slab_depth(factor, thickness)
     weights = slab_weights(slab_thickness)
     kept_count = (depth - len(weights)) // factor + 1
     if kept_count < 2:
@@ -419,27 +447,29 @@ def keep_every(
             f"{volume}: a factor of {factor} keeps only one of {depth} slices; choose a smaller factor"
         )
 
-    require_own_folder(out, [volume])
-    key = digest(this_build(), provenance.hash)
-    with partial_store(out, "acquiring", key, share, to_build_on(out)) as store:
-        array = shared_array(
+    require_replaceable_folder(out, [volume])
+    key = digest(current_build_digest(), provenance.hash)
+    with partial_store(out, "acquiring", key, share, reusable_store(out)) as store:
+        array = open_shared_array(
             store.path / "0", (kept_count, height, width), original.array.dtype, store.journal
         )
         read = partial(_read_thinned, original, factor, weights, disturbances)
-        threads = default_workers()
+        threads = default_thread_count()
         block = (1, height, width) if disturbances else (1, 1, 1)
-        statistics = stream(array, read, original.valid, f"keep-every {name}", store.journal, threads, block)
+        statistics = copy_into_array(
+            array, read, original.valid, f"keep-every {name}", store.journal, threads, block
+        )
 
         # A kept slice is missing if its slab contains a missing slice.
         missing_positions = [divmod(z, factor) for z in original.facts.missing]
         missing = sorted({z for z, offset in missing_positions if offset < len(weights) and z < kept_count})
-        record = StoredRecord(array, original.valid, missing, statistics.digests)
+        record = StoredCellStatistics(array, original.valid, missing, statistics.digests)
         record.write(f"keep-every {name}: noise and sharpness", store.journal, threads)
         if share:
             return
         # measured on the kept slices only: the others are ground truth and must not leak
         intensity = statistics.intensity(str(volume), missing=missing, invert=original.intensity.invert)
-        metadata = VolumeFacts(
+        metadata = VolumeMetadata(
             stage="acquire",
             dataset=name,
             made=provenance,
@@ -456,7 +486,7 @@ def keep_every(
             intensity=intensity,
             valid=original.facts.valid,
             placement=original.facts.placement_after(
-                Step(shape=array.shape, start=((slab_thickness - 1) / 2, 0, 0), scale=(factor, 1, 1))
+                GridStep(shape=array.shape, start=((slab_thickness - 1) / 2, 0, 0), scale=(factor, 1, 1))
             ),
         )
 
@@ -464,7 +494,7 @@ def keep_every(
         z, y, x = original.voxel_size
         first, *corner = original.translation
         position = (first + z * (slab_thickness - 1) / 2, *corner)
-        write_image(store.path, name, (z * factor, y, x), metadata, position)
+        write_image_metadata(store.path, name, (z * factor, y, x), metadata, position)
         require_same_tissue(out, store.path)
         store.finish()
 
@@ -475,13 +505,13 @@ def _read_thinned(
     """Return a box of the kept slices; whole slices are disturbed, so that the box does not matter."""
     if disturbances is None:
         return _read_slabs(volume.array, factor, weights, box)
-    from emdiffuse.models.microscope import disturbed_slice  # which loads PyTorch
+    from emdiffuse.models.microscope import disturb_slice  # which loads PyTorch
 
     images = []
     for z in range(box[0].start, box[0].stop):
         (image,) = _read_slabs(volume.array, factor, weights, (slice(z, z + 1),))
         image[volume.valid] = cast_to(
-            disturbed_slice(image[volume.valid], disturbances, volume.intensity.span, z), image.dtype
+            disturb_slice(image[volume.valid], disturbances, volume.intensity.span, z), image.dtype
         )
         images.append(image[box[1:]])
     return np.stack(images)

@@ -20,54 +20,64 @@ import numpy as np
 from numpy.typing import NDArray
 from scipy.ndimage import gaussian_filter
 
-from emdiffuse.acquisition.conversion.provenance import degradation_link
-from emdiffuse.acquisition.conversion.streaming import default_workers, shared_array, stream
+from emdiffuse.acquisition.conversion.provenance import degradation_provenance
+from emdiffuse.acquisition.conversion.streaming import (
+    copy_into_array,
+    default_thread_count,
+    open_shared_array,
+)
 from emdiffuse.acquisition.image_pairs import write_fields
 from emdiffuse.acquisition.intensities.ranges import SliceStatistics
-from emdiffuse.acquisition.intensities.statistics import Statistics, extremes_of, measure_image
+from emdiffuse.acquisition.intensities.statistics import StackStatistics, finite_extremes, measure_image
 from emdiffuse.config import Degrade
-from emdiffuse.config.datasets import Noise, Range, ends
+from emdiffuse.config.datasets import Noise, NumberOrRange, range_bounds
 from emdiffuse.imaging.resampling import block_means
 from emdiffuse.runtime.errors import DataError
-from emdiffuse.runtime.files.outputs import require_own_folder
-from emdiffuse.runtime.journal import PartialStore, Share, partial_store
-from emdiffuse.runtime.memory import this_build
+from emdiffuse.runtime.files.outputs import require_replaceable_folder
+from emdiffuse.runtime.journal import PartialStore, WorkerSlot, partial_store
+from emdiffuse.runtime.memory import current_build_digest
 from emdiffuse.stores.array import Box, write_plane
-from emdiffuse.stores.facts import PairField, PairsFacts, VolumeFacts
-from emdiffuse.stores.intensity import Scaling, cast_to
+from emdiffuse.stores.facts import PairField, PairsMetadata, VolumeMetadata
+from emdiffuse.stores.intensity import IntensityScaling, cast_to
 from emdiffuse.stores.pairs import finish_pairs
-from emdiffuse.stores.placement import Step
-from emdiffuse.stores.provenance import digest, reuse, sources_as_json
-from emdiffuse.stores.volume import Volume, open_volume, write_image
+from emdiffuse.stores.placement import GridStep
+from emdiffuse.stores.provenance import digest, reuse_if_current, sources_as_json
+from emdiffuse.stores.volume import Volume, open_volume, write_image_metadata
 
 CommonMetadata = dict[str, Any]
 """The metadata that degraded images and pairs have in common."""
 
 
 def degrade(
-    volume: Path, settings: Degrade, out: Path, name: str, images: bool, share: Share | None = None
+    volume: Path, settings: Degrade, out: Path, name: str, images: bool, worker_slot: WorkerSlot | None = None
 ) -> None:
     """Make pairs (degraded, clean) from a volume's slices, or only the degraded slices if `images` is set.
 
-    `share` is the slot of this worker, as in `acquire`.
+    `worker_slot` is the slot of this worker, as in `acquire`.
     """
     original = open_volume(volume)
-    provenance = degradation_link(name, settings, images, original.made)
+    provenance = degradation_provenance(name, settings, images, original.made)
     parent = original.facts.dataset or original.path.name
     labels = {"dataset": name, "derived_from": parent, "degraded": settings.model_dump(mode="json")}
-    if reuse(out, lambda: provenance, lambda: {**labels, "sources": sources_as_json(original.facts.sources)}):
+    if reuse_if_current(
+        out, lambda: provenance, lambda: {**labels, "sources": sources_as_json(original.facts.sources)}
+    ):
         return
     missing = original.facts.missing
     slices = [z for z in range(0, original.array.shape[0], settings.every) if images or z not in missing]
-    require_own_folder(out, [volume])
-    with partial_store(out, "acquiring", digest(this_build(), provenance.hash), share) as store:
+    require_replaceable_folder(out, [volume])
+    with partial_store(
+        out, "acquiring", digest(current_build_digest(), provenance.hash), worker_slot
+    ) as store:
         write = _write_images if images else _write_pairs
         write(original, slices, settings, store, name, {**labels, "stage": "acquire", "made": provenance})
-        if share is None:
+        if worker_slot is None:
             store.finish()
 
 
-def degraded(image: NDArray[Any], settings: Degrade, scaling: Scaling, number: int) -> NDArray[Any]:
+def degrade_slice(
+    image: NDArray[Any], settings: Degrade, scaling: IntensityScaling, number: int
+) -> NDArray[Any]:
     """Degrade a slice (y, x), keeping its type; the slice `number` seeds the noise."""
     low = float(scaling.low)
     span = float(scaling.high - scaling.low)
@@ -87,7 +97,7 @@ def _draw_noise(
 
     # Poisson noise, with a dose that is drawn on a logarithmic scale, and then Gaussian noise
     if settings.electrons is not None:
-        low, high = np.log(ends(settings.electrons))
+        low, high = np.log(range_bounds(settings.electrons))
         electrons = float(np.exp(_draw_from_range((low, high), rng)))
         expected = np.maximum(signal, 0)
         noise = rng.poisson(expected * electrons) / electrons - expected
@@ -104,9 +114,9 @@ def _draw_noise(
     return noise + _draw_from_range(settings.lines, rng) * rng.standard_normal((len(signal), 1))
 
 
-def _draw_from_range(value: Range, rng: np.random.Generator) -> float:
+def _draw_from_range(value: NumberOrRange, rng: np.random.Generator) -> float:
     """Draw a number from a range; return a single number without drawing."""
-    low, high = ends(value)
+    low, high = range_bounds(value)
     return low if low == high else float(rng.uniform(low, high))
 
 
@@ -121,28 +131,30 @@ def _write_images(
     """Write the degraded slices as separate images, in one stack."""
     depth = len(slices)
     height, width = (side // settings.bin for side in original.array.shape[1:])
-    array = shared_array(store.path / "0", (depth, height, width), original.array.dtype, store.journal)
+    array = open_shared_array(store.path / "0", (depth, height, width), original.array.dtype, store.journal)
 
     def read(box: Box) -> NDArray[Any]:
         images = []
         for z in slices[box[0]]:  # whole slices, because noise is drawn per slice
             clean = _read_cropped_slice(original, z, settings.bin)
-            images.append(degraded(clean, settings, original.intensity.at(z), z)[box[1:]])
+            images.append(degrade_slice(clean, settings, original.intensity.at(z), z)[box[1:]])
         return np.stack(images)
 
     rows, columns = (slice(0, side.stop // settings.bin) for side in original.valid)
     label = f"degrade {name}"
     block = (1, height, width)
-    statistics = stream(array, read, (rows, columns), label, store.journal, default_workers(), block)
-    if store.journal.share:
+    statistics = copy_into_array(
+        array, read, (rows, columns), label, store.journal, default_thread_count(), block
+    )
+    if store.journal.worker_slot:
         return
 
     # Each binned pixel lies at the centre of the pixels that it averages.
     centre = (settings.bin - 1) / 2
-    step = Step(
+    step = GridStep(
         shape=array.shape, start=(0, centre, centre), scale=(settings.every, settings.bin, settings.bin)
     )
-    metadata = VolumeFacts(
+    metadata = VolumeMetadata(
         **common,
         kind="images",
         sources=tuple(file.but(seen_as="degraded") for file in original.facts.sources),
@@ -153,7 +165,7 @@ def _write_images(
     z, y, x = original.voxel_size
     size = (z, y * settings.bin, x * settings.bin)
     front, top, left = original.translation
-    write_image(store.path, name, size, metadata, (front, top + y * centre, left + x * centre))
+    write_image_metadata(store.path, name, size, metadata, (front, top + y * centre, left + x * centre))
 
 
 def _write_pairs(
@@ -175,23 +187,25 @@ def _write_pairs(
             z = slices[number]
             clean = _read_cropped_slice(original, z, binning)[original.valid]
             clean = clean[: len(clean) // binning * binning]
-            pair = {"moving": degraded(clean, settings, original.intensity.at(z), z), "fixed": clean}
+            pair = {"moving": degrade_slice(clean, settings, original.intensity.at(z), z), "fixed": clean}
             for role, image in pair.items():
                 write_plane(
                     store.path / fields[number].group / role / "0", image, store.journal.require_current
                 )
-            yield {role: (astuple(measure_image(image)), *extremes_of(image)) for role, image in pair.items()}
+            yield {
+                role: (astuple(measure_image(image)), *finite_extremes(image)) for role, image in pair.items()
+            }
 
     measurements = store.journal.map("pairs", write_and_measure, len(slices), f"degrade {name}", "slice")
-    if store.journal.share:
+    if store.journal.worker_slot:
         return
     statistics = {}
     for role in sizes:
         rows, lowest, highest = zip(*(pair[role] for pair in measurements), strict=True)
         images = [SliceStatistics(*row) for row in rows]
-        statistics[role] = Statistics(original.array.dtype, images, (min(lowest), max(highest)))
+        statistics[role] = StackStatistics(original.array.dtype, images, (min(lowest), max(highest)))
     write_fields(store.path, fields, sizes, name, statistics, original.intensity.invert)
-    metadata = PairsFacts(**common, scale=binning, sources=original.facts.sources, fields=tuple(fields))
+    metadata = PairsMetadata(**common, scale=binning, sources=original.facts.sources, fields=tuple(fields))
     finish_pairs(store.path, metadata)
 
 

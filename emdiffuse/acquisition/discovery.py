@@ -25,38 +25,43 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Literal
 
 from emdiffuse.acquisition.frames.sources import open_combined
-from emdiffuse.config.reading import AS_STORED, Reading
+from emdiffuse.config.reading import DEFAULT_READING, Reading
 from emdiffuse.config.sources import (
-    NUMBER,
-    is_slice,
-    matches,
+    SLICE_NUMBER_WILDCARD,
+    is_slice_file,
+    matching_files,
     parse_source,
     pattern_for,
     without_wildcards,
 )
-from emdiffuse.config.tiles import refuse_tiles_below
+from emdiffuse.config.tiles import refuse_tiles_in_subfolders
 from emdiffuse.decision.request import Request
 from emdiffuse.models.description import read_description
 from emdiffuse.readers.base import Source
-from emdiffuse.readers.canvas import REMEDY, UnequalSectionsError
-from emdiffuse.readers.continuity import SMALLEST, are_separate_images, are_unrelated, show_one_field
-from emdiffuse.readers.names import stacks_among
+from emdiffuse.readers.canvas import CANVAS_ADVICE, UnequalSectionsError
+from emdiffuse.readers.continuity import (
+    MIN_COMPARABLE_SIDE,
+    are_separate_images,
+    are_unrelated,
+    show_same_field,
+)
+from emdiffuse.readers.names import group_into_stacks
 from emdiffuse.readers.parts import MissingPartError
 from emdiffuse.runtime.errors import ConfigError, DataError
-from emdiffuse.runtime.files.manifest import is_marked
-from emdiffuse.runtime.files.outputs import is_own
+from emdiffuse.runtime.files.manifest import is_own_folder
+from emdiffuse.runtime.files.outputs import is_own_output
 from emdiffuse.runtime.files.own_files import without_own_files
 from emdiffuse.runtime.mentions import announce
-from emdiffuse.runtime.paths import absolute
-from emdiffuse.runtime.progress import logger, silenced
+from emdiffuse.runtime.paths import make_absolute
+from emdiffuse.runtime.progress import logger, silence_logging
 from emdiffuse.runtime.system import shell_command
-from emdiffuse.runtime.wording import first_few, natural_key, plural
+from emdiffuse.runtime.wording import abbreviated_list, natural_key, plural
 
 if TYPE_CHECKING:
     from emdiffuse.acquisition.pairs.layouts import PairListing
     from emdiffuse.acquisition.pairs.purpose import PairSearch
 
-Results = Literal["one", "each"] | None
+ResultGrouping = Literal["one", "each"] | None
 MAX_FOLDER_DEPTH = 6
 """Levels of subfolders that are searched, which also ends a loop of links."""
 MAX_NAMES_IN_MESSAGE = 4
@@ -64,7 +69,7 @@ MAX_NAMES_IN_MESSAGE = 4
 
 
 @dataclass(frozen=True)
-class Stated:
+class DiscoveryOptions:
     """What the options of a call imply about its data.
 
     * kind: whether the files of a folder are the slices of a "volume" or separate "images", if that follows
@@ -80,8 +85,8 @@ class Stated:
 
     kind: Literal["volume", "images"] | None = None
     explicit: bool = False
-    results: Results = None
-    reading: Reading = AS_STORED
+    results: ResultGrouping = None
+    reading: Reading = DEFAULT_READING
     repair: bool = False
     canvas: bool = False
     any_names: bool = False
@@ -89,7 +94,7 @@ class Stated:
     pairs: PairSearch | None = None
 
     @classmethod
-    def by(cls, request: Request, results: Results = None) -> Stated:
+    def from_request(cls, request: Request, results: ResultGrouping = None) -> DiscoveryOptions:
         """Derive the options from a restoration request."""
         reading = request.reading
         model = read_description(request.given_model) if request.model else None
@@ -114,7 +119,7 @@ class Stated:
 
 
 @dataclass(frozen=True)
-class Input:
+class InputDataset:
     """A dataset that was found among the user's paths.
 
     * source: the path, pattern or URL that the readers open.
@@ -131,21 +136,21 @@ class Input:
     opened: Source | None = field(default=None, compare=False)
 
     @classmethod
-    def at(cls, source: str | Path, root: Path | None = None) -> Input:
+    def from_source(cls, source: str | Path, root: Path | None = None) -> InputDataset:
         """Return the dataset of a source, which by default is named without any folder."""
         return cls(str(source), root or _base_path(str(source)).parent)
 
     def subfolders(self, path: Path | None = None) -> tuple[str, ...]:
         """Return the folders between the root and the dataset, or one of its files."""
-        parent = absolute((path or _base_path(self.source)).parent)
-        root = absolute(self.root)
+        parent = make_absolute((path or _base_path(self.source)).parent)
+        root = make_absolute(self.root)
         return parent.relative_to(root).parts if parent.is_relative_to(root) else ()
 
 
-def find_datasets(paths: Sequence[str], options: Stated) -> list[Input]:
+def find_datasets(paths: Sequence[str], options: DiscoveryOptions) -> list[InputDataset]:
     """Return the datasets at the given files, folders, patterns or URLs, and log how they were read."""
-    datasets: list[Input] = []
-    for are_files, group in groupby(paths, lambda path: is_slice(Path(path))):
+    datasets: list[InputDataset] = []
+    for are_files, group in groupby(paths, lambda path: is_slice_file(Path(path))):
         group_paths = list(group)
         if are_files and len(group_paths) > 1 and not options.reading.frames:
             datasets += _group_files([Path(path) for path in group_paths], options)
@@ -154,11 +159,11 @@ def find_datasets(paths: Sequence[str], options: Stated) -> list[Input]:
     return datasets
 
 
-def only_source(paths: Sequence[str], options: Stated) -> str:
+def find_single_source(paths: Sequence[str], options: DiscoveryOptions) -> str:
     """Return the source of the one dataset at the given paths, and refuse several."""
     first, *others = datasets = find_datasets(paths, replace(options, results="one"))
     if others:
-        sources = first_few([dataset.source for dataset in datasets], MAX_NAMES_IN_MESSAGE)
+        sources = abbreviated_list([dataset.source for dataset in datasets], MAX_NAMES_IN_MESSAGE)
         subject = paths[0] if len(paths) == 1 else f"{len(paths)} paths"
         raise ConfigError(
             f"{subject}: these are {len(datasets)} datasets ({sources}); give one of them, or restore all "
@@ -167,18 +172,21 @@ def only_source(paths: Sequence[str], options: Stated) -> str:
     return first.source
 
 
-def with_distinct_names(datasets: Sequence[Input], names: Sequence[Iterable[str]]) -> list[Input]:
+def with_distinct_names(
+    datasets: Sequence[InputDataset], names: Sequence[Iterable[str]]
+) -> list[InputDataset]:
     """Give datasets whose `names` clash a common root, so that their subfolders tell them apart."""
     lowercase_names = [{name.casefold() for name in dataset_names} for dataset_names in names]
     name_counts = Counter(name for dataset_names in lowercase_names for name in dataset_names)
     clashes = [any(name_counts[name] > 1 for name in dataset_names) for dataset_names in lowercase_names]
-    roots = {absolute(dataset.root) for dataset, clash in zip(datasets, clashes, strict=True) if clash}
+    roots = {make_absolute(dataset.root) for dataset, clash in zip(datasets, clashes, strict=True) if clash}
     try:
         common = Path(os.path.commonpath(list(roots)))
     except ValueError:  # there are none, or they are on different drives
         return list(datasets)
     return [
-        replace(dataset, root=common) if absolute(dataset.root) in roots else dataset for dataset in datasets
+        replace(dataset, root=common) if make_absolute(dataset.root) in roots else dataset
+        for dataset in datasets
     ]
 
 
@@ -186,28 +194,31 @@ def _base_path(source: str) -> Path:
     return without_wildcards(parse_source(source).path)
 
 
-def _datasets_at_path(path: str, options: Stated) -> list[Input]:
+def _datasets_at_path(path: str, options: DiscoveryOptions) -> list[InputDataset]:
     """Return the datasets at one path."""
     name = parse_source(path)
     location = Path(name.path)
-    has_number_placeholder = NUMBER in path and not location.exists()
+    has_number_placeholder = SLICE_NUMBER_WILDCARD in path and not location.exists()
     if name.remote or name.inside or has_number_placeholder or options.reading.frames:
-        return [Input.at(path)]
+        return [InputDataset.from_source(path)]
     if location.is_dir() and name.kind == "image":
         if options.pairs:
-            from emdiffuse.acquisition.pairs.purpose import kinds_of_pairs_in  # loads OpenCV
+            from emdiffuse.acquisition.pairs.purpose import find_pair_listings  # loads OpenCV
 
-            if pairs := kinds_of_pairs_in(location, options.pairs):
-                return [replace(Input.at(path), pairs=tuple(pairs))]
-        return _datasets_in_folder(path, options, location) or [Input.at(path, location)]
-    matched = [] if location.exists() else sorted(matches(name.path))
+            if pairs := find_pair_listings(location, options.pairs):
+                return [replace(InputDataset.from_source(path), pairs=tuple(pairs))]
+        return _datasets_in_folder(path, options, location) or [InputDataset.from_source(path, location)]
+    matched = [] if location.exists() else sorted(matching_files(name.path))
     if files := _select_data_paths(matched):
         return _group_files(files, options, path)
     folders = [str(folder) for folder in matched if _is_subfolder(folder)]
-    return find_datasets(folders, options) or [Input.at(path)]  # whose reader says what is wrong
+    # whose reader says what is wrong
+    return find_datasets(folders, options) or [InputDataset.from_source(path)]
 
 
-def _datasets_in_folder(source: str, options: Stated, root: Path, depth: int = 0) -> list[Input]:
+def _datasets_in_folder(
+    source: str, options: DiscoveryOptions, root: Path, depth: int = 0
+) -> list[InputDataset]:
     """Return the datasets among the files of a folder or, if it has none, in its subfolders."""
     folder = Path(parse_source(source).path)
     entries = _list_folder(folder)
@@ -219,13 +230,13 @@ def _datasets_in_folder(source: str, options: Stated, root: Path, depth: int = 0
         if unused := [path for path in subfolders if not _holds_only_outputs(path)]:
             logger.info(
                 "%s: skipped, because %s has images of its own",
-                first_few(unused, MAX_NAMES_IN_MESSAGE),
+                abbreviated_list(unused, MAX_NAMES_IN_MESSAGE),
                 source,
             )
         return _group_files(files, options, source, root)
     if subfolders and not depth:
-        refuse_tiles_below(source)
-        names = first_few([path.name for path in subfolders], MAX_NAMES_IN_MESSAGE)
+        refuse_tiles_in_subfolders(source)
+        names = abbreviated_list([path.name for path in subfolders], MAX_NAMES_IN_MESSAGE)
         announce("%s: the data are taken from %s (%s)", source, plural(len(subfolders), "subfolder"), names)
     input_folders = without_own_files(subfolders, _holds_only_outputs)
     return [
@@ -244,8 +255,8 @@ def _list_folder(folder: Path) -> list[Path]:
 def _select_data_paths(entries: Sequence[Path]) -> list[Path]:
     """Return the images and stores among the given paths; an archive counts only if there is nothing else."""
     visible = [path for path in entries if not path.name.startswith(".")]
-    data = [path for path in visible if is_slice(path) or parse_source(str(path)).kind != "image"]
-    return without_own_files([path for path in data if is_slice(path) or path.is_dir()] or data)
+    data = [path for path in visible if is_slice_file(path) or parse_source(str(path)).kind != "image"]
+    return without_own_files([path for path in data if is_slice_file(path) or path.is_dir()] or data)
 
 
 def _is_subfolder(path: Path) -> bool:
@@ -260,22 +271,22 @@ def _data_paths_below(folder: Path, depth: int = 0) -> Iterator[Path]:
 
 def _holds_only_outputs(folder: Path) -> bool:
     """Return whether a folder is an output of emdiffuse, or all the data below it are."""
-    return is_own(folder) or all(is_own(path) for path in _data_paths_below(folder))
+    return is_own_output(folder) or all(is_own_output(path) for path in _data_paths_below(folder))
 
 
 def _group_files(
-    files: list[Path], options: Stated, typed_path: str | None = None, root: Path | None = None
-) -> list[Input]:
+    files: list[Path], options: DiscoveryOptions, typed_path: str | None = None, root: Path | None = None
+) -> list[InputDataset]:
     """Return the files as one stack if they form one, or else as one dataset each.
 
     `typed_path` is the folder or pattern that the user gave for them, if any.
     """
     keeps_own_name = typed_path is None or (options.results == "each" and not options.explicit)
-    if len(files) == 1 and (keeps_own_name or not is_slice(files[0])):
-        return [Input.at(files[0], root)]
+    if len(files) == 1 and (keeps_own_name or not is_slice_file(files[0])):
+        return [InputDataset.from_source(files[0], root)]
     if typed_path and options.results == "one":
         _warn_of_lost_names(typed_path, files, options)
-        return [Input.at(typed_path, root)]
+        return [InputDataset.from_source(typed_path, root)]
 
     # Try to open the files as one stack, unless the user wants one result for each.
     input_files = without_own_files(files)
@@ -293,7 +304,7 @@ def _group_files(
         if len(input_files) > 1:
             logger.info("%s: its %d files are taken as one stack", source, len(input_files))
         root = root or Path(os.path.commonpath([file.parent for file in input_files]))
-        return [Input(source, root, slices=tuple(input_files) if stack.separate else (), opened=stack)]
+        return [InputDataset(source, root, slices=tuple(input_files) if stack.separate else (), opened=stack)]
 
     # Otherwise, try the files of each folder separately, and finally each file alone.
     by_folder = defaultdict(list)
@@ -303,12 +314,12 @@ def _group_files(
         return [dataset for group in by_folder.values() for dataset in _group_files(group, options)]
     if len(files) > 1:
         logger.info("%s: each of its %d files is taken as a dataset", source or files[0].parent, len(files))
-    return [Input.at(file, root) for file in files]
+    return [InputDataset.from_source(file, root) for file in files]
 
 
 def _numbered_images(files: Sequence[Path], reading: Reading) -> list[Path]:
     """Return the longest series of single images, in order, if most of the files belong to series."""
-    stacks = stacks_among(files)
+    stacks = group_into_stacks(files)
     if 2 * sum(len(stack) for stack in stacks) <= len(files):
         return []
     single_file_reading = reading.but(crop=None, step=None, without=(), damage_mask=None)
@@ -319,7 +330,7 @@ def _numbered_images(files: Sequence[Path], reading: Reading) -> list[Path]:
 
 
 def _open_as_stack(
-    source: str, files: Sequence[Path], series: Sequence[Path], options: Stated, is_pattern: bool
+    source: str, files: Sequence[Path], series: Sequence[Path], options: DiscoveryOptions, is_pattern: bool
 ) -> Source | None:
     """Open files as one stack, or return None if they are separate datasets.
 
@@ -336,7 +347,7 @@ def _open_as_stack(
         if isinstance(error, MissingPartError) or len(files) == 1:
             raise
         if isinstance(error, UnequalSectionsError):
-            logger.warning("%s: the files differ in size, so each is a dataset; %s", source, REMEDY)
+            logger.warning("%s: the files differ in size, so each is a dataset; %s", source, CANVAS_ADVICE)
         elif in_one_folder and options.results == "each" and not options.explicit:
             logger.warning("%s; each file is taken alone", error)
         elif in_one_folder and _are_slices(series, options):
@@ -346,9 +357,9 @@ def _open_as_stack(
     # Unless an option or the metadata declare a stack, check that consecutive files show the same field.
     spacing, pixel, _ = stack.stated_size
     is_declared_stack = (
-        options.kind or is_pattern or spacing not in (None, pixel) or is_marked(files[0].parent)
+        options.kind or is_pattern or spacing not in (None, pixel) or is_own_folder(files[0].parent)
     )
-    can_compare = len(files) > 1 and min(stack.shape[1:]) >= SMALLEST
+    can_compare = len(files) > 1 and min(stack.shape[1:]) >= MIN_COMPARABLE_SIDE
     if is_declared_stack or not can_compare or not are_unrelated(stack):
         return stack
     logger.info(
@@ -360,24 +371,24 @@ def _open_as_stack(
     return None
 
 
-def _are_slices(series: Sequence[Path], options: Stated) -> bool:
+def _are_slices(series: Sequence[Path], options: DiscoveryOptions) -> bool:
     """Return whether numbered images are slices although they do not open as a stack."""
     if not series or options.kind == "images":
         return False
     if options.canvas:
         return True
-    are_related = show_one_field(series)
+    are_related = show_same_field(series)
     if are_related is None:  # the images cannot tell, for instance because one is damaged
         return options.kind == "volume" or options.any_names
     return are_related
 
 
-def _suggest_stack(files: Sequence[Path], series: Sequence[Path], options: Stated) -> None:
+def _suggest_stack(files: Sequence[Path], series: Sequence[Path], options: DiscoveryOptions) -> None:
     """Tell the user how to stack files that are processed one by one, if they seem to be one stack."""
     pattern = pattern_for(files)
     if pattern is None or options.kind == "images":
         return
-    if series and options.uses_neighbours and show_one_field(series):
+    if series and options.uses_neighbours and show_same_field(series):
         announce(
             "%s: these look like consecutive slices, but each is taken alone; to take them as one stack, add "
             "`--neighbours` or `--instrument`",
@@ -385,24 +396,24 @@ def _suggest_stack(files: Sequence[Path], series: Sequence[Path], options: State
         )
     elif options.explicit and not series:
         with suppress(DataError):
-            with silenced():
+            with silence_logging():
                 open_combined(pattern, options.reading)
             message = (
                 "%s: each of these files is taken as a volume; if they are one stack, give '%s' in quotes"
             )
-            logger.warning(message, first_few(files, MAX_NAMES_IN_MESSAGE), pattern)
+            logger.warning(message, abbreviated_list(files, MAX_NAMES_IN_MESSAGE), pattern)
 
 
-def _refuse_partial_series(files: Sequence[Path], series: Sequence[Path], options: Stated) -> None:
+def _refuse_partial_series(files: Sequence[Path], series: Sequence[Path], options: DiscoveryOptions) -> None:
     """Refuse a part of a series that no pattern selects, if the user has declared it a volume."""
     if series and options.explicit and len({file.parent for file in files}) == 1:
         raise DataError(
-            f"{first_few(files, 2)}: a volume is made of all the files of a series, but these are only some; "
-            "give its folder or pattern, and select slices with `--crop z=FIRST:END`"
+            f"{abbreviated_list(files, 2)}: a volume is made of all the files of a series, but these are "
+            "only some; give its folder or pattern, and select slices with `--crop z=FIRST:END`"
         )
 
 
-def _warn_of_lost_names(source: str, files: Sequence[Path], options: Stated) -> None:
+def _warn_of_lost_names(source: str, files: Sequence[Path], options: DiscoveryOptions) -> None:
     if options.kind is None and are_separate_images(files):
         logger.warning(
             "%s: these files show different fields, but are taken as one stack without their names; to keep "

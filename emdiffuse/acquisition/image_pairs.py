@@ -18,28 +18,28 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.acquisition.conversion.checksums import file_checksums, require_state
+from emdiffuse.acquisition.conversion.checksums import file_checksums, require_same_state
 from emdiffuse.acquisition.conversion.provenance import pairs_settings
 from emdiffuse.acquisition.conversion.sizes import agreed_voxel_size
-from emdiffuse.acquisition.intensities.statistics import Statistics
-from emdiffuse.acquisition.pairs.layouts import Pair, PairListing, find_pairs
-from emdiffuse.acquisition.pairs.pixels import COARSER, PairImages
+from emdiffuse.acquisition.intensities.statistics import StackStatistics
+from emdiffuse.acquisition.pairs.layouts import PairFiles, PairListing, find_pairs
+from emdiffuse.acquisition.pairs.pixels import DISTINCT_PIXEL_RATIO, PairImages
 from emdiffuse.acquisition.pairs.purpose import check_sides
-from emdiffuse.config.reading import AS_STORED, Reading
+from emdiffuse.config.reading import DEFAULT_READING, Reading
 from emdiffuse.config.sources import source_text
-from emdiffuse.readers.state import state_of_files
+from emdiffuse.readers.state import fingerprint_files
 from emdiffuse.runtime.errors import DataError
-from emdiffuse.runtime.files.atomic import replaced
+from emdiffuse.runtime.files.atomic import atomic_folder
 from emdiffuse.runtime.mentions import announce
 from emdiffuse.runtime.paths import local_path
 from emdiffuse.runtime.progress import logger, progress
-from emdiffuse.runtime.wording import first_few
+from emdiffuse.runtime.wording import abbreviated_list
 from emdiffuse.stores.array import write_plane
-from emdiffuse.stores.facts import PairField, PairsFacts, VolumeFacts
+from emdiffuse.stores.facts import PairField, PairsMetadata, VolumeMetadata
 from emdiffuse.stores.pairs import finish_pairs
-from emdiffuse.stores.placement import UNKNOWN_PIXEL
-from emdiffuse.stores.provenance import made_by, raw, reuse
-from emdiffuse.stores.volume import write_image
+from emdiffuse.stores.placement import UNKNOWN_PIXEL_SIZE
+from emdiffuse.stores.provenance import raw_provenance, reuse_if_current, stage_provenance
+from emdiffuse.stores.volume import write_image_metadata
 
 MAX_NAMES_IN_MESSAGE = 20
 """Maximum number of images or pairs that a message names."""
@@ -60,7 +60,7 @@ def acquire_pairs(
     scans: Sequence[str] | None = None,
     selection: Mapping[str, Sequence[str]] | None = None,
     roles: tuple[str, str] | None = None,
-    reading: Reading = AS_STORED,
+    reading: Reading = DEFAULT_READING,
 ) -> None:
     """Convert image pairs to one store with intensity statistics and a checksum of every file.
 
@@ -107,14 +107,18 @@ def acquire_pairs(
     settings = pairs_settings(pattern, voxel_size, scale, keep_going, invert, scans, roles, reading)
     settings |= selection or {}
     files = [Path(path) for path in listing.files()]
-    state = state_of_files(files)
+    state = fingerprint_files(files)
     sources = cache(lambda: file_checksums(files, name))
-    if reuse(out, lambda: made_by("acquire", name, settings, raw(sources())), lambda: {"dataset": name}):
-        require_state(files, state, folder)
+    if reuse_if_current(
+        out,
+        lambda: stage_provenance("acquire", name, settings, raw_provenance(sources())),
+        lambda: {"dataset": name},
+    ):
+        require_same_state(files, state, folder)
         return
 
     # Take the scale and the type from a sample of the pairs.
-    skipped = _skip_unpaired(folder, listing.alone, keep_going)
+    skipped = _skip_unpaired(folder, listing.unpaired, keep_going)
     log_partners(folder, listing.pairs)
     check_sides(folder, listing, reading)
     typical = typical_pair(listing, reading, scale)
@@ -132,8 +136,8 @@ def acquire_pairs(
     fields: list[PairField] = []
     pages: dict[Path, list[int]] = defaultdict(list)
     first_groups: dict[str | bytes, str] = {}
-    statistics = {role: Statistics(dtype) for role in ("moving", "fixed")}
-    with replaced(out, [folder, *listing.files()]) as temporary:
+    statistics = {role: StackStatistics(dtype) for role in ("moving", "fixed")}
+    with atomic_folder(out, [folder, *listing.files()]) as temporary:
         for pair in progress(listing.pairs, len(listing.pairs), f"acquire {name}", "pair"):
             try:
                 images = _read_pair(pair, typical, scale, reading, None if override else voxel_size)
@@ -160,10 +164,10 @@ def acquire_pairs(
         sizes = _voxel_sizes(voxel_size, typical.ratio, integer_scale)
         write_fields(temporary, fields, sizes, name, statistics, invert)
         used_files = [file for file in sources() if Path(file.path) in pages]
-        metadata = PairsFacts(
+        metadata = PairsMetadata(
             stage="acquire",
             dataset=name,
-            made=made_by("acquire", name, settings, raw(sources())),
+            made=stage_provenance("acquire", name, settings, raw_provenance(sources())),
             scale=integer_scale,
             sources=tuple(file.but(pages=tuple(pages[Path(file.path)])) for file in used_files),
             skipped=skipped,
@@ -171,7 +175,7 @@ def acquire_pairs(
             fields=tuple(fields),
         )
         finish_pairs(temporary, metadata)
-        require_state(files, state, folder)
+        require_same_state(files, state, folder)
 
 
 def _voxel_sizes(
@@ -179,7 +183,7 @@ def _voxel_sizes(
 ) -> dict[str, tuple[float, float, float]]:
     """Return the voxel sizes of the moving and fixed images, once their `ratio` is resampled to `scale`."""
     z, y, x = voxel_size
-    if x != UNKNOWN_PIXEL:
+    if x != UNKNOWN_PIXEL_SIZE:
         y, x = (side * (ratio / scale) for side in (y, x))
     return {"moving": (z, y * scale, x * scale), "fixed": (z, y, x)}
 
@@ -187,7 +191,7 @@ def _voxel_sizes(
 def _skip_unpaired(folder: str, names: Sequence[str], keep_going: bool) -> dict[str, str]:
     """Refuse images without a partner, or return them with the reason for which they are skipped."""
     if names:
-        message = f"{folder}: there is no partner for {first_few(names, MAX_NAMES_IN_MESSAGE)}"
+        message = f"{folder}: there is no partner for {abbreviated_list(names, MAX_NAMES_IN_MESSAGE)}"
         if not keep_going:
             raise DataError(f"{message}; add the missing images, remove these, or set `keep_going: true`")
         logger.warning("%s; skipped", message)
@@ -199,7 +203,7 @@ def write_fields(
     fields: Sequence[PairField],
     sizes: Mapping[str, Sequence[float]],
     name: str,
-    statistics: Mapping[str, Statistics],
+    statistics: Mapping[str, StackStatistics],
     invert: bool,
 ) -> None:
     """Write the metadata of the images of all fields, each with its intensity range.
@@ -209,13 +213,13 @@ def write_fields(
     for role, role_statistics in statistics.items():
         intensity = role_statistics.intensity(f"{name}, {role} images", images=True, invert=invert)
         for number, field in enumerate(fields):
-            metadata = VolumeFacts(
-                stage="acquire", kind="images", dataset=name, intensity=intensity.only(number)
+            metadata = VolumeMetadata(
+                stage="acquire", kind="images", dataset=name, intensity=intensity.single_image(number)
             )
-            write_image(out / field.group / role, field.name, sizes[role], metadata)
+            write_image_metadata(out / field.group / role, field.name, sizes[role], metadata)
 
 
-def log_partners(folder: str, pairs: Sequence[Pair]) -> None:
+def log_partners(folder: str, pairs: Sequence[PairFiles]) -> None:
     """Log which files were paired."""
     partners = list(dict.fromkeys((pair.moving, pair.fixed) for pair in pairs))
     for paths in partners[:MAX_NAMES_IN_MESSAGE]:
@@ -225,7 +229,7 @@ def log_partners(folder: str, pairs: Sequence[Pair]) -> None:
 
 
 def _pair_field(
-    pair: Pair, group: str, target: NDArray[Any], first_groups: dict[str | bytes, str]
+    pair: PairFiles, group: str, target: NDArray[Any], first_groups: dict[str | bytes, str]
 ) -> PairField:
     """Return the metadata of a pair, which say whether an earlier pair shows the same field of view.
 
@@ -238,7 +242,9 @@ def _pair_field(
     return PairField(group=group, name=pair.name, specimen=pair.specimen, level=pair.level, repeats=first)
 
 
-def typical_pair(listing: PairListing, reading: Reading = AS_STORED, scale: int | None = None) -> PairImages:
+def typical_pair(
+    listing: PairListing, reading: Reading = DEFAULT_READING, scale: int | None = None
+) -> PairImages:
     """Return a pair with the most common scale and data type, preferably one of the given `scale`."""
     counts: Counter[tuple[int, np.dtype[Any]]] = Counter()
     examples = {}
@@ -259,7 +265,7 @@ def typical_pair(listing: PairListing, reading: Reading = AS_STORED, scale: int 
 
 
 def _read_pair(
-    pair: Pair, typical: PairImages, scale: int | None, reading: Reading, size: Sequence[float] | None
+    pair: PairFiles, typical: PairImages, scale: int | None, reading: Reading, size: Sequence[float] | None
 ) -> dict[str, NDArray[Any]]:
     """Read the images (y, x) of a pair; refuse unusable images and those with another `size` (z, y, x)."""
     images = PairImages.read((pair.moving, pair.fixed), pair.page, pair.wide, reading)
@@ -270,6 +276,6 @@ def _read_pair(
             f"{pair.moving}: its pixels are {images.moving.dtype}, but those of most inputs are "
             f"{typical.moving.dtype}; convert them to the same type"
         )
-    if scale is None and not 1 / COARSER <= images.ratio / typical.ratio <= COARSER:
-        raise images.misfit(typical.scale)
+    if scale is None and not 1 / DISTINCT_PIXEL_RATIO <= images.ratio / typical.ratio <= DISTINCT_PIXEL_RATIO:
+        raise images.scale_mismatch_error(typical.scale)
     return dict(zip(("moving", "fixed"), images.at_scale(scale or typical.scale, reading.crop), strict=True))

@@ -18,15 +18,15 @@ import tifffile
 from numpy.typing import NDArray
 from scipy import ndimage
 
-from emdiffuse.acquisition.degradation import degraded
+from emdiffuse.acquisition.degradation import degrade_slice
 from emdiffuse.config.datasets import Degrade, Disturbances, Noise
 from emdiffuse.imaging.specimen import VOXEL_SIZE, simulate_specimen
-from emdiffuse.models.microscope import disturbed_slice
-from emdiffuse.readers.simulation import COPYRIGHT, DEGRADATION, ISLET_CREDIT, SPECIMEN, simulation_tag
-from emdiffuse.runtime.files.atomic import replaced_file
+from emdiffuse.models.microscope import disturb_slice
+from emdiffuse.readers.simulation import COPYRIGHT_TAG, DEGRADATION, ISLET_CREDIT, SPECIMEN, simulation_tag
+from emdiffuse.runtime.files.atomic import atomic_file
 from emdiffuse.runtime.files.embedded import PROGRAM
-from emdiffuse.runtime.files.outputs import require_free
-from emdiffuse.stores.intensity import Scaling, cast_to
+from emdiffuse.runtime.files.outputs import require_replaceable_file
+from emdiffuse.stores.intensity import IntensityScaling, cast_to
 
 Image = NDArray[np.uint8]
 
@@ -37,7 +37,7 @@ STREAKY_SCAN = Degrade(dataset="sample", noise=Noise(gaussian=0.12, correlation=
 COARSE_SCAN = Degrade(dataset="sample", bin=2, noise=Noise(electrons=800, gaussian=0.01))
 SECTIONING_DISTURBANCES = Disturbances(noise=0.025, correlation=0.3, flicker=0.015, contrast=0.04, warp=0.5)
 BLOCK_FACE_DISTURBANCES = SECTIONING_DISTURBANCES.but(warp=0)
-FACTOR = 6
+ANISOTROPY_FACTOR = 6
 """Anisotropy factor of the thick slices."""
 BLOCK_FACE_FACTOR = 4
 """Anisotropy factor of the block-face sample, which is a folder of slices."""
@@ -76,9 +76,11 @@ class SampleImage:
 
 def write_samples(folder: Path) -> list[Path]:
     """Write all samples into a folder and return their paths. Files of other programs are not replaced."""
-    samples = {folder / name: sample for name, sample in (*_images(), *_volumes(), *_islet_samples())}
+    samples = {
+        folder / name: sample for name, sample in (*_image_samples(), *_volume_samples(), *_islet_samples())
+    }
     for path in samples:
-        require_free(path)
+        require_replaceable_file(path)
     for path, sample in samples.items():
         _write_sample(path, sample)
     return list(samples)
@@ -86,17 +88,17 @@ def write_samples(folder: Path) -> list[Path]:
 
 def fast_scan() -> SampleImage:
     """Return a noisy image of the specimen."""
-    return SampleImage(_simulate_scan(_section((256, 384), seed=1), FAST_SCAN, seed=1))
+    return SampleImage(_simulate_scan(_specimen_section((256, 384), seed=1), FAST_SCAN, seed=1))
 
 
 def isotropic_volume(seed: int = 0, depth: int = 61) -> SampleImage:
     """Return a region of the specimen as thin slices with little noise, like those of FIB-SEM."""
-    tissue = _block(seed, depth)
+    tissue = _specimen_volume(seed, depth)
     slices = [_simulate_scan(image, SLOW_SCAN, 100 * (seed + 1) + z) for z, image in enumerate(tissue)]
     return SampleImage(np.stack(slices), spacing=VOXEL_SIZE)
 
 
-def islet() -> Image | None:
+def load_islet() -> Image | None:
     """Return the real image of an islet, or None if its package is not installed."""
     try:
         file = metadata.distribution(ISLET_PACKAGE).locate_file(ISLET_FILE)
@@ -105,9 +107,9 @@ def islet() -> Image | None:
     return np.asarray(imagecodecs.png_decode(Path(str(file)).read_bytes()))
 
 
-def _images() -> Iterator[tuple[str, SampleImage]]:
+def _image_samples() -> Iterator[tuple[str, SampleImage]]:
     """Yield single images, and pairs of them."""
-    field = _section((256, 384), seed=1)
+    field = _specimen_section((256, 384), seed=1)
     yield "scan.tif", fast_scan()
     yield "slow_scan.tif", SampleImage(_simulate_scan(field, SLOW_SCAN, seed=2))
     yield "coarse.tif", SampleImage(_simulate_scan(field, COARSE_SCAN, seed=3), pixel=2 * VOXEL_SIZE)
@@ -116,9 +118,9 @@ def _images() -> Iterator[tuple[str, SampleImage]]:
     ]
     yield "frames.tif", SampleImage(np.stack(frames))
     for seed, name in enumerate(("scans/a", "scans/b", "incoming/c"), 10):
-        yield f"{name}.tif", SampleImage(_simulate_scan(_section((256, 256), seed), FAST_SCAN, seed))
+        yield f"{name}.tif", SampleImage(_simulate_scan(_specimen_section((256, 256), seed), FAST_SCAN, seed))
     for number in range(4):
-        clean = _section((192, 192), 20 + number)
+        clean = _specimen_section((192, 192), 20 + number)
         yield (
             f"pairs/noisy/{number}.tif",
             SampleImage(_simulate_scan(_simulate_drift(clean, 20 + number), FAST_SCAN, 20 + number)),
@@ -126,13 +128,13 @@ def _images() -> Iterator[tuple[str, SampleImage]]:
         yield f"pairs/clean/{number}.tif", SampleImage(_simulate_scan(clean, SLOW_SCAN, 30 + number))
 
 
-def _volumes() -> Iterator[tuple[str, SampleImage]]:
+def _volume_samples() -> Iterator[tuple[str, SampleImage]]:
     """Yield two isotropic regions, and thick slices of them: aligned, displaced, and partly blurred."""
     first = isotropic_volume()
     yield "fib.tif", first
     other = isotropic_volume(seed=2, depth=BLOCK_FACE_DEPTH)
     yield "fib_other.tif", other
-    sections = _simulate_sectioning(first.values, FACTOR, SECTIONING_DISTURBANCES)
+    sections = _simulate_sectioning(first.values, ANISOTROPY_FACTOR, SECTIONING_DISTURBANCES)
     yield "sbf.tif", sections
     shifts = np.random.default_rng(0).normal(0, 4, (len(sections.values), 2))
     shifted = [
@@ -150,7 +152,7 @@ def _volumes() -> Iterator[tuple[str, SampleImage]]:
 
 def _islet_samples() -> Iterator[tuple[str, SampleImage]]:
     """Yield a pair to train on, and two sets of six fields that no shipped model was trained on."""
-    image = islet()
+    image = load_islet()
     if image is None:
         return
 
@@ -158,8 +160,11 @@ def _islet_samples() -> Iterator[tuple[str, SampleImage]]:
         return SampleImage(values, ISLET_PIXEL_SIZE, simulated=simulated, credit=ISLET_CREDIT)
 
     clean = image[ISLET_FIRST_HELD_OUT_ROW - 352 : ISLET_FIRST_HELD_OUT_ROW - 32, :384]
-    noisy = degraded(
-        _simulate_drift(clean, seed=40), STREAKY_SCAN, Scaling(*np.percentile(clean, (0.5, 99.5))), 40
+    noisy = degrade_slice(
+        _simulate_drift(clean, seed=40),
+        STREAKY_SCAN,
+        IntensityScaling(*np.percentile(clean, (0.5, 99.5))),
+        40,
     )
     yield "islet/pairs/noisy/0.tif", sample(noisy, DEGRADATION)
     yield "islet/pairs/clean/0.tif", sample(clean)
@@ -170,18 +175,18 @@ def _islet_samples() -> Iterator[tuple[str, SampleImage]]:
 
 
 @functools.cache
-def _block(seed: int, depth: int) -> Image:
+def _specimen_volume(seed: int, depth: int) -> Image:
     """Return a volume without its outer slices, which change so little that they look like repeated ones."""
     return simulate_specimen((depth + 8, 184, 184), seed).image[4:-4]
 
 
-def _section(shape: tuple[int, int], seed: int) -> Image:
+def _specimen_section(shape: tuple[int, int], seed: int) -> Image:
     """Return the middle slice of a thin volume, so that obliquely cut membranes look realistic."""
     return np.asarray(simulate_specimen((5, *shape), seed).image[2])
 
 
 def _simulate_scan(image: Image, settings: Degrade, seed: int) -> Image:
-    return degraded(image, settings, Scaling(np.array(0.0), np.array(255.0)), seed)
+    return degrade_slice(image, settings, IntensityScaling(np.array(0.0), np.array(255.0)), seed)
 
 
 def _simulate_sectioning(
@@ -191,7 +196,7 @@ def _simulate_sectioning(
     slabs = volume[: len(volume) // factor * factor].reshape(-1, factor, *volume.shape[1:]).mean(axis=1)
     if blurred is not None:
         slabs[blurred] = ndimage.gaussian_filter(slabs[blurred], DEFOCUS_SIGMA)
-    slices = np.stack([disturbed_slice(slab, disturbances, 255, z) for z, slab in enumerate(slabs)])
+    slices = np.stack([disturb_slice(slab, disturbances, 255, z) for z, slab in enumerate(slabs)])
     return SampleImage(cast_to(slices, volume.dtype), spacing=factor * VOXEL_SIZE)
 
 
@@ -205,8 +210,8 @@ def _simulate_drift(field: Image, seed: int) -> Image:
 def _write_sample(path: Path, sample: SampleImage) -> None:
     """Write a sample as an ImageJ TIFF with its calibration, in the unit that Bio-Formats assumes."""
     calibration = {"unit": "micron", "axes": "ZYX"[-sample.values.ndim :]}
-    credit = [(COPYRIGHT, "s", 0, sample.credit, True)] if sample.credit else []
-    with replaced_file(path) as temporary:
+    credit = [(COPYRIGHT_TAG, "s", 0, sample.credit, True)] if sample.credit else []
+    with atomic_file(path) as temporary:
         tifffile.imwrite(
             temporary,
             sample.values,

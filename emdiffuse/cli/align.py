@@ -5,16 +5,16 @@ from typing import Annotated, Literal
 
 import typer
 
-from emdiffuse.cli.app import TOOLS, Overwrite, app, source_argument, source_option
+from emdiffuse.cli.app import TOOLS_PANEL, OverwriteOption, app, source_argument, source_option
 from emdiffuse.cli.groups import warn_if_given, with_options
-from emdiffuse.cli.options import READING_KEYS, VoxelSize, reading_options
+from emdiffuse.cli.options import READING_KEYS, VoxelSizeOption, reading_options
 from emdiffuse.config.reading import Reading
 from emdiffuse.config.voxel_sizes import parse_voxel_size
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.paths import local_path
 
 
-@app.command(rich_help_panel=TOOLS)
+@app.command(rich_help_panel=TOOLS_PANEL)
 @with_options(reading=reading_options)
 def align(
     context: typer.Context,
@@ -40,7 +40,7 @@ def align(
         Literal["keep", "remove"],
         typer.Option(help="For a stack: what to do with a steady drift, which looks like oblique tissue."),
     ] = "keep",
-    voxel_size: VoxelSize = None,
+    voxel_size: VoxelSizeOption = None,
     transforms: Annotated[
         Path | None,
         typer.Option(
@@ -57,7 +57,7 @@ def align(
             "NAME|FILE", "For an image: weights of the flow (RAFT): shipped, torchvision, or a path."
         ),
     ] = "shipped",
-    overwrite: Overwrite = False,
+    overwrite: OverwriteOption = False,
 ) -> None:
     """Align the slices of a stack (align STACK OUT), or one image to another (align IMAGE FIXED OUT)."""
     if reading.combines:
@@ -85,7 +85,7 @@ def align(
     align_stack(moving, fixed, options)
 
 
-@app.command(rich_help_panel=TOOLS)
+@app.command(rich_help_panel=TOOLS_PANEL)
 def train_raft(
     out: Annotated[Path, typer.Argument(metavar="OUT", help="Weights to write (.safetensors).")],
     stack: Annotated[
@@ -100,10 +100,10 @@ def train_raft(
     minutes: Annotated[float, typer.Option(min=0, help="Training time; a restart resumes.")] = 45,
     batch: Annotated[int, typer.Option(min=1, help="Crops per step.")] = 4,
     seed: Annotated[int, typer.Option(help="Random seed of weights and crops.")] = 0,
-    overwrite: Overwrite = False,
+    overwrite: OverwriteOption = False,
 ) -> None:
     """Train the optical flow (RAFT) on your own micrographs, with synthetic deformations."""
-    from emdiffuse.training.raft_training import Recipe, read_sources
+    from emdiffuse.training.raft_training import RaftSettings, read_sources
     from emdiffuse.training.raft_training import train_raft as run
 
     pairs = []
@@ -113,5 +113,5 @@ def train_raft(
             raise ConfigError(f"--pair: '{text}' is not of the form NOISY,CLEAN")
         pairs.append((local_path(noisy), local_path(clean)))
     inputs = [*(stack or []), *(path for paths in pairs for path in paths)]
-    recipe = Recipe(minutes=minutes, batch=batch, seed=seed)
+    recipe = RaftSettings(minutes=minutes, batch=batch, seed=seed)
     run(read_sources(stack or [], pairs), out, recipe, inputs)

@@ -21,24 +21,24 @@ from typing import Annotated, Any, TypeVar
 import typer
 from typer.core import TyperCommand, TyperGroup
 
-from emdiffuse.config.sources import ENDINGS, source_text
+from emdiffuse.config.sources import FORMAT_BY_EXTENSION, source_text
 from emdiffuse.config.tables import without_digit_groups
-from emdiffuse.config.text import read_file
+from emdiffuse.config.text import read_text_file
 from emdiffuse.runtime import system
 from emdiffuse.runtime.allocator import keep_freed_memory
 from emdiffuse.runtime.errors import ConfigError, LostPartsError
 from emdiffuse.runtime.files.disks import as_user_error
 from emdiffuse.runtime.interruption import accept_sigterm, exit_on_sigterm
 from emdiffuse.runtime.paths import local_path
-from emdiffuse.runtime.progress import fail, logger, restoring_logger, setup
+from emdiffuse.runtime.progress import logger, preserve_logger, report_error, setup_logging
 
 Function = TypeVar("Function", bound=Callable[..., Any])
 
 # Headings in the list of commands.
-START = "Start here"
-PROJECTS = "Large projects"
-TOOLS = "More tools"
-STAGES = "Stages that the workflow runs"
+START_PANEL = "Start here"
+PROJECTS_PANEL = "Large projects"
+TOOLS_PANEL = "More tools"
+STAGES_PANEL = "Stages that the workflow runs"
 HELP_ALL_OPTION = "--help-all"
 FIRST_COMMANDS = (
     "samples",
@@ -144,8 +144,8 @@ class CommandGroup(TyperGroup):
         rows = [
             (command.rich_help_panel, command.name, command.help.partition("\n")[0]) for command in commands
         ]
-        _write_sections(formatter, (row for row in rows if row[0] != STAGES))
-        stages = ", ".join(name for heading, name, _ in rows if heading == STAGES)
+        _write_sections(formatter, (row for row in rows if row[0] != STAGES_PANEL))
+        stages = ", ".join(name for heading, name, _ in rows if heading == STAGES_PANEL)
         text = f"The workflow runs these stages, each of which has its own --help: {stages}."
         formatter.write(f"\n{textwrap.fill(text, formatter.width, break_on_hyphens=False)}\n")
 
@@ -155,7 +155,7 @@ class CommandGroup(TyperGroup):
         if word in COMMAND_SYNONYMS and word not in self.commands:
             command = f"emdiffuse {COMMAND_SYNONYMS[word]} {shlex.join(args[1:])}".rstrip()
             raise ConfigError(f"there is no command `{args[0]}`; use `{command}`")
-        if word == "restore" and args[1:] and args[1].lower().endswith((*ENDINGS, ".zarr")):
+        if word == "restore" and args[1:] and args[1].lower().endswith((*FORMAT_BY_EXTENSION, ".zarr")):
             raise ConfigError(
                 f"`restore` is a stage of the workflow; use `emdiffuse enhance {shlex.join(args[1:])}`"
             )
@@ -186,9 +186,9 @@ def _overwrite_context(values: dict[str, Any]) -> AbstractContextManager[None]:
     """Return a context in which a command's ``--overwrite`` applies, if the command has that option."""
     if "overwrite" not in values:
         return nullcontext()
-    from emdiffuse.runtime.files.replacing import overwriting
+    from emdiffuse.runtime.files.replacing import overwrite_option
 
-    return overwriting(values["overwrite"])
+    return overwrite_option(values["overwrite"])
 
 
 def _with_local_paths(value: Any) -> Any:
@@ -216,7 +216,7 @@ def folder(text: str) -> Path:
 
 def text_or_file(text: str) -> str:
     """Return a text, or the content of the file if it is ``@FILE``."""
-    return read_file(local_path(text[1:])) if text.startswith("@") else text
+    return read_text_file(local_path(text[1:])) if text.startswith("@") else text
 
 
 def source_argument(metavar: str, help: str | None = None, **options: Any) -> Any:
@@ -229,9 +229,9 @@ def source_option(metavar: str, help: str, **options: Any) -> Any:
     return typer.Option(metavar=metavar, parser=source_text, help=help, **options)
 
 
-DEVICES = "auto, cpu, a CUDA device such as cuda:0, or mps (Apple)."
-Device = Annotated[str, typer.Option(help=DEVICES)]
-Overwrite = Annotated[
+DEVICE_HELP = "auto, cpu, a CUDA device such as cuda:0, or mps (Apple)."
+DeviceOption = Annotated[str, typer.Option(help=DEVICE_HELP)]
+OverwriteOption = Annotated[
     bool,
     typer.Option(
         "--overwrite",
@@ -266,7 +266,7 @@ def common(
 
     To try it: emdiffuse samples, then emdiffuse enhance samples/sbf.tif --instrument sbf-sem
     """
-    setup(local_path(log) if log else None)
+    setup_logging(local_path(log) if log else None)
     keep_freed_memory()
     # spinning threads slow each other down severely when cores are shared
     os.environ.setdefault("OMP_WAIT_POLICY", "PASSIVE")
@@ -286,7 +286,7 @@ def _report_thread_error(failure: threading.ExceptHookArgs) -> None:
         threading.__excepthook__(failure)
 
 
-@restoring_logger()
+@preserve_logger()
 def main() -> None:
     """Run the command line."""
     # Imported objects live until exit; scanning PyTorch's for garbage would cost 0.4 s.
@@ -309,7 +309,7 @@ def main() -> None:
             from emdiffuse.project.running.data.remaking import with_possible_remedy
 
             user_error = with_possible_remedy(user_error)
-        fail(user_error)
+        report_error(user_error)
         sys.exit(user_error.exit_code)
     finally:
         accept_sigterm()

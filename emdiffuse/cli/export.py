@@ -5,7 +5,7 @@ from typing import Annotated, Literal
 
 import typer
 
-from emdiffuse.cli.app import TOOLS, Overwrite, app, folder, source_option
+from emdiffuse.cli.app import TOOLS_PANEL, OverwriteOption, app, folder, source_option
 from emdiffuse.cli.groups import warn_if_given, with_options
 from emdiffuse.cli.options import selection_options
 from emdiffuse.cli.values import parse_range, restored_store_in
@@ -23,7 +23,7 @@ MODEL_FORMATS: dict[str, Format] = {".zip": "bioimageio", ".pt2": "torch"}
 """Formats of models by extension."""
 
 
-@app.command(rich_help_panel=TOOLS)
+@app.command(rich_help_panel=TOOLS_PANEL)
 def import_weights(
     source: Annotated[
         ModelRef,
@@ -35,7 +35,7 @@ def import_weights(
     ],
     task: Annotated[str, typer.Option(help="emdiffuse-n, emdiffuse-r, vemdiffuse-i or vemdiffuse-a.")],
     out: Annotated[Path, typer.Option(help="Folder to write, such as experiments/published/best.")],
-    overwrite: Overwrite = False,
+    overwrite: OverwriteOption = False,
 ) -> None:
     """Read a published EMDiffuse checkpoint, or a model trained elsewhere, into a model folder."""
     from emdiffuse.models.importing import import_model
@@ -50,7 +50,7 @@ def _parse_export_source(text: str) -> Path | str:
     return folder(text) if text.endswith("zarr.json") else model_folder(text)
 
 
-@app.command(rich_help_panel=TOOLS)
+@app.command(rich_help_panel=TOOLS_PANEL)
 @with_options(reading=selection_options)
 def export(
     context: typer.Context,
@@ -117,7 +117,7 @@ def export(
     factor: Annotated[int | None, typer.Option(help="Anisotropy factor, if the model has several.")] = None,
     license: Annotated[str, typer.Option(help="SPDX identifier of the licence.")] = "MIT",
     side: Annotated[int, typer.Option(help="For a .pt2 model: the image size in pixels.")] = 256,
-    overwrite: Overwrite = False,
+    overwrite: OverwriteOption = False,
 ) -> None:
     """Convert a volume or a model for use in other programs."""
     format = format or MODEL_FORMATS.get(out.suffix.lower())
@@ -134,7 +134,7 @@ def export(
         else:
             sharing.export_torch(Path(source), out, factor, side)
         return
-    from emdiffuse.evaluation.history import completed_description
+    from emdiffuse.evaluation.history import missing_description
     from emdiffuse.writers.export import export_volume
 
     warn_if_given(context, ["factor", "license", "side"], "a volume is exported, not a model")
@@ -146,7 +146,7 @@ def export(
     limits = None if span is None else parse_range(span)
     size = None if voxel_size is None else parse_voxel_size(voxel_size, "--voxel-size")
     source = restored_store_in(source) or source
-    description = completed_description(Path(source))
+    description = missing_description(Path(source))
     export_volume(
         source,
         out,

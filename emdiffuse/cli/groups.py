@@ -12,16 +12,16 @@ from typing import Annotated, Any, Literal, NamedTuple, get_args, get_origin
 import typer
 from pydantic.fields import FieldInfo
 
-from emdiffuse.cli.values import as_option, option_name
+from emdiffuse.cli.values import format_option, option_name
 from emdiffuse.config.settings import Section, parse, path_keys
 from emdiffuse.config.sources import source_text
 from emdiffuse.runtime.errors import SettingError
-from emdiffuse.runtime.mentions import respell, rewritten, warn_no_effect
+from emdiffuse.runtime.mentions import respell_settings, rewrite_messages, warn_no_effect
 
 Function = Callable[..., Any]
 
 
-class Key(NamedTuple):
+class KeyOption(NamedTuple):
     """A configuration key that is offered as a command-line option.
 
     * metavar: the placeholder for its value in the help.
@@ -51,12 +51,12 @@ def with_options(**groups: Function) -> Callable[[Function], Function]:
             else:
                 parameters.extend(signature(group).parameters.values())
         format_as_option = functools.partial(
-            as_option, available={parameter.name for parameter in parameters}
+            format_option, available={parameter.name for parameter in parameters}
         )
 
         @functools.wraps(command)
         def run(**values: Any) -> Any:
-            with rewritten(lambda message: respell(message, format_as_option)):
+            with rewrite_messages(lambda message: respell_settings(message, format_as_option)):
                 for name, group in groups.items():
                     values[name] = group(**{key: values.pop(key) for key in signature(group).parameters})
                 return command(**values)
@@ -66,7 +66,7 @@ def with_options(**groups: Function) -> Callable[[Function], Function]:
     return decorate
 
 
-def section_options(section: type[Section], keys: Sequence[Key], panel: str) -> Function:
+def section_options(section: type[Section], keys: Sequence[KeyOption], panel: str) -> Function:
     """Return a group of options whose types, defaults, help and validation come from a section.
 
     `panel` is the heading under which the help lists them.
@@ -107,7 +107,7 @@ def warn_if_given(context: typer.Context, options: Iterable[str], reason: str) -
     warn_no_effect([names[option] for option in options if was_given(context, option)], reason)
 
 
-def _option_parameter(key: Key, field: FieldInfo, panel: str, is_path: bool) -> Parameter:
+def _option_parameter(key: KeyOption, field: FieldInfo, panel: str, is_path: bool) -> Parameter:
     """Return the function parameter from which Typer builds the option for a key."""
     option_type: Any = field.annotation
     metavar = key.metavar

@@ -5,8 +5,15 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from emdiffuse.cli.app import DEVICES, source_option
-from emdiffuse.cli.groups import Key, parse_options, section_options, warn_if_given, was_given, with_options
+from emdiffuse.cli.app import DEVICE_HELP, source_option
+from emdiffuse.cli.groups import (
+    KeyOption,
+    parse_options,
+    section_options,
+    warn_if_given,
+    was_given,
+    with_options,
+)
 from emdiffuse.cli.values import parse_factor
 from emdiffuse.config import Sampler, Tiling
 from emdiffuse.config.instruments import Drift, Instrument
@@ -20,66 +27,74 @@ if TYPE_CHECKING:
     from emdiffuse.enhance.settings import Enhancement
 
 # Headings in the help of a command.
-RESTORING = "Advanced options"
-READING = "Advanced options for reading the input"
+ADVANCED_PANEL = "Advanced options"
+READING_PANEL = "Advanced options for reading the input"
 
 SAMPLER_KEYS = (
-    Key("strength", "0..1", "How strongly images or slices are denoised; 0 leaves them unchanged."),
-    Key("neighbours", help="Denoise each slice together with its neighbours. On, unless --model is given."),
-    Key("consistent", help="Make the result average to thick slices. By default only if they are clean."),
-    Key(
+    KeyOption("strength", "0..1", "How strongly images or slices are denoised; 0 leaves them unchanged."),
+    KeyOption(
+        "neighbours", help="Denoise each slice together with its neighbours. On, unless --model is given."
+    ),
+    KeyOption(
+        "consistent", help="Make the result average to thick slices. By default only if they are clean."
+    ),
+    KeyOption(
         "denoise_first",
         help="With --instrument: denoise all slices, or none. By default their noise decides.",
     ),
-    Key("hide_annotations", help="Leave text, scale bars and padding as they are. On by default."),
-    Key("empty", "plain|mark|restore", "`restore` treats empty regions, such as resin, like tissue."),
-    Key("samples", "N", "Number of diffusion samples. With 2 or more, their spread is the uncertainty."),
-    Key("smooth_uncertainty", help="Smooth the spread of the samples. On for pretrained models."),
-    Key("steps", "N", "Network evaluations per sample; by default the model's own number."),
-    Key("texture", "0..1", "How much generated texture to keep: 0 gives the mean, 1 a diffusion sample."),
-    Key(
+    KeyOption("hide_annotations", help="Leave text, scale bars and padding as they are. On by default."),
+    KeyOption("empty", "plain|mark|restore", "`restore` treats empty regions, such as resin, like tissue."),
+    KeyOption(
+        "samples", "N", "Number of diffusion samples. With 2 or more, their spread is the uncertainty."
+    ),
+    KeyOption("smooth_uncertainty", help="Smooth the spread of the samples. On for pretrained models."),
+    KeyOption("steps", "N", "Network evaluations per sample; by default the model's own number."),
+    KeyOption(
+        "texture", "0..1", "How much generated texture to keep: 0 gives the mean, 1 a diffusion sample."
+    ),
+    KeyOption(
         "sharpen",
         "0..1",
         "For looking: try 0.3. It sharpens images by diffusion; between slices, it only adds grain.",
     ),
-    Key("ensemble", hidden=True),
-    Key("seed", "N"),
+    KeyOption("ensemble", hidden=True),
+    KeyOption("seed", "N"),
 )
 SELECTION_KEYS = (
-    Key("series", "N|NAME"),
-    Key("timepoint", "N"),
-    Key("level", "N"),
-    Key("axes", "AXES"),
-    Key("crop", "BOX", "Part to read, in voxels, such as z=10:50,y=0:884 (ends excluded).", parse_crop),
-    Key(
+    KeyOption("series", "N|NAME"),
+    KeyOption("timepoint", "N"),
+    KeyOption("level", "N"),
+    KeyOption("axes", "AXES"),
+    KeyOption("crop", "BOX", "Part to read, in voxels, such as z=10:50,y=0:884 (ends excluded).", parse_crop),
+    KeyOption(
         "raw",
         "Z,Y,X,TYPE",
         "Layout of a headerless file, such as 100,768,1024,uint16. Append ,big for big-endian data, and "
         ",512 to skip 512 bytes.",
         parse_raw,
     ),
-    Key("step", "N"),
-    Key("missing_chunks"),
-    Key("nan"),
+    KeyOption("step", "N"),
+    KeyOption("missing_chunks"),
+    KeyOption("nan"),
 )
 READING_KEYS = (
-    Key("channel", "N|NAME"),
+    KeyOption("channel", "N|NAME"),
     *SELECTION_KEYS,
-    Key("without", "SLICES"),
-    Key("auto_correct"),
-    Key("odd_slices"),
-    Key("damage_mask", "FILE"),
-    Key("particles"),
-    Key("positions", "LIST|FILE"),
-    Key("data_bar", "ROWS|auto"),
-    Key("square_pixels"),
+    KeyOption("without", "SLICES"),
+    KeyOption("auto_correct"),
+    KeyOption("odd_slices"),
+    KeyOption("damage_mask", "FILE"),
+    KeyOption("particles"),
+    KeyOption("positions", "LIST|FILE"),
+    KeyOption("data_bar", "ROWS|auto"),
+    KeyOption("square_pixels"),
 )
-sampler_options = section_options(Sampler, SAMPLER_KEYS, RESTORING)
-reading_options = section_options(Reading, READING_KEYS, READING)
+sampler_options = section_options(Sampler, SAMPLER_KEYS, ADVANCED_PANEL)
+reading_options = section_options(Reading, READING_KEYS, READING_PANEL)
 selection_options = section_options(
     Reading,
-    (Key("channel", "N|NAME", "Which channel: its number (from 0) or its name."), *SELECTION_KEYS),
-    READING,
+    (KeyOption("channel", "N|NAME", "Which channel: its number (from 0) or its name."), *SELECTION_KEYS),
+    READING_PANEL,
 )
 
 
@@ -100,7 +115,7 @@ ModelOption = Annotated[
         "--instrument, images and stacks are denoised by emdiffuse-n.",
     ),
 ]
-Denoiser = Annotated[
+DenoiserOption = Annotated[
     ModelRef | None, _model_option("--denoiser", "The model of the denoising step; the other steps stay.")
 ]
 StartingModelOption = Annotated[
@@ -117,10 +132,10 @@ ViewedModelOption = Annotated[
         "--model", "Also restore what is on screen, with a pretrained model or the folder of a trained one."
     ),
 ]
-Factor = Annotated[
+FactorOption = Annotated[
     str | None, typer.Option(help="Slice spacing divided by pixel size, such as 6 or 45/8.", metavar="F")
 ]
-VoxelSize = Annotated[
+VoxelSizeOption = Annotated[
     str | None,
     typer.Option(
         help="Voxel size if the file lacks it, in nanometres unless a unit follows: 60,10,10 or "
@@ -128,7 +143,7 @@ VoxelSize = Annotated[
         metavar="Z,Y,X",
     ),
 ]
-PairRoles = Annotated[
+RolesOption = Annotated[
     str | None,
     typer.Option(
         metavar="INPUT,TARGET",
@@ -152,7 +167,7 @@ ThicknessOption = Annotated[
         max=1,
         metavar="T",
         help="Slice thickness as a fraction of the spacing; by default 0, or that of --instrument.",
-        rich_help_panel=RESTORING,
+        rich_help_panel=ADVANCED_PANEL,
         show_default=False,
     ),
 ]
@@ -168,28 +183,30 @@ AlignOption = Annotated[
 DriftOption = Annotated[
     Drift, typer.Option(help="What to do with a steady drift of the slices, which looks like oblique tissue.")
 ]
-Frames = Annotated[bool, typer.Option("--frames", help=Reading.model_fields["frames"].description)]
-Override = Annotated[
+FramesOption = Annotated[bool, typer.Option("--frames", help=Reading.model_fields["frames"].description)]
+OverrideOption = Annotated[
     bool,
     typer.Option(
-        "--override", help="Use --voxel-size or --factor even if the file disagrees.", rich_help_panel=READING
+        "--override",
+        help="Use --voxel-size or --factor even if the file disagrees.",
+        rich_help_panel=READING_PANEL,
     ),
 ]
-Repair = Annotated[
+RepairOption = Annotated[
     bool,
     typer.Option(
         "--repair",
         help="Fill in folds, debris, and slices that are missing from a numbered series.",
-        rich_help_panel=READING,
+        rich_help_panel=READING_PANEL,
     ),
 ]
-TissueMask = Annotated[
+TissueMaskOption = Annotated[
     str | None,
     source_option(
         "FILE",
         "A mask in any resolution that covers the input and is not 0 in the tissue. Only the tissue is "
         "restored, trained on or checked.",
-        rich_help_panel=RESTORING,
+        rich_help_panel=ADVANCED_PANEL,
     ),
 ]
 TileOption = Annotated[
@@ -198,16 +215,16 @@ TileOption = Annotated[
         help="Tile size in pixels; by default the fastest that needs at most 0.8 GB.",
         metavar="PIXELS",
         show_default=False,
-        rich_help_panel=RESTORING,
+        rich_help_panel=ADVANCED_PANEL,
     ),
 ]
-AdvancedDeviceOption = Annotated[str, typer.Option(help=DEVICES, rich_help_panel=RESTORING)]
+AdvancedDeviceOption = Annotated[str, typer.Option(help=DEVICE_HELP, rich_help_panel=ADVANCED_PANEL)]
 PrecisionOption = Annotated[
     Precision,
     typer.Option(
         help="Numerical precision of the network. auto: half precision on a GPU, float32 on a CPU. "
         "`emdiffuse doctor` recommends bfloat16 on processors where it is faster.",
-        rich_help_panel=RESTORING,
+        rich_help_panel=ADVANCED_PANEL,
     ),
 ]
 
@@ -216,13 +233,13 @@ PrecisionOption = Annotated[
 def input_options(
     *,
     instrument: InstrumentOption = None,
-    factor: Factor = None,
-    voxel_size: VoxelSize = None,
+    factor: FactorOption = None,
+    voxel_size: VoxelSizeOption = None,
     thickness: ThicknessOption = 0.0,
     reading: Reading,
-    repair: Repair = False,
-    override: Override = False,
-    tissue_mask: TissueMask = None,
+    repair: RepairOption = False,
+    override: OverrideOption = False,
+    tissue_mask: TissueMaskOption = None,
     device: AdvancedDeviceOption = "auto",
 ) -> "Enhancement":
     """Return a request without a model, with what the options say about the input."""
@@ -247,13 +264,13 @@ def enhancement_options(
     context: typer.Context,
     *,
     model: ModelOption = DEFAULT_DENOISER,
-    denoiser: Denoiser = None,
+    denoiser: DenoiserOption = None,
     sampler: Sampler,
     request: "Enhancement",
     even: EvenOption = False,
     align: AlignOption = False,
     drift: DriftOption = Drift.keep,
-    frames: Frames = False,
+    frames: FramesOption = False,
     tile: TileOption = 256,
     precision: PrecisionOption = Precision.auto,
 ) -> "Enhancement":
@@ -277,16 +294,16 @@ def viewing_options(
     context: typer.Context,
     *,
     model: ViewedModelOption = None,
-    denoiser: Denoiser = None,
+    denoiser: DenoiserOption = None,
     sampler: Sampler,
     request: "Enhancement",
     uncertainty: Annotated[
-        bool, typer.Option("--uncertainty", help="Also show the uncertainty.", rich_help_panel=RESTORING)
+        bool, typer.Option("--uncertainty", help="Also show the uncertainty.", rich_help_panel=ADVANCED_PANEL)
     ] = False,
     even: EvenOption = True,
     align: AlignOption = False,
     drift: DriftOption = Drift.keep,
-    frames: Frames = False,
+    frames: FramesOption = False,
 ) -> "Enhancement":
     """Return the settings of `view`, for which the model is optional."""
     if not (model or denoiser or request.instrument):
@@ -318,7 +335,7 @@ def viewing_options(
 
 
 @with_options(request=input_options)
-def volume_options(
+def adaptation_options(
     context: typer.Context, *, model: StartingModelOption = DEFAULT_GAP_FILLER, request: "Enhancement"
 ) -> "Enhancement":
     """Return the settings of `adapt`, which does not sample."""

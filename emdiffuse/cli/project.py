@@ -11,17 +11,17 @@ from typing import Annotated, Literal
 
 import typer
 
-from emdiffuse.cli.app import PROJECTS, TOOLS, Device, app, source_argument, source_option
+from emdiffuse.cli.app import PROJECTS_PANEL, TOOLS_PANEL, DeviceOption, app, source_argument, source_option
 from emdiffuse.cli.groups import section_options, with_options
 from emdiffuse.cli.options import (
-    READING,
     READING_KEYS,
-    Factor,
-    Frames,
-    Override,
-    PairRoles,
-    Repair,
-    TissueMask,
+    READING_PANEL,
+    FactorOption,
+    FramesOption,
+    OverrideOption,
+    RepairOption,
+    RolesOption,
+    TissueMaskOption,
 )
 from emdiffuse.cli.values import parse_factor, parse_roles
 from emdiffuse.config import read_config
@@ -32,7 +32,7 @@ from emdiffuse.config.reading import Raw, Reading
 from emdiffuse.config.settings import parse
 from emdiffuse.config.voxel_sizes import parse_voxel_size
 from emdiffuse.runtime.errors import ConfigError, StoreError
-from emdiffuse.runtime.system import NO_WORKFLOW, WINDOWS
+from emdiffuse.runtime.system import NO_WORKFLOW_MESSAGE, WINDOWS
 from emdiffuse.runtime.wording import plural
 
 WATCH_SECONDS = 5
@@ -41,8 +41,10 @@ UPDATES_PER_DISK_SCAN = 60
 """Number of those updates between two measurements of disk use."""
 
 
-@app.command(rich_help_panel=PROJECTS)
-@with_options(reading=section_options(Reading, [key for key in READING_KEYS if key.name != "raw"], READING))
+@app.command(rich_help_panel=PROJECTS_PANEL)
+@with_options(
+    reading=section_options(Reading, [key for key in READING_KEYS if key.name != "raw"], READING_PANEL)
+)
 def init(
     folder: Annotated[Path, typer.Argument(metavar="DIR", help="Folder to create for the workflow.")],
     raw: Annotated[
@@ -105,31 +107,31 @@ def init(
             min=0.01, help="Training time, which sets the steps and the amount of data. Implies --train."
         ),
     ] = None,
-    roles: PairRoles = None,
+    roles: RolesOption = None,
     sheet: Annotated[bool, typer.Option("--sheet", help="List the data in datasets.tsv.")] = False,
     partition: Annotated[str | None, typer.Option(help="SLURM partition for jobs without a GPU.")] = None,
     gpu_partition: Annotated[str | None, typer.Option(help="SLURM partition for jobs with a GPU.")] = None,
     account: Annotated[str | None, typer.Option(help="SLURM account.")] = None,
     yes: Annotated[bool, typer.Option("--yes", "-y", help="Ask no questions; use the defaults.")] = False,
-    factor: Factor = None,
-    frames: Frames = False,
-    tissue_mask: TissueMask = None,
+    factor: FactorOption = None,
+    frames: FramesOption = False,
+    tissue_mask: TissueMaskOption = None,
     reading: Reading,
     raw_layout: Annotated[
         str | None,
         typer.Option(
             metavar="Z,Y,X,TYPE",
             help="Layout of a headerless file, like --raw of `enhance`.",
-            rich_help_panel=READING,
+            rich_help_panel=READING_PANEL,
         ),
     ] = None,
-    repair: Repair = False,
-    override: Override = False,
+    repair: RepairOption = False,
+    override: OverrideOption = False,
 ) -> None:
     """Write a workflow folder for your data: configuration, Snakefile, and profiles."""
-    from emdiffuse.project.creation.cluster import Cluster, names_a_partition
+    from emdiffuse.project.creation.cluster import ClusterSettings, names_a_partition
     from emdiffuse.project.creation.initialise import InitOptions, initialise
-    from emdiffuse.project.creation.opening import Opening
+    from emdiffuse.project.creation.opening import SourceOptions
     from emdiffuse.project.creation.proposal import named_model
 
     if more and (len(raw) > 1 or folder.is_file() or Path(raw[0]).parent == folder.parent != Path()):
@@ -149,10 +151,10 @@ def init(
         minutes=minutes,
         roles=parse_roles(roles),
         sheet=sheet,
-        cluster=Cluster(partition, gpu_partition, account),
+        cluster=ClusterSettings(partition, gpu_partition, account),
         thickness=tuple(thickness or ()),
         instrument=tuple(instrument or ()),
-        opening=Opening(reading.but(frames=frames), repair, override, tissue_mask, anisotropy),
+        opening=SourceOptions(reading.but(frames=frames), repair, override, tissue_mask, anisotropy),
     )
     is_interactive = not yes and sys.stdin and sys.stdin.isatty()
     initialise(folder, options, _ask if is_interactive else None)
@@ -163,30 +165,30 @@ def init(
     print(f"  snakemake --profile profiles/{profile} --dry-run   # what would run")
     print(f"  snakemake --profile profiles/{profile}")
     if WINDOWS:
-        print(f"Note that {NO_WORKFLOW}.")
+        print(f"Note that {NO_WORKFLOW_MESSAGE}.")
 
 
-@app.command(rich_help_panel=TOOLS)
+@app.command(rich_help_panel=TOOLS_PANEL)
 def doctor(
     folder: Annotated[
         Path, typer.Option(help="Folder for the results; the speed of its disk is measured.")
     ] = Path(),
-    device: Device = "auto",
+    device: DeviceOption = "auto",
 ) -> None:
     """Report what this machine can do and what to change, and try the pretrained models on its device."""
-    from emdiffuse.doctor.checks import examine, text, try_models
+    from emdiffuse.doctor.checks import check_machine, check_models, format_checks
 
-    checks = list(examine(folder))
-    print(text(checks), flush=True)
+    checks = list(check_machine(folder))
+    print(format_checks(checks), flush=True)
     if not any(check.fatal for check in checks):
-        for check in try_models(device):  # line by line, in case a driver ends the process
+        for check in check_models(device):  # line by line, in case a driver ends the process
             checks.append(check)
-            print(text([check]), flush=True)
+            print(format_checks([check]), flush=True)
     if any(check.fatal for check in checks):
         raise typer.Exit(1)
 
 
-@app.command(rich_help_panel=PROJECTS)
+@app.command(rich_help_panel=PROJECTS_PANEL)
 def estimate(
     config: Annotated[Path, typer.Argument(metavar="CONFIG", help="The configuration, such as config.yaml.")],
     workers: Annotated[
@@ -199,23 +201,23 @@ def estimate(
         list[str] | None,
         typer.Option(help="Name of another GPU to list. To get its time, run this command on it."),
     ] = None,
-    device: Device = "auto",
+    device: DeviceOption = "auto",
 ) -> None:
     """Estimate the CPU hours, GPU hours, disk space and wall time of a configuration, stage by stage."""
     from emdiffuse.project.estimation import summary
     from emdiffuse.project.estimation.estimate import estimate as estimate_work
-    from emdiffuse.project.estimation.speed import Trials
+    from emdiffuse.project.estimation.speed import SpeedTrials
     from emdiffuse.project.estimation.stage_costs import stage_costs
     from emdiffuse.runtime import machine
 
     work = estimate_work(read_config(config), [config.parent])
-    trials = Trials(device)
-    jobs = workers or machine.cores()
+    trials = SpeedTrials(device)
+    jobs = workers or machine.available_cores()
     stages = stage_costs(work, trials, jobs, workers or 1)
-    print(summary.text(work, stages, jobs, trials.gpu_cores, card or ()))
+    print(summary.format_estimate(work, stages, jobs, trials.gpu_cores, card or ()))
 
 
-@app.command(rich_help_panel=PROJECTS)
+@app.command(rich_help_panel=PROJECTS_PANEL)
 def progress(
     results: Annotated[Path, typer.Argument(help="The folder of a run, or its results folder.")] = RESULTS,
     watch: Annotated[bool, typer.Option("--watch", help="Keep updating until nothing is running.")] = False,
@@ -224,12 +226,12 @@ def progress(
     """Show the state of every dataset and stage of a run, its disk use, and its findings."""
     from emdiffuse.evaluation import findings
     from emdiffuse.project.running.folder import is_running
-    from emdiffuse.project.running.status.progress import as_text, disk_use, run_folder, stages_of
+    from emdiffuse.project.running.status.progress import disk_use, format_progress, read_stages, run_folder
 
     folder, results = run_folder(results)
     for update in itertools.count():
         is_active = is_running(folder)
-        stages = stages_of(folder, results)
+        stages = read_stages(folder, results)
         has_work = is_active or any(stage.state in ("running", "queued") for stage in stages)
         is_last_update = not (watch and has_work)
         if is_last_update or update % UPDATES_PER_DISK_SCAN == 0:
@@ -239,17 +241,17 @@ def progress(
         if as_json:
             stage_values = [dataclasses.asdict(stage) for stage in stages]
             values = {"running": is_active, "stages": stage_values, "disk": disk}
-            print(json.dumps(values | {"findings": findings.as_json(dataset_findings)}), flush=True)
+            print(json.dumps(values | {"findings": findings.findings_as_json(dataset_findings)}), flush=True)
         else:
             clear_screen = "\x1b[H\x1b[2J" if watch and sys.stdout.isatty() else ""
-            lines = [as_text(stages, disk, is_active), *findings.finding_lines(dataset_findings)]
+            lines = [format_progress(stages, disk, is_active), *findings.finding_lines(dataset_findings)]
             print(clear_screen + "\n".join(lines), flush=True)
         if is_last_update:
             return
         time.sleep(WATCH_SECONDS)
 
 
-@app.command(rich_help_panel=PROJECTS)
+@app.command(rich_help_panel=PROJECTS_PANEL)
 def clean(
     folder: Annotated[Path, typer.Argument(help="The folder of a run.")] = Path(),
     yes: Annotated[bool, typer.Option("--yes", "-y", help="Delete without asking.")] = False,
@@ -260,19 +262,19 @@ def clean(
     Raw data, models and results are never touched, and finished results stay finished. A store is made again
     if later work needs it.
     """
-    from emdiffuse.project.running.data.cleaning import Cleaning, listing
-    from emdiffuse.project.running.folder import entered, hold_lock
+    from emdiffuse.project.running.data.cleaning import StoreCleaner, format_cleaning_plan
+    from emdiffuse.project.running.folder import enter_run_folder, hold_lock
     from emdiffuse.project.running.status.progress import run_folder
 
     folder, results = run_folder(folder if folder.name else folder.absolute())
     if not results.is_dir():
         raise StoreError(f"{results}: there is no such folder; give the folder of a run that has results")
-    with entered(folder) as (config, run):
+    with enter_run_folder(folder) as (config, run):
         if not dry_run:
             hold_lock(Path.cwd())
-        cleaning = Cleaning(config, run)
+        cleaning = StoreCleaner(config, run)
         stores = cleaning.stores()
-        print(listing(stores), flush=True)
+        print(format_cleaning_plan(stores), flush=True)
         unneeded = [store.path for store in stores if not store.kept]
         if dry_run or not unneeded:
             return

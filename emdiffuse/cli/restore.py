@@ -5,12 +5,18 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from emdiffuse.cli.app import START, TOOLS, Overwrite, app, source_argument, source_option
+from emdiffuse.cli.app import START_PANEL, TOOLS_PANEL, OverwriteOption, app, source_argument, source_option
 from emdiffuse.cli.groups import with_options
-from emdiffuse.cli.options import RESTORING, PairRoles, enhancement_options, viewing_options, volume_options
-from emdiffuse.cli.values import as_option, parse_roles
+from emdiffuse.cli.options import (
+    ADVANCED_PANEL,
+    RolesOption,
+    adaptation_options,
+    enhancement_options,
+    viewing_options,
+)
+from emdiffuse.cli.values import format_option, parse_roles
 from emdiffuse.runtime.errors import ConfigError
-from emdiffuse.runtime.mentions import respell, warn_no_effect
+from emdiffuse.runtime.mentions import respell_settings, warn_no_effect
 from emdiffuse.runtime.progress import logger
 from emdiffuse.runtime.system import shell_command
 from emdiffuse.writers import VolumeFormat
@@ -29,7 +35,7 @@ emdiffuse enhance a.tif b.tif --frames           combines repeated scans
 """
 
 
-@app.command(rich_help_panel=START, epilog=ENHANCE_EXAMPLES)
+@app.command(rich_help_panel=START_PANEL, epilog=ENHANCE_EXAMPLES)
 @with_options(settings=enhancement_options)
 def enhance(
     source: Annotated[
@@ -59,7 +65,7 @@ def enhance(
         typer.Option(
             help="Also write the uncertainty, into this file. With --samples, it is next to the output by "
             "default.",
-            rich_help_panel=RESTORING,
+            rich_help_panel=ADVANCED_PANEL,
         ),
     ] = None,
     format: Annotated[
@@ -67,16 +73,16 @@ def enhance(
         typer.Option(
             help=f"Output format, if not that of the extension: {', '.join(VolumeFormat)}.",
             metavar="NAME",
-            rich_help_panel=RESTORING,
+            rich_help_panel=ADVANCED_PANEL,
         ),
     ] = None,
-    overwrite: Overwrite = False,
+    overwrite: OverwriteOption = False,
     dry_run: Annotated[
         bool, typer.Option("--dry-run", help="Write nothing; list the steps, the result and the time.")
     ] = False,
 ) -> None:
     """Denoise or enlarge images, or fill in the missing slices of a volume."""
-    from emdiffuse.enhance.many_files import Batch, assign_paths, enhance_several
+    from emdiffuse.enhance.many_files import FolderJob, assign_paths, enhance_several
     from emdiffuse.enhance.one_file import enhance as run
     from emdiffuse.runtime.files.manifest import Manifest
 
@@ -85,7 +91,7 @@ def enhance(
     paths = [source, *([output] if output else []), *(more or [])]
     has_default_outputs = not (uncertainty or format)
     job = assign_paths(paths, out, settings, has_default_outputs)
-    if isinstance(job, Batch):
+    if isinstance(job, FolderJob):
         if not has_default_outputs:
             raise ConfigError("--out: several files take neither --uncertainty nor --format; omit them")
         _log_expected_time(enhance_several(job.datasets, job.folder, settings, dry_run))
@@ -104,7 +110,7 @@ def _log_expected_time(forecasts: "list[Forecast]") -> None:
         logger.info("%s", describe_time(forecasts))
 
 
-@app.command(rich_help_panel=TOOLS)
+@app.command(rich_help_panel=TOOLS_PANEL)
 @with_options(settings=enhancement_options)
 def watch(
     folder: Annotated[Path, typer.Argument(help="Folder that the microscope writes its images to.")],
@@ -128,7 +134,7 @@ def watch(
     run(folder, out, settings, once, settle, patience)
 
 
-@app.command(rich_help_panel=START)
+@app.command(rich_help_panel=START_PANEL)
 @with_options(settings=enhancement_options)
 def check(
     *,
@@ -150,18 +156,18 @@ def check(
     json: Annotated[
         Path | None, typer.Option(help="Also write the measurements to this file, or into this folder.")
     ] = None,
-    overwrite: Overwrite = False,
+    overwrite: OverwriteOption = False,
 ) -> None:
     """Test whether a model helps on your data; needs no ground truth."""
     from emdiffuse.enhance.check_files import check_files
 
     def report(answer: str) -> None:
-        print(respell(answer, lambda mention: as_option(mention, {"strength"})))
+        print(respell_settings(answer, lambda mention: format_option(mention, {"strength"})))
 
     check_files([source, *(more or [])], settings, report, out, json, second_scan)
 
 
-@app.command(rich_help_panel=START)
+@app.command(rich_help_panel=START_PANEL)
 @with_options(settings=viewing_options)
 def view(
     path: Annotated[str, source_argument("PATH", "An OME-Zarr volume, or any file that `enhance` takes.")],
@@ -183,8 +189,8 @@ def view(
         viewing.view(path, host, port, settings)
 
 
-@app.command(rich_help_panel=TOOLS)
-@with_options(settings=volume_options)
+@app.command(rich_help_panel=TOOLS_PANEL)
+@with_options(settings=adaptation_options)
 def adapt(
     *,
     volume: Annotated[
@@ -200,8 +206,8 @@ def adapt(
         float, typer.Option(min=0.01, help="Training time; a restart resumes with the remaining time.")
     ] = 10,
     seed: Annotated[int, typer.Option(min=0, help="Random seed of the training.")] = 0,
-    roles: PairRoles = None,
-    overwrite: Overwrite = False,
+    roles: RolesOption = None,
+    overwrite: OverwriteOption = False,
 ) -> None:
     """Fine-tune a model on your own image pairs, or on a volume without ground truth.
 

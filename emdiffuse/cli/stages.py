@@ -9,9 +9,9 @@ from typing import Annotated, Literal
 
 import typer
 
-from emdiffuse.cli.app import STAGES, TOOLS, Device, app, folder, text_or_file
-from emdiffuse.cli.options import Denoiser, TissueMask
-from emdiffuse.cli.values import parse_batch, parse_share, warn_obsolete
+from emdiffuse.cli.app import STAGES_PANEL, TOOLS_PANEL, DeviceOption, app, folder, text_or_file
+from emdiffuse.cli.options import DenoiserOption, TissueMaskOption
+from emdiffuse.cli.values import parse_batch, parse_worker_slot, warn_obsolete
 from emdiffuse.config import Alignment, Calibration, Config, Dataset, Degrade, Model, Restoration, layout
 from emdiffuse.config.datasets import Disturbances
 from emdiffuse.config.instruments import Instrument
@@ -68,7 +68,7 @@ LpipsOption = Annotated[
 ]
 
 
-@app.command(rich_help_panel=STAGES)
+@app.command(rich_help_panel=STAGES_PANEL)
 def acquire(
     name: str,
     out: StoreArgument,
@@ -85,10 +85,10 @@ def acquire(
 ) -> None:
     """Convert a raw volume of any supported format, or image pairs, to OME-Zarr."""
     warn_obsolete("--workers", workers)
-    from emdiffuse.readers.arrivals import ending_at
+    from emdiffuse.readers.arrivals import stacks_ending_at
 
     dataset = parse(Dataset, settings, f"datasets.{name}")
-    with ending_at(last_file):
+    with stacks_ending_at(last_file):
         _acquire(dataset, name, out, _optional_worker_slot(worker), survey)
     _mark_done(done)
 
@@ -101,12 +101,12 @@ def _acquire(
     * worker_slot: this worker's number and the number of workers; None for the job that finishes the store.
     * survey: whether to measure what the stage `decide` needs to know.
     """
-    from emdiffuse.acquisition.acquire import convert, warn_of_lost_tilt_angles
-    from emdiffuse.acquisition.conversion.provenance import Conversion
+    from emdiffuse.acquisition.acquire import convert_source, warn_of_lost_tilt_angles
+    from emdiffuse.acquisition.conversion.provenance import ConversionSettings
     from emdiffuse.acquisition.conversion.surveying import inspect_dataset
     from emdiffuse.acquisition.image_pairs import acquire_pairs
     from emdiffuse.project.running.data.raw_inputs import RawInput
-    from emdiffuse.runtime.files.replacing import Successor, require_replaceable
+    from emdiffuse.runtime.files.replacing import Replacement, require_replaceable
 
     # Refuse what cannot be converted, and an output that must not be replaced.
     if dataset.derived is not None:
@@ -117,10 +117,10 @@ def _acquire(
     raw_input = RawInput(dataset, name, out)
     data_loss_error = DataError(raw_input.refusal) if raw_input.refusal else None
     require_replaceable(
-        out, Successor(is_folder=True, inputs=[parse_source(raw_input.location).path], loss=data_loss_error)
+        out, Replacement(is_folder=True, inputs=[parse_source(raw_input.location).path], loss=data_loss_error)
     )
     if worker_slot is None:
-        raw_input.spare_last_exports()
+        raw_input.set_aside_last_exports()
 
     # Convert the pairs, or the volume.
     if pairs is not None and dataset.whole_voxel_size is not None:
@@ -133,7 +133,7 @@ def _acquire(
             pairs.keep_going,
             pairs.scale,
             dataset.invert,
-            Conversion.of(dataset).override,
+            ConversionSettings.of(dataset).override,
             pairs.scans,
             pairs.selection,
             pairs.roles,
@@ -149,7 +149,7 @@ def _acquire(
             source = aligned_images(dataset, alignment_folder, worker_slot)
         else:
             source = raw_input.open_source()
-        convert(source, Conversion.of(dataset), out, name, worker_slot, findings.survey)
+        convert_source(source, ConversionSettings.of(dataset), out, name, worker_slot, findings.survey)
         if dataset.aligned_by and worker_slot is None:
             shutil.rmtree(alignment_folder, ignore_errors=True)
         if worker_slot is None:
@@ -158,7 +158,7 @@ def _acquire(
         raw_input.forget_confirmation()
 
 
-@app.command(rich_help_panel=STAGES)
+@app.command(rich_help_panel=STAGES_PANEL)
 def keep_every(
     volume: StoreArgument,
     factor: int,
@@ -191,7 +191,7 @@ def keep_every(
     _mark_done(done)
 
 
-@app.command(rich_help_panel=STAGES)
+@app.command(rich_help_panel=STAGES_PANEL)
 def degrade(
     volume: StoreArgument,
     name: str,
@@ -217,7 +217,7 @@ def degrade(
     _mark_done(done)
 
 
-@app.command(rich_help_panel=STAGES)
+@app.command(rich_help_panel=STAGES_PANEL)
 def register(
     volume: StoreArgument,
     out: StoreArgument,
@@ -234,7 +234,7 @@ def register(
     run(volume, parse(Alignment, settings, "alignment"), out, quality, figure, instrument)
 
 
-@app.command(rich_help_panel=STAGES)
+@app.command(rich_help_panel=STAGES_PANEL)
 def split_pairs(
     pairs: StoreArgument, inputs: StoreArgument, truth: StoreArgument, settings: SettingsOption
 ) -> None:
@@ -246,7 +246,7 @@ def split_pairs(
     run(pairs, parse(Alignment, settings, "alignment"), inputs, truth)
 
 
-@app.command(rich_help_panel=STAGES)
+@app.command(rich_help_panel=STAGES_PANEL)
 def move_slices(
     volume: StoreArgument,
     out: StoreArgument,
@@ -278,7 +278,7 @@ def move_slices(
     _mark_done(done)
 
 
-@app.command(rich_help_panel=STAGES)
+@app.command(rich_help_panel=STAGES_PANEL)
 def patches(
     volumes: StoresArgument,
     out: Annotated[Path, typer.Option(parser=folder)],
@@ -298,13 +298,13 @@ def patches(
     cut_patches(volumes, model, out, masks)
 
 
-@app.command(rich_help_panel=STAGES)
+@app.command(rich_help_panel=STAGES_PANEL)
 def train(
     store: StoreArgument,
     name: str,
     experiment: Path,
     settings: SettingsOption,
-    device: Device = "auto",
+    device: DeviceOption = "auto",
     processes: Annotated[
         int, typer.Option(min=1, max=1024, help="Processes on this machine that share a batch: one per GPU.")
     ] = 1,
@@ -333,7 +333,7 @@ def train(
         submission.train_on_slurm(job, parse(submission.Resources, resources, "--resources"))
 
 
-@app.command(rich_help_panel=STAGES)
+@app.command(rich_help_panel=STAGES_PANEL)
 def decide(
     dataset: StoreArgument,
     run: Annotated[Path, typer.Argument(help="The folder of the run, whose `experiments` holds the models.")],
@@ -352,7 +352,7 @@ def decide(
         decide_restoration(dataset, request, run, out)
 
 
-@app.command(rich_help_panel=STAGES)
+@app.command(rich_help_panel=STAGES_PANEL)
 def plan(
     dataset: StoreArgument,
     model: ModelArgument,
@@ -361,8 +361,8 @@ def plan(
     calibration: Annotated[
         Path | None, typer.Option(help="Output of `calibrate`: also write intervals.")
     ] = None,
-    tissue_mask: TissueMask = None,
-    denoiser: Denoiser = None,
+    tissue_mask: TissueMaskOption = None,
+    denoiser: DenoiserOption = None,
     decision: DecisionOption = None,
     workers: Annotated[int, typer.Option(min=1, hidden=True)] = 1,  # of earlier versions; no effect
 ) -> None:
@@ -388,12 +388,12 @@ def plan(
     )
 
 
-@app.command(rich_help_panel=STAGES)
+@app.command(rich_help_panel=STAGES_PANEL)
 def restore(
     plan: Annotated[Path, typer.Argument(help="The plan.json that `plan` wrote.")],
     worker: WorkerSlotOption = "1-of-1",
     done: DoneMarkerOption = None,
-    device: Device = "auto",
+    device: DeviceOption = "auto",
     batch: Annotated[
         str,
         typer.Option(
@@ -422,13 +422,13 @@ def restore(
     """
     from emdiffuse.models.devices import require_usable_gpu
     from emdiffuse.models.gpus import claimed_devices
-    from emdiffuse.restoration.planning.footprint import WORKERS_PER_GPU
+    from emdiffuse.restoration.planning.footprint import MAX_PROCESSES_PER_GPU
     from emdiffuse.restoration.planning.plan import read_plan
     from emdiffuse.restoration.running.worker import restore as run
-    from emdiffuse.runtime.machine import cores
+    from emdiffuse.runtime.machine import available_cores
     from emdiffuse.runtime.threads import thread_count
 
-    worker_number, worker_count = parse_share(worker)
+    worker_number, worker_count = parse_worker_slot(worker)
     batch_size = parse_batch(batch)
     if stop_if_gpu_unusable:
         require_usable_gpu()
@@ -442,32 +442,32 @@ def restore(
             compilation=compilation,
             precision=precision,
             done=done,
-            processes=min(thread_count(WORKERS_PER_GPU), cores()),
+            processes=min(thread_count(MAX_PROCESSES_PER_GPU), available_cores()),
         )
 
 
-@app.command(rich_help_panel=STAGES)
+@app.command(rich_help_panel=STAGES_PANEL)
 def stitch(plan: Path, worker: WorkerSlotOption = "1-of-1", done: DoneMarkerOption = None) -> None:
     """Build a worker's share of the coarser levels, the layer of empty regions and the scores."""
     from emdiffuse.restoration.output.stitch import stitch as run
     from emdiffuse.restoration.planning.plan import read_plan
 
-    worker_number, worker_count = parse_share(worker)
+    worker_number, worker_count = parse_worker_slot(worker)
     run(read_plan(plan), worker_number, worker_count, done)
 
 
-@app.command(rich_help_panel=STAGES)
+@app.command(rich_help_panel=STAGES_PANEL)
 def pyramid(plan: Path) -> None:
     """Add the coarsest levels and the metadata, which finishes the restored volume."""
-    from emdiffuse.evaluation.history import description_of
+    from emdiffuse.evaluation.history import result_description
     from emdiffuse.restoration.output.stitch import pyramid as run
     from emdiffuse.restoration.planning.plan import read_plan
 
     planned = read_plan(plan)
-    run(planned, description_of(planned))
+    run(planned, result_description(planned))
 
 
-@app.command(rich_help_panel=STAGES)
+@app.command(rich_help_panel=STAGES_PANEL)
 def export_result(
     restored: StoreArgument,
     out: Path,
@@ -480,7 +480,7 @@ def export_result(
     run(restored, out, format, done)
 
 
-@app.command(rich_help_panel=TOOLS)
+@app.command(rich_help_panel=TOOLS_PANEL)
 def verify(
     store: Annotated[Path, typer.Argument(help="A store in results/, or the plan.json of a restoration.")],
     repair: Annotated[
@@ -494,19 +494,19 @@ def verify(
     that share of the chunks is read.
     """
     from emdiffuse.project.running.data.remaking import obstacle_to_repair
-    from emdiffuse.restoration.output.verify import plan_of, verify_restoration
+    from emdiffuse.restoration.output.verify import find_plan_file, verify_restoration
     from emdiffuse.stores.verification import verify_store
 
-    plan = plan_of(store)
+    plan = find_plan_file(store)
     if repair and obstacle_to_repair(plan.with_name("restored.ome.zarr") if plan else store):
         repair = False  # the error for a lost part then says why
     if plan is not None:
-        verify_restoration(plan, repair, parse_share(worker))
+        verify_restoration(plan, repair, parse_worker_slot(worker))
     else:
-        verify_store(store, repair, parse_share(worker))
+        verify_store(store, repair, parse_worker_slot(worker))
 
 
-@app.command(rich_help_panel=STAGES)
+@app.command(rich_help_panel=STAGES_PANEL)
 def calibrate(
     restored: StoreArgument,
     dataset: StoreArgument,
@@ -523,15 +523,15 @@ def calibrate(
     run(restored, dataset, truth, out, parse(Calibration, settings, "calibration"), second_scan)
 
 
-@app.command(rich_help_panel=STAGES)
+@app.command(rich_help_panel=STAGES_PANEL)
 def check_dataset(
     dataset: StoreArgument,
     model: ModelArgument,
     out: Path,
     settings: SettingsOption,
-    device: Device = "auto",
-    tissue_mask: TissueMask = None,
-    denoiser: Denoiser = None,
+    device: DeviceOption = "auto",
+    tissue_mask: TissueMaskOption = None,
+    denoiser: DenoiserOption = None,
     decision: DecisionOption = None,
 ) -> None:
     """Test a model on a dataset that it restores without ground truth."""
@@ -544,7 +544,7 @@ def check_dataset(
     run(dataset, model, restoration, out, device, tissue_mask, denoiser_folder)
 
 
-@app.command(rich_help_panel=STAGES)
+@app.command(rich_help_panel=STAGES_PANEL)
 def baselines(
     dataset: StoreArgument,
     truth: StoreArgument,
@@ -562,7 +562,7 @@ def baselines(
     run(dataset, truth, task, out, lpips)
 
 
-@app.command(rich_help_panel=STAGES)
+@app.command(rich_help_panel=STAGES_PANEL)
 def evaluate(
     restored: StoreArgument,
     dataset: StoreArgument,
@@ -581,7 +581,7 @@ def evaluate(
     run(restored, dataset, truth, out, baselines, lpips)
 
 
-@app.command(rich_help_panel=STAGES)
+@app.command(rich_help_panel=STAGES_PANEL)
 def report(
     results: Path,
     experiments: Path,
@@ -593,11 +593,11 @@ def report(
     """Write the report: one HTML file with images, tables and parameters."""
     from emdiffuse.decision.record import with_decisions
     from emdiffuse.evaluation.report.write import write_report
-    from emdiffuse.project.completion import complete
+    from emdiffuse.project.completion import complete_config
 
     config = parse(Config, settings)
     if not config.lists_all_models:  # a configuration from the workflow is already complete
-        config = complete(config)
+        config = complete_config(config)
     config = with_decisions(config, results)
     write_report(config, results, experiments, out, json.loads(failures), json.loads(left_out))
 
@@ -618,7 +618,7 @@ def _apply_decision(
 
 
 def _optional_worker_slot(worker: str | None) -> tuple[int, int] | None:
-    return None if worker is None else parse_share(worker)
+    return None if worker is None else parse_worker_slot(worker)
 
 
 def _mark_done(marker: Path | None) -> None:

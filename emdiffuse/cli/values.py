@@ -11,9 +11,9 @@ from pathlib import Path
 from emdiffuse.config import layout
 from emdiffuse.config.tables import without_digit_groups
 from emdiffuse.runtime.errors import ConfigError
-from emdiffuse.runtime.mentions import Mention
+from emdiffuse.runtime.mentions import SettingMention
 from emdiffuse.runtime.progress import logger
-from emdiffuse.runtime.wording import first_few
+from emdiffuse.runtime.wording import abbreviated_list
 
 
 def option_name(key: str) -> str:
@@ -21,7 +21,7 @@ def option_name(key: str) -> str:
     return f"--{key.replace('_', '-')}"
 
 
-def as_option(mention: Mention, available: Collection[str]) -> str | None:
+def format_option(mention: SettingMention, available: Collection[str]) -> str | None:
     """Format a setting as a command-line option; return None if the command has no option for it.
 
     `available` holds the names of the command's parameters.
@@ -82,7 +82,7 @@ def parse_roles(text: str | None) -> tuple[str, str] | None:
     return first, second
 
 
-def parse_share(text: str) -> tuple[int, int]:
+def parse_worker_slot(text: str) -> tuple[int, int]:
     """Parse "I-of-N" into the number of this worker, counted from 1, and the number of workers."""
     worker, _, workers = text.partition("-of-")
     if not (worker.isdecimal() and workers.isdecimal() and 1 <= int(worker) <= int(workers)):
@@ -101,9 +101,11 @@ def parse_batch(text: str) -> int | None:
 
 def restored_store_in(folder: Path | str) -> Path | None:
     """Return the restored store in a run's folder, or in one of its results; refuse a folder with several."""
-    stores = layout.restored_below(Path(folder))
+    stores = layout.find_restored_stores(Path(folder))
     if len(stores) > 1:
-        raise ConfigError(f"{folder}: there are {len(stores)} restored stores; name one: {first_few(stores)}")
+        raise ConfigError(
+            f"{folder}: there are {len(stores)} restored stores; name one: {abbreviated_list(stores)}"
+        )
     for store in stores:
         logger.info("%s: taking its restored store, %s", folder, store)
     return next(iter(stores), None)

@@ -13,7 +13,7 @@ BASELINE_NAMES = {
 """The baselines of such a check of gaps that are not simply called "... interpolation"."""
 
 
-def current_check(check: dict[str, Any]) -> dict[str, Any]:
+def upgrade_check(check: dict[str, Any]) -> dict[str, Any]:
     """Return the result of a check with the current keys.
 
     An old check of gaps drew its conclusion by another rule. Its sentences are therefore dropped, and

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from pathlib import Path
 
-from emdiffuse.config.shipped import ModelRef, model_folder, model_ref, newest, versions
+from emdiffuse.config.shipped import ModelRef, model_folder, model_ref, newest_version, version_names
 from emdiffuse.runtime.progress import logger
 
 IsRecorded = Callable[[Path], bool]
@@ -13,7 +13,7 @@ IsRecorded = Callable[[Path], bool]
 LAST_STANDALONE_VERSIONS = {"emdiffuse-n": 6, "emdiffuse-r": 3, "vemdiffuse": 4}
 """The last version of each model to which an instrument adds no steps if it is named. The numbers are
 final."""
-FAULTS = {
+KNOWN_FAULTS = {
     **{f"vemdiffuse@{number}": "erases vesicles and other detail in real sections" for number in (5, 6, 7)},
     "emdiffuse-r@5": "oversharpens some clean images",
     "emdiffuse-r@6": "can erase cristae and vesicles in clean images",
@@ -21,7 +21,7 @@ FAULTS = {
 """The versions whose results should be made again, and why."""
 
 
-def runs_alone(model: ModelRef) -> bool:
+def is_standalone_version(model: ModelRef) -> bool:
     """Return whether an instrument adds no steps to a model."""
     if model.version is None or not model.pinned:
         return False
@@ -30,10 +30,10 @@ def runs_alone(model: ModelRef) -> bool:
 
 def version_used(model: ModelRef | str, is_recorded: IsRecorded) -> str | None:
     """Return the version of a shipped model that existing work was made with, or None."""
-    return next((name for name in versions(model) if is_recorded(model_folder(name))), None)
+    return next((name for name in version_names(model) if is_recorded(model_folder(name))), None)
 
 
-def offer(version: str | None, instruction: str) -> str | None:
+def newer_version_notice(version: str | None, instruction: str) -> str | None:
     """Return a notice that a newer version exists, or None.
 
     ``{}`` in `instruction` is replaced by the name of that version.
@@ -41,16 +41,16 @@ def offer(version: str | None, instruction: str) -> str | None:
     model = str(version).partition("@")[0]
     if version is None:
         return None
-    latest = f"{model}@{newest(model)}"
+    latest = f"{model}@{newest_version(model)}"
     if version == latest:
         return None
     remedy = instruction.format(latest)
     return f"continues with {version}, which it started with; {remedy} to use the newer version"
 
 
-def announce(version: str, work: Path | str, instruction: str) -> bool:
+def warn_if_outdated(version: str, work: Path | str, instruction: str) -> bool:
     """Warn if existing work continues with an older version of a model; return whether it does."""
-    if notice := offer(version, instruction):
+    if notice := newer_version_notice(version, instruction):
         logger.warning("%s: %s", work, notice)
     return bool(notice)
 
@@ -61,7 +61,7 @@ def continued_model(model: ModelRef, is_recorded: IsRecorded, work: Path | str, 
     * model: the requested model.
     * is_recorded: tells whether the work was made with the model in a folder.
     * work: what the warning calls the work.
-    * instruction: how to get the newer version; see `offer`.
+    * instruction: how to get the newer version; see `newer_version_notice`.
     """
     version = version_used(model, is_recorded)
-    return model_ref(version) if version and announce(version, work, instruction) else model
+    return model_ref(version) if version and warn_if_outdated(version, work, instruction) else model

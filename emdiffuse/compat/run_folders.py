@@ -7,23 +7,23 @@ from pathlib import Path
 from emdiffuse.config import layout
 from emdiffuse.runtime.errors import ConfigError, StoreError
 from emdiffuse.runtime.files.links import link_file
-from emdiffuse.stores.provenance import kept_copy, read_record
+from emdiffuse.stores.provenance import backup_path, read_raw_metadata
 
 PROVENANCE_FILES = (
-    str(layout.acquired(layout.RESULTS, "*") / "zarr.json"),
-    str(layout.registered(layout.RESULTS, "*") / "zarr.json"),
+    str(layout.acquired_store(layout.RESULTS, "*") / "zarr.json"),
+    str(layout.registered_store(layout.RESULTS, "*") / "zarr.json"),
     str(layout.patches(layout.RESULTS, "*") / "zarr.json"),
-    str(layout.restored(layout.RESULTS, "*", "*") / "zarr.json"),
+    str(layout.restored_store(layout.RESULTS, "*", "*") / "zarr.json"),
     "experiments/*/best/model.json",
 )
 """Glob patterns of the rule outputs that identify a store or model."""
 
 
-def keep_plans(run: Path) -> None:
+def back_up_plans(run: Path) -> None:
     """Keep a copy of each plan, from which its restoration continues if it is planned again."""
     for plan in run.glob(str(layout.plan(layout.RESULTS, "*", "*"))):
-        if not kept_copy(plan).exists():
-            link_file(plan, kept_copy(plan))
+        if not backup_path(plan).exists():
+            link_file(plan, backup_path(plan))
 
 
 def require_continuable(run: Path = Path()) -> None:
@@ -33,7 +33,7 @@ def require_continuable(run: Path = Path()) -> None:
     """
     for file in (file for pattern in PROVENANCE_FILES for file in sorted(run.glob(pattern))):
         try:
-            record = read_record(file)
+            record = read_raw_metadata(file)
         except StoreError:
             continue  # the stage that reads it reports the error
         if "made" not in record and ("stage" in record or record.get("version") == 1):

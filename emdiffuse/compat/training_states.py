@@ -5,18 +5,20 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
-from emdiffuse.stores.provenance import Link
+from emdiffuse.stores.provenance import Provenance
 
-RoundProvenance = Callable[[Mapping[str, Any]], list[Link]]
+RoundProvenance = Callable[[Mapping[str, Any]], list[Provenance]]
 """Returns the provenance of each round, with the keys that affect only rounding as in the given settings."""
 
 
-def current_state(saved: dict[str, Any]) -> dict[str, Any]:
+def upgrade_training_state(saved: dict[str, Any]) -> dict[str, Any]:
     """Return a saved state with the current keys. Earlier versions had one round, and revision 0."""
     return {"round_starts": [(0, 0.0)], "revision": 0} | saved
 
 
-def links_as_begun(links: RoundProvenance, recorded: Iterable[Link]) -> list[Link] | None:
+def original_round_provenance(
+    links: RoundProvenance, recorded: Iterable[Provenance]
+) -> list[Provenance] | None:
     """Return the provenance of all rounds of a training run, if one of them was `recorded`; else None.
 
     Earlier versions also hashed the keys that affect only rounding, so their work keeps the recorded values.

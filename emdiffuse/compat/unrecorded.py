@@ -9,9 +9,9 @@ from pathlib import Path
 from typing import Any
 
 from emdiffuse.config import Sampler, Tiling
-from emdiffuse.config.shipped import ModelRef, model_ref, versions
+from emdiffuse.config.shipped import ModelRef, model_ref, version_names
 from emdiffuse.runtime.errors import StoreError
-from emdiffuse.stores.provenance import Link, made_by, read_link
+from emdiffuse.stores.provenance import Provenance, read_provenance, stage_provenance
 
 RESTORED_PHRASE = "restored from the dataset"
 """The words by which a result without a stamp is recognised; converted and aligned files lack them."""
@@ -26,7 +26,7 @@ def unstamped_kind(history: str) -> str:
     return "export" if CONVERTED_PHRASE in history else ""
 
 
-def watch_hashes(settings: Any, model: Link) -> list[str]:
+def legacy_watch_hashes(settings: Any, model: Provenance) -> list[str]:
     """Return the two hashes by which watches have recorded an `Enhancement`, without `repair`."""
     keys = {
         "sampler": settings.sampler.model_dump(mode="json"),
@@ -41,10 +41,12 @@ def watch_hashes(settings: Any, model: Link) -> list[str]:
     later_keys = keys | {"model_named": settings.model_named, "align": settings.align}
     if settings.tiling.fit:
         later_keys["tile"] = "fit"
-    return [made_by("enhance", "", recorded_keys, model).hash for recorded_keys in (keys, later_keys)]
+    return [
+        stage_provenance("enhance", "", recorded_keys, model).hash for recorded_keys in (keys, later_keys)
+    ]
 
 
-def was_planned_for(settings: Any, resolved: Sampler, sampler: Sampler, tiling: Tiling) -> bool:
+def plan_matches_request(settings: Any, resolved: Sampler, sampler: Sampler, tiling: Tiling) -> bool:
     """Return whether a plan that did not record its request matches an `Enhancement`.
 
     * settings: the `Enhancement`. Sampler keys that the user left unset may have any value.
@@ -58,7 +60,7 @@ def was_planned_for(settings: Any, resolved: Sampler, sampler: Sampler, tiling: 
     return same_sampler and same_tiling and not has_further_steps
 
 
-def denoiser_as_typed(recorded: str) -> str:
+def denoiser_name_from_path(recorded: str) -> str:
     """Return the name of a shipped denoiser that was recorded by its path; other text is unchanged."""
     _, separator, name = recorded.replace("\\", "/").rpartition("emdiffuse/models/weights/")
     if pinned := re.fullmatch(r"(.+)@(\d+)/\.\./\1", name):  # the newest, reached via its predecessor
@@ -66,7 +68,7 @@ def denoiser_as_typed(recorded: str) -> str:
     return name if separator else recorded
 
 
-def start_of_checkpoint(
+def find_starting_version(
     model: str, identity: str | None, identities: Callable[[str], list[str]]
 ) -> str | None:
     """Return the version of a shipped model from which a checkpoint was trained, or None.
@@ -75,17 +77,19 @@ def start_of_checkpoint(
     * identity: the hash that the checkpoint records.
     * identities: returns the hashes that the training run would have if it started from a given version.
     """
-    return next((name for name in versions(model) if identity and identity in identities(name)), None)
+    return next((name for name in version_names(model) if identity and identity in identities(name)), None)
 
 
-def measured_voxel_size(store: Path) -> tuple[float, float, float] | None:
+def raw_voxel_size(store: Path) -> tuple[float, float, float] | None:
     """Return the voxel size of the raw data of a restored store that does not record its placement.
 
     Returns None if its slices were aligned or unevenly spaced, since the voxel size does not then locate
     them.
     """
     with suppress(StoreError, StopIteration, KeyError):
-        chain = [link for _, link in read_link(store if store.is_dir() else store / "zarr.json").chain()]
+        chain = [
+            link for _, link in read_provenance(store if store.is_dir() else store / "zarr.json").chain()
+        ]
         end = next(number for number, link in enumerate(chain) if link.stage == "acquire")
         settings: dict[str, Any] = chain[end].settings
         aligned = any(link.stage == "register" and link.settings for link in chain[:end])
@@ -95,7 +99,7 @@ def measured_voxel_size(store: Path) -> tuple[float, float, float] | None:
     return None
 
 
-def was_cropped(made: Link | None) -> bool:
+def was_cropped(made: Provenance | None) -> bool:
     """Return whether a store that does not record its placement was cropped."""
     readings = (link.settings.get("reading") for _, link in (made.chain() if made else ()))
     return any(isinstance(reading, dict) and reading.get("crop") for reading in readings)
@@ -103,5 +107,5 @@ def was_cropped(made: Link | None) -> bool:
 
 def first_version(model: ModelRef) -> ModelRef:
     """Return the model that an adaptation used before it recorded its model."""
-    names = versions(model)
+    names = version_names(model)
     return model_ref(names[-1]) if names else model

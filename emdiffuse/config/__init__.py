@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from emdiffuse.config.augmentation import Augmentation
 from emdiffuse.config.datasets import (
-    LARGEST_FACTOR,
+    MAX_FILLED_FACTOR,
     MAXIMUM_FACTOR,
     MINIMUM_FACTOR,
     Alignment,
@@ -30,8 +30,8 @@ from emdiffuse.config.restorations import Calibration, Restoration, Sampler, Til
 from emdiffuse.config.whole import Config, json_schema, read_config, validate
 
 __all__ = [
-    "LARGEST_FACTOR",
     "MAXIMUM_FACTOR",
+    "MAX_FILLED_FACTOR",
     "MINIMUM_FACTOR",
     "Alignment",
     "Augmentation",

@@ -11,12 +11,19 @@ from pydantic import Field, ValidationInfo, field_validator, model_validator
 
 from emdiffuse.config.instruments import Instrument
 from emdiffuse.config.names import Name
-from emdiffuse.config.reading import PAIR_KEYS, Reading
-from emdiffuse.config.settings import PathText, Section, added_field, may_be_omitted
+from emdiffuse.config.reading import PAIR_READING_KEYS, Reading
+from emdiffuse.config.settings import PathText, Section, added_field, optional_keys_config
 from emdiffuse.config.sources import parse_source
 from emdiffuse.config.tasks import Scale
-from emdiffuse.config.units import NAMES, NANOMETERS
-from emdiffuse.config.voxel_sizes import SIZES, SMALLEST_PIXEL, THINNEST, UNKNOWN_SIZE, Size, size_keys
+from emdiffuse.config.units import NANOMETERS_PER_UNIT, UNIT_BY_SPELLING
+from emdiffuse.config.voxel_sizes import (
+    MIN_PIXEL_NANOMETERS,
+    MIN_SPACING_NANOMETERS,
+    PLAUSIBLE_NANOMETERS,
+    UNKNOWN_SIZE,
+    PartialVoxelSize,
+    voxel_size_keys,
+)
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.wording import format_sides
 
@@ -24,7 +31,7 @@ MINIMUM_FACTOR = 2
 """Smallest anisotropy factor that models are trained on."""
 MAXIMUM_FACTOR = 12
 """Largest anisotropy factor that models are trained on."""
-LARGEST_FACTOR = 20
+MAX_FILLED_FACTOR = 20
 """Largest anisotropy factor of a volume whose gaps are filled."""
 Factor = Annotated[int, Field(ge=MINIMUM_FACTOR, le=MAXIMUM_FACTOR)]
 Thickness = Annotated[float, Field(ge=0, le=1)]
@@ -34,7 +41,7 @@ RepairKind = Literal["slices", "stripes", "brightness"]
 class VoxelSize(Section):
     """Size of a voxel along z, y and x. A side that is left out is taken from the files."""
 
-    model_config = may_be_omitted("z", "y", "x")
+    model_config = optional_keys_config("z", "y", "x")
 
     z: float | None = Field(gt=0, description="Distance between slices, in `unit`.")
     y: float | None = Field(gt=0, description="Height of a pixel, in `unit`.")
@@ -55,24 +62,28 @@ class VoxelSize(Section):
     @field_validator("unit", mode="before")
     @classmethod
     def _normalise_unit(cls, unit: Any) -> Any:
-        return NAMES.get(str(unit).lower(), unit)
+        return UNIT_BY_SPELLING.get(str(unit).lower(), unit)
 
     @model_validator(mode="after")
     def _check_plausible(self) -> VoxelSize:
         sides = [side for side in (self.z, self.y, self.x) if side]
         if not sides:
             raise ValueError("it has no side; give `z`, `y` and `x`, or those that the files lack")
-        if not all(SIZES[0] <= side <= SIZES[1] for side in self.nanometers if side is not None):
+        if not all(
+            PLAUSIBLE_NANOMETERS[0] <= side <= PLAUSIBLE_NANOMETERS[1]
+            for side in self.nanometers
+            if side is not None
+        ):
             sides_text = format_sides(sides)
             raise ValueError(
                 f"a voxel of {sides_text} {self.unit}s is implausible; correct the numbers or the `unit`"
             )
         if self.y or self.x:
             subject = "pixels"
-            min_nanometers = SMALLEST_PIXEL
+            min_nanometers = MIN_PIXEL_NANOMETERS
         else:
             subject = "slices"
-            min_nanometers = THINNEST
+            min_nanometers = MIN_SPACING_NANOMETERS
         if "unit" not in self.model_fields_set and sides[-1] < min_nanometers:
             raise ValueError(
                 f"{subject} of {sides[-1]:g} nm would be smaller than atoms; state the `unit`, such as "
@@ -81,9 +92,9 @@ class VoxelSize(Section):
         return self
 
     @property
-    def nanometers(self) -> Size:
+    def nanometers(self) -> PartialVoxelSize:
         """Voxel size (z, y, x) in nanometers; None for a side that is left out."""
-        z, y, x = (side and side * NANOMETERS[self.unit] for side in (self.z, self.y, self.x))
+        z, y, x = (side and side * NANOMETERS_PER_UNIT[self.unit] for side in (self.z, self.y, self.x))
         return z, y, x
 
 
@@ -115,7 +126,9 @@ class KeepEvery(Section):
     """An anisotropic volume made from an isotropic one, which is its ground truth."""
 
     dataset: Name = Field(description="The dataset to thin.")
-    factor: int = Field(ge=2, le=LARGEST_FACTOR, description="Every factor-th slice is kept, from the first.")
+    factor: int = Field(
+        ge=2, le=MAX_FILLED_FACTOR, description="Every factor-th slice is kept, from the first."
+    )
     thickness: Thickness = Field(
         0.0,
         description="Fraction of the new slice spacing that each kept slice averages over: 0 keeps single "
@@ -126,11 +139,11 @@ class KeepEvery(Section):
     )
 
 
-Range = NonNegative | tuple[NonNegative, NonNegative]
+NumberOrRange = NonNegative | tuple[NonNegative, NonNegative]
 """A number, or a range (lowest, highest) from which every image draws its own."""
 
 
-def ends(value: Range) -> tuple[float, float]:
+def range_bounds(value: NumberOrRange) -> tuple[float, float]:
     """Return the lowest and highest number of a range."""
     return (min(value), max(value)) if isinstance(value, tuple) else (value, value)
 
@@ -138,35 +151,35 @@ def ends(value: Range) -> tuple[float, float]:
 class Noise(Section):
     """Noise of a degraded image; each number may be a range from which every image draws its own."""
 
-    electrons: Range | None = Field(
+    electrons: NumberOrRange | None = Field(
         None,
         description="Electrons per pixel at the brightest intensity (Poisson noise); none by default. "
         "A range is sampled logarithmically.",
     )
-    gaussian: Range = Field(
+    gaussian: NumberOrRange = Field(
         0.0, description="Standard deviation of Gaussian noise, as a fraction of the intensity range."
     )
-    correlation: Range = Field(
+    correlation: NumberOrRange = Field(
         0.0,
         description="Correlation of the noise of neighbouring pixels in a line: detectors lag along x, the "
         "fast axis of the scan.",
     )
-    lines: Range = Field(
+    lines: NumberOrRange = Field(
         0.0,
         description="Standard deviation of line brightness, as a fraction of the intensity range.",
     )
 
     @field_validator("electrons")
     @classmethod
-    def _check_positive(cls, value: Range | None) -> Range | None:
-        if value is not None and min(ends(value)) <= 0:
+    def _check_positive(cls, value: NumberOrRange | None) -> NumberOrRange | None:
+        if value is not None and min(range_bounds(value)) <= 0:
             raise ValueError("must be above 0")
         return value
 
     @field_validator("correlation")
     @classmethod
-    def _check_below_one(cls, value: Range) -> Range:
-        if max(ends(value)) >= 1:
+    def _check_below_one(cls, value: NumberOrRange) -> NumberOrRange:
+        if max(range_bounds(value)) >= 1:
             raise ValueError("must be below 1")
         return value
 
@@ -176,7 +189,7 @@ class Degrade(Section):
 
     dataset: Name = Field(description="The clean volume.")
     every: int = Field(1, ge=1, description="Every n-th slice is taken, from the first.")
-    blur: Range = Field(
+    blur: NumberOrRange = Field(
         0.0, description="Standard deviation of a Gaussian blur, in pixels; a number, or a range."
     )
     bin: Scale = Field(
@@ -367,7 +380,7 @@ class Dataset(Reading):
     def _parse_voxel_size_text(cls, size: Any) -> Any:
         if size is None or isinstance(size, dict | VoxelSize):
             return size
-        return size_keys(size)
+        return voxel_size_keys(size)
 
     @field_validator("voxel_size")
     @classmethod
@@ -423,7 +436,7 @@ class Dataset(Reading):
 
     def _refuse_reading_keys(self) -> None:
         """Refuse the keys that say how a `source` is read, except for those that also apply to pairs."""
-        allowed = PAIR_KEYS if self.pairs else ()
+        allowed = PAIR_READING_KEYS if self.pairs else ()
         keys = [key for key in self.reading.changed if key not in allowed]
         if self.float32:
             keys.append("float32")
@@ -542,9 +555,10 @@ def anisotropy_factor(
     if abs(y - x) > y / 1000:
         raise ConfigError(f"{key}: pixels must be square, but y is {float(y):g} and x is {float(x):g}")
     factor = (z / y).limit_denominator(1000)
-    if not 1 < factor <= LARGEST_FACTOR and not (isotropic and factor == 1):
+    if not 1 < factor <= MAX_FILLED_FACTOR and not (isotropic and factor == 1):
         raise ConfigError(
             f"{key}: the anisotropy factor z/y is {float(factor):g}, but gaps are filled only if it is above "
-            f"1 and at most {LARGEST_FACTOR}; correct the voxel size, or denoise the slices with emdiffuse-n"
+            f"1 and at most {MAX_FILLED_FACTOR}; correct the voxel size, or denoise the slices with "
+            "emdiffuse-n"
         )
     return factor

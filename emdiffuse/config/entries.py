@@ -15,14 +15,14 @@ from emdiffuse.config.datasets import Alignment, Dataset
 from emdiffuse.config.models import Model
 from emdiffuse.config.names import Name
 from emdiffuse.config.restorations import Restoration
-from emdiffuse.config.settings import PathText, Section, added_field, may_be_omitted
+from emdiffuse.config.settings import PathText, Section, added_field, optional_keys_config
 from emdiffuse.config.tasks import TASKS, Task
 
 
 class Entries(Section):
     """All sections of a configuration, and queries that span several of them."""
 
-    model_config = may_be_omitted("models")
+    model_config = optional_keys_config("models")
 
     datasets: dict[Name, Dataset] = Field(
         default_factory=dict,

@@ -8,7 +8,7 @@ from __future__ import annotations
 from enum import StrEnum
 from typing import Final, Literal
 
-ISOTROPIC = 1.05
+MAX_ISOTROPIC_RATIO = 1.05
 """Largest ratio of the sides of a voxel that still counts as isotropic."""
 MIN_SECTION_NANOMETERS = 20
 """Thinnest section that a knife cuts; a smaller slice spacing suggests FIB-SEM."""
@@ -50,7 +50,7 @@ class Instrument(StrEnum):
         return IF_NEEDED if self.alignment == IF_NEEDED else True
 
 
-def may_turn(instrument: str | None, method: str = IF_NEEDED) -> bool:
+def searches_large_rotations(instrument: str | None, method: str = IF_NEEDED) -> bool:
     """Return whether an alignment searches for slices that are mirrored or rotated by a large angle.
 
     Neither can happen to a block face, so the search is skipped there unless the method allows rotations.
@@ -61,10 +61,10 @@ def may_turn(instrument: str | None, method: str = IF_NEEDED) -> bool:
 
 def has_gaps(factor: float) -> bool:
     """Return whether an anisotropy factor is large enough to need a model that fills gaps."""
-    return factor > ISOTROPIC
+    return factor > MAX_ISOTROPIC_RATIO
 
 
-def likely_instrument(spacing: float | None, thick: bool = False, displaced: bool = False) -> Instrument:
+def guess_instrument(spacing: float | None, thick: bool = False, displaced: bool = False) -> Instrument:
     """Guess the instrument, so that a hint can suggest one.
 
     * spacing: distance between slices in nanometers, if known.

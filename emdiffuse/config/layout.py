@@ -10,12 +10,12 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Literal
 
-RECORD = ".record"
+STATISTICS_FOLDER = ".record"
 """Name of the folder in an array that holds the statistics of its slices."""
 RESULTS = Path("results")
 """The results folder, relative to the run's folder."""
 ExportFormat = Literal["tiff", "tiff-slices", "mrc", "hdf5", "ome-zarr", "ome-zarr-0.4", "precomputed"]
-EXPORT_ENDINGS: dict[ExportFormat, str] = {
+EXPORT_EXTENSIONS: dict[ExportFormat, str] = {
     "tiff": ".tif",
     "tiff-slices": "",
     "mrc": ".mrc",
@@ -27,12 +27,12 @@ EXPORT_ENDINGS: dict[ExportFormat, str] = {
 """The file extension of each export format."""
 
 
-def acquired(results: Path, dataset: str) -> Path:
+def acquired_store(results: Path, dataset: str) -> Path:
     """Return the store that a dataset's raw files are converted to."""
     return results / "acquired" / f"{dataset}.ome.zarr"
 
 
-def registered(results: Path, dataset: str) -> Path:
+def registered_store(results: Path, dataset: str) -> Path:
     """Return the store of a dataset after alignment."""
     return results / "registered" / f"{dataset}.ome.zarr"
 
@@ -57,14 +57,14 @@ def decision(results: Path, dataset: str, model: str) -> Path:
     return plan(results, dataset, model).with_name("steps.json")
 
 
-def restored(results: Path, dataset: str, model: str) -> Path:
+def restored_store(results: Path, dataset: str, model: str) -> Path:
     """Return the store of a restored volume."""
     return plan(results, dataset, model).with_name("restored.ome.zarr")
 
 
-def restored_below(folder: Path) -> list[Path]:
+def find_restored_stores(folder: Path) -> list[Path]:
     """Return the finished restored stores below the folder of a run, or of a part of its results."""
-    *parent_names, store_name = restored(RESULTS, "*", "*").parts
+    *parent_names, store_name = restored_store(RESULTS, "*", "*").parts
     for start in range(len(parent_names) + 1):
         stores = (
             path.parent
@@ -75,9 +75,9 @@ def restored_below(folder: Path) -> list[Path]:
     return []
 
 
-def exported(results: Path, name: str, format: ExportFormat) -> Path:
+def exported_path(results: Path, name: str, format: ExportFormat) -> Path:
     """Return the file or folder to which a result is exported; `name` is its `Restoration.file_name`."""
-    return results / "exported" / f"{name}{EXPORT_ENDINGS[format]}"
+    return results / "exported" / f"{name}{EXPORT_EXTENSIONS[format]}"
 
 
 def export_marker(results: Path, dataset: str, model: str) -> Path:
@@ -120,7 +120,7 @@ def slice_table(results: Path, dataset: str) -> Path:
     return results / "slices" / f"{dataset}.csv"
 
 
-def kept_metadata(results: Path, store: Path) -> Path:
+def metadata_copy(results: Path, store: Path) -> Path:
     """Return the folder with a copy of an intermediate store's ``zarr.json``, kept when it is deleted."""
     return results / "excerpts" / store.relative_to(results).with_suffix("").with_suffix(".metadata")
 

@@ -12,13 +12,13 @@ from typing import Any
 
 from emdiffuse.runtime.progress import logger
 
-Content = dict[str, Any]
+FileContent = dict[str, Any]
 
 KEPT_INTENSITY_KEYS = {"minimum", "maximum", "low", "high", "invert"}
 """The intensity statistics of commit d972d96 that are still used."""
 
 
-def volume(content: Content) -> Content:
+def volume(content: FileContent) -> FileContent:
     """Migrate the metadata of a volume or image."""
     intensity = content.get("intensity")
     if not isinstance(intensity, dict) or "mean" not in intensity:
@@ -34,16 +34,16 @@ def volume(content: Content) -> Content:
     return content
 
 
-def pairs(content: Content) -> Content:
+def pairs(content: FileContent) -> FileContent:
     """Migrate the metadata of image pairs, whose intensity statistics are now stored with each image."""
     if "intensity" not in content:
         return content
     return {key: value for key, value in _with_provenance(content).items() if key != "intensity"}
 
 
-def _with_provenance(content: Content) -> Content:
+def _with_provenance(content: FileContent) -> FileContent:
     """Replace the hash of the settings by a provenance record."""
-    settings: Content = {key: content[key] for key in ("settings", "hash", "factor") if key in content}
+    settings: FileContent = {key: content[key] for key in ("settings", "hash", "factor") if key in content}
     settings["sources"] = [file["sha256"] for file in content.get("sources", ())]
     provenance = {"stage": content.get("stage"), "name": content.get("dataset", ""), "settings": settings}
     return {
@@ -52,7 +52,7 @@ def _with_provenance(content: Content) -> Content:
     }
 
 
-def model(content: Content) -> Content:
+def model(content: FileContent) -> FileContent:
     """Migrate a model description; the old native network is now `networks.native_before_1`."""
     network = content.get("network")
     if (
@@ -66,12 +66,12 @@ def model(content: Content) -> Content:
     return content
 
 
-def plan(content: Content) -> Content:
+def plan(content: FileContent) -> FileContent:
     """Remove the old version number."""
     return {key: value for key, value in content.items() if key != "version"}
 
 
-def evaluation(content: Content) -> Content:
+def evaluation(content: FileContent) -> FileContent:
     """Add the best classical method, which d972d96 did not name."""
     methods = content.get("methods")
     if "best" in content or not isinstance(methods, dict) or "restored" not in methods:
@@ -92,7 +92,7 @@ DROPPED_KEYS = (("report", "percentiles"), ("report", "width"))
 """Keys of sections that no longer exist; these changed only the look of the report."""
 
 
-def configuration(content: Content) -> Content:
+def configuration(content: FileContent) -> FileContent:
     """Move the keys of the former sections `report` and `evaluation`, with a warning."""
     content = dict(content)
     changes = []
@@ -114,7 +114,7 @@ def configuration(content: Content) -> Content:
     return content
 
 
-RECOGNIZED: dict[str, Callable[[Content], Content]] = {
+LEGACY_MIGRATIONS: dict[str, Callable[[FileContent], FileContent]] = {
     migration.__name__: migration for migration in (volume, pairs, model, plan, evaluation, configuration)
 }
 """The migration for each format; each function is named after its format."""

@@ -7,26 +7,28 @@ from typing import Annotated, Any, Literal
 from pydantic import AfterValidator, Field, field_validator, model_validator
 
 from emdiffuse.config.augmentation import Augmentation
-from emdiffuse.config.datasets import Factor, Thickness, ends
+from emdiffuse.config.datasets import Factor, Thickness, range_bounds
 from emdiffuse.config.names import Name
 from emdiffuse.config.published import with_published_defaults
 from emdiffuse.config.registry import (
     ARCHITECTURES,
+    COMPONENT_NAME_PATTERN,
     LOSSES,
-    NAME_PATTERN,
     NETWORKS,
-    PLUGIN,
-    Architecture,
+    PLUGIN_ARCHITECTURE,
+    ArchitectureSupport,
     plugin_files,
 )
 from emdiffuse.config.settings import PathText, Section, added_field
 from emdiffuse.config.tasks import TASKS
 
 StepCount = Annotated[int, Field(ge=1)]
-Reach = Annotated[int, Field(ge=0, le=16)]
-Channels = Annotated[int, Field(ge=8, le=2048, multiple_of=8)]
-Multipliers = Annotated[tuple[Annotated[int, Field(ge=1, le=64)], ...], Field(min_length=1, max_length=8)]
-Blocks = Annotated[int, Field(ge=1, le=16)]
+BlindSpotRadius = Annotated[int, Field(ge=0, le=16)]
+ChannelCount = Annotated[int, Field(ge=8, le=2048, multiple_of=8)]
+ChannelMultipliers = Annotated[
+    tuple[Annotated[int, Field(ge=1, le=64)], ...], Field(min_length=1, max_length=8)
+]
+BlockCount = Annotated[int, Field(ge=1, le=16)]
 BUILT_IN_NAMES = ("native", "unet", "unet3d", "mse", "difficulty", "even")
 ComponentName = Annotated[
     str, AfterValidator(lambda name: name.lower() if name.lower() in BUILT_IN_NAMES else name)
@@ -131,9 +133,11 @@ class Examples(Section):
 class MeanNetwork(Section):
     """A separate network for the posterior mean, without biases and norms."""
 
-    channels: Channels = Field(32, description="Channels at half resolution.")
-    multipliers: Multipliers = Field((1, 2, 4), description="Channels of each level, in units of `channels`.")
-    blocks: Blocks = Field(2, description="Residual blocks per level, each way.")
+    channels: ChannelCount = Field(32, description="Channels at half resolution.")
+    multipliers: ChannelMultipliers = Field(
+        (1, 2, 4), description="Channels of each level, in units of `channels`."
+    )
+    blocks: BlockCount = Field(2, description="Residual blocks per level, each way.")
 
 
 class Network(Section):
@@ -141,22 +145,22 @@ class Network(Section):
 
     architecture: ComponentName = Field(
         "native",
-        pattern=NAME_PATTERN,
+        pattern=COMPONENT_NAME_PATTERN,
         description="`native`: the efficient network; `unet`: the published U-Net; `unet3d`: that U-Net in "
         "3-D, which is trained like the native network, and restores all slices of a gap together (volumes, "
         "one factor); or the name that a plug-in registers.",
     )
-    channels: Channels = Field(
+    channels: ChannelCount = Field(
         32,
         description="Channels at the finest level (for native, at half resolution). "
         "Fine-tuning keeps those of the starting model.",
     )
-    multipliers: Multipliers | None = Field(
+    multipliers: ChannelMultipliers | None = Field(
         None,
         description="Channels of each level, in units of `channels`; by default [1, 2, 4], for U-Nets [1, "
         "2, 4, 8].",
     )
-    blocks: Blocks | tuple[Blocks, ...] = Field(
+    blocks: BlockCount | tuple[BlockCount, ...] = Field(
         2,
         description="Residual blocks per level. For the native network this may be a list, finest level "
         "first. Fine-tuning uses at least as many as the starting model has.",
@@ -183,9 +187,9 @@ class Network(Section):
     )
 
     @property
-    def kind(self) -> Architecture:
+    def kind(self) -> ArchitectureSupport:
         """The keys and losses that this architecture supports."""
-        return ARCHITECTURES.get(self.architecture, PLUGIN)
+        return ARCHITECTURES.get(self.architecture, PLUGIN_ARCHITECTURE)
 
     @model_validator(mode="after")
     def _check_sizes(self) -> Network:
@@ -232,7 +236,7 @@ class Training(Section):
     ema: float = Field(0.999, ge=0, lt=1, description="Decay of the moving average of the weights.")
     loss: ComponentName = Field(
         "mse",
-        pattern=NAME_PATTERN,
+        pattern=COMPONENT_NAME_PATTERN,
         description="`mse`: the squared error; `difficulty`: the published difficulty-aware loss (U-Nets); "
         "`even`: light and heavy noise count equally (native); or the name that a plug-in registers.",
     )
@@ -253,7 +257,7 @@ class Training(Section):
         "errors of its mean: their variance, which gives the uncertainty in one pass, and for images without "
         "a reverse process their grain. With 1, the mean of the starting model is kept.",
     )
-    blind_spot: tuple[Reach, Reach] | None = Field(
+    blind_spot: tuple[BlindSpotRadius, BlindSpotRadius] | None = Field(
         None,
         description="For training on noisy images alone: the number of pixels on each side of a hidden "
         "pixel that are hidden too, along y and x. [0, 0] hides single pixels (Noise2Void). By default, it "
@@ -371,7 +375,7 @@ class Model(Section):
     @property
     def thicknesses(self) -> tuple[float, float]:
         """The range of thicknesses, lowest first."""
-        return ends(self.thickness)
+        return range_bounds(self.thickness)
 
     @property
     def simulates_examples(self) -> bool:
@@ -493,11 +497,11 @@ class Model(Section):
             ("training.loss", LOSSES, loss),
         ):
             # plug-in files are not imported here, so their names are checked when training starts
-            if not (self.plugins or plugin_files() or registry.knows(value)):
-                raise ValueError(f"`{key}`: {registry.missing(value)}")
+            if not (self.plugins or plugin_files() or registry.is_available(value)):
+                raise ValueError(f"`{key}`: {registry.unknown_name_message(value)}")
 
         # Keys that only other architectures support must keep their defaults.
-        support_by_name = {**ARCHITECTURES, "plug-ins": PLUGIN}
+        support_by_name = {**ARCHITECTURES, "plug-ins": PLUGIN_ARCHITECTURE}
         unsupported_keys = {key for other in support_by_name.values() for key in other.keys} - support.keys
         for key in sorted(unsupported_keys):
             section_name, _, field = key.partition(".")
@@ -514,8 +518,8 @@ class Model(Section):
                 supporter for supporter, other in support_by_name.items() if loss in other.losses
             )
             raise ValueError(f"`training.loss: {loss}` is for {supporters}, not for the architecture {name}")
-        if support.whole_gaps and not self.volumetric:
+        if support.restores_whole_gaps and not self.volumetric:
             raise ValueError(f"`network.architecture: {name}` is for volumes; {self.task} needs unet")
-        if support.whole_gaps and len(self.factors) > 1:
+        if support.restores_whole_gaps and len(self.factors) > 1:
             raise ValueError(f"`network.architecture: {name}` is trained for one `factor`; name only one")
         return self

@@ -10,19 +10,21 @@ from pydantic import BeforeValidator, Field
 
 FORBIDDEN_CHARACTERS = r"""\x00-\x1f\x7f/\\:*?"'`<>|{}\[\]$!&;,=%"""
 """Characters not allowed in names: they have a meaning in paths, patterns, Snakemake, SLURM or a shell."""
-LONGEST_NAME = 80
+MAX_NAME_BYTES = 80
 """Maximum length of a name in bytes: file names combine those of a dataset and a model."""
-NAME = rf"^[^ .{FORBIDDEN_CHARACTERS}](?:[^{FORBIDDEN_CHARACTERS}]*[^ {FORBIDDEN_CHARACTERS}])?$"
+VALID_NAME_PATTERN = (
+    rf"^[^ .{FORBIDDEN_CHARACTERS}](?:[^{FORBIDDEN_CHARACTERS}]*[^ {FORBIDDEN_CHARACTERS}])?$"
+)
 
 
-def allowed_name(text: str) -> str:
+def sanitise_name(text: str) -> str:
     """Convert a text to a valid name: invalid characters become ``_``, and long texts are shortened."""
     printable = "".join(
         letter if letter.isprintable() else "_" for letter in unicodedata.normalize("NFC", text)
     )
     shortened = (
         re.sub(rf"[{FORBIDDEN_CHARACTERS}]+", "_", printable)
-        .encode()[: LONGEST_NAME - 10]
+        .encode()[: MAX_NAME_BYTES - 10]
         .decode(errors="ignore")
     )
     return shortened.strip("_ .") or "data"
@@ -34,16 +36,16 @@ def _validate_name(name: object) -> object:
         return name
     # accents may be separate characters (macOS) or not, so that the same name would not compare equal
     name = unicodedata.normalize("NFC", name)
-    if len(name.encode(errors="replace")) > LONGEST_NAME:
+    if len(name.encode(errors="replace")) > MAX_NAME_BYTES:
         raise ValueError(
-            f"a name may have at most {LONGEST_NAME} letters, as file names contain it; shorten it"
+            f"a name may have at most {MAX_NAME_BYTES} letters, as file names contain it; shorten it"
         )
-    if not (re.fullmatch(NAME[1:-1], name) and name.isprintable()):
+    if not (re.fullmatch(VALID_NAME_PATTERN[1:-1], name) and name.isprintable()):
         raise ValueError(
             "a name may contain letters, digits, spaces and '_', '-', '.', '+', '#', '(' or ')', and may not "
-            f"begin or end with a space, nor begin with a dot; write for instance '{allowed_name(name)}'"
+            f"begin or end with a space, nor begin with a dot; write for instance '{sanitise_name(name)}'"
         )
     return name
 
 
-Name = Annotated[str, BeforeValidator(_validate_name), Field(pattern=NAME)]
+Name = Annotated[str, BeforeValidator(_validate_name), Field(pattern=VALID_NAME_PATTERN)]

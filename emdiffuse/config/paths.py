@@ -19,27 +19,27 @@ from emdiffuse.config.datasets import Dataset
 from emdiffuse.config.entries import Entries
 from emdiffuse.config.models import Model
 from emdiffuse.config.settings import Section, SectionType, path_keys
-from emdiffuse.config.shipped import ALIASES, SHIPPED, model_file, model_folder
-from emdiffuse.config.sources import SCHEMES, parse_source, source_text
+from emdiffuse.config.shipped import MODEL_ALIASES, SHIPPED_TASKS, model_file, model_folder
+from emdiffuse.config.sources import FORMAT_BY_SCHEME, parse_source, source_text
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.extras import install_advice
-from emdiffuse.runtime.paths import absolute
+from emdiffuse.runtime.paths import make_absolute
 
 Folders = Sequence[Path]
-NAMED_WEIGHTS = (("weights", "shipped"), ("weights", "torchvision"))
+NAMED_FLOW_WEIGHTS = (("weights", "shipped"), ("weights", "torchvision"))
 """Pairs of a key and a value that name the optical flow's weights, and are not paths."""
-ALEXNET = "download.pytorch.org/models/alexnet-owt-7be5be79.pth"
-FETCHED = Path("torchvision")
+ALEXNET_URL = "download.pytorch.org/models/alexnet-owt-7be5be79.pth"
+TORCHVISION_WEIGHTS = Path("torchvision")
 """The value of `lpips` with which torchvision fetches these weights."""
 
 
-def converted(name: str, folders: Folders) -> Path | None:
+def converted_store(name: str, folders: Folders) -> Path | None:
     """Return the finished store that a raw dataset was converted to in a run's folder, if there is one."""
-    stores = (layout.acquired(folder / layout.RESULTS, name) for folder in (Path(), *folders))
+    stores = (layout.acquired_store(folder / layout.RESULTS, name) for folder in (Path(), *folders))
     return next((store for store in stores if (store / "zarr.json").is_file()), None)
 
 
-def with_existing_paths(
+def resolve_entry_paths(
     config: Entries, folders: Folders, where: str, require_raw: bool = True
 ) -> dict[str, Any]:
     """Return the datasets, models and restorations of a configuration with their paths resolved.
@@ -50,7 +50,7 @@ def with_existing_paths(
     """
     datasets = {name: _with_resolved_paths(dataset, folders) for name, dataset in config.datasets.items()}
     for name, dataset in datasets.items():
-        if require_raw and (message := missing_raw_data(name, dataset, folders, where)):
+        if require_raw and (message := missing_raw_data_message(name, dataset, folders, where)):
             raise ConfigError(message)
     models = {
         name: _resolve_model(model, f"{where}: models.{name}", folders, config)
@@ -65,7 +65,7 @@ def existing_path(text: str, folders: Folders, exists: Callable[[str], bool]) ->
     return next((path for path in _candidate_paths(text, folders) if exists(path)), None)
 
 
-def searched(text: str, folders: Folders) -> str:
+def describe_search(text: str, folders: Folders) -> str:
     """Describe where a path was searched for, as the end of an error message."""
     expanded = _candidate_paths(text, folders)[1]
     if unset := re.search(r"\$(\w+|\{\w+\})", expanded):
@@ -74,14 +74,14 @@ def searched(text: str, folders: Folders) -> str:
         return f" ({expanded})"
     if Path(expanded).is_absolute():
         return ""
-    searched_folders = dict.fromkeys(str(absolute(folder)) for folder in (Path(), *folders))
+    searched_folders = dict.fromkeys(str(make_absolute(folder)) for folder in (Path(), *folders))
     return f" in {' or '.join(searched_folders)}"
 
 
 def _candidate_paths(text: str, folders: Folders) -> list[str]:
     """Return the readings of a path: as typed, with variables expanded, and relative to each folder."""
     scheme, separator, rest = text.partition("://")
-    if scheme in SCHEMES and separator:
+    if scheme in FORMAT_BY_SCHEME and separator:
         prefix = scheme + separator
         path = rest
     else:
@@ -102,36 +102,36 @@ def _with_resolved_paths(section: SectionType, folders: Folders) -> SectionType:
             updates[key] = _with_resolved_paths(value, folders)
     for key in path_keys(type(section)):
         text = getattr(section, key)
-        if text is not None and (key, text) not in NAMED_WEIGHTS:
+        if text is not None and (key, text) not in NAMED_FLOW_WEIGHTS:
             updates[key] = existing_path(text, folders, lambda text: parse_source(text).exists) or text
     return section.but(**updates)
 
 
-def missing_raw_data(name: str, dataset: Dataset, folders: Folders, where: str) -> str | None:
+def missing_raw_data_message(name: str, dataset: Dataset, folders: Folders, where: str) -> str | None:
     """Return an error message if the raw data of a dataset are neither present nor converted.
 
     * name: the name of the dataset.
     * folders: where to search after the working directory.
     * where: the name of the configuration, with which the message begins.
     """
-    if converted(name, folders):
+    if converted_store(name, folders):
         return None
     key = f"{where}: datasets.{name}"
     source = dataset.source
     pairs = dataset.pairs
     if source is not None and not parse_source(source).exists:
-        return f"{key}.source: there is no '{source}'{searched(source, folders)}; check the path"
+        return f"{key}.source: there is no '{source}'{describe_search(source, folders)}; check the path"
     if pairs is not None and not Path(pairs.folder).is_dir():
-        tried = searched(pairs.folder, folders)
+        tried = describe_search(pairs.folder, folders)
         return f"{key}.pairs.folder: there is no folder '{pairs.folder}'{tried}; check the path"
     return None
 
 
 def _resolve_alias(model: str | None, folders: Folders) -> str | None:
     """Replace the paper's name for a shipped model by ours, unless a folder of that name exists."""
-    if model not in ALIASES:
+    if model not in MODEL_ALIASES:
         return model
-    return existing_path(model, folders, os.path.exists) or ALIASES[model]
+    return existing_path(model, folders, os.path.exists) or MODEL_ALIASES[model]
 
 
 def _resolve_model(model: Model, key: str, folders: Folders, config: Entries) -> Model:
@@ -140,18 +140,18 @@ def _resolve_model(model: Model, key: str, folders: Folders, config: Entries) ->
     if None in plugins:
         file = model.plugins[plugins.index(None)]
         raise ConfigError(
-            f"{key}.plugins: there is no file '{file}'{searched(file, folders)}; check the path"
+            f"{key}.plugins: there is no file '{file}'{describe_search(file, folders)}; check the path"
         )
     model = model.but(plugins=tuple(plugins))
     weights = _resolve_alias(model.weights, folders)
     init_from = model.training.init_from
-    shipped = ", ".join(SHIPPED)
+    shipped = ", ".join(SHIPPED_TASKS)
     if weights is not None:
         path = existing_path(source_text(weights), folders, lambda text: model_folder(text).exists())
         if path is None:
             raise ConfigError(
-                f"{key}.weights: there is no '{weights}'{searched(weights, folders)}; give a pretrained "
-                f"model ({shipped}), the folder of a model, or a published checkpoint (.pth)"
+                f"{key}.weights: there is no '{weights}'{describe_search(weights, folders)}; give a "
+                f"pretrained model ({shipped}), the folder of a model, or a published checkpoint (.pth)"
             )
         folder = model_folder(path)
         for name in ("model.json", "model.safetensors"):
@@ -172,7 +172,8 @@ def _resolve_model(model: Model, key: str, folders: Folders, config: Entries) ->
     if path is None:
         raise ConfigError(
             f"{key}.training.init_from: '{init_from}' is neither a model of this configuration, nor a "
-            f"pretrained one ({shipped}), nor the folder of one{searched(init_from, folders)}; check the name"
+            f"pretrained one ({shipped}), nor the folder of one{describe_search(init_from, folders)}; check "
+            "the name"
         )
     training = model.training.but(init_from=path)
     return model.but(training=training)
@@ -182,8 +183,8 @@ def require_lpips(weights: Path, key: str) -> None:
     """Raise a `ConfigError` naming `key` unless torchmetrics and the AlexNet weights are available."""
     if find_spec("torchmetrics") is None:
         raise ConfigError(f"{key}: LPIPS needs torchmetrics; {install_advice('lpips')}")
-    if weights != FETCHED and not weights.is_file():
+    if weights != TORCHVISION_WEIGHTS and not weights.is_file():
         raise ConfigError(
             f"{key}: there is no file '{weights}'; give `torchvision` to have the AlexNet weights fetched, "
-            f"or download {ALEXNET} (244 MB), and give its path"
+            f"or download {ALEXNET_URL} (244 MB), and give its path"
         )

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import Any
 
-PUBLISHED: dict[str, dict[str, Any]] = {
+PUBLISHED_DEFAULTS: dict[str, dict[str, Any]] = {
     "patches": {"size": 256, "overlap": 0.125},
     "augmentation": {"blur": 0.5},
     "network": {"architecture": "unet", "dropout": 0.2},
@@ -28,7 +28,7 @@ PUBLISHED: dict[str, dict[str, Any]] = {
 def with_published_defaults(model: dict[str, Any]) -> dict[str, Any]:
     """Return the entry of a model with the paper's values for all keys that it does not set."""
     completed = dict(model)
-    for section, defaults in PUBLISHED.items():
+    for section, defaults in PUBLISHED_DEFAULTS.items():
         given = model.get(section, {})
         if isinstance(given, dict):
             completed[section] = defaults | given

@@ -17,11 +17,11 @@ from emdiffuse.config.slice_positions import SlicePositions, match_positions
 
 Interval = tuple[int, int]
 ALL_CHANNELS = "all"
-PAIR_KEYS = ("series", "channel", "timepoint", "level", "axes", "crop", "raw", "data_bar", "without")
+PAIR_READING_KEYS = ("series", "channel", "timepoint", "level", "axes", "crop", "raw", "data_bar", "without")
 """The keys that also apply to image pairs."""
 
 
-class ArrayName(str):
+class InMemoryMask(str):
     """A placeholder for the path of a mask that is held in memory.
 
     The text identifies the values of the mask, and `array` holds them.
@@ -47,7 +47,7 @@ class Crop(Section):
         return self
 
 
-def are_apart(first: Crop | None, second: Crop | None) -> bool:
+def crops_are_disjoint(first: Crop | None, second: Crop | None) -> bool:
     """Return whether two crops of one source have no voxel in common."""
     intervals = ((getattr(first, axis, None), getattr(second, axis, None)) for axis in "zyx")
     return any(one[1] <= other[0] or other[1] <= one[0] for one, other in intervals if one and other)
@@ -160,7 +160,7 @@ class Reading(Section):
     @field_validator("damage_mask", mode="wrap")
     @classmethod
     def _accept_array_mask(cls, mask: Any, validate: ValidatorFunctionWrapHandler) -> Any:
-        return mask if isinstance(mask, ArrayName) else validate(mask)
+        return mask if isinstance(mask, InMemoryMask) else validate(mask)
 
     @field_validator("data_bar")
     @classmethod
@@ -207,5 +207,5 @@ class Reading(Section):
         return Reading(**{key: getattr(self, key) for key in Reading.model_fields})
 
 
-AS_STORED = Reading()
+DEFAULT_READING = Reading()
 """The default options, which read the whole source."""

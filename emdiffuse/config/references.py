@@ -12,15 +12,15 @@ from typing import Any
 from emdiffuse.config.datasets import anisotropy_factor
 from emdiffuse.config.entries import Entries
 from emdiffuse.config.models import Model
-from emdiffuse.config.reading import are_apart
-from emdiffuse.config.registry import PLUGIN
+from emdiffuse.config.reading import crops_are_disjoint
+from emdiffuse.config.registry import PLUGIN_ARCHITECTURE
 from emdiffuse.config.restorations import Restoration
-from emdiffuse.config.shipped import SHIPPED, is_shipped_name
+from emdiffuse.config.shipped import SHIPPED_TASKS, is_shipped_name
 from emdiffuse.config.sources import source_text
 from emdiffuse.config.tasks import TASKS
 
 
-def require_names_differ(config: Entries) -> None:
+def require_distinct_names(config: Entries) -> None:
     """Refuse names whose files would collide: on a disk that ignores case, in the logs, or when exported."""
     for key, names in (("datasets", config.datasets), ("models", config.models)):
         by_lowercase: dict[str, str] = {}
@@ -50,7 +50,7 @@ def require_names_differ(config: Entries) -> None:
             raise ValueError(f"export: two results would be called '{name}'; rename the dataset of that name")
 
 
-def require_model_fits(config: Entries, name: str) -> None:
+def check_model(config: Entries, name: str) -> None:
     """Refuse a model that cannot be trained on its datasets, or cannot be fine-tuned from its `init_from`."""
     model = config.models[name]
     for dataset in model.datasets:
@@ -63,7 +63,7 @@ def require_model_fits(config: Entries, name: str) -> None:
     _check_init_from(config, name)
 
 
-def require_request_fits(config: Entries, index: int) -> None:
+def check_incomplete_restoration(config: Entries, index: int) -> None:
     """Check a restoration as far as possible before the workflow has filled in its models."""
     restoration = config.restorations[index]
     key = f"restorations.{index}"
@@ -71,7 +71,7 @@ def require_request_fits(config: Entries, index: int) -> None:
     for role in ("model", "denoiser", "real_slices"):
         name = getattr(restoration, role)
         if name and not is_shipped_name(name):
-            _require_known(f"{key}.{role}", name, {**config.models, **SHIPPED})
+            _require_known(f"{key}.{role}", name, {**config.models, **SHIPPED_TASKS})
     if config.can_be_decided(restoration):
         return
     reason = "has `real_slices`" if restoration.real_slices else "is not a `source`"
@@ -85,7 +85,7 @@ def require_request_fits(config: Entries, index: int) -> None:
         )
 
 
-def require_restoration_fits(config: Entries, index: int) -> None:
+def check_restoration(config: Entries, index: int) -> None:
     """Refuse a restoration that its model cannot perform, or that could not be evaluated fairly."""
     restoration = config.restorations[index]
     key = f"restorations.{index}"
@@ -112,7 +112,7 @@ def require_restoration_fits(config: Entries, index: int) -> None:
 
 def _check_sampler(config: Entries, key: str, restoration: Restoration) -> None:
     """Refuse samples or an uncertainty that the models cannot give with their training settings."""
-    is_plugin = config.models[restoration.model].network.kind is PLUGIN
+    is_plugin = config.models[restoration.model].network.kind is PLUGIN_ARCHITECTURE
     gives_only_mean = is_plugin or config.learns_from_noisy(restoration.model)
     if gives_only_mean and restoration.sampler.draws:
         reason = "has a plug-in network" if is_plugin else "learns from noisy images alone"
@@ -250,7 +250,7 @@ def _sources_overlap(config: Entries, first: str, second: str) -> bool:
     """Return whether two datasets read the same part of a source."""
     location = _canonical_source(config, first)
     is_same = location is not None and location == _canonical_source(config, second)
-    return is_same and not are_apart(config.datasets[first].crop, config.datasets[second].crop)
+    return is_same and not crops_are_disjoint(config.datasets[first].crop, config.datasets[second].crop)
 
 
 def _canonical_source(config: Entries, dataset: str) -> str | None:

@@ -27,41 +27,44 @@ from emdiffuse.runtime.errors import ConfigError, EmdiffuseError
 
 PLUGINS_VARIABLE = "EMDIFFUSE_PLUGINS"
 """Environment variable with the paths of plug-in files, separated as in ``PATH``."""
-MODULE_PREFIX = "emdiffuse_plugin_"
+PLUGIN_MODULE_PREFIX = "emdiffuse_plugin_"
 """Start of the module name under which a plug-in file is imported."""
-NAME_PATTERN = r"^[\w.+-]{1,80}$"
-Registered = TypeVar("Registered", bound=Callable[..., Any])
+COMPONENT_NAME_PATTERN = r"^[\w.+-]{1,80}$"
+ComponentType = TypeVar("ComponentType", bound=Callable[..., Any])
 
 
 @dataclass(frozen=True)
-class Architecture:
+class ArchitectureSupport:
     """The settings that a network architecture supports.
 
     * keys: the optional keys of a model that apply to it.
     * losses: the built-in losses that its diffusion process implements; any loss of a plug-in also works.
     * channel_multiple: the number of which `network.channels` must be a multiple.
-    * whole_gaps: whether it restores all slices of a gap together, and so needs a fixed anisotropy factor.
+    * restores_whole_gaps: whether it restores all slices of a gap together, and so needs a fixed anisotropy
+      factor.
     """
 
     keys: frozenset[str]
     losses: tuple[str, ...] = ("mse",)
     channel_multiple: int = 8
-    whole_gaps: bool = False
+    restores_whole_gaps: bool = False
 
 
 _SIZE_KEYS = frozenset(f"network.{key}" for key in ("channels", "multipliers", "blocks", "checkpointing"))
-_UNET = Architecture(_SIZE_KEYS | {"network.dropout"}, losses=("mse", "difficulty"), channel_multiple=16)
+_UNET = ArchitectureSupport(
+    _SIZE_KEYS | {"network.dropout"}, losses=("mse", "difficulty"), channel_multiple=16
+)
 ARCHITECTURES = {
-    "native": Architecture(
+    "native": ArchitectureSupport(
         _SIZE_KEYS
         | {"network.mean", "network.reverse_process", "patches.context", "patches.restored_planes"}
         | {"training.blind_spot", "training.uncertainty_share"},
         losses=("mse", "even"),
     ),
     "unet": replace(_UNET, keys=_UNET.keys | {"patches.published_range", "patches.measured_planes"}),
-    "unet3d": replace(_UNET, whole_gaps=True),
+    "unet3d": replace(_UNET, restores_whole_gaps=True),
 }
-PLUGIN = Architecture(frozenset({"network.options"}))
+PLUGIN_ARCHITECTURE = ArchitectureSupport(frozenset({"network.options"}))
 
 
 class Registry:
@@ -78,14 +81,14 @@ class Registry:
         self.built_in = built_in
         self._registered: dict[str, Callable[..., Any]] = {}
 
-    def register(self, name: str) -> Callable[[Registered], Registered]:
+    def register(self, name: str) -> Callable[[ComponentType], ComponentType]:
         """Return a decorator that registers a class or function under a name."""
         if not isinstance(name, str) or name in self.built_in:
             raise ConfigError(
                 f'give the {self.kind} a name of its own, as in `@register_{self.kind}("mine")`'
             )
 
-        def decorator(value: Registered) -> Registered:
+        def decorator(value: ComponentType) -> ComponentType:
             if self._registered.get(name, value).__module__ != value.__module__:
                 raise ConfigError(f"two plug-ins register a {self.kind} named '{name}'; rename one of them")
             self._registered[name] = value
@@ -93,7 +96,7 @@ class Registry:
 
         return decorator
 
-    def knows(self, name: str) -> bool:
+    def is_available(self, name: str) -> bool:
         """Return whether a name is available without importing a plug-in file."""
         return name in self.built_in or name in self._registered or name in self._entry_points()
 
@@ -105,7 +108,7 @@ class Registry:
             return self._registered[name]
         target = self.built_in.get(name) or self._entry_points().get(name)
         if target is None:
-            raise ConfigError(self.missing(name))
+            raise ConfigError(self.unknown_name_message(name))
         try:
             value: Callable[..., Any] = pkgutil.resolve_name(target)
         except (ImportError, AttributeError) as error:
@@ -114,7 +117,7 @@ class Registry:
             ) from None
         return value
 
-    def missing(self, name: str) -> str:
+    def unknown_name_message(self, name: str) -> str:
         """Return the message for an unknown name."""
         known = ", ".join(dict.fromkeys([*self.built_in, *self._registered, *self._entry_points()]))
         return (
@@ -134,7 +137,7 @@ class Registry:
     def tracked_file(self, name: str) -> Path | None:
         """Return the file that defines a loaded name, if the provenance of a training run covers it."""
         module = getattr(self._registered.get(name), "__module__", "")
-        if module.startswith(MODULE_PREFIX):
+        if module.startswith(PLUGIN_MODULE_PREFIX):
             return Path(str(sys.modules[module].__file__))
         return self.installed_file(name)
 
@@ -158,8 +161,8 @@ LOSSES = Registry(
     "emdiffuse.losses",
     {
         "mse": "emdiffuse.core.objectives:masked_mse",
-        "difficulty": "emdiffuse.core.objectives:difficulty_aware",
-        "even": "emdiffuse.core.flow:even_loss",
+        "difficulty": "emdiffuse.core.objectives:difficulty_aware_loss",
+        "even": "emdiffuse.core.flow:noise_balanced_loss",
     },
 )
 
@@ -178,7 +181,7 @@ def announce_plugins(files: Iterable[str]) -> None:
 def import_plugins(files: Iterable[str]) -> None:
     """Import plug-in files, each once per process."""
     for path in (Path(file).resolve() for file in files):
-        name = f"{MODULE_PREFIX}{hashlib.sha256(os.fsencode(path)).hexdigest()[:12]}"
+        name = f"{PLUGIN_MODULE_PREFIX}{hashlib.sha256(os.fsencode(path)).hexdigest()[:12]}"
         if name in sys.modules:
             continue
         spec = spec_from_file_location(name, path)

@@ -8,7 +8,7 @@ from typing import Any, Literal
 from pydantic import Field, ValidatorFunctionWrapHandler, field_validator, model_validator
 
 from emdiffuse.config.names import Name
-from emdiffuse.config.settings import Section, added_field, may_be_omitted
+from emdiffuse.config.settings import Section, added_field, optional_keys_config
 
 DEFAULT_LABEL = "restorer"
 """The name of a restoration that names no model."""
@@ -207,7 +207,7 @@ class Calibration(Section):
 class Restoration(Section):
     """One dataset restored by one model."""
 
-    model_config = may_be_omitted("model")
+    model_config = optional_keys_config("model")
 
     dataset: Name = Field(description="The dataset to restore.")
     model: Name = Field(
@@ -223,7 +223,7 @@ class Restoration(Section):
     only_if_better: bool = added_field(
         False,
         description="Test each model that the project trains on this dataset, with the steps that will run, "
-        "and use it only if it beats the model that it started from, or else the shipped one. The report "
+        "and use it only if it beats the model that it started from, or else the pretrained one. The report "
         "says which was used, and why. This needs `decide`, and does not apply with a `calibration`.",
     )
     name: Name | None = added_field(

@@ -22,10 +22,10 @@ from typing import Annotated, Any, ClassVar, Self, TypeVar, get_args
 
 from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, TypeAdapter, ValidationError
 
-from emdiffuse.config.migrations import migrate, numbered
+from emdiffuse.config.migrations import migrate, with_format_version
 from emdiffuse.config.tables import without_digit_groups
-from emdiffuse.config.text import ExpectedValue, read_text
-from emdiffuse.config.unknown_keys import advice_on
+from emdiffuse.config.text import SchemaNode, parse_yaml_or_json
+from emdiffuse.config.unknown_keys import unknown_key_advice
 from emdiffuse.runtime.errors import ConfigError, EmdiffuseError, SettingError, printable
 
 
@@ -98,7 +98,8 @@ def _key_validator(section: type[Section], key: str) -> TypeAdapter[Any]:
 class Record(Section):
     """A file, or part of one, that one stage writes and another reads.
 
-    `written_as` is the name of the file's format in `config.migrations.STEPS`, or None for a part of a file.
+    `written_as` is the name of the file's format in `config.migrations.MIGRATIONS`, or None for a part of a
+    file.
     """
 
     written_as: ClassVar[str | None] = None
@@ -109,7 +110,7 @@ class Record(Section):
     def as_json(self) -> dict[str, Any]:
         """Return the content of the file as JSON data, leaving out values that are None."""
         content = self.model_dump(mode="json", exclude_none=True)
-        return content if self.written_as is None else numbered(self.written_as, content)
+        return content if self.written_as is None else with_format_version(self.written_as, content)
 
 
 def added_field(default: Any, **options: Any) -> Any:
@@ -120,7 +121,7 @@ def added_field(default: Any, **options: Any) -> Any:
     return Field(default, exclude_if=lambda value: bool(value == default), **options)
 
 
-def may_be_omitted(*keys: str) -> ConfigDict:
+def optional_keys_config(*keys: str) -> ConfigDict:
     """Return the `model_config` of a section whose validator fills in keys that have no default."""
 
     def make_optional(schema: dict[str, Any]) -> None:
@@ -144,7 +145,7 @@ def path_keys(section: type[Section]) -> list[str]:
     ]
 
 
-LARGEST = 2**63
+INT64_LIMIT = 2**63
 """Upper bound of seeds, counts and sizes: files and random generators store int64."""
 
 SectionType = TypeVar("SectionType", bound=Section)
@@ -158,7 +159,7 @@ def parse(section: type[SectionType], values: Any, where: str = "config", contex
     * context: passed to pydantic's validators.
     """
     if isinstance(values, str):
-        values = read_text(values, where, section)
+        values = parse_yaml_or_json(values, where, section)
     if not isinstance(values, dict):
         raise ConfigError(f"{where}: expected a mapping of keys to values, not {type(values).__name__}")
     try:
@@ -205,8 +206,8 @@ def _require_storable(values: Any, where: str) -> None:
     elif isinstance(values, list | tuple):
         for index, value in enumerate(values):
             _require_storable(value, f"{where}.{index}")
-    elif isinstance(values, int) and abs(values) >= LARGEST:
-        raise ConfigError(f"{where}: this number is too large; the largest is {LARGEST - 1}")
+    elif isinstance(values, int) and abs(values) >= INT64_LIMIT:
+        raise ConfigError(f"{where}: this number is too large; the largest is {INT64_LIMIT - 1}")
     elif isinstance(values, str) and (
         "\0" in values or values.encode("utf-8", "replace") != values.encode("utf-8", "surrogatepass")
     ):
@@ -270,9 +271,9 @@ def _first_problem(
     location = _key_path(values, first["loc"])
     message = first["msg"].removeprefix("Value error, ")
     if first["type"] == "extra_forbidden":
-        schema = ExpectedValue.of(section)
+        schema = SchemaNode.of(section)
         known_keys = schema.at(first["loc"][:-1]).keys
-        advice = advice_on(str(first["loc"][-1]), known_keys, schema, location[:-1])
+        advice = unknown_key_advice(str(first["loc"][-1]), known_keys, schema, location[:-1])
         message = f"unknown key; {advice}" if advice else f"unknown key; known keys: {', '.join(known_keys)}"
     elif first["type"] == "missing":
         message = "this key is missing"
@@ -280,7 +281,7 @@ def _first_problem(
         message = (
             f"{_TYPE_DESCRIPTIONS[first['type']]} is expected, but it is {_describe_value(first['input'])}"
         )
-        required = ExpectedValue.of(section).at(first["loc"]).required
+        required = SchemaNode.of(section).at(first["loc"]).required
         if required and first["type"] == "model_type":
             entries = ", ".join(f"{key}: ..." for key in required)
             message += f"; write {{{entries}}}"

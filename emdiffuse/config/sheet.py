@@ -25,24 +25,31 @@ from emdiffuse.config.datasets import Dataset
 from emdiffuse.config.entries import Entries
 from emdiffuse.config.paths import existing_path
 from emdiffuse.config.settings import path_keys
-from emdiffuse.config.tables import DECIMAL_COMMA, SEPARATORS, Cells, Table, read_table, with_decimal_point
-from emdiffuse.config.text import ExpectedValue, read_file, read_text
-from emdiffuse.config.units import NAMES
-from emdiffuse.config.unknown_keys import advice_on
-from emdiffuse.config.voxel_sizes import size_keys
+from emdiffuse.config.tables import (
+    CELL_SEPARATORS,
+    DECIMAL_COMMA,
+    Cells,
+    Table,
+    read_table,
+    with_decimal_point,
+)
+from emdiffuse.config.text import SchemaNode, parse_yaml_or_json, read_text_file
+from emdiffuse.config.units import UNIT_BY_SPELLING
+from emdiffuse.config.unknown_keys import unknown_key_advice
+from emdiffuse.config.voxel_sizes import voxel_size_keys
 from emdiffuse.runtime.errors import ConfigError
 
-EVERY = "*"
+EVERY_ROW = "*"
 """The dataset of a restoration that is repeated for every row."""
 VOXEL_SIZE_COLUMNS = ("z", "y", "x", "unit", "override")
 REQUIRED_COLUMNS = ("name", "source")
-COLUMNS = ("name", *Dataset.model_fields, *VOXEL_SIZE_COLUMNS, "truth")
+ALLOWED_COLUMNS = ("name", *Dataset.model_fields, *VOXEL_SIZE_COLUMNS, "truth")
 """Allowed column names; `alignment` is its method, and `truth` a key of the dataset's restoration."""
 NOTE_COLUMNS = ("notes", "remarks", "comments")
 """Free-text columns, which are ignored."""
 
 
-def expand(values: Any, folders: Sequence[Path] = ()) -> Any:
+def expand_sheet(values: Any, folders: Sequence[Path] = ()) -> Any:
     """Add the rows of a configuration's sheet to its datasets, and expand each ``"*"``.
 
     The sheet is searched for in the working directory and `folders`. Values without a sheet are returned
@@ -80,7 +87,7 @@ def _repeat_for_rows(
     """Replace each restoration of the dataset ``"*"`` by one for every row of the sheet."""
     expanded = []
     for restoration in restorations:
-        if not isinstance(restoration, dict) or restoration.get("dataset") != EVERY:
+        if not isinstance(restoration, dict) or restoration.get("dataset") != EVERY_ROW:
             expanded.append(restoration)
             continue
         for name in names:
@@ -116,9 +123,9 @@ def _read_rows(path: Path, table: Table) -> dict[int, dict[str, str]]:
     for key in keys:
         if not key:
             continue
-        if key.partition(".")[0] not in (*COLUMNS, *NOTE_COLUMNS):
-            advice = advice_on(key, COLUMNS, ExpectedValue.of(Entries), ())
-            hint = advice or f"known: {', '.join(COLUMNS)}"
+        if key.partition(".")[0] not in (*ALLOWED_COLUMNS, *NOTE_COLUMNS):
+            advice = unknown_key_advice(key, ALLOWED_COLUMNS, SchemaNode.of(Entries), ())
+            hint = advice or f"known: {', '.join(ALLOWED_COLUMNS)}"
             raise ConfigError(f"{path}: unknown column '{key}'; {hint}")
         if keys.count(key) > 1:
             raise ConfigError(f"{path}: there are two columns '{key}'; keep one")
@@ -141,8 +148,8 @@ def _read_table(path: Path, names: Collection[str]) -> Table:
     def is_comment(cell: str) -> bool:
         return cell.startswith("#") and cell not in names
 
-    text = read_file(path)
-    for separator in reversed(SEPARATORS):  # ends with tabs, to which the messages below refer
+    text = read_text_file(path)
+    for separator in reversed(CELL_SEPARATORS):  # ends with tabs, to which the messages below refer
         try:
             table = read_table(text, separator, _find_header, is_comment)
         except ValueError as error:
@@ -196,7 +203,7 @@ def _parse_cell(column: str, cell: str, where: str) -> Any:
         return parts[0] if len(parts) == 1 else parts
     is_bracketed = cell[0] + cell[-1] in ("[]", "{}")
     if is_bracketed and column not in path_keys(Dataset):
-        return read_text(cell, where)
+        return parse_yaml_or_json(cell, where)
     if column == "alignment":
         return {"method": cell}
     if column == "slice_thickness":
@@ -220,11 +227,11 @@ def _parse_voxel_size(row: dict[str, str], where: str, has_decimal_commas: bool)
     has_units = any(re.search(r"\d\s*[^\W\d]+$", side) for side in size.values())
     if has_units or "voxel_size" in row:
         try:
-            size = size_keys(row.get("voxel_size", size), unit)
+            size = voxel_size_keys(row.get("voxel_size", size), unit)
         except ValueError as error:
             raise ConfigError(f"{where}, voxel_size: {error}") from None
     elif size and unit:
-        size["unit"] = NAMES.get(unit, unit)
+        size["unit"] = UNIT_BY_SPELLING.get(unit, unit)
     if size and "override" in row:
         size["override"] = row["override"]
     return size

@@ -14,9 +14,9 @@ from pathlib import Path
 from typing import NamedTuple
 
 from emdiffuse.runtime.errors import ModelError
-from emdiffuse.runtime.paths import PathLike, absolute, local_path
+from emdiffuse.runtime.paths import PathLike, local_path, make_absolute
 
-SHIPPED = {
+SHIPPED_TASKS = {
     "emdiffuse-n": "emdiffuse-n",
     "emdiffuse-r": "emdiffuse-r",
     "vemdiffuse": "vemdiffuse-i",
@@ -24,11 +24,11 @@ SHIPPED = {
 }
 """Tasks of the shipped models, by name."""
 
-ALIASES = {"vemdiffuse-i": "vemdiffuse"}
+MODEL_ALIASES = {"vemdiffuse-i": "vemdiffuse"}
 """The paper's names for shipped models. A folder of the same name comes first."""
 
 SHIPPED_FOLDER = Path(__file__).parents[1] / "models" / "weights"
-TABLE = "models.tsv"
+MODEL_TABLE_FILE = "models.tsv"
 
 
 class ShippedFile(NamedTuple):
@@ -65,7 +65,7 @@ class ModelRef:
     @property
     def label(self) -> str:
         """The name in messages and results; it includes the version only if that is not the newest."""
-        return name_of(self.folder)
+        return model_name_of(self.folder)
 
     @property
     def as_typed(self) -> str:
@@ -82,9 +82,9 @@ class ModelRef:
 
 
 @cache
-def read_table(folder: Path) -> tuple[ShippedFile, ...]:
+def read_model_table(folder: Path) -> tuple[ShippedFile, ...]:
     """Read the table of the shipped models in a folder."""
-    path = folder / TABLE
+    path = folder / MODEL_TABLE_FILE
     try:
         _header, *rows = (line.split() for line in path.read_text(encoding="utf-8").splitlines())
         return tuple(ShippedFile(name, int(version), file, sha256) for name, version, file, sha256 in rows)
@@ -96,7 +96,7 @@ def read_table(folder: Path) -> tuple[ShippedFile, ...]:
 def _models_by_name(folder: Path) -> dict[str, ModelRef]:
     """Return the shipped models in a folder by all their names, with and without a number."""
     models = {}
-    for row in sorted(read_table(folder)):  # so that a name without a number ends up with the newest
+    for row in sorted(read_model_table(folder)):  # so that a name without a number ends up with the newest
         file = folder / row.file
         if file.name == "model.json":
             model = ModelRef(row.name, file.parent, row.version)
@@ -107,7 +107,7 @@ def _models_by_name(folder: Path) -> dict[str, ModelRef]:
 
 def shipped_model_for(task: str) -> str:
     """Return the name of the shipped model for a task."""
-    return task if task in SHIPPED else "vemdiffuse"
+    return task if task in SHIPPED_TASKS else "vemdiffuse"
 
 
 def is_shipped_name(name: str) -> bool:
@@ -126,25 +126,25 @@ def model_ref(name: PathLike) -> ModelRef:
         return _models_by_name(SHIPPED_FOLDER)[str(name)]
     path = local_path(name)
     model, separator, version = str(name).lower().partition("@")  # the paper writes "EMDiffuse-n"
-    normalised = f"{ALIASES.get(model, model)}{separator}{version}"
+    normalised = f"{MODEL_ALIASES.get(model, model)}{separator}{version}"
     if is_shipped_name(normalised) and not path.exists():
         return model_ref(normalised)
     if is_shipped_name(str(path)) and path.is_dir():  # must not become a name again
-        path = absolute(path)
+        path = make_absolute(path)
     is_weights_file = path.name == "model.safetensors" and (path.parent / "model.json").is_file()
     if path.name == "model.json" or is_weights_file:
-        return model_in(path.parent)
+        return model_in_folder(path.parent)
     if (path / "best" / "model.json").is_file() and not (path / "model.json").exists():
-        return model_in(path / "best")
-    return model_in(path)
+        return model_in_folder(path / "best")
+    return model_in_folder(path)
 
 
-def model_in(folder: Path) -> ModelRef:
+def model_in_folder(folder: Path) -> ModelRef:
     """Return the model in a folder."""
     shipped = _models_by_name(SHIPPED_FOLDER).get(folder.name)
     if shipped and os.path.realpath(shipped.folder) == os.path.realpath(folder):
         return shipped
-    return ModelRef(name_of(folder), folder)
+    return ModelRef(model_name_of(folder), folder)
 
 
 def model_folder(name: PathLike) -> Path:
@@ -152,7 +152,7 @@ def model_folder(name: PathLike) -> Path:
     return model_ref(name).folder
 
 
-def name_of(model: Path) -> str:
+def model_name_of(model: Path) -> str:
     """Return the name of a model: that of its folder, or of its experiment."""
     folder = Path(os.path.realpath(model))  # `resolve` raises for a loop of links
     return (folder.parent if folder.name == "best" else folder).name
@@ -160,8 +160,8 @@ def name_of(model: Path) -> str:
 
 def shipped_file(folder: PathLike, name: str) -> ShippedFile | None:
     """Return the row of the table for a file of a model; None if the model is not a shipped one."""
-    model = model_in(Path(folder))
-    for row in read_table(SHIPPED_FOLDER):
+    model = model_in_folder(Path(folder))
+    for row in read_model_table(SHIPPED_FOLDER):
         if (row.name, row.version) == (model.name, model.version) and Path(row.file).name == name:
             return row
     return None
@@ -173,17 +173,17 @@ def model_file(folder: PathLike, name: str) -> Path:
     return SHIPPED_FOLDER / row.file if row else Path(folder) / name
 
 
-def newest(model: str) -> int:
+def newest_version(model: str) -> int:
     """Return the number of the newest version of a shipped model."""
-    return max(row.version for row in read_table(SHIPPED_FOLDER) if row.name == model)
+    return max(row.version for row in read_model_table(SHIPPED_FOLDER) if row.name == model)
 
 
-def versions(model: ModelRef | str) -> list[str]:
+def version_names(model: ModelRef | str) -> list[str]:
     """Return the names of all versions of a shipped model, the newest first.
 
     The list is empty if the model is not a shipped one, or if it was given with a version number.
     """
     name = model_ref(model).as_typed
-    if name not in SHIPPED:
+    if name not in SHIPPED_TASKS:
         return []
-    return [f"{name}@{number}" for number in range(newest(name), 0, -1)]
+    return [f"{name}@{number}" for number in range(newest_version(name), 0, -1)]

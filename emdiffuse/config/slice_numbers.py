@@ -20,7 +20,7 @@ _SLICE_MENTION = re.compile(
 )
 
 
-def slice_numbers(value: Any) -> tuple[int, ...]:
+def parse_slice_numbers(value: Any) -> tuple[int, ...]:
     """Parse numbers and inclusive ranges into sorted, unique slice numbers, or raise `ValueError`."""
     if isinstance(value, str):
         value = value.split(",")
@@ -45,10 +45,10 @@ def slice_numbers(value: Any) -> tuple[int, ...]:
     return tuple(sorted(numbers))
 
 
-SliceNumbers = Annotated[tuple[int, ...], BeforeValidator(slice_numbers)]
+SliceNumbers = Annotated[tuple[int, ...], BeforeValidator(parse_slice_numbers)]
 
 
-def runs_of(numbers: Iterable[int]) -> list[tuple[int, int]]:
+def consecutive_runs(numbers: Iterable[int]) -> list[tuple[int, int]]:
     """Return the first and the last number of each run of consecutive ones."""
     unique = set(numbers)
     firsts = sorted(number for number in unique if number - 1 not in unique)
@@ -56,18 +56,18 @@ def runs_of(numbers: Iterable[int]) -> list[tuple[int, int]]:
     return list(zip(firsts, lasts, strict=True))
 
 
-def as_ranges(numbers: Iterable[int]) -> str:
+def format_ranges(numbers: Iterable[int]) -> str:
     """Return numbers as users write them: ``17,40-42``."""
-    return ",".join(_format_range(first, last) for first, last in runs_of(numbers))
+    return ",".join(_format_range(first, last) for first, last in consecutive_runs(numbers))
 
 
 def _format_range(first: int, last: int) -> str:
     return f"{first}-{last}" if last > first else str(first)
 
 
-def in_words(numbers: Sequence[int], max_ranges: int = 12) -> str:
+def describe_slices(numbers: Sequence[int], max_ranges: int = 12) -> str:
     """Return numbers as text, with ranges: ``slice 4``, ``slices 4, 7-9 and 20 more``."""
-    ranges = runs_of(numbers)
+    ranges = consecutive_runs(numbers)
     listed = ", ".join(_format_range(first, last) for first, last in ranges[:max_ranges])
     remaining = sum(last - first + 1 for first, last in ranges[max_ranges:])
     noun = "slices" if len(numbers) > 1 else "slice"

@@ -18,8 +18,8 @@ from typing import Annotated, Any
 from pydantic import BeforeValidator, ValidationInfo
 
 from emdiffuse.config.tables import Cells, Table, read_table, with_decimal_point, without_digit_groups
-from emdiffuse.config.text import read_file
-from emdiffuse.config.units import UNITS
+from emdiffuse.config.text import read_text_file
+from emdiffuse.config.units import NANOMETERS_BY_SPELLING
 from emdiffuse.runtime.errors import ConfigError, EmdiffuseError
 from emdiffuse.runtime.paths import local_path
 
@@ -105,7 +105,7 @@ def _read_if_file(value: str) -> str:
             return value
         raise ValueError(f"there is no file '{value}'; give a text file, or a list such as 0,50,110")
     try:
-        return read_file(path)
+        return read_text_file(path)
     except EmdiffuseError:
         raise ValueError(f"'{value}' is not a readable text file; write one position per line") from None
 
@@ -161,7 +161,7 @@ def _split_heading(heading: str) -> list[str]:
     """Split a header line at the spaces between its columns; ``z position in nm`` names only one."""
     names: list[str] = []
     for word in heading.split():
-        is_unit = word.lower() in (*UNITS, "in") or not word[0].isalpha()
+        is_unit = word.lower() in (*NANOMETERS_BY_SPELLING, "in") or not word[0].isalpha()
         if names and (is_unit or _TWO_WORD_HEADING.fullmatch(f"{names[-1]} {word}")):
             names[-1] += f" {word}"
         else:
@@ -260,7 +260,14 @@ def _nanometers_per_unit(heading: str, title: str) -> float | None:
     if _PIXEL_UNITS & set(words):
         raise ValueError(f"'{heading}' is not a length; give the positions in nanometers")
     in_title = [word for pattern in _UNITS_IN_TITLE for word in re.findall(pattern, title.lower())]
-    unit = next((UNITS[word] for word in reversed([*in_title, *words]) if word in UNITS), None)
+    unit = next(
+        (
+            NANOMETERS_BY_SPELLING[word]
+            for word in reversed([*in_title, *words])
+            if word in NANOMETERS_BY_SPELLING
+        ),
+        None,
+    )
     if unit is None and re.search(r"[(\[]", heading):
         logging.getLogger(__name__).warning("'%s' states no known unit, and is read as nanometers", heading)
     return unit

@@ -26,17 +26,17 @@ from pathlib import Path
 from typing import Literal
 from urllib.parse import unquote
 
-from emdiffuse.config.tiles import MAX_FOLDERS, refuse_tiles_below
+from emdiffuse.config.tiles import MAX_SEARCHED_FOLDERS, refuse_tiles_in_subfolders
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.files.own_files import without_own_files
 from emdiffuse.runtime.paths import PathLike, local_path
 from emdiffuse.runtime.system import SEPARATORS, WINDOWS, as_posix
 
-Kind = Literal[
+SourceFormat = Literal[
     "image", "mrc", "hdf5", "zarr", "n5", "precomputed", "webknossos", "dm", "czi", "amira", "fibsem", "nrrd",
     "npy", "raw",
 ]  # fmt: skip
-SCHEMES: dict[str, Kind] = {
+FORMAT_BY_SCHEME: dict[str, SourceFormat] = {
     "precomputed": "precomputed",
     "zarr": "zarr",
     "zarr2": "zarr",
@@ -44,7 +44,7 @@ SCHEMES: dict[str, Kind] = {
     "n5": "n5",
     "webknossos": "webknossos",
 }
-MARKS: dict[Kind, tuple[str, ...]] = {
+MARKER_FILES: dict[SourceFormat, tuple[str, ...]] = {
     "webknossos": ("datasource-properties.json", "header.wkw"),  # also if its layers are Zarr
     "zarr": ("zarr.json", ".zgroup", ".zarray"),
     "n5": ("attributes.json",),
@@ -52,9 +52,9 @@ MARKS: dict[Kind, tuple[str, ...]] = {
 }
 """Files that identify the format of a folder, in order of precedence."""
 SUFFIXES = (".tif", ".tiff", ".btf", ".tf8", ".tf2")
-PICTURES = (".png", ".jpg", ".jpeg", ".jp2", ".bmp", ".webp", ".gif", ".pgm")
-ENDINGS: dict[str, Kind] = {
-    **dict.fromkeys((*SUFFIXES, *PICTURES), "image"),
+PICTURE_EXTENSIONS = (".png", ".jpg", ".jpeg", ".jp2", ".bmp", ".webp", ".gif", ".pgm")
+FORMAT_BY_EXTENSION: dict[str, SourceFormat] = {
+    **dict.fromkeys((*SUFFIXES, *PICTURE_EXTENSIONS), "image"),
     **dict.fromkeys((".mrc", ".mrcs", ".rec", ".st", ".map", ".ali", ".preali", ".ccp4"), "mrc"),
     **dict.fromkeys((".dm3", ".dm4"), "dm"),
     ".czi": "czi",
@@ -66,10 +66,10 @@ ENDINGS: dict[str, Kind] = {
     **dict.fromkeys((".h5", ".hdf5", ".hdf", ".ims", ".emd"), "hdf5"),
 }
 """Formats by file extension; files only."""
-PACKED = (".gz", ".bz2")
-NUMBER = "{z}"
+COMPRESSION_EXTENSIONS = (".gz", ".bz2")
+SLICE_NUMBER_WILDCARD = "{z}"
 """The wildcard for the slice number in a pattern."""
-MAX_SUGGESTED = 4
+MAX_SUGGESTED_SOURCES = 4
 """Number of sources that a message suggests."""
 _HDF5_SOURCE = re.compile(r"(.+\.(?:h5|hdf5|hdf|ims|emd))(?::(.*))?", re.IGNORECASE | re.DOTALL)
 _SEPARATOR = f"[{re.escape(SEPARATORS)}]"
@@ -81,7 +81,7 @@ _WILDCARDS = re.compile(r"\d*(?:[*?]|\[.+?\]|\{z\})")
 
 
 @dataclass(frozen=True)
-class SourceName:
+class ParsedSource:
     """A parsed source.
 
     * kind: its format; "image" for a folder of slices, and for an unknown format.
@@ -89,7 +89,7 @@ class SourceName:
     * inside: the path of the array within an HDF5 or ZIP file.
     """
 
-    kind: Kind
+    kind: SourceFormat
     path: str
     inside: str = ""
 
@@ -101,36 +101,36 @@ class SourceName:
     @property
     def exists(self) -> bool:
         """Whether the source exists; a URL is assumed to."""
-        return self.remote or Path(self.path).exists() or any(matches(self.path))
+        return self.remote or Path(self.path).exists() or any(matching_files(self.path))
 
 
-def parse_source(source: str) -> SourceName:
+def parse_source(source: str) -> ParsedSource:
     """Parse the text of a source."""
     scheme, _, rest = source.partition("://")
-    if scheme in SCHEMES and rest:
-        return SourceName(SCHEMES[scheme], _without_final_separator(_strip_file_scheme(rest)))
+    if scheme in FORMAT_BY_SCHEME and rest:
+        return ParsedSource(FORMAT_BY_SCHEME[scheme], _without_final_separator(_strip_file_scheme(rest)))
     source = _strip_file_scheme(source)
     if match := _HDF5_SOURCE.fullmatch(source):
-        return SourceName("hdf5", match[1], _inner_path(match[2] or ""))
+        return ParsedSource("hdf5", match[1], _inner_path(match[2] or ""))
     match = _HDF5_WITH_SLASH.match(source)  # as ilastik writes it: file.h5/data
     if match and Path(match[1]).is_file():
-        return SourceName("hdf5", match[1], _inner_path(match[2]))
+        return ParsedSource("hdf5", match[1], _inner_path(match[2]))
     location = _without_final_separator(source)
     if match := _ZIP_SOURCE.match(location):
-        return SourceName("zarr", match[1], _inner_path(match[2]))
+        return ParsedSource("zarr", match[1], _inner_path(match[2]))
     folders = as_posix(location).split("/")
     for kind in ("zarr", "n5"):
         if any(part.lower().endswith(f".{kind}") for part in folders):
-            return SourceName(kind, location)
+            return ParsedSource(kind, location)
     if _URL.match(source):
-        return SourceName("precomputed", location)
-    return SourceName(_kind_on_disk(location), location)
+        return ParsedSource("precomputed", location)
+    return ParsedSource(_kind_on_disk(location), location)
 
 
-def _kind_on_disk(location: str) -> Kind:
+def _kind_on_disk(location: str) -> SourceFormat:
     """Return the kind of a file, a folder or a pattern whose name does not mark it as a store."""
     path = Path(location)
-    for kind, markers in MARKS.items():
+    for kind, markers in MARKER_FILES.items():
         if any((path / marker).is_file() for marker in markers):
             return kind
     if path.is_dir():
@@ -138,7 +138,7 @@ def _kind_on_disk(location: str) -> Kind:
         return "image" if layer is None else "webknossos"
     if not path.exists() and is_pattern(location):
         return "image"
-    return kind_of(location)
+    return format_of_file(location)
 
 
 def source_text(source: PathLike) -> str:
@@ -161,19 +161,19 @@ def _inner_path(path: str) -> str:
 
 
 def _extension(name: str) -> str | None:
-    """Return the key of `ENDINGS` with which a file name ends, ignoring a suffix for compression."""
+    """Return the key of `FORMAT_BY_EXTENSION` that ends a file name, ignoring a compression suffix."""
     name = name.lower()
-    for suffix in PACKED:
+    for suffix in COMPRESSION_EXTENSIONS:
         name = name.removesuffix(suffix)
-    return next((ending for ending in ENDINGS if name.endswith(ending)), None)
+    return next((ending for ending in FORMAT_BY_EXTENSION if name.endswith(ending)), None)
 
 
-def kind_of(file: str) -> Kind:
+def format_of_file(file: str) -> SourceFormat:
     """Return the format by the extension of a file; "image" if unknown."""
-    return ENDINGS.get(_extension(file) or "", "image")
+    return FORMAT_BY_EXTENSION.get(_extension(file) or "", "image")
 
 
-def is_slice(file: Path) -> bool:
+def is_slice_file(file: Path) -> bool:
     """Return whether a file of a folder may be a slice of a series, judged by its name."""
     return _is_image_name(file.name) and file.is_file()
 
@@ -184,14 +184,14 @@ def _is_image_name(name: str) -> bool:
 
 def is_pattern(location: str) -> bool:
     """Return whether a path contains wildcards."""
-    return NUMBER in location or re.search(r"[*?\[]", location) is not None
+    return SLICE_NUMBER_WILDCARD in location or re.search(r"[*?\[]", location) is not None
 
 
-def matches(pattern: str) -> Iterable[Path]:
+def matching_files(pattern: str) -> Iterable[Path]:
     """Return the files that match a pattern, in no particular order."""
     if not is_pattern(pattern):
         return ()
-    path = Path(pattern.replace(NUMBER, "*"))
+    path = Path(pattern.replace(SLICE_NUMBER_WILDCARD, "*"))
     return Path(path.anchor).glob(str(path.relative_to(path.anchor)))
 
 
@@ -203,7 +203,7 @@ def pattern_for(files: Sequence[Path]) -> str | None:
     parent = Path(*(_star_pattern(level) for level in folders))
     for name in (f"*{files[0].suffix}", _star_pattern(names), _character_set_pattern(names)):
         pattern = (parent / name).as_posix()
-        matched = [file for file in matches(pattern) if is_slice(file)]
+        matched = [file for file in matching_files(pattern) if is_slice_file(file)]
         if set(without_own_files(matched)) == set(files):
             return pattern
     return None
@@ -273,11 +273,11 @@ def source_files(source: PathLike) -> list[Path]:
         return []
     if path.is_file():
         return [path]
-    markers = (marker for names in MARKS.values() for marker in names)
+    markers = (marker for names in MARKER_FILES.values() for marker in names)
     return [path / marker for marker in markers if (path / marker).is_file()]
 
 
-def require_source(source: str, name: SourceName) -> None:
+def require_source(source: str, name: ParsedSource) -> None:
     """Refuse a source that does not exist on disk."""
     if not name.exists:
         raise DataError(f"{source}: there is no such file or folder; check the path")
@@ -289,7 +289,7 @@ def image_files(location: str) -> list[Path]:
     if path.is_file():
         return [path]
     if not path.is_dir():
-        files = sorted(file for file in matches(location) if is_slice(file))
+        files = sorted(file for file in matching_files(location) if is_slice_file(file))
         if not files:
             problem = "no image matching this pattern" if is_pattern(location) else "no such file or folder"
             raise DataError(f"{location}: there is {problem}; check the path")
@@ -298,9 +298,9 @@ def image_files(location: str) -> list[Path]:
         entries = [file for file in path.iterdir() if file.is_file() and not file.name.startswith(".")]
     except PermissionError:
         raise DataError(f"{location}: no permission to read this folder; check its permissions") from None
-    files = sorted(file for file in entries if is_slice(file))
+    files = sorted(file for file in entries if is_slice_file(file))
     if not files:
-        refuse_tiles_below(location)
+        refuse_tiles_in_subfolders(location)
         _refuse_images_below(location)
         other = f", but '{min(entries).name}'" if entries else ""
         raise DataError(
@@ -313,13 +313,13 @@ def image_files(location: str) -> list[Path]:
 def _refuse_images_below(location: str) -> None:
     """Refuse a folder whose images are in subfolders, and name those with the most."""
     counts: Counter[str] = Counter()
-    for parent, folders, names in islice(os.walk(location), MAX_FOLDERS):
+    for parent, folders, names in islice(os.walk(location), MAX_SEARCHED_FOLDERS):
         folders[:] = sorted(name for name in folders if not name.startswith("."))
         if count := sum(_is_image_name(name) for name in names):
             counts[as_posix(parent)] = count
     counts.pop(as_posix(location), None)  # the entries of the folder itself are not readable files
     if counts:
-        sources = " or ".join(f"'{folder}'" for folder, _ in counts.most_common(MAX_SUGGESTED))
+        sources = " or ".join(f"'{folder}'" for folder, _ in counts.most_common(MAX_SUGGESTED_SOURCES))
         raise DataError(f"{location}: the images are in a subfolder; give {sources} as the source")
 
 
@@ -342,4 +342,4 @@ def _format_name(file: Path) -> str:
     name = file.name.lower()
     if name.endswith(SUFFIXES):
         return "tiff"
-    return next((ending for ending in ENDINGS if name.endswith(ending)), kind_of(name))
+    return next((ending for ending in FORMAT_BY_EXTENSION if name.endswith(ending)), format_of_file(name))

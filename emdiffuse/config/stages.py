@@ -1,6 +1,6 @@
 """The stages of the pipeline as the report and the demo show them, each with its rules of the workflow."""
 
-STAGES = {
+RULES_BY_STAGE = {
     "Acquire": ("convert", "acquire", "keep_every", "degrade"),
     "Register": ("motion", "displacements", "align", "register", "split_pairs"),
     "Patches": ("patches",),

@@ -16,7 +16,7 @@ from collections.abc import Callable, Sequence
 from itertools import zip_longest
 from typing import NamedTuple
 
-SEPARATORS = "\t;,"
+CELL_SEPARATORS = "\t;,"
 MAX_TITLE_LINES = 20
 """Maximum number of lines above the header."""
 DECIMAL_COMMA = re.compile(r"[-+]?\d+,\d+(?:[eE][-+]?\d+)?")

@@ -24,7 +24,8 @@ class Task:
     """A task that a model can be trained for.
 
     * volumetric: whether it fills the gaps between slices.
-    * scale: the magnification along y and x, unless a model was trained for another (`Description.scale`).
+    * scale: the magnification along y and x, unless a model was trained for another
+      (`ModelDescription.scale`).
     * published_channels: the input channels of the published network, of which the noisy image is the last.
     * published_steps: the network evaluations per image in the published test schedule.
     """

@@ -29,9 +29,9 @@ from emdiffuse.runtime.progress import logger
 
 MAX_FILE_BYTES = 32 * 2**20
 """Maximum size of a file, which is enough for 300,000 datasets."""
-DEEPEST = 50
+MAX_NESTING_DEPTH = 50
 """Maximum depth of lists and mappings; the configuration itself uses 7."""
-LARGEST = 3_000_000
+MAX_VALUE_COUNT = 3_000_000
 """Maximum number of values, those of aliases counted each time."""
 MAX_SEARCH_DEPTH = 4
 """Depth to which sections are searched for a misplaced key; a schema may be recursive."""
@@ -49,7 +49,7 @@ Loader = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
 """Parser of libyaml, if PyYAML was built with it."""
 
 
-def read_file(path: Path) -> str:
+def read_text_file(path: Path) -> str:
     """Read a text file in UTF-8, UTF-16 or UTF-32, or as Windows-1252 with a warning."""
     try:
         content = read_regular_file(path, MAX_FILE_BYTES)
@@ -85,7 +85,7 @@ def _decode_windows(content: bytes) -> str | None:
     return None if re.search(r"[\0-\x08\x0e-\x1f\x7f]", text) or not is_plausible else text
 
 
-def read_text(text: str, where: str, section: type[BaseModel] | None = None) -> Any:
+def parse_yaml_or_json(text: str, where: str, section: type[BaseModel] | None = None) -> Any:
     """Parse JSON or YAML; the schema of `section` decides which scalars stay text.
 
     Invalid syntax, a repeated key or an exceeded limit raises a `ConfigError` that begins with `where`.
@@ -101,7 +101,7 @@ def read_text(text: str, where: str, section: type[BaseModel] | None = None) -> 
         document = yaml.compose(text, Loader)
         if document is None:
             return None
-        return _build_value(document, ExpectedValue.of(section), {})
+        return _build_value(document, SchemaNode.of(section), {})
     except ConfigError as error:
         raise ConfigError(f"{where}: {error}") from None
     except (yaml.YAMLError, ValueError) as error:
@@ -118,7 +118,7 @@ def _unique_keys(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     return mapping
 
 
-class ExpectedValue:
+class SchemaNode:
     """A node of a JSON schema, whose children are resolved on demand.
 
     `text` is true if the scalars at this node are always strings.
@@ -129,16 +129,16 @@ class ExpectedValue:
         self._options = list(self._alternatives(node))
         self._keys = dict.fromkeys(key for option in self._options for key in option.get("properties", ()))
         self._union_members = node.get("discriminator", {}).get("mapping", {})
-        self._children: dict[str, ExpectedValue] = {}
+        self._children: dict[str, SchemaNode] = {}
         types = {option.get("type", "any") for option in self._options} - {"null", "array", "object"}
         self.text = types == {"string"}
 
     @staticmethod
     @cache
-    def of(section: type[BaseModel] | None) -> ExpectedValue:
+    def of(section: type[BaseModel] | None) -> SchemaNode:
         """Return the root node of a section's schema."""
         schema = {} if section is None else section.model_json_schema()
-        return ExpectedValue(schema, schema.get("$defs", {}))
+        return SchemaNode(schema, schema.get("$defs", {}))
 
     def _alternatives(self, node: dict[str, Any]) -> Iterable[dict[str, Any]]:
         """Yield the alternatives of a node, following references and flattening unions."""
@@ -150,7 +150,7 @@ class ExpectedValue:
         if not alternatives:
             yield node
 
-    def inside(self, key: str | None) -> ExpectedValue:
+    def inside(self, key: str | None) -> SchemaNode:
         """Return the node for a key of a mapping, or for the items of a list if the key is None."""
         name = ""
         if key is not None:
@@ -166,7 +166,7 @@ class ExpectedValue:
                 expected = expected or (
                     option.get("items") if key is None else properties.get(key, wildcards[0])
                 )
-            self._children[name] = ExpectedValue(
+            self._children[name] = SchemaNode(
                 expected if isinstance(expected, dict) else {}, self._definitions
             )
         return self._children[name]
@@ -198,13 +198,13 @@ class ExpectedValue:
         for name, child in children.items():
             yield from (((name, *path), keys) for path, keys in child.sections(depth - 1))
 
-    def at(self, location: Sequence[int | str]) -> ExpectedValue:
+    def at(self, location: Sequence[int | str]) -> SchemaNode:
         """Return the node at the location of one of pydantic's errors."""
         if not location:
             return self
         part, *rest = location
         if part in self._union_members:  # a member of a union
-            return ExpectedValue({"$ref": self._union_members[part]}, self._definitions).at(rest)
+            return SchemaNode({"$ref": self._union_members[part]}, self._definitions).at(rest)
         return self.inside(None if isinstance(part, int) else part).at(rest)
 
 
@@ -230,13 +230,13 @@ def _require_within_limits(events: Iterable[yaml.Event]) -> None:
             if event.anchor not in anchor_sizes:
                 raise _error_at(event, f"no value is marked `&{event.anchor}` before this")
             count += anchor_sizes[event.anchor]
-        if len(open_anchors) > DEEPEST:
-            raise _error_at(event, f"nested more than {DEEPEST} levels deep; check the brackets")
-        if count > LARGEST:
-            raise _error_at(event, f"more than {LARGEST:,} values, counting aliases each time")
+        if len(open_anchors) > MAX_NESTING_DEPTH:
+            raise _error_at(event, f"nested more than {MAX_NESTING_DEPTH} levels deep; check the brackets")
+        if count > MAX_VALUE_COUNT:
+            raise _error_at(event, f"more than {MAX_VALUE_COUNT:,} values, counting aliases each time")
 
 
-def _build_value(node: yaml.Node, expected: ExpectedValue, built: dict[yaml.Node, Any]) -> Any:
+def _build_value(node: yaml.Node, expected: SchemaNode, built: dict[yaml.Node, Any]) -> Any:
     """Return the value of a YAML node. `built` caches the values, so that an alias reuses its anchor's."""
     if node in built:
         return built[node]
@@ -252,7 +252,7 @@ def _build_value(node: yaml.Node, expected: ExpectedValue, built: dict[yaml.Node
     return built[node]
 
 
-def _build_mapping(node: yaml.Node, expected: ExpectedValue, built: dict[yaml.Node, Any]) -> dict[str, Any]:
+def _build_mapping(node: yaml.Node, expected: SchemaNode, built: dict[yaml.Node, Any]) -> dict[str, Any]:
     """Return a mapping, whose own keys override those merged with ``<<``."""
     entries: dict[str, Any] = {}
     merged: dict[str, Any] = {}

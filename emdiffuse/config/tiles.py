@@ -14,13 +14,13 @@ TILE_NAME_PATTERNS = {
     "SBEMimage": re.compile(r"(_g\d+_t\d+_)s\d+"),  # grid, tile and slice
     "Janelia's FIB-SEM": re.compile(r"\d\d-\d\d-\d\d_\d{6}(_\d+-\d+-\d+)"),  # date, time, then row and column
 }
-MAX_FOLDERS = 200
+MAX_SEARCHED_FOLDERS = 200
 """Maximum number of folders that are searched for tiles."""
 MAX_FILES_PER_FOLDER = 1000
 """Maximum number of file names that are examined in each folder."""
 
 
-def refuse_tiles(source: str, names: Iterable[str]) -> None:
+def refuse_unstitched_tiles(source: str, names: Iterable[str]) -> None:
     """Refuse files that belong to several tiles."""
     tiles = _find_tiles(names)
     if len(tiles) > 1:
@@ -31,10 +31,10 @@ def refuse_tiles(source: str, names: Iterable[str]) -> None:
         )
 
 
-def refuse_tiles_below(folder: str) -> None:
+def refuse_tiles_in_subfolders(folder: str) -> None:
     """Refuse a folder whose subfolders contain tiles."""
     names = list(_file_names_below(Path(folder)))
-    refuse_tiles(folder, names)
+    refuse_unstitched_tiles(folder, names)
     for tile in _find_tiles(names):
         raise DataError(
             f"{folder}: the images are in its subfolders; give the pattern '{Path(folder, '**')}/*{tile}*'"
@@ -50,6 +50,6 @@ def _find_tiles(names: Iterable[str]) -> dict[str, str]:
 
 
 def _file_names_below(folder: Path) -> Iterator[str]:
-    for _, folders, names in islice(os.walk(folder), MAX_FOLDERS):
+    for _, folders, names in islice(os.walk(folder), MAX_SEARCHED_FOLDERS):
         folders.sort()
         yield from sorted(names)[:MAX_FILES_PER_FOLDER]

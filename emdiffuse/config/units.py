@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-NANOMETERS = {
+NANOMETERS_PER_UNIT = {
     "picometer": 1e-3,
     "angstrom": 0.1,
     "nanometer": 1.0,
@@ -11,7 +11,7 @@ NANOMETERS = {
     "centimeter": 1e7,
     "meter": 1e9,
 }
-SPELLINGS = {
+UNIT_SPELLINGS = {
     "picometer": ("pm",),
     "angstrom": ("a", "å", "ang", "ångström", "ångstrom", "angstroem"),
     "nanometer": ("nm", "nanometre"),
@@ -20,12 +20,14 @@ SPELLINGS = {
     "centimeter": ("cm", "centimetre"),
     "meter": ("m", "metre"),
 }
-NAMES = {
+UNIT_BY_SPELLING = {
     name + plural: unit
-    for unit, aliases in SPELLINGS.items()
+    for unit, aliases in UNIT_SPELLINGS.items()
     for name in (unit, *aliases)
     for plural in ("", "s" if len(name) > 2 else "")
 }
 """The name of a unit in OME-Zarr, by its spellings in lower case."""
-UNITS = {"inch": 2.54e7} | {spelling: NANOMETERS[name] for spelling, name in NAMES.items()}
+NANOMETERS_BY_SPELLING = {"inch": 2.54e7} | {
+    spelling: NANOMETERS_PER_UNIT[name] for spelling, name in UNIT_BY_SPELLING.items()
+}
 """Nanometers per unit, by its spellings in lower case."""

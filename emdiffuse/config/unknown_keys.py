@@ -5,7 +5,7 @@ from __future__ import annotations
 import difflib
 from collections.abc import Sequence
 
-from emdiffuse.config.text import ExpectedValue
+from emdiffuse.config.text import SchemaNode
 
 MIN_SIMILARITY = 0.8
 """Similarity from which a key counts as a misspelling of another, even if it is valid in another section."""
@@ -14,8 +14,8 @@ MAX_NAMED_SECTIONS = 2
 SectionPath = tuple[str, ...]
 
 
-def advice_on(
-    key: str, known_keys: Sequence[str], schema: ExpectedValue, location: Sequence[int | str]
+def unknown_key_advice(
+    key: str, known_keys: Sequence[str], schema: SchemaNode, location: Sequence[int | str]
 ) -> str | None:
     """Return advice on an unknown key, or None if no similar key exists.
 

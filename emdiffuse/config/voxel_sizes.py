@@ -16,14 +16,14 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from emdiffuse.config.tables import with_decimal_point
-from emdiffuse.config.units import NAMES, NANOMETERS
+from emdiffuse.config.units import NANOMETERS_PER_UNIT, UNIT_BY_SPELLING
 from emdiffuse.runtime.errors import ConfigError
 
-SMALLEST_PIXEL = 0.05
+MIN_PIXEL_NANOMETERS = 0.05
 """Smallest plausible pixel size in nanometers; a smaller one without a unit is probably in micrometers."""
-SIZES = (1e-3, 1e7)
+PLAUSIBLE_NANOMETERS = (1e-3, 1e7)
 """Plausible range of a voxel's sides, in nanometers."""
-THINNEST = 1.0
+MIN_SPACING_NANOMETERS = 1.0
 """Smallest plausible slice spacing in nanometers. Tomograms have finer voxels, but cubic ones."""
 LIKELY_UNIT_NANOMETERS = (1e3, 1e6, 1e9)
 """Nanometers in a micrometer, a millimeter and a meter."""
@@ -31,24 +31,24 @@ STORED_UNITS = ("nanometer", "micrometer", "angstrom")
 """The units that a configuration keeps; others are converted."""
 SIDE_SEPARATORS = (r"[;x\N{MULTIPLICATION SIGN}]", r",\s", r"\s+(?=[\d.])", r"\s*[,;x]\s*|\s+(?=[\d.])", ",")
 """Patterns that may separate three sides. A bare comma comes last, as it may be a decimal one."""
-Size = tuple[float | None, float | None, float | None]
+PartialVoxelSize = tuple[float | None, float | None, float | None]
 """Sizes along (z, y, x), None where unknown."""
-UNKNOWN_SIZE: Size = (None, None, None)
+UNKNOWN_SIZE: PartialVoxelSize = (None, None, None)
 SidesByAxis = dict[str, float]
 
 
-def parse_voxel_size(value: Any, name: str = "voxel_size") -> Size:
+def parse_voxel_size(value: Any, name: str = "voxel_size") -> PartialVoxelSize:
     """Return a voxel size (z, y, x) in nanometers; `name` is the option or keyword, for error messages."""
     try:
-        keys = size_keys(value)
+        keys = voxel_size_keys(value)
     except ValueError as error:
         raise ConfigError(f"{name}: {error}") from None
-    scale = NANOMETERS[keys.get("unit", "nanometer")]
+    scale = NANOMETERS_PER_UNIT[keys.get("unit", "nanometer")]
     z, y, x = (keys[axis] * scale if axis in keys else None for axis in "zyx")
     return z, y, x
 
 
-def size_keys(value: Any, unit: str = "") -> dict[str, Any]:
+def voxel_size_keys(value: Any, unit: str = "") -> dict[str, Any]:
     """Return a size as the keys of the configuration; `unit` applies if it has none itself.
 
     A value that is probably in another unit or order raises a `ValueError` that suggests the correction.
@@ -65,7 +65,9 @@ def size_keys(value: Any, unit: str = "") -> dict[str, Any]:
     return {**sides, "unit": unit} if unit else dict(sides)
 
 
-def with_sides_of_file(given: Sequence[float | None] | None, in_file: Size | None) -> Size:
+def complete_voxel_size(
+    given: Sequence[float | None] | None, in_file: PartialVoxelSize | None
+) -> PartialVoxelSize:
     """Complete a voxel size with the sides that a file states.
 
     If only y or x is given, it is used for both, unless the file's pixels are not square.
@@ -78,7 +80,7 @@ def with_sides_of_file(given: Sequence[float | None] | None, in_file: Size | Non
     return z or spacing, y or height, x or width
 
 
-def format_voxel_size(size: Size) -> str:
+def format_voxel_size(size: PartialVoxelSize) -> str:
     """Return a size as it is typed, with its unit."""
     sides = {axis: side for axis, side in zip("zyx", size, strict=True) if side}
     return f"{_format_sides(sides, digits=15)}nm"
@@ -125,11 +127,11 @@ def _convert_to_one_unit(parts: dict[str, Any], unit: str) -> tuple[SidesByAxis,
         return sides, ""
 
     # Keep a common unit that a configuration can store; otherwise convert to nanometers.
-    unit_names = {axis: NAMES[spelling or "nm"] for axis, spelling in units.items()}
+    unit_names = {axis: UNIT_BY_SPELLING[spelling or "nm"] for axis, spelling in units.items()}
     common, *others = set(unit_names.values())
     if common in STORED_UNITS and not others:
         return sides, common
-    return {axis: side * NANOMETERS[unit_names[axis]] for axis, side in sides.items()}, "nanometer"
+    return {axis: side * NANOMETERS_PER_UNIT[unit_names[axis]] for axis, side in sides.items()}, "nanometer"
 
 
 def _parse_length(part: Any) -> tuple[float, str]:
@@ -152,7 +154,7 @@ def _require_plausible(sides: SidesByAxis, unit: str) -> None:
         z, y, x = sides.values()
         if math.isclose(z, y, rel_tol=1e-3) and x > 1.5 * y:
             ordered = {"z": x, "y": y, "x": z}
-    scale = NANOMETERS[unit] if unit else _likely_scale(ordered)
+    scale = NANOMETERS_PER_UNIT[unit] if unit else _likely_scale(ordered)
     nanometers = {axis: side * scale for axis, side in ordered.items()}
     if scale != 1 and not unit:
         raise ValueError(
@@ -161,7 +163,7 @@ def _require_plausible(sides: SidesByAxis, unit: str) -> None:
         )
     if ordered != sides:
         raise ValueError(f"the order is Z,Y,X; did you mean {_format_sides(ordered)}?")
-    if not all(SIZES[0] <= side <= SIZES[1] for side in nanometers.values()):
+    if not all(PLAUSIBLE_NANOMETERS[0] <= side <= PLAUSIBLE_NANOMETERS[1] for side in nanometers.values()):
         raise ValueError(f"voxels of {_format_sides(nanometers)} nm are implausible; correct the numbers")
 
 
@@ -169,12 +171,12 @@ def _likely_scale(sides: SidesByAxis) -> float:
     """Return 1 for a size in nanometers, or the nanometers of the unit that it is probably in."""
     spacing = sides.get("z", math.inf)
     pixel = sides.get("y") or sides.get("x", 0)
-    is_too_thin = 1.5 * pixel < spacing < THINNEST
+    is_too_thin = 1.5 * pixel < spacing < MIN_SPACING_NANOMETERS
     smallest = pixel or spacing
-    if smallest >= SMALLEST_PIXEL and not is_too_thin:
+    if smallest >= MIN_PIXEL_NANOMETERS and not is_too_thin:
         return 1.0
     return next(
-        (scale for scale in LIKELY_UNIT_NANOMETERS if smallest * scale >= THINNEST),
+        (scale for scale in LIKELY_UNIT_NANOMETERS if smallest * scale >= MIN_SPACING_NANOMETERS),
         LIKELY_UNIT_NANOMETERS[-1],
     )
 

@@ -11,17 +11,17 @@ from pydantic import field_validator, model_validator
 
 from emdiffuse.config.datasets import Dataset
 from emdiffuse.config.entries import Entries
-from emdiffuse.config.migrations import KEY, latest, migrate
-from emdiffuse.config.paths import existing_path, require_lpips, with_existing_paths
+from emdiffuse.config.migrations import VERSION_KEY, current_version, migrate
+from emdiffuse.config.paths import existing_path, require_lpips, resolve_entry_paths
 from emdiffuse.config.references import (
-    require_model_fits,
-    require_names_differ,
-    require_request_fits,
-    require_restoration_fits,
+    check_incomplete_restoration,
+    check_model,
+    check_restoration,
+    require_distinct_names,
 )
 from emdiffuse.config.settings import parse
-from emdiffuse.config.sheet import expand
-from emdiffuse.config.text import read_file, read_text
+from emdiffuse.config.sheet import expand_sheet
+from emdiffuse.config.text import parse_yaml_or_json, read_text_file
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.paths import PathLike, local_path
 
@@ -59,11 +59,11 @@ class Config(Entries):
     def _check_references(self) -> Config:
         if not self.datasets:
             raise ValueError("`datasets` is missing: list the datasets, or give a `sheet` of them")
-        require_names_differ(self)
+        require_distinct_names(self)
         for name in self.models:
-            require_model_fits(self, name)
+            check_model(self, name)
         awaits_completion = self.has_requests and not self.is_complete
-        require_fits = require_request_fits if awaits_completion else require_restoration_fits
+        require_fits = check_incomplete_restoration if awaits_completion else check_restoration
         for index in range(len(self.restorations)):
             require_fits(self, index)
         return self
@@ -97,8 +97,8 @@ def validate(
     def find_file(text: str) -> str:
         return existing_path(text, search_folders, os.path.isfile) or text
 
-    config = parse(Config, expand(values, search_folders), where, context=find_file)
-    updates = with_existing_paths(config, search_folders, where, require_raw)
+    config = parse(Config, expand_sheet(values, search_folders), where, context=find_file)
+    updates = resolve_entry_paths(config, search_folders, where, require_raw)
     if config.lpips is not None:
         updates["lpips"] = find_file(config.lpips)
         require_lpips(Path(updates["lpips"]), f"{where}: lpips")
@@ -114,16 +114,16 @@ def read_config(path: PathLike) -> Config:
         If it cannot be read, or is wrong; one sentence.
     """
     file = local_path(path)
-    return validate(read_text(read_file(file), str(file), Config), str(file), [file.parent])
+    return validate(parse_yaml_or_json(read_text_file(file), str(file), Config), str(file), [file.parent])
 
 
 def json_schema() -> dict[str, Any]:
     """Return the JSON schema of the configuration file."""
     schema = Config.model_json_schema()
-    schema["properties"][KEY] = {
+    schema["properties"][VERSION_KEY] = {
         "type": "integer",
         "minimum": 1,
-        "maximum": latest("configuration"),
+        "maximum": current_version("configuration"),
         "default": 1,
         "description": "Version of the format of this file.",
     }

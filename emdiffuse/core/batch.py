@@ -24,17 +24,17 @@ import torch
 import torch.nn.functional as F
 from torch import Tensor
 
-from emdiffuse.core.devices import exact_float, to_device
+from emdiffuse.core.devices import dtype_without_tf32, to_device
 from emdiffuse.core.slice_grid import CONDITION_OFFSETS
 
-Reach = tuple[int, int]
+BlindSpotRadii = tuple[int, int]
 """The number of pixels that a blind spot extends on each side, along y and x."""
 
 SURROUNDINGS_SIGMA = 1.2
 """Standard deviation of the Gaussian weights of the surroundings, in pixels."""
 SURROUNDINGS_RADIUS = 4
 """Half width of the window of these weights, in pixels."""
-POSITION_FEATURES = 7
+POSITION_FEATURE_COUNT = 7
 """Number of features of a slice's position; see `position_features`."""
 
 
@@ -78,8 +78,8 @@ class Batch(NamedTuple):
 def position_features(positions: Tensor, factor: Tensor, thickness: Tensor) -> Tensor:
     """Return smooth low-order functions of slice positions, which interpolate between trained positions.
 
-    Maps (N, D) to (N, D, `POSITION_FEATURES`): three powers of the centred position, the log distances to
-    both real slices, the factor and the thickness.
+    Maps (N, D) to (N, D, `POSITION_FEATURE_COUNT`): three powers of the centred position, the log distances
+    to both real slices, the factor and the thickness.
     """
     centred = 2 * positions - 1
     to_before = positions * factor[:, None]
@@ -96,7 +96,7 @@ def position_features(positions: Tensor, factor: Tensor, thickness: Tensor) -> T
     return torch.stack(features, -1)
 
 
-def plain_estimate(condition: Tensor, positions: Tensor, blind_spot: Reach | None = None) -> Tensor:
+def plain_estimate(condition: Tensor, positions: Tensor, blind_spot: BlindSpotRadii | None = None) -> Tensor:
     """Return the plain estimate: interpolated slices, the image, or the surroundings of its pixels.
 
     The condition (N, C, H, W) has 4 slices around a gap, 1 image, or a slice between its 2 neighbours. The
@@ -106,7 +106,7 @@ def plain_estimate(condition: Tensor, positions: Tensor, blind_spot: Reach | Non
         return linear_interpolation(condition, positions)
     middle = condition.shape[1] // 2
     image = condition[:, middle : middle + 1]
-    return image if blind_spot is None else surroundings(image, blind_spot)
+    return image if blind_spot is None else mean_of_surroundings(image, blind_spot)
 
 
 def linear_interpolation(condition: Tensor, positions: Tensor) -> Tensor:
@@ -132,27 +132,27 @@ def cubic_interpolation(batch: Batch) -> Tensor:
     return spline - batch.thickness[:, None, None, None] ** 2 / 24 * curvature
 
 
-def cross(reach: Reach, radius: int) -> Tensor:
+def blind_spot_mask(reach: BlindSpotRadii, radius: int) -> Tensor:
     """Return the mask of a blind spot in a square window of side ``2 * radius + 1``."""
     y, x = torch.meshgrid(*(torch.arange(-radius, radius + 1),) * 2, indexing="ij")
     return ((x == 0) & (y.abs() <= reach[0])) | ((y == 0) & (x.abs() <= reach[1]))
 
 
 @functools.cache
-def _surroundings_kernel(reach: Reach, device: torch.device, dtype: torch.dtype) -> Tensor:
+def _surroundings_kernel(reach: BlindSpotRadii, device: torch.device, dtype: torch.dtype) -> Tensor:
     """Return normalised Gaussian weights that are zero in the blind spot."""
     offsets = torch.arange(-SURROUNDINGS_RADIUS, SURROUNDINGS_RADIUS + 1, dtype=torch.float64)
     profile = torch.exp(-0.5 * (offsets / SURROUNDINGS_SIGMA) ** 2)
-    weights = torch.outer(profile, profile).masked_fill(cross(reach, SURROUNDINGS_RADIUS), 0.0)
+    weights = torch.outer(profile, profile).masked_fill(blind_spot_mask(reach, SURROUNDINGS_RADIUS), 0.0)
     return (weights / weights.sum())[None, None].to(device, dtype)
 
 
-def surroundings(images: Tensor, reach: Reach) -> Tensor:
+def mean_of_surroundings(images: Tensor, reach: BlindSpotRadii) -> Tensor:
     """Return the weighted mean around each pixel of images (N, 1, H, W), excluding its blind spot.
 
     Autocast and TF32 are avoided, because no network corrects the rounding of this estimate.
     """
-    exact = images.to(torch.promote_types(images.dtype, exact_float(images.device)))
+    exact = images.to(torch.promote_types(images.dtype, dtype_without_tf32(images.device)))
     kernel = _surroundings_kernel(reach, exact.device, exact.dtype)
     with torch.autocast(images.device.type, enabled=False):
         weights = F.conv2d(torch.ones_like(exact[:1]), kernel, padding=SURROUNDINGS_RADIUS)

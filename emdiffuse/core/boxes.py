@@ -25,7 +25,7 @@ def overlaps(first: Box, second: Box) -> bool:
     return all(side.start < side.stop for side in intersect(first, second))
 
 
-def hull(boxes: Iterable[Box]) -> Box:
+def bounding_box(boxes: Iterable[Box]) -> Box:
     """Return the smallest box that contains one or more boxes."""
     return tuple(
         slice(min(side.start for side in sides), max(side.stop for side in sides))
@@ -33,7 +33,9 @@ def hull(boxes: Iterable[Box]) -> Box:
     )
 
 
-def cells_in(box: Box, cell: Sequence[int], shape: Sequence[int]) -> Iterator[tuple[tuple[int, ...], Box]]:
+def overlapping_cells(
+    box: Box, cell: Sequence[int], shape: Sequence[int]
+) -> Iterator[tuple[tuple[int, ...], Box]]:
     """Yield the grid index and the box of each cell of a regular grid that overlaps a box.
 
     * cell: the shape of a cell.
@@ -63,12 +65,12 @@ def expand_axes(box: Box, margins: Sequence[int], shape: Sequence[int]) -> Box:
     )
 
 
-def with_bounds(index: Sequence[slice], shape: Sequence[int]) -> Box:
+def explicit_box(index: Sequence[slice], shape: Sequence[int]) -> Box:
     """Turn slices that may be open-ended or too long into a box within an array of the given shape."""
     return tuple(slice(*side.indices(length)) for side, length in zip(index, shape, strict=True))
 
 
-def coarsened(box: Sequence[slice], scale: int) -> Box:
+def downscale_box(box: Sequence[slice], scale: int) -> Box:
     """Return the pixels that cover a box, in a grid whose pixels are `scale` times as large."""
     return tuple(slice(side.start // scale, -(-side.stop // scale)) for side in box)
 
@@ -90,6 +92,6 @@ def central_box(shape: Sequence[int], size: int) -> Box:
     return tuple(central_slice(length, size) for length in shape)
 
 
-def ceil_to(value: int, multiple: int) -> int:
+def round_up_to_multiple(value: int, multiple: int) -> int:
     """Round a value up to a multiple."""
     return -(-value // multiple) * multiple

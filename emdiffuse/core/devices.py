@@ -6,12 +6,12 @@ import torch
 from torch import Tensor
 
 
-def exact_float(device: torch.device) -> torch.dtype:
+def dtype_without_tf32(device: torch.device) -> torch.dtype:
     """Return the narrowest type whose products a device never rounds to TF32."""
     return torch.float64 if device.type == "cuda" else torch.float32
 
 
-def widest_float(device: torch.device) -> torch.dtype:
+def widest_float_dtype(device: torch.device) -> torch.dtype:
     """Return float64, or float32 on an Apple GPU, which does not support float64."""
     return torch.float32 if device.type == "mps" else torch.float64
 

@@ -6,7 +6,7 @@ import re
 from pathlib import Path
 
 
-def printable(text: str) -> str:
+def escape_unprintable(text: str) -> str:
     """Escape control characters and invalid Unicode, so that a text prints as one line."""
     encodable = text.encode("utf-8", "backslashreplace").decode()
     return re.sub(r"[\x00-\x1f\x7f-\x9f\u2028\u2029]", lambda match: repr(match[0])[1:-1], encodable)
@@ -26,7 +26,7 @@ class EmdiffuseError(ValueError):
     exit_code = 1
 
     def __init__(self, message: str, path: Path | None = None) -> None:
-        super().__init__(printable(message))
+        super().__init__(escape_unprintable(message))
         self.path = path
 
     def __reduce__(self) -> tuple[object, ...]:

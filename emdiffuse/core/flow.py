@@ -8,11 +8,11 @@ from dataclasses import dataclass
 import torch
 from torch import Tensor, nn
 
-from emdiffuse.core.batch import Batch, Reach, plain_estimate
+from emdiffuse.core.batch import Batch, BlindSpotRadii, plain_estimate
 from emdiffuse.core.devices import to_device
 from emdiffuse.core.networks.native import NativeNetwork
 from emdiffuse.core.objectives import Denoiser, as_denoiser, masked_mse, training_target
-from emdiffuse.core.process import Draws, Sampler, White, run_sampler, step_count
+from emdiffuse.core.process import NoiseSource, RandomDraws, SamplerSettings, run_sampler, step_count
 from emdiffuse.core.schedules import log_snr_levels, q_sample
 
 GAMMA_LAST = 0.998
@@ -45,7 +45,7 @@ def _error_and_power(output: Tensor, wanted: Tensor) -> tuple[Tensor, Tensor]:
     return errors, power
 
 
-def even_loss(output: Tensor, wanted: Tensor) -> Tensor:
+def noise_balanced_loss(output: Tensor, wanted: Tensor) -> Tensor:
     """Return a squared error in which examples with light and heavy noise count equally."""
     errors, power = _error_and_power(output, wanted)
     return (errors / power.clamp(min=MIN_VARIANCE) ** ERROR_EXPONENT).mean()
@@ -69,10 +69,10 @@ class NativeProcess:
 
     scale: float
     mean_share: float = 0.5
-    blind_spot: Reach | None = None
+    blind_spot: BlindSpotRadii | None = None
     even: bool = False
 
-    def example(self, batch: Batch, target: Tensor, draws: Draws) -> tuple[tuple[Tensor, ...], Tensor]:
+    def example(self, batch: Batch, target: Tensor, draws: RandomDraws) -> tuple[tuple[Tensor, ...], Tensor]:
         """See `Process`; the target is the flow ``eps - x0``, at pure noise minus the posterior mean.
 
         Parameters
@@ -114,11 +114,13 @@ class NativeProcess:
         if self.blind_spot is not None:  # equal weights: the power of a few noisy pixels is unreliable
             return masked_mse(output, wanted)
         if self.even:
-            return even_loss(output, wanted)
+            return noise_balanced_loss(output, wanted)
         errors, power = _error_and_power(output, wanted)
         return (errors / (power + POWER_FLOOR)).mean()
 
-    def sample(self, network: nn.Module, batch: Batch, sampler: Sampler, white: White) -> Tensor:
+    def sample(
+        self, network: nn.Module, batch: Batch, sampler: SamplerSettings, white: NoiseSource
+    ) -> Tensor:
         """See `Process`; one step gives the posterior mean, for which no noise is drawn."""
         if sampler.steps == 1:
             return self.mean(network, batch)
@@ -139,7 +141,7 @@ class NativeProcess:
         return plain_estimate(batch.condition, batch.positions, self.blind_spot)
 
     def sharpen(
-        self, network: nn.Module, batch: Batch, sampler: Sampler, mean: Tensor, white: White
+        self, network: nn.Module, batch: Batch, sampler: SamplerSettings, mean: Tensor, white: NoiseSource
     ) -> Tensor:
         """Sharpen the posterior mean by adding noise and following the flow back to the data.
 

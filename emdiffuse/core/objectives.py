@@ -30,7 +30,7 @@ PredictionType = Literal["epsilon", "flow", "velocity"]
 NetworkFunction = Callable[[Tensor, Tensor], Tensor]
 Denoiser = Callable[[Tensor, Tensor], Tensor]
 
-SMALLEST_DIFFICULTY = 1e-3
+MIN_DIFFICULTY = 1e-3
 """Lower bound of the difficulty phi, which bounds the difficulty-aware loss from below."""
 
 
@@ -71,10 +71,10 @@ def training_target(prediction: PredictionType, x0: Tensor, eps: Tensor, gamma: 
 def split_difficulty(output: Tensor) -> tuple[Tensor, Tensor]:
     """Split the output of a network with twice the channels into its prediction and its difficulty map.
 
-    The difficulty is a float32 softplus above `SMALLEST_DIFFICULTY`, which cannot overflow.
+    The difficulty is a float32 softplus above `MIN_DIFFICULTY`, which cannot overflow.
     """
     prediction, raw = output.chunk(2, dim=1)
-    return prediction, F.softplus(raw.float()) + SMALLEST_DIFFICULTY
+    return prediction, F.softplus(raw.float()) + MIN_DIFFICULTY
 
 
 def masked_mse(output: Tensor, target: Tensor) -> Tensor:
@@ -86,7 +86,7 @@ def masked_mse(output: Tensor, target: Tensor) -> Tensor:
     return (errors.sum(axes) / valid.sum(axes).clamp(min=1)).mean()
 
 
-def difficulty_aware(target: Tensor, output: Tensor) -> Tensor:
+def difficulty_aware_loss(target: Tensor, output: Tensor) -> Tensor:
     """Return the difficulty-aware loss: the mean of ``|target - prediction|^2 / phi^2 + log(phi)``.
 
     The network predicts the difficulty of every pixel; difficult pixels have less weight. At the optimum

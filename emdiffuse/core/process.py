@@ -4,8 +4,8 @@ Conventions
 -----------
 * ``process.example(batch, target, draws)`` draws levels and noise, and returns the network's arguments and
   its target output, each with N first, so that a batch can be processed in parts.
-* Random numbers are drawn for a whole batch, of which each worker uses its rows (`Draws`), so splitting a
-  batch among workers changes nothing.
+* Random numbers are drawn for a whole batch, of which each worker uses its rows (`RandomDraws`), so splitting
+  a batch among workers changes nothing.
 * ``process.sample(network, batch, sampler, white)`` draws one image of each slice, (N, D, H, W) in [-1, 1];
   ``white(step)`` is standard normal noise of that shape.
 """
@@ -26,11 +26,11 @@ from emdiffuse.core.objectives import Denoiser
 from emdiffuse.core.samplers import SAMPLERS, ddpm
 from emdiffuse.core.schedules import Levels
 
-White = Callable[[int], Tensor]
+NoiseSource = Callable[[int], Tensor]
 """``white(step)`` returns standard normal noise with the shape of the restored slices."""
 
 
-class Sampler(Protocol):
+class SamplerSettings(Protocol):
     """The settings of a sampler that a process reads; `emdiffuse.config.Sampler` provides them."""
 
     @property
@@ -49,30 +49,32 @@ class Sampler(Protocol):
 class Process(Protocol):
     """Training and sampling of a network."""
 
-    def example(self, batch: Batch, target: Tensor, draws: Draws) -> tuple[tuple[Tensor, ...], Tensor]:
+    def example(self, batch: Batch, target: Tensor, draws: RandomDraws) -> tuple[tuple[Tensor, ...], Tensor]:
         """Draw the arguments of the network, and its target output."""
 
     def loss(self, output: Tensor, wanted: Tensor) -> Tensor:
         """Return the loss of an output against the target, which is NaN where undefined."""
 
-    def sample(self, network: nn.Module, batch: Batch, sampler: Sampler, white: White) -> Tensor:
+    def sample(
+        self, network: nn.Module, batch: Batch, sampler: SamplerSettings, white: NoiseSource
+    ) -> Tensor:
         """Draw one image of each slice."""
 
 
-def step_count(sampler: Sampler) -> int:
-    """Return the number of levels of a resolved sampler (see `Description.resolve`)."""
+def step_count(sampler: SamplerSettings) -> int:
+    """Return the number of levels of a resolved sampler (see `ModelDescription.resolve`)."""
     if sampler.steps is None:
         raise ValueError("the sampler's number of steps is not set; resolve it with the model first")
     return sampler.steps
 
 
-def run_sampler(sampler: Sampler, denoise: Denoiser, levels: Levels, noise: White) -> Tensor:
+def run_sampler(sampler: SamplerSettings, denoise: Denoiser, levels: Levels, noise: NoiseSource) -> Tensor:
     """Draw a sample along the levels with the sampler's method."""
     assert sampler.name is not None
 
     def denoise_and_report(x: Tensor, gamma: Tensor) -> Tensor:
         image = denoise(x, gamma)
-        evaluated()
+        report_evaluation()
         return image
 
     if sampler.name == "ddpm":
@@ -80,7 +82,7 @@ def run_sampler(sampler: Sampler, denoise: Denoiser, levels: Levels, noise: Whit
     return SAMPLERS[sampler.name](denoise_and_report, noise(0), levels)
 
 
-class Draws:
+class RandomDraws:
     """Random numbers for a whole batch, of which each worker takes its own rows.
 
     * count: the size of the whole batch.
@@ -130,7 +132,7 @@ def after_each_evaluation(callback: Callable[[], None]) -> Iterator[None]:
         del _THREAD_STATE.call
 
 
-def evaluated() -> None:
+def report_evaluation() -> None:
     """Report a network evaluation; see `after_each_evaluation`."""
     callback = getattr(_THREAD_STATE, "call", None)
     if callback is not None:

@@ -8,13 +8,19 @@ import torch
 from torch import Tensor, nn
 
 from emdiffuse.core.batch import Batch
-from emdiffuse.core.devices import to_device, widest_float
+from emdiffuse.core.devices import to_device, widest_float_dtype
 from emdiffuse.core.errors import DataError
-from emdiffuse.core.objectives import NetworkFunction, as_denoiser, difficulty_aware, split_difficulty
-from emdiffuse.core.process import Draws, Sampler, White, run_sampler, step_count
-from emdiffuse.core.schedules import PUBLISHED_TRAIN, Levels, linear_gammas, log_snr_levels, q_sample
+from emdiffuse.core.objectives import NetworkFunction, as_denoiser, difficulty_aware_loss, split_difficulty
+from emdiffuse.core.process import NoiseSource, RandomDraws, SamplerSettings, run_sampler, step_count
+from emdiffuse.core.schedules import (
+    PUBLISHED_TRAINING_LEVELS,
+    Levels,
+    linear_gammas,
+    log_snr_levels,
+    q_sample,
+)
 
-PUBLISHED_GAMMAS = (4.3859782361332086e-5, 1.0 - 1e-4)
+PUBLISHED_GAMMA_RANGE = (4.3859782361332086e-5, 1.0 - 1e-4)
 """Noisiest training level of the published networks, and the least noisy level of their own sampling
 process."""
 
@@ -35,7 +41,7 @@ class PublishedProcess:
 
     difficulty_map: bool = False
 
-    def example(self, batch: Batch, target: Tensor, draws: Draws) -> tuple[tuple[Tensor, ...], Tensor]:
+    def example(self, batch: Batch, target: Tensor, draws: RandomDraws) -> tuple[tuple[Tensor, ...], Tensor]:
         """See `Process`; one slice of each gap is drawn, and the target is the noise, (N, 1, H, W)."""
         # Choose one of the present slices of each gap.
         count = len(target)
@@ -56,10 +62,12 @@ class PublishedProcess:
     def loss(self, output: Tensor, wanted: Tensor) -> Tensor:
         """Return the squared error, or the difficulty-aware loss."""
         if self.difficulty_map:
-            return difficulty_aware(wanted, output)
+            return difficulty_aware_loss(wanted, output)
         return (output.float() - wanted).square().mean()
 
-    def sample(self, network: nn.Module, batch: Batch, sampler: Sampler, white: White) -> Tensor:
+    def sample(
+        self, network: nn.Module, batch: Batch, sampler: SamplerSettings, white: NoiseSource
+    ) -> Tensor:
         """See `Process`; ``ddpm`` follows the published test schedule, others equal steps in log-SNR.
 
         Raises
@@ -136,7 +144,7 @@ class JointProcess(PublishedProcess):
     (N, 3, D, H, W), so that slices are consistent with their neighbours, not only with the real slices.
     """
 
-    def example(self, batch: Batch, target: Tensor, draws: Draws) -> tuple[tuple[Tensor, ...], Tensor]:
+    def example(self, batch: Batch, target: Tensor, draws: RandomDraws) -> tuple[tuple[Tensor, ...], Tensor]:
         """See `Process`; the target is the noise of every slice, (N, 1, D, H, W), NaN if absent."""
         gamma = _draw_training_levels(draws, target.device)
         eps = draws.normal(*target.shape[1:]).to(target.device)
@@ -158,20 +166,20 @@ class JointProcess(PublishedProcess):
         return lambda x, gamma: network(torch.cat([condition, x], 1), gamma)
 
 
-def published_levels(sampler: Sampler) -> Levels:
+def published_levels(sampler: SamplerSettings) -> Levels:
     """Return the sampling levels of a published network: its test schedule for ddpm, else log-SNR steps."""
     if sampler.name == "ddpm":
         return linear_gammas(1e-4, 9e-2, step_count(sampler))
-    return log_snr_levels(step_count(sampler), *PUBLISHED_GAMMAS)
+    return log_snr_levels(step_count(sampler), *PUBLISHED_GAMMA_RANGE)
 
 
-def _draw_training_levels(draws: Draws, device: torch.device) -> Tensor:
+def _draw_training_levels(draws: RandomDraws, device: torch.device) -> Tensor:
     """Draw levels (N,) between neighbouring ones of the published training schedule."""
-    step = draws.integers(1, len(PUBLISHED_TRAIN))
+    step = draws.integers(1, len(PUBLISHED_TRAINING_LEVELS))
     fraction = draws.uniform(dtype=torch.float64)
-    levels = to_device(torch.from_numpy(PUBLISHED_TRAIN), step.device)
+    levels = to_device(torch.from_numpy(PUBLISHED_TRAINING_LEVELS), step.device)
     gamma = levels[step - 1] + fraction * (levels[step] - levels[step - 1])
-    return gamma.to(device, widest_float(device))
+    return gamma.to(device, widest_float_dtype(device))
 
 
 def _published_condition(condition: Tensor) -> Tensor:

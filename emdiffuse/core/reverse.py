@@ -29,9 +29,9 @@ from torch import Tensor, nn
 from emdiffuse.core.batch import Batch
 from emdiffuse.core.devices import to_device
 from emdiffuse.core.flow import NativeProcess
-from emdiffuse.core.networks.mean import TINY, binomial
+from emdiffuse.core.networks.mean import EPSILON, binomial_filter
 from emdiffuse.core.networks.periodic import periodic_part
-from emdiffuse.core.process import Draws, Sampler, White, evaluated, step_count
+from emdiffuse.core.process import NoiseSource, RandomDraws, SamplerSettings, report_evaluation, step_count
 
 FIRST_TIME = 1 / 2
 """Time of the state after the first step."""
@@ -39,7 +39,7 @@ LAST_TIME = 1 / 32
 """Time of the result."""
 FRESH_NOISE_POWER = 0.6
 """Fraction of the noise power that a sample replaces by fresh noise. With 0.3, samples differ too little."""
-TEMPERATURE = 0.8
+SAMPLE_TEMPERATURE = 0.8
 """Distance of a sample from the mean, in predicted errors. With 1, it has 1.5 times the true fine power."""
 NOISE_LEVEL_FACTOR = 1.2
 """Factor on the noise level that later steps receive. With 1, they keep too much correlated noise."""
@@ -56,7 +56,7 @@ level."""
 class ReverseProcess(NativeProcess):
     """The process of a `ReverseNetwork`; the fraction `mean_share` of a batch trains its first step."""
 
-    def example(self, batch: Batch, target: Tensor, draws: Draws) -> tuple[tuple[Tensor, ...], Tensor]:
+    def example(self, batch: Batch, target: Tensor, draws: RandomDraws) -> tuple[tuple[Tensor, ...], Tensor]:
         """See `Process`; the target is the difference of a state from the clean image."""
         scan = batch.condition
         device = scan.device
@@ -80,14 +80,14 @@ class ReverseProcess(NativeProcess):
         """Return the posterior mean (N, 1, H, W), which is the estimate of the first step."""
         return torch.add(batch.condition, network(batch.condition).float(), alpha=-self.scale)
 
-    def go_on(
+    def run_later_steps(
         self,
         network: nn.Module,
         scan: Tensor,
         mean: Tensor,
         deviation: Tensor,
-        sampler: Sampler,
-        white: White | None,
+        sampler: SamplerSettings,
+        white: NoiseSource | None,
     ) -> Tensor:
         """Take the steps after the first, and return a sample or the sharpened image.
 
@@ -110,7 +110,7 @@ class ReverseProcess(NativeProcess):
         for time, next_time in pairwise(times.tolist()):
             level = NOISE_LEVEL_FACTOR * time * sigma
             removed = self.scale * network(state, scan.new_full((len(scan),), time), level).float()
-            evaluated()
+            report_evaluation()
             # Anything beyond the noise left at this time is tissue, such as texture that the mean kept.
             removed = removed * (time * noise_rms / _local_rms(removed)).clamp(max=1)
             state = state - (1 - next_time / time) * removed
@@ -119,7 +119,7 @@ class ReverseProcess(NativeProcess):
         change = state - mean
         if white is None:
             return mean + SHARPENING_GAIN * sqrt(sampler.sharpen) * change
-        return mean + TEMPERATURE * error_rms * change / _local_rms(change)
+        return mean + SAMPLE_TEMPERATURE * error_rms * change / _local_rms(change)
 
 
 def _mix_in_fresh_noise(noise: Tensor, fresh: Tensor) -> Tensor:
@@ -131,5 +131,5 @@ def _local_rms(images: Tensor) -> Tensor:
     """Return the root mean square within about 6 pixels; it is never zero."""
     power = images.float().square()
     for step in (1, 2, 4, 8):
-        power = binomial(power, step)
-    return (power + TINY).sqrt()
+        power = binomial_filter(power, step)
+    return (power + EPSILON).sqrt()

@@ -23,7 +23,7 @@ import torch
 from numpy.typing import NDArray
 from torch import Tensor
 
-from emdiffuse.core.devices import widest_float
+from emdiffuse.core.devices import widest_float_dtype
 from emdiffuse.core.objectives import Denoiser
 from emdiffuse.core.schedules import log_snr, posterior
 
@@ -133,7 +133,7 @@ def _straight_path(level: float) -> tuple[float, float]:
 
 def _repeat_level(level: float, x: Tensor) -> Tensor:
     """Return a tensor (N,) with the same level for each image of `x`."""
-    return torch.full((x.shape[0],), level, dtype=widest_float(x.device), device=x.device)
+    return torch.full((x.shape[0],), level, dtype=widest_float_dtype(x.device), device=x.device)
 
 
 def _validate_levels(gammas: Gammas) -> list[float]:

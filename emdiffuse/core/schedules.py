@@ -17,12 +17,12 @@ import torch
 from numpy.typing import ArrayLike, NDArray
 from torch import Tensor
 
-from emdiffuse.core.devices import widest_float
+from emdiffuse.core.devices import widest_float_dtype
 
 Level = float | Tensor
 Levels = NDArray[np.float64]
 
-PURE_NOISE_STANDIN = 2e-4
+PURE_NOISE_GAMMA = 2e-4
 """Finite gamma that represents pure noise when levels are spaced in log-SNR (see `log_snr_levels`)."""
 
 
@@ -35,7 +35,7 @@ def linear_gammas(beta_start: float, beta_end: float, steps: int) -> Levels:
     return np.array(np.cumprod(1.0 - betas)[::-1])
 
 
-PUBLISHED_TRAIN = linear_gammas(1e-6, 1e-2, 2000)
+PUBLISHED_TRAINING_LEVELS = linear_gammas(1e-6, 1e-2, 2000)
 """Training levels of the published EMDiffuse networks (doi 10.1038/s41467-024-49125-z)."""
 
 
@@ -55,13 +55,13 @@ def gamma_of_log_snr(value: ArrayLike) -> Levels:
 def log_snr_levels(steps: int, gamma_min: float, gamma_max: float) -> Levels:
     """Return levels equally spaced in log-SNR, which is best for few evaluations (arXiv 2211.01095).
 
-    Pure noise has no finite log-SNR. For ``gamma_min = 0`` the levels are spaced from `PURE_NOISE_STANDIN`
+    Pure noise has no finite log-SNR. For ``gamma_min = 0`` the levels are spaced from `PURE_NOISE_GAMMA`
     instead (log-SNR -8.5, where an image contains at most 1.4 % of signal amplitude), and the first is then
     set to exactly 0.
     """
     if steps < 1:
         raise ValueError(f"a sampler needs at least 1 step, not {steps}")
-    start = gamma_min or PURE_NOISE_STANDIN
+    start = gamma_min or PURE_NOISE_GAMMA
     if not 0.0 <= gamma_min < 1.0 or not start < gamma_max < 1.0:
         raise ValueError(f"the levels need 0 <= gamma_min < gamma_max < 1, not {gamma_min} and {gamma_max}")
     levels = gamma_of_log_snr(np.linspace(log_snr(start), log_snr(gamma_max), steps))
@@ -72,7 +72,7 @@ def log_snr_levels(steps: int, gamma_min: float, gamma_max: float) -> Levels:
 
 def broadcast_per_image(value: Level, like: Tensor) -> Tensor:
     """Return `value` as a tensor (1 or N, 1, ..., 1), broadcastable over images; float64 if supported."""
-    column = torch.as_tensor(value, dtype=widest_float(like.device), device=like.device)
+    column = torch.as_tensor(value, dtype=widest_float_dtype(like.device), device=like.device)
     return column.reshape(-1, *(1,) * (like.ndim - 1))
 
 

@@ -65,14 +65,14 @@ class SliceGrid:
         """Return where a real slice begins, in output slices."""
         return Fraction(self.offsets[real]).limit_denominator(1000) if self.offsets else real * self.factor
 
-    def window_of(self, real: int) -> Fraction:
+    def slab_depth(self, real: int) -> Fraction:
         """Return how many output slices a real slice integrates over; the last is like its predecessor."""
         if not (self.offsets and self.thick):
             return self.window
         real = min(real, self.slices - 2)
         return max(self.thickness * (self.start(real + 1) - self.start(real)), Fraction(1))
 
-    def preceding(self, z: int) -> int:
+    def preceding_slice(self, z: int) -> int:
         """Return the last real slice that begins at or before an output slice."""
         return bisect_right(range(self.slices), Fraction(z), key=self.start) - 1
 
@@ -82,10 +82,10 @@ class SliceGrid:
 
     def centre(self, real: int) -> Fraction:
         """Return the position of a real slice in output slices: the centre of its thickness."""
-        return self.start(real) + (self.window_of(real) - 1) / 2
+        return self.start(real) + (self.slab_depth(real) - 1) / 2
 
     @cached_property
-    def good(self) -> Sequence[int]:
+    def bounding_slices(self) -> Sequence[int]:
         """The real slices that bound the gaps: all but the missing ones inside the stack."""
         missing = frozenset(self.missing)
         if not missing:
@@ -98,12 +98,12 @@ class SliceGrid:
     @property
     def gaps(self) -> int:
         """Number of gaps between good slices."""
-        return len(self.good) - 1
+        return len(self.bounding_slices) - 1
 
     @cached_property
     def length(self) -> int:
         """Number of output slices; the last real slice ends at the last one, or just after it."""
-        return floor(self.start(self.slices - 1) + self.window_of(self.slices - 1))
+        return floor(self.start(self.slices - 1) + self.slab_depth(self.slices - 1))
 
     def first(self, gap: int) -> int:
         """Return the first output slice of a gap, or the end of the last gap if `gap` is one past it."""
@@ -111,12 +111,12 @@ class SliceGrid:
             return 0
         if (self.thick or self.restores_real) and gap == self.gaps:
             return self.length
-        return ceil(self.centre(self.good[gap]))
+        return ceil(self.centre(self.bounding_slices[gap]))
 
     def generated(self, gap: int) -> range:
         """Return the output slices of a gap that are not real."""
-        begin = self.first(gap) if self.thick else floor(self.centre(self.good[gap])) + 1
-        end = self.first(gap + 1) if self.thick else ceil(self.centre(self.good[gap + 1]))
+        begin = self.first(gap) if self.thick else floor(self.centre(self.bounding_slices[gap])) + 1
+        end = self.first(gap + 1) if self.thick else ceil(self.centre(self.bounding_slices[gap + 1]))
         return range(begin, min(end, self.length))
 
     def restored(self, gap: int) -> range:
@@ -127,31 +127,35 @@ class SliceGrid:
 
     def width(self, gap: int) -> Fraction:
         """Return the distance between the slices around a gap, in output voxels."""
-        return self.centre(self.good[gap + 1]) - self.centre(self.good[gap])
+        return self.centre(self.bounding_slices[gap + 1]) - self.centre(self.bounding_slices[gap])
 
-    def thickness_of(self, gap: int) -> Fraction:
+    def relative_thickness(self, gap: int) -> Fraction:
         """Return the fraction of a gap's width that a real slice integrates over; 0 if it is thin."""
         if not self.thick:
             return Fraction(0)
-        return (self.window_of(self.good[gap]) + self.window_of(self.good[gap + 1])) / 2 / self.width(gap)
+        return (
+            (self.slab_depth(self.bounding_slices[gap]) + self.slab_depth(self.bounding_slices[gap + 1]))
+            / 2
+            / self.width(gap)
+        )
 
     def positions(self, gap: int) -> NDArray[np.float32]:
         """Return the positions of a gap's slices: 0 at the real slice before it, 1 at the one after it.
 
         At the ends of a volume of thick slices they extend from -1/2 to 3/2.
         """
-        before = self.centre(self.good[gap])
+        before = self.centre(self.bounding_slices[gap])
         width = self.width(gap)
         return np.array([float((z - before) / width) for z in self.generated(gap)], np.float32)
 
     def position(self, gap: int, z: int) -> Fraction:
         """Return the position of an output slice in a gap."""
-        return (z - self.centre(self.good[gap])) / self.width(gap)
+        return (z - self.centre(self.bounding_slices[gap])) / self.width(gap)
 
     def around(self, gap: int) -> list[int]:
         """Return the real slices at `CONDITION_OFFSETS` of a gap, repeating the outermost at the ends."""
-        last = len(self.good) - 1
-        return [self.good[min(max(gap + offset, 0), last)] for offset in CONDITION_OFFSETS]
+        last = len(self.bounding_slices) - 1
+        return [self.bounding_slices[min(max(gap + offset, 0), last)] for offset in CONDITION_OFFSETS]
 
     def gap_of(self, z: int) -> int:
         """Return the gap that contains an output slice; the outermost gaps extend to the ends."""
@@ -160,7 +164,7 @@ class SliceGrid:
     def beside(self, z: int) -> tuple[int, ...]:
         """Return the two real slices around the gap of an output slice."""
         gap = self.gap_of(z)
-        return self.good[gap], self.good[gap + 1]
+        return self.bounding_slices[gap], self.bounding_slices[gap + 1]
 
     def _real_position(self, z: int) -> Fraction:
         """Return the position of an output slice in real slices, counted from 0."""
@@ -169,10 +173,10 @@ class SliceGrid:
         before = bisect_right(range(self.slices), Fraction(z), 1, self.slices - 1, key=self.centre) - 1
         return before + (z - self.centre(before)) / (self.centre(before + 1) - self.centre(before))
 
-    def integrated(self, real: int) -> tuple[int, NDArray[np.float64]]:
+    def integration_weights(self, real: int) -> tuple[int, NDArray[np.float64]]:
         """Return the first output slice that a real slice integrates over, and the weights from there on."""
         begin = self.start(real)  # output slice z extends from z to z + 1
-        end = begin + self.window_of(real)
+        end = begin + self.slab_depth(real)
         zs = range(floor(begin), min(ceil(end), self.length))
         weights = [min(z + 1.0, float(end)) - max(float(z), float(begin)) for z in zs]
         return zs.start, np.array(weights) / sum(weights)
@@ -190,8 +194,8 @@ class SliceGrid:
         """Return the gap and the real slice of an output slice; cached, because fractions are slow."""
         if z not in self._location_cache:
             index = self._real_position(z)
-            following = bisect_right(self.good, index)
-            is_real = not self.thick and self.good[following - 1] == index
+            following = bisect_right(self.bounding_slices, index)
+            is_real = not self.thick and self.bounding_slices[following - 1] == index
             gap = min(max(following, 1), self.gaps) - 1
             self._location_cache[z] = (gap, int(index) if is_real else None)
         return self._location_cache[z]
@@ -233,7 +237,7 @@ class ImageStack:
         """Return the gap of a slice: itself."""
         return z
 
-    preceding = nearest = gap_of
+    preceding_slice = nearest = gap_of
 
     def beside(self, z: int) -> tuple[int, ...]:
         """Return the slice itself, from which it is restored."""
@@ -243,7 +247,7 @@ class ImageStack:
         """Return 1: there is nothing between images."""
         return self.factor
 
-    def thickness_of(self, gap: int) -> Fraction:
+    def relative_thickness(self, gap: int) -> Fraction:
         """Return 0: images have no thickness."""
         return Fraction(0)
 

@@ -24,7 +24,7 @@ from typing import NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.core.boxes import Box, ceil_to
+from emdiffuse.core.boxes import Box, round_up_to_multiple
 from emdiffuse.core.slice_grid import ImageStack, SliceGrid
 
 Bounds = tuple[tuple[int, int], ...]
@@ -52,12 +52,12 @@ class TileAxis:
     @property
     def tile(self) -> int:
         """Length of every tile; extends past the end of the volume by less than `TILE_MULTIPLE`."""
-        return min(self.size, ceil_to(self.length, TILE_MULTIPLE))
+        return min(self.size, round_up_to_multiple(self.length, TILE_MULTIPLE))
 
     @property
     def last(self) -> int:
         """First voxel of the last tile."""
-        return ceil_to(max(self.length - self.tile, 0), TILE_MULTIPLE)
+        return round_up_to_multiple(max(self.length - self.tile, 0), TILE_MULTIPLE)
 
     @property
     def count(self) -> int:
@@ -187,7 +187,7 @@ class BlockGrid:
         _, ny, nx = self.counts
         return self.at((number // (ny * nx), number // nx % ny, number % nx))
 
-    def idle(self, block: Block) -> bool:
+    def is_empty_block(self, block: Block) -> bool:
         """Return whether a block has nothing to restore because its gaps contain no slice."""
         return not any(self.z.restored(gap) for gap in block.gaps)
 
@@ -214,13 +214,13 @@ class Tile(NamedTuple):
     column: int
 
 
-def tiles_of(grid: BlockGrid, block: Block) -> list[Tile]:
+def tiles_of_block(grid: BlockGrid, block: Block) -> list[Tile]:
     """Return the tiles of a block that have slices to restore, in the order in which they are summed."""
     gaps = [gap for gap in block.gaps if grid.z.restored(gap)]
     return [Tile(gap, row, column) for gap in gaps for row in block.rows for column in block.columns]
 
 
-def tiles_in(grid: BlockGrid, box: Box) -> list[Tile]:
+def tiles_in_box(grid: BlockGrid, box: Box) -> list[Tile]:
     """Return the tiles that contribute to a box (z, y, x); those that share slices are consecutive."""
     zs = box[0]
     candidates = _overlapping_spans(grid.z.gaps, lambda n: slice(grid.z.first(n), grid.z.first(n + 1)), zs)
@@ -232,14 +232,14 @@ def tiles_in(grid: BlockGrid, box: Box) -> list[Tile]:
     return [Tile(gap, row, column) for row, column, gap in tiles]
 
 
-def in_batches(grid: BlockGrid, tiles: Iterable[Tile], size: int) -> Iterator[list[Tile]]:
+def batch_tiles(grid: BlockGrid, tiles: Iterable[Tile], size: int) -> Iterator[list[Tile]]:
     """Yield batches of at most `size` consecutive tiles that have the same number of slices."""
     for _, group in itertools.groupby(tiles, lambda tile: len(grid.z.generated(tile.gap))):
         while batch := list(itertools.islice(group, size)):
             yield batch
 
 
-def support(grid: BlockGrid, tile: Tile) -> Box:
+def tile_support(grid: BlockGrid, tile: Tile) -> Box:
     """Return the box (z, y, x) of the voxels that a tile contributes to."""
     zs = grid.z.restored(tile.gap)
     y = slice(*grid.y.support(tile.row, tile.row + 1))
@@ -247,7 +247,7 @@ def support(grid: BlockGrid, tile: Tile) -> Box:
     return (slice(zs.start, zs.stop), y, x)
 
 
-def owned(count: int, worker: int, workers: int) -> range:
+def worker_indices(count: int, worker: int, workers: int) -> range:
     """Return the indices of the items that one worker processes; workers are counted from 1."""
     require_worker(worker, workers)
     return range(worker - 1, count, workers)

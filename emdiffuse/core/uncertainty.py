@@ -20,7 +20,7 @@ from emdiffuse.core.batch import Batch
 from emdiffuse.core.flow import GAMMA_LAST, starting_level
 from emdiffuse.core.networks.uncertainty import UncertaintyNetwork
 from emdiffuse.core.objectives import as_denoiser, masked_mse, training_target
-from emdiffuse.core.process import Draws, Sampler, White, run_sampler, step_count
+from emdiffuse.core.process import NoiseSource, RandomDraws, SamplerSettings, run_sampler, step_count
 from emdiffuse.core.schedules import log_snr_levels, q_sample
 
 MAX_RESIDUAL = 6.0
@@ -35,7 +35,7 @@ class UncertaintyProcess:
     network: UncertaintyNetwork
 
     @torch.no_grad()
-    def example(self, batch: Batch, target: Tensor, draws: Draws) -> tuple[tuple[Tensor, ...], Tensor]:
+    def example(self, batch: Batch, target: Tensor, draws: RandomDraws) -> tuple[tuple[Tensor, ...], Tensor]:
         """Return the arguments of the network, and the error and the velocity (N, 2, D, H, W)."""
         mean = self.mean(batch)
         error = target - mean
@@ -48,24 +48,31 @@ class UncertaintyProcess:
 
     def loss(self, output: Tensor, wanted: Tensor) -> Tensor:
         """Return the negative log-likelihood of the error, plus the squared error of any velocity."""
-        loss = gaussian_loss(output[:, 0], wanted[:, 0])
+        loss = gaussian_nll_loss(output[:, 0], wanted[:, 0])
         return loss if self.network.sampler is None else loss + masked_mse(output[:, 1], wanted[:, 1])
 
-    def sample(self, network: nn.Module, batch: Batch, sampler: Sampler, white: White) -> Tensor:
+    def sample(
+        self, network: nn.Module, batch: Batch, sampler: SamplerSettings, white: NoiseSource
+    ) -> Tensor:
         """Draw an image around the mean."""
         assert isinstance(network, UncertaintyNetwork)
-        return sample_around(network, batch, self.mean(batch), sampler, white)
+        return sample_around_mean(network, batch, self.mean(batch), sampler, white)
 
 
-def gaussian_loss(deviation: Tensor, error: Tensor) -> Tensor:
+def gaussian_nll_loss(deviation: Tensor, error: Tensor) -> Tensor:
     """Return the mean of ``log(deviation) + (error / deviation)^2 / 2`` where `error` (N, ...) is not NaN."""
     valid = ~error.isnan().flatten(1)
     losses = (deviation.log() + (error.nan_to_num(0.0) / deviation).square() / 2).flatten(1)
     return ((losses * valid).sum(1) / valid.sum(1).clamp(min=1)).mean()
 
 
-def sample_around(
-    network: UncertaintyNetwork, batch: Batch, mean: Tensor, sampler: Sampler, white: White, time: float = 1.0
+def sample_around_mean(
+    network: UncertaintyNetwork,
+    batch: Batch,
+    mean: Tensor,
+    sampler: SamplerSettings,
+    white: NoiseSource,
+    time: float = 1.0,
 ) -> Tensor:
     """Draw an image around its mean (N, 1, H, W).
 

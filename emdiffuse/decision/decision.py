@@ -23,30 +23,30 @@ from typing import NamedTuple
 from emdiffuse.config import Sampler
 from emdiffuse.config.instruments import IF_NEEDED, has_gaps
 from emdiffuse.config.shipped import ModelRef, model_ref
-from emdiffuse.decision.keys import denoising_in_keys, with_keys_of
+from emdiffuse.decision.keys import denoising_from_keys, with_denoising_keys
 from emdiffuse.decision.request import Request
 from emdiffuse.decision.steps import (
     Align,
-    Asked,
-    Chain,
-    Correct,
+    CorrectDefects,
     Decision,
     Denoise,
     DenoiseForNetwork,
     DenoisingStep,
     Enlarge,
-    Fill,
-    Step,
+    FillGaps,
+    RequestType,
+    RestorationStep,
+    StepChain,
 )
 from emdiffuse.decision.unused import unused_options
-from emdiffuse.decision.wording import describe
-from emdiffuse.models.description import Description, read_description
+from emdiffuse.decision.wording import describe_steps
+from emdiffuse.models.description import ModelDescription, read_description
 from emdiffuse.models.specs import LinearSpec
 from emdiffuse.runtime.errors import ConfigError
-from emdiffuse.stores.survey import Survey
+from emdiffuse.stores.survey import InputSurvey
 
-DENOISER = model_ref("emdiffuse-n")
-FILLER = model_ref("vemdiffuse")
+SHIPPED_DENOISER = model_ref("emdiffuse-n")
+SHIPPED_GAP_FILLER = model_ref("vemdiffuse")
 
 
 class DefaultModels(NamedTuple):
@@ -60,10 +60,12 @@ class DefaultModels(NamedTuple):
     filler: ModelRef
 
 
-def decide(request: Asked, survey: Survey, defaults: DefaultModels | None = None) -> Decision[Asked]:
+def decide(
+    request: RequestType, survey: InputSurvey, defaults: DefaultModels | None = None
+) -> Decision[RequestType]:
     """Return the steps that restore an input, and the options that none of them uses."""
     if defaults is None:
-        defaults = DefaultModels(default_denoiser(request), FILLER)
+        defaults = DefaultModels(default_denoiser(request), SHIPPED_GAP_FILLER)
     denoiser = request.named_denoiser
     if denoiser and read_description(denoiser).task != "emdiffuse-n":
         raise ConfigError(f"--denoiser: {denoiser.label} is no denoiser; name it with `--model`")
@@ -71,34 +73,37 @@ def decide(request: Asked, survey: Survey, defaults: DefaultModels | None = None
     # The task of the last model determines the other steps.
     model = _last_model(request, survey, defaults)
     description = read_description(model)
-    steps: list[Step | None] = [
+    steps: list[RestorationStep | None] = [
         _correction_step(request, survey, description),
         _alignment_step(request, survey, description),
     ]
     if description.fills_gaps:
         request = _apply_even_if_thin(request)
         denoise = _denoise_before_filling(request, survey, description, denoiser or defaults.denoiser)
-        steps += [denoise, filling(model, request.sampler, survey, denoised=isinstance(denoise, Denoise))]
+        steps += [
+            denoise,
+            filling_step(model, request.sampler, survey, denoised=isinstance(denoise, Denoise)),
+        ]
     elif description.task == "emdiffuse-n":
         steps.append(_denoising_step(request, survey, model))
     else:
         steps.append(Enlarge(model))
 
-    chain = Chain(tuple(step for step in steps if step is not None))
-    decision = Decision(chain.steps, request, _sampler(request.sampler, chain))
+    chain = StepChain(tuple(step for step in steps if step is not None))
+    decision = Decision(chain.steps, request, _complete_sampler(request.sampler, chain))
     if request.sampler.uncertainty and request.sampler.samples == 1:
         for step_model in decision.models:
             read_description(step_model).require_variance()
-    return replace(decision, lines=describe(decision, survey), unused=unused_options(decision, survey))
+    return replace(decision, lines=describe_steps(decision, survey), unused=unused_options(decision, survey))
 
 
-def stated_chain(
+def explicit_chain(
     model: ModelRef,
     denoiser: ModelRef | None,
     sampler: Sampler,
-    survey: Survey,
+    survey: InputSurvey,
     denoising: DenoisingStep | None = None,
-) -> Chain:
+) -> StepChain:
     """Return the steps that are given explicitly by models and sampler keys, without deciding anything.
 
     * model: the model of the last step.
@@ -107,45 +112,45 @@ def stated_chain(
     """
     description = read_description(model)
     if denoising is None:
-        denoising = denoising_in_keys(sampler, description.fills_gaps, has_denoiser=denoiser is not None)
+        denoising = denoising_from_keys(sampler, description.fills_gaps, has_denoiser=denoiser is not None)
     # A model that was trained only on clean slices gets its denoiser only on request.
     has_own_denoiser = description.corrects_slices or (description.noise and sampler.denoise_first)
-    steps: list[Step] = []
+    steps: list[RestorationStep] = []
     if denoiser:
         steps.append(Denoise(denoiser, denoising.slices, denoising.neighbours))
     elif description.fills_gaps and has_own_denoiser and denoising.slices != "none":
         steps.append(DenoiseForNetwork(description.denoiser))
 
     if description.fills_gaps:
-        steps.append(filling(model, sampler, survey, denoised=denoiser is not None))
+        steps.append(filling_step(model, sampler, survey, denoised=denoiser is not None))
     elif description.task == "emdiffuse-n":
         steps.append(Denoise(model, denoising.slices, denoising.neighbours))
     else:
         steps.append(Enlarge(model))
-    return Chain(tuple(steps))
+    return StepChain(tuple(steps))
 
 
-def needs_filling(survey: Survey) -> bool:
+def needs_filling(survey: InputSurvey) -> bool:
     """Return whether an input has gaps between its slices."""
     lacks_slices = survey.missing and survey.factor >= 1
     is_incomplete = has_gaps(survey.factor) or survey.uneven or lacks_slices
     return survey.stack and is_incomplete
 
 
-def default_model(survey: Survey) -> ModelRef:
+def default_model(survey: InputSurvey) -> ModelRef:
     """Return the shipped model that suits an input if the user names none."""
-    return FILLER if needs_filling(survey) else DENOISER
+    return SHIPPED_GAP_FILLER if needs_filling(survey) else SHIPPED_DENOISER
 
 
 def default_denoiser(request: Request) -> ModelRef:
     """Return the shipped denoiser; a numbered version of vemdiffuse keeps the one that it came with."""
     model = request.named_model
-    if model and model.pinned and model.name == FILLER.name and request.adds_steps:
+    if model and model.pinned and model.name == SHIPPED_GAP_FILLER.name and request.adds_steps:
         return model_ref(read_description(model).denoiser)
-    return DENOISER
+    return SHIPPED_DENOISER
 
 
-def filling(model: ModelRef, sampler: Sampler, survey: Survey, denoised: bool) -> Fill:
+def filling_step(model: ModelRef, sampler: Sampler, survey: InputSurvey, denoised: bool) -> FillGaps:
     """Return the step that fills the gaps between slices.
 
     `denoised` says whether a denoising step comes first. Only then can the gaps of unevenly spaced or
@@ -153,15 +158,15 @@ def filling(model: ModelRef, sampler: Sampler, survey: Survey, denoised: bool) -
     """
     factor = Fraction(survey.factor).limit_denominator(1000)  # as the grid of the result rounds it
     has_regular_gaps = factor > 1 and not survey.uneven
-    return Fill(
+    return FillGaps(
         model, (has_regular_gaps or denoised) and read_description(model).interpolates(factor, sampler)
     )
 
 
-def correction(request: Request) -> Correct:
+def correction_for(request: Request) -> CorrectDefects:
     """Return the step that treats the slices as a volume, and corrects their defects."""
     reading = request.reading
-    return Correct(
+    return CorrectDefects(
         blank_slices=reading.auto_correct,
         odd_slices=reading.auto_correct and reading.odd_slices != "keep",
         folds=request.repair,
@@ -169,7 +174,7 @@ def correction(request: Request) -> Correct:
     )
 
 
-def _last_model(request: Request, survey: Survey, defaults: DefaultModels) -> ModelRef:
+def _last_model(request: Request, survey: InputSurvey, defaults: DefaultModels) -> ModelRef:
     """Return the model that sets the grid of the result."""
     if request.model:
         model = request.given_model
@@ -180,7 +185,7 @@ def _last_model(request: Request, survey: Survey, defaults: DefaultModels) -> Mo
     return model
 
 
-def _apply_even_if_thin(request: Asked) -> Asked:
+def _apply_even_if_thin(request: RequestType) -> RequestType:
     """Turn on `sampler.even` if the request has `even_if_thin`, and raw thin slices would stand out."""
     keeps_raw_slices = request.thickness != 1 and not (request.instrument or request.denoiser)
     if request.even_if_thin and keeps_raw_slices:
@@ -188,17 +193,19 @@ def _apply_even_if_thin(request: Asked) -> Asked:
     return request
 
 
-def _sampler(sampler: Sampler, chain: Chain) -> Sampler:
+def _complete_sampler(sampler: Sampler, chain: StepChain) -> Sampler:
     """Return the user's sampler settings, completed by the defaults and by the keys for a chain's steps."""
     if sampler.hide_annotations is None:
         sampler = sampler.but(hide_annotations=True)
     # The uncertainty maps of models that users have trained must not change.
     if sampler.smooth_uncertainty is None and sampler.samples > 1 and chain.model.is_shipped:
         sampler = sampler.but(smooth_uncertainty=True)
-    return with_keys_of(chain, sampler)
+    return with_denoising_keys(chain, sampler)
 
 
-def _correction_step(request: Request, survey: Survey, description: Description) -> Correct | None:
+def _correction_step(
+    request: Request, survey: InputSurvey, description: ModelDescription
+) -> CorrectDefects | None:
     """Return the correction step if the input is treated as a volume."""
     reading = request.reading
     has_volume_options = bool(reading.without or reading.damage_mask)
@@ -206,10 +213,10 @@ def _correction_step(request: Request, survey: Survey, description: Description)
     model_needs_volume = description.fills_gaps or description.context
     if not (is_volume or model_needs_volume):
         return None
-    return correction(request)
+    return correction_for(request)
 
 
-def _alignment_step(request: Request, survey: Survey, description: Description) -> Align | None:
+def _alignment_step(request: Request, survey: InputSurvey, description: ModelDescription) -> Align | None:
     """Return the alignment step if it is requested, and the input is a volume."""
     is_volume = description.fills_gaps or (request.instrument and survey.stack)
     if not (request.align and is_volume):
@@ -217,7 +224,7 @@ def _alignment_step(request: Request, survey: Survey, description: Description) 
     return Align(IF_NEEDED if request.align == IF_NEEDED else "elastic")
 
 
-def _denoising_step(request: Request, survey: Survey, model: ModelRef) -> Denoise:
+def _denoising_step(request: Request, survey: InputSurvey, model: ModelRef) -> Denoise:
     """Return the denoising step for an input that keeps its grid."""
     sampler = request.sampler
     if sampler.denoise_first is False and request.adds_steps:
@@ -234,7 +241,7 @@ def _denoising_step(request: Request, survey: Survey, model: ModelRef) -> Denois
 
 
 def _denoise_before_filling(
-    request: Request, survey: Survey, filler: Description, denoiser: ModelRef
+    request: Request, survey: InputSurvey, filler: ModelDescription, denoiser: ModelRef
 ) -> Denoise | DenoiseForNetwork | None:
     """Return the step that denoises the slices before their gaps are filled, if any.
 

@@ -12,20 +12,20 @@ from emdiffuse.config import Dataset, Sampler, layout
 from emdiffuse.config.instruments import IF_NEEDED, Instrument
 from emdiffuse.config.names import Name
 from emdiffuse.config.settings import Section, added_field
-from emdiffuse.config.shipped import ModelRef, model_in, model_ref, newest
-from emdiffuse.decision.decision import DENOISER, FILLER, DefaultModels, decide
+from emdiffuse.config.shipped import ModelRef, model_in_folder, model_ref, newest_version
+from emdiffuse.decision.decision import SHIPPED_DENOISER, SHIPPED_GAP_FILLER, DefaultModels, decide
 from emdiffuse.decision.record import ModelChoice, SavedDecision, Verdict
 from emdiffuse.decision.request import Request
 from emdiffuse.decision.steps import Decision, Enlarge
-from emdiffuse.models.description import model_link, read_description
+from emdiffuse.models.description import model_provenance, read_description
 from emdiffuse.models.importing import shipped_version
-from emdiffuse.readers.tissue import masked
+from emdiffuse.readers.tissue import with_tissue_mask
 from emdiffuse.runtime.files.atomic import write_json
-from emdiffuse.runtime.files.outputs import require_free
+from emdiffuse.runtime.files.outputs import require_replaceable_file
 from emdiffuse.runtime.mentions import announce
-from emdiffuse.stores.placement import known_size
-from emdiffuse.stores.provenance import Link, made_by
-from emdiffuse.stores.survey import Survey
+from emdiffuse.stores.placement import known_pixel_size
+from emdiffuse.stores.provenance import Provenance, stage_provenance
+from emdiffuse.stores.survey import InputSurvey
 from emdiffuse.stores.volume import Volume, open_volume
 
 Judge = Callable[[Volume, ModelRef, Decision[Request], Decision[Request]], Verdict]
@@ -92,7 +92,9 @@ class ProjectRequest(Section):
         return model, denoiser if decision.denoiser else None
 
 
-def decision_link(name: str, request: ProjectRequest, source: Link, models: list[Link]) -> Link:
+def decision_provenance(
+    name: str, request: ProjectRequest, source: Provenance, models: list[Provenance]
+) -> Provenance:
     """Return the provenance of a decision. That of its `source` covers the other keys of the dataset.
 
     The record of how the `models` were trained is left out: it is long, and no step depends on it.
@@ -100,8 +102,8 @@ def decision_link(name: str, request: ProjectRequest, source: Link, models: list
     settings = request.model_dump(mode="json", exclude={"dataset"})
     settings["instrument"] = request.dataset.instrument
     settings["images"] = request.dataset.images
-    networks = [made_by(model.stage, model.name, model.settings) for model in models]
-    return made_by("decide", name, settings, source, *networks)
+    networks = [stage_provenance(model.stage, model.name, model.settings) for model in models]
+    return stage_provenance("decide", name, settings, source, *networks)
 
 
 def decide_restoration(
@@ -111,17 +113,17 @@ def decide_restoration(
 
     A request with `fallbacks` needs a `judge`.
     """
-    require_free(out, [source])
+    require_replaceable_file(out, [source])
     volume = open_volume(source)
     name = volume.facts.dataset or source.name
     folders = {entry: layout.model(run, entry) for entry in request.models}
-    provenance = decision_link(
-        name, request, volume.made, [model_link(folder) for folder in folders.values()]
+    provenance = decision_provenance(
+        name, request, volume.made, [model_provenance(folder) for folder in folders.values()]
     )
     models = {entry: _identify_model(folder, entry in request.pinned) for entry, folder in folders.items()}
     defaults = DefaultModels(
-        denoiser=models.get(request.default_denoiser or "", DENOISER),
-        filler=models.get(request.default_filler or "", FILLER),
+        denoiser=models.get(request.default_denoiser or "", SHIPPED_DENOISER),
+        filler=models.get(request.default_filler or "", SHIPPED_GAP_FILLER),
     )
 
     def decision_for(request: ProjectRequest) -> Decision[Request]:
@@ -136,7 +138,7 @@ def decide_restoration(
         assert judge is not None
         denoises = read_description(candidate).task == "emdiffuse-n"
         fallback_request = request.falling_back(trained, fallback, denoises)
-        tissue = masked(volume, request.dataset.tissue_mask)
+        tissue = with_tissue_mask(volume, request.dataset.tissue_mask)
         use_trained, reason = judge(tissue, candidate, decision_for(request), decision_for(fallback_request))
         choices.append(
             ModelChoice(trained=trained, fallback=fallback, use_trained=use_trained, reason=reason)
@@ -164,32 +166,34 @@ def _identify_model(folder: Path, pinned: bool) -> ModelRef:
     """Return the model in a folder. A copy of a shipped model counts as that one, to get the same steps."""
     version = shipped_version(folder)
     if version is None:
-        return model_in(folder)
+        return model_in_folder(folder)
     return replace(model_ref(version), pinned=pinned)
 
 
-def is_numbered(weights: str | None) -> bool:
+def is_pinned_version(weights: str | None) -> bool:
     """Return whether `weights` name a shipped model by its version, and that model has several."""
     if weights is None:
         return False
     model = model_ref(weights)
-    return model.pinned and newest(model.name) > 1
+    return model.pinned and newest_version(model.name) > 1
 
 
-def _survey_of(volume: Volume, request: ProjectRequest) -> Survey:
+def _survey_of(volume: Volume, request: ProjectRequest) -> InputSurvey:
     """Return the stored survey of the raw data, or else derive one from the volume's metadata."""
     metadata = volume.facts
     spacing, pixel_size, _ = volume.voxel_size
     if metadata.kind == "images":
         are_slices = bool(request.dataset.instrument) or not request.dataset.images
-        return Survey(stack=are_slices and volume.array.shape[0] > 1, pixel_size=known_size(pixel_size))
+        return InputSurvey(
+            stack=are_slices and volume.array.shape[0] > 1, pixel_size=known_pixel_size(pixel_size)
+        )
     if metadata.survey is not None:
         return metadata.survey
     is_stack = volume.array.shape[0] > 1
-    return Survey(
+    return InputSurvey(
         stack=is_stack,
         factor=spacing / pixel_size,
         uneven=bool(metadata.positions),
         missing=bool(metadata.missing),
-        pixel_size=known_size(pixel_size),
+        pixel_size=known_pixel_size(pixel_size),
     )

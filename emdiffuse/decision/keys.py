@@ -7,10 +7,10 @@ so the translation must never change.
 from __future__ import annotations
 
 from emdiffuse.config import Sampler
-from emdiffuse.decision.steps import Chain, Denoise, DenoiseForNetwork, DenoisingStep
+from emdiffuse.decision.steps import Denoise, DenoiseForNetwork, DenoisingStep, StepChain
 
 
-def with_keys_of(chain: Chain, sampler: Sampler) -> Sampler:
+def with_denoising_keys(chain: StepChain, sampler: Sampler) -> Sampler:
     """Return the sampler with its keys set to describe the denoising step of a chain."""
     denoise = chain.step(Denoise)
     if denoise is None:
@@ -26,7 +26,7 @@ def with_keys_of(chain: Chain, sampler: Sampler) -> Sampler:
     return sampler
 
 
-def _keys_without_denoising(chain: Chain, sampler: Sampler) -> Sampler:
+def _keys_without_denoising(chain: StepChain, sampler: Sampler) -> Sampler:
     """Return the sampler with its keys set for a chain that has no `Denoise` step."""
     if sampler.neighbours and not chain.step(DenoiseForNetwork):
         sampler = sampler.but(neighbours=None)
@@ -37,7 +37,7 @@ def _keys_without_denoising(chain: Chain, sampler: Sampler) -> Sampler:
     return sampler.but(denoise_first=sampler.denoise_first is not False, strength=1.0)
 
 
-def denoising_in_keys(sampler: Sampler, fills_gaps: bool, has_denoiser: bool) -> DenoisingStep:
+def denoising_from_keys(sampler: Sampler, fills_gaps: bool, has_denoiser: bool) -> DenoisingStep:
     """Return the denoising step that the keys of a sampler describe."""
     neighbours = bool(sampler.neighbours)
     if not fills_gaps:

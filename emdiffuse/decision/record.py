@@ -14,9 +14,9 @@ from emdiffuse.config.settings import Record, added_field, parse_record
 from emdiffuse.decision.steps import DenoisingStep
 from emdiffuse.runtime.errors import StoreError
 from emdiffuse.runtime.files.disks import read_regular_file
-from emdiffuse.stores.provenance import Link
+from emdiffuse.stores.provenance import Provenance
 
-AnyConfig = TypeVar("AnyConfig", bound=Config)
+ConfigType = TypeVar("ConfigType", bound=Config)
 DECISION_REMEDY = "run the stage `decide`"
 
 
@@ -53,7 +53,7 @@ class SavedDecision(Record):
     denoiser: str | None = None
     denoising: DenoisingStep
     sampler: Sampler
-    made: Link
+    made: Provenance
     choices: tuple[ModelChoice, ...] = added_field(())
 
     def applied_to(self, restoration: Restoration) -> Restoration:
@@ -78,7 +78,7 @@ def choices_of(item: Restoration, results: Path) -> tuple[ModelChoice, ...]:
     return read_decision(path).choices if item.only_if_better and item.decide and path.exists() else ()
 
 
-def with_decisions(config: AnyConfig, results: Path) -> AnyConfig:
+def with_decisions(config: ConfigType, results: Path) -> ConfigType:
     """Return a configuration whose restorations have the steps that were decided for them, if any."""
     return config.but(
         restorations=tuple(

@@ -9,13 +9,13 @@ from fractions import Fraction
 from pathlib import Path
 from typing import TYPE_CHECKING, Literal
 
-from emdiffuse.compat.model_versions import runs_alone
+from emdiffuse.compat.model_versions import is_standalone_version
 from emdiffuse.config import Sampler, Tiling
 from emdiffuse.config.instruments import Instrument
-from emdiffuse.config.names import LONGEST_NAME
+from emdiffuse.config.names import MAX_NAME_BYTES
 from emdiffuse.config.reading import Reading
-from emdiffuse.config.shipped import ModelRef, model_in, model_ref
-from emdiffuse.config.voxel_sizes import Size
+from emdiffuse.config.shipped import ModelRef, model_in_folder, model_ref
+from emdiffuse.config.voxel_sizes import PartialVoxelSize
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.paths import local_path
 
@@ -52,7 +52,7 @@ class Request:
     * align: whether the slices of a volume are aligned first; see `align_stack.aligned` for "if-needed".
     * drift: whether that alignment is to "keep" or "remove" a steady drift.
     * place: position (z, y, x) of the first voxel of an array, in nanometers.
-    * tissue_mask: path of a mask outside which nothing is restored, or an `ArrayName`.
+    * tissue_mask: path of a mask outside which nothing is restored, or an `InMemoryMask`.
     * model_named: whether the user chose the model; if not, the data decide how they are denoised.
     * default_switches: accepted for earlier programs, and without effect.
     * instrument: the kind of acquisition; `with_settings` applies its defaults.
@@ -64,7 +64,7 @@ class Request:
     model: ModelRef | Path | None
     sampler: Sampler = field(default_factory=Sampler)
     factor: Fraction | None = None
-    voxel_size: Size | None = None
+    voxel_size: PartialVoxelSize | None = None
     override: bool = False
     thickness: float = 0.0
     reading: Reading = field(default_factory=Reading)
@@ -102,7 +102,7 @@ class Request:
         """The model; raises a `ConfigError` if there is none."""
         if self.model is None:
             raise ConfigError("no model is given; name one with `--model`")
-        return model_in(self.model) if isinstance(self.model, Path) else self.model
+        return model_in_folder(self.model) if isinstance(self.model, Path) else self.model
 
     @property
     def named_model(self) -> ModelRef | None:
@@ -129,7 +129,7 @@ class Request:
     @property
     def adds_steps(self) -> bool:
         """Whether an instrument adds steps around the model, which correct a volume and denoise it."""
-        if self.named_model and runs_alone(self.named_model) and not self.denoiser:
+        if self.named_model and is_standalone_version(self.named_model) and not self.denoiser:
             return False
         return self.instrument is not None
 
@@ -139,7 +139,7 @@ class Request:
         return bool(self.denoiser or self.sampler.neighbours or self.sampler.strength < 1)
 
 
-def plain_name(text: str, fallback: str) -> str:
+def ascii_name(text: str, fallback: str) -> str:
     """Reduce a text to ASCII letters, digits, - and _, for use as a name; `fallback` if nothing is left."""
     ascii_text = unicodedata.normalize("NFKD", text).encode("ascii", "ignore").decode()
-    return re.sub(r"[^A-Za-z0-9_-]+", "_", ascii_text)[: LONGEST_NAME - 10].strip("_-") or fallback
+    return re.sub(r"[^A-Za-z0-9_-]+", "_", ascii_text)[: MAX_NAME_BYTES - 10].strip("_-") or fallback

@@ -7,13 +7,13 @@ from typing import Generic, Literal, TypeVar
 
 from emdiffuse.config import Restoration, Sampler
 from emdiffuse.config.shipped import ModelRef
-from emdiffuse.decision.request import Request, plain_name
+from emdiffuse.decision.request import Request, ascii_name
 
-Asked = TypeVar("Asked", bound=Request)
+RequestType = TypeVar("RequestType", bound=Request)
 
 
 @dataclass(frozen=True)
-class Correct:
+class CorrectDefects:
     """Treat the slices as a volume: match their intensity ranges, and correct their defects.
 
     * blank_slices: whether to look for blank slices.
@@ -59,7 +59,7 @@ class DenoiseForNetwork:
 
 
 @dataclass(frozen=True)
-class Fill:
+class FillGaps:
     """Reconstruct the slices between the measured ones.
 
     `narrow_gaps` says whether the gaps are narrower than those that the model was trained on.
@@ -90,15 +90,15 @@ class DenoisingStep:
 
 NO_DENOISING = DenoisingStep("none", neighbours=False, shown_in_result=False)
 
-Step = Correct | Align | Denoise | DenoiseForNetwork | Fill | Enlarge
-StepType = TypeVar("Kind", bound=Step)
+RestorationStep = CorrectDefects | Align | Denoise | DenoiseForNetwork | FillGaps | Enlarge
+StepType = TypeVar("StepType", bound=RestorationStep)
 
 
 @dataclass(frozen=True)
-class Chain:
+class StepChain:
     """The steps of a restoration, in order. The planner executes those that run networks."""
 
-    steps: tuple[Step, ...]
+    steps: tuple[RestorationStep, ...]
 
     def step(self, kind: type[StepType]) -> StepType | None:
         """Return the step of a kind, if there is one."""
@@ -107,7 +107,7 @@ class Chain:
     @property
     def models(self) -> list[ModelRef]:
         """The models of the steps, in order."""
-        return [step.model for step in self.steps if isinstance(step, Denoise | Fill | Enlarge)]
+        return [step.model for step in self.steps if isinstance(step, Denoise | FillGaps | Enlarge)]
 
     @property
     def model(self) -> ModelRef:
@@ -122,18 +122,18 @@ class Chain:
     @property
     def fills_gaps(self) -> bool:
         """Whether the result has more slices than the input."""
-        return self.step(Fill) is not None
+        return self.step(FillGaps) is not None
 
     @property
     def narrow_gaps(self) -> bool:
         """Whether the gaps to fill are narrower than those that the model was trained on."""
-        fill = self.step(Fill)
+        fill = self.step(FillGaps)
         return fill is not None and fill.narrow_gaps
 
     @property
     def images(self) -> bool:
         """Whether the slices are read as separate images."""
-        return self.step(Correct) is None
+        return self.step(CorrectDefects) is None
 
     @property
     def alignment(self) -> Literal["elastic", "if-needed"] | None:
@@ -153,7 +153,7 @@ class Chain:
 
 
 @dataclass(frozen=True)
-class Decision(Chain, Generic[Asked]):
+class Decision(StepChain, Generic[RequestType]):
     """The steps that were chosen for a request.
 
     * sampler: the request's sampler settings, completed for these steps.
@@ -161,7 +161,7 @@ class Decision(Chain, Generic[Asked]):
     * unused: each option that has no effect, with the reason.
     """
 
-    request: Asked
+    request: RequestType
     sampler: Sampler
     lines: tuple[str, ...] = ()
     unused: tuple[tuple[str, str], ...] = ()
@@ -170,8 +170,8 @@ class Decision(Chain, Generic[Asked]):
         """Return the names and settings that the provenance of the result records."""
         return Restoration(
             dataset=dataset,
-            model=plain_name(self.model.label, "model"),
-            denoiser=plain_name(self.denoiser.label, "denoiser") if self.denoiser else None,
+            model=ascii_name(self.model.label, "model"),
+            denoiser=ascii_name(self.denoiser.label, "denoiser") if self.denoiser else None,
             sampler=self.sampler,
             tiling=self.request.tiling,
         )

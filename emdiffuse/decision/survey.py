@@ -3,18 +3,18 @@
 from __future__ import annotations
 
 from emdiffuse.readers.base import Source
-from emdiffuse.stores.survey import Survey
+from emdiffuse.stores.survey import InputSurvey
 
 
-def survey(source: Source, factor: float, pixel_size: float | None = None) -> Survey:
+def survey_source(source: Source, factor: float, pixel_size: float | None = None) -> InputSurvey:
     """Return the survey of an opened input.
 
     * factor: the anisotropy factor, slice spacing over pixel size.
     * pixel_size: in nanometers, if known.
     """
     if source.shape[0] < 2 or source.frames:
-        return Survey(factor=factor, pixel_size=pixel_size)
-    return Survey(
+        return InputSurvey(factor=factor, pixel_size=pixel_size)
+    return InputSurvey(
         stack=True,
         factor=factor,
         uneven=not source.evenly_spaced,

@@ -5,16 +5,16 @@ from __future__ import annotations
 from collections.abc import Iterator
 from itertools import chain
 
-from emdiffuse.decision.steps import Asked, Decision, Denoise, DenoiseForNetwork
+from emdiffuse.decision.steps import Decision, Denoise, DenoiseForNetwork, RequestType
 from emdiffuse.models.description import read_description
 from emdiffuse.models.specs import LinearSpec
-from emdiffuse.stores.survey import Survey
+from emdiffuse.stores.survey import InputSurvey
 
 UnusedOptions = Iterator[tuple[str, str]]
 """Names of options, each with the reason why it has no effect."""
 
 
-def unused_options(decision: Decision[Asked], survey: Survey) -> tuple[tuple[str, str], ...]:
+def unused_options(decision: Decision[RequestType], survey: InputSurvey) -> tuple[tuple[str, str], ...]:
     """Return each option that was given but has no effect, with the reason."""
     return tuple(
         chain(
@@ -30,7 +30,7 @@ def _unused_if_set(reason: str, **options: object) -> UnusedOptions:
     return ((option, reason) for option, value in options.items() if value)
 
 
-def _unused_volume_options(decision: Decision[Asked], survey: Survey) -> UnusedOptions:
+def _unused_volume_options(decision: Decision[RequestType], survey: InputSurvey) -> UnusedOptions:
     request = decision.request
     reading = request.reading
     default_thickness = request.instrument.thickness if request.instrument else 0
@@ -69,7 +69,7 @@ def _unused_volume_options(decision: Decision[Asked], survey: Survey) -> UnusedO
         )
 
 
-def _unused_denoising_options(decision: Decision[Asked]) -> UnusedOptions:
+def _unused_denoising_options(decision: Decision[RequestType]) -> UnusedOptions:
     request = decision.request
     sampler = request.sampler
     is_forbidden = sampler.denoise_first is False
@@ -89,7 +89,7 @@ def _unused_denoising_options(decision: Decision[Asked]) -> UnusedOptions:
         yield "model", "`--denoiser` replaces it"
 
 
-def _unused_model_options(decision: Decision[Asked]) -> UnusedOptions:
+def _unused_model_options(decision: Decision[RequestType]) -> UnusedOptions:
     request = decision.request
     sampler = request.sampler
     description = read_description(decision.model)

@@ -10,30 +10,30 @@ from emdiffuse.config.instruments import IF_NEEDED, has_gaps
 from emdiffuse.decision.request import Request
 from emdiffuse.decision.steps import (
     Align,
-    Asked,
-    Correct,
+    CorrectDefects,
     Decision,
     Denoise,
     DenoiseForNetwork,
     Enlarge,
-    Fill,
-    Step,
+    FillGaps,
+    RequestType,
+    RestorationStep,
 )
 from emdiffuse.models.description import read_description
 from emdiffuse.models.specs import LinearSpec
-from emdiffuse.runtime.wording import distance, listed
-from emdiffuse.stores.survey import Survey
+from emdiffuse.runtime.wording import format_distance, join_with_and
+from emdiffuse.stores.survey import InputSurvey
 
 
-def describe(decision: Decision[Asked], survey: Survey) -> tuple[str, ...]:
+def describe_steps(decision: Decision[RequestType], survey: InputSurvey) -> tuple[str, ...]:
     """Return a numbered line for each step."""
     lines = (_describe_step(step, decision.request, survey) for step in decision.steps)
     return tuple(f"{number}. {line}" for number, line in enumerate(lines, 1))
 
 
-def _describe_step(step: Step, request: Request, survey: Survey) -> str:
+def _describe_step(step: RestorationStep, request: Request, survey: InputSurvey) -> str:
     match step:
-        case Correct():
+        case CorrectDefects():
             return _describe_correction(step)
         case Align() if step.method == IF_NEEDED:
             return "check the alignment, and correct it if necessary"
@@ -47,7 +47,7 @@ def _describe_step(step: Step, request: Request, survey: Survey) -> str:
             if request.instrument and not request.adds_steps:
                 line += "; to denoise the result too, name a model with `--denoiser`"
             return line
-        case Fill():
+        case FillGaps():
             return "; ".join(
                 [_describe_filling(step, request, survey), *_filling_remarks(step, request, survey)]
             )
@@ -55,7 +55,7 @@ def _describe_step(step: Step, request: Request, survey: Survey) -> str:
             return _describe_enlargement(step, survey)
 
 
-def _describe_correction(step: Correct) -> str:
+def _describe_correction(step: CorrectDefects) -> str:
     actions = []
     if step.odd_slices:
         actions.append("look for blank, repeated or inverted slices")
@@ -66,11 +66,11 @@ def _describe_correction(step: Correct) -> str:
     if step.marked_damage:
         damage.append("the marked damage")
     if damage:
-        actions.append(f"fill in {listed(damage)}")
+        actions.append(f"fill in {join_with_and(damage)}")
     return ", and ".join(actions) or "measure the intensity range of each slice"
 
 
-def _describe_denoising(step: Denoise, request: Request, survey: Survey) -> str:
+def _describe_denoising(step: Denoise, request: Request, survey: InputSurvey) -> str:
     if step.slices == "none":
         return "keep the slices as they were measured, without denoising"
     method = f"with {step.model.label}"
@@ -89,7 +89,7 @@ def _describe_denoising(step: Denoise, request: Request, survey: Survey) -> str:
     return line
 
 
-def _describe_filling(step: Fill, request: Request, survey: Survey) -> str:
+def _describe_filling(step: FillGaps, request: Request, survey: InputSurvey) -> str:
     method = f"with {step.model.label}"
     if isinstance(read_description(step.model).network, LinearSpec):
         method = "by linear interpolation"
@@ -103,9 +103,9 @@ def _describe_filling(step: Fill, request: Request, survey: Survey) -> str:
     return line
 
 
-def _describe_measured_slices(thickness: float, survey: Survey) -> str:
+def _describe_measured_slices(thickness: float, survey: InputSurvey) -> str:
     """Describe the slices of the input; their `thickness` is a fraction of their spacing."""
-    spacing = distance(survey.factor, survey.pixel_size)
+    spacing = format_distance(survey.factor, survey.pixel_size)
     if thickness == 1 and survey.pixel_size and not survey.uneven:
         return f"{spacing} slices"
     kind = "thick" if thickness else "thin"
@@ -114,13 +114,13 @@ def _describe_measured_slices(thickness: float, survey: Survey) -> str:
     return f"{kind} slices ({spacing} apart)"
 
 
-def _filling_remarks(step: Fill, request: Request, survey: Survey) -> list[str]:
+def _filling_remarks(step: FillGaps, request: Request, survey: InputSurvey) -> list[str]:
     """Return remarks on where the result is not the model's own, and on changes to measured slices."""
     description = read_description(step.model)
     sampler = request.sampler
     remarks = []
     if step.narrow_gaps:
-        gaps = f"gaps of less than {distance(MINIMUM_FACTOR, survey.pixel_size)}"
+        gaps = f"gaps of less than {format_distance(MINIMUM_FACTOR, survey.pixel_size)}"
         if description.helps_in_narrow_gaps:
             remarks.append(f"in {gaps}, average the result with interpolation")
         else:
@@ -135,7 +135,7 @@ def _filling_remarks(step: Fill, request: Request, survey: Survey) -> list[str]:
     return remarks
 
 
-def _describe_enlargement(step: Enlarge, survey: Survey) -> str:
+def _describe_enlargement(step: Enlarge, survey: InputSurvey) -> str:
     scale = read_description(step.model).scale
     images = "all slices" if survey.stack else "the image"
     extent = f"{scale}-fold"

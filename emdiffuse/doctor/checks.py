@@ -22,12 +22,12 @@ from pathlib import Path
 from emdiffuse.runtime import machine
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.extras import EXTRAS, install_advice, require_torchvision
-from emdiffuse.runtime.slurm.choice import completed
-from emdiffuse.runtime.slurm.obstacles import either, find_obstacle
-from emdiffuse.runtime.slurm.requests import Request
-from emdiffuse.runtime.slurm.site import GPU, Access, Site, ask_site
-from emdiffuse.runtime.slurm.trials import Trials
-from emdiffuse.runtime.system import NO_WORKFLOW, WINDOWS
+from emdiffuse.runtime.slurm.choice import complete_request
+from emdiffuse.runtime.slurm.obstacles import find_obstacle, join_with_or
+from emdiffuse.runtime.slurm.requests import JobRequest
+from emdiffuse.runtime.slurm.site import GPU_RESOURCE, PartitionAccess, Site, query_site
+from emdiffuse.runtime.slurm.trials import TrialSubmitter
+from emdiffuse.runtime.system import NO_WORKFLOW_MESSAGE, WINDOWS
 from emdiffuse.runtime.wording import plural
 from emdiffuse.version import __version__
 
@@ -38,14 +38,14 @@ TRIAL_BYTES = 64 * 2**20
 """Bytes that are written to measure the speed of a disk."""
 TRIAL_FILES = 200
 """Small files that are created for the same purpose."""
-SLOW_BYTES = 50e6
+MIN_BYTES_PER_SECOND = 50e6
 """Write rate below which a disk slows workers down."""
 MIN_FILES_PER_SECOND = 200
 """Rate of creating small files below which a disk slows workers down."""
 MAX_POLL_SECONDS = 240
 """Snakemake's longest polling interval plus a margin, in seconds."""
 BROWSERS = ("chromium", "chromium-browser", "google-chrome", "firefox", "safari", "microsoft-edge")
-PURPOSES = {
+EXTRA_PURPOSES = {
     "workflow": "the whole pipeline, with training",
     "cluster": "SLURM",
     "formats": "HDF5, MRC and microscope formats",
@@ -57,7 +57,7 @@ PURPOSES = {
     "pairs": "registering pairs of images",
 }
 """What each extra is for."""
-LIBRARIES = {
+QT_LIBRARIES = {
     "libGL.so.1": "libgl1",
     "libEGL.so.1": "libegl1",
     "libdbus-1.so.3": "libdbus-1-3",
@@ -90,12 +90,12 @@ class Check:
     fatal: bool = False
 
 
-def examine(folder: Path) -> Iterator[Check]:
+def check_machine(folder: Path) -> Iterator[Check]:
     """Yield all checks; `folder` will contain the results, and the speed of its disk is measured."""
     yield Check("emdiffuse", __version__)
     yield _check_python()
     yield from _check_torch()
-    size = f"{machine.cores()} cores, {machine.memory() / 2**30:.0f} GiB of memory"
+    size = f"{machine.available_cores()} cores, {machine.available_memory() / 2**30:.0f} GiB of memory"
     yield Check("machine", f"{size}, {platform.platform(terse=True)}")
     if machine.has_native_bfloat16():
         advice = "on it, `--precision bfloat16` is up to twice as fast, for 0.1 grey levels RMS of change"
@@ -105,10 +105,10 @@ def examine(folder: Path) -> Iterator[Check]:
     yield _check_browser()
     yield from _check_extras()
     if _is_installed("napari") and sys.platform == "linux":
-        yield _libraries()
+        yield _check_qt_libraries()
 
 
-def try_models(device: str = "auto") -> Iterator[Check]:
+def check_models(device: str = "auto") -> Iterator[Check]:
     """Yield the speed of each shipped model on a device, and how well it agrees with the CPU."""
     from emdiffuse.doctor.model_trials import MAX_GREY_DIFFERENCE, TRIALS, run_trial
     from emdiffuse.models.devices import resolve_device
@@ -134,7 +134,7 @@ def try_models(device: str = "auto") -> Iterator[Check]:
         yield Check(name, finding, advice if is_wrong else "", fatal=is_wrong)
 
 
-def text(checks: list[Check]) -> str:
+def format_checks(checks: list[Check]) -> str:
     """Return checks as lines of text, each followed by its advice."""
     lines = []
     for check in checks:
@@ -166,7 +166,7 @@ def _check_torch() -> Iterator[Check]:
     yield Check(
         "PyTorch", f"{torch.__version__} (CUDA {cuda})" if cuda else f"{torch.__version__} (CPU only)"
     )
-    yield from _check_gpus(machine.gpus())
+    yield from _check_gpus(machine.gpu_names())
     if _is_installed("torchvision"):
         try:
             require_torchvision("Registering pairs")
@@ -178,8 +178,8 @@ def _check_gpus(driver_gpus: list[str]) -> Iterator[Check]:
     """Check the GPUs that PyTorch finds, or should find because the driver lists them."""
     import torch
 
-    from emdiffuse.models.cuda_builds import card_of_driver
-    from emdiffuse.models.devices import unusable
+    from emdiffuse.models.cuda_builds import query_first_gpu
+    from emdiffuse.models.devices import explain_unusable_gpu
 
     if torch.backends.mps.is_available():
         yield Check("GPU", "an Apple GPU; emdiffuse was tested with simulated ones only")
@@ -187,7 +187,7 @@ def _check_gpus(driver_gpus: list[str]) -> Iterator[Check]:
     if not torch.cuda.is_available():
         cuda = torch.version.cuda
         advice = ""
-        if driver_gpus and (card := card_of_driver()):
+        if driver_gpus and (card := query_first_gpu()):
             problem = f"is built for CUDA {cuda}" if cuda else "has no CUDA support"
             advice = f"this PyTorch {problem}, and cannot use the {card}; {card.remedy(cuda)}"
         yield Check("GPU", ", ".join(driver_gpus) or "none: networks run on the CPU", advice)
@@ -197,7 +197,7 @@ def _check_gpus(driver_gpus: list[str]) -> Iterator[Check]:
         finding = (
             f"{gpu.name}, {gpu.total_memory / 2**30:.0f} GiB, compute capability {gpu.major}.{gpu.minor}"
         )
-        yield Check("GPU", finding, unusable(number) or "")
+        yield Check("GPU", finding, explain_unusable_gpu(number) or "")
     try:
         yield Check("cuDNN", str(torch.backends.cudnn.version()))
     except RuntimeError as error:
@@ -219,7 +219,7 @@ def _check_disk(folder: Path) -> Iterator[Check]:
         f"{folder}: {free / 1e9:.0f} GB free, writes {byte_rate / 1e6:.0f} MB and {file_rate:.0f} "
         "small files per second"
     )
-    is_slow = byte_rate < SLOW_BYTES or file_rate < MIN_FILES_PER_SECOND
+    is_slow = byte_rate < MIN_BYTES_PER_SECOND or file_rate < MIN_FILES_PER_SECOND
     yield Check("disk", finding, "slow: keep the results on a faster disk" if is_slow else "")
 
 
@@ -246,12 +246,12 @@ def _file_rate(folder: Path) -> float:
 def _check_slurm() -> Iterator[Check]:
     """Check the cluster, if this machine belongs to one."""
     if WINDOWS:
-        yield Check("workflow", "none: this machine runs the commands for single files", NO_WORKFLOW)
+        yield Check("workflow", "none: this machine runs the commands for single files", NO_WORKFLOW_MESSAGE)
         return
     if shutil.which("sinfo") is None:
         yield Check("SLURM", "none: the workflow runs on this machine (profiles/local)")
         return
-    site = ask_site()
+    site = query_site()
     if not site.partitions:
         advice = "sinfo does not respond; ask your administrator, or see `systemctl status slurmctld`"
         yield Check("SLURM", "installed, but it lists no partition", advice)
@@ -267,8 +267,8 @@ def _check_slurm() -> Iterator[Check]:
 
 def _check_default_partitions(site: Site) -> Check:
     """Say where jobs go if the profile names no partition."""
-    trials = Trials()
-    without_gpu = completed(site, Request(), trials)
+    trials = TrialSubmitter()
+    without_gpu = complete_request(site, JobRequest(), trials)
     if obstacle := find_obstacle(site, without_gpu):
         advice = (
             f"set the {obstacle.key} to {obstacle.values}" if obstacle.values else "ask your administrator"
@@ -276,7 +276,7 @@ def _check_default_partitions(site: Site) -> Check:
         return Check("SLURM", obstacle.reason, advice)
     site_choice = "a partition that the site chooses"
     finding = f"by default, jobs run in {without_gpu.named_partition or site_choice}"
-    with_gpu = completed(site, Request(gpus=1), trials)
+    with_gpu = complete_request(site, JobRequest(gpus=1), trials)
     if with_gpu.partition:
         finding += f", and those with a GPU in {with_gpu.named_partition or site_choice}"
     return Check("SLURM", finding)
@@ -285,7 +285,7 @@ def _check_default_partitions(site: Site) -> Check:
 def _check_partitions(site: Site) -> Iterator[Check]:
     """Say what each partition allows, for every account and QOS."""
     for name, partition in site.partitions.items():
-        by_limits: dict[str, list[Access]] = defaultdict(list)
+        by_limits: dict[str, list[PartitionAccess]] = defaultdict(list)
         for access in site.accesses(name):
             by_limits[_describe_limits(access)].append(access)
         if not (by_limits or partition.is_special):
@@ -294,19 +294,19 @@ def _check_partitions(site: Site) -> Iterator[Check]:
             yield Check("partition", f"{name}: {limits}{_describe_accounts(accesses)}")
 
 
-def _describe_accounts(accesses: list[Access]) -> str:
+def _describe_accounts(accesses: list[PartitionAccess]) -> str:
     """Return the accounts and QOS of some accesses in parentheses, or "" if they are unknown."""
     parts = []
     if accounts := sorted({access.account for access in accesses} - {""}):
-        parts.append(f"account {either(accounts)}")
+        parts.append(f"account {join_with_or(accounts)}")
     if qos_names := sorted({access.qos for access in accesses} - {""}):
-        parts.append(f"QOS {either(qos_names)}")
+        parts.append(f"QOS {join_with_or(qos_names)}")
     return f" ({'; '.join(parts)})" if parts else ""
 
 
-def _describe_limits(access: Access) -> str:
+def _describe_limits(access: PartitionAccess) -> str:
     parts = ["no time limit" if access.minutes is None else f"up to {round(access.minutes / 60, 1):g} h"]
-    if gpus := access.most(GPU):
+    if gpus := access.max_per_node(GPU_RESOURCE):
         parts.append(f"{plural(gpus, 'GPU')} per node")
     if queued := access.total("queued"):
         parts.append(f"{plural(queued, 'job')} in the queue")
@@ -340,14 +340,14 @@ def _check_extras() -> Iterator[Check]:
     for extra, modules in EXTRAS.items():
         missing = [module for module in modules if not _is_installed(module)]
         finding = f"[{extra}] {'missing: ' + ', '.join(missing) if missing else 'installed'}"
-        advice = f"for {PURPOSES[extra]}: {install_advice(extra)}" if missing else ""
+        advice = f"for {EXTRA_PURPOSES[extra]}: {install_advice(extra)}" if missing else ""
         yield Check("extra", finding, advice)
 
 
-def _libraries() -> Check:
+def _check_qt_libraries() -> Check:
     """Check the system libraries without which napari aborts with a Qt error."""
     missing = []
-    for library, package in LIBRARIES.items():
+    for library, package in QT_LIBRARIES.items():
         try:
             ctypes.CDLL(library)
         except OSError:

@@ -12,11 +12,11 @@ from numpy.typing import NDArray
 
 import emdiffuse
 from emdiffuse.imaging.specimen import simulate_specimen
-from emdiffuse.runtime.mentions import filtered
+from emdiffuse.runtime.mentions import filter_messages
 
-SIDES = (128, 288, 576, 1152)
+SLICE_SIDES = (128, 288, 576, 1152)
 """Sides of the slices in pixels: the first is compared, and the others are timed if the device is fast."""
-SECONDS = 0.2
+MIN_TIMED_SECONDS = 0.2
 """Time of a restoration from which no larger one is tried."""
 MAX_GREY_DIFFERENCE = 4
 """Largest difference from the CPU that is put down to rounding, in grey levels of 255."""
@@ -54,15 +54,15 @@ def run_trial(trial: ModelTrial, device: str) -> tuple[NDArray[np.int16] | None,
 
     Return the absolute differences from the CPU's result (None on a CPU), and the voxels restored per second.
     """
-    first, _ = _timed_restore(trial, SIDES[0], device)  # also loads the model
+    first, _ = _timed_restore(trial, SLICE_SIDES[0], device)  # also loads the model
     differences = None
     if device != "cpu":
-        differences = np.abs(first.astype(np.int16) - _timed_restore(trial, SIDES[0], "cpu")[0])
-    for side in SIDES:
-        if side != SIDES[0] and device != "cpu":
+        differences = np.abs(first.astype(np.int16) - _timed_restore(trial, SLICE_SIDES[0], "cpu")[0])
+    for side in SLICE_SIDES:
+        if side != SLICE_SIDES[0] and device != "cpu":
             _timed_restore(trial, side, device)  # a GPU chooses its kernels for each new shape
         result, seconds = _timed_restore(trial, side, device)
-        if seconds >= SECONDS:
+        if seconds >= MIN_TIMED_SECONDS:
             break
     return differences, result.size / seconds
 
@@ -70,7 +70,7 @@ def run_trial(trial: ModelTrial, device: str) -> tuple[NDArray[np.int16] | None,
 def _timed_restore(trial: ModelTrial, side: int, device: str) -> tuple[NDArray[np.uint8], float]:
     """Return a restored specimen, and the seconds that it took."""
     slices = _noisy_scan(trial, side)
-    with filtered(lambda record: record.module == "engine"):  # advice on the specimen would confuse
+    with filter_messages(lambda record: record.module == "engine"):  # advice on the specimen would confuse
         start = time.perf_counter()
         result = np.asarray(emdiffuse.restore(slices, trial.model, device=device, **trial.options))
     return result, time.perf_counter() - start
@@ -78,7 +78,7 @@ def _timed_restore(trial: ModelTrial, side: int, device: str) -> tuple[NDArray[n
 
 def _noisy_scan(trial: ModelTrial, side: int) -> NDArray[np.uint8]:
     """Return noisy slices of tissue beside bright resin, on which rounding errors do the most harm."""
-    padding = (0, side - SIDES[0])
+    padding = (0, side - SLICE_SIDES[0])
     slices = np.pad(_tissue()[: trial.slices], [(0, 0), padding, padding], "symmetric")
     slices[..., 2 * side // 3 :] = 215
     return np.random.default_rng(0).normal(slices, trial.noise).clip(1, 254).astype(np.uint8)
@@ -86,4 +86,4 @@ def _noisy_scan(trial: ModelTrial, side: int) -> NDArray[np.uint8]:
 
 @cache
 def _tissue() -> NDArray[np.uint8]:
-    return simulate_specimen((3, SIDES[0], SIDES[0])).image
+    return simulate_specimen((3, SLICE_SIDES[0], SLICE_SIDES[0])).image

@@ -26,66 +26,78 @@ from pathlib import Path
 from typing import Any
 
 from emdiffuse.acquisition.degradation import degrade
-from emdiffuse.acquisition.discovery import Input, Stated, find_datasets
+from emdiffuse.acquisition.discovery import DiscoveryOptions, InputDataset, find_datasets
 from emdiffuse.acquisition.image_pairs import acquire_pairs
 from emdiffuse.acquisition.pairs.layouts import PairListing
 from emdiffuse.acquisition.pairs.purpose import PairSearch
-from emdiffuse.acquisition.pairs.words import kept_for_testing
-from emdiffuse.compat.adaptations import has_first_recipe, recipe_as_begun
+from emdiffuse.acquisition.pairs.words import find_test_names
+from emdiffuse.compat.adaptations import predates_recorded_settings, read_original_recipe
 from emdiffuse.compat.unrecorded import first_version
 from emdiffuse.config import Alignment, Model
 from emdiffuse.config.datasets import Degrade
-from emdiffuse.config.migrations import migrate, numbered
-from emdiffuse.config.reading import PAIR_KEYS, Reading
+from emdiffuse.config.migrations import migrate, with_format_version
+from emdiffuse.config.reading import PAIR_READING_KEYS, Reading
 from emdiffuse.config.settings import parse, parse_record
 from emdiffuse.config.shipped import model_ref, shipped_model_for
-from emdiffuse.decision.request import plain_name
-from emdiffuse.enhance.adapt_choice import Target, choose_on
-from emdiffuse.enhance.adapt_settings import proposed_model, usable_pairs
+from emdiffuse.decision.request import ascii_name
+from emdiffuse.enhance.adapt_choice import TargetData, choose_on_targets
+from emdiffuse.enhance.adapt_settings import proposed_model, usable_pair_count
 from emdiffuse.enhance.adapt_stacks import held_out_pages, prepare_for_stacks
 from emdiffuse.enhance.check import volume_to_test
-from emdiffuse.enhance.distillation import FEWEST_SLICES, keep_better, write_pairs
+from emdiffuse.enhance.distillation import MIN_SLICES, keep_better_model, write_pairs
 from emdiffuse.enhance.hints import log_hint
 from emdiffuse.enhance.inputs import OpenedInput
 from emdiffuse.enhance.lazy import Restored
-from emdiffuse.enhance.resuming import OTHER_MODEL, ResolvedSettings, model_with_hash
+from emdiffuse.enhance.resuming import OTHER_MODEL_ADVICE, ResolvedSettings, model_with_hash
 from emdiffuse.enhance.settings import Enhancement
-from emdiffuse.models.backups import FILES as MODEL_FILES
+from emdiffuse.models.backups import MODEL_FILES as MODEL_FILES
 from emdiffuse.models.card import CARD_FILE
-from emdiffuse.models.description import DESCRIPTION_FILE, model_link, read_description
+from emdiffuse.models.description import DESCRIPTION_FILE, model_provenance, read_description
 from emdiffuse.models.devices import resolve_device
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.saving import require_model_folder
 from emdiffuse.patches.cut import cut_patches
-from emdiffuse.project.creation.opening import Opening
-from emdiffuse.project.creation.proposal import GivenModel, ModelToTrain, Proposal, Wish, propose
-from emdiffuse.project.creation.survey import PairsKeys, RawData, describe_pairs, survey, with_unique_names
-from emdiffuse.readers.tissue import masked
+from emdiffuse.project.creation.opening import SourceOptions
+from emdiffuse.project.creation.proposal import (
+    GivenModel,
+    ModelProposal,
+    ModelToTrain,
+    TrainingChoices,
+    propose,
+)
+from emdiffuse.project.creation.survey import (
+    PairsKeys,
+    RawData,
+    describe_dataset,
+    describe_pairs,
+    with_unique_names,
+)
+from emdiffuse.readers.tissue import with_tissue_mask
 from emdiffuse.registration.register import register
 from emdiffuse.runtime.errors import DataError, OutputError, StoreError
 from emdiffuse.runtime.extras import require, require_torchvision
 from emdiffuse.runtime.files.atomic import write_json
 from emdiffuse.runtime.files.moving import move, remove
-from emdiffuse.runtime.files.outputs import is_own
+from emdiffuse.runtime.files.outputs import is_own_output
 from emdiffuse.runtime.files.replacing import may_overwrite, set_aside
-from emdiffuse.runtime.files.work_folders import require_short_path, resumed, work_folder
+from emdiffuse.runtime.files.work_folders import require_short_path, resumable_work_folder, work_folder
 from emdiffuse.runtime.mentions import warn_no_effect, with_user_paths
 from emdiffuse.runtime.progress import logger
 from emdiffuse.runtime.system import shell_command
-from emdiffuse.runtime.wording import first_few
-from emdiffuse.stores.placement import UNKNOWN_PIXEL
-from emdiffuse.stores.provenance import read_link
+from emdiffuse.runtime.wording import abbreviated_list
+from emdiffuse.stores.placement import UNKNOWN_PIXEL_SIZE
+from emdiffuse.stores.provenance import read_provenance
 from emdiffuse.stores.volume import open_volume
 from emdiffuse.training.launch import TrainingJob, train_locally
 from emdiffuse.training.provenance import SETTINGS_FILE
 
-STATE = "adapting.json"
+STATE_FILE = "adapting.json"
 """File that marks an interrupted adaptation, and records its settings and starting model."""
-NESTED = 135
+NESTED_PATH_LENGTH = 135
 """Characters that training adds to the path of the work folder, at most."""
-MOST_TARGETS = 3
+MAX_TARGETS = 3
 """Number of datasets on which the trained model is tested; each takes up to a minute."""
-SECTIONS = ("patches", "augmentation", "network", "training")
+RECIPE_SECTIONS = ("patches", "augmentation", "network", "training")
 """The sections of a model that make up its recipe."""
 
 
@@ -107,12 +119,12 @@ def adapt(
     """
     require("tensorboard", "workflow", "Training")
     resolve_device(settings.device)  # check before the work begins
-    require_short_path(work_folder(out, "adapting"), out, NESTED)
+    require_short_path(work_folder(out, "adapting"), out, NESTED_PATH_LENGTH)
 
     # Find the datasets, and the task that they can be trained for.
-    reading = Reading(**{key: getattr(settings.reading, key) for key in PAIR_KEYS})
+    reading = Reading(**{key: getattr(settings.reading, key) for key in PAIR_READING_KEYS})
     paths = [str(source)] if isinstance(source, Path | str) else source
-    discovered = _find(paths, settings, roles, reading)
+    discovered = _find_datasets(paths, settings, roles, reading)
     pairs = discovered[0].pairs[0] if discovered[0].pairs else None
     if pairs:
         require_torchvision("Registering image pairs")
@@ -126,42 +138,42 @@ def adapt(
     # Choose the starting model and the recipe; interrupted work keeps its own.
     start = settings.named_model or model_ref(shipped_model_for(proposal.model.task))
     settings = resumed_adaptation(replace(settings, model=start), out)
-    recorded = _interrupted(out)
-    model = proposed_model(proposal, settings, minutes, seed, has_first_recipe(recorded))
-    if not has_first_recipe(recorded):
-        model = _as_begun(model, settings, out)
+    recorded = _interrupted_state(out)
+    model = proposed_model(proposal, settings, minutes, seed, predates_recorded_settings(recorded))
+    if not predates_recorded_settings(recorded):
+        model = _with_recorded_recipe(model, settings, out)
     state: dict[str, Any] = {
         "settings": ResolvedSettings.of(settings, settings).as_json(),
         "recipe": model.model_dump(mode="json"),
     }
 
     # Check the inputs and the output, and train in the work folder.
-    inputs = [] if pairs else [_opened(data, settings, proposal) for data in proposal.sources]
+    inputs = [] if pairs else [_open_dataset(data, settings, proposal) for data in proposal.sources]
     _require_free(out, [*(Path(path) for path in paths), *(path for data in inputs for path in data.inputs)])
     if recorded is not None:
         state["pairs"] = recorded.get("pairs")  # earlier versions took all
     elif pairs:
-        state["pairs"] = usable_pairs(minutes, prod(datasets[0].shape[1:]), settings)
-    with _adapting(out, state) as work:
+        state["pairs"] = usable_pair_count(minutes, prod(datasets[0].shape[1:]), settings)
+    with _adaptation_folder(out, state) as work:
         job = TrainingJob(
-            work / "patches.zarr", model, plain_name(out.name, "adapted"), work / "model", settings.device
+            work / "patches.zarr", model, ascii_name(out.name, "adapted"), work / "model", settings.device
         )
         names = {
             store: data.typed_path
             for number, data in enumerate(proposal.sources)
-            for store in _stores(job, number)
+            for store in _store_paths(job, number)
         }
         with with_user_paths(names):
             if pairs:
-                registered = _registered(datasets[0], pairs, state["pairs"], job, settings)
+                registered = _register_pairs(datasets[0], pairs, state["pairs"], job, settings)
                 _train(job, [registered])
                 prepare_for_stacks(job, held_out_pages(job, registered, pairs.pairs, reading))
             else:
                 _train_without_pairs(inputs, proposal, job, settings)
-    logger.info("%s: use it with `%s`", out, option_for(out))
+    logger.info("%s: use it with `%s`", out, usage_option(out))
 
 
-def option_for(model: Path) -> str:
+def usage_option(model: Path) -> str:
     """Return the option that replaces the shipped model of a task, and keeps all other steps."""
     description = read_description(model)
     is_step = description.denoises_images and not description.learned_from
@@ -171,19 +183,21 @@ def option_for(model: Path) -> str:
 def _warn_of_volume_options(settings: Enhancement, stacks: bool) -> None:
     """Warn of each option that does not apply to pairs."""
     keys = [
-        key for key in settings.reading.changed if key not in PAIR_KEYS or (key == "without" and not stacks)
+        key
+        for key in settings.reading.changed
+        if key not in PAIR_READING_KEYS or (key == "without" and not stacks)
     ]
     others = ("instrument" if settings.instrument else "thickness", "factor", "repair", "tissue_mask")
     warn_no_effect([*keys, *(key for key in others if getattr(settings, key))], "these are image pairs")
 
 
-def _find(
+def _find_datasets(
     paths: Sequence[str], settings: Enhancement, roles: tuple[str, str] | None, pair_reading: Reading
-) -> list[Input]:
+) -> list[InputDataset]:
     """Return the datasets that `init` would find: one folder of pairs, or any number of others."""
-    stated = replace(Stated.by(settings), any_names=False)
+    stated = replace(DiscoveryOptions.from_request(settings), any_names=False)
     has_slices = stated.kind == "volume"
-    search = PairSearch(roles, pair_reading, described=stated.explicit, has_slices=has_slices)
+    search = PairSearch(roles, pair_reading, is_declared_otherwise=stated.explicit, has_slices=has_slices)
     discovered = find_datasets(paths, replace(stated, canvas=has_slices, pairs=search))
     with_pairs = [data for data in discovered if data.pairs]
     if with_pairs and len(discovered) > 1:
@@ -198,35 +212,37 @@ def _find(
     return discovered
 
 
-def _survey(discovered: Sequence[Input], settings: Enhancement) -> list[RawData]:
+def _survey(discovered: Sequence[InputDataset], settings: Enhancement) -> list[RawData]:
     """Describe datasets as `init` does, with the geometry that `enhance` would give them."""
-    canvas = Stated.by(settings).kind == "volume"
-    opening = Opening(
+    canvas = DiscoveryOptions.from_request(settings).kind == "volume"
+    opening = SourceOptions(
         settings.reading, settings.repair, settings.override, size=settings.voxel_size, canvas=canvas
     )
     datasets = []
-    for data in (data for candidate in discovered for data in survey(candidate, Path(), opening)):
+    for data in (data for candidate in discovered for data in describe_dataset(candidate, Path(), opening)):
         opened = OpenedInput(data.typed_path, replace(settings, model=settings.named_model))
         pixel = min(opened.size[1:])
         factor = opened.survey.factor
         # Slices whose spacing is unknown, or below their pixel size, teach nothing about gaps.
         is_isotropic = factor == 1 and all(opened.known)
         is_sized = data.kind != "volume" or factor > 1 or is_isotropic
-        data = replace(data, size=(max(factor, 1) * pixel, pixel, pixel), sized=is_sized)
+        data = replace(data, size=(max(factor, 1) * pixel, pixel, pixel), has_voxel_size=is_sized)
         datasets.append(replace(data, instrument=settings.instrument, thickness=settings.thickness))
     return with_unique_names(datasets)
 
 
-def _proposal(datasets: Sequence[RawData], settings: Enhancement) -> Proposal:
+def _proposal(datasets: Sequence[RawData], settings: Enhancement) -> ModelProposal:
     """Return the proposal of `init`, and say what it is."""
     named = settings.named_model
     start = GivenModel(str(named), read_description(named).task) if named else None
-    proposal = propose(datasets, Wish(start=start, for_project=False).with_recipe_of_start())
-    logger.info("%s: %s", first_few([data.typed_path for data in proposal.sources], 3), proposal.reason)
+    proposal = propose(datasets, TrainingChoices(start=start, for_project=False).with_recipe_of_start())
+    logger.info(
+        "%s: %s", abbreviated_list([data.typed_path for data in proposal.sources], 3), proposal.reason
+    )
     return proposal
 
 
-def _opened(data: RawData, settings: Enhancement, proposal: Proposal) -> OpenedInput:
+def _open_dataset(data: RawData, settings: Enhancement, proposal: ModelProposal) -> OpenedInput:
     """Open a dataset as the starting model restores it, and warn of whatever keeps it from learning."""
     path = data.typed_path
     opened = OpenedInput(path, settings)
@@ -236,39 +252,39 @@ def _opened(data: RawData, settings: Enhancement, proposal: Proposal) -> OpenedI
     start = read_description(settings.given_model)
     if start.fills_gaps and data.anisotropic and start.only_interpolates(data.ratio, settings.sampler):
         logger.warning("%s: its gaps are only interpolated, so this model will not restore it", path)
-    if _distils(proposal, settings) and data.shape[0] < FEWEST_SLICES:
+    if _uses_distillation(proposal, settings) and data.shape[0] < MIN_SLICES:
         raise DataError(
-            f"{path}: a denoiser learns from neighbouring slices, and needs {FEWEST_SLICES} or more; to "
+            f"{path}: a denoiser learns from neighbouring slices, and needs {MIN_SLICES} or more; to "
             "train it on separate noisy images, make a project with `emdiffuse init --train`"
         )
     return opened
 
 
-def _distils(proposal: Proposal, settings: Enhancement) -> bool:
+def _uses_distillation(proposal: ModelProposal, settings: Enhancement) -> bool:
     is_noisy = isinstance(proposal.model, ModelToTrain) and proposal.model.noisy
     return is_noisy and read_description(settings.given_model).learned_from != "hidden pixels"
 
 
-def _stores(job: TrainingJob, number: int) -> tuple[Path, Path]:
+def _store_paths(job: TrainingJob, number: int) -> tuple[Path, Path]:
     """Return where a dataset is acquired, and where any pairs are made of it; the first has no number."""
     prefix = f"{number}-" if number else ""
     return job.store.with_name(f"{prefix}input.ome.zarr"), job.store.with_name(f"{prefix}pairs.zarr")
 
 
-def _registered(
+def _register_pairs(
     data: RawData, pairs: PairListing, count: int | None, job: TrainingJob, settings: Enhancement
 ) -> Path:
     """Acquire and register at most `count` pairs, and return their store."""
-    acquired, registered = _stores(job, number=0)
-    pixel = (settings.voxel_size or data.size)[2] or UNKNOWN_PIXEL
+    acquired, registered = _store_paths(job, number=0)
+    pixel = (settings.voxel_size or data.size)[2] or UNKNOWN_PIXEL_SIZE
     acquire_pairs(
         data.typed_path,
         (pixel,) * 3,
         acquired,
         "pairs",
-        keep_going=bool(pairs.alone),
+        keep_going=bool(pairs.unpaired),
         override=settings.override,
-        selection=_selection(data, pairs, count) if count else {},
+        selection=_select_pairs(data, pairs, count) if count else {},
         roles=pairs.roles,
         reading=settings.reading,
     )
@@ -277,10 +293,10 @@ def _registered(
     return registered
 
 
-def _selection(data: RawData, pairs: PairListing, count: int) -> dict[str, list[str]]:
+def _select_pairs(data: RawData, pairs: PairListing, count: int) -> dict[str, list[str]]:
     """Select at most `count` pairs, the same ones each time, from those that are not kept for testing."""
     names = [pair.name for pair in pairs.pairs]
-    tests = kept_for_testing(names)
+    tests = find_test_names(names)
     chosen = [name for name in names if name not in tests]
     if len(chosen) > count:
         message = "%s: %d of the %d pairs are taken at random; more `--minutes` would use more"
@@ -290,43 +306,45 @@ def _selection(data: RawData, pairs: PairListing, count: int) -> dict[str, list[
 
 
 def _train_without_pairs(
-    inputs: Sequence[OpenedInput], proposal: Proposal, job: TrainingJob, settings: Enhancement
+    inputs: Sequence[OpenedInput], proposal: ModelProposal, job: TrainingJob, settings: Enhancement
 ) -> None:
     """Train on the data themselves, on degraded copies, or on targets from their neighbouring slices."""
-    volumes, pairs = zip(*(_stores(job, number) for number in range(len(inputs))), strict=True)
+    volumes, pairs = zip(*(_store_paths(job, number) for number in range(len(inputs))), strict=True)
     for data, volume in zip(inputs, volumes, strict=True):
         data.acquire(volume)
     if proposal.derived:
         for derived, clean, out in zip(proposal.derived, volumes, pairs, strict=True):
             degrade(clean, parse(Degrade, derived.keys["degrade"]), out, derived.name, images=False)
         _train(job, pairs)
-        choose_on(_targets(inputs, proposal, job, settings), job)
+        choose_on_targets(_targets(inputs, proposal, job, settings), job)
         prepare_for_stacks(job)
-    elif _distils(proposal, settings):
-        noisy = [masked(open_volume(volume), settings.tissue_mask) for volume in volumes]
+    elif _uses_distillation(proposal, settings):
+        noisy = [with_tissue_mask(open_volume(volume), settings.tissue_mask) for volume in volumes]
         start = RestorationModel.load(settings.given_model.folder, resolve_device(settings.device))
         with with_user_paths({}, quiet=True):
             _train(job, [write_pairs(volume, start, out) for volume, out in zip(noisy, pairs, strict=True)])
-        logger.info("%s: %s", job.name, keep_better(noisy, start, job.experiment / "best"))
+        logger.info("%s: %s", job.name, keep_better_model(noisy, start, job.experiment / "best"))
     else:
         _train(job, volumes, settings.tissue_mask)
         if job.model.volumetric:
-            choose_on(_targets(inputs, proposal, job, settings), job)
+            choose_on_targets(_targets(inputs, proposal, job, settings), job)
 
 
 def _targets(
-    inputs: Sequence[OpenedInput], proposal: Proposal, job: TrainingJob, settings: Enhancement
-) -> Iterator[Target]:
+    inputs: Sequence[OpenedInput], proposal: ModelProposal, job: TrainingJob, settings: Enhancement
+) -> Iterator[TargetData]:
     """Yield the first datasets that the model is to restore; a denoiser may meet its own training images."""
     sources = [data.typed_path for data in proposal.sources]
     restored = [data.typed_path for data in proposal.restored]
-    for path in (sources if job.model.task == "emdiffuse-n" else restored)[:MOST_TARGETS]:
+    for path in (sources if job.model.task == "emdiffuse-n" else restored)[:MAX_TARGETS]:
         if path in sources:
             number = sources.index(path)
-            acquired, _ = _stores(job, number)
-            yield Target(inputs[number], masked(open_volume(acquired), settings.tissue_mask))
+            acquired, _ = _store_paths(job, number)
+            yield TargetData(inputs[number], with_tissue_mask(open_volume(acquired), settings.tissue_mask))
         else:
-            yield Target(OpenedInput(path, settings), volume_to_test(Restored(path, settings, quiet=True)))
+            yield TargetData(
+                OpenedInput(path, settings), volume_to_test(Restored(path, settings, quiet=True))
+            )
 
 
 def _train(job: TrainingJob, stores: Sequence[Path], tissue_mask: str | None = None) -> None:
@@ -335,14 +353,14 @@ def _train(job: TrainingJob, stores: Sequence[Path], tissue_mask: str | None = N
 
 
 @contextmanager
-def _adapting(out: Path, state: dict[str, Any]) -> Iterator[Path]:
+def _adaptation_folder(out: Path, state: dict[str, Any]) -> Iterator[Path]:
     """Yield the work folder, with its `state` recorded, and afterwards move its model into place."""
-    with resumed(out, "adapting") as work:
-        write_json(work / STATE, numbered("adaptation", state))
+    with resumable_work_folder(out, "adapting") as work:
+        write_json(work / STATE_FILE, with_format_version("adaptation", state))
         yield work
         best = work / "model" / "best"
         _require_free(out, inputs=[])  # the user may have added to it meanwhile
-        if (out / DESCRIPTION_FILE).exists() and _data_of(out) != _data_of(best):
+        if (out / DESCRIPTION_FILE).exists() and _data_identity(out) != _data_identity(best):
             set_aside(out)
         if out.exists():
             remove(work / "earlier")  # of a run killed below
@@ -350,38 +368,38 @@ def _adapting(out: Path, state: dict[str, Any]) -> Iterator[Path]:
         move(best, out)
 
 
-def _data_of(model: Path) -> list[str]:
+def _data_identity(model: Path) -> list[str]:
     """Return the task of a model and the hashes of its datasets, or nothing if they are unknown."""
     with suppress(StoreError, LookupError):
-        patches = read_link(model).inputs[0]
+        patches = read_provenance(model).inputs[0]
         return [str(patches.settings["task"]), *(dataset.hash for dataset in patches.inputs)]
     return []
 
 
-def _as_begun(proposed: Model, settings: Enhancement, out: Path) -> Model:
+def _with_recorded_recipe(proposed: Model, settings: Enhancement, out: Path) -> Model:
     """Return a model with the recipe with which the same work began, if it did."""
-    recorded = _interrupted(out)
-    if not recorded or _settings_in(recorded, out) != ResolvedSettings.of(settings, settings):
+    recorded = _interrupted_state(out)
+    if not recorded or _recorded_settings(recorded, out) != ResolvedSettings.of(settings, settings):
         return proposed
     work = work_folder(out, "adapting")
-    recorded_recipe = recorded.get("recipe") or recipe_as_begun(work / "model" / "run" / SETTINGS_FILE)
+    recorded_recipe = recorded.get("recipe") or read_original_recipe(work / "model" / "run" / SETTINGS_FILE)
     if recorded_recipe.get("task") != proposed.task:
         return proposed
-    recipe = {section: recorded_recipe[section] for section in SECTIONS}
+    recipe = {section: recorded_recipe[section] for section in RECIPE_SECTIONS}
     if recipe["training"].get("minutes") != proposed.training.minutes:
         recipe["training"]["steps"] = proposed.training.steps
     recipe["training"] |= proposed.training.model_dump(include={"minutes", "seed", "init_from"})
-    return parse(Model, proposed.model_dump(mode="json") | recipe, str(work / STATE))
+    return parse(Model, proposed.model_dump(mode="json") | recipe, str(work / STATE_FILE))
 
 
-def _settings_in(recorded: dict[str, Any], out: Path) -> ResolvedSettings:
-    state = work_folder(out, "adapting") / STATE
+def _recorded_settings(recorded: dict[str, Any], out: Path) -> ResolvedSettings:
+    state = work_folder(out, "adapting") / STATE_FILE
     return parse_record(ResolvedSettings, recorded["settings"], state, StoreError)
 
 
-def _interrupted(out: Path) -> dict[str, Any] | None:
+def _interrupted_state(out: Path) -> dict[str, Any] | None:
     """Return what an interrupted adaptation has recorded, or None if there is none."""
-    state = work_folder(out, "adapting") / STATE
+    state = work_folder(out, "adapting") / STATE_FILE
     if state.is_file():
         return migrate("adaptation", json.loads(state.read_text(encoding="utf-8")), state)
     return {} if state.with_name("model").is_dir() else None  # the first version recorded nothing
@@ -389,12 +407,12 @@ def _interrupted(out: Path) -> dict[str, Any] | None:
 
 def resumed_adaptation(settings: Enhancement, out: Path) -> Enhancement:
     """Return the settings, with the model version and the defaults of an interrupted adaptation."""
-    recorded = _interrupted(out)
+    recorded = _interrupted_state(out)
     if recorded is None:
         return settings
     if "settings" in recorded:
-        return _settings_in(recorded, out).continued(settings, out, OTHER_MODEL) or settings
-    model = recorded.get("model") or model_link(first_version(settings.given_model)).hash
+        return _recorded_settings(recorded, out).continued(settings, out, OTHER_MODEL_ADVICE) or settings
+    model = recorded.get("model") or model_provenance(first_version(settings.given_model)).hash
     return replace(settings, model=model_with_hash(settings.given_model, model, out))
 
 
@@ -403,7 +421,7 @@ def _require_free(out: Path, inputs: list[Path]) -> None:
     require_model_folder(out, inputs)
     if out.exists() and not out.is_dir():
         raise OutputError(f"{out}: a file is in the way; move it, or choose another output")
-    replaceable = may_overwrite() or is_own(out / DESCRIPTION_FILE)
+    replaceable = may_overwrite() or is_own_output(out / DESCRIPTION_FILE)
     for file in sorted(out.iterdir()) if out.exists() else []:
         if not (replaceable and file.name in (*MODEL_FILES, CARD_FILE)):
             raise OutputError(

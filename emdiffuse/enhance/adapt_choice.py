@@ -12,26 +12,26 @@ from dataclasses import replace
 from pathlib import Path
 from typing import NamedTuple
 
-from emdiffuse.config.shipped import model_folder, model_in
+from emdiffuse.config.shipped import model_folder, model_in_folder
 from emdiffuse.decision.decision import decide
-from emdiffuse.enhance.choosing import Comparison, compare, steps_of, verdict_on
+from emdiffuse.enhance.choosing import Comparison, compare, relevant_steps, verdict_on
 from emdiffuse.enhance.inputs import OpenedInput
 from emdiffuse.models.card import write_card
-from emdiffuse.models.description import Description, read_description, training_sources
-from emdiffuse.models.importing import same_weights
+from emdiffuse.models.description import ModelDescription, read_description, training_sources
+from emdiffuse.models.importing import have_same_weights
 from emdiffuse.models.networks.build import load_network
 from emdiffuse.models.networks.weights import save_model
-from emdiffuse.models.specs import UNCERTAINTY
+from emdiffuse.models.specs import UNCERTAINTY_PREFIX
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.files.atomic import write_json
 from emdiffuse.runtime.progress import logger
 from emdiffuse.stores.volume import Volume
-from emdiffuse.training.convergence import Choice, assess
+from emdiffuse.training.convergence import WeightsChoice, assess_convergence
 from emdiffuse.training.launch import TrainingJob
 from emdiffuse.training.result import as_starting_model
 
 
-class Target(NamedTuple):
+class TargetData(NamedTuple):
     """Data that the model is meant to restore, as an opened input and as a volume."""
 
     opened: OpenedInput
@@ -41,10 +41,10 @@ class Target(NamedTuple):
 def has_new_weights(job: TrainingJob) -> bool:
     """Return whether a finished training run has kept other weights than those of its starting model."""
     start = model_folder(str(job.model.training.init_from))
-    return not same_weights(job.experiment / "best", start, UNCERTAINTY)
+    return not have_same_weights(job.experiment / "best", start, UNCERTAINTY_PREFIX)
 
 
-def choose_on(targets: Iterable[Target], job: TrainingJob) -> None:
+def choose_on_targets(targets: Iterable[TargetData], job: TrainingJob) -> None:
     """Replace a trained model by its starting model if it loses on any of the targets."""
     description = read_description(job.experiment / "best")
     if not (description.native and has_new_weights(job)):  # the published networks are too slow for this
@@ -58,37 +58,39 @@ def choose_on(targets: Iterable[Target], job: TrainingJob) -> None:
         except DataError:  # there is too little to test on
             continue
         if _has_lost(comparison, target.volume, description):
-            apply_choice(Choice.unmeasured(f"the trained one was no better on {name}: {comparison}"), job)
+            apply_choice(
+                WeightsChoice.unmeasured(f"the trained one was no better on {name}: {comparison}"), job
+            )
             return
         gains.append((comparison.gain, name))
     if gains and description.fills_gaps:
         gain, name = min(gains, key=lambda entry: entry[0].mean or 0)
         mean = gain.mean or 0.0
         data = f"slices left out of {name} (the gain at the real spacing, which is half as wide, is unknown)"
-        apply_choice(Choice(True, mean, (gain.high or 2 * mean) - mean, data), job)
+        apply_choice(WeightsChoice(True, mean, (gain.high or 2 * mean) - mean, data), job)
 
 
-def _compare(target: Target, job: TrainingJob, description: Description) -> Comparison:
+def _compare(target: TargetData, job: TrainingJob, description: ModelDescription) -> Comparison:
     """Compare the steps with the option that `adapt` advises, and those with the starting model."""
-    model = model_in(job.experiment / "best")
+    model = model_in_folder(job.experiment / "best")
     settings = target.opened.settings
     if description.denoises_images:
         requests = [replace(settings, denoiser=denoiser) for denoiser in (model, settings.given_model)]
     else:
         requests = [replace(settings, model=model, model_named=True), settings]
     with_trained, with_start = (
-        steps_of(model, decide(request, target.opened.survey)) for request in requests
+        relevant_steps(model, decide(request, target.opened.survey)) for request in requests
     )
     return compare(target.volume, with_trained, with_start)
 
 
-def _has_lost(comparison: Comparison, volume: Volume, model: Description) -> bool:
+def _has_lost(comparison: Comparison, volume: Volume, model: ModelDescription) -> bool:
     if model.denoises_images:  # it was trained on these images, and may be meant for noisier ones
         return bool(comparison.fault) or comparison.gain.outcome == "worse"
     return not verdict_on(comparison, volume, model).use_trained
 
 
-def apply_choice(choice: Choice, job: TrainingJob) -> None:
+def apply_choice(choice: WeightsChoice, job: TrainingJob) -> None:
     """Override the choice of the training run: in the weights, the metrics, the card and the log."""
     folder = job.experiment / "best"
     if not choice.trained:
@@ -97,7 +99,7 @@ def apply_choice(choice: Choice, job: TrainingJob) -> None:
         save_model(folder, load_network(start), description.but(sources=training_sources(folder)))
     path = folder / "metrics.json"
     metrics = json.loads(path.read_text(encoding="utf-8"))
-    assessment = assess(metrics["history"], metrics["outlook"]["ended"], choice)
+    assessment = assess_convergence(metrics["history"], metrics["outlook"]["ended"], choice)
     write_json(path, metrics | {"outlook": assessment.as_json()})
     write_card(folder)
     logger.info("%s: in the end, %s", job.name, assessment.kept)

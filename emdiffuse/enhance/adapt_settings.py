@@ -12,25 +12,31 @@ from typing import Any
 from emdiffuse.config import Model, Patches
 from emdiffuse.config.settings import parse
 from emdiffuse.enhance.settings import Enhancement
-from emdiffuse.imaging.slabs import window
-from emdiffuse.models.description import Description, read_description
+from emdiffuse.imaging.slabs import slab_depth
+from emdiffuse.models.description import ModelDescription, read_description
 from emdiffuse.models.devices import resolve_device
 from emdiffuse.models.specs import NativeSpec
 from emdiffuse.patches.gaps import gap_length, left_out_factor
-from emdiffuse.project.creation.proposal import ModelToTrain, Proposal
-from emdiffuse.project.creation.settings import fine_tuned, fitting_size, smallest_shape
+from emdiffuse.project.creation.proposal import ModelProposal, ModelToTrain
+from emdiffuse.project.creation.settings import fine_tuning_settings, fitting_patch_size, smallest_shape
 from emdiffuse.runtime.errors import ConfigError
-from emdiffuse.training.recipes import Device, for_gpu, this_cpu, within_budget
-from emdiffuse.training.starting_model import network_like
+from emdiffuse.training.recipes import DeviceKind, fit_to_time_budget, gpu_settings, local_cpu_kind
+from emdiffuse.training.starting_model import inherited_network_settings
 
-PATCHES = Patches(size=64, limit=4000)
+DEFAULT_PATCHES = Patches(size=64, limit=4000)
 """Largest patch size of the two extra recipes; the limit exceeds what one core uses in ten minutes."""
-SCHEDULE = {"learning_rate": 3e-4, "warmup": 50, "ema": 0.99, "validate_every": 50, "checkpoint_minutes": 0.5}
-MARGIN = 16
+TRAINING_SCHEDULE = {
+    "learning_rate": 3e-4,
+    "warmup": 50,
+    "ema": 0.99,
+    "validate_every": 50,
+    "checkpoint_minutes": 0.5,
+}
+SPLIT_MARGIN_ROWS = 16
 """Rows between the training part and the validation part of a slice."""
-FIRST_STEPS = 100_000
+LEGACY_RECIPE_STEPS = 100_000
 """Number of steps in the recipe of earlier versions, whatever the time limit."""
-FEWEST_PAIRS = 8
+MIN_PAIRS = 8
 """Minimum number of pairs, however short the time is, so that two fields can be held out."""
 SECONDS_PER_PAIR = 4
 """Training time for each pair that is taken; registering a small one takes about a second."""
@@ -39,65 +45,65 @@ CPU_PIXELS_PER_SECOND = 100_000
 
 
 def proposed_model(
-    proposal: Proposal, settings: Enhancement, minutes: float, seed: int, is_first_recipe: bool
+    proposal: ModelProposal, settings: Enhancement, minutes: float, seed: int, is_first_recipe: bool
 ) -> Model:
     """Return the proposed model with its recipe; see `compat.adaptations` for `is_first_recipe`."""
     model = proposal.model
     assert isinstance(model, ModelToTrain)
     start = str(settings.given_model)
     description = read_description(settings.given_model)
-    network = network_like(start)
-    device: Device = "gpu" if _has_gpu(settings) else this_cpu()
+    network = inherited_network_settings(start)
+    device: DeviceKind = "gpu" if _has_gpu(settings) else local_cpu_kind()
     if model.noisy:
-        keys = _from_noisy_slices(proposal, description, start)
+        keys = _noisy_slices_recipe(proposal, description, start)
         if device == "gpu" and not is_first_recipe:
-            keys["training"] |= for_gpu(PATCHES.size)[1]
+            keys["training"] |= gpu_settings(DEFAULT_PATCHES.size)[1]
     elif model.factors and (is_first_recipe or network["architecture"] != "native"):
-        keys = _from_interpolated_planes(proposal, model.factors, description, settings.thickness)
+        keys = _interpolated_planes_recipe(proposal, model.factors, description, settings.thickness)
     else:
-        keys = fine_tuned(proposal, model, start, device)
+        keys = fine_tuning_settings(proposal, model, start, device)
     if model.factors:
         keys["factor"] = model.factors
     keys["network"] = network | keys.get("network", {})
     keys["training"] |= {"init_from": start, "minutes": minutes, "seed": seed}
-    keys["training"] |= {"steps": FIRST_STEPS, "patience": None}
+    keys["training"] |= {"steps": LEGACY_RECIPE_STEPS, "patience": None}
     if not is_first_recipe:
-        keys = within_budget(keys, device, minutes)
+        keys = fit_to_time_budget(keys, device, minutes)
     return parse(Model, {"task": model.task, "datasets": model.datasets, **keys})
 
 
-def usable_pairs(minutes: float, pixels: int, settings: Enhancement) -> int:
+def usable_pair_count(minutes: float, pixels: int, settings: Enhancement) -> int:
     """Return how many pairs a training run can use in its time; `pixels` is the size of one pair."""
     seconds = 60 * minutes
     count = seconds / SECONDS_PER_PAIR
     if not _has_gpu(settings):
         count = min(count, seconds * CPU_PIXELS_PER_SECOND / pixels)
-    return max(ceil(count), FEWEST_PAIRS)
+    return max(ceil(count), MIN_PAIRS)
 
 
 def _has_gpu(settings: Enhancement) -> bool:
     return resolve_device(settings.device).startswith("cuda")
 
 
-def _from_noisy_slices(proposal: Proposal, start: Description, name: str) -> dict[str, Any]:
+def _noisy_slices_recipe(proposal: ModelProposal, start: ModelDescription, name: str) -> dict[str, Any]:
     """Return the recipe of a denoiser that continues to predict hidden pixels, or else of `distillation`."""
-    size = fitting_size(PATCHES, smallest_shape(proposal), MARGIN)
-    patches = {"size": size, "limit": PATCHES.limit, "context": start.context}
+    size = fitting_patch_size(DEFAULT_PATCHES, smallest_shape(proposal), SPLIT_MARGIN_ROWS)
+    patches = {"size": size, "limit": DEFAULT_PATCHES.limit, "context": start.context}
     if start.learned_from == "hidden pixels":
         blind_spot = getattr(start.network, "blind_spot", None)
-        return {"patches": patches, "training": {**SCHEDULE, "blind_spot": blind_spot}}
+        return {"patches": patches, "training": {**TRAINING_SCHEDULE, "blind_spot": blind_spot}}
     if not start.denoises_images:
         raise ConfigError(f"--model {name}: it cannot be adapted without ground truth; give image pairs")
     has_own_mean = getattr(start.network, "mean", None) or start.has_variance
     return {
         "patches": patches | {"overlap": 0.0},
         "augmentation": {"transposition": False},  # scan noise has a direction
-        "training": {**SCHEDULE, "mean_share": 1.0 if has_own_mean else 0.75},
+        "training": {**TRAINING_SCHEDULE, "mean_share": 1.0 if has_own_mean else 0.75},
     }
 
 
-def _from_interpolated_planes(
-    proposal: Proposal, factors: tuple[int, ...], start: Description, thickness: float
+def _interpolated_planes_recipe(
+    proposal: ModelProposal, factors: tuple[int, ...], start: ModelDescription, thickness: float
 ) -> dict[str, Any]:
     """Return the recipe of the published networks for gaps, which earlier versions used for all networks."""
     ratio = proposal.sources[0].ratio
@@ -107,11 +113,13 @@ def _from_interpolated_planes(
         and doubled_factor
         and doubled_factor <= start.network.factors[1]
     )
-    uses_left_out_slices = bool(covers_doubled_factor) and window(ratio, thickness) == 1
-    size = fitting_size(PATCHES, smallest_shape(proposal), max(factors), gap_length(max(factors), thickness))
+    uses_left_out_slices = bool(covers_doubled_factor) and slab_depth(ratio, thickness) == 1
+    size = fitting_patch_size(
+        DEFAULT_PATCHES, smallest_shape(proposal), max(factors), gap_length(max(factors), thickness)
+    )
     return {
         "thickness": thickness,
-        "patches": {"size": size, "limit": PATCHES.limit, "left_out_slices": uses_left_out_slices},
+        "patches": {"size": size, "limit": DEFAULT_PATCHES.limit, "left_out_slices": uses_left_out_slices},
         "augmentation": {"gain": 0.3, "brightness_jump": 0.03, "disturbances": start.corrects_slices},
-        "training": {**SCHEDULE, "mean_share": 0.75},
+        "training": {**TRAINING_SCHEDULE, "mean_share": 0.75},
     }

@@ -15,32 +15,37 @@ from typing import Any, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.acquisition.pairs.layouts import Pair
-from emdiffuse.acquisition.pairs.pixels import open_side
+from emdiffuse.acquisition.pairs.layouts import PairFiles
+from emdiffuse.acquisition.pairs.pixels import open_pair_image
 from emdiffuse.config import Restoration, Sampler, Tiling
 from emdiffuse.config.reading import Reading
 from emdiffuse.config.shipped import model_folder
-from emdiffuse.core.boxes import hull
+from emdiffuse.core.boxes import bounding_box
 from emdiffuse.enhance.adapt_choice import apply_choice, has_new_weights
-from emdiffuse.evaluation.metrics.left_out import block_means
+from emdiffuse.evaluation.metrics.left_out import error_block_means
 from emdiffuse.models.description import read_description, training_sources
 from emdiffuse.models.devices import resolve_device
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.networks.build import load_network
 from emdiffuse.models.networks.weights import save_model
 from emdiffuse.patches.cut import PatchStore
-from emdiffuse.patches.held_out import MOST_IMAGES, SIDE, validation_boxes, write_region_image
+from emdiffuse.patches.held_out import (
+    MAX_IMAGE_REGIONS,
+    MAX_REGION_SIDE,
+    validation_boxes,
+    write_region_image,
+)
 from emdiffuse.patches.images import PairSource
-from emdiffuse.patches.origins import Origin
-from emdiffuse.restoration.planning.planner import chain_of_entry, prepare
-from emdiffuse.restoration.running.conditions import NEIGHBOURS, neighbourhood
+from emdiffuse.patches.origins import PatchOrigin
+from emdiffuse.restoration.planning.planner import chain_from_settings, draft_plan
+from emdiffuse.restoration.running.conditions import NEIGHBOUR_RADIUS, neighbourhood
 from emdiffuse.restoration.running.in_memory import restore_box
 from emdiffuse.runtime.files.moving import remove
-from emdiffuse.runtime.mentions import filtered
-from emdiffuse.stores.placement import UNKNOWN_PIXEL
+from emdiffuse.runtime.mentions import filter_messages
+from emdiffuse.stores.placement import UNKNOWN_PIXEL_SIZE
 from emdiffuse.stores.volume import Volume, open_volume
-from emdiffuse.training.comparison import Errors, Improvement
-from emdiffuse.training.convergence import Choice
+from emdiffuse.training.comparison import BlockErrors, Improvement
+from emdiffuse.training.convergence import WeightsChoice
 from emdiffuse.training.launch import TrainingJob
 
 
@@ -58,27 +63,31 @@ class HeldOutPage(NamedTuple):
 
 
 def held_out_pages(
-    job: TrainingJob, registered: Path, pairs: Sequence[Pair], reading: Reading
+    job: TrainingJob, registered: Path, pairs: Sequence[PairFiles], reading: Reading
 ) -> list[HeldOutPage]:
     """Return the held-out pairs that are pages of stacks, with the neighbours of their noisy images."""
     pages = {pair.name: pair for pair in pairs if pair.page is not None}
     if not pages or job.model.task != "emdiffuse-n":
         return []
-    return list(islice(_read_pages(job, PairSource(registered, job.model), pages, reading), MOST_IMAGES))
+    return list(
+        islice(_read_pages(job, PairSource(registered, job.model), pages, reading), MAX_IMAGE_REGIONS)
+    )
 
 
 def _read_pages(
-    job: TrainingJob, source: PairSource, pages: dict[str, Pair], reading: Reading
+    job: TrainingJob, source: PairSource, pages: dict[str, PairFiles], reading: Reading
 ) -> Iterator[HeldOutPage]:
     folder = job.store.with_name("pages")
     remove(folder)  # of a run that was killed
-    patches = [Origin(*row) for row in PatchStore(job.store).origins.tolist()]
+    patches = [PatchOrigin(*row) for row in PatchStore(job.store).origins.tolist()]
     for (_, field), boxes in validation_boxes([source], patches).items():
         pair = pages.get(source.fields[field].name)
         if pair is None or pair.page is None:
             continue
-        box = tuple(slice(side.start, min(side.stop, side.start + SIDE)) for side in hull(boxes))
-        file = open_side(pair.moving, reading)
+        box = tuple(
+            slice(side.start, min(side.stop, side.start + MAX_REGION_SIDE)) for side in bounding_box(boxes)
+        )
+        file = open_pair_image(pair.moving, reading)
         neighbours = neighbourhood(pair.page, file.shape[0])
         slices = file.read(neighbours.start, neighbours.stop, *box[1:])
         z = pair.page - neighbours.start
@@ -86,7 +95,7 @@ def _read_pages(
         if not np.array_equal(slices[z], scan.array[box][0]):  # it was cut to the field of its partner
             continue
         path = folder / f"{field}.ome.zarr"
-        write_region_image(path, slices, (UNKNOWN_PIXEL,) * 3, kind="images", intensity=scan.intensity)
+        write_region_image(path, slices, (UNKNOWN_PIXEL_SIZE,) * 3, kind="images", intensity=scan.intensity)
         yield HeldOutPage(open_volume(path), z, source.truth(field, box))
 
 
@@ -101,29 +110,29 @@ def prepare_for_stacks(job: TrainingJob, pages: Sequence[HeldOutPage] = ()) -> N
     save_model(folder, load_network(folder), description)
 
 
-def _choose(job: TrainingJob, pages: Sequence[HeldOutPage]) -> Choice:
+def _choose(job: TrainingJob, pages: Sequence[HeldOutPage]) -> WeightsChoice:
     """Compare on the pages with the most neighbours; near the end of a stack, training gains more."""
     depth = max(page.stack.array.shape[0] for page in pages)
     deepest_pages = [page for page in pages if page.stack.array.shape[0] == depth]
     folders = (job.experiment / "best", model_folder(str(job.model.training.init_from)))
     models = (RestorationModel.load(folder, resolve_device(job.device)) for folder in folders)
-    with filtered(lambda record: False):  # the messages would be about temporary files
-        gain = Improvement.of(*(_errors(model, deepest_pages) for model in models))
+    with filter_messages(lambda record: False):  # the messages would be about temporary files
+        gain = Improvement.of(*(_page_errors(model, deepest_pages) for model in models))
     data = "held-out slices of the stacks, with their neighbours"
-    if depth - 1 < 2 * NEIGHBOURS:
-        data += f" (only {depth - 1} of {2 * NEIGHBOURS}; expect less in a deeper stack)"
-    return Choice(gain.decibels > 0, *gain, data)
+    if depth - 1 < 2 * NEIGHBOUR_RADIUS:
+        data += f" (only {depth - 1} of {2 * NEIGHBOUR_RADIUS}; expect less in a deeper stack)"
+    return WeightsChoice(gain.decibels > 0, *gain, data)
 
 
-def _errors(model: RestorationModel, pages: Sequence[HeldOutPage]) -> Errors:
+def _page_errors(model: RestorationModel, pages: Sequence[HeldOutPage]) -> BlockErrors:
     """Return the squared errors in blocks of the pages, restored as `enhance` restores a stack."""
     sampler = Sampler(neighbours=True)
     settings = Restoration(dataset="held_out", model="m", sampler=sampler, tiling=Tiling(fit=True))
     errors = []
     for stack, z, truth in pages:
-        plan = prepare(stack, chain_of_entry(stack, model.directory, settings), settings)
+        plan = draft_plan(stack, chain_from_settings(stack, model.directory, settings), settings)
         box = (slice(z, z + 1), *(slice(0, side) for side in plan.shape[1:]))
         (restored,) = restore_box(plan, stack, model, box)
-        means = block_means(((restored - truth) / stack.intensity.span) ** 2)
+        means = error_block_means(((restored - truth) / stack.intensity.span) ** 2)
         errors.append(means[np.isfinite(means)])
     return np.concatenate(errors)

@@ -22,11 +22,11 @@ from numpy.typing import DTypeLike, NDArray
 from emdiffuse.imaging.voxels import LazyVoxels
 from emdiffuse.stores.array import Box
 
-PORTION = 2**25
+DASK_CHUNK_BYTES = 2**25
 """Size of a chunk for dask, in bytes: dask lists all chunks at each read, and reads them whole."""
 
 
-def _on_all_voxels(name: str) -> Callable[..., Any]:
+def _eager_method(name: str) -> Callable[..., Any]:
     """Return a method that reads the whole array, and calls NumPy's method of this name."""
     return lambda array, *arguments, **options: getattr(np.asarray(array), name)(*arguments, **options)
 
@@ -49,7 +49,7 @@ class NDArrayMethodsMixin:
 
 for _name, _value in vars(np.ndarray).items():
     if callable(_value) and not (_name.startswith("_") or hasattr(NDArrayMethodsMixin, _name)):
-        setattr(NDArrayMethodsMixin, _name, _on_all_voxels(_name))
+        setattr(NDArrayMethodsMixin, _name, _eager_method(_name))
 
 
 class LazyArray(NDArrayOperatorsMixin, NDArrayMethodsMixin, ABC):
@@ -92,7 +92,7 @@ class LazyArray(NDArrayOperatorsMixin, NDArrayMethodsMixin, ABC):
         omitted = self.ndim - sum(part is not None and part is not Ellipsis for part in keys)
         lengths = iter(self.shape)
         sides = [
-            (None, None) if part is None else _positions(part, next(lengths))
+            (None, None) if part is None else _positions_for_key(part, next(lengths))
             for part in (*keys[:ellipsis], *[slice(None)] * omitted, *keys[ellipsis + 1 :])
         ]
         values = self._read_positions([positions for positions, _ in sides if positions is not None])
@@ -149,10 +149,10 @@ class LazyArray(NDArrayOperatorsMixin, NDArrayMethodsMixin, ABC):
         return self.chunks
 
 
-def portions(shape: Sequence[int], block: Sequence[int], itemsize: int) -> tuple[int, ...]:
+def dask_chunk_shape(shape: Sequence[int], block: Sequence[int], itemsize: int) -> tuple[int, ...]:
     """Return the shape of a chunk for dask: several blocks that are decoded at once, along y and x first."""
     chunk = [min(side, length) for side, length in zip(block, shape, strict=True)]
-    max_bytes = min(max(PORTION, prod(shape) * itemsize // 2**15), 8 * PORTION)
+    max_bytes = min(max(DASK_CHUNK_BYTES, prod(shape) * itemsize // 2**15), 8 * DASK_CHUNK_BYTES)
     while 2 * prod(chunk) * itemsize <= max_bytes:
         growable_axes = [axis for axis in range(len(shape))[-3:] if chunk[axis] < shape[axis]]
         if not growable_axes:
@@ -162,7 +162,7 @@ def portions(shape: Sequence[int], block: Sequence[int], itemsize: int) -> tuple
     return tuple(chunk)
 
 
-def _positions(key: Any, length: int) -> tuple[range, Any]:
+def _positions_for_key(key: Any, length: int) -> tuple[range, Any]:
     """Return the positions that a key of an axis needs, ascending, and its key within them."""
     if not isinstance(key, slice):
         position = range(length)[key]  # IndexError if outside

@@ -22,10 +22,10 @@ from emdiffuse.config.shipped import ModelRef, model_ref, shipped_model_for
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.core.slice_grid import SliceGrid
 from emdiffuse.core.tiles import TILE_MULTIPLE
-from emdiffuse.decision.decision import correction, decide, filling, stated_chain
-from emdiffuse.decision.steps import Decision, Denoise, DenoiseForNetwork, Enlarge, Step
+from emdiffuse.decision.decision import correction_for, decide, explicit_chain, filling_step
+from emdiffuse.decision.steps import Decision, Denoise, DenoiseForNetwork, Enlarge, RestorationStep
 from emdiffuse.enhance.command import command_line
-from emdiffuse.enhance.distillation import FEWEST_SLICES
+from emdiffuse.enhance.distillation import MIN_SLICES
 from emdiffuse.enhance.lazy import Restored
 from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.evaluation.checks.binned_copy import EnlargedRegion, measure_enlargement
@@ -34,44 +34,44 @@ from emdiffuse.evaluation.checks.dense_texture import LostTexture, TextureTest
 from emdiffuse.evaluation.checks.enlargement import EnlargementCheck
 from emdiffuse.evaluation.checks.gaps import GapCheck
 from emdiffuse.evaluation.checks.left_out import compare_with_interpolation, side_view
-from emdiffuse.evaluation.checks.removed import Removal, measure_removal
-from emdiffuse.evaluation.checks.second_scan import Image, compare_scans, displacement
+from emdiffuse.evaluation.checks.removed import RemovalMeasurement, measure_removal
+from emdiffuse.evaluation.checks.second_scan import Image, compare_scans, median_displacement
 from emdiffuse.evaluation.checks.section import RestoredSection, restore_section
 from emdiffuse.evaluation.checks.spectra import measure_invention, random_field
 from emdiffuse.evaluation.checks.stack_denoising import compare_denoisers
 from emdiffuse.models.description import read_description
 from emdiffuse.models.importing import shipped_version
 from emdiffuse.models.inference import RestorationModel
-from emdiffuse.restoration.planning.probes import SMALLEST, Window, spread_windows
+from emdiffuse.restoration.planning.probes import MIN_WINDOW_SIDE, ProbeWindow, spread_windows
 from emdiffuse.restoration.running.conditions import neighbourhood
 from emdiffuse.runtime.errors import ConfigError, DataError
-from emdiffuse.runtime.mentions import filtered
+from emdiffuse.runtime.mentions import filter_messages
 from emdiffuse.runtime.progress import logger, progress
-from emdiffuse.runtime.threads import in_order, thread_count
+from emdiffuse.runtime.threads import map_in_order, thread_count
 from emdiffuse.stores.context import context_slices
-from emdiffuse.stores.survey import Survey
+from emdiffuse.stores.survey import InputSurvey
 from emdiffuse.stores.volume import Volume
 
-WINDOWS = 12
+LEFT_OUT_WINDOW_COUNT = 12
 """Number of regions in which a slice is left out."""
-IMAGES = (2, 6)
+DENOISED_WINDOW_RANGE = (2, 6)
 """Range of the number of denoised regions. As many again, the most densely textured, test texture loss."""
-ENLARGED_WINDOWS = 8
+MAX_ENLARGED_WINDOWS = 8
 """Largest number of regions that are enlarged."""
-TESTED_SHARE = 1 / 48
+TESTED_FRACTION = 1 / 48
 """Fraction of the pixels in these regions. A tested pixel costs 20 restored ones, and 40 in a stack."""
-ALIGNED = 0.75
+MAX_SCAN_DISPLACEMENT = 0.75
 """Largest displacement of a second scan, in pixels."""
-SIDE = 256
+WINDOW_SIDE = 256
 """Height and width of a region, in pixels: one tile."""
-REFERENCE = "emdiffuse-n@3"
+REFERENCE_DENOISER = "emdiffuse-n@3"
 """The denoiser that separates noise from tissue in images; it is pinned, so that results stay comparable."""
-SECTION_REFERENCE = "emdiffuse-n@9"
+SECTION_REFERENCE_DENOISER = "emdiffuse-n@9"
 """The same for the slices around gaps."""
-MAX_MEASURED = 2**28
+MAX_SCREENED_VOXELS = 2**28
 """Number of voxels up to which all slices are examined before the test."""
 Result = TypeVar("Result")
-Decided = Decision[Enhancement]
+EnhancementDecision = Decision[Enhancement]
 AnyCheck = GapCheck | NoiseCheck | EnlargementCheck
 
 
@@ -80,7 +80,7 @@ def check(restored: Restored, second_scan: Any = None) -> AnyCheck:
     second = None if second_scan is None else Restored(second_scan, restored.settings, quiet=True)
     volume = volume_to_test(restored)
     restored.log_hint(partial(command_line, "check", [restored.given]))
-    second_volume = None if second is None else _measured(second)
+    second_volume = None if second is None else _measured_input(second)
     result = check_volume(volume, restored.decision, Path(volume.path).name, second_volume)
     if isinstance(result, GapCheck):
         result = replace(result, displaced=restored.is_displaced)
@@ -89,50 +89,54 @@ def check(restored: Restored, second_scan: Any = None) -> AnyCheck:
 
 def volume_to_test(restored: Restored) -> Volume:
     """Return the input of a restoration with its tissue mask, without converting it."""
-    return replace(_measured(restored), tissue_mask=restored.volume.tissue_mask)
+    return replace(_measured_input(restored), tissue_mask=restored.volume.tissue_mask)
 
 
-def _measured(restored: Restored) -> Volume:
+def _measured_input(restored: Restored) -> Volume:
     """Return the input of a restoration with its missing slices; of a large one, only the stated ones."""
     source = restored.volume.source
     shape = source.header.array.shape
-    if prod(shape) <= MAX_MEASURED:
+    if prod(shape) <= MAX_SCREENED_VOXELS:
         return source.measured_around(0, shape[0] - 1)
     volume = source.measured_around(0, 0)
     missing = tuple(sorted({*volume.facts.missing, *restored.scan.source.missing}))
     return replace(volume, facts=volume.facts.but(missing=missing))
 
 
-def check_volume(volume: Volume, decision: Decided, name: str, second: Volume | None = None) -> AnyCheck:
+def check_volume(
+    volume: Volume, decision: EnhancementDecision, name: str, second: Volume | None = None
+) -> AnyCheck:
     """Test a model on the data that it is to restore; a denoiser may be given a `second` scan of them."""
     enlarges = decision.step(Enlarge) is not None
     if (decision.fills_gaps or enlarges) and second is not None:
         raise ConfigError("--second-scan is for models that denoise images; omit it")
-    if decision.narrow_gaps and not _asks_about_own_network(volume, decision):
+    if decision.narrow_gaps and not _uses_own_network_in_narrow_gaps(volume, decision):
         return check_interpolation(volume, decision, name)
     if decision.fills_gaps:
         return check_gaps(volume, decision, name)
     if enlarges:
         return check_enlargement(volume, decision, name)
     result = check_noise(volume, decision, name, second)
-    gains = _gains(volume, decision, [removal.window for removal in result.removals])
+    gains = _denoiser_gains(volume, decision, [removal.window for removal in result.removals])
     usable = volume.array.shape[0] - len(volume.facts.missing)
-    return replace(result, gains=gains, adaptable=gains is not None and usable >= FEWEST_SLICES)
+    return replace(result, gains=gains, adaptable=gains is not None and usable >= MIN_SLICES)
 
 
-def _asks_about_own_network(volume: Volume, decision: Decided) -> bool:
+def _uses_own_network_in_narrow_gaps(volume: Volume, decision: EnhancementDecision) -> bool:
     """Return whether a user's network contributes in narrow gaps, where otherwise only denoising matters."""
     is_own = shipped_version(decision.model.folder) is None
     factor = volume.voxel_size[0] / volume.voxel_size[2]
     return is_own and read_description(decision.model).helps_in_narrow_gaps and has_gaps(factor)
 
 
-def _variant(decision: Decided, model: ModelRef, denoiser: ModelRef | None, sampler: Sampler) -> Decided:
+def _decision_variant(
+    decision: EnhancementDecision, model: ModelRef, denoiser: ModelRef | None, sampler: Sampler
+) -> EnhancementDecision:
     """Return other networks or settings to test on the same data."""
-    return Decision(stated_chain(model, denoiser, sampler, Survey()).steps, decision.request, sampler)
+    return Decision(explicit_chain(model, denoiser, sampler, InputSurvey()).steps, decision.request, sampler)
 
 
-def check_interpolation(volume: Volume, decision: Decided, name: str) -> NoiseCheck:
+def check_interpolation(volume: Volume, decision: EnhancementDecision, name: str) -> NoiseCheck:
     """Test the denoiser of a model for slices that are so close that interpolation does most of the rest."""
     if decision.sampler.denoise_first is False:
         raise DataError(
@@ -141,89 +145,95 @@ def check_interpolation(volume: Volume, decision: Decided, name: str) -> NoiseCh
         )
     denoiser = decision.denoiser or model_ref(read_description(decision.model).denoiser)
     sampler = Sampler(neighbours=bool(decision.sampler.neighbours), strength=decision.sampler.strength)
-    result = check_noise(volume, _variant(decision, denoiser, None, sampler), name)
-    return replace(result, interpolator=_name(decision))
+    result = check_noise(volume, _decision_variant(decision, denoiser, None, sampler), name)
+    return replace(result, interpolator=_model_name(decision))
 
 
-def _windows(
-    volume: Volume, usable: list[int], count: int, name: str, slices: str, side: int = SIDE
-) -> list[Window]:
+def _test_windows(
+    volume: Volume, usable: list[int], count: int, name: str, slices: str, side: int = WINDOW_SIDE
+) -> list[ProbeWindow]:
     """Return the regions to test, or say why there are none."""
     if windows := spread_windows(volume, usable, side, count):
         return windows
-    if volume.tissue_link is None:
+    if volume.tissue_provenance is None:
         raise DataError(f"{name}: there is nothing to test on: all {slices} are empty or damaged")
     raise DataError(
-        f"{name}: the tissue mask {volume.tissue_link.name} leaves no square of {SMALLEST} pixels a side to "
-        "test on; enlarge or omit it"
+        f"{name}: the tissue mask {volume.tissue_provenance.name} leaves no square of {MIN_WINDOW_SIDE} "
+        "pixels a side to test on; enlarge or omit it"
     )
 
 
-def _name(decision: Decided) -> str:
+def _model_name(decision: EnhancementDecision) -> str:
     """Return the name of a model; a project's copy of a shipped one goes by the name of its original."""
     version = shipped_version(decision.model.folder)
     return model_ref(version).label if version else decision.model.label
 
 
-def _with_shipped_model(decision: Decided, task: str, **switches: bool) -> Decided:
+def _with_shipped_model(decision: EnhancementDecision, task: str, **switches: bool) -> EnhancementDecision:
     """Return the steps with which the user would restore the same data without training."""
     kept = {"hide_annotations", "texture", "sharpen"}  # a sample always has a larger error than a mean
     if decision.denoiser:
         kept |= {"denoise_first", "neighbours", "strength"}
     sampler = Sampler.model_validate(decision.sampler.model_dump(include=kept) | switches)
-    return _variant(decision, model_ref(shipped_model_for(task)), decision.denoiser, sampler)
+    return _decision_variant(decision, model_ref(shipped_model_for(task)), decision.denoiser, sampler)
 
 
-def check_noise(volume: Volume, decision: Decided, name: str, second: Volume | None = None) -> NoiseCheck:
+def check_noise(
+    volume: Volume, decision: EnhancementDecision, name: str, second: Volume | None = None
+) -> NoiseCheck:
     """Run `measure_noise`; a model that the user trained is compared with the shipped one."""
     if second is not None and second.array.shape != volume.array.shape:
         sizes = (" x ".join(map(str, scan.array.shape)) for scan in (second, volume))
         raise DataError(f"{second.path}: a second scan of {' voxels does not match '.join(sizes)} voxels")
     result = measure_noise(volume, decision, name, second)
-    if second is not None and (distance := displacement(result.second_scans)) > ALIGNED:
+    if second is not None and (distance := median_displacement(result.second_scans)) > MAX_SCAN_DISPLACEMENT:
         raise DataError(
             f"{second.path}: this scan is displaced by {distance:.1f} pixels from the first; align it with "
             "`emdiffuse align SECOND FIRST ALIGNED`"
         )
     if shipped_version(decision.model.folder) is None:
-        shipped = _with_shipped_model(decision, "emdiffuse-n", neighbours=len(_usable(volume)) > 1)
+        shipped = _with_shipped_model(decision, "emdiffuse-n", neighbours=len(_usable_slices(volume)) > 1)
         result = replace(result, shipped=measure_noise(volume, shipped, name, second))
     return result
 
 
-def measure_noise(volume: Volume, decision: Decided, name: str, second: Volume | None = None) -> NoiseCheck:
+def measure_noise(
+    volume: Volume, decision: EnhancementDecision, name: str, second: Volume | None = None
+) -> NoiseCheck:
     """Denoise parts of images, and measure whether more than noise was removed."""
     count, side = _affordable_regions(prod(volume.array.shape))
-    windows = _windows(volume, _usable(volume), count, name, "images", side)
+    windows = _test_windows(volume, _usable_slices(volume), count, name, "images", side)
     texture = TextureTest(volume)
     dense = texture.densest_windows(sorted({window.z for window in windows}), side, count)
     with _quiet():
-        measured = on_all_cores(partial(_measure, texture, second, decision), windows)
-        removals = _with_invention(
+        measured = map_in_threads(partial(_measure, texture, second, decision), windows)
+        removals = _with_invention_test(
             list(progress(measured, len(windows), "check", "region")), decision, volume
         )
         lost = _lost_texture(texture, decision, removals, dense)
     neighbours = bool(decision.sampler.neighbours)
     strength = decision.sampler.strength
     pixel = volume.voxel_size[2]
-    return NoiseCheck(name, _name(decision), removals, None, neighbours, strength, pixel, texture=lost)
+    return NoiseCheck(name, _model_name(decision), removals, None, neighbours, strength, pixel, texture=lost)
 
 
-def _usable(volume: Volume) -> list[int]:
+def _usable_slices(volume: Volume) -> list[int]:
     return [z for z in range(volume.array.shape[0]) if z not in volume.facts.missing]
 
 
 def _affordable_regions(pixels: int) -> tuple[int, int]:
     """Return the number and side of regions whose test costs less than denoising all `pixels` of the data."""
-    min_count, max_count = IMAGES
-    if pixels <= SIDE**2:  # which are tested whole
-        return min_count, SIDE
-    tested = TESTED_SHARE * pixels
-    side = SIDE if tested >= max_count * SIDE**2 else SIDE // 2
+    min_count, max_count = DENOISED_WINDOW_RANGE
+    if pixels <= WINDOW_SIDE**2:  # which are tested whole
+        return min_count, WINDOW_SIDE
+    tested = TESTED_FRACTION * pixels
+    side = WINDOW_SIDE if tested >= max_count * WINDOW_SIDE**2 else WINDOW_SIDE // 2
     return int(np.clip(round(tested / side**2), min_count, max_count)), side
 
 
-def _with_invention(removals: list[Removal], decision: Decided, volume: Volume) -> tuple[Removal, ...]:
+def _with_invention_test(
+    removals: list[RemovalMeasurement], decision: EnhancementDecision, volume: Volume
+) -> tuple[RemovalMeasurement, ...]:
     """Add the test for invented detail to the plainest region, in which such detail would show most."""
 
     def denoise_alone(field: Image) -> Image:  # neighbours would lend it real structure
@@ -238,11 +248,14 @@ def _with_invention(removals: list[Removal], decision: Decided, volume: Volume) 
 
 
 def _lost_texture(
-    texture: TextureTest, decision: Decided, removals: Sequence[Removal], dense: list[Window]
+    texture: TextureTest,
+    decision: EnhancementDecision,
+    removals: Sequence[RemovalMeasurement],
+    dense: list[ProbeWindow],
 ) -> LostTexture | None:
     """Return the largest loss of dense texture, in the tested regions and in some `dense` ones."""
 
-    def denoise(window: Window) -> tuple[Window, Image, Image]:
+    def denoise(window: ProbeWindow) -> tuple[ProbeWindow, Image, Image]:
         image = _read(window, texture.volume)
         return window, image, _denoise(texture, decision, window, image)
 
@@ -250,16 +263,20 @@ def _lost_texture(
     tested = [removal.window for removal in removals]
     others = [window for window in dense if window not in tested]
     if others:
-        results += on_all_cores(denoise, others)
+        results += map_in_threads(denoise, others)
     return texture.worst_loss(results)
 
 
-def _measure(texture: TextureTest, second: Volume | None, decision: Decided, window: Window) -> Removal:
+def _measure(
+    texture: TextureTest, second: Volume | None, decision: EnhancementDecision, window: ProbeWindow
+) -> RemovalMeasurement:
     """Measure what is removed from a window of ``texture.volume``."""
     volume = texture.volume
     image = _read(window, volume)
     denoise = partial(_denoise, texture, decision, window)
-    removal = measure_removal(window, image, denoise, partial(_denoise_by, REFERENCE, decision, volume))
+    removal = measure_removal(
+        window, image, denoise, partial(_denoise_with_reference, REFERENCE_DENOISER, decision, volume)
+    )
     if second is None:
         return removal
     second_image = _read(window, second)
@@ -267,14 +284,18 @@ def _measure(texture: TextureTest, second: Volume | None, decision: Decided, win
     return replace(removal, second=compare_scans(image, second_image, restored))
 
 
-def _denoise_by(model: str, decision: Decided, volume: Volume, image: Image) -> Image:
+def _denoise_with_reference(model: str, decision: EnhancementDecision, volume: Volume, image: Image) -> Image:
     """Denoise an image of a volume by a shipped model, on the device of a decision."""
-    reference = decide(Enhancement(model_ref(model), device=decision.request.device), Survey())
+    reference = decide(Enhancement(model_ref(model), device=decision.request.device), InputSurvey())
     return _restore([image], 0, reference, volume)
 
 
 def _denoise(
-    texture: TextureTest, decision: Decided, window: Window, image: Image, scan: Volume | None = None
+    texture: TextureTest,
+    decision: EnhancementDecision,
+    window: ProbeWindow,
+    image: Image,
+    scan: Volume | None = None,
 ) -> Image:
     """Denoise an image as if it were at a window's position, with the slices that its restoration uses.
 
@@ -292,23 +313,29 @@ def _denoise(
     stack = [_read(window._replace(z=z), scan or volume) for z in slices]
     stack[index] = image
     restored = _restore(stack, index, decision, volume)
-    return texture.as_in_the_slice(window, image, restored) if description.keeps_texture else restored
+    return (
+        texture.restore_texture_from_context(window, image, restored)
+        if description.keeps_texture
+        else restored
+    )
 
 
-def _restore(stack: list[Image], z: int, decision: Decided, volume: Volume) -> Image:
+def _restore(stack: list[Image], z: int, decision: EnhancementDecision, volume: Volume) -> Image:
     """Return one restored slice of a stack that was cut from a volume."""
     decision = _for_region(decision, Reading(data_bar=0, odd_slices="keep"))
     images = np.array(stack, np.float32)
     return restored_slices(images, decision, slice(z, z + 1), volume.intensity.invert)[0].astype(float)
 
 
-def _read(window: Window, volume: Volume) -> Image:
+def _read(window: ProbeWindow, volume: Volume) -> Image:
     """Return the pixels of a window, with the mean in place of NaN."""
     image = window.read(volume).astype(float)
     return np.nan_to_num(image, nan=float(np.nan_to_num(image).sum() / max(np.isfinite(image).sum(), 1)))
 
 
-def _gains(volume: Volume, decision: Decided, windows: list[Window]) -> dict[str, float] | None:
+def _denoiser_gains(
+    volume: Volume, decision: EnhancementDecision, windows: list[ProbeWindow]
+) -> dict[str, float] | None:
     """Compare ways to denoise a stack, if its slices are close enough; see `compare_denoisers`."""
     count = volume.array.shape[0]
     if count < 3 or not read_description(decision.model).denoises_images:
@@ -324,7 +351,7 @@ def _gains(volume: Volume, decision: Decided, windows: list[Window]) -> dict[str
     return compare_denoisers(stacks, RestorationModel.load(decision.model.folder))
 
 
-def check_enlargement(volume: Volume, decision: Decided, name: str) -> EnlargementCheck:
+def check_enlargement(volume: Volume, decision: EnhancementDecision, name: str) -> EnlargementCheck:
     """Run `measure_binned_copy`; a model that the user trained is compared with the shipped one."""
     result = measure_binned_copy(volume, decision, name)
     scale = read_description(decision.model).scale
@@ -334,29 +361,29 @@ def check_enlargement(volume: Volume, decision: Decided, name: str) -> Enlargeme
     return result
 
 
-def measure_binned_copy(volume: Volume, decision: Decided, name: str) -> EnlargementCheck:
+def measure_binned_copy(volume: Volume, decision: EnhancementDecision, name: str) -> EnlargementCheck:
     """Enlarge parts of images and binned copies of them, and compare the latter with interpolation."""
-    count = min(ceil(prod(volume.array.shape) / SIDE**2), ENLARGED_WINDOWS)
-    windows = _windows(volume, _usable(volume), count, name, "images")
-    if min(volume.array.shape[1:]) < SMALLEST:
+    count = min(ceil(prod(volume.array.shape) / WINDOW_SIDE**2), MAX_ENLARGED_WINDOWS)
+    windows = _test_windows(volume, _usable_slices(volume), count, name, "images")
+    if min(volume.array.shape[1:]) < MIN_WINDOW_SIDE:
         raise DataError(
-            f"{name}: the test needs images of at least {SMALLEST} pixels a side; give larger ones"
+            f"{name}: the test needs images of at least {MIN_WINDOW_SIDE} pixels a side; give larger ones"
         )
     scale = read_description(decision.model).scale
-    reference = partial(_denoise_by, REFERENCE, decision, volume)
+    reference = partial(_denoise_with_reference, REFERENCE_DENOISER, decision, volume)
 
     def enlarge(image: Image) -> Image:
         return _restore([image], 0, decision, volume)
 
-    def measure(window: Window) -> EnlargedRegion:
+    def measure(window: ProbeWindow) -> EnlargedRegion:
         return measure_enlargement(window, _read(window, volume), enlarge, scale, reference)
 
     with _quiet():
-        regions = tuple(progress(on_all_cores(measure, windows), len(windows), "check", "region"))
-    return EnlargementCheck(name, _name(decision), regions, pixel_size=volume.voxel_size[2])
+        regions = tuple(progress(map_in_threads(measure, windows), len(windows), "check", "region"))
+    return EnlargementCheck(name, _model_name(decision), regions, pixel_size=volume.voxel_size[2])
 
 
-def check_gaps(volume: Volume, decision: Decided, name: str) -> GapCheck:
+def check_gaps(volume: Volume, decision: EnhancementDecision, name: str) -> GapCheck:
     """Run `measure_gaps`, and add a side view, a section and, for a trained model, the shipped one."""
     result = measure_gaps(volume, decision, name)
     if volume.facts.positions:
@@ -368,11 +395,11 @@ def check_gaps(volume: Volume, decision: Decided, name: str) -> GapCheck:
         return result
     typical = result.compared[result.typical]
     with _quiet():
-        side = side_view(volume, partial(_fill, volume, decision), typical, result.baseline)
+        side = side_view(volume, partial(_fill_gaps, volume, decision), typical, result.baseline)
     return replace(result, side=side, section=measure_section(volume, decision, typical.window))
 
 
-def measure_gaps(volume: Volume, decision: Decided, name: str) -> GapCheck:
+def measure_gaps(volume: Volume, decision: EnhancementDecision, name: str) -> GapCheck:
     """Leave out slices of a volume, and compare their restoration with interpolation."""
     count = volume.array.shape[0]
     missing = set(volume.facts.missing)
@@ -382,22 +409,24 @@ def measure_gaps(volume: Volume, decision: Decided, name: str) -> GapCheck:
             f"{count}; give a volume with three or more"
         )
     usable = [z for z in range(1, count - 1) if not {z - 1, z, z + 1} & missing]
-    windows = _windows(volume, usable, WINDOWS, name, "slices")
+    windows = _test_windows(volume, usable, LEFT_OUT_WINDOW_COUNT, name, "slices")
     factor = volume.voxel_size[0] / volume.voxel_size[2]
-    compare = partial(compare_with_interpolation, volume, partial(_fill, volume, decision))
+    compare = partial(compare_with_interpolation, volume, partial(_fill_gaps, volume, decision))
     with _quiet():
-        compared = tuple(progress(on_all_cores(compare, windows), len(windows), "check", "region"))
-    return GapCheck(name, _name(decision), factor, compared, pixel_size=volume.voxel_size[2])
+        compared = tuple(progress(map_in_threads(compare, windows), len(windows), "check", "region"))
+    return GapCheck(name, _model_name(decision), factor, compared, pixel_size=volume.voxel_size[2])
 
 
-def measure_section(volume: Volume, decision: Decided, window: Window) -> RestoredSection:
+def measure_section(volume: Volume, decision: EnhancementDecision, window: ProbeWindow) -> RestoredSection:
     """Return what becomes of a measured slice when the gaps around it are filled."""
-    denoise = partial(_denoise_by, SECTION_REFERENCE, decision, volume)
+    denoise = partial(_denoise_with_reference, SECTION_REFERENCE_DENOISER, decision, volume)
     with _quiet():
-        return restore_section(volume, partial(_fill, volume, decision), denoise, window)
+        return restore_section(volume, partial(_fill_gaps, volume, decision), denoise, window)
 
 
-def _fill(volume: Volume, decision: Decided, kept: NDArray[Any], grid: SliceGrid, zs: slice) -> NDArray[Any]:
+def _fill_gaps(
+    volume: Volume, decision: EnhancementDecision, kept: NDArray[Any], grid: SliceGrid, zs: slice
+) -> NDArray[Any]:
     """Fill the gaps between some slices of a volume, and return a part of the result.
 
     * kept: (z, y, x), the slices that are not left out.
@@ -415,26 +444,30 @@ def _quiet() -> AbstractContextManager[None]:
     The progress remains, and so do warnings about the model, which only they load.
     """
     shown = {"share", "about_model"}
-    return filtered(lambda record: record.levelno >= logging.ERROR or not shown.isdisjoint(vars(record)))
+    return filter_messages(
+        lambda record: record.levelno >= logging.ERROR or not shown.isdisjoint(vars(record))
+    )
 
 
-def _for_region(decision: Decided, reading: Reading, **geometry: Any) -> Decided:
+def _for_region(decision: EnhancementDecision, reading: Reading, **geometry: Any) -> EnhancementDecision:
     """Return the same networks for a bare array, which is aligned already and lies within the tissue mask."""
     original = decision.request
     request = Enhancement(decision.model, reading=reading, tiling=original.tiling, **geometry)
     request = replace(request, device=original.device, precision=original.precision, memory=original.memory)
-    steps: list[Step] = [
+    steps: list[RestorationStep] = [
         step for step in decision.steps if isinstance(step, Denoise | DenoiseForNetwork | Enlarge)
     ]
     if decision.fills_gaps:  # which are wider where slices are left out
-        survey = Survey(True, float(geometry["factor"]))
-        steps.append(filling(decision.model, decision.sampler, survey, bool(decision.denoiser)))
+        survey = InputSurvey(True, float(geometry["factor"]))
+        steps.append(filling_step(decision.model, decision.sampler, survey, bool(decision.denoiser)))
     if decision.fills_gaps or read_description(decision.model).context:
-        steps.insert(0, correction(request))
+        steps.insert(0, correction_for(request))
     return Decision(tuple(steps), request, decision.sampler)
 
 
-def restored_slices(images: NDArray[Any], decision: Decided, zs: slice, invert: bool) -> NDArray[Any]:
+def restored_slices(
+    images: NDArray[Any], decision: EnhancementDecision, zs: slice, invert: bool
+) -> NDArray[Any]:
     """Return some slices of the restoration of an array (z, y, x), in its intensities.
 
     With `invert`, the network sees the contrast inverted.
@@ -449,9 +482,9 @@ def negative(values: NDArray[Any]) -> NDArray[Any]:
     return np.asarray(~values if values.dtype.kind in "iu" else -values)
 
 
-def on_all_cores(test: Callable[[Window], Result], windows: list[Window]) -> Iterator[Result]:
+def map_in_threads(test: Callable[[ProbeWindow], Result], windows: list[ProbeWindow]) -> Iterator[Result]:
     """Yield the results of a test in the order of the windows."""
     yield test(windows[0])  # alone, as it loads the model for all
     count = thread_count(8)
     with ThreadPoolExecutor(count) as pool:
-        yield from in_order(pool, test, windows[1:], count)
+        yield from map_in_order(pool, test, windows[1:], count)

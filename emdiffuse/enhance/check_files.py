@@ -9,37 +9,43 @@ from dataclasses import replace
 from pathlib import Path
 from typing import NamedTuple
 
-from emdiffuse.acquisition.discovery import Input, Results, Stated, find_datasets, with_distinct_names
+from emdiffuse.acquisition.discovery import (
+    DiscoveryOptions,
+    InputDataset,
+    ResultGrouping,
+    find_datasets,
+    with_distinct_names,
+)
 from emdiffuse.config import Restoration
-from emdiffuse.config.migrations import numbered
+from emdiffuse.config.migrations import with_format_version
 from emdiffuse.decision.steps import Decision
 from emdiffuse.enhance.check import check, check_volume
 from emdiffuse.enhance.lazy import Restored
 from emdiffuse.enhance.many_files import for_each_file, without_results
 from emdiffuse.enhance.results import source_path, stamp_picture
 from emdiffuse.enhance.settings import Enhancement
-from emdiffuse.evaluation.checks.answer import RESTORE_AS_CHECKED
-from emdiffuse.evaluation.provenance import check_link
-from emdiffuse.evaluation.verdict import against_shipped
-from emdiffuse.models.description import model_link
+from emdiffuse.evaluation.checks.answer import RESTORE_ADVICE
+from emdiffuse.evaluation.provenance import check_provenance
+from emdiffuse.evaluation.verdict import verdict_against_shipped
+from emdiffuse.models.description import model_provenance
 from emdiffuse.readers import READABLE
-from emdiffuse.readers.tissue import masked
-from emdiffuse.restoration.planning.planner import chain_of_entry
+from emdiffuse.readers.tissue import with_tissue_mask
+from emdiffuse.restoration.planning.planner import chain_from_settings
 from emdiffuse.runtime.errors import ConfigError, DataError
 from emdiffuse.runtime.files.atomic import write_json
 from emdiffuse.runtime.files.embedded import PROGRAM
-from emdiffuse.runtime.files.manifest import UNSEALED, seal
-from emdiffuse.runtime.files.outputs import require_free
+from emdiffuse.runtime.files.manifest import CHECKSUM_PLACEHOLDER, write_checksums
+from emdiffuse.runtime.files.outputs import require_replaceable_file
 from emdiffuse.runtime.files.replacing import set_aside
 from emdiffuse.runtime.progress import logger
-from emdiffuse.stores.placement import known_size
-from emdiffuse.stores.provenance import restore_from_copy, write_and_keep
-from emdiffuse.stores.tissue import masked_link
+from emdiffuse.stores.placement import known_pixel_size
+from emdiffuse.stores.provenance import restore_from_backup, write_with_backup
+from emdiffuse.stores.tissue import masked_provenance
 from emdiffuse.stores.volume import open_volume
-from emdiffuse.writers.stamps import if_stamped, names_its_input, stamp
+from emdiffuse.writers.stamps import make_stamp, names_its_input, stamp_to_check
 
 
-class _Outputs(NamedTuple):
+class _CheckOutputs(NamedTuple):
     picture: Path
     json: Path | None
 
@@ -62,17 +68,17 @@ def check_files(
     """
     frames = settings.reading.frames
     names_one_output = second_scan or any(_is_file(path) for path in (out, figures) if path)
-    results: Results = "each" if len(sources) > 1 else "one" if names_one_output else None
+    results: ResultGrouping = "each" if len(sources) > 1 else "one" if names_one_output else None
     # Frames are checked together, under the name of the first.
     datasets = without_results(
-        find_datasets(sources[:1] if frames else sources, Stated.by(settings, results))
+        find_datasets(sources[:1] if frames else sources, DiscoveryOptions.from_request(settings, results))
     )
     has_several = len(datasets) > 1
     if has_several and second_scan:
         raise ConfigError("--second-scan: this belongs to one image; check the files one by one")
     names = [["/".join([*data.subfolders(), _stem(data.source)])] for data in datasets]
     datasets = with_distinct_names(datasets, names)
-    outputs = {data.source: _outputs_of(data, out, figures, has_several) for data in datasets}
+    outputs = {data.source: _check_outputs(data, out, figures, has_several) for data in datasets}
     files = list(outputs)
     _require_free(outputs, [*(sources if frames else files), *([second_scan] if second_scan else [])])
 
@@ -84,15 +90,20 @@ def check_files(
         if picture.exists() and not names_its_input(picture):
             set_aside(picture)
         result.save(picture)
-        stamp_picture(picture, stamp(file, picture))
+        stamp_picture(picture, make_stamp(file, picture))
         if json is not None:
             write_json(
-                json, {"program": PROGRAM, "stamp": f"{UNSEALED}{stamp(file, json)}", **result.as_json()}
+                json,
+                {
+                    "program": PROGRAM,
+                    "stamp": f"{CHECKSUM_PLACEHOLDER}{make_stamp(file, json)}",
+                    **result.as_json(),
+                },
             )
-            seal(json)
+            write_checksums(json)
         answer = restored.scan.source.with_file_names(str(result))
         if restored.command:
-            answer = answer.replace(RESTORE_AS_CHECKED, f"To restore it, run: {restored.command}")
+            answer = answer.replace(RESTORE_ADVICE, f"To restore it, run: {restored.command}")
         separator = "\n" if has_several else ""
         report(f"{answer}\nPicture: {picture}{separator}")
 
@@ -102,25 +113,27 @@ def check_files(
         check_one(files[0])
 
 
-def _outputs_of(data: Input, out: Path | None, figures: Path | None, has_several: bool) -> _Outputs:
+def _check_outputs(
+    data: InputDataset, out: Path | None, figures: Path | None, has_several: bool
+) -> _CheckOutputs:
     """Return the outputs of a dataset; a folder that the user names mirrors its subfolders."""
     subfolders = data.subfolders() if has_several else ()
-    picture = _output(data.source, _folder_of(data.source), ".png", has_several)
+    picture = _output_path(data.source, _default_folder(data.source), ".png", has_several)
     if out is not None:
-        picture = _output(data.source, out, ".png", has_several, subfolders)
+        picture = _output_path(data.source, out, ".png", has_several, subfolders)
     if figures is None:
-        return _Outputs(picture, None)
-    return _Outputs(picture, _output(data.source, figures, ".json", has_several, subfolders))
+        return _CheckOutputs(picture, None)
+    return _CheckOutputs(picture, _output_path(data.source, figures, ".json", has_several, subfolders))
 
 
-def _require_free(outputs: Mapping[str, _Outputs], inputs: Sequence[str]) -> None:
+def _require_free(outputs: Mapping[str, _CheckOutputs], inputs: Sequence[str]) -> None:
     """Refuse outputs that would replace an input, each other, or the result of another file."""
     owned = [(source, path) for source, paths in outputs.items() for path in paths if path is not None]
     uses = Counter(path for _, path in owned)
     for source, path in owned:
         if uses[path] > 1:
             raise ConfigError(f"{path}: two of the files would have this output; check them one by one")
-        require_free(path, inputs, if_stamped(path, stamp(source, path)))
+        require_replaceable_file(path, inputs, stamp_to_check(path, make_stamp(source, path)))
 
 
 def _is_file(target: Path) -> bool:
@@ -133,7 +146,7 @@ def _stem(source: str) -> str:
     return path.name.removesuffix(".zarr").removesuffix(".ome") if path.is_dir() else path.stem
 
 
-def _output(
+def _output_path(
     source: str, target: Path, suffix: str, has_several: bool, subfolders: Sequence[str] = ()
 ) -> Path:
     """Return the path of an output: the `target` itself, or a file in it that is named after the source."""
@@ -146,7 +159,7 @@ def _output(
     return target
 
 
-def _folder_of(source: str) -> Path:
+def _default_folder(source: str) -> Path:
     """Return the folder of a file if it is writable, and otherwise the working directory."""
     path = source_path(source)
     return path.parent if path.exists() and os.access(path.parent, os.W_OK) else Path()
@@ -165,17 +178,19 @@ def check_dataset(
 
     Too little data gives a "not tested" result rather than an error, because it can still be restored.
     """
-    require_free(out, [dataset, model])
+    require_replaceable_file(out, [dataset, model])
     picture = out.with_suffix(".png")
-    require_free(picture, [dataset, model])
-    volume = masked(open_volume(dataset), tissue_mask)
+    require_replaceable_file(picture, [dataset, model])
+    volume = with_tissue_mask(open_volume(dataset), tissue_mask)
     names = {"dataset": restoration.dataset, "model": restoration.model}
-    models = (model_link(folder) for folder in (model, denoiser) if folder)
-    provenance = check_link(restoration, masked_link(volume.made, volume.tissue_link), *models)
-    if restore_from_copy(out, provenance, **names):
+    models = (model_provenance(folder) for folder in (model, denoiser) if folder)
+    provenance = check_provenance(
+        restoration, masked_provenance(volume.made, volume.tissue_provenance), *models
+    )
+    if restore_from_backup(out, provenance, **names):
         logger.info("%s: already checked on the same data; nothing to do", out)
         return
-    chain = chain_of_entry(volume, model, restoration, denoiser)
+    chain = chain_from_settings(volume, model, restoration, denoiser)
     request = Enhancement(chain.model, device=device, tiling=restoration.tiling)
     decision = Decision(chain.steps, request, restoration.sampler)
     try:
@@ -186,9 +201,10 @@ def check_dataset(
     else:
         logger.info("%s", result.conclusion)
         if result.over_shipped and result.over_shipped.outcome == "worse":
-            logger.warning("%s by '%s': %s", *names.values(), against_shipped(result.over_shipped))
+            logger.warning("%s by '%s': %s", *names.values(), verdict_against_shipped(result.over_shipped))
         content = result.as_json()
-        replace(result, pixel_size=known_size(volume.voxel_size[2])).save(picture)
-    write_and_keep(
-        out, numbered("evaluation", {"made": provenance.model_dump(mode="json"), **names, **content})
+        replace(result, pixel_size=known_pixel_size(volume.voxel_size[2])).save(picture)
+    write_with_backup(
+        out,
+        with_format_version("evaluation", {"made": provenance.model_dump(mode="json"), **names, **content}),
     )

@@ -33,7 +33,7 @@ from emdiffuse.decision.record import Verdict
 from emdiffuse.decision.request import Request
 from emdiffuse.decision.steps import Decision, Denoise
 from emdiffuse.enhance.check import (
-    Decided,
+    EnhancementDecision,
     measure_binned_copy,
     measure_gaps,
     measure_noise,
@@ -41,19 +41,19 @@ from emdiffuse.enhance.check import (
 )
 from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.evaluation.verdict import Gain
-from emdiffuse.models.description import Description, read_description
-from emdiffuse.models.importing import same_weights
+from emdiffuse.models.description import ModelDescription, read_description
+from emdiffuse.models.importing import have_same_weights
 from emdiffuse.models.inference import RestorationModel
-from emdiffuse.models.neighbours.bands import Floats
-from emdiffuse.models.neighbours.fusion import GAINS
+from emdiffuse.models.neighbours.bands import FloatArray
+from emdiffuse.models.neighbours.fusion import GAIN_RAMP_DB
 from emdiffuse.models.neighbours.risk import error_estimator
 from emdiffuse.models.neighbours.wiener import WienerFilter
-from emdiffuse.models.specs import UNCERTAINTY
-from emdiffuse.restoration.corrections.denoising import fuse, posterior_mean
+from emdiffuse.models.specs import UNCERTAINTY_PREFIX
+from emdiffuse.restoration.corrections.denoising import fuse_array, posterior_mean
 from emdiffuse.restoration.planning.probes import probe_stacks
 from emdiffuse.restoration.running.unfamiliar_noise import unfamiliar_noise
 from emdiffuse.runtime.errors import DataError
-from emdiffuse.runtime.mentions import filtered
+from emdiffuse.runtime.mentions import filter_messages
 from emdiffuse.stores.volume import Volume
 from emdiffuse.training.comparison import Improvement
 from emdiffuse.training.result import is_degraded
@@ -61,8 +61,8 @@ from emdiffuse.training.result import is_degraded
 STACK_WINDOWS = 8
 """Number of regions of a stack in which the errors of two denoisers are estimated."""
 ALTERNATIVE = "the alternative"
-REMOVED_NOISE = "judged by the noise that it removes"
-BINNED_COPY = "on a binned copy"
+REMOVED_NOISE_TEST = "judged by the noise that it removes"
+BINNED_COPY_TEST = "on a binned copy"
 DENOISER_FAULTS = {
     "smooths": "it erases dense texture",
     "invents": "it invents detail",
@@ -88,11 +88,10 @@ class Comparison(NamedTuple):
 
 def judge(volume: Volume, model: ModelRef, trained: Decision[Request], default: Decision[Request]) -> Verdict:
     """Return whether the steps with a `trained` model restore a volume better than the `default` ones."""
-    trained_steps, default_steps = (steps_of(model, decision) for decision in (trained, default))
-    if same_weights(model.folder, default_steps.model.folder, UNCERTAINTY):
-        has_same_steps = (
-            trained_steps.denoising == default_steps.denoising
-        )  # if so, its own uncertainty is worth having
+    trained_steps, default_steps = (relevant_steps(model, decision) for decision in (trained, default))
+    if have_same_weights(model.folder, default_steps.model.folder, UNCERTAINTY_PREFIX):
+        # if so, its own uncertainty is worth having
+        has_same_steps = trained_steps.denoising == default_steps.denoising
         return Verdict(has_same_steps, "training brought no gain, so the two have the same weights")
     try:
         comparison = compare(volume, trained_steps, default_steps)
@@ -103,12 +102,12 @@ def judge(volume: Volume, model: ModelRef, trained: Decision[Request], default: 
     return verdict_on(comparison, volume, read_description(model))
 
 
-def verdict_on(comparison: Comparison, volume: Volume, model: Description) -> Verdict:
+def verdict_on(comparison: Comparison, volume: Volume, model: ModelDescription) -> Verdict:
     """Return what follows from a comparison on a volume, and from how the model did in its training."""
     gain = comparison.gain
     if comparison.fault:
         return Verdict(False, str(comparison))
-    if comparison.test in (REMOVED_NOISE, BINNED_COPY) and _knows_the_noise(model, volume):
+    if comparison.test in (REMOVED_NOISE_TEST, BINNED_COPY_TEST) and _is_trained_for_noise(model, volume):
         return Verdict(
             True, "it did better on held-out pairs with the same noise, and shows no new fault here"
         )
@@ -119,7 +118,7 @@ def verdict_on(comparison: Comparison, volume: Volume, model: Description) -> Ve
     return Verdict(False, f"{comparison}, which is no clear gain")
 
 
-def steps_of(model: ModelRef, decision: Decision[Request]) -> Decided:
+def relevant_steps(model: ModelRef, decision: Decision[Request]) -> EnhancementDecision:
     """Return the steps of a decision that a model affects; for a denoiser, later ones do not count."""
     original = decision.request
     request = Enhancement(None, device=original.device, precision=original.precision, tiling=original.tiling)
@@ -130,47 +129,58 @@ def steps_of(model: ModelRef, decision: Decision[Request]) -> Decided:
     return Decision((replace(denoise, slices="all"),), request, sampler)
 
 
-def compare(volume: Volume, trained_steps: Decided, default_steps: Decided) -> Comparison:
+def compare(
+    volume: Volume, trained_steps: EnhancementDecision, default_steps: EnhancementDecision
+) -> Comparison:
     """Test two ways to restore a volume on the same regions; too little data raises `DataError`."""
-    with filtered(lambda record: hasattr(record, "share")):  # only the progress; one of the two is not used
+    # only the progress; one of the two is not used
+    with filter_messages(lambda record: hasattr(record, "share")):
         if trained_steps.fills_gaps:
-            return _on_left_out_slices(volume, trained_steps, default_steps)
+            return _compare_on_left_out_slices(volume, trained_steps, default_steps)
         if trained_steps.step(Denoise) is None:
-            return _on_binned_copy(volume, trained_steps, default_steps)
-        return _by_neighbours(volume, trained_steps, default_steps) or _on_removed_noise(
+            return _compare_on_binned_copy(volume, trained_steps, default_steps)
+        return _compare_by_neighbours(volume, trained_steps, default_steps) or _compare_on_removed_noise(
             volume, trained_steps, default_steps
         )
 
 
-def _on_left_out_slices(volume: Volume, trained_steps: Decided, default_steps: Decided) -> Comparison:
+def _compare_on_left_out_slices(
+    volume: Volume, trained_steps: EnhancementDecision, default_steps: EnhancementDecision
+) -> Comparison:
     trained, default = (
         measure_gaps(volume, candidate, volume.path.name) for candidate in (trained_steps, default_steps)
     )
     window = default.compared[default.typical].window
     section = measure_section(volume, trained_steps, window)
-    smooths = section.is_smoothed and section.kept < measure_section(volume, default_steps, window).kept
-    fault = "it erases detail of the measured slices" if smooths else ""
+    erases_detail = section.is_smoothed and section.kept < measure_section(volume, default_steps, window).kept
+    fault = "it erases detail of the measured slices" if erases_detail else ""
     return Comparison(trained.gain_over(default, ALTERNATIVE), "on left-out slices", fault)
 
 
-def _on_binned_copy(volume: Volume, trained_steps: Decided, default_steps: Decided) -> Comparison:
+def _compare_on_binned_copy(
+    volume: Volume, trained_steps: EnhancementDecision, default_steps: EnhancementDecision
+) -> Comparison:
     trained, default = (
         measure_binned_copy(volume, candidate, volume.path.name)
         for candidate in (trained_steps, default_steps)
     )
-    fault = "it erases dense texture" if trained.smooths and not default.smooths else ""
-    return Comparison(trained.gain_over(default, ALTERNATIVE), BINNED_COPY, fault)
+    fault = "it erases dense texture" if trained.erases_detail and not default.erases_detail else ""
+    return Comparison(trained.gain_over(default, ALTERNATIVE), BINNED_COPY_TEST, fault)
 
 
-def _on_removed_noise(volume: Volume, trained_steps: Decided, default_steps: Decided) -> Comparison:
+def _compare_on_removed_noise(
+    volume: Volume, trained_steps: EnhancementDecision, default_steps: EnhancementDecision
+) -> Comparison:
     trained, default = (
         measure_noise(volume, candidate, volume.path.name) for candidate in (trained_steps, default_steps)
     )
     fault = DENOISER_FAULTS.get(trained.outcome, "") if trained.outcome != default.outcome else ""
-    return Comparison(trained.gain_over(default, ALTERNATIVE), REMOVED_NOISE, fault)
+    return Comparison(trained.gain_over(default, ALTERNATIVE), REMOVED_NOISE_TEST, fault)
 
 
-def _by_neighbours(volume: Volume, trained_steps: Decided, default_steps: Decided) -> Comparison | None:
+def _compare_by_neighbours(
+    volume: Volume, trained_steps: EnhancementDecision, default_steps: EnhancementDecision
+) -> Comparison | None:
     """Compare two denoisers on a stack; None if its slices differ too much to tell noise from tissue."""
     decisions = (trained_steps, default_steps)
     is_stack = default_steps.denoising.neighbours and volume.array.shape[0] > 1
@@ -182,29 +192,29 @@ def _by_neighbours(volume: Volume, trained_steps: Decided, default_steps: Decide
 
     # An estimate favours the model whose noise spectrum it assumes, so assume the trained
     # model's only if it has won on real pairs with this noise.
-    is_trained_for_noise = _knows_the_noise(trained.description, volume)
+    is_trained_for_noise = _is_trained_for_noise(trained.description, volume)
     stacks = [stack for stack in probe_stacks(volume, STACK_WINDOWS) if len(stack) > 1]
     estimators = []
     for stack in stacks:
         wiener = WienerFilter(stack, posterior_mean(trained, stack[0]) if is_trained_for_noise else None)
-        if wiener.gain > GAINS[0]:
+        if wiener.gain > GAIN_RAMP_DB[0]:
             estimators.append(error_estimator(stack, wiener))
     if 2 * len(estimators) <= len(stacks):
         return None
 
-    def errors(model: RestorationModel, decision: Decided) -> Floats:
-        method = partial(_denoised, model, neighbours=decision.denoising.neighbours)
+    def errors(model: RestorationModel, decision: EnhancementDecision) -> FloatArray:
+        method = partial(_denoise_stack, model, neighbours=decision.denoising.neighbours)
         return np.array([error(method) for error in estimators])
 
     gain, error = Improvement.of(errors(trained, trained_steps), errors(default, default_steps))
     return Comparison(Gain("PSNR", ALTERNATIVE, gain, gain - error, gain + error), "judged by close slices")
 
 
-def _denoised(model: RestorationModel, stack: Floats, neighbours: bool) -> Floats:
-    return fuse(model, stack).denoised if neighbours else posterior_mean(model, stack[0])
+def _denoise_stack(model: RestorationModel, stack: FloatArray, neighbours: bool) -> FloatArray:
+    return fuse_array(model, stack).denoised if neighbours else posterior_mean(model, stack[0])
 
 
-def _has_won_against_truth(model: Description) -> bool:
+def _has_won_against_truth(model: ModelDescription) -> bool:
     """Return whether a model has not lost on held-out data whose input and truth were both measured."""
     if model.made is None or model.shortfall is not None:
         return False
@@ -212,7 +222,7 @@ def _has_won_against_truth(model: Description) -> bool:
     return model.learned_from != "hidden pixels" and not is_degraded(patches)
 
 
-def _knows_the_noise(model: Description, volume: Volume) -> bool:
+def _is_trained_for_noise(model: ModelDescription, volume: Volume) -> bool:
     """Return whether a model has won on real pairs whose noise is like that of a volume."""
     if model.input_noise is None or not _has_won_against_truth(model):
         return False

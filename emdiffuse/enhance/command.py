@@ -9,15 +9,15 @@ from typing import Any
 import numpy as np
 
 from emdiffuse.config import Tiling
-from emdiffuse.config.reading import ArrayName, Crop, Raw
+from emdiffuse.config.reading import Crop, InMemoryMask, Raw
 from emdiffuse.config.settings import Section
 from emdiffuse.config.voxel_sizes import format_voxel_size
-from emdiffuse.decision.request import plain_name
-from emdiffuse.enhance.results import beside
-from emdiffuse.enhance.settings import Enhancement, defaults_of
+from emdiffuse.decision.request import ascii_name
+from emdiffuse.enhance.results import default_output
+from emdiffuse.enhance.settings import Enhancement, instrument_defaults
 from emdiffuse.runtime.system import shell_command
 
-OF_THE_INPUT = ("factor", "voxel_size", "override", "thickness", "repair", "align", "drift", "tissue_mask")
+INPUT_OPTIONS = ("factor", "voxel_size", "override", "thickness", "repair", "align", "drift", "tissue_mask")
 """Fields of `Enhancement` that describe the input, and have an option of the same name."""
 
 
@@ -28,7 +28,7 @@ def enhance_command(source: Any, settings: Enhancement, dtype: np.dtype[Any]) ->
     """
     if not isinstance(source, str | Path):
         return None
-    output = beside(str(source))
+    output = default_output(str(source))
     would_be_rounded = output.suffix.lower() == ".png" and dtype.kind == "f"
     return command_line(
         "enhance", [source, *([output.with_suffix(".tif")] if would_be_rounded else [])], settings
@@ -42,27 +42,27 @@ def command_line(name: str, paths: Sequence[Any], settings: Enhancement, *more: 
     * paths: its positional arguments.
     * more: words to append after the options.
     """
-    changes = _changes(settings)
+    changes = _non_default_settings(settings)
     if not all(isinstance(path, str | Path) for path in paths):
         return None
     # only Python can give arrays, and the `name` of the sampler
-    if "name" in changes or any(isinstance(value, ArrayName) for value in changes.values()):
+    if "name" in changes or any(isinstance(value, InMemoryMask) for value in changes.values()):
         return None
     if changes.pop("uncertainty", False) and name == "enhance":  # whose option names a file
-        changes["uncertainty"] = f"{plain_name(Path(paths[0]).stem, 'image')}.uncertainty.tif"
+        changes["uncertainty"] = f"{ascii_name(Path(paths[0]).stem, 'image')}.uncertainty.tif"
     arguments = [f"./{path}" if str(path).startswith("-") else str(path) for path in paths]
-    options = [word for key, value in changes.items() for word in _option(key, value)]
+    options = [word for key, value in changes.items() for word in _option_words(key, value)]
     return shell_command(["emdiffuse", name, *arguments, *options, *more])
 
 
-def _changes(settings: Enhancement) -> dict[str, Any]:
+def _non_default_settings(settings: Enhancement) -> dict[str, Any]:
     """Return the settings that can change a voxel and differ from the defaults of `enhance`."""
-    default = defaults_of(settings.instrument)
+    default = instrument_defaults(settings.instrument)
     changes: dict[str, Any] = {"instrument": settings.instrument} if settings.instrument else {}
     for key, model in (("model", settings.named_model), ("denoiser", settings.named_denoiser)):
         if model:
             changes[key] = model.as_typed
-    for key in (*OF_THE_INPUT, "device", "precision"):
+    for key in (*INPUT_OPTIONS, "device", "precision"):
         if getattr(settings, key) != getattr(default, key):
             changes[key] = getattr(settings, key)
     changes |= _changed_keys(settings.reading) | _changed_keys(settings.sampler)
@@ -74,21 +74,21 @@ def _changed_keys(section: Section) -> dict[str, Any]:
     return {key: value for key, value in section if value != fields[key].default}
 
 
-def _option(key: str, value: Any) -> Iterator[str]:
+def _option_words(key: str, value: Any) -> Iterator[str]:
     """Yield the words that set an option."""
     yield f"--{'no-' if value is False else ''}{key.replace('_', '-')}"
     if key == "voxel_size":
         yield format_voxel_size(value)
     elif not isinstance(value, bool):
-        yield _text(value)
+        yield _format_value(value)
 
 
-def _text(value: Any) -> str:
+def _format_value(value: Any) -> str:
     """Return a value as it is typed."""
     if isinstance(value, Crop):
         return ",".join(f"{axis}={side[0]}:{side[1]}" for axis, side in value if side)
     if isinstance(value, Raw):
-        return _text((*value.shape, value.dtype, value.byte_order, value.offset))
+        return _format_value((*value.shape, value.dtype, value.byte_order, value.offset))
     if isinstance(value, tuple):
-        return ",".join(map(_text, value))
+        return ",".join(map(_format_value, value))
     return np.format_float_positional(value, trim="-") if isinstance(value, float) else str(value)

@@ -19,43 +19,43 @@ import numpy as np
 
 from emdiffuse.evaluation.checks.stack_denoising import model_errors
 from emdiffuse.models.card import CARD_FILE
-from emdiffuse.models.description import model_link, training_sources
+from emdiffuse.models.description import model_provenance, training_sources
 from emdiffuse.models.inference import RestorationModel
-from emdiffuse.models.neighbours.covariance import TINY
+from emdiffuse.models.neighbours.covariance import EPSILON
 from emdiffuse.models.neighbours.risk import error_estimator
 from emdiffuse.models.neighbours.wiener import WienerFilter
 from emdiffuse.models.networks.weights import save_model
 from emdiffuse.patches.origins import tissue_range
-from emdiffuse.restoration.corrections.denoising import fuse, posterior_mean
+from emdiffuse.restoration.corrections.denoising import fuse_array, posterior_mean
 from emdiffuse.restoration.planning.probes import probe_stacks
 from emdiffuse.runtime.errors import DataError
-from emdiffuse.runtime.files.atomic import replaced, write_atomically
+from emdiffuse.runtime.files.atomic import atomic_folder, write_atomically
 from emdiffuse.runtime.progress import progress
 from emdiffuse.stores.array import write_plane
-from emdiffuse.stores.facts import PairField, PairsFacts, VolumeFacts
+from emdiffuse.stores.facts import PairField, PairsMetadata, VolumeMetadata
 from emdiffuse.stores.intensity import Intensity
 from emdiffuse.stores.pairs import finish_pairs
-from emdiffuse.stores.provenance import made_by
-from emdiffuse.stores.tissue import masked_link
-from emdiffuse.stores.volume import Volume, write_image
+from emdiffuse.stores.provenance import stage_provenance
+from emdiffuse.stores.tissue import masked_provenance
+from emdiffuse.stores.volume import Volume, write_image_metadata
 
 TRAINING_WINDOWS = 48
 """Number of windows of a volume from which training pairs are made."""
 TEST_WINDOWS = 8
 """Number of held-out windows on which the models are compared."""
-HELD_OUT = 0.25
+HELD_OUT_FRACTION = 0.25
 """Fraction of the slices that is held out."""
-FEWEST_SLICES = 8
+MIN_SLICES = 8
 """Smallest number of slices that allows this split."""
-CLEAR_GAIN = 0.1
+MIN_ESTIMATED_GAIN_DB = 0.1
 """Estimated gain in dB from which the trained model is kept; smaller ones may well be losses."""
 
 
 def write_pairs(volume: Volume, start: RestorationModel, out: Path) -> Path:
     """Write a store of training pairs from windows of a volume, and return its path."""
-    stacks = probe_stacks(volume, TRAINING_WINDOWS, _split(volume)[0])
+    stacks = probe_stacks(volume, TRAINING_WINDOWS, _split_slices(volume)[0])
     windows = progress(stacks, len(stacks), "comparing slices", "window")
-    fusions = [fuse(start, stack) for stack in windows]
+    fusions = [fuse_array(start, stack) for stack in windows]
     if not fusions or np.median([fusion.share for fusion in fusions]) == 0:
         raise DataError(
             f"{volume.path}: a denoiser learns from neighbouring slices, but these differ by much more than "
@@ -67,16 +67,18 @@ def write_pairs(volume: Volume, start: RestorationModel, out: Path) -> Path:
         for image in (stack[0], fusion.average)
     ]
     fields = tuple(PairField(group=f"{number:04d}") for number in range(len(pairs)))
-    image_metadata = VolumeFacts(stage="acquire", kind="images", intensity=Intensity(low=-1, high=1))
-    source = masked_link(volume.made, volume.tissue_link)
-    provenance = made_by("acquire", "estimated targets", {}, source, model_link(start.directory))
-    with replaced(out, [volume.path]) as store:
+    image_metadata = VolumeMetadata(stage="acquire", kind="images", intensity=Intensity(low=-1, high=1))
+    source = masked_provenance(volume.made, volume.tissue_provenance)
+    provenance = stage_provenance(
+        "acquire", "estimated targets", {}, source, model_provenance(start.directory)
+    )
+    with atomic_folder(out, [volume.path]) as store:
         for field, images in zip(fields, pairs, strict=True):
             for role, image in zip(("moving", "fixed"), images, strict=True):
                 group = store / field.group / role
                 write_plane(group / "0", image.astype(np.float32))
-                write_image(group, role, volume.voxel_size, image_metadata)
-        pairs_metadata = PairsFacts(
+                write_image_metadata(group, role, volume.voxel_size, image_metadata)
+        pairs_metadata = PairsMetadata(
             stage="acquire",
             dataset="volume",
             made=provenance,
@@ -88,21 +90,21 @@ def write_pairs(volume: Volume, start: RestorationModel, out: Path) -> Path:
     return out
 
 
-def keep_better(volumes: Sequence[Volume], start: RestorationModel, folder: Path) -> str:
+def keep_better_model(volumes: Sequence[Volume], start: RestorationModel, folder: Path) -> str:
     """Compare a trained model with the starting one, leave the better in its folder, and say which."""
     trained = RestorationModel.load(folder, str(start.device))
     count = ceil(TEST_WINDOWS / len(volumes))
-    stacks = [stack for volume in volumes for stack in probe_stacks(volume, count, _split(volume)[1])]
+    stacks = [stack for volume in volumes for stack in probe_stacks(volume, count, _split_slices(volume)[1])]
     # An estimate favours the method whose noise spectrum it assumes, so assume that of the starting model.
     estimators = []
     for stack in stacks:
         denoised = None if start.description.student else posterior_mean(start, stack[0])
         estimators.append(error_estimator(stack, WienerFilter(stack, denoised)))
     start_errors, trained_errors = np.maximum(
-        [model_errors(estimators, model) for model in (start, trained)], TINY
+        [model_errors(estimators, model) for model in (start, trained)], EPSILON
     )
     volume_gain, slice_gain = 10 * np.log10(start_errors / trained_errors)
-    if volume_gain > CLEAR_GAIN:
+    if volume_gain > MIN_ESTIMATED_GAIN_DB:
         better = trained
         gain = f"about {volume_gain:.2f} dB on the volume, and {slice_gain:.2f} dB on single slices"
     else:
@@ -123,8 +125,8 @@ def keep_better(volumes: Sequence[Volume], start: RestorationModel, folder: Path
     return sentence
 
 
-def _split(volume: Volume) -> tuple[range, range]:
+def _split_slices(volume: Volume) -> tuple[range, range]:
     """Return the slices to train on, and the held-out ones."""
     first, last = tissue_range(volume, 0)
-    end = first + round((last - first) * (1 - HELD_OUT))
+    end = first + round((last - first) * (1 - HELD_OUT_FRACTION))
     return range(first, end), range(end, last)

@@ -13,7 +13,7 @@ from tqdm import tqdm
 
 from emdiffuse.acquisition.acquire import canonical_source
 from emdiffuse.acquisition.conversion.on_demand import SourceVolume
-from emdiffuse.acquisition.intensities.statistics import Statistics
+from emdiffuse.acquisition.intensities.statistics import StackStatistics
 from emdiffuse.config import anisotropy_factor
 from emdiffuse.enhance.inputs import OpenedInput
 from emdiffuse.restoration.planning.plan import Plan, restored_voxel_size
@@ -21,9 +21,9 @@ from emdiffuse.restoration.running.on_demand import RestoredVolume
 from emdiffuse.runtime.errors import ConfigError, OutputError
 from emdiffuse.runtime.files.disks import describe_failure
 from emdiffuse.runtime.progress import logger
-from emdiffuse.stores.provenance import made_by
+from emdiffuse.stores.provenance import stage_provenance
 
-READ_BYTES = 2**28
+MAX_FULL_READ_BYTES = 2**28
 """Size up to which a dry run reads all slices, to find damaged files and data without an image."""
 
 
@@ -47,7 +47,7 @@ class Forecast:
         self.volume = SourceVolume(
             source,
             size,
-            made_by("forecast", data.name, {}),
+            stage_provenance("forecast", data.name, {}),
             decision.images,
             thickness=settings.thickness,
             positions=settings.reading.slice_positions(source.shape[0], source.name),
@@ -59,8 +59,8 @@ class Forecast:
         """Raise what the conversion would raise about the voxels; of a large stack, read only the ends."""
         raw = self.data.raw
         depth = raw.shape[0]
-        is_small = prod(raw.shape) * raw.dtype.itemsize <= READ_BYTES
-        statistics = Statistics(raw.dtype)
+        is_small = prod(raw.shape) * raw.dtype.itemsize <= MAX_FULL_READ_BYTES
+        statistics = StackStatistics(raw.dtype)
         if is_small:
             for z in range(0, depth, raw.block[0]):
                 for image in raw.read(z, min(z + raw.block[0], depth)):

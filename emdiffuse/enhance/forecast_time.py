@@ -7,47 +7,46 @@ from collections.abc import Sequence
 from emdiffuse.config.instruments import IF_NEEDED
 from emdiffuse.enhance.forecast import Forecast
 from emdiffuse.models.description import read_description
-from emdiffuse.project.estimation.costs import restoring_seconds, seconds_of
-from emdiffuse.project.estimation.estimate import Extent, RestorationCost, computed_share
-from emdiffuse.project.estimation.speed import Trials
+from emdiffuse.project.estimation.costs import restoring_seconds, work_seconds
+from emdiffuse.project.estimation.estimate import DatasetExtent, RestorationCost, computed_fraction
+from emdiffuse.project.estimation.speed import SpeedTrials
 from emdiffuse.project.rules import RULES
 from emdiffuse.runtime import machine
-from emdiffuse.runtime.progress import duration
+from emdiffuse.runtime.progress import format_duration
 
 
 def describe_time(forecasts: Sequence[Forecast]) -> str:
     """Return a sentence on how long this machine would take for some restorations."""
-    trials = Trials(forecasts[0].data.settings.device, all_threads=True)
+    trials = SpeedTrials(forecasts[0].data.settings.device, all_threads=True)
     network_seconds = 0.0
     optional_seconds = 0.0
     other_seconds = RULES["restore"].start  # to load the libraries and the models
     for forecast in forecasts:
-        cost = _cost_of(forecast)
+        cost = _restoration_cost(forecast)
         size = cost.work(trials.restoration(cost).seconds)
         network_seconds += restoring_seconds(size, trials.gpu_cores, trials.slowness)
-        other_seconds += seconds_of("acquire", cost.extent.work) + seconds_of("stitch", size)
+        other_seconds += work_seconds("acquire", cost.extent.work) + work_seconds("stitch", size)
 
-        alignment_seconds = seconds_of("motion", cost.extent.work) + seconds_of("align", cost.extent.work)
+        alignment_seconds = work_seconds("motion", cost.extent.work) + work_seconds("align", cost.extent.work)
         if forecast.data.decision.alignment == IF_NEEDED:
             optional_seconds += trials.slowness * alignment_seconds
         elif forecast.data.decision.alignment:
             other_seconds += alignment_seconds
 
-    sentence = (
-        f"this would take about {duration(network_seconds + trials.slowness * other_seconds)} on this machine"
-    )
+    duration = format_duration(network_seconds + trials.slowness * other_seconds)
+    sentence = f"this would take about {duration} on this machine"
     if optional_seconds:
-        sentence += f", and {duration(optional_seconds)} more if the slices need to be aligned"
+        sentence += f", and {format_duration(optional_seconds)} more if the slices need to be aligned"
     if not trials.gpu_cores and machine.has_native_bfloat16():
-        sentence += f"; that is in float32, and with `--precision bfloat16`, {machine.BFLOAT16_GAIN}"
+        sentence += f"; that is in float32, and with `--precision bfloat16`, {machine.BFLOAT16_GAIN_MESSAGE}"
     return sentence
 
 
-def _cost_of(forecast: Forecast) -> RestorationCost:
+def _restoration_cost(forecast: Forecast) -> RestorationCost:
     plan = forecast.plan
     source = forecast.volume.source
     mask = forecast.data.settings.tissue_mask
-    computed = computed_share(plan.grid, plan.scale, source, None, mask, forecast.volume.voxel_size)
-    extent = Extent(source.shape, source, None)
+    computed = computed_fraction(plan.grid, plan.scale, source, None, mask, forecast.volume.voxel_size)
+    extent = DatasetExtent(source.shape, source, None)
     description = read_description(plan.model)
     return RestorationCost(forecast.restoration, description, extent, plan.grid, computed, bool(mask))

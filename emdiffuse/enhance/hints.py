@@ -5,18 +5,18 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import replace
 
-from emdiffuse.config import LARGEST_FACTOR
-from emdiffuse.config.instruments import Instrument, has_gaps, likely_instrument
+from emdiffuse.config import MAX_FILLED_FACTOR
+from emdiffuse.config.instruments import Instrument, guess_instrument, has_gaps
 from emdiffuse.decision.steps import Enlarge
 from emdiffuse.enhance.inputs import OpenedInput
 from emdiffuse.enhance.settings import Enhancement, with_settings
 from emdiffuse.runtime.mentions import announce, warn_no_effect
 from emdiffuse.runtime.progress import logger
-from emdiffuse.runtime.wording import distance
+from emdiffuse.runtime.wording import format_distance
 
-Command = Callable[[Enhancement], str | None]
+CommandBuilder = Callable[[Enhancement], str | None]
 """Function that returns the user's command with other settings, if there is one."""
-CHOICES = f"{Instrument.fib_sem}, {Instrument.sbf_sem} or {Instrument.serial_sections}"
+INSTRUMENT_CHOICES = f"{Instrument.fib_sem}, {Instrument.sbf_sem} or {Instrument.serial_sections}"
 
 
 def log_steps(data: OpenedInput) -> None:
@@ -26,15 +26,13 @@ def log_steps(data: OpenedInput) -> None:
         warn_no_effect([option], reason)
 
 
-def log_hint(data: OpenedInput, command: Command | None = None, displaced: bool = False) -> None:
+def log_hint(data: OpenedInput, command: CommandBuilder | None = None, displaced: bool = False) -> None:
     """Log what a result lacks, and the command that does better; `displaced` slices make it a warning."""
     problems = _shortcomings(data, displaced)
     if not problems:
         return
     request = data.settings
-    instrument = likely_instrument(
-        data.size[0] if all(data.known) else None, request.thickness > 0, displaced
-    )
+    instrument = guess_instrument(data.size[0] if all(data.known) else None, request.thickness > 0, displaced)
     if request.model_named and not data.decision.fills_gaps:
         request = replace(request, model_named=False, denoiser=data.decision.model)
     better_settings = with_settings(
@@ -43,7 +41,13 @@ def log_hint(data: OpenedInput, command: Command | None = None, displaced: bool 
     full_command = command(better_settings) if command else None
     example = f"run: {full_command}" if full_command else f"set `--instrument {instrument}`"
     log = logger.warning if displaced else announce
-    log("%s: %s. Name your instrument (%s). For example, %s", data.raw.name, problems, CHOICES, example)
+    log(
+        "%s: %s. Name your instrument (%s). For example, %s",
+        data.raw.name,
+        problems,
+        INSTRUMENT_CHOICES,
+        example,
+    )
 
 
 def _shortcomings(data: OpenedInput, displaced: bool) -> str:
@@ -57,7 +61,7 @@ def _shortcomings(data: OpenedInput, displaced: bool) -> str:
             problems.append("thin slices are assumed, as in FIB-SEM")
         if displaced:
             problems.append("the slices are not aligned, so membranes will zigzag in side views")
-    elif has_gaps(survey.factor) and survey.factor <= LARGEST_FACTOR:
-        spacing = distance(survey.factor, survey.pixel_size)
+    elif has_gaps(survey.factor) and survey.factor <= MAX_FILLED_FACTOR:
+        spacing = format_distance(survey.factor, survey.pixel_size)
         problems.append(f"the slices are {spacing} apart, but the gaps between them will not be filled")
     return ", and ".join(problems)

@@ -14,39 +14,39 @@ from typing import Any
 import numpy as np
 
 from emdiffuse.acquisition.acquire import acquire, canonical_source, sized_placement
-from emdiffuse.acquisition.conversion.checksums import checksums, state_of
-from emdiffuse.acquisition.conversion.provenance import Conversion
-from emdiffuse.acquisition.conversion.sizes import agreed_voxel_size, square_size, unknown_size
+from emdiffuse.acquisition.conversion.checksums import source_checksums, source_state
+from emdiffuse.acquisition.conversion.provenance import ConversionSettings
+from emdiffuse.acquisition.conversion.sizes import agreed_voxel_size, square_voxel_size, unknown_size_error
 from emdiffuse.acquisition.defects.repair import is_screened_in_parts
 from emdiffuse.acquisition.frames.sources import open_combined
-from emdiffuse.acquisition.intensities.counts import avoid_rounding
+from emdiffuse.acquisition.intensities.counts import use_float32_for_low_counts
 from emdiffuse.config import Dataset, anisotropy_factor
-from emdiffuse.config.instruments import IF_NEEDED, may_turn
+from emdiffuse.config.instruments import IF_NEEDED, searches_large_rotations
 from emdiffuse.config.reading import Reading
 from emdiffuse.config.slice_positions import mean_spacing
 from emdiffuse.config.sources import parse_source
-from emdiffuse.config.voxel_sizes import with_sides_of_file
+from emdiffuse.config.voxel_sizes import complete_voxel_size
 from emdiffuse.core.boxes import central_box
 from emdiffuse.decision.decision import decide
-from emdiffuse.decision.request import plain_name
+from emdiffuse.decision.request import ascii_name
 from emdiffuse.decision.steps import Decision, Denoise, Enlarge
-from emdiffuse.decision.survey import survey
+from emdiffuse.decision.survey import survey_source
 from emdiffuse.enhance.results import is_result
 from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.imaging.segmentations import is_segmentation
 from emdiffuse.models.description import read_description
 from emdiffuse.readers.base import Source
-from emdiffuse.readers.labels import SIDE
+from emdiffuse.readers.labels import SAMPLE_SIDE
 from emdiffuse.readers.reasons import warn_once
 from emdiffuse.readers.tissue import locate_tissue, open_tissue_mask
 from emdiffuse.runtime.errors import ConfigError, DataError
-from emdiffuse.runtime.journal import NO_JOURNAL, Journal, Share
+from emdiffuse.runtime.journal import NO_JOURNAL, Journal, WorkerSlot
 from emdiffuse.runtime.mentions import announce
-from emdiffuse.stores.context import require_several
-from emdiffuse.stores.placement import known_size
+from emdiffuse.stores.context import require_several_slices
+from emdiffuse.stores.placement import known_pixel_size
 from emdiffuse.stores.provenance import digest
 from emdiffuse.writers import VolumeFormat, require_writable
-from emdiffuse.writers.stamps import Stamp, stamp
+from emdiffuse.writers.stamps import Stamp, make_stamp
 
 
 class OpenedInput:
@@ -81,20 +81,20 @@ class OpenedInput:
         self.work: Path | None = None
         self.bottom_up = False
         as_images = bool(description and not (is_volumetric or description.context))
-        raw = source_of(given, settings, images=as_images)
+        raw = open_input_source(given, settings, images=as_images)
         self.raw = raw
         if not integers:
-            avoid_rounding(raw)
+            use_float32_for_low_counts(raw)
         is_movie = raw.frames and not description
         needs_spacing = is_volumetric and raw.shape[0] > 1 and not is_movie
         self.size, self.known = _voxel_size(raw, settings, needs_spacing)
         factor = self.size[0] / min(self.size[1:]) if all(self.known) or settings.factor else 1.0
         _, is_pixel_known = self.known
         pixel_size = min(self.size[1:]) if is_pixel_known else None
-        self.survey = survey(raw, factor, pixel_size)
+        self.survey = survey_source(raw, factor, pixel_size)
         decision = decision or decide(settings, self.survey)
         self.decision = decision
-        self.name = plain_name(Path(raw.name).stem, "image" if decision.images else "volume")
+        self.name = ascii_name(Path(raw.name).stem, "image" if decision.images else "volume")
         paths = [Path(parse_source(str(given)).path)] if isinstance(given, str | Path) else []
         self.inputs = [*paths, *raw.files, *(Path(model) for model in decision.models)]
         self._require_suitable()
@@ -119,7 +119,7 @@ class OpenedInput:
                 (self.size[0], pixel, pixel), raw.name, isotropic=self.survey.missing or not self.lazy
             )
         if read_description(decision.model).context:
-            require_several(raw.shape[0], raw.name)
+            require_several_slices(raw.shape[0], raw.name)
         if self.settings.tissue_mask:
             mask = open_tissue_mask(self.settings.tissue_mask)
             self.inputs += mask.files
@@ -134,14 +134,14 @@ class OpenedInput:
         method = self.decision.alignment
         if method is None:
             return source
-        from emdiffuse.acquisition.defects.screening import screened  # both load OpenCV
-        from emdiffuse.registration.align_stack import aligned, summary_of
+        from emdiffuse.acquisition.defects.screening import screen_stack  # both load OpenCV
+        from emdiffuse.registration.align_stack import aligned, summarise_alignment
 
         journal, saved = alignment_records(self.work, source, self.size, reading)
         if self._is_converted_first:
-            source, _ = canonical_source(source, self.size, False, reading, override=True, states_shape=False)
+            source, _ = canonical_source(source, self.size, False, reading, override=True, log_shape=False)
             if not (self.lazy and is_screened_in_parts(source)):
-                source = screened(source, method != IF_NEEDED, journal)
+                source = screen_stack(source, method != IF_NEEDED, journal)
         z, _, x = self.source_size
         stack, alignment = aligned(
             source,
@@ -150,13 +150,13 @@ class OpenedInput:
             journal=journal,
             saved=saved,
             drift=self.settings.drift,
-            any_angle=may_turn(self.settings.instrument, method),
-            pixel_size=known_size(x),
+            any_angle=searches_large_rotations(self.settings.instrument, method),
+            pixel_size=known_pixel_size(x),
         )
         if self.decision.step(Enlarge):  # the crop would be in other pixels than the result
             announce("%s: %s", source.name, source.with_file_names(alignment.sentence))
         else:
-            announce("%s: %s", source.name, summary_of(alignment, source, self.bottom_up))
+            announce("%s: %s", source.name, summarise_alignment(alignment, source, self.bottom_up))
         return stack
 
     @property
@@ -169,7 +169,7 @@ class OpenedInput:
     @property
     def source_size(self) -> tuple[float, float, float]:
         """The voxel size of `source`."""
-        return square_size(self.size) if self._is_converted_first else self.size
+        return square_voxel_size(self.size) if self._is_converted_first else self.size
 
     def is_displaced(self) -> bool:
         """Check, in seconds, whether gaps are filled between misaligned slices without the user's consent."""
@@ -177,25 +177,25 @@ class OpenedInput:
             return False
         if not self.raw.files:  # remote or lazily computed pixels are too expensive to check
             return False
-        from emdiffuse.registration.stacks.alignment_check import is_displaced  # loads OpenCV
+        from emdiffuse.registration.stacks.alignment_check import needs_alignment  # loads OpenCV
 
-        return is_displaced(self.raw, self.survey.factor)
+        return needs_alignment(self.raw, self.survey.factor)
 
     def stamp_for(self, output: Path) -> Stamp:
         """Return the stamp by which an output names this input."""
-        return stamp(self.given, output, self.settings.reading)
+        return make_stamp(self.given, output, self.settings.reading)
 
     def require_output(self, output: Path, format: VolumeFormat | None = None) -> None:
         """Refuse an output that cannot be written, or holds the result of another input or task."""
         origin = self.stamp_for(output)._replace(
             task=read_description(self.decision.model).task,
-            evidence=lambda: (file.sha256 for file in checksums(self.raw, self.name)),
+            evidence=lambda: (file.sha256 for file in source_checksums(self.raw, self.name)),
         )
         require_writable(output, self.inputs, format, origin)
 
     def acquire(self, volume: Path) -> None:
         """Write the data as the pipeline's first stage does."""
-        is_unaltered_file = isinstance(self.given, str | Path) and not self.source.altered
+        is_unaltered_file = isinstance(self.given, str | Path) and not self.source.correction_history
         acquire(
             str(self.given) if is_unaltered_file else self.source,
             self.source_size,
@@ -211,23 +211,27 @@ class OpenedInput:
 
 
 def alignment_records(
-    work: Path | None, source: Source, size: Sequence[float], reading: Reading, share: Share | None = None
+    work: Path | None,
+    source: Source,
+    size: Sequence[float],
+    reading: Reading,
+    share: WorkerSlot | None = None,
 ) -> tuple[Journal, Path | None]:
     """Return the journal and the result file, in a `work` folder, that let an alignment of files resume."""
     if not (work and source.files):
         return NO_JOURNAL, None
-    folder = work / f"alignment-{digest(state_of(source), source.name, size, reading.canonical())}"
+    folder = work / f"alignment-{digest(source_state(source), source.name, size, reading.canonical())}"
     folder.mkdir(parents=True, exist_ok=True)
     return Journal(folder, share), folder / "found.npz"
 
 
-def aligned_images(dataset: Dataset, work: Path, share: Share | None) -> Source:
+def aligned_images(dataset: Dataset, work: Path, share: WorkerSlot | None) -> Source:
     """Open the slices of a dataset that count as separate images, aligned as `OpenedInput` aligns them."""
-    from emdiffuse.registration.align_stack import aligned, summary_of  # loads OpenCV
+    from emdiffuse.registration.align_stack import aligned, summarise_alignment  # loads OpenCV
 
     assert dataset.aligned_by is not None
     source = open_combined(dataset.source, dataset.reading, images=True, canvas=True)
-    conversion = Conversion.of(dataset)
+    conversion = ConversionSettings.of(dataset)
     if dataset.float32:
         source.dtype = source.stored = np.dtype(np.float32)
     size = agreed_voxel_size(
@@ -242,17 +246,17 @@ def aligned_images(dataset: Dataset, work: Path, share: Share | None) -> Source:
         journal=journal,
         saved=saved,
         drift=dataset.alignment.drift,
-        any_angle=may_turn(dataset.instrument, dataset.aligned_by),
-        pixel_size=known_size(x),
+        any_angle=searches_large_rotations(dataset.instrument, dataset.aligned_by),
+        pixel_size=known_pixel_size(x),
     )
-    announce("%s: %s", source.name, summary_of(alignment, source))
+    announce("%s: %s", source.name, summarise_alignment(alignment, source))
     return stack
 
 
 def _warn_of_labels(source: Source) -> None:
     """Warn if the centre of a stack plainly shows a segmentation that its file does not declare."""
     z = source.shape[0] // 2
-    if is_segmentation(source.read(z, z + 1, *central_box(source.shape[1:], SIDE))):
+    if is_segmentation(source.read(z, z + 1, *central_box(source.shape[1:], SAMPLE_SIDE))):
         warn_once(
             "%s: this looks like a segmentation, whose values a model would mix; `emdiffuse export --like` "
             "takes labels onto the restored grid",
@@ -260,12 +264,12 @@ def _warn_of_labels(source: Source) -> None:
         )
 
 
-def _pixel_beside_positions(source: Source, settings: Enhancement) -> tuple[float, float]:
+def _pixel_size_with_positions(source: Source, settings: Enhancement) -> tuple[float, float]:
     """Return the pixel size (y, x) of a stack whose spacing follows from the positions of its slices."""
     if settings.factor is not None:
         raise ConfigError("give either `--factor` or `--positions`, not both")
     in_file = source.stated_size
-    _, y, x = with_sides_of_file(settings.voxel_size, in_file)
+    _, y, x = complete_voxel_size(settings.voxel_size, in_file)
     if y is None or x is None:
         raise DataError(f"{source.name}: slice positions need the pixel size; add `--voxel-size`")
     stated = (in_file[0] or y, y, x)  # its spacing is not used, so it need only agree with the file
@@ -282,17 +286,17 @@ def _voxel_size(
     """
     if settings.factor is not None and settings.voxel_size is not None:
         raise ConfigError("give either `--factor` or `--voxel-size`, not both")
-    spacing, height, pixel = with_sides_of_file(settings.voxel_size, source.voxel_size)
+    spacing, height, pixel = complete_voxel_size(settings.voxel_size, source.voxel_size)
     positions = settings.reading.slice_positions(source.shape[0], source.name) if volumetric else ()
     if positions:
-        return (mean_spacing(positions), *_pixel_beside_positions(source, settings)), (True, True)
+        return (mean_spacing(positions), *_pixel_size_with_positions(source, settings)), (True, True)
     stated = settings.voxel_size
     is_pixel_known = pixel is not None
     if settings.factor is not None:
         sides = (height or 1.0, pixel or 1.0)
         stated = (float(settings.factor * Fraction(min(sides)).limit_denominator(10**6)), *sides)
     elif volumetric and None in (pixel, spacing):
-        raise unknown_size(source.name, (spacing, height, pixel), "`--factor` (6, or 45/8)")
+        raise unknown_size_error(source.name, (spacing, height, pixel), "`--factor` (6, or 45/8)")
     elif pixel is None:
         return (spacing or 1.0, 1.0, 1.0), (spacing is not None, False)
     z, y, x = agreed_voxel_size(
@@ -303,7 +307,7 @@ def _voxel_size(
     return (z, y, x), (bool(settings.factor or spacing), is_pixel_known)
 
 
-def source_of(given: Any, settings: Enhancement, images: bool) -> Source:
+def open_input_source(given: Any, settings: Enhancement, images: bool) -> Source:
     """Open a path, a URL or an array as a stack of slices."""
     source = open_combined(
         given, settings.reading, settings.repair and not images, images, canvas=bool(settings.align)

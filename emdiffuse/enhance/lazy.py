@@ -26,55 +26,55 @@ from numpy.typing import NDArray
 
 from emdiffuse.acquisition.acquire import canonical_source
 from emdiffuse.acquisition.conversion.on_demand import SourceVolume
-from emdiffuse.acquisition.discovery import Stated, only_source
+from emdiffuse.acquisition.discovery import DiscoveryOptions, find_single_source
 from emdiffuse.config import Tiling
 from emdiffuse.config.shipped import model_ref
 from emdiffuse.config.sources import source_text
-from emdiffuse.config.voxel_sizes import with_sides_of_file
+from emdiffuse.config.voxel_sizes import complete_voxel_size
 from emdiffuse.decision.steps import Decision
 from emdiffuse.enhance import DEFAULT_MODEL, DefaultModel
-from emdiffuse.enhance.arrays import LazyArray, portions
+from emdiffuse.enhance.arrays import LazyArray, dask_chunk_shape
 from emdiffuse.enhance.command import enhance_command
-from emdiffuse.enhance.hints import Command, log_hint, log_steps
-from emdiffuse.enhance.inputs import OpenedInput, source_of
+from emdiffuse.enhance.hints import CommandBuilder, log_hint, log_steps
+from emdiffuse.enhance.inputs import OpenedInput, open_input_source
 from emdiffuse.enhance.one_file import enhance, history_of_result
 from emdiffuse.enhance.preview import preview
 from emdiffuse.enhance.settings import Enhancement, with_settings
 from emdiffuse.readers.arrays import snapshot
 from emdiffuse.readers.base import Source
-from emdiffuse.readers.corrected import upright
+from emdiffuse.readers.corrected import as_upright
 from emdiffuse.readers.labels import open_labels, open_segmentation
-from emdiffuse.readers.measured import Uncorrected
-from emdiffuse.readers.tissue import tissue_links
+from emdiffuse.readers.measured import UncorrectedSource
+from emdiffuse.readers.tissue import tissue_provenances
 from emdiffuse.restoration.planning.plan import restored_origin, restored_voxel_size
 from emdiffuse.restoration.running.on_demand import RestoredVolume
 from emdiffuse.runtime.errors import ConfigError, DataError
 from emdiffuse.runtime.files.manifest import Manifest
-from emdiffuse.runtime.files.replacing import overwriting
-from emdiffuse.runtime.mentions import filtered, python_wording, warn_no_effect
+from emdiffuse.runtime.files.replacing import overwrite_option
+from emdiffuse.runtime.mentions import filter_messages, python_wording, warn_no_effect
 from emdiffuse.runtime.paths import local_path
 from emdiffuse.stores.array import Box
-from emdiffuse.stores.provenance import Link, made_by
-from emdiffuse.stores.volume import ORIGIN
+from emdiffuse.stores.provenance import Provenance, stage_provenance
+from emdiffuse.stores.volume import DEFAULT_ORIGIN
 from emdiffuse.writers import write
 from emdiffuse.writers.output_image import OutputImage
 
-OF_READING = (
+READING_KEYS = (
     "series", "channel", "timepoint", "level", "axes", "crop", "step", "raw", "missing_chunks", "nan",
     "frames", "voxel_size", "override", "place",
 )  # fmt: skip
 """The settings that affect a `Scan`."""
-OF_COMBINING = ("without", "auto_correct", "data_bar")
+COMBINING_KEYS = ("without", "auto_correct", "data_bar")
 """The settings that affect it only if it combines frames or detectors."""
 
 
-def identity_of(source: Source) -> Link:
+def source_fingerprint(source: Source) -> Provenance:
     """Return a fingerprint of a source, without reading its pixels."""
     files = [[str(file), file.stat().st_size, file.stat().st_mtime_ns] for file in source.files]
-    return made_by("source", source.name, {"files": files, "shape": list(source.shape)})
+    return stage_provenance("source", source.name, {"files": files, "shape": list(source.shape)})
 
 
-class _Opened(LazyArray):
+class _OpenedArray(LazyArray):
     """An array that is made from a path, a URL or another array (`given`), with some `settings`."""
 
     given: Any
@@ -92,7 +92,9 @@ class _Opened(LazyArray):
         """Return a dask token that is equal in all processes for equal data and settings."""
         from dask.base import tokenize
 
-        identity = identity_of(source).hash if isinstance(self.given, str | Path) else tokenize(self.given)
+        identity = (
+            source_fingerprint(source).hash if isinstance(self.given, str | Path) else tokenize(self.given)
+        )
         return identity, repr(replace(self.settings, device="auto")), _mask_identity(self.settings)
 
     def _describe_size(self) -> str:
@@ -102,37 +104,42 @@ class _Opened(LazyArray):
         return f"{shape} {label}{f' of {size} nm' if size else ''}, {self.dtype}"
 
 
-class Scan(_Opened):
+class Scan(_OpenedArray):
     """An image or a volume that is read lazily; see `emdiffuse.open`."""
 
     def __init__(self, given: Any, settings: Enhancement, source: Source | None = None) -> None:
         self.given = given
         self.settings = settings
         if source is not None:
-            self.source = upright(source)
+            self.source = as_upright(source)
         source = self.source
         self.dtype = source.dtype
-        self.shape = source.shape[1:] if _is_flat(source) else source.shape
-        self.chunks = portions(source.shape, source.block, self.dtype.itemsize)[-self.ndim :]
-        stated = with_sides_of_file(settings.voxel_size, source.voxel_size)
+        self.shape = source.shape[1:] if _is_2d(source) else source.shape
+        self.chunks = dask_chunk_shape(source.shape, source.block, self.dtype.itemsize)[-self.ndim :]
+        stated = complete_voxel_size(settings.voxel_size, source.voxel_size)
         known = tuple(side for side in stated[-self.ndim :] if side is not None)
         self.voxel_size = known if len(known) == self.ndim else None
 
     @cached_property
     def source(self) -> Source:
         """The data, opened again in every process."""
-        return upright(_image_or_labels(self.given, self.settings))
+        return as_upright(_open_image_or_labels(self.given, self.settings))
 
     @classmethod
     def of(cls, source: Any, **overrides: Any) -> Scan:
         """See `emdiffuse.open`."""
         with python_wording():
             settings = with_settings(_default_settings(source), overrides)
-            effective_keys = (*OF_READING, *(OF_COMBINING if settings.reading.combines else ()))
+            effective_keys = (*READING_KEYS, *(COMBINING_KEYS if settings.reading.combines else ()))
             given_keys = [key for key, value in overrides.items() if value is not None and value is not False]
             reason = "`emdiffuse.open` only reads voxels; pass this array to `emdiffuse.restore` to apply it"
             warn_no_effect((key for key in given_keys if key not in effective_keys), reason)
-            return cls(_resolved(_snapshot_of(source), replace(Stated.by(settings), kind="images")), settings)
+            return cls(
+                _resolve_dataset(
+                    _snapshot_of(source), replace(DiscoveryOptions.from_request(settings), kind="images")
+                ),
+                settings,
+            )
 
     def _read(self, box: Box) -> NDArray[Any]:
         return self.source.read(box[0].start, box[0].stop, *box[1:])
@@ -144,7 +151,7 @@ class Scan(_Opened):
         return f"<{self.source.name}: {self._describe_size()}>"
 
 
-class Restored(_Opened):
+class Restored(_OpenedArray):
     """A restoration that is computed lazily, region by region; see `emdiffuse.restore`."""
 
     def __init__(
@@ -162,7 +169,7 @@ class Restored(_Opened):
             log_steps(self._data)
         plan = self.volume.plan
         self.dtype = self.volume.source.header.array.dtype
-        self.shape = plan.shape[1:] if _is_flat(self._data.source) else plan.shape
+        self.shape = plan.shape[1:] if _is_2d(self._data.source) else plan.shape
 
     @classmethod
     def of(cls, source: Any, model: str | Path = DEFAULT_MODEL, **overrides: Any) -> Restored:
@@ -178,14 +185,14 @@ class Restored(_Opened):
                 settings, model=model_ref(model), model_named=not isinstance(model, DefaultModel)
             )
             settings = with_settings(settings, overrides)
-            return cls(_resolved(given, Stated.by(settings)), settings)
+            return cls(_resolve_dataset(given, DiscoveryOptions.from_request(settings)), settings)
 
     @property
     def decision(self) -> Decision[Enhancement]:
         """The steps that restore the input, and their reasons."""
         return self._data.decision
 
-    def log_hint(self, command: Command | None = None, quick: bool = False) -> None:
+    def log_hint(self, command: CommandBuilder | None = None, quick: bool = False) -> None:
         """Say if naming the instrument would give a better result; a `quick` hint ignores the alignment."""
         log_hint(self._data, command, not quick and self.is_displaced)
 
@@ -196,7 +203,7 @@ class Restored(_Opened):
 
     def for_viewing(self) -> Restored:
         """Return this restoration, with small tiles if a screen shows only a small part of a slice."""
-        if not self.settings.tiling.fit or prod(self.shape[-2:]) <= SCREEN:
+        if not self.settings.tiling.fit or prod(self.shape[-2:]) <= SCREEN_PIXELS:
             return self
         viewed = copy(self)
         data = copy(self._data)  # without opening or aligning the data again
@@ -204,7 +211,7 @@ class Restored(_Opened):
         viewed.settings = data.settings
         data.decision = replace(self.decision, request=replace(self.decision.request, tiling=Tiling()))
         viewed._data = data
-        with filtered(lambda record: False):  # planning would repeat its warnings
+        with filter_messages(lambda record: False):  # planning would repeat its warnings
             _ = viewed.volume
         return viewed
 
@@ -220,7 +227,7 @@ class Restored(_Opened):
     @property
     def measured(self) -> Scan:
         """The input without corrections and estimates, for viewers."""
-        return Scan(self.given, self.settings, Uncorrected(self._data.source, self._data.raw))
+        return Scan(self.given, self.settings, UncorrectedSource(self._data.source, self._data.raw))
 
     @cached_property
     def volume(self) -> RestoredVolume:
@@ -228,9 +235,9 @@ class Restored(_Opened):
         settings = self.settings
         data = self._data
         decision = self.decision
-        token = repr((identity_of(data.source).hash, settings, _mask_identity(settings)))
+        token = repr((source_fingerprint(data.source).hash, settings, _mask_identity(settings)))
         is_file = isinstance(self.given, str | Path)  # the values of an array may change
-        if is_file and (shared := _SHARED.get(token)) is not None:
+        if is_file and (shared := _OPEN_RESTORATIONS.get(token)) is not None:
             return shared
         source, size = canonical_source(
             data.source, data.source_size, decision.images, settings.reading, override=True
@@ -239,7 +246,7 @@ class Restored(_Opened):
         volume = SourceVolume(
             source,
             size,
-            identity_of(source),
+            source_fingerprint(source),
             decision.images,
             thickness=settings.thickness,
             positions=positions,
@@ -254,7 +261,7 @@ class Restored(_Opened):
             tissue_mask=settings.tissue_mask,
         )
         if is_file:
-            _SHARED[token] = restored
+            _OPEN_RESTORATIONS[token] = restored
         return restored
 
     def _read(self, box: Box) -> NDArray[Any]:
@@ -277,9 +284,9 @@ class Restored(_Opened):
         """Return the lengths of chunks, which begin where tiles do."""
         grid = self.volume.plan.grid
         shape = self.volume.plan.shape
-        gaps = [grid.z.first(gap) for gap in range(0, grid.z.gaps, GAPS)]
+        gaps = [grid.z.first(gap) for gap in range(0, grid.z.gaps, GAPS_PER_CHUNK)]
         tiles = (
-            [axis.support(n, n + 1)[0] for n in range(0, len(axis.starts), TILES)]
+            [axis.support(n, n + 1)[0] for n in range(0, len(axis.starts), TILES_PER_CHUNK)]
             for axis in (grid.y, grid.x)
         )
         sides = [np.diff([*starts, end]) for starts, end in zip((gaps, *tiles), shape, strict=True)]
@@ -315,7 +322,7 @@ class Restored(_Opened):
         earlier result of the same input and task raises an `OutputError`, unless `overwrite` is set. An
         input is never replaced.
         """
-        with python_wording(), overwriting(overwrite):
+        with python_wording(), overwrite_option(overwrite):
             path = local_path(path)
             if self.output == "restored":
                 enhance(self.given, path, self.settings, computed=self.volume)
@@ -326,7 +333,7 @@ class Restored(_Opened):
             voxels = self if self.ndim == 3 else np.asarray(self)[None]
             plan = self.volume.plan
             history = history_of_result(plan, self.output, self._data.stamp_for(path))
-            origin = restored_origin(plan, self.volume.source.header) if x else ORIGIN
+            origin = restored_origin(plan, self.volume.source.header) if x else DEFAULT_ORIGIN
             image = OutputImage(voxels, (z, y, x), origin, name=self.output, history=history)
             write(path, replace(image, placement=plan.facts.placement))
 
@@ -353,13 +360,13 @@ class Restored(_Opened):
         return preview(self.volume.plan, self.measured, self, self.output)
 
 
-GAPS = 4
+GAPS_PER_CHUNK = 4
 """Number of gaps in a chunk for dask."""
-TILES = 4
+TILES_PER_CHUNK = 4
 """Number of tiles along y and along x in such a chunk."""
-SCREEN = 2048**2
+SCREEN_PIXELS = 2048**2
 """Pixels of a slice above which a viewer prefers a quick first view to the least total work."""
-_SHARED: WeakValueDictionary[str, RestoredVolume] = WeakValueDictionary()
+_OPEN_RESTORATIONS: WeakValueDictionary[str, RestoredVolume] = WeakValueDictionary()
 
 
 def _snapshot_of(source: Any) -> Any:
@@ -373,11 +380,11 @@ def _snapshot_of(source: Any) -> Any:
     return source if isinstance(source, LazyArray) else snapshot(source)
 
 
-def _resolved(given: Any, stated: Stated) -> Any:
+def _resolve_dataset(given: Any, stated: DiscoveryOptions) -> Any:
     """Return the source of the dataset at one path or several; arrays and frames stay as they are."""
     paths = given if isinstance(given, tuple) else (given,)
     are_paths = bool(paths) and all(isinstance(path, str) for path in paths)
-    return only_source(paths, stated) if are_paths and not stated.reading.frames else given
+    return find_single_source(paths, stated) if are_paths and not stated.reading.frames else given
 
 
 def _default_settings(source: Any) -> Enhancement:
@@ -386,12 +393,12 @@ def _default_settings(source: Any) -> Enhancement:
     return with_settings(Enhancement(None), {"voxel_size": size})
 
 
-def _image_or_labels(given: Any, settings: Enhancement) -> Source:
+def _open_image_or_labels(given: Any, settings: Enhancement) -> Source:
     """Open data as an image, or as labels if the reader of images would refuse or convert their numbers."""
     if not isinstance(given, str | Path) or settings.reading.combines:
-        return source_of(given, settings, images=True)
+        return open_input_source(given, settings, images=True)
     try:
-        image = source_of(given, settings, images=True)
+        image = open_input_source(given, settings, images=True)
     except DataError:
         with suppress(DataError):
             labels = open_labels(given, settings.reading)
@@ -405,11 +412,11 @@ def _image_or_labels(given: Any, settings: Enhancement) -> Source:
     return open_segmentation(given, settings.reading) or image
 
 
-def _is_flat(source: Source) -> bool:
+def _is_2d(source: Source) -> bool:
     """Return whether a source is one image (y, x); an array with a single slice is not."""
     return source.shape[0] == 1 if source.flat is None else source.flat
 
 
 def _mask_identity(settings: Enhancement) -> str | None:
     """Return a fingerprint of the tissue mask, whose file may have been edited since the last call."""
-    return tissue_links(settings.tissue_mask)[1].hash if settings.tissue_mask else None
+    return tissue_provenances(settings.tissue_mask)[1].hash if settings.tissue_mask else None

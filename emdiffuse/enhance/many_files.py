@@ -11,39 +11,47 @@ from dataclasses import replace
 from pathlib import Path
 from typing import NamedTuple
 
-from emdiffuse.acquisition.discovery import Input, Stated, find_datasets, only_source, with_distinct_names
+from emdiffuse.acquisition.discovery import (
+    DiscoveryOptions,
+    InputDataset,
+    find_datasets,
+    find_single_source,
+    with_distinct_names,
+)
 from emdiffuse.config.reading import ALL_CHANNELS, Reading
 from emdiffuse.config.sources import parse_source
 from emdiffuse.enhance.forecast import Forecast
 from emdiffuse.enhance.named_slices import enhance_series, keeps_slices, open_series
 from emdiffuse.enhance.one_file import enhance
-from emdiffuse.enhance.results import beside, has_output_suffix, is_result, output_name
+from emdiffuse.enhance.results import default_output, has_output_suffix, is_result, output_name
 from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.readers import open_source
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.files.disks import as_user_error
-from emdiffuse.runtime.files.manifest import is_marked
-from emdiffuse.runtime.files.outputs import is_own
+from emdiffuse.runtime.files.manifest import is_own_folder
+from emdiffuse.runtime.files.outputs import is_own_output
 from emdiffuse.runtime.files.work_folders import work_folder
 from emdiffuse.runtime.paths import local_path
-from emdiffuse.runtime.progress import fail, logger
+from emdiffuse.runtime.progress import logger, report_error
 
 
-class Job(NamedTuple):
+class SingleJob(NamedTuple):
     """The source, or the frames, of a single result, and its path."""
 
     source: str | tuple[str, ...]
     output: Path
 
 
-class Batch(NamedTuple):
+class FolderJob(NamedTuple):
     """Datasets whose results go into a folder."""
 
-    datasets: list[Input]
+    datasets: list[InputDataset]
     folder: Path
 
 
-def assign_paths(paths: Sequence[str], out: Path | None, settings: Enhancement, plain: bool) -> Job | Batch:
+def assign_paths(
+    paths: Sequence[str], out: Path | None, settings: Enhancement, plain: bool
+) -> SingleJob | FolderJob:
     """Interpret the paths of `enhance` as one restoration, or as several into a folder.
 
     * paths: the positional arguments, of which the last may be the output.
@@ -55,26 +63,30 @@ def assign_paths(paths: Sequence[str], out: Path | None, settings: Enhancement, 
     if out is None and len(paths) > 1 and _ends_with_output(paths, frames):
         output = local_path(paths[-1])
         paths = paths[:-1]
-    elif out and has_output_suffix(out) and (is_marked(out) or not out.is_dir()):
+    elif out and has_output_suffix(out) and (is_own_folder(out) or not out.is_dir()):
         output = out
     elif out and frames and _is_single_image(paths[0], settings.reading):
         output = out / output_name(paths[0])
     elif out:
-        return Batch(find_datasets(paths, Stated.by(settings, "each")), out)
+        return FolderJob(find_datasets(paths, DiscoveryOptions.from_request(settings, "each")), out)
 
     if frames:
-        sources = [data.source for data in without_results([Input.at(path) for path in paths])]
-        return Job(tuple(sources) if len(sources) > 1 else sources[0], output or beside(paths[0]))
+        sources = [
+            data.source for data in without_results([InputDataset.from_source(path) for path in paths])
+        ]
+        return SingleJob(
+            tuple(sources) if len(sources) > 1 else sources[0], output or default_output(paths[0])
+        )
     if output and plain and _is_new_folder(output) and len(paths) == 1 and Path(paths[0]).is_dir():
-        datasets = find_datasets(paths, Stated.by(settings))
-        return Batch(datasets, output) if len(datasets) > 1 else Job(datasets[0].source, output)
-    source = only_source(paths, Stated.by(settings))
-    return Job(source, output or beside(source))
+        datasets = find_datasets(paths, DiscoveryOptions.from_request(settings))
+        return FolderJob(datasets, output) if len(datasets) > 1 else SingleJob(datasets[0].source, output)
+    source = find_single_source(paths, DiscoveryOptions.from_request(settings))
+    return SingleJob(source, output or default_output(source))
 
 
 def _is_new_folder(output: Path) -> bool:
     """Return whether an output is a folder, but no earlier stack, which is replaced or resumed as such."""
-    return not (output.suffix or is_marked(output) or work_folder(output, "restoring").exists())
+    return not (output.suffix or is_own_folder(output) or work_folder(output, "restoring").exists())
 
 
 def _ends_with_output(paths: Sequence[str], frames: bool) -> bool:
@@ -83,7 +95,7 @@ def _ends_with_output(paths: Sequence[str], frames: bool) -> bool:
     if not frames:
         *_, previous, final = (Path(path) for path in paths)
         return len(paths) == 2 or not last.exists or (is_result(final) and not is_result(previous))
-    if not is_own(Path(paths[-1])):
+    if not is_own_output(Path(paths[-1])):
         return not last.remote and not Path(last.path).exists()
     if len(paths) > 2:
         raise ConfigError(
@@ -99,7 +111,7 @@ def _is_single_image(source: str, reading: Reading) -> bool:
 
 
 def enhance_several(
-    datasets: Sequence[Input],
+    datasets: Sequence[InputDataset],
     out: Path,
     settings: Enhancement,
     dry_run: bool = False,
@@ -108,12 +120,12 @@ def enhance_several(
 
     A `dry_run` returns a forecast for each.
     """
-    datasets = [_named_by(data, settings) for data in without_results(datasets)]
-    datasets = with_distinct_names(datasets, [map(str, _names(data)) for data in datasets])
+    datasets = [_drop_slices_if_single_output(data, settings) for data in without_results(datasets)]
+    datasets = with_distinct_names(datasets, [map(str, _output_names(data)) for data in datasets])
     # Refuse datasets whose results would have the same path.
     owners: dict[Path, str] = {}
     for data in datasets:
-        for name in _names(data):
+        for name in _output_names(data):
             if other := owners.get(name):
                 raise ConfigError(
                     f"{data.source}: {out / name} would also be the result of {other}; rename one of them"
@@ -126,7 +138,7 @@ def enhance_several(
     def restore(source: str) -> None:
         data = by_source[source]
         output = out.joinpath(*data.subfolders(), output_name(source))
-        slices = {file.name: out / name for file, name in zip(data.slices, _names(data), strict=False)}
+        slices = {file.name: out / name for file, name in zip(data.slices, _output_names(data), strict=False)}
         if slices and keeps_slices(opened := open_series(source, slices, settings)):
             forecast = enhance_series(opened, slices, output, model, dry_run)
         else:
@@ -138,17 +150,21 @@ def enhance_several(
     return forecasts
 
 
-def _named_by(data: Input, settings: Enhancement) -> Input:
+def _drop_slices_if_single_output(data: InputDataset, settings: Enhancement) -> InputDataset:
     """Return a dataset without its `slices` if its result is one file in any case.
 
     That holds for a folder that is given as a volume, unless the user asks for `neighbours`.
     """
     is_given_folder = Path(data.source) == data.root
-    is_one_file = is_given_folder and Stated.by(settings).explicit and not settings.sampler.neighbours
+    is_one_file = (
+        is_given_folder
+        and DiscoveryOptions.from_request(settings).explicit
+        and not settings.sampler.neighbours
+    )
     return replace(data, slices=()) if is_one_file else data
 
 
-def _names(data: Input) -> list[Path]:
+def _output_names(data: InputDataset) -> list[Path]:
     """Return the paths that the results of a dataset may have within the output folder."""
     if data.slices:
         return [Path(*data.subfolders(file), output_name(str(file))) for file in data.slices]
@@ -169,13 +185,13 @@ def for_each_file(files: Sequence[str], process: Callable[[str], None], particip
             user_error = as_user_error(error)
             if user_error is None:
                 raise
-            fail(user_error)
+            report_error(user_error)
             failed += 1
     if failed:
         raise ConfigError(f"{failed} of {len(files)} files were not {participle}, for the reasons above")
 
 
-def without_results(datasets: Sequence[Input]) -> list[Input]:
+def without_results(datasets: Sequence[InputDataset]) -> list[InputDataset]:
     """Return the datasets that are not earlier results of emdiffuse, or all if there is nothing else."""
     results = {data.source for data in datasets if is_result(Path(data.source))}
     results |= {data.source for data in datasets if data.source.endswith(".check.png")}

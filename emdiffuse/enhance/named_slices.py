@@ -23,7 +23,7 @@ from emdiffuse.enhance.forecast import Forecast, describe_shape, require_creatab
 from emdiffuse.enhance.hints import log_hint, log_steps
 from emdiffuse.enhance.inputs import OpenedInput
 from emdiffuse.enhance.one_file import (
-    Outputs,
+    OutputFiles,
     computed_plan,
     history_of_result,
     keeps_pixels,
@@ -37,14 +37,14 @@ from emdiffuse.evaluation.procedure import methods_paragraph
 from emdiffuse.models.description import read_description
 from emdiffuse.readers import open_stack
 from emdiffuse.restoration.planning.plan import Plan
-from emdiffuse.runtime.mentions import filtered, with_user_paths
-from emdiffuse.runtime.progress import duration, logger, progress
-from emdiffuse.runtime.wording import first_few
+from emdiffuse.runtime.mentions import filter_messages, with_user_paths
+from emdiffuse.runtime.progress import format_duration, logger, progress
+from emdiffuse.runtime.wording import abbreviated_list
 from emdiffuse.writers import require_writable, write
-from emdiffuse.writers.bands import bands_of, in_whole_slices
+from emdiffuse.writers.bands import band_boxes, with_whole_slice_bands
 from emdiffuse.writers.mrc_metadata import mrc_metadata_of
 from emdiffuse.writers.output_image import OutputImage
-from emdiffuse.writers.stamps import methods_entry, stamp
+from emdiffuse.writers.stamps import make_stamp, methods_entry
 from emdiffuse.writers.tiff import without_calibration
 from emdiffuse.writers.tiff_facts import facts_of
 
@@ -52,9 +52,9 @@ if TYPE_CHECKING:
     from emdiffuse.models.inference import RestorationModel
 
 
-class _Slice(NamedTuple):
+class _SliceOutputs(NamedTuple):
     file: Path
-    outputs: Outputs
+    outputs: OutputFiles
 
 
 def open_series(source: str, paths: Mapping[str, Path], settings: Enhancement) -> OpenedInput:
@@ -66,7 +66,7 @@ def open_series(source: str, paths: Mapping[str, Path], settings: Enhancement) -
 
 def keeps_slices(data: OpenedInput) -> bool:
     """Return whether the result has one slice for each file that is read, and no others."""
-    with filtered(lambda record: False):  # planning will give its warnings
+    with filter_messages(lambda record: False):  # planning will give its warnings
         depth = Forecast(data).plan.shape[0]
     return depth == len(set(slice_files(data.raw)) - {""}) == data.raw.shape[0]
 
@@ -83,12 +83,12 @@ def enhance_series(
     data.decision = resumed_decision(data, stack) or data.decision
     files = {file.name: file for file in data.raw.files}
     slices = [
-        _Slice(files[name], outputs_for(paths[name], None, None, data.settings))
+        _SliceOutputs(files[name], outputs_for(paths[name], None, None, data.settings))
         for name in slice_files(data.raw)
     ]
     for slice_outputs in slices:
         _require_free(slice_outputs, data)
-    output_names = first_few([slice_outputs.outputs["restored"][0] for slice_outputs in slices], 1)
+    output_names = abbreviated_list([slice_outputs.outputs["restored"][0] for slice_outputs in slices], 1)
     log_steps(data)
     log_hint(data, displaced=data.is_displaced())
     if dry_run:
@@ -102,25 +102,27 @@ def enhance_series(
         image = restored_image(plan, data, data.stamp_for(stack))
         if "uncertainty" in slices[0].outputs:
             uncertainty = uncertainty_image(plan, image, data.stamp_for(stack))
-            _write(plan, data, "uncertainty", uncertainty, slices)
-        _write(plan, data, "restored", image, slices)
-    elapsed = duration(time.monotonic() - start)
+            _write_slices(plan, data, "uncertainty", uncertainty, slices)
+        _write_slices(plan, data, "restored", image, slices)
+    elapsed = format_duration(time.monotonic() - start)
     logger.info("%s: written, %s, restored in %s", output_names, describe_shape(plan), elapsed)
     return None
 
 
-def _require_free(slice_outputs: _Slice, data: OpenedInput) -> None:
+def _require_free(slice_outputs: _SliceOutputs, data: OpenedInput) -> None:
     """Refuse an output that cannot be written, or holds the result of another file or task."""
     task = read_description(data.decision.model).task
     for path, format in slice_outputs.outputs.values():
-        origin = stamp(slice_outputs.file, path, data.settings.reading)._replace(
+        origin = make_stamp(slice_outputs.file, path, data.settings.reading)._replace(
             task=task,
             evidence=lambda: (file.sha256 for file in file_checksums([slice_outputs.file], data.name)),
         )
         require_writable(path, [slice_outputs.file], format, origin)
 
 
-def _write(plan: Plan, data: OpenedInput, quantity: str, image: OutputImage, slices: list[_Slice]) -> None:
+def _write_slices(
+    plan: Plan, data: OpenedInput, quantity: str, image: OutputImage, slices: list[_SliceOutputs]
+) -> None:
     """Write each slice of an image with the metadata of its own file."""
     reading = data.settings.reading
     file_reading = reading.but(step=None, channel=0 if reading.channel == ALL_CHANNELS else reading.channel)
@@ -133,8 +135,8 @@ def _write(plan: Plan, data: OpenedInput, quantity: str, image: OutputImage, sli
         path, format = outputs[quantity]
         with closing(open_stack(file, file_reading)) as original:
             tiff_metadata = replace(facts_of(original), stored=data.raw.stored)
-        tiff_metadata = tiff_metadata if keeps_pixels(plan, reading) else tiff_metadata.on_new_pixels()
-        history = history_of_result(plan, quantity, stamp(file, path, reading), [sources[file.name]])
+        tiff_metadata = tiff_metadata if keeps_pixels(plan, reading) else tiff_metadata.without_private_tags()
+        history = history_of_result(plan, quantity, make_stamp(file, path, reading), [sources[file.name]])
         slice_image = replace(
             image,
             voxels=plane[None],
@@ -152,5 +154,5 @@ def _write(plan: Plan, data: OpenedInput, quantity: str, image: OutputImage, sli
 
 def _planes(image: OutputImage) -> Iterator[NDArray[Any]]:
     """Yield the slices of an image, reading as many at once as its chunks hold."""
-    for band in bands_of(in_whole_slices(image)):
+    for band in band_boxes(with_whole_slice_bands(image)):
         yield from np.asarray(image.voxels[band])

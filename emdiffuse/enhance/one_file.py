@@ -33,34 +33,41 @@ from emdiffuse.enhance.resuming import (
 from emdiffuse.enhance.settings import Enhancement, with_settings
 from emdiffuse.evaluation.history import cited_origin
 from emdiffuse.evaluation.procedure import methods_paragraph
-from emdiffuse.readers.tissue import masked
+from emdiffuse.readers.tissue import with_tissue_mask
 from emdiffuse.restoration.output.stitch import pyramid, stitch
 from emdiffuse.restoration.planning.plan import WORK_PREFIX, Plan, restored_origin, restored_voxel_size
 from emdiffuse.restoration.planning.planner import plan_chain
-from emdiffuse.restoration.running.shards import Shards
+from emdiffuse.restoration.running.shards import OutputShards
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.files.atomic import swap_in, write_json
-from emdiffuse.runtime.files.replacing import overwriting
-from emdiffuse.runtime.files.work_folders import resumed
-from emdiffuse.runtime.mentions import filtered, with_user_paths
+from emdiffuse.runtime.files.replacing import overwrite_option
+from emdiffuse.runtime.files.work_folders import resumable_work_folder
+from emdiffuse.runtime.mentions import filter_messages, with_user_paths
 from emdiffuse.runtime.paths import local_path
-from emdiffuse.runtime.progress import duration, logger
+from emdiffuse.runtime.progress import format_duration, logger
 from emdiffuse.stores.array import Array
 from emdiffuse.stores.provenance import SourceFile
-from emdiffuse.stores.volume import ORIGIN, open_volume
-from emdiffuse.writers import VolumeFormat, format_of, outcome, require_fitting, warn_of_lost_metadata, write
+from emdiffuse.stores.volume import DEFAULT_ORIGIN, open_volume
+from emdiffuse.writers import (
+    VolumeFormat,
+    format_of,
+    require_supported_shape,
+    warn_of_lost_metadata,
+    write,
+    write_status,
+)
 from emdiffuse.writers.footprints import Footprint
 from emdiffuse.writers.mrc_metadata import mrc_metadata_of
 from emdiffuse.writers.output_image import OutputImage
 from emdiffuse.writers.stamps import Stamp, methods_entry
 from emdiffuse.writers.tiff import without_calibration
-from emdiffuse.writers.tiff_facts import facts_of, labels_of, spread
+from emdiffuse.writers.tiff_facts import facts_of, labels_of_output_slices, slice_labels
 
 if TYPE_CHECKING:
     from emdiffuse.models.inference import RestorationModel
     from emdiffuse.restoration.running.on_demand import RestoredVolume
 
-Outputs = dict[str, tuple[Path, VolumeFormat]]
+OutputFiles = dict[str, tuple[Path, VolumeFormat]]
 
 
 def enhance(
@@ -87,7 +94,7 @@ def enhance(
     * dry_run: write nothing, but list the steps, refuse what the run would refuse, describe the result, and
       return its forecast.
     """
-    with overwriting(overwrite):
+    with overwrite_option(overwrite):
         return _enhance(source, output, how, uncertainty, model, computed, format, dry_run)
 
 
@@ -113,8 +120,8 @@ def _enhance(
     data.decision = earlier_decision or data.decision
     for path, output_format in outputs.values():  # fail before the computation
         data.require_output(path, output_format)
-    outcomes = {name: f"{path}: {outcome(path)}" for name, (path, _) in outputs.items()}
-    paths = [source, _beside_isotropic(output)]
+    outcomes = {name: f"{path}: {write_status(path)}" for name, (path, _) in outputs.items()}
+    paths = [source, _isotropic_output_path(output)]
     format_option = ("--format", format) if format else ()
     if computed is None:
         log_steps(data)
@@ -122,16 +129,16 @@ def _enhance(
     if is_displaced or computed is None:  # `restore` has given the other hints
         log_hint(data, lambda better: command_line("enhance", paths, better, *format_option), is_displaced)
     if dry_run:
-        return _rehearse(data, outputs)
-    with filtered(lambda record: False):  # planning will give its warnings
+        return _dry_run(data, outputs)
+    with filter_messages(lambda record: False):  # planning will give its warnings
         _require_outputs(Forecast(data).plan, outputs)
     reusable = None if earlier_decision or is_screened_in_parts(data.raw) else computed
     with computed_plan(data, outputs, model, reusable) as plan:
         methods = methods_paragraph(plan, data.settings.instrument)
-        _write(plan, data, outputs, methods_entry(methods))
+        _write_outputs(plan, data, outputs, methods_entry(methods))
     if outputs["restored"][1] is VolumeFormat.mrc:  # of which other programs show only the titles
         logger.info("for a methods section: %s", methods)
-    elapsed = duration(time.monotonic() - start)
+    elapsed = format_duration(time.monotonic() - start)
     logger.info("%s, %s, restored in %s", outcomes["restored"], describe_shape(plan), elapsed)
     if "uncertainty" in outcomes:
         logger.info("%s, with the map of the uncertainty", outcomes["uncertainty"])
@@ -144,21 +151,21 @@ def _enhance(
 @contextmanager
 def computed_plan(
     data: OpenedInput,
-    outputs: Outputs,
+    outputs: OutputFiles,
     model: RestorationModel | None,
     computed: RestoredVolume | None = None,
 ) -> Iterator[Plan]:
     """Restore an input in the work folder of its output, and yield the plan while that folder exists."""
     output, _ = outputs["restored"]
-    with resumed(output, "restoring", _has_results) as work:
+    with resumable_work_folder(output, "restoring", _has_results) as work:
         data.work = work
         with with_user_paths({work / "input.ome.zarr": data.source.name, work: output}, quiet=True):
-            plan = _plan(data, work, outputs)
+            plan = _convert_and_plan(data, work, outputs)
             _compute(plan, data.settings, model, computed)
             yield plan
 
 
-def _rehearse(data: OpenedInput, outputs: Outputs) -> Forecast:
+def _dry_run(data: OpenedInput, outputs: OutputFiles) -> Forecast:
     """Refuse what the run would refuse, and say what it would write."""
     for path, _ in outputs.values():
         require_creatable(path)
@@ -171,7 +178,7 @@ def _rehearse(data: OpenedInput, outputs: Outputs) -> Forecast:
     return forecast
 
 
-def _beside_isotropic(output: Path) -> Path:
+def _isotropic_output_path(output: Path) -> Path:
     """Return the output of the command in a hint, which must not replace this one."""
     suffix = ".ome.zarr" if output.name.lower().endswith(".ome.zarr") else output.suffix
     stem = output.name.removesuffix(suffix).removesuffix("_restored")
@@ -180,7 +187,7 @@ def _beside_isotropic(output: Path) -> Path:
 
 def outputs_for(
     output: Path, format: VolumeFormat | None, uncertainty: Path | None, settings: Enhancement
-) -> Outputs:
+) -> OutputFiles:
     """Return path and format of the files to write, by quantity."""
     format = format or format_of(output)
     outputs = {"restored": (output, format)}
@@ -199,7 +206,7 @@ def outputs_for(
     return outputs
 
 
-def _plan(data: OpenedInput, work: Path, outputs: Outputs) -> Plan:
+def _convert_and_plan(data: OpenedInput, work: Path, outputs: OutputFiles) -> Plan:
     """Convert the data into the work folder, and plan their restoration, or the rest of it."""
     volume = work / "input.ome.zarr"
     path = work / "plan.json"
@@ -207,14 +214,14 @@ def _plan(data: OpenedInput, work: Path, outputs: Outputs) -> Plan:
     decision = data.decision
     temporary = outputs["restored"][1] is not VolumeFormat.ome_zarr
     settings = decision.restoration(data.name)
-    converted = masked(open_volume(volume), data.settings.tissue_mask)
+    converted = with_tissue_mask(open_volume(volume), data.settings.tissue_mask)
     plan = plan_chain(converted, decision, settings, path, temporary=temporary)
     record_request(data.settings, plan)
     _require_outputs(plan, outputs)
     return plan
 
 
-def _require_outputs(plan: Plan, outputs: Outputs) -> None:
+def _require_outputs(plan: Plan, outputs: OutputFiles) -> None:
     """Refuse outputs that a plan does not make, or whose format cannot hold its result."""
     if "uncertainty" in outputs and "uncertainty" not in plan.quantities:
         raise ConfigError(
@@ -222,7 +229,7 @@ def _require_outputs(plan: Plan, outputs: Outputs) -> None:
             "`--samples`"
         )
     for output, kind in outputs.values():
-        require_fitting(output, plan.shape, kind)
+        require_supported_shape(output, plan.shape, kind)
 
 
 def _compute(
@@ -236,11 +243,11 @@ def _compute(
     reuse = None
     if computed is not None and (computed.plan.tiling, computed.plan.sampler) == (plan.tiling, plan.sampler):
         reuse = computed.computed_tiles(plan)
-    Shards(plan).remove_damaged()  # of an interrupted call; `verify` does not see the work folder
+    OutputShards(plan).remove_damaged()  # of an interrupted call; `verify` does not see the work folder
     restore(plan, 1, 1, model=model, reuse=reuse)
 
 
-def _write(plan: Plan, data: OpenedInput, outputs: Outputs, methods: str) -> None:
+def _write_outputs(plan: Plan, data: OpenedInput, outputs: OutputFiles, methods: str) -> None:
     """Write the stitched volume in the formats of the outputs; `methods` ends its history."""
     input_stamp = data.stamp_for(outputs["restored"][0])
     image = restored_image(plan, data, input_stamp)
@@ -254,7 +261,7 @@ def _write(plan: Plan, data: OpenedInput, outputs: Outputs, methods: str) -> Non
     stitch(plan, 1, 1)
     pyramid(plan, cited_origin(plan))
     if not data.known[1]:
-        _forget_unit(plan.restored)
+        _remove_length_unit(plan.restored)
     stamp_store(plan.restored, input_stamp, methods)
     warn_of_lost_metadata(path, image, output_format)
     swap_in(plan.restored, path, sealed=True, tissue=Footprint.of_folder(plan.restored))
@@ -266,7 +273,7 @@ def _has_results(work: Path) -> bool:
     return any(any(work.glob(pattern)) for pattern in patterns)
 
 
-def _forget_unit(image: Path) -> None:
+def _remove_length_unit(image: Path) -> None:
     """Remove the unit of length from OME-Zarr images of unknown voxel size, and from images below."""
     for path in sorted(image.rglob("zarr.json")):
         metadata = json.loads(path.read_text(encoding="utf-8"))
@@ -291,14 +298,14 @@ def restored_image(plan: Plan, data: OpenedInput, input_stamp: Stamp) -> OutputI
     return OutputImage(
         Array(plan.restored / "restored" / "0"),
         (spacing, y, x) if pixel_known else UNKNOWN_SIZE,
-        restored_origin(plan) if pixel_known else ORIGIN,
+        restored_origin(plan) if pixel_known else DEFAULT_ORIGIN,
         volume=plan.facts.kind == "volume" or (spacing_known and plan.shape[0] > 1),
         display=plan.facts.display,
         name=plan.facts.dataset or "restored",
         history=history_of_result(plan, "restored", input_stamp),
-        labels=spread(labels_of(tiff_metadata, source.shape[0], reading), source_slices),
+        labels=labels_of_output_slices(slice_labels(tiff_metadata, source.shape[0], reading), source_slices),
         mrc_metadata=mrc_metadata_of(source, reading.first_slice),
-        tiff_metadata=tiff_metadata if keeps_pixels(plan, reading) else tiff_metadata.on_new_pixels(),
+        tiff_metadata=tiff_metadata if keeps_pixels(plan, reading) else tiff_metadata.without_private_tags(),
         bottom=None if source.upright else source.translation_at((z, height, height))[1] - (height - y) / 2,
         placement=plan.facts.placement,
         parallel=True,

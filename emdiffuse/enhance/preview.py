@@ -7,14 +7,14 @@ from typing import Any
 
 from numpy.typing import NDArray
 
-from emdiffuse.core.boxes import coarsened, slice_around
+from emdiffuse.core.boxes import downscale_box, slice_around
 from emdiffuse.enhance.arrays import LazyArray
 from emdiffuse.imaging.figures import display_range, draw_panel, draw_scale_bar
 from emdiffuse.restoration.planning.plan import Plan
 
-SIDE = 256
+PREVIEW_SIDE = 256
 """Largest side of the region that is shown, in restored pixels."""
-INCHES = 3.2
+PANEL_INCHES = 3.2
 """Width of each of the two panels."""
 DPI = 100
 
@@ -26,7 +26,7 @@ def preview(plan: Plan, scan: LazyArray, restored: LazyArray, title: str) -> byt
     z = (generated.start + generated.stop) // 2
     y, x = (_central_tile(axis.starts, axis.tile, axis.length) for axis in (plan.grid.y, plan.grid.x))
     result = restored[y, x] if restored.ndim == 2 else restored[z, y, x]
-    sides = coarsened((y, x), plan.scale)
+    sides = downscale_box((y, x), plan.scale)
     nearest = plan.grid.z.nearest(z)
     image = scan[sides] if scan.ndim == 2 else scan[(nearest, *sides)]
     pixel = None if restored.voxel_size is None else restored.voxel_size[-1]
@@ -36,7 +36,7 @@ def preview(plan: Plan, scan: LazyArray, restored: LazyArray, title: str) -> byt
 def _central_tile(starts: tuple[int, ...], tile: int, length: int) -> slice:
     """Return the middle of the tile nearest to the middle of an axis, which needs one evaluation."""
     centre = min((start + tile // 2 for start in starts), key=lambda centre: abs(centre - length // 2))
-    return slice_around(centre, SIDE, slice(0, length))
+    return slice_around(centre, PREVIEW_SIDE, slice(0, length))
 
 
 def _draw(scan: NDArray[Any], result: NDArray[Any], title: str, pixel: float | None) -> bytes:
@@ -44,7 +44,7 @@ def _draw(scan: NDArray[Any], result: NDArray[Any], title: str, pixel: float | N
     from matplotlib.figure import Figure
 
     height, width = result.shape
-    figure = Figure((2 * INCHES, INCHES * height / width + 0.3), dpi=DPI, layout="constrained")
+    figure = Figure((2 * PANEL_INCHES, PANEL_INCHES * height / width + 0.3), dpi=DPI, layout="constrained")
     for axis, name, image in zip(figure.subplots(1, 2), ("scan", title), (scan, result), strict=True):
         style: dict[str, Any] = (
             {"cmap": "magma"} if name == "uncertainty" else {"limits": display_range(scan)}

@@ -9,21 +9,21 @@ from emdiffuse.compat.unrecorded import RESTORED_PHRASE
 from emdiffuse.config.sources import parse_source, without_wildcards
 from emdiffuse.readers import READABLE
 from emdiffuse.runtime.errors import EmdiffuseError
-from emdiffuse.runtime.files.atomic import replaced_file, write_json
-from emdiffuse.runtime.files.manifest import Manifest, seal
+from emdiffuse.runtime.files.atomic import atomic_file, write_json
+from emdiffuse.runtime.files.manifest import Manifest, write_checksums
 from emdiffuse.runtime.paths import local_path
 from emdiffuse.stores.metadata import read_metadata
-from emdiffuse.stores.provenance import read_record
-from emdiffuse.writers import ENDINGS
+from emdiffuse.stores.provenance import read_raw_metadata
+from emdiffuse.writers import FORMAT_SUFFIXES
 from emdiffuse.writers.png import save_png
 from emdiffuse.writers.stamps import Stamp
 
-LOSSY = (".jpg", ".jpeg")
+LOSSY_SUFFIXES = (".jpg", ".jpeg")
 
 
 def has_output_suffix(path: Path) -> bool:
     """Return whether a path has the extension of a format that is written."""
-    return any(path.suffix.lower() in endings for endings in ENDINGS.values())
+    return any(path.suffix.lower() in endings for endings in FORMAT_SUFFIXES.values())
 
 
 def output_name(source: str, tag: str = "") -> str:
@@ -35,12 +35,12 @@ def output_name(source: str, tag: str = "") -> str:
     is_writable = has_output_suffix(path)
     suffix = path.suffix
     if not is_writable:
-        suffix = ".png" if path.suffix.lower() in LOSSY else ".tif"
+        suffix = ".png" if path.suffix.lower() in LOSSY_SUFFIXES else ".tif"
     stem = path.stem if path.suffix.lower() in READABLE or is_writable else name
     return f"{stem}{tag}{suffix}"
 
 
-def beside(source: str) -> Path:
+def default_output(source: str) -> Path:
     """Return the default output: next to the source, or in the working directory for a URL."""
     folder = Path() if parse_source(source).remote else source_path(source).parent
     return folder / output_name(source, "_restored")
@@ -56,9 +56,9 @@ def stamp_picture(picture: Path, input_stamp: Stamp) -> None:
     """Give a PNG figure a manifest with a stamp."""
     from PIL import Image
 
-    with replaced_file(picture) as temporary, Image.open(picture) as image:
+    with atomic_file(picture) as temporary, Image.open(picture) as image:
         save_png(temporary, image, str(input_stamp))
-    seal(picture)
+    write_checksums(picture)
 
 
 def stamp_store(store: Path, input_stamp: Stamp, methods: str = "") -> None:
@@ -72,7 +72,7 @@ def stamp_store(store: Path, input_stamp: Stamp, methods: str = "") -> None:
 def is_result(path: Path) -> bool:
     """Return whether a file or a store holds a restoration, its uncertainty, or the picture of a check."""
     with suppress(EmdiffuseError):
-        if path.is_dir() and read_record(path).get("stage") == "restored":
+        if path.is_dir() and read_raw_metadata(path).get("stage") == "restored":
             return True
     history = Manifest(path).history
     return "result-of:" in history or RESTORED_PHRASE in history

@@ -13,30 +13,30 @@ from pydantic import ConfigDict, JsonValue
 
 from emdiffuse.compat.model_versions import continued_model
 from emdiffuse.compat.unrecorded import (
-    denoiser_as_typed,
-    was_planned_for,
-    watch_hashes,
+    denoiser_name_from_path,
+    legacy_watch_hashes,
+    plan_matches_request,
 )
 from emdiffuse.config.settings import Record, Section, added_field, parse_record
 from emdiffuse.config.shipped import ModelRef
-from emdiffuse.decision.decision import DENOISER, correction, stated_chain
-from emdiffuse.decision.steps import Align, Decision, Step
-from emdiffuse.decision.wording import describe
+from emdiffuse.decision.decision import SHIPPED_DENOISER, correction_for, explicit_chain
+from emdiffuse.decision.steps import Align, Decision, RestorationStep
+from emdiffuse.decision.wording import describe_steps
 from emdiffuse.enhance.inputs import OpenedInput
 from emdiffuse.enhance.settings import Enhancement
-from emdiffuse.models.description import model_link, read_description
-from emdiffuse.restoration.planning.begun import begun_plan
+from emdiffuse.models.description import model_provenance, read_description
+from emdiffuse.restoration.planning.begun import read_started_plan
 from emdiffuse.restoration.planning.plan import Plan
 from emdiffuse.runtime.errors import StoreError
 from emdiffuse.runtime.files.atomic import write_json
 from emdiffuse.runtime.files.work_folders import work_folder
 
-NOT_REQUESTED = ("model", "default_switches", "device", "precision", "memory")
+UNRECORDED_FIELDS = ("model", "default_switches", "device", "precision", "memory")
 """Fields of `Enhancement` that are recorded otherwise, or change voxels at most by rounding."""
-SETTINGS = "settings.json"
-OTHER_MODEL = "add `--model {}`"
+SETTINGS_FILE = "settings.json"
+OTHER_MODEL_ADVICE = "add `--model {}`"
 """How to get the newest version of a model for an output."""
-OTHER_FOLDER = "choose another folder"
+OTHER_FOLDER_ADVICE = "choose another folder"
 """How to get it for a watched folder."""
 
 
@@ -51,31 +51,33 @@ class ResolvedSettings(Record):
     @classmethod
     def of(cls, requested: Enhancement, resolved: Enhancement) -> ResolvedSettings:
         """Return the record of some settings, and of the model that is used for them."""
-        return cls(request=_request(requested), model=model_link(resolved.given_model).hash)
+        return cls(
+            request=_non_default_settings(requested), model=model_provenance(resolved.given_model).hash
+        )
 
     def is_for(self, settings: Enhancement) -> bool:
         """Return whether this record matches the current settings."""
         recorded = dict(self.request)
         if "denoiser" in recorded:
-            recorded["denoiser"] = denoiser_as_typed(str(recorded["denoiser"]))
-        return recorded == _request(settings)
+            recorded["denoiser"] = denoiser_name_from_path(str(recorded["denoiser"]))
+        return recorded == _non_default_settings(settings)
 
     def continued(self, settings: Enhancement, work: Path, instruction: str) -> Enhancement | None:
         """Return the settings with which the work continues; None if others are requested now."""
         if not self.is_for(settings):
             return None
         model = model_with_hash(settings.given_model, self.model, work, instruction)
-        if model_link(model).hash != self.model:
+        if model_provenance(model).hash != self.model:
             return None
         return replace(settings, model=model)
 
 
-def _request(settings: Enhancement) -> dict[str, JsonValue]:
+def _non_default_settings(settings: Enhancement) -> dict[str, JsonValue]:
     """Return every setting that differs from its default, so that a new one cannot be forgotten."""
     settings = replace(settings, denoiser=settings.named_denoiser)
     default = Enhancement(None)
     request = dict[str, JsonValue]()
-    for key in (field.name for field in fields(settings) if field.name not in NOT_REQUESTED):
+    for key in (field.name for field in fields(settings) if field.name not in UNRECORDED_FIELDS):
         value = getattr(settings, key)
         if value != getattr(default, key):
             is_section = isinstance(value, Section)
@@ -83,53 +85,61 @@ def _request(settings: Enhancement) -> dict[str, JsonValue]:
     return request
 
 
-def model_with_hash(model: ModelRef, recorded: str, work: Path, instruction: str = OTHER_MODEL) -> ModelRef:
+def model_with_hash(
+    model: ModelRef, recorded: str, work: Path, instruction: str = OTHER_MODEL_ADVICE
+) -> ModelRef:
     """Return the version of a shipped model that has the recorded hash, or else the model itself."""
-    return continued_model(model, lambda version: model_link(version).hash == recorded, work, instruction)
+    return continued_model(
+        model, lambda version: model_provenance(version).hash == recorded, work, instruction
+    )
 
 
 def record_request(settings: Enhancement, plan: Plan) -> None:
     """Record next to a plan which request it was made for."""
-    record = ResolvedSettings(request=_request(settings), model=plan.model_link.hash, plan=plan.hash)
-    write_json(plan.folder / SETTINGS, record.as_json())
+    record = ResolvedSettings(
+        request=_non_default_settings(settings), model=plan.model_link.hash, plan=plan.hash
+    )
+    write_json(plan.folder / SETTINGS_FILE, record.as_json())
 
 
 def resumed_decision(data: OpenedInput, output: Path) -> Decision[Enhancement] | None:
     """Return the decision in the plan of the stopped work on an output; None if the work is new."""
-    plan = begun_plan(work_folder(output, "restoring") / "plan.json")
+    plan = read_started_plan(work_folder(output, "restoring") / "plan.json")
     current = data.decision
     if plan is None or not _is_plan_for(plan, data):
         return None
     # Find the versions of the models with which the plan was made.
     model = model_with_hash(current.model, plan.model_link.hash, output)
-    if model_link(model).hash != plan.model_link.hash:
+    if model_provenance(model).hash != plan.model_link.hash:
         return None
     denoiser = None
-    if plan.denoiser_link:
-        requested = current.denoiser or DENOISER
-        denoiser = model_with_hash(requested, plan.denoiser_link.hash, output, "add `--denoiser {}`")
-        if model_link(denoiser).hash != plan.denoiser_link.hash:
+    if plan.denoiser_provenance:
+        requested = current.denoiser or SHIPPED_DENOISER
+        denoiser = model_with_hash(requested, plan.denoiser_provenance.hash, output, "add `--denoiser {}`")
+        if model_provenance(denoiser).hash != plan.denoiser_provenance.hash:
             return None
 
     # Rebuild the steps from the plan.
-    steps: list[Step] = []
+    steps: list[RestorationStep] = []
     if plan.facts.kind == "volume":
-        steps.append(correction(current.request))
+        steps.append(correction_for(current.request))
     if align := current.step(Align):
         steps.append(align)
-    steps += stated_chain(model, denoiser, plan.sampler, data.survey, plan.denoising).steps
+    steps += explicit_chain(model, denoiser, plan.sampler, data.survey, plan.denoising).steps
     decision = Decision(tuple(steps), replace(current.request, tiling=plan.tiling), plan.sampler)
-    return replace(decision, lines=describe(decision, data.survey), unused=current.unused)
+    return replace(decision, lines=describe_steps(decision, data.survey), unused=current.unused)
 
 
 def _is_plan_for(plan: Plan, data: OpenedInput) -> bool:
     """Return whether a plan was made for the same request. The planner notices a changed input."""
     if plan.slices != data.raw.shape[0]:
         return False
-    file = plan.folder / SETTINGS
+    file = plan.folder / SETTINGS_FILE
     if not file.exists():
         sampler = read_description(data.decision.model).resolve(data.settings.sampler)
-        return not plan.denoiser_link and was_planned_for(data.settings, sampler, plan.sampler, plan.tiling)
+        return not plan.denoiser_provenance and plan_matches_request(
+            data.settings, sampler, plan.sampler, plan.tiling
+        )
     try:
         record = parse_record(ResolvedSettings, file.read_bytes(), file, StoreError)
     except (StoreError, OSError):  # a damaged record means new work
@@ -140,11 +150,11 @@ def _is_plan_for(plan: Plan, data: OpenedInput) -> bool:
 def resumed_watch(settings: Enhancement, recorded: str, file: Path) -> Enhancement | None:
     """Return the settings for a watched folder by the record in its `file`; None if it has other ones."""
     if recorded.startswith("{"):
-        record = parse_record(ResolvedSettings, recorded, file, StoreError, OTHER_FOLDER)
-        return record.continued(settings, file.parent, OTHER_FOLDER)
+        record = parse_record(ResolvedSettings, recorded, file, StoreError, OTHER_FOLDER_ADVICE)
+        return record.continued(settings, file.parent, OTHER_FOLDER_ADVICE)
 
     def is_recorded(model: Path) -> bool:
-        return recorded in watch_hashes(settings, model_link(model))
+        return recorded in legacy_watch_hashes(settings, model_provenance(model))
 
-    model = continued_model(settings.given_model, is_recorded, file.parent, OTHER_FOLDER)
+    model = continued_model(settings.given_model, is_recorded, file.parent, OTHER_FOLDER_ADVICE)
     return replace(settings, model=model) if is_recorded(model.folder) else None

@@ -14,16 +14,16 @@ from typing import Any
 
 from emdiffuse.config import Restoration, Sampler, Tiling
 from emdiffuse.config.instruments import Drift, Instrument
-from emdiffuse.config.reading import ArrayName, Reading
+from emdiffuse.config.reading import InMemoryMask, Reading
 from emdiffuse.config.restorations import Precision
 from emdiffuse.config.settings import parse
 from emdiffuse.config.sources import source_text
 from emdiffuse.config.voxel_sizes import parse_voxel_size
 from emdiffuse.decision.decision import decide
 from emdiffuse.decision.request import Request
-from emdiffuse.readers.labels import as_setting
+from emdiffuse.readers.labels import mask_as_setting
 from emdiffuse.runtime.errors import ConfigError
-from emdiffuse.stores.survey import Survey
+from emdiffuse.stores.survey import InputSurvey
 
 
 class Enhancement(Request):
@@ -31,10 +31,10 @@ class Enhancement(Request):
 
     def settings(self, dataset: str, stack: bool = False) -> Restoration:
         """Return the entry of a configuration for a dataset, of which only `stack` is known."""
-        return decide(self, Survey(stack)).restoration(dataset)
+        return decide(self, InputSurvey(stack)).restoration(dataset)
 
 
-def _numbers(name: str, value: Any, *counts: int) -> tuple[float, ...]:
+def _parse_numbers(name: str, value: Any, *counts: int) -> tuple[float, ...]:
     """Parse the setting `name` as finite numbers; `counts` are the allowed lengths, by default 1."""
     with contextlib.suppress(TypeError, ValueError):
         is_scalar = isinstance(value, str) or not hasattr(value, "__len__")
@@ -45,46 +45,46 @@ def _numbers(name: str, value: Any, *counts: int) -> tuple[float, ...]:
     raise ConfigError(f"`{name}` is {value!r}, but needs {expected}")
 
 
-def _thickness(value: Any) -> Any:
-    (thickness,) = _numbers("thickness", value)
+def _parse_thickness(value: Any) -> Any:
+    (thickness,) = _parse_numbers("thickness", value)
     if not 0 <= thickness <= 1:
         raise ConfigError(f"`thickness` is {value!r}, but must be a fraction of the slice spacing, 0 to 1")
     return value if isinstance(value, int) else thickness  # resumed work has recorded it as it was given
 
 
-def _choice(name: str, choices: type[StrEnum], value: Any) -> StrEnum:
+def _parse_choice(name: str, choices: type[StrEnum], value: Any) -> StrEnum:
     with contextlib.suppress(ValueError):
         return choices(str(value).lower())
     raise ConfigError(f"`{name}` is {value!r}, but must be one of {', '.join(choices)}")
 
 
-def defaults_of(instrument: Instrument | None) -> Enhancement:
+def instrument_defaults(instrument: Instrument | None) -> Enhancement:
     """Return the settings that follow from an instrument alone."""
     if instrument is None:
         return Enhancement(None)
     return Enhancement(None, thickness=instrument.thickness, align=instrument.align, instrument=instrument)
 
 
-def _mask(value: Any) -> str:
-    if isinstance(value, str | os.PathLike) and not isinstance(value, ArrayName):
+def _parse_mask(value: Any) -> str:
+    if isinstance(value, str | os.PathLike) and not isinstance(value, InMemoryMask):
         return source_text(os.fspath(value))
-    mask = as_setting(value)
-    if not isinstance(mask, ArrayName):
+    mask = mask_as_setting(value)
+    if not isinstance(mask, InMemoryMask):
         raise ConfigError(f"`tissue_mask` is a {type(value).__name__}, but needs a path or an array")
     return mask
 
 
 CONVERTERS: dict[str, Callable[[Any], Any]] = {
     "voxel_size": parse_voxel_size,
-    "factor": lambda value: Fraction(*_numbers("factor", value)).limit_denominator(10**6),
-    "memory": lambda value: int(*_numbers("memory", value)),
-    "place": lambda value: (0.0, *_numbers("place", value, 2, 3))[-3:],
-    "precision": lambda value: str(_choice("precision", Precision, value)),
-    "instrument": lambda value: _choice("instrument", Instrument, value),
-    "drift": lambda value: str(_choice("drift", Drift, value)),
-    "tissue_mask": _mask,
+    "factor": lambda value: Fraction(*_parse_numbers("factor", value)).limit_denominator(10**6),
+    "memory": lambda value: int(*_parse_numbers("memory", value)),
+    "place": lambda value: (0.0, *_parse_numbers("place", value, 2, 3))[-3:],
+    "precision": lambda value: str(_parse_choice("precision", Precision, value)),
+    "instrument": lambda value: _parse_choice("instrument", Instrument, value),
+    "drift": lambda value: str(_parse_choice("drift", Drift, value)),
+    "tissue_mask": _parse_mask,
     "tile": lambda value: parse(Tiling, {"tile": value}, "settings"),
-    "thickness": _thickness,
+    "thickness": _parse_thickness,
     **dict.fromkeys(("device", "align"), lambda value: value.lower() if isinstance(value, str) else value),
     **dict.fromkeys(("denoiser", "override", "repair"), lambda value: value),
 }
@@ -107,7 +107,7 @@ def with_settings(settings: Enhancement, overrides: Mapping[str, Any]) -> Enhanc
     if {"factor", "voxel_size"} & updates.keys():
         settings = replace(settings, factor=None, voxel_size=None)
     if "instrument" in updates:
-        defaults = defaults_of(updates["instrument"])
+        defaults = instrument_defaults(updates["instrument"])
         updates = {"thickness": defaults.thickness, "align": defaults.align} | updates
     if updates.get("drift") == Drift.remove and not settings.align:
         updates.setdefault("align", True)
@@ -116,7 +116,7 @@ def with_settings(settings: Enhancement, overrides: Mapping[str, Any]) -> Enhanc
     if "tile" in updates:
         updates["tiling"] = updates.pop("tile")
     if "damage_mask" in overrides:
-        overrides = {**overrides, "damage_mask": as_setting(overrides["damage_mask"])}
+        overrides = {**overrides, "damage_mask": mask_as_setting(overrides["damage_mask"])}
     # The remaining keywords belong to the nested sections.
     for key, section in (("reading", Reading), ("sampler", Sampler)):
         chosen = {name: value for name, value in overrides.items() if name in section.model_fields}

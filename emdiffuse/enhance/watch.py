@@ -28,30 +28,30 @@ from pathlib import Path
 from typing import NamedTuple
 
 from emdiffuse.acquisition.conversion.checksums import file_checksums
-from emdiffuse.config.migrations import KEY, latest, migrate
+from emdiffuse.config.migrations import VERSION_KEY, current_version, migrate
 from emdiffuse.enhance.one_file import Enhancement, enhance
 from emdiffuse.enhance.resuming import ResolvedSettings, resumed_watch
-from emdiffuse.models.description import model_link, read_description
+from emdiffuse.models.description import model_provenance, read_description
 from emdiffuse.readers import READABLE, SUFFIXES
 from emdiffuse.runtime.errors import AccessError, ConfigError, DataError, InUseError, StoreError, printable
-from emdiffuse.runtime.files.atomic import scratch, short, write_atomically
-from emdiffuse.runtime.files.disks import FULL, as_user_error
+from emdiffuse.runtime.files.atomic import safe_name, scratch_folder, write_atomically
+from emdiffuse.runtime.files.disks import DISK_FULL_ERRNOS, as_user_error
 from emdiffuse.runtime.files.leftovers import remove_leftovers
 from emdiffuse.runtime.files.locks import lock
 from emdiffuse.runtime.files.moving import move
-from emdiffuse.runtime.files.outputs import is_own, require_free
+from emdiffuse.runtime.files.outputs import is_own_output, require_replaceable_file
 from emdiffuse.runtime.files.own_files import without_own_files
 from emdiffuse.runtime.interruption import accept_sigterm
 from emdiffuse.runtime.mentions import with_user_paths
 from emdiffuse.runtime.progress import logger
-from emdiffuse.writers.stamps import if_stamped, stamp
+from emdiffuse.writers.stamps import make_stamp, stamp_to_check
 
-MARK = ".emdiffuse-watch"
+MARKER_FILE = ".emdiffuse-watch"
 """File in the output folder with the settings in one line, and the version of its format."""
-PAUSE = 30
+RETRY_SECONDS = 30
 """Seconds until work is retried after a machine failure."""
-MACHINE_ERRORS = (*FULL, errno.EMFILE, errno.ENFILE, errno.EIO, errno.EROFS, errno.ESTALE)
-RESOLUTIONS = (1, 100, 10**3, 10**6, 10**9, 2 * 10**9)
+MACHINE_ERRORS = (*DISK_FULL_ERRNOS, errno.EMFILE, errno.ENFILE, errno.EIO, errno.EROFS, errno.ESTALE)
+TIMESTAMP_RESOLUTIONS_NS = (1, 100, 10**3, 10**6, 10**9, 2 * 10**9)
 """Units in nanoseconds in which file systems store times, from ext4 and NTFS to network shares and FAT."""
 
 
@@ -115,7 +115,7 @@ def _advise_a_project(folder: Path, settings: Enhancement) -> None:
 @contextlib.contextmanager
 def _claim_folder(out: Path, settings: Enhancement) -> Iterator[Enhancement]:
     """Lock the output folder, record or verify its settings, and yield the settings to use."""
-    path = out / MARK
+    path = out / MARKER_FILE
     with path.open("a+", encoding="utf-8", newline="\n") as file:
         try:
             lock(file, "watching")
@@ -126,7 +126,7 @@ def _claim_folder(out: Path, settings: Enhancement) -> Iterator[Enhancement]:
         file.seek(0)
         recorded, _, version = file.read().strip().partition("\n")
         if version:
-            migrate("watch", {KEY: int(version) if version.isdecimal() else version}, path)
+            migrate("watch", {VERSION_KEY: int(version) if version.isdecimal() else version}, path)
         resolved = resumed_watch(settings, recorded, path) if recorded else settings
         if resolved is None:
             raise StoreError(
@@ -135,7 +135,7 @@ def _claim_folder(out: Path, settings: Enhancement) -> Iterator[Enhancement]:
         record = ResolvedSettings.of(settings, resolved).canonical()
         if record != recorded:
             file.truncate(0)
-            file.write(f"{record}\n{latest('watch')}\n")
+            file.write(f"{record}\n{current_version('watch')}\n")
             file.flush()
         try:
             remove_leftovers(out)  # of a killed watch
@@ -160,20 +160,20 @@ def _images_in(folder: Path) -> list[FolderEntry]:
     return [entries[path] for path in without_own_files(list(entries), is_output)]
 
 
-def _done(out: Path, image: FolderEntry) -> bool:
+def _is_done(out: Path, image: FolderEntry) -> bool:
     """Return whether the current version of an image was restored or set aside."""
-    for path in (out / output_name(image.name), failure_of(out, image.name)):
+    for path in (out / output_name(image.name), failure_file(out, image.name)):
         with contextlib.suppress(OSError):
             status = path.stat()
-            is_current = _same_time(status.st_mtime_ns, image.modified)
+            is_current = _is_same_time(status.st_mtime_ns, image.modified)
             if is_current and (path.parent != out or _is_output(path, status.st_mtime_ns, status.st_size)):
                 return True
     return False
 
 
-def _same_time(stored: int, modified: int) -> bool:
+def _is_same_time(stored: int, modified: int) -> bool:
     """Return whether a file system stored this time, in nanoseconds, perhaps in a coarser unit."""
-    return any(stored % unit == 0 and abs(stored - modified) < unit for unit in RESOLUTIONS)
+    return any(stored % unit == 0 and abs(stored - modified) < unit for unit in TIMESTAMP_RESOLUTIONS_NS)
 
 
 def output_name(name: str) -> str:
@@ -188,12 +188,12 @@ def output_name(name: str) -> str:
 @cache
 def _is_output(path: Path, modified: int, size: int) -> bool:
     """Return whether emdiffuse wrote an image, cached per state of the file."""
-    return is_own(path)
+    return is_own_output(path)
 
 
-def failure_of(out: Path, name: str) -> Path:
+def failure_file(out: Path, name: str) -> Path:
     """Return the file with the reason why an image was set aside; too long names are hashed."""
-    return out / "failed" / f"{short(name)}.txt"
+    return out / "failed" / f"{safe_name(name)}.txt"
 
 
 @dataclass
@@ -209,7 +209,7 @@ class _Watcher:
     def __post_init__(self) -> None:
         self.restored = 0
         self.set_aside = 0
-        self._model_hash = model_link(self.settings.given_model).hash
+        self._model_hash = model_provenance(self.settings.given_model).hash
         self._model = self.settings.load_model()
         self._first_seen: dict[FolderEntry, float] = {}
         self._handled: dict[str, FolderEntry] = {}
@@ -225,8 +225,8 @@ class _Watcher:
             except (AccessError, OSError) as error:
                 if once:
                     raise
-                logger.warning("%s; retrying in %d seconds", error, PAUSE)
-                time.sleep(PAUSE)
+                logger.warning("%s; retrying in %d seconds", error, RETRY_SECONDS)
+                time.sleep(RETRY_SECONDS)
 
     def _poll(self, once: bool) -> bool:
         """Process the images that have settled; return whether any image was pending."""
@@ -251,12 +251,12 @@ class _Watcher:
 
     def _is_pending(self, image: FolderEntry) -> bool:
         # Where file times are coarse, the output's time cannot tell two versions of a live image apart.
-        return self._handled.get(image.name, image) != image or not _done(self.out, image)
+        return self._handled.get(image.name, image) != image or not _is_done(self.out, image)
 
     def _process(self, image: FolderEntry, may_be_incomplete: bool) -> None:
         """Restore an image or set it aside. Machine failures, such as a full disk, are raised."""
         path = self.folder / image.name
-        failure = failure_of(self.out, image.name)
+        failure = failure_file(self.out, image.name)
         self._require_same_model()
         try:
             self._restore(path, image)
@@ -280,7 +280,7 @@ class _Watcher:
         self._handled[image.name] = image
 
     def _require_same_model(self) -> None:
-        if model_link(self.settings.given_model).hash != self._model_hash:
+        if model_provenance(self.settings.given_model).hash != self._model_hash:
             raise StoreError(f"{self.settings.given_model}: changed while in use; start again")
 
     def _restore(self, path: Path, image: FolderEntry) -> None:
@@ -290,33 +290,35 @@ class _Watcher:
         if self.settings.sampler.has_map:  # moved first, since the restored image marks completion
             targets[f"result.uncertainty{restored.suffix}"] = self.out / "uncertainty" / restored.name
         targets[f"result{restored.suffix}"] = restored
-        origin = stamp(path, restored, self.settings.reading)._replace(
+        origin = make_stamp(path, restored, self.settings.reading)._replace(
             task=read_description(self.settings.given_model).task,
             evidence=lambda: [file_checksums([path], path.name)[0].sha256],
         )
         for target in targets.values():
-            require_free(target, [path], if_stamped(target, origin) if target == restored else None)
+            require_replaceable_file(
+                target, [path], stamp_to_check(target, origin) if target == restored else None
+            )
         # Stage the outputs under hidden names first, since the earlier ones may be open elsewhere.
         if not self._is_finished(restored, image):
-            with scratch(restored) as work:
+            with scratch_folder(restored) as work:
                 with with_user_paths({work / name: target for name, target in targets.items()}):
                     enhance(path, work / f"result{restored.suffix}", self.settings, model=self._model)
                 for name, target in targets.items():
                     target.parent.mkdir(exist_ok=True)
                     os.utime(work / name, ns=(image.modified, image.modified))
-                    move(work / name, _finished(target))
+                    move(work / name, _staging_path(target))
         for target in targets.values():
-            if _finished(target).exists():
-                move(_finished(target), target)
+            if _staging_path(target).exists():
+                move(_staging_path(target), target)
         self._blocked.pop(image.name, None)
 
     def _is_finished(self, restored: Path, image: FolderEntry) -> bool:
         """Return whether the outputs of this version of an image only wait to be moved."""
-        waiting = _finished(restored)
+        waiting = _staging_path(restored)
         unchanged = self._blocked.get(image.name, image) == image
-        return unchanged and waiting.exists() and _same_time(waiting.stat().st_mtime_ns, image.modified)
+        return unchanged and waiting.exists() and _is_same_time(waiting.stat().st_mtime_ns, image.modified)
 
 
-def _finished(output: Path) -> Path:
+def _staging_path(output: Path) -> Path:
     """Return the hidden path at which a complete output waits until it can replace the earlier one."""
-    return output.with_name(f".{short(output.name)}.finished")
+    return output.with_name(f".{safe_name(output.name)}.finished")

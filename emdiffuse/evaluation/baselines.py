@@ -5,7 +5,7 @@ Conventions
 * Axes are (z, y, x). `SliceGrid` positions the output slices relative to the real ones: thin real slices
   are output slices, and thick ones lie at the centre of their thickness.
 * Every interpolation passes through the real slices. An output slice depends on at most four real slices
-  (twice `REACH` for the spline), so a part of a volume needs only the few slices around it.
+  (twice `SPLINE_RADIUS` for the spline), so a part of a volume needs only the few slices around it.
   Beyond the ends, the outermost slice is repeated.
 * ``spline``, for thick slices, has the least curvature of all volumes that average to the real slices.
 * ``flow`` moves the two slices of a gap along the optical flow between them, and blends them.
@@ -14,7 +14,7 @@ Conventions
   use). ``nearest`` and ``cubic`` enlarge a coarse image to the pixels of the output, and ``back_projection``
   also sharpens it.
 * Computing a box gives the same values as cropping the whole result. The exceptions are ``flow``, ``nlm`` and
-  ``bm3d``, which estimate the flow or the noise from only `MARGIN` pixels around the box.
+  ``bm3d``, which estimate the flow or the noise from only `CONTEXT_MARGIN` pixels around the box.
 * Values are rounded and clipped to the dtype of the input like those of a restored volume (`cast_to`).
 """
 
@@ -29,20 +29,20 @@ import numpy as np
 from numpy.typing import NDArray
 from scipy.ndimage import gaussian_filter
 
-from emdiffuse.core.boxes import coarsened, expand, relative_to, with_bounds
+from emdiffuse.core.boxes import downscale_box, expand, explicit_box, relative_to
 from emdiffuse.core.slice_grid import ImageStack, SliceGrid
 from emdiffuse.imaging.noise import two_scale_haar_noise
-from emdiffuse.imaging.resampling import back_projected, enlarge, keys_weights
+from emdiffuse.imaging.resampling import enlarge, enlarge_by_back_projection, keys_weights
 from emdiffuse.imaging.slice_flow import FlowInterpolator
 from emdiffuse.imaging.voxels import Voxels
 from emdiffuse.stores.intensity import cast_to
 
 DENOISERS = ("gaussian", "nlm", "bm3d")
-REACH = 6
+SPLINE_RADIUS = 6
 """Real slices on each side of a gap that the spline uses; farther ones weigh less than 1/1000."""
 GAUSSIAN_SIGMA = 1.0
 """Width of the Gaussian baseline, in pixels."""
-MARGIN = 32
+CONTEXT_MARGIN = 32
 """Pixels around a box from which its flow or noise is estimated."""
 _WHOLE_PLANE = (slice(None), slice(None))
 
@@ -62,7 +62,7 @@ def compute_baseline(
     return interpolate(source, grid, range(z.start, z.stop), name, window)
 
 
-def kernel(kind: str, t: float) -> tuple[float, ...]:
+def interpolation_kernel(kind: str, t: float) -> tuple[float, ...]:
     """Return the weights of the four real slices around a position `t`, from 0 to 1, in a gap.
 
     ``nearest`` takes the earlier slice on a tie. ``cubic`` is the cubic convolution of Keys 1981 (doi
@@ -87,14 +87,14 @@ def interpolate(
     """
     if kind == "flow":
         return _interpolate_along_flow(slices, grid, z_range, window)
-    first, weights = weights_of(grid, z_range, kind)
+    first, weights = interpolation_weights(grid, z_range, kind)
     real = slices[(slice(first, first + weights.shape[1]), *window)]
     precision = np.float64 if slices.dtype.itemsize > 2 else np.float32
     values = np.tensordot(weights.astype(precision), real.astype(precision), axes=1)
     return cast_to(values, slices.dtype)
 
 
-def weights_of(grid: SliceGrid, z_range: range, kind: str) -> tuple[int, NDArray[np.float64]]:
+def interpolation_weights(grid: SliceGrid, z_range: range, kind: str) -> tuple[int, NDArray[np.float64]]:
     """Return the first real slice used, and the weights (output slices, real slices)."""
     mixtures = [_slice_weights(grid, z, kind) for z in z_range]
     first = min(real[0] for real, _ in mixtures)
@@ -109,7 +109,7 @@ def _slice_weights(grid: SliceGrid, z: int, kind: str) -> tuple[Sequence[int], S
     """Return the real slices that make up an output slice, and their weights."""
     gap = grid.gap_of(z)
     if kind != "spline":
-        return grid.around(gap), kernel(kind, _position_in_gap(grid, gap, z))
+        return grid.around(gap), interpolation_kernel(kind, _position_in_gap(grid, gap, z))
     real, weights = _spline_weights(grid, gap)
     return real, weights[z - grid.first(gap)]
 
@@ -127,8 +127,8 @@ def _spline_weights(grid: SliceGrid, gap: int) -> tuple[tuple[int, ...], NDArray
     the discrete form of a spline through the cumulative sums.
     """
     # Build M, whose rows average the output slices within each nearby real slice.
-    neighbours = grid.good[max(gap + 1 - REACH, 0) : gap + 1 + REACH]
-    windows = [grid.integrated(real) for real in neighbours]
+    neighbours = grid.bounding_slices[max(gap + 1 - SPLINE_RADIUS, 0) : gap + 1 + SPLINE_RADIUS]
+    windows = [grid.integration_weights(real) for real in neighbours]
     begin = windows[0][0]
     end = windows[-1][0] + len(windows[-1][1])
     count = end - begin
@@ -148,8 +148,8 @@ def _interpolate_along_flow(
     slices: Voxels, grid: SliceGrid, z_range: range, window: Sequence[slice]
 ) -> NDArray[Any]:
     """Interpolate output slices along the optical flow between the real ones; see `interpolate`."""
-    box = with_bounds(window, slices.shape[1:])
-    outer = expand(box, MARGIN, slices.shape[1:])
+    box = explicit_box(window, slices.shape[1:])
+    outer = expand(box, CONTEXT_MARGIN, slices.shape[1:])
     inner = relative_to(box, outer)
     planes = []
     for gap, gap_slices in itertools.groupby(z_range, grid.gap_of):
@@ -159,7 +159,7 @@ def _interpolate_along_flow(
     return cast_to(np.stack(planes), slices.dtype)
 
 
-def denoised(image: NDArray[Any], kind: str) -> NDArray[np.float32]:
+def denoise_plane(image: NDArray[Any], kind: str) -> NDArray[np.float32]:
     """Denoise a plane with ``gaussian``, ``nlm`` or ``bm3d``; the last two estimate the noise level.
 
     Non-local means (Buades et al. 2005, doi 10.1109/CVPR.2005.38) compares 5 x 5 patches within 6 pixels.
@@ -183,16 +183,18 @@ def denoised(image: NDArray[Any], kind: str) -> NDArray[np.float32]:
 
 def image_baseline(images: Voxels, box: Sequence[slice], kind: str, scale: int) -> NDArray[Any]:
     """Smooth or enlarge a box (z, y, x, in output pixels) of images, reading only what it needs."""
-    margin = MARGIN if kind in (*DENOISERS, "back_projection") else 2
-    outer = expand(coarsened(box[1:], scale), margin, images.shape[1:])
+    margin = CONTEXT_MARGIN if kind in (*DENOISERS, "back_projection") else 2
+    outer = expand(downscale_box(box[1:], scale), margin, images.shape[1:])
     values = images[(box[0], *outer)]
     if kind in DENOISERS:
-        values = cast_to(np.stack([denoised(plane, kind) for plane in values]), images.dtype)
+        values = cast_to(np.stack([denoise_plane(plane, kind) for plane in values]), images.dtype)
     elif kind in ("input", "nearest"):
         values = values.repeat(scale, axis=1).repeat(scale, axis=2)
     elif kind == "cubic":
         values = cast_to(enlarge(values, scale), images.dtype)
     elif kind == "back_projection":
-        values = cast_to(np.stack([back_projected(plane, scale) for plane in values]), images.dtype)
+        values = cast_to(
+            np.stack([enlarge_by_back_projection(plane, scale) for plane in values]), images.dtype
+        )
     enlarged = tuple(slice(side.start * scale, side.stop * scale) for side in outer)
     return values[:, *relative_to(tuple(box[1:]), enlarged)]

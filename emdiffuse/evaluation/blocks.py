@@ -2,13 +2,13 @@
 
 Conventions
 -----------
-* A block spans a few gaps (or images) in depth and a tile of at most `TILE` pixels a side. It has a
+* A block spans a few gaps (or images) in depth and a tile of at most `MAX_BLOCK_SIDE` pixels a side. It has a
   margin for the windows of SSIM, so that a plane scores the same whether or not it is divided into blocks.
-* If there are more than `BLOCKS` blocks, that number is drawn at random, the same for every method.
+* If there are more than `MAX_BLOCKS` blocks, that number is drawn at random, the same for every method.
   Each sampled block counts as a separate small volume: its planes are not joined with those of other blocks,
   and the bootstrap draws whole blocks.
 * Costly metrics (FSIM, structures, LPIPS) use one or more generated slices of each gap, cycling through the
-  positions in a gap, so that they cover at least `COSTLY` voxels.
+  positions in a gap, so that they cover at least `MIN_COSTLY_VOXELS` voxels.
 """
 
 from __future__ import annotations
@@ -25,21 +25,21 @@ from numpy.typing import NDArray
 from emdiffuse.core.boxes import Box, expand, intersect, relative_to, shape_of
 from emdiffuse.core.slice_grid import ImageStack, SliceGrid
 
-Grid = SliceGrid | ImageStack
+OutputGrid = SliceGrid | ImageStack
 
-PLANES = {"xy": 0, "xz": 1, "yz": 2}
+PLANE_NORMAL_AXES = {"xy": 0, "xz": 1, "yz": 2}
 """Orientations, and the axis perpendicular to their planes."""
-TILE = 256
+MAX_BLOCK_SIDE = 256
 """Maximum height and width of a block, in voxels."""
-DEPTH = 32
+MAX_BLOCK_DEPTH = 32
 """Maximum depth of a block, in voxels, except that a block spans at least one gap."""
-BLOCKS = 64
+MAX_BLOCKS = 64
 """Maximum number of blocks that are measured."""
 SAMPLING_SEED = 0
 """Seed of the random choice of blocks and slices."""
-COSTLY = 500_000
+MIN_COSTLY_VOXELS = 500_000
 """Minimum number of voxels that costly metrics use."""
-MARGIN = 5
+SSIM_RADIUS = 5
 """Half width of SSIM's window, in voxels."""
 BOOTSTRAP_RUN_LENGTH = 16
 """Number of neighbouring xz or yz planes that the bootstrap draws together."""
@@ -76,19 +76,19 @@ class EvaluationBlock:
 class BlockLayout:
     """The division of a volume into blocks, the sample that is measured, and the groups of the bootstrap."""
 
-    grid: Grid
+    grid: OutputGrid
     shape: tuple[int, int, int]
 
     @cached_property
     def _axis_extents(self) -> list[list[slice]]:
         """The extents of the blocks along each axis: whole gaps along z, and equal parts along y and x."""
         grid = self.grid
-        gaps_per_block = max(int(DEPTH / grid.factor), 1)
+        gaps_per_block = max(int(MAX_BLOCK_DEPTH / grid.factor), 1)
         starts = [grid.first(gap) for gap in range(0, grid.gaps, gaps_per_block)]
         edges = [*starts, grid.length]
         layers = [slice(start, stop) for start, stop in pairwise(edges)]
         along_z = [layer for layer in layers if self.generated[layer].any()]
-        along_y, along_x = (equal_parts(length, ceil(length / TILE)) for length in self.shape[1:])
+        along_y, along_x = (equal_parts(length, ceil(length / MAX_BLOCK_SIDE)) for length in self.shape[1:])
         return [along_z, along_y, along_x]
 
     @cached_property
@@ -105,19 +105,19 @@ class BlockLayout:
         return prod(len(extents) for extents in self._axis_extents)
 
     @property
-    def sampled(self) -> bool:
+    def is_sampled(self) -> bool:
         """Whether only a sample of the blocks is measured."""
-        return self.total > BLOCKS
+        return self.total > MAX_BLOCKS
 
     @cached_property
-    def chosen(self) -> list[Box]:
+    def measured_boxes(self) -> list[Box]:
         """The measured blocks without their margins, in order."""
-        return sample_boxes(self._axis_extents, BLOCKS)
+        return sample_boxes(self._axis_extents, MAX_BLOCKS)
 
     @cached_property
     def _block_shapes(self) -> NDArray[np.int64]:
         """The shapes (block, axis) of the measured blocks."""
-        return np.array([shape_of(box) for box in self.chosen])
+        return np.array([shape_of(box) for box in self.measured_boxes])
 
     @property
     def voxels(self) -> int:
@@ -132,9 +132,9 @@ class BlockLayout:
     @property
     def groups(self) -> dict[str, NDArray[np.int64]]:
         """Bootstrap group of every entry, by orientation."""
-        blocks = np.arange(len(self.chosen))
+        blocks = np.arange(len(self.measured_boxes))
         # The planes of a sampled block are drawn together; otherwise, those of a gap or of a run are.
-        if self.sampled:
+        if self.is_sampled:
             xy, xz, yz = (blocks.repeat(sizes) for sizes in self._block_shapes.T)
         else:
             depth, *sides = self.shape
@@ -147,7 +147,7 @@ class BlockLayout:
     @property
     def bootstrap_units(self) -> str:
         """What the bootstrap draws, in words."""
-        if self.sampled:
+        if self.is_sampled:
             return "blocks"
         if isinstance(self.grid, ImageStack):
             return "images"
@@ -156,10 +156,10 @@ class BlockLayout:
     @cached_property
     def costly_per_gap(self) -> int:
         """Number of generated slices per gap that costly metrics use."""
-        if self.sampled:
+        if self.is_sampled:
             return 1
         gaps = sum(bool(self.grid.generated(gap)) for gap in range(self.grid.gaps))
-        return max(ceil(COSTLY / max(gaps * self.shape[1] * self.shape[2], 1)), 1)
+        return max(ceil(MIN_COSTLY_VOXELS / max(gaps * self.shape[1] * self.shape[2], 1)), 1)
 
     def _costly_rows(self, slices: NDArray[np.int64]) -> tuple[int, ...]:
         """Return the indices of those slices that costly metrics use, cycling through a gap's positions."""
@@ -176,13 +176,14 @@ class BlockLayout:
         return tuple(rows)
 
     @property
-    def statement(self) -> str:
+    def sample_description(self) -> str:
         """The part of the volume that is measured, in words; empty if it is measured completely."""
         sentences = []
-        if self.sampled:
+        if self.is_sampled:
             sentences.append(
-                f"Measured on {len(self.chosen)} of {self.total} blocks of up to {TILE} x {TILE} pixels, "
-                f"drawn at random (seed {SAMPLING_SEED}); each counts as a separate small volume."
+                f"Measured on {len(self.measured_boxes)} of {self.total} blocks of up to {MAX_BLOCK_SIDE} x "
+                f"{MAX_BLOCK_SIDE} pixels, drawn at random (seed {SAMPLING_SEED}); each counts as a separate "
+                "small volume."
             )
         max_gap_slices = max(len(self.grid.generated(gap)) for gap in range(self.grid.gaps))
         if self.costly_per_gap < max_gap_slices:
@@ -195,10 +196,10 @@ class BlockLayout:
 
     def blocks(self) -> Iterator[EvaluationBlock]:
         """Yield the measured blocks."""
-        valid_box = tuple(inside(length) for length in self.shape)
-        for index, core in enumerate(self.chosen):
+        valid_box = tuple(valid_ssim_range(length) for length in self.shape)
+        for index, core in enumerate(self.measured_boxes):
             # Add the margin that the windows of SSIM need.
-            box = expand(core, MARGIN, self.shape)
+            box = expand(core, SSIM_RADIUS, self.shape)
             own = relative_to(core, box)
 
             # Along z, only generated slices count. Along y and x, a window must lie within the plane.
@@ -211,16 +212,16 @@ class BlockLayout:
 
             # In a metric's sums, sampled blocks follow one another, and others keep their position.
             offsets = [side.start for side in box]
-            if self.sampled:
+            if self.is_sampled:
                 offsets = self._block_shapes[:index].sum(axis=0) - [side.start for side in own]
             places = tuple(indices + offset for indices, offset in zip(counted, offsets, strict=True))
             costly = self._costly_rows(slices + box[0].start)
             yield EvaluationBlock(index, box, counted, windows, own, generated, places, costly)
 
 
-def inside(length: int) -> slice:
+def valid_ssim_range(length: int) -> slice:
     """Return the pixels along an axis whose SSIM window fits in it, or all if the axis is too short."""
-    return slice(MARGIN, length - MARGIN) if length > 2 * MARGIN else slice(0, length)
+    return slice(SSIM_RADIUS, length - SSIM_RADIUS) if length > 2 * SSIM_RADIUS else slice(0, length)
 
 
 def equal_parts(length: int, count: int) -> list[slice]:

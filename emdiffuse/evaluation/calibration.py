@@ -25,28 +25,32 @@ from numpy.typing import NDArray
 from emdiffuse.config import Calibration
 from emdiffuse.config.settings import parse_record
 from emdiffuse.evaluation.blocks import equal_parts, sample_boxes
-from emdiffuse.evaluation.comparison import Comparison, compare, read
-from emdiffuse.evaluation.provenance import calibration_link
-from emdiffuse.evaluation.second_scan import gauss_factor, square_errors, upper_limit
-from emdiffuse.restoration.output.intervals import FLOOR
+from emdiffuse.evaluation.comparison import Comparison, open_comparison, read_finite
+from emdiffuse.evaluation.provenance import calibration_provenance
+from emdiffuse.evaluation.second_scan import (
+    estimate_squared_errors,
+    gauss_inequality_factor,
+    upper_confidence_limit,
+)
+from emdiffuse.restoration.output.intervals import MIN_UNCERTAINTY
 from emdiffuse.runtime.errors import DataError, StoreError
-from emdiffuse.runtime.files.outputs import require_free
+from emdiffuse.runtime.files.outputs import require_replaceable_file
 from emdiffuse.runtime.progress import logger, progress
 from emdiffuse.stores.array import Box
-from emdiffuse.stores.facts import CalibrationFacts, Coverage
-from emdiffuse.stores.provenance import restore_from_copy, write_and_keep
+from emdiffuse.stores.facts import CalibrationMetadata, Coverage
+from emdiffuse.stores.provenance import restore_from_backup, write_with_backup
 
-SCALES = np.geomspace(0.01, 1000, 2001)
+CANDIDATE_SCALES = np.geomspace(0.01, 1000, 2001)
 """Candidate scales, 0.6 % apart."""
 FAILURE_PROBABILITY = 0.1
 """Probability that more voxels than promised lie outside their interval."""
 MAX_CALIBRATION_UNITS = 8192
 """If there are more units, a fixed random sample is used, and the bound is that of the sample."""
-LEVELS = (0.5, 0.4, 0.3, 0.2, 0.1, 0.05)
+REPORTED_ALPHAS = (0.5, 0.4, 0.3, 0.2, 0.1, 0.05)
 """Values of alpha for which the report needs a scale, if there are enough units."""
 
 
-def hoeffding_bentkus(risk: float, alpha: float, units: int) -> float:
+def hoeffding_bentkus_p_value(risk: float, alpha: float, units: int) -> float:
     """Return the p-value of the hypothesis that the true risk is above alpha.
 
     `risk` is the mean loss, in [0, 1], of n independent `units`. The result is the smaller of Hoeffding's
@@ -67,7 +71,7 @@ def units_needed(alpha: float, delta: float) -> int:
     return ceil(log(delta) / log(1 - alpha))
 
 
-def scale_of(losses: NDArray[np.float64], alpha: float, delta: float) -> float | None:
+def smallest_valid_scale(losses: NDArray[np.float64], alpha: float, delta: float) -> float | None:
     """Return the smallest scale whose risk is controlled, or None with too few units.
 
     * losses: the fraction of each unit's voxels outside their interval, (units, candidate scales)
@@ -76,21 +80,21 @@ def scale_of(losses: NDArray[np.float64], alpha: float, delta: float) -> float |
     """
 
     def is_controlled(risk: float) -> bool:
-        return hoeffding_bentkus(risk, alpha, len(losses)) <= delta
+        return hoeffding_bentkus_p_value(risk, alpha, len(losses)) <= delta
 
     first = bisect_left(losses.mean(axis=0), True, key=is_controlled)
-    return float(SCALES[first]) if first < len(SCALES) else None
+    return float(CANDIDATE_SCALES[first]) if first < len(CANDIDATE_SCALES) else None
 
 
-def losses_of(ratios: NDArray[Any]) -> NDArray[np.float64]:
+def miscoverage_by_scale(ratios: NDArray[Any]) -> NDArray[np.float64]:
     """Return the fraction of voxels outside their interval at each scale, given their normalised errors."""
-    inside = np.searchsorted(np.sort(ratios, axis=None), SCALES, side="right")
+    inside = np.searchsorted(np.sort(ratios, axis=None), CANDIDATE_SCALES, side="right")
     return 1 - inside / ratios.size
 
 
 def calibrate(
     restored: Path, dataset: Path, truth: Path, out: Path, settings: Calibration, second_scan: bool = False
-) -> CalibrationFacts:
+) -> CalibrationMetadata:
     """Calibrate the scale of the intervals of a model and sampler on held-out data.
 
     * restored, dataset, truth: the stores of the result, its input and the ground truth
@@ -98,8 +102,9 @@ def calibrate(
     * second_scan: whether the truth is a second noisy scan of the same fields; `evaluation.second_scan`
       states the assumptions
     """
-    require_free(out, [restored, dataset, truth])
-    comparison = compare(restored, dataset, truth, move=not second_scan)  # resampling would change its noise
+    require_replaceable_file(out, [restored, dataset, truth])
+    # resampling would change its noise
+    comparison = open_comparison(restored, dataset, truth, move=not second_scan)
     if comparison.uncertainty is None:
         raise DataError(f"{restored}: no uncertainty to calibrate; restore with `samples` or `uncertainty`")
     metadata = comparison.restored.restoration
@@ -110,24 +115,24 @@ def calibrate(
 
     # Reuse an earlier calibration on the same data.
     inputs = [volume.made for volume in (comparison.restored, comparison.input, comparison.truth)]
-    provenance = calibration_link(metadata.dataset or "", settings, second_scan, *inputs)
-    if cached := restore_from_copy(out, provenance, **comparison.names()):
+    provenance = calibration_provenance(metadata.dataset or "", settings, second_scan, *inputs)
+    if cached := restore_from_backup(out, provenance, **comparison.names()):
         logger.info("%s: already calibrated on the same data; nothing to do", out)
-        return parse_record(CalibrationFacts, cached, out, StoreError)
+        return parse_record(CalibrationMetadata, cached, out, StoreError)
 
     boxes, unit = _choose_units(restored, comparison, settings)
     estimate_scales = _scales_from_second_scan if second_scan else _scales_from_truth
     scales = estimate_scales(comparison, boxes, settings)
     if scales["scale"] is None:
         raise DataError(
-            f"{restored}: even intervals of {SCALES[-1]:g} times the uncertainty miss too much of the truth; "
-            "are these the same fields?"
+            f"{restored}: even intervals of {CANDIDATE_SCALES[-1]:g} times the uncertainty miss too much of "
+            "the truth; are these the same fields?"
         )
-    result = CalibrationFacts(
+    result = CalibrationMetadata(
         **comparison.names(),
         made=provenance,
         **scales,
-        floor=FLOOR,
+        floor=MIN_UNCERTAINTY,
         alpha=settings.alpha,
         delta=FAILURE_PROBABILITY,
         unit=unit,
@@ -136,7 +141,7 @@ def calibrate(
         weights=metadata.weights,
         sources=metadata.sources,
     )
-    write_and_keep(out, result.as_json())
+    write_with_backup(out, result.as_json())
     logger.info("%s: intervals of %.3g standard deviations, from %d units", out, result.scale, len(boxes))
     return result
 
@@ -146,7 +151,7 @@ def _choose_units(restored: Path, comparison: Comparison, settings: Calibration)
     needed = units_needed(settings.alpha, FAILURE_PROBABILITY)
     whole_images = comparison.images and comparison.shape[0] >= needed
     side = max(comparison.shape) if whole_images else settings.block
-    boxes = units_of(comparison, side, max(needed, MAX_CALIBRATION_UNITS))
+    boxes = calibration_units(comparison, side, max(needed, MAX_CALIBRATION_UNITS))
     if len(boxes) < needed:
         raise DataError(
             f"{restored}: {len(boxes)} blocks are too few to calibrate on, alpha {settings.alpha:g} and "
@@ -158,13 +163,16 @@ def _choose_units(restored: Path, comparison: Comparison, settings: Calibration)
 def _scales_from_truth(comparison: Comparison, boxes: list[Box], settings: Calibration) -> dict[str, Any]:
     """Return the scale, its risk, and the scales of other levels, from ground truth."""
     rows = [
-        losses_of(normalised_errors(comparison, box))
+        miscoverage_by_scale(normalised_errors(comparison, box))
         for box in progress(boxes, len(boxes), "calibrate", "unit")
     ]
     losses = np.stack(rows)
-    scale = scale_of(losses, settings.alpha, FAILURE_PROBABILITY)
-    risk = None if scale is None else float(losses.mean(axis=0)[np.searchsorted(SCALES, scale)])
-    levels = [Coverage(alpha=alpha, scale=scale_of(losses, alpha, FAILURE_PROBABILITY)) for alpha in LEVELS]
+    scale = smallest_valid_scale(losses, settings.alpha, FAILURE_PROBABILITY)
+    risk = None if scale is None else float(losses.mean(axis=0)[np.searchsorted(CANDIDATE_SCALES, scale)])
+    levels = [
+        Coverage(alpha=alpha, scale=smallest_valid_scale(losses, alpha, FAILURE_PROBABILITY))
+        for alpha in REPORTED_ALPHAS
+    ]
     return {"scale": scale, "levels": tuple(levels), "risk": risk}
 
 
@@ -172,14 +180,21 @@ def _scales_from_second_scan(
     comparison: Comparison, boxes: list[Box], settings: Calibration
 ) -> dict[str, Any]:
     """Return the scale, and the scales of other levels, from a second noisy scan."""
-    errors, noise = square_errors(comparison, boxes)
-    rms = max(upper_limit(errors, FAILURE_PROBABILITY), 0.0) ** 0.5
-    levels = [Coverage(alpha=alpha, scale=max(rms * gauss_factor(alpha), SCALES[0])) for alpha in LEVELS]
-    scale = max(rms * gauss_factor(settings.alpha), float(SCALES[0]))
-    return {"scale": scale if scale <= SCALES[-1] else None, "levels": tuple(levels), "noise": noise}
+    errors, noise = estimate_squared_errors(comparison, boxes)
+    rms = max(upper_confidence_limit(errors, FAILURE_PROBABILITY), 0.0) ** 0.5
+    levels = [
+        Coverage(alpha=alpha, scale=max(rms * gauss_inequality_factor(alpha), CANDIDATE_SCALES[0]))
+        for alpha in REPORTED_ALPHAS
+    ]
+    scale = max(rms * gauss_inequality_factor(settings.alpha), float(CANDIDATE_SCALES[0]))
+    return {
+        "scale": scale if scale <= CANDIDATE_SCALES[-1] else None,
+        "levels": tuple(levels),
+        "noise": noise,
+    }
 
 
-def units_of(comparison: Comparison, side: int, limit: int) -> list[Box]:
+def calibration_units(comparison: Comparison, side: int, limit: int) -> list[Box]:
     """Return the units: images or gaps, divided into blocks of about `side` pixels.
 
     Beyond `limit` units, a fixed random sample is taken.
@@ -193,5 +208,5 @@ def units_of(comparison: Comparison, side: int, limit: int) -> list[Box]:
 
 def normalised_errors(comparison: Comparison, box: Box) -> NDArray[np.float32]:
     """Return the error of every voxel divided by its uncertainty."""
-    error = read(comparison.restored, box).astype(np.float32) - read(comparison.truth, box)
+    error = read_finite(comparison.restored, box).astype(np.float32) - read_finite(comparison.truth, box)
     return abs(error) / comparison.floored_uncertainty(box)

@@ -20,9 +20,9 @@ from numpy.typing import NDArray
 
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.core.slice_grid import ImageStack
-from emdiffuse.evaluation.blocks import Grid
-from emdiffuse.evaluation.truth_alignment import TruthAlignment, align_truth, input_window, view_of
-from emdiffuse.restoration.output.intervals import floors
+from emdiffuse.evaluation.blocks import OutputGrid
+from emdiffuse.evaluation.truth_alignment import TruthAlignment, align_truth, crop_input, shifted_view
+from emdiffuse.restoration.output.intervals import uncertainty_floor
 from emdiffuse.restoration.planning.grids import slice_grid
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.stores.array import Box
@@ -36,7 +36,7 @@ class EvaluationData:
     input: Volume
     truth: Volume
     task: str
-    grid: Grid
+    grid: OutputGrid
     alignment: TruthAlignment
 
     @property
@@ -75,24 +75,24 @@ class Comparison(EvaluationData):
 
     def floor(self, box: Box) -> NDArray[np.float32]:
         """Return the lower limit of the uncertainty in each slice of a box, in intensities."""
-        return floors(self.restored.intensity.at(range(box[0].start, box[0].stop)))
+        return uncertainty_floor(self.restored.intensity.at(range(box[0].start, box[0].stop)))
 
     def floored_uncertainty(self, box: Box) -> NDArray[np.float32]:
         """Return the uncertainty in a box, raised to its `floor`."""
         assert self.uncertainty
-        return np.maximum(read(self.uncertainty, box), self.floor(box))
+        return np.maximum(read_finite(self.uncertainty, box), self.floor(box))
 
     def names(self) -> dict[str, str | None]:
         """Return the names of dataset, model and truth."""
         metadata = self.restored.restoration
         return {
-            "dataset": metadata.dataset or name_of(self.input),
+            "dataset": metadata.dataset or volume_name(self.input),
             "model": metadata.model,
-            "truth": name_of(self.truth),
+            "truth": volume_name(self.truth),
         }
 
 
-def grid_of(source: Volume, task: str) -> Grid:
+def output_grid(source: Volume, task: str) -> OutputGrid:
     """Return the grid of the slices that a task produces from an input."""
     return slice_grid(source) if TASKS[task].volumetric else ImageStack(source.array.shape[0])
 
@@ -104,7 +104,7 @@ def open_evaluation_data(dataset: Path, truth: Path, task: str, move: bool = Tru
     """
     source = open_volume(dataset)
     target = open_volume(truth)
-    grid = grid_of(source, task)
+    grid = output_grid(source, task)
     depth, height, width = target.array.shape
     _, rows, columns = source.array.shape
     scale = max(width // columns, 2) if TASKS[task].scale > 1 else 1
@@ -126,12 +126,12 @@ def open_evaluation_data(dataset: Path, truth: Path, task: str, move: bool = Tru
         )
 
     alignment = align_truth(source, target, grid, scale, move)
-    aligned_truth = view_of(target, alignment.window, alignment.shifts)
-    cropped_input = input_window(source, alignment.window, scale)
+    aligned_truth = shifted_view(target, alignment.window, alignment.shifts)
+    cropped_input = crop_input(source, alignment.window, scale)
     return EvaluationData(cropped_input, aligned_truth, task, grid, alignment)
 
 
-def compare(restored: Path, dataset: Path, truth: Path, move: bool = True) -> Comparison:
+def open_comparison(restored: Path, dataset: Path, truth: Path, move: bool = True) -> Comparison:
     """Open a restored volume, its input and the ground truth; with `move`, a displaced truth is shifted."""
     result = open_volume(restored)
     data = open_evaluation_data(dataset, truth, result.restoration.task or "vemdiffuse-i", move)
@@ -139,8 +139,8 @@ def compare(restored: Path, dataset: Path, truth: Path, move: bool = True) -> Co
     window = data.alignment.window
     uncertainty = open_uncertainty(restored)
     if uncertainty:
-        uncertainty = view_of(uncertainty, window)
-    return Comparison(**vars(data), restored=view_of(result, window), uncertainty=uncertainty)
+        uncertainty = shifted_view(uncertainty, window)
+    return Comparison(**vars(data), restored=shifted_view(result, window), uncertainty=uncertainty)
 
 
 def open_uncertainty(restored: Path) -> Volume | None:
@@ -149,7 +149,7 @@ def open_uncertainty(restored: Path) -> Volume | None:
     return open_volume(store) if (store / "zarr.json").exists() else None
 
 
-def read(volume: Volume, box: Box) -> NDArray[Any]:
+def read_finite(volume: Volume, box: Box) -> NDArray[Any]:
     """Read a box; refuse voxels that are not finite."""
     values = volume.array[box]
     if not np.isfinite(values).all():
@@ -198,7 +198,7 @@ def _refuse_training_data(restored: Volume, source: Volume, truth: Volume) -> No
             raise DataError(f"{volume.path}: the model was trained on these files; use others")
 
 
-def name_of(volume: Volume) -> str:
+def volume_name(volume: Volume) -> str:
     """Return the name of a volume's folder without its suffix, or the dataset's name for a side of pairs."""
     is_side_of_pairs = volume.facts.made is not None and volume.facts.made.stage == "split"
     return volume.path.parent.name if is_side_of_pairs else volume.path.name.removesuffix(".ome.zarr")

@@ -35,40 +35,40 @@ import cv2
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.config.migrations import migrate, numbered
+from emdiffuse.config.migrations import migrate, with_format_version
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.evaluation.baselines import compute_baseline
 from emdiffuse.evaluation.blocks import BlockLayout, EvaluationBlock, equal_parts
 from emdiffuse.evaluation.comparison import (
     Comparison,
     EvaluationData,
-    compare,
-    name_of,
+    open_comparison,
     open_evaluation_data,
-    read,
+    read_finite,
+    volume_name,
 )
-from emdiffuse.evaluation.methods import absent_baselines, baselines_of, reference_of
+from emdiffuse.evaluation.methods import absent_baselines, available_baselines, reference_baseline
 from emdiffuse.evaluation.metrics import MEASURES, METRICS, Metric, Piece, Scores, Setting, psnr, ssim
 from emdiffuse.evaluation.metrics.perceptual import lpips_note
-from emdiffuse.evaluation.provenance import baselines_link, evaluation_link, lpips_link
+from emdiffuse.evaluation.provenance import baselines_provenance, evaluation_provenance, lpips_provenance
 from emdiffuse.evaluation.smoothing import Smoothing, tune_smoothing
-from emdiffuse.evaluation.tables import as_csv, csv_rows, map_scores, resolution_gain, table
-from emdiffuse.evaluation.trust import assess
+from emdiffuse.evaluation.tables import as_csv, comparison_table, csv_rows, map_scores, resolution_gain
+from emdiffuse.evaluation.trust import assess_uncertainty
 from emdiffuse.runtime.errors import DataError, StoreError
 from emdiffuse.runtime.files.atomic import write_atomically
-from emdiffuse.runtime.files.embedded import HEADINGS
-from emdiffuse.runtime.files.outputs import require_free
+from emdiffuse.runtime.files.embedded import CSV_HEADINGS
+from emdiffuse.runtime.files.outputs import require_replaceable_file
 from emdiffuse.runtime.progress import logger, progress
-from emdiffuse.runtime.threads import in_order, thread_count
+from emdiffuse.runtime.threads import map_in_order, thread_count
 from emdiffuse.stores.array import Box
 from emdiffuse.stores.provenance import (
-    Link,
+    Provenance,
+    backup_path,
     digest,
-    kept_copy,
-    made_by,
-    raw_file,
-    restore_from_copy,
-    write_and_keep,
+    raw_file_provenance,
+    restore_from_backup,
+    stage_provenance,
+    write_with_backup,
 )
 
 BoxReader = Callable[[Box], NDArray[Any]]
@@ -90,11 +90,11 @@ def measure_baselines(dataset: Path, truth: Path, task: str, out: Path, lpips: P
 
     `lpips` is the path of torchvision's AlexNet weights.
     """
-    require_free(out, [dataset, truth])
+    require_replaceable_file(out, [dataset, truth])
     data = open_evaluation_data(dataset, truth, task)
-    names = {"dataset": name_of(data.input), "truth": name_of(data.truth)}
+    names = {"dataset": volume_name(data.input), "truth": volume_name(data.truth)}
     provenance = _provenance_of_baselines(data, lpips)
-    if restore_from_copy(out, provenance, **names):
+    if restore_from_backup(out, provenance, **names):
         logger.info("%s: already measured on the same data; nothing to do", out)
         _read_baselines(out, provenance, task)  # refuses a damaged file
         return
@@ -106,16 +106,16 @@ def measure_baselines(dataset: Path, truth: Path, task: str, out: Path, lpips: P
         "planes": planes,
         "smoothing": asdict(smoothing),
     }
-    write_and_keep(out, numbered("evaluation", content))
+    write_with_backup(out, with_format_version("evaluation", content))
 
 
-def _read_baselines(path: Path, expected_provenance: Link, task: str) -> BaselineResults | None:
+def _read_baselines(path: Path, expected_provenance: Provenance, task: str) -> BaselineResults | None:
     """Read a file of `measure_baselines`; return None if an earlier version wrote it with fewer methods."""
     try:
         content = migrate("evaluation", json.loads(path.read_text(encoding="utf-8")), path)
-        stored_provenance = Link.model_validate(content["made"])
+        stored_provenance = Provenance.model_validate(content["made"])
         scores = map_scores(lambda values, _: scores_from_json(values), content["planes"])
-        is_complete = "smoothing" in content and scores.keys() >= set(baselines_of(task))
+        is_complete = "smoothing" in content and scores.keys() >= set(available_baselines(task))
         baselines = (scores, Smoothing(**content["smoothing"])) if is_complete else None
     except StoreError:
         raise
@@ -141,7 +141,7 @@ def evaluate(
     * baselines: a file from `measure_baselines`; without it, the baselines are measured here
     * lpips: the path of torchvision's AlexNet weights
 
-    The result holds the entries of `tables.table`, and these:
+    The result holds the entries of `tables.comparison_table`, and these:
 
     * ``sample``: the part of a large volume that was measured
     * ``absent``: the methods that could not run
@@ -155,16 +155,16 @@ def evaluate(
     * ``trust``: only if there is an uncertainty
     """
     inputs = [path for path in (restored, dataset, truth, baselines) if path is not None]
-    require_free(out, inputs)
-    require_free(out.with_suffix(".csv"), inputs)
-    comparison = compare(restored, dataset, truth)
+    require_replaceable_file(out, inputs)
+    require_replaceable_file(out.with_suffix(".csv"), inputs)
+    comparison = open_comparison(restored, dataset, truth)
     baseline_provenance = _provenance_of_baselines(comparison, lpips)
     provenance = _provenance_of_evaluation(comparison, baseline_provenance)
     alignment = comparison.alignment
     shifts = {"truth_shifts": alignment.shifts.tolist()} if alignment.shifts.any() else {}
 
     # Reuse an earlier evaluation of the same data, or else measure.
-    result = restore_from_copy(out, provenance) if provenance else None
+    result = restore_from_backup(out, provenance) if provenance else None
     if result:
         logger.info("%s: already measured on the same data; nothing to do", out)
         if shifts and "truth_shifts" not in result:
@@ -172,7 +172,7 @@ def evaluate(
                 "%s: an earlier version ignored that the ground truth is displaced; "
                 "delete this file and %s to measure again",
                 out,
-                kept_copy(out).name,
+                backup_path(out).name,
             )
     else:
         for sentence in (alignment.correction if shifts else "", alignment.warning):
@@ -185,9 +185,11 @@ def evaluate(
         origin = {"made": provenance.model_dump(mode="json")} if provenance else {}
         voxels_hash = digest(baseline_provenance.hash, shifts) if shifts else baseline_provenance.hash
         content = {**origin, **comparison.names(), "ground": voxels_hash, **shifts}
-        result = numbered("evaluation", content | _measure_restoration(comparison, classical, lpips))
-        write_and_keep(out, result)
-    write_atomically(out.with_suffix(".csv"), as_csv(HEADINGS[0], csv_rows(result)))
+        result = with_format_version(
+            "evaluation", content | _measure_restoration(comparison, classical, lpips)
+        )
+        write_with_backup(out, result)
+    write_atomically(out.with_suffix(".csv"), as_csv(CSV_HEADINGS[0], csv_rows(result)))
     return result
 
 
@@ -196,9 +198,11 @@ def _measure_restoration(
 ) -> dict[str, Any]:
     """Measure a restoration, and return its table with the baselines, and the notes that explain it."""
     baselines, smoothing = classical
-    scores = baselines | measure(comparison, {"restored": partial(read, comparison.restored)}, lpips)
+    scores = baselines | measure_methods(
+        comparison, {"restored": partial(read_finite, comparison.restored)}, lpips
+    )
     layout = BlockLayout(comparison.grid, comparison.shape)
-    trust = assess(comparison)
+    trust = assess_uncertainty(comparison)
     images = _scores_by_image(comparison)
     resolution = None
     if comparison.scale > 1:
@@ -210,11 +214,11 @@ def _measure_restoration(
         "warning": comparison.alignment.warning,
         "notes": [*filter(None, [comparison.alignment.correction, smoothing.sentence, lpips_note(lpips)])],
         "voxels": layout.voxels,
-        "sample": layout.statement,
+        "sample": layout.sample_description,
         "data_range": comparison.data_range,
         "units": {name: column.unit for name, column in MEASURES.items()},
         "interval": f"95 % bootstrap interval over {layout.bootstrap_units}",
-        **table(scores, layout.groups, list(baselines), reference_of(comparison.task)),
+        **comparison_table(scores, layout.groups, list(baselines), reference_baseline(comparison.task)),
         **({"resolution": resolution} if resolution else {}),
         "parts": _paired_psnr(comparison, scores["restored"]["xy"]["psnr"], layout),
         **({"images": images} if images else {}),
@@ -225,17 +229,17 @@ def _measure_restoration(
 def _scores_by_image(comparison: Comparison) -> list[dict[str, Any]]:
     """Return the name of each pair, with the PSNR and SSIM of its whole input and of its restoration."""
     names: Any = (comparison.truth.facts.alignment or {}).get("pairs", ()) if comparison.images else ()
-    input_method, *_ = baselines_of(comparison.task)
+    input_method, *_ = available_baselines(comparison.task)
     _, height, width = comparison.shape
     rows = []
     for z, name in enumerate(names):
         box = (slice(z, z + 1), slice(0, height), slice(0, width))
-        (truth,) = read(comparison.truth, box)
+        (truth,) = read_finite(comparison.truth, box)
         methods = {
             "input": compute_baseline(
                 input_method, comparison.input.array, comparison.grid, box, comparison.scale
             ),
-            "restored": read(comparison.restored, box),
+            "restored": read_finite(comparison.restored, box),
         }
         row = {"name": name}
         for (method, (image,)), metric in product(methods.items(), (psnr, ssim)):
@@ -257,7 +261,9 @@ def _paired_psnr(comparison: Comparison, planes: NDArray[np.float64], layout: Bl
     boxes = list(product(equal_parts(count, count), rows, columns))
     restored = comparison.restored
     truth = comparison.truth
-    scores = [psnr(read(restored, box), read(truth, box), comparison.data_range) for box in boxes]
+    scores = [
+        psnr(read_finite(restored, box), read_finite(truth, box), comparison.data_range) for box in boxes
+    ]
     return {"psnr": scores_to_json(np.array(scores)), "groups": list(range(len(boxes)))}
 
 
@@ -275,32 +281,33 @@ def _score_baselines(data: EvaluationData, lpips: Path | None) -> BaselineResult
     smoothing = tune_smoothing(data)
     sources = {
         name: partial(compute_baseline, name, array, data.grid, scale=scale)
-        for name in baselines_of(data.task, data.grid.thick)
+        for name in available_baselines(data.task, data.grid.thick)
     }
     sources["smoothed"] = partial(smoothing.compute, array, data.grid, scale=scale)
-    return measure(data, sources, lpips), smoothing
+    return measure_methods(data, sources, lpips), smoothing
 
 
-def _provenance_of_baselines(data: EvaluationData, lpips: Path | None) -> Link:
+def _provenance_of_baselines(data: EvaluationData, lpips: Path | None) -> Provenance:
     """Return the data and settings that methods are measured with."""
     layout = BlockLayout(data.grid, data.shape)
     settings = {
         # The tasks that fill gaps have the same baselines, whatever the model was trained on.
         "task": "gaps" if TASKS[data.task].volumetric else data.task,
         "methods": [
-            name for name in baselines_of(data.task, data.grid.thick) if name not in UNHASHED_BASELINES
+            name for name in available_baselines(data.task, data.grid.thick) if name not in UNHASHED_BASELINES
         ],
-        "sample": layout.statement,
+        "sample": layout.sample_description,
         "measures": list(MEASURES),
     }
     source, truth = [
-        volume.facts.made or made_by("unknown", str(volume.path), {}) for volume in (data.input, data.truth)
+        volume.facts.made or stage_provenance("unknown", str(volume.path), {})
+        for volume in (data.input, data.truth)
     ]
-    weights = lpips_link(lpips, raw_file)
-    return baselines_link(data.input.facts.dataset or "", settings, source, truth, weights)
+    weights = lpips_provenance(lpips, raw_file_provenance)
+    return baselines_provenance(data.input.facts.dataset or "", settings, source, truth, weights)
 
 
-def _provenance_of_evaluation(comparison: Comparison, baselines: Link) -> Link | None:
+def _provenance_of_evaluation(comparison: Comparison, baselines: Provenance) -> Provenance | None:
     """Return the data and settings of the metrics, or None if the volume lacks its provenance."""
     metadata = comparison.restored.restoration
     restored_provenance = comparison.restored.facts.made
@@ -311,10 +318,10 @@ def _provenance_of_evaluation(comparison: Comparison, baselines: Link) -> Link |
     ):
         return None
     reliability_threshold = metadata.reliability.threshold if metadata.reliability else None
-    return evaluation_link(comparison.names(), reliability_threshold, restored_provenance, baselines)
+    return evaluation_provenance(comparison.names(), reliability_threshold, restored_provenance, baselines)
 
 
-def measure(
+def measure_methods(
     data: EvaluationData, methods: Mapping[str, BoxReader], lpips: Path | None = None
 ) -> dict[str, Scores]:
     """Measure methods against ground truth; return per-plane scores by method, orientation and metric."""
@@ -324,7 +331,7 @@ def measure(
     totals = {name: [metric(setting) for metric in METRICS] for name in methods}
 
     def measure_block(block: EvaluationBlock) -> dict[str, list[Metric]]:
-        truth = Piece(read(data.truth, block.box), block, setting)
+        truth = Piece(read_finite(data.truth, block.box), block, setting)
         by_method = {}
         for name, read_box in methods.items():
             metrics = [metric(setting) for metric in METRICS]
@@ -338,9 +345,9 @@ def measure(
     opencv_threads = cv2.getNumThreads()
     cv2.setNumThreads(1)  # each block already has its own thread
     try:
-        blocks = progress(layout.blocks(), len(layout.chosen), "evaluate", "block")
+        blocks = progress(layout.blocks(), len(layout.measured_boxes), "evaluate", "block")
         with ThreadPoolExecutor(threads) as pool:
-            for by_method in in_order(pool, measure_block, blocks, threads - 1):
+            for by_method in map_in_order(pool, measure_block, blocks, threads - 1):
                 for name, metrics in by_method.items():
                     for metric, block_metric in zip(totals[name], metrics, strict=True):
                         metric.merge(block_metric)

@@ -13,71 +13,70 @@ from typing import Any
 
 import numpy as np
 
-from emdiffuse.acquisition.defects.evidence import foremost
+from emdiffuse.acquisition.defects.evidence import main_findings
 from emdiffuse.config import layout
 from emdiffuse.evaluation.report.files import read_json
 from emdiffuse.runtime.errors import EmdiffuseError
 from emdiffuse.runtime.wording import plural
-from emdiffuse.stores.facts import VolumeFacts, parse_facts
-from emdiffuse.stores.findings import TURNS, Finding, Region, findings_for, slices_of
-from emdiffuse.stores.provenance import read_record
+from emdiffuse.stores.facts import VolumeMetadata, parse_metadata
+from emdiffuse.stores.findings import ORIENTATION_KINDS, Finding, Region, affected_slices, findings_for_slices
+from emdiffuse.stores.provenance import read_raw_metadata
 
-LISTED = 12
+MAX_LISTED_FINDINGS = 12
 """Maximum number of findings that are listed in the terminal."""
 
 
-def stored_facts(results: Path, store: Path) -> VolumeFacts | None:
+def stored_metadata(results: Path, store: Path) -> VolumeMetadata | None:
     """Return the metadata of a converted or registered volume, even a deleted one, or None."""
-    for folder in (store, layout.kept_metadata(results, store)):
+    for folder in (store, layout.metadata_copy(results, store)):
         with suppress(EmdiffuseError):
-            return parse_facts(VolumeFacts, read_record(folder), folder)
+            return parse_metadata(VolumeMetadata, read_raw_metadata(folder), folder)
     return None
 
 
-def acquisition_facts(results: Path, dataset: str) -> VolumeFacts | None:
+def acquisition_metadata(results: Path, dataset: str) -> VolumeMetadata | None:
     """Return the metadata that the conversion of a dataset has recorded."""
-    acquired = stored_facts(results, layout.acquired(results, dataset))
-    return acquired or stored_facts(results, layout.registered(results, dataset))
+    acquired = stored_metadata(results, layout.acquired_store(results, dataset))
+    return acquired or stored_metadata(results, layout.registered_store(results, dataset))
 
 
-def findings_of(results: Path, dataset: str, further: Sequence[Finding] = ()) -> list[Finding]:
+def dataset_findings(results: Path, dataset: str, further: Sequence[Finding] = ()) -> list[Finding]:
     """Return all findings about a dataset, including the `further` ones given, sorted by slice."""
-    metadata = acquisition_facts(results, dataset)
+    metadata = acquisition_metadata(results, dataset)
     if metadata is None:
         return []
 
     # Start with the findings of the conversion, and add missing slices that they do not explain.
-    registered = stored_facts(results, layout.registered(results, dataset))
+    registered = stored_metadata(results, layout.registered_store(results, dataset))
     if registered and registered.made and metadata.made in registered.made.inputs:
-        metadata = metadata.but(
-            findings=registered.findings
-        )  # these include the findings in the aligned slices
+        # these include the findings in the aligned slices
+        metadata = metadata.but(findings=registered.findings)
     findings = [*(metadata.findings or _recorded_corrections(metadata)), *further]
-    explained = slices_of(finding for finding in findings if finding.action == "left out")
-    findings += findings_for("missing", set(metadata.missing) - explained, "left out")
+    explained = affected_slices(finding for finding in findings if finding.action == "left out")
+    findings += findings_for_slices("missing", set(metadata.missing) - explained, "left out")
 
     # Add the findings of the alignment.
     quality = read_json(layout.alignment_quality(results, dataset)) or {}
     if quality.get("conclusive") or quality.get("unrelated"):
         findings = _update_after_alignment(findings, quality)
-    for kind in TURNS:
-        findings += findings_for(kind, quality.get(kind, ()), "turned back")
+    for kind in ORIENTATION_KINDS:
+        findings += findings_for_slices(kind, quality.get(kind, ()), "turned back")
     findings.sort(key=lambda finding: finding.first)
-    return [finding.named(partial(file_name, metadata)) for finding in findings]
+    return [finding.with_files(partial(slice_file_name, metadata)) for finding in findings]
 
 
-def file_name(metadata: VolumeFacts, z: int) -> str:
+def slice_file_name(metadata: VolumeMetadata, z: int) -> str:
     """Return the name of the file that holds a slice, if it is known."""
     if z < len(metadata.slice_files):
         return metadata.slice_files[z]
     return Path(metadata.sources[0].path).name if len(metadata.sources) == 1 else ""
 
 
-def _recorded_corrections(metadata: VolumeFacts) -> list[Finding]:
+def _recorded_corrections(metadata: VolumeMetadata) -> list[Finding]:
     """Return the corrections in the provenance of a store that is too old to have recorded findings."""
     corrections: Any = metadata.made.settings.get("corrections", {}) if metadata.made else {}
-    inverted = findings_for("inverted", corrections.get("inverted", ()), "inverted back")
-    return inverted + findings_for("damaged", corrections.get("repaired", ()), "filled in")
+    inverted = findings_for_slices("inverted", corrections.get("inverted", ()), "inverted back")
+    return inverted + findings_for_slices("damaged", corrections.get("repaired", ()), "filled in")
 
 
 def _update_after_alignment(findings: list[Finding], quality: Mapping[str, Any]) -> list[Finding]:
@@ -87,9 +86,11 @@ def _update_after_alignment(findings: list[Finding], quality: Mapping[str, Any])
     findings = [
         finding for finding in findings if finding.kind != "unmatched" or not matched >= set(finding.slices)
     ]
-    defective = slices_of(finding for finding in findings if finding.is_open and not finding.is_lasting)
-    findings += findings_for("unrelated", (z for z in unrelated if not {z, z + 1} & defective))
-    for finding in findings_for("displaced", quality.get("exceeding", ()) if quality["conclusive"] else ()):
+    defective = affected_slices(finding for finding in findings if finding.is_open and not finding.is_lasting)
+    findings += findings_for_slices("unrelated", (z for z in unrelated if not {z, z + 1} & defective))
+    for finding in findings_for_slices(
+        "displaced", quality.get("exceeding", ()) if quality["conclusive"] else ()
+    ):
         if finding.is_lasting or defective.isdisjoint(finding.slices):
             findings.append(finding.but(region=_worst_region(finding, quality)))
     return findings
@@ -109,7 +110,7 @@ def _worst_region(finding: Finding, quality: Mapping[str, Any]) -> Region | None
     return int(ys[row]), int(ys[row + 1]), int(xs[column]), int(xs[column + 1])
 
 
-def tally(findings: Sequence[Finding]) -> str:
+def summarise_findings(findings: Sequence[Finding]) -> str:
     """Return the number of defects, and how many of them are still in the result, in a few words."""
     if not findings:
         return "No defects found"
@@ -127,12 +128,12 @@ def findings_by_dataset(results: Path, datasets: Iterable[str]) -> dict[str, lis
     by_dataset = {}
     for dataset in sorted(set(datasets)):
         with suppress(EmdiffuseError, OSError):  # a job may be replacing its files
-            if findings := findings_of(results, dataset):
+            if findings := dataset_findings(results, dataset):
                 by_dataset[dataset] = findings
     return by_dataset
 
 
-def as_json(by_dataset: Mapping[str, Sequence[Finding]]) -> list[dict[str, Any]]:
+def findings_as_json(by_dataset: Mapping[str, Sequence[Finding]]) -> list[dict[str, Any]]:
     """Return the findings of some datasets as JSON data."""
     return [
         {"dataset": name, **finding.as_json(), "open": finding.is_open, "text": finding.describe(findings)}
@@ -147,10 +148,10 @@ def finding_lines(by_dataset: Mapping[str, Sequence[Finding]]) -> list[str]:
         return []
     lines = []
     names = sorted(by_dataset, key=lambda name: not any(finding.is_open for finding in by_dataset[name]))
-    for name in names[:LISTED]:
-        for finding in foremost(by_dataset[name], max(LISTED // len(names), 1)):
+    for name in names[:MAX_LISTED_FINDINGS]:
+        for finding in main_findings(by_dataset[name], max(MAX_LISTED_FINDINGS // len(names), 1)):
             lines.append(f"  {name}: {finding.describe(by_dataset[name])}")
     all_findings = [finding for findings in by_dataset.values() for finding in findings]
     if unlisted_count := len(all_findings) - len(lines):
         lines.append(f"  and {unlisted_count} more, which the report lists")
-    return [f"{tally(all_findings)} (slices are counted from 0):", *lines]
+    return [f"{summarise_findings(all_findings)} (slices are counted from 0):", *lines]

@@ -9,18 +9,18 @@ from pathlib import Path
 
 from emdiffuse.evaluation.procedure import (
     CitedModel,
-    cite,
+    cite_model,
+    cite_model_of_store,
     decided_instrument,
     methods_paragraph,
-    model_of,
-    procedure_of,
+    read_procedure,
 )
 from emdiffuse.restoration.output.stitch import describe_origin
 from emdiffuse.restoration.planning.plan import Plan
 from emdiffuse.runtime.errors import EmdiffuseError
 from emdiffuse.runtime.files.manifest import Manifest
-from emdiffuse.stores.facts import RestoredFacts
-from emdiffuse.stores.provenance import Link, metadata_file, read_link
+from emdiffuse.stores.facts import RestoredMetadata
+from emdiffuse.stores.provenance import Provenance, metadata_file, read_provenance
 from emdiffuse.stores.volume import open_volume
 from emdiffuse.version import __version__
 from emdiffuse.writers.stamps import methods_entry, split_methods
@@ -31,11 +31,11 @@ MAX_FULL_CHAIN_LENGTH = 40
 
 def cited_origin(plan: Plan) -> str:
     """Return `describe_origin` with the checksum that the methods paragraph cites."""
-    model = cite(plan.model, str(plan.facts.model), plan.facts.weights)
+    model = cite_model(plan.model, str(plan.facts.model), plan.facts.weights)
     return describe_origin(plan.facts.but(weights=model.weights))
 
 
-def description_of(plan: Plan) -> str:
+def result_description(plan: Plan) -> str:
     """Return the description of a project's result, which is stored with every copy and export of it."""
     paragraph = _earlier_paragraph(plan)  # a repeated job leaves a stored result as it was
     if paragraph == "":
@@ -48,24 +48,24 @@ def _earlier_paragraph(plan: Plan) -> str | None:
     """Return the methods paragraph, perhaps empty, that an earlier version stored with this same result."""
     metadata = metadata_file(plan.restored)
     with suppress(EmdiffuseError, OSError, ValueError):
-        is_same = plan.facts.made is not None and read_link(metadata).hash == plan.facts.made.hash
+        is_same = plan.facts.made is not None and read_provenance(metadata).hash == plan.facts.made.hash
         _, paragraph = split_methods(metadata.read_text(encoding="utf-8"))
         if is_same and f"emdiffuse {__version__}," not in paragraph:
             return str(json.loads(f'"{paragraph}"'))  # it was cut from the text of a JSON file
     return None
 
 
-def completed_description(store: Path) -> str:
+def missing_description(store: Path) -> str:
     """Return the description that a result of an earlier version lacks, or "" for any other path."""
     with suppress(EmdiffuseError):
         if store.name == "restored.ome.zarr" and not Manifest(store).methods:
-            procedure = procedure_of(store.resolve())
+            procedure = read_procedure(store.resolve())
             origin = describe_origin(procedure.facts.but(weights=procedure.model.weights))
             return origin + methods_entry(procedure.paragraph())
     return ""
 
 
-def paragraph_of(path: Path) -> str:
+def read_methods_paragraph(path: Path) -> str:
     """Return the methods paragraph that an output carries, or else that of a project's restored store."""
     if path.name == "zarr.json":
         path = path.parent
@@ -73,26 +73,27 @@ def paragraph_of(path: Path) -> str:
         return stored_paragraph
     with suppress(EmdiffuseError):
         if open_volume(path).restoration.made:
-            return procedure_of(path.resolve()).paragraph()
+            return read_procedure(path.resolve()).paragraph()
     return ""
 
 
-def chain_of(path: Path, everything: bool = False) -> str:
+def describe_provenance(path: Path, everything: bool = False) -> str:
     """Describe the provenance of a store, model or result.
 
     A long chain leaves out how its models were trained, unless `everything` is set.
     """
-    provenance = read_link(path)
+    provenance = read_provenance(path)
     if everything or len(list(provenance.chain())) <= MAX_FULL_CHAIN_LENGTH:
         return provenance.describe()
     weights = {}
     with suppress(EmdiffuseError):  # it is not a volume
         metadata = open_volume(path).restoration
-        weights = cited_weights(metadata, model_of(path.resolve(), metadata))
-    return f"{shortened(provenance, weights).describe()}\n\nTo see how the models were trained, add --all."
+        weights = cited_weights(metadata, cite_model_of_store(path.resolve(), metadata))
+    description = shorten_provenance(provenance, weights).describe()
+    return f"{description}\n\nTo see how the models were trained, add --all."
 
 
-def cited_weights(metadata: RestoredFacts, model: CitedModel) -> dict[str, str]:
+def cited_weights(metadata: RestoredMetadata, model: CitedModel) -> dict[str, str]:
     """Return the checksums that the methods paragraph cites, by the hash of their model's provenance."""
     chain = [step for _, step in metadata.made.chain()] if metadata.made else []
     restoration = next((step for step in chain if step.stage == "restore"), None)
@@ -101,7 +102,7 @@ def cited_weights(metadata: RestoredFacts, model: CitedModel) -> dict[str, str]:
     return {step.hash: weights for step, weights in zip(model_steps, cited, strict=False) if weights}
 
 
-def shortened(provenance: Link, weights: Mapping[str, str]) -> Link:
+def shorten_provenance(provenance: Provenance, weights: Mapping[str, str]) -> Provenance:
     """Return a provenance without unused settings and the history of models; see `cited_weights`."""
     if provenance.stage == "model":
         checksum = {"weights": weights[provenance.hash]} if provenance.hash in weights else {}
@@ -112,5 +113,5 @@ def shortened(provenance: Link, weights: Mapping[str, str]) -> Link:
         if provenance.stage in ("restore", "intervals")
         else provenance.name
     )
-    inputs = tuple(shortened(earlier, weights) for earlier in provenance.inputs)
+    inputs = tuple(shorten_provenance(earlier, weights) for earlier in provenance.inputs)
     return provenance.but(name=name, settings=settings, inputs=inputs)

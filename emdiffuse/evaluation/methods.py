@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from importlib.util import find_spec
 
-from emdiffuse.evaluation.verdict import capitalized
+from emdiffuse.evaluation.verdict import capitalise_first
 from emdiffuse.runtime.extras import install_advice
 
 METHOD_NAMES = {
@@ -45,7 +45,7 @@ BM3D_MISSING_MESSAGE = (
 _OTHER_MODEL_PREFIX = "restored by "
 
 
-def baselines_of(task: str, thick: bool = False) -> tuple[str, ...]:
+def available_baselines(task: str, thick: bool = False) -> tuple[str, ...]:
     """Return the baselines of a task that can be computed here, the plain input first."""
     if task == "emdiffuse-n":
         return ("input", "gaussian", "nlm", *(["bm3d"] if find_spec("bm3d") else []))
@@ -59,28 +59,28 @@ def absent_baselines(task: str) -> list[str]:
     return [BM3D_MISSING_MESSAGE] if task == "emdiffuse-n" and not find_spec("bm3d") else []
 
 
-def reference_of(task: str) -> str:
+def reference_baseline(task: str) -> str:
     """Return the name of a task's standard baseline."""
     return {"emdiffuse-n": "input", "emdiffuse-r": "cubic"}.get(task, "linear")
 
 
-def beside(model: str) -> str:
+def other_model_method(model: str) -> str:
     """Return the method name of a restoration of the same input by another model."""
     return f"{_OTHER_MODEL_PREFIX}{model}"
 
 
-def is_beside(name: str) -> bool:
+def is_other_model(name: str) -> bool:
     """Return whether a method is a restoration by another model."""
     return name.startswith(_OTHER_MODEL_PREFIX)
 
 
-def label(name: str, volume: bool = False) -> str:
+def method_label(name: str, volume: bool = False) -> str:
     """Return the name of a method in tables and below images."""
     if name == "input" and volume:
         return "Input (nearest real slice)"
-    return METHOD_NAMES[name][0] if name in METHOD_NAMES else capitalized(name)
+    return METHOD_NAMES[name][0] if name in METHOD_NAMES else capitalise_first(name)
 
 
-def phrase(name: str) -> str:
+def method_phrase(name: str) -> str:
     """Return the name of a method in a sentence."""
     return METHOD_NAMES[name][1] if name in METHOD_NAMES else name

@@ -24,13 +24,18 @@ from emdiffuse.evaluation.training_history import training_sentences
 from emdiffuse.models.description import weights_hash
 from emdiffuse.models.importing import shipped_version
 from emdiffuse.restoration.planning.plan import Plan, read_plan, restored_voxel_size
-from emdiffuse.restoration.planning.planner import BLENDED, CUBIC, denoising_of, has_wide_gaps
+from emdiffuse.restoration.planning.planner import (
+    BLENDED_ESTIMATOR,
+    CUBIC_ESTIMATOR,
+    denoising_summary,
+    has_wide_gaps,
+)
 from emdiffuse.runtime.errors import EmdiffuseError
-from emdiffuse.runtime.wording import distance, in_letters, listed, plural
-from emdiffuse.stores.facts import RestoredFacts, VolumeFacts, parse_facts
-from emdiffuse.stores.findings import slices_of
-from emdiffuse.stores.placement import UNKNOWN_PIXEL, known_size
-from emdiffuse.stores.provenance import read_link, read_record
+from emdiffuse.runtime.wording import format_distance, join_with_and, plural, spell_count
+from emdiffuse.stores.facts import RestoredMetadata, VolumeMetadata, parse_metadata
+from emdiffuse.stores.findings import affected_slices
+from emdiffuse.stores.placement import UNKNOWN_PIXEL_SIZE, known_pixel_size
+from emdiffuse.stores.provenance import read_provenance, read_raw_metadata
 from emdiffuse.stores.volume import Volume, open_volume
 
 CITATION = "an independent implementation of EMDiffuse (Lu et al. 2024, doi 10.1038/s41467-024-49125-z)"
@@ -60,7 +65,7 @@ class CitedModel:
 
 
 @cache
-def cite(folder: Path, name: str, weights: str | None) -> CitedModel:
+def cite_model(folder: Path, name: str, weights: str | None) -> CitedModel:
     """Cite the model in a folder, given the name and the checksum of the weights that a result recorded.
 
     A copy of a shipped model is cited by its version and the shipped file, since importing saves it anew.
@@ -73,14 +78,14 @@ def cite(folder: Path, name: str, weights: str | None) -> CitedModel:
     return CitedModel(name, weights)
 
 
-def model_of(store: Path, metadata: RestoredFacts) -> CitedModel:
+def cite_model_of_store(store: Path, metadata: RestoredMetadata) -> CitedModel:
     """Cite the model of a restored store, whose folder the plan beside it names."""
     name = str(metadata.model)
     try:
         plan = read_plan(store.with_name("plan.json"))
     except EmdiffuseError:
         return CitedModel(name, metadata.weights)
-    return cite(_project_folder(store, plan) / plan.model, name, metadata.weights)
+    return cite_model(_project_folder(store, plan) / plan.model, name, metadata.weights)
 
 
 def _project_folder(store: Path, plan: Plan) -> Path:
@@ -90,7 +95,7 @@ def _project_folder(store: Path, plan: Plan) -> Path:
 
 
 @dataclass(frozen=True)
-class Procedure:
+class RestorationProcedure:
     """The steps by which a dataset was restored.
 
     * facts: the metadata of the result
@@ -99,8 +104,8 @@ class Procedure:
     * adjusted: the number of thick slices that the result was adjusted to match
     """
 
-    facts: RestoredFacts
-    source: VolumeFacts
+    facts: RestoredMetadata
+    source: VolumeMetadata
     grid: SliceGrid | ImageStack
     voxel_size: tuple[float, float, float]
     model: CitedModel
@@ -120,12 +125,14 @@ class Procedure:
     def paragraph(self) -> str:
         """Return the methods paragraph of this restoration."""
         software = f"using emdiffuse {self.facts.version}, {CITATION}"
-        return " ".join([f"{self.summary()}, {software}.", *self.details(), *checksums(self.models)])
+        return " ".join([f"{self.summary()}, {software}.", *self.details(), *checksum_sentences(self.models)])
 
     def summary(self) -> str:
         """Return the first sentence without its full stop."""
         verb = "were" if self._is_images and self.grid.length > 1 else "was"
-        return f"{self._subject()}{self._voxel_size_phrase()} {verb} {listed(list(self._step_phrases()))}"
+        return (
+            f"{self._subject()}{self._voxel_size_phrase()} {verb} {join_with_and(list(self._step_phrases()))}"
+        )
 
     def details(self) -> list[str]:
         """Return the sentences that follow the summary."""
@@ -146,10 +153,10 @@ class Procedure:
         """Return the voxel size of the input in brackets, or nothing if it is unknown."""
         z, y, x = self.voxel_size
         scale = self._scale
-        if x * scale == UNKNOWN_PIXEL:
+        if x * scale == UNKNOWN_PIXEL_SIZE:
             return ""
         # the spacing of separate images is not always known
-        has_spacing = self.facts.kind == "volume" or z not in (UNKNOWN_PIXEL, x * scale, y * scale)
+        has_spacing = self.facts.kind == "volume" or z not in (UNKNOWN_PIXEL_SIZE, x * scale, y * scale)
         if self._is_images or not has_spacing:
             return f" ({x * scale:.4g} nm pixels)"
         if isinstance(self.grid, SliceGrid):
@@ -169,7 +176,7 @@ class Procedure:
 
     def _action_phrase(self) -> str:
         side = self.voxel_size[2]
-        is_known = side * self._scale != UNKNOWN_PIXEL
+        is_known = side * self._scale != UNKNOWN_PIXEL_SIZE
         if isinstance(self.grid, ImageStack):
             if self._scale == 1:
                 return "denoised"
@@ -205,7 +212,7 @@ class Procedure:
             portion = f"{len(source.missing)} of {self.grid.slices}"
             yield f"Missing or unusable slices ({portion}) were estimated from the adjacent ones."
         for kind, defect in UNCORRECTED_DEFECT_NAMES.items():
-            if affected := slices_of(
+            if affected := affected_slices(
                 finding for finding in source.findings or () if finding.kind == kind and finding.is_open
             ):
                 yield f"{defect} was detected in {_slices_phrase(len(affected))}, and was not corrected."
@@ -259,7 +266,7 @@ class Procedure:
             yield "The contrast was inverted for the network, and inverted back afterwards."
 
         sampler = self._sampler
-        estimator = self.facts.estimator or ""  # see `Description.estimator`
+        estimator = self.facts.estimator or ""  # see `ModelDescription.estimator`
         if "learned from noisy images alone" in estimator:
             yield "The network had been trained on noisy images alone."
         if estimator.startswith(("one sample", "first of")):
@@ -297,9 +304,9 @@ class Procedure:
             return
 
         narrow_gaps = f"of less than {self._format_distance(MINIMUM_FACTOR)}"
-        if estimator == BLENDED:
+        if estimator == BLENDED_ESTIMATOR:
             yield f"In gaps {narrow_gaps}, the prediction was averaged with cubic interpolation."
-        elif estimator == CUBIC and has_wide_gaps(grid):
+        elif estimator == CUBIC_ESTIMATOR and has_wide_gaps(grid):
             widths = [grid.width(gap) for gap in range(grid.gaps) if grid.generated(gap)]
             if min(widths) < MINIMUM_FACTOR:
                 yield f"Gaps {narrow_gaps} were filled by cubic interpolation."
@@ -344,12 +351,12 @@ class Procedure:
 
     def _format_distance(self, pixels: float) -> str:
         """Format a distance that is given in pixels of the input."""
-        return distance(pixels, known_size(self.voxel_size[2] * self._scale))
+        return format_distance(pixels, known_pixel_size(self.voxel_size[2] * self._scale))
 
     @property
     def is_cubic(self) -> bool:
         """Whether all gaps were filled by cubic interpolation."""
-        return self.facts.estimator == CUBIC and not has_wide_gaps(self.grid)
+        return self.facts.estimator == CUBIC_ESTIMATOR and not has_wide_gaps(self.grid)
 
     @property
     def _is_linear(self) -> bool:
@@ -360,26 +367,26 @@ class Procedure:
         return self.facts.task == "emdiffuse-n" and not self._sampler.strength
 
 
-def checksums(models: Sequence[CitedModel]) -> list[str]:
+def checksum_sentences(models: Sequence[CitedModel]) -> list[str]:
     """Return a sentence with the checksums of the weights of some models; none if there are no models."""
     entries = [f"{model.weights[:12]} ({model.name})" for model in dict.fromkeys(models) if model.weights]
     if not entries:
         return []
     if len(entries) == 1:
         return [f"The SHA-256 checksum of the weights begins with {entries[0]}."]
-    return [f"The SHA-256 checksums of the weights begin with {listed(entries)}."]
+    return [f"The SHA-256 checksums of the weights begin with {join_with_and(entries)}."]
 
 
 def _slices_phrase(count: int) -> str:
-    return "one slice" if count == 1 else f"{in_letters(count)} slices"
+    return "one slice" if count == 1 else f"{spell_count(count)} slices"
 
 
 def methods_paragraph(plan: Plan, instrument: Instrument | None = None) -> str:
     """Return the paragraph on the restoration of a plan, whose input exists."""
     source = open_volume(plan.input)
-    model = cite(plan.model, str(plan.facts.model), plan.facts.weights)
+    model = cite_model(plan.model, str(plan.facts.model), plan.facts.weights)
     size = restored_voxel_size(plan, source)
-    return Procedure(
+    return RestorationProcedure(
         plan.facts, source.facts, plan.grid.z, size, model, instrument, _count_adjusted_slices(plan)
     ).paragraph()
 
@@ -391,19 +398,19 @@ def _count_adjusted_slices(plan: Plan) -> int:
     return sum(plan.consistency(z) > 0 for z in set(range(plan.slices)) - set(plan.missing))
 
 
-def procedure_of(store: Path) -> Procedure:
+def read_procedure(store: Path) -> RestorationProcedure:
     """Return how a restored store of a project was made; its input may have been deleted."""
     result = open_volume(store)
     plan = read_plan(store.with_name("plan.json"))
-    metadata = restoration_facts(result)
+    metadata = restoration_metadata(result)
     # The result's own metadata record the alignment, but not all corrections.
-    source: VolumeFacts = metadata
+    source: VolumeMetadata = metadata
     with suppress(EmdiffuseError, ValueError, IndexError):
         source = _input_metadata(
             _project_folder(store, plan) / plan.input, results=store.resolve().parents[3]
         )
-    model = model_of(store, metadata)
-    return Procedure(
+    model = cite_model_of_store(store, metadata)
+    return RestorationProcedure(
         metadata,
         source,
         plan.grid.z,
@@ -414,11 +421,11 @@ def procedure_of(store: Path) -> Procedure:
     )
 
 
-def restoration_facts(result: Volume) -> RestoredFacts:
+def restoration_metadata(result: Volume) -> RestoredMetadata:
     """Return a result's metadata, with the denoising that earlier versions recorded only in its plan."""
     metadata = result.restoration
     with suppress(EmdiffuseError):
-        step = metadata.denoising or denoising_of(read_plan(result.path.with_name("plan.json")))
+        step = metadata.denoising or denoising_summary(read_plan(result.path.with_name("plan.json")))
         return metadata.but(denoising=step)
     return metadata
 
@@ -426,12 +433,12 @@ def restoration_facts(result: Volume) -> RestoredFacts:
 def decided_instrument(store: Path) -> Instrument | None:
     """Return the instrument that was assumed when the steps of a restored store were chosen, if any."""
     with suppress(EmdiffuseError, ValueError):
-        return Instrument(str(read_link(store.with_name("steps.json")).settings.get("instrument")))
+        return Instrument(str(read_provenance(store.with_name("steps.json")).settings.get("instrument")))
     return None
 
 
-def _input_metadata(store: Path, results: Path) -> VolumeFacts:
+def _input_metadata(store: Path, results: Path) -> VolumeMetadata:
     if (store / "zarr.json").exists():
         return open_volume(store).facts
-    kept_file = layout.kept_metadata(results, store.resolve())
-    return parse_facts(VolumeFacts, read_record(kept_file), kept_file)
+    kept_file = layout.metadata_copy(results, store.resolve())
+    return parse_metadata(VolumeMetadata, read_raw_metadata(kept_file), kept_file)

@@ -11,56 +11,64 @@ from zipfile import BadZipFile
 import numpy as np
 
 from emdiffuse.config import Calibration, Config, Restoration, layout
-from emdiffuse.config.paths import ALEXNET, FETCHED
+from emdiffuse.config.paths import ALEXNET_URL, TORCHVISION_WEIGHTS
 from emdiffuse.runtime.errors import StoreError
 from emdiffuse.stores.metadata import is_finished
-from emdiffuse.stores.provenance import Link, digest, made_by, read_link
+from emdiffuse.stores.provenance import Provenance, digest, read_provenance, stage_provenance
 
 
-def calibration_link(name: str, settings: Calibration, second_scan: bool, *volumes: Link) -> Link:
+def calibration_provenance(
+    name: str, settings: Calibration, second_scan: bool, *volumes: Provenance
+) -> Provenance:
     """Return the provenance of a calibration on a restored volume, its input and its truth."""
     hashed_settings = {
         **settings.model_dump(exclude={"dataset"}),
         **({"second_scan": True} if second_scan else {}),
     }
-    return made_by("calibrate", name, hashed_settings, *volumes)
+    return stage_provenance("calibrate", name, hashed_settings, *volumes)
 
 
-def baselines_link(
-    name: str, settings: dict[str, Any], source: Link, truth: Link, lpips: Link | None
-) -> Link:
+def baselines_provenance(
+    name: str, settings: dict[str, Any], source: Provenance, truth: Provenance, lpips: Provenance | None
+) -> Provenance:
     """Return the provenance of the scores of the classical methods."""
-    return made_by("baselines", name, settings, source, truth, *([lpips] if lpips else []))
+    return stage_provenance("baselines", name, settings, source, truth, *([lpips] if lpips else []))
 
 
-def lpips_link(weights: Path | str | None, file_provenance: Callable[[Path], Link]) -> Link | None:
+def lpips_provenance(
+    weights: Path | str | None, file_provenance: Callable[[Path], Provenance]
+) -> Provenance | None:
     """Return the provenance of the weights of LPIPS, if it is measured."""
     if not weights:
         return None
-    if Path(weights) == FETCHED:
-        return made_by("raw", str(weights), {"url": ALEXNET})
+    if Path(weights) == TORCHVISION_WEIGHTS:
+        return stage_provenance("raw", str(weights), {"url": ALEXNET_URL})
     return file_provenance(Path(weights))
 
 
-def evaluation_link(names: dict[str, Any], reliable: float | None, restored: Link, baselines: Link) -> Link:
+def evaluation_provenance(
+    names: dict[str, Any], reliable: float | None, restored: Provenance, baselines: Provenance
+) -> Provenance:
     """Return the provenance of an evaluation.
 
     * names: the names of the dataset, the model and the truth
     * reliable: the reliability threshold of the restoration, if it has one
     """
-    return made_by("evaluate", names["dataset"] or "", {**names, "reliable": reliable}, restored, baselines)
+    return stage_provenance(
+        "evaluate", names["dataset"] or "", {**names, "reliable": reliable}, restored, baselines
+    )
 
 
-def check_link(settings: Restoration, source: Link, *models: Link | None) -> Link:
+def check_provenance(settings: Restoration, source: Provenance, *models: Provenance | None) -> Provenance:
     """Return the provenance of a check without ground truth."""
     sampler = settings.sampler.model_dump(mode="json")
     used_models = [model for model in models if model]
-    return made_by("check", settings.dataset, {"sampler": sampler}, source, *used_models)
+    return stage_provenance("check", settings.dataset, {"sampler": sampler}, source, *used_models)
 
 
 def excerpt_hash(config: Config, restoration: Restoration, results: Path) -> str:
     """Return a hash of the results that an excerpt for the report belongs to."""
-    paths = [layout.restored(results, restoration.dataset, restoration.label)]
+    paths = [layout.restored_store(results, restoration.dataset, restoration.label)]
     if config.truth(restoration):
         paths.append(layout.evaluation(results, restoration.dataset, restoration.label))
     return digest(_existing_hashes(paths))
@@ -77,7 +85,7 @@ def has_excerpt(config: Config, restoration: Restoration, results: Path) -> bool
 
 def has_stores(config: Config, restoration: Restoration, results: Path) -> bool:
     """Return whether the stores of a restoration's input and ground truth exist."""
-    stores = [layout.registered(results, name) for name in config.shown_stores(restoration)]
+    stores = [layout.registered_store(results, name) for name in config.shown_stores(restoration)]
     return all(is_finished(store) for store in stores)
 
 
@@ -102,7 +110,7 @@ def report_hash(config: Config, results: Path) -> str:
     """Return a hash of the configuration and of all results that a report shows."""
     paths = [layout.alignment_quality(results, name) for name in sorted(config.datasets)]
     for restoration in config.restorations:
-        parts = (layout.restored, layout.evaluation, layout.check)
+        parts = (layout.restored_store, layout.evaluation, layout.check)
         paths += [path(results, restoration.dataset, restoration.label) for path in parts]
     return digest(config, _existing_hashes(paths))
 
@@ -112,5 +120,5 @@ def _existing_hashes(paths: list[Path]) -> list[str]:
     hashes = []
     for path in paths:
         with suppress(StoreError):
-            hashes.append(read_link(path).hash)
+            hashes.append(read_provenance(path).hash)
     return hashes

@@ -14,7 +14,7 @@ Conventions
   ``s**2`` half the mean of ``(y1 - y2)**2``. This holds for any distribution, even if the noise is much
   larger than the error, where voxels outside an interval could not be counted.
 * The noise depends on intensity. ``s**2`` is measured over all data in `INTENSITY_BINS` bins of the
-  restored intensity, and then scaled for each unit (`calibration.units_of`).
+  restored intensity, and then scaled for each unit (`calibration.calibration_units`).
 * The upper confidence limit of the mean over the units is Student's. The width of an interval follows from
   the mean square by the inequality of Gauss (1823): at most a fraction alpha of a unimodal error is beyond
   ``2 / (3 sqrt(alpha))`` times its root mean square, 2.11 for a tenth. A Gaussian error would need 1.64:
@@ -28,9 +28,9 @@ from collections.abc import Sequence
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.evaluation.comparison import Comparison, read
+from emdiffuse.evaluation.comparison import Comparison, read_finite
 from emdiffuse.stores.array import Box
-from emdiffuse.stores.intensity import to_unit
+from emdiffuse.stores.intensity import to_network_units
 
 INTENSITY_BINS = 16
 """Number of intensity bins in which the noise variance is measured."""
@@ -38,19 +38,21 @@ MIN_BIN_VOXELS = 500
 """A bin with fewer voxels uses the variance of all voxels."""
 
 
-def gauss_factor(alpha: float) -> float:
+def gauss_inequality_factor(alpha: float) -> float:
     """Return the multiple of its RMS that a unimodal error exceeds with at most probability `alpha`."""
     return float(2 / (3 * np.sqrt(alpha)) if alpha <= 1 / 3 else np.sqrt(3) * (1 - alpha))
 
 
-def upper_limit(values: NDArray[np.float64], delta: float) -> float:
+def upper_confidence_limit(values: NDArray[np.float64], delta: float) -> float:
     """Return the upper limit that the population mean exceeds with probability `delta` (Student)."""
     from scipy.stats import sem, t
 
     return float(values.mean() + t.isf(delta, len(values) - 1) * sem(values))
 
 
-def square_errors(comparison: Comparison, boxes: Sequence[Box]) -> tuple[NDArray[np.float64], float]:
+def estimate_squared_errors(
+    comparison: Comparison, boxes: Sequence[Box]
+) -> tuple[NDArray[np.float64], float]:
     """Estimate each unit's squared error against the clean image, in units of its squared uncertainty.
 
     `comparison.truth` is the second scan. Returns one error per box, which noise may make negative, and the
@@ -87,11 +89,11 @@ def _noise_variances(comparison: Comparison, boxes: Sequence[Box]) -> tuple[NDAr
 def _read_scans(comparison: Comparison, box: Box) -> tuple[NDArray[np.float64], ...]:
     """Return both scans and the restoration in a box, and the intensity bin of each restored voxel."""
     first, second, restored = (
-        read(volume, box).astype(np.float64)
+        read_finite(volume, box).astype(np.float64)
         for volume in (comparison.input, comparison.truth, comparison.restored)
     )
     scaling = comparison.restored.intensity.at(range(box[0].start, box[0].stop))
-    normalised = np.clip(to_unit(restored, scaling), -1, 1)
+    normalised = np.clip(to_network_units(restored, scaling), -1, 1)
     return (
         first,
         second,

@@ -22,10 +22,10 @@ import numpy as np
 from numpy.typing import NDArray
 from scipy.ndimage import gaussian_filter
 
-from emdiffuse.core.boxes import expand_axes, relative_to, with_bounds
+from emdiffuse.core.boxes import expand_axes, explicit_box, relative_to
 from emdiffuse.evaluation.baselines import compute_baseline
-from emdiffuse.evaluation.blocks import BlockLayout, Grid
-from emdiffuse.evaluation.comparison import EvaluationData, read
+from emdiffuse.evaluation.blocks import BlockLayout, OutputGrid
+from emdiffuse.evaluation.comparison import EvaluationData, read_finite
 from emdiffuse.imaging.tuning import best_sigmas
 from emdiffuse.imaging.voxels import LazyVoxels, Voxels
 from emdiffuse.stores.array import Box
@@ -47,7 +47,7 @@ class Smoothing:
     sigma_xy: float = 0.0
     sigma_z: float = 0.0
 
-    def compute(self, source: Voxels, grid: Grid, box: Sequence[slice], scale: int) -> NDArray[Any]:
+    def compute(self, source: Voxels, grid: OutputGrid, box: Sequence[slice], scale: int) -> NDArray[Any]:
         """Compute a box (z, y, x) of the output, in the dtype of `source`."""
         smoothed = LazyVoxels(source.shape, np.dtype(np.float32), partial(self._filter_box, source))
         return cast_to(compute_baseline(self.interpolation, smoothed, grid, box, scale), source.dtype)
@@ -63,7 +63,7 @@ class Smoothing:
 
     def _filter_box(self, source: Voxels, box: Box) -> NDArray[Any]:
         """Return a box of the filtered input, which equals the same box of the whole filtered volume."""
-        box = with_bounds(box, source.shape)
+        box = explicit_box(box, source.shape)
         outer = self.support(box, source.shape)
         values: NDArray[Any] = gaussian_filter(
             source[outer].astype(np.float32), self.sigmas, truncate=TRUNCATE_SIGMAS
@@ -86,7 +86,7 @@ class Smoothing:
 def tune_smoothing(data: EvaluationData) -> Smoothing:
     """Return the smoothing that brings the input closest to the ground truth."""
     scale = data.scale
-    samples = [(box, rows, read(data.truth, box)[rows]) for box, rows in _tuning_boxes(data)]
+    samples = [(box, rows, read_finite(data.truth, box)[rows]) for box, rows in _tuning_boxes(data)]
 
     def mean_log_error(interpolation: str, *sigmas: float) -> float:
         smoothing = Smoothing(interpolation, *sigmas)

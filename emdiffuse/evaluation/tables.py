@@ -42,7 +42,7 @@ def mean_interval(values: NDArray[Any], groups: NDArray[np.int64]) -> tuple[floa
     return float(low), float(high)
 
 
-def summary(values: Vector, groups: NDArray[np.int64]) -> ScoreSummary:
+def summarise_values(values: Vector, groups: NDArray[np.int64]) -> ScoreSummary:
     """Return the mean of the finite values, and its 95 % bootstrap interval.
 
     Infinite values are counted as ``identical``, and NaN is ignored. `groups` labels the planes that are
@@ -73,7 +73,7 @@ def map_scores(convert: Callable[[Any, str], Any], methods: Mapping[str, Any]) -
     }
 
 
-def table(
+def comparison_table(
     scores: Mapping[str, Scores],
     groups: Mapping[str, NDArray[np.int64]],
     baselines: Sequence[str],
@@ -93,7 +93,7 @@ def table(
         input_resolution = scores[baselines[0]]["xy"]["frc_resolution"]
         for entry in scores.values():
             entry["xy"][RELATIVE.name] = entry["xy"]["frc_resolution"] / input_resolution
-    methods = map_scores(lambda values, orientation: summary(values, groups[orientation]), scores)
+    methods = map_scores(lambda values, orientation: summarise_values(values, groups[orientation]), scores)
 
     def mean(method: str, measure: str) -> float:
         value = methods[method]["xy"][measure]["mean"]
@@ -102,7 +102,9 @@ def table(
     def gain(method: str, measure: str) -> ScoreSummary:
         restored, baseline = (scores[name]["xy"][measure] for name in ("restored", method))
         with np.errstate(invalid="ignore"):
-            return summary(np.where(np.isfinite(restored), restored - baseline, np.nan), groups["xy"])
+            return summarise_values(
+                np.where(np.isfinite(restored), restored - baseline, np.nan), groups["xy"]
+            )
 
     best = {measure: max(baselines, key=lambda name: mean(name, measure)) for measure in COMPARED_METRICS}
     return {
@@ -132,7 +134,7 @@ def resolution_gain(
         return None
     best = min(baselines, key=lambda name: resolutions[name][measured].mean())
     gains = 100 * (1 - resolutions["restored"] / resolutions[best])
-    return {"method": best, **summary(gains, groups)}
+    return {"method": best, **summarise_values(gains, groups)}
 
 
 def as_csv(heading: str, rows: Iterable[Mapping[str, object]]) -> str:

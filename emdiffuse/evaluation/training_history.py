@@ -8,7 +8,7 @@ from pathlib import Path
 
 from emdiffuse.models.description import read_description
 from emdiffuse.runtime.wording import plural
-from emdiffuse.stores.provenance import Link
+from emdiffuse.stores.provenance import Provenance
 
 OPTIMIZER_NAMES = {"adamw": "AdamW", "muon": "Muon"}
 
@@ -37,7 +37,7 @@ def training_sentences(folder: Path) -> Iterator[str]:
     )
 
 
-def _pair_sentences(patches: Link) -> Iterator[str]:
+def _pair_sentences(patches: Provenance) -> Iterator[str]:
     """Say how the training pairs were made or registered."""
     steps = [step for _, step in patches.chain()]
     if any(step.stage == "degrade" for step in steps):

@@ -27,12 +27,12 @@ from numpy.typing import NDArray
 from scipy.ndimage import gaussian_gradient_magnitude
 
 from emdiffuse.core.boxes import shape_of
-from emdiffuse.evaluation.calibration import LEVELS, units_of
-from emdiffuse.evaluation.comparison import Comparison, read
+from emdiffuse.evaluation.calibration import REPORTED_ALPHAS, calibration_units
+from emdiffuse.evaluation.comparison import Comparison, read_finite
 from emdiffuse.evaluation.tables import mean_interval
-from emdiffuse.restoration.output.intervals import interval
+from emdiffuse.restoration.output.intervals import interval_bounds
 from emdiffuse.runtime.progress import progress
-from emdiffuse.stores.facts import CalibrationFacts
+from emdiffuse.stores.facts import CalibrationMetadata
 from emdiffuse.stores.volume import Volume
 
 MAX_VOXELS = 2_000_000
@@ -56,7 +56,7 @@ class VoxelSample:
     """Voxels sampled from a comparison, in flat arrays with one entry per voxel.
 
     * floor: the lower limit of the uncertainty, in intensities
-    * slope: the gradient magnitude of the truth
+    * gradient_magnitude: the gradient magnitude of the truth
     * unit: the index of the voxel's bootstrap group
     """
 
@@ -64,20 +64,20 @@ class VoxelSample:
     uncertainty: NDArray[Any]
     truth: NDArray[Any]
     floor: NDArray[np.float32]
-    slope: NDArray[Any]
+    gradient_magnitude: NDArray[Any]
     unit: NDArray[np.int64]
 
     def covered(self, scale: float) -> NDArray[np.bool_]:
         """Return the mask of the voxels whose true value lies within `scale` standard deviations."""
-        low, high = interval(self.restored, self.uncertainty, scale, self.floor)
+        low, high = interval_bounds(self.restored, self.uncertainty, scale, self.floor)
         return np.asarray((self.truth >= low) & (self.truth <= high))
 
 
-def assess(comparison: Comparison) -> dict[str, Any] | None:
+def assess_uncertainty(comparison: Comparison) -> dict[str, Any] | None:
     """Assess a restoration's uncertainty, and its intervals if calibrated.
 
-    Returns None without an uncertainty. ``diagram`` is observed against nominal coverage; ``doubtful`` lists
-    the groups of voxels with less than the promised ``coverage``.
+    Returns None without an uncertainty. ``calibration_diagram`` is observed against nominal coverage;
+    ``doubtful`` lists the groups of voxels with less than the promised ``coverage_by_group``.
     """
     if comparison.uncertainty is None:
         return None
@@ -88,13 +88,13 @@ def assess(comparison: Comparison) -> dict[str, Any] | None:
         "voxels": len(sample.truth),
         "reliability": metadata.reliability.model_dump(mode="json") if metadata.reliability else None,
         "calibration": calibration.as_json() if calibration else None,
-        "diagram": diagram(sample, calibration),
+        "diagram": calibration_diagram(sample, calibration),
         **sparsification(np.abs(sample.restored.astype(np.float64) - sample.truth), sample.uncertainty),
     }
     if calibration:
-        low, high = interval(sample.restored, sample.uncertainty, calibration.scale, sample.floor)
+        low, high = interval_bounds(sample.restored, sample.uncertainty, calibration.scale, sample.floor)
         result["width"] = float(np.mean(high.astype(np.float64) - low))
-        result["coverage"] = coverage(sample, sample.covered(calibration.scale))
+        result["coverage"] = coverage_by_group(sample, sample.covered(calibration.scale))
         promised = 1 - calibration.alpha
         result["doubtful"] = [row["group"] for row in result["coverage"] if row["high"] < promised]
     return result
@@ -102,17 +102,17 @@ def assess(comparison: Comparison) -> dict[str, Any] | None:
 
 def sample_voxels(comparison: Comparison, uncertainty: Volume) -> VoxelSample:
     """Read voxels, evenly thinned if there are many."""
-    boxes = units_of(comparison, UNIT_SIDE, MAX_UNITS)
+    boxes = calibration_units(comparison, UNIT_SIDE, MAX_UNITS)
     total = sum(prod(shape_of(box)) for box in boxes)
     step = ceil(total / MAX_VOXELS)
     boxes_per_group = ceil(len(boxes) / MAX_BOOTSTRAP_GROUPS)
     parts = []
     for number, box in enumerate(progress(boxes, len(boxes), "assess", "unit")):
-        truth = read(comparison.truth, box)
+        truth = read_finite(comparison.truth, box)
         slopes = [gaussian_gradient_magnitude(plane.astype(np.float32), EDGE_SIGMA) for plane in truth]
         fields = (
-            read(comparison.restored, box),
-            read(uncertainty, box),
+            read_finite(comparison.restored, box),
+            read_finite(uncertainty, box),
             truth,
             np.broadcast_to(comparison.floor(box), truth.shape),
             np.stack(slopes),
@@ -122,11 +122,13 @@ def sample_voxels(comparison: Comparison, uncertainty: Volume) -> VoxelSample:
     return VoxelSample(*(np.concatenate(field) for field in zip(*parts, strict=True)))
 
 
-def diagram(sample: VoxelSample, calibration: CalibrationFacts | None) -> list[dict[str, float]]:
+def calibration_diagram(
+    sample: VoxelSample, calibration: CalibrationMetadata | None
+) -> list[dict[str, float]]:
     """Return nominal and observed coverage of Gaussian and, if any, calibrated intervals."""
     scales = {row.alpha: row.scale for row in calibration.levels} if calibration else {}
     rows = []
-    for alpha in LEVELS:
+    for alpha in REPORTED_ALPHAS:
         gaussian = sample.covered(NormalDist().inv_cdf(1 - alpha / 2))
         row = {"nominal": 1 - alpha, "gaussian": float(gaussian.mean())}
         scale = scales.get(alpha)
@@ -136,10 +138,10 @@ def diagram(sample: VoxelSample, calibration: CalibrationFacts | None) -> list[d
     return rows
 
 
-def coverage(sample: VoxelSample, is_covered: NDArray[np.bool_]) -> list[dict[str, Any]]:
+def coverage_by_group(sample: VoxelSample, is_covered: NDArray[np.bool_]) -> list[dict[str, Any]]:
     """Return the coverage of all voxels, and by restored intensity, edge, and uncertainty."""
     groups = {"all voxels": np.ones(len(is_covered), bool)}
-    is_edge = sample.slope > np.quantile(sample.slope, 0.8)
+    is_edge = sample.gradient_magnitude > np.quantile(sample.gradient_magnitude, 0.8)
     groups |= {"at structure edges": is_edge, "away from edges": ~is_edge}
     for quantity, values in (("intensity", sample.restored), ("uncertainty", sample.uncertainty)):
         limits = np.unique(np.quantile(values.astype(np.float64), np.linspace(0, 1, QUANTILE_BINS + 1)))

@@ -21,12 +21,21 @@ from numpy.typing import NDArray
 
 from emdiffuse.core.boxes import central_box, expand, relative_to, shape_of
 from emdiffuse.core.slice_grid import ImageStack
-from emdiffuse.evaluation.blocks import Grid
-from emdiffuse.imaging.phase_correlation import correlate_patches, patch_spectra, peak
-from emdiffuse.imaging.refinement import refined
+from emdiffuse.evaluation.blocks import OutputGrid
+from emdiffuse.imaging.phase_correlation import correlate_patches, patch_spectra, subpixel_peak
+from emdiffuse.imaging.refinement import refine_flow
 from emdiffuse.imaging.voxels import LazyVoxels
-from emdiffuse.imaging.warping import Image, Map, binned, correlation, identity, inside, resample, smoothed
-from emdiffuse.registration.pairs.homography import shift_of
+from emdiffuse.imaging.warping import (
+    Image,
+    PositionMap,
+    bin_image,
+    correlation,
+    gaussian_blur,
+    identity_map,
+    is_inside,
+    resample,
+)
+from emdiffuse.registration.pairs.homography import estimate_shift
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.stores.array import Array, Box
 from emdiffuse.stores.intensity import cast_to
@@ -82,13 +91,13 @@ def _read_window(
     shifts = shifts[slices]
     outer = expand(region, ceil(abs(shifts).max()) + KERNEL_RADIUS, array.shape[1:])
     corner = [side.start for side in relative_to(region, outer)]
-    positions = identity(shape_of(region))
+    positions = identity_map(shape_of(region))
     planes = zip(array[slices, *outer], shifts, strict=True)
     moved = [resample(plane, _shift_positions(positions, shift + corner)) for plane, shift in planes]
     return cast_to(np.stack(moved), array.dtype)
 
 
-def view_of(
+def shifted_view(
     volume: Volume, window: LateralBox | None = None, shifts: NDArray[np.float64] | None = None
 ) -> Volume:
     """Return a lazy view of a volume whose slices are first shifted, and then cropped to a window (y, x)."""
@@ -102,7 +111,9 @@ def view_of(
     return replace(volume, array=cast(Array, view))
 
 
-def align_truth(source: Volume, truth: Volume, grid: Grid, scale: int, move: bool = True) -> TruthAlignment:
+def align_truth(
+    source: Volume, truth: Volume, grid: OutputGrid, scale: int, move: bool = True
+) -> TruthAlignment:
     """Measure the displacement of a ground truth against its input.
 
     * scale: the number of pixels of the truth per pixel of the input
@@ -118,7 +129,7 @@ def align_truth(source: Volume, truth: Volume, grid: Grid, scale: int, move: boo
 
     # Measure one shift for each separate image, or one for a whole volume.
     images = _CentralWindows(source, truth, grid, scale)
-    slices = list(range(grid.length) if isinstance(grid, ImageStack) else grid.good)
+    slices = list(range(grid.length) if isinstance(grid, ImageStack) else grid.bounding_slices)
     sample = slices[:: ceil(len(slices) / SAMPLED_SLICES)]
     are_separate_images = source.facts.kind == "images" and source.facts.derived_from is None
     measured_shifts = np.array(
@@ -134,7 +145,9 @@ def align_truth(source: Volume, truth: Volume, grid: Grid, scale: int, move: boo
     window = _common_window(truth, shifts, scale)
 
     # Check what mismatch remains after the shift.
-    moved = _CentralWindows(input_window(source, window, scale), view_of(truth, window, shifts), grid, scale)
+    moved = _CentralWindows(
+        crop_input(source, window, scale), shifted_view(truth, window, shifts), grid, scale
+    )
     if are_separate_images:
         warning = _mismatch_warning(moved, slices, tolerated=0)
     elif _has_simulated_defects(source):
@@ -152,10 +165,10 @@ def _has_simulated_defects(source: Volume) -> bool:
     return provenance is not None and any("disturbances" in step.settings for _, step in provenance.chain())
 
 
-def input_window(source: Volume, window: LateralBox, scale: int) -> Volume:
+def crop_input(source: Volume, window: LateralBox, scale: int) -> Volume:
     """Crop an input to the part that corresponds to a window of the output."""
     rows, columns = (slice(side.start // scale, side.stop // scale) for side in window)
-    return view_of(source, (rows, columns))
+    return shifted_view(source, (rows, columns))
 
 
 @dataclass(frozen=True)
@@ -164,7 +177,7 @@ class _CentralWindows:
 
     source: Volume
     target: Volume
-    grid: Grid
+    grid: OutputGrid
     scale: int
 
     def _centre(self, scale: int) -> list[slice]:
@@ -172,32 +185,37 @@ class _CentralWindows:
         return [slice(scale * side.start, scale * side.stop) for side in box]
 
     def input(self, z: int) -> Image:
-        return binned(self.source.array[(slice(z, z + 1), *self._centre(scale=1))][0], 1)
+        return bin_image(self.source.array[(slice(z, z + 1), *self._centre(scale=1))][0], 1)
 
     def truth(self, z: int, offset: int = 0) -> Image:
         """Return the truth at slice `z` of the input, after moving it by `offset` of its own slices."""
-        start, weights = (z, [1.0]) if isinstance(self.grid, ImageStack) else self.grid.integrated(z)
+        start, weights = (z, [1.0]) if isinstance(self.grid, ImageStack) else self.grid.integration_weights(z)
         start = max(min(start + offset, self.target.array.shape[0] - len(weights)), 0)
         planes = self.target.array[(slice(start, start + len(weights)), *self._centre(self.scale))]
-        return binned(np.tensordot(np.asarray(weights, np.float32)[: len(planes)], planes, 1), self.scale)
+        return bin_image(np.tensordot(np.asarray(weights, np.float32)[: len(planes)], planes, 1), self.scale)
 
 
-def _shift_positions(positions: Map, shift: NDArray[Any]) -> Map:
+def _shift_positions(positions: PositionMap, shift: NDArray[Any]) -> PositionMap:
     return positions + shift.astype(np.float32)[:, None, None]
 
 
-def _unexplained_variance(image: Image, truth: Image, positions: Map | None = None) -> float:
+def _unexplained_variance(image: Image, truth: Image, positions: PositionMap | None = None) -> float:
     """Return the fraction of an image's variance that the truth, sampled at `positions`, does not explain."""
-    valid = np.ones(image.shape, np.bool_) if positions is None else inside(positions, truth.shape)
+    valid = np.ones(image.shape, np.bool_) if positions is None else is_inside(positions, truth.shape)
     resampled = truth if positions is None else resample(truth, positions)
     return (
         1
-        - max(correlation(smoothed(image, SMOOTHING_SIGMA), smoothed(resampled, SMOOTHING_SIGMA), valid), 0)
+        - max(
+            correlation(
+                gaussian_blur(image, SMOOTHING_SIGMA), gaussian_blur(resampled, SMOOTHING_SIGMA), valid
+            ),
+            0,
+        )
         ** 2
     )
 
 
-def _fits_better(image: Image, truth: Image, positions: Map) -> bool:
+def _fits_better(image: Image, truth: Image, positions: PositionMap) -> bool:
     """Return whether there is strong evidence that the truth belongs at `positions`."""
     after = _unexplained_variance(image, truth, positions)
     return after < min(MAX_RESIDUAL_RATIO * _unexplained_variance(image, truth), 1 - MIN_CORRELATION**2)
@@ -205,8 +223,8 @@ def _fits_better(image: Image, truth: Image, positions: Map) -> bool:
 
 def _measure_shift(image: Image, truth: Image) -> NDArray[np.float64]:
     """Return the shift of a truth to a tenth of a pixel, or zero if it is negligible or uncertain."""
-    shift = shift_of(image, truth)
-    positions = identity(image.shape)
+    shift = estimate_shift(image, truth)
+    positions = identity_map(image.shape)
     if (np.abs(shift) > np.array(image.shape) / 2).any():
         return np.zeros(2)
 
@@ -218,7 +236,7 @@ def _measure_shift(image: Image, truth: Image) -> NDArray[np.float64]:
     spectra = patch_spectra(image[common])
     for _ in range(2):  # the estimate is biased towards zero, so what remains is measured again
         resampled = resample(truth, _shift_positions(positions, shift))[common]
-        shift = shift + peak(correlate_patches(spectra, patch_spectra(resampled)).sum(axis=0))
+        shift = shift + subpixel_peak(correlate_patches(spectra, patch_spectra(resampled)).sum(axis=0))
 
     # Prefer whole pixels, because resampling at a fraction blurs the truth.
     shift = np.where(np.abs(shift - shift.round()) < 0.15, shift.round(), shift.round(1))
@@ -282,10 +300,10 @@ def _mismatch_warning(images: _CentralWindows, slices: list[int], tolerated: int
         if np.ptp(image) and _unexplained_variance(image, truth) > 1 - MIN_CORRELATION**2:
             mismatch_count += 1
         elif number % step == 0:
-            flow = refined(truth, image, np.zeros((2, *image.shape), np.float32), windows=(32.0,))
+            flow = refine_flow(truth, image, np.zeros((2, *image.shape), np.float32), windows=(32.0,))
             rms_displacement = float(np.sqrt(np.square(flow).sum(0).mean()))
             if rms_displacement > 2 * SHIFT_TOLERANCE and _fits_better(
-                truth, image, identity(image.shape) + flow
+                truth, image, identity_map(image.shape) + flow
             ):
                 distortions.append(rms_displacement)
     if mismatch_count > tolerated:

@@ -15,9 +15,9 @@ from numpy.typing import ArrayLike
 
 Outcome = Literal["better", "worse", "same", "mixed", "unknown", "equal"]
 """``same`` means no clear difference, ``unknown`` means no interval, and ``equal`` a perfect result."""
-FORMATS = {"PSNR": (2, " dB"), "SSIM": (3, ""), "resolution": (1, " %")}
+GAIN_FORMATS = {"PSNR": (2, " dB"), "SSIM": (3, ""), "resolution": (1, " %")}
 """Number of decimals and unit of a gain, by measure."""
-POINTS = (1, " points")
+PERCENTAGE_POINT_FORMAT = (1, " points")
 """The same for all other measures, which are percentages."""
 OUTCOME_PHRASES = {"better": "better than", "worse": "worse than", "same": "not clearly different from"}
 SHORT_OUTCOME_PHRASES = {
@@ -26,7 +26,7 @@ SHORT_OUTCOME_PHRASES = {
     "worse": "worse",
     "same": "no clear difference",
 }
-SHIPPED_MODEL = "the shipped model"
+SHIPPED_MODEL = "the pretrained model"
 
 
 @dataclass(frozen=True)
@@ -45,7 +45,7 @@ class Gain:
     high: float | None = None
 
     @classmethod
-    def of_regions(cls, measure: str, baseline: str, gains: ArrayLike) -> Gain:
+    def from_regions(cls, measure: str, baseline: str, gains: ArrayLike) -> Gain:
         """Return the mean of the gains in independent regions, with its 95 % interval (Student)."""
         from scipy.stats import sem, t
 
@@ -80,7 +80,7 @@ class Gain:
         """The mean with its sign and unit."""
         if self.mean is None:
             return ""
-        _, unit = FORMATS.get(self.measure, POINTS)
+        _, unit = GAIN_FORMATS.get(self.measure, PERCENTAGE_POINT_FORMAT)
         return self._format_value(self.mean) + unit
 
     @property
@@ -89,17 +89,17 @@ class Gain:
         return " to ".join(self._format_value(end) for end in (self.low, self.high) if end is not None)
 
     def _format_value(self, value: float) -> str:
-        decimals, _ = FORMATS.get(self.measure, POINTS)
+        decimals, _ = GAIN_FORMATS.get(self.measure, PERCENTAGE_POINT_FORMAT)
         return f"{value:+z.{decimals}f}"
 
     def __str__(self) -> str:
         if self.mean is None:
-            return f"{capitalized(self.measure)}: equal to the ground truth."
+            return f"{capitalise_first(self.measure)}: equal to the ground truth."
         interval = f" ({self.interval})" if self.interval else ""
-        return f"{capitalized(self.measure)}: {self.amount}{interval} against {self.rival}."
+        return f"{capitalise_first(self.measure)}: {self.amount}{interval} against {self.rival}."
 
 
-def overall(gains: Sequence[Gain]) -> Outcome:
+def overall_outcome(gains: Sequence[Gain]) -> Outcome:
     """Return the outcome of several measures: one clear difference decides, unless another opposes it."""
     outcomes = {gain.outcome for gain in gains}
     if {"better", "worse"} <= outcomes:
@@ -108,9 +108,9 @@ def overall(gains: Sequence[Gain]) -> Outcome:
     return next((outcome for outcome in ranking if outcome in outcomes), "unknown")
 
 
-def conclusion(subject: str, baseline: str, gains: Sequence[Gain]) -> str:
+def verdict_sentence(subject: str, baseline: str, gains: Sequence[Gain]) -> str:
     """Return the verdict as a sentence that names every measure."""
-    if overall(gains) == "unknown":
+    if overall_outcome(gains) == "unknown":
         return f"There is too little data to tell whether {subject} is better than {baseline}."
     clauses = []
     for outcome, measures in _measures_by_outcome(gains).items():
@@ -119,30 +119,30 @@ def conclusion(subject: str, baseline: str, gains: Sequence[Gain]) -> str:
             baseline = "it"
         else:
             clauses.append(f"equal to the ground truth in {measures}")
-    conjunction = ", but " if overall(gains) == "mixed" else ", and "
+    conjunction = ", but " if overall_outcome(gains) == "mixed" else ", and "
     return f"{subject} is {conjunction.join(clauses)}."
 
 
 def short_verdict(gains: Sequence[Gain]) -> str:
     """Return the verdict in a few words."""
-    outcome = overall(gains)
+    outcome = overall_outcome(gains)
     if outcome == "unknown":
         return "Too little data to tell"
     if outcome == "equal":
         return "Equals the ground truth"
     if all(gain.outcome == outcome for gain in gains):
-        return capitalized(SHORT_OUTCOME_PHRASES[outcome])
+        return capitalise_first(SHORT_OUTCOME_PHRASES[outcome])
     parts = [
         f"{SHORT_OUTCOME_PHRASES[outcome]} in {measures}"
         for outcome, measures in _measures_by_outcome(gains).items()
     ]
-    return capitalized(", ".join(parts))
+    return capitalise_first(", ".join(parts))
 
 
-def against_shipped(gain: Gain) -> str:
+def verdict_against_shipped(gain: Gain) -> str:
     """Return the verdict on a trained model, given its gain over the shipped one, without a full stop."""
     if gain.mean is None:
-        return "Not compared with the shipped model on test data"
+        return "Not compared with the pretrained model on test data"
     details = f"{gain.measure} {gain.amount}, {gain.interval or 'no interval'}"
     if gain.identical:
         details = "the scores are identical"
@@ -151,15 +151,15 @@ def against_shipped(gain: Gain) -> str:
     if gain.outcome == "better":
         return f"{gain.amount.lstrip('+')} better than {gain.rival} ({gain.measure}, {gain.interval})"
     relation = "Worse" if gain.outcome == "worse" else "No better"
-    return f"{relation} than {gain.rival} ({details}): use the shipped model"
+    return f"{relation} than {gain.rival} ({details}): use the pretrained model"
 
 
-def percent(fraction: float, digits: int = 0) -> str:
+def format_percent(fraction: float, digits: int = 0) -> str:
     """Return a fraction as a percentage."""
     return f"{100 * fraction:.{digits}f} %"
 
 
-def capitalized(text: str) -> str:
+def capitalise_first(text: str) -> str:
     """Return a text with its first letter in upper case, and the others unchanged."""
     return text[:1].upper() + text[1:]
 

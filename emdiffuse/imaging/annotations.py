@@ -1,8 +1,8 @@
 """Detect what software draws over an image: data bars, scale bars, labels and padding.
 
 A network mistakes their sharp edges for strong signal, and leaves the adjacent tissue noisy; `mirroring`
-hides them from it. Boxes are recognised as runs of equal pixels (`fill`) that end at straight edges, whereas
-clipped regions (vacuum, resin, charging) have ragged or soft outlines.
+hides them from it. Boxes are recognised as runs of equal pixels (`fill_mask`) that end at straight edges,
+whereas clipped regions (vacuum, resin, charging) have ragged or soft outlines.
 
 Detection works on whole slices, so all tiles of a slice agree.
 
@@ -25,10 +25,17 @@ import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.core.boxes import Box, expand, relative_to, shape_of
-from emdiffuse.imaging.fill import RUN, fill
-from emdiffuse.imaging.morphology import Mask, close, components, coverage, dilate, widest_stroke
+from emdiffuse.imaging.fill import MIN_RUN_LENGTH, fill_mask
+from emdiffuse.imaging.morphology import (
+    Mask,
+    binary_closing,
+    connected_components,
+    covered_fraction,
+    dilate,
+    widest_stroke,
+)
 
-MAX_PIXELS = 2**25
+MAX_SEARCHED_PIXELS = 2**25
 """Largest slice that is searched, in pixels; scanning microscopes write annotations into smaller ones."""
 MIN_BOX_SIDE = 3
 """Smallest side of a box, in pixels."""
@@ -38,7 +45,7 @@ MIN_FLAT_INSIDE = 0.9
 """Smallest fraction of flat pixels just inside the sides of a box."""
 MAX_FLAT_OUTSIDE = 0.2
 """Largest fraction of flat pixels just outside them."""
-MAX_COVERAGE = 0.9
+MAX_FLAT_FRACTION = 0.9
 """An image with a larger flat fraction is noise-free rather than annotated."""
 JPEG_BLOCK = 8
 """Side of the blocks of a JPEG, in pixels."""
@@ -82,19 +89,19 @@ def find_annotations(plane: NDArray[Any]) -> Mask | None:
     if not _is_searchable(plane):
         return None
     annotated = np.zeros(plane.shape, np.bool_)
-    flat = fill(plane)
+    flat = fill_mask(plane)
     margin = 0
 
     # Find boxes of exactly equal pixels.
     boxes = list(_find_flat_boxes(flat, depth=1))
-    if any(np.count_nonzero(mask) > MAX_COVERAGE * plane.size for _, mask in boxes):
+    if any(np.count_nonzero(mask) > MAX_FLAT_FRACTION * plane.size for _, mask in boxes):
         return None  # little tissue on a blank canvas: as below, but without searching all of it
 
     # Add boxes that JPEG compression has blurred.
-    if coverage(flat) >= MIN_FLAT_FRACTION:
+    if covered_fraction(flat) >= MIN_FLAT_FRACTION:
         imaged = plane if flat.all() else plane[~flat]
         nearly_flat = _nearly_flat(plane, float(imaged.max()) - float(imaged.min()))
-        if not boxes or coverage(nearly_flat) > BLUR_RATIO * coverage(flat):
+        if not boxes or covered_fraction(nearly_flat) > BLUR_RATIO * covered_fraction(flat):
             boxes = [*boxes, *_find_flat_boxes(nearly_flat, depth=JPEG_BLOCK)]
             margin = ANTIALIASING_MARGIN
 
@@ -104,10 +111,10 @@ def find_annotations(plane: NDArray[Any]) -> Mask | None:
     annotated = dilate(annotated, margin)
     for box, mask in find_lettering(plane, annotated):
         annotated[box] |= mask
-    return annotated if 0 < coverage(annotated) <= MAX_COVERAGE else None
+    return annotated if 0 < covered_fraction(annotated) <= MAX_FLAT_FRACTION else None
 
 
-def inside_frame(plane: NDArray[Any]) -> Box:
+def box_inside_frame(plane: NDArray[Any]) -> Box:
     """Return the box (y, x) inside the blank lines along the edges of a slice, reading few other pixels.
 
     Only lines that end at a straight edge count. `find_annotations` finds them too, but much more slowly.
@@ -115,7 +122,7 @@ def inside_frame(plane: NDArray[Any]) -> Box:
     whole = tuple(slice(0, length) for length in plane.shape)
     if not _is_searchable(plane):
         return whole
-    tolerance = JPEG_TOLERANCE * np.ptp(plane[::RUN, ::RUN].astype(np.float64))
+    tolerance = JPEG_TOLERANCE * np.ptp(plane[::MIN_RUN_LENGTH, ::MIN_RUN_LENGTH].astype(np.float64))
 
     def count_blank_lines(lines: NDArray[Any]) -> int:
         value = lines[0, 0]
@@ -127,11 +134,11 @@ def inside_frame(plane: NDArray[Any]) -> Box:
         slice(count_blank_lines(lines), len(lines) - count_blank_lines(lines[::-1]))
         for lines in (plane, plane.T)
     )
-    return inside if plane[inside].size >= (1 - MAX_COVERAGE) * plane.size else whole
+    return inside if plane[inside].size >= (1 - MAX_FLAT_FRACTION) * plane.size else whole
 
 
 def _is_searchable(plane: NDArray[Any]) -> bool:
-    if plane.size > MAX_PIXELS or min(plane.shape) < 2 * RUN:
+    if plane.size > MAX_SEARCHED_PIXELS or min(plane.shape) < 2 * MIN_RUN_LENGTH:
         return False
     return plane.dtype.kind != "f" or bool(np.isfinite(plane).all())
 
@@ -141,7 +148,7 @@ def _nearly_flat(plane: NDArray[Any], span: float) -> Mask:
     tolerance = JPEG_TOLERANCE * span
     values = plane.astype(np.float32)
     flat = np.zeros(plane.shape, np.bool_)
-    for height, width in ((RUN, 1), (1, RUN)):
+    for height, width in ((MIN_RUN_LENGTH, 1), (1, MIN_RUN_LENGTH)):
         line = np.ones((height, width))
         # the window of a pixel begins at it, and is within the image
         runs = cv2.morphologyEx(values, cv2.MORPH_GRADIENT, line, anchor=(0, 0)) <= tolerance
@@ -157,8 +164,8 @@ def _find_flat_boxes(flat: Mask, depth: int) -> Iterator[tuple[Box, Mask | np.bo
     """
     if not flat.any():
         return
-    closed = close(flat, RUN // 2)  # text on a flat background has runs around it
-    for box, mask in components(closed, min_size=2 * RUN):
+    closed = binary_closing(flat, MIN_RUN_LENGTH // 2)  # text on a flat background has runs around it
+    for box, mask in connected_components(closed, min_size=2 * MIN_RUN_LENGTH):
         frame = _find_frame(mask, box, flat.shape)
         if frame is not None:
             yield box, frame
@@ -178,7 +185,7 @@ def _find_flat_boxes(flat: Mask, depth: int) -> Iterator[tuple[Box, Mask | np.bo
 def _has_straight_sides(flat: Mask, box: Box, depth: int) -> bool:
     """Return whether runs of equal pixels end along straight sides, apart from the edges of the image."""
     short, long = sorted(shape_of(box))
-    if long < 2 * RUN or short < (MIN_BOX_SIDE if depth == 1 else JPEG_BLOCK):
+    if long < 2 * MIN_RUN_LENGTH or short < (MIN_BOX_SIDE if depth == 1 else JPEG_BLOCK):
         return False
     sides = []
     for mask, along, across in ((flat, box[0], box[1]), (flat.T, box[1], box[0])):
@@ -318,7 +325,7 @@ def _isolated_lines(inked: Mask, text: Sequence[Glyph]) -> list[Box]:
 
 def _find_glyphs(inked: Mask, ink: Ink) -> Iterator[Glyph]:
     """Yield the connected components that have the size and the thin strokes of a glyph."""
-    for box, pixels in components(inked, MIN_GLYPH_SIZE):
+    for box, pixels in connected_components(inked, MIN_GLYPH_SIZE):
         glyph = Glyph(box, pixels)
         if glyph.height > MAX_GLYPH_HEIGHT or (pixels.mean() < MIN_GLYPH_DENSITY and not glyph.is_bar):
             continue

@@ -65,7 +65,7 @@ class CellGrid:
             cells.append(slice(first, last + 1))
         return expand(tuple(cells), margin, self.shape)
 
-    def between_centres(self, values: Values, cells: Box, *positions: NDArray[Any]) -> Values:
+    def interpolate(self, values: Values, cells: Box, *positions: NDArray[Any]) -> Values:
         """Interpolate linearly between the centres of cells.
 
         * values: (rows, columns), one for each cell of the box `cells`.

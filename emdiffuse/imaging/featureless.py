@@ -21,7 +21,7 @@ MAX_RELATIVE_VARIANCE = 0.03
 """Local variance of a featureless region, relative to the upper quartile of the image's local variances."""
 
 
-def featureless(image: NDArray[Any]) -> NDArray[np.bool_]:
+def featureless_mask(image: NDArray[Any]) -> NDArray[np.bool_]:
     """Return the mask (y, x) of the featureless regions of an image, with their edges."""
     import cv2
 

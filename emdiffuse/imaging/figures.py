@@ -9,20 +9,20 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.runtime.files.atomic import replaced_file
+from emdiffuse.runtime.files.atomic import atomic_file
 from emdiffuse.runtime.files.embedded import PROGRAM
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
     from matplotlib.figure import Figure
 
-PERCENTILES = (0.5, 99.5)
+DISPLAY_PERCENTILES = (0.5, 99.5)
 """Percentiles of an image that are shown as black and white."""
 
 
 def save_figure(figure: Figure, path: Path) -> None:
     """Write a figure as PNG, atomically."""
-    with replaced_file(path) as partial:
+    with atomic_file(path) as partial:
         figure.savefig(partial, format="png", metadata={"Software": PROGRAM})
 
 
@@ -32,7 +32,7 @@ def display_range(values: NDArray[Any]) -> tuple[float, float]:
     They are equal for a blank image.
     """
     finite = values[np.isfinite(values)]
-    low, high = np.percentile(finite, PERCENTILES) if finite.size else (0, 0)
+    low, high = np.percentile(finite, DISPLAY_PERCENTILES) if finite.size else (0, 0)
     return float(low), float(high)
 
 

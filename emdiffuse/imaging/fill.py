@@ -2,7 +2,7 @@
 
 * Padding, the black of a data bar and saturated regions are runs of equal pixels. Elsewhere, detector noise
   prevents such runs.
-* *Open canvas* is fill that has nothing but its own value for `OPEN` pixels around it.
+* *Open canvas* is fill that has nothing but its own value for `OPEN_CANVAS_DISTANCE` pixels around it.
 """
 
 from __future__ import annotations
@@ -12,11 +12,11 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-RUN = 16
+MIN_RUN_LENGTH = 16
 """Length of a run of equal pixels, along y or x, that counts as fill."""
-OPEN = 48
+OPEN_CANVAS_DISTANCE = 48
 """Distance in pixels beyond which tissue no longer affects a network's output on blank canvas."""
-BLOCK_LENGTH = RUN // 2
+BLOCK_LENGTH = MIN_RUN_LENGTH // 2
 """Length of the aligned blocks that are tested first: every run includes a whole one."""
 ALL_TRUE = np.ones(BLOCK_LENGTH, np.bool_).view(np.uint64)[0]
 """A block of true values, read as one integer, so that a block takes one comparison."""
@@ -24,17 +24,17 @@ MAX_CANDIDATE_FRACTION = 0.1
 """Fraction of the lines up to which it is faster to search only those that may have runs."""
 
 
-def fill(plane: NDArray[Any]) -> NDArray[np.bool_]:
-    """Return the mask of pixels (y, x) in a run of at least `RUN` equal ones, along y or x.
+def fill_mask(plane: NDArray[Any]) -> NDArray[np.bool_]:
+    """Return the mask of pixels (y, x) in a run of at least `MIN_RUN_LENGTH` equal ones, along y or x.
 
-    The result at a pixel depends only on pixels within `RUN` of it.
+    The result at a pixel depends only on pixels within `MIN_RUN_LENGTH` of it.
     """
     plane, mask = np.ascontiguousarray(plane), np.zeros(plane.shape, np.bool_)
     for values, view, find_candidates in (
         (plane, mask, _candidate_columns),
         (plane.T, mask.T, _candidate_rows),
     ):
-        if not plane.size or len(values) < RUN:
+        if not plane.size or len(values) < MIN_RUN_LENGTH:
             continue
         lines = find_candidates(plane)
         if lines.size:
@@ -43,9 +43,9 @@ def fill(plane: NDArray[Any]) -> NDArray[np.bool_]:
     return mask
 
 
-def without_padding(image: NDArray[Any]) -> NDArray[Any]:
+def crop_padding(image: NDArray[Any]) -> NDArray[Any]:
     """Return an image without the rows and columns that are mostly fill."""
-    filled = fill(image)
+    filled = fill_mask(image)
     return image[filled.mean(1) < 0.5][:, filled.mean(0) < 0.5]
 
 
@@ -68,14 +68,14 @@ def inner_rectangle(
     return (edges[0], edges[1]), (edges[2], edges[3])
 
 
-def open_canvas(plane: NDArray[Any]) -> NDArray[np.bool_]:
-    """Return the mask of pixels (y, x) without another value within `OPEN` pixels of them."""
+def open_canvas_mask(plane: NDArray[Any]) -> NDArray[np.bool_]:
+    """Return the mask of pixels (y, x) without another value within `OPEN_CANVAS_DISTANCE` pixels of them."""
     from scipy.ndimage import maximum_filter
 
     padded = np.pad(plane, 1, "edge")
     neighbours = (padded[:-2, 1:-1], padded[2:, 1:-1], padded[1:-1, :-2], padded[1:-1, 2:])
     edges = np.logical_or.reduce([plane != neighbour for neighbour in neighbours])
-    return np.asarray(~maximum_filter(edges, 2 * OPEN - 1) if edges.any() else ~edges)
+    return np.asarray(~maximum_filter(edges, 2 * OPEN_CANVAS_DISTANCE - 1) if edges.any() else ~edges)
 
 
 def _candidate_columns(plane: NDArray[Any]) -> NDArray[np.intp]:

@@ -13,7 +13,7 @@ import cv2
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.imaging.annotations import MAX_COVERAGE
+from emdiffuse.imaging.annotations import MAX_FLAT_FRACTION
 from emdiffuse.imaging.morphology import Mask, dilate
 from emdiffuse.imaging.noise import haar_noise, two_scale_haar_noise
 
@@ -31,7 +31,7 @@ MAX_BLOCKS = 2**14
 """Largest number of blocks that are measured."""
 
 
-def with_noisy_ground(plane: NDArray[Any], ignored: Mask, seed: int) -> tuple[NDArray[Any], Mask] | None:
+def add_background_noise(plane: NDArray[Any], ignored: Mask, seed: int) -> tuple[NDArray[Any], Mask] | None:
     """Return a slice (y, x) with noise added to its clipped background, and the mask of that background.
 
     Returns None if there is no such background. The `ignored` pixels count as neither background nor tissue.
@@ -70,7 +70,7 @@ def with_noisy_ground(plane: NDArray[Any], ignored: Mask, seed: int) -> tuple[ND
 def _clipped_regions(clipped: Mask) -> Mask | None:
     """Return the squares in which many pixels are clipped; None if there are none, or on a blank canvas."""
     side = 2 * SQUARE_RADIUS + 1
-    if not MIN_CLIPPED_FRACTION * side**2 <= np.count_nonzero(clipped) <= MAX_COVERAGE * clipped.size:
+    if not MIN_CLIPPED_FRACTION * side**2 <= np.count_nonzero(clipped) <= MAX_FLAT_FRACTION * clipped.size:
         return None
     counts = cv2.boxFilter(clipped.view(np.uint8), -1, (side, side), normalize=False)
     centres = counts >= MIN_CLIPPED_FRACTION * side**2

@@ -30,7 +30,7 @@ CERTAIN_CORRELATION = 0.95
 """Correlation at the expected ratio from which no other ratio is tried."""
 
 
-class Match(NamedTuple):
+class FieldMatch(NamedTuple):
     """Where a fine image lies in a coarse one.
 
     * score: the correlation, in standard deviations of a chance correlation.
@@ -44,26 +44,26 @@ class Match(NamedTuple):
     corner: tuple[float, ...]
 
 
-def match_field(coarse: NDArray[Any], fine: NDArray[Any], expected: float) -> Match | None:
+def match_field(coarse: NDArray[Any], fine: NDArray[Any], expected: float) -> FieldMatch | None:
     """Locate a fine image (y, x) in a coarse one; return None if they do not match.
 
     The `expected` ratio of their pixel sizes, and whole numbers, are preferred to similar ratios.
     """
     binning = max(min(coarse.shape) // BINNED_SIDE, 1)
-    searched = _band_pass(resized(coarse, 1 / binning))
-    fine = resized(fine, 1 / binning)
+    searched = _band_pass(rescale_image(coarse, 1 / binning))
+    fine = rescale_image(fine, 1 / binning)
 
-    def match_at(ratio: float) -> Match:
+    def match_at(ratio: float) -> FieldMatch:
         sides = (TEMPLATE_FRACTION * np.minimum(np.divide(fine.shape, ratio), searched.shape)).astype(int)
         if sides.min() < MIN_TEMPLATE_SIDE:
-            return Match(0, 0, ratio, ())
-        reduced = _band_pass(resized(fine, 1 / ratio))
+            return FieldMatch(0, 0, ratio, ())
+        reduced = _band_pass(rescale_image(fine, 1 / ratio))
         top, left = (reduced.shape - sides) // 2
         template = reduced[top : top + sides[0], left : left + sides[1]]
         _, peak, _, (x, y) = cv2.minMaxLoc(cv2.matchTemplate(searched, template, cv2.TM_CCOEFF_NORMED))
         peak = min(peak, 0.999) if np.ptp(template) else 0
         score = np.arctanh(peak) * np.sqrt(template.size / PIXELS_PER_INDEPENDENT_VALUE)
-        return Match(score, peak, float(ratio), (binning * (y - top), binning * (x - left)))
+        return FieldMatch(score, peak, float(ratio), (binning * (y - top), binning * (x - left)))
 
     # Try the expected ratio first, then all others, and refine the best.
     best = match_at(expected)
@@ -78,7 +78,7 @@ def match_field(coarse: NDArray[Any], fine: NDArray[Any], expected: float) -> Ma
     return best._replace(ratio=preferred_ratios[0]) if preferred_ratios else best
 
 
-def resized(image: NDArray[Any], factor: float) -> NDArray[np.float32]:
+def rescale_image(image: NDArray[Any], factor: float) -> NDArray[np.float32]:
     """Return an image (y, x) with `factor` times as many pixels a side, whose corner stays in place."""
     method = cv2.INTER_AREA if factor < 1 else cv2.INTER_CUBIC
     values = cv2.resize(image.astype(np.float32), None, fx=factor, fy=factor, interpolation=method)

@@ -14,7 +14,7 @@ from numpy.typing import NDArray
 from emdiffuse.imaging.medians import median
 from emdiffuse.imaging.noise import BLOCK, Spectra, noise_power
 from emdiffuse.imaging.polarity import membrane_darkness
-from emdiffuse.imaging.same_tissue import Cells, Change, change_between
+from emdiffuse.imaging.same_tissue import BlockStatistics, IntensityChange, measure_intensity_change
 
 MIN_STRUCTURE_RATIO = 3.0
 """Ratio of coarse to fine diagonal detail from which blocks show tissue. White noise has 1, and tissue under
@@ -40,7 +40,7 @@ Values = NDArray[np.float32]
 Mask = NDArray[np.bool_]
 
 
-class Measures(NamedTuple):
+class CellMeasures(NamedTuple):
     """The measures of some cells, as arrays of one shape. They are NaN where nothing can be measured.
 
     * tissue: the fraction of its imaged part in which structure stands out from the noise.
@@ -51,7 +51,8 @@ class Measures(NamedTuple):
     * sharpness: the contrast of fine structures relative to coarse ones; NaN if noise hides the latter.
     * darkness: the `membrane_darkness`; in a wide slice, only some cells have it.
     * low, high: the range of all imaged pixels, without the fraction `OUTLIER_FRACTION` at either end.
-    * before, after, gain, level_error, gain_error: the `Change` of the same tissue from the preceding slice.
+    * before, after, gain, level_error, gain_error: the `IntensityChange` of the same tissue from the
+      preceding slice.
     * padding: the value of its padding, if it has any.
     """
 
@@ -73,14 +74,14 @@ class Measures(NamedTuple):
     padding: Values
 
 
-UNMEASURED = (np.nan,) * len(Measures._fields)
-UNKNOWN_CHANGE = (np.nan,) * len(Change._fields)
+UNMEASURED = (np.nan,) * len(CellMeasures._fields)
+UNKNOWN_CHANGE = (np.nan,) * len(IntensityChange._fields)
 
 
 def measure_cell(
     own: Spectra, preceding: Spectra | None, following: Spectra | None, with_polarity: bool
 ) -> tuple[float, ...]:
-    """Return the fields of `Measures` for one cell.
+    """Return the fields of `CellMeasures` for one cell.
 
     * own: the spectra of the cell.
     * preceding, following: those of the same cell in the adjacent slices, if there are any.
@@ -92,7 +93,7 @@ def measure_cell(
 
     # Choose the blocks to measure.
     structured = _structured_blocks(own)
-    blocks = own.without_featureless()
+    blocks = own.tissue_blocks()
     if MIN_TISSUE_BLOCKS <= (blocks & structured).sum() < SMALL_SPECIMEN_FRACTION * blocks.sum():
         blocks = blocks & structured
 
@@ -110,7 +111,9 @@ def measure_cell(
     diagonal = own.values[..., -COARSE_FREQUENCY_COUNT:, -COARSE_FREQUENCY_COUNT:][blocks] / contrast
     sharpness = _sharpness(image, blocks, float(np.mean(diagonal**2)))
     darkness = _darkness(image, blocks) if with_polarity else np.nan
-    change = change_between(_block_statistics(preceding), _block_statistics(own)) if preceding else None
+    change = (
+        measure_intensity_change(_block_statistics(preceding), _block_statistics(own)) if preceding else None
+    )
     return (
         structured[own.imaged].mean(),
         brightness,
@@ -133,7 +136,7 @@ def _intensity_range(spectra: Spectra) -> tuple[float, float]:
     return values[outliers], values[-1 - outliers]
 
 
-def _block_statistics(spectra: Spectra) -> Cells:
+def _block_statistics(spectra: Spectra) -> BlockStatistics:
     """Return the statistics of the blocks by which slices are compared, from their coarsest frequencies."""
     coarse = (
         spectra.values[..., :COARSE_FREQUENCY_COUNT, :COARSE_FREQUENCY_COUNT]
@@ -144,7 +147,7 @@ def _block_statistics(spectra: Spectra) -> Cells:
     variance = np.sum(coarse[:, 1:] ** 2, 1)
     variance[~spectra.imaged.ravel()] = np.nan
     noise = (COARSE_FREQUENCY_COUNT**2 - 1) * spectra.powers[..., 0].ravel() / BLOCK**2
-    return Cells(coarse[:, 0], variance, noise)
+    return BlockStatistics(coarse[:, 0], variance, noise)
 
 
 def _darkness(image: Values, blocks: Mask) -> float:

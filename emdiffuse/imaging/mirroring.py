@@ -20,7 +20,7 @@ from numpy.typing import NDArray
 from emdiffuse.core.boxes import Box, intersect, overlaps, relative_to, shape_of
 from emdiffuse.imaging.voxels import Voxels
 from emdiffuse.runtime.mentions import announce
-from emdiffuse.runtime.threads import Memo
+from emdiffuse.runtime.threads import ThreadSafeCache
 
 CACHED_SLICES = 80
 """Size of the LRU cache: the 64 slices of a shard, which is restored in one go, and their neighbours."""
@@ -55,10 +55,10 @@ class Annotations:
         self.valid = valid
         self.name = name
         self.ground = ground
-        self._patches: Memo[list[AnnotationPatch]] = Memo(CACHED_SLICES)
+        self._patches: ThreadSafeCache[list[AnnotationPatch]] = ThreadSafeCache(CACHED_SLICES)
         self._unannotated: set[int] = set()  # slices without annotations, which are never searched again
 
-    def reading(self, array: Voxels) -> Annotations:
+    def with_array(self, array: Voxels) -> Annotations:
         """Return the annotations of another view of the same stack, which share this cache."""
         shared = copy(self)
         shared.array = array
@@ -72,27 +72,31 @@ class Annotations:
         return patches
 
     def _find_patches(self, z: int) -> list[AnnotationPatch]:
-        from emdiffuse.imaging.annotations import MAX_PIXELS, find_annotations, inside_frame  # loads OpenCV
-        from emdiffuse.imaging.ground import with_noisy_ground
-        from emdiffuse.imaging.morphology import components
+        from emdiffuse.imaging.annotations import (  # loads OpenCV
+            MAX_SEARCHED_PIXELS,
+            box_inside_frame,
+            find_annotations,
+        )
+        from emdiffuse.imaging.ground import add_background_noise
+        from emdiffuse.imaging.morphology import connected_components
 
         def read(box: Box) -> NDArray[Any]:
             return self.array[slice(z, z + 1), *box][0]
 
         # In a very large slice, only what lies outside the valid box is hidden.
         whole = tuple(slice(0, length) for length in self.array.shape[1:])
-        if prod(shape_of(whole)) > MAX_PIXELS:
+        if prod(shape_of(whole)) > MAX_SEARCHED_PIXELS:
             return list(_frame_patches(read, self.valid, whole))
 
         # Find the frame, the annotations inside it, and any clipped background.
         plane = read(whole)
-        inside = _offset_box(inside_frame(plane[self.valid]), self.valid)
+        inside = _offset_box(box_inside_frame(plane[self.valid]), self.valid)
         mask = find_annotations(plane[inside])
         if mask is not None or inside != self.valid:
             _announce_once(self.name)
         hidden = np.ones(plane.shape, np.bool_)
         hidden[inside] = False if mask is None else mask
-        noisy = with_noisy_ground(plane, hidden, seed=z) if self.ground else None
+        noisy = add_background_noise(plane, hidden, seed=z) if self.ground else None
         if mask is None and noisy is None:
             return list(_frame_patches(plane.__getitem__, inside, whole))
 
@@ -103,11 +107,11 @@ class Annotations:
         # Mirror the tissue into each annotation, and cut out the replaced parts.
         filled, background = noisy or (plane.copy(), np.zeros_like(hidden))
         replaced = hidden[inside] | background[inside]
-        for box, _ in components(hidden[inside].copy(), min_size=1):
+        for box, _ in connected_components(hidden[inside].copy(), min_size=1):
             _fill_by_mirroring(filled[inside], hidden[inside], box)
         parts = [
             AnnotationPatch(_offset_box(box, inside), part, filled[inside][box].copy())
-            for box, part in components(replaced, min_size=1)
+            for box, part in connected_components(replaced, min_size=1)
         ]
         return [*parts, *_frame_patches(filled.__getitem__, inside, whole)]
 

@@ -13,7 +13,7 @@ from emdiffuse.core.boxes import Box
 Mask = NDArray[np.bool_]
 
 
-def coverage(mask: Mask) -> float:
+def covered_fraction(mask: Mask) -> float:
     """Return the fraction of pixels that are set."""
     return int(np.count_nonzero(mask)) / mask.size
 
@@ -23,14 +23,14 @@ def dilate(mask: Mask, margin: int) -> Mask:
     return cv2.dilate(mask.view(np.uint8), np.ones((2 * margin + 1,) * 2)).view(np.bool_) if margin else mask
 
 
-def close(mask: Mask, margin: int) -> Mask:
+def binary_closing(mask: Mask, margin: int) -> Mask:
     """Return a mask without gaps of up to twice `margin` pixels; its edges are extended outwards."""
     padded = np.pad(mask, margin, mode="edge")
     closed = ~dilate(~dilate(padded, margin), margin)
     return closed[margin:-margin, margin:-margin]
 
 
-def without_specks(mask: Mask) -> Mask:
+def remove_specks(mask: Mask) -> Mask:
     """Return the pixels of a mask that belong to a square of 2 x 2."""
     square = np.ones((2, 2))
     corners = cv2.erode(mask.view(np.uint8), square, anchor=(0, 0), borderValue=0)
@@ -39,11 +39,11 @@ def without_specks(mask: Mask) -> Mask:
 
 def widest_stroke(mask: Mask) -> float:
     """Return the diameter of the largest disc in a mask, once gaps of two pixels are closed."""
-    closed = close(np.pad(mask, 1), 1).view(np.uint8)
+    closed = binary_closing(np.pad(mask, 1), 1).view(np.uint8)
     return 2 * float(cv2.distanceTransform(closed, cv2.DIST_L2, cv2.DIST_MASK_PRECISE).max()) - 1
 
 
-def components(mask: Mask, min_size: int) -> Iterator[tuple[Box, Mask]]:
+def connected_components(mask: Mask, min_size: int) -> Iterator[tuple[Box, Mask]]:
     """Yield the bounding box and the mask of each 8-connected component that is large enough.
 
     Its height or its width must be at least `min_size`. Tracing outlines is much faster than labelling every

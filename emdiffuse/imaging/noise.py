@@ -12,8 +12,8 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.imaging.featureless import featureless
-from emdiffuse.imaging.fill import fill
+from emdiffuse.imaging.featureless import featureless_mask
+from emdiffuse.imaging.fill import fill_mask
 from emdiffuse.imaging.medians import median
 from emdiffuse.imaging.resampling import block_means
 
@@ -43,7 +43,7 @@ SCAN_DIRECTION_RATIO = 1.5
 recognised."""
 MIN_TISSUE_BLOCKS = 4
 """Number of blocks of tissue below which featureless regions are measured too."""
-TINY = 1e-30
+EPSILON = 1e-30
 """Guards a division against zero."""
 
 
@@ -116,8 +116,8 @@ def _normalised_parts(images: Iterable[NDArray[Any]]) -> Iterator[NDArray[np.flo
 
 def tissue_pixels(image: NDArray[Any]) -> NDArray[np.bool_]:
     """Return the mask (y, x) of an image without padding, and without featureless regions if any is left."""
-    imaged = np.isfinite(image) & ~fill(image)
-    tissue = imaged & ~featureless(image)
+    imaged = np.isfinite(image) & ~fill_mask(image)
+    tissue = imaged & ~featureless_mask(image)
     if _blocks(tissue[None]).all((2, 3)).sum() < MIN_TISSUE_BLOCKS:
         return np.asarray(imaged)
     return np.asarray(tissue)
@@ -136,7 +136,7 @@ class Spectra:
     def __init__(self, image: NDArray[Any]) -> None:
         rows, columns = (side // BLOCK for side in image.shape)
         image = np.ascontiguousarray(image[: rows * BLOCK, : columns * BLOCK])
-        self.padding = fill(image)
+        self.padding = fill_mask(image)
         self.padding_value = float(image.flat[self.padding.argmax()]) if self.padding.any() else np.nan
         if image.dtype.kind == "f":  # its values may be far from 0, or tiny, so use float64
             self.padding |= ~np.isfinite(image)
@@ -154,9 +154,9 @@ class Spectra:
         *_, along_y, _ = median(self.powers[blocks])
         return float(np.sqrt(along_y))
 
-    def without_featureless(self) -> NDArray[np.bool_]:
+    def tissue_blocks(self) -> NDArray[np.bool_]:
         """Return the imaged blocks, without those of featureless regions if enough are left."""
-        tissue = self.imaged & ~_any_in_blocks(featureless(self.image))
+        tissue = self.imaged & ~_any_in_blocks(featureless_mask(self.image))
         return tissue if tissue.sum() >= MIN_TISSUE_BLOCKS else self.imaged
 
 
@@ -201,7 +201,7 @@ def _highest_band_noise(power: NDArray[Any], shared: NDArray[Any] | float) -> fl
     fine, middle, coarse, along_y, along_x = np.maximum(unshared, MIN_NOISE_FRACTION * power)
     _, middle_weight, coarse_weight = WEIGHTED_BANDS.values()
     # Coarse grain hardly reaches the finest band. Nor does tissue without noise, but the slices share that.
-    grain_weight = min(np.sqrt(middle / (fine + TINY)) / FULL_GRAIN_RATIO, MAX_GRAIN_WEIGHT)
+    grain_weight = min(np.sqrt(middle / (fine + EPSILON)) / FULL_GRAIN_RATIO, MAX_GRAIN_WEIGHT)
     grain = grain_weight**2 * unshared[1]
     return float(max(fine, along_y, along_x, middle_weight**2 * middle, coarse_weight**2 * coarse, grain))
 
@@ -238,7 +238,7 @@ def excess_over_white(images: Iterable[NDArray[Any]]) -> float:
         return 0.0
     power = dctn(blocks, axes=(1, 2), norm="ortho") ** 2
     quarters = np.median([axis.reshape(len(power), 4, -1).mean(2) for axis in (power, power.mT)], axis=1)
-    return max(float((quarters[:, 2] / (quarters[:, 3] + TINY)).min()) - 1, 0.0)
+    return max(float((quarters[:, 2] / (quarters[:, 3] + EPSILON)).min()) - 1, 0.0)
 
 
 def _blocks(images: NDArray[Any]) -> NDArray[Any]:
@@ -250,7 +250,7 @@ def _blocks(images: NDArray[Any]) -> NDArray[Any]:
 
 def laplacian_noise_variance(image: NDArray[np.float32]) -> float:
     """Estimate the variance of white noise from the highest frequencies (Immerkaer 1996)."""
-    return float(np.diff(np.diff(image, 2, axis=0), 2, axis=1).var()) / 36 + TINY
+    return float(np.diff(np.diff(image, 2, axis=0), 2, axis=1).var()) / 36 + EPSILON
 
 
 def two_scale_haar_noise(plane: NDArray[Any]) -> float:

@@ -15,9 +15,9 @@ import numpy as np
 import scipy.fft
 from numpy.typing import NDArray
 
-BAND = (1.5, 12.0)
+BAND_PASS_SIGMAS = (1.5, 12.0)
 """Sigmas of the difference of Gaussians that removes noise and shading, in pixels."""
-FAR_PENALTY = 1.3
+LARGE_SHIFT_PENALTY = 1.3
 """Divisor for the height of a peak at a large shift, which is less likely."""
 PATCH_SIZE = 64
 """Side of a patch, in pixels."""
@@ -32,7 +32,9 @@ class Spectrum(NamedTuple):
     shape: tuple[int, ...]
 
 
-def spectrum_of(images: NDArray[Any], shape: Sequence[int] | None = None, taper: float = 1.0) -> Spectrum:
+def windowed_spectrum(
+    images: NDArray[Any], shape: Sequence[int] | None = None, taper: float = 1.0
+) -> Spectrum:
     """Transform images (..., y, x), zero-padded to `shape`, under a Hann window raised to `taper`."""
     window = np.outer(*(np.hanning(n + 2)[1:-1] ** taper for n in images.shape[-2:])).astype(np.float32)
     shape = tuple(shape or window.shape)
@@ -40,7 +42,7 @@ def spectrum_of(images: NDArray[Any], shape: Sequence[int] | None = None, taper:
 
 
 def phase_correlation(
-    fixed: Spectrum, moving: Spectrum, band: tuple[float, float] | None = BAND
+    fixed: Spectrum, moving: Spectrum, band: tuple[float, float] | None = BAND_PASS_SIGMAS
 ) -> NDArray[np.float32]:
     """Return the correlation (..., y, x) for every shift, with zero shift at index ``n // 2``.
 
@@ -59,7 +61,7 @@ def _band_pass(shape: tuple[int, ...], fine: float, broad: float) -> NDArray[np.
     return np.asarray(np.exp(-squared * fine**2 / 2) - np.exp(-squared * broad**2 / 2), np.float32)
 
 
-def around_centre(surface: NDArray[np.float32], radii: NDArray[np.floating[Any]]) -> NDArray[np.float32]:
+def crop_to_radii(surface: NDArray[np.float32], radii: NDArray[np.floating[Any]]) -> NDArray[np.float32]:
     """Crop a correlation surface to the shifts within `radii` (y, x) of zero."""
     sides = zip(surface.shape, radii.astype(int), strict=True)
     return surface[tuple(slice(n // 2 - radius, n // 2 + radius + 1) for n, radius in sides)]
@@ -70,7 +72,7 @@ def integer_peak(surface: NDArray[np.floating[Any]]) -> NDArray[np.int64]:
     return np.array(np.unravel_index(int(surface.argmax()), surface.shape)) - np.array(surface.shape) // 2
 
 
-def peaks(surfaces: NDArray[np.floating[Any]]) -> tuple[NDArray[np.float64], NDArray[np.float64]]:
+def subpixel_peaks(surfaces: NDArray[np.floating[Any]]) -> tuple[NDArray[np.float64], NDArray[np.float64]]:
     """Return the maxima (n, 2) of surfaces (n, y, x) relative to the centre, and their heights (n,).
 
     A parabola along each axis gives sub-pixel precision.
@@ -90,9 +92,9 @@ def peaks(surfaces: NDArray[np.floating[Any]]) -> tuple[NDArray[np.float64], NDA
     return positions - np.array(sides) // 2, heights
 
 
-def peak(surface: NDArray[np.floating[Any]]) -> NDArray[np.float64]:
+def subpixel_peak(surface: NDArray[np.floating[Any]]) -> NDArray[np.float64]:
     """Return the sub-pixel position (y, x) of a surface's maximum, relative to its centre."""
-    return np.asarray(peaks(surface[None])[0][0])
+    return np.asarray(subpixel_peaks(surface[None])[0][0])
 
 
 def patch_spectra(image: NDArray[np.float32]) -> Spectrum:
@@ -102,7 +104,7 @@ def patch_spectra(image: NDArray[np.float32]) -> Spectrum:
         np.linspace(0, n - side, min(-(-2 * (n - side) // side) + 1, 16)).astype(int)
         for n, side in zip(image.shape, size, strict=True)
     )
-    return spectrum_of(np.stack([image[y : y + size[0], x : x + size[1]] for y in ys for x in xs]))
+    return windowed_spectrum(np.stack([image[y : y + size[0], x : x + size[1]] for y in ys for x in xs]))
 
 
 def correlate_patches(fixed: Spectrum, moving: Spectrum) -> NDArray[np.float32]:

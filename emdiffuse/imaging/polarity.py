@@ -12,9 +12,9 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.imaging.fill import fill
+from emdiffuse.imaging.fill import fill_mask
 
-BRIGHT = -0.1
+BRIGHT_MEMBRANE_THRESHOLD = -0.1
 """The `membrane_darkness` below which membranes count as bright; in case of doubt, they count as dark. Where
 fine pixels resolve the pale clefts between dark membranes, as in hippocampus, the score falls to -0.08."""
 LINE_SIGMAS = (1.2, 2.0)
@@ -34,7 +34,7 @@ def membrane_darkness(image: NDArray[Any], tissue: NDArray[np.bool_]) -> float:
     if np.count_nonzero(inner_tissue) < MIN_TISSUE_PIXELS:
         return 0.0
     values = image.astype(np.float32)
-    padding = ~np.isfinite(values) | fill(values)
+    padding = ~np.isfinite(values) | fill_mask(values)
     if padding.any():  # its edge would outweigh all membranes
         values[padding] = values[tissue].mean()
     return float(np.mean([_ridge_polarity(values, sigma, inner_tissue) for sigma in LINE_SIGMAS]))
@@ -44,9 +44,9 @@ def _ridge_polarity(image: NDArray[np.float32], sigma: float, inner_tissue: NDAr
     """Return the correlation of the sum and the difference of the Hessian's eigenvalues within the margin."""
     import cv2  # imported here, because planning does not need it
 
-    from emdiffuse.imaging.warping import correlation, smoothed
+    from emdiffuse.imaging.warping import correlation, gaussian_blur
 
-    smooth = smoothed(image, sigma)
+    smooth = gaussian_blur(image, sigma)
     orders = ((2, 0), (0, 2), (1, 1))
     xx, yy, xy = (
         cv2.Sobel(smooth, -1, *order, ksize=1)[BORDER_MARGIN:-BORDER_MARGIN, BORDER_MARGIN:-BORDER_MARGIN]

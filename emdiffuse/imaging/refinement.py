@@ -17,7 +17,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.imaging.resampling import block_means
-from emdiffuse.imaging.warping import Image, Map, identity, inside, smoothed, warp
+from emdiffuse.imaging.warping import Image, PositionMap, gaussian_blur, identity_map, is_inside, warp
 
 SMOOTHING_SIGMA = 0.8
 """Width of the smoothing Gaussian, in pixels."""
@@ -35,19 +35,21 @@ GRID_SPACING = 4
 """Pixels between the points at which the flow is corrected."""
 
 
-def refined(fixed: Image, moving: Image, flow: Map, windows: Sequence[float] = WINDOW_SIGMAS) -> Map:
+def refine_flow(
+    fixed: Image, moving: Image, flow: PositionMap, windows: Sequence[float] = WINDOW_SIGMAS
+) -> PositionMap:
     """Refine an approximate flow (2, y, x), which may be off by about a pixel.
 
     `windows` are the sigmas of the successive Gaussian windows, in pixels.
     """
-    target, source = (_normalise_locally(smoothed(image, SMOOTHING_SIGMA)) for image in (fixed, moving))
+    target, source = (_normalise_locally(gaussian_blur(image, SMOOTHING_SIGMA)) for image in (fixed, moving))
     gradient = [np.asarray(part, np.float32) for part in np.gradient(target)]
-    positions = identity(fixed.shape)
+    positions = identity_map(fixed.shape)
     for window in np.repeat(windows, ITERATIONS_PER_WINDOW):
         # Compare the warped image with the fixed one; large differences get less weight.
         warped_positions = positions + flow
         difference = warp(source, warped_positions, cubic=False) - target
-        weight = inside(warped_positions, moving.shape) / (1 + difference**2)
+        weight = is_inside(warped_positions, moving.shape) / (1 + difference**2)
 
         # Take a least-squares step, and smooth the flow.
         step = _least_squares_step(gradient, difference, weight, float(window))
@@ -56,7 +58,9 @@ def refined(fixed: Image, moving: Image, flow: Map, windows: Sequence[float] = W
     return flow
 
 
-def _least_squares_step(gradient: Sequence[Image], difference: Image, weight: Image, window: float) -> Map:
+def _least_squares_step(
+    gradient: Sequence[Image], difference: Image, weight: Image, window: float
+) -> PositionMap:
     """Return the least-squares step (2, rows, columns) at every `GRID_SPACING`-th pixel."""
     yy, yx, xx = (
         _window_means(weight * gradient[a] * gradient[b], window) for a, b in ((0, 0), (0, 1), (1, 1))
@@ -74,7 +78,7 @@ def _least_squares_step(gradient: Sequence[Image], difference: Image, weight: Im
 def _window_means(values: NDArray[np.floating], sigma: float) -> Image:
     """Return Gaussian means at every `GRID_SPACING`-th pixel."""
     padded = np.pad(values.astype(np.float32), [(0, -n % GRID_SPACING) for n in values.shape], mode="edge")
-    return smoothed(block_means(padded, GRID_SPACING), sigma / GRID_SPACING)
+    return gaussian_blur(block_means(padded, GRID_SPACING), sigma / GRID_SPACING)
 
 
 def _upsample_grid(values: Image, shape: tuple[int, ...]) -> Image:
@@ -86,6 +90,6 @@ def _upsample_grid(values: Image, shape: tuple[int, ...]) -> Image:
 
 def _normalise_locally(image: Image) -> Image:
     """Return an image with local mean 0 and local contrast 1."""
-    centred = image - smoothed(image, NORMALISATION_SIGMA)
-    spread = np.sqrt(smoothed(centred**2, NORMALISATION_SIGMA))
+    centred = image - gaussian_blur(image, NORMALISATION_SIGMA)
+    spread = np.sqrt(gaussian_blur(centred**2, NORMALISATION_SIGMA))
     return np.asarray(centred / (spread + 0.1 * float(spread.mean()) + 1e-6), np.float32)

@@ -10,7 +10,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-TAPS = np.arange(-1, 3)
+CUBIC_TAP_OFFSETS = np.arange(-1, 3)
 """Offsets of the four pixels on which a cubic interpolation depends."""
 BACK_PROJECTION_ROUNDS = 4
 """Rounds of back-projection. Each reaches two input pixels further, and more change little."""
@@ -46,7 +46,7 @@ def enlarge(images: NDArray[Any], scale: int) -> NDArray[np.float32]:
     return values
 
 
-def back_projected(image: NDArray[Any], scale: int) -> NDArray[np.float32]:
+def enlarge_by_back_projection(image: NDArray[Any], scale: int) -> NDArray[np.float32]:
     """Enlarge an image (y, x), and sharpen it until binning gives the image back.
 
     This is the iterative back-projection of Irani and Peleg 1991 (doi 10.1016/1049-9652(91)90045-L).
@@ -61,7 +61,7 @@ def _enlarge_along(values: NDArray[np.float32], scale: int, axis: int) -> NDArra
     """Enlarge along one axis, as a sum over four neighbours."""
     length = values.shape[axis]
     centres = (np.arange(length * scale) + 0.5) / scale - 0.5
-    taps = np.floor(centres).astype(np.int64)[:, None] + TAPS
+    taps = np.floor(centres).astype(np.int64)[:, None] + CUBIC_TAP_OFFSETS
     weights = keys_weights(centres - np.floor(centres)) * ((taps >= 0) & (taps < length))
     weights /= weights.sum(axis=1, keepdims=True)
     return weighted_sum(values, np.clip(taps, 0, length - 1), weights.astype(np.float32), axis)
@@ -72,7 +72,7 @@ def keys_weights(fraction: NDArray[np.float64]) -> NDArray[np.float64]:
 
     This is the kernel of Keys with a = -1/2, which reproduces ramps exactly.
     """
-    distance = np.abs(fraction[..., None] - TAPS)
+    distance = np.abs(fraction[..., None] - CUBIC_TAP_OFFSETS)
     inner = ((1.5 * distance - 2.5) * distance) * distance + 1
     outer = ((-0.5 * distance + 2.5) * distance - 4) * distance + 2
     return np.where(distance <= 1, inner, outer)

@@ -35,7 +35,7 @@ CELLS_PER_STRUCTURE = 2
 Values = NDArray[np.float64]
 
 
-class Cells(NamedTuple):
+class BlockStatistics(NamedTuple):
     """Statistics of the blocks in each cell of a slice; NaN in cells with padding.
 
     `variance` includes the variance of the `noise`.
@@ -45,9 +45,9 @@ class Cells(NamedTuple):
     variance: Values
     noise: Values
 
-    def where(self, chosen: NDArray[np.bool_]) -> Cells:
+    def where(self, chosen: NDArray[np.bool_]) -> BlockStatistics:
         """Return some of the cells."""
-        return Cells(*(values[chosen] for values in self))
+        return BlockStatistics(*(values[chosen] for values in self))
 
     @property
     def usable(self) -> NDArray[np.bool_]:
@@ -61,7 +61,7 @@ class Cells(NamedTuple):
         return float(np.sqrt(self.variance[usable].mean())) if usable.any() else np.nan
 
 
-class Change(NamedTuple):
+class IntensityChange(NamedTuple):
     """How the same tissue differs from one slice to the next.
 
     * before, after: its mean intensity in the first and in the second slice.
@@ -78,7 +78,7 @@ class Change(NamedTuple):
 
 
 def measure_cells(plane: NDArray[Any], padding: NDArray[np.bool_], step: int) -> Values:
-    """Return the fields of `Cells` (3, cells) of an image (y, x), from every `step`-th row of blocks."""
+    """Return the `BlockStatistics` (3, cells) of an image (y, x), from every `step`-th row of blocks."""
     side = BLOCK_SIZE * BLOCK_ROWS_PER_CELL * step
     rows, columns = (length // side for length in plane.shape)
 
@@ -102,7 +102,7 @@ def measure_cells(plane: NDArray[Any], padding: NDArray[np.bool_], step: int) ->
     return cells.reshape(len(cells), -1)
 
 
-def change_between(first: Cells, second: Cells) -> Change | None:
+def measure_intensity_change(first: BlockStatistics, second: BlockStatistics) -> IntensityChange | None:
     """Return how the same tissue differs in two slices; None if they have too little in common."""
     if len(first.mean) != len(second.mean):
         return None
@@ -130,10 +130,12 @@ def change_between(first: Cells, second: Cells) -> Change | None:
     second = second.where(agreeing)
     gain, gain_error = _contrast_gain(first, second)
     level_error = np.std(second.mean - gain * first.mean, ddof=1) / np.sqrt(len(first.mean))
-    return Change(float(first.mean.mean()), float(second.mean.mean()), gain, float(level_error), gain_error)
+    return IntensityChange(
+        float(first.mean.mean()), float(second.mean.mean()), gain, float(level_error), gain_error
+    )
 
 
-def _rough_gain(first: Cells, second: Cells) -> float:
+def _rough_gain(first: BlockStatistics, second: BlockStatistics) -> float:
     """Return the median ratio of the contrasts, or 1 if the noise shows that the content has changed."""
     contrast_ratio = float(np.sqrt(median(second.variance / first.variance)))
     noise_ratio = float(np.sqrt(median(second.noise / first.noise)))
@@ -142,7 +144,7 @@ def _rough_gain(first: Cells, second: Cells) -> float:
     return 1.0
 
 
-def _inlier_cells(first: Cells, second: Cells, gain: float) -> NDArray[np.bool_]:
+def _inlier_cells(first: BlockStatistics, second: BlockStatistics, gain: float) -> NDArray[np.bool_]:
     """Return which cells change their brightness as most do; those with more contrast may deviate more."""
     difference = second.mean - gain * first.mean
     contrast = np.sqrt(np.minimum(second.variance, gain**2 * first.variance))
@@ -152,7 +154,7 @@ def _inlier_cells(first: Cells, second: Cells, gain: float) -> NDArray[np.bool_]
     return np.asarray(deviation <= OUTLIER_SIGMAS * 1.4826 * median(deviation))
 
 
-def _contrast_gain(first: Cells, second: Cells) -> tuple[float, float]:
+def _contrast_gain(first: BlockStatistics, second: BlockStatistics) -> tuple[float, float]:
     """Return the ratio of the contrasts without the noise, and its relative error; 1 in plain resin."""
     before, after = (
         cells.variance - cells.noise + (cells.mean - cells.mean.mean()) ** 2 for cells in (first, second)

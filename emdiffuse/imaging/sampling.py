@@ -21,15 +21,15 @@ import numpy as np
 from numpy.lib.stride_tricks import sliding_window_view
 from numpy.typing import NDArray
 
-from emdiffuse.core.boxes import Box, central_slice, hull, intersect, shape_of
-from emdiffuse.imaging.fill import fill
+from emdiffuse.core.boxes import Box, bounding_box, central_slice, intersect, shape_of
+from emdiffuse.imaging.fill import fill_mask
 from emdiffuse.imaging.voxels import Voxels
 
-Window = tuple[int, slice, slice]
+TissueWindow = tuple[int, slice, slice]
 Position = tuple[float, float]
 """A relative position (y, x), from 0 to 1."""
 
-CELL = 32
+CELL_SIZE = 32
 """Side of the part of a cell that is measured, in pixels."""
 MAX_CELLS_PER_AXIS = 64
 """Largest number of cells along an axis."""
@@ -43,7 +43,7 @@ MIN_RELATIVE_CONTRAST = 0.1
 """Fraction of the highest contrast below which a cell is never tissue."""
 CLEAR_RELATIVE_CONTRAST = 0.25
 """Fraction of the highest contrast above which a cell is always tissue."""
-MOSTLY = 0.7
+MIN_TISSUE_FRACTION = 0.7
 """Fraction of tissue with which a window stays at its default position."""
 TARGET_TISSUE_FRACTION = 0.9
 """Fraction of tissue at which a window stops shrinking."""
@@ -51,7 +51,7 @@ MIN_RELATIVE_AREA = 0.1
 """Fraction of the area of the largest window below which a window is dropped."""
 SMALL_SLICE_PIXELS = 2**20
 """Number of pixels up to which a slice is always measured as a whole."""
-BAND = 2**25
+MAX_READ_PIXELS = 2**25
 """Largest number of pixels that are read at once."""
 FIELD_SLICE_COUNT = 5
 """Number of slices that locate the tissue of a volume."""
@@ -65,7 +65,7 @@ PLASTIC_NUMBER = 1.32471795724474602596
 
 def tissue_windows(
     array: Voxels, slices: Sequence[int], side: int, count: int, valid: Box | None = None
-) -> list[Window]:
+) -> list[TissueWindow]:
     """Return windows that are spread over the tissue of some slices, in the order of their slices.
 
     * slices: the indices of the slices to choose from.
@@ -78,7 +78,7 @@ def tissue_windows(
 
 def central_windows(
     array: Voxels, slices: Sequence[int], side: int, count: int, valid: Box | None = None
-) -> list[Window]:
+) -> list[TissueWindow]:
     """Return windows at the centre of the tissue, in up to `count` slices from the first to the last.
 
     The parameters are those of `tissue_windows`.
@@ -95,10 +95,10 @@ def tissue_field(array: Voxels, side: int, valid: Box | None = None) -> Box:
     centre = _centred_box(area, side)
     if centre in boxes[1:-1] or all(box == centre for box in boxes):
         return centre
-    box = hull(boxes)
+    box = bounding_box(boxes)
     if max(shape_of(box)) > side:
         box = max(boxes, key=lambda candidate: prod(shape_of(candidate)))
-    return _centred_box(widened(box, area), side)
+    return _centred_box(expand_by_one_cell(box, area), side)
 
 
 def tissue_region(array: Voxels, valid: Box | None = None) -> Box:
@@ -113,25 +113,25 @@ def tissue_region(array: Voxels, valid: Box | None = None) -> Box:
 
     # The middle slice is often enough to show that the tissue is large.
     for slices in ([depth // 2], _evenly_spaced(range(depth), slice_count)):
-        surveys = [Survey.of(array, z, area) for z in slices]
+        surveys = [ContrastMap.of(array, z, area) for z in slices]
         highest = max(survey.highest for survey in surveys)
         boxes = [box for survey in surveys if highest > 0 and (box := survey.bounds(highest))]
-        if boxes and prod(shape_of(hull(boxes))) > SMALL_REGION_FRACTION * pixels:
+        if boxes and prod(shape_of(bounding_box(boxes))) > SMALL_REGION_FRACTION * pixels:
             return area
-    return hull(boxes) if boxes and min(shape_of(hull(boxes))) >= 2 * CELL else area
+    return bounding_box(boxes) if boxes and min(shape_of(bounding_box(boxes))) >= 2 * CELL_SIZE else area
 
 
 def tissue_mask(image: NDArray[Any]) -> NDArray[np.bool_]:
     """Return the pixels of an image (y, x) that lie in its tissue, or all of them if none stands out."""
-    survey = Survey.of(image[None], 0, _whole_slice(image[None]))
+    survey = ContrastMap.of(image[None], 0, _whole_slice(image[None]))
     if not np.isfinite(survey.highest):
         return survey.pixels(np.ones_like(survey.noise, np.bool_))
     return survey.pixels(survey.tissue(survey.highest))
 
 
-def widened(box: Box, area: Box) -> Box:
+def expand_by_one_cell(box: Box, area: Box) -> Box:
     """Expand a box (y, x) by one cell within an area, so that it includes the edge of the tissue."""
-    return intersect(tuple(slice(side.start - CELL, side.stop + CELL) for side in box), area)
+    return intersect(tuple(slice(side.start - CELL_SIZE, side.stop + CELL_SIZE) for side in box), area)
 
 
 def spread_positions(slices: Sequence[int], count: int) -> list[tuple[int, Position]]:
@@ -144,7 +144,7 @@ def spread_positions(slices: Sequence[int], count: int) -> list[tuple[int, Posit
     return candidates
 
 
-def _place_windows(surveys: Sequence[tuple[int, Position, Box, Survey]]) -> list[Window]:
+def _place_windows(surveys: Sequence[tuple[int, Position, Box, ContrastMap]]) -> list[TissueWindow]:
     """Return a window in the tissue of each measured slice, without tiny and repeated ones.
 
     Each entry holds a slice index, a relative position, the default box, and the contrast of the cells.
@@ -157,7 +157,7 @@ def _place_windows(surveys: Sequence[tuple[int, Position, Box, Survey]]) -> list
     ]
     in_tissue = [(z, box) for z, box in placed if box]
     largest = max((prod(shape_of(box)) for _, box in in_tissue), default=0)
-    windows: list[Window] = []
+    windows: list[TissueWindow] = []
     for z, box in in_tissue:
         window = (z, box[0], box[1])
         is_speck = prod(shape_of(box)) < MIN_RELATIVE_AREA * largest
@@ -173,22 +173,22 @@ def _choose_windows(
     count: int,
     valid: Box | None,
     central: bool = False,
-) -> list[Window]:
+) -> list[TissueWindow]:
     """Return windows for the first `count` candidates that have tissue."""
     area = valid or _whole_slice(array)
-    slice_surveys: dict[int, Survey] = {}
+    slice_surveys: dict[int, ContrastMap] = {}
 
-    def survey_candidate(z: int, position: Position) -> tuple[int, Position, Box, Survey]:
+    def survey_candidate(z: int, position: Position) -> tuple[int, Position, Box, ContrastMap]:
         shifted = tuple(
             _range_at_fraction(span, side, fraction) for span, fraction in zip(area, position, strict=True)
         )
         default_box = _centred_box(area, side) if central else shifted
         if prod(shape_of(area)) > SMALL_SLICE_PIXELS:
-            local = Survey.of(array, z, default_box)
+            local = ContrastMap.of(array, z, default_box)
             if local.is_plainly_tissue:
                 return z, position, default_box, local
         if z not in slice_surveys:
-            slice_surveys[z] = Survey.of(array, z, area)
+            slice_surveys[z] = ContrastMap.of(array, z, area)
         return z, position, default_box, slice_surveys[z]
 
     # The spare candidates are only read if some of the first have no tissue.
@@ -221,7 +221,7 @@ def _range_at_fraction(area: slice, side: int, fraction: float) -> slice:
 
 
 @dataclass(frozen=True)
-class Survey:
+class ContrastMap:
     """The contrast and the noise in the cells of a part of a slice.
 
     * edges: the borders of the cells along y and along x, in pixels.
@@ -233,16 +233,16 @@ class Survey:
     noise: NDArray[np.float64]
 
     @classmethod
-    def of(cls, array: Voxels, z: int, area: Box) -> Survey:
+    def of(cls, array: Voxels, z: int, area: Box) -> ContrastMap:
         """Measure an area (y, x) of a slice."""
-        counts = np.clip(np.array(shape_of(area)) // CELL, 1, MAX_CELLS_PER_AXIS)
+        counts = np.clip(np.array(shape_of(area)) // CELL_SIZE, 1, MAX_CELLS_PER_AXIS)
         edges = [
             np.linspace(s.start, s.stop, n + 1, dtype=np.intp) for s, n in zip(area, counts, strict=True)
         ]
         mosaic = _read_cell_centres(array, z, edges)
         cells = (counts[0], len(mosaic) // counts[0], counts[1], -1)
-        padded = fill(mosaic).reshape(cells).mean((1, 3))
-        if min(mosaic.shape) < CELL:  # too small to tell tissue from resin
+        padded = fill_mask(mosaic).reshape(cells).mean((1, 3))
+        if min(mosaic.shape) < CELL_SIZE:  # too small to tell tissue from resin
             return cls(edges, np.where(padded < 0.5, 1.0, np.nan), np.zeros(counts))
         content = padded <= MAX_FILL_FRACTION
         coarse, fine = (
@@ -308,7 +308,7 @@ class Survey:
         )
 
         # `rows` and `columns` count the pixels of each cell that lie in the default box.
-        if rows @ tissue @ columns >= MOSTLY * rows.sum() * columns.sum():
+        if rows @ tissue @ columns >= MIN_TISSUE_FRACTION * rows.sum() * columns.sum():
             return default_box
 
         # Move the window to where most tissue is, and shrink it to fit.
@@ -324,10 +324,12 @@ class Survey:
 
 def _read_cell_centres(array: Voxels, z: int, edges: list[NDArray[np.intp]]) -> NDArray[np.float32]:
     """Return the central pixels of all cells as one image; a large slice is read in bands."""
-    rows, columns = ([np.r_[central_slice(b - a, CELL, a)] for a, b in pairwise(lines)] for lines in edges)
+    rows, columns = (
+        [np.r_[central_slice(b - a, CELL_SIZE, a)] for a, b in pairwise(lines)] for lines in edges
+    )
     x = np.concatenate(columns)
     bands = []
-    rows_per_band = max(BAND // int((edges[0][1] - edges[0][0]) * np.ptp(edges[1])), 1)
+    rows_per_band = max(MAX_READ_PIXELS // int((edges[0][1] - edges[0][0]) * np.ptp(edges[1])), 1)
     for first in range(0, len(rows), rows_per_band):
         y = np.concatenate(rows[first : first + rows_per_band])
         box = (slice(z, z + 1), *(slice(int(lines[0]), int(lines[-1]) + 1) for lines in (y, x)))

@@ -8,7 +8,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 
-def window(factor: float, thickness: float) -> float:
+def slab_depth(factor: float, thickness: float) -> float:
     """Return the number of isotropic slices that a real slice integrates over, at least one."""
     return max(thickness * factor, 1.0)
 

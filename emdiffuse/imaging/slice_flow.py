@@ -8,7 +8,7 @@ import cv2
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.imaging.warping import identity, warp
+from emdiffuse.imaging.warping import identity_map, warp
 
 
 class FlowInterpolator:
@@ -33,7 +33,7 @@ class FlowInterpolator:
 
         # Convert the flows from OpenCV's layout to (2, y, x), with y first.
         forward, backward = (flow.transpose(2, 0, 1)[::-1] for flow in self._flows)
-        positions = identity(self.first.shape)
+        positions = identity_map(self.first.shape)
         to_first = t * (t * backward - (1 - t) * forward)
         to_second = (1 - t) * ((1 - t) * forward - t * backward)
         first = warp(self.first, np.asarray(positions + to_first, np.float32))

@@ -18,16 +18,16 @@ from safetensors import SafetensorError, safe_open
 from emdiffuse.models.description import DESCRIPTION_FILE, SOURCES_FILE, WEIGHTS_FILE
 from emdiffuse.runtime.files.links import link_file
 
-FILES = (WEIGHTS_FILE, SOURCES_FILE, "metrics.json", "batch.png", DESCRIPTION_FILE)
+MODEL_FILES = (WEIGHTS_FILE, SOURCES_FILE, "metrics.json", "batch.png", DESCRIPTION_FILE)
 """Files of a model, the description last: a model with a description is complete."""
 
 
-def kept_model(model: Path) -> Path:
+def backup_folder(model: Path) -> Path:
     """Return the folder of a model's backup."""
     return model.parent / f".{model.name}.kept"
 
 
-def has_whole_weights(model: Path) -> bool:
+def has_complete_weights(model: Path) -> bool:
     """Return whether the weights of a model exist and are not truncated."""
     try:
         with safe_open(model / WEIGHTS_FILE, "np"):
@@ -37,54 +37,54 @@ def has_whole_weights(model: Path) -> bool:
 
 
 def _is_usable(model: Path) -> bool:
-    return (model / DESCRIPTION_FILE).exists() and has_whole_weights(model)
+    return (model / DESCRIPTION_FILE).exists() and has_complete_weights(model)
 
 
-def keep_model(model: Path) -> None:
+def back_up_model(model: Path) -> None:
     """Back up a finished model of the workflow, unless its backup is up to date."""
     original = model / DESCRIPTION_FILE
-    backup = kept_model(model) / DESCRIPTION_FILE
+    backup = backup_folder(model) / DESCRIPTION_FILE
     is_backed_up = backup.exists() and original.samefile(backup)
-    if model.name == "best" and not is_backed_up and has_whole_weights(model):
+    if model.name == "best" and not is_backed_up and has_complete_weights(model):
         link_files(model, backup.parent)
 
 
 def restore_backup(model: Path, is_current: Callable[[Path], bool]) -> bool:
     """Restore a deleted model if `is_current` accepts its backup folder; return whether it was restored."""
-    backup = kept_model(model)
+    backup = backup_folder(model)
     if (model / DESCRIPTION_FILE).exists() or not _is_usable(backup) or not is_current(backup):
         return False
     link_files(backup, model)
-    for name in FILES:  # newer than the inputs of the job, as Snakemake expects
+    for name in MODEL_FILES:  # newer than the inputs of the job, as Snakemake expects
         if (model / name).exists():
             (model / name).touch()
     return True
 
 
-def keep_previous(model: Path, copy: Path) -> bool:
+def keep_previous_model(model: Path, copy: Path) -> bool:
     """Keep a finished model usable while its successor is trained; return whether there is one.
 
     It is restored from its backup, and also linked to `copy`, because Snakemake removes it again if the job
     fails.
     """
-    if not _is_usable(kept_model(model)):
+    if not _is_usable(backup_folder(model)):
         return False
     restore_backup(model, lambda backup: True)
-    link_files(kept_model(model), copy)
+    link_files(backup_folder(model), copy)
     return True
 
 
 def discard_training(model: Path) -> None:
     """Remove the state of a training run. Its finished model stays usable in ``run/previous``."""
     state = model.with_name("run")
-    if kept_model(model).exists() or not (state / "previous").exists():
+    if backup_folder(model).exists() or not (state / "previous").exists():
         shutil.rmtree(state, ignore_errors=True)
-        keep_previous(model, state / "previous")
-    shutil.rmtree(kept_model(model), ignore_errors=True)
+        keep_previous_model(model, state / "previous")
+    shutil.rmtree(backup_folder(model), ignore_errors=True)
     (model / DESCRIPTION_FILE).unlink(missing_ok=True)
 
 
-def link_files(source: Path, target: Path, names: Sequence[str] = FILES) -> None:
+def link_files(source: Path, target: Path, names: Sequence[str] = MODEL_FILES) -> None:
     """Replace the named files of `target` by links to those of `source`.
 
     The last file is removed first and linked last, so its presence shows that all are in place.

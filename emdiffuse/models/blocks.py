@@ -37,7 +37,7 @@ def restore_block(folder: Path, slices: NDArray[np.float32], grid: SliceGrid) ->
             padded[None, grid.around(gap)],
             torch.from_numpy(grid.positions(gap)),
             factor=float(grid.width(gap)),
-            thickness=float(grid.thickness_of(gap)),
+            thickness=float(grid.relative_thickness(gap)),
         )
         mean = model.process.mean(model.network, batch)
         block[grid.generated(gap)] = mean[0, :, :height, :width].numpy()

@@ -17,10 +17,10 @@ from typing import Any
 
 from emdiffuse.config.registry import PLUGINS_VARIABLE
 from emdiffuse.config.tasks import TASKS
-from emdiffuse.models.description import Description, read_description, training_sources
+from emdiffuse.models.description import ModelDescription, read_description, training_sources
 from emdiffuse.models.specs import NativeSpec, PluginSpec
 from emdiffuse.runtime.files.atomic import write_atomically
-from emdiffuse.runtime.progress import clock
+from emdiffuse.runtime.progress import format_clock
 from emdiffuse.runtime.wording import plural
 from emdiffuse.stores.provenance import SourceFile
 
@@ -77,7 +77,7 @@ def card_text(directory: Path, metrics: dict[str, Any] | None) -> str:
     )
 
 
-def _usage_section(description: Description) -> str:
+def _usage_section(description: ModelDescription) -> str:
     """Return the section that explains how to run the model."""
     network = description.network.model_dump(exclude={"residual_scale", "mean"})
     factor_option = "--factor N " if description.fills_gaps else ""
@@ -106,7 +106,7 @@ def _sources_section(sources: Sequence[SourceFile]) -> str:
     return "\n".join(listed) or "The training files are unknown."
 
 
-def _results_section(description: Description, metrics: dict[str, Any] | None) -> str:
+def _results_section(description: ModelDescription, metrics: dict[str, Any] | None) -> str:
     """Return the validation scores of the weights that were kept, beside their baseline."""
     if metrics is None:
         return "Not measured here: the weights were imported."
@@ -119,13 +119,13 @@ def _results_section(description: Description, metrics: dict[str, Any] | None) -
     else:
         best = kept or min(history, key=lambda entry: entry["validation_loss"])
         scores = _noisy_error_table(description, best)
-    text = f"{metrics['steps']} steps in {clock(metrics['seconds'])} on {metrics['device']}. {scores}"
+    text = f"{metrics['steps']} steps in {format_clock(metrics['seconds'])} on {metrics['device']}. {scores}"
     if outlook:
         text += "\n" + "".join(f"\n* {sentence}." for sentence in outlook["sentences"])
     return text
 
 
-def _score_table(description: Description, best: dict[str, float], initial: dict[str, float]) -> str:
+def _score_table(description: ModelDescription, best: dict[str, float], initial: dict[str, float]) -> str:
     """Return the caption and the table of a validation against clean images."""
     baseline = "linear interpolation" if description.fills_gaps else "the (enlarged) input"
     entries = {"this model": best}
@@ -138,7 +138,7 @@ def _score_table(description: Description, best: dict[str, float], initial: dict
     return f"{text}| {baseline} | {best['plain_psnr'] or inf:.2f} | {best['plain_ssim']:.3f} |"
 
 
-def _noisy_error_table(description: Description, best: dict[str, float]) -> str:
+def _noisy_error_table(description: ModelDescription, best: dict[str, float]) -> str:
     """Return the caption and the table of the error against noisy pixels, the only available reference."""
     reference = "the second scan"
     baseline = "the first"
@@ -155,15 +155,15 @@ def _noisy_error_table(description: Description, best: dict[str, float]) -> str:
     )
 
 
-def _limits_section(description: Description) -> str:
+def _limits_section(description: ModelDescription) -> str:
     """Return the section on the limits of the model."""
     limits = [
         "* The detail that it adds is typical of such data, not measured: it can be wrong and still look "
         "convincing. Evaluate it on your own data with ground truth (`emdiffuse evaluate`).",
         "* The results apply only to the tissue, stain, microscope and voxel size of the training data.",
     ]
-    if description.deficit_warning:
-        limits.append(f"* {description.deficit_warning}.")
+    if description.underperformance_warning:
+        limits.append(f"* {description.underperformance_warning}.")
     if description.learned_from:
         limits.append(
             f"* It was trained on noisy images alone ({description.learned_from}). It gives the mean of the "

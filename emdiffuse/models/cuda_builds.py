@@ -37,7 +37,7 @@ TORCH_BUILDS = (TorchBuild("cu130", 580, (7, 5), (99, 0)), TorchBuild("cu126", 5
 """The builds that can be recommended, in the order of preference."""
 
 
-class Card(NamedTuple):
+class GpuInfo(NamedTuple):
     """An NVIDIA GPU and the version of its driver. Unknown fields are empty or None."""
 
     name: str = ""
@@ -75,14 +75,14 @@ class Card(NamedTuple):
         return install
 
 
-def card_of_driver() -> Card | None:
+def query_first_gpu() -> GpuInfo | None:
     """Return the first GPU of this machine as its driver describes it, which needs no PyTorch."""
-    names = machine.gpus()
+    names = machine.gpu_names()
     if not (names or DEVICE_FILE.exists()):
         return None
     # Old drivers do not know this field.
     capability = re.match(r"(\d+)\.(\d)\b", _query_nvidia_smi("compute_cap"))
-    return Card(
+    return GpuInfo(
         names[0] if names else "",
         (int(capability[1]), int(capability[2])) if capability else None,
         driver_version(),

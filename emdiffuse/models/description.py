@@ -8,7 +8,7 @@ Conventions
   see `training_sources`.
 * The record is checked as strictly as the configuration, including sizes, before anything is allocated: an
   edited or foreign file is refused in one sentence.
-* The kind of network is determined only from the record (`Description.native`).
+* The kind of network is determined only from the record (`ModelDescription.native`).
 """
 
 from __future__ import annotations
@@ -25,14 +25,14 @@ from pydantic import Field, JsonValue, model_validator
 
 from emdiffuse.config import MAXIMUM_FACTOR, MINIMUM_FACTOR, Sampler
 from emdiffuse.config.settings import Record, added_field, parse_record
-from emdiffuse.config.shipped import SHIPPED, model_file, shipped_file, shipped_model_for
+from emdiffuse.config.shipped import SHIPPED_TASKS, model_file, shipped_file, shipped_model_for
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.models.specs import LinearSpec, NativeSpec, NetworkSpec, PluginSpec, has_direct_mean
 from emdiffuse.runtime.errors import ConfigError, ModelError
 from emdiffuse.runtime.files.disks import read_regular_file
 from emdiffuse.runtime.paths import PathLike
 from emdiffuse.runtime.wording import plural
-from emdiffuse.stores.provenance import Link, SourceFile, file_sha256, made_by
+from emdiffuse.stores.provenance import Provenance, SourceFile, file_sha256, stage_provenance
 
 WEIGHTS_FILE = "model.safetensors"
 DESCRIPTION_FILE = "model.json"
@@ -77,12 +77,12 @@ every metric (``benchmarks/README.md``)."""
 TRAINING_RANGE_TOLERANCE = 2.0
 """Factor by which pixel size or noise may leave the training range before the user is warned."""
 INPUT_NOISE_TOLERANCE = 1.3
-"""The corresponding factor for `Description.input_noise`, which is a narrow range."""
+"""The corresponding factor for `ModelDescription.input_noise`, which is a narrow range."""
 
-REVISION = 2
-"""The `Description.revision` of new models."""
+CURRENT_REVISION = 2
+"""The `ModelDescription.revision` of new models."""
 
-CORRECTING: dict[str, Any] = {"corrects_slices": True, "noise": None, "denoiser": "emdiffuse-n@4"}
+SLICE_CORRECTION_KEYS: dict[str, Any] = {"corrects_slices": True, "noise": None, "denoiser": "emdiffuse-n@4"}
 """Keys of the description of a volume model that was trained on disturbed slices."""
 
 UNHASHED_KEYS = {"format", "name", "factors", "objective", "sampler", "training", "augmentation", "sources"}
@@ -90,7 +90,7 @@ UNHASHED_KEYS |= {"emdiffuse", "made", "pixels", "noise", "input_noise", "shortf
 """Keys of a description that change no voxel; a restoration records its sampler itself."""
 
 
-class Description(Record):
+class ModelDescription(Record):
     """Everything needed to rebuild and run a model, and its provenance.
 
     * factors: anisotropy factors that it was trained for; empty if unknown.
@@ -128,7 +128,7 @@ class Description(Record):
     augmentation: dict[str, JsonValue] | None = None
     sources: tuple[SourceFile, ...] = ()
     emdiffuse: str | None = None
-    made: Link | None = None
+    made: Provenance | None = None
     pixels: tuple[float, float] | None = added_field(None)
     noise: float | None = added_field(None)
     input_noise: tuple[tuple[float, float], tuple[float, float]] | None = added_field(None)
@@ -141,12 +141,12 @@ class Description(Record):
     neighbours: bool = added_field(False)
     student: bool = added_field(False)
     untrained_sampler: bool = added_field(False)
-    revision: int = added_field(0, ge=0, le=REVISION)
+    revision: int = added_field(0, ge=0, le=CURRENT_REVISION)
     zoom: Literal[3, 4] | None = added_field(None)
     published_range: bool = added_field(False)
 
     @model_validator(mode="after")
-    def _check_consistency(self) -> Description:
+    def _check_consistency(self) -> ModelDescription:
         if not self.network.fits(self.fills_gaps):
             raise ValueError(f"`network` does not match the images of {self.task}")
         if self.zoom and self.task != "emdiffuse-r":
@@ -218,7 +218,7 @@ class Description(Record):
         has_simulated_noise = "examples" in training or "scan_noise" in augmentation
         return augmentation.get("transposition") is False and not has_simulated_noise
 
-    def weighs_thick_slices(self, denoising_step: bool) -> bool:
+    def discounts_noisy_slices(self, denoising_step: bool) -> bool:
         """Return whether noisy thick slices constrain the result less than clean ones."""
         return self.corrects_slices or denoising_step
 
@@ -233,7 +233,7 @@ class Description(Record):
         """
         exact = Fraction(factor).limit_denominator(1000)
         wants_texture = bool(sampler.texture or sampler.sharpen)
-        return exact < MINIMUM_FACTOR and not self.trained_for(exact) and not wants_texture
+        return exact < MINIMUM_FACTOR and not self.is_trained_for(exact) and not wants_texture
 
     @property
     def has_variance(self) -> bool:
@@ -460,7 +460,7 @@ class Description(Record):
         )
 
     @property
-    def deficit_warning(self) -> str | None:
+    def underperformance_warning(self) -> str | None:
         """A warning if the model was no better than the shipped one on its held-out data."""
         if self.shortfall is None:
             return None
@@ -470,7 +470,7 @@ class Description(Record):
             "data; use that model, or fine-tune it for longer"
         )
 
-    def trained_for(self, factor: Fraction) -> bool:
+    def is_trained_for(self, factor: Fraction) -> bool:
         """Return whether the model was trained for an anisotropy factor, or for factors around it."""
         return not self.factors or min(self.factors) <= factor <= max(self.factors)
 
@@ -483,12 +483,12 @@ def _evaluations_per_sample(resolved: Sampler) -> int:
 
 def _suggest_model(name: str) -> str:
     """Suggest a shipped model for an unknown name, as the end of a message."""
-    if similar_names := difflib.get_close_matches(name.lower(), SHIPPED, 1):
+    if similar_names := difflib.get_close_matches(name.lower(), SHIPPED_TASKS, 1):
         return f"; did you mean {similar_names[0]}?"
-    return f"; give a folder with a {DESCRIPTION_FILE}, or a shipped model: {', '.join(SHIPPED)}"
+    return f"; give a folder with a {DESCRIPTION_FILE}, or a pretrained model: {', '.join(SHIPPED_TASKS)}"
 
 
-def read_description(directory: PathLike) -> Description:
+def read_description(directory: PathLike) -> ModelDescription:
     """Read ``model.json``."""
     path = Path(directory) / DESCRIPTION_FILE
     try:
@@ -503,14 +503,14 @@ def read_description(directory: PathLike) -> Description:
 
 
 @lru_cache(8)  # most commands read the same description several times
-def _parse_description(text: bytes, path: Path) -> Description:
+def _parse_description(text: bytes, path: Path) -> ModelDescription:
     try:
         content: Any = json.loads(text)
     except (ValueError, RecursionError):
         raise ModelError(f"{path} is not valid JSON, perhaps truncated", path) from None
     if not isinstance(content, dict) or content.get("format") != "emdiffuse-model":
         raise ModelError(f"{path} does not describe an emdiffuse model", path)
-    return parse_record(Description, content, path, ModelError)
+    return parse_record(ModelDescription, content, path, ModelError)
 
 
 def training_sources(directory: PathLike) -> tuple[SourceFile, ...]:
@@ -548,10 +548,10 @@ def _installed_sha256(path: Path, _modified: int) -> str:
     return file_sha256(path)
 
 
-def model_link(directory: PathLike) -> Link:
+def model_provenance(directory: PathLike) -> Provenance:
     """Return the provenance of a model, which covers its network, its weights and how it was made."""
     description = read_description(directory)
     settings = description.model_dump(mode="json", exclude=UNHASHED_KEYS, exclude_none=True)
     inputs = () if description.made is None else (description.made,)
     name = description.name or description.task
-    return made_by("model", name, {**settings, "weights": weights_hash(directory)}, *inputs)
+    return stage_provenance("model", name, {**settings, "weights": weights_hash(directory)}, *inputs)

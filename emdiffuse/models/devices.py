@@ -3,7 +3,7 @@
 Conventions
 -----------
 * A GPU is used only if the installed PyTorch has kernels for its generation ("compute capability").
-* One thread at a time runs networks on a GPU (`exclusive`).
+* One thread at a time runs networks on a GPU (`device_lock`).
 * An Apple GPU runs only networks (`RestorationModel.working_device`): two threads that use it at once crash
   the process (PyTorch issue 197805), and it has no float64.
 * Sizes are in bytes. Free memory includes the reserve of PyTorch's allocator.
@@ -24,10 +24,10 @@ from numpy.typing import NDArray
 from torch import Tensor
 
 from emdiffuse.core.devices import to_device
-from emdiffuse.models.cuda_builds import Card, card_of_driver, driver_version
+from emdiffuse.models.cuda_builds import GpuInfo, driver_version, query_first_gpu
 from emdiffuse.runtime.errors import AccessError, ConfigError
 from emdiffuse.runtime.progress import logger
-from emdiffuse.runtime.status import FOR_THE_RUN
+from emdiffuse.runtime.status import REPEAT_IN_WORKFLOW_LOG
 
 _OUT_OF_MEMORY_PATTERN = re.compile(
     r"out of memory|ALLOC_FAILED|INTERNAL_ERROR_DEVICE_ALLOCATION", re.IGNORECASE
@@ -59,7 +59,7 @@ def resolve_device(device: str) -> str:
             raise ConfigError(
                 f"--device: there is no '{device}' on this machine: {available}; use `--device auto`"
             )
-        if reason := unusable(int(number or 0)):
+        if reason := explain_unusable_gpu(int(number or 0)):
             raise ConfigError(f"--device: {reason}; or use `--device cpu`")
     if kind == "mps" and not has_apple_gpu:
         raise ConfigError(
@@ -70,7 +70,7 @@ def resolve_device(device: str) -> str:
 
 def usable_gpus() -> list[int]:
     """Return the numbers of the NVIDIA GPUs that PyTorch can use."""
-    return [number for number in range(_gpu_count()) if unusable(number) is None]
+    return [number for number in range(_gpu_count()) if explain_unusable_gpu(number) is None]
 
 
 def _gpu_count() -> int:
@@ -81,17 +81,19 @@ def _first_gpu() -> str | None:
     """Return the first NVIDIA GPU that PyTorch can use; if there is none, log the reason once."""
     if usable := usable_gpus():
         return f"cuda:{usable[0]}" if usable[0] else "cuda"
-    reason = unusable(0) if _gpu_count() else _explain_invisible_gpu()
+    reason = explain_unusable_gpu(0) if _gpu_count() else _explain_invisible_gpu()
     if reason is not None and reason not in _warned:
         _warned.add(reason)
-        logger.warning("running without a GPU: %s", reason, extra=FOR_THE_RUN if _holds_real_gpu() else None)
+        logger.warning(
+            "running without a GPU: %s", reason, extra=REPEAT_IN_WORKFLOW_LOG if _holds_real_gpu() else None
+        )
     return None
 
 
 def require_usable_gpu() -> None:
     """Raise `AccessError` if this job holds an NVIDIA GPU that PyTorch cannot use."""
     if not usable_gpus() and _holds_real_gpu():
-        reason = unusable(0) if _gpu_count() else _explain_invisible_gpu()
+        reason = explain_unusable_gpu(0) if _gpu_count() else _explain_invisible_gpu()
         raise AccessError(f"{reason}; to compute on the CPU instead, set the resource unusable_gpu to warn")
 
 
@@ -103,23 +105,23 @@ def _was_given_a_gpu() -> bool:
 
 def _holds_real_gpu() -> bool:
     """Return whether the job was given a GPU that exists; SLURM may also allocate merely nominal ones."""
-    return bool(_gpu_count()) or (_was_given_a_gpu() and card_of_driver() is not None)
+    return bool(_gpu_count()) or (_was_given_a_gpu() and query_first_gpu() is not None)
 
 
 def _explain_invisible_gpu() -> str | None:
     """Explain why PyTorch sees no GPU although the job was allocated one; otherwise return None."""
     if not _was_given_a_gpu():
         return None
-    if card := card_of_driver():
+    if card := query_first_gpu():
         return _unusable_gpu_message(card)
     return "this job was given a GPU, but no driver of NVIDIA answers; check `nvidia-smi` there"
 
 
-def _unusable_gpu_message(card: Card) -> str:
+def _unusable_gpu_message(card: GpuInfo) -> str:
     return f"PyTorch {torch.__version__} cannot use the {card}; {card.remedy(torch.version.cuda)}"
 
 
-def unusable(number: int) -> str | None:
+def explain_unusable_gpu(number: int) -> str | None:
     """Explain why PyTorch cannot use an NVIDIA GPU, and how to fix it; return None if it can."""
     architectures = [
         re.fullmatch(r"(sm|compute)_(\d+)(\d)[a-z]*", name) for name in torch.cuda.get_arch_list()
@@ -135,15 +137,17 @@ def unusable(number: int) -> str | None:
             return None
     if not any(architectures):  # another vendor's GPU
         return None
-    return _unusable_gpu_message(Card(torch.cuda.get_device_name(number), (major, minor), driver_version()))
+    return _unusable_gpu_message(
+        GpuInfo(torch.cuda.get_device_name(number), (major, minor), driver_version())
+    )
 
 
-def exclusive(device: torch.device) -> AbstractContextManager[object]:
+def device_lock(device: torch.device) -> AbstractContextManager[object]:
     """Return the lock that a thread holds while it runs a network on a GPU; a CPU needs none."""
     return nullcontext() if device.type == "cpu" else _GPU_LOCK
 
 
-def pinned(tensor: Tensor, device: torch.device) -> Tensor:
+def pin_if_cuda(tensor: Tensor, device: torch.device) -> Tensor:
     """Return a tensor in pinned memory, for asynchronous copies to an NVIDIA GPU; else unchanged."""
     return tensor.pin_memory() if device.type == "cuda" else tensor
 
@@ -151,7 +155,7 @@ def pinned(tensor: Tensor, device: torch.device) -> Tensor:
 def upload(array: NDArray[Any], device: torch.device) -> Tensor:
     """Copy an array to a device, without waiting for the work that an NVIDIA GPU has queued."""
     tensor = torch.from_numpy(np.require(array, requirements=["C", "W"]))  # contiguous and writable
-    return to_device(pinned(tensor, device), device)
+    return to_device(pin_if_cuda(tensor, device), device)
 
 
 def free_memory(device: torch.device) -> int:
@@ -182,17 +186,17 @@ class DeviceError(AccessError):
 
 
 @contextmanager
-def device_errors(remedy: str = "use smaller tiles") -> Iterator[None]:
+def translate_device_errors(remedy: str = "use smaller tiles") -> Iterator[None]:
     """Turn the failures of a GPU that a user can remedy into a `DeviceError`."""
     try:
         yield
     except RuntimeError as error:
-        if may_be_full(error):
+        if may_be_out_of_memory(error):
             raise DeviceError(error, remedy) from None
         raise
 
 
-def may_be_full(error: BaseException) -> bool:
+def may_be_out_of_memory(error: BaseException) -> bool:
     """Return whether an error may mean that a device is out of memory; cuDNN only reports a failure."""
     return ran_out_of_memory(error) or _CUDNN_FAILURE_PATTERN.search(str(error)) is not None
 

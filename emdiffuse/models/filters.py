@@ -1,4 +1,4 @@
-"""Image filters in PyTorch. Except in `blur`, their rounding does not depend on the shape of the image."""
+"""Image filters in PyTorch. Except in `fast_gaussian`, rounding does not depend on an image's shape."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from emdiffuse.core.networks.layers import is_cpu_inference
 from emdiffuse.models.devices import upload
 
 
-def gaussian(images: Tensor, sigma: float, radius: int | None = None) -> Tensor:
+def reproducible_gaussian(images: Tensor, sigma: float, radius: int | None = None) -> Tensor:
     """Filter images (..., y, x) as `scipy.ndimage.gaussian_filter` does, mirrored at their edges.
 
     The taps are added one by one, because a convolution chooses its order of summation by the image's shape.
@@ -33,8 +33,8 @@ def gaussian(images: Tensor, sigma: float, radius: int | None = None) -> Tensor:
     return images.contiguous()
 
 
-def blur(images: Tensor, sigma: float) -> Tensor:
-    """Compute `gaussian` of images (n, y, x) by convolution, which is faster."""
+def fast_gaussian(images: Tensor, sigma: float) -> Tensor:
+    """Compute `reproducible_gaussian` of images (n, y, x) by convolution, which is faster."""
     radius = round(4 * sigma)
     if is_cpu_inference(images):
         import cv2
@@ -75,7 +75,7 @@ def _mirrored_rows(count: int, radius: int, device: torch.device) -> Tensor:
     return upload(np.pad(np.arange(count), radius, "symmetric"), device)
 
 
-def upsample(cells: NDArray[Any], size: int, sides: tuple[slice, ...], device: torch.device) -> Tensor:
+def upsample_cells(cells: NDArray[Any], size: int, sides: tuple[slice, ...], device: torch.device) -> Tensor:
     """Interpolate linearly between the centres of cells, and return the pixels in a box.
 
     * cells: (rows, columns), one value per cell.

@@ -28,7 +28,12 @@ BUFFER_TYPES = ("BOOL", "U8", "I8", "I16", "I32", "I64")
 
 def require_finite_weights(path: Path, buffers: bool = False) -> None:
     """Refuse non-finite weights or an unsupported type; with `buffers`, counters and masks are accepted."""
-    with read_errors(path), path.open("rb") as file, safe_open(path, "np"):  # which validates the header
+    # which validates the header
+    with (
+        translate_read_errors(path),
+        path.open("rb") as file,
+        safe_open(path, "np"),
+    ):
         header_length = int.from_bytes(file.read(8), "little")
         header = json.loads(file.read(header_length))
         header.pop("__metadata__", None)
@@ -40,13 +45,15 @@ def require_finite_weights(path: Path, buffers: bool = False) -> None:
                 file.seek(8 + header_length + begin)
                 bits = np.frombuffer(file.read(end - begin), integer_type)
                 if count := np.count_nonzero(bits & exponent_mask == exponent_mask):
-                    raise invalid_weight(path, name, f"NaN or infinite in {count} of {len(bits)} values")
+                    raise invalid_weight_error(
+                        path, name, f"NaN or infinite in {count} of {len(bits)} values"
+                    )
             elif not (buffers and dtype in BUFFER_TYPES):
-                raise invalid_weight(path, name, f"of type {dtype}")
+                raise invalid_weight_error(path, name, f"of type {dtype}")
 
 
 @contextmanager
-def read_errors(path: Path) -> Iterator[None]:
+def translate_read_errors(path: Path) -> Iterator[None]:
     """Turn errors in reading weights into a `ModelError`."""
     try:
         yield
@@ -56,7 +63,7 @@ def read_errors(path: Path) -> Iterator[None]:
         raise ModelError(f"{path} is not a complete safetensors file: {error}", path) from error
 
 
-def invalid_weight(path: Path, name: str, problem: str) -> ModelError:
+def invalid_weight_error(path: Path, name: str, problem: str) -> ModelError:
     """Return the error to raise for an unusable weight."""
     return ModelError(
         f"{path}: the weight {name} is {problem}, which would destroy every restored voxel; use an "

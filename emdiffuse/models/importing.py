@@ -15,15 +15,15 @@ from emdiffuse.compat.model_versions import continued_model, version_used
 from emdiffuse.config.shipped import (
     is_shipped_name,
     model_file,
-    model_in,
+    model_in_folder,
     model_ref,
 )
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.models.backups import (
-    FILES,
-    has_whole_weights,
-    keep_model,
-    kept_model,
+    MODEL_FILES,
+    back_up_model,
+    backup_folder,
+    has_complete_weights,
     link_files,
     restore_backup,
 )
@@ -32,7 +32,7 @@ from emdiffuse.models.description import (
     DESCRIPTION_FILE,
     UNHASHED_KEYS,
     WEIGHTS_FILE,
-    Description,
+    ModelDescription,
     read_description,
     training_sources,
     weights_hash,
@@ -44,7 +44,7 @@ from emdiffuse.runtime.files.atomic import write_atomically
 from emdiffuse.runtime.files.replacing import set_aside
 from emdiffuse.runtime.paths import PathLike
 from emdiffuse.runtime.progress import logger
-from emdiffuse.stores.provenance import Link, made_by, raw
+from emdiffuse.stores.provenance import Provenance, raw_provenance, stage_provenance
 
 
 def import_model(model: PathLike, task: str, out: Path) -> None:
@@ -70,7 +70,7 @@ def import_model(model: PathLike, task: str, out: Path) -> None:
 
         published, description = import_published(source, task)
         require_model_folder(out, [source])
-        provenance = import_link(description.name or task, task, raw(description.sources))
+        provenance = import_provenance(description.name or task, task, raw_provenance(description.sources))
         _set_aside_other_model(out, lambda: read_description(out).sources == description.sources)
         save_model(out, published, description.but(made=provenance))
         write_card(out)
@@ -90,7 +90,7 @@ def import_model(model: PathLike, task: str, out: Path) -> None:
         write_atomically(out / CARD_FILE, card.read_text(encoding="utf-8"))
     else:
         write_card(out)
-    keep_model(out)
+    back_up_model(out)
 
 
 def _checked_saver(source: Path) -> Callable[..., None]:
@@ -115,18 +115,18 @@ def _set_aside_other_model(out: Path, replaceable: Callable[[], bool]) -> None:
     """Keep a copy of the model in a folder, unless it is damaged or may be replaced."""
     with suppress(ModelError, SafetensorError):
         if not replaceable():
-            set_aside(out, partial(link_files, names=(CARD_FILE, *FILES)))
+            set_aside(out, partial(link_files, names=(CARD_FILE, *MODEL_FILES)))
 
 
-def _for_task(description: Description, task: str) -> Description:
+def _for_task(description: ModelDescription, task: str) -> ModelDescription:
     """Return a description unchanged, except that the baseline `linear` serves any volume task."""
     is_volume_baseline = isinstance(description.network, LinearSpec) and TASKS[task].volumetric
     return description.but(task=task) if is_volume_baseline else description
 
 
-def import_link(name: str, task: str, checkpoint: Link) -> Link:
+def import_provenance(name: str, task: str, checkpoint: Provenance) -> Provenance:
     """Return the provenance of a model that is imported from a published checkpoint."""
-    return made_by("import", name, {"task": task}, checkpoint)
+    return stage_provenance("import", name, {"task": task}, checkpoint)
 
 
 def imported_version(source: str, out: Path) -> str | None:
@@ -136,7 +136,7 @@ def imported_version(source: str, out: Path) -> str | None:
 
 def shipped_version(folder: Path) -> str | None:
     """Return the name and version of a shipped model, or of a copy of it; None for any other model."""
-    model = model_in(folder)
+    model = model_in_folder(folder)
     if model.is_shipped:
         return f"{model.name}@{model.version}"
     name = read_description(folder).name or ""
@@ -145,7 +145,7 @@ def shipped_version(folder: Path) -> str | None:
 
 def _holds_model(out: Path, source: Path) -> bool:
     """Return whether a folder or its backup holds a copy of the `source` model."""
-    folders = (out, kept_model(out))
+    folders = (out, backup_folder(out))
     return any((folder / DESCRIPTION_FILE).is_file() and is_copy(folder, source) for folder in folders)
 
 
@@ -157,13 +157,13 @@ def is_copy(folder: Path, source: Path) -> bool:
     """
     copy = read_description(folder)
     original = _for_task(read_description(source), copy.task)
-    keys = {*Description.model_fields} - UNHASHED_KEYS | {"made"}
+    keys = {*ModelDescription.model_fields} - UNHASHED_KEYS | {"made"}
     if any(getattr(copy, key) != getattr(original, key) for key in keys):
         return False
-    return not has_whole_weights(folder) or same_weights(folder, source)
+    return not has_complete_weights(folder) or have_same_weights(folder, source)
 
 
-def same_weights(folder: Path, source: Path, ignored: str | tuple[()] = ()) -> bool:
+def have_same_weights(folder: Path, source: Path, ignored: str | tuple[()] = ()) -> bool:
     """Return whether two models have equal weights, except for those whose names begin with `ignored`."""
     with (
         safe_open(folder / WEIGHTS_FILE, "np") as copied,

@@ -21,31 +21,31 @@ import torch
 from torch import Tensor, nn
 
 from emdiffuse.config import Sampler
-from emdiffuse.config.shipped import SHIPPED_FOLDER, model_folder, versions
+from emdiffuse.config.shipped import SHIPPED_FOLDER, model_folder, version_names
 from emdiffuse.core.batch import Batch
 from emdiffuse.core.devices import to_device
 from emdiffuse.core.flow import NativeProcess
 from emdiffuse.core.networks.uncertainty import UncertaintyNetwork
-from emdiffuse.core.process import Process, White, evaluated
-from emdiffuse.core.reverse import TEMPERATURE, ReverseProcess
-from emdiffuse.core.uncertainty import sample_around
-from emdiffuse.models.description import Description, read_description
-from emdiffuse.models.devices import device_errors, exclusive, total_memory
-from emdiffuse.models.importing import same_weights
+from emdiffuse.core.process import NoiseSource, Process, report_evaluation
+from emdiffuse.core.reverse import SAMPLE_TEMPERATURE, ReverseProcess
+from emdiffuse.core.uncertainty import sample_around_mean
+from emdiffuse.models.description import ModelDescription, read_description
+from emdiffuse.models.devices import device_lock, total_memory, translate_device_errors
+from emdiffuse.models.importing import have_same_weights
 from emdiffuse.models.networks.build import load_network
 from emdiffuse.models.networks.compilation import CompiledNetwork
-from emdiffuse.models.networks.precision import arithmetic, autocast_for, dtype_for
+from emdiffuse.models.networks.precision import arithmetic_settings, autocast_for, dtype_for
 from emdiffuse.models.processes import DirectProcess, process_of
-from emdiffuse.models.specs import UNCERTAINTY
+from emdiffuse.models.specs import UNCERTAINTY_PREFIX
 from emdiffuse.runtime.errors import ModelError
-from emdiffuse.runtime.threads import Memo
+from emdiffuse.runtime.threads import ThreadSafeCache
 
-WhiteNoise = Callable[[int, int], Tensor]
+SampleNoiseSource = Callable[[int, int], Tensor]
 """``white(sample, step)`` returns standard normal noise with the shape of the restored slices."""
 
 SQUARE_SYMMETRIES = [(rotation, flip) for flip in (False, True) for rotation in range(4)]
 """The eight symmetries of a square, as the number of rotations by 90 degrees and whether to flip."""
-_MODEL_CACHE: Memo[RestorationModel] = Memo(3)
+_MODEL_CACHE: ThreadSafeCache[RestorationModel] = ThreadSafeCache(3)
 
 
 @dataclass(frozen=True)
@@ -57,7 +57,7 @@ class RestorationModel:
 
     network: nn.Module
     process: Process
-    description: Description
+    description: ModelDescription
     device: torch.device
     directory: Path = Path()
     precision: str = "auto"
@@ -70,7 +70,7 @@ class RestorationModel:
         """Open a model written by training or `import-weights`."""
         description = read_description(directory)
         target = torch.device(device)
-        with exclusive(target), device_errors("choose another GPU"):
+        with device_lock(target), translate_device_errors("choose another GPU"):
             network = load_network(directory, device)
             memory = total_memory(target)
         if description.student and not _has_student(Path(directory)):
@@ -90,7 +90,7 @@ class RestorationModel:
         return self
 
     @property
-    def half(self) -> bool:
+    def uses_half_precision(self) -> bool:
         """Whether the network runs in half precision."""
         return dtype_for(self.device, self.precision) is not torch.float32
 
@@ -109,12 +109,12 @@ class RestorationModel:
 
     @torch.inference_mode()
     def restore(
-        self, batch: Batch, sampler: Sampler, white: WhiteNoise, mean: Tensor | None = None
+        self, batch: Batch, sampler: Sampler, white: SampleNoiseSource, mean: Tensor | None = None
     ) -> tuple[Tensor, Tensor]:
         """Return the restored slices and their uncertainty, a standard deviation, each (N, D, H, W).
 
         * batch: the condition; H and W are multiples of the network's stride.
-        * sampler: resolved settings, like those of a plan (`Description.resolve`).
+        * sampler: resolved settings, like those of a plan (`ModelDescription.resolve`).
         * white: ``white(sample, step)`` returns standard normal noise (N, D, H, W).
         * mean: if given, it is used instead of the network's mean.
 
@@ -129,11 +129,15 @@ class RestorationModel:
     @contextmanager
     def _inference_context(self) -> Iterator[None]:
         autocast, _ = autocast_for(self.device, self.precision)
-        with device_errors(), arithmetic(self.device, self.precision, reproducible=True), autocast:
+        with (
+            translate_device_errors(),
+            arithmetic_settings(self.device, self.precision, reproducible=True),
+            autocast,
+        ):
             yield
 
     def _restore(
-        self, batch: Batch, sampler: Sampler, white: WhiteNoise, mean: Tensor | None
+        self, batch: Batch, sampler: Sampler, white: SampleNoiseSource, mean: Tensor | None
     ) -> tuple[Tensor, Tensor]:
         if mean is None and self.description.gives_mean(sampler):
             mean = self._mean(batch, sampler)
@@ -147,7 +151,7 @@ class RestorationModel:
             drawn = (self._draw(batch, sampler, mean, partial(white, number)) for number in range(samples))
             first, average, deviation = _sample_statistics(drawn)
             if self.description.has_reverse_process:
-                deviation = deviation / TEMPERATURE
+                deviation = deviation / SAMPLE_TEMPERATURE
             restored = average if restored is None else restored
             if sampler.texture:
                 restored = torch.lerp(restored, first, sampler.texture)
@@ -159,7 +163,9 @@ class RestorationModel:
         # Blend the result with the scan.
         if sampler.strength != 1 and not self.description.fills_gaps:
             scan = batch.condition[:, batch.condition.shape[1] // 2, None]
-            deviation = at_strength(deviation, scan - restored, sampler.strength, sampler.uncertainty)
+            deviation = uncertainty_at_strength(
+                deviation, scan - restored, sampler.strength, sampler.uncertainty
+            )
             restored = torch.lerp(scan, restored, sampler.strength)
         self._require_finite(restored + deviation if samples or sampler.uncertainty else restored)
         return restored, deviation
@@ -173,7 +179,7 @@ class RestorationModel:
             )
 
     def _draw(
-        self, batch: Batch, sampler: Sampler, mean: Tensor | None, white: White, sharpen: bool = False
+        self, batch: Batch, sampler: Sampler, mean: Tensor | None, white: NoiseSource, sharpen: bool = False
     ) -> Tensor:
         """Return a sample, or the sharpened mean."""
         if self.description.draws_residuals:
@@ -181,9 +187,11 @@ class RestorationModel:
             if isinstance(self.process, ReverseProcess):
                 deviation = self.uncertainty.deviation(batch, mean)
                 noise = None if sharpen else white
-                return self.process.go_on(self.network, batch.condition, mean, deviation, sampler, noise)
+                return self.process.run_later_steps(
+                    self.network, batch.condition, mean, deviation, sampler, noise
+                )
             time = sampler.sharpen if sharpen else 1.0
-            return sample_around(self.uncertainty, batch, mean, sampler, white, time)
+            return sample_around_mean(self.uncertainty, batch, mean, sampler, white, time)
         if sharpen:
             assert isinstance(self.process, NativeProcess) and mean is not None
             return self.process.sharpen(self.network, batch, sampler, mean, white).float()
@@ -200,7 +208,9 @@ class RestorationModel:
         return ensemble_mean(evaluate, batch.condition, sampler.ensemble)
 
 
-def shared_model(folder: Path, device: str, precision: str = "auto", identity: str = "") -> RestorationModel:
+def load_cached_model(
+    folder: Path, device: str, precision: str = "auto", identity: str = ""
+) -> RestorationModel:
     """Load a model once per process; a folder whose model may change needs its hash as `identity`."""
     load = partial(RestorationModel.load, folder, device, precision)
     return _MODEL_CACHE.get((folder, device, precision, identity), load)
@@ -218,7 +228,9 @@ def _sample_statistics(samples: Iterator[Tensor]) -> tuple[Tensor, Tensor, Tenso
     return first, mean, (squares / max(count - 1, 1)).sqrt()
 
 
-def at_strength(deviation: Tensor, removed: Tensor, strength: float | Tensor, predicted: bool) -> Tensor:
+def uncertainty_at_strength(
+    deviation: Tensor, removed: Tensor, strength: float | Tensor, predicted: bool
+) -> Tensor:
     """Return the uncertainty of an image that is restored only in part.
 
     * deviation: the uncertainty of the fully restored image.
@@ -232,10 +244,10 @@ def at_strength(deviation: Tensor, removed: Tensor, strength: float | Tensor, pr
 
 def _has_student(folder: Path) -> bool:
     """Return whether a denoiser has shipped weights, for only those may be replaced by the student."""
-    shipped = (model_folder(version) for version in versions("emdiffuse-n"))
+    shipped = (model_folder(version) for version in version_names("emdiffuse-n"))
     if folder.is_relative_to(SHIPPED_FOLDER):
         return True
-    return any(same_weights(folder, source, ignored=UNCERTAINTY) for source in shipped)
+    return any(have_same_weights(folder, source, ignored=UNCERTAINTY_PREFIX) for source in shipped)
 
 
 def ensemble_mean(network: Callable[[Tensor], Tensor], images: Tensor, count: int) -> Tensor:
@@ -245,10 +257,10 @@ def ensemble_mean(network: Callable[[Tensor], Tensor], images: Tensor, count: in
     depends on tiles as little as a single evaluation does.
     """
     total = network(images).float()
-    evaluated()
+    report_evaluation()
     for rotation, flip in SQUARE_SYMMETRIES[1:count]:
         rotated = torch.rot90(images, rotation, (-2, -1))
         values = network(rotated.flip(-1) if flip else rotated).float()
-        evaluated()
+        report_evaluation()
         total += torch.rot90(values.flip(-1) if flip else values, -rotation, (-2, -1))
     return total / count if count > 1 else total

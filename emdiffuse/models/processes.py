@@ -15,10 +15,10 @@ from emdiffuse.core.networks.native import NativeNetwork
 from emdiffuse.core.networks.reverse import ReverseNetwork
 from emdiffuse.core.networks.unet import UNet
 from emdiffuse.core.objectives import masked_mse
-from emdiffuse.core.process import Draws, Process, Sampler, White
+from emdiffuse.core.process import NoiseSource, Process, RandomDraws, SamplerSettings
 from emdiffuse.core.published import JointProcess, PublishedProcess, published_levels
 from emdiffuse.core.reverse import ReverseProcess
-from emdiffuse.models.description import Description
+from emdiffuse.models.description import ModelDescription
 from emdiffuse.models.networks.plugin import PluginNetwork
 from emdiffuse.models.specs import NativeSpec, PluginSpec, Unet3dSpec
 from emdiffuse.runtime.errors import ConfigError
@@ -38,7 +38,7 @@ __all__ = [
 Loss = Callable[[Tensor, Tensor], Tensor]
 
 
-def process_of(description: Description) -> Process:
+def process_of(description: ModelDescription) -> Process:
     """Return the process of a model, given its description."""
     spec = description.network
     if isinstance(spec, PluginSpec):
@@ -72,7 +72,7 @@ def new_process(network: nn.Module, training: Training, noisy: bool = False) -> 
 class DirectProcess:
     """The process of plug-in networks: regression from the condition to the target, without noise."""
 
-    def example(self, batch: Batch, target: Tensor, draws: Draws) -> tuple[tuple[Tensor, ...], Tensor]:
+    def example(self, batch: Batch, target: Tensor, draws: RandomDraws) -> tuple[tuple[Tensor, ...], Tensor]:
         """See `Process`."""
         return tuple(batch), target
 
@@ -80,7 +80,9 @@ class DirectProcess:
         """Return the mean squared error."""
         return masked_mse(output, wanted)
 
-    def sample(self, network: nn.Module, batch: Batch, sampler: Sampler, white: White) -> Tensor:
+    def sample(
+        self, network: nn.Module, batch: Batch, sampler: SamplerSettings, white: NoiseSource
+    ) -> Tensor:
         """See `Process`; the result is always the same."""
         return self.mean(network, batch)
 

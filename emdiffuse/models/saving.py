@@ -13,15 +13,15 @@ from emdiffuse.models.description import (
     MAX_INLINE_SOURCES,
     SOURCES_FILE,
     WEIGHTS_FILE,
-    Description,
+    ModelDescription,
 )
-from emdiffuse.runtime.files.atomic import replaced_file, write_atomically
+from emdiffuse.runtime.files.atomic import atomic_file, write_atomically
 from emdiffuse.runtime.files.embedded import PROGRAM
-from emdiffuse.runtime.files.outputs import is_own, require_free
-from emdiffuse.runtime.files.replacing import overwriting
+from emdiffuse.runtime.files.outputs import is_own_output, require_replaceable_file
+from emdiffuse.runtime.files.replacing import overwrite_option
 
 
-def write_model(directory: Path, save_weights: Callable[..., None], description: Description) -> None:
+def write_model(directory: Path, save_weights: Callable[..., None], description: ModelDescription) -> None:
     """Write a model atomically, the description last, so that a folder with a description is complete.
 
     `save_weights` takes the path and the `metadata` of a safetensors file.
@@ -34,9 +34,9 @@ def write_model(directory: Path, save_weights: Callable[..., None], description:
         description = description.but(sources=())
     lines = (f"  {json.dumps(key)}: {json.dumps(value)}" for key, value in description.as_json().items())
     text = "{\n" + ",\n".join(lines) + "\n}\n"
-    with replaced_file(directory / DESCRIPTION_FILE) as new_description:  # renamed last
+    with atomic_file(directory / DESCRIPTION_FILE) as new_description:  # renamed last
         new_description.write_text(text, encoding="utf-8")
-        with replaced_file(directory / WEIGHTS_FILE) as new_weights:
+        with atomic_file(directory / WEIGHTS_FILE) as new_weights:
             save_weights(new_weights, metadata={"program": PROGRAM})
     if not separate_sources:
         (directory / SOURCES_FILE).unlink(missing_ok=True)
@@ -45,7 +45,7 @@ def write_model(directory: Path, save_weights: Callable[..., None], description:
 def require_model_folder(directory: Path, inputs: Iterable[Path] = ()) -> None:
     """Refuse a folder in which a model's files would replace an input or foreign files."""
     inputs = list(inputs)
-    is_own_model = is_own(directory / DESCRIPTION_FILE)  # then emdiffuse wrote the other files too
-    with overwriting(is_allowed=True) if is_own_model else nullcontext():
+    is_own_model = is_own_output(directory / DESCRIPTION_FILE)  # then emdiffuse wrote the other files too
+    with overwrite_option(is_allowed=True) if is_own_model else nullcontext():
         for name in (WEIGHTS_FILE, DESCRIPTION_FILE, CARD_FILE):
-            require_free(directory / name, inputs)
+            require_replaceable_file(directory / name, inputs)

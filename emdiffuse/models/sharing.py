@@ -29,23 +29,23 @@ from torch import Tensor, nn
 from emdiffuse.config.shipped import model_file
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.core.batch import plain_estimate
-from emdiffuse.core.networks.mean import CELL
+from emdiffuse.core.networks.mean import FIT_CELL_SIZE
 from emdiffuse.core.networks.native import NativeNetwork
 from emdiffuse.core.networks.reverse import ReverseNetwork
 from emdiffuse.core.slice_grid import CONDITION_OFFSETS
 from emdiffuse.models.card import CARD_FILE, card_text
-from emdiffuse.models.description import model_link, read_description
+from emdiffuse.models.description import model_provenance, read_description
 from emdiffuse.models.networks.build import load_network
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.extras import install_advice
-from emdiffuse.runtime.files.atomic import replaced_file, scratch
+from emdiffuse.runtime.files.atomic import atomic_file, scratch_folder
 from emdiffuse.runtime.files.embedded import PROGRAM
-from emdiffuse.runtime.files.outputs import require_free
-from emdiffuse.runtime.files.replacing import may_overwrite, overwriting, set_aside
+from emdiffuse.runtime.files.outputs import require_replaceable_file
+from emdiffuse.runtime.files.replacing import may_overwrite, overwrite_option, set_aside
 
 PACKAGE_HALO = 48
 """Input pixels at each side of a tile that a package tells other programs to discard."""
-TEST_IMAGE_SIDE = 2 * PACKAGE_HALO + CELL
+TEST_IMAGE_SIDE = 2 * PACKAGE_HALO + FIT_CELL_SIZE
 """Height and width of the test image in a package, and minimum image size of a package."""
 MAX_GRAPH_SIDE = 8192
 """Maximum height and width of the images of a graph."""
@@ -123,7 +123,7 @@ def _local_mean(images: Tensor) -> Tensor:
     return F.avg_pool2d(F.avg_pool2d(padded, (CONTRAST_WINDOW, 1), 1), (1, CONTRAST_WINDOW), 1)
 
 
-def load_mean(model: Path, factor: int | None = None) -> PosteriorMean:
+def load_posterior_mean(model: Path, factor: int | None = None) -> PosteriorMean:
     """Load a native model as its one-evaluation mean; `factor` is required if it supports several."""
     description = read_description(model)
     network = load_network(model)
@@ -147,13 +147,13 @@ def load_mean(model: Path, factor: int | None = None) -> PosteriorMean:
 
 def export_torch(model: Path, out: Path, factor: int | None = None, side: int = 256) -> None:
     """Write the one-evaluation mean as a `torch.export` graph (.pt2), for square images of a fixed side."""
-    require_free(out, [model])
-    mean = load_mean(model, factor)
+    require_replaceable_file(out, [model])
+    mean = load_posterior_mean(model, factor)
     if not 1 <= side <= MAX_GRAPH_SIDE or side % mean.multiple:
         raise ConfigError(f"--side: {side} is not a multiple of {mean.multiple} up to {MAX_GRAPH_SIDE}")
     with torch.no_grad():
-        graph = torch.export.export(mean, (example(mean, side),))
-    with replaced_file(out) as partial:
+        graph = torch.export.export(mean, (example_input(mean, side),))
+    with atomic_file(out) as partial:
         partial.write_bytes(_serialize(torch.export.save, graph))
         _stamp_archive(partial, model, out)
 
@@ -161,7 +161,7 @@ def export_torch(model: Path, out: Path, factor: int | None = None, side: int = 
 def _stamp_archive(zip_file: Path, model: Path, out: Path) -> None:
     """Record the model in a new ZIP file, and set aside an export of another model that it would replace."""
     with ZipFile(zip_file, "a") as archive:
-        archive.comment = signature = f"{PROGRAM} {model_link(model).hash}".encode()
+        archive.comment = signature = f"{PROGRAM} {model_provenance(model).hash}".encode()
     if out.exists() and not may_overwrite():
         with ZipFile(out) as archive:
             earlier = archive.comment
@@ -176,7 +176,7 @@ def _serialize(save: Callable[[Any, io.BytesIO], None], graph: Any) -> bytes:
     return buffer.getvalue()
 
 
-def example(mean: PosteriorMean, side: int = TEST_IMAGE_SIDE) -> Tensor:
+def example_input(mean: PosteriorMean, side: int = TEST_IMAGE_SIDE) -> Tensor:
     """Return an example condition (1, C, side, side): smooth noise in [-1, 1]."""
     channels = len(CONDITION_OFFSETS) if mean.factor > 1 else 1
     coarse = torch.rand((1, channels, 8, 8), generator=torch.Generator().manual_seed(0)) * 2 - 1
@@ -187,20 +187,20 @@ def export_bioimageio(
     model: Path, out: Path, factor: int | None = None, license_id: str = "MIT", overwrite: bool = False
 ) -> None:
     """Write the one-evaluation mean as a BioImage Model Zoo package (a ZIP with TorchScript weights)."""
-    with overwriting(overwrite):
+    with overwrite_option(overwrite):
         _write_package(model, out, factor, license_id)
 
 
 def _write_package(model: Path, out: Path, factor: int | None, license_id: str) -> None:
-    require_free(out, [model])
+    require_replaceable_file(out, [model])
     if find_spec("bioimageio") is None or find_spec("bioimageio.spec") is None:
         raise ConfigError(f"--format bioimageio needs bioimageio.spec; {install_advice('bioimageio')}")
     from bioimageio.spec import save_bioimageio_package
     from pydantic import ValidationError
 
-    mean = load_mean(model, factor)
+    mean = load_posterior_mean(model, factor)
     in_grey_values = GreyValueWrapper(mean).eval()
-    condition = (example(mean) + 1) / 2
+    condition = (example_input(mean) + 1) / 2
     with torch.no_grad(), warnings.catch_warnings():
         # the zoo supports no newer graph format; fixed branches on the number of channels are intended
         warnings.simplefilter("ignore", FutureWarning)
@@ -209,7 +209,7 @@ def _write_package(model: Path, out: Path, factor: int | None, license_id: str) 
         graph = _serialize(torch.jit.save, torch.jit.trace(in_grey_values, condition))
 
     # Write the files of the package into a temporary folder, then describe and zip them.
-    with scratch(out.absolute()) as folder:
+    with scratch_folder(out.absolute()) as folder:
         (folder / "weights.pt").write_bytes(graph)
         np.save(folder / "test_input.npy", condition.numpy())
         np.save(folder / "test_output.npy", restored.numpy())
@@ -229,7 +229,7 @@ def _write_package(model: Path, out: Path, factor: int | None, license_id: str) 
             raise ConfigError(
                 f"{out}: bioimageio.spec refused the package: {field}: {first_error['msg']}"
             ) from None
-        with replaced_file(out) as partial:
+        with atomic_file(out) as partial:
             save_bioimageio_package(package, output_path=partial)
             _stamp_archive(partial, model, out)
 
@@ -267,7 +267,7 @@ def _describe_input(mean: PosteriorMean, channels: list[str], example: Any) -> A
     """Return the description of the input tensor, whose tiles lie on the grids that the network uses."""
     from bioimageio.spec.model import v0_5
 
-    size = v0_5.ParameterizedSize(min=TEST_IMAGE_SIDE, step=lcm(mean.multiple, CELL))
+    size = v0_5.ParameterizedSize(min=TEST_IMAGE_SIDE, step=lcm(mean.multiple, FIT_CELL_SIZE))
     space = [v0_5.SpaceInputAxis(id=axis, size=size) for axis in "yx"]
     return v0_5.InputTensorDescr(
         id="input",

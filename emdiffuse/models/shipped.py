@@ -14,12 +14,12 @@ from pathlib import Path
 
 import yaml
 
-from emdiffuse.config.shipped import SHIPPED_FOLDER, read_table
+from emdiffuse.config.shipped import SHIPPED_FOLDER, read_model_table
 from emdiffuse.models.card import CARD_FILE
 from emdiffuse.models.description import verified_sha256
 
 
-def licences(folder: Path) -> tuple[str, list[str]]:
+def read_licences(folder: Path) -> tuple[str, list[str]]:
     """Return the licence of a shipped model and those of its training data, as its card states them."""
     card = folder / CARD_FILE
     parts = card.read_text(encoding="utf-8").split("---\n", 2) if card.is_file() else []
@@ -30,7 +30,7 @@ def licences(folder: Path) -> tuple[str, list[str]]:
 
 def verify_shipped(folder: Path = SHIPPED_FOLDER) -> int:
     """Compare the files of the shipped models with their checksums; return their number."""
-    files = sorted({(row.file, row.sha256) for row in read_table(folder)})
+    files = sorted({(row.file, row.sha256) for row in read_model_table(folder)})
     for name, expected in files:
         verified_sha256(folder / name, expected)
     return len(files)

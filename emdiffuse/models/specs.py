@@ -8,24 +8,24 @@ from pydantic import Field, JsonValue, model_validator
 
 from emdiffuse.config import MAXIMUM_FACTOR
 from emdiffuse.config.datasets import Thickness
-from emdiffuse.config.models import Blocks, Channels, Multipliers, Reach
-from emdiffuse.config.registry import NAME_PATTERN
+from emdiffuse.config.models import BlindSpotRadius, BlockCount, ChannelCount, ChannelMultipliers
+from emdiffuse.config.registry import COMPONENT_NAME_PATTERN
 from emdiffuse.config.settings import Record, added_field
 from emdiffuse.core.slice_grid import CONDITION_OFFSETS
 
 TrainedFactor = Annotated[float, Field(ge=1, le=MAXIMUM_FACTOR)]
-FILTERS = {"keep_periodic", "drop_faint"}
+MEAN_FILTER_FIELDS = {"keep_periodic", "drop_faint"}
 """The fields of `MeanSpec` that switch on filters of its result."""
-UNCERTAINTY = "uncertainty."
+UNCERTAINTY_PREFIX = "uncertainty."
 """Prefix of the names of the uncertainty network's weights."""
 
 
 class MeanSpec(Record):
     """A separate network for the posterior mean of images: arguments of `networks.mean.MeanNetwork`."""
 
-    channels: Channels = 32
-    multipliers: Multipliers = (1, 2, 4)
-    blocks: Blocks = 2
+    channels: ChannelCount = 32
+    multipliers: ChannelMultipliers = (1, 2, 4)
+    blocks: BlockCount = 2
     keep_periodic: bool = added_field(False)
     drop_faint: bool = added_field(False)
 
@@ -38,13 +38,13 @@ class NativeSpec(Record):
 
     architecture: Literal["native"] = "native"
     conditions: Literal[1, 3, 4] = 4
-    channels: Channels = 32
-    multipliers: Multipliers = (1, 2, 4)
-    blocks: Blocks | tuple[Blocks, ...] = 2
+    channels: ChannelCount = 32
+    multipliers: ChannelMultipliers = (1, 2, 4)
+    blocks: BlockCount | tuple[BlockCount, ...] = 2
     residual_scale: float = Field(1.0, gt=0, le=100)
     factors: tuple[TrainedFactor, TrainedFactor] = (1, MAXIMUM_FACTOR)
     thickness: tuple[Thickness, Thickness] = (0.0, 1.0)
-    blind_spot: tuple[Reach, Reach] | None = None
+    blind_spot: tuple[BlindSpotRadius, BlindSpotRadius] | None = None
     mean: MeanSpec | None = added_field(None)
     uncertainty: bool = added_field(False)
     sees_removed: bool = added_field(False)
@@ -95,10 +95,10 @@ class PublishedSpec(Record):
     """What the published U-Net and its 3-D form share: arguments of `networks.unet.UNet`."""
 
     out_channels: Literal[1, 2] = 1
-    base_channels: Channels = 32
-    multipliers: Multipliers = (1, 2, 4, 8)
-    blocks: Blocks = 2
-    head_channels: Channels = 32
+    base_channels: ChannelCount = 32
+    multipliers: ChannelMultipliers = (1, 2, 4, 8)
+    blocks: BlockCount = 2
+    head_channels: ChannelCount = 32
     dropout: float = Field(0.0, ge=0, lt=1)
 
 
@@ -144,7 +144,7 @@ class PluginSpec(Record):
     """
 
     architecture: Literal["plugin"] = "plugin"
-    name: str = Field(pattern=NAME_PATTERN)
+    name: str = Field(pattern=COMPONENT_NAME_PATTERN)
     in_channels: Literal[1, 7]
     options: dict[str, JsonValue] = Field(default_factory=dict)
     stride: int = Field(ge=1, le=256)

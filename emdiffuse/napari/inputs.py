@@ -16,7 +16,7 @@ import numpy as np
 from napari.layers import Image
 
 from emdiffuse.config import Sampler
-from emdiffuse.config.units import NANOMETERS
+from emdiffuse.config.units import NANOMETERS_PER_UNIT
 from emdiffuse.enhance.lazy import Restored, Scan
 from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.runtime.errors import EmdiffuseError
@@ -59,7 +59,7 @@ def adopt_file_voxel_size(viewer: napari.Viewer, layer: Image) -> None:
     scan = _open_layer_file(layer)
     if scan is not None and scan.shape == layer.data.shape:
         stated = scan_geometry(scan)
-        if stated["units"][0] in NANOMETERS:
+        if stated["units"][0] in NANOMETERS_PER_UNIT:
             set_geometry(viewer, layer, **stated)
 
 
@@ -134,8 +134,8 @@ def _finest_level(layer: Image) -> Any:
 
 def geometry_in_nanometers(layer: Image) -> tuple[list[float], list[float]] | None:
     """Return a layer's pixel size and origin, or None if its unit is not a length."""
-    if not all(f"{unit}" in NANOMETERS for unit in layer.units):
+    if not all(f"{unit}" in NANOMETERS_PER_UNIT for unit in layer.units):
         return None
-    units = [NANOMETERS[f"{unit}"] for unit in layer.units]
+    units = [NANOMETERS_PER_UNIT[f"{unit}"] for unit in layer.units]
     size, origin = (np.multiply(numbers, units).tolist() for numbers in (layer.scale, layer.translate))
     return size, origin

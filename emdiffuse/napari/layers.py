@@ -18,7 +18,12 @@ from superqt.utils import ensure_main_thread
 from emdiffuse.enhance.arrays import LazyArray
 from emdiffuse.enhance.lazy import Restored
 from emdiffuse.napari.inputs import layer_anisotropy, set_geometry
-from emdiffuse.restoration.planning.plan import REMOVED, is_denoising, restored_origin, restored_voxel_size
+from emdiffuse.restoration.planning.plan import (
+    REMOVED_OUTPUT,
+    is_denoising,
+    restored_origin,
+    restored_voxel_size,
+)
 from emdiffuse.stores.array import Box
 from emdiffuse.stores.grids import whole_box
 from emdiffuse.viewing.live import REMOVED_DISPLAY_FRACTION, LiveView
@@ -97,7 +102,7 @@ def add_restored(viewer: napari.Viewer, layer: Image, restored: Restored) -> Ima
     if is_denoising(plan):
         limit = REMOVED_DISPLAY_FRACTION * (high - low)
         appearance = {"contrast_limits": (-limit, limit), "gamma": 1, "visible": False}
-        _add_output(viewer, layer, restored, REMOVED, inherited | appearance)
+        _add_output(viewer, layer, restored, REMOVED_OUTPUT, inherited | appearance)
     if "uncertainty" in plan.outputs:
         appearance = {"colormap": "magma", "contrast_limits": (0, (high - low) / 4), "visible": False}
         _add_output(viewer, layer, restored, "uncertainty", inherited | appearance)

@@ -8,8 +8,8 @@ from qtpy import QtWidgets as qt
 from qtpy.QtCore import QTimer
 
 from emdiffuse.config.instruments import Instrument
-from emdiffuse.enhance.settings import Enhancement, defaults_of
-from emdiffuse.models.description import Description
+from emdiffuse.enhance.settings import Enhancement, instrument_defaults
+from emdiffuse.models.description import ModelDescription
 
 INSTRUMENTS = {
     "Not stated": None,
@@ -25,7 +25,7 @@ MAX_LENGTH_NM = 100_000
 """Largest side of a voxel that can be typed, in nanometers."""
 
 
-def sampler_presets(model: Description) -> dict[str, dict[str, float]]:
+def sampler_presets(model: ModelDescription) -> dict[str, dict[str, float]]:
     """Return the sampler settings of each result that a model offers, the default first."""
     if model.mean_only:
         return {CLOSEST_LABEL: {}}
@@ -105,7 +105,7 @@ class OptionsForm(qt.QFormLayout):
         self.addRow(self.even)
         self.addRow(self.repair)
 
-    def show_model_options(self, model: Description) -> None:
+    def show_model_options(self, model: ModelDescription) -> None:
         """Show the results and settings of a model."""
         self._fills_gaps = model.fills_gaps
         self.choices.clear()
@@ -136,7 +136,7 @@ class OptionsForm(qt.QFormLayout):
         return self._fills_gaps or self.instrument is not None
 
     def _on_instrument_changed(self, index: int = 0) -> None:
-        defaults = defaults_of(self.instrument)
+        defaults = instrument_defaults(self.instrument)
         self.thickness.setValue(defaults.thickness)
         self.align.setChecked(bool(defaults.align))
         self._show_rows()
@@ -158,7 +158,7 @@ class OptionsForm(qt.QFormLayout):
 
     def settings(self) -> dict[str, Any]:
         """Return the settings other than the voxel size, as keywords of `emdiffuse.restore`."""
-        defaults = defaults_of(self.instrument)
+        defaults = instrument_defaults(self.instrument)
         should_align = self._is_volume and self.align.isChecked()
         method = defaults.align or True  # that of the instrument, if there is one
         return self.choices.currentData() | {

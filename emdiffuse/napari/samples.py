@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from emdiffuse.acquisition.samples import FACTOR, fast_scan, isotropic_volume
+from emdiffuse.acquisition.samples import ANISOTROPY_FACTOR, fast_scan, isotropic_volume
 from emdiffuse.imaging.specimen import VOXEL_SIZE
 
 LayerData = tuple[Any, dict[str, Any], str]
@@ -17,8 +17,8 @@ def image() -> list[LayerData]:
 
 def volume() -> list[LayerData]:
     """Return a volume of thin slices with an anisotropy factor of 6."""
-    size = (FACTOR * VOXEL_SIZE, VOXEL_SIZE, VOXEL_SIZE)
-    return [_layer(isotropic_volume().values[::FACTOR], "simulated volume", size)]
+    size = (ANISOTROPY_FACTOR * VOXEL_SIZE, VOXEL_SIZE, VOXEL_SIZE)
+    return [_layer(isotropic_volume().values[::ANISOTROPY_FACTOR], "simulated volume", size)]
 
 
 def _layer(values: Any, name: str, size: tuple[float, ...]) -> LayerData:

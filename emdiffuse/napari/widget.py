@@ -20,12 +20,12 @@ from qtpy import QtWidgets as qt
 from qtpy.QtCore import Qt, Signal
 from superqt.utils import ensure_main_thread
 
-from emdiffuse.config.shipped import SHIPPED, model_folder
+from emdiffuse.config.shipped import SHIPPED_TASKS, model_folder
 from emdiffuse.config.tasks import TASKS
-from emdiffuse.decision.decision import DENOISER, default_model
+from emdiffuse.decision.decision import SHIPPED_DENOISER, default_model
 from emdiffuse.enhance.lazy import Restored
 from emdiffuse.enhance.settings import Enhancement
-from emdiffuse.models.description import Description, read_description
+from emdiffuse.models.description import ModelDescription, read_description
 from emdiffuse.napari.inputs import (
     adopt_file_voxel_size,
     geometry_in_nanometers,
@@ -36,9 +36,9 @@ from emdiffuse.napari.inputs import (
 from emdiffuse.napari.layers import add_restored, live_array
 from emdiffuse.napari.options import OptionsForm
 from emdiffuse.runtime.errors import EmdiffuseError
-from emdiffuse.runtime.mentions import forwarded, python_wording
-from emdiffuse.runtime.progress import Stopped, clock, followed
-from emdiffuse.stores.survey import Survey
+from emdiffuse.runtime.mentions import forward_messages, python_wording
+from emdiffuse.runtime.progress import WorkCancelled, format_clock, observe_progress
+from emdiffuse.stores.survey import InputSurvey
 
 OTHER_MODEL_LABEL = "Another model …"
 MAX_WIDGET_WIDTH = 420
@@ -65,11 +65,12 @@ class RestoreWidget(qt.QWidget):
     def __init__(self, napari_viewer: napari.Viewer) -> None:
         super().__init__()
         self.viewer = napari_viewer
-        self.description: Description | None = None
+        self.description: ModelDescription | None = None
         self._pair: tuple[Image, Image] | None = None  # before and after
         self._worker: FunctionWorker[Any] | None = None
         self._cancelled = False
-        self._preselected_model: str | None = str(DENOISER.folder)  # None once the user has chosen a model
+        # None once the user has chosen a model
+        self._preselected_model: str | None = str(SHIPPED_DENOISER.folder)
 
         self.layers = qt.QComboBox()
         self.models = qt.QComboBox()
@@ -86,7 +87,7 @@ class RestoreWidget(qt.QWidget):
         self._build_layout()
         self._connect_signals()
 
-        for name in SHIPPED:
+        for name in SHIPPED_TASKS:
             self.models.addItem(f"{name}: {MODEL_PURPOSES[name]}", str(model_folder(name)))
         self.models.addItem(OTHER_MODEL_LABEL, "")
         self._list_layers()
@@ -140,18 +141,18 @@ class RestoreWidget(qt.QWidget):
             (self.options.spacing.valueChanged, self._on_size_changed),
             (self.options.instruments.currentIndexChanged, self.update_controls),
             (self.start.clicked, self.restore),
-            (self.compare.clicked, self.switch),
+            (self.compare.clicked, self.toggle_comparison),
             (self.side_view.clicked, self.toggle_side_view),
             (self.save.clicked, self._choose_file),
             (self.cancel.clicked, self.stop),
             (self.logged, self.show_message),
         ):
             signal.connect(slot)
-        viewer.bind_key(COMPARE_KEY, self.switch, overwrite=True)
+        viewer.bind_key(COMPARE_KEY, self.toggle_comparison, overwrite=True)
 
         # Show the warnings of the terminal, from any thread, for as long as the widget exists.
         log_forwarding = ExitStack()
-        log_forwarding.enter_context(forwarded(self.logged.emit))
+        log_forwarding.enter_context(forward_messages(self.logged.emit))
         self.destroyed.connect(lambda: log_forwarding.close())
 
     def add_model(self, folder: Path) -> None:
@@ -242,7 +243,7 @@ class RestoreWidget(qt.QWidget):
             return
         is_stack = layer.ndim > 2 and layer.data.shape[-3] > 1
         factor = self.options.factor or layer_anisotropy(layer)
-        self._preselected_model = str(default_model(Survey(is_stack, factor)).folder)
+        self._preselected_model = str(default_model(InputSurvey(is_stack, factor)).folder)
         self.models.setCurrentIndex(self.models.findData(self._preselected_model))
 
     @property
@@ -305,7 +306,7 @@ class RestoreWidget(qt.QWidget):
         if layer is None or not model:
             return
         settings = self.options.settings()
-        default = self._preselected_model if self.options.instrument else str(DENOISER.folder)
+        default = self._preselected_model if self.options.instrument else str(SHIPPED_DENOISER.folder)
         if model != default:  # an unnamed denoiser may also use neighbouring slices
             settings["model"] = model
         set_voxel_size(self.viewer, layer, self.options.pixel_size.length, self.options.spacing.length)
@@ -337,7 +338,7 @@ class RestoreWidget(qt.QWidget):
         if text not in self.messages.text():
             self.messages.setText(f"{self.messages.text()}\n\n{text}".strip())
 
-    def switch(self, event: Any = None) -> None:
+    def toggle_comparison(self, event: Any = None) -> None:
         """Toggle between the original and the restored layer."""
         if self._pair is not None:
             before, after = self._pair
@@ -386,14 +387,14 @@ class RestoreWidget(qt.QWidget):
 
         def on_progress(stage: str, fraction: float, seconds_left: float) -> None:
             if self._cancelled:
-                raise Stopped
+                raise WorkCancelled
             show(stage, fraction, seconds_left)
 
         def run() -> Callable[[], None]:
             try:
-                with followed(on_progress):
+                with observe_progress(on_progress):
                     return partial(finish, work())
-            except Stopped:
+            except WorkCancelled:
                 return partial(self.state.setText, cancel_message)
             except EmdiffuseError as error:
                 return partial(self.state.setText, str(error))
@@ -410,7 +411,7 @@ class RestoreWidget(qt.QWidget):
     def _show_progress(self, stage: str, fraction: float, seconds_left: float) -> None:
         if self.running and not self._cancelled:
             self.bar.setValue(round(100 * fraction))
-            remaining = f": {clock(seconds_left)} left" if fraction else " …"
+            remaining = f": {format_clock(seconds_left)} left" if fraction else " …"
             self.state.setText(f"{stage.capitalize()}{remaining}")
 
     def stop(self) -> None:

@@ -7,8 +7,8 @@ Conventions
 * The offsets at which a patch is neither blank nor flawed are listed as boxes, the *cells*. A cell is about
   half a patch wide, and all cells are equally likely in training.
 * The group ``blocks`` of a patch store has the float16 ``values`` of all blocks end to end, and three tables:
-  ``origin`` (`Origin`) and ``layout`` (`Layout`) for each block, and ``cells``. A row of the cells has the
-  number of its block, its first offset (3), and its number of offsets (3).
+  ``origin`` (`PatchOrigin`) and ``layout`` (`BlockLayout`) for each block, and ``cells``. A row of the cells
+  has the number of its block, its first offset (3), and its number of offsets (3).
 """
 
 from __future__ import annotations
@@ -25,27 +25,34 @@ import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.core.boxes import Box
-from emdiffuse.patches.origins import TRAINING, Grid, Origin, PatchSource, balanced_order, sample_tiles
+from emdiffuse.patches.origins import (
+    TRAINING,
+    OriginGrid,
+    PatchOrigin,
+    PatchSource,
+    balanced_order,
+    sample_tiles,
+)
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.progress import Progress, logger
-from emdiffuse.runtime.threads import Memo
+from emdiffuse.runtime.threads import ThreadSafeCache
 from emdiffuse.stores.array import Array, create_array
 from emdiffuse.stores.volume import write_group
 
-FOLDER = "blocks"
-TILE = 2
+BLOCKS_FOLDER = "blocks"
+TILE_SIDE_IN_PATCHES = 2
 """Side of the tile of a block, in patches: a larger one stores less overlap, but spreads the blocks less."""
-MAX_TILE = 256
+MAX_TILE_SIDE = 256
 """Largest side of a tile in voxels, which bounds the memory."""
-CHUNK = 2**16
+VALUES_PER_CHUNK = 2**16
 """Number of values that are compressed together."""
-SHARD = 2**22
+VALUES_PER_SHARD = 2**22
 """Number of values in one file."""
 UNKNOWN_LENGTH = 2**50
 """Length of the array of values while it is written."""
 
 
-class Layout(NamedTuple):
+class BlockLayout(NamedTuple):
     """The position and shape of a block in the flat array of values.
 
     * start: index of the block's first value.
@@ -77,19 +84,21 @@ class Blocks:
     * positions: only for stores of earlier versions, in which each block is a single patch at offset zero.
     """
 
-    origins: list[Origin]
-    layouts: list[Layout]
+    origins: list[PatchOrigin]
+    layouts: list[BlockLayout]
     cells: NDArray[np.int64]
-    read: Callable[[Layout], NDArray[np.float16]]
+    read: Callable[[BlockLayout], NDArray[np.float16]]
     positions: NDArray[np.float32] | None = None
-    _partitions: Memo[tuple[list[int], NDArray[np.int64]]] = field(default_factory=lambda: Memo(64))
+    _partitions: ThreadSafeCache[tuple[list[int], NDArray[np.int64]]] = field(
+        default_factory=lambda: ThreadSafeCache(64)
+    )
 
     @cached_property
     def size(self) -> int:
         """The number of values in all blocks."""
         return sum(layout.size for layout in self.layouts)
 
-    def share(self, part: int, parts: int, dataset: int | None) -> tuple[list[int], NDArray[np.int64]]:
+    def partition(self, part: int, parts: int, dataset: int | None) -> tuple[list[int], NDArray[np.int64]]:
         """Return the block numbers in one partition of the blocks, and the row numbers of their cells.
 
         Blocks are assigned round-robin, and are reused if there are fewer blocks than partitions.
@@ -111,12 +120,12 @@ class Blocks:
     def open(cls, store: Path) -> Blocks:
         """Open the blocks of a patch store."""
         origins, layouts, cells = (
-            Array(store / FOLDER / name)[:, :] for name in ("origin", "layout", "cells")
+            Array(store / BLOCKS_FOLDER / name)[:, :] for name in ("origin", "layout", "cells")
         )
-        values = Array(store / FOLDER / "values")
+        values = Array(store / BLOCKS_FOLDER / "values")
         return cls(
-            [Origin(*row) for row in origins.tolist()],
-            [Layout(*row) for row in layouts.tolist()],
+            [PatchOrigin(*row) for row in origins.tolist()],
+            [BlockLayout(*row) for row in layouts.tolist()],
             cells,
             lambda layout: values[(slice(layout.start, layout.start + layout.size),)],
         )
@@ -126,15 +135,19 @@ class Blocks:
         cls, condition: Array, target: Array, origins: NDArray[np.int64], positions: NDArray[np.float32]
     ) -> Blocks:
         """Treat each fixed training patch of a store as a block."""
-        training = {row: Origin(*o) for row, o in enumerate(origins.tolist()) if Origin(*o).split == TRAINING}
+        training = {
+            row: PatchOrigin(*o)
+            for row, o in enumerate(origins.tolist())
+            if PatchOrigin(*o).split == TRAINING
+        }
         planes = condition.shape[1] + target.shape[1]
         height, width = target.shape[2:]
 
-        def read(layout: Layout) -> NDArray[np.float16]:
+        def read(layout: BlockLayout) -> NDArray[np.float16]:
             parts = [array[layout.start : layout.start + 1, :, :, :].ravel() for array in (condition, target)]
             return np.nan_to_num(np.concatenate(parts))
 
-        layouts = [Layout(row, planes, height, width, depth=planes, step=1) for row in training]
+        layouts = [BlockLayout(row, planes, height, width, depth=planes, step=1) for row in training]
         cells = np.array([(number, 0, 0, 0, 1, 1, 1) for number in range(len(training))])
         return cls(list(training.values()), layouts, cells, read, positions[list(training)])
 
@@ -144,11 +157,17 @@ def write_blocks(store: Path, sources: Sequence[PatchSource], budget: int) -> se
 
     Writing stops at about `budget` values, but includes at least one block of each dataset and factor.
     """
-    folder = store / FOLDER
-    create_values = partial(create_array, folder / "values", dtype=np.float16, chunk=(CHUNK,), shard=(SHARD,))
+    folder = store / BLOCKS_FOLDER
+    create_values = partial(
+        create_array,
+        folder / "values",
+        dtype=np.float16,
+        chunk=(VALUES_PER_CHUNK,),
+        shard=(VALUES_PER_SHARD,),
+    )
     values = create_values((UNKNOWN_LENGTH,))
-    origins: list[Origin] = []
-    layouts: list[Layout] = []
+    origins: list[PatchOrigin] = []
+    layouts: list[BlockLayout] = []
     cells: list[list[int]] = []
     pending = np.empty(0, np.float16)
     written = 0
@@ -158,10 +177,10 @@ def write_blocks(store: Path, sources: Sequence[PatchSource], budget: int) -> se
         origins.append(origin)
         layouts.append(layout._replace(start=written + len(pending)))
         pending = np.concatenate([pending, planes.astype(np.float16).ravel()])
-        while len(pending) > SHARD:
-            values[(slice(written, written + SHARD),)] = pending[:SHARD]
-            pending = pending[SHARD:]
-            written += SHARD
+        while len(pending) > VALUES_PER_SHARD:
+            values[(slice(written, written + VALUES_PER_SHARD),)] = pending[:VALUES_PER_SHARD]
+            pending = pending[VALUES_PER_SHARD:]
+            written += VALUES_PER_SHARD
     if not origins:
         raise DataError(f"{sources[0].path}: nearly all training patches are blank; raise `patches.size`")
     # Shrink the array to its final length, and write the remaining values and the tables.
@@ -180,7 +199,7 @@ def write_blocks(store: Path, sources: Sequence[PatchSource], budget: int) -> se
 
 def _usable_blocks(
     sources: Sequence[PatchSource], budget: int
-) -> Iterator[tuple[Origin, Layout, list[list[int]], NDArray[np.float32]]]:
+) -> Iterator[tuple[PatchOrigin, BlockLayout, list[list[int]], NDArray[np.float32]]]:
     """Yield blocks in random order, each with its cells and its planes."""
     random = np.random.default_rng(0)
     tiles = [
@@ -196,7 +215,7 @@ def _usable_blocks(
         for tried, tile in enumerate((tiles[index] for index in order), 1):
             kind = (tile.kind.dataset, tile.kind.factor)
             is_needed = stored_values < budget or kind not in stored_kinds
-            if is_needed and (block := _block(sources[tile.kind.dataset], tile)):
+            if is_needed and (block := _cut_block(sources[tile.kind.dataset], tile)):
                 stored_kinds.add(kind)
                 stored_values += block[0].size
                 yield tile.first, *block
@@ -205,19 +224,21 @@ def _usable_blocks(
                 tracker.advance(percent - tracker.completed)
 
 
-def _tile_shape(source: PatchSource, grid: Grid) -> list[int]:
+def _tile_shape(source: PatchSource, grid: OriginGrid) -> list[int]:
     """Return the number of origins in a block along each axis."""
-    longest = (min(TILE * length, MAX_TILE) for length in source.extent(grid.kind))
-    return [_equal_parts(corners, length) for corners, length in zip(grid.corners, longest, strict=True)]
+    longest = (min(TILE_SIDE_IN_PATCHES * length, MAX_TILE_SIDE) for length in source.extent(grid.kind))
+    return [_origins_per_part(corners, length) for corners, length in zip(grid.corners, longest, strict=True)]
 
 
-def _equal_parts(corners: range, voxels: float) -> int:
+def _origins_per_part(corners: range, voxels: float) -> int:
     """Return the origins per part when a range is split into the fewest equal parts of at most `voxels`."""
     count = max(len(corners), 1)
     return ceil(count / ceil(count * corners.step / voxels))
 
 
-def _block(source: PatchSource, tile: Grid) -> tuple[Layout, list[list[int]], NDArray[np.float32]] | None:
+def _cut_block(
+    source: PatchSource, tile: OriginGrid
+) -> tuple[BlockLayout, list[list[int]], NDArray[np.float32]] | None:
     """Return the layout, the cells and the planes of a tile, if a patch in it is usable."""
     origin = tile.first
     extent = source.extent(origin)
@@ -227,24 +248,26 @@ def _block(source: PatchSource, tile: Grid) -> tuple[Layout, list[list[int]], ND
         for corners, patch_side in zip(tile.corners, extent, strict=True)
     )
     offsets = [range(0, len(corners) * corners.step, corners.step) for corners in tile.corners]
-    is_valid = source.sound_corners(origin, box)[tuple(slice(None, None, side.step) for side in offsets)]
+    is_valid = source.valid_offsets(origin, box)[tuple(slice(None, None, side.step) for side in offsets)]
     if not is_valid.any():
         return None
     planes = source.planes(origin, box)
-    depth = len(planes) - source.in_planes(origin, offsets)[0][-1]
+    depth = len(planes) - source.to_plane_offsets(origin, offsets)[0][-1]
     # Group these offsets into cells, and keep the cells whose central patch is not blank.
-    cell_shape = [_equal_parts(side, length / 2) for side, length in zip(offsets, extent, strict=True)]
+    cell_shape = [_origins_per_part(side, length / 2) for side, length in zip(offsets, extent, strict=True)]
     cells = []
-    for part in _sound_boxes(is_valid, cell_shape):
-        cell = source.in_planes(origin, [side[chosen] for side, chosen in zip(offsets, part, strict=True)])
+    for part in _valid_boxes(is_valid, cell_shape):
+        cell = source.to_plane_offsets(
+            origin, [side[chosen] for side, chosen in zip(offsets, part, strict=True)]
+        )
         z, y, x = (side[len(side) // 2] for side in cell)
         if source.has_contrast(planes[z : z + depth, y : y + source.size, x : x + source.size]):
             cells.append([*(side.start for side in cell), *map(len, cell)])
     count, height, width = planes.shape
-    return (Layout(0, count, height, width, depth, offsets[2].step), cells, planes) if cells else None
+    return (BlockLayout(0, count, height, width, depth, offsets[2].step), cells, planes) if cells else None
 
 
-def _sound_boxes(mask: NDArray[np.bool_], tile_shape: Sequence[int]) -> Iterator[Box]:
+def _valid_boxes(mask: NDArray[np.bool_], tile_shape: Sequence[int]) -> Iterator[Box]:
     """Tile a mask, and yield one box of true values from each tile that has any."""
     for corner in product(
         *(range(0, length, side) for length, side in zip(mask.shape, tile_shape, strict=True))

@@ -23,9 +23,9 @@ from numpy.typing import NDArray
 from emdiffuse.imaging.noise import haar_noise
 from emdiffuse.stores.facts import NoiseCorrelation
 
-LAGS = 8
+MAX_LAG = 8
 """Largest distance at which the correlation is measured, in pixels."""
-BLOCK = 32
+BLOCK_SIDE = 32
 """Side of the blocks of an image, in pixels."""
 FLAT_FRACTION = 0.25
 """Fraction of the blocks, the flattest ones, in which the correlation is measured."""
@@ -34,11 +34,11 @@ MIN_CORRELATION = 0.1
 
 
 def noise_correlation(images: Iterable[NDArray[np.float32]]) -> NoiseCorrelation:
-    """Measure the correlation of the noise at distances of 1 to `LAGS` pixels, along y and along x.
+    """Measure the correlation of the noise at distances of 1 to `MAX_LAG` pixels, along y and along x.
 
     Images (H, W) smaller than a block are ignored; the result is zero if nothing could be measured.
     """
-    sums = np.zeros((2, LAGS + 1))
+    sums = np.zeros((2, MAX_LAG + 1))
     for image in images:
         flat = _flat_blocks(image)
         for axis, blocks in enumerate((flat.transpose(0, 2, 1), flat)):
@@ -48,7 +48,7 @@ def noise_correlation(images: Iterable[NDArray[np.float32]]) -> NoiseCorrelation
     return NoiseCorrelation(y=tuple(along_y), x=tuple(along_x))
 
 
-def reach(correlation: tuple[float, ...]) -> int:
+def correlation_length(correlation: tuple[float, ...]) -> int:
     """Return the distance in pixels up to which the correlation stays at least `MIN_CORRELATION`."""
     return len(list(takewhile(lambda value: value >= MIN_CORRELATION, correlation)))
 
@@ -58,7 +58,7 @@ def noise_like(image: NDArray[np.float32], correlation: NoiseCorrelation, seed: 
     spectrum = np.fft.fft2(np.random.default_rng(seed).standard_normal(image.shape))
     # Shape the white spectrum by the power spectrum of the correlation, one axis at a time.
     for axis, values in enumerate((correlation.y, correlation.x)):
-        lags = np.arange(1, reach(values) + 1)
+        lags = np.arange(1, correlation_length(values) + 1)
         waves = np.cos(2 * np.pi * np.outer(np.fft.fftfreq(image.shape[axis]), lags))
         power = np.maximum(1 + 2 * waves @ values[: len(lags)], 0.01)
         spectrum *= np.expand_dims(np.sqrt(power), axis=1 - axis)
@@ -68,19 +68,22 @@ def noise_like(image: NDArray[np.float32], correlation: NoiseCorrelation, seed: 
 
 def _flat_blocks(image: NDArray[np.float32]) -> NDArray[np.float32]:
     """Return the flattest blocks of an image, (N, BLOCK, BLOCK)."""
-    rows, columns = (side // BLOCK for side in image.shape)
-    parts = image[: rows * BLOCK, : columns * BLOCK].reshape(rows, BLOCK, columns, BLOCK)
-    blocks = parts.transpose(0, 2, 1, 3).reshape(-1, BLOCK, BLOCK)
+    rows, columns = (side // BLOCK_SIDE for side in image.shape)
+    parts = image[: rows * BLOCK_SIDE, : columns * BLOCK_SIDE].reshape(rows, BLOCK_SIDE, columns, BLOCK_SIDE)
+    blocks = parts.transpose(0, 2, 1, 3).reshape(-1, BLOCK_SIDE, BLOCK_SIDE)
     # Rank the blocks by the variation of their local means, over 8 x 8 pixels.
-    means = blocks.reshape(-1, BLOCK // 8, 8, BLOCK // 8, 8).mean((2, 4))
+    means = blocks.reshape(-1, BLOCK_SIDE // 8, 8, BLOCK_SIDE // 8, 8).mean((2, 4))
     order = np.argsort(means.std((1, 2)))
     return blocks[order[: max(round(FLAT_FRACTION * len(blocks)), 1)]]
 
 
 def _autocovariance(blocks: NDArray[np.float32]) -> NDArray[np.float64]:
-    """Return the mean products of values 0 to `LAGS` apart along the last axis."""
+    """Return the mean products of values 0 to `MAX_LAG` apart along the last axis."""
     values = blocks.astype(np.float64)
     width = values.shape[2]
     return np.array(
-        [(values[:, :, lag:] * values[:, :, : width - lag]).sum() / (width - lag) for lag in range(LAGS + 1)]
+        [
+            (values[:, :, lag:] * values[:, :, : width - lag]).sum() / (width - lag)
+            for lag in range(MAX_LAG + 1)
+        ]
     )

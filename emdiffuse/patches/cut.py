@@ -14,7 +14,7 @@ Conventions
   so that small volumes and large factors, with fewer gaps per volume, are not underrepresented.
 * Validation patches never share a voxel with a block. The store also holds larger regions of the validation
   part (`held_out`).
-* A patch whose standard deviation is below `origins.BLANK` is blank, and is discarded, as is one that
+* A patch whose standard deviation is below `origins.MIN_PATCH_STD` is blank, and is discarded, as is one that
   reaches into padding or beyond a tissue mask.
 * Gaps that are simulated during training (`training.examples`) need whole cubes of a volume. Those of
   dataset n are in the array ``blocks_n``.
@@ -36,30 +36,30 @@ from emdiffuse.config import Model
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.patches.blocks import Blocks, write_blocks
 from emdiffuse.patches.correlation import noise_correlation
-from emdiffuse.patches.gaps import BLOCK_SCALES, GapSource
+from emdiffuse.patches.gaps import BLOCK_SCALE_RANGE, GapSource
 from emdiffuse.patches.held_out import write_regions
 from emdiffuse.patches.images import NoisySource, PairSource
-from emdiffuse.patches.lateral import RestoredSource, keeping_blocks
+from emdiffuse.patches.lateral import RestoredSource, resumable_restoration
 from emdiffuse.patches.origins import (
     ORIGIN_COLUMNS,
     TRAINING,
     VALIDATION,
-    Origin,
+    PatchOrigin,
     PatchSource,
     balanced_order,
 )
-from emdiffuse.patches.provenance import datasets_with_blocks, patches_link, validated
-from emdiffuse.patches.published import settings_of_store
+from emdiffuse.patches.provenance import datasets_with_blocks, patches_provenance, validation_flags
+from emdiffuse.patches.published import settings_for_store
 from emdiffuse.runtime.errors import DataError
-from emdiffuse.runtime.files.atomic import replaced
+from emdiffuse.runtime.files.atomic import atomic_folder
 from emdiffuse.runtime.paths import local_path
 from emdiffuse.runtime.progress import logger, progress
-from emdiffuse.runtime.threads import Memo
+from emdiffuse.runtime.threads import ThreadSafeCache
 from emdiffuse.stores.array import Array, create_array
-from emdiffuse.stores.facts import LateralPlanes, NoiseCorrelation, PatchFacts, parse_facts
+from emdiffuse.stores.facts import LateralPlanes, NoiseCorrelation, PatchMetadata, parse_metadata
 from emdiffuse.stores.pairs import holds_pairs
-from emdiffuse.stores.provenance import SourceFile, reuse, sources_as_json
-from emdiffuse.stores.volume import read_facts, write_group
+from emdiffuse.stores.provenance import SourceFile, reuse_if_current, sources_as_json
+from emdiffuse.stores.volume import read_store_metadata, write_group
 
 PATCHES_PER_SHARD = 64
 """Patches in one file of the store."""
@@ -67,7 +67,7 @@ FIXED_PATCHES = 256
 """Largest number of fixed patches of each split."""
 CORRELATION_IMAGES = 16
 """Images per dataset in which the noise correlation is measured."""
-Noisy = Literal["hidden pixels", "second scan"]
+SelfSupervision = Literal["hidden pixels", "second scan"]
 
 
 def cut_patches(
@@ -95,24 +95,27 @@ def cut_patches(
     """
     stores = [local_path(store) for store in stores]
     out = local_path(out)
-    model = settings_of_store(model, out)
+    model = settings_for_store(model, out)
     masks = [(tissue_masks or {}).get(name) for name in model.datasets]
-    datasets = zip(stores, validated(model), masks, strict=True)
-    sources = [_source(path, model, held_out, mask) for path, held_out, mask in datasets]
-    supervision = _self_supervision(sources)
-    zoom = _zoom(sources)
-    provenance = patches_link(model, [source.made for source in sources])
+    datasets = zip(stores, validation_flags(model), masks, strict=True)
+    sources = [_open_source(path, model, held_out, mask) for path, held_out, mask in datasets]
+    supervision = _set_up_self_supervision(sources)
+    zoom = _common_zoom(sources)
+    provenance = patches_provenance(model, [source.made for source in sources])
     training_files = _training_files(sources, supervision)
-    if reuse(
+    if reuse_if_current(
         out,
         lambda: provenance,
         lambda: {"datasets": list(model.datasets), "sources": sources_as_json(training_files)},
     ):
         return
     restored = [source for source in sources if isinstance(source, RestoredSource)]
-    with keeping_blocks(restored, out) if restored else nullcontext(), replaced(out, stores) as temporary:
-        fixed_patches = _draw(sources, model)
-        lateral = _lateral_planes(restored) if restored else None
+    with (
+        resumable_restoration(restored, out) if restored else nullcontext(),
+        atomic_folder(out, stores) as temporary,
+    ):
+        fixed_patches = _draw_fixed_patches(sources, model)
+        lateral = _describe_lateral_planes(restored) if restored else None
         _write_patches(temporary, sources, fixed_patches)
         write_regions(temporary, sources, fixed_patches)
         _write_cubes(temporary, sources, model)
@@ -120,7 +123,7 @@ def cut_patches(
         factors = write_blocks(
             temporary, sources, budget=model.patches.limit * planes * model.patches.size**2
         )
-        metadata = PatchFacts(
+        metadata = PatchMetadata(
             made=provenance,
             task=model.task,
             factors=tuple(sorted(factors)),
@@ -129,8 +132,8 @@ def cut_patches(
             sources=training_files,
             noisy=supervision,
             measured=not supervision or any(source.validation_only for source in sources),
-            noise=_correlation(sources) if supervision == "hidden pixels" else None,
-            pixels=_pixel_range(sources, model),
+            noise=_measure_correlation(sources) if supervision == "hidden pixels" else None,
+            pixels=_pixel_size_range(sources, model),
             lateral=lateral,
             zoom=zoom,
             blocks=True,
@@ -139,7 +142,7 @@ def cut_patches(
         write_group(temporary, {"emdiffuse": metadata.as_json()})
 
 
-def _write_patches(store: Path, sources: list[PatchSource], origins: list[Origin]) -> None:
+def _write_patches(store: Path, sources: list[PatchSource], origins: list[PatchOrigin]) -> None:
     """Cut the fixed patches, and write their arrays shard by shard."""
     arrays: dict[str, Array] = {}
     positions: list[NDArray[np.float32]] = []
@@ -170,7 +173,7 @@ def _write_cubes(store: Path, sources: list[PatchSource], model: Model) -> None:
         array[:, :, :, :] = blocks
 
 
-def _source(path: Path, model: Model, validated: bool, tissue_mask: Any) -> PatchSource:
+def _open_source(path: Path, model: Model, validated: bool, tissue_mask: Any) -> PatchSource:
     """Open a dataset as a source of patches for a task."""
     if TASKS[model.task].volumetric:
         source_class = RestoredSource if model.patches.restored_planes else GapSource
@@ -180,7 +183,7 @@ def _source(path: Path, model: Model, validated: bool, tissue_mask: Any) -> Patc
     return NoisySource(path, model, validated, tissue_mask)
 
 
-def _self_supervision(sources: list[PatchSource]) -> Noisy | None:
+def _set_up_self_supervision(sources: list[PatchSource]) -> SelfSupervision | None:
     """Return the kind of self-supervision that the datasets need, or None if all have ground truth.
 
     With self-supervision, any pairs with clean images are marked as validation data, and nothing is held out
@@ -207,7 +210,7 @@ def _self_supervision(sources: list[PatchSource]) -> Noisy | None:
     return "second scan" if scans else "hidden pixels"
 
 
-def _zoom(sources: list[PatchSource]) -> int | None:
+def _common_zoom(sources: list[PatchSource]) -> int | None:
     """Require that all pairs have the same scale, and return it if it is above 2."""
     paths = {source.scale: source.path for source in sources if isinstance(source, PairSource)}
     if len(paths) > 1:
@@ -218,7 +221,7 @@ def _zoom(sources: list[PatchSource]) -> int | None:
     return next((scale for scale in paths if scale > 2), None)
 
 
-def _training_files(sources: list[PatchSource], noisy: Noisy | None) -> tuple[SourceFile, ...]:
+def _training_files(sources: list[PatchSource], noisy: SelfSupervision | None) -> tuple[SourceFile, ...]:
     """Return the files that the model is trained on, with noisy ones marked."""
     files = [file for source in sources if not source.validation_only for file in source.facts.sources]
     if noisy:
@@ -226,14 +229,14 @@ def _training_files(sources: list[PatchSource], noisy: Noisy | None) -> tuple[So
     return tuple(files)
 
 
-def _pixel_range(sources: list[PatchSource], model: Model) -> tuple[float, float]:
+def _pixel_size_range(sources: list[PatchSource], model: Model) -> tuple[float, float]:
     """Return the smallest and the largest pixel size of the images, in nanometers."""
     sizes = [source.pixel for source in sources]
-    sizes += [sizes[number] * scale for number in datasets_with_blocks(model) for scale in BLOCK_SCALES]
+    sizes += [sizes[number] * scale for number in datasets_with_blocks(model) for scale in BLOCK_SCALE_RANGE]
     return min(sizes), max(sizes)
 
 
-def _lateral_planes(volumes: list[RestoredSource]) -> LateralPlanes:
+def _describe_lateral_planes(volumes: list[RestoredSource]) -> LateralPlanes:
     """Describe restored lateral planes, and warn if they are unlike the slices."""
     roughness, path = max((volume.roughness(), volume.path) for volume in volumes)
     planes = LateralPlanes(spacing=round(max(volume.stretch for volume in volumes)), roughness=roughness)
@@ -247,7 +250,7 @@ def _lateral_planes(volumes: list[RestoredSource]) -> LateralPlanes:
     return planes
 
 
-def _correlation(sources: list[PatchSource]) -> NoiseCorrelation:
+def _measure_correlation(sources: list[PatchSource]) -> NoiseCorrelation:
     """Measure and log the noise correlation of single noisy images."""
     noisy = [source for source in sources if isinstance(source, NoisySource)]
     correlation = noise_correlation(image for source in noisy for image in source.samples(CORRELATION_IMAGES))
@@ -259,7 +262,7 @@ def _correlation(sources: list[PatchSource]) -> NoiseCorrelation:
     return correlation
 
 
-def _draw(sources: list[PatchSource], model: Model) -> list[Origin]:
+def _draw_fixed_patches(sources: list[PatchSource], model: Model) -> list[PatchOrigin]:
     """Draw the fixed patches of both splits, without blank or flawed ones; see the module."""
     origins = [origin for number, source in enumerate(sources) for origin in source.origins(number)]
     paths = ", ".join(str(source.path) for source in sources)
@@ -268,7 +271,7 @@ def _draw(sources: list[PatchSource], model: Model) -> list[Origin]:
     accepted: list[int] = []
     for split, name in ((TRAINING, "training"), (VALIDATION, "validation")):
         candidates = (i for i in order if origins[i].split == split)
-        accepted_indices = (i for i in candidates if sources[origins[i].dataset].usable(origins[i]))
+        accepted_indices = (i for i in candidates if sources[origins[i].dataset].is_usable(origins[i]))
         drawn = list(islice(accepted_indices, min(model.patches.limit, FIXED_PATCHES)))
         if not drawn:
             raise DataError(
@@ -279,7 +282,7 @@ def _draw(sources: list[PatchSource], model: Model) -> list[Origin]:
     return [origins[i] for i in sorted(accepted)]
 
 
-def _require_factors(paths: str, origins: list[Origin], model: Model) -> None:
+def _require_factors(paths: str, origins: list[PatchOrigin], model: Model) -> None:
     """Require that every factor has a patch in some dataset."""
     if missing := set(model.factors) - {origin.factor for origin in origins if origin.split == TRAINING}:
         subject = f"patches of {model.patches.size} x {model.patches.size} pixels"
@@ -303,7 +306,7 @@ class PatchStore:
 
     def __init__(self, path: Path) -> None:
         self.path = path
-        self.facts = parse_facts(PatchFacts, read_facts(path), path)
+        self.facts = parse_metadata(PatchMetadata, read_store_metadata(path), path)
         self.condition = Array(path / "condition")
         self.target = Array(path / "target")
         self.origins = Array(path / "origin")[:, :]
@@ -315,7 +318,7 @@ class PatchStore:
         self.thickness = (permille / 1000).astype(np.float32)
         self.training = np.flatnonzero(split == TRAINING)
         self.validation = np.flatnonzero(split == VALIDATION)
-        self.pool: Memo[Any] = Memo(1)
+        self.pool: ThreadSafeCache[Any] = ThreadSafeCache(1)
 
     @cached_property
     def blocks(self) -> Blocks:

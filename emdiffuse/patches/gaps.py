@@ -38,33 +38,33 @@ import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.config import MAXIMUM_FACTOR, Model, anisotropy_factor
-from emdiffuse.config.instruments import ISOTROPIC
+from emdiffuse.config.instruments import MAX_ISOTROPIC_RATIO
 from emdiffuse.core.boxes import Box, expand, shape_of
 from emdiffuse.imaging.fill import inner_rectangle
-from emdiffuse.imaging.slabs import slab_weights, window
+from emdiffuse.imaging.slabs import slab_depth, slab_weights
 from emdiffuse.patches.origins import (
-    BLANK,
-    PADDED,
+    MAX_PADDING_FRACTION,
+    MIN_PATCH_STD,
     TRAINING,
-    Cut,
-    Grid,
-    Origin,
+    OriginGrid,
+    Patch,
+    PatchOrigin,
     VolumeSource,
-    flaws_of,
-    padding,
+    padding_mask,
+    split_bounds,
     tissue_range,
-    training_length,
-    validation_length,
+    validation_fraction,
+    voxel_flaws,
 )
 from emdiffuse.runtime.errors import DataError
 
-END_FRACTION = 0.15
+FIRST_GAP_FRACTION = 0.15
 """Fraction of the gaps of thick slices that are cut as the first gap of a volume."""
-BLOCK_SIDE = 256
+MAX_BLOCK_SIDE = 256
 """Largest side in voxels of the blocks that are kept of a volume; training holds them in memory."""
 MAX_BLOCKS = 8
 """Largest number of these blocks per volume."""
-BLOCK_SCALES = (0.55, 3.2)
+BLOCK_SCALE_RANGE = (0.55, 3.2)
 """Range of the voxel sizes to which blocks are resampled, relative to their own."""
 
 
@@ -83,7 +83,7 @@ class GapSource(VolumeSource):
         z, y, x = self.volume.voxel_size
         if model.task == "vemdiffuse-a":
             self.stretch = float(anisotropy_factor(self.volume.voxel_size, str(path)))
-        elif max(z, y, x) > ISOTROPIC * min(z, y, x):
+        elif max(z, y, x) > MAX_ISOTROPIC_RATIO * min(z, y, x):
             raise DataError(
                 f"{path}: vemdiffuse-i learns from isotropic volumes, but the voxel is {z:g} x {y:g} x {x:g}"
                 " nm; use vemdiffuse-a"
@@ -91,16 +91,16 @@ class GapSource(VolumeSource):
         else:
             self.stretch = 1.0
         self.rows_per_slice = 1.0 if model.patches.measured_planes else self.stretch
-        has_thin_slices = window(self.stretch, self.facts.thickness) == 1
+        has_thin_slices = slab_depth(self.stretch, self.facts.thickness) == 1
         doubled_factor = left_out_factor(self.stretch)
         self.left_out = (
             doubled_factor if model.patches.left_out_slices and has_thin_slices and depth >= 3 else None
         )
 
-    def extent(self, origin: Origin) -> Sequence[int]:
+    def extent(self, origin: PatchOrigin) -> Sequence[int]:
         """Return the extent (z, y, x) of a patch in voxels; a left-out slice includes its two neighbours."""
         size = self.size
-        if leaves_out(origin, self.model):
+        if has_left_out_target(origin, self.model):
             return 3, size, size
         sides = [self.length(origin.factor) if i == origin.axis else size for i in range(3)]
         if self.stretch > 1:
@@ -119,12 +119,12 @@ class GapSource(VolumeSource):
         """Return the number of isotropic slices needed for a gap with the thickest slices."""
         return gap_length(factor, self.model.thicknesses[1])
 
-    def origins(self, number: int) -> Iterator[Origin]:
+    def origins(self, number: int) -> Iterator[PatchOrigin]:
         """Yield the positions of fixed gaps, each with a slice thickness."""
         random = np.random.default_rng([0, number])
-        return (with_thickness(origin, self.model, random) for origin in super().origins(number))
+        return (with_random_thickness(origin, self.model, random) for origin in super().origins(number))
 
-    def grids(self, number: int, split: int) -> Iterator[Grid]:
+    def grids(self, number: int, split: int) -> Iterator[OriginGrid]:
         """Yield a grid for each factor, axis, and run of intact slices."""
         if split != TRAINING and not self.validated:
             return
@@ -132,7 +132,7 @@ class GapSource(VolumeSource):
         grids = [
             grid
             for factor, axis in kinds
-            for grid in self._grids_of_kind(Origin(number, axis, 0, 0, 0, factor, split))
+            for grid in self._grids_of_kind(PatchOrigin(number, axis, 0, 0, 0, factor, split))
         ]
         if not grids:
             shape = " x ".join(map(str, self.shape))
@@ -148,26 +148,26 @@ class GapSource(VolumeSource):
             )
         yield from grids
         if self.left_out is not None:
-            yield from self._grids_of_kind(Origin(number, 0, 0, 0, 0, self.left_out, split))
+            yield from self._grids_of_kind(PatchOrigin(number, 0, 0, 0, 0, self.left_out, split))
 
     def blocks(self) -> NDArray[np.float16]:
         """Return blocks of tissue (N, z, y, x) from the training region, in which gaps are simulated."""
         blocks = []
-        for tile in self._divided(TRAINING, (BLOCK_SIDE,) * 3):
+        for tile in self._shuffled_tiles(TRAINING, (MAX_BLOCK_SIDE,) * 3):
             box = self._without_margins(tile)
             is_intact = not self._overlaps_missing(box[0].start, box[0].stop)
             if not (is_intact and self.volume.is_tissue(box)):
                 continue
-            if padding(self.volume, box).mean((1, 2)).max() > PADDED:
+            if padding_mask(self.volume, box).mean((1, 2)).max() > MAX_PADDING_FRACTION:
                 continue
             block = self._read(box)
-            if block.std() >= BLANK:
+            if block.std() >= MIN_PATCH_STD:
                 blocks.append(block.astype(np.float16))
             if len(blocks) == MAX_BLOCKS:
                 break
         if not blocks:
             raise DataError(
-                f"{self.path}: no block of up to {BLOCK_SIDE} voxels on each side is all tissue without "
+                f"{self.path}: no block of up to {MAX_BLOCK_SIDE} voxels on each side is all tissue without "
                 "padding or missing slices; `crop` the volume, or move it to `examples.recorded`"
             )
         largest = max(blocks, key=np.size)
@@ -175,11 +175,11 @@ class GapSource(VolumeSource):
 
     def _without_margins(self, box: Box) -> Box:
         """Return a box without the padding along its sides, unless that leaves no room for a patch."""
-        ends = zip(box[1:], inner_rectangle(padding(self.volume, box).sum(0) == 0), strict=True)
+        ends = zip(box[1:], inner_rectangle(padding_mask(self.volume, box).sum(0) == 0), strict=True)
         sides = [slice(side.start + first, side.start + last) for side, (first, last) in ends]
         return (box[0], *sides) if min(shape_of(tuple(sides))) >= self.size else box
 
-    def _divided(self, split: int, max_shape: Sequence[int]) -> Iterator[Box]:
+    def _shuffled_tiles(self, split: int, max_shape: Sequence[int]) -> Iterator[Box]:
         """Divide the region of a split into equal boxes, and yield them in random order."""
         ranges = self._split_ranges(split)
         if any(high <= low for low, high in ranges):
@@ -191,7 +191,7 @@ class GapSource(VolumeSource):
         for corner in np.random.default_rng(0).permutation(list(itertools.product(*starts))).tolist():
             yield tuple(slice(start, start + n) for start, n in zip(corner, sides, strict=True))
 
-    def _parts(self, split: int) -> list[Box]:
+    def _split_boxes(self, split: int) -> list[Box]:
         """Return the boxes within which the patches of a split lie."""
         return [tuple(slice(*ends) for ends in self._split_ranges(split))]
 
@@ -206,8 +206,8 @@ class GapSource(VolumeSource):
         min_length = max(longest, settings.size) if is_lateral else shortest
         low, high = ranges[split_axis]
         if self.validated:
-            fraction = validation_length(self.volume, split_axis, settings.validation)
-            end, begin = training_length(high - low, fraction, min_length, max(self.model.factors))
+            fraction = validation_fraction(self.volume, split_axis, settings.validation)
+            end, begin = split_bounds(high - low, fraction, min_length, max(self.model.factors))
             ranges[split_axis] = (low, low + end) if split == TRAINING else (low + begin, high)
         return ranges
 
@@ -219,17 +219,17 @@ class GapSource(VolumeSource):
             return ["zyx".index(axis) for axis in self.model.patches.axes]
         return [0]
 
-    def _strides(self, grid: Grid) -> list[int]:
+    def _strides(self, grid: OriginGrid) -> list[int]:
         strides = super()._strides(grid)
         strides[grid.kind.axis] = grid.kind.factor  # so that their targets adjoin
         return strides
 
-    def _grids_of_kind(self, kind: Origin) -> Iterator[Grid]:
+    def _grids_of_kind(self, kind: PatchOrigin) -> Iterator[OriginGrid]:
         """Yield the grids of a kind of gap, if it fits; each left-out slice has its own."""
         extent = self.extent(kind)
-        is_left_out = leaves_out(kind, self.model)
+        is_left_out = has_left_out_target(kind, self.model)
         is_lateral = self.stretch > 1 and not is_left_out
-        for part in self._parts(kind.split):
+        for part in self._split_boxes(kind.split):
             stops = [side.stop for side in part]
             if is_lateral:
                 stops[0] = max(stops[0], extent[0])
@@ -243,43 +243,45 @@ class GapSource(VolumeSource):
             if intact and ys and xs:
                 breaks = np.flatnonzero((np.diff(intact) > 1) | is_left_out) + 1
                 yield from (
-                    Grid(kind, (range(run[0], run[-1] + 1), ys, xs)) for run in np.split(intact, breaks)
+                    OriginGrid(kind, (range(run[0], run[-1] + 1), ys, xs)) for run in np.split(intact, breaks)
                 )
 
     def _overlaps_missing(self, start: int, stop: int) -> bool:
         return bool(self._missing[start:stop].any())
 
-    def flaws(self, origin: Origin, box: Box) -> NDArray[np.uint8]:
+    def flaws(self, origin: PatchOrigin, box: Box) -> NDArray[np.uint8]:
         """See `PatchSource`."""
-        return flaws_of(self.volume, box)
+        return voxel_flaws(self.volume, box)
 
-    def planes(self, origin: Origin, box: Box) -> NDArray[np.float32]:
+    def planes(self, origin: PatchOrigin, box: Box) -> NDArray[np.float32]:
         """Return the slices of the gaps in a box, with the gaps' axis as depth.
 
         For a left-out slice: the seven slices around it; absent or untrusted ones are replaced by the nearest
         trusted slice.
         """
-        if leaves_out(origin, self.model):
+        if has_left_out_target(origin, self.model):
             return self._neighbourhood(origin, box)
         values = self._read(expand(box, 0, self.shape))
         if self.model.patches.measured_planes:
-            values = mirrored(values, self._rows(box))
+            values = mirror_pad(values, self._plane_height(box))
         elif self.stretch > 1:
-            values = stretched(mirrored(values, shape_of(box)[0]), self.stretch, self._rows(box))
+            values = stretch_slices(
+                mirror_pad(values, shape_of(box)[0]), self.stretch, self._plane_height(box)
+            )
         return np.moveaxis(values, origin.axis, 0)
 
-    def _rows(self, box: Box) -> int:
+    def _plane_height(self, box: Box) -> int:
         """Return the height of the lateral planes of a box."""
         return self.size + floor((shape_of(box)[0] - self._slices_in_plane) * self.rows_per_slice)
 
-    def in_planes(self, origin: Origin, offsets: Sequence[range]) -> Sequence[range]:
+    def to_plane_offsets(self, origin: PatchOrigin, offsets: Sequence[range]) -> Sequence[range]:
         """Convert offsets in slices to offsets in rows, and put the gaps' axis first."""
         slices, *others = offsets
         first, last = (floor(z * self.rows_per_slice) for z in (slices[0], slices[-1]))
         sides = [range(first, last + 1), *others]
         return [sides.pop(origin.axis), *sides]
 
-    def _neighbourhood(self, origin: Origin, box: Box) -> NDArray[np.float32]:
+    def _neighbourhood(self, origin: PatchOrigin, box: Box) -> NDArray[np.float32]:
         # An absent or missing outer neighbour is replaced by the inner one, as at the ends of a volume.
         before = origin.z
         after = before + 2
@@ -292,41 +294,41 @@ class GapSource(VolumeSource):
         values = self._read((slice(first, last + 1), *box[1:]))
         return values[np.arange(before - 2, after + 3).clip(first, last) - first]
 
-    def cut(self, origin: Origin) -> Cut:
-        """Cut the gap at an origin; see `gap_in`."""
-        return gap_in(self.planes(origin, self.box(origin)), origin, self.model)
+    def cut(self, origin: PatchOrigin) -> Patch:
+        """Cut the gap at an origin; see `gap_from_planes`."""
+        return gap_from_planes(self.planes(origin, self.box(origin)), origin, self.model)
 
 
-def leaves_out(origin: Origin, model: Model) -> bool:
+def has_left_out_target(origin: PatchOrigin, model: Model) -> bool:
     """Return whether the target of a patch is a left-out real slice."""
     return model.task == "vemdiffuse-a" and origin.axis == 0
 
 
-def with_thickness(origin: Origin, model: Model, random: np.random.Generator) -> Origin:
+def with_random_thickness(origin: PatchOrigin, model: Model, random: np.random.Generator) -> PatchOrigin:
     """Draw the slice thickness of a gap, and whether it is the first of a volume."""
-    if leaves_out(origin, model):
+    if has_left_out_target(origin, model):
         return origin
     permille, end = draw_thickness(model, origin.factor, random)
     return origin._replace(permille=permille, end=end)
 
 
-def gap_in(planes: NDArray[np.float32], origin: Origin, model: Model) -> Cut:
+def gap_from_planes(planes: NDArray[np.float32], origin: PatchOrigin, model: Model) -> Patch:
     """Cut a gap from its planes.
 
     The result has condition (4, H, W), target (D, H, W) and positions (D,), where D is the depth of the
     model's deepest gap.
     """
-    depth = max(len(target_slices(f, window(f, model.thicknesses[1]), end=True)) for f in model.factors)
-    if leaves_out(origin, model):
+    depth = max(len(target_slices(f, slab_depth(f, model.thicknesses[1]), end=True)) for f in model.factors)
+    if has_left_out_target(origin, model):
         return cut_gap(planes, factor=2, window=1, end=False, depth=depth)
     return cut_gap(
-        planes, origin.factor, window(origin.factor, origin.permille / 1000), bool(origin.end), depth
+        planes, origin.factor, slab_depth(origin.factor, origin.permille / 1000), bool(origin.end), depth
     )
 
 
 def gap_length(factor: int, thickness: float) -> int:
     """Return the number of isotropic slices that a gap and the four real slices around it cover."""
-    return 3 * factor + ceil(window(factor, thickness))
+    return 3 * factor + ceil(slab_depth(factor, thickness))
 
 
 def draw_thickness(model: Model, factor: int, random: np.random.Generator) -> tuple[int, int]:
@@ -336,13 +338,13 @@ def draw_thickness(model: Model, factor: int, random: np.random.Generator) -> tu
     """
     low, high = model.thicknesses
     thickness = low + (high - low) * float(np.clip(3 * random.random() - 1, 0, 1))
-    is_first_gap = random.random() < END_FRACTION
-    if window(factor, thickness) == 1:
+    is_first_gap = random.random() < FIRST_GAP_FRACTION
+    if slab_depth(factor, thickness) == 1:
         return 0, 0
     return round(1000 * thickness), int(is_first_gap)
 
 
-def cut_gap(stack: NDArray[np.float32], factor: int, window: float, end: bool, depth: int) -> Cut:
+def cut_gap(stack: NDArray[np.float32], factor: int, window: float, end: bool, depth: int) -> Patch:
     """Cut a gap from an isotropic stack.
 
     * stack: (z, y, x), starting at the first of the four real slices.
@@ -362,7 +364,7 @@ def cut_gap(stack: NDArray[np.float32], factor: int, window: float, end: bool, d
     target[: len(indices)] = stack[indices]
     positions = np.full(depth, np.nan, np.float32)
     positions[: len(indices)] = (np.array(indices) - factor - (window - 1) / 2) / factor
-    return Cut(condition, target, positions)
+    return Patch(condition, target, positions)
 
 
 def left_out_factor(ratio: float) -> int | None:
@@ -377,7 +379,7 @@ def left_out_factor(ratio: float) -> int | None:
 def target_slices(factor: int, window: float, end: bool) -> range:
     """Return the slices of a stack that are the target of a gap.
 
-    Real slice i starts at ``i * factor`` and integrates over `window` slices. With `end`, the gap is the
+    Real slice i starts at ``i * factor`` and integrates over `slab_depth` slices. With `end`, the gap is the
     first of a volume, and the target starts within the slice before it.
     """
     if window <= 1:
@@ -386,12 +388,12 @@ def target_slices(factor: int, window: float, end: bool) -> range:
     return range(factor if end else ceil(factor + half), floor(2 * factor + half) + 1)
 
 
-def mirrored(values: NDArray[np.float32], length: int) -> NDArray[np.float32]:
+def mirror_pad(values: NDArray[np.float32], length: int) -> NDArray[np.float32]:
     """Extend slices (z, y, x) to a `length` by mirroring them."""
     return np.pad(values, [(0, length - len(values)), (0, 0), (0, 0)], mode="symmetric")
 
 
-def stretched(values: NDArray[np.float32], factor: float, length: int) -> NDArray[np.float32]:
+def stretch_slices(values: NDArray[np.float32], factor: float, length: int) -> NDArray[np.float32]:
     """Interpolate the first axis linearly to `length` samples, `factor` per input sample."""
     position = np.arange(length, dtype=np.float32) / np.float32(factor)
     before = np.minimum(position.astype(np.int64), len(values) - 2)

@@ -22,33 +22,33 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.core.boxes import Box, expand, hull, overlaps
+from emdiffuse.core.boxes import Box, bounding_box, expand, overlaps
 from emdiffuse.patches.gaps import GapSource
 from emdiffuse.patches.images import PairSource
 from emdiffuse.patches.lateral import Images, RestoredSource
-from emdiffuse.patches.origins import VALIDATION, Origin, PatchSource
+from emdiffuse.patches.origins import VALIDATION, PatchOrigin, PatchSource
 from emdiffuse.stores.array import create_image_array
-from emdiffuse.stores.facts import VolumeFacts
+from emdiffuse.stores.facts import VolumeMetadata
 from emdiffuse.stores.intensity import Intensity
-from emdiffuse.stores.provenance import made_by
-from emdiffuse.stores.volume import Volume, open_volume, write_group, write_image
+from emdiffuse.stores.provenance import stage_provenance
+from emdiffuse.stores.volume import Volume, open_volume, write_group, write_image_metadata
 
-FOLDER = "held_out"
-MOST_IMAGES = 16
+REGIONS_FOLDER = "held_out"
+MAX_IMAGE_REGIONS = 16
 """Largest number of regions that are kept for an image model."""
-MOST_VOLUMES = 6
+MAX_VOLUME_REGIONS = 6
 """Largest number of regions that are kept for a volume model."""
-SIDE = 192
+MAX_REGION_SIDE = 192
 """Largest height and width of a region, in input pixels."""
-GAPS = 8
+MAX_REGION_GAPS = 8
 """Largest depth of a region, in gaps."""
 
-Writer = Callable[[Path], None]
+RegionWriter = Callable[[Path], None]
 """Writes a region into its group."""
 
 
 @dataclass(frozen=True)
-class Region:
+class HeldOutRegion:
     """A held-out region; a volume has no `input`, because that is made by leaving out slices."""
 
     truth: Volume
@@ -56,43 +56,49 @@ class Region:
     slices: Volume | None
 
 
-def read_regions(store: Path) -> list[Region]:
+def read_regions(store: Path) -> list[HeldOutRegion]:
     """Return the regions of a patch store; single noisy images have none, nor have earlier versions."""
     return [
-        Region(open_volume(group / "truth"), _optional(group / "input"), _optional(group / "slices"))
-        for group in sorted((store / FOLDER).glob("[0-9]*"))
+        HeldOutRegion(
+            open_volume(group / "truth"), _open_if_exists(group / "input"), _open_if_exists(group / "slices")
+        )
+        for group in sorted((store / REGIONS_FOLDER).glob("[0-9]*"))
     ]
 
 
-def _optional(path: Path) -> Volume | None:
+def _open_if_exists(path: Path) -> Volume | None:
     return open_volume(path) if path.exists() else None
 
 
-def write_regions(store: Path, sources: Sequence[PatchSource], patches: Sequence[Origin]) -> None:
+def write_regions(store: Path, sources: Sequence[PatchSource], patches: Sequence[PatchOrigin]) -> None:
     """Write regions that are spread evenly over the validation patches."""
     restored = [source for source in sources if isinstance(source, RestoredSource)]
-    regions = partial(_lateral_regions, restored) if restored else partial(_candidates, sources, patches)
+    regions = (
+        partial(_lateral_regions, restored) if restored else partial(_candidate_regions, sources, patches)
+    )
     count = sum(1 for _ in regions())  # not a list, which would hold the voxels of all datasets
-    (store / FOLDER).mkdir()
-    max_count = MOST_VOLUMES if isinstance(sources[0], GapSource) else MOST_IMAGES
+    (store / REGIONS_FOLDER).mkdir()
+    max_count = MAX_VOLUME_REGIONS if isinstance(sources[0], GapSource) else MAX_IMAGE_REGIONS
     chosen = np.linspace(0, count - 1, min(count, max_count)).astype(int)
     for number, write in enumerate(region for index, region in enumerate(regions()) if index in chosen):
-        group = store / FOLDER / f"{number:02d}"
+        group = store / REGIONS_FOLDER / f"{number:02d}"
         write(group)
         write_group(group, {})
-    write_group(store / FOLDER, {})
+    write_group(store / REGIONS_FOLDER, {})
 
 
-def _lateral_regions(sources: Sequence[RestoredSource]) -> Iterator[Writer]:
+def _lateral_regions(sources: Sequence[RestoredSource]) -> Iterator[RegionWriter]:
     for source in sources:
-        depth = GAPS * max(source.model.factors) + 1
+        depth = MAX_REGION_GAPS * max(source.model.factors) + 1
         for blocks, axis in product(source.held_out(), (1, 2)):
-            planes, slices = (np.moveaxis(block, axis, 0)[:, :, :SIDE] for block in blocks)
-            for part in _divided(slice(0, len(planes)), depth):
+            planes, slices = (np.moveaxis(block, axis, 0)[:, :, :MAX_REGION_SIDE] for block in blocks)
+            for part in _split_evenly(slice(0, len(planes)), depth):
                 yield partial(_write_planes, source, planes[part], slices[part])
 
 
-def _candidates(sources: Sequence[PatchSource], patches: Sequence[Origin]) -> Iterator[Writer]:
+def _candidate_regions(
+    sources: Sequence[PatchSource], patches: Sequence[PatchOrigin]
+) -> Iterator[RegionWriter]:
     """Divide the validation part of each field or volume into boxes, and yield those that hold a patch."""
     for (number, field), patch_boxes in validation_boxes(sources, patches).items():
         source = sources[number]
@@ -105,7 +111,7 @@ def _candidates(sources: Sequence[PatchSource], patches: Sequence[Origin]) -> It
 
 
 def validation_boxes(
-    sources: Sequence[PatchSource], patches: Sequence[Origin]
+    sources: Sequence[PatchSource], patches: Sequence[PatchOrigin]
 ) -> dict[tuple[int, int], list[Box]]:
     """Return the boxes of the validation patches by dataset and field; a volume is the field 0."""
     boxes: dict[tuple[int, int], list[Box]] = defaultdict(list)
@@ -123,16 +129,16 @@ def validation_boxes(
 def _regions_around(patch_boxes: list[Box], source: PairSource | GapSource) -> Iterator[Box]:
     """Yield the regions that overlap some of the patches, and have no missing slice."""
     gap = max(source.model.factors) if source.model.task == "vemdiffuse-i" else 2
-    depth = GAPS * gap + 1
+    depth = MAX_REGION_GAPS * gap + 1
     missing = source.facts.missing if isinstance(source, GapSource) else ()
-    limits = zip(hull(patch_boxes), (depth, SIDE, SIDE), strict=False)
-    for box in product(*(_divided(side, longest) for side, longest in limits)):
+    limits = zip(bounding_box(patch_boxes), (depth, MAX_REGION_SIDE, MAX_REGION_SIDE), strict=False)
+    for box in product(*(_split_evenly(side, longest) for side, longest in limits)):
         is_intact = not any(box[0].start <= z < box[0].stop for z in missing)
         if is_intact and any(overlaps(box, patch) for patch in patch_boxes):
             yield box
 
 
-def _divided(side: slice, longest: int) -> list[slice]:
+def _split_evenly(side: slice, longest: int) -> list[slice]:
     """Split a range into the fewest equal parts that are no longer than `longest`."""
     count = -((side.start - side.stop) // longest)  # rounded up
     edges = np.linspace(side.start, side.stop, count + 1).astype(int)
@@ -148,18 +154,18 @@ def _write_planes(source: RestoredSource, planes: Images, slices: Images, group:
 
 
 def _write_box(volume: Volume, box: Box, group: Path) -> None:
-    _write(group / "truth", volume.array[box], volume, box[0].start)
+    _write_crop(group / "truth", volume.array[box], volume, box[0].start)
 
 
 def _write_pair(source: PairSource, field: int, box: Box, group: Path) -> None:
     """Write a box of the input of a field, and its target."""
     scan = source.image(field, "moving")
     clean = source.image(field, "fixed")
-    _write(group / "input", scan.array[box], scan, z=0)
-    _write(group / "truth", source.truth(field, box), clean, z=0)
+    _write_crop(group / "input", scan.array[box], scan, z=0)
+    _write_crop(group / "truth", source.truth(field, box), clean, z=0)
 
 
-def _write(path: Path, values: NDArray[Any], whole: Volume, z: int) -> None:
+def _write_crop(path: Path, values: NDArray[Any], whole: Volume, z: int) -> None:
     """Write a part of an image or a volume, with the intensity range of its slice `z`."""
     scaling = whole.intensity.at(z)
     metadata = whole.facts
@@ -176,5 +182,7 @@ def write_region_image(
     array = create_image_array(path / "0", values.shape, values.dtype)
     for box in array.boxes():
         array[box] = values[box]
-    provenance = made_by("patches", FOLDER, {"region": path.parent.name})
-    write_image(path, path.name, voxel_size, VolumeFacts(stage="register", made=provenance, **metadata))
+    provenance = stage_provenance("patches", REGIONS_FOLDER, {"region": path.parent.name})
+    write_image_metadata(
+        path, path.name, voxel_size, VolumeMetadata(stage="register", made=provenance, **metadata)
+    )

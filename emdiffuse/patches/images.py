@@ -15,7 +15,8 @@ Conventions
 * A patch begins at a whole pixel of the moving image. Patches with a pixel outside the registration's mask,
   and fields that registration excluded, are discarded.
 * Whole fields are held out for validation, with all their noise levels; with context, their neighbours are
-  not trained on either. With too few fields the lower end is held out, `MARGIN` pixels away from the rest.
+  not trained on either. With too few fields the lower end is held out, `SPLIT_MARGIN` pixels away from the
+  rest.
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ from numpy.typing import NDArray
 
 from emdiffuse.config import Model
 from emdiffuse.config.tasks import TASKS
-from emdiffuse.core.boxes import Box, ceil_to, coarsened, shape_of
+from emdiffuse.core.boxes import Box, downscale_box, round_up_to_multiple, shape_of
 from emdiffuse.imaging.fill import inner_rectangle
 from emdiffuse.imaging.resampling import enlarge
 from emdiffuse.imaging.sampling import central_windows
@@ -39,27 +40,27 @@ from emdiffuse.patches.origins import (
     EXCLUDED,
     TRAINING,
     VALIDATION,
-    Cut,
-    Grid,
-    Origin,
+    OriginGrid,
+    Patch,
+    PatchOrigin,
     PatchSource,
     VolumeSource,
-    flaws_of,
+    split_bounds,
     tissue_range,
-    training_length,
+    voxel_flaws,
 )
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.stores.context import context_slices, require_neighbours
-from emdiffuse.stores.facts import PairsFacts, require_made
+from emdiffuse.stores.facts import PairsMetadata, require_provenance
 from emdiffuse.stores.intensity import network_input
 from emdiffuse.stores.pairs import open_pairs
 from emdiffuse.stores.volume import Volume
 
-MARGIN = 16
+SPLIT_MARGIN = 16
 """Pixels between the training part and the validation part of one image."""
-SAMPLE = 1024
+MAX_SAMPLE_SIDE = 1024
 """Maximum side in pixels of the image part in which the noise correlation is measured."""
-OPEN_IMAGES = 4096
+MAX_OPEN_IMAGES = 4096
 """Number of images of a store of pairs that stay open, because opening takes longer than cutting a patch."""
 
 
@@ -77,14 +78,14 @@ class FieldSource(PatchSource):
     def area(self, field: int) -> tuple[tuple[int, int], tuple[int, int]]:
         """Return start and stop of a field along y and x, without its masked edges."""
 
-    def grids(self, number: int, split: int) -> Iterator[Grid]:
+    def grids(self, number: int, split: int) -> Iterator[OriginGrid]:
         """Yield a grid for each field, or part of a field, that belongs to a split."""
         settings = self.model.patches
         size = self.size
         fraction = settings.validation
         margin = 2 * settings.context
         sites = self.sites()
-        training_end, validation_start = training_length(len(set(sites)), fraction, 1, margin)
+        training_end, validation_start = split_bounds(len(set(sites)), fraction, 1, margin)
         for field, site in enumerate(sites):
             # Assign the rows of the field to the splits.
             (top, bottom), (left, right) = self.area(field)
@@ -92,7 +93,7 @@ class FieldSource(PatchSource):
             if self.validation_only:
                 regions = {VALIDATION: (top, bottom)}
             elif self.validated and training_end < 1:  # too few fields to hold out whole ones
-                end, begin = training_length(bottom - top, fraction, size, MARGIN)
+                end, begin = split_bounds(bottom - top, fraction, size, SPLIT_MARGIN)
                 regions = {TRAINING: (top, top + end), VALIDATION: (top + begin, bottom)}
             elif self.validated and site >= validation_start:
                 regions = {VALIDATION: (top, bottom)}
@@ -103,10 +104,13 @@ class FieldSource(PatchSource):
             # A patch must begin at a whole pixel of the moving image.
             sides = (regions[split], (left, right))
             rows, columns = (
-                range(ceil_to(low, self.scale), high - size + 1, self.scale) for low, high in sides
+                range(round_up_to_multiple(low, self.scale), high - size + 1, self.scale)
+                for low, high in sides
             )
             for end in self.directions(field):
-                yield Grid(Origin(number, field, 0, 0, 0, 1, split, end=end), (range(1), rows, columns))
+                yield OriginGrid(
+                    PatchOrigin(number, field, 0, 0, 0, 1, split, end=end), (range(1), rows, columns)
+                )
 
     def sites(self) -> list[int]:
         """Return the site number of each field, from 0; fields of the same tissue have the same one."""
@@ -116,7 +120,7 @@ class FieldSource(PatchSource):
         """Return which images of a field serve as the condition: 0 the moving, 1 the fixed one."""
         return (0,)
 
-    def extent(self, origin: Origin) -> Sequence[int]:
+    def extent(self, origin: PatchOrigin) -> Sequence[int]:
         """See `PatchSource`."""
         return 1, self.size, self.size
 
@@ -124,23 +128,23 @@ class FieldSource(PatchSource):
         """Return whether the target is not blank."""
         return super().has_contrast(planes[-1])
 
-    def cut(self, origin: Origin) -> Cut:
+    def cut(self, origin: PatchOrigin) -> Patch:
         """Return the condition (C, H, W), the target (1, H, W), and the position of an image, 1/2."""
         planes = self.planes(origin, self.box(origin))
-        return Cut(planes[:-1], planes[-1:])
+        return Patch(planes[:-1], planes[-1:])
 
 
 class PairSource(FieldSource):
     """A store of registered pairs from which patches are cut; see the module."""
 
-    facts: PairsFacts
+    facts: PairsMetadata
 
     def __init__(self, path: Path, model: Model, validated: bool = True) -> None:
         super().__init__(path, model, validated)
         self.pairs = open_pairs(path)
         self.facts = self.pairs.facts
         self.scale = self.pairs.scale
-        self.image = lru_cache(OPEN_IMAGES)(self._open)
+        self.image = lru_cache(MAX_OPEN_IMAGES)(self._open)
         task_scale = TASKS[model.task].scale
         if (self.scale > 1) != (task_scale > 1):
             scales = f"{task_scale} to 4" if task_scale > 1 else task_scale
@@ -152,7 +156,7 @@ class PairSource(FieldSource):
             raise DataError(f"{path}: every field was excluded by registration; check its quality file")
         self.count = len(self.fields)
         self.pixel = self.image(0, "fixed").voxel_size[2]
-        self.made = require_made(self.facts, path)
+        self.made = require_provenance(self.facts, path)
         degraded = self.facts.degraded or {}
         has_neighbours = degraded.get("every") == 1 and len(self.fields) == len(self.pairs.fields)
         if model.patches.context and not has_neighbours:
@@ -195,20 +199,20 @@ class PairSource(FieldSource):
 
     def input_box(self, box: Box) -> Box:
         """Return the pixels of the moving image that cover a box of the fixed one."""
-        return box[0], *coarsened(box[1:], self.scale)
+        return box[0], *downscale_box(box[1:], self.scale)
 
-    def flaws(self, origin: Origin, box: Box) -> NDArray[np.uint8]:
+    def flaws(self, origin: PatchOrigin, box: Box) -> NDArray[np.uint8]:
         """Return the padding of either image, and what lies outside the registration's mask."""
         field = origin.axis
         _, height, width = shape_of(box)
-        coarse = flaws_of(self.image(field, "moving"), self.input_box(box))
+        coarse = voxel_flaws(self.image(field, "moving"), self.input_box(box))
         enlarged = coarse.repeat(self.scale, 1).repeat(self.scale, 2)[:, :height, :width]
-        flaws: NDArray[np.uint8] = np.maximum(enlarged, flaws_of(self.image(field, "fixed"), box))
+        flaws: NDArray[np.uint8] = np.maximum(enlarged, voxel_flaws(self.image(field, "fixed"), box))
         if self.pairs.has_mask(self.fields[field]):
             flaws[self.image(field, "mask").array[box] == 0] = EXCLUDED
         return flaws
 
-    def planes(self, origin: Origin, box: Box) -> NDArray[np.float32]:
+    def planes(self, origin: PatchOrigin, box: Box) -> NDArray[np.float32]:
         """Return the images of the condition, followed by the target."""
         condition_name, target_name = ("fixed", "moving") if origin.end else ("moving", "fixed")
         scaling = self.image(origin.axis, condition_name).intensity.at([0])
@@ -227,7 +231,7 @@ class PairSource(FieldSource):
             contrast, brightness = likeness
             target = (target - brightness) / contrast if origin.end else contrast * target + brightness
         images = np.concatenate([np.concatenate(parts)[:, :height, :width], network_input(target, scaling)])
-        return self._in_range_of_model(images, scaling, self.image(origin.axis, condition_name).array.dtype)
+        return self._to_model_range(images, scaling, self.image(origin.axis, condition_name).array.dtype)
 
 
 class NoisySource(FieldSource, VolumeSource):
@@ -254,15 +258,15 @@ class NoisySource(FieldSource, VolumeSource):
     def samples(self, count: int) -> Iterator[NDArray[np.float32]]:
         """Yield the centre of the tissue in up to `count` evenly chosen images, in [-1, 1]."""
         area = tuple(slice(*side) for side in self.area(0))
-        for number, y, x in central_windows(self.volume.array, self.slices, SAMPLE, count, area):
+        for number, y, x in central_windows(self.volume.array, self.slices, MAX_SAMPLE_SIDE, count, area):
             yield self._read((slice(number, number + 1), y, x))[0]
 
-    def flaws(self, origin: Origin, box: Box) -> NDArray[np.uint8]:
+    def flaws(self, origin: PatchOrigin, box: Box) -> NDArray[np.uint8]:
         """See `PatchSource`."""
         z = self.slices[origin.axis]
-        return flaws_of(self.volume, (slice(z, z + 1), *box[1:]))
+        return voxel_flaws(self.volume, (slice(z, z + 1), *box[1:]))
 
-    def planes(self, origin: Origin, box: Box) -> NDArray[np.float32]:
+    def planes(self, origin: PatchOrigin, box: Box) -> NDArray[np.float32]:
         """Return the noisy image between any neighbours, followed by the image itself as the target."""
         z = self.slices[origin.axis]
         context = self.model.patches.context

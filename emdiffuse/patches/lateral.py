@@ -28,18 +28,18 @@ from numpy.typing import NDArray
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.core.boxes import Box, overlaps, relative_to, shape_of
 from emdiffuse.core.slice_grid import SliceGrid
-from emdiffuse.imaging.slabs import window
-from emdiffuse.patches.gaps import BLOCK_SIDE, MAX_BLOCKS, GapSource, mirrored
-from emdiffuse.patches.origins import BLANK, TRAINING, VALIDATION, Origin
-from emdiffuse.runtime.files.atomic import replaced_file
-from emdiffuse.runtime.files.work_folders import resumed
+from emdiffuse.imaging.slabs import slab_depth
+from emdiffuse.patches.gaps import MAX_BLOCK_SIDE, MAX_BLOCKS, GapSource, mirror_pad
+from emdiffuse.patches.origins import MIN_PATCH_STD, TRAINING, VALIDATION, PatchOrigin
+from emdiffuse.runtime.files.atomic import atomic_file
+from emdiffuse.runtime.files.work_folders import resumable_work_folder
 from emdiffuse.runtime.progress import progress
 from emdiffuse.stores.provenance import digest
 
-RESTORER = "vemdiffuse@4"
+DEFAULT_RESTORER = "vemdiffuse@4"
 """The model used if no `restorer` is set. It is pinned, so that patches depend only on the settings."""
 PATCHES_PER_BLOCK = 750
-MOST_BLOCKS = {TRAINING: MAX_BLOCKS, VALIDATION: 2}
+MAX_BLOCKS_PER_SPLIT = {TRAINING: MAX_BLOCKS, VALIDATION: 2}
 
 Images = NDArray[np.float32]
 
@@ -48,13 +48,13 @@ class RestoredSource(GapSource):
     """An anisotropic volume whose gaps along y and x are cut from restored blocks."""
 
     work: Path
-    """The folder that keeps restored blocks across an interruption; see `keeping_blocks`."""
+    """The folder that keeps restored blocks across an interruption; see `resumable_restoration`."""
 
     @cached_property
     def _blocks(self) -> dict[int, list[Box]]:
         """Blocks with tissue in the region of each split, chosen at random."""
         splits = (TRAINING, VALIDATION) if self.validated else (TRAINING,)
-        max_counts = dict(MOST_BLOCKS)
+        max_counts = dict(MAX_BLOCKS_PER_SPLIT)
         if self.model.patches.restorer:
             max_counts[TRAINING] = ceil(
                 self.model.patches.limit / PATCHES_PER_BLOCK / len(self.model.datasets)
@@ -74,11 +74,11 @@ class RestoredSource(GapSource):
         """Restore a block into a file, which is memory-mapped for each use to keep memory bounded."""
         from emdiffuse.models.blocks import restore_block  # which loads PyTorch
 
-        restorer = self.model.patches.restorer or RESTORER
+        restorer = self.model.patches.restorer or DEFAULT_RESTORER
         path = self.work / f"{digest(self.made.hash, restorer, str(box))}.npy"
         if not path.exists():
             block = restore_block(model_folder(restorer), self._read(box), self._slice_grid(box))
-            with replaced_file(path) as temporary, temporary.open("wb") as file:
+            with atomic_file(path) as temporary, temporary.open("wb") as file:
                 np.save(file, block.astype(np.float16))
         return path
 
@@ -92,29 +92,29 @@ class RestoredSource(GapSource):
 
     def roughness(self) -> float:
         """Return the mean squared change between slices, relative to that over the same distance in x-y."""
-        thickness = round(window(self.stretch, self.facts.thickness))
-        changes = [_changes(self._read(box), self.stretch, thickness) for box in self._boxes]
+        thickness = round(slab_depth(self.stretch, self.facts.thickness))
+        changes = [_mean_squared_changes(self._read(box), self.stretch, thickness) for box in self._boxes]
         along_z, in_plane = np.average(changes, axis=0, weights=[prod(shape_of(box)) for box in self._boxes])
         return float(along_z / max(in_plane, 1e-12))
 
-    def planes(self, origin: Origin, box: Box) -> Images:
+    def planes(self, origin: PatchOrigin, box: Box) -> Images:
         """Return the planes of the gaps in a box, (depth, z, x or y)."""
         corner = tuple(slice(side.start, side.start + 1) for side in box)
         block, path = next(pair for pair in self._restored_files if overlaps(pair[0], corner))
         slices, rows, columns = relative_to(box, block)
-        height = self._rows(box)
+        height = self._plane_height(box)
         values = np.load(path, mmap_mode="r")[floor(slices.start * self.stretch) :, rows, columns][:height]
-        return np.asarray(np.moveaxis(mirrored(values, height), origin.axis, 0), np.float32)
+        return np.asarray(np.moveaxis(mirror_pad(values, height), origin.axis, 0), np.float32)
 
-    def _parts(self, split: int) -> list[Box]:
+    def _split_boxes(self, split: int) -> list[Box]:
         return self._blocks[split]
 
     def _tissue_boxes(self, split: int) -> Iterator[Box]:
-        side = max(BLOCK_SIDE, 5 * self.size // 2)  # a block may be half as large
+        side = max(MAX_BLOCK_SIDE, 5 * self.size // 2)  # a block may be half as large
         mask = self.volume.tissue_mask
-        for box in self._divided(split, (ceil(side / self.stretch), side, side)):
-            has_tissue = mask is None or mask.cells[mask.in_cells(box)].any()
-            if has_tissue and shape_of(box)[0] > 1 and self._read(box).std() >= BLANK:
+        for box in self._shuffled_tiles(split, (ceil(side / self.stretch), side, side)):
+            has_tissue = mask is None or mask.cells[mask.overlapping_cells(box)].any()
+            if has_tissue and shape_of(box)[0] > 1 and self._read(box).std() >= MIN_PATCH_STD:
                 yield box
 
     def _slice_grid(self, box: Box) -> SliceGrid:
@@ -128,15 +128,17 @@ class RestoredSource(GapSource):
 
 
 @contextmanager
-def keeping_blocks(sources: Sequence[RestoredSource], out: Path) -> Iterator[None]:
+def resumable_restoration(sources: Sequence[RestoredSource], out: Path) -> Iterator[None]:
     """Keep the restored blocks beside a patch store if the body is interrupted, so that it can resume."""
-    with resumed(out, "restoring", lambda work: not isinstance(sys.exception(), Exception)) as work:
+    with resumable_work_folder(
+        out, "restoring", lambda work: not isinstance(sys.exception(), Exception)
+    ) as work:
         for source in sources:
             source.work = work
         yield
 
 
-def _changes(slices: Images, spacing: float, thickness: int) -> tuple[float, float]:
+def _mean_squared_changes(slices: Images, spacing: float, thickness: int) -> tuple[float, float]:
     """Return the mean squared change from slice to slice, and that over the same distance along y and x.
 
     The slices are first averaged in the plane over their own thickness, so that all axes are comparable.

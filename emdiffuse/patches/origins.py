@@ -21,23 +21,23 @@ from numpy.typing import NDArray
 
 from emdiffuse.config import Model
 from emdiffuse.core.boxes import Box, expand, relative_to, shape_of
-from emdiffuse.imaging.fill import RUN, fill
-from emdiffuse.readers.tissue import masked
-from emdiffuse.stores.facts import PairsFacts, VolumeFacts
-from emdiffuse.stores.intensity import Scaling, network_input, to_published_range, to_unit
-from emdiffuse.stores.provenance import Link
-from emdiffuse.stores.tissue import masked_link
+from emdiffuse.imaging.fill import MIN_RUN_LENGTH, fill_mask
+from emdiffuse.readers.tissue import with_tissue_mask
+from emdiffuse.stores.facts import PairsMetadata, VolumeMetadata
+from emdiffuse.stores.intensity import IntensityScaling, network_input, to_network_units, to_published_range
+from emdiffuse.stores.provenance import Provenance
+from emdiffuse.stores.tissue import masked_provenance
 from emdiffuse.stores.volume import Volume, open_volume
 
 # The values of a patch's `split`.
 TRAINING = 0
 VALIDATION = 1
 
-BLANK = 0.02
+MIN_PATCH_STD = 0.02
 """Minimum standard deviation of a patch (range [-1, 1]); blank patches are discarded."""
-PADDED = 0.01
+MAX_PADDING_FRACTION = 0.01
 """Largest fraction of any slice of a patch that may be padding; specks of clipped tissue look the same."""
-FEW_COUNTS = 0.05
+LOW_DOSE_ZERO_FRACTION = 0.05
 """Fraction of scattered zeros from which runs of zeros occur by chance."""
 PADDING = 1
 """Flaw of a voxel that was not imaged; a patch may hold a few of these."""
@@ -48,7 +48,7 @@ MAX_POSITIONS = 200_000
 would never be seen."""
 
 
-class Cut(NamedTuple):
+class Patch(NamedTuple):
     """Condition, target and positions of a patch; see the module."""
 
     condition: NDArray[np.float32]
@@ -56,7 +56,7 @@ class Cut(NamedTuple):
     positions: NDArray[np.float32] = np.array([0.5], np.float32)  # that of an image
 
 
-class Origin(NamedTuple):
+class PatchOrigin(NamedTuple):
     """Where and how a patch was cut.
 
     * dataset: number of the dataset.
@@ -80,29 +80,31 @@ class Origin(NamedTuple):
     end: int = 0
 
 
-ORIGIN_COLUMNS = Origin._fields
+ORIGIN_COLUMNS = PatchOrigin._fields
 
 
-class Grid(NamedTuple):
+class OriginGrid(NamedTuple):
     """All origins at which patches of one kind fit.
 
     * kind: the fields that the origins have in common; its z, y and x are unused.
     * corners: the range of first voxels along z, y and x.
     """
 
-    kind: Origin
+    kind: PatchOrigin
     corners: tuple[range, ...]
 
     @property
-    def first(self) -> Origin:
+    def first(self) -> PatchOrigin:
         """The origin of the first patch."""
         z, y, x = (side.start for side in self.corners)
         return self.kind._replace(z=z, y=y, x=x)
 
 
 def sample_tiles(
-    grids: Iterable[Grid], tile_shape: Callable[[Grid], Sequence[int]], random: np.random.Generator
-) -> Iterator[Grid]:
+    grids: Iterable[OriginGrid],
+    tile_shape: Callable[[OriginGrid], Sequence[int]],
+    random: np.random.Generator,
+) -> Iterator[OriginGrid]:
     """Divide grids into tiles of origins, and yield them in order, or about `MAX_POSITIONS` of them."""
     tilings = []
     for grid in grids:
@@ -116,10 +118,10 @@ def sample_tiles(
         starts = np.transpose(np.unravel_index(np.sort(drawn), counts)) * sides if len(drawn) else drawn
         for start in starts.tolist():
             parts = zip(grid.corners, start, sides, strict=True)
-            yield Grid(grid.kind, tuple(corners[i : i + side] for corners, i, side in parts))
+            yield OriginGrid(grid.kind, tuple(corners[i : i + side] for corners, i, side in parts))
 
 
-def balanced_order(origins: Sequence[Origin]) -> NDArray[np.int64]:
+def balanced_order(origins: Sequence[PatchOrigin]) -> NDArray[np.int64]:
     """Return a random order whose prefixes sample each dataset and factor by the square root of its count.
 
     Weighted sampling without replacement by exponential keys (Efraimidis and Spirakis 2006,
@@ -140,8 +142,8 @@ class PatchSource(ABC):
     * validation_only: whether all of it is held out.
     """
 
-    facts: VolumeFacts | PairsFacts
-    made: Link
+    facts: VolumeMetadata | PairsMetadata
+    made: Provenance
     pixel: float
     validation_only = False
 
@@ -152,51 +154,51 @@ class PatchSource(ABC):
         self.size = model.patches.size
 
     @abstractmethod
-    def grids(self, number: int, split: int) -> Iterator[Grid]:
+    def grids(self, number: int, split: int) -> Iterator[OriginGrid]:
         """Yield the grids of a split; `number` is that of the dataset."""
 
     @abstractmethod
-    def extent(self, origin: Origin) -> Sequence[int]:
+    def extent(self, origin: PatchOrigin) -> Sequence[int]:
         """Return the extent (z, y, x) of a patch, in voxels."""
 
     @abstractmethod
-    def flaws(self, origin: Origin, box: Box) -> NDArray[np.uint8]:
+    def flaws(self, origin: PatchOrigin, box: Box) -> NDArray[np.uint8]:
         """Return `PADDING`, `EXCLUDED` or 0 for each voxel of a box that lies within the dataset."""
 
     @abstractmethod
-    def planes(self, origin: Origin, box: Box) -> NDArray[np.float32]:
+    def planes(self, origin: PatchOrigin, box: Box) -> NDArray[np.float32]:
         """Return the images (depth, H, W) in [-1, 1] from which the patches in a box are made."""
 
     @abstractmethod
-    def cut(self, origin: Origin) -> Cut:
+    def cut(self, origin: PatchOrigin) -> Patch:
         """Return condition, target and positions."""
 
-    def in_planes(self, origin: Origin, offsets: Sequence[range]) -> Sequence[range]:
+    def to_plane_offsets(self, origin: PatchOrigin, offsets: Sequence[range]) -> Sequence[range]:
         """Convert offsets (z, y, x) within a box into offsets within its `planes`."""
         return offsets
 
     def has_contrast(self, planes: NDArray[np.float32]) -> bool:
         """Return whether the planes of a patch are not blank."""
-        return bool(planes.std() >= BLANK)
+        return bool(planes.std() >= MIN_PATCH_STD)
 
-    def box(self, origin: Origin) -> Box:
+    def box(self, origin: PatchOrigin) -> Box:
         """Return the box (z, y, x) of a patch, which may extend beyond the last slice of a short volume."""
         corner = (origin.z, origin.y, origin.x)
         return tuple(slice(start, start + n) for start, n in zip(corner, self.extent(origin), strict=True))
 
-    def origins(self, number: int) -> Iterator[Origin]:
+    def origins(self, number: int) -> Iterator[PatchOrigin]:
         """Yield the positions of fixed patches in both splits; those for validation do not overlap."""
         random = np.random.default_rng([0, number])
         for split in (TRAINING, VALIDATION):
             yield from (tile.first for tile in sample_tiles(self.grids(number, split), self._strides, random))
 
-    def _strides(self, grid: Grid) -> list[int]:
+    def _strides(self, grid: OriginGrid) -> list[int]:
         """Return the number of origins from one fixed patch to the next, along each axis."""
         stride_fraction = 1 - self.model.patches.overlap if grid.kind.split == TRAINING else 1
         sides = zip(self.extent(grid.kind), grid.corners, strict=True)
         return [ceil(max(round(stride_fraction * length), 1) / corners.step) for length, corners in sides]
 
-    def sound_corners(self, origin: Origin, box: Box) -> NDArray[np.bool_]:
+    def valid_offsets(self, origin: PatchOrigin, box: Box) -> NDArray[np.bool_]:
         """Return a mask of the offsets (z, y, x) in a box at which a patch avoids padding and masks."""
         depth, height, width = self.extent(origin)
         counts = np.subtract(shape_of(box), (depth, height, width)) + 1
@@ -208,16 +210,16 @@ class PatchSource(ABC):
             _running_sums(_running_sums(flaws == flaw, height, axis=1), width, axis=2)
             for flaw in (PADDING, EXCLUDED)
         )
-        flawed = (padded > PADDED * height * width) | (excluded > 0)
+        flawed = (padded > MAX_PADDING_FRACTION * height * width) | (excluded > 0)
         return np.asarray(_running_sums(flawed, min(depth, len(flawed)), axis=0) == 0)
 
-    def usable(self, origin: Origin) -> bool:
+    def is_usable(self, origin: PatchOrigin) -> bool:
         """Return whether a patch is neither blank nor flawed."""
         box = self.box(origin)
-        return bool(self.sound_corners(origin, box).all()) and self.has_contrast(self.planes(origin, box))
+        return bool(self.valid_offsets(origin, box).all()) and self.has_contrast(self.planes(origin, box))
 
-    def _in_range_of_model(
-        self, unit: NDArray[np.float32], scaling: Scaling, dtype: np.dtype[Any]
+    def _to_model_range(
+        self, unit: NDArray[np.float32], scaling: IntensityScaling, dtype: np.dtype[Any]
     ) -> NDArray[np.float32]:
         """Convert images (z, y, x) from their measured range to the published one, if the model uses it."""
         if not self.model.patches.published_range:
@@ -229,21 +231,21 @@ class PatchSource(ABC):
 class VolumeSource(PatchSource):
     """A source whose dataset is a volume or a stack of images."""
 
-    facts: VolumeFacts
+    facts: VolumeMetadata
 
     def __init__(self, path: Path, model: Model, validated: bool = True, tissue_mask: Any = None) -> None:
         super().__init__(path, model, validated)
-        volume = masked(open_volume(path), tissue_mask)
+        volume = with_tissue_mask(open_volume(path), tissue_mask)
         self.volume = volume
         self.facts = volume.facts
         self.shape = volume.array.shape
         self.pixel = volume.voxel_size[2]
-        self.made = masked_link(volume.made, volume.tissue_link)
+        self.made = masked_provenance(volume.made, volume.tissue_provenance)
 
     def _read(self, box: Box) -> NDArray[np.float32]:
         scaling = self.volume.intensity.at(range(box[0].start, box[0].stop))
         values = self.volume.array[box]
-        return self._in_range_of_model(network_input(values, scaling), scaling, values.dtype)
+        return self._to_model_range(network_input(values, scaling), scaling, values.dtype)
 
 
 def _running_sums(values: NDArray[Any], length: int, axis: int) -> NDArray[np.int32]:
@@ -254,21 +256,21 @@ def _running_sums(values: NDArray[Any], length: int, axis: int) -> NDArray[np.in
     return sums.swapaxes(0, axis)
 
 
-def padding(volume: Volume, box: Box) -> NDArray[np.bool_]:
+def padding_mask(volume: Volume, box: Box) -> NDArray[np.bool_]:
     """Return a mask of the voxels in a box that were not imaged: NaN, and fill that is 0 or out of range."""
     shape = volume.array.shape
-    expanded = (*expand(box[:1], 0, shape[:1]), *expand(box[1:], RUN, shape[1:]))
+    expanded = (*expand(box[:1], 0, shape[:1]), *expand(box[1:], MIN_RUN_LENGTH, shape[1:]))
     values = volume.array[expanded]
     with np.errstate(over="ignore", invalid="ignore"):
-        unit = to_unit(values, volume.intensity.at(range(expanded[0].start, expanded[0].stop)))
-    filled = np.stack([fill(plane) for plane in values])
+        unit = to_network_units(values, volume.intensity.at(range(expanded[0].start, expanded[0].stop)))
+    filled = np.stack([fill_mask(plane) for plane in values])
     # At a low dose, runs of zeros occur by chance and are not padding.
     zeros = values == 0
-    black = zeros & (np.mean(zeros & ~filled) < FEW_COUNTS)
+    black = zeros & (np.mean(zeros & ~filled) < LOW_DOSE_ZERO_FRACTION)
     return np.asarray(np.isnan(unit) | (filled & (black | (np.abs(unit) > 1))))[relative_to(box, expanded)]
 
 
-def flaws_of(volume: Volume, box: Box) -> NDArray[np.uint8]:
+def voxel_flaws(volume: Volume, box: Box) -> NDArray[np.uint8]:
     """Return the flaws of the voxels in a box (z, y, x), as far as it lies within the volume."""
     box = expand(box, 0, volume.array.shape)
     flaws = np.zeros(shape_of(box), np.uint8)
@@ -276,7 +278,7 @@ def flaws_of(volume: Volume, box: Box) -> NDArray[np.uint8]:
         cells = (np.arange(side.start, side.stop) // n for side, n in zip(box, mask.cell, strict=True))
         flaws[~mask.cells[np.ix_(*cells)]] = EXCLUDED
     if not flaws.all():
-        np.maximum(flaws, np.uint8(PADDING) * padding(volume, box), out=flaws)
+        np.maximum(flaws, np.uint8(PADDING) * padding_mask(volume, box), out=flaws)
     return flaws
 
 
@@ -289,7 +291,7 @@ def tissue_range(volume: Volume, axis: int) -> tuple[int, int]:
     return min(int(positions[0]), end), min(int(positions[-1]) + 1, end)
 
 
-def validation_length(volume: Volume, axis: int, fraction: float) -> float:
+def validation_fraction(volume: Volume, axis: int, fraction: float) -> float:
     """Convert a fraction of the tissue into the fraction of `tissue_range`, at its far end, that holds it."""
     if volume.tissue_mask is None:
         return fraction
@@ -297,7 +299,7 @@ def validation_length(volume: Volume, axis: int, fraction: float) -> float:
     return float(np.mean(cumulative > (1 - fraction) * cumulative[-1])) if len(cumulative) else fraction
 
 
-def training_length(length: int, fraction: float, minimum: int, gap: int) -> tuple[int, int]:
+def split_bounds(length: int, fraction: float, minimum: int, gap: int) -> tuple[int, int]:
     """Return the end of the training part and, `gap` later, the start of the validation part.
 
     Validation takes `fraction` of the length, and at least `minimum`.

@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from emdiffuse.config import Model
-from emdiffuse.stores.provenance import Link, made_by
+from emdiffuse.stores.provenance import Provenance, stage_provenance
 
-SWITCHES = ("measured_planes", "published_range")
+KEYS_HASHED_IF_ON = ("measured_planes", "published_range")
 """Keys that are hashed only if they are on, so that switching one off gives the hash of earlier versions."""
 
 
-def validated(model: Model) -> list[bool]:
+def validation_flags(model: Model) -> list[bool]:
     """Return, for each of a model's datasets, whether a part of it is held out for validation."""
     return [name in (model.patches.validation_datasets or model.datasets) for name in model.datasets]
 
@@ -22,21 +22,21 @@ def datasets_with_blocks(model: Model) -> list[int]:
     return [number for number, name in enumerate(model.datasets) if name in simulated]
 
 
-def patches_link(model: Model, datasets: Sequence[Link]) -> Link:
+def patches_provenance(model: Model, datasets: Sequence[Provenance]) -> Provenance:
     """Return the provenance of a model's patches; datasets are identified by content, not by name."""
     settings = {
         "task": model.task,
         "factors": list(model.factors),
         "thicknesses": list(model.thicknesses),
-        "validated": validated(model),
-        **model.patches.model_dump(mode="json", exclude={"validation_datasets", *SWITCHES}),
-        **{key: True for key in SWITCHES if getattr(model.patches, key)},
+        "validated": validation_flags(model),
+        **model.patches.model_dump(mode="json", exclude={"validation_datasets", *KEYS_HASHED_IF_ON}),
+        **{key: True for key in KEYS_HASHED_IF_ON if getattr(model.patches, key)},
     }
     if blocks := datasets_with_blocks(model):
         settings["blocks"] = blocks
-    return made_by("patches", " and ".join(model.datasets), settings, *datasets)
+    return stage_provenance("patches", " and ".join(model.datasets), settings, *datasets)
 
 
-def is_link_of(model: Model, patches: Link) -> bool:
+def matches_settings(model: Model, patches: Provenance) -> bool:
     """Return whether patches were cut with the settings of a model, from whatever data."""
-    return patches_link(model, patches.inputs).hash == patches.hash
+    return patches_provenance(model, patches.inputs).hash == patches.hash

@@ -13,9 +13,9 @@ from pathlib import Path
 from emdiffuse.config import Model
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.models.description import DESCRIPTION_FILE, read_description
-from emdiffuse.patches.provenance import is_link_of
+from emdiffuse.patches.provenance import matches_settings
 from emdiffuse.runtime.errors import StoreError
-from emdiffuse.stores.provenance import metadata_file, read_link
+from emdiffuse.stores.provenance import metadata_file, read_provenance
 
 
 def with_published_patches(model: Model, start_has_range: bool) -> Model:
@@ -42,11 +42,11 @@ def has_published_range(name: str | None) -> bool:
     return read_description(model_folder(name)).needs_published_range
 
 
-def settings_of_store(model: Model, store: Path) -> Model:
+def settings_for_store(model: Model, store: Path) -> Model:
     """Return the settings with which a store is cut, or with which it was cut before."""
     if model.network.architecture != "unet":
         return model
     with suppress(StoreError):
-        if is_link_of(model, read_link(metadata_file(store))):
+        if matches_settings(model, read_provenance(metadata_file(store))):
             return model
     return with_published_patches(model, has_published_range(model.training.init_from))

@@ -19,7 +19,7 @@ from emdiffuse.config import Alignment, Config, Dataset, Model, Restoration, Til
 from emdiffuse.config.instruments import IF_NEEDED
 from emdiffuse.config.settings import parse
 from emdiffuse.config.shipped import (
-    SHIPPED,
+    SHIPPED_TASKS,
     ModelRef,
     is_shipped_name,
     model_folder,
@@ -28,15 +28,15 @@ from emdiffuse.config.shipped import (
 )
 from emdiffuse.config.slice_positions import mean_spacing
 from emdiffuse.decision.decision import decide, default_denoiser
-from emdiffuse.decision.in_project import ProjectRequest, is_numbered
+from emdiffuse.decision.in_project import ProjectRequest, is_pinned_version
 from emdiffuse.decision.request import Request
 from emdiffuse.decision.steps import Decision
 from emdiffuse.models.description import read_description
 from emdiffuse.project.single_images import as_image, is_single_image
 from emdiffuse.runtime.errors import ConfigError
-from emdiffuse.stores.survey import Survey
+from emdiffuse.stores.survey import InputSurvey
 
-UNKNOWN_FACTOR = 6
+ASSUMED_ANISOTROPY = 6
 """The anisotropy factor that is assumed if only the raw files state the voxel size."""
 
 
@@ -60,15 +60,15 @@ class Project(Config):
         return {**self.model_dump(mode="json"), "requests": requests}
 
 
-def complete(config: Config, where: str = "config", folder: Path = Path()) -> Project:
+def complete_config(config: Config, where: str = "config", folder: Path = Path()) -> Project:
     """Return the configuration of a run's `folder` with all its entries; errors begin with `where`."""
     if isinstance(config, Project):
         return config
-    project = _completed(config, where)
+    project = _complete_entries(config, where)
     images = _unmarked_images(config, project, folder)
     if not images:
         return project
-    return _completed(config.but(datasets=config.datasets | images), where)
+    return _complete_entries(config.but(datasets=config.datasets | images), where)
 
 
 def _unmarked_images(config: Config, project: Project, folder: Path) -> dict[str, Dataset]:
@@ -88,11 +88,11 @@ def _unmarked_images(config: Config, project: Project, folder: Path) -> dict[str
     return images
 
 
-def _completed(config: Config, where: str) -> Project:
+def _complete_entries(config: Config, where: str) -> Project:
     if not config.has_requests:
         return Project.model_construct(config.model_fields_set, **dict(config))
 
-    completion = _Completion(config, where)
+    completion = _ConfigCompleter(config, where)
     listed = (*config.restorations, *_unlisted_restorations(config))
     restorations = tuple(completion.restoration(item, index) for index, item in enumerate(listed))
     datasets = {name: completion.dataset(name) for name in config.datasets}
@@ -128,37 +128,39 @@ def _is_relied_on(item: Restoration, config: Config) -> bool:
     )
 
 
-def stated_survey(dataset: Dataset) -> Survey:
+def survey_from_config(dataset: Dataset) -> InputSurvey:
     """Return what a configuration says about a dataset that has a `source`."""
     if dataset.images:
-        return Survey(stack=dataset.aligned_by is not None)
-    spacing, *pixel = dataset.whole_voxel_size or (UNKNOWN_FACTOR, 1, 1)
+        return InputSurvey(stack=dataset.aligned_by is not None)
+    spacing, *pixel = dataset.whole_voxel_size or (ASSUMED_ANISOTROPY, 1, 1)
     if len(dataset.positions) > 1:
         spacing = mean_spacing(dataset.positions)
-    return Survey(True, spacing / min(pixel), uneven=bool(dataset.positions), missing=bool(dataset.without))
+    return InputSurvey(
+        True, spacing / min(pixel), uneven=bool(dataset.positions), missing=bool(dataset.without)
+    )
 
 
 def expected_decision(
-    request: ProjectRequest, models: Mapping[str, Model], survey: Survey | None = None
+    request: ProjectRequest, models: Mapping[str, Model], survey: InputSurvey | None = None
 ) -> Decision[Request]:
     """Return the decision for a dataset; without a `survey`, it is as its entry says."""
-    resolved = request.as_request(lambda name: _stand_in(models[name]))
-    return _decide(resolved, survey or stated_survey(request.dataset))
+    resolved = request.as_request(lambda name: _model_or_placeholder(models[name]))
+    return _decide(resolved, survey or survey_from_config(request.dataset))
 
 
 @lru_cache(maxsize=64)  # most rows of a sheet have the same request
-def _decide(request: Request, survey: Survey) -> Decision[Request]:
+def _decide(request: Request, survey: InputSurvey) -> Decision[Request]:
     return decide(request, survey)
 
 
-def _stand_in(model: Model) -> ModelRef:
+def _model_or_placeholder(model: Model) -> ModelRef:
     """Return the reference of a model, or of a shipped one for the same task if it has no folder yet."""
     if model.weights and model_folder(model.weights).is_dir():
         return model_ref(model.weights)
     return model_ref(shipped_model_for(model.task))
 
 
-class _Completion:
+class _ConfigCompleter:
     """Collects the `models`, and the `requests` and expected decisions of the restorations."""
 
     def __init__(self, config: Config, where: str) -> None:
@@ -187,7 +189,7 @@ class _Completion:
             model=item.model or None,
             denoiser=item.denoiser,
             sampler=item.sampler,
-            pinned=tuple(name for name in entries if is_numbered(self.models[name].weights)),
+            pinned=tuple(name for name in entries if is_pinned_version(self.models[name].weights)),
             fallbacks=fallbacks,
         )
         try:
@@ -301,5 +303,5 @@ class _Completion:
         return name
 
     def _add_shipped(self, name: str, weights: str) -> None:
-        task = SHIPPED[weights.partition("@")[0]]
+        task = SHIPPED_TASKS[weights.partition("@")[0]]
         self.models[name] = parse(Model, {"task": task, "weights": weights})

@@ -14,43 +14,46 @@ from typing import TYPE_CHECKING
 
 from emdiffuse.config import Config, layout
 from emdiffuse.config.restorations import DEFAULT_LABEL
-from emdiffuse.runtime.files.additions import SLICES
+from emdiffuse.runtime.files.additions import SLICE_PATTERN
 from emdiffuse.runtime.files.atomic import write_atomically
 from emdiffuse.runtime.files.embedded import PROGRAM
 from emdiffuse.runtime.files.manifest import Manifest, describe_loss
-from emdiffuse.runtime.files.replacing import Successor, make_way, set_aside
-from emdiffuse.runtime.wording import first_few
+from emdiffuse.runtime.files.replacing import Replacement, prepare_replacement, set_aside
+from emdiffuse.runtime.wording import abbreviated_list
 from emdiffuse.stores.metadata import is_finished
-from emdiffuse.stores.provenance import digest, read_link, recorded_sources
+from emdiffuse.stores.provenance import digest, read_provenance, recorded_sources
 from emdiffuse.writers import VolumeFormat
 
 if TYPE_CHECKING:
     from emdiffuse.writers.stamps import Stamp
 
-LISTED = 3
+MAX_LISTED_FILES = 3
 """Most files that a warning names."""
 
 
 def export_result(restored: Path, out: Path, format: str, marker: Path) -> None:
     """Write a result in a format. A file that another program has written or changed is refused."""
-    from emdiffuse.evaluation.history import completed_description
+    from emdiffuse.evaluation.history import missing_description
     from emdiffuse.writers.export import export_volume  # the workflow need not import the readers
 
-    result_hash = read_link(restored).hash
+    result_hash = read_provenance(restored).hash
     stamp = export_stamp(restored, [Path(source.path) for source in recorded_sources(restored)])
     manifest = Manifest(out)
     if out.is_file() and manifest.missing():
         set_aside(out, why="is cut short")
-    elif stamp.place in manifest.history and not manifest.is_ours:  # a folder that has lost its checksums
+    # a folder that has lost its checksums
+    elif stamp.path_digest in manifest.history and not manifest.is_ours:
         set_aside(out, why="cannot be checked for changes")
-    make_way(out, Successor(is_folder=VolumeFormat(format).folder, inputs=[restored], origin=stamp))
+    prepare_replacement(
+        out, Replacement(is_folder=VolumeFormat(format).folder, inputs=[restored], origin=stamp)
+    )
     export_volume(
         restored,
         out,
         VolumeFormat(format),
         labels=False,
         input_stamp=stamp,
-        description=completed_description(restored),
+        description=missing_description(restored),
     )
     write_atomically(marker, f"{result_hash}\n{format}\n{out}\n")
 
@@ -64,15 +67,15 @@ def export_stamp(restored: Path, raw_files: Sequence[Path]) -> Stamp:
     return Stamp("export", digest(restored.parts[-3:])[:12]).with_files(slices)
 
 
-def exports_of(results: Path, dataset: str) -> dict[Path, Path]:
+def existing_exports(results: Path, dataset: str) -> dict[Path, Path]:
     """Return the existing exports of a dataset in any format, each with the path of its result."""
     exports = {}
-    for format, ending in layout.EXPORT_ENDINGS.items():
-        pattern = layout.exported(results, f"{escape(dataset)}*", format)
+    for format, ending in layout.EXPORT_EXTENSIONS.items():
+        pattern = layout.exported_path(results, f"{escape(dataset)}*", format)
         for out in pattern.parent.glob(pattern.name):
             label = out.name.removesuffix(ending).removeprefix(dataset)[1:] or DEFAULT_LABEL
-            restored = layout.restored(results, dataset, label)
-            if export_stamp(restored, []).place in Manifest(out).history:
+            restored = layout.restored_store(results, dataset, label)
+            if export_stamp(restored, []).path_digest in Manifest(out).history:
                 exports[out] = restored
     return exports
 
@@ -92,7 +95,7 @@ def reason_to_export(restored: Path, out: Path, format: str, marker: Path) -> st
     result_hash, earlier_format, _ = marker.read_text(encoding="utf-8").splitlines()
     if earlier_format != format:
         return "export changed"
-    if result_hash != read_link(restored).hash:
+    if result_hash != read_provenance(restored).hash:
         return "its result changed"
     manifest = Manifest(out)
     lost = manifest.missing() if out.is_file() or manifest.is_ours else out
@@ -103,18 +106,20 @@ def unit_notice(config: Config, results: Path) -> str | None:
     """Return a warning if exported TIFFs state their spacing in nanometers, as up to version 0.3.0."""
     if config.export not in ("tiff", "tiff-slices"):
         return None
-    exports = {layout.exported(results, item.file_name, config.export): item for item in config.restorations}
+    exports = {
+        layout.exported_path(results, item.file_name, config.export): item for item in config.restorations
+    }
     old = [path for path in exports if _has_spacing_in_nanometers(path)]
     if not old:
         return None
-    stores = (layout.restored(results, exports[path].dataset, exports[path].label) for path in old)
+    stores = (layout.restored_store(results, exports[path].dataset, exports[path].label) for path in old)
     remedy = "add `--forcerun export_result`"
     if not all(is_finished(store) for store in stores):
         copy = old[0].with_stem(f"{old[0].stem}-micron")
         # A dot in the name of a folder would pass for an extension.
         command = ["emdiffuse", "export", str(old[0]), str(copy), "--format", config.export]
         remedy = f"write a copy, as by `{shlex.join(command)}`"
-    names = first_few([str(path) for path in old], LISTED)
+    names = abbreviated_list([str(path) for path in old], MAX_LISTED_FILES)
     return (
         f"warning: {names}: an earlier version stated the unit nm, with "
         f"which Bio-Formats and OMERO find the slices 1,000 times too far apart; to correct that, {remedy}"
@@ -122,7 +127,7 @@ def unit_notice(config: Config, results: Path) -> str | None:
 
 
 def _has_spacing_in_nanometers(export: Path) -> bool:
-    file = min(export.glob(SLICES), default=export)
+    file = min(export.glob(SLICE_PATTERN), default=export)
     if not file.is_file():
         return False
     import tifffile  # the workflow need not import it otherwise

@@ -10,13 +10,13 @@ from emdiffuse.decision.in_project import ProjectRequest
 from emdiffuse.decision.steps import Denoise
 from emdiffuse.project.completion import Project, expected_decision
 from emdiffuse.runtime.errors import ConfigError
-from emdiffuse.runtime.wording import first_few
+from emdiffuse.runtime.wording import abbreviated_list
 
-LISTED = 5
+MAX_LISTED_NAMES = 5
 """Largest number of names in one notice."""
 
 
-def notices(project: Project) -> Iterator[str]:
+def startup_notices(project: Project) -> Iterator[str]:
     """Yield the warnings with which a run of a project starts."""
     yield from _datasets_left_out(project)
     yield from _models_left_out(project)
@@ -24,8 +24,8 @@ def notices(project: Project) -> Iterator[str]:
     yield from _unused_keys(project)
 
 
-def _listed(names: list[str]) -> str:
-    return first_few(names, LISTED)
+def _format_names(names: list[str]) -> str:
+    return abbreviated_list(names, MAX_LISTED_NAMES)
 
 
 def _datasets_left_out(project: Project) -> Iterator[str]:
@@ -35,13 +35,13 @@ def _datasets_left_out(project: Project) -> Iterator[str]:
     others = [name for name in unused if name not in raw]
     if raw:
         yield (
-            f"Left out, as no restoration or model uses these datasets: {_listed(raw)}. To restore one, add "
-            f"`- dataset: {raw[0]}` under `restorations`."
+            f"Left out, as no restoration or model uses these datasets: {_format_names(raw)}. To restore "
+            f"one, add `- dataset: {raw[0]}` under `restorations`."
         )
     if others:
         yield (
-            f"Left out, as no restoration or model uses these datasets: {_listed(others)}. Add them to the "
-            "`datasets` of a model, or to `restorations`."
+            f"Left out, as no restoration or model uses these datasets: {_format_names(others)}. Add them to "
+            "the `datasets` of a model, or to `restorations`."
         )
 
 
@@ -51,8 +51,8 @@ def _models_left_out(project: Project) -> Iterator[str]:
     unused = [name for name in project.models if name not in used]
     if unused:
         yield (
-            f"Left out, as no restoration uses these models: {_listed(unused)}. To make one, add it to a "
-            f"restoration, or run Snakemake with the target 'experiments/{unused[0]}/best/model.json'."
+            f"Left out, as no restoration uses these models: {_format_names(unused)}. To make one, add it to "
+            f"a restoration, or run Snakemake with the target 'experiments/{unused[0]}/best/model.json'."
         )
 
 
@@ -60,7 +60,7 @@ def _missing_steps(project: Project) -> Iterator[str]:
     datasets = [item.dataset for item in project.restorations if _lacks_denoising(project, item)]
     if datasets:
         yield (
-            f"The restorations of {_listed(list(dict.fromkeys(datasets)))} leave out denoising that "
+            f"The restorations of {_format_names(list(dict.fromkeys(datasets)))} leave out denoising that "
             "`emdiffuse enhance` does for this instrument, which can cost several dB. Add `decide: true` to "
             "them to restore them again with all steps, or `decide: false` to keep them as they are."
         )
@@ -97,4 +97,4 @@ def _unused_keys(project: Project) -> Iterator[str]:
                 if key in type(item.sampler).model_fields or key in ("model", "denoiser"):
                     datasets[key, reason].append(item.dataset)
     for (key, reason), names in datasets.items():
-        yield f"`{key}` has no effect on {_listed(names)}, because {reason}."
+        yield f"`{key}` has no effect on {_format_names(names)}, because {reason}."

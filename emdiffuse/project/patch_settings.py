@@ -14,7 +14,7 @@ from emdiffuse.patches.published import has_published_range, with_published_patc
 from emdiffuse.training.provenance import has_begun
 
 
-def model_to_cut(config: Config, name: str, run: Path) -> Model:
+def model_with_patch_settings(config: Config, name: str, run: Path) -> Model:
     """Return the settings of a model, with those of its patches resolved; `run` is the run's folder."""
     stated = config.model_to_train(name, run)
     if stated.network.architecture != "unet":
@@ -32,6 +32,6 @@ def _has_published_range(config: Config, start: str | None, run: Path) -> bool:
         return has_published_range(start)
     weights = config.models[start].weights
     if weights is None:
-        return bool(model_to_cut(config, start, run).patches.published_range)
+        return bool(model_with_patch_settings(config, start, run).patches.published_range)
     is_checkpoint = not model_folder(weights).is_dir()
     return is_checkpoint or has_published_range(weights)

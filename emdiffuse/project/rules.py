@@ -20,7 +20,7 @@ class RuleProfile(NamedTuple):
     megabytes: int = 4000
 
 
-class Incomplete(str):
+class IncompleteStoreReason(str):
     """The reason to make an intermediate store again that has only lost files, which changes no result."""
 
 
@@ -50,7 +50,7 @@ RULES = {
     "report": RuleProfile(minutes=60),
 }
 """In the order of the pipeline."""
-PARTS = {name: rule.part_of for name, rule in RULES.items() if rule.part_of}
+PARENT_RULES = {name: rule.part_of for name, rule in RULES.items() if rule.part_of}
 """The rules that do a part of another rule's work, each with that other rule."""
-INTERMEDIATE = ("acquire", "keep_every", "degrade", "register", "split_pairs", "patches", *PARTS)
+INTERMEDIATE_RULES = ("acquire", "keep_every", "degrade", "register", "split_pairs", "patches", *PARENT_RULES)
 """The rules whose stores may be deleted once the results are finished."""

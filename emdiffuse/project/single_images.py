@@ -9,10 +9,10 @@ from pathlib import Path
 from emdiffuse.config import Dataset, layout
 from emdiffuse.config.reading import ALL_CHANNELS
 from emdiffuse.config.settings import parse
-from emdiffuse.config.sources import PACKED, parse_source
+from emdiffuse.config.sources import COMPRESSION_EXTENSIONS, parse_source
 from emdiffuse.readers import open_source
 from emdiffuse.runtime.errors import EmdiffuseError
-from emdiffuse.runtime.progress import silenced
+from emdiffuse.runtime.progress import silence_logging
 
 MAX_COMPRESSED_BYTES = 2**26
 """Bytes of a compressed file above which it is taken for a volume, as it is unpacked to be opened."""
@@ -32,8 +32,8 @@ def is_single_image(name: str, dataset: Dataset, folder: Path) -> bool:
     may_be_series = source.kind == "image" and not path.is_file()
     if earlier_depth > 1 or source.remote or may_be_series:
         return earlier_depth == 1 and not source.exists
-    with suppress(EmdiffuseError, OSError), silenced():  # its job reports what is wrong with a file
-        if path.suffix.lower() in PACKED and path.stat().st_size > MAX_COMPRESSED_BYTES:
+    with suppress(EmdiffuseError, OSError), silence_logging():  # its job reports what is wrong with a file
+        if path.suffix.lower() in COMPRESSION_EXTENSIONS and path.stat().st_size > MAX_COMPRESSED_BYTES:
             return False
         channel = 0 if dataset.channel == ALL_CHANNELS else dataset.channel
         reading = dataset.reading.but(channel=channel, damage_mask=None, missing_chunks="fill")
@@ -50,7 +50,7 @@ def as_image(dataset: Dataset) -> Dataset:
 def _earlier_depth(name: str, results: Path) -> int:
     """Return the slices of the converted dataset, or else of one of its results; 0 if there is neither."""
     plans = results.glob(layout.plan(Path(), name, "*").as_posix())
-    for file in (layout.acquired(results, name) / "0" / "zarr.json", *plans):
+    for file in (layout.acquired_store(results, name) / "0" / "zarr.json", *plans):
         with suppress(OSError, ValueError, KeyError, TypeError):
             return int(json.loads(file.read_bytes())["shape"][0])
     return 0

@@ -16,11 +16,11 @@ from typing import TYPE_CHECKING
 
 from emdiffuse.config.reading import Reading
 from emdiffuse.config.sources import (
-    ENDINGS,
-    PACKED,
+    COMPRESSION_EXTENSIONS,
+    FORMAT_BY_EXTENSION,
     SUFFIXES,
+    format_of_file,
     image_files,
-    kind_of,
     parse_source,
     require_source,
     source_files,
@@ -35,7 +35,10 @@ if TYPE_CHECKING:
 
 __all__ = ["READABLE", "SUFFIXES", "open_source", "source_files"]
 
-READABLE = (*ENDINGS, *(f"{ending}{packed}" for ending in ENDINGS for packed in PACKED))
+READABLE = (
+    *FORMAT_BY_EXTENSION,
+    *(f"{ending}{packed}" for ending in FORMAT_BY_EXTENSION for packed in COMPRESSION_EXTENSIONS),
+)
 """Extensions of all readable files."""
 
 
@@ -138,7 +141,7 @@ def open_stack(
             from emdiffuse.readers.series import open_series
 
             return open_series(location, files, reading, repair, images)
-        location = replace(location, path=files[0].as_posix(), kind=kind_of(files[0].name))
+        location = replace(location, path=files[0].as_posix(), kind=format_of_file(files[0].name))
     else:
         require_source(source, parsed)
     if reading.step is not None:

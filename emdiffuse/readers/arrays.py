@@ -78,7 +78,7 @@ class ArraySource(Source):
             frames=layout.frames,
             channel_count=layout.channel_count,
             flat="z" not in layout.letters,
-            identify=lambda: self._checksum,
+            compute_fingerprint=lambda: self._checksum,
         )
 
     @cached_property

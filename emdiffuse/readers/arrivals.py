@@ -19,20 +19,20 @@ from emdiffuse.readers import open_stack
 from emdiffuse.readers.names import FileNumbers, number_slices, usual_step
 from emdiffuse.readers.reasons import warn_once
 from emdiffuse.runtime.errors import DataError, EmdiffuseError
-from emdiffuse.runtime.progress import silenced
+from emdiffuse.runtime.progress import silence_logging
 
 MAX_WRITING_SECONDS = 3600
 """Age after which an unreadable file counts as damaged, and a gap before a file as permanent."""
 MAX_COMPLETE_FILES = 16
 """Number of complete files that ends the search for incomplete ones, which starts at the latest."""
 LAST_COMPLETE = Path()
-"""Sentinel for `ending_at`: end each stack before its `waiting_files`, as a project does."""
+"""Sentinel for `stacks_ending_at`: end each stack before its `waiting_files`, as a project does."""
 
 _last_file: ContextVar[Path | None] = ContextVar("last_file", default=None)
 
 
 @contextmanager
-def ending_at(last: Path | str | None) -> Iterator[None]:
+def stacks_ending_at(last: Path | str | None) -> Iterator[None]:
     """Ignore the files of a stack after the given one, so that several jobs see the same slices."""
     token = _last_file.set(Path(last) if last else None)
     try:
@@ -42,12 +42,12 @@ def ending_at(last: Path | str | None) -> Iterator[None]:
 
 
 def arrived_files(source: str, files: list[Path], reading: Reading) -> list[Path]:
-    """Return the files of a source, without those that `ending_at` excludes."""
+    """Return the files of a source, without those that `stacks_ending_at` excludes."""
     last = _last_file.get()
     excluded = []
     if last == LAST_COMPLETE and (excluded := waiting_files(source, files, reading)):
         warn_once("%s", describe_waiting(excluded))
-    elif last in files and (ordered := list(in_order(source, files))):
+    elif last in files and (ordered := list(ordered_files(source, files))):
         excluded = ordered[ordered.index(last) + 1 :]
     return sorted(set(files).difference(excluded))
 
@@ -64,7 +64,7 @@ def waiting_files(
     * is_converted: returns whether an earlier run has already converted a file.
     * early: files that arrived before their predecessors; see `recent_gaps`.
     """
-    ordered = list(in_order(source, files))
+    ordered = list(ordered_files(source, files))
     deferred = [file for file in (*early, *_incomplete_files(ordered, reading)) if not is_converted(file)]
     first = min((ordered.index(file) for file in deferred), default=0)
     if not first or any(is_converted(file) for file in ordered[first:]):
@@ -72,18 +72,18 @@ def waiting_files(
 
     # The earlier files must be readable, or else the fault is in the settings, and must still form a stack.
     previous = ordered[first - 1]
-    has_stack = is_converted(previous) or first * readable_slices(previous, reading) > 1
+    has_stack = is_converted(previous) or first * count_readable_slices(previous, reading) > 1
     return ordered[first:] if has_stack else []
 
 
 def recent_gaps(source: str, files: Sequence[Path], reading: Reading) -> Iterator[tuple[Path, Path]]:
     """Yield the files before and after each gap in the numbers that may yet be closed."""
-    numbers = in_order(source, files)
+    numbers = ordered_files(source, files)
     step = reading.step or usual_step(list(numbers.values()))
     for before, after in pairwise(numbers):
         distance = numbers[after] - numbers[before]
         # The name of a file with several slices may have the number of its first, or of its last.
-        depths = (readable_slices(file, reading) for file in (before, after))
+        depths = (count_readable_slices(file, reading) for file in (before, after))
         if distance > step and _is_recent(after) and distance not in depths:
             yield before, after
 
@@ -94,10 +94,10 @@ def describe_waiting(files: Sequence[Path]) -> str:
     return f"{files[0]}: this file is incomplete or follows a gap, so it waits for the next run{others}"
 
 
-def in_order(source: str, files: Sequence[Path]) -> FileNumbers:
+def ordered_files(source: str, files: Sequence[Path]) -> FileNumbers:
     """Return the files of a stack from first to last with their numbers; none if the names give no order."""
     if len(files) > 1:
-        with suppress(DataError), silenced():
+        with suppress(DataError), silence_logging():
             return number_slices(source, files)
     return {}
 
@@ -112,17 +112,17 @@ def _incomplete_files(files: Sequence[Path], reading: Reading) -> Iterator[Path]
     for file in sorted(files, key=os.path.getmtime)[::-1]:
         if complete_count == MAX_COMPLETE_FILES or not _is_recent(file):
             return
-        if readable_slices(file, reading):
+        if count_readable_slices(file, reading):
             complete_count += 1
         else:
             yield file
 
 
-def readable_slices(file: Path | str, reading: Reading) -> int:
+def count_readable_slices(file: Path | str, reading: Reading) -> int:
     """Return the number of slices in one file of a stack; 0 if it cannot be read to its end."""
     channel = 0 if reading.channel == ALL_CHANNELS else reading.channel
     reading = reading.but(channel=channel, step=None)
-    with suppress(EmdiffuseError), silenced(), closing(open_stack(file, reading)) as source:
+    with suppress(EmdiffuseError), silence_logging(), closing(open_stack(file, reading)) as source:
         source.masked = True  # NaN is no sign of an unfinished file
         source.require_chunks(fill=reading.missing_chunks == "fill")
         source.require_last_row()

@@ -19,7 +19,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.config.reading import Reading
-from emdiffuse.readers.contents import Axis, times
+from emdiffuse.readers.contents import Axis, format_shape
 from emdiffuse.readers.reasons import ReadFailure
 
 LETTER_BY_NAME = {
@@ -162,7 +162,7 @@ def find_layout(
     if any(letter in "?o" and length > 1 for letter, length in zip(letters, lengths, strict=True)):
         example = "tczyx"[-len(lengths) :]
         raise ReadFailure(
-            f"{expected} its shape is {times(lengths)}; state the axes, such as `axes: {example}`"
+            f"{expected} its shape is {format_shape(lengths)}; state the axes, such as `axes: {example}`"
         )
     return AxisLayout("".join(letters), lengths, _fixed_indices(letters, lengths, reading, channels), frames)
 
@@ -219,8 +219,8 @@ def _stated_or_default_letters(lengths: tuple[int, ...], axes: Sequence[Axis], r
         letters = "?" * leading + reading.axes
         if len(letters) != len(lengths) or set(lengths[:leading]) - {1} or _has_duplicates(letters):
             raise ReadFailure(
-                f"`axes` is '{reading.axes}', but the shape is {times(lengths)}; give one letter per axis, "
-                "each once"
+                f"`axes` is '{reading.axes}', but the shape is {format_shape(lengths)}; give one letter per "
+                "axis, each once"
             )
         return list(letters)
     letters = axis_letters(axes)
@@ -230,8 +230,8 @@ def _stated_or_default_letters(lengths: tuple[int, ...], axes: Sequence[Axis], r
     if letters.endswith("zyx") and lengths[-1] <= MAX_CHANNELS and min(lengths[-3:-1]) > 8 * lengths[-1]:
         rest = letters[:-3].replace("?", "t")
         raise ReadFailure(
-            f"its shape is {times(lengths)}; the last axis may be {lengths[-1]} columns or channels. Set "
-            f"`axes: {rest}yxc`, `axes: {rest}yxs` for colours, or `axes: {rest}zyx`"
+            f"its shape is {format_shape(lengths)}; the last axis may be {lengths[-1]} columns or channels. "
+            f"Set `axes: {rest}yxc`, `axes: {rest}yxs` for colours, or `axes: {rest}zyx`"
         )
     return list(letters)
 

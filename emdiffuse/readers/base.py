@@ -27,13 +27,13 @@ from emdiffuse.config.reading import Crop
 from emdiffuse.config.slice_numbers import with_file_names
 from emdiffuse.config.voxel_sizes import UNKNOWN_SIZE
 from emdiffuse.imaging.voxels import LazyVoxels
-from emdiffuse.readers.contents import times
+from emdiffuse.readers.contents import format_shape
 from emdiffuse.readers.reasons import warn_once
 from emdiffuse.readers.sizes import Size
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.mentions import announce
-from emdiffuse.stores.findings import Finding, slices_of
-from emdiffuse.stores.placement import Placement, Step, VoxelGrid
+from emdiffuse.stores.findings import Finding, affected_slices
+from emdiffuse.stores.placement import GridStep, Placement, VoxelGrid
 
 if TYPE_CHECKING:
     from emdiffuse.readers.formats.tiff_transform import PixelTransform
@@ -47,7 +47,7 @@ DTYPE_CONVERSIONS = {"bool": "uint8", "int8": "int16"} | dict.fromkeys(
 MAX_EXACT_INTEGER = 2**24
 """Largest integer up to which all are exact in float32."""
 Shape = tuple[int, int, int]
-EVERYTHING = slice(None)
+WHOLE_AXIS = slice(None)
 MAX_SLICE_BYTES = 2**35
 """Maximum bytes of a slice, or of a block decoded at once: 32 GiB, more than any microscope writes."""
 LARGE_SLICE_BYTES = 2**26
@@ -95,11 +95,11 @@ class Source(ABC):
     * interval: seconds between two frames.
     * upright: whether row 0 is the top of the picture; in MRC files it is the bottom.
     * series: the number of the image in its file.
-    * shown: for a TIFF, how its stored pixels were converted to those that are read.
+    * tiff_transform: for a TIFF, how its stored pixels were converted to those that are read.
     * stored_digests: the digest of each whole slice before any correction, if its store records them.
-    * altered: fingerprint of the corrections applied to the stored slices, such as an alignment.
+    * correction_history: fingerprint of the corrections applied to the stored slices, such as an alignment.
     * placement_record: the placement that an output of emdiffuse records, as JSON; see `placement`.
-    * identify: computes the fingerprint that `metadata` returns.
+    * compute_fingerprint: computes the fingerprint that `metadata` returns.
     """
 
     name: str
@@ -122,7 +122,7 @@ class Source(ABC):
     frames: bool = False
     interval: float | None = None
     declared_labels: bool = False
-    shown: PixelTransform | None = None
+    tiff_transform: PixelTransform | None = None
     placement_record: Any = None
     separate: bool = False
     flat: bool | None = None
@@ -138,11 +138,11 @@ class Source(ABC):
     damage: Source | None = None
 
     # what identifies the voxels, and what was done to them
-    identify: Callable[[], bytes] = bytes
+    compute_fingerprint: Callable[[], bytes] = bytes
     checksums: dict[Path, tuple[int, str]] = field(default_factory=dict)
     archived: dict[int, SourceFile] = field(default_factory=dict)
     stored_digests: Sequence[str] = ()
-    altered: str = ""
+    correction_history: str = ""
     corrected: dict[str, int] = field(default_factory=dict)
     findings: tuple[Finding, ...] = ()
 
@@ -169,7 +169,7 @@ class Source(ABC):
             )
         if max(shape) > MAX_AXIS_LENGTH:
             raise DataError(
-                f"{name}: its header states {times(shape)} voxels, but the limit is "
+                f"{name}: its header states {format_shape(shape)} voxels, but the limit is "
                 f"{MAX_AXIS_LENGTH:,} along each axis; the header may be damaged, otherwise divide the data "
                 "into smaller parts"
             )
@@ -178,7 +178,7 @@ class Source(ABC):
                 f"{name}: the chunks are too large to be read one by one; store the data in smaller ones"
             )
         if 0 in shape:
-            raise DataError(f"{name}: there are no pixels in {times(shape)}; export it again")
+            raise DataError(f"{name}: there are no pixels in {format_shape(shape)}; export it again")
 
     def copy_common_metadata(self, first: Source) -> None:
         """Copy the metadata that all files of a stack have in common from its first file."""
@@ -219,7 +219,7 @@ class Source(ABC):
     @property
     def metadata(self) -> bytes:
         """Fingerprint of data without files, to detect changes: a URL's metadata or an array's checksum."""
-        return self.identify()
+        return self.compute_fingerprint()
 
     def wrap(self, source: Source) -> None:
         """Wrap another source and inherit its metadata; subclasses transform its voxels."""
@@ -319,7 +319,7 @@ class Source(ABC):
         shape = (z1 - z0, y1 - y0, x1 - x0)
         rows_after = self.shape[1] - y1
         top = y0 if self.upright else rows_after
-        self.placement = self.placement.then(Step(shape=shape, start=(z0, top, x0)))
+        self.placement = self.placement.then(GridStep(shape=shape, start=(z0, top, x0)))
         z, y, x = self._origin
         self._origin = (z + z0, y + y0, x + x0)
         self.bar = max(0, self.bar - rows_after)
@@ -352,7 +352,7 @@ class Source(ABC):
             )
         warn_once("%s; they are read as the fill value, as set by `missing_chunks`", problem)
 
-    def read(self, z0: int, z1: int, y: slice = EVERYTHING, x: slice = EVERYTHING) -> NDArray[Any]:
+    def read(self, z0: int, z1: int, y: slice = WHOLE_AXIS, x: slice = WHOLE_AXIS) -> NDArray[Any]:
         """Return the slices z0 to z1 - 1, or a part of them, as an array (z, y, x) of the stack's type.
 
         Raises `DataError` if a slice cannot be decoded or is not finite.
@@ -412,7 +412,7 @@ class Source(ABC):
 
     def with_file_names(self, message: str) -> str:
         """Add the file name to each slice that a message mentions."""
-        absent = set(self.missing) - slices_of(self.findings)
+        absent = set(self.missing) - affected_slices(self.findings)
         return with_file_names(
             message, lambda z: "" if z in absent or z >= self.shape[0] else self.file_of(z)
         )

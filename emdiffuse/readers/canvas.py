@@ -1,7 +1,7 @@
 """Place serial sections of different sizes on a common canvas, for alignment.
 
 The canvas is as large as the largest section. Each section lies in the top left corner; its edge is repeated
-for `EDGE_MARGIN` pixels, and the rest is 0.
+for `EDGE_MARGIN_PIXELS` pixels, and the rest is 0.
 """
 
 from __future__ import annotations
@@ -12,13 +12,13 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.readers.contents import read_at, times
+from emdiffuse.readers.contents import format_shape, read_at_indices
 from emdiffuse.readers.reasons import warn_once
 from emdiffuse.runtime.errors import DataError
 
-EDGE_MARGIN = 16
+EDGE_MARGIN_PIXELS = 16
 """Pixels by which the edge of a section is continued."""
-REMEDY = "`emdiffuse align` places serial sections on a common canvas"
+CANVAS_ADVICE = "`emdiffuse align` places serial sections on a common canvas"
 
 
 class UnequalSectionsError(DataError):
@@ -38,7 +38,9 @@ def canvas_shape(shapes: Iterable[Sequence[int]]) -> tuple[int, int]:
 
 def warn_of_canvas(name: str, shape: Sequence[int]) -> None:
     """Warn that the slices of a stack are placed on a canvas of the given shape (y, x)."""
-    warn_once("%s: the slices differ in size, and are placed on a canvas of %s pixels", name, times(shape))
+    warn_once(
+        "%s: the slices differ in size, and are placed on a canvas of %s pixels", name, format_shape(shape)
+    )
 
 
 def read_on_canvas(
@@ -56,7 +58,7 @@ def read_on_canvas(
     rows = np.arange(y.start, y.stop)
     columns = np.arange(x.start, x.stop)
     clamped = np.minimum(rows, height - 1), np.minimum(columns, width - 1)
-    plane = read_at(lambda box: read(*box), clamped)
-    plane[rows >= height + EDGE_MARGIN] = 0
-    plane[:, columns >= width + EDGE_MARGIN] = 0
+    plane = read_at_indices(lambda box: read(*box), clamped)
+    plane[rows >= height + EDGE_MARGIN_PIXELS] = 0
+    plane[:, columns >= width + EDGE_MARGIN_PIXELS] = 0
     return plane

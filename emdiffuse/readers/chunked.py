@@ -18,7 +18,7 @@ import tensorstore as ts
 from numpy.typing import NDArray
 
 from emdiffuse.core.boxes import Box, shape_of
-from emdiffuse.readers.contents import Index, as_box, chunk_boxes, times
+from emdiffuse.readers.contents import Index, as_box, chunk_boxes, format_shape
 from emdiffuse.readers.reasons import ReadFailure, read_errors
 from emdiffuse.readers.stores import (
     MISSING_IN_SHARD_MESSAGE,
@@ -32,13 +32,13 @@ from emdiffuse.readers.stores import (
     store_errors,
     wait_for,
 )
-from emdiffuse.runtime.threads import require_threads
+from emdiffuse.runtime.threads import require_tensorstore_threads
 from emdiffuse.stores.grids import grid_shape
 
 ChunkKeys = Callable[[Sequence[int]], Sequence[str]]
 MAX_CHUNK_BYTES = 2**30
 """Maximum bytes of a chunk, since several are in memory at a time."""
-MAX_QUERIED = 2**18
+MAX_QUERIED_CHUNKS = 2**18
 """Maximum number of chunks about which tensorstore is asked at once; it may look for each of them."""
 
 
@@ -80,7 +80,7 @@ class KeyedArray:
             self._verified_keys.add(keys[0])
 
 
-class StoredArray(KeyedArray):
+class TensorstoreArray(KeyedArray):
     """An array of a chunked store, read by tensorstore.
 
     * spec: tensorstore's specification of the array.
@@ -108,7 +108,8 @@ class StoredArray(KeyedArray):
         self.block: Sequence[int] = layout.read_chunk.shape or ()
         if prod(self.block) * self.dtype.itemsize >= MAX_CHUNK_BYTES:
             raise ReadFailure(
-                f"chunks of {times(self.block)} voxels take a GiB or more each; store it in smaller ones"
+                f"chunks of {format_shape(self.block)} voxels take a GiB or more each; store it in smaller "
+                "ones"
             )
         super().__init__(path, layout.write_chunk.shape or (), key)
 
@@ -137,7 +138,7 @@ class StoredArray(KeyedArray):
     def _find_missing(self, box: Box) -> Iterator[tuple[slice, ...]]:
         """Yield the absent chunks of a box, by halving it until a part has all or none."""
         counts = grid_shape(shape_of(box), self.chunks)
-        if prod(counts) <= MAX_QUERIED:
+        if prod(counts) <= MAX_QUERIED_CHUNKS:
             with store_errors(self._path):
                 part = self._store[box]
                 statistics = wait_for(part.storage_statistics(query_fully_stored=True, query_not_stored=True))
@@ -169,7 +170,7 @@ class StoredArray(KeyedArray):
 
     def _read(self, store: ts.TensorStore, index: Index) -> NDArray[Any]:
         """Read a region without a deadline; only a stalled transfer times out."""
-        require_threads()
+        require_tensorstore_threads()
         values: NDArray[Any] = retry_while_busy(self._path, lambda: store[index].read().result())
         return values
 
@@ -184,7 +185,7 @@ class StoredArray(KeyedArray):
                     raise
 
 
-class RepackedArray(StoredArray):
+class RepackedArray(TensorstoreArray):
     """An array whose chunks are fetched and unpacked here, then decoded by tensorstore in memory.
 
     * spec: tensorstore's specification, without a ``kvstore``.

@@ -20,8 +20,8 @@ import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.config.reading import Raw
-from emdiffuse.config.sources import Kind
-from emdiffuse.core.boxes import Box, cells_in
+from emdiffuse.config.sources import SourceFormat
+from emdiffuse.core.boxes import Box, overlapping_cells
 from emdiffuse.imaging.voxels import Voxels
 
 if TYPE_CHECKING:
@@ -46,7 +46,7 @@ class Location:
 
     name: str
     path: str
-    kind: Kind
+    kind: SourceFormat
     inside: str = ""
     raw: Raw | None = None
     content: bytes | None = None
@@ -84,30 +84,30 @@ def as_box(region: Index) -> Box:
     return tuple(slice(n, n + 1) if isinstance(n, int) else n for n in region)
 
 
-def from_other_end(side: slice, length: int) -> slice:
+def mirror_range(side: slice, length: int) -> slice:
     """Return where a range lies once its axis is reversed."""
     return slice(length - side.stop, length - side.start)
 
 
-def box_around(indices: Iterable[NDArray[np.intp]]) -> Box:
+def bounding_box(indices: Iterable[NDArray[np.intp]]) -> Box:
     """Return the smallest box that contains the given indices, one array per axis."""
     return tuple(slice(int(side.min()), int(side.max()) + 1) for side in indices)
 
 
-def read_at(read: Callable[[Box], Any], indices: Sequence[NDArray[np.intp]]) -> NDArray[Any]:
+def read_at_indices(read: Callable[[Box], Any], indices: Sequence[NDArray[np.intp]]) -> NDArray[Any]:
     """Return the values on a grid of indices, by reading their bounding box.
 
     * read: returns a box of the array.
     * indices: one array of indices per axis, as for `numpy.ix_`.
     """
-    values = read(box_around(indices))
+    values = read(bounding_box(indices))
     return values[np.ix_(*(side - side.min() for side in indices))]
 
 
 def chunk_boxes(region: Index, chunk_shape: Sequence[int]) -> Iterator[tuple[slice, ...]]:
     """Yield the boxes of the chunks that overlap a region, clipped at the end of the region."""
     box = as_box(region)
-    return (cell for _, cell in cells_in(box, chunk_shape, [side.stop for side in box]))
+    return (cell for _, cell in overlapping_cells(box, chunk_shape, [side.stop for side in box]))
 
 
 class Axis(NamedTuple):
@@ -148,7 +148,7 @@ class Level:
     * block: shape that is decoded at once.
     * window: start and stop of the image by axis letter, if it fills only a part of the array.
     * bar: rows of the microscope's data bar.
-    * shown: for a TIFF, how its pixels are converted.
+    * tiff_transform: for a TIFF, how its pixels are converted.
     """
 
     array: Voxels
@@ -156,7 +156,7 @@ class Level:
     block: Sequence[int] | None = None
     window: Mapping[str, tuple[int, int]] = field(default_factory=dict)
     bar: int = 0
-    shown: PixelTransform | None = None
+    tiff_transform: PixelTransform | None = None
 
 
 @dataclass(frozen=True)
@@ -224,11 +224,11 @@ def single_level_image(level: Level, **fields: Any) -> FileImage:
     return FileImage([lambda: level], **fields)
 
 
-def times(lengths: Iterable[int]) -> str:
+def format_shape(lengths: Iterable[int]) -> str:
     """Format a shape as 5 x 24 x 32, for messages."""
     return " x ".join(map(str, lengths))
 
 
 def describe_array(array: Any) -> str:
     """Return shape and type of an array, for messages."""
-    return f"{times(array.shape)} {np.dtype(array.dtype).name}"
+    return f"{format_shape(array.shape)} {np.dtype(array.dtype).name}"

@@ -14,36 +14,38 @@ from emdiffuse.imaging.sampling import central_windows
 from emdiffuse.readers import open_source
 from emdiffuse.readers.base import Source
 from emdiffuse.runtime.errors import DataError
-from emdiffuse.runtime.files.manifest import is_marked
+from emdiffuse.runtime.files.manifest import is_own_folder
 from emdiffuse.runtime.wording import natural_key
 
 COMPARED_PAIRS = 5
 """Number of pairs of consecutive slices that are compared."""
-WINDOW = 512
+COMPARISON_WINDOW = 512
 """Side of the window of tissue in which slices are compared, in pixels."""
-SMALLEST = 64
+MIN_COMPARABLE_SIDE = 64
 """Side of the smallest images in which common structure is reliably found."""
-RELATED = 1.5
+MIN_SIMILARITY = 1.5
 """Similarity above which two images show the same field; that of unrelated ones is 1.0 to 1.3."""
 
 
 def are_unrelated(stack: Source) -> bool:
     """Return whether most sampled pairs of consecutive slices have no structure in common."""
     stack.look_for_data_bar()
-    windows = central_windows(stack.voxels, range(stack.shape[0] - 1), WINDOW, COMPARED_PAIRS, stack.valid)
+    windows = central_windows(
+        stack.voxels, range(stack.shape[0] - 1), COMPARISON_WINDOW, COMPARED_PAIRS, stack.valid
+    )
     similarities = [similarity(*stack.read(z, z + 2, y, x)) for z, y, x in windows]
-    return bool(windows) and float(np.median(similarities)) < RELATED
+    return bool(windows) and float(np.median(similarities)) < MIN_SIMILARITY
 
 
 def are_separate_images(files: Sequence[Path]) -> bool:
     """Return whether the files hold one image each, of any size, and most are unrelated to the next."""
     ordered = sorted(files, key=lambda file: natural_key(file.name))
-    if len(ordered) < 2 or is_marked(ordered[0].parent):  # emdiffuse marks the stacks that it writes
+    if len(ordered) < 2 or is_own_folder(ordered[0].parent):  # emdiffuse marks the stacks that it writes
         return False
-    return show_one_field(ordered) is False
+    return show_same_field(ordered) is False
 
 
-def show_one_field(ordered: Sequence[Path]) -> bool | None:
+def show_same_field(ordered: Sequence[Path]) -> bool | None:
     """Return whether most files resemble the next.
 
     Return None if a sampled file is unreadable, has several slices, or is too small to compare.
@@ -52,14 +54,14 @@ def show_one_field(ordered: Sequence[Path]) -> bool | None:
     for number in np.unique(np.linspace(0, len(ordered) - 2, COMPARED_PAIRS).astype(int)):
         try:
             sources = [open_source(file) for file in ordered[number : number + 2]]
-            side = min(WINDOW, *(length for source in sources for length in source.shape[1:]))
-            if side < SMALLEST or any(source.shape[0] > 1 for source in sources):
+            side = min(COMPARISON_WINDOW, *(length for source in sources for length in source.shape[1:]))
+            if side < MIN_COMPARABLE_SIDE or any(source.shape[0] > 1 for source in sources):
                 return None
             images = [source.plane(0, *central_box(source.shape[1:], side)) for source in sources]
         except DataError:  # which is reported when the files are used
             return None
         similarities.append(similarity(*images))
-    return float(np.median(similarities)) >= RELATED
+    return float(np.median(similarities)) >= MIN_SIMILARITY
 
 
 def similarity(first: NDArray[Any], second: NDArray[Any]) -> float:

@@ -13,12 +13,12 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.config.slice_numbers import in_words
+from emdiffuse.config.slice_numbers import describe_slices
 from emdiffuse.readers.base import Source
-from emdiffuse.readers.contents import from_other_end
+from emdiffuse.readers.contents import mirror_range
 from emdiffuse.readers.reasons import announce_once
 from emdiffuse.runtime.errors import ConfigError
-from emdiffuse.stores.findings import Finding, findings_for
+from emdiffuse.stores.findings import Finding, findings_for_slices
 from emdiffuse.stores.intensity import cast_to
 
 
@@ -63,7 +63,7 @@ class SourceView(Source):
         return self._source.where(z)
 
 
-class Corrected(SourceView):
+class CorrectedSource(SourceView):
     """A view of a stack with its odd slices corrected or marked as missing."""
 
     def __init__(self, source: Source, corrections: Corrections) -> None:
@@ -78,7 +78,7 @@ class Corrected(SourceView):
         self.damage = None
         self.missing = tuple(sorted({*source.missing, *corrections.missing}))
         if corrections.settings():
-            self.altered = f"{source.altered}corrected {corrections.settings()} "
+            self.correction_history = f"{source.correction_history}corrected {corrections.settings()} "
 
     def _read(self, z0: int, z1: int, y: slice, x: slice) -> NDArray[Any]:
         values = self._source.read(z0, z1, y, x)
@@ -101,12 +101,13 @@ def exclude_slices(source: Source, numbers: Sequence[int]) -> None:
     missing = {*numbers, *source.missing}
     if depth - len(missing) < 2:
         raise ConfigError(
-            f"{source.name}: without {in_words(numbers)}, fewer than two slices remain; leave out fewer"
+            f"{source.name}: without {describe_slices(numbers)}, fewer than two slices remain; leave out "
+            "fewer"
         )
-    source.findings = tuple(findings_for("excluded", missing.difference(source.missing), "left out"))
+    source.findings = tuple(findings_for_slices("excluded", missing.difference(source.missing), "left out"))
     source.missing = tuple(sorted(missing))
     if source.file_of(numbers[0]):
-        left_out = source.with_file_names(f"{in_words(numbers)} (counted from 0)")
+        left_out = source.with_file_names(f"{describe_slices(numbers)} (counted from 0)")
         announce_once(f"{source.name}: `without` leaves out {left_out}")
 
 
@@ -130,10 +131,10 @@ class UprightSource(Source):
 
     def _read(self, z0: int, z1: int, y: slice, x: slice) -> NDArray[Any]:
         height = self.shape[1]
-        values = self._source.read(z0, z1, from_other_end(y, height), x)
+        values = self._source.read(z0, z1, mirror_range(y, height), x)
         return np.ascontiguousarray(values[:, ::-1])
 
 
-def upright(source: Source) -> Source:
+def as_upright(source: Source) -> Source:
     """Return a source whose first row is the top of the picture."""
     return source if source.upright else UprightSource(source)

@@ -20,25 +20,25 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.config.reading import ArrayName, Reading
-from emdiffuse.config.slice_numbers import in_words
-from emdiffuse.core.boxes import Box, ceil_to, shape_of
+from emdiffuse.config.reading import InMemoryMask, Reading
+from emdiffuse.config.slice_numbers import describe_slices
+from emdiffuse.core.boxes import Box, round_up_to_multiple, shape_of
 from emdiffuse.imaging.segmentations import is_segmentation
 from emdiffuse.readers import open_stack
 from emdiffuse.readers.arrays import ArraySource, snapshot
 from emdiffuse.readers.base import Source
-from emdiffuse.readers.contents import box_around, read_at
-from emdiffuse.readers.corrected import SourceView, UprightSource, upright
-from emdiffuse.readers.placing import locate, require_overlap
+from emdiffuse.readers.contents import bounding_box, read_at_indices
+from emdiffuse.readers.corrected import SourceView, UprightSource, as_upright
+from emdiffuse.readers.placing import locate_layer, require_overlap
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.stores.grids import grid_boxes, grid_shape
-from emdiffuse.stores.placement import Mapping, nearest
+from emdiffuse.stores.placement import CoordinateMap, nearest_voxel
 
-MAX_READ = 2**25
+MAX_READ_VOXELS = 2**25
 """Maximum number of stored voxels that are read at once for resampling."""
-SIDE = 512
+SAMPLE_SIDE = 512
 """Side of the patches that are examined to recognise a segmentation, in pixels."""
-MAX_SEARCHED = 2**30
+MAX_SEARCHED_VOXELS = 2**30
 """Number of voxels that are searched if chunks are missing, since a damaged header may imply any size."""
 BAND_PIXELS = 2**22
 """Number of pixels whose positions are computed at once."""
@@ -56,14 +56,14 @@ def open_labels(
     * gaps: whether the nearest numbered file replaces a missing one, which is otherwise an error.
     """
     reading = reading or Reading()
-    if isinstance(path_or_array, ArrayName):
+    if isinstance(path_or_array, InMemoryMask):
         path_or_array = path_or_array.array
     if isinstance(path_or_array, str | os.PathLike):
         source = open_stack(path_or_array, reading, repair=True, labels=True, canvas=True)
         if source.missing and not gaps:
             raise DataError(
-                f"{source.name}: there is no file for {in_words(source.missing)} (counted from 0); give one "
-                "for every slice, which may be 0 everywhere"
+                f"{source.name}: there is no file for {describe_slices(source.missing)} (counted from 0); "
+                "give one for every slice, which may be 0 everywhere"
             )
     else:
         source = ArraySource(snapshot(path_or_array), name, reading, labels=True)
@@ -92,16 +92,16 @@ def open_mask(path_or_array: Any, name: str = "the mask", gaps: bool = False) ->
 
 def attach_damage_mask(source: Source, path_or_array: Any) -> None:
     """Attach the user's mask of damaged regions to a source, and include it in the source's fingerprint."""
-    mask = upright(open_mask(path_or_array))
-    mapping = locate(mask.placement.of_copy(), source.placement, mask.name)
+    mask = as_upright(open_mask(path_or_array))
+    mapping = locate_layer(mask.placement.for_copy(), source.placement, mask.name)
     require_overlap(mapping, mask.placement, source.placement, mask.name)
-    damage = placed(mask, mapping, source.shape)
+    damage = warp_labels(mask, mapping, source.shape)
     source.damage = damage if source.upright else UprightSource(damage)  # which reverses the rows
     if source.files:
         source.files = [*source.files, *mask.files]
     else:
         files = [file for path in mask.files for file in (path, *sorted(path.rglob("*")))]
-        source.altered += f"masked by {[(str(file), file.stat().st_mtime_ns) for file in files]} "
+        source.correction_history += f"masked by {[(str(file), file.stat().st_mtime_ns) for file in files]} "
 
 
 def open_segmentation(path: str | os.PathLike[str], reading: Reading) -> Source | None:
@@ -125,20 +125,23 @@ def random_cells(shape: Sequence[int], cell: Sequence[int], max_cells: int) -> I
 
 def _random_patches(labels: Source) -> Iterator[NDArray[Any]]:
     """Yield patches (y, x) of slices in random order, since a mask may be empty almost everywhere."""
-    cell = [ceil_to(side, block) for side, block in zip((1, SIDE, SIDE), labels.block, strict=True)]
+    cell = [
+        round_up_to_multiple(side, block)
+        for side, block in zip((1, SAMPLE_SIDE, SAMPLE_SIDE), labels.block, strict=True)
+    ]
     is_sparse = next(labels.missing_chunks(), None) is not None
-    max_cells = MAX_SEARCHED // prod(cell) + 1 if is_sparse else prod(labels.shape)
+    max_cells = MAX_SEARCHED_VOXELS // prod(cell) + 1 if is_sparse else prod(labels.shape)
     for box in random_cells(labels.shape, cell, max_cells):
         for plane in labels.voxels[box]:
-            yield from (plane[part] for part in grid_boxes(plane.shape, (SIDE, SIDE)))
+            yield from (plane[part] for part in grid_boxes(plane.shape, (SAMPLE_SIDE, SAMPLE_SIDE)))
 
 
-def as_setting(mask: Any) -> Any:
+def mask_as_setting(mask: Any) -> Any:
     """Return a mask as the value of a setting: a path unchanged, and an array named by its checksum."""
     if not hasattr(mask, "shape"):
         return mask
     array = snapshot(mask)
-    name = ArrayName(f"the array {hashlib.sha256(open_labels(array).metadata).hexdigest()[:16]}")
+    name = InMemoryMask(f"the array {hashlib.sha256(open_labels(array).metadata).hexdigest()[:16]}")
     name.array = array
     return name
 
@@ -153,7 +156,7 @@ class _BooleanMask(SourceView):
         return (values > 0) | (values < 0)
 
 
-class Nearest(Source):
+class NearestNeighbourSource(Source):
     """Labels on another grid, by nearest neighbour; 0 where that grid reaches beyond them.
 
     `positions` are the centres of the new voxels along z, y and x, in old voxels from the first centre. A
@@ -162,7 +165,7 @@ class Nearest(Source):
 
     def __init__(self, labels: Source, positions: Sequence[NDArray[np.float64]]) -> None:
         self.wrap(labels)
-        self._indices = [nearest(side) for side in positions]
+        self._indices = [nearest_voxel(side) for side in positions]
         z, y, x = self._indices
         self.shape = (len(z), len(y), len(x))
         self._uncropped_height = len(y)
@@ -185,18 +188,18 @@ class Nearest(Source):
 
     def _gather(self, indices: list[Indices]) -> NDArray[Any]:
         """Return the stored voxels at the indices along z, y and x, halving a region that is too large."""
-        if prod(shape_of(box_around(indices))) <= MAX_READ:
-            return read_at(self._source.voxels.read, indices)
+        if prod(shape_of(bounding_box(indices))) <= MAX_READ_VOXELS:
+            return read_at_indices(self._source.voxels.read, indices)
         # Halve the axis that spans the most blocks.
         axis = int(np.argmax([np.ptp(side) / n for side, n in zip(indices, self._source.block, strict=True)]))
         halves = ([*indices[:axis], half, *indices[axis + 1 :]] for half in np.array_split(indices[axis], 2))
         return np.concatenate([self._gather(half) for half in halves], axis)
 
 
-class _RealignedLabels(Nearest):
+class _RealignedLabels(NearestNeighbourSource):
     """Labels on the grid of a volume whose slices were moved one by one."""
 
-    def __init__(self, labels: Source, mapping: Mapping, shape: Sequence[int]) -> None:
+    def __init__(self, labels: Source, mapping: CoordinateMap, shape: Sequence[int]) -> None:
         super().__init__(labels, mapping.along_axes(shape))
         self._mapping = mapping
 
@@ -210,26 +213,26 @@ class _RealignedLabels(Nearest):
 
     def _warp_band(self, z: int, rows: NDArray[np.float64], columns: NDArray[np.float64]) -> NDArray[Any]:
         positions = self._mapping(z, rows[:, None], columns[None])
-        source_z, y, x = (nearest(position) for position in positions)
+        source_z, y, x = (nearest_voxel(position) for position in positions)
         depth, height, width = self._source.shape
         inside = (y >= 0) & (y < height) & (x >= 0) & (x < width) & (0 <= source_z < depth)
         values = np.zeros(inside.shape, self.dtype)
         if inside.any():
             y = y[inside]
             x = x[inside]
-            plane = self._source.plane(int(source_z), *box_around((y, x)))
+            plane = self._source.plane(int(source_z), *bounding_box((y, x)))
             values[inside] = plane[y - y.min(), x - x.min()]
         return values
 
 
-def placed(labels: Source, mapping: Mapping, shape: Sequence[int]) -> Source:
-    """Warp upright labels onto the grid of a volume, by nearest neighbour; see `readers.placing.locate`."""
+def warp_labels(labels: Source, mapping: CoordinateMap, shape: Sequence[int]) -> Source:
+    """Warp upright labels onto the grid of a volume, by nearest neighbour; see `locate_layer`."""
     if mapping.aligns:
         return _RealignedLabels(labels, mapping, shape)
-    return Nearest(labels, mapping.along_axes(shape)) if mapping.moves else labels
+    return NearestNeighbourSource(labels, mapping.along_axes(shape)) if mapping.moves else labels
 
 
-def stretched(labels: Source, shape: Sequence[int]) -> Source:
+def resize_labels(labels: Source, shape: Sequence[int]) -> Source:
     """Resize labels of any resolution to the shape (z, y, x) of a volume that covers the same region."""
     sides = zip(shape, labels.shape, strict=True)
-    return Nearest(labels, [(np.arange(new) + 0.5) * old / new - 0.5 for new, old in sides])
+    return NearestNeighbourSource(labels, [(np.arange(new) + 0.5) * old / new - 0.5 for new, old in sides])

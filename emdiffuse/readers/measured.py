@@ -14,22 +14,22 @@ from numpy.typing import NDArray
 
 from emdiffuse.core.boxes import shape_of
 from emdiffuse.readers.base import Source
-from emdiffuse.readers.corrected import SourceView, upright
-from emdiffuse.readers.labels import placed
-from emdiffuse.stores.placement import Mapping, Step
+from emdiffuse.readers.corrected import SourceView, as_upright
+from emdiffuse.readers.labels import warp_labels
+from emdiffuse.stores.placement import CoordinateMap, GridStep
 
 
-def measured_values(raw: Source, steps: Sequence[Step] = ()) -> Source:
+def measured_values(raw: Source, steps: Sequence[GridStep] = ()) -> Source:
     """Return the measured values of a raw stack, warped through the given steps (crops, alignments)."""
     shape = steps[-1].shape if steps else raw.shape
-    return placed(_BlankMissingSlices(upright(raw)), Mapping.backwards(steps), shape)
+    return warp_labels(_BlankMissingSlices(as_upright(raw)), CoordinateMap.backwards(steps), shape)
 
 
-class Uncorrected(SourceView):
+class UncorrectedSource(SourceView):
     """An upright source on the grid of a processed stack, but with the values of its raw stack."""
 
     def __init__(self, source: Source, raw: Source) -> None:
-        self.wrap(upright(source))
+        self.wrap(as_upright(source))
         self._values = measured_values(raw, source.placement.steps[len(raw.placement.steps) :])
 
     def _read(self, z0: int, z1: int, y: slice, x: slice) -> NDArray[Any]:

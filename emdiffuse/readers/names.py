@@ -25,8 +25,13 @@ from pathlib import Path
 from statistics import median_low
 from typing import NamedTuple
 
-from emdiffuse.config.sources import ENDINGS, MAX_SUGGESTED, NUMBER, PACKED
-from emdiffuse.config.tiles import refuse_tiles
+from emdiffuse.config.sources import (
+    COMPRESSION_EXTENSIONS,
+    FORMAT_BY_EXTENSION,
+    MAX_SUGGESTED_SOURCES,
+    SLICE_NUMBER_WILDCARD,
+)
+from emdiffuse.config.tiles import refuse_unstitched_tiles
 from emdiffuse.readers.reasons import warn_once
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.wording import natural_key
@@ -91,7 +96,7 @@ def sort_slices(
 def number_slices(source: str, files: Sequence[Path], step: int | None = None) -> FileNumbers:
     """Return the slice number of each file, in slice order; timestamped files are numbered from 0."""
     if not _has_placeholder(source):
-        refuse_tiles(source, (file.name for file in files))
+        refuse_unstitched_tiles(source, (file.name for file in files))
         if step is None and (by_time := _sort_by_time(source, files)):
             return {file: number for number, file in enumerate(by_time)}
     return number_parts(source, files)
@@ -106,10 +111,10 @@ def number_parts(source: str, files: Sequence[Path]) -> FileNumbers:
 
 
 def _has_placeholder(source: str) -> bool:
-    return NUMBER in source and not Path(source).exists()
+    return SLICE_NUMBER_WILDCARD in source and not Path(source).exists()
 
 
-def stacks_among(files: Sequence[Path]) -> list[list[Path]]:
+def group_into_stacks(files: Sequence[Path]) -> list[list[Path]]:
     """Return the groups of several files whose names differ only by slice, the largest first."""
     # Group the files by folder, extension and the text between their numbers.
     by_template = defaultdict(list)
@@ -126,7 +131,7 @@ def stacks_among(files: Sequence[Path]) -> list[list[Path]]:
     return sorted((stack for stack in stacks.values() if len(stack) > 1), key=len, reverse=True)
 
 
-def placeholder_pattern(stack: Sequence[Path], placeholder: str = NUMBER) -> str:
+def placeholder_pattern(stack: Sequence[Path], placeholder: str = SLICE_NUMBER_WILDCARD) -> str:
     """Return a pattern that matches the files of a stack.
 
     The first number that varies becomes the placeholder, and any later ones become ``*``.
@@ -143,7 +148,7 @@ def placeholder_pattern(stack: Sequence[Path], placeholder: str = NUMBER) -> str
 def _selection_advice(files: Sequence[Path]) -> str:
     """Return advice on how to select one of the stacks among the files, with a pattern for each."""
     patterns = []
-    for stack in stacks_among(files)[:MAX_SUGGESTED]:
+    for stack in group_into_stacks(files)[:MAX_SUGGESTED_SOURCES]:
         pattern = placeholder_pattern(stack, "*")
         name = Path(pattern).name
         if sum(fnmatchcase(file.name, name) for file in files) > len(stack):
@@ -201,9 +206,8 @@ def _sort_by_time(source: str, files: Sequence[Path]) -> list[Path]:
     longest_seconds = max(intervals)
     # A slice number takes precedence over the time.
     has_slice_number = any(len(set(column)) == len(column) >= _count_missing(column) for column in varying)
-    if (
-        has_slice_number or usual_seconds == 1
-    ):  # in the latter case, the "time" is a slice number after a date
+    # in the latter case, the "time" is a slice number after a date
+    if has_slice_number or usual_seconds == 1:
         return []
     if 0 in intervals or any(len(set(column)) < len(column) for column in varying):
         raise DataError(
@@ -225,12 +229,14 @@ def _sort_by_time(source: str, files: Sequence[Path]) -> list[Path]:
 def _numbers_at_placeholder(source: str, files: Sequence[Path]) -> FileNumbers:
     """Return the number of each file at the user's ``{z}``."""
     pattern = re.escape(Path(source).name)
-    for mark, expression in ((r"\*", ".*"), (r"\?", "."), (re.escape(NUMBER), r"(?P<z>\d+)")):
+    for mark, expression in ((r"\*", ".*"), (r"\?", "."), (re.escape(SLICE_NUMBER_WILDCARD), r"(?P<z>\d+)")):
         pattern = pattern.replace(mark, expression)
     matches = {file: re.fullmatch(pattern, file.name) for file in files}
     numbers = {file: int(match["z"]) for file, match in matches.items() if match}
     if not numbers:
-        raise DataError(f"{source}: no name has a number where {NUMBER} stands; correct the pattern")
+        raise DataError(
+            f"{source}: no name has a number where {SLICE_NUMBER_WILDCARD} stands; correct the pattern"
+        )
     return numbers
 
 
@@ -255,7 +261,7 @@ def _infer_numbers(source: str, files: Sequence[Path]) -> FileNumbers:
         raise DataError(
             f"{source}: the names contain several numbers that rise, in different orders (such as "
             f"'{files[0].name}' and '{files[1].name}'); write {{z}} for the slice number, such as "
-            f"'{_DIGITS.sub(NUMBER, files[0].name, count=1)}'"
+            f"'{_DIGITS.sub(SLICE_NUMBER_WILDCARD, files[0].name, count=1)}'"
         )
     return dict(zip(names, candidates[0], strict=True))
 
@@ -277,7 +283,9 @@ def _likeliest_columns(columns: list[list[int]]) -> list[list[int]]:
 def _split_at_numbers(file: Path) -> list[str]:
     """Split a file name, without its extensions, into alternating texts and numbers."""
     stem = file.name
-    while (suffix := Path(stem).suffix.lower()) and (suffix in ENDINGS or suffix in PACKED):
+    while (suffix := Path(stem).suffix.lower()) and (
+        suffix in FORMAT_BY_EXTENSION or suffix in COMPRESSION_EXTENSIONS
+    ):
         stem = Path(stem).stem
     return _DIGITS.split(stem)
 

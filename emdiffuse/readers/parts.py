@@ -15,10 +15,16 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.config.sources import NUMBER
+from emdiffuse.config.sources import SLICE_NUMBER_WILDCARD
 from emdiffuse.core.boxes import central_box
 from emdiffuse.readers.base import Source
-from emdiffuse.readers.continuity import COMPARED_PAIRS, RELATED, SMALLEST, WINDOW, similarity
+from emdiffuse.readers.continuity import (
+    COMPARED_PAIRS,
+    COMPARISON_WINDOW,
+    MIN_COMPARABLE_SIDE,
+    MIN_SIMILARITY,
+    similarity,
+)
 from emdiffuse.readers.names import FileNumbers, placeholder_pattern
 from emdiffuse.readers.reasons import advise_cropping_on_error
 from emdiffuse.runtime.errors import DataError
@@ -49,7 +55,7 @@ class JoinedParts(Source):
             first.voxel_size,
             labels=first.labels,
             start=first.start,
-            shown=first.shown,
+            tiff_transform=first.tiff_transform,
             series=first.series,
         )
         self.copy_common_metadata(first)
@@ -92,7 +98,7 @@ def require_one_stack(stack: JoinedParts, numbers: FileNumbers, was_joined: bool
     # A name may have the number of its first slice, or of its last.
     step_equals_depth = max(steps == depths[:-1], steps == depths[1:], key=np.count_nonzero)
     names_count_slices = step_equals_depth.mean() >= 0.5 and steps.max() > 1
-    has_placeholder = NUMBER in stack.name
+    has_placeholder = SLICE_NUMBER_WILDCARD in stack.name
     if not (was_joined or names_count_slices or has_placeholder or stack.labels or _is_continuous(stack)):
         raise DataError(
             f"{stack.name}: these files have several pages each, and seem to be separate volumes; give each "
@@ -113,15 +119,15 @@ def _is_continuous(stack: JoinedParts) -> bool:
 
     If the images are too small or too noisy to tell, a pattern counts as one stack, and a folder does not.
     """
-    box = central_box(stack.shape[1:], WINDOW)
+    box = central_box(stack.shape[1:], COMPARISON_WINDOW)
     verdicts = []
     for start, stop in list(pairwise(stack.starts[:-1]))[:COMPARED_PAIRS]:
         first, previous, last, following = (
             np.nan_to_num(stack._read(z, z + 1, *box)[0]) for z in (start, stop - 2, stop - 1, stop)
         )
-        if min(last.shape) >= SMALLEST and RELATED <= similarity(previous, last) < np.inf:
+        if min(last.shape) >= MIN_COMPARABLE_SIDE and MIN_SIMILARITY <= similarity(previous, last) < np.inf:
             # The stack of another detector resembles this one too, but from its beginning.
-            verdicts.append(similarity(last, following) > max(RELATED, similarity(first, following)))
+            verdicts.append(similarity(last, following) > max(MIN_SIMILARITY, similarity(first, following)))
     if not verdicts:
         return not Path(stack.name).is_dir()
     return 2 * sum(verdicts) >= len(verdicts)

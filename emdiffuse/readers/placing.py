@@ -20,10 +20,17 @@ from typing import NamedTuple
 
 import numpy as np
 
-from emdiffuse.readers.contents import times
+from emdiffuse.readers.contents import format_shape
 from emdiffuse.readers.reasons import warn_once
 from emdiffuse.runtime.errors import DataError
-from emdiffuse.stores.placement import TOLERANCE, Mapping, Placement, Step, VoxelGrid, nearest
+from emdiffuse.stores.placement import (
+    VOXEL_SIZE_TOLERANCE,
+    CoordinateMap,
+    GridStep,
+    Placement,
+    VoxelGrid,
+    nearest_voxel,
+)
 
 MAX_SCALE_RATIO = 1.1
 """Largest ratio of a mask's scales along y and x, beyond what rounding explains."""
@@ -39,7 +46,7 @@ class GridStage(NamedTuple):
 
     grid: VoxelGrid
     file: VoxelGrid
-    steps: tuple[Step, ...]
+    steps: tuple[GridStep, ...]
 
 
 class AxisMap(NamedTuple):
@@ -49,9 +56,9 @@ class AxisMap(NamedTuple):
     scale: float = 1.0
 
 
-def locate(
+def locate_layer(
     layer: Placement, volume: Placement, name: str, tissue: bool = False, remedy: str = VOXEL_SIZE_ADVICE
-) -> Mapping:
+) -> CoordinateMap:
     """Return the mapping from a volume to a layer of labels or a mask.
 
     Raises `DataError` if the metadata are insufficient, or put the layer elsewhere.
@@ -68,7 +75,9 @@ def locate(
     # The volume derives from one of the layer's grids.
     volume_stage = GridStage(volume.raw, volume.raw, volume.steps)
     if layer.earlier and (reverse := _match_by_shape(volume_stage, layer)):
-        return Mapping(tuple((step, not is_backwards) for step, is_backwards in reversed(reverse.moves)))
+        return CoordinateMap(
+            tuple((step, not is_backwards) for step, is_backwards in reversed(reverse.moves))
+        )
     # They have no grid in common, so match them by voxel size, or a tissue mask by its proportions.
     stages = list(_grid_stages(volume))[: len(volume.grids)]
     if layer_stage.grid.has_pixel_size and volume.raw.has_pixel_size:
@@ -82,16 +91,16 @@ def locate(
             subject = "these state"
             remedy = "give it their shape, or set `voxel_size`" if tissue else "give it their shape"
         raise DataError(
-            f"{name}: its {times(layer_stage.grid.shape)} voxels are not the "
-            f"{times(volume.raw.shape)} of the data, and {subject} no voxel size; {remedy}"
+            f"{name}: its {format_shape(layer_stage.grid.shape)} voxels are not the "
+            f"{format_shape(volume.raw.shape)} of the data, and {subject} no voxel size; {remedy}"
         )
-    moves = Mapping.backwards((fit, *stage.steps)).moves
-    return Mapping(moves, rounded).then(layer_stage.steps)
+    moves = CoordinateMap.backwards((fit, *stage.steps)).moves
+    return CoordinateMap(moves, rounded).then(layer_stage.steps)
 
 
-def require_overlap(mapping: Mapping, layer: Placement, volume: Placement, name: str) -> None:
+def require_overlap(mapping: CoordinateMap, layer: Placement, volume: Placement, name: str) -> None:
     """Refuse a layer that lies outside a volume, and warn if it covers only a part of it."""
-    indices = [nearest(positions) for positions in mapping.along_axes(volume.shape)]
+    indices = [nearest_voxel(positions) for positions in mapping.along_axes(volume.shape)]
     sides = zip(indices, layer.shape, strict=True)
     coverage = np.prod([np.mean((side >= 0) & (side < n)) for side, n in sides])
     if not coverage:
@@ -104,7 +113,7 @@ def _original_placement(placement: Placement) -> Placement:
     return _original_placement(placement.earlier) if placement.earlier else placement
 
 
-def _grid_stages(placement: Placement, later_steps: tuple[Step, ...] = ()) -> Iterator[GridStage]:
+def _grid_stages(placement: Placement, later_steps: tuple[GridStep, ...] = ()) -> Iterator[GridStage]:
     """Yield the grids from the raw file to the volume, and then those that led to that file."""
     for number, grid in enumerate(placement.grids):
         yield GridStage(grid, placement.raw, (*placement.steps[number:], *later_steps))
@@ -112,7 +121,7 @@ def _grid_stages(placement: Placement, later_steps: tuple[Step, ...] = ()) -> It
         yield from _grid_stages(placement.earlier, (*placement.steps, *later_steps))
 
 
-def _match_by_shape(layer_stage: GridStage, volume: Placement) -> Mapping | None:
+def _match_by_shape(layer_stage: GridStage, volume: Placement) -> CoordinateMap | None:
     """Return the mapping through a grid of the volume that equals the layer's original grid, if any."""
 
     def count_common_steps(stage: GridStage) -> int:
@@ -124,7 +133,7 @@ def _match_by_shape(layer_stage: GridStage, volume: Placement) -> Mapping | None
         return None
     stage = max(matches, key=count_common_steps)
     common = count_common_steps(stage)
-    return Mapping.backwards(stage.steps[common:]).then(layer_stage.steps[common:])
+    return CoordinateMap.backwards(stage.steps[common:]).then(layer_stage.steps[common:])
 
 
 def _is_same_grid(layer: VoxelGrid, stage: GridStage) -> bool:
@@ -132,12 +141,12 @@ def _is_same_grid(layer: VoxelGrid, stage: GridStage) -> bool:
         return False
     if not (layer.has_pixel_size and stage.grid.has_pixel_size):
         return True
-    return _step_if_same_region(layer, stage, tissue=False) == Step(shape=layer.shape)
+    return _step_if_same_region(layer, stage, tissue=False) == GridStep(shape=layer.shape)
 
 
 def _match_by_voxel_size(
     layer: VoxelGrid, stages: list[GridStage], name: str, tissue: bool, remedy: str
-) -> tuple[GridStage, Step, bool]:
+) -> tuple[GridStage, GridStep, bool]:
     """Locate a layer by its voxel size.
 
     Return the matching stage, the step from the layer to its grid, and whether both cover the same region.
@@ -149,7 +158,7 @@ def _match_by_voxel_size(
     raw = raw_stage.grid
     if layer.shape == raw.shape and not layer.has_position:
         warn_once("%s: it has the shape of the raw data, so its different voxel size is ignored", name)
-        return raw_stage, Step(shape=raw.shape), True
+        return raw_stage, GridStep(shape=raw.shape), True
     z = _z_map_from_depths(layer, raw, tissue) or _map_from_position(layer, raw, axis=0)
     if z is None:
         raise DataError(
@@ -161,7 +170,7 @@ def _match_by_voxel_size(
     return raw_stage, _step_from_maps(raw, [z, y, x]), False
 
 
-def _step_if_same_region(layer: VoxelGrid, stage: GridStage, tissue: bool) -> Step | None:
+def _step_if_same_region(layer: VoxelGrid, stage: GridStage, tissue: bool) -> GridStep | None:
     """Return the step from a layer to a grid, if their voxel sizes and positions give them one region."""
     grid = stage.grid
     z_map = _z_map_from_depths(layer, grid, tissue)
@@ -193,7 +202,7 @@ def _map_if_same_extent(layer: VoxelGrid, grid: VoxelGrid, axis: int) -> AxisMap
     if not (layer_size and grid_size):
         return None
     factor = max(layer_size, grid_size) / min(layer_size, grid_size)
-    factor = round(factor) if isclose(factor, round(factor), rel_tol=TOLERANCE) else factor
+    factor = round(factor) if isclose(factor, round(factor), rel_tol=VOXEL_SIZE_TOLERANCE) else factor
     coarser, finer = (layer, grid) if layer_size >= grid_size else (grid, layer)
     coarse_length = coarser.shape[axis]
     fine_length = finer.shape[axis]
@@ -243,7 +252,7 @@ def _map_from_position(layer: VoxelGrid, grid: VoxelGrid, axis: int) -> AxisMap 
     return AxisMap(start, scale)
 
 
-def _match_by_proportions(layer: VoxelGrid, stages: list[GridStage], name: str) -> tuple[GridStage, Step]:
+def _match_by_proportions(layer: VoxelGrid, stages: list[GridStage], name: str) -> tuple[GridStage, GridStep]:
     """Locate a mask of unknown voxel size, which covers either the whole file or its crop.
 
     Return the matching stage, and the step from the mask to its grid.
@@ -263,8 +272,8 @@ def _match_by_proportions(layer: VoxelGrid, stages: list[GridStage], name: str) 
         ] or candidates
     if not candidates:
         raise DataError(
-            f"{name}: a tissue mask of {times(layer.shape[1:])} pixels does not have the proportions of "
-            f"slices of {times(stages[0].grid.shape[1:])}; give one of the same region, "
+            f"{name}: a tissue mask of {format_shape(layer.shape[1:])} pixels does not have the proportions "
+            f"of slices of {format_shape(stages[0].grid.shape[1:])}; give one of the same region, "
             f"or {VOXEL_SIZE_ADVICE}"
         )
     if len(candidates) > 1:
@@ -287,6 +296,6 @@ def _resizing_map(layer_length: int, length: int) -> AxisMap:
     return AxisMap((layer_length / length - 1) / 2, layer_length / length)
 
 
-def _step_from_maps(grid: VoxelGrid, axis_maps: Sequence[AxisMap | None]) -> Step:
+def _step_from_maps(grid: VoxelGrid, axis_maps: Sequence[AxisMap | None]) -> GridStep:
     start, scale = zip(*(axis_map for axis_map in axis_maps if axis_map), strict=True)
-    return Step(shape=grid.shape, start=start, scale=scale)
+    return GridStep(shape=grid.shape, start=start, scale=scale)

@@ -17,7 +17,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from emdiffuse.config.sources import PACKED, PICTURES, SUFFIXES, kind_of
+from emdiffuse.config.sources import COMPRESSION_EXTENSIONS, PICTURE_EXTENSIONS, SUFFIXES, format_of_file
 from emdiffuse.readers.file_types import EXPORT_ADVICE, UNPACK_ADVICE, FileType, detect_type
 from emdiffuse.runtime.errors import DataError, EmdiffuseError
 from emdiffuse.runtime.mentions import announce
@@ -31,7 +31,7 @@ TRUNCATION_PHRASES = (
 )  # fmt: skip
 LOCK_PHRASES = ("unable to lock file", "resource temporarily unavailable", "file is already open for")
 
-_warned: set[object] = set()
+_already_logged: set[object] = set()
 logger = logging.getLogger(__name__)
 
 
@@ -41,15 +41,15 @@ def warn_once(message: str, *values: object, once_for: object = None) -> None:
     `once_for` is the key that identifies repetitions; by default it is the text of the warning.
     """
     text = message % values
-    if logger.isEnabledFor(logging.WARNING) and (once_for or text) not in _warned:
-        _warned.add(once_for or text)
+    if logger.isEnabledFor(logging.WARNING) and (once_for or text) not in _already_logged:
+        _already_logged.add(once_for or text)
         logger.warning("%s", text)
 
 
 def announce_once(text: str) -> None:
     """Announce something about a file only once, like `warn_once`."""
-    if logger.isEnabledFor(logging.INFO) and text not in _warned:
-        _warned.add(text)
+    if logger.isEnabledFor(logging.INFO) and text not in _already_logged:
+        _already_logged.add(text)
         announce("%s", text)
 
 
@@ -122,16 +122,18 @@ def _diagnose(file: Path, format_name: str, text: str, is_eof_error: bool, menti
     name, remedy = (detect_type(file) if file.is_file() else None) or FileType(f"a {format_name}", "")
     if not name:
         return f"the file is empty; {remedy}"
-    kind = kind_of(file.name)
-    matches_extension = kind_of(remedy) == kind if remedy.startswith(".") else not remedy
+    kind = format_of_file(file.name)
+    matches_extension = format_of_file(remedy) == kind if remedy.startswith(".") else not remedy
     if is_eof_error or (matches_extension and mentions_truncation):
         return f"it ends early: the {format_name} is truncated; copy or export it again"
-    has_image_extension = file.name.lower().endswith((*SUFFIXES, *PICTURES))
+    has_image_extension = file.name.lower().endswith((*SUFFIXES, *PICTURE_EXTENSIONS))
     if not remedy and format_name == "TIFF" and file.is_file() and not has_image_extension:
         return f"its format is unknown; {EXPORT_ADVICE}, or state shape and type of bare pixels with `raw`"
     if not remedy:
         return f"not a readable {format_name} ({text}); export it again"
-    is_supported_archive = remedy == UNPACK_ADVICE and file.name.lower().endswith(PACKED) and kind != "image"
+    is_supported_archive = (
+        remedy == UNPACK_ADVICE and file.name.lower().endswith(COMPRESSION_EXTENSIONS) and kind != "image"
+    )
     if matches_extension or is_supported_archive:
         return f"this is {name}, but damaged or of an unsupported kind ({text}); copy or export it again"
     if remedy.startswith("."):

@@ -16,15 +16,15 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.imaging.resampling import TAPS, keys_weights, weighted_sum
+from emdiffuse.imaging.resampling import CUBIC_TAP_OFFSETS, keys_weights, weighted_sum
 from emdiffuse.readers.base import Source
-from emdiffuse.readers.contents import box_around
-from emdiffuse.readers.labels import placed
+from emdiffuse.readers.contents import bounding_box
+from emdiffuse.readers.labels import warp_labels
 from emdiffuse.stores.intensity import cast_to
-from emdiffuse.stores.placement import Mapping, Step
+from emdiffuse.stores.placement import CoordinateMap, GridStep
 
 
-class SquarePixels(Source):
+class SquarePixelSource(Source):
     """A source with a voxel size (z, y, x) in nanometers, resampled to square pixels."""
 
     def __init__(self, source: Source, voxel_size: tuple[float, float, float]) -> None:
@@ -47,10 +47,10 @@ class SquarePixels(Source):
         self.voxel_size = (z, side, side)
         self.bar = ceil(source.bar / step) if axis == 1 else source.bar
         self._uncropped_height = height
-        resampling = Step.resampling(shape, scale)
+        resampling = GridStep.resampling(shape, scale)
         self.placement = source.placement.then(resampling)
         if source.damage:
-            self.damage = placed(source.damage, Mapping.backwards([resampling]), shape)
+            self.damage = warp_labels(source.damage, CoordinateMap.backwards([resampling]), shape)
 
     def _where(self, z: int) -> str:
         return self._source.where(z)
@@ -59,7 +59,7 @@ class SquarePixels(Source):
         axis = self._axis
         box = [slice(z0, z1), y, x]
         taps, weights = cubic_kernel(box[axis], self._step, self._source.shape[axis])
-        (box[axis],) = box_around([taps])
+        (box[axis],) = bounding_box([taps])
         values = weighted_sum(self._source.voxels[box], taps - taps.min(), weights, axis)
         return cast_to(values, self.dtype)
 
@@ -72,5 +72,5 @@ def cubic_kernel(side: slice, step: float, length: int) -> tuple[NDArray[np.intp
     * length: number of input pixels.
     """
     positions = (np.arange(side.start, side.stop) + 0.5) * step - 0.5
-    taps = np.floor(positions).astype(int)[:, None] + TAPS
+    taps = np.floor(positions).astype(int)[:, None] + CUBIC_TAP_OFFSETS
     return taps.clip(0, length - 1), keys_weights(positions % 1)

@@ -22,8 +22,8 @@ from emdiffuse.config.reading import Crop, Reading
 from emdiffuse.core.boxes import intersect, relative_to
 from emdiffuse.readers.axes import AxisLayout, find_layout, require_spatial, resolve_choice
 from emdiffuse.readers.base import Source
-from emdiffuse.readers.canvas import REMEDY
-from emdiffuse.readers.contents import Axis, ChunkedArray, FileImage, Level, Location, times
+from emdiffuse.readers.canvas import CANVAS_ADVICE
+from emdiffuse.readers.contents import Axis, ChunkedArray, FileImage, Level, Location, format_shape
 from emdiffuse.readers.flat import MappedArray
 from emdiffuse.readers.reasons import ReadFailure, read_errors, warn_once
 from emdiffuse.readers.sizes import frame_interval, origin_from_axes, voxel_size_from_axes
@@ -62,13 +62,13 @@ class SelectedStack(Source):
             interval=frame_interval(axes[0]) if layout.frames else None,
             upright=image.upright,
             bar=level.bar,
-            shown=level.shown,
+            tiff_transform=level.tiff_transform,
         )
         self._array = array
         self._format_name = format_name
         self._layout = layout
         if image.metadata is not None:
-            self.identify = json.dumps(image.metadata, sort_keys=True).encode
+            self.compute_fingerprint = json.dumps(image.metadata, sort_keys=True).encode
         channel = layout.fixed.get(layout.letters.find("c"), 0)
         if channel < len(image.channels):
             self.channel, self.display_range = image.channels[channel]
@@ -171,7 +171,7 @@ def _select_series(images: Sequence[FileImage], choice: int | str | None, kind: 
     address = images[main[0]].address
     alternative = f", or open it as {address}" if address else ""
     same_size = len({tuple(images[i].summary.split(" x ")[-2:]) for i in main}) == 1
-    remedy = "save it again: its pages differ in compression or photometric" if same_size else REMEDY
+    remedy = "save it again: its pages differ in compression or photometric" if same_size else CANVAS_ADVICE
     hint = f"; if they are one stack, {remedy}" if kind == "tiff" and not any(names) else ""
     raise ReadFailure(
         f"contains {len(main)} images ({_format_images(images, main)}); choose one with `series`, such as "
@@ -196,7 +196,7 @@ def _truncated_layout(name: str, array: MappedArray, layout: AxisLayout, reading
         return replace(layout, lengths=(complete, *layout.lengths[1:]))
     alternative = f", or keep the {complete} slices that are there by `crop: {{z: [0, {complete}]}}`"
     raise ReadFailure(
-        f"the file is truncated: its header states {times(layout.lengths)} pixels of {array.dtype.name}, "
-        f"which are {array.needed_bytes} bytes, but there are {array.available_bytes}; "
+        f"the file is truncated: its header states {format_shape(layout.lengths)} pixels of "
+        f"{array.dtype.name}, which are {array.needed_bytes} bytes, but there are {array.available_bytes}; "
         f"copy or export it again{alternative if complete else ''}"
     )

@@ -20,24 +20,24 @@ import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.config.reading import Reading
-from emdiffuse.config.sources import kind_of
+from emdiffuse.config.sources import format_of_file
 from emdiffuse.core.boxes import shape_of
 from emdiffuse.readers.base import LARGE_SLICE_BYTES, Source
 from emdiffuse.readers.canvas import (
-    REMEDY,
+    CANVAS_ADVICE,
     UnequalSectionsError,
     canvas_shape,
     have_similar_shapes,
     read_on_canvas,
     warn_of_canvas,
 )
-from emdiffuse.readers.contents import Location, times
+from emdiffuse.readers.contents import Location, format_shape
 from emdiffuse.readers.names import number_parts, sort_slices
 from emdiffuse.readers.reasons import advise_cropping_on_error, read_errors, warn_once
 from emdiffuse.readers.selection import SelectedStack, open_location
 from emdiffuse.readers.sizes import Size
 from emdiffuse.runtime.errors import DataError
-from emdiffuse.runtime.files.outputs import is_own
+from emdiffuse.runtime.files.outputs import is_own_output
 
 PIXEL_SIZE_TOLERANCE = 0.01
 """Relative tolerance of the pixel sizes of slices."""
@@ -93,7 +93,7 @@ class NumberedSlices(Source):
         for z, file in enumerate(self._slice_files[z0:z1], z0):
             with advise_cropping_on_error(z), read_errors(str(file), "image"):
                 content = None
-                if kind_of(file.name) == "image" and is_whole:
+                if format_of_file(file.name) == "image" and is_whole:
                     content = file.read_bytes()
                     self.checksums[file] = (len(content), hashlib.sha256(content).hexdigest())
                 image = _open_file(file, self._reading, self.labels, content)
@@ -110,7 +110,7 @@ def _read_slice_on_canvas(image: SelectedStack, y: slice, x: slice) -> NDArray[A
 
 def _open_file(file: Path, reading: Reading, labels: bool, content: bytes | None = None) -> SelectedStack:
     location = Location(
-        str(file), str(file), kind_of(file.name), raw=reading.raw, content=content, labels=labels
+        str(file), str(file), format_of_file(file.name), raw=reading.raw, content=content, labels=labels
     )
     return open_location(location, reading)
 
@@ -143,7 +143,8 @@ def open_series(
     source = location.name
     labels = location.labels
     first = _open_file(files[0], reading, labels)
-    if len(first.files) > 1 and kind_of(files[0].name) == "image":  # an OME-TIFF, which states their order
+    # an OME-TIFF, which states their order
+    if len(first.files) > 1 and format_of_file(files[0].name) == "image":
         if {path.resolve() for path in first.files} != {path.resolve() for path in files}:
             raise DataError(
                 f"{source}: the OME metadata of '{files[0].name}' list {len(first.files)} files, but the "
@@ -179,7 +180,7 @@ def open_series(
         shapes[file] = image.shape[1:]
     first.close()
     stack = NumberedSlices(source, slices, first, reading, shapes)
-    if first.shown:  # a TIFF
+    if first.tiff_transform:  # a TIFF
         stack.voxel_size = _size_with_spacing(first.files[0], list(shapes), len(slices)) or stack.voxel_size
     if len(set(shapes.values())) > 1 and not labels:
         warn_of_canvas(source, stack.shape[1:])
@@ -243,7 +244,7 @@ def _size_with_spacing(tiff: Path, files: Sequence[Path], depth: int) -> Size | 
         return size
     first, last = (re.fullmatch(r"slice_(\d+)\.tif", file.name) for file in (files[0], files[-1]))
     are_successive = first and last and int(last[1]) - int(first[1]) == depth - 1
-    return size if are_successive and is_own(tiff) else None
+    return size if are_successive and is_own_output(tiff) else None
 
 
 def _require_same_format(candidate: Source, first: Source, canvas: bool) -> None:
@@ -252,12 +253,12 @@ def _require_same_format(candidate: Source, first: Source, canvas: bool) -> None
     first_shape = first.shape[1:]
     fits_canvas = candidate.stored == first.stored and have_similar_shapes(shape, first_shape)
     if not fits_canvas or (shape != first_shape and not canvas):
-        actual, other = (f"{times(s.shape[1:])} pixels of {s.stored.name}" for s in (candidate, first))
+        actual, other = (f"{format_shape(s.shape[1:])} pixels of {s.stored.name}" for s in (candidate, first))
         problem = (
             f"{candidate.name}: {actual}, unlike {first.name} with {other}; all slices must have "
             "the same shape and type"
         )
-        raise UnequalSectionsError(f"{problem}, but {REMEDY}") if fits_canvas else DataError(problem)
+        raise UnequalSectionsError(f"{problem}, but {CANVAS_ADVICE}") if fits_canvas else DataError(problem)
     sizes = (source.stated_size[1:] for source in (candidate, first))
     for size, expected in zip(*sizes, strict=True):
         if size and expected and abs(size - expected) > PIXEL_SIZE_TOLERANCE * expected:

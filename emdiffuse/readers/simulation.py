@@ -12,7 +12,7 @@ SPECIMEN = "specimen"
 DEGRADATION = "degradation"
 DOCUMENT_NAME_TAG = 269
 """The TIFF tag that records what was simulated in a sample."""
-COPYRIGHT = 33432
+COPYRIGHT_TAG = 33432
 """The TIFF tag that records whose data a sample shows."""
 ISLET_CREDIT = "Mouse pancreatic islet SEM, Arrojo e Drigo Lab, Vanderbilt University, CC BY 4.0; a part"
 SIMULATION_PREFIX = "A sample of emdiffuse; simulated: "
@@ -36,7 +36,7 @@ def simulated_parts(source: str | Path) -> set[str]:
 
 def shows_islet(source: str | Path) -> bool:
     """Return whether a file or folder holds samples of the real islet."""
-    return ISLET_CREDIT in _tag_values(source, COPYRIGHT)
+    return ISLET_CREDIT in _tag_values(source, COPYRIGHT_TAG)
 
 
 def _tag_values(source: str | Path, code: int) -> set[str]:

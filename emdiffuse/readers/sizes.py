@@ -13,8 +13,8 @@ import re
 from collections.abc import Sequence
 from typing import Any
 
-from emdiffuse.config.units import UNITS
-from emdiffuse.config.voxel_sizes import Size as Size
+from emdiffuse.config.units import NANOMETERS_BY_SPELLING
+from emdiffuse.config.voxel_sizes import PartialVoxelSize as Size
 from emdiffuse.readers.contents import Axis
 
 SECONDS_PER_UNIT = {
@@ -37,7 +37,7 @@ def unit_in_nanometers(text: Any) -> float | None:
         text = text.decode(errors="replace")
     # ImageJ writes µ as \u00B5
     unescaped = re.sub(r"\\u([0-9a-fA-F]{4})", lambda code: chr(int(code[1], 16)), str(text))
-    return UNITS.get(unescaped.strip().strip("\0").lower())
+    return NANOMETERS_BY_SPELLING.get(unescaped.strip().strip("\0").lower())
 
 
 def plausible_size(nanometers: float | None) -> float | None:

@@ -3,8 +3,8 @@
 Conventions
 -----------
 * Public buckets are read anonymously, unless the environment names an account.
-* A server that sends nothing for `web.TIMEOUT` seconds is an error, even while reading; a slow one is not, as
-  long as data arrive. "Forbidden" and "not found" are distinguished.
+* A server that sends nothing for `web.TIMEOUT_SECONDS` seconds is an error, even while reading; a slow one is
+  not, as long as data arrive. "Forbidden" and "not found" are distinguished.
 * A path is a folder, a folder in a ZIP archive, or a URL.
 """
 
@@ -24,17 +24,19 @@ import tensorstore as ts
 from emdiffuse.readers import web
 from emdiffuse.readers.reasons import ReadFailure, shorten_message
 from emdiffuse.runtime.errors import EmdiffuseError
-from emdiffuse.runtime.paths import absolute
-from emdiffuse.runtime.threads import require_threads, thread_count
-from emdiffuse.stores.array import local_store
+from emdiffuse.runtime.paths import make_absolute
+from emdiffuse.runtime.threads import require_tensorstore_threads, thread_count
+from emdiffuse.stores.array import kvstore_spec
 
-RETRIES = 2
+TENSORSTORE_RETRIES = 2
 """Retries of tensorstore itself; `retry_while_busy` adds those that a busy server asks for."""
-_RETRY_POLICY = {"max_retries": RETRIES, "initial_delay": "100ms", "max_delay": "2s"}
+_RETRY_POLICY = {"max_retries": TENSORSTORE_RETRIES, "initial_delay": "100ms", "max_delay": "2s"}
 # unanswered connections and stalled transfers are aborted and retried; all tries together take less than
-# web.TIMEOUT seconds
+# web.TIMEOUT_SECONDS seconds
 for _limit in ("CONNECT_TIMEOUT", "LOW_SPEED_TIME"):
-    os.environ.setdefault(f"TENSORSTORE_CURL_{_limit}_SECONDS", str(int(web.TIMEOUT / (RETRIES + 2))))
+    os.environ.setdefault(
+        f"TENSORSTORE_CURL_{_limit}_SECONDS", str(int(web.TIMEOUT_SECONDS / (TENSORSTORE_RETRIES + 2)))
+    )
 os.environ.setdefault("TENSORSTORE_CURL_LOW_SPEED_LIMIT_BYTES", "1")
 _RETRY_POLICIES = {f"{store}_request_retries": _RETRY_POLICY for store in ("http", "gcs", "s3")}
 TENSORSTORE_CONTEXT = ts.Context({"data_copy_concurrency": {"limit": thread_count(16)}, **_RETRY_POLICIES})
@@ -52,8 +54,8 @@ Result = TypeVar("Result")
 
 
 def wait_for(future: ts.Future[Result]) -> Result:
-    """Wait for a tensorstore future, for at most `web.TIMEOUT` seconds."""
-    return future.result(timeout=web.TIMEOUT)
+    """Wait for a tensorstore future, for at most `web.TIMEOUT_SECONDS` seconds."""
+    return future.result(timeout=web.TIMEOUT_SECONDS)
 
 
 def retry_while_busy(path: str, action: Callable[[], Result]) -> Result:
@@ -63,7 +65,7 @@ def retry_while_busy(path: str, action: Callable[[], Result]) -> Result:
     """
     if not is_http(path):
         return action()
-    for _ in range(web.RETRIES):
+    for _ in range(web.MAX_RETRIES):
         try:
             return action()
         except ValueError as error:
@@ -78,20 +80,20 @@ def retry_while_busy(path: str, action: Callable[[], Result]) -> Result:
 
 def split_archive_path(path: str) -> tuple[Path | None, str]:
     """Return the ZIP archive that a path on disk is in, or None, and the path inside."""
-    absolute_path = absolute(path)
+    absolute_path = make_absolute(path)
     archive = next((parent for parent in (absolute_path, *absolute_path.parents) if parent.is_file()), None)
     return archive, "" if archive is None else absolute_path.relative_to(archive).as_posix().removeprefix(".")
 
 
 def key_value_store(path: str) -> dict[str, Any]:
     """Return tensorstore's specification of a path."""
-    require_threads()
+    require_tensorstore_threads()
     scheme, _, rest = path.partition("://")
     if not rest:
         archive, inside = split_archive_path(path)
         if archive is None:
-            return local_store(Path(path))
-        return {"driver": "zip", "base": local_store(archive), "path": f"{inside}/" if inside else ""}
+            return kvstore_spec(Path(path))
+        return {"driver": "zip", "base": kvstore_spec(archive), "path": f"{inside}/" if inside else ""}
     bucket, _, path_in_bucket = rest.partition("/")
     if scheme == "gs":
         return {"driver": "gcs", "bucket": bucket, "path": f"{path_in_bucket}/"}
@@ -198,7 +200,8 @@ class NoResponseError(ReadFailure):
 
     def __init__(self) -> None:
         super().__init__(
-            f"no response within {web.TIMEOUT:.0f} seconds; check the URL and the network, and start again"
+            f"no response within {web.TIMEOUT_SECONDS:.0f} seconds; check the URL and the network, and start "
+            "again"
         )
 
 

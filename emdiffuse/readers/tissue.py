@@ -13,18 +13,18 @@ import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.compat.unrecorded import was_cropped
-from emdiffuse.config.slice_numbers import in_words
-from emdiffuse.core.boxes import Box, ceil_to
+from emdiffuse.config.slice_numbers import describe_slices
+from emdiffuse.core.boxes import Box, round_up_to_multiple
 from emdiffuse.imaging.uniform import any_in_ranges
 from emdiffuse.readers.base import Source
-from emdiffuse.readers.corrected import upright
+from emdiffuse.readers.corrected import as_upright
 from emdiffuse.readers.labels import open_mask
-from emdiffuse.readers.placing import locate, require_overlap
+from emdiffuse.readers.placing import locate_layer, require_overlap
 from emdiffuse.readers.reasons import warn_once
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.stores.grids import covering_cells, grid_boxes, grid_shape
-from emdiffuse.stores.placement import Mapping, Placement, Step
-from emdiffuse.stores.provenance import Link, digest, made_by
+from emdiffuse.stores.placement import CoordinateMap, GridStep, Placement
+from emdiffuse.stores.provenance import Provenance, digest, stage_provenance
 from emdiffuse.stores.tissue import Mask, TissueMask
 from emdiffuse.stores.volume import Volume
 
@@ -40,7 +40,7 @@ PROBE_INSET = 1e-3
 """Distance from its faces at which a slice is probed, in voxels."""
 
 
-def masked(volume: Volume, mask: Any) -> Volume:
+def with_tissue_mask(volume: Volume, mask: Any) -> Volume:
     """Return a volume with a tissue mask, which is given as a path, a URL, an array or None."""
     if mask is None:
         return volume
@@ -55,23 +55,23 @@ def masked(volume: Volume, mask: Any) -> Volume:
 
 def open_tissue_mask(path_or_array: Any) -> Source:
     """Open a mask; a slice that has no file of its own takes the nearest one."""
-    return upright(open_mask(path_or_array, "the tissue mask", gaps=True))
+    return as_upright(open_mask(path_or_array, "the tissue mask", gaps=True))
 
 
-def locate_tissue(mask: Source, volume: Placement) -> Mapping:
+def locate_tissue(mask: Source, volume: Placement) -> CoordinateMap:
     """Return the mapping from a volume to its mask, and refuse a mask that does not suit it."""
     if mask.missing and mask.shape[0] not in (volume.raw.shape[0], volume.shape[0]):
         raise DataError(
-            f"{mask.name}: there is no file for {in_words(mask.missing)} (counted from the first file); "
-            "outline all slices, or at least the first and the last"
+            f"{mask.name}: there is no file for {describe_slices(mask.missing)} (counted from the first "
+            "file); outline all slices, or at least the first and the last"
         )
-    mapping = locate(mask.placement.of_copy(), volume, mask.name, tissue=True)
+    mapping = locate_layer(mask.placement.for_copy(), volume, mask.name, tissue=True)
     require_overlap(mapping, mask.placement, volume, mask.name)
     return mapping
 
 
-def tissue_links(path_or_array: Any) -> tuple[Link, Link]:
-    """Return the provenance of a mask, first without and then with its placement; see `is_placed`."""
+def tissue_provenances(path_or_array: Any) -> tuple[Provenance, Provenance]:
+    """Return the provenance of a mask, first without and then with its placement; see `needs_placement`."""
     mask = open_tissue_mask(path_or_array)
     checksum = hashlib.sha256()
     for _, values in _read_blocks(mask):
@@ -79,7 +79,7 @@ def tissue_links(path_or_array: Any) -> tuple[Link, Link]:
     return _provenances(mask, checksum.hexdigest())
 
 
-def is_placed(path_or_array: Any, volume: Placement) -> bool:
+def needs_placement(path_or_array: Any, volume: Placement) -> bool:
     """Return whether a mask's placement belongs in its provenance.
 
     It does unless the mask simply covers the same region as the volume.
@@ -87,7 +87,7 @@ def is_placed(path_or_array: Any, volume: Placement) -> bool:
     return _needs_placement(locate_tissue(open_tissue_mask(path_or_array), volume))
 
 
-def _needs_placement(mapping: Mapping) -> bool:
+def _needs_placement(mapping: CoordinateMap) -> bool:
     resizing_moves = 1 if mapping.rounded else 0
     return len(mapping.moves) > resizing_moves
 
@@ -135,16 +135,20 @@ def _max_pool(mask: Source, pool_shape: Sequence[int]) -> tuple[Mask, str, bool]
 
 
 def _read_blocks(mask: Source) -> Iterator[tuple[Box, Mask]]:
-    read_shape = [ceil_to(side, block) for side, block in zip(READ_SHAPE, mask.block, strict=True)]
+    read_shape = [
+        round_up_to_multiple(side, block) for side, block in zip(READ_SHAPE, mask.block, strict=True)
+    ]
     for box in grid_boxes(mask.shape, read_shape):
         yield box, mask.voxels[box]
 
 
-def _provenances(mask: Source, checksum: str) -> tuple[Link, Link]:
+def _provenances(mask: Source, checksum: str) -> tuple[Provenance, Provenance]:
     name = Path(mask.name).name
     voxels = {"shape": list(mask.shape), "sha256": checksum}
     placement = {"place": digest(mask.placement)}
-    return made_by("tissue mask", name, voxels), made_by("tissue mask", name, voxels | placement)
+    return stage_provenance("tissue mask", name, voxels), stage_provenance(
+        "tissue mask", name, voxels | placement
+    )
 
 
 def _cell_shape(shape: Sequence[int], side: int) -> tuple[int, ...]:
@@ -155,7 +159,7 @@ def _cell_shape(shape: Sequence[int], side: int) -> tuple[int, ...]:
     return cell
 
 
-def _candidate_mappings(mapping: Mapping, mask_shape: Sequence[int]) -> list[Mapping]:
+def _candidate_mappings(mapping: CoordinateMap, mask_shape: Sequence[int]) -> list[CoordinateMap]:
     """Return all plausible mappings to a mask; a cell is tissue if it is under any of them.
 
     A mask that covers a grid only up to rounding may have been resized to fit, or be a level of a pyramid,
@@ -172,15 +176,15 @@ def _candidate_mappings(mapping: Mapping, mask_shape: Sequence[int]) -> list[Map
         resized_scales.append(mask_length / length)
         pyramid_scales.append(next(fitting, resized_scales[-1]))
     fits = dict.fromkeys(
-        (fit, Step.resampling(fit.shape, resized_scales), Step.resampling(fit.shape, pyramid_scales))
+        (fit, GridStep.resampling(fit.shape, resized_scales), GridStep.resampling(fit.shape, pyramid_scales))
     )
-    return [Mapping((*moves, (step, True))) for step in fits]
+    return [CoordinateMap((*moves, (step, True))) for step in fits]
 
 
 def _overlapping_cells(
     pooled: Mask,
     pool_shape: Sequence[int],
-    mappings: list[Mapping],
+    mappings: list[CoordinateMap],
     shape: Sequence[int],
     cell_shape: Sequence[int],
 ) -> Mask:

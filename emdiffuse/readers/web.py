@@ -14,11 +14,11 @@ from urllib.request import getproxies, proxy_bypass
 from urllib3 import BaseHTTPResponse, PoolManager, ProxyManager, Retry, exceptions, make_headers
 from urllib3.util import parse_url
 
-TIMEOUT = 30.0
+TIMEOUT_SECONDS = 30.0
 """Seconds within which a server must respond."""
-RETRIES = 4
+MAX_RETRIES = 4
 """Retries of a request, for each kind of transient failure."""
-BACKOFF = 0.4
+BACKOFF_SECONDS = 0.4
 """Half the seconds before the second retry. Later waits double, and ``Retry-After`` takes precedence."""
 MAX_WAIT_SECONDS = 300
 """Seconds of ``Retry-After`` beyond which we give up at once."""
@@ -56,7 +56,7 @@ class _RetryWhileBusy(Retry):
             return None
         if seconds > MAX_WAIT_SECONDS:
             raise OSError(f"the server is busy, and asks to wait for more than {MAX_WAIT_SECONDS} seconds")
-        if seconds > TIMEOUT:
+        if seconds > TIMEOUT_SECONDS:
             logger.warning("the server is busy; waiting for %.0f seconds", seconds)
         return seconds
 
@@ -97,18 +97,18 @@ def _request(url: str, method: str, part: slice | None = None, body: bool = True
     headers = {} if part is None else {"Range": _range_header(part)}
     retries = _RetryWhileBusy(
         total=None,
-        status=RETRIES,
-        read=RETRIES,
-        other=RETRIES,
+        status=MAX_RETRIES,
+        read=MAX_RETRIES,
+        other=MAX_RETRIES,
         redirect=MAX_REDIRECTS,
         status_forcelist=TRANSIENT_STATUSES,
-        backoff_factor=BACKOFF,
+        backoff_factor=BACKOFF_SECONDS,
         raise_on_status=False,
     )
     try:
         with _connections_for(url) as connections:
             response = connections.request(
-                method, url, headers=headers, timeout=TIMEOUT, retries=retries, preload_content=body
+                method, url, headers=headers, timeout=TIMEOUT_SECONDS, retries=retries, preload_content=body
             )
             response.close()
     except exceptions.HTTPError as error:

@@ -9,32 +9,32 @@ from __future__ import annotations
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
-from emdiffuse.acquisition.defects.screening import screened
+from emdiffuse.acquisition.defects.screening import screen_stack
 from emdiffuse.config.instruments import IF_NEEDED
 from emdiffuse.config.reading import Reading
 from emdiffuse.config.sources import parse_source
-from emdiffuse.config.voxel_sizes import Size, with_sides_of_file
+from emdiffuse.config.voxel_sizes import PartialVoxelSize, complete_voxel_size
 from emdiffuse.readers import open_source
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.labels import open_segmentation
-from emdiffuse.registration.stacks.aligned_source import Aligned
+from emdiffuse.registration.stacks.aligned_source import AlignedSource
 from emdiffuse.registration.stacks.coverage import describe_common_crop
-from emdiffuse.registration.stacks.estimation import StackAlignment, estimate
+from emdiffuse.registration.stacks.estimation import StackAlignment, estimate_alignment
 from emdiffuse.registration.stacks.external_transforms import transforms_for, warn_of_level
-from emdiffuse.registration.stacks.spacing import spacing_of
-from emdiffuse.registration.stacks.stack_figure import draw_paths
+from emdiffuse.registration.stacks.spacing import slice_spacing
+from emdiffuse.registration.stacks.stack_figure import draw_alignment
 from emdiffuse.runtime.errors import ConfigError
-from emdiffuse.runtime.files.manifest import UNSEALED, seal
-from emdiffuse.runtime.files.outputs import require_free
-from emdiffuse.runtime.files.replacing import Successor, make_way, set_aside
+from emdiffuse.runtime.files.manifest import CHECKSUM_PLACEHOLDER, write_checksums
+from emdiffuse.runtime.files.outputs import require_replaceable_file
+from emdiffuse.runtime.files.replacing import Replacement, prepare_replacement, set_aside
 from emdiffuse.runtime.journal import NO_JOURNAL, Journal
 from emdiffuse.runtime.progress import logger
 from emdiffuse.stores.placement import Placement, VoxelGrid
 from emdiffuse.stores.provenance import digest
-from emdiffuse.writers import VolumeFormat, format_of, outcome, require_writable, write
+from emdiffuse.writers import VolumeFormat, format_of, require_writable, write, write_status
 from emdiffuse.writers.footprints import Footprint
 from emdiffuse.writers.from_source import image_of_source
-from emdiffuse.writers.stamps import if_stamped, stamp
+from emdiffuse.writers.stamps import make_stamp, stamp_to_check
 
 
 @dataclass(frozen=True)
@@ -50,7 +50,7 @@ class StackOptions:
     tolerance: float = 1.0
     transforms: Path | None = None
     reading: Reading = field(default_factory=Reading)
-    voxel_size: Size | None = None
+    voxel_size: PartialVoxelSize | None = None
     drift: str = "keep"
 
 
@@ -62,7 +62,7 @@ def align_stack(path: str, out: Path, options: StackOptions = StackOptions()) ->
     labels = open_segmentation(path, options.reading) if options.transforms else None
     source = labels or open_source(path, repair=True, reading=options.reading, canvas=True)
     if options.voxel_size:
-        source.voxel_size = with_sides_of_file(options.voxel_size, source.voxel_size)
+        source.voxel_size = complete_voxel_size(options.voxel_size, source.voxel_size)
 
     # Check that all outputs may be written before any work is done.
     transforms_only = out.suffix.lower() == ".json"
@@ -71,13 +71,13 @@ def align_stack(path: str, out: Path, options: StackOptions = StackOptions()) ->
     figure = stem.with_name(f"{stem.name}.png")
     inputs = [Path(parse_source(path).path), *source.files]
     inputs += [options.transforms] if options.transforms else []
-    input_stamp = stamp(path, out, kind="alignment")
+    input_stamp = make_stamp(path, out, kind="alignment")
     if not transforms_only:
         require_writable(out, inputs, origin=input_stamp)
     for side_file in (transforms_file, figure):
-        require_free(side_file, inputs, if_stamped(side_file, input_stamp))
+        require_replaceable_file(side_file, inputs, stamp_to_check(side_file, input_stamp))
 
-    spacing = options.spacing or (1.0 if options.transforms else spacing_of(source))
+    spacing = options.spacing or (1.0 if options.transforms else slice_spacing(source))
     stack, alignment = aligned(
         source, spacing, options.method, options.tolerance, options.transforms, drift=options.drift
     )
@@ -85,28 +85,30 @@ def align_stack(path: str, out: Path, options: StackOptions = StackOptions()) ->
     # Write the aligned stack, its transforms and the figure.
     if figure.exists() and not transforms_file.exists():  # only the transforms identify the figure's input
         set_aside(figure)
-    outcomes = {file: outcome(file) for file in (out, transforms_file, figure)}
+    outcomes = {file: write_status(file) for file in (out, transforms_file, figure)}
     if not transforms_only:
         image = image_of_source(stack, Path(path), options.reading)
         header = image.mrc_metadata.of_slices(alignment.transforms.order)
         image = replace(image, mrc_metadata=header, history=f"{input_stamp}; {image.history}")
         write(out, image, keep=True)
-    make_way(transforms_file, Successor(tissue=Footprint(Placement(raw=VoxelGrid(shape=stack.shape)))))
+    prepare_replacement(
+        transforms_file, Replacement(tissue=Footprint(Placement(raw=VoxelGrid(shape=stack.shape))))
+    )
     alignment.transforms.write(
         transforms_file,
-        stamp=f"{UNSEALED}{input_stamp}",
+        stamp=f"{CHECKSUM_PLACEHOLDER}{input_stamp}",
         stack=path,
         method=options.method,
         conclusion=alignment.sentence,
     )
-    seal(transforms_file)
-    draw_paths(stack.unaligned, stack, alignment.sentence, figure)
+    write_checksums(transforms_file)
+    draw_alignment(stack.unaligned, stack, alignment.sentence, figure)
     bottom_up = not transforms_only and format_of(out) is VolumeFormat.mrc
-    logger.info("%s: %s", out, summary_of(alignment, source, bottom_up))
+    logger.info("%s: %s", out, summarise_alignment(alignment, source, bottom_up))
     logger.info("%s", ", ".join(f"{file}: {status}" for file, status in outcomes.items()))
 
 
-def summary_of(alignment: StackAlignment, source: Source, bottom_up: bool = False) -> str:
+def summarise_alignment(alignment: StackAlignment, source: Source, bottom_up: bool = False) -> str:
     """Describe how the slices were moved, and which crop of the result all of them cover.
 
     With `bottom_up`, the rows of the result are counted from the bottom, as in an MRC file.
@@ -126,7 +128,7 @@ def aligned(
     drift: str = "keep",
     any_angle: bool = True,
     pixel_size: float | None = None,
-) -> tuple[Aligned, StackAlignment]:
+) -> tuple[AlignedSource, StackAlignment]:
     """Return a lazily aligned view of a stack, and the alignment.
 
     Parameters
@@ -169,18 +171,20 @@ def aligned(
     if drift not in ("keep", "remove"):
         raise ConfigError(f"drift: '{drift}' is unknown; choose keep or remove")
     if transforms:
-        source = screened(source)
+        source = screen_stack(source)
         alignment = StackAlignment(transforms_for(transforms, source))
-        return Aligned(source, alignment.transforms), alignment
+        return AlignedSource(source, alignment.transforms), alignment
     motion_model = "elastic" if method == IF_NEEDED else method
 
     def load_or_estimate(stack: Source, file: Path | None) -> StackAlignment:
-        settings = str((stack.shape, stack.altered, float(spacing), motion_model, float(tolerance)))
+        settings = str(
+            (stack.shape, stack.correction_history, float(spacing), motion_model, float(tolerance))
+        )
         settings += "" if drift == "keep" else drift
         key = digest(settings if any_angle else f"{settings} upright")
         if file and (saved_alignment := StackAlignment.load(file, key)):
             return saved_alignment
-        new_alignment = estimate(
+        new_alignment = estimate_alignment(
             stack, spacing, motion_model, tolerance, journal, drift, any_angle, pixel_size
         )
         if file:
@@ -191,9 +195,9 @@ def aligned(
     if method == IF_NEEDED and source.odd_slices != "keep":
         alignment = load_or_estimate(source, file=None)
         if not (alignment.transforms.moved or alignment.unrelated):
-            return Aligned(source, alignment.transforms), alignment
-    source = screened(source, aligning=True)
+            return AlignedSource(source, alignment.transforms), alignment
+    source = screen_stack(source, aligning=True)
     alignment = load_or_estimate(source, saved)
     for warning in alignment.warnings:
         logger.warning("%s: %s", source.name, source.with_file_names(warning))
-    return Aligned(source, alignment.transforms), alignment
+    return AlignedSource(source, alignment.transforms), alignment

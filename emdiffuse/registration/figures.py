@@ -14,14 +14,14 @@ from numpy.typing import NDArray
 
 from emdiffuse.core.boxes import central_box
 from emdiffuse.imaging.figures import draw_panel, save_figure
-from emdiffuse.imaging.warping import Image, Map, identity
+from emdiffuse.imaging.warping import Image, PositionMap, identity_map
 
 MAX_SHOWN_SIDE = 640
 """Maximum height and width of the central part that is shown, in pixels."""
-Colors = NDArray[np.float32]
+RgbImage = NDArray[np.float32]
 
 
-def overlay(moving: Image, fixed: Image) -> Colors:
+def overlay(moving: Image, fixed: Image) -> RgbImage:
     """Return the common part of two images in magenta and green, (y, x, 3) in [0, 1]."""
     height, width = np.minimum(moving.shape, fixed.shape)
     moving, fixed = moving[:height, :width], fixed[:height, :width]
@@ -29,7 +29,7 @@ def overlay(moving: Image, fixed: Image) -> Colors:
     return np.asarray(colors, np.float32)
 
 
-def flow_colours(displacement: Map, max_length: float) -> Colors:
+def flow_colours(displacement: PositionMap, max_length: float) -> RgbImage:
     """Return displacements (2, y, x) as colours (y, x, 3): red to the right, white for none."""
     from matplotlib.colors import hsv_to_rgb
 
@@ -39,8 +39,8 @@ def flow_colours(displacement: Map, max_length: float) -> Colors:
     return np.asarray(hsv_to_rgb(np.stack([hue, length, np.ones_like(hue)], -1)), np.float32)
 
 
-def draw_field(
-    name: str, ncc: dict[str, float], before: Colors, after: Colors, displacement: Map, path: Path
+def draw_pair_registration(
+    name: str, ncc: dict[str, float], before: RgbImage, after: RgbImage, displacement: PositionMap, path: Path
 ) -> None:
     """Draw the overlays of a pair before and after registration, and the displacement minus its median.
 
@@ -72,7 +72,7 @@ def draw_field(
 
     # A colour wheel explains the directions.
     legend = panels[-1].inset_axes((0.01, 0.01, 0.16, 0.16))
-    grid = identity((65, 65)) / np.float32(32) - 1
+    grid = identity_map((65, 65)) / np.float32(32) - 1
     legend.imshow(np.where(np.hypot(*grid)[..., None] <= 1, flow_colours(grid, 1), 1))
     legend.set_axis_off()
     heading = f"{name}: correlation {ncc['before']:.3f} before, {ncc['after']:.3f} after"
@@ -80,7 +80,7 @@ def draw_field(
     save_figure(figure, path)
 
 
-def draw_gallery(pictures: list[tuple[str, Colors]], path: Path) -> None:
+def draw_gallery(pictures: list[tuple[str, RgbImage]], path: Path) -> None:
     """Draw images (y, x, 3) with their titles, two per row."""
     from matplotlib.figure import Figure
 
@@ -95,6 +95,6 @@ def draw_gallery(pictures: list[tuple[str, Colors]], path: Path) -> None:
     save_figure(figure, path)
 
 
-def _central_crop(picture: Colors) -> Colors:
+def _central_crop(picture: RgbImage) -> RgbImage:
     """Return the part of a picture that is shown."""
     return picture[central_box(picture.shape[:2], MAX_SHOWN_SIDE)]

@@ -12,22 +12,22 @@ from pathlib import Path
 
 from emdiffuse.config import Alignment
 from emdiffuse.config.instruments import Instrument
-from emdiffuse.registration.provenance import registration_link
+from emdiffuse.registration.provenance import registration_provenance
 from emdiffuse.runtime.errors import ConfigError
-from emdiffuse.runtime.files.atomic import replaced_file
+from emdiffuse.runtime.files.atomic import atomic_file
 from emdiffuse.runtime.files.manifest import Manifest
-from emdiffuse.runtime.files.outputs import require_free
+from emdiffuse.runtime.files.outputs import require_replaceable_file
 from emdiffuse.runtime.progress import logger
 from emdiffuse.stores.metadata import is_finished
 from emdiffuse.stores.provenance import (
-    Link,
-    kept_copy,
-    read_link,
-    restore_from_copy,
-    to_build_on,
-    write_and_keep,
+    Provenance,
+    backup_path,
+    read_provenance,
+    restore_from_backup,
+    reusable_store,
+    write_with_backup,
 )
-from emdiffuse.stores.volume import kind_of
+from emdiffuse.stores.volume import store_kind
 
 
 def register(
@@ -45,9 +45,9 @@ def register(
     * figure: the image file that illustrates it
     """
     for path in (quality, figure):
-        require_free(path, [store])
-    kind = kind_of(store)
-    provenance = registration_link(kind, store, alignment)
+        require_replaceable_file(path, [store])
+    kind = store_kind(store)
+    provenance = registration_provenance(kind, store, alignment)
     if _restore_if_up_to_date(provenance, out, quality, figure):
         logger.info("%s: already registered from the same data with the same settings; nothing to do", out)
         return
@@ -56,21 +56,21 @@ def register(
 
         register_pairs(store, alignment, out, quality, figure)
     elif kind == "images":
-        from emdiffuse.registration.register_images import pass_images
+        from emdiffuse.registration.register_images import copy_separate_images
 
-        pass_images(store, out, quality, figure)
+        copy_separate_images(store, out, quality, figure)
     elif alignment.moves_slices:
         from emdiffuse.registration.stacks.register_volume import AlignmentJob, align_volume
 
-        job = AlignmentJob(store, alignment, _work_folder(out), to_build_on(out), quality, instrument)
+        job = AlignmentJob(store, alignment, _work_folder(out), reusable_store(out), quality, instrument)
         align_volume(job, out, quality, figure)
     else:
         from emdiffuse.registration.stacks.alignment_check import check_alignment
 
         check_alignment(store, alignment, out, quality, figure)
-    record = {"made": provenance.model_dump(mode="json"), "registered": read_link(out).hash}
-    write_and_keep(quality, {**json.loads(quality.read_text(encoding="utf-8")), **record})
-    _copy_atomically(figure, kept_copy(figure))
+    record = {"made": provenance.model_dump(mode="json"), "registered": read_provenance(out).hash}
+    write_with_backup(quality, {**json.loads(quality.read_text(encoding="utf-8")), **record})
+    _copy_atomically(figure, backup_path(figure))
     shutil.rmtree(_work_folder(out), ignore_errors=True)
 
 
@@ -97,9 +97,9 @@ def move_slices(
             f"alignment.method: '{alignment.method}' moves no slices; set it to elastic, or less"
         )
     quality = out.with_name(f"{out.name.removesuffix('.ome.zarr')}.quality.json")  # as in a project
-    job = AlignmentJob(store, alignment, _work_folder(out), to_build_on(out), quality, instrument)
+    job = AlignmentJob(store, alignment, _work_folder(out), reusable_store(out), quality, instrument)
     is_complete = is_finished(out) and not Manifest(out).missing()
-    if is_complete and read_link(out).hash in (job.result.hash, job.provenance.hash):
+    if is_complete and read_provenance(out).hash in (job.result.hash, job.provenance.hash):
         logger.info("%s: the slices are aligned already; nothing to do", out)
     elif measure:
         job.measure(share)
@@ -115,23 +115,23 @@ def _work_folder(out: Path) -> Path:
     return path.with_name(f".{path.name}.aligning")
 
 
-def _restore_if_up_to_date(provenance: Link, out: Path, quality: Path, figure: Path) -> bool:
+def _restore_if_up_to_date(provenance: Provenance, out: Path, quality: Path, figure: Path) -> bool:
     """Return whether the registration is up to date; if so, restore missing outputs from their copies."""
-    copies = [kept_copy(path) for path in (out / "zarr.json", quality, figure)]
+    copies = [backup_path(path) for path in (out / "zarr.json", quality, figure)]
     if not all(copy.is_file() for copy in copies) or Manifest(out).missing():
         return False
-    report = restore_from_copy(quality, provenance)
+    report = restore_from_backup(quality, provenance)
     if report is None:
         return False
-    store_provenance = read_link(copies[0])
+    store_provenance = read_provenance(copies[0])
     if store_provenance.hash != report.get("registered"):
         return False
-    restore_from_copy(out / "zarr.json", store_provenance)
+    restore_from_backup(out / "zarr.json", store_provenance)
     if not figure.exists():
         _copy_atomically(copies[2], figure)
     return True
 
 
 def _copy_atomically(file: Path, target: Path) -> None:
-    with replaced_file(target) as partial:
+    with atomic_file(target) as partial:
         partial.write_bytes(file.read_bytes())

@@ -8,12 +8,12 @@ import numpy as np
 
 from emdiffuse.core.boxes import central_box
 from emdiffuse.registration.figures import draw_gallery, overlay
-from emdiffuse.runtime.files.atomic import replaced, write_json
+from emdiffuse.runtime.files.atomic import atomic_folder, write_json
 from emdiffuse.runtime.files.embedded import PROGRAM
-from emdiffuse.stores.array import link
-from emdiffuse.stores.intensity import to_unit
-from emdiffuse.stores.provenance import made_by
-from emdiffuse.stores.volume import open_volume, write_image
+from emdiffuse.stores.array import link_array
+from emdiffuse.stores.intensity import to_network_units
+from emdiffuse.stores.provenance import stage_provenance
+from emdiffuse.stores.volume import open_volume, write_image_metadata
 
 PREVIEW_COUNT = 4
 """Maximum number of images in the figure."""
@@ -21,7 +21,7 @@ PREVIEW_SIDE = 1024
 """Maximum side of the central part that is read for a preview, in pixels."""
 
 
-def pass_images(volume: Path, out: Path, quality: Path, figure: Path) -> None:
+def copy_separate_images(volume: Path, out: Path, quality: Path, figure: Path) -> None:
     """Copy separate images by hard links, since there are no neighbouring slices to align."""
     source = open_volume(volume)
     count = source.array.shape[0]
@@ -32,12 +32,14 @@ def pass_images(volume: Path, out: Path, quality: Path, figure: Path) -> None:
     # Draw a few evenly spaced images.
     indices = np.unique(np.linspace(0, count - 1, PREVIEW_COUNT).astype(int)).tolist()
     window = central_box(source.array.shape[1:], PREVIEW_SIDE)
-    previews = [to_unit(source.array[(slice(z, z + 1), *window)][0], source.intensity.at(z)) for z in indices]
+    previews = [
+        to_network_units(source.array[(slice(z, z + 1), *window)][0], source.intensity.at(z)) for z in indices
+    ]
     pictures = [(f"image {z + 1}", overlay(image, image)) for z, image in zip(indices, previews, strict=True)]
     draw_gallery(pictures, figure)
 
-    with replaced(out, [volume]) as partial:
-        link(source.array.path, partial / "0")
-        provenance = made_by("register", name, {"kind": "images"}, source.made)
+    with atomic_folder(out, [volume]) as partial:
+        link_array(source.array.path, partial / "0")
+        provenance = stage_provenance("register", name, {"kind": "images"}, source.made)
         metadata = source.facts.but(stage="register", made=provenance, alignment={"conclusion": conclusion})
-        write_image(partial, name, source.voxel_size, metadata, source.translation)
+        write_image_metadata(partial, name, source.voxel_size, metadata, source.translation)

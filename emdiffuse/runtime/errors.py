@@ -13,7 +13,7 @@ from pathlib import Path
 
 from emdiffuse.core.errors import DataError as DataError
 from emdiffuse.core.errors import EmdiffuseError as EmdiffuseError
-from emdiffuse.core.errors import printable as printable
+from emdiffuse.core.errors import escape_unprintable as printable
 
 
 class ConfigError(EmdiffuseError):
@@ -63,7 +63,7 @@ class LostPartsError(StoreError):
         self.store = store
 
 
-class DamagedError(LostPartsError):
+class DamagedChunkError(LostPartsError):
     """A missing or corrupt `chunk` file of the array at `path`; `damage` describes what is wrong."""
 
     def __init__(self, path: Path, chunk: Path, damage: str, store: Path) -> None:

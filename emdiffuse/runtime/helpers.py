@@ -18,25 +18,25 @@ from typing import Any
 
 from emdiffuse.runtime.allocator import keep_freed_memory
 from emdiffuse.runtime.progress import logger
-from emdiffuse.runtime.status import FOR_THE_RUN
+from emdiffuse.runtime.status import REPEAT_IN_WORKFLOW_LOG
 
-PATIENCE = 20.0
+SHUTDOWN_SECONDS = 20.0
 """Seconds that a helper has to save its work after SIGTERM."""
-MAX_SILENCE = 60.0
+MAX_SILENCE_SECONDS = 60.0
 """Seconds without progress after which a job that waits for a helper takes over; on a GPU, a step takes less
 than one."""
 TAKEOVER_WARNING = "an extra process %s, so the job does its work"
-Advance = Callable[[float], None]
+ProgressCallback = Callable[[float], None]
 
 
-class Helper:
+class HelperProcess:
     """A child process that does part of a job's work.
 
     * work: runs in the child, and is given a callback with which it reports its progress.
     * advance: receives each of those reports in this process. The attribute `reported` is their sum so far.
     """
 
-    def __init__(self, work: Callable[[Advance], None], advance: Advance) -> None:
+    def __init__(self, work: Callable[[ProgressCallback], None], advance: ProgressCallback) -> None:
         self.reported = 0.0
         self._last_report = time.monotonic()
         self._is_closing = False
@@ -52,8 +52,12 @@ class Helper:
     def wait(self) -> None:
         """Wait until the process has finished or failed, and end it if it hangs."""
         while self._listener.is_alive():
-            if time.monotonic() - self._last_report > MAX_SILENCE:
-                logger.warning(TAKEOVER_WARNING, f"has not advanced for {MAX_SILENCE:g} s", extra=FOR_THE_RUN)
+            if time.monotonic() - self._last_report > MAX_SILENCE_SECONDS:
+                logger.warning(
+                    TAKEOVER_WARNING,
+                    f"has not advanced for {MAX_SILENCE_SECONDS:g} s",
+                    extra=REPEAT_IN_WORKFLOW_LOG,
+                )
                 self.close()
                 return
             self._listener.join(timeout=1)
@@ -62,11 +66,11 @@ class Helper:
         """End the process, after giving it time to save its work."""
         self._is_closing = True
         self._process.terminate()
-        self._process.join(PATIENCE)
+        self._process.join(SHUTDOWN_SECONDS)
         self._process.kill()
-        self._process.join(PATIENCE)
+        self._process.join(SHUTDOWN_SECONDS)
 
-    def _listen(self, connection: Connection, work: bytes, advance: Advance) -> None:
+    def _listen(self, connection: Connection, work: bytes, advance: ProgressCallback) -> None:
         """Send the pickled work, which blocks until the child reads it, and relay messages until None."""
         with connection, suppress(EOFError, OSError):
             connection.send_bytes(work)
@@ -79,7 +83,7 @@ class Helper:
                     advance(message)
             return
         if not self._is_closing:
-            logger.warning(TAKEOVER_WARNING, "was killed or has crashed", extra=FOR_THE_RUN)
+            logger.warning(TAKEOVER_WARNING, "was killed or has crashed", extra=REPEAT_IN_WORKFLOW_LOG)
 
 
 def _run_helper(connection: Connection) -> None:
@@ -100,7 +104,9 @@ def _run_helper(connection: Connection) -> None:
         work = pickle.loads(connection.recv_bytes())
         work(send)
     except Exception as error:
-        logger.warning(f"{TAKEOVER_WARNING}: %s", "stopped", str(error).partition("\n")[0], extra=FOR_THE_RUN)
+        logger.warning(
+            f"{TAKEOVER_WARNING}: %s", "stopped", str(error).partition("\n")[0], extra=REPEAT_IN_WORKFLOW_LOG
+        )
     send(None)
 
 

@@ -35,7 +35,7 @@ class Interrupted(EmdiffuseError):
         self.exit_code = 128 + number
 
 
-class Stop:
+class StopRequest:
     """Holds the `number` of the first signal that arrives, or 0 until then."""
 
     number = 0
@@ -47,9 +47,9 @@ class Stop:
 
 
 @contextmanager
-def caught(*signal_numbers: int) -> Iterator[Stop]:
+def catch_signals(*signal_numbers: int) -> Iterator[StopRequest]:
     """Record the given signals instead of acting on them, within a `with` block of the main thread."""
-    stop = Stop()
+    stop = StopRequest()
     previous_handlers = {number: signal.signal(number, stop.record) for number in signal_numbers}
     try:
         yield stop

@@ -9,7 +9,7 @@
 * A step returns all results to every process, and so waits only for tasks that are running. Processes may
   start at any time, and a single process can do all the work.
 * Records are valid for one run. Results that should outlive a change of the input are cached with
-  `Journal.recalled`; see the module `memory`.
+  `Journal.cached_result`; see the module `memory`.
 * A later version may resume the run, so a step needs a new name when the form of its results changes.
 """
 
@@ -27,16 +27,16 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from emdiffuse.runtime.errors import EmdiffuseError, ReplacedError
-from emdiffuse.runtime.files.atomic import GRACE_SECONDS, replaced_file, short, swap_in
-from emdiffuse.runtime.files.disks import full_disk
-from emdiffuse.runtime.files.leftovers import TEMPORARY
+from emdiffuse.runtime.files.atomic import GRACE_SECONDS, atomic_file, safe_name, swap_in
+from emdiffuse.runtime.files.disks import full_disk_error
+from emdiffuse.runtime.files.leftovers import TEMPORARY_PATTERN
 from emdiffuse.runtime.files.locks import lock
-from emdiffuse.runtime.files.manifest import mark
+from emdiffuse.runtime.files.manifest import write_manifest
 from emdiffuse.runtime.files.moving import discard, move
-from emdiffuse.runtime.files.work_folders import join_work_folder, resumed, work_folder
-from emdiffuse.runtime.memory import Memory, decode, encode
-from emdiffuse.runtime.progress import Progress, Stopped
-from emdiffuse.runtime.threads import in_order
+from emdiffuse.runtime.files.work_folders import join_work_folder, resumable_work_folder, work_folder
+from emdiffuse.runtime.memory import ResultCache, decode_result, encode_result
+from emdiffuse.runtime.progress import Progress, WorkCancelled
+from emdiffuse.runtime.threads import map_in_order
 
 MAX_TASKS = 1024
 """Number of tasks into which a step is cut by default."""
@@ -44,17 +44,17 @@ TASK_VOXELS = 2**32
 """Voxels of a task that works on whole slices."""
 MIN_TASK_SLICES = 64
 """Smallest depth of such a task. Every depth is a multiple of it, so that tasks cover whole shards."""
-MAX_SLICES = 512
+MAX_TASK_SLICES = 512
 """Largest depth of such a task."""
 Result = TypeVar("Result")
-Share = tuple[int, int]
+WorkerSlot = tuple[int, int]
 """The number of a worker, counted from 1, and the number of workers."""
 
 
 def slices_per_task(shape: tuple[int, ...]) -> int:
     """Return the depth of the tasks for a stack of this shape (z, y, x)."""
     depth = TASK_VOXELS // (shape[1] * shape[2]) // MIN_TASK_SLICES * MIN_TASK_SLICES
-    return min(max(depth, MIN_TASK_SLICES), MAX_SLICES)
+    return min(max(depth, MIN_TASK_SLICES), MAX_TASK_SLICES)
 
 
 @dataclass(frozen=True)
@@ -62,14 +62,14 @@ class Journal:
     """Records the finished tasks of a job, so that several processes can divide and resume the work.
 
     * folder: an existing folder for the records. If None, nothing is recorded, and this process works alone.
-    * share: the slot of this worker, which decides at which task it begins; None in the process that finishes
-      the work.
+    * worker_slot: the slot of this worker, which decides at which task it begins; None in the process that
+      finishes the work.
     * memory: the cache of results that outlive the run, if any.
     """
 
     folder: Path | None = None
-    share: Share | None = None
-    memory: Memory | None = field(default=None, repr=False)
+    worker_slot: WorkerSlot | None = None
+    memory: ResultCache | None = field(default=None, repr=False)
 
     def map(
         self,
@@ -96,9 +96,9 @@ class Journal:
         """
         size = size or max(-(-count // MAX_TASKS), 1)
         tasks = [range(start, min(start + size, count)) for start in range(0, count, size)]
-        records = _StepRecords(self, step, None if self.share else is_intact)
+        records = _StepRecords(self, step, None if self.worker_slot else is_intact)
         results = {task: records.read(task) for task in tasks}
-        worker, workers = self.share or (1, 1)
+        worker, workers = self.worker_slot or (1, 1)
         # Each worker begins at its own part of the tasks, and then helps with what the others have left.
         first = len(tasks) * (worker - 1) // workers
         pending = [task for task in tasks[first:] + tasks[:first] if results[task] is None]
@@ -111,7 +111,7 @@ class Journal:
             def compute_here() -> list[Result]:
                 for result in compute(task):
                     if cancelled.is_set():
-                        raise Stopped
+                        raise WorkCancelled
                     computed.append(result)
                     tracker.advance()
                 return computed
@@ -125,7 +125,7 @@ class Journal:
             with ThreadPoolExecutor(threads) as pool:
                 try:
                     if threads > 1:
-                        outcomes = in_order(pool, run_task, pending, threads)
+                        outcomes = map_in_order(pool, run_task, pending, threads)
                     else:
                         outcomes = (run_task(task) for task in pending)
                     results.update(zip(pending, outcomes, strict=True))
@@ -138,17 +138,17 @@ class Journal:
                 ordered_results += results[task] or run_task(task, wait=True) or ()
             return ordered_results
 
-    def once(self, step: str, compute: Callable[[], Result]) -> Result:
+    def compute_once(self, step: str, compute: Callable[[], Result]) -> Result:
         """Return a result that is the same in all processes, and that usually only one of them computes."""
         records = _StepRecords(self, step)
         results: list[Result] = records.read_or_compute(range(1), lambda: [compute()], wait=True) or []
         return results[0]
 
-    def recalled(self, inputs: object, compute: Callable[[], Result]) -> Result:
-        """Return the result that an earlier run cached for the same inputs, or compute it; see `Memory`."""
+    def cached_result(self, inputs: object, compute: Callable[[], Result]) -> Result:
+        """Return the cached result for the same inputs, or compute it; see `ResultCache`."""
         if self.memory is None:
             return compute()
-        return self.memory.recalled(inputs, compute, self.require_current)
+        return self.memory.cached_result(inputs, compute, self.require_current)
 
     def require_current(self) -> None:
         """Raise `ReplacedError` if another run has finished or discarded the work."""
@@ -178,7 +178,7 @@ class _StepRecords:
         if self.folder is None:
             return None
         try:
-            results = list(decode(json.loads((self.folder / f"{task.start}.json").read_bytes())))
+            results = list(decode_result(json.loads((self.folder / f"{task.start}.json").read_bytes())))
         except (OSError, ValueError, TypeError, KeyError):
             return None
         if len(results) != len(task):
@@ -207,8 +207,8 @@ class _StepRecords:
         """Record the results of a task and return them, or those of a process that was faster."""
         if recorded := self.read(task):  # later steps may since have changed what this process read
             return recorded
-        with replaced_file(path, self.journal.require_current) as temporary:
-            temporary.write_bytes(json.dumps(encode(results)).encode())
+        with atomic_file(path, self.journal.require_current) as temporary:
+            temporary.write_bytes(json.dumps(encode_result(results)).encode())
         return results
 
 
@@ -227,7 +227,7 @@ class PartialStore:
         finished = folder.with_name("finished")
         move(folder, finished, self.out)
         store = finished / self.path.name
-        for leftover in list(store.rglob(TEMPORARY)):  # of killed workers
+        for leftover in list(store.rglob(TEMPORARY_PATTERN)):  # of killed workers
             leftover.unlink(missing_ok=True)
         try:
             swap_in(store, self.out)
@@ -242,7 +242,7 @@ def record_folders(out: Path, activity: str) -> list[Path]:
 
 
 def _with_short_name(out: Path) -> Path:
-    return out.with_name(short(out.name)) if out.name else out
+    return out.with_name(safe_name(out.name)) if out.name else out
 
 
 @contextmanager
@@ -250,9 +250,9 @@ def partial_store(
     out: Path,
     activity: str,
     key: str,
-    share: Share | None = None,
-    builds_on: Path | None = None,
-    outlasts: Callable[[Exception], bool] = lambda error: False,
+    worker_slot: WorkerSlot | None = None,
+    earlier_store: Path | None = None,
+    keep_after_error: Callable[[Exception], bool] = lambda error: False,
 ) -> Iterator[PartialStore]:
     """Yield the store that will replace `out`, which is either new or partly built by other processes.
 
@@ -262,9 +262,9 @@ def partial_store(
 
     * activity: a word that names the work folder, such as "acquiring".
     * key: a hash of the inputs and settings; processes with the same key build the same store.
-    * share: the slot of this worker; None in the finishing process.
-    * builds_on: an earlier store whose cached results may be reused; see `Memory`.
-    * outlasts: returns whether the partial store should also be kept after a given error.
+    * worker_slot: the slot of this worker; None in the finishing process.
+    * earlier_store: an earlier store whose cached results may be reused; see `ResultCache`.
+    * keep_after_error: returns whether the partial store should also be kept after a given error.
     """
     out = out.resolve()
     key = key[:12]  # paths are short on Windows
@@ -272,16 +272,16 @@ def partial_store(
 
     def is_resumable(work: Path) -> bool:
         error = sys.exception()
-        failed = isinstance(error, Exception) and not outlasts(error)
+        failed = isinstance(error, Exception) and not keep_after_error(error)
         if not failed:
             time.sleep(GRACE_SECONDS)  # a library thread may still be writing a file
         progressed = any(work.glob(f"{key}/steps/*/*.json"))
         return (work / key / "shared").exists() or (progressed and not failed)
 
-    joined = nullcontext(join_work_folder(work_folder(sibling, activity))) if share else None
-    with joined or resumed(sibling, activity, is_resumable) as work:
+    joined = nullcontext(join_work_folder(work_folder(sibling, activity))) if worker_slot else None
+    with joined or resumable_work_folder(sibling, activity, is_resumable) as work:
         for other in work.iterdir():
-            if other.is_dir() and other.name != key and not share:
+            if other.is_dir() and other.name != key and not worker_slot:
                 discard(other)
         folder = work / key
         store = folder / "store"
@@ -289,11 +289,11 @@ def partial_store(
         try:
             store.mkdir(parents=True, exist_ok=True)
             steps.mkdir(exist_ok=True)
-            mark(store)
-            if share:
+            write_manifest(store)
+            if worker_slot:
                 (folder / "shared").touch()
-            yield PartialStore(store, out, Journal(steps, share, Memory(store, builds_on)))
+            yield PartialStore(store, out, Journal(steps, worker_slot, ResultCache(store, earlier_store)))
         except Exception as error:
-            if disk_error := full_disk(out, error):
+            if disk_error := full_disk_error(out, error):
                 raise disk_error from error
             raise

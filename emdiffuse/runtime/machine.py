@@ -15,7 +15,9 @@ from pathlib import Path
 
 TIMEOUT_SECONDS = 10.0
 """Timeout of a command that may hang."""
-BFLOAT16_GAIN = "this processor is about 1.3 times as fast, and the result changes by about 0.1 grey levels"
+BFLOAT16_GAIN_MESSAGE = (
+    "this processor is about 1.3 times as fast, and the result changes by about 0.1 grey levels"
+)
 """Measured for whole runs of `enhance` on a Xeon with AMX; the networks alone gain more."""
 
 
@@ -28,14 +30,14 @@ def command_output(*command: str) -> str | None:
     return process.stdout if process.returncode == 0 else None
 
 
-def cores() -> int:
+def available_cores() -> int:
     """Return the number of cores that this process may use."""
     if hasattr(os, "sched_getaffinity"):
         return len(os.sched_getaffinity(0))
     return os.cpu_count() or 1  # macOS and Windows
 
 
-def memory() -> int:
+def available_memory() -> int:
     """Return the memory that this process may use, in bytes: that of the machine, or of its control group."""
     import psutil
 
@@ -71,7 +73,7 @@ def has_native_bfloat16(cpuinfo: Path = Path("/proc/cpuinfo")) -> bool:
     return not {"avx512_bf16", "amx_bf16"}.isdisjoint(_read_text(cpuinfo).split())
 
 
-def gpus() -> list[str]:
+def gpu_names() -> list[str]:
     """Return the names of this machine's NVIDIA GPUs, as reported by the driver."""
     names = command_output("nvidia-smi", "--query-gpu=name", "--format=csv,noheader")
     return names.splitlines() if names else []

@@ -20,19 +20,19 @@ from typing import Any, TypeVar
 
 import numpy as np
 
-from emdiffuse.runtime.files.atomic import Check, replaced_file
-from emdiffuse.runtime.files.leftovers import TEMPORARY
+from emdiffuse.runtime.files.atomic import WriteCheck, atomic_file
+from emdiffuse.runtime.files.leftovers import TEMPORARY_PATTERN
 from emdiffuse.runtime.files.links import link_file
 from emdiffuse.version import build_digest
 
 CACHE_FOLDER = ".memory"
 Result = TypeVar("Result")
 
-this_build = cache(build_digest)
+current_build_digest = cache(build_digest)
 
 
 @dataclass(frozen=True)
-class Memory:
+class ResultCache:
     """The cached results of a store.
 
     * store: the store that is being built, into which results are written.
@@ -42,30 +42,32 @@ class Memory:
     store: Path
     earlier: Path | None = None
 
-    def recalled(self, inputs: object, compute: Callable[[], Result], check: Check = None) -> Result:
+    def cached_result(
+        self, inputs: object, compute: Callable[[], Result], check: WriteCheck = None
+    ) -> Result:
         """Return the result that was cached for the same `inputs`, or compute it.
 
         Inputs and results consist of numbers, text and arrays, in tuples, lists and dictionaries. A cached
-        result has tuples in place of lists and named tuples. `check` is passed to `replaced_file`.
+        result has tuples in place of lists and named tuples. `check` is passed to `atomic_file`.
         """
-        key = fingerprint([this_build(), inputs])
+        key = fingerprint([current_build_digest(), inputs])
         name = Path(CACHE_FOLDER, key[:2], f"{key}.json.gz")  # there may be one for each shard
         content = _read_compressed(self.earlier / name) if self.earlier else None
         if content is None:
             result = compute()
-            content = json.dumps(encode(result)).encode()
+            content = json.dumps(encode_result(result)).encode()
         else:
-            result = decode(json.loads(content))
+            result = decode_result(json.loads(content))
         # The first result is kept, as later steps may since have changed what a slow process read.
         if not (self.store / name).exists():
-            with replaced_file(self.store / name, check) as temporary:
+            with atomic_file(self.store / name, check) as temporary:
                 temporary.write_bytes(gzip.compress(content, compresslevel=1, mtime=0))
         return result
 
-    def hand_over(self, store: Path) -> None:
+    def copy_results_to(self, store: Path) -> None:
         """Copy the cached results to another store, which supersedes the one that is being built."""
         if (self.store / CACHE_FOLDER).exists():
-            ignored = shutil.ignore_patterns(TEMPORARY)
+            ignored = shutil.ignore_patterns(TEMPORARY_PATTERN)
             shutil.copytree(
                 self.store / CACHE_FOLDER, store / CACHE_FOLDER, ignore=ignored, copy_function=link_file
             )
@@ -91,21 +93,21 @@ def _as_json(value: object) -> object:
     raise TypeError(f"a {type(value).__name__} has no fingerprint")
 
 
-def encode(value: Any) -> Any:
+def encode_result(value: Any) -> Any:
     """Return numbers, text and arrays, in tuples and dictionaries, as JSON data."""
     if isinstance(value, np.ndarray | np.generic):
         return {"array": value.tolist(), "dtype": value.dtype.name, "shape": value.shape}
     if isinstance(value, dict):
-        return {"items": encode(list(value.items()))}
-    return [encode(item) for item in value] if isinstance(value, list | tuple) else value
+        return {"items": encode_result(list(value.items()))}
+    return [encode_result(item) for item in value] if isinstance(value, list | tuple) else value
 
 
-def decode(value: Any) -> Any:
-    """Return what `encode` was given, with tuples in place of lists."""
+def decode_result(value: Any) -> Any:
+    """Return what `encode_result` was given, with tuples in place of lists."""
     if isinstance(value, dict):
         if "items" in value:
-            return dict(decode(value["items"]))
+            return dict(decode_result(value["items"]))
         return np.array(value["array"], value["dtype"]).reshape(value["shape"])[()]
     if isinstance(value, list):
-        return tuple(decode(item) for item in value)
+        return tuple(decode_result(item) for item in value)
     return value

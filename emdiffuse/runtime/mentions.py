@@ -29,19 +29,19 @@ _OPTION_NAMES = {"slice_thickness": "thickness"}
 logger = logging.getLogger("emdiffuse")
 
 
-class Mention(NamedTuple):
+class SettingMention(NamedTuple):
     """A setting's name, with underscores, and the value that the message suggests, if any."""
 
     key: str
     value: Any = None
 
 
-def respell(message: str, spell: Callable[[Mention], str | None]) -> str:
+def respell_settings(message: str, spell: Callable[[SettingMention], str | None]) -> str:
     """Replace each setting that a message mentions by the result of `spell`, unless that is None."""
 
     def replacement(match: re.Match[str]) -> str:
         key = (match["option"] or match["key"] or match["subject"]).replace("-", "_")
-        spelling = spell(Mention(_OPTION_NAMES.get(key, key), _parse_value(match["value"])))
+        spelling = spell(SettingMention(_OPTION_NAMES.get(key, key), _parse_value(match["value"])))
         unchanged = spelling is None or (match["key"] is None and spelling.startswith("--"))
         return match[0] if unchanged else f"`{spelling}`"
 
@@ -58,7 +58,7 @@ def _parse_value(text: str | None) -> Any:
 
 
 @contextlib.contextmanager
-def rewritten(
+def rewrite_messages(
     rewrite: Callable[[str], str], keep: Callable[[logging.LogRecord], bool] = lambda record: True
 ) -> Iterator[None]:
     """Rewrite emdiffuse's errors and log messages within a `with` block.
@@ -89,13 +89,13 @@ def rewritten(
             handler.removeFilter(log_filter)
 
 
-def filtered(keep: Callable[[logging.LogRecord], bool]) -> AbstractContextManager[None]:
+def filter_messages(keep: Callable[[logging.LogRecord], bool]) -> AbstractContextManager[None]:
     """Log only those messages of a block for which `keep` returns True."""
-    return rewritten(str, keep)
+    return rewrite_messages(str, keep)
 
 
 @contextlib.contextmanager
-def forwarded(show: Callable[[str], object]) -> Iterator[None]:
+def forward_messages(show: Callable[[str], object]) -> Iterator[None]:
     """Also pass the warnings and announcements of a block to a function, so that a viewer can show them."""
 
     class Forwarder(logging.Handler):
@@ -129,7 +129,7 @@ def with_user_paths(names: Mapping[Path, Path | str], quiet: bool = False) -> Ab
         important = record.levelno > logging.INFO or hasattr(record, "announcement")
         return not quiet or important or getattr(record, "share", 1) < 1
 
-    return rewritten(rename, keep)
+    return rewrite_messages(rename, keep)
 
 
 def announce(message: str, *values: object) -> None:
@@ -145,8 +145,8 @@ def warn_no_effect(keys: Iterable[str], reason: str) -> None:
 
 def python_wording() -> AbstractContextManager[None]:
     """Spell the settings in messages as keyword arguments."""
-    return rewritten(lambda message: respell(message, _as_keyword))
+    return rewrite_messages(lambda message: respell_settings(message, _as_keyword))
 
 
-def _as_keyword(mention: Mention) -> str:
+def _as_keyword(mention: SettingMention) -> str:
     return mention.key if mention.value is None else f"{mention.key}={mention.value!r}"

@@ -6,7 +6,7 @@ Conventions
   target. Other links are not resolved, so that files keep the names by which users know them.
 * Paths enter the program through `local_path`, and stay relative if they were, so that messages and records
   show what was typed. They then contain ``..`` only at their beginning, and end with a name.
-* Code that needs the parents of a path calls `absolute`, since `Path.absolute` keeps ``..``.
+* Code that needs the parents of a path calls `make_absolute`, since `Path.absolute` keeps ``..``.
 """
 
 from __future__ import annotations
@@ -36,10 +36,10 @@ def local_path(path: PathLike) -> Path:
         )
     expanded = text if os.path.lexists(text) else os.path.expanduser(text)  # noqa: PTH111 (never raises)
     collapsed = _collapse_parents(Path(expanded))
-    return absolute(collapsed) if collapsed.name in ("", "..") else collapsed
+    return make_absolute(collapsed) if collapsed.name in ("", "..") else collapsed
 
 
-def absolute(path: PathLike) -> Path:
+def make_absolute(path: PathLike) -> Path:
     """Return an absolute path without ``..``."""
     return _collapse_parents(Path(path).absolute())
 

@@ -100,7 +100,7 @@ class _ProgressBar:
         self._tqdm.close()
 
 
-def setup(log: Path | None = None) -> None:
+def setup_logging(log: Path | None = None) -> None:
     """Send log records to standard error and, if given, to a file."""
     logger.handlers.clear()
     logger.setLevel(logging.INFO)
@@ -118,8 +118,8 @@ def setup(log: Path | None = None) -> None:
 
 
 @contextmanager
-def restoring_logger() -> Iterator[None]:
-    """Undo `setup` at the end of a block, so that a program that runs a command keeps its own logging."""
+def preserve_logger() -> Iterator[None]:
+    """Undo `setup_logging` at the end of a block, so that a calling program keeps its own logging."""
     handlers = list(logger.handlers)
     level = logger.level
     propagate = logger.propagate
@@ -135,7 +135,7 @@ def restoring_logger() -> Iterator[None]:
 
 
 @contextmanager
-def silenced() -> Iterator[None]:
+def silence_logging() -> Iterator[None]:
     """Suppress all log messages."""
     previous_level = logging.root.manager.disable
     logging.disable()
@@ -145,18 +145,18 @@ def silenced() -> Iterator[None]:
         logging.disable(previous_level)
 
 
-def fail(error: BaseException) -> None:
+def report_error(error: BaseException) -> None:
     """Report a user's mistake in one line: as ``error: ...`` on standard error, and in the log."""
     record = logger.makeRecord(logger.name, logging.ERROR, __file__, 0, printable(str(error)), (), None)
     for handler in logger.handlers:
         if isinstance(handler, logging.FileHandler):
             handler.handle(record)
         else:
-            handler.filter(record)  # rewords the message; see `mentions.rewritten`
+            handler.filter(record)  # rewords the message; see `mentions.rewrite_messages`
     print(f"error: {record.getMessage()}", file=sys.stderr)
 
 
-def duration(seconds: float) -> str:
+def format_duration(seconds: float) -> str:
     """Return a duration in a suitable unit."""
     for limit, unit_seconds, unit in ((90, 1, "s"), (5400, 60, "min"), (172800, 3600, "h")):
         if seconds < limit:
@@ -165,14 +165,14 @@ def duration(seconds: float) -> str:
     return f"{seconds / 86400:.1f} days"
 
 
-def clock(seconds: float) -> str:
+def format_clock(seconds: float) -> str:
     """Return a duration as m:ss or h:mm:ss."""
     minutes, second = divmod(round(seconds), 60)
     hours, minute = divmod(minutes, 60)
     return f"{hours}:{minute:02}:{second:02}" if hours else f"{minute}:{second:02}"
 
 
-class Stopped(Exception):
+class WorkCancelled(Exception):
     """Raised by a progress callback to cancel work whose result is no longer needed."""
 
 
@@ -228,7 +228,7 @@ class Progress:
                 fraction = min(elapsed / self.seconds, 1.0)
 
             # Update the bar, and log a line if one is due.
-            status = "done" if finished else f"{duration(seconds_left)} left"
+            status = "done" if finished else f"{format_duration(seconds_left)} left"
             if self.bar.enabled and elapsed >= BAR_DELAY_SECONDS:
                 self.bar.show(fraction, status)
             if not self._is_finished and (finished or now - self.last_line_time >= LOG_INTERVAL_SECONDS):
@@ -277,7 +277,7 @@ ProgressObserver = Callable[[str, float, float], None]
 
 
 @contextmanager
-def followed(observer: ProgressObserver) -> Iterator[None]:
+def observe_progress(observer: ProgressObserver) -> Iterator[None]:
     """Report the progress of tasks started in this thread to a callback, which may raise to cancel them.
 
     It receives the label, the completed fraction and the remaining seconds, from any thread.

@@ -12,10 +12,10 @@ from emdiffuse.runtime.errors import LaunchError
 
 SNAPSHOT_VARIABLE = "EMDIFFUSE_SNAPSHOT"
 """Environment variable that names, for the jobs of the workflow, a file that the next run removes."""
-SUPERSEDED = "the workflow was started again, so this job of an earlier run is no longer needed"
-TRAINING_STATUS = "progress.json"
+SUPERSEDED_MESSAGE = "the workflow was started again, so this job of an earlier run is no longer needed"
+TRAINING_STATUS_FILE = "progress.json"
 """Name of the status file in the folder of a training run, which may be a job of its own."""
-FOR_THE_RUN = {"for_the_run": True}
+REPEAT_IN_WORKFLOW_LOG = {"for_the_run": True}
 """The logging `extra` of a warning that the workflow repeats, as nobody reads a successful job's log."""
 
 
@@ -55,7 +55,7 @@ def is_superseded() -> bool:
 def require_latest_run() -> None:
     """Raise `LaunchError` in a job that has outlived its run, before it overwrites the work of the next."""
     if is_superseded():
-        raise LaunchError(SUPERSEDED)
+        raise LaunchError(SUPERSEDED_MESSAGE)
 
 
 def earlier_log(log: Path) -> Path:
@@ -69,5 +69,5 @@ def status_file(log: Path) -> Path:
 
 
 def warnings_file(log: Path) -> Path:
-    """Return the file that lists a command's warnings marked `FOR_THE_RUN`, one per line."""
+    """Return the file that lists a command's warnings marked `REPEAT_IN_WORKFLOW_LOG`, one per line."""
     return log.with_name(f".{log.name}.warnings")

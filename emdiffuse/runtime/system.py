@@ -15,8 +15,8 @@ from typing import Any
 
 WINDOWS = sys.platform == "win32"
 SEPARATORS = "/\\" if WINDOWS else "/"
-NO_WORKFLOW = "the Snakemake workflow does not run on Windows; run it on Linux or macOS, or in WSL"
-MAX_PATH = 259
+NO_WORKFLOW_MESSAGE = "the Snakemake workflow does not run on Windows; run it on Linux or macOS, or in WSL"
+MAX_PATH_LENGTH = 259
 """Characters of the longest path that Windows accepts, unless long paths are enabled."""
 AT_FDCWD = -100
 """The constant of Linux for paths that are relative to the working directory."""
@@ -29,7 +29,7 @@ def as_posix(path: str) -> str:
     return path.replace(os.sep, "/")
 
 
-def own_groups() -> frozenset[str] | None:
+def user_groups() -> frozenset[str] | None:
     """Return the names of the user's Unix groups; None on Windows, and for root, whom no group restricts."""
     if sys.platform == "win32" or os.getuid() == 0:
         return None
@@ -49,7 +49,7 @@ def c_function(name: str) -> Any:
     return None if WINDOWS else getattr(ctypes.CDLL(None, use_errno=True), name, None)
 
 
-def exchange(first: Path, second: Path) -> bool:
+def exchange_paths(first: Path, second: Path) -> bool:
     """Exchange two paths atomically; return False if the system or the file system cannot do so."""
     renameat2 = c_function("renameat2")
     if renameat2 is None:
@@ -79,18 +79,18 @@ def lock_descriptor(descriptor: int, wait: bool, shared: bool = False) -> None:
         fcntl.flock(descriptor, mode if wait else mode | fcntl.LOCK_NB)
 
 
-def errno_of(code: int) -> int:
+def system_errno(code: int) -> int:
     """Return the errno for an error code of the system, as libraries in C++ and Rust report it."""
     return OSError(code, "", None, code).errno or 0  # only Windows uses the last argument
 
 
-def is_too_long(path: Path | str, extra: int = 0) -> bool:
+def is_path_too_long(path: Path | str, extra: int = 0) -> bool:
     """Return whether a path, with `extra` more characters, would exceed the limit of Windows."""
-    return _limits_paths() and len(os.path.abspath(path)) + extra > MAX_PATH  # noqa: PTH100 (collapses `..`)
+    return _has_path_limit() and len(os.path.abspath(path)) + extra > MAX_PATH_LENGTH  # noqa: PTH100 (collapses `..`)
 
 
 @cache
-def _limits_paths() -> bool:
+def _has_path_limit() -> bool:
     if sys.platform != "win32":
         return False
     import winreg

@@ -32,10 +32,10 @@ def thread_count(limit: int) -> int:
     return min(count or os.cpu_count() or 1, limit)
 
 
-def in_order(
+def map_in_order(
     pool: Executor, work: Callable[[Item], Result], items: Iterable[Item], ahead: int
 ) -> Generator[Result, None, None]:
-    """Yield the results of `work` in the order of the items, submitting up to `ahead` in advance."""
+    """Yield the results of `work` in the order of the items, submitting up to `prefetch` in advance."""
     pending: deque[Future[Result]] = deque()
     try:
         for item in items:
@@ -50,10 +50,10 @@ def in_order(
 
 
 @contextmanager
-def ahead(items: Iterable[Item], depth: int = 2) -> Iterator[Iterator[Item]]:
+def prefetch(items: Iterable[Item], depth: int = 2) -> Iterator[Iterator[Item]]:
     """Produce items in a thread, up to `depth` ahead of their use, and yield them in order."""
     with ThreadPoolExecutor(max_workers=1) as pool:
-        results = in_order(pool, lambda source: next(source, _END), repeat(iter(items)), depth)
+        results = map_in_order(pool, lambda source: next(source, _END), repeat(iter(items)), depth)
         with closing(results):
             yield takewhile(lambda item: item is not _END, results)
 
@@ -80,7 +80,7 @@ def background_writer(function: Callable[..., None]) -> Iterator[Callable[..., N
 Value = TypeVar("Value")
 
 
-class Memo(Generic[Value]):
+class ThreadSafeCache(Generic[Value]):
     """A least-recently-used cache of `capacity` values, in which different keys are computed in parallel.
 
     Unlike with `cachetools.cached`, a thread can see that another is computing a key, and do other work.
@@ -109,7 +109,7 @@ class Memo(Generic[Value]):
 _threads_started = _threads_lost = False
 
 
-def require_threads() -> None:
+def require_tensorstore_threads() -> None:
     """Record that tensorstore is in use; raise `DataError` if it was already used before a fork."""
     global _threads_started
     if _threads_lost:

@@ -10,19 +10,19 @@ def plural(count: int, noun: str) -> str:
     return f"{count} {noun}" if count == 1 else f"{count} {noun}s"
 
 
-def in_letters(count: int) -> str:
+def spell_count(count: int) -> str:
     """Return a count for running text: a word up to nine, and digits above."""
     words = ("zero", "one", "two", "three", "four", "five", "six", "seven", "eight", "nine")
     return words[count] if count < len(words) else str(count)
 
 
-def first_few(names: Sequence[object], most: int = 20) -> str:
+def abbreviated_list(names: Sequence[object], most: int = 20) -> str:
     """Join the first `most` names and count the rest, as in "a, b and 3 more"."""
     more = f" and {len(names) - most} more" if len(names) > most else ""
     return ", ".join(map(str, names[:most])) + more
 
 
-def listed(words: Sequence[str]) -> str:
+def join_with_and(words: Sequence[str]) -> str:
     """Return words as "a, b and c"."""
     *others, last = words
     return f"{', '.join(others)} and {last}" if others else last
@@ -33,7 +33,7 @@ def format_sides(sides: Iterable[float]) -> str:
     return " x ".join(f"{side:g}" for side in sides)
 
 
-def distance(pixels: float, pixel_size: float | None) -> str:
+def format_distance(pixels: float, pixel_size: float | None) -> str:
     """Return a distance in nanometres, or in pixels if their size is unknown."""
     if pixel_size is None:
         return f"{pixels:.3g} pixels"
@@ -41,7 +41,7 @@ def distance(pixels: float, pixel_size: float | None) -> str:
     return f"{nanometres:.0f} nm" if nanometres >= 100 else f"{nanometres:.3g} nm"
 
 
-def significant(value: float) -> str:
+def format_two_digits(value: float) -> str:
     """Return a number with two significant digits and without an exponent."""
     return f"{Decimal(f'{value:.2g}'):f}"
 

@@ -6,7 +6,7 @@
   that, as its attribute ``hash`` shows, `ReplacedError` is raised.
 * Every chunk carries a crc32c checksum.
 * Every chunk of a finished store is written, even if all zeros: a missing chunk is lost, and reading it is an
-  error (`DamagedError`), never zeros.
+  error (`DamagedChunkError`), never zeros.
 * A chunk is damaged only if all its bytes were read and cannot be decoded. Any other failure to read it
   (`AccessError`) proves nothing, and nothing is deleted.
 """
@@ -29,27 +29,27 @@ import tensorstore as ts
 from numpy.typing import DTypeLike, NDArray
 
 from emdiffuse.core.boxes import Box as Box
-from emdiffuse.core.boxes import ceil_to, cells_in, shape_of, with_bounds
+from emdiffuse.core.boxes import explicit_box, overlapping_cells, round_up_to_multiple, shape_of
 from emdiffuse.imaging.uniform import uniform_value
-from emdiffuse.runtime.errors import AccessError, DamagedError, ReplacedError, StoreError
-from emdiffuse.runtime.files.additions import KEPT
-from emdiffuse.runtime.files.atomic import Check, replaced_file, write_bytes, write_json
+from emdiffuse.runtime.errors import AccessError, DamagedChunkError, ReplacedError, StoreError
+from emdiffuse.runtime.files.additions import METADATA_BACKUP
+from emdiffuse.runtime.files.atomic import WriteCheck, atomic_file, write_bytes, write_json
 from emdiffuse.runtime.files.disks import describe_failure
-from emdiffuse.runtime.files.leftovers import TEMPORARY
+from emdiffuse.runtime.files.leftovers import TEMPORARY_PATTERN
 from emdiffuse.runtime.files.links import link_file
 from emdiffuse.runtime.files.outputs import prepare_output_folder
-from emdiffuse.runtime.files.shards import first_missing
-from emdiffuse.runtime.paths import absolute, files_below
+from emdiffuse.runtime.files.shards import first_lost_file
+from emdiffuse.runtime.paths import files_below, make_absolute
 from emdiffuse.runtime.progress import logger
-from emdiffuse.runtime.threads import Memo, require_threads, thread_count
-from emdiffuse.stores.damage import MISSING, damage_of, first_line, is_usage_error, os_error
+from emdiffuse.runtime.threads import ThreadSafeCache, require_tensorstore_threads, thread_count
+from emdiffuse.stores.damage import MISSING, diagnose_chunk, first_line, is_usage_error, os_error_number
 from emdiffuse.stores.grids import grid_shape, whole_box
 from emdiffuse.stores.metadata import read_attributes, read_metadata
 from emdiffuse.stores.provenance import file_sha256
 
-CHUNK = (32, 64, 64)
+CHUNK_SHAPE = (32, 64, 64)
 """Shape (z, y, x) of a chunk, which is compressed and read as a whole."""
-SHARD = (64, 512, 512)
+SHARD_SHAPE = (64, 512, 512)
 """Shape (z, y, x) of a shard, which is one file, and so the unit of writing and of resuming."""
 
 NO_FILL_OPTIONS = {"store_data_equal_to_fill_value": True, "fill_missing_data_reads": False}
@@ -57,7 +57,7 @@ NO_FILL_OPTIONS = {"store_data_equal_to_fill_value": True, "fill_missing_data_re
 
 MAX_CHUNK_BYTES = 2**32
 """Maximum bytes of a chunk (or shard), which is in memory as a whole while written."""
-READ_BYTES = 2**26
+MAX_READ_BYTES = 2**26
 """Maximum bytes that are decoded at once when only a few slices are read."""
 BLANK_COMPRESSION_RATIO = 32
 """A chunk (or shard) that holds a single value is compressed by more than this ratio."""
@@ -80,18 +80,18 @@ class Array:
     earlier: Path | None = None
 
     def __init__(self, path: Path, cache_bytes: int = 0) -> None:
-        require_threads()
+        require_tensorstore_threads()
         self.path = path
         self._metadata = metadata = read_metadata(path, "array")
-        self._uniform_chunks: Memo[bytes] = Memo(16)
-        spec = {"driver": "zarr3", "kvstore": local_store(path), **NO_FILL_OPTIONS}
+        self._uniform_chunks: ThreadSafeCache[bytes] = ThreadSafeCache(16)
+        spec = {"driver": "zarr3", "kvstore": kvstore_spec(path), **NO_FILL_OPTIONS}
         if cache_bytes:
             spec |= {"cache_pool": {"total_bytes_limit": cache_bytes}, "recheck_cached_data": False}
         try:
             self._store = ts.open(spec, open=True, context=_CONTEXT).result()
         except ValueError as error:
-            if os_error(error):
-                raise AccessError(describe_failure(path, "read", os_error(error))) from None
+            if os_error_number(error):
+                raise AccessError(describe_failure(path, "read", os_error_number(error))) from None
             raise StoreError(
                 f"{path}: this array cannot be opened ({first_line(error)}); recreate it"
             ) from None
@@ -108,7 +108,7 @@ class Array:
             )
 
     def __getitem__(self, box: Box) -> NDArray[Any]:
-        require_threads()
+        require_tensorstore_threads()
         try:
             bands = [band.read().result() for band in self._bands(self._store[box])]
             return np.concatenate(bands, 1) if len(bands) > 1 else bands[0]
@@ -123,20 +123,24 @@ class Array:
         _, top, _ = view.origin
         _, height, width = view.shape
         chunk_row_bytes = depth * rows * width * self.dtype.itemsize
-        rows *= max(READ_BYTES // chunk_row_bytes, 1)
+        rows *= max(MAX_READ_BYTES // chunk_row_bytes, 1)
         edges = [top, *range(top // rows * rows + rows, top + height, rows), top + height]
         return [view[:, start:stop] for start, stop in itertools.pairwise(edges)] if height > rows else [view]
 
     def _diagnose(self, box: Box, error: ValueError) -> Exception:
-        """Return the exception for a failed read: `DamagedError` if a chunk is lost, else `AccessError`."""
+        """Return a `DamagedChunkError` if a read failed on a lost chunk, and otherwise an `AccessError`."""
         if is_usage_error(error):
             return error
         self.require_current()
         trailing_axes = whole_box(self.shape[len(box) :])
-        for index, _ in cells_in(with_bounds((*box, *trailing_axes), self.shape), self.chunk, self.shape):
+        for index, _ in overlapping_cells(
+            explicit_box((*box, *trailing_axes), self.shape), self.chunk, self.shape
+        ):
             if problem := self.loss(index):
-                return DamagedError(self.path, self.chunk_path(index), problem, enclosing_store(self.path))
-        return AccessError(describe_failure(self.path, "read", os_error(error), first_line(error)))
+                return DamagedChunkError(
+                    self.path, self.chunk_path(index), problem, enclosing_store(self.path)
+                )
+        return AccessError(describe_failure(self.path, "read", os_error_number(error), first_line(error)))
 
     def __setitem__(self, box: Box, values: NDArray[Any]) -> None:
         index = [(side.start or 0) // size for side, size in zip(box, self.chunk, strict=False)]
@@ -151,7 +155,7 @@ class Array:
         except ValueError as error:
             if is_usage_error(error):
                 raise
-            failure = describe_failure(self.path, "written", os_error(error), first_line(error))
+            failure = describe_failure(self.path, "written", os_error_number(error), first_line(error))
             raise AccessError(failure) from None
 
     def _write_chunk(self, index: Sequence[int], values: NDArray[Any]) -> None:
@@ -170,7 +174,7 @@ class Array:
                 return self._earlier_chunk_path(index).read_bytes()
         return None
 
-    def take_over(self, index: Sequence[int], checksum: str) -> bool:
+    def link_if_unchanged(self, index: Sequence[int], checksum: str) -> bool:
         """Hard-link a chunk (or shard) of the `earlier` array if its checksum matches; return success."""
         content = self.earlier_chunk(index)
         if content is None or hashlib.sha256(content).hexdigest() != checksum:
@@ -184,7 +188,7 @@ class Array:
     def _link_earlier(self, index: Sequence[int], content: bytes) -> bool:
         """Hard-link a chunk of the earlier array; return False if its content differs or linking fails."""
         try:
-            with replaced_file(self.chunk_path(index), self.require_current) as path:
+            with atomic_file(self.chunk_path(index), self.require_current) as path:
                 path.unlink()
                 os.link(self._earlier_chunk_path(index), path)
                 if path.read_bytes() != content:
@@ -238,7 +242,7 @@ class Array:
         path = self.chunk_path(index)
         if not path.exists():
             return MISSING
-        return damage_of(path, self.path / "zarr.json", self.box(index), self._chunk_bytes)
+        return diagnose_chunk(path, self.path / "zarr.json", self.box(index), self._chunk_bytes)
 
     @property
     def grid(self) -> tuple[int, ...]:
@@ -262,7 +266,7 @@ class Array:
         """Return whether all chunks (or shards) at a position along the first axis were written."""
         return all(self.exists((number, *position)) for position in np.ndindex(*self.grid[1:]))
 
-    def intact(self, index: Sequence[int]) -> bool:
+    def is_intact(self, index: Sequence[int]) -> bool:
         """Return whether the chunk (or shard) at a grid position was written, and is not damaged."""
         return self.exists(index) and self._read_or_discard(self.box(index))
 
@@ -274,17 +278,17 @@ class Array:
         """Return whether a box is readable; a damaged shard is removed, as it cannot be rewritten in part."""
         try:
             self[box]
-        except DamagedError as error:
+        except DamagedChunkError as error:
             logger.warning("%s; recomputing it", error)
             error.chunk.unlink(missing_ok=True)
             return False
         return True
 
     def require_whole(self) -> None:
-        """Raise `DamagedError` for the first chunk (or shard) that is missing or cut short."""
-        if lost := first_missing(self.path):
+        """Raise `DamagedChunkError` for the first chunk (or shard) that is missing or cut short."""
+        if lost := first_lost_file(self.path):
             self.require_current()
-            raise DamagedError(
+            raise DamagedChunkError(
                 self.path, lost, "cut short" if lost.exists() else MISSING, enclosing_store(self.path)
             )
 
@@ -317,12 +321,12 @@ def _first_voxel(box: Box) -> Box:
     return tuple(slice(side.start, side.start + 1) for side in box)
 
 
-def local_store(path: Path) -> dict[str, Any]:
+def kvstore_spec(path: Path) -> dict[str, Any]:
     """Return tensorstore's specification of a folder or an archive, whose whole path must be valid text.
 
     Writing takes no locks, which some file systems lack, so a chunk must have one writer at a time.
     """
-    name = str(absolute(path))
+    name = str(make_absolute(path))
     try:
         name.encode()
     except UnicodeEncodeError:
@@ -345,7 +349,7 @@ def require_hash(path: Path, expected: str | None) -> None:
 
 def enclosing_store(path: Path) -> Path:
     """Return the store of an array: the outermost group around it, or the array itself."""
-    while any((path.parent / name).exists() for name in ("zarr.json", KEPT)):
+    while any((path.parent / name).exists() for name in ("zarr.json", METADATA_BACKUP)):
         path = path.parent
     return path
 
@@ -360,7 +364,7 @@ def create_array(
     axes: Sequence[str] | None = None,
     attributes: dict[str, Any] | None = None,
     keep_chunks: bool = False,
-    check: Check = None,
+    check: WriteCheck = None,
 ) -> Array:
     """Create an array, replacing an earlier one made by emdiffuse, if any.
 
@@ -414,11 +418,13 @@ def _extension_spec(name: str, **configuration: Any) -> dict[str, Any]:
 
 
 def shard_shape(
-    shape: Sequence[int], chunk: Sequence[int] = CHUNK, shard: Sequence[int] = SHARD
+    shape: Sequence[int], chunk: Sequence[int] = CHUNK_SHAPE, shard: Sequence[int] = SHARD_SHAPE
 ) -> tuple[int, ...]:
     """Return the shard shape of an array: whole chunks, no larger than the array needs."""
     sides = zip(shape, chunk, shard, strict=True)
-    return tuple(min(shard_side, ceil_to(length, chunk_side)) for length, chunk_side, shard_side in sides)
+    return tuple(
+        min(shard_side, round_up_to_multiple(length, chunk_side)) for length, chunk_side, shard_side in sides
+    )
 
 
 def slab_depth(shape: Sequence[int]) -> int:
@@ -427,7 +433,7 @@ def slab_depth(shape: Sequence[int]) -> int:
 
 
 def _image_chunk(shape: Sequence[int]) -> tuple[int, ...]:
-    return CHUNK if shape[0] > 1 else (1, *CHUNK[1:])  # a single image is not padded to 32 slices
+    return CHUNK_SHAPE if shape[0] > 1 else (1, *CHUNK_SHAPE[1:])  # a single image is not padded to 32 slices
 
 
 def create_image_array(
@@ -437,7 +443,7 @@ def create_image_array(
     attributes: dict[str, Any] | None = None,
     axes: Sequence[str] = "zyx",
     keep_chunks: bool = False,
-    check: Check = None,
+    check: WriteCheck = None,
 ) -> Array:
     """Create one level (z, y, x) of an OME-Zarr image, sharded, with the standard chunks.
 
@@ -457,16 +463,16 @@ def create_image_array(
     )
 
 
-def write_plane(path: Path, image: NDArray[Any], check: Check = None) -> None:
+def write_plane(path: Path, image: NDArray[Any], check: WriteCheck = None) -> None:
     """Write one image (y, x) as a new level with one slice; several workers may write the same one."""
     array = create_image_array(path, (1, *image.shape), image.dtype, keep_chunks=True, check=check)
     for box in array.boxes():
         array[box] = image[None][box]
 
 
-def link(source: Path, target: Path) -> None:
+def link_array(source: Path, target: Path) -> None:
     """Create an array from the chunks of another: hard links, or copies on another file system."""
     Array(source).require_whole()
-    ignored = shutil.ignore_patterns(TEMPORARY, "zarr.json")
+    ignored = shutil.ignore_patterns(TEMPORARY_PATTERN, "zarr.json")
     shutil.copytree(source, target, ignore=ignored, copy_function=link_file)
     shutil.copyfile(source / "zarr.json", target / "zarr.json")

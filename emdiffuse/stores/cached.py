@@ -9,17 +9,17 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.core.boxes import Box, cells_in, intersect, relative_to, shape_of, with_bounds
+from emdiffuse.core.boxes import Box, explicit_box, intersect, overlapping_cells, relative_to, shape_of
 from emdiffuse.imaging.voxels import Voxels
 from emdiffuse.runtime.errors import ReplacedError
-from emdiffuse.runtime.threads import Memo
+from emdiffuse.runtime.threads import ThreadSafeCache
 from emdiffuse.stores.array import Array
 
 CACHE_BYTES = 2**28
 """Memory for the decoded cells of one array."""
 
 
-class UnchangedArray:
+class GuardedArray:
     """An array whose reads raise `ReplacedError` once another run has replaced it."""
 
     def __init__(self, array: Array) -> None:
@@ -53,12 +53,12 @@ class CachedArray:
         self.dtype = array.dtype
         self.cell = tuple(min(side, length) for side, length in zip(cell, array.shape, strict=False))
         self.capacity = max(CACHE_BYTES // (prod(self.cell) * self.dtype.itemsize), min_cells)
-        self._cells: Memo[NDArray[Any]] = Memo(self.capacity)
+        self._cells: ThreadSafeCache[NDArray[Any]] = ThreadSafeCache(self.capacity)
 
     def __getitem__(self, box: Box) -> NDArray[Any]:
         """Return the voxels of a box. Do not modify them: within a single cell, they are a view."""
-        box = with_bounds(box, self.shape)
-        cells = list(cells_in(box, self.cell, self.shape))
+        box = explicit_box(box, self.shape)
+        cells = list(overlapping_cells(box, self.cell, self.shape))
         if len(cells) == 1:
             ((index, cell),) = cells
             return self._read_cell(index, cell)[relative_to(box, cell)]

@@ -14,21 +14,21 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.core.boxes import Box, cells_in, intersect, relative_to, shape_of
+from emdiffuse.core.boxes import Box, intersect, overlapping_cells, relative_to, shape_of
 from emdiffuse.imaging.cell_grid import CellGrid
-from emdiffuse.imaging.measures import UNMEASURED, Measures, Values, measure_cell
+from emdiffuse.imaging.measures import UNMEASURED, CellMeasures, Values, measure_cell
 from emdiffuse.imaging.noise import Spectra
 from emdiffuse.imaging.voxels import Voxels
-from emdiffuse.runtime.threads import Memo
-from emdiffuse.stores.array import SHARD
+from emdiffuse.runtime.threads import ThreadSafeCache
+from emdiffuse.stores.array import SHARD_SHAPE
 
 POLARITY_STRIDE = 7
 """In a wide slice, polarity is measured in every n-th cell: it is costly, and is averaged widely."""
-LEAST_TISSUE = 0.1
+MIN_TISSUE_FRACTION = 0.1
 """Smallest fraction of tissue for which a cell counts as tissue."""
 
 
-class Record(ABC):
+class CellStatistics(ABC):
     """The statistics of a volume in a grid of cells (z, row, column).
 
     * valid: rows and columns of the image, without a data bar.
@@ -41,22 +41,22 @@ class Record(ABC):
         self.missing = frozenset(missing)
         self.shape = (voxels.shape[0], *self.grid.shape)
 
-    def read(self, zs: range, cells: Box | None = None) -> Measures:
+    def read(self, zs: range, cells: Box | None = None) -> CellMeasures:
         """Return the measures (z, row, column) of a range of slices, in the given cells or in all."""
         box = (slice(zs.start, zs.stop), *(cells or self.grid.whole))
-        return Measures(*np.moveaxis(self._values(box), -1, 0))
+        return CellMeasures(*np.moveaxis(self._values(box), -1, 0))
 
-    def curves(self) -> Measures:
+    def curves(self) -> CellMeasures:
         """Return each slice's mean tissue fraction, and the medians of the other measures in its tissue."""
         slabs = []
-        for start in range(0, self.shape[0], SHARD[0]):
-            cells = self.read(range(start, min(start + SHARD[0], self.shape[0])))
-            has_tissue = cells.tissue >= LEAST_TISSUE
+        for start in range(0, self.shape[0], SHARD_SHAPE[0]):
+            cells = self.read(range(start, min(start + SHARD_SHAPE[0], self.shape[0])))
+            has_tissue = cells.tissue >= MIN_TISSUE_FRACTION
             included = has_tissue | ~has_tissue.any(axis=(1, 2), keepdims=True)
             with warnings.catch_warnings(action="ignore", category=RuntimeWarning):  # of missing slices
-                medians = Measures(*np.nanmedian(np.where(included, cells, np.nan), axis=(2, 3)))
+                medians = CellMeasures(*np.nanmedian(np.where(included, cells, np.nan), axis=(2, 3)))
             slabs.append(medians._replace(tissue=np.nan_to_num(cells.tissue).mean(axis=(1, 2))))
-        return Measures(*np.concatenate(slabs, axis=1))
+        return CellMeasures(*np.concatenate(slabs, axis=1))
 
     @abstractmethod
     def _values(self, box: Box) -> Values:
@@ -65,7 +65,7 @@ class Record(ABC):
     def _read_in_groups(self, box: Box, group_shape: Sequence[int], read: Callable[[Box], Values]) -> Values:
         """Return the measures of a box of cells, calling `read` once for each group of a fixed grid."""
         values = nan_measures(box)
-        for _, cells in cells_in(box, group_shape, self.shape):
+        for _, cells in overlapping_cells(box, group_shape, self.shape):
             overlap = intersect(cells, box)
             values[relative_to(overlap, box)] = read(overlap)
         return values
@@ -84,7 +84,7 @@ class Record(ABC):
             index = (box[1].start + row, box[2].start + column)
             cell = relative_to(self.grid.box(*index), area)
             images = {z: image[cell] for z, image in zip(zs, pixels, strict=True) if z not in self.missing}
-            spectra: Memo[Spectra] = Memo(3)
+            spectra: ThreadSafeCache[Spectra] = ThreadSafeCache(3)
             for n, z in enumerate(range(box[0].start, box[0].stop)):
                 if z in images and (selected is None or selected[n, row, column]):
                     values[n, row, column] = _measure_with_neighbours(
@@ -105,7 +105,7 @@ def nan_measures(box: Box) -> Values:
 
 @np.errstate(all="ignore")  # floating-point images may hold any value
 def _measure_with_neighbours(
-    images: dict[int, NDArray[Any]], spectra: Memo[Spectra], z: int, with_polarity: bool
+    images: dict[int, NDArray[Any]], spectra: ThreadSafeCache[Spectra], z: int, with_polarity: bool
 ) -> Values:
     """Measure a cell of slice z against the adjacent slices; `spectra` caches the spectra by slice."""
     nearby = {n: spectra.get(n, partial(Spectra, images[n])) for n in (z - 1, z, z + 1) if n in images}

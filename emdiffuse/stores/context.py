@@ -30,10 +30,10 @@ def require_neighbours(volume: Volume) -> None:
     """Refuse images that have no neighbouring slices."""
     degraded = volume.facts.degraded or {}
     is_separate = volume.facts.kind == "images" and degraded.get("every") != 1
-    require_several(1 if is_separate else volume.array.shape[0], volume.path)
+    require_several_slices(1 if is_separate else volume.array.shape[0], volume.path)
 
 
-def require_several(slice_count: int, path: Path | str) -> None:
+def require_several_slices(slice_count: int, path: Path | str) -> None:
     """Refuse a single image."""
     if slice_count < 2:
         raise DataError(

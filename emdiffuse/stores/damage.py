@@ -15,12 +15,12 @@ import tensorstore as ts
 from emdiffuse.core.boxes import Box
 from emdiffuse.runtime.errors import AccessError
 from emdiffuse.runtime.files.disks import describe_failure
-from emdiffuse.runtime.system import errno_of
+from emdiffuse.runtime.system import system_errno
 
 MISSING = "missing"
 
 
-def damage_of(path: Path, metadata: Path, box: Box, chunk_bytes: int) -> str | None:
+def diagnose_chunk(path: Path, metadata: Path, box: Box, chunk_bytes: int) -> str | None:
     """Describe the damage of a chunk (or shard); return None if it can be decoded.
 
     All its bytes are read first and then decoded in memory, so that file errors are not mistaken for damage.
@@ -57,10 +57,10 @@ def first_line(error: Exception) -> str:
     return str(error).splitlines()[0][:300]
 
 
-def os_error(error: ValueError) -> int:
+def os_error_number(error: ValueError) -> int:
     """Return the operating system's error number in a tensorstore error, or 0."""
     match = re.search(r"os_error_code='(\d+)'", str(error))
-    return errno_of(int(match[1])) if match else 0
+    return system_errno(int(match[1])) if match else 0
 
 
 def is_usage_error(error: ValueError) -> bool:

@@ -1,7 +1,7 @@
 """Digests of the slices of an image, by which a later run finds the parts that have not changed.
 
-* The provenance of a store (`provenance.Link`) changes as a whole. Its digests change only where its voxels
-  may: equal digests mean equal voxels, also between stores of different provenance.
+* The provenance of a store (`provenance.Provenance`) changes as a whole. Its digests change only where its
+  voxels may: equal digests mean equal voxels, also between stores of different provenance.
 * A converted or aligned image records a digest of the pixels of each slice. A restored image records a digest
   of the inputs of each *slab* (the slices of one layer of shards).
 * Digests are an attribute of the array. Linking the array keeps them, and recreating it drops them.
@@ -17,18 +17,18 @@ import numpy as np
 from pydantic import Field, ValidationError
 
 from emdiffuse.config.settings import Record, added_field
-from emdiffuse.core.boxes import cells_in
+from emdiffuse.core.boxes import overlapping_cells
 from emdiffuse.runtime.errors import StoreError
-from emdiffuse.runtime.files.atomic import Check, write_json
+from emdiffuse.runtime.files.atomic import WriteCheck, write_json
 from emdiffuse.runtime.journal import Journal
 from emdiffuse.stores.array import Array
 from emdiffuse.stores.metadata import read_attributes, read_metadata
 from emdiffuse.stores.volume import Volume
 
-ATTRIBUTE = "digests"
+DIGESTS_ATTRIBUTE = "digests"
 DIGEST_LENGTH = 16
 """Hexadecimal digits of the digest of a slice."""
-UNKNOWN = ""
+UNKNOWN_DIGEST = ""
 """Placeholder for the digest of voxels whose origin is uncertain."""
 
 
@@ -47,29 +47,29 @@ class Digests(Record):
     inputs: tuple[str, ...] = added_field(())
 
     @property
-    def of_inputs(self) -> tuple[str, ...]:
+    def input_slice_digests(self) -> tuple[str, ...]:
         """The digests of the pixels of the measured slices, if they are recorded."""
         return self.inputs if self.settings else self.values
 
     def digest_at(self, z: int) -> str:
-        """Return the digest that covers a slice; `UNKNOWN` beyond the end."""
+        """Return the digest that covers a slice; `UNKNOWN_DIGEST` beyond the end."""
         number = z // self.depth
-        return self.values[number] if number < len(self.values) else UNKNOWN
+        return self.values[number] if number < len(self.values) else UNKNOWN_DIGEST
 
 
 def read_digests(array: Path) -> Digests | None:
     """Return the digests that an array records; those of earlier versions have none."""
     try:
         attributes = read_attributes(array, "array")
-        return Digests.model_validate(attributes[ATTRIBUTE])
+        return Digests.model_validate(attributes[DIGESTS_ATTRIBUTE])
     except (StoreError, KeyError, ValidationError):
         return None
 
 
-def write_digests(array: Path, digests: Digests, check: Check = None) -> None:
+def write_digests(array: Path, digests: Digests, check: WriteCheck = None) -> None:
     """Add digests to the attributes of an array."""
     metadata = read_metadata(array, "array")
-    metadata.setdefault("attributes", {})[ATTRIBUTE] = digests.as_json()
+    metadata.setdefault("attributes", {})[DIGESTS_ATTRIBUTE] = digests.as_json()
     write_json(array / "zarr.json", metadata, check)
 
 
@@ -90,20 +90,20 @@ def record_pixel_digests(array: Array, label: str, journal: Journal, threads: in
     def digest_slab(zs: range) -> Iterator[str]:
         checksums = [hashlib.sha256() for _ in zs]
         slab = (slice(zs.start, zs.stop), slice(0, height), slice(0, width))
-        for _, shard in cells_in(slab, array.chunk, array.shape):
+        for _, shard in overlapping_cells(slab, array.chunk, array.shape):
             for checksum, plane in zip(checksums, array[shard], strict=True):
                 checksum.update(np.ascontiguousarray(plane).data)
         return (checksum.hexdigest()[:DIGEST_LENGTH] for checksum in checksums)
 
     values = journal.map("digests", digest_slab, slices, label, "slice", size=array.chunk[0], threads=threads)
-    if journal.share is None:
+    if journal.worker_slot is None:
         write_digests(array.path, Digests(depth=1, values=tuple(values)), journal.require_current)
     return values
 
 
-def record_copies(array: Array, sources: Mapping[int, int], journal: Journal) -> None:
+def record_copied_slices(array: Array, sources: Mapping[int, int], journal: Journal) -> None:
     """Update the digests of an array after slices were copied; `sources` maps each copy to its original."""
     digests = read_digests(array.path)
-    if digests is not None and sources and journal.share is None:
+    if digests is not None and sources and journal.worker_slot is None:
         values = tuple(digests.digest_at(sources.get(z, z)) for z in range(array.shape[0]))
         write_digests(array.path, Digests(depth=1, values=values), journal.require_current)

@@ -21,21 +21,21 @@ from emdiffuse.config.tasks import Scale
 from emdiffuse.runtime.errors import StoreError
 from emdiffuse.stores.findings import Finding
 from emdiffuse.stores.intensity import Intensity
-from emdiffuse.stores.placement import Placement, Step
-from emdiffuse.stores.provenance import Link, SourceFile
-from emdiffuse.stores.survey import Survey
+from emdiffuse.stores.placement import GridStep, Placement
+from emdiffuse.stores.provenance import Provenance, SourceFile
+from emdiffuse.stores.survey import InputSurvey
 
 Task = Literal["emdiffuse-n", "emdiffuse-r", "vemdiffuse-i", "vemdiffuse-a"]
 Diagnostics = dict[str, JsonValue]
 """Measurements for display only; no stage reads them."""
-Terse = Annotated[Intensity, PlainSerializer(lambda intensity: intensity.as_facts())]
+CompactIntensity = Annotated[Intensity, PlainSerializer(lambda intensity: intensity.as_json())]
 
 
-class Facts(Record):
+class StoreMetadata(Record):
     """The metadata that every store has: the name of its `dataset`, and its provenance (`made`)."""
 
     dataset: str | None = None
-    made: Link | None = None
+    made: Provenance | None = None
 
 
 class Artefact(Record):
@@ -51,7 +51,7 @@ class Artefact(Record):
         return f"{self.kind}, {self.amount:.3g} {self.unit}"
 
 
-class Display(Record):
+class DisplayHints(Record):
     """Display hints from the source.
 
     * frames: whether the slices are the frames of a movie.
@@ -65,7 +65,7 @@ class Display(Record):
     window: tuple[float, float] | None = None
 
 
-class VolumeFacts(Facts):
+class VolumeMetadata(StoreMetadata):
     """The metadata of an acquired or registered volume, or of separate images (`kind`).
 
     * thickness: fraction of the slice spacing that each slice averages over.
@@ -86,7 +86,7 @@ class VolumeFacts(Facts):
     written_as = "volume"
     stage: Literal["acquire", "register", "restored"] | None = None
     kind: Literal["volume", "images"] = "volume"
-    intensity: Terse | None = None
+    intensity: CompactIntensity | None = None
     sources: tuple[SourceFile, ...] = ()
     thickness: float = Field(0.0, ge=0, le=1)
     missing: tuple[Annotated[int, Field(ge=0)], ...] = ()
@@ -101,10 +101,10 @@ class VolumeFacts(Facts):
     corrected: dict[str, int] = added_field({})
     evened: bool = added_field(False)
     positions: tuple[float, ...] = added_field(())
-    display: Display = added_field(Display())
+    display: DisplayHints = added_field(DisplayHints())
     overlap: tuple[int, int, int, int] | None = added_field(None)
     placement: Placement | None = added_field(None)
-    survey: Survey | None = added_field(None)
+    survey: InputSurvey | None = added_field(None)
     findings: tuple[Finding, ...] | None = added_field(None)
     slice_files: tuple[str, ...] = added_field(())
 
@@ -118,7 +118,7 @@ class VolumeFacts(Facts):
         """Add the file name after each slice that a message mentions."""
         return with_file_names(message, lambda z: "".join(self.slice_files[z : z + 1]))
 
-    def placement_after(self, step: Step) -> Placement | None:
+    def placement_after(self, step: GridStep) -> Placement | None:
         """Return the placement of a volume that is made from this one."""
         return self.placement.then(step) if self.placement else None
 
@@ -130,7 +130,7 @@ class Coverage(Record):
     scale: float | None = None
 
 
-class CalibrationFacts(Facts):
+class CalibrationMetadata(StoreMetadata):
     """The calibration of uncertainty intervals; see `evaluation.calibration`.
 
     If a second scan was used instead of ground truth, `noise` is its standard deviation in intensities.
@@ -162,7 +162,7 @@ class Reliability(Record):
     reliable: int
 
 
-class EmptyFacts(Record):
+class EmptyRegionSummary(Record):
     """The empty regions, in which there is nothing to restore; see `restoration.corrections.empty`.
 
     * share: the fraction of the generated voxels that are empty.
@@ -185,7 +185,7 @@ class RealSlices(Record):
     hash: str
 
 
-class Denoising(Record):
+class DenoisingSummary(Record):
     """A summary of the denoising step before gaps were filled.
 
     * slices: the number of slices that were denoised.
@@ -200,7 +200,7 @@ class Denoising(Record):
     in_part: int = added_field(0)
 
 
-class RestoredFacts(VolumeFacts):
+class RestoredMetadata(VolumeMetadata):
     """The metadata of a restored volume or image, and of the other images in its store."""
 
     stage: Literal["restored"] = "restored"
@@ -210,14 +210,14 @@ class RestoredFacts(VolumeFacts):
     estimator: str | None = None
     sampler: Sampler | None = None
     weights: str | None = None
-    calibration: CalibrationFacts | None = None
+    calibration: CalibrationMetadata | None = None
     training_sources: tuple[SourceFile, ...] = ()
     zoom: Literal[3, 4] | None = added_field(None)
     real_slices: RealSlices | None = None
-    denoising: Denoising | None = added_field(None)
+    denoising: DenoisingSummary | None = added_field(None)
     shown_inverted: int = added_field(0)  # slices whose bright membranes the network saw dark
     reliability: Reliability | None = None
-    empty: EmptyFacts | None = None
+    empty: EmptyRegionSummary | None = None
 
 
 class PairField(Record):
@@ -238,7 +238,7 @@ class PairField(Record):
     repeats: str | None = added_field(None)
 
 
-class PairsFacts(Facts):
+class PairsMetadata(StoreMetadata):
     """The metadata of a store of image pairs.
 
     * skipped: for each unused image, the reason.
@@ -257,7 +257,7 @@ class PairsFacts(Facts):
     degraded: Diagnostics | None = None
 
 
-ROUGHEST = 1.3
+MAX_ISOTROPIC_ROUGHNESS = 1.3
 """Largest `LateralPlanes.roughness` of tissue that counts as isotropic; at 1.5, a stated gain was false."""
 
 
@@ -277,12 +277,12 @@ class LateralPlanes(Record):
     @property
     def objection(self) -> str:
         """Why a gain on the lateral planes would not hold along z, if there is such a reason."""
-        if self.roughness <= ROUGHEST:
+        if self.roughness <= MAX_ISOTROPIC_ROUGHNESS:
             return ""
         return f"the tissue changes {self.roughness:.1f} times as much along z as sideways"
 
 
-class PatchFacts(Facts):
+class PatchMetadata(StoreMetadata):
     """The metadata of a patch store; see `patches.cut`.
 
     * noisy: the self-supervision scheme, if any.
@@ -310,10 +310,10 @@ class PatchFacts(Facts):
     blocks: bool = added_field(False)
 
 
-FactsType = TypeVar("FactsType", bound=Facts)
+MetadataType = TypeVar("MetadataType", bound=StoreMetadata)
 
 
-def parse_facts(kind: type[FactsType], content: Any, path: Path) -> FactsType:
+def parse_metadata(kind: type[MetadataType], content: Any, path: Path) -> MetadataType:
     """Parse the metadata of a store from its attribute, as a record of the class `kind`."""
     remedy = "it was edited, or made by another version; run the stage that created it again"
     if not isinstance(content, dict):
@@ -321,7 +321,7 @@ def parse_facts(kind: type[FactsType], content: Any, path: Path) -> FactsType:
     return parse_record(kind, content, path, StoreError, remedy)
 
 
-def require_made(metadata: Facts, path: Path) -> Link:
+def require_provenance(metadata: StoreMetadata, path: Path) -> Provenance:
     """Return the provenance of a store; raise `StoreError` if it is not recorded."""
     if metadata.made is None:
         raise StoreError(

@@ -13,12 +13,12 @@ from pydantic import Field
 
 from emdiffuse.config.reading import Crop
 from emdiffuse.config.settings import Record, added_field
-from emdiffuse.config.slice_numbers import as_ranges, in_words, runs_of
+from emdiffuse.config.slice_numbers import consecutive_runs, describe_slices, format_ranges
 
 Action = Literal["kept", "left out", "inverted back", "turned back", "filled in"]
 Region = tuple[int, int, int, int]
 """Top, bottom, left and right, in pixels."""
-KINDS = {
+KIND_DESCRIPTIONS = {
     "excluded": "excluded by your settings",
     "missing": "missing or unusable",
     "blank": "blank",
@@ -41,13 +41,13 @@ KINDS = {
     "rotated": "rotated far, compared with the rest of the stack",
 }
 """What each kind of finding says about its slices."""
-CHANGES = ("blurred", "noisy", "brighter", "darker")
+QUALITY_KINDS = ("blurred", "noisy", "brighter", "darker")
 """Kinds that the cell statistics reveal. In a stack that is aligned, they refer to the aligned slices."""
-TURNS = ("mirrored", "rotated")
+ORIENTATION_KINDS = ("mirrored", "rotated")
 """Kinds that the alignment finds and corrects."""
-HARMLESS = ("noisy", "brighter", "darker")
+HARMLESS_KINDS = ("noisy", "brighter", "darker")
 """Kinds that leave the tissue as it is, and that a restoration allows for."""
-MAX_BRIDGED = 3
+MAX_BRIDGED_SLICES = 3
 """Maximum number of consecutive slices that the user is advised to leave out."""
 MAX_NAMED_REGIONS = 3
 """Maximum number of regions of a slice that a message names."""
@@ -65,7 +65,7 @@ class Finding(Record):
     * uncertain: whether the damage could also be tissue, judging by the adjacent slices.
     """
 
-    kind: str = Field(pattern=f"^({'|'.join(KINDS)})$")
+    kind: str = Field(pattern=f"^({'|'.join(KIND_DESCRIPTIONS)})$")
     first: int = Field(ge=0)
     last: int = Field(ge=0)
     action: Action = "kept"
@@ -88,14 +88,14 @@ class Finding(Record):
     @property
     def is_lasting(self) -> bool:
         """Whether it has too many slices to estimate them from the adjacent ones."""
-        return len(self.slices) > MAX_BRIDGED
+        return len(self.slices) > MAX_BRIDGED_SLICES
 
     @property
     def is_open(self) -> bool:
         """Whether the defect reaches the result, so that the user has to judge it."""
-        return self.action == "kept" and self.kind not in HARMLESS
+        return self.action == "kept" and self.kind not in HARMLESS_KINDS
 
-    def named(self, file_name: Callable[[int], str]) -> Finding:
+    def with_files(self, file_name: Callable[[int], str]) -> Finding:
         """Return the finding with the names of its files."""
         names = [file_name(z) for z in (self.first, self.last)]
         return self.but(files=tuple(name for name in names if name))
@@ -103,11 +103,11 @@ class Finding(Record):
     @property
     def statement(self) -> str:
         """What was found where, as a clause."""
-        subject = in_words(self.slices)
+        subject = describe_slices(self.slices)
         if self.files:
             subject += f" ({' to '.join(dict.fromkeys(self.files))})"
         verb = "is" if self.first == self.last else "are"
-        statement = f"{subject} {verb} {KINDS[self.kind]}"
+        statement = f"{subject} {verb} {KIND_DESCRIPTIONS[self.kind]}"
         for top, bottom, left, right in self.regions[:MAX_NAMED_REGIONS]:
             statement += f", around x = {(left + right) // 2} and y = {(top + bottom) // 2}"
         return f"{statement}, and elsewhere" if len(self.regions) > MAX_NAMED_REGIONS else statement
@@ -151,8 +151,8 @@ class Finding(Record):
         if self.rest:
             sides = ", ".join(f"{axis}: {list(side)}" for axis, side in self.rest if side)
             return f"To restore only the longest part without them, use `crop: {{{sides}}}`."
-        excluded = slices_of(finding for finding in findings if finding.kind == "excluded")
-        setting = f"`without: {as_ranges(excluded.union(self.slices))}`"
+        excluded = affected_slices(finding for finding in findings if finding.kind == "excluded")
+        setting = f"`without: {format_ranges(excluded.union(self.slices))}`"
         if self.kind == "blurred":
             reason = "An estimate is worse than a moderate blur"
             return f"{reason}, so use {setting} only if no membranes are visible."
@@ -163,11 +163,13 @@ class Finding(Record):
         return f"{self.statement}. {self.treatment} {self.advice(findings)}".rstrip()
 
 
-def slices_of(findings: Iterable[Finding]) -> set[int]:
+def affected_slices(findings: Iterable[Finding]) -> set[int]:
     """Return the numbers of all slices that the findings affect."""
     return {z for finding in findings for z in finding.slices}
 
 
-def findings_for(kind: str, slices: Iterable[int], action: Action = "kept") -> list[Finding]:
+def findings_for_slices(kind: str, slices: Iterable[int], action: Action = "kept") -> list[Finding]:
     """Return one finding for each run of consecutive slices."""
-    return [Finding(kind=kind, first=first, last=last, action=action) for first, last in runs_of(slices)]
+    return [
+        Finding(kind=kind, first=first, last=last, action=action) for first, last in consecutive_runs(slices)
+    ]

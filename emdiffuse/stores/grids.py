@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from emdiffuse.core.boxes import Box, cells_in
+from emdiffuse.core.boxes import Box, overlapping_cells
 
 
 def whole_box(shape: Sequence[int]) -> Box:
@@ -26,4 +26,4 @@ def grid_shape(shape: Sequence[int], cell: Sequence[int]) -> tuple[int, ...]:
 
 def grid_boxes(shape: Sequence[int], cell: Sequence[int]) -> list[Box]:
     """Return the boxes of all cells, in the order of the grid."""
-    return [box for _, box in cells_in(whole_box(shape), cell, shape)]
+    return [box for _, box in overlapping_cells(whole_box(shape), cell, shape)]

@@ -8,13 +8,13 @@ from typing import Literal, Protocol
 
 from emdiffuse.imaging.voxels import Voxels
 from emdiffuse.stores.placement import Placement
-from emdiffuse.stores.provenance import Link
+from emdiffuse.stores.provenance import Provenance
 from emdiffuse.stores.volume import Volume
 
 
 @dataclass(frozen=True)
-class Header:
-    """The geometry and the pixels of a volume; the fields are those of `Volume` and `VolumeFacts`.
+class VolumeHeader:
+    """The geometry and the pixels of a volume; the fields are those of `Volume` and `VolumeMetadata`.
 
     It has no intensity ranges and no missing slices, because these must be measured.
     """
@@ -25,7 +25,7 @@ class Header:
     translation: tuple[float, float, float]
     valid: tuple[slice, slice]
     kind: Literal["volume", "images"]
-    made: Link
+    made: Provenance
     thickness: float
     positions: tuple[float, ...]
     placement: Placement
@@ -35,7 +35,7 @@ class LazyVolume(Protocol):
     """A volume whose slices are measured when they are needed."""
 
     @property
-    def header(self) -> Header:
+    def header(self) -> VolumeHeader:
         """What is known without measuring."""
 
     def measured_around(self, first: int, last: int) -> Volume:

@@ -4,9 +4,9 @@
   contrast): separate images independently, slices of a volume with ranges that vary smoothly along z (see
   `intensities.matched_ranges`). Ranges are measured once, at acquisition, and stored as metadata, so that
   every tile and worker scales alike.
-* Between two slices the range is interpolated by cubics (`interpolated`), which follow wave-like changes of
-  brightness; generated slices are mapped back to intensities by it. Beyond the ends it is that of the
-  outermost slice.
+* Between two slices the range is interpolated by cubics (`interpolate_ranges`), which follow wave-like
+  changes of brightness; generated slices are mapped back to intensities by it. Beyond the ends it is that of
+  the outermost slice.
 * Nothing is clipped, but outliers and padding are hidden from networks.
 * The authors' networks were trained on another range. Only the network sees it; see `to_published_range`.
 """
@@ -22,9 +22,9 @@ import numpy as np
 from numpy.typing import ArrayLike, NDArray
 from pydantic import BaseModel, ConfigDict, model_validator
 
-from emdiffuse.imaging.fill import fill
+from emdiffuse.imaging.fill import fill_mask
 
-INPUT_LIMIT = 5.0
+MAX_NETWORK_INPUT = 5.0
 """Largest value that a network is shown, in units of half the range from its middle."""
 MEDIAN_RADIUS = 2
 """Half width in pixels of the neighbourhood whose median replaces a hidden pixel."""
@@ -90,17 +90,17 @@ class Intensity(BaseModel):
         """High minus low of a typical slice."""
         return self.high - self.low
 
-    def at(self, slices: ArrayLike | Iterable[float] | None = None) -> Scaling:
+    def at(self, slices: ArrayLike | Iterable[float] | None = None) -> IntensityScaling:
         """Return the scaling of several slices, of one, or by default of a typical one.
 
         Slice numbers may be fractional.
         """
         sign = -1 if self.invert else 1
         if slices is None:
-            return Scaling(np.array(self.low), np.array(self.high), sign)
+            return IntensityScaling(np.array(self.low), np.array(self.high), sign)
         if isinstance(slices, int) and (self.start, self.distance, self.centres) == (0, 1, ()):  # a shortcut
             entry = min(max(slices, 0), self.ranges.shape[1] - 1)
-            return Scaling(self.ranges[0, entry, ...], self.ranges[1, entry, ...], sign)
+            return IntensityScaling(self.ranges[0, entry, ...], self.ranges[1, entry, ...], sign)
         numbers = slices if np.isscalar(slices) else list(slices)  # type: ignore[arg-type]
         positions = (np.asarray(numbers, np.float64) - self.start) / self.distance
         if self.centres:
@@ -108,11 +108,11 @@ class Intensity(BaseModel):
         if self.linear:
             low, high = _interpolate_linearly(self.ranges, positions)
         else:
-            low, high = interpolated(self.ranges, positions)
+            low, high = interpolate_ranges(self.ranges, positions)
         shape = (-1, 1, 1) if positions.ndim else ()
-        return Scaling(np.reshape(low, shape), np.reshape(high, shape), sign)
+        return IntensityScaling(np.reshape(low, shape), np.reshape(high, shape), sign)
 
-    def only(self, entry: int) -> Intensity:
+    def single_image(self, entry: int) -> Intensity:
         """Return the intensity range of a single image of the stack."""
         low, high = self.ranges[:, min(entry, self.ranges.shape[1] - 1)].tolist()
         return Intensity(low=low, high=high, invert=self.invert)
@@ -149,7 +149,7 @@ class Intensity(BaseModel):
         """Return a copy for a volume with `factor` times as many slices, shifted by `start` slices."""
         return self._replace(distance=self.distance * factor, start=self.start * factor + start)
 
-    def as_facts(self) -> dict[str, Any]:
+    def as_json(self) -> dict[str, Any]:
         """Return JSON data, without default values."""
         return self.model_dump(mode="json", exclude_defaults=True)
 
@@ -163,7 +163,7 @@ def _interpolate_linearly(ranges: NDArray[np.float64], positions: NDArray[np.flo
     return np.stack([np.interp(positions, np.arange(len(ends)), ends) for ends in ranges])
 
 
-def interpolated(ranges: NDArray[np.float64], positions: NDArray[np.float64]) -> NDArray[np.float64]:
+def interpolate_ranges(ranges: NDArray[np.float64], positions: NDArray[np.float64]) -> NDArray[np.float64]:
     """Interpolate ranges between slices by cubics, or linearly where a cubic would overshoot.
 
     The slope at a slice is a weighted mean of those on both sides, in which the flatter side counts more
@@ -218,7 +218,7 @@ def interpolated(ranges: NDArray[np.float64], positions: NDArray[np.float64]) ->
 
 
 @dataclass(frozen=True)
-class Scaling:
+class IntensityScaling:
     """Intensity ranges that map to [-1, 1]: scalars, or (z, 1, 1); `sign` is -1 for inverted contrast."""
 
     low: NDArray[np.float64]
@@ -230,9 +230,9 @@ class Scaling:
         """High minus low."""
         return self.high - self.low
 
-    def __getitem__(self, z: int) -> Scaling:
+    def __getitem__(self, z: int) -> IntensityScaling:
         """Return the scaling of the z-th of several slices."""
-        return Scaling(self.low[z], self.high[z], self.sign)
+        return IntensityScaling(self.low[z], self.high[z], self.sign)
 
 
 def cast_to(values: NDArray[np.floating[Any]], dtype: np.dtype[Any]) -> NDArray[Any]:
@@ -248,7 +248,7 @@ def firm_threshold(difference: NDArray[Any], tolerance: float | NDArray[Any]) ->
     return difference * np.clip(np.abs(difference) / tolerance - 1, 0, 1)
 
 
-def to_unit(values: ArrayLike, scaling: Scaling) -> NDArray[np.float32]:
+def to_network_units(values: ArrayLike, scaling: IntensityScaling) -> NDArray[np.float32]:
     """Map intensities from [low, high] to [-1, 1], or [1, -1] if inverted, without clipping."""
     values = np.asarray(values)
     # floats may be far from 0, or tiny: their differences need float64 precision
@@ -262,13 +262,13 @@ def to_unit(values: ArrayLike, scaling: Scaling) -> NDArray[np.float32]:
     return result
 
 
-def from_unit(values: ArrayLike, scaling: Scaling) -> NDArray[np.float32]:
-    """Map -1 to `low` and 1 to `high`: the inverse of `to_unit`, as float32, neither rounded nor clipped."""
+def from_network_units(values: ArrayLike, scaling: IntensityScaling) -> NDArray[np.float32]:
+    """Map -1 to `low` and 1 to `high`, as float32 that is neither rounded nor clipped."""
     shifted: NDArray[np.float32] = np.asarray(values, np.float32) + np.float32(scaling.sign)
     return shifted * (scaling.sign * scaling.span / 2).astype(np.float32) + scaling.low.astype(np.float32)
 
 
-def to_published_range(scaling: Scaling, dtype: np.dtype[Any]) -> NDArray[np.float32]:
+def to_published_range(scaling: IntensityScaling, dtype: np.dtype[Any]) -> NDArray[np.float32]:
     """Return the gain and the offset, (2, ...), that convert network units to the authors' range.
 
     The authors map the ends of 8 bits to -1 and 1. Other types have no natural ends, since a detector may
@@ -286,42 +286,42 @@ def to_published_range(scaling: Scaling, dtype: np.dtype[Any]) -> NDArray[np.flo
     return np.array([gain, offset], np.float32)
 
 
-def particles(plane: NDArray[Any], scaling: Scaling) -> NDArray[np.bool_]:
+def particle_mask(plane: NDArray[Any], scaling: IntensityScaling) -> NDArray[np.bool_]:
     """Return the mask of pixels (y, x) in particles, which networks are not shown: they keep their values.
 
-    Particles are further than `INPUT_LIMIT` from the middle and at least 2 pixels wide; single pixels are
-    defects of the detector.
+    Particles are further than `MAX_NETWORK_INPUT` from the middle and at least 2 pixels wide; single pixels
+    are defects of the detector.
     """
     with np.errstate(over="ignore", invalid="ignore"):
-        outliers = np.abs(to_unit(plane, scaling)) > INPUT_LIMIT
+        outliers = np.abs(to_network_units(plane, scaling)) > MAX_NETWORK_INPUT
     if not outliers.any():
         return outliers
-    from emdiffuse.imaging.morphology import dilate, without_specks  # loads OpenCV
+    from emdiffuse.imaging.morphology import dilate, remove_specks  # loads OpenCV
 
-    return dilate(without_specks(outliers), 1) & outliers
+    return dilate(remove_specks(outliers), 1) & outliers
 
 
-def network_input(values: ArrayLike, scaling: Scaling) -> NDArray[np.float32]:
-    """Map intensities (z, y, x) to network input: `to_unit`, with outliers and padding inpainted.
+def network_input(values: ArrayLike, scaling: IntensityScaling) -> NDArray[np.float32]:
+    """Map intensities (z, y, x) to network input: `to_network_units`, with outliers and padding inpainted.
 
-    This affects voxels that are not finite, exceed `INPUT_LIMIT`, or are fill outside the range. They
+    This affects voxels that are not finite, exceed `MAX_NETWORK_INPUT`, or are fill outside the range. They
     take the median of nearby valid pixels, repeatedly in particles. Remaining outliers are clipped; remaining
     padding and NaN become 0.
     """
     with np.errstate(over="ignore", invalid="ignore"):
-        scaled = to_unit(values, scaling)
+        scaled = to_network_units(values, scaling)
 
     # Find the voxels that must be hidden.
-    fill_masks = [fill(plane) for plane in np.asarray(values)]
+    fill_masks = [fill_mask(plane) for plane in np.asarray(values)]
     if (
         not any(mask.any() for mask in fill_masks)
-        and scaled.min() >= -INPUT_LIMIT
-        and scaled.max() <= INPUT_LIMIT
+        and scaled.min() >= -MAX_NETWORK_INPUT
+        and scaled.max() <= MAX_NETWORK_INPUT
     ):
         return scaled
     magnitude = np.abs(scaled)
     padding = np.stack(fill_masks) & (magnitude > 1)
-    hidden = padding | ~(magnitude <= INPUT_LIMIT)
+    hidden = padding | ~(magnitude <= MAX_NETWORK_INPUT)
     if not hidden.any():
         return scaled
 
@@ -336,7 +336,9 @@ def network_input(values: ArrayLike, scaling: Scaling) -> NDArray[np.float32]:
             break
 
     # Clip the outliers that remain, and set the remaining padding to 0.
-    clipped = np.clip(np.nan_to_num(np.where(padding, np.nan, scaled), nan=0.0), -INPUT_LIMIT, INPUT_LIMIT)
+    clipped = np.clip(
+        np.nan_to_num(np.where(padding, np.nan, scaled), nan=0.0), -MAX_NETWORK_INPUT, MAX_NETWORK_INPUT
+    )
     return np.where(np.isnan(valid), clipped, valid)
 
 

@@ -15,9 +15,9 @@ from pathlib import Path
 
 from emdiffuse.config.tasks import Scale
 from emdiffuse.runtime.errors import StoreError
-from emdiffuse.stores.facts import PairField, PairsFacts, parse_facts
+from emdiffuse.stores.facts import PairField, PairsMetadata, parse_metadata
 from emdiffuse.stores.metadata import is_finished
-from emdiffuse.stores.volume import Volume, kind_of, open_volume, read_facts, write_group
+from emdiffuse.stores.volume import Volume, open_volume, read_store_metadata, store_kind, write_group
 
 SCALES: tuple[Scale, ...] = (1, 2, 3, 4)
 """The possible ratios of the pixel sizes of a pair."""
@@ -28,7 +28,7 @@ class PairStore:
     """An opened store of pairs."""
 
     path: Path
-    facts: PairsFacts
+    facts: PairsMetadata
 
     @property
     def scale(self) -> int:
@@ -49,7 +49,7 @@ class PairStore:
         return is_finished(self.path / field.group / "mask")
 
 
-def finish_pairs(path: Path, facts: PairsFacts) -> None:
+def finish_pairs(path: Path, facts: PairsMetadata) -> None:
     """Write the metadata of the fields' groups, and finally those of the store, which hold `facts`."""
     for field in facts.fields:
         write_group(path / field.group, {"emdiffuse": {"name": field.name}})
@@ -60,9 +60,9 @@ def open_pairs(path: Path) -> PairStore:
     """Open a store of pairs."""
     if not holds_pairs(path):
         raise StoreError(f"{path}: expected a store of image pairs, but this is a volume", path)
-    return PairStore(path, parse_facts(PairsFacts, read_facts(path), path))
+    return PairStore(path, parse_metadata(PairsMetadata, read_store_metadata(path), path))
 
 
 def holds_pairs(path: Path) -> bool:
     """Return whether a store contains image pairs, rather than a volume."""
-    return kind_of(path) == "pairs"
+    return store_kind(path) == "pairs"

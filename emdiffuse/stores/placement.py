@@ -4,7 +4,7 @@ Conventions
 -----------
 * Positions are (z, y, x) in voxels. Voxel centres have integer coordinates, and row 0 is the top of the
   picture, also for files that store it last.
-* Whatever moves voxels (a crop, an alignment, resampling, the restoration) adds a `Step` to the volume's
+* Whatever moves voxels (a crop, an alignment, resampling, the restoration) adds a `GridStep` to the volume's
   `Placement`. Stores and output files record it; it is not part of any hash.
 """
 
@@ -28,23 +28,23 @@ Position = tuple[Any, Any, Any]
 """Coordinates along z, y and x: numbers, or arrays that broadcast."""
 VoxelSide = Annotated[float, Field(gt=0)] | None
 
-UNKNOWN_PIXEL = 1.0
+UNKNOWN_PIXEL_SIZE = 1.0
 """Placeholder, in nanometers, that a store records if its pixel size is unknown."""
-TOLERANCE = 0.01
+VOXEL_SIZE_TOLERANCE = 0.01
 """Relative difference up to which two voxel sizes are the same."""
-RECORD = "placement"
+PLACEMENT_ATTRIBUTE = "placement"
 """Name of the attribute that holds the placement in an output."""
-TIFF_TAG = 65420
+PLACEMENT_TIFF_TAG = 65420
 """The private tag that holds the placement in a TIFF file."""
-MRC_MARK = b"emdiffuse placement: "
+PLACEMENT_MRC_PREFIX = b"emdiffuse placement: "
 """The bytes that precede the placement in the extended header of an MRC file."""
 _EXTRAPOLATION_DISTANCE = 1e9
 """Distance in slices of two added knots, by which an interpolation extends beyond the ends."""
 
 
-def known_size(pixel: float) -> float | None:
+def known_pixel_size(pixel: float) -> float | None:
     """Return the pixel size of a store, or None if it is the placeholder for an unknown one."""
-    return None if pixel == UNKNOWN_PIXEL else pixel
+    return None if pixel == UNKNOWN_PIXEL_SIZE else pixel
 
 
 class VoxelGrid(Record):
@@ -71,7 +71,7 @@ class VoxelGrid(Record):
         sides = zip(self.origin, self.voxel_size, strict=True)
         return any(first and not isclose(first, (size or 0.0) / 2) for first, size in sides)
 
-    def after(self, step: Step) -> VoxelGrid:
+    def after(self, step: GridStep) -> VoxelGrid:
         """Return the grid that results from applying a step to this one."""
         sides = list(zip(self.voxel_size, self.origin, step.start, step.scale, strict=True))
         return VoxelGrid(
@@ -81,13 +81,13 @@ class VoxelGrid(Record):
         )
 
 
-class Step(Record):
+class GridStep(Record):
     """The mapping from a voxel grid of the given `shape` to the earlier grid that it was made from.
 
     Its voxel p lies at ``start + scale * p`` in the earlier grid, unless one of these is given:
 
     * knots: for unevenly spaced slices, the new positions of the earlier z = -1/2, 0, 1/2, 1, ...
-    * alignment: the transforms of the slices; see `Transforms.packed`.
+    * alignment: the transforms of the slices; see `SliceTransforms.packed`.
     """
 
     shape: tuple[PositiveInt, PositiveInt, PositiveInt]
@@ -97,7 +97,7 @@ class Step(Record):
     alignment: str = added_field("")
 
     @classmethod
-    def resampling(cls, shape: Sequence[int], scale: Sequence[float]) -> Step:
+    def resampling(cls, shape: Sequence[int], scale: Sequence[float]) -> GridStep:
         """Return the step to voxels that are `scale` times as large, and begin at the same corner."""
         return cls(shape=shape, start=[(side - 1) / 2 for side in scale], scale=scale)
 
@@ -132,10 +132,10 @@ class Step(Record):
 
     def _map_through_alignment(self, z: float, y: Any, x: Any, back: bool) -> Position:
         """Map positions in the plane z through the transform of the nearest slice."""
-        from emdiffuse.stores.transforms import unpacked  # which loads OpenCV
+        from emdiffuse.stores.transforms import unpack_transforms  # which loads OpenCV
 
-        transforms = unpacked(self.alignment, self.shape)
-        nearest_z = int(np.clip(nearest(z), 0, self.shape[0] - 1))
+        transforms = unpack_transforms(self.alignment, self.shape)
+        nearest_z = int(np.clip(nearest_voxel(z), 0, self.shape[0] - 1))
         positions = np.stack(np.broadcast_arrays(*np.atleast_2d(y, x))).astype(np.float64)
         if back:
             mapped_z = transforms.order[nearest_z]
@@ -155,7 +155,7 @@ class Placement(Record):
     """
 
     raw: VoxelGrid
-    steps: tuple[Step, ...] = added_field(())
+    steps: tuple[GridStep, ...] = added_field(())
     earlier: Placement | None = None
 
     @property
@@ -169,7 +169,7 @@ class Placement(Record):
         return (self.steps[-1] if self.steps else self.raw).shape
 
     @property
-    def all_steps(self) -> tuple[Step, ...]:
+    def all_steps(self) -> tuple[GridStep, ...]:
         """The steps from the earliest file to the volume."""
         return (*(self.earlier.all_steps if self.earlier else ()), *self.steps)
 
@@ -178,12 +178,12 @@ class Placement(Record):
         """The JSON that an output file records; empty if the file is on the grid of its raw data."""
         return self.model_dump_json(exclude_none=True) if self.all_steps else ""
 
-    def then(self, step: Step) -> Placement:
+    def then(self, step: GridStep) -> Placement:
         """Return the placement after one more step."""
-        is_identity = step == Step(shape=self.shape)
+        is_identity = step == GridStep(shape=self.shape)
         return self if is_identity else self.but(steps=(*self.steps, step))
 
-    def of_copy(self) -> Placement:
+    def for_copy(self) -> Placement:
         """Return the placement for a mere copy of the file, which has the same raw data."""
         if self.earlier is None:
             return self
@@ -191,43 +191,43 @@ class Placement(Record):
 
     def with_voxel_size(self, size: Sequence[float | None]) -> Placement:
         """Return the placement of a volume whose voxel size the user has completed or corrected."""
-        if size[2] == UNKNOWN_PIXEL:
+        if size[2] == UNKNOWN_PIXEL_SIZE:
             return self
         scales = np.prod([(1.0, 1.0, 1.0), *(step.scale for step in self.steps)], axis=0).tolist()
         sides = zip(size, scales, self.raw.voxel_size, strict=True)
         raw_size = tuple(side / scale if side else stated for side, scale, stated in sides)
         return self.but(raw=self.raw.but(voxel_size=raw_size))
 
-    def of_one_slice(self) -> Placement:
+    def for_averaged_frames(self) -> Placement:
         """Return the placement of the average of the slices, which are frames of one field."""
         raw = self.raw.but(shape=(1, *self.raw.shape[1:]))
         steps = [
-            Step(shape=(1, *step.shape[1:]), start=(0, *step.start[1:]), scale=step.scale)
+            GridStep(shape=(1, *step.shape[1:]), start=(0, *step.start[1:]), scale=step.scale)
             for step in self.steps
         ]
         return Placement(raw=raw, steps=steps)
 
 
 @dataclass(frozen=True)
-class Mapping:
+class CoordinateMap:
     """Maps positions in a volume to those in labels or a mask.
 
     * moves: the steps to apply, each with a flag that is true if it is applied backwards.
     * rounded: whether the last move joins two grids of the same region, whose ends may have been rounded.
     """
 
-    moves: tuple[tuple[Step, bool], ...] = ()
+    moves: tuple[tuple[GridStep, bool], ...] = ()
     rounded: bool = False
 
     @classmethod
-    def backwards(cls, steps: Sequence[Step]) -> Mapping:
+    def backwards(cls, steps: Sequence[GridStep]) -> CoordinateMap:
         """Return the mapping from the grid after some steps to that before them."""
         return cls(tuple((step, True) for step in reversed(steps)))
 
-    def then(self, steps: Sequence[Step]) -> Mapping:
+    def then(self, steps: Sequence[GridStep]) -> CoordinateMap:
         """Return this mapping, continued forwards through further steps."""
         moves = self.moves + tuple((step, False) for step in steps)
-        return Mapping(moves, self.rounded and not steps)
+        return CoordinateMap(moves, self.rounded and not steps)
 
     def __call__(self, z: Any, y: Any, x: Any) -> Position:
         """Map positions. If the mapping `aligns` slices, z must be a number, and y and x have two axes."""
@@ -242,10 +242,10 @@ class Mapping:
 
     def along_axes(self, shape: Sequence[int]) -> list[Coordinates]:
         """Return the positions of a volume's slices, rows and columns, without any alignment."""
-        unaligned = Mapping(tuple((step, back) for step, back in self.moves if not step.alignment))
+        unaligned = CoordinateMap(tuple((step, back) for step, back in self.moves if not step.alignment))
         return list(unaligned(*(np.arange(n, dtype=np.float64) for n in shape)))
 
 
-def nearest(positions: Any) -> NDArray[np.intp]:
+def nearest_voxel(positions: Any) -> NDArray[np.intp]:
     """Return the indices of the voxels that contain the positions; ties are rounded up."""
     return np.asarray(np.floor(positions + 0.5 + 1e-6), np.intp)

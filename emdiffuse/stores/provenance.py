@@ -1,6 +1,6 @@
 """Provenance: a chain of hashes from the raw files to every result.
 
-* Every store, model and result records how it was *made*: its `Link`, whose hash covers its stage, the
+* Every store, model and result records how it was *made*: its `Provenance`, whose hash covers its stage, the
   settings that can change a voxel, and the hashes of its inputs. The chain begins with the raw files,
   identified by the checksums of their content; paths and names of data are not part of a hash.
 * Resuming, reusing, comparing and refusing depend only on this hash.
@@ -20,15 +20,15 @@ from typing import Annotated, Any, Literal
 
 from pydantic import BaseModel, Field, JsonValue, ValidationError, model_validator
 
-from emdiffuse.config.reading import Crop, are_apart
+from emdiffuse.config.reading import Crop, crops_are_disjoint
 from emdiffuse.config.settings import Record, Section, added_field
 from emdiffuse.runtime.errors import StoreError
-from emdiffuse.runtime.files.additions import ADDED, added_attributes
-from emdiffuse.runtime.files.atomic import Check, as_json, write_atomically, write_json
+from emdiffuse.runtime.files.additions import ADDED_ATTRIBUTES_FILE, added_attributes
+from emdiffuse.runtime.files.atomic import WriteCheck, as_json, write_atomically, write_json
 from emdiffuse.runtime.files.manifest import Manifest
-from emdiffuse.runtime.paths import absolute
+from emdiffuse.runtime.paths import make_absolute
 from emdiffuse.runtime.progress import logger
-from emdiffuse.runtime.wording import first_few
+from emdiffuse.runtime.wording import abbreviated_list
 
 Sha256 = Annotated[str, Field(pattern="^[0-9a-f]{64}$")]
 
@@ -56,7 +56,7 @@ class SourceFile(Record):
 
     def overlaps(self, other: SourceFile) -> bool:
         """Return whether two sources may have pixels in common."""
-        if self.sha256 != other.sha256 or are_apart(self.crop, other.crop):
+        if self.sha256 != other.sha256 or crops_are_disjoint(self.crop, other.crop):
             return False
         return not (self.pages and other.pages and set(self.pages).isdisjoint(other.pages))
 
@@ -69,7 +69,7 @@ def digest(*values: object) -> str:
     return hashlib.sha256(json.dumps(serialised, sort_keys=True).encode()).hexdigest()[:32]
 
 
-class Link(Record):
+class Provenance(Record):
     """How something was made: the stage, its settings, and the provenance of its inputs.
 
     `hash` covers all three and is verified on reading. `name` is for display only; input order matters.
@@ -78,18 +78,18 @@ class Link(Record):
     stage: str
     name: str = ""
     settings: dict[str, JsonValue] = Field(default_factory=dict)
-    inputs: tuple[Link, ...] = ()
+    inputs: tuple[Provenance, ...] = ()
     hash: str = ""
 
     @model_validator(mode="after")
-    def _verify_hash(self) -> Link:
+    def _verify_hash(self) -> Provenance:
         expected = digest(self.stage, self.settings, [provenance.hash for provenance in self.inputs])
         if self.hash not in ("", expected):
             raise ValueError("the hash does not match stage, settings and inputs: the record was edited")
         object.__setattr__(self, "hash", expected)  # bypass the frozen model
         return self
 
-    def chain(self, depth: int = 0) -> Iterator[tuple[int, Link]]:
+    def chain(self, depth: int = 0) -> Iterator[tuple[int, Provenance]]:
         """Yield this provenance and that of all its inputs, recursively, each with its depth."""
         yield depth, self
         for provenance in self.inputs:
@@ -111,22 +111,24 @@ def _abbreviate(value: JsonValue) -> str:
     return text if len(text) <= 60 else f"{text[:57]}..."
 
 
-def made_by(stage: str, name: str, settings: Section | dict[str, Any], *inputs: Link) -> Link:
+def stage_provenance(
+    stage: str, name: str, settings: Section | dict[str, Any], *inputs: Provenance
+) -> Provenance:
     """Return the provenance of a stage's output, from its settings and the provenance of its inputs."""
     serialised = settings.model_dump(mode="json") if isinstance(settings, Section) else settings
-    return Link(stage=stage, name=name, settings=serialised, inputs=inputs)
+    return Provenance(stage=stage, name=name, settings=serialised, inputs=inputs)
 
 
-def raw(sources: Sequence[SourceFile]) -> Link:
+def raw_provenance(sources: Sequence[SourceFile]) -> Provenance:
     """Return the provenance of raw files: their content and, if there are several, their names."""
     paths = [PurePath(source.path) for source in sources]
     if len({path.anchor for path in paths}) > 1:
-        paths = [absolute(path) for path in paths]
+        paths = [make_absolute(path) for path in paths]
     folder = os.path.commonpath([path.parent for path in paths]) if len(paths) > 1 else ""
     names = [path.relative_to(folder).as_posix() if folder else "" for path in paths]
     content = digest([[name, source.sha256] for name, source in zip(names, sources, strict=True)])
-    name = first_few([path.name for path in paths], 1) if paths else "nothing"
-    return made_by("raw", name, {"sha256": sources[0].sha256 if len(sources) == 1 else content})
+    name = abbreviated_list([path.name for path in paths], 1) if paths else "nothing"
+    return stage_provenance("raw", name, {"sha256": sources[0].sha256 if len(sources) == 1 else content})
 
 
 def file_sha256(path: Path) -> str:
@@ -135,27 +137,27 @@ def file_sha256(path: Path) -> str:
         return hashlib.file_digest(file, "sha256").hexdigest()
 
 
-def raw_file(path: Path) -> Link:
+def raw_file_provenance(path: Path) -> Provenance:
     """Return the provenance of one raw file."""
-    return raw([SourceFile(path=str(path), sha256=file_sha256(path))])
+    return raw_provenance([SourceFile(path=str(path), sha256=file_sha256(path))])
 
 
-def kept_copy(path: Path) -> Path:
+def backup_path(path: Path) -> Path:
     """Return the path of a file's backup."""
     return path.with_name(f".{path.name}.kept")
 
 
-def file_or_copy(path: Path) -> Path:
+def file_or_backup(path: Path) -> Path:
     """Return a file, or its backup if Snakemake has removed it."""
-    return path if path.exists() else kept_copy(path)
+    return path if path.exists() else backup_path(path)
 
 
 def metadata_file(store: Path) -> Path:
     """Return the file with the metadata of a store, also while Snakemake makes it again."""
-    return file_or_copy(store / "zarr.json")
+    return file_or_backup(store / "zarr.json")
 
 
-def write_and_keep(path: Path, content: dict[str, Any], check: Check = None) -> None:
+def write_with_backup(path: Path, content: dict[str, Any], check: WriteCheck = None) -> None:
     """Write the JSON file that identifies a store or result, and its backup.
 
     Attributes that others added to a store remain.
@@ -163,18 +165,18 @@ def write_and_keep(path: Path, content: dict[str, Any], check: Check = None) -> 
     if "node_type" in content:
         content = {**content, "attributes": {**added_attributes(path.parent), **content["attributes"]}}
     text = as_json(content)
-    write_atomically(kept_copy(path), text, check)
+    write_atomically(backup_path(path), text, check)
     write_atomically(path, text, check)
-    (path.parent / ADDED).unlink(missing_ok=True)
+    (path.parent / ADDED_ATTRIBUTES_FILE).unlink(missing_ok=True)
 
 
-def restore_from_copy(path: Path, provenance: Link, **names: Any) -> dict[str, Any] | None:
+def restore_from_backup(path: Path, provenance: Provenance, **names: Any) -> dict[str, Any] | None:
     """Restore a file from its backup if that has the right hash; return its content, or None.
 
     `names` updates the fields that are not hashed, such as the names and paths of data.
     """
     try:
-        text = kept_copy(path).read_text(encoding="utf-8")
+        text = backup_path(path).read_text(encoding="utf-8")
         content: dict[str, Any] = json.loads(text)
         metadata = _metadata_in(content)
         stored_hash = metadata["made"]["hash"]
@@ -185,54 +187,54 @@ def restore_from_copy(path: Path, provenance: Link, **names: Any) -> dict[str, A
     current = {"made": provenance.model_dump(mode="json"), **names}
     if any(metadata.get(key) != value for key, value in current.items()):
         metadata.update(current)
-        write_and_keep(path, content)
+        write_with_backup(path, content)
     elif not path.exists():
         write_atomically(path, text)
     return content
 
 
-def forget(path: Path) -> None:
+def remove_with_backup(path: Path) -> None:
     """Remove the file that identifies a store or result, and its backup, so that it is recomputed."""
-    for file in (kept_copy(path), path):
+    for file in (backup_path(path), path):
         file.unlink(missing_ok=True)
 
 
-def discard_record(path: Path) -> None:
-    """Remove the file like `forget`, but let a store's backup keep everything except the provenance."""
+def discard_provenance(path: Path) -> None:
+    """Act like `remove_with_backup`, but remove only the provenance from a store's backup."""
     if path.name != "zarr.json":
-        forget(path)
-    elif file_or_copy(path).exists():
-        content = json.loads(file_or_copy(path).read_bytes())
+        remove_with_backup(path)
+    elif file_or_backup(path).exists():
+        content = json.loads(file_or_backup(path).read_bytes())
         content["attributes"].get("emdiffuse", {}).pop("made", None)
-        write_json(kept_copy(path), content)
+        write_json(backup_path(path), content)
         path.unlink(missing_ok=True)
 
 
-def reuse(
-    path: Path, current_provenance: Callable[[], Link], names: Callable[[], dict[str, Any]] = dict
+def reuse_if_current(
+    path: Path, current_provenance: Callable[[], Provenance], names: Callable[[], dict[str, Any]] = dict
 ) -> bool:
     """Return whether a store is complete and up to date; if so, restore its ``zarr.json``.
 
     `current_provenance` may read all raw files, so it is called only if a store exists.
-    For `names` see `restore_from_copy`.
+    For `names` see `restore_from_backup`.
     """
     file = path / "zarr.json"
-    if not kept_copy(file).exists() or Manifest(path).missing():
+    if not backup_path(file).exists() or Manifest(path).missing():
         return False
-    if restore_from_copy(file, current_provenance(), **names()) is None:
+    if restore_from_backup(file, current_provenance(), **names()) is None:
         logger.info("%s: made from other data or with other settings; recomputing it", path)
         return False
     logger.info("%s: already made from the same data with the same settings; nothing to do", path)
     return True
 
 
-def to_build_on(path: Path) -> Path | None:
+def reusable_store(path: Path) -> Path | None:
     """Return the path of a store if it was finished, so that its replacement may reuse unchanged parts.
 
     A store that is forced to be made again, or was found damaged, has lost that record.
     """
     try:
-        read_link(kept_copy(path / "zarr.json"))
+        read_provenance(backup_path(path / "zarr.json"))
     except StoreError:
         return None
     return path
@@ -256,7 +258,7 @@ def _identifying_file(path: Path) -> Path:
     return next((path / name for name in IDENTIFYING_FILES if (path / name).is_file()), path)
 
 
-def read_record(path: Path) -> dict[str, Any]:
+def read_raw_metadata(path: Path) -> dict[str, Any]:
     """Return the metadata that a store, model or result records about itself, without validating them."""
     file = _identifying_file(path)
     try:
@@ -271,16 +273,16 @@ def read_record(path: Path) -> dict[str, Any]:
 
 def recorded_sources(path: Path) -> list[SourceFile]:
     """Return the raw files that a store was made from."""
-    return [SourceFile.model_validate(source) for source in read_record(path)["sources"]]
+    return [SourceFile.model_validate(source) for source in read_raw_metadata(path)["sources"]]
 
 
-def read_link(path: Path) -> Link:
+def read_provenance(path: Path) -> Provenance:
     """Return how a store, model or result was made."""
     file = _identifying_file(path)
-    metadata = read_record(path)
+    metadata = read_raw_metadata(path)
     if "made" not in metadata:
         raise StoreError(f"{file}: its provenance is not recorded; create it again", file)
     try:
-        return Link.model_validate(metadata["made"])
+        return Provenance.model_validate(metadata["made"])
     except ValidationError as error:
         raise StoreError(f"{file}: {error.errors()[0]['msg'].removeprefix('Value error, ')}", file) from None

@@ -15,9 +15,9 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.core.boxes import cells_in, intersect, relative_to, shape_of
-from emdiffuse.runtime.errors import DamagedError, StoreError
-from emdiffuse.stores.array import CHUNK, Array, Box, create_image_array
+from emdiffuse.core.boxes import intersect, overlapping_cells, relative_to, shape_of
+from emdiffuse.runtime.errors import DamagedChunkError, StoreError
+from emdiffuse.stores.array import CHUNK_SHAPE, Array, Box, create_image_array
 from emdiffuse.stores.grids import covering_cells, grid_shape
 from emdiffuse.stores.intensity import cast_to
 
@@ -63,17 +63,17 @@ class Pyramid:
         if level:
             source = self.levels[level - 1]
             box = _finer_box(self.levels[level].box(index), self._factors(level), source.shape)
-            for child, _ in cells_in(box, source.chunk, source.shape):
+            for child, _ in overlapping_cells(box, source.chunk, source.shape):
                 yield from self.dependencies(level - 1, child)
         yield level, index
 
     def build(self, level: int, index: Index) -> None:
-        """Write a shard of a coarser level unless it exists; raise `DamagedError` if level 0 is damaged."""
+        """Write a missing shard of a coarser level; raise `DamagedChunkError` if level 0 is damaged."""
         target = self.levels[level]
         while not target.exists(index):
             try:
                 target[target.box(index)] = self._downsample(level, target.box(index))
-            except DamagedError as error:
+            except DamagedChunkError as error:
                 if level == 1:
                     raise
                 error.chunk.unlink(missing_ok=True)
@@ -91,7 +91,9 @@ class Pyramid:
         source = self.levels[level - 1]
         step = self._factors(level)
         values = np.empty(shape_of(box), source.dtype)
-        for index, shard in cells_in(_finer_box(box, step, source.shape), source.chunk, source.shape):
+        for index, shard in overlapping_cells(
+            _finer_box(box, step, source.shape), source.chunk, source.shape
+        ):
             part = intersect(covering_cells(shard, step), box)
             value = source.uniform_value(index)
             values[relative_to(part, box)] = average_box(source, part, step) if value is None else value
@@ -113,13 +115,13 @@ def level_scales(shape: Sequence[int], voxel_size: Sequence[float]) -> list[tupl
     """Return the downsampling (z, y, x) of every level of an image."""
     scale = (1, 1, 1)
     scales = [scale]
-    while step := halving(grid_shape(shape, scale), np.multiply(voxel_size, scale).tolist()):
+    while step := downsampling_step(grid_shape(shape, scale), np.multiply(voxel_size, scale).tolist()):
         scale = tuple(np.multiply(scale, step).tolist())
         scales.append(scale)
     return scales
 
 
-def halving(shape: Sequence[int], voxel_size: Sequence[float]) -> tuple[int, int, int] | None:
+def downsampling_step(shape: Sequence[int], voxel_size: Sequence[float]) -> tuple[int, int, int] | None:
     """Return how many voxels along (z, y, x) the next coarser level averages; None after the last level."""
     if max(shape[1:]) <= MAX_COARSEST_SIDE:
         return None
@@ -156,7 +158,7 @@ def average_box(source: Any, box: Box, step: tuple[int, ...]) -> NDArray[Any]:
     The source is read one row of chunks at a time.
     """
     values = np.empty(shape_of(box), source.dtype)
-    for _, cell in cells_in(box, (*CHUNK[:2], box[2].stop), [side.stop for side in box]):
+    for _, cell in overlapping_cells(box, (*CHUNK_SHAPE[:2], box[2].stop), [side.stop for side in box]):
         row = intersect(cell, box)
         finer = source[_finer_box(row, step, source.shape)]
         out = values[relative_to(row, box)]

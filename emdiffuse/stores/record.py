@@ -1,4 +1,4 @@
-"""The cell statistics of an acquisition: the `Measures` of every slice, in cells of a fixed size.
+"""The cell statistics of an acquisition: the `CellMeasures` of every slice, in cells of a fixed size.
 
 * A cell depends only on its own pixels in its slice and the two adjacent ones, so a region that is measured
   on demand gets the same numbers as a whole volume.
@@ -21,24 +21,24 @@ from zipfile import BadZipFile, ZipFile
 import numpy as np
 from cachetools import LRUCache
 
-from emdiffuse.config.layout import RECORD
-from emdiffuse.core.boxes import Box, cells_in, relative_to, shape_of
+from emdiffuse.config.layout import STATISTICS_FOLDER
+from emdiffuse.core.boxes import Box, overlapping_cells, relative_to, shape_of
 from emdiffuse.imaging.measures import Values
 from emdiffuse.imaging.voxels import Voxels
 from emdiffuse.runtime.errors import EmdiffuseError
-from emdiffuse.runtime.files.atomic import Check, replaced_file
+from emdiffuse.runtime.files.atomic import WriteCheck, atomic_file
 from emdiffuse.runtime.journal import NO_JOURNAL, Journal
 from emdiffuse.runtime.memory import fingerprint
 from emdiffuse.runtime.progress import progress
-from emdiffuse.runtime.threads import Memo
+from emdiffuse.runtime.threads import ThreadSafeCache
 from emdiffuse.stores.array import Array
-from emdiffuse.stores.cells import Record
+from emdiffuse.stores.cells import CellStatistics
 from emdiffuse.stores.digests import slice_digests
 from emdiffuse.stores.volume import Volume
 
-METHOD = 5
+MEASURES_VERSION = 5
 """Version of the measures. Raise it when they change, so that stored parts are measured again."""
-PART = (64, 8, 8)
+PART_SHAPE = (64, 8, 8)
 """Slices, rows and columns of the cells in a part, which takes 250 kB."""
 STORE_READ_SHAPE = (64, 2, 2)
 """Slices, rows and columns of the cells whose pixels are read at once from a store: one shard."""
@@ -50,7 +50,7 @@ MAX_CACHED_CELLS = 2**17
 """Number of single cells that are kept in memory, which also take about 60 MB."""
 
 
-class MeasuredCells:
+class CellCache:
     """A cache of the cells that were measured on demand, shared by all threads that read one source."""
 
     def __init__(self) -> None:
@@ -58,10 +58,10 @@ class MeasuredCells:
         self.lock = threading.Lock()
 
 
-class LazyRecord(Record):
+class LazyCellStatistics(CellStatistics):
     """Cell statistics that are measured when they are first read."""
 
-    def __init__(self, voxels: Voxels, valid: Box, missing: Collection[int], cache: MeasuredCells) -> None:
+    def __init__(self, voxels: Voxels, valid: Box, missing: Collection[int], cache: CellCache) -> None:
         super().__init__(voxels, valid, missing)
         self._cache = cache
 
@@ -84,14 +84,14 @@ class LazyRecord(Record):
         return np.array(cells).reshape(*shape_of(box), -1)
 
 
-class StoredRecord(Record):
+class StoredCellStatistics(CellStatistics):
     """The cell statistics of a stored array; `digests` holds the digest of each of its slices."""
 
     def __init__(self, array: Array, valid: Box, missing: Collection[int], digests: Sequence[str]) -> None:
         super().__init__(array, valid, missing)
         self._array = array
         self._digests = digests
-        self._parts: Memo[Values] = Memo(MAX_CACHED_PARTS)
+        self._parts: ThreadSafeCache[Values] = ThreadSafeCache(MAX_CACHED_PARTS)
 
     def write(self, label: str, journal: Journal = NO_JOURNAL, threads: int = 1) -> None:
         """Store the absent parts, copying the unchanged ones from the earlier array."""
@@ -121,13 +121,13 @@ class StoredRecord(Record):
 
     def _all_parts(self) -> list[Box]:
         whole = (slice(0, self.shape[0]), *self.grid.whole)
-        return [part for _, part in cells_in(whole, PART, self.shape)]
+        return [part for _, part in overlapping_cells(whole, PART_SHAPE, self.shape)]
 
     def _values(self, box: Box) -> Values:
-        return self._read_in_groups(box, PART, self._read_within_part)
+        return self._read_in_groups(box, PART_SHAPE, self._read_within_part)
 
     def _read_within_part(self, box: Box) -> Values:
-        ((index, part),) = cells_in(box, PART, self.shape)
+        ((index, part),) = overlapping_cells(box, PART_SHAPE, self.shape)
         values = self._parts.get(index, lambda: self._load_or_measure(part))
         return values[relative_to(box, part)]
 
@@ -146,8 +146,8 @@ class StoredRecord(Record):
     def _part_path(self, part: Box) -> Path:
         """Return the path of a part within the array."""
         pixels = [(z, self._digests[z]) for z in self._compared(part[0]) if z not in self.missing]
-        key = fingerprint([METHOD, part, self.grid.field, self.voxels.dtype.name, pixels])
-        return Path(RECORD, f"{key}.npz")
+        key = fingerprint([MEASURES_VERSION, part, self.grid.field, self.voxels.dtype.name, pixels])
+        return Path(STATISTICS_FOLDER, f"{key}.npz")
 
 
 def _load_part(file: Path) -> Values | None:
@@ -160,15 +160,15 @@ def _load_part(file: Path) -> Values | None:
     return None
 
 
-def _save_part(file: Path, values: Values, check: Check = None) -> None:
-    with replaced_file(file, check) as temporary, temporary.open("wb") as stream:
+def _save_part(file: Path, values: Values, check: WriteCheck = None) -> None:
+    with atomic_file(file, check) as temporary, temporary.open("wb") as stream:
         np.savez(stream, measures=values)
 
 
-def record_of(volume: Volume) -> Record:
+def cell_statistics(volume: Volume) -> CellStatistics:
     """Return the cell statistics of a volume."""
     if volume.record is not None:
         return volume.record
     if isinstance(volume.array, Array) and volume.facts.made:
-        return StoredRecord(volume.array, volume.valid, volume.facts.missing, slice_digests(volume))
-    return LazyRecord(volume.array, volume.valid, volume.facts.missing, MeasuredCells())
+        return StoredCellStatistics(volume.array, volume.valid, volume.facts.missing, slice_digests(volume))
+    return LazyCellStatistics(volume.array, volume.valid, volume.facts.missing, CellCache())

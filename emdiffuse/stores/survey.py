@@ -12,7 +12,7 @@ from pydantic import ConfigDict, with_config
 
 @with_config(ConfigDict(extra="ignore"))  # stored surveys may also have a sample of the `noise`
 @dataclass(frozen=True)
-class Survey:
+class InputSurvey:
     """What was measured of an input; see `decision.survey`.
 
     * stack: whether there are several slices; the frames of a movie are no stack.

@@ -19,9 +19,9 @@ from numpy.typing import NDArray
 
 from emdiffuse.core.boxes import Box, intersect
 from emdiffuse.runtime.errors import StoreError
-from emdiffuse.runtime.files.atomic import replaced_file
+from emdiffuse.runtime.files.atomic import atomic_file
 from emdiffuse.stores.grids import covering_cells, whole_box
-from emdiffuse.stores.provenance import Link, made_by
+from emdiffuse.stores.provenance import Provenance, stage_provenance
 
 Mask = NDArray[np.bool_]
 
@@ -37,15 +37,15 @@ class TissueMask:
 
     cells: Mask
     cell: tuple[int, ...]
-    made: Link
+    made: Provenance
 
-    def in_cells(self, box: Box) -> Box:
+    def overlapping_cells(self, box: Box) -> Box:
         """Return the cells that overlap a box, which may reach beyond the volume."""
         return intersect(covering_cells(box, self.cell), whole_box(self.cells.shape))
 
     def contains(self, box: Box) -> bool:
         """Return whether a box lies within the tissue."""
-        return bool(self.cells[self.in_cells(box)].all())
+        return bool(self.cells[self.overlapping_cells(box)].all())
 
     def profile(self, axis: int) -> NDArray[np.int64]:
         """Return the amount of tissue at each voxel position along an axis, in whole cells."""
@@ -57,11 +57,11 @@ class TissueMask:
 
     def save(self, path: Path) -> None:
         """Write the cells to an ``.npz`` file."""
-        with replaced_file(path) as temporary, temporary.open("wb") as file:
+        with atomic_file(path) as temporary, temporary.open("wb") as file:
             np.savez_compressed(file, cells=self.cells, cell=self.cell, made=self.made.hash)
 
     @classmethod
-    def load(cls, path: Path, made: Link) -> TissueMask:
+    def load(cls, path: Path, made: Provenance) -> TissueMask:
         """Read what `save` wrote for the mask with a given provenance."""
         try:
             with path.open("rb") as file, np.load(file) as content:
@@ -72,6 +72,6 @@ class TissueMask:
         raise StoreError(f"{path}: missing, damaged or made from another mask; run the stage `plan` again")
 
 
-def masked_link(volume: Link, tissue: Link | None) -> Link:
+def masked_provenance(volume: Provenance, tissue: Provenance | None) -> Provenance:
     """Return the provenance of the part of a volume that lies within a mask, if there is one."""
-    return made_by("mask", volume.name, {}, volume, tissue) if tissue else volume
+    return stage_provenance("mask", volume.name, {}, volume, tissue) if tissue else volume

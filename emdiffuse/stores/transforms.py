@@ -27,10 +27,10 @@ import numpy as np
 from numpy.typing import NDArray
 from scipy.sparse import csr_array
 
-from emdiffuse.config.migrations import migrate, numbered
-from emdiffuse.imaging.warping import Map, Matrix, about_centre, warp
+from emdiffuse.config.migrations import migrate, with_format_version
+from emdiffuse.imaging.warping import Matrix, PositionMap, homography_about_centre, warp
 from emdiffuse.runtime.errors import DataError, StoreError
-from emdiffuse.runtime.files.atomic import replaced, write_json
+from emdiffuse.runtime.files.atomic import atomic_folder, write_json
 from emdiffuse.runtime.files.embedded import PROGRAM
 from emdiffuse.runtime.wording import plural
 from emdiffuse.stores.array import Array, create_array
@@ -39,11 +39,11 @@ MAX_MESH_NODES = 257
 """Largest number of nodes along a side of a bend that is extended to a larger slice."""
 MAX_JSON_MESH_VALUES = 2**15
 """Maximum number of values of the bends in a JSON file; larger bends are stored in a Zarr array."""
-MAX_PLACED = 2**22
+MAX_PACKED_MESH_VALUES = 2**22
 """Maximum number of values of the bends in a placement; larger bends are downsampled."""
 MIN_DISPLACEMENT = 0.02
 """Slices that would move by less than this many pixels are not resampled."""
-BEND_STEP = 1 / 16
+MESH_PRECISION = 1 / 16
 """Precision of the bends in a placement, in pixels."""
 INVERSION_ITERATIONS = 6
 """Fixed-point iterations that invert the bend of a slice."""
@@ -54,7 +54,7 @@ Lines = slice | NDArray[Any]
 
 
 @dataclass(frozen=True)
-class Transforms:
+class SliceTransforms:
     """The transforms of a stack with slices of `size` (y, x).
 
     * matrices: (z, 3, 3), from (x, y, 1) in the aligned stack to the stored slice.
@@ -68,12 +68,12 @@ class Transforms:
     order: tuple[int, ...]
 
     @classmethod
-    def still(cls, depth: int, size: tuple[int, int]) -> Transforms:
+    def unmoved(cls, depth: int, size: tuple[int, int]) -> SliceTransforms:
         """Return identity transforms."""
         bends = np.zeros((depth, 2, 2, 2), np.float32)
         return cls(size, np.tile(np.eye(3), (depth, 1, 1)), bends, tuple(range(depth)))
 
-    def origins(self, z: int, rows: Lines, columns: Lines) -> Map:
+    def origins(self, z: int, rows: Lines, columns: Lines) -> PositionMap:
         """Return the position (2, rows, columns) in the stored slice of a grid of aligned pixels.
 
         This equals `origin`, written as a sum of a few products of a function of y and a function of x. A
@@ -95,13 +95,15 @@ class Transforms:
 
     def origin(self, z: int, positions: NDArray[np.float64]) -> NDArray[np.float64]:
         """Map positions (2, ...) in an aligned slice to the stored slice."""
-        return _apply_affine(self.matrices[z], positions + bend_at(self.bends[z], self.size, positions))
+        return _apply_affine(
+            self.matrices[z], positions + interpolate_mesh(self.bends[z], self.size, positions)
+        )
 
     def destination(self, z: int, origins: NDArray[np.float64]) -> NDArray[np.float64]:
         """Map positions (2, ...) in the stored slice to the aligned slice z; the inverse of `origin`."""
         positions = bent = _apply_affine(np.linalg.inv(self.matrices[z]), origins)
         for _ in range(INVERSION_ITERATIONS if self.bends[z].any() else 0):
-            positions = bent - bend_at(self.bends[z], self.size, positions)
+            positions = bent - interpolate_mesh(self.bends[z], self.size, positions)
         return positions
 
     def pure_shift(self, z: int) -> NDArray[np.float64] | None:
@@ -109,18 +111,18 @@ class Transforms:
         is_shift = np.array_equal(self.matrices[z, :2, :2], np.eye(2)) and not self.bends[z].any()
         return self.matrices[z, 1::-1, 2] if is_shift else None
 
-    def flipped(self) -> Transforms:
+    def flipped(self) -> SliceTransforms:
         """Return the transforms of the same stack with its rows in reverse order."""
         flip = np.array([[1, 0, 0], [0, -1, self.size[0] - 1], [0, 0, 1]], np.float64)
         bends = self.bends[:, :, ::-1] * np.array([-1, 1], np.float32)[:, None, None]
-        return Transforms(self.size, flip @ self.matrices @ flip, bends, self.order)
+        return SliceTransforms(self.size, flip @ self.matrices @ flip, bends, self.order)
 
     def packed(self) -> str:
         """Return the transforms as compressed text, for a placement; it is empty if nothing moves."""
         bends = self.bends
-        while bends.size > MAX_PLACED and max(bends.shape[2:]) > 2:
+        while bends.size > MAX_PACKED_MESH_VALUES and max(bends.shape[2:]) > 2:
             bends = _resample_meshes(bends, *(n // 2 + 1 for n in bends.shape[2:]))
-        bends = (np.rint(bends / BEND_STEP) * BEND_STEP).astype("<f4")
+        bends = (np.rint(bends / MESH_PRECISION) * MESH_PRECISION).astype("<f4")
         in_order = [*self.order] == [*range(len(bends))]
         if in_order and not bends.any() and np.allclose(self.matrices, np.eye(3)):
             return ""
@@ -134,13 +136,13 @@ class Transforms:
         positions = np.stack(np.meshgrid(rows, columns, indexing="ij"))
         return self.origin(z, positions) - positions
 
-    def extended(self, corner: tuple[int, int], size: tuple[int, int]) -> Transforms:
+    def extended(self, corner: tuple[int, int], size: tuple[int, int]) -> SliceTransforms:
         """Return the transforms for larger slices, of which the present ones are a crop.
 
         * corner: position (y, x) of the crop in the larger slices.
         * size: height and width of the larger slices.
         """
-        offset = matrix_of(size, corner[::-1])
+        offset = rigid_matrix(size, corner[::-1])
         bends = self.bends
         if bends.any():
             axes = [
@@ -148,8 +150,8 @@ class Transforms:
                 for n, side, start, nodes in zip(size, self.size, corner, bends.shape[2:], strict=True)
             ]
             positions = np.stack(np.meshgrid(*axes, indexing="ij"))
-            bends = np.stack([bend_at(bend, self.size, positions) for bend in bends])
-        return Transforms(size, offset @ self.matrices @ np.linalg.inv(offset), bends, self.order)
+            bends = np.stack([interpolate_mesh(bend, self.size, positions) for bend in bends])
+        return SliceTransforms(size, offset @ self.matrices @ np.linalg.inv(offset), bends, self.order)
 
     def moves(self, z: int) -> bool:
         """Return whether a slice changes at all."""
@@ -161,7 +163,7 @@ class Transforms:
         """The slices that change."""
         return [z for z in range(len(self.order)) if self.moves(z)]
 
-    def largest_move(self, z: int) -> float:
+    def max_displacement(self, z: int) -> float:
         """Return by how many pixels a slice moves at most."""
         return float(np.hypot(*self.displacement(z, max(9, *self.bends.shape[2:]))).max())
 
@@ -174,12 +176,12 @@ class Transforms:
         """Write the transforms and additional metadata as JSON, without rounding."""
         is_large = self.bends.size > MAX_JSON_MESH_VALUES and self.bends.any()
         if is_large:
-            with replaced(meshes_of(path)) as folder:
+            with atomic_folder(meshes_path(path)) as folder:
                 chunk = (32, *self.bends.shape[1:])
                 array = create_array(folder, self.bends.shape, np.float32, chunk=chunk, keep_chunks=True)
                 for box in array.boxes():
                     array[box] = self.bends[box]
-            metadata["meshes"] = {"path": meshes_of(path).name, "sha256": _checksum(self.bends)}
+            metadata["meshes"] = {"path": meshes_path(path).name, "sha256": _checksum(self.bends)}
         slices = []
         for z, source in enumerate(self.order):
             entry: dict[str, Any] = {"slice": source, "matrix": self.matrices[z, :2].tolist()}
@@ -187,10 +189,13 @@ class Transforms:
                 entry["bend"] = "meshes" if is_large else self.bends[z, ::-1].tolist()
             slices.append(entry)
         size = {"height": self.size[0], "width": self.size[1]}
-        write_json(path, numbered("transforms", {"program": PROGRAM, **metadata, **size, "slices": slices}))
+        write_json(
+            path,
+            with_format_version("transforms", {"program": PROGRAM, **metadata, **size, "slices": slices}),
+        )
 
 
-def meshes_of(path: Path) -> Path:
+def meshes_path(path: Path) -> Path:
     """Return the Zarr array (z, 2, rows, columns) for the large bends (y, x) of a file of transforms."""
     return path.with_suffix(".meshes.zarr")
 
@@ -216,8 +221,8 @@ def _read_meshes(path: Path, reference: Any, depth: int) -> NDArray[np.float32]:
 
 
 @lru_cache(4)
-def unpacked(text: str, shape: tuple[int, int, int]) -> Transforms:
-    """Decode the text that `Transforms.packed` wrote for a stack of the given shape."""
+def unpack_transforms(text: str, shape: tuple[int, int, int]) -> SliceTransforms:
+    """Decode the text that `SliceTransforms.packed` wrote for a stack of the given shape."""
     depth, height, width = shape
     try:
         content = zlib.decompressobj().decompress(base64.b64decode(text), MAX_UNPACKED_BYTES)
@@ -227,7 +232,7 @@ def unpacked(text: str, shape: tuple[int, int, int]) -> Transforms:
         bends = bends.reshape(depth, 2, *header[:2])
     except (ValueError, zlib.error):
         raise DataError("the alignment that a result records is damaged; restore it again") from None
-    return Transforms((height, width), matrices, bends, tuple(header[2:].tolist()))
+    return SliceTransforms((height, width), matrices, bends, tuple(header[2:].tolist()))
 
 
 def _apply_affine(matrix: NDArray[Any], positions: NDArray[np.float64]) -> NDArray[np.float64]:
@@ -235,7 +240,9 @@ def _apply_affine(matrix: NDArray[Any], positions: NDArray[np.float64]) -> NDArr
     return np.stack([row[0] * x + row[1] * y + row[2] for row in matrix[1::-1]])
 
 
-def bend_at(mesh: Map, size: tuple[int, int], positions: NDArray[np.floating]) -> NDArray[np.float32]:
+def interpolate_mesh(
+    mesh: PositionMap, size: tuple[int, int], positions: NDArray[np.floating]
+) -> NDArray[np.float32]:
     """Interpolate a grid of displacements at positions (2, ...) of a slice."""
     if not mesh.any():
         return np.zeros(positions.shape, np.float32)
@@ -246,7 +253,7 @@ def bend_at(mesh: Map, size: tuple[int, int], positions: NDArray[np.floating]) -
 
 @lru_cache(16)  # all slices of a shard have the same
 def _basis(nodes: int, length: int, positions: tuple[float, ...]) -> csr_array:
-    """Return a row for each position on an axis: 1, the position, and the nodes' weights in `bend_at`."""
+    """Return a row for each position on an axis: 1, the position, and the weights of the mesh's nodes."""
     terms = [np.ones(len(positions)), np.array(positions)]
     if nodes:
         points = np.meshgrid(terms[1] * ((nodes - 1) / max(length - 1, 1)), np.arange(nodes), indexing="ij")
@@ -254,14 +261,14 @@ def _basis(nodes: int, length: int, positions: tuple[float, ...]) -> csr_array:
     return csr_array(np.column_stack(terms), dtype=np.float32)
 
 
-def matrix_of(size: tuple[int, int], shift: Any = (0, 0), degrees: float = 0.0) -> Matrix:
+def rigid_matrix(size: tuple[int, int], shift: Any = (0, 0), degrees: float = 0.0) -> Matrix:
     """Return the matrix of a rotation about the centre in degrees, then a shift (x, y) in pixels."""
     angle = np.deg2rad(degrees)
     rotation = np.array([[np.cos(angle), -np.sin(angle)], [np.sin(angle), np.cos(angle)]])
-    return about_centre(size, rotation, np.asarray(shift, np.float64))
+    return homography_about_centre(size, rotation, np.asarray(shift, np.float64))
 
 
-def from_entries(path: Path, content: Any, shape: tuple[int, int, int]) -> Transforms:
+def parse_transforms(path: Path, content: Any, shape: tuple[int, int, int]) -> SliceTransforms:
     """Validate a parsed transforms file against the shape of a stack, and return its transforms."""
     depth, height, width = shape
     size = (height, width)
@@ -283,7 +290,7 @@ def from_entries(path: Path, content: Any, shape: tuple[int, int, int]) -> Trans
     order = []
     for z, entry in enumerate(entries):
         try:
-            matrix = matrix_of(size, entry.get("shift", (0, 0)), float(entry.get("turn", 0)))
+            matrix = rigid_matrix(size, entry.get("shift", (0, 0)), float(entry.get("turn", 0)))
             if "matrix" in entry:
                 matrix = np.vstack([np.array(entry["matrix"], np.float64).reshape(2, 3), [0, 0, 1]])
             listed_bend = entry.get("bend", np.zeros((2, 2, 2)))
@@ -303,12 +310,12 @@ def from_entries(path: Path, content: Any, shape: tuple[int, int, int]) -> Trans
 
     # Resample all bends to the finest mesh among them.
     _, *finest_grid = np.max([bend.shape for bend in bends], 0)
-    return Transforms(size, np.stack(matrices), _resample_meshes(bends, *finest_grid), tuple(order))
+    return SliceTransforms(size, np.stack(matrices), _resample_meshes(bends, *finest_grid), tuple(order))
 
 
-def _resample_meshes(bends: list[Map] | Map, rows: int, columns: int) -> NDArray[np.float32]:
+def _resample_meshes(bends: list[PositionMap] | PositionMap, rows: int, columns: int) -> NDArray[np.float32]:
     nodes = np.indices((rows, columns), np.float32)
     resampled = np.empty((len(bends), 2, rows, columns), np.float32)
     for z, bend in enumerate(bends):
-        resampled[z] = bend_at(bend, (rows, columns), nodes)
+        resampled[z] = interpolate_mesh(bend, (rows, columns), nodes)
     return resampled

@@ -19,14 +19,14 @@ from typing import Any
 
 import numpy as np
 
-from emdiffuse.runtime.errors import DamagedError, LostPartsError, StoreError
-from emdiffuse.runtime.files.shards import METADATA, members_of
+from emdiffuse.runtime.errors import DamagedChunkError, LostPartsError, StoreError
+from emdiffuse.runtime.files.shards import ZARR_METADATA, member_paths
 from emdiffuse.runtime.progress import logger, progress
-from emdiffuse.runtime.threads import in_order, thread_count
+from emdiffuse.runtime.threads import map_in_order, thread_count
 from emdiffuse.runtime.wording import plural
 from emdiffuse.stores.array import Array
 from emdiffuse.stores.damage import MISSING
-from emdiffuse.stores.provenance import forget
+from emdiffuse.stores.provenance import remove_with_backup
 
 Index = tuple[int, ...]
 
@@ -53,9 +53,9 @@ def verify_store(store: Path, repair: bool = False, share: tuple[int, int] = (1,
     """Check an acquired, registered or patch store.
 
     Losses raise `StoreError`. With `repair`, the store and those hard-linked to it are instead marked as
-    unfinished, so that the next run recomputes them. For `share` see `losses`.
+    unfinished, so that the next run recomputes them. For `share` see `find_lost_files`.
     """
-    lost, total = losses(store, share=share)
+    lost, total = find_lost_files(store, share=share)
     if not any(loss.file.parent == store and loss.index is None for loss in lost):
         metadata = _read_node_metadata(store).get("attributes", {}).get("emdiffuse", {})
         if metadata.get("stage") not in ("acquire", "register", "patches"):
@@ -65,14 +65,14 @@ def verify_store(store: Path, repair: bool = False, share: tuple[int, int] = (1,
             )
     elif not list(store.glob("**/zarr.json")):
         raise StoreError(f"{store}: there is no store")
-    report_losses(store, lost, total, repair)
+    report_lost_files(store, lost, total, repair)
     if repair and lost:
         for damaged in (store, *_linked_stores(store, lost)):
-            forget(damaged / METADATA)
+            remove_with_backup(damaged / ZARR_METADATA)
             logger.info("%s: marked as unfinished: the next run of the workflow recomputes it", damaged)
 
 
-def report_losses(store: Path, lost: list[LostFile], total: int, repair: bool) -> None:
+def report_lost_files(store: Path, lost: list[LostFile], total: int, repair: bool) -> None:
     """Report what is lost, and refuse the store unless it is repaired."""
     for loss in lost:
         logger.warning("%s", loss)
@@ -89,14 +89,16 @@ def _linked_stores(store: Path, lost: Sequence[LostFile]) -> list[Path]:
 
     def has_same_loss(other: Path, loss: LostFile) -> bool:
         node = other / loss.node.relative_to(store)
-        return bool(loss.index is not None and (node / METADATA).exists() and Array(node).loss(loss.index))
+        return bool(
+            loss.index is not None and (node / ZARR_METADATA).exists() and Array(node).loss(loss.index)
+        )
 
     stores = sorted(store.absolute().parent.parent.glob(f"*/{store.name}"))
-    others = [other for other in stores if other != store.absolute() and (other / METADATA).exists()]
+    others = [other for other in stores if other != store.absolute() and (other / ZARR_METADATA).exists()]
     return [other for other in others if any(has_same_loss(other, loss) for loss in lost)]
 
 
-def losses(
+def find_lost_files(
     store: Path,
     expected: Iterable[str] = (),
     share: tuple[int, int] = (1, 1),
@@ -118,25 +120,25 @@ def losses(
             else:
                 chunks += [(array, index) for index in np.ndindex(*array.grid)]
         if problem is not None:
-            lost.append(LostFile(node, None, node / METADATA, problem))
+            lost.append(LostFile(node, None, node / ZARR_METADATA, problem))
     worker, workers = share
     chunks = chunks[worker - 1 :: workers]
     threads = thread_count(8)
     with ThreadPoolExecutor(threads) as pool:
-        checked = in_order(pool, lambda chunk: _check_chunk(*chunk), chunks, threads)
+        checked = map_in_order(pool, lambda chunk: _check_chunk(*chunk), chunks, threads)
         results = progress(checked, len(chunks), f"verifying {store}", "chunk")
         lost += [loss for loss in results if loss]
     return lost, len(nodes) + len(chunks)
 
 
-def first_loss(array: Array, decode: bool) -> DamagedError | None:
+def first_damaged_shard(array: Array, decode: bool) -> DamagedChunkError | None:
     """Return the error for the first missing or truncated shard; with `decode`, also for a corrupt one."""
     try:
         array.require_whole()
         boxes = list(array.boxes()) if decode else []
         for box in progress(boxes, len(boxes), f"verifying {array.path.parent}", "chunk") if boxes else ():
             array[box]
-    except DamagedError as error:
+    except DamagedChunkError as error:
         return error
     return None
 
@@ -144,7 +146,7 @@ def first_loss(array: Array, decode: bool) -> DamagedError | None:
 def _check_chunk(array: Array, index: Index) -> LostFile | None:
     try:
         array[array.box(index)]
-    except DamagedError as error:
+    except DamagedChunkError as error:
         return LostFile(array.path, index, error.chunk, error.damage)
     return None
 
@@ -163,7 +165,7 @@ def _walk_nodes(path: Path, expected: set[str]) -> Iterator[tuple[Path, str | No
         if metadata["node_type"] == "array":
             yield path, None
             return
-        members |= members_of(metadata)
+        members |= member_paths(metadata)
     yield path, problem
     if path.is_dir():
         members |= {child.name for child in path.iterdir() if child.is_dir() and child.name[0] != "."}
@@ -173,7 +175,7 @@ def _walk_nodes(path: Path, expected: set[str]) -> Iterator[tuple[Path, str | No
 
 
 def _read_node_metadata(path: Path) -> dict[str, Any]:
-    metadata: dict[str, Any] = json.loads((path / METADATA).read_text(encoding="utf-8"))
+    metadata: dict[str, Any] = json.loads((path / ZARR_METADATA).read_text(encoding="utf-8"))
     if metadata["node_type"] not in ("array", "group"):
         raise ValueError(metadata["node_type"])
     return metadata

@@ -24,38 +24,45 @@ from numpy.typing import NDArray
 
 from emdiffuse.imaging.mirroring import Annotations
 from emdiffuse.runtime.errors import StoreError
-from emdiffuse.runtime.files.atomic import Check, write_json
+from emdiffuse.runtime.files.atomic import WriteCheck, write_json
 from emdiffuse.stores.array import Array, Box
-from emdiffuse.stores.facts import Display, Facts, RestoredFacts, VolumeFacts, parse_facts, require_made
+from emdiffuse.stores.facts import (
+    DisplayHints,
+    RestoredMetadata,
+    StoreMetadata,
+    VolumeMetadata,
+    parse_metadata,
+    require_provenance,
+)
 from emdiffuse.stores.intensity import Intensity
 from emdiffuse.stores.metadata import read_attributes
 from emdiffuse.stores.placement import Placement, VoxelGrid
-from emdiffuse.stores.provenance import Link, write_and_keep
+from emdiffuse.stores.provenance import Provenance, write_with_backup
 from emdiffuse.stores.tissue import TissueMask
 
 if TYPE_CHECKING:  # it would load the measures, which most jobs do not need
-    from emdiffuse.stores.cells import Record
+    from emdiffuse.stores.cells import CellStatistics
 
-ORIGIN = (0.0, 0.0, 0.0)
+DEFAULT_ORIGIN = (0.0, 0.0, 0.0)
 
 
-def read_facts(path: Path) -> dict[str, Any]:
+def read_store_metadata(path: Path) -> dict[str, Any]:
     """Return the metadata of a finished group as JSON; empty for a foreign one."""
     return dict(read_attributes(path, "group").get("emdiffuse", {}))
 
 
-def kind_of(path: Path) -> str:
+def store_kind(path: Path) -> str:
     """Return the kind of a store: "volume", "images" or "pairs"."""
-    return str(read_facts(path).get("kind", "volume"))
+    return str(read_store_metadata(path).get("kind", "volume"))
 
 
-def write_group(path: Path, attributes: dict[str, Any], check: Check = None) -> None:
+def write_group(path: Path, attributes: dict[str, Any], check: WriteCheck = None) -> None:
     """Write a group's ``zarr.json`` atomically, as the last step of creating a store.
 
     If the group records its provenance, a copy is kept, so that it can be recognized later.
     """
     metadata = {"zarr_format": 3, "node_type": "group", "attributes": attributes}
-    write = write_and_keep if "made" in attributes.get("emdiffuse", {}) else write_json
+    write = write_with_backup if "made" in attributes.get("emdiffuse", {}) else write_json
     write(path / "zarr.json", metadata, check)
 
 
@@ -64,7 +71,7 @@ def multiscale(
     voxel_size: Sequence[float],
     paths: Sequence[str],
     scales: Sequence[Sequence[int]],
-    origin: Sequence[float] = ORIGIN,
+    origin: Sequence[float] = DEFAULT_ORIGIN,
 ) -> dict[str, Any]:
     """Return the OME-Zarr 0.5 metadata of one multiscale image.
 
@@ -85,7 +92,7 @@ def multiscale(
     return {"name": name, "axes": axes, "datasets": datasets}
 
 
-def as_frames(image: dict[str, Any], interval: float | None) -> None:
+def convert_to_time_axis(image: dict[str, Any], interval: float | None) -> None:
     """Relabel the z axis of multiscale metadata as time, in place, with `interval` seconds per frame."""
     image["axes"][0] = {"name": "t", "type": "time"} | ({"unit": "second"} if interval is not None else {})
     for level in image["datasets"]:
@@ -93,8 +100,8 @@ def as_frames(image: dict[str, Any], interval: float | None) -> None:
             step[step["type"]][0] = (interval or 1.0) if step["type"] == "scale" else 0.0
 
 
-def omero(display: Display, dtype: np.dtype[Any]) -> dict[str, Any]:
-    """Return the metadata ``omero``, with the name and the display range of the channel, if known."""
+def omero_metadata(display: DisplayHints, dtype: np.dtype[Any]) -> dict[str, Any]:
+    """Return the ``omero`` metadata, with the name and the display range of the channel, if known."""
     if display.window is None:
         return {}
     low, high = display.window
@@ -115,17 +122,17 @@ class Volume:
     * translation: position (z, y, x) of the first voxel, in nanometers.
     * annotations: set if they are to be hidden from networks.
     * tissue_mask: set if the user gave one.
-    * record: the cell statistics, if they have been opened; see `record_of`.
+    * record: the cell statistics, if they have been opened; see `cell_statistics`.
     """
 
     path: Path
     array: Array
     voxel_size: tuple[float, float, float]
-    facts: VolumeFacts
-    translation: tuple[float, float, float] = ORIGIN
+    facts: VolumeMetadata
+    translation: tuple[float, float, float] = DEFAULT_ORIGIN
     annotations: Annotations | None = None
     tissue_mask: TissueMask | None = None
-    record: Record | None = None
+    record: CellStatistics | None = None
 
     @property
     def placement(self) -> Placement:
@@ -134,7 +141,7 @@ class Volume:
         return self.facts.placement or Placement(raw=grid).with_voxel_size(self.voxel_size)
 
     @property
-    def tissue_link(self) -> Link | None:
+    def tissue_provenance(self) -> Provenance | None:
         """Provenance of the tissue mask, if there is one."""
         return self.tissue_mask.made if self.tissue_mask else None
 
@@ -155,14 +162,14 @@ class Volume:
         return self.facts.intensity
 
     @property
-    def restoration(self) -> RestoredFacts:
+    def restoration(self) -> RestoredMetadata:
         """Metadata of its restoration; empty if it was not restored by emdiffuse."""
-        return self.facts if isinstance(self.facts, RestoredFacts) else RestoredFacts()
+        return self.facts if isinstance(self.facts, RestoredMetadata) else RestoredMetadata()
 
     @property
-    def made(self) -> Link:
+    def made(self) -> Provenance:
         """Provenance of the image."""
-        return require_made(self.facts, self.path)
+        return require_provenance(self.facts, self.path)
 
     @property
     def valid(self) -> tuple[slice, slice]:
@@ -194,7 +201,9 @@ def open_volume(path: Path) -> Volume:
     if len(array.shape) != 3:
         raise StoreError(f"{array.path}: expected three axes (z, y, x), not {len(array.shape)}")
     content = attributes.get("emdiffuse", {})  # a foreign image has none
-    facts = parse_facts(RestoredFacts if content.get("stage") == "restored" else VolumeFacts, content, path)
+    facts = parse_metadata(
+        RestoredMetadata if content.get("stage") == "restored" else VolumeMetadata, content, path
+    )
     return Volume(path, array, (z, y, x), facts, origin)
 
 
@@ -203,11 +212,15 @@ def _origin(image: dict[str, Any], level: dict[str, Any]) -> tuple[float, float,
     steps = [*level["coordinateTransformations"], *image.get("coordinateTransformations", [])]
     translations = [step["translation"] for step in steps if step.get("type") == "translation"]
     z, y, x = (float(sum(translation[axis] for translation in translations)) for axis in range(3))
-    return (z, y, x) if all(abs(side) < inf for side in (z, y, x)) else ORIGIN
+    return (z, y, x) if all(abs(side) < inf for side in (z, y, x)) else DEFAULT_ORIGIN
 
 
-def write_image(
-    path: Path, name: str, voxel_size: Sequence[float], facts: Facts, origin: Sequence[float] = ORIGIN
+def write_image_metadata(
+    path: Path,
+    name: str,
+    voxel_size: Sequence[float],
+    facts: StoreMetadata,
+    origin: Sequence[float] = DEFAULT_ORIGIN,
 ) -> None:
     """Finish an image of one level, stored as array ``0``: write its group's metadata."""
     image = multiscale(name, voxel_size, ["0"], [(1, 1, 1)], origin)

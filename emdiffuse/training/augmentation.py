@@ -2,8 +2,8 @@
 
 Conventions
 -----------
-* The changes to an example depend on its row of `CHOICES` uniform numbers (on the CPU): each setting has its
-  own columns, so that it does not affect the others.
+* The changes to an example depend on its row of `RANDOM_COLUMN_COUNT` uniform numbers (on the CPU): each
+  setting has its own columns, so that it does not affect the others.
 * Geometry and tone are changed in both condition and target; degradations affect only the condition.
 * Intensities are in [-1, 1]. The condition of a gap is its real slices, that of an image a single one.
 
@@ -27,33 +27,33 @@ from emdiffuse.config import Augmentation
 from emdiffuse.config.augmentation import ScanNoise
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.core.devices import to_device
-from emdiffuse.core.process import Draws
+from emdiffuse.core.process import RandomDraws
 from emdiffuse.core.slice_grid import CONDITION_OFFSETS
-from emdiffuse.models.filters import gaussian
-from emdiffuse.models.inference import shared_model
+from emdiffuse.models.filters import reproducible_gaussian
+from emdiffuse.models.inference import load_cached_model
 from emdiffuse.restoration.corrections.denoising import fuse_tensors
 
-MAX_WEIGHT_X = 0.6
+MAX_NEIGHBOUR_WEIGHT_X = 0.6
 """Largest weight of the left and right neighbours of a pixel in correlated noise."""
-MAX_WEIGHT_Y = 0.4
+MAX_NEIGHBOUR_WEIGHT_Y = 0.4
 """Largest weight of its neighbours above and below."""
-SIGNAL_DEPENDENT = 0.5
+SIGNAL_DEPENDENT_FRACTION = 0.5
 """Fraction of examples whose noise depends on brightness."""
-STREAKED = 0.1
+STREAKED_FRACTION = 0.1
 """Fraction of examples whose scan lines get random brightness offsets."""
-STREAK = 0.4
+MAX_STREAK_RATIO = 0.4
 """Largest standard deviation of these offsets, relative to the noise."""
-CLEAN = 0.4
+CLEAN_DENOISED_FRACTION = 0.4
 """Fraction of the undisturbed gaps that are denoised."""
-NOISY = 0.8
+NOISY_DENOISED_FRACTION = 0.8
 """Fraction of the disturbed gaps that are denoised."""
-WITH_NEIGHBOURS = 0.5
+JOINT_DENOISING_FRACTION = 0.5
 """Fraction of the denoised gaps whose slices are denoised together."""
-IN_PART = 0.15
+PARTIAL_DENOISING_FRACTION = 0.15
 """Fraction of the denoised gaps in which only some slices are denoised."""
 
 
-class Choice(IntEnum):
+class RandomColumn(IntEnum):
     """The column of the uniform random numbers that controls each augmentation."""
 
     FLIP_Z = 0
@@ -73,10 +73,10 @@ class Choice(IntEnum):
     INVERT = auto()
 
 
-CHOICES = len(Choice)
-MISSING = 0.08
+RANDOM_COLUMN_COUNT = len(RandomColumn)
+MISSING_SLICE_FRACTION = 0.08
 """Fraction of gaps without the outer real slice, on either side, as at the ends of a volume."""
-BLUR = 3.0
+BLUR_SIGMA = 3.0
 """Standard deviation of the Gaussian blur of conditions, in pixels, as published."""
 
 
@@ -92,24 +92,27 @@ def augment(
 
     * condition: (N, C, H, H).
     * target, positions: (N, D, H, H) and (N, D); absent slices are NaN and come last.
-    * choices: (N, `CHOICES`), uniform in [0, 1).
+    * choices: (N, `RANDOM_COLUMN_COUNT`), uniform in [0, 1).
     * noise: returns standard normal noise in the shape of the condition; called only if needed.
     """
     is_gap = condition.shape[1] == len(CONDITION_OFFSETS)
-    blurred_rows = (choices[:, Choice.BLUR] < settings.blur).nonzero().flatten()  # a GPU would wait for this
+    # a GPU would wait for this
+    blurred_rows = (choices[:, RandomColumn.BLUR] < settings.blur).nonzero().flatten()
     columns = to_device(choices, condition.device).T[:, :, None, None, None]
     coin_flips = columns < 0.5
 
     # Flips and the transposition, which together include all 90-degree rotations.
-    condition = torch.where(coin_flips[Choice.FLIP_Z], condition.flip(1), condition)
+    condition = torch.where(coin_flips[RandomColumn.FLIP_Z], condition.flip(1), condition)
     if is_gap:
-        target, positions = _flip_z(target, positions, coin_flips[Choice.FLIP_Z].flatten(1))
+        target, positions = _flip_z(target, positions, coin_flips[RandomColumn.FLIP_Z].flatten(1))
     condition, target = (_flip_in_plane(images, settings, coin_flips) for images in (condition, target))
 
     # Degradations of the condition.
     if len(blurred_rows):
         blurred_rows = to_device(blurred_rows, condition.device)
-        condition = condition.index_copy(0, blurred_rows, gaussian(condition[blurred_rows], BLUR))
+        condition = condition.index_copy(
+            0, blurred_rows, reproducible_gaussian(condition[blurred_rows], BLUR_SIGMA)
+        )
     condition = _degrade(condition, is_gap, settings, columns, noise)
     return *_adjust_tone(condition, target, settings, columns), positions
 
@@ -126,10 +129,10 @@ def _flip_z(target: Tensor, positions: Tensor, flip: Tensor) -> tuple[Tensor, Te
 
 def _flip_in_plane(images: Tensor, settings: Augmentation, coin_flips: Tensor) -> Tensor:
     """Flip along y and x, and transpose, each example whose coin flip for that operation is true."""
-    images = torch.where(coin_flips[Choice.FLIP_Y], images.flip(2), images)
-    images = torch.where(coin_flips[Choice.FLIP_X], images.flip(3), images)
+    images = torch.where(coin_flips[RandomColumn.FLIP_Y], images.flip(2), images)
+    images = torch.where(coin_flips[RandomColumn.FLIP_X], images.flip(3), images)
     if settings.transposition:
-        images = torch.where(coin_flips[Choice.TRANSPOSE], images.mT, images)
+        images = torch.where(coin_flips[RandomColumn.TRANSPOSE], images.mT, images)
     return images.contiguous()
 
 
@@ -139,19 +142,21 @@ def _degrade(
     """Change contrast and add noise; in gaps also brighten one real slice and drop outer ones."""
     signed = 2 * columns - 1
     if contrast := settings.contrast:
-        condition = condition * (1 + contrast * signed[Choice.SLOPE]) + contrast * signed[Choice.OFFSET]
+        condition = (
+            condition * (1 + contrast * signed[RandomColumn.SLOPE]) + contrast * signed[RandomColumn.OFFSET]
+        )
     if settings.noise:
-        condition = condition + settings.noise * columns[Choice.NOISE] * noise()
+        condition = condition + settings.noise * columns[RandomColumn.NOISE] * noise()
     if not is_gap:
         return condition
     if settings.brightness_jump:
         count = len(CONDITION_OFFSETS)
         slices = torch.arange(count, device=condition.device)[:, None, None]
-        is_jumping = (count * columns[Choice.JUMPING]).long() == slices
-        condition = condition + settings.brightness_jump * signed[Choice.JUMP] * is_jumping
+        is_jumping = (count * columns[RandomColumn.JUMPING]).long() == slices
+        condition = condition + settings.brightness_jump * signed[RandomColumn.JUMP] * is_jumping
     first, before, after, last = condition.split(1, 1)
-    first = torch.where(columns[Choice.NO_FIRST] < MISSING, before, first)
-    last = torch.where(columns[Choice.NO_LAST] < MISSING, after, last)
+    first = torch.where(columns[RandomColumn.NO_FIRST] < MISSING_SLICE_FRACTION, before, first)
+    last = torch.where(columns[RandomColumn.NO_LAST] < MISSING_SLICE_FRACTION, after, last)
     return torch.cat([first, before, after, last], 1)
 
 
@@ -162,13 +167,13 @@ def _adjust_tone(
     if not (settings.gain or settings.inversion):
         return condition, target
     changes = settings.gain * (2 * columns - 1)
-    sign = torch.where(columns[Choice.INVERT] < settings.inversion, -1.0, 1.0)
-    slope = sign * (1 + changes[Choice.GAIN])
-    offset = changes[Choice.SHIFT] / 2
+    sign = torch.where(columns[RandomColumn.INVERT] < settings.inversion, -1.0, 1.0)
+    slope = sign * (1 + changes[RandomColumn.GAIN])
+    offset = changes[RandomColumn.SHIFT] / 2
     return slope * condition + offset, slope * target + offset
 
 
-def add_scan_noise(condition: Tensor, settings: ScanNoise, draws: Draws) -> Tensor:
+def add_scan_noise(condition: Tensor, settings: ScanNoise, draws: RandomDraws) -> Tensor:
     """Add noise to images (N, C, H, W)."""
     _, channels, height, width = condition.shape
     level, correlation_draw, weight_x, weight_y, dependence_draw, slope_draw, streak_draw, streak_strength = (
@@ -176,24 +181,27 @@ def add_scan_noise(condition: Tensor, settings: ScanNoise, draws: Draws) -> Tens
     )
     # Correlate white noise with its neighbours, and scale it back to unit variance.
     white = draws.normal(channels, height + 2, width + 2).to(condition.device)
-    weight_x = MAX_WEIGHT_X * weight_x * (correlation_draw < settings.correlated)
-    weight_y = MAX_WEIGHT_Y * weight_y * (correlation_draw < settings.correlated / 2)
+    weight_x = MAX_NEIGHBOUR_WEIGHT_X * weight_x * (correlation_draw < settings.correlated)
+    weight_y = MAX_NEIGHBOUR_WEIGHT_Y * weight_y * (correlation_draw < settings.correlated / 2)
     noise = white[..., 1:-1] + weight_x * (white[..., 2:] + white[..., :-2])
     noise = noise[..., 1:-1, :] + weight_y * (noise[..., 2:, :] + noise[..., :-2, :])
     noise = noise / ((1 + 2 * weight_x**2) * (1 + 2 * weight_y**2)).sqrt()
     # Let the variance depend linearly on the brightness.
-    slope = torch.where(dependence_draw < SIGNAL_DEPENDENT, 1.5 * slope_draw - 0.5, 0.0)
+    slope = torch.where(dependence_draw < SIGNAL_DEPENDENT_FRACTION, 1.5 * slope_draw - 0.5, 0.0)
     mean = condition.mean((2, 3), keepdim=True)
     noise = noise * (1 + slope * (condition - mean)).clamp(0.25, 4).sqrt()
     # Offset whole scan lines.
     line_offsets = draws.normal(channels, height, 1).to(condition.device)
-    noise = noise + torch.where(streak_draw < STREAKED, STREAK * streak_strength, 0.0) * line_offsets
+    noise = (
+        noise
+        + torch.where(streak_draw < STREAKED_FRACTION, MAX_STREAK_RATIO * streak_strength, 0.0) * line_offsets
+    )
     # Scale to a log-uniform level; the range of intensities is 2.
     low, high = settings.level
     return condition + 2 * low * (high / low) ** level * noise
 
 
-def behind_denoiser(slices: Tensor, clean: Tensor, denoiser: str, draws: Draws) -> Tensor:
+def denoise_some_gaps(slices: Tensor, clean: Tensor, denoiser: str, draws: RandomDraws) -> Tensor:
     """Denoise a random subset of gaps, and return the condition (N, 8, H, W): slices, then what was removed.
 
     This imitates the denoising step of a restoration. That step mistakes some fine tissue for noise and
@@ -205,15 +213,19 @@ def behind_denoiser(slices: Tensor, clean: Tensor, denoiser: str, draws: Draws) 
     """
     denoise_draw, joint_draw, partial_draw = draws.uniform(3).T
     is_clean = (slices == clean).flatten(1).all(1)
-    chosen = denoise_draw < torch.where(is_clean, CLEAN, NOISY)
-    is_skipped = (partial_draw < IN_PART)[:, None] & (draws.uniform(slices.shape[1]) < 0.5)
-    model = shared_model(model_folder(denoiser), str(slices.device))
+    chosen = denoise_draw < torch.where(is_clean, CLEAN_DENOISED_FRACTION, NOISY_DENOISED_FRACTION)
+    is_skipped = (partial_draw < PARTIAL_DENOISING_FRACTION)[:, None] & (draws.uniform(slices.shape[1]) < 0.5)
+    model = load_cached_model(model_folder(denoiser), str(slices.device))
     denoised = slices.clone()
     for gap in chosen.nonzero().flatten().tolist():
         stack = slices[gap]
         distinct = [z for z in range(len(stack)) if not z or not stack[z].equal(stack[z - 1])]
         for z in distinct:  # the later ones overwrite, so that a repeated slice stays a copy
-            others = sorted(distinct, key=lambda n: abs(n - z)) if joint_draw[gap] < WITH_NEIGHBOURS else [z]
+            others = (
+                sorted(distinct, key=lambda n: abs(n - z))
+                if joint_draw[gap] < JOINT_DENOISING_FRACTION
+                else [z]
+            )
             denoised[gap, z:] = (
                 stack[z] if is_skipped[gap, z] else fuse_tensors(model, stack[others]).denoised
             )

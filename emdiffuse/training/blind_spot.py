@@ -7,8 +7,8 @@ Conventions
   spot (`core.batch`). The spread of possible clean images is not learned, so the model draws no
   samples.
 * A pixel is hidden with its whole blind spot: each of these pixels takes the value of another nearby one
-  outside the blind spot. One pixel is hidden in each cell of a grid, whose cells are `CELL_RATIO` times as
-  high and wide as the blind spot, at a random position, such that blind spots do not overlap.
+  outside the blind spot. One pixel is hidden in each cell of a grid, whose cells are `CELL_SIZE_RATIO` times
+  as high and wide as the blind spot, at a random position, such that blind spots do not overlap.
 * The hidden pixels depend only on the given random numbers. The target is NaN elsewhere, so that the loss
   counts only hidden pixels, augmented like the rest (`training.augmentation`).
 """
@@ -23,18 +23,18 @@ import torch.nn.functional as F
 from torch import Tensor
 
 from emdiffuse.config import Training
-from emdiffuse.core.batch import Reach, cross
+from emdiffuse.core.batch import BlindSpotRadii, blind_spot_mask
 from emdiffuse.core.devices import to_device
-from emdiffuse.patches.correlation import reach
+from emdiffuse.patches.correlation import correlation_length
 from emdiffuse.patches.cut import PatchStore
 
-CELL_RATIO = 4
+CELL_SIZE_RATIO = 4
 """Size of the cells relative to the blind spot; for single pixels, 1/16 of pixels is replaced."""
-MIN_RADIUS = 4
+MIN_DONOR_RADIUS = 4
 """Minimum distance in pixels up to which replacements are drawn; larger for wider blind spots."""
 
 
-def blind_spot_of(patches: PatchStore, training: Training) -> Reach | None:
+def blind_spot_extent(patches: PatchStore, training: Training) -> BlindSpotRadii | None:
     """Return the extent of the blind spot along y and x, or None if nothing is hidden.
 
     It is set by the user, or covers the measured noise correlation.
@@ -44,7 +44,7 @@ def blind_spot_of(patches: PatchStore, training: Training) -> Reach | None:
     if training.blind_spot is not None:
         return training.blind_spot
     noise = patches.facts.noise
-    return (0, 0) if noise is None else (reach(noise.y), reach(noise.x))
+    return (0, 0) if noise is None else (correlation_length(noise.y), correlation_length(noise.x))
 
 
 def self_supervision_summary(patches: PatchStore, training: Training) -> dict[str, str]:
@@ -52,14 +52,14 @@ def self_supervision_summary(patches: PatchStore, training: Training) -> dict[st
     if patches.facts.noisy is None:
         return {}
     method = "each of two scans predicts the other (Noise2Noise)"
-    spot = blind_spot_of(patches, training)
+    spot = blind_spot_extent(patches, training)
     if spot is not None:
         method = _describe_blind_spot(spot, patches, training)
     result = "The model gives the mean of the possible clean images, and draws no samples"
     return {"learned": f"learned from noisy images alone: {method}. {result}"}
 
 
-def _describe_blind_spot(spot: Reach, patches: PatchStore, training: Training) -> str:
+def _describe_blind_spot(spot: BlindSpotRadii, patches: PatchStore, training: Training) -> str:
     """Describe the blind spot and the reason for its size."""
     y, x = spot
     name = "single pixels are hidden (Noise2Void)"
@@ -74,8 +74,8 @@ def _describe_blind_spot(spot: Reach, patches: PatchStore, training: Training) -
     )
 
 
-def hide(
-    condition: Tensor, target: Tensor, spot: Reach, uniform: Callable[..., Tensor]
+def hide_pixels(
+    condition: Tensor, target: Tensor, spot: BlindSpotRadii, uniform: Callable[..., Tensor]
 ) -> tuple[Tensor, Tensor]:
     """Return the condition with pixels replaced, and the target with NaN wherever nothing is hidden.
 
@@ -86,7 +86,7 @@ def hide(
     _, channels, height, width = condition.shape
     device = condition.device
     middle = channels // 2
-    cell = [CELL_RATIO * (2 * half_width + 1) for half_width in spot]
+    cell = [CELL_SIZE_RATIO * (2 * half_width + 1) for half_width in spot]
     sides, cells, half_widths = to_device(torch.tensor([(height, width), cell, spot]), device)
 
     # Choose a centre in each cell. Positions are (N, cell, pixel of its blind spot, 2), with y first.
@@ -98,11 +98,11 @@ def hide(
     inside = (centres < sides).all(-1)
 
     # Find the pixels of each blind spot, and the source of their new values.
-    spot_offsets = to_device(_offsets(cross(spot, max(spot))), device)
+    spot_offsets = to_device(_offsets_from_centre(blind_spot_mask(spot, max(spot))), device)
     hidden = centres + spot_offsets
     valid = inside & ((hidden >= 0) & (hidden < sides)).all(-1)
-    radius = min(max(MIN_RADIUS, 2 * max(spot)), (min(height, width) - 1) // 2)
-    donor_offsets = to_device(_offsets(~cross(spot, radius)), device)
+    radius = min(max(MIN_DONOR_RADIUS, 2 * max(spot)), (min(height, width) - 1) // 2)
+    donor_offsets = to_device(_offsets_from_centre(~blind_spot_mask(spot, radius)), device)
     sources = (
         centres + donor_offsets[(uniform(rows * columns, len(spot_offsets)) * len(donor_offsets)).long()]
     )
@@ -134,6 +134,6 @@ def _copy_pixels(source: Tensor, origins: Tensor, images: Tensor, positions: Ten
     return F.pad(pixels, (0, 1)).scatter(1, destinations, values)[:, :spare].view_as(images)
 
 
-def _offsets(mask: Tensor) -> Tensor:
+def _offsets_from_centre(mask: Tensor) -> Tensor:
     """Return the positions (y, x) of a mask relative to its centre, (M, 2)."""
     return mask.nonzero() - mask.shape[0] // 2

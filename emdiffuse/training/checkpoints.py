@@ -17,7 +17,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from emdiffuse.runtime.files.atomic import replaced_file
+from emdiffuse.runtime.files.atomic import atomic_file
 from emdiffuse.runtime.files.locks import lock
 from emdiffuse.runtime.progress import logger
 
@@ -26,7 +26,7 @@ def write(path: Path, content: dict[str, Any]) -> None:
     """Write a checkpoint atomically."""
     import torch
 
-    with replaced_file(path) as temporary, temporary.open("wb") as file:
+    with atomic_file(path) as temporary, temporary.open("wb") as file:
         torch.save(content, file)
         file.flush()
         os.fsync(file.fileno())
@@ -62,7 +62,7 @@ def peek(path: Path) -> dict[str, Any]:
         return {}
 
 
-def identity_of(folder: Path) -> str | None:
+def saved_identity_in(folder: Path) -> str | None:
     """Return the identity of the state that is saved in a folder, if there is a readable one."""
     return peek(folder / "state.pt").get("identity")
 

@@ -38,32 +38,32 @@ from emdiffuse.config import Augmentation, Model, Restoration, Sampler, Tiling
 from emdiffuse.config.datasets import Disturbances
 from emdiffuse.core.batch import Batch
 from emdiffuse.core.slice_grid import SliceGrid
-from emdiffuse.evaluation.metrics.left_out import block_means, leave_out
+from emdiffuse.evaluation.metrics.left_out import error_block_means, leave_out_grids
 from emdiffuse.imaging.noise import haar_noise
-from emdiffuse.imaging.slabs import window
+from emdiffuse.imaging.slabs import slab_depth
 from emdiffuse.imaging.tuning import best_sigmas
 from emdiffuse.models.inference import RestorationModel
-from emdiffuse.models.neighbours.risk import PROBE
+from emdiffuse.models.neighbours.risk import PROBE_STRENGTH
 from emdiffuse.patches.correlation import noise_like
 from emdiffuse.patches.cut import PatchStore
-from emdiffuse.patches.held_out import Region, write_region_image
+from emdiffuse.patches.held_out import HeldOutRegion, write_region_image
 from emdiffuse.restoration.corrections.denoising import fuse_tensors
 from emdiffuse.restoration.planning.grids import slice_grid
-from emdiffuse.restoration.planning.planner import chain_of_entry, prepare, with_noise
+from emdiffuse.restoration.planning.planner import chain_from_settings, draft_plan, with_noise_verdicts
 from emdiffuse.restoration.running.in_memory import restore_box
-from emdiffuse.stores.placement import UNKNOWN_PIXEL
+from emdiffuse.stores.placement import UNKNOWN_PIXEL_SIZE
 from emdiffuse.stores.volume import Volume, open_volume
 from emdiffuse.training.feed import read_batch
-from emdiffuse.training.recipes import TYPICAL_SECTIONS
+from emdiffuse.training.recipes import TYPICAL_DISTURBANCES
 from emdiffuse.training.validation import crps, validation_rows
 
-Errors = NDArray[np.float64]
+BlockErrors = NDArray[np.float64]
 
-CONFIDENCE = 0.95
+CONFIDENCE_LEVEL = 0.95
 """Level of the two-sided interval around a gain."""
-SMALLEST_GAIN = 0.05
+MIN_GAIN_DB = 0.05
 """Gain in dB below which a model is not replaced: gains differ by as much between parts of one volume."""
-MOST_NOISE = 0.9
+MAX_NOISE_FRACTION = 0.9
 """Largest fraction of an error against noisy pixels that is attributed to their (uncertain) noise level."""
 
 
@@ -78,7 +78,7 @@ class Improvement(NamedTuple):
     error: float
 
     @classmethod
-    def of(cls, errors: Errors, others: Errors) -> Improvement:
+    def of(cls, errors: BlockErrors, others: BlockErrors) -> Improvement:
         """Return the gain of a model over another, from their squared errors on the same blocks."""
         errors, others = (np.maximum(values, np.finfo(np.float32).tiny) for values in (errors, others))
         decibels = 10 * float(np.log10(others.mean() / errors.mean()))
@@ -86,13 +86,14 @@ class Improvement(NamedTuple):
             return cls(decibels, abs(decibels))
         standard_error = np.std(others / others.mean() - errors / errors.mean(), ddof=1) / sqrt(len(errors))
         return cls(
-            decibels, 10 / log(10) * float(stdtrit(len(errors) - 1, (1 + CONFIDENCE) / 2) * standard_error)
+            decibels,
+            10 / log(10) * float(stdtrit(len(errors) - 1, (1 + CONFIDENCE_LEVEL) / 2) * standard_error),
         )
 
     @property
-    def clear(self) -> bool:
-        """Whether the gain exceeds both its uncertainty and `SMALLEST_GAIN`."""
-        return self.decibels > max(self.error, SMALLEST_GAIN)
+    def is_clear(self) -> bool:
+        """Whether the gain exceeds both its uncertainty and `MIN_GAIN_DB`."""
+        return self.decibels > max(self.error, MIN_GAIN_DB)
 
     @property
     def reversed(self) -> Improvement:
@@ -100,20 +101,20 @@ class Improvement(NamedTuple):
         return Improvement(-self.decibels, self.error)
 
 
-class Scores(NamedTuple):
+class BlockScores(NamedTuple):
     """A model's squared errors in blocks, and the part of them that is the noise of the truth."""
 
-    errors: Errors
-    noise: Errors | float = 0.0
+    errors: BlockErrors
+    noise: BlockErrors | float = 0.0
 
-    def gain_over(self, other: Scores) -> Improvement:
+    def gain_over(self, other: BlockScores) -> Improvement:
         """Return the gain over another model, as it would be against a truth without noise."""
         noise = np.minimum(self.noise, other.noise)
         return Improvement.of(self.errors - noise, other.errors - noise)
 
 
 @dataclass(frozen=True)
-class Trial:
+class HeldOutTrial:
     """An input volume to restore, and the truth against which the result is scored.
 
     * truth: (n, y, x); each image corresponds to a weighted sum of restored slices.
@@ -138,8 +139,8 @@ class Trial:
         """Return the result of a model and any uncertainty, in the shape of the truth."""
         volume = self.input
         settings = Restoration(dataset="held_out", model="m", sampler=sampler, tiling=Tiling(fit=True))
-        chain = chain_of_entry(volume, model.directory, settings)
-        plan = with_noise(prepare(volume, chain, settings), volume)
+        chain = chain_from_settings(volume, model.directory, settings)
+        plan = with_noise_verdicts(draft_plan(volume, chain, settings), volume)
         box = tuple(slice(0, length) for length in plan.shape)
         return [self._in_shape_of_truth(output) for output in restore_box(plan, volume, model, box)]
 
@@ -155,41 +156,43 @@ class Trial:
         estimate = np.tensordot(self.weights, restored, 1)
         return estimate if self.row_weights is None else self.row_weights @ estimate
 
-    def voxel_errors(self, estimate: NDArray[np.float64]) -> Errors:
+    def voxel_errors(self, estimate: NDArray[np.float64]) -> BlockErrors:
         """Return the errors of an estimate, rescaled to single voxels and a truth without noise.
 
         Errors are correlated along z, so the average over a thick slice has about half of their variance.
         """
         errors = estimate - self.truth
         weights = self.weights if self.row_weights is None else self.row_weights
-        noise_fraction = min(self.noise / np.nanmean(errors**2), MOST_NOISE) if self.noise else 0.0
+        noise_fraction = min(self.noise / np.nanmean(errors**2), MAX_NOISE_FRACTION) if self.noise else 0.0
         return np.asarray(errors * sqrt((1 - noise_fraction) * (2 - np.square(weights).sum(1).mean())))
 
-    def in_blocks(self, errors: NDArray[np.float64], power: int = 2) -> Errors:
+    def block_errors(self, errors: NDArray[np.float64], power: int = 2) -> BlockErrors:
         """Return the mean `power` of errors (n, y, x) in the blocks with a truth, in units of the range."""
-        means = block_means((errors / self.input.intensity.span) ** power)
+        means = error_block_means((errors / self.input.intensity.span) ** power)
         return means[np.isfinite(means)]
 
 
-def trials_of(regions: Sequence[Region], model: Model, folder: Path) -> Iterator[Trial]:
+def region_trials(regions: Sequence[HeldOutRegion], model: Model, folder: Path) -> Iterator[HeldOutTrial]:
     """Yield a trial for each region that is deep enough; subsampled volumes are written into a folder."""
     for number, region in enumerate(regions):
         volume = region.truth
         path = folder / f"{number}.ome.zarr"
         depth = volume.array.shape[0]
         if region.input is not None:
-            yield Trial(_without_size(region.input, factor=1), volume.array[:, :, :], np.ones((1, 1)))
+            yield HeldOutTrial(
+                _with_unknown_pixel_size(region.input, factor=1), volume.array[:, :, :], np.ones((1, 1))
+            )
         elif model.task == "vemdiffuse-a" and not model.patches.restored_planes:
             if depth > 2:
-                yield _leaving_out(volume, path)
+                yield _left_out_trial(volume, path)
         elif model.patches.restored_planes and region.slices is None:
             continue  # cut by an earlier version
         elif factors := [factor for factor in model.factors if 3 * factor < depth]:
-            trial = _thinned(volume, path, model, factors[-1 - number % len(factors)], number)
-            yield _against_slices(trial, region.slices) if region.slices else trial
+            trial = _subsampled_trial(volume, path, model, factors[-1 - number % len(factors)], number)
+            yield _with_measured_truth(trial, region.slices) if region.slices else trial
 
 
-def trials_along_z(regions: Sequence[Region], folder: Path) -> Iterator[Trial]:
+def trials_along_z(regions: Sequence[HeldOutRegion], folder: Path) -> Iterator[HeldOutTrial]:
     """Yield a trial with left-out slices for each region of lateral planes that has enough intact ones."""
     for number, region in enumerate(regions):
         if region.slices is None:
@@ -204,35 +207,35 @@ def trials_along_z(regions: Sequence[Region], folder: Path) -> Iterator[Trial]:
         write_region_image(
             path, slices, voxel_size, intensity=metadata.intensity, thickness=metadata.thickness
         )
-        yield _leaving_out(open_volume(path), folder / f"left_out_{number}.ome.zarr")
+        yield _left_out_trial(open_volume(path), folder / f"left_out_{number}.ome.zarr")
 
 
-def scores_of(model: RestorationModel, trials: Sequence[Trial]) -> Scores:
+def restoration_scores(model: RestorationModel, trials: Sequence[HeldOutTrial]) -> BlockScores:
     """Return the scores of a model's default restoration, in units of the range."""
     errors = []
     noise = []
     for trial in trials:
         estimate = trial.restore(model, Sampler())
-        errors.append(trial.in_blocks(estimate - trial.truth))
+        errors.append(trial.block_errors(estimate - trial.truth))
         truth = trial.truth if trial.denoised is None else trial.denoised
-        noise.append(errors[-1] - trial.in_blocks(estimate - truth))
-    return Scores(np.concatenate(errors), np.concatenate(noise))
+        noise.append(errors[-1] - trial.block_errors(estimate - truth))
+    return BlockScores(np.concatenate(errors), np.concatenate(noise))
 
 
-def interpolation_scores(trials: Sequence[Trial]) -> Scores:
+def interpolation_scores(trials: Sequence[HeldOutTrial]) -> BlockScores:
     """Return the scores of cubic interpolation with the smoothing that suits the trials best."""
 
-    def errors(sigma: float) -> Errors:
+    def errors(sigma: float) -> BlockErrors:
         blocks = []
         for trial in trials:
             smooth = gaussian_filter(trial.input.array[:, :, :], sigma, output=float, axes=(1, 2))
-            blocks.append(trial.in_blocks(trial.enlarged(smooth) - trial.truth))
+            blocks.append(trial.block_errors(trial.enlarged(smooth) - trial.truth))
         return np.concatenate(blocks)
 
-    return Scores(errors(*best_sigmas(lambda sigma: errors(sigma).mean())))
+    return BlockScores(errors(*best_sigmas(lambda sigma: errors(sigma).mean())))
 
 
-def denoising_scores(model: RestorationModel, patches: PatchStore, augmentation: Augmentation) -> Scores:
+def denoising_scores(model: RestorationModel, patches: PatchStore, augmentation: Augmentation) -> BlockScores:
     """Return the score of a denoiser on the validation patches.
 
     Without clean images it is Stein's estimate (see `neighbours.risk`), for noise with the measured
@@ -243,21 +246,23 @@ def denoising_scores(model: RestorationModel, patches: PatchStore, augmentation:
     for row in validation_rows(patches):
         batch, target = read_batch(patches, row, augmentation if patches.facts.measured else None)
         stack = batch.condition[0]
-        denoised = _denoised(model, stack)
+        denoised = _denoise_middle_slice(model, stack)
         truth = target[0, 0]
         squared_error = float((denoised - truth).square().mean())
         if patches.facts.noise and not patches.facts.measured:
             # Add twice the part of the noise that the model keeps, which a small probe reveals.
             noise = torch.from_numpy(noise_like(truth.numpy(), patches.facts.noise, row))
-            stack[len(stack) // 2] += PROBE * noise
-            squared_error += 2 * float((noise * (_denoised(model, stack) - denoised)).mean()) / PROBE
+            stack[len(stack) // 2] += PROBE_STRENGTH * noise
+            squared_error += (
+                2 * float((noise * (_denoise_middle_slice(model, stack) - denoised)).mean()) / PROBE_STRENGTH
+            )
             variances.append(float(noise.square().mean()))
         errors.append(squared_error)
     error = np.mean(errors, keepdims=True)
-    return Scores(error, np.minimum(np.mean(variances or [0]), MOST_NOISE * error))
+    return BlockScores(error, np.minimum(np.mean(variances or [0]), MAX_NOISE_FRACTION * error))
 
 
-def _denoised(model: RestorationModel, stack: torch.Tensor) -> torch.Tensor:
+def _denoise_middle_slice(model: RestorationModel, stack: torch.Tensor) -> torch.Tensor:
     """Denoise the middle of one or three slices (n, y, x); the outer ones may be the same."""
     if model.description.context:
         batch = Batch.of_images(stack[None])
@@ -271,7 +276,7 @@ def _denoised(model: RestorationModel, stack: torch.Tensor) -> torch.Tensor:
     return fuse_tensors(model, stack[order].to(model.working_device)).denoised.cpu()
 
 
-def sample_errors(model: RestorationModel, trials: Sequence[Trial]) -> Errors:
+def sample_errors(model: RestorationModel, trials: Sequence[HeldOutTrial]) -> BlockErrors:
     """Return the squared continuous ranked probability score of a model's samples in each block.
 
     The samples are given the noise of the truth, which would otherwise reward too much spread.
@@ -279,37 +284,39 @@ def sample_errors(model: RestorationModel, trials: Sequence[Trial]) -> Errors:
     trial = trials[0]  # only one, as samples take 16 times as long as the mean
     samples = [trial.restore(model, Sampler(texture=1, seed=seed)) for seed in (0, 1)]
     first, second = np.random.default_rng(0).normal(samples, sqrt(trial.noise))
-    return np.square(trial.in_blocks(crps(first, second, trial.truth), power=1))
+    return np.square(trial.block_errors(crps(first, second, trial.truth), power=1))
 
 
-def _thinned(volume: Volume, path: Path, model: Model, factor: int, number: int) -> Trial:
+def _subsampled_trial(volume: Volume, path: Path, model: Model, factor: int, number: int) -> HeldOutTrial:
     """Subsample an isotropic volume into slices with `keep_every`, and return the trial that restores it."""
     thickness = model.thicknesses[-1 - number % 2]
     configured = model.augmentation.disturbances
-    typical = TYPICAL_SECTIONS if configured and window(factor, thickness) > 1 else None
+    typical = TYPICAL_DISTURBANCES if configured and slab_depth(factor, thickness) > 1 else None
     disturbances = configured if isinstance(configured, Disturbances) else typical
     keep_every(volume.path, factor, path, "held_out", thickness, disturbances=disturbances)
-    slices = _without_size(open_volume(path), factor)
+    slices = _with_unknown_pixel_size(open_volume(path), factor)
     grid = slice_grid(slices)
     # The ends would count far more in a shallow region than they do in a volume.
     inner = range(ceil(grid.centre(0)), ceil(grid.centre(grid.slices - 1)))
     generated = [z for z in inner if grid.real(z) is None]
-    return Trial(slices, volume.array[:, :, :][generated], np.eye(grid.length)[generated])
+    return HeldOutTrial(slices, volume.array[:, :, :][generated], np.eye(grid.length)[generated])
 
 
-def _leaving_out(volume: Volume, path: Path) -> Trial:
+def _left_out_trial(volume: Volume, path: Path) -> HeldOutTrial:
     """Return the trial of an anisotropic volume: its even slices, from which the odd ones are predicted."""
     keep_every(volume.path, 2, path, "held_out")
     kept = open_volume(path)
-    grid, with_left_out = leave_out(slice_grid(volume), kept.array.shape[0])
+    grid, with_left_out = leave_out_grids(slice_grid(volume), kept.array.shape[0])
     kept = replace(kept, facts=kept.facts.but(thickness=float(grid.thickness)))
     left_out = range(1, with_left_out.slices, 2)
     weights = _slice_weights(with_left_out, left_out, grid.length)
     measured = volume.array[:, :, :][left_out]
-    return Trial(_without_size(kept, float(grid.factor)), measured, weights, noise=_noise_variance(measured))
+    return HeldOutTrial(
+        _with_unknown_pixel_size(kept, float(grid.factor)), measured, weights, noise=_noise_variance(measured)
+    )
 
 
-def _against_slices(trial: Trial, slices: Volume) -> Trial:
+def _with_measured_truth(trial: HeldOutTrial, slices: Volume) -> HeldOutTrial:
     """Return a trial of lateral planes in which the truth of each row is the nearest measured slice."""
     _, height, width = slices.voxel_size
     geometry = (height / width, slices.facts.thickness)
@@ -333,11 +340,11 @@ def _slice_weights(grid: SliceGrid, slices: Sequence[int], length: int) -> NDArr
     """Return the weights (slices, length) with which real slices average the restored ones."""
     weights = np.zeros((len(slices), length))
     for row, z in zip(weights, slices, strict=True):
-        first, fractions = grid.integrated(z)
+        first, fractions = grid.integration_weights(z)
         row[first : first + len(fractions)] = fractions
     return weights
 
 
-def _without_size(volume: Volume, factor: float) -> Volume:
+def _with_unknown_pixel_size(volume: Volume, factor: float) -> Volume:
     """Return a volume with this anisotropy factor and an unknown pixel size, so that no model warns of it."""
-    return replace(volume, voxel_size=(factor * UNKNOWN_PIXEL, UNKNOWN_PIXEL, UNKNOWN_PIXEL))
+    return replace(volume, voxel_size=(factor * UNKNOWN_PIXEL_SIZE, UNKNOWN_PIXEL_SIZE, UNKNOWN_PIXEL_SIZE))

@@ -3,9 +3,9 @@
 Conventions
 -----------
 * A *history* lists the validations in order: `step`, `seconds`, `validation_psnr` (dB), ... Without clean
-  images it has `validation_loss` instead, the squared error against noisy pixels: see `score`. An entry of
-  step 0 is the score of the starting model before training. The best of the other entries is the candidate,
-  the first of equals.
+  images it has `validation_loss` instead, the squared error against noisy pixels: see `validation_score`. An
+  entry of step 0 is the score of the starting model before training. The best of the other entries is the
+  candidate, the first of equals.
 * The *slope* of the curve is that of a least-squares line through its last third, with its standard error
   from the residuals. Because the learning rate falls towards the end, a flat curve shows that more steps of
   this schedule would not help, not that nothing more could be learned.
@@ -23,11 +23,11 @@ from pydantic import Field, JsonValue
 
 from emdiffuse.config import Training
 from emdiffuse.config.settings import Record, added_field
-from emdiffuse.runtime.progress import clock
+from emdiffuse.runtime.progress import format_clock
 
 History = list[dict[str, float]]
-Verdict = Literal["more", "little", "past", "enough", "unclear"]
-ADVICE: dict[Verdict, str] = {
+CurveVerdict = Literal["more", "little", "past", "enough", "unclear"]
+ADVICE: dict[CurveVerdict, str] = {
     "more": "the last third of the curve rose by {}: more steps would help",
     "little": "the last third of the curve rose by only {}: more steps would hardly help",
     "past": "the last third of the curve rose by {}, but stayed below an earlier state: more steps would "
@@ -39,15 +39,15 @@ TAIL_FRACTION = 1 / 3
 """Fraction of the steps over which the slope is measured."""
 MIN_VALIDATIONS = 5
 """Minimum number of validations for a slope; earlier ones are included if the last third has fewer."""
-SIGNIFICANCE = 2.0
+MIN_SLOPE_SIGNIFICANCE = 2.0
 """Number of standard errors by which a slope must differ from 0 to be significant."""
-WORTHWHILE = 0.05
+MIN_WORTHWHILE_RISE_DB = 0.05
 """Minimum rise of the PSNR, in dB, for which more steps are worthwhile."""
 TIMED_SECONDS = 10.0
 """Seconds of training after which its total time is estimated."""
 
 
-class Choice(NamedTuple):
+class WeightsChoice(NamedTuple):
     """The decision between the trained weights and the starting model.
 
     * trained: whether the trained weights are kept.
@@ -67,7 +67,7 @@ class Choice(NamedTuple):
     samples: float = 0.0
 
     @classmethod
-    def unmeasured(cls, reason: str) -> Choice:
+    def unmeasured(cls, reason: str) -> WeightsChoice:
         """Return the choice of the starting model when no comparison is possible."""
         return cls(trained=False, gain=0.0, error=0.0, data="", objection=reason)
 
@@ -87,8 +87,8 @@ class Convergence(Record):
     gain: float | None = None
     rise: float | None = None
     error: float | None = None
-    verdict: Verdict = "unclear"
-    choice: Choice | None = added_field(None)
+    verdict: CurveVerdict = "unclear"
+    choice: WeightsChoice | None = added_field(None)
 
     @property
     def sentences(self) -> list[str]:
@@ -124,29 +124,29 @@ class Convergence(Record):
         return ADVICE[self.verdict].format(f"{rise} ± {self.error:.2f} dB")
 
 
-def assess(history: History, ended: str, choice: Choice | None = None) -> Convergence:
+def assess_convergence(history: History, ended: str, choice: WeightsChoice | None = None) -> Convergence:
     """Assess a training curve; `choice` is the outcome of the comparison with a starting model."""
-    best = max((entry for entry in history if entry["step"]), key=score)
-    trend = slope(history)
+    best = max((entry for entry in history if entry["step"]), key=validation_score)
+    trend = tail_rise(history)
     fields: dict[str, Any] = {"ended": ended, "kept_step": int(best["step"]), "choice": choice}
     if choice:
         fields |= {"gain": choice.gain} if choice.trained else {"gain": 0.0, "kept_step": 0}
     if trend is None:
         return Convergence(**fields)
     rise, error = trend
-    verdict: Verdict = "unclear"
-    threshold = SIGNIFICANCE * error
+    verdict: CurveVerdict = "unclear"
+    threshold = MIN_SLOPE_SIGNIFICANCE * error
     if rise < -threshold:
         verdict = "enough"
     elif rise > threshold and best["step"] < history[-1]["step"] * (1 - TAIL_FRACTION):
         verdict = "past"
     elif rise > threshold:
         # against noisy pixels, whose noise remains, even a small rise can be a large gain
-        verdict = "little" if "validation_psnr" in best and rise < WORTHWHILE else "more"
+        verdict = "little" if "validation_psnr" in best and rise < MIN_WORTHWHILE_RISE_DB else "more"
     return Convergence(**fields, rise=rise, error=error, verdict=verdict)
 
 
-def score(entry: dict[str, float]) -> float:
+def validation_score(entry: dict[str, float]) -> float:
     """Return the score that selects weights, in dB: that of samples, or else the PSNR of the mean."""
     if "validation_crps" in entry:
         return 20 * math.log10(2 / max(entry["validation_crps"], 1e-6))
@@ -155,12 +155,12 @@ def score(entry: dict[str, float]) -> float:
     return 10 * math.log10(4 / max(entry["validation_loss"], 1e-12))
 
 
-def slope(history: History) -> tuple[float, float] | None:
+def tail_rise(history: History) -> tuple[float, float] | None:
     """Return the rise of the last third of the curve in dB and its standard error, or None."""
     if len(history) < MIN_VALIDATIONS:
         return None
     steps = np.array([entry["step"] for entry in history])
-    values = np.array([score(entry) for entry in history])
+    values = np.array([validation_score(entry) for entry in history])
     tail = np.searchsorted(steps, math.floor(steps[-1] * (1 - TAIL_FRACTION)))
     first = min(tail, len(steps) - MIN_VALIDATIONS)
     # Scale the steps to a span of 1, so that the fitted slope is the rise over the whole tail.
@@ -170,7 +170,7 @@ def slope(history: History) -> tuple[float, float] | None:
 
 
 @dataclass
-class Timing:
+class DurationEstimator:
     """Estimates the duration of a training run once, when its first steps have been timed.
 
     * limit: total number of steps.
@@ -194,10 +194,10 @@ class Timing:
         if self.reported or timed_steps < 2 or elapsed < TIMED_SECONDS:
             return None
         self.reported = True
-        return expected(self.training, self.limit, first, self.seconds, timed_steps / elapsed)
+        return describe_remaining_time(self.training, self.limit, first, self.seconds, timed_steps / elapsed)
 
 
-def expected(training: Training, limit: int, step: int, seconds: float, rate: float) -> str:
+def describe_remaining_time(training: Training, limit: int, step: int, seconds: float, rate: float) -> str:
     """Describe the remaining training time at `rate` steps per second.
 
     * limit, step: the last step and the current one.
@@ -210,4 +210,6 @@ def expected(training: Training, limit: int, step: int, seconds: float, rate: fl
     early_stop = (
         f", less if {training.patience} validations in a row are no better" if training.patience else ""
     )
-    return f"{rate:.2g} steps per second here: {clock(remaining)} for the steps up to {steps}{early_stop}"
+    return (
+        f"{rate:.2g} steps per second here: {format_clock(remaining)} for the steps up to {steps}{early_stop}"
+    )

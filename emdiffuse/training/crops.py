@@ -24,18 +24,18 @@ from emdiffuse.config import Model
 from emdiffuse.core.batch import Batch
 from emdiffuse.models.devices import upload
 from emdiffuse.patches.cut import PatchStore
-from emdiffuse.patches.gaps import gap_in, with_thickness
-from emdiffuse.patches.origins import Cut, Origin
+from emdiffuse.patches.gaps import gap_from_planes, with_random_thickness
+from emdiffuse.patches.origins import Patch, PatchOrigin
 from emdiffuse.runtime.errors import DataError
 
-POOL = 2**28
+VALUES_PER_POOL = 2**28
 """Approximate number of values in a pool, which then takes half a gigabyte."""
-TURN = 2
+PASSES_PER_POOL = 2
 """A pool is replaced after this many times its size has been cropped, so that loading time is negligible."""
 CPU = torch.device("cpu")
 
 
-class Crop(NamedTuple):
+class PatchCrop(NamedTuple):
     """The position of one training patch.
 
     * number: number of its block.
@@ -44,26 +44,26 @@ class Crop(NamedTuple):
     """
 
     number: int
-    block: Origin
+    block: PatchOrigin
     offset: tuple[int, ...]
 
 
-class Crops:
+class CropSampler:
     """Draws and cuts random crops from the pool of one training step."""
 
     def __init__(self, patches: PatchStore, model: Model, step: int) -> None:
         self.patches = patches
         self.model = model
         self.size = patches.target.shape[-1]
-        pool_count = ceil(patches.blocks.size / POOL)
-        steps_per_pool = ceil(TURN * POOL / (model.training.batch * self.size**2))
+        pool_count = ceil(patches.blocks.size / VALUES_PER_POOL)
+        steps_per_pool = ceil(PASSES_PER_POOL * VALUES_PER_POOL / (model.training.batch * self.size**2))
         self.pool = (step // steps_per_pool % pool_count, pool_count)
         self.datasets = tuple(range(len(model.datasets))) if model.examples else (None,)
 
-    def choose(self, random: np.random.Generator, count: int, dataset: int | None = None) -> list[Crop]:
+    def choose(self, random: np.random.Generator, count: int, dataset: int | None = None) -> list[PatchCrop]:
         """Choose crops from one dataset, or from all."""
         blocks = self.patches.blocks
-        _, rows = blocks.share(*self.pool, dataset)
+        _, rows = blocks.partition(*self.pool, dataset)
         if not len(rows):
             name = self.patches.facts.datasets[dataset or 0]
             raise DataError(
@@ -76,11 +76,11 @@ class Crops:
         offsets = cells[:, 1:4] + steps * random.integers(cells[:, 4:])
         origins = [blocks.origins[number] for number in cells[:, 0]]
         if self.model.thicknesses[1] and blocks.positions is None:
-            origins = [with_thickness(origin, self.model, random) for origin in origins]
+            origins = [with_random_thickness(origin, self.model, random) for origin in origins]
         fields = zip(cells[:, 0].tolist(), origins, offsets.tolist(), strict=True)
-        return [Crop(number, origin, tuple(offset)) for number, origin, offset in fields]
+        return [PatchCrop(number, origin, tuple(offset)) for number, origin, offset in fields]
 
-    def cut(self, crops: Sequence[Crop], device: torch.device = CPU) -> tuple[Batch, Tensor]:
+    def cut(self, crops: Sequence[PatchCrop], device: torch.device = CPU) -> tuple[Batch, Tensor]:
         """Return the batch and the target (N, D, H, W) of some crops; absent slices are NaN."""
         planes = self._planes(crops, device)
         plane_weights = self._weights(crops, planes.shape[1])
@@ -95,7 +95,7 @@ class Crops:
         absent = batch.positions.isnan()[:, :, None, None]
         return batch, torch.where(absent, torch.nan, images[:, condition.shape[1] :])
 
-    def _planes(self, crops: Sequence[Crop], device: torch.device) -> Tensor:
+    def _planes(self, crops: Sequence[PatchCrop], device: torch.device) -> Tensor:
         """Return the planes (N, depth, H, W) of crops; a shallower one repeats its last plane."""
         key = (self.pool, self.datasets, device)
         values, starts = self.patches.pool.get(key, partial(self._load, device))
@@ -114,23 +114,23 @@ class Crops:
         selected: Tensor = values.index_select(0, index.flatten())
         return selected.view(index.shape).float()
 
-    def _weights(self, crops: Sequence[Crop], depth: int) -> list[Cut]:
+    def _weights(self, crops: Sequence[PatchCrop], depth: int) -> list[Patch]:
         """Return the weight of each plane in the images of each crop, by cutting an identity matrix."""
         identity = np.eye(depth, dtype=np.float32)[..., None]
         positions = self.patches.blocks.positions
         if positions is not None or not self.model.volumetric:
-            cut = Cut(*np.split(identity, [self.patches.condition.shape[1]]))
+            cut = Patch(*np.split(identity, [self.patches.condition.shape[1]]))
             if positions is None:
                 return [cut] * len(crops)
             return [cut._replace(positions=positions[crop.number]) for crop in crops]
         kinds = [crop.block._replace(dataset=0, z=0, y=0, x=0) for crop in crops]
-        gaps = {kind: gap_in(identity, kind, self.model) for kind in set(kinds)}
+        gaps = {kind: gap_from_planes(identity, kind, self.model) for kind in set(kinds)}
         return [gaps[kind] for kind in kinds]
 
     def _load(self, device: torch.device) -> tuple[Tensor, dict[int, int]]:
         """Return the values of the pool on a device, and where each block starts among them."""
         blocks = self.patches.blocks
-        numbers = [number for dataset in self.datasets for number in blocks.share(*self.pool, dataset)[0]]
+        numbers = [number for dataset in self.datasets for number in blocks.partition(*self.pool, dataset)[0]]
         edges = np.cumsum([0, *(blocks.layouts[number].size for number in numbers)]).tolist()
         values = np.empty(edges[-1], np.float16)
         for number, (start, stop) in zip(numbers, pairwise(edges), strict=True):

@@ -22,49 +22,49 @@ from torch import Tensor
 
 from emdiffuse.config import Augmentation, Model
 from emdiffuse.core.batch import Batch
-from emdiffuse.core.process import Draws
+from emdiffuse.core.process import RandomDraws
 from emdiffuse.models.devices import upload
-from emdiffuse.models.microscope import disturbed_gaps
+from emdiffuse.models.microscope import disturb_gaps
 from emdiffuse.patches.cut import PatchStore
-from emdiffuse.runtime.threads import in_order, thread_count
-from emdiffuse.training.augmentation import CHOICES, add_scan_noise, augment, behind_denoiser
-from emdiffuse.training.blind_spot import blind_spot_of, hide
-from emdiffuse.training.crops import CPU, Crop, Crops
+from emdiffuse.runtime.threads import map_in_order, thread_count
+from emdiffuse.training.augmentation import RANDOM_COLUMN_COUNT, add_scan_noise, augment, denoise_some_gaps
+from emdiffuse.training.blind_spot import blind_spot_extent, hide_pixels
+from emdiffuse.training.crops import CPU, CropSampler, PatchCrop
 from emdiffuse.training.examples.mixture import draw_examples
 from emdiffuse.training.lateral import slice_axis
 
 MAX_WORKERS = 16
 """Largest number of threads that each simulate a batch while the network works."""
 
-# Independent streams of random numbers; see `seed_of`.
-DIFFUSION = 1  # noise levels and noise of the diffusion process
-VALIDATION = 2  # validation samples
-DROPOUT = 3
-ADDED_NOISE = 4  # white noise added by augmentation
-AUGMENTATION = 5
-MASKING = 6  # hidden pixels
-MICROSCOPE = 7  # disturbances and scan noise
-CROPS = 8  # positions of crops
-EXAMPLES = 20  # `training.examples`
-OTHER_NOISE = 21  # which pairs get simulated noise instead of their own
+# Independent streams of random numbers; see `stream_seed`.
+DIFFUSION_STREAM = 1  # noise levels and noise of the diffusion process
+VALIDATION_STREAM = 2  # validation samples
+DROPOUT_STREAM = 3
+ADDED_NOISE_STREAM = 4  # white noise added by augmentation
+AUGMENTATION_STREAM = 5
+MASKING_STREAM = 6  # hidden pixels
+MICROSCOPE_STREAM = 7  # disturbances and scan noise
+CROPS_STREAM = 8  # positions of crops
+EXAMPLES_STREAM = 20  # `training.examples`
+SIMULATED_NOISE_STREAM = 21  # which pairs get simulated noise instead of their own
 
 
-def seed_of(seed: int, step: int, stream: int) -> int:
+def stream_seed(seed: int, step: int, stream: int) -> int:
     """Return a distinct seed for a step and a stream."""
     return int(np.random.SeedSequence([seed, step, stream]).generate_state(1, np.uint64)[0] >> np.uint64(1))
 
 
-def crops_of_step(patches: PatchStore, model: Model, step: int) -> list[Crop]:
+def crops_of_step(patches: PatchStore, model: Model, step: int) -> list[PatchCrop]:
     """Return where the patches of the whole batch of a step lie."""
-    random = np.random.default_rng(seed_of(model.training.seed, step, CROPS))
-    return Crops(patches, model, step).choose(random, model.training.batch)
+    random = np.random.default_rng(stream_seed(model.training.seed, step, CROPS_STREAM))
+    return CropSampler(patches, model, step).choose(random, model.training.batch)
 
 
 def draw_batch(
     patches: PatchStore, model: Model, step: int, slots: NDArray[np.int64], device: torch.device = CPU
 ) -> tuple[Batch, Tensor]:
     """Return the augmented batch and target (N, D, H, W) of a step, for these `slots` of the whole batch."""
-    return _augmented(*_examples(patches, model, step, slots, device), patches, model, step, slots)
+    return _augment_batch(*_raw_examples(patches, model, step, slots, device), patches, model, step, slots)
 
 
 def batches(
@@ -75,24 +75,26 @@ def batches(
         yield from (draw_batch(patches, model, number, slots, device) for number in count(step))
     workers = thread_count(MAX_WORKERS)
     with ThreadPoolExecutor(workers, "feed") as pool:
-        drawn = in_order(pool, lambda n: _examples(patches, model, n, slots, CPU), count(step), ahead=workers)
+        drawn = map_in_order(
+            pool, lambda n: _raw_examples(patches, model, n, slots, CPU), count(step), ahead=workers
+        )
         for number, (batch, target) in enumerate(drawn, step):
             *parts, target = (upload(part.numpy(), device) for part in (*batch, target))
-            yield _augmented(Batch(*parts), target, patches, model, number, slots)
+            yield _augment_batch(Batch(*parts), target, patches, model, number, slots)
 
 
-def _examples(
+def _raw_examples(
     patches: PatchStore, model: Model, step: int, slots: NDArray[np.int64], device: torch.device
 ) -> tuple[Batch, Tensor]:
     """Return the examples of some slots before augmentation; simulated ones are on the CPU."""
-    crops = Crops(patches, model, step)
+    crops = CropSampler(patches, model, step)
     if model.examples:
-        return draw_examples(crops, model, seed_of(model.training.seed, step, EXAMPLES), slots)
+        return draw_examples(crops, model, stream_seed(model.training.seed, step, EXAMPLES_STREAM), slots)
     chosen = crops_of_step(patches, model, step)
     return crops.cut([chosen[slot] for slot in slots], device)
 
 
-def _augmented(
+def _augment_batch(
     batch: Batch, target: Tensor, patches: PatchStore, model: Model, step: int, slots: NDArray[np.int64]
 ) -> tuple[Batch, Tensor]:
     """Augment the examples of some slots, on their device."""
@@ -101,38 +103,47 @@ def _augmented(
     shape = batch.condition.shape[1:]
     settings = model.augmentation
 
-    def draws(stream: int, device: torch.device | str = condition.device) -> Draws:
-        return Draws(seed_of(training.seed, step, stream), training.batch, torch.from_numpy(slots), device)
+    def draws(stream: int, device: torch.device | str = condition.device) -> RandomDraws:
+        return RandomDraws(
+            stream_seed(training.seed, step, stream), training.batch, torch.from_numpy(slots), device
+        )
 
-    spot = blind_spot_of(patches, training)
+    spot = blind_spot_extent(patches, training)
     axis = slice_axis(patches, model, step)
     # Hide pixels, or replace some inputs by their targets, which then get simulated noise.
     if spot is not None:
-        condition, target = hide(condition, target, spot, draws(MASKING).uniform)
+        condition, target = hide_pixels(condition, target, spot, draws(MASKING_STREAM).uniform)
     elif (scan_noise := settings.scan_noise) and scan_noise.share and not patches.facts.noisy:
-        condition = torch.where(draws(OTHER_NOISE).uniform(1, 1, 1) < scan_noise.share, target, condition)
+        condition = torch.where(
+            draws(SIMULATED_NOISE_STREAM).uniform(1, 1, 1) < scan_noise.share, target, condition
+        )
     is_clean = _is_target(condition, target)
     if axis or (spot and spot[0] != spot[1]):  # rows and columns are not interchangeable
         settings = settings.but(transposition=False)
     if axis and axis.transposed:
         condition, target = condition.mT, target.mT
     # Augment, and then add the flaws of a microscope.
-    choices = draws(AUGMENTATION, device="cpu").uniform(CHOICES)
+    choices = draws(AUGMENTATION_STREAM, device="cpu").uniform(RANDOM_COLUMN_COUNT)
     condition, target, positions = augment(
-        condition, target, batch.positions, settings, choices, lambda: draws(ADDED_NOISE).normal(*shape)
+        condition,
+        target,
+        batch.positions,
+        settings,
+        choices,
+        lambda: draws(ADDED_NOISE_STREAM).normal(*shape),
     )
     batch = batch._replace(condition=condition, positions=positions)
-    return _recorded(batch, is_clean, settings, draws(MICROSCOPE)), target
+    return _simulate_microscope(batch, is_clean, settings, draws(MICROSCOPE_STREAM)), target
 
 
-def _recorded(batch: Batch, is_clean: Tensor, settings: Augmentation, draws: Draws) -> Batch:
+def _simulate_microscope(batch: Batch, is_clean: Tensor, settings: Augmentation, draws: RandomDraws) -> Batch:
     """Return a batch with the disturbances of gaps, or with scan noise in the images marked by `is_clean`."""
     condition = batch.condition
     if settings.disturbances:
         configured = None if settings.disturbances is True else settings.disturbances
-        condition = disturbed_gaps(condition, batch.thickness, draws, configured)
+        condition = disturb_gaps(condition, batch.thickness, draws, configured)
     if settings.denoiser:
-        condition = behind_denoiser(condition, batch.condition, settings.denoiser, draws)
+        condition = denoise_some_gaps(condition, batch.condition, settings.denoiser, draws)
     if settings.scan_noise is not None:
         condition = torch.where(is_clean, add_scan_noise(condition, settings.scan_noise, draws), condition)
     return batch._replace(condition=condition)
@@ -154,6 +165,6 @@ def read_batch(patches: PatchStore, row: int, settings: Augmentation | None = No
     columns = (patches.positions, patches.factor, patches.thickness)
     batch = Batch(condition, *(torch.from_numpy(values[rows]) for values in columns))
     if settings is not None:
-        draws = Draws(seed_of(row, 0, MICROSCOPE), 1)
-        batch = _recorded(batch, _is_target(condition, target), settings, draws)
+        draws = RandomDraws(stream_seed(row, 0, MICROSCOPE_STREAM), 1)
+        batch = _simulate_microscope(batch, _is_target(condition, target), settings, draws)
     return batch, target

@@ -28,20 +28,20 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, NoReturn
 
 from emdiffuse.config import Model
-from emdiffuse.models.backups import keep_previous, restore_backup
+from emdiffuse.models.backups import keep_previous_model, restore_backup
 from emdiffuse.runtime.allocator import keep_freed_memory
 from emdiffuse.runtime.errors import EmdiffuseError, LaunchError
-from emdiffuse.runtime.files.atomic import replaced_file
+from emdiffuse.runtime.files.atomic import atomic_file
 from emdiffuse.runtime.files.disks import as_user_error
-from emdiffuse.runtime.interruption import Interrupted, caught
-from emdiffuse.runtime.progress import logger, setup
+from emdiffuse.runtime.interruption import Interrupted, catch_signals
+from emdiffuse.runtime.progress import logger, setup_logging
 from emdiffuse.runtime.slurm.jobs import is_preempted
 from emdiffuse.runtime.status import SNAPSHOT_VARIABLE
-from emdiffuse.stores.facts import PatchFacts, parse_facts, require_made
-from emdiffuse.stores.provenance import read_link
-from emdiffuse.stores.volume import read_facts
+from emdiffuse.stores.facts import PatchMetadata, parse_metadata, require_provenance
+from emdiffuse.stores.provenance import read_provenance
+from emdiffuse.stores.volume import read_store_metadata
 from emdiffuse.training.checkpoints import saved_steps
-from emdiffuse.training.provenance import pin_starting_model, round_links
+from emdiffuse.training.provenance import pin_starting_model, round_provenances
 
 if TYPE_CHECKING:  # submitit is only installed for clusters
     import submitit
@@ -79,22 +79,22 @@ class TrainingJob:
     @property
     def identity(self) -> str:
         """Hash of settings and data that a running job must match to be followed."""
-        facts = parse_facts(PatchFacts, read_facts(self.store), self.store)
-        patches = require_made(facts, self.store)
+        facts = parse_metadata(PatchMetadata, read_store_metadata(self.store), self.store)
+        patches = require_provenance(facts, self.store)
         model = pin_starting_model(self.model, self.name, patches, self.experiment)
-        return round_links(model, self.name, patches, self.experiment)[-1].hash
+        return round_provenances(model, self.name, patches, self.experiment)[-1].hash
 
     def is_finished(self) -> bool:
         """Return whether ``best`` holds the complete model of this run, and not a previous one."""
         best = self.experiment / "best"
         complete = all((best / name).exists() for name in ("metrics.json", "model.json"))
-        return complete and read_link(best).hash == self.identity
+        return complete and read_provenance(best).hash == self.identity
 
     def restore_from_copy(self) -> bool:
         """Restore the finished model from its backup if Snakemake removed it; return True on success."""
         best = self.experiment / "best"
-        if not restore_backup(best, lambda backup: read_link(backup).hash == self.identity):
-            if keep_previous(best, self.run / "previous"):
+        if not restore_backup(best, lambda backup: read_provenance(backup).hash == self.identity):
+            if keep_previous_model(best, self.run / "previous"):
                 logger.info("%s: the previous model stays usable in %s", self.name, self.run / "previous")
             return False
         logger.info("%s: already trained on the same data with the same settings; nothing to do", self.name)
@@ -105,7 +105,7 @@ class TrainingJob:
         import submitit
 
         os.environ.pop(SNAPSHOT_VARIABLE, None)  # a later run of the workflow follows this job
-        setup()
+        setup_logging()
         environment = submitit.JobEnvironment()
         # address of the first node, on which srun runs; node names may not resolve
         address = os.environ.get("SLURM_LAUNCH_NODE_IPADDR") or environment.hostnames[0]
@@ -169,7 +169,7 @@ def train(training_job: TrainingJob, *signals: int) -> None:
         require_usable_gpu()
     keep_freed_memory()
     try:
-        with caught(*signals) as stop:
+        with catch_signals(*signals) as stop:
             run(
                 training_job.store,
                 training_job.model,
@@ -217,7 +217,7 @@ def _train_in_processes(jobs: list[TrainingJob]) -> None:
         None,
     )
     failures = get_context("spawn").SimpleQueue()
-    with caught(signal.SIGINT, signal.SIGTERM) as stop:
+    with catch_signals(signal.SIGINT, signal.SIGTERM) as stop:
         arguments = (jobs, free_port(), log, failures)
         workers = start_processes(_train_rank, arguments, processes, join=False, start_method="spawn")
         has_forwarded_signal = False
@@ -231,10 +231,10 @@ def _train_in_processes(jobs: list[TrainingJob]) -> None:
             failure = None if failures.empty() else failures.get()
             exit_codes = {error.error_index: error.exit_code}  # the first to end comes first
             exit_codes |= {number: process.exitcode or 0 for number, process in enumerate(workers.processes)}
-            raise _cause(failure, exit_codes, stop.number, jobs[0].run) from None
+            raise _root_cause(failure, exit_codes, stop.number, jobs[0].run) from None
 
 
-def _cause(failure: Exception | None, codes: dict[int, int], received: int, run: Path) -> Exception:
+def _root_cause(failure: Exception | None, codes: dict[int, int], received: int, run: Path) -> Exception:
     """Return the exception that explains why the processes ended.
 
     * failure: the first error that a process reported, if any.
@@ -269,7 +269,7 @@ def _train_rank(
     failures: SimpleQueue[Exception],
 ) -> None:
     """Train as one of several processes on this machine, and report an error to the parent process."""
-    setup(log if rank == 0 else None)
+    setup_logging(log if rank == 0 else None)
     _set_rank(rank, rank, len(jobs), "127.0.0.1", port)
     try:
         train(jobs[rank], signal.SIGINT, signal.SIGTERM)
@@ -293,7 +293,7 @@ def _report_for_job(error: Exception, environment: submitit.JobEnvironment) -> N
     result = JobPaths(environment.paths.folder, environment.job_id, 0).result_pickle
     slurm_knows_better = isinstance(error, LostProcess)  # after a lost node, the job runs again
     if not result.exists() and not slurm_knows_better:
-        with replaced_file(result) as temporary:
+        with atomic_file(result) as temporary:
             temporary.write_bytes(pickle.dumps(outcome))
 
 

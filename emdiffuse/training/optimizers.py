@@ -17,15 +17,15 @@ import torch
 from torch import Tensor, nn
 
 from emdiffuse.config import Training
-from emdiffuse.models.networks.precision import arithmetic
+from emdiffuse.models.networks.precision import arithmetic_settings
 
-LARGEST_GRADIENT = 1.0
+MAX_GRADIENT_NORM = 1.0
 """Norm to which gradients are clipped."""
 MOMENTUM = 0.95
 """Decay per step of Muon's average of the gradients."""
 UPDATE_RMS = 0.2
 """Root mean square of an update, in units of the learning rate: that of AdamW."""
-NEWTON_SCHULZ = ((3.4445, -4.7750, 2.0315),) * 5
+NEWTON_SCHULZ_COEFFICIENTS = ((3.4445, -4.7750, 2.0315),) * 5
 """Coefficients of the Newton-Schulz iteration."""
 
 
@@ -35,7 +35,7 @@ def learning_rate(training: Training, step: int, fraction: float) -> float:
     return training.learning_rate * warmup_factor * (0.01 + 0.99 * 0.5 * (1 + math.cos(math.pi * fraction)))
 
 
-def update(
+def optimizer_step(
     network: nn.Module,
     optimizer: torch.optim.Optimizer,
     rate: float,
@@ -46,7 +46,7 @@ def update(
     for group in optimizer.param_groups:
         group["lr"] = rate
     scaler.unscale_(optimizer)
-    nn.utils.clip_grad_norm_(network.parameters(), LARGEST_GRADIENT)
+    nn.utils.clip_grad_norm_(network.parameters(), MAX_GRADIENT_NORM)
     scaler.step(optimizer)
     scaler.update()
 
@@ -113,13 +113,13 @@ class Muon(torch.optim.AdamW):
         averages = [self.state[w]["average"] for w in weights]
         gradients = [w.grad for w in weights]
         torch._foreach_lerp_(averages, gradients, 1 - MOMENTUM)
-        updates = orthogonal(torch.stack(torch._foreach_lerp(gradients, averages, MOMENTUM)))
+        updates = orthogonalise(torch.stack(torch._foreach_lerp(gradients, averages, MOMENTUM)))
         longest = max(len(weights[0]), weights[0][0].numel())
         torch._foreach_mul_(weights, 1 - rate * decay)
         torch._foreach_add_(weights, list(updates), alpha=-rate * UPDATE_RMS * longest**0.5)
 
 
-def orthogonal(gradients: Tensor) -> Tensor:
+def orthogonalise(gradients: Tensor) -> Tensor:
     """Approximate the semi-orthogonal matrix nearest to each of N gradients (N, C, ...), in their shape.
 
     The Newton-Schulz iteration acts on the Gram matrix, which is small, but too ill-conditioned for TF32.
@@ -128,11 +128,11 @@ def orthogonal(gradients: Tensor) -> Tensor:
     is_tall = matrix.shape[1] > matrix.shape[2]
     matrix = matrix.mT if is_tall else matrix
     matrix = matrix / (torch.linalg.matrix_norm(matrix, keepdim=True) + 1e-12)
-    with arithmetic(matrix.device):
+    with arithmetic_settings(matrix.device):
         gram = matrix @ matrix.mT
         identity = torch.eye(matrix.shape[1], device=matrix.device)
         result = identity
-        for a, b, c in NEWTON_SCHULZ:
+        for a, b, c in NEWTON_SCHULZ_COEFFICIENTS:
             factor = torch.baddbmm(gram, gram, gram, beta=b, alpha=c).add_(identity, alpha=a)
             result = factor @ result
             gram = factor @ gram @ factor

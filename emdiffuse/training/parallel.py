@@ -30,7 +30,7 @@ from emdiffuse.models.devices import resolve_device, upload
 from emdiffuse.runtime.errors import ConfigError, LaunchError
 from emdiffuse.runtime.interruption import Interrupted
 
-TIMEOUT = timedelta(hours=1)
+PEER_TIMEOUT = timedelta(hours=1)
 """Time that the others wait for the first process, which may be validating."""
 _BACKEND = re.compile("nccl|gloo", re.IGNORECASE)
 _PEER_ENDED = re.compile(r"Connection (closed|reset) by|Broken pipe|remote process exited|ncclRemoteError")
@@ -41,7 +41,7 @@ class LostProcess(LaunchError):
 
 
 @dataclass(frozen=True)
-class Ranks:
+class ProcessRank:
     """One process of a training run: its device, its rank, and the number of processes."""
 
     device: torch.device
@@ -53,7 +53,7 @@ class Ranks:
         """Whether this process validates and saves."""
         return self.rank == 0
 
-    def require_divides(self, batch: int) -> None:
+    def require_divisible_batch(self, batch: int) -> None:
         """Raise ConfigError unless a batch can be divided equally."""
         if batch % self.size:
             raise ConfigError(
@@ -64,7 +64,7 @@ class Ranks:
         """Return this process's rows of a batch: every size-th, which mixes kinds of examples."""
         return np.arange(self.rank, batch, self.size)
 
-    def share_weights(self, network: nn.Module) -> None:
+    def broadcast_weights(self, network: nn.Module) -> None:
         """Give all processes the weights of the first."""
         if self.size <= 1:
             return
@@ -108,7 +108,7 @@ class Ranks:
 
 
 @contextmanager
-def process_group(device: str) -> Iterator[Ranks]:
+def process_group(device: str) -> Iterator[ProcessRank]:
     """Join the process group; with "auto" or "cuda", each process uses its own GPU."""
     device_name = resolve_device(device)
     size = int(os.environ.get("WORLD_SIZE", 1))
@@ -120,15 +120,15 @@ def process_group(device: str) -> Iterator[Ranks]:
                 f"{local_rank + 1} processes on a machine with {torch.cuda.device_count()} GPUs"
             )
         device_name = f"cuda:{local_rank}"
-    ranks = Ranks(torch.device(device_name), rank if size > 1 else 0, size)
+    ranks = ProcessRank(torch.device(device_name), rank if size > 1 else 0, size)
     if device_name.startswith("cuda:"):  # otherwise pinned memory and NCCL also occupy GPU 0
         torch.cuda.set_device(ranks.device)
     if size == 1:
         yield ranks
         return
     # With NCCL, `destroy_process_group` waits for all processes, so it is called only where all of them stop.
-    with _exchange_errors(ranks):
-        dist.init_process_group("nccl" if ranks.device.type == "cuda" else "gloo", timeout=TIMEOUT)
+    with _translate_communication_errors(ranks):
+        dist.init_process_group("nccl" if ranks.device.type == "cuda" else "gloo", timeout=PEER_TIMEOUT)
         try:
             yield ranks
         except Interrupted:
@@ -138,7 +138,7 @@ def process_group(device: str) -> Iterator[Ranks]:
 
 
 @contextmanager
-def _exchange_errors(ranks: Ranks) -> Iterator[None]:
+def _translate_communication_errors(ranks: ProcessRank) -> Iterator[None]:
     """Turn a failure of NCCL, of gloo or of the rendezvous into a `LaunchError` that quotes it."""
     try:
         yield

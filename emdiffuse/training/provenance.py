@@ -8,32 +8,34 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from emdiffuse.compat.model_versions import announce, version_used
-from emdiffuse.compat.training_states import links_as_begun
-from emdiffuse.compat.unrecorded import start_of_checkpoint
+from emdiffuse.compat.model_versions import version_used, warn_if_outdated
+from emdiffuse.compat.training_states import original_round_provenance
+from emdiffuse.compat.unrecorded import find_starting_version
 from emdiffuse.config import Model, Network, Training
 from emdiffuse.config.registry import LOSSES, NETWORKS
-from emdiffuse.config.shipped import model_folder, versions
-from emdiffuse.models.backups import kept_model
-from emdiffuse.models.description import model_link
-from emdiffuse.patches.provenance import is_link_of
+from emdiffuse.config.shipped import model_folder, version_names
+from emdiffuse.models.backups import backup_folder
+from emdiffuse.models.description import model_provenance
+from emdiffuse.patches.provenance import matches_settings
 from emdiffuse.runtime.errors import ModelError, StoreError
 from emdiffuse.runtime.files.atomic import write_json
-from emdiffuse.stores.provenance import Link, made_by, raw_file, read_link
+from emdiffuse.stores.provenance import Provenance, raw_file_provenance, read_provenance, stage_provenance
 from emdiffuse.training import checkpoints
 
 SETTINGS_FILE = "settings.json"
 """The file next to the saved state that records the provenance of its first round."""
-NEWER_START = "set `init_from: {}`"
-ROUNDING = {"training": ("accumulate", "feed", "precision"), "network": ("checkpointing",)}
+NEWER_START_ADVICE = "set `init_from: {}`"
+UNHASHED_KEYS = {"training": ("accumulate", "feed", "precision"), "network": ("checkpointing",)}
 """Keys that affect only rounding, memory or speed, and may therefore change during a training run."""
 
 
-def training_link(model: Model, name: str, patches: Link, rounding: Mapping[str, Any] | None = None) -> Link:
+def training_provenance(
+    model: Model, name: str, patches: Provenance, rounding: Mapping[str, Any] | None = None
+) -> Provenance:
     """Return the provenance of a model.
 
-    The checkpoint interval is left out, and the keys of `ROUNDING` count as if they had their defaults, or
-    the values in the sections of `rounding`. Datasets, plug-ins and the starting model are identified by
+    The checkpoint interval is left out, and the keys of `UNHASHED_KEYS` count as if they had their defaults,
+    or the values in the sections of `rounding`. Datasets, plug-ins and the starting model are identified by
     their content.
     """
     start_name = model.training.init_from
@@ -49,103 +51,107 @@ def training_link(model: Model, name: str, patches: Link, rounding: Mapping[str,
         **model.training.model_dump(mode="json", include={"extra_steps"}),
     }
     rounding = rounding or {"training": Training().model_dump(), "network": Network().model_dump()}
-    for section, keys in ROUNDING.items():
+    for section, keys in UNHASHED_KEYS.items():
         settings[section] |= {key: rounding.get(section, {}).get(key) for key in keys}
     if model.examples:  # in the order of the datasets, whose names do not matter
         kinds = model.examples.model_dump(exclude={"teacher"}).items()
         settings["examples"] = {kind: [weights.get(n, 0) for n in model.datasets] for kind, weights in kinds}
         settings["examples"] |= model.examples.model_dump(include={"teacher"})
-    start = [] if start_name is None else [model_link(model_folder(start_name))]
+    start = [] if start_name is None else [model_provenance(model_folder(start_name))]
     installed = [
         NETWORKS.installed_file(model.network.architecture),
         LOSSES.installed_file(model.training.loss),
     ]
-    code = [raw_file(Path(file)) for file in (*model.plugins, *installed) if file]
-    return made_by("train", name, settings, patches, *start, *code)
+    code = [raw_file_provenance(Path(file)) for file in (*model.plugins, *installed) if file]
+    return stage_provenance("train", name, settings, patches, *start, *code)
 
 
-def round_links(model: Model, name: str, patches: Link, experiment: Path) -> list[Link]:
+def round_provenances(model: Model, name: str, patches: Provenance, experiment: Path) -> list[Provenance]:
     """Return the provenance of the run in a folder after each of its rounds; see `training.rounds`."""
     extra_steps = model.training.rounds[1:]
     sections = [model.training.but(extra_steps=extra_steps[:n]) for n in range(len(extra_steps) + 1)]
 
-    def links(rounding: Mapping[str, Any] | None = None) -> list[Link]:
+    def links(rounding: Mapping[str, Any] | None = None) -> list[Provenance]:
         models = (model.but(training=training) for training in sections)
-        return [training_link(shorter, name, patches, rounding) for shorter in models]
+        return [training_provenance(shorter, name, patches, rounding) for shorter in models]
 
-    as_recorded = links_as_begun(links, _recorded_links(experiment))
+    as_recorded = original_round_provenance(links, _recorded_provenances(experiment))
     if as_recorded is not None:
         return as_recorded
 
-    # The first versions left only a state, whose hash covers the keys of `ROUNDING` as they are set.
+    # The first versions left only a state, whose hash covers the keys of `UNHASHED_KEYS` as they are set.
     current = links()
     earlier = links(model.model_dump(mode="json"))
     run = experiment / "run"
     if earlier == current or (run / SETTINGS_FILE).exists():
         return current
-    if checkpoints.identity_of(run) in _hashes(earlier):
+    if checkpoints.saved_identity_in(run) in _hashes(earlier):
         return earlier
     return current
 
 
-def _hashes(links: list[Link]) -> list[str]:
+def _hashes(links: list[Provenance]) -> list[str]:
     return [link.hash for link in links]
 
 
-def record_settings(run: Path, first_round: Link) -> None:
+def record_settings(run: Path, first_round: Provenance) -> None:
     """Record the settings, the data and the starting model of the run whose state is in `run`."""
     write_json(run / SETTINGS_FILE, {"made": first_round.as_json()})
 
 
-def recorded_start(model: Model, name: str, patches: Link, experiment: Path) -> str | None:
+def recorded_starting_version(model: Model, name: str, patches: Provenance, experiment: Path) -> str | None:
     """Return the version of a shipped starting model with which this run began in a folder, if any."""
     initial = model.training.init_from or ""
     run = experiment / "run"
-    if not versions(initial):
+    if not version_names(initial):
         return None
 
     def identities(version: str) -> list[str]:
-        return _hashes(round_links(starting_from(model, version), name, patches, experiment))
+        return _hashes(round_provenances(with_starting_model(model, version), name, patches, experiment))
 
-    for recorded in _recorded_links(experiment):
+    for recorded in _recorded_provenances(experiment):
         version = version_used(initial, partial(_is_input, recorded))
         if version and recorded.hash in identities(version):
             return version
     if (run / SETTINGS_FILE).exists():
         return None
-    return start_of_checkpoint(initial, checkpoints.identity_of(run), identities)
+    return find_starting_version(initial, checkpoints.saved_identity_in(run), identities)
 
 
 def has_begun(model: Model, name: str, experiment: Path) -> bool:
     """Return whether a folder holds a finished or stopped run with these settings, on whatever data."""
-    for recorded in _recorded_links(experiment):
-        if recorded.stage != "train" or not is_link_of(model, patches := recorded.inputs[0]):
+    for recorded in _recorded_provenances(experiment):
+        if recorded.stage != "train" or not matches_settings(model, patches := recorded.inputs[0]):
             continue
         with suppress(ModelError):  # the starting model is still to be made
-            if recorded.hash in _hashes(round_links(model, name, patches, experiment)):
+            if recorded.hash in _hashes(round_provenances(model, name, patches, experiment)):
                 return True
     return False
 
 
-def starting_from(model: Model, start: Path | str) -> Model:
+def with_starting_model(model: Model, start: Path | str) -> Model:
     """Return the model's settings with another starting model."""
     training = model.training.but(init_from=str(start))
     return model.but(training=training)
 
 
-def pin_starting_model(model: Model, name: str, patches: Link, experiment: Path) -> Model:
+def pin_starting_model(model: Model, name: str, patches: Provenance, experiment: Path) -> Model:
     """Return the settings, pinned to the starting model's version that an existing run recorded."""
-    version = recorded_start(model, name, patches, experiment)
-    return starting_from(model, version) if version and announce(version, name, NEWER_START) else model
+    version = recorded_starting_version(model, name, patches, experiment)
+    return (
+        with_starting_model(model, version)
+        if version and warn_if_outdated(version, name, NEWER_START_ADVICE)
+        else model
+    )
 
 
-def _is_input(training: Link, model: Path) -> bool:
-    return model_link(model).hash in {link.hash for link in training.inputs}
+def _is_input(training: Provenance, model: Path) -> bool:
+    return model_provenance(model).hash in {link.hash for link in training.inputs}
 
 
-def _recorded_links(experiment: Path) -> Iterator[Link]:
+def _recorded_provenances(experiment: Path) -> Iterator[Provenance]:
     """Yield the provenance of the finished and of the interrupted run in a folder."""
     best, run = experiment / "best", experiment / "run"
-    for path in (best, kept_model(best), run / SETTINGS_FILE, run / "previous"):
+    for path in (best, backup_folder(best), run / SETTINGS_FILE, run / "previous"):
         with suppress(StoreError):
-            yield read_link(path)
+            yield read_provenance(path)

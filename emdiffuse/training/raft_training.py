@@ -29,20 +29,20 @@ from numpy.typing import NDArray
 from safetensors.torch import save_file
 from torch import Tensor
 
-from emdiffuse.imaging.warping import MAX_REMAP_SIDE, normalised, smoothed
+from emdiffuse.imaging.warping import MAX_REMAP_SIDE, gaussian_blur, normalise_contrast
 from emdiffuse.readers import open_source
-from emdiffuse.registration.pairs.raft import UPDATES, as_input, build
+from emdiffuse.registration.pairs.raft import FLOW_ITERATIONS, as_network_input, build_raft
 from emdiffuse.runtime.errors import ConfigError, DataError
-from emdiffuse.runtime.files.atomic import replaced_file
+from emdiffuse.runtime.files.atomic import atomic_file
 from emdiffuse.runtime.files.embedded import PROGRAM
-from emdiffuse.runtime.files.outputs import require_free
+from emdiffuse.runtime.files.outputs import require_replaceable_file
 from emdiffuse.runtime.progress import logger
 from emdiffuse.training import checkpoints
-from emdiffuse.training.optimizers import update, update_average
+from emdiffuse.training.optimizers import optimizer_step, update_average
 
 VALIDATION_SAMPLES = 24
 """Minimum number of held-out pairs on which the error is reported."""
-THICK = 64
+MIN_VOLUME_SLICES = 64
 """Number of slices from which a stack counts as a volume, whose planes are taken along all three axes."""
 REPORT_SECONDS = 120.0
 """Time between two reports, each of which also saves a checkpoint."""
@@ -50,7 +50,7 @@ Image = NDArray[np.float32]
 
 
 @dataclass(frozen=True)
-class Recipe:
+class RaftSettings:
     """Settings of RAFT training.
 
     * minutes: wall time.
@@ -71,25 +71,25 @@ class Recipe:
 
 
 @dataclass(frozen=True)
-class Micrographs:
+class MicrographSource:
     """A stack (z, y, x), or a pair of images (y, x) of one field with independent noise."""
 
     images: tuple[NDArray[Any], ...]
 
-    def split(self) -> tuple[Micrographs, Micrographs]:
+    def split(self) -> tuple[MicrographSource, MicrographSource]:
         """Return the training and the validation part."""
         first = self.images[0]
-        axis = 0 if first.ndim == 2 or len(first) >= THICK else 1
+        axis = 0 if first.ndim == 2 or len(first) >= MIN_VOLUME_SLICES else 1
         parts = [np.split(image, [first.shape[axis] * 7 // 8], axis) for image in self.images]
         training, validation = zip(*parts, strict=True)
-        return Micrographs(training), Micrographs(validation)
+        return MicrographSource(training), MicrographSource(validation)
 
     def draw(self, rng: np.random.Generator) -> list[Image]:
         """Return moving and fixed image before deformation: one plane twice, or the pair in either order."""
         if len(self.images) == 2:
             return [self.images[i].astype(np.float32) for i in rng.permutation(2)]
         stack = self.images[0]
-        axis = int(rng.integers(3)) if min(stack.shape) >= THICK else 0
+        axis = int(rng.integers(3)) if min(stack.shape) >= MIN_VOLUME_SLICES else 0
         plane = np.take(stack, rng.integers(stack.shape[axis]), axis).astype(np.float32)
         return [plane, plane]
 
@@ -107,8 +107,8 @@ def smooth_flow(rng: np.random.Generator, size: int, amplitude: float, wavelengt
     return np.asarray(flow * amplitude / np.abs(flow).max(), np.float32)
 
 
-def sample(
-    rng: np.random.Generator, source: Micrographs, size: int, strength: float
+def draw_sample(
+    rng: np.random.Generator, source: MicrographSource, size: int, strength: float
 ) -> tuple[Image, Image, Image]:
     """Return normalised moving and fixed crops (size, size), and their flow (2, size, size).
 
@@ -128,7 +128,7 @@ def sample(
     rotation = scale * np.array([[cos, -sin], [sin, cos]])
     rotation[0] *= rng.choice([-1, 1])
     grid = np.indices((size, size)) - (size - 1) / 2
-    flow = _flow(rng, grid, strength)
+    flow = _random_flow(rng, grid, strength)
     extent = scale * size / 2
     centre = np.array([rng.uniform(min(extent, n / 2), max(n - extent, n / 2)) for n in planes[0].shape])
     # Interpolate each crop once, and degrade it; one of the two gets more noise.
@@ -140,11 +140,11 @@ def sample(
         keep_noise = len(source.images) == 2 and rng.random() < 0.7
         max_level = 1.4 if index == noisier else 0.3
         level = 0.0 if keep_noise else rng.uniform(0, max_level)
-        crops.append(normalised(degraded(rng, np.asarray(crop, np.float32), level)))
+        crops.append(normalise_contrast(degrade_image(rng, np.asarray(crop, np.float32), level)))
     return crops[0], crops[1], flow
 
 
-def _flow(rng: np.random.Generator, grid: NDArray[np.floating], strength: float) -> Image:
+def _random_flow(rng: np.random.Generator, grid: NDArray[np.floating], strength: float) -> Image:
     """Return a random flow, the sum of a smooth and a small affine one."""
     wavelength = rng.uniform(24, 90)
     amplitude = rng.uniform(0, 8) if rng.random() < 0.85 else rng.uniform(8, 15)
@@ -154,17 +154,17 @@ def _flow(rng: np.random.Generator, grid: NDArray[np.floating], strength: float)
     return np.asarray(flow + strength * (linear + shift), np.float32)
 
 
-def degraded(rng: np.random.Generator, image: Image, level: float) -> Image:
+def degrade_image(rng: np.random.Generator, image: Image, level: float) -> Image:
     """Simulate a second scan, with blur, other contrast, and noise of `level` image standard deviations."""
     image = (image - image.mean()) / max(float(image.std()), 1e-3)
     if rng.random() < 0.5:
-        image = smoothed(image, rng.uniform(0.3, 1.3))
+        image = gaussian_blur(image, rng.uniform(0.3, 1.3))
     if rng.random() < 0.3:
         bend = rng.uniform(0.05, 0.5)
         image = np.sinh(image * bend) / bend
     noise = rng.standard_normal(image.shape).astype(np.float32)
     if rng.random() < 0.5:
-        noise = smoothed(noise, rng.uniform(0.4, 0.9))
+        noise = gaussian_blur(noise, rng.uniform(0.4, 0.9))
         noise /= noise.std()
     if rng.random() < 0.5:
         noise = noise * np.sqrt(np.clip(1 + 0.4 * image, 0.1, None))
@@ -178,9 +178,9 @@ def sequence_loss(flows: Sequence[Tensor], truth: Tensor, gamma: float) -> Tenso
 
 
 def train_raft(
-    sources: Sequence[Micrographs],
+    sources: Sequence[MicrographSource],
     out: Path,
-    recipe: Recipe,
+    recipe: RaftSettings,
     inputs: Iterable[Path] = (),
 ) -> None:
     """Train `raft_small` from scratch, or resume, and write float16 safetensors.
@@ -195,23 +195,23 @@ def train_raft(
         )
     if not 0 < recipe.minutes < math.inf:
         raise ConfigError(f"--minutes: {recipe.minutes:g} is not a duration; give more than 0 minutes")
-    require_free(out, inputs)
+    require_replaceable_file(out, inputs)
     checkpoint = out.with_name(f".{out.name}.training")
     out.parent.mkdir(parents=True, exist_ok=True)
     weights = _train(sources, recipe, checkpoint).state_dict()
     half = {name: value.half().contiguous() for name, value in weights.items()}
-    with replaced_file(out) as temporary:
+    with atomic_file(out) as temporary:
         save_file(half, temporary, metadata={"program": PROGRAM, "network": "raft_small"})
     checkpoint.unlink(missing_ok=True)
 
 
-def _train(sources: Sequence[Micrographs], recipe: Recipe, checkpoint: Path) -> torch.nn.Module:
+def _train(sources: Sequence[MicrographSource], recipe: RaftSettings, checkpoint: Path) -> torch.nn.Module:
     """Train until the time is used up, from the checkpoint if it matches; return the moving average."""
     torch.manual_seed(recipe.seed)
     training, held_out = zip(*(source.split() for source in sources), strict=True)
     shapes = [[image.shape for image in source.images] for source in sources]
     identity = hashlib.sha256(json.dumps([asdict(recipe), shapes]).encode()).hexdigest()
-    network = build()
+    network = build_raft()
     average = copy.deepcopy(network).eval()
     optimizer = torch.optim.AdamW(network.parameters(), lr=recipe.rate, weight_decay=1e-5)
     stateful: dict[str, Any] = {"network": network, "average": average, "optimizer": optimizer}
@@ -230,11 +230,11 @@ def _train(sources: Sequence[Micrographs], recipe: Recipe, checkpoint: Path) -> 
     while (progress := seconds / total_seconds) < 1:
         rng = np.random.default_rng((recipe.seed, 1, step))
         strength = min(1.0, 0.25 + 2.25 * progress)  # full strength after a third of the time
-        moving, fixed, truth = _batch(rng, training, recipe, strength)
+        moving, fixed, truth = _draw_batch(rng, training, recipe, strength)
         loss = sequence_loss(network(fixed, moving, num_flow_updates=recipe.updates), truth, recipe.gamma)
         optimizer.zero_grad()
         loss.backward()
-        update(network, optimizer, recipe.rate * _one_cycle(progress))
+        optimizer_step(network, optimizer, recipe.rate * _one_cycle(progress))
         losses.append(loss.item())
         step += 1
         update_average(average, network, recipe.ema, step)
@@ -258,37 +258,39 @@ def _one_cycle(progress: float) -> float:
     return 0.005 + 0.995 * (1 + math.cos(math.pi * (progress - 0.05) / 0.95)) / 2
 
 
-def _batch(
-    rng: np.random.Generator, sources: Sequence[Micrographs], recipe: Recipe, strength: float
+def _draw_batch(
+    rng: np.random.Generator, sources: Sequence[MicrographSource], recipe: RaftSettings, strength: float
 ) -> tuple[Tensor, Tensor, Tensor]:
     """Return a batch (moving, fixed, flow); the flow is (n, 2, y, x) with components (x, y)."""
     chosen = [sources[int(rng.integers(len(sources)))] for _ in range(recipe.batch)]
-    drawn = [sample(rng, source, recipe.size, strength) for source in chosen]
+    drawn = [draw_sample(rng, source, recipe.size, strength) for source in chosen]
     moving, fixed, flow = (np.stack(part) for part in zip(*drawn, strict=True))
-    return as_input(moving), as_input(fixed), torch.from_numpy(flow[:, ::-1].copy())
+    return as_network_input(moving), as_network_input(fixed), torch.from_numpy(flow[:, ::-1].copy())
 
 
-def validate(network: torch.nn.Module, sources: Sequence[Micrographs], recipe: Recipe) -> tuple[float, float]:
+def validate(
+    network: torch.nn.Module, sources: Sequence[MicrographSource], recipe: RaftSettings
+) -> tuple[float, float]:
     """Return the mean end-point error on a fixed set of samples, and that without registration."""
     rng = np.random.default_rng((recipe.seed, 2))
     errors = []
     with torch.inference_mode():
         for _ in range(0, VALIDATION_SAMPLES, recipe.batch):
-            moving, fixed, truth = _batch(rng, sources, recipe, strength=1.0)
-            flow = network(fixed, moving, num_flow_updates=UPDATES)[-1]
+            moving, fixed, truth = _draw_batch(rng, sources, recipe, strength=1.0)
+            flow = network(fixed, moving, num_flow_updates=FLOW_ITERATIONS)[-1]
             errors.append([(flow - truth).norm(dim=1).mean().item(), truth.norm(dim=1).mean().item()])
     error, baseline = np.mean(errors, axis=0)
     return float(error), float(baseline)
 
 
-def read_sources(stacks: Sequence[Path], pairs: Sequence[tuple[Path, Path]]) -> list[Micrographs]:
+def read_sources(stacks: Sequence[Path], pairs: Sequence[tuple[Path, Path]]) -> list[MicrographSource]:
     """Read stacks, and pairs of images of one field."""
-    sources = [Micrographs((_read_stack(path),)) for path in stacks]
+    sources = [MicrographSource((_read_stack(path),)) for path in stacks]
     for moving, fixed in pairs:
         first, second = (_read_stack(path)[0] for path in (moving, fixed))
         if first.shape != second.shape:
             raise DataError(f"{moving}: its size differs from that of {fixed}; give registered pairs")
-        sources.append(Micrographs((first, second)))
+        sources.append(MicrographSource((first, second)))
     return sources
 
 

@@ -15,7 +15,7 @@ from numpy.typing import NDArray
 
 from emdiffuse.config import Patches
 from emdiffuse.config.datasets import Disturbances
-from emdiffuse.config.shipped import is_shipped_name, model_folder, newest, shipped_model_for
+from emdiffuse.config.shipped import is_shipped_name, model_folder, newest_version, shipped_model_for
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.imaging.noise import haar_noise, row_difference_noise_ratio
 from emdiffuse.imaging.sampling import tissue_windows
@@ -23,61 +23,61 @@ from emdiffuse.imaging.voxels import Voxels
 from emdiffuse.models.description import read_description
 from emdiffuse.runtime import machine
 from emdiffuse.runtime.errors import ConfigError
-from emdiffuse.training.starting_model import network_like
+from emdiffuse.training.starting_model import inherited_network_settings
 
-Section = dict[str, Any]
-Recipe = dict[str, Section]
-Device = Literal["cpu", "cpu with bfloat16", "gpu"]
+RecipeSection = dict[str, Any]
+Recipe = dict[str, RecipeSection]
+DeviceKind = Literal["cpu", "cpu with bfloat16", "gpu"]
 
-TYPICAL_SECTIONS = Disturbances(noise=0.04, correlation=0.3, flicker=0.02, contrast=0.04, warp=0.25)
+TYPICAL_DISTURBANCES = Disturbances(noise=0.04, correlation=0.3, flicker=0.02, contrast=0.04, warp=0.25)
 """Moderate disturbances of thick slices."""
-LEFT_OVER = {"flicker": 0.01, "contrast": 0.02, "warp": 0.15}
+RESIDUAL_DISTURBANCES = {"flicker": 0.01, "contrast": 0.02, "warp": 0.15}
 """What is typically left of them after alignment and the correction of brightness."""
-COMMON = {"optimizer": "muon", "learning_rate": 1e-3, "ema": 0.99, "uncertainty_share": 0.1}
+FINE_TUNING_SETTINGS = {"optimizer": "muon", "learning_rate": 1e-3, "ema": 0.99, "uncertainty_share": 0.1}
 """Training settings of every fine-tuning."""
 CPU_MINUTES = 10
 """Default training time on a CPU, to which the amount of data in a recipe is matched."""
 GPU_MINUTES = 20
 """The same for a GPU."""
-DATA_SCALES = (0.1, 12)
+DATA_SCALE_RANGE = (0.1, 12)
 """Range of the factor by which another time changes that amount; the upper end bounds the size of a store."""
 STEPS_PER_MINUTE = 3000
 """More steps than any device takes with these recipes, so that a run uses all its time."""
-WINDOWS = 8
+NOISE_WINDOW_COUNT = 8
 """Number of windows in which the noise of a volume is measured."""
-WINDOW = 256
+NOISE_WINDOW_SIDE = 256
 """Side of these windows, in pixels."""
-NOISY = 0.2
+MAX_CLEAN_NOISE_RATIO = 0.2
 """Ratio of noise to contrast above which images do not count as clean; slow scans have about 0.15."""
 
 
-def this_cpu() -> Device:
+def local_cpu_kind() -> DeviceKind:
     """Return the kind of this machine's processor."""
     return "cpu with bfloat16" if machine.has_native_bfloat16() else "cpu"
 
 
-def fine_tuning(task: str, start: str, device: Device, side: int = 0) -> Recipe:
+def fine_tuning_recipe(task: str, start: str, device: DeviceKind, side: int = 0) -> Recipe:
     """Return the sections `patches`, `augmentation`, `network` and `training` for fine-tuning a native model.
 
     * start: name or folder of the starting model.
     * side: the shortest side of the training images, in pixels.
     """
     description = read_description(model_folder(start))
-    inherited = network_like(start)
+    inherited = inherited_network_settings(start)
     hides_pixels = getattr(description.network, "blind_spot", None)
     if description.context or hides_pixels or inherited["architecture"] != "native":
         raise ConfigError(
             f"--model {start}: it cannot learn from these data; use `--model {shipped_model_for(task)}`"
         )
 
-    patches, training = for_gpu(side) if device == "gpu" else _for_cpu(task)
-    training = {"init_from": start, **training, **COMMON}
+    patches, training = gpu_settings(side) if device == "gpu" else _cpu_settings(task)
+    training = {"init_from": start, **training, **FINE_TUNING_SETTINGS}
     network = {} if is_shipped_name(start) else inherited
     augmentation: dict[str, Any] = {}
     if device == "cpu with bfloat16":
         training["precision"] = "bfloat16"
     if task == "vemdiffuse-a":
-        restorer = f"vemdiffuse@{newest('vemdiffuse')}"
+        restorer = f"vemdiffuse@{newest_version('vemdiffuse')}"
         patches |= {"restored_planes": True, "restorer": restorer}
         training["learning_rate"] = 4e-4  # it has little to learn, and much to forget
     if not TASKS[task].volumetric:
@@ -90,21 +90,21 @@ def fine_tuning(task: str, start: str, device: Device, side: int = 0) -> Recipe:
     return {"patches": patches, "augmentation": augmentation, "network": network, "training": training}
 
 
-def from_noisy_images(start: str | None, device: Device, side: int = 0) -> Recipe:
+def self_supervised_recipe(start: str | None, device: DeviceKind, side: int = 0) -> Recipe:
     """Return the sections for a denoiser without clean images, from scratch if there is no `start`."""
-    patches: Section = {"size": 64}
-    training: Section = {"validate_every": 100}
-    network: Section = {"blocks": 1}  # half the blocks take twice the steps
+    patches: RecipeSection = {"size": 64}
+    training: RecipeSection = {"validate_every": 100}
+    network: RecipeSection = {"blocks": 1}  # half the blocks take twice the steps
     if device == "gpu":
-        patches, training = for_gpu(side)
+        patches, training = gpu_settings(side)
         network = {}
     if start is not None:
-        network = {} if is_shipped_name(start) else network_like(start) | {"mean": None}
+        network = {} if is_shipped_name(start) else inherited_network_settings(start) | {"mean": None}
         training = {"init_from": start, **training}
     return {"patches": patches, "network": network, "training": training}
 
 
-def within_budget(recipe: Recipe, device: Device, minutes: float | None = None) -> Recipe:
+def fit_to_time_budget(recipe: Recipe, device: DeviceKind, minutes: float | None = None) -> Recipe:
     """Return a recipe whose steps and amount of data follow from its time.
 
     Without `minutes`, a recipe keeps any steps of its own, and otherwise gets the default time.
@@ -114,32 +114,32 @@ def within_budget(recipe: Recipe, device: Device, minutes: float | None = None) 
     training = dict(recipe["training"])
     if minutes or "steps" not in training:
         minutes = minutes or default_minutes
-        training |= {"steps": steps_in(minutes), "minutes": minutes}
-    scale = float(np.clip((minutes or default_minutes) / default_minutes, *DATA_SCALES))
+        training |= {"steps": steps_for_minutes(minutes), "minutes": minutes}
+    scale = float(np.clip((minutes or default_minutes) / default_minutes, *DATA_SCALE_RANGE))
     patches["limit"] = round(scale * patches.get("limit", Patches().limit))
     return recipe | {"patches": patches, "training": training}
 
 
-def steps_in(minutes: float) -> int:
+def steps_for_minutes(minutes: float) -> int:
     """Return more steps than any device completes in this time."""
     return ceil(STEPS_PER_MINUTE * minutes)
 
 
-def _for_cpu(task: str) -> tuple[Section, Section]:
+def _cpu_settings(task: str) -> tuple[RecipeSection, RecipeSection]:
     # A CPU gets little data, of which a smaller held-out part would not show a gain reliably.
-    patches: Section = {"size": 48, "validation": 0.25, "limit": 6000}
+    patches: RecipeSection = {"size": 48, "validation": 0.25, "limit": 6000}
     if task == "vemdiffuse-i":  # more patches matter more than samples along z
         patches["axes"] = ["z", "y", "x"]
     return patches, {"steps": 1000, "batch": 4, "mean_share": 0.75, "warmup": 20, "validate_every": 100}
 
 
-def for_gpu(side: int) -> tuple[Section, Section]:
+def gpu_settings(side: int) -> tuple[RecipeSection, RecipeSection]:
     """Return the keys of `patches` and of `training` that keep a GPU busy, given the side of the images."""
     size, batch = (128, 96) if side >= 3 * 128 else (64, 384)  # batches that 2, 3, 4 or 8 GPUs can share
     return {"size": size}, {"batch": batch}
 
 
-def disturbances_of(volume: Voxels, thick: bool, training: Voxels | None = None) -> dict[str, float]:
+def measure_disturbances(volume: Voxels, thick: bool, training: Voxels | None = None) -> dict[str, float]:
     """Return the key `augmentation.disturbances` for a volume that is to be restored.
 
     The noise is measured. Thick slices also get some flicker and warps, which a model would otherwise
@@ -149,20 +149,20 @@ def disturbances_of(volume: Voxels, thick: bool, training: Voxels | None = None)
     noise = _relative_noise(volume)
     if training is not None and not thick:
         noise = sqrt(max(noise**2 - _relative_noise(training) ** 2, 0))
-    return {"noise": round(noise, 3), **(LEFT_OVER if thick else {})}
+    return {"noise": round(noise, 3), **(RESIDUAL_DISTURBANCES if thick else {})}
 
 
 def is_noisy(images: Voxels) -> bool:
     """Return whether images are too noisy to be the targets of a denoiser."""
-    return row_difference_noise_ratio(_tissue(images)) > NOISY
+    return row_difference_noise_ratio(_tissue_images(images)) > MAX_CLEAN_NOISE_RATIO
 
 
-def _tissue(volume: Voxels) -> list[NDArray[Any]]:
-    windows = tissue_windows(volume, range(volume.shape[0]), WINDOW, WINDOWS)
+def _tissue_images(volume: Voxels) -> list[NDArray[Any]]:
+    windows = tissue_windows(volume, range(volume.shape[0]), NOISE_WINDOW_SIDE, NOISE_WINDOW_COUNT)
     return [volume[slice(z, z + 1), rows, columns][0] for z, rows, columns in windows]
 
 
 def _relative_noise(volume: Voxels) -> float:
-    images = _tissue(volume)
+    images = _tissue_images(volume)
     ratios = [haar_noise(image) / max(np.ptp(np.percentile(image, (0.5, 99.5))), 1e-12) for image in images]
     return float(np.nan_to_num(np.median(ratios or [0])))

@@ -30,16 +30,16 @@ from emdiffuse.core.process import Process
 from emdiffuse.core.published import PublishedProcess
 from emdiffuse.core.reverse import ReverseProcess
 from emdiffuse.imaging.noise import directional_noise_ratios, haar_noise_ratio, tissue_pixels
-from emdiffuse.imaging.polarity import BRIGHT, membrane_darkness
-from emdiffuse.models.backups import keep_model
+from emdiffuse.imaging.polarity import BRIGHT_MEMBRANE_THRESHOLD, membrane_darkness
+from emdiffuse.models.backups import back_up_model
 from emdiffuse.models.card import write_card
 from emdiffuse.models.description import (
-    CORRECTING,
     PUBLISHED_SAMPLER,
+    SLICE_CORRECTION_KEYS,
     DefaultSampler,
-    Description,
+    ModelDescription,
     Objective,
-    model_link,
+    model_provenance,
     read_description,
     training_sources,
 )
@@ -48,29 +48,29 @@ from emdiffuse.models.networks.weights import save_model
 from emdiffuse.models.specs import PluginSpec
 from emdiffuse.patches.cut import PatchStore
 from emdiffuse.patches.held_out import read_regions
-from emdiffuse.patches.lateral import RESTORER
+from emdiffuse.patches.lateral import DEFAULT_RESTORER
 from emdiffuse.runtime.errors import DataError
-from emdiffuse.runtime.files.atomic import replaced_file, write_json
+from emdiffuse.runtime.files.atomic import atomic_file, write_json
 from emdiffuse.runtime.files.moving import remove
-from emdiffuse.runtime.mentions import filtered
+from emdiffuse.runtime.mentions import filter_messages
 from emdiffuse.runtime.progress import logger
-from emdiffuse.stores.placement import UNKNOWN_PIXEL
-from emdiffuse.stores.provenance import Link, SourceFile, read_link
+from emdiffuse.stores.placement import UNKNOWN_PIXEL_SIZE
+from emdiffuse.stores.provenance import Provenance, SourceFile, read_provenance
 from emdiffuse.training.blind_spot import self_supervision_summary
 from emdiffuse.training.comparison import (
-    SMALLEST_GAIN,
+    MIN_GAIN_DB,
+    BlockScores,
     Improvement,
-    Scores,
     denoising_scores,
     interpolation_scores,
+    region_trials,
+    restoration_scores,
     sample_errors,
-    scores_of,
     trials_along_z,
-    trials_of,
 )
-from emdiffuse.training.convergence import Choice, assess
+from emdiffuse.training.convergence import WeightsChoice, assess_convergence
 from emdiffuse.training.feed import draw_batch
-from emdiffuse.training.run import Run
+from emdiffuse.training.run import TrainingRun
 from emdiffuse.training.state import TrainingState
 from emdiffuse.training.validation import batch_picture, restored_patches
 from emdiffuse.version import __version__
@@ -80,30 +80,30 @@ NATIVE_SAMPLER = DefaultSampler(name="unipc", steps=8)
 REVERSE_SAMPLER = DefaultSampler(name="ddim", steps=4)
 """The steps of a reverse process after its first; it has only one method."""
 
-FILTER_COST = 0.1
+MAX_FILTER_COST_DB = 0.1
 """Loss in dB from which a denoiser gives up the filter that keeps lattices."""
 
-ESTIMATE_ERROR = 2.0
+MAX_ESTIMATE_ERROR_DB = 2.0
 """Largest error in dB that we saw when two denoisers were compared without clean images."""
 
-NOISE_SAMPLES = 1000
+NOISE_SAMPLE_COUNT = 1000
 """Number of training images whose noise is measured."""
 NOISE_QUANTILE = 0.95
 """Quantile of their noise levels that the model records."""
 
 
-def finish(run: Run, best: Path) -> None:
+def finish(run: TrainingRun, best: Path) -> None:
     """Write the model into a folder, with a picture of the first batch; all other processes wait."""
     if run.ranks.first:
         examples = draw_batch(run.patches, run.model, 0, np.arange(run.model.training.batch))
-        with replaced_file(best / "batch.png") as picture:
+        with atomic_file(best / "batch.png") as picture:
             picture.write_bytes(imagecodecs.png_encode(batch_picture(*examples)))
         _write_model(run, best)
         run.status.unlink(missing_ok=True)
     run.ranks.wait()
 
 
-def _write_model(run: Run, best: Path) -> None:
+def _write_model(run: TrainingRun, best: Path) -> None:
     """Write the chosen weights with their description, history and card, and log the assessment."""
     model = run.model
     patches = run.patches
@@ -114,7 +114,7 @@ def _write_model(run: Run, best: Path) -> None:
     if not all(bool(torch.isfinite(value).all()) for value in weights.values()):
         raise DataError(f"{run.folder.parent}: the weights are not finite; lower `training.learning_rate`")
     network = state.average
-    description = _description(run)
+    description = _describe_trained_model(run)
     choice = None
     sources = description.sources  # a description that is read back lacks a long list of them
     start = state.start
@@ -125,27 +125,27 @@ def _write_model(run: Run, best: Path) -> None:
     shipped = model_folder(shipped_model_for(model.task))
     deficit = None
     remove(work)  # of a run that was killed here
-    with filtered(lambda record: False):  # the messages would be about temporary files
+    with filter_messages(lambda record: False):  # the messages would be about temporary files
         # Keep the trained weights only if they beat the starting model.
         if start:
-            description, choice = _Comparison(start, model, patches, work).choose(network, description)
+            description, choice = _ModelComparison(start, model, patches, work).choose(network, description)
             if not choice.trained:
                 network = start.network
                 description = as_starting_model(description, start.description)
         # Measure any deficit against the shipped model, unless that was just compared.
         starts_from_shipped = (
-            start is not None and model_link(start.directory).hash == model_link(shipped).hash
+            start is not None and model_provenance(start.directory).hash == model_provenance(shipped).hash
         )
         if not starts_from_shipped or description.zoom:
             baseline = RestorationModel.load(shipped, str(run.ranks.device))
-            deficit = _Comparison(baseline, model, patches, work / "shipped", step=3).deficit(
+            deficit = _ModelComparison(baseline, model, patches, work / "shipped", step=3).deficit(
                 network, description
             )
     remove(work)
     # Write the model, its metrics and its card.
     description = description.but(shortfall=deficit, sources=sources)
     save_model(best, network, description)
-    assessment = assess(state.history, run.stop_reason, choice)
+    assessment = assess_convergence(state.history, run.stop_reason, choice)
     metrics = {
         "steps": state.step,
         "seconds": round(state.seconds, 1),
@@ -156,16 +156,16 @@ def _write_model(run: Run, best: Path) -> None:
     }
     write_json(best / "metrics.json", metrics)
     write_card(best)
-    keep_model(best)
+    back_up_model(best)
     for message in assessment.sentences:
         logger.info("%s: %s", name, message)
-    if description.deficit_warning:
-        logger.warning("%s", description.deficit_warning)
+    if description.underperformance_warning:
+        logger.warning("%s", description.underperformance_warning)
     if assessment.verdict == "more":
         logger.info("%s: to continue this training in a project, add `training.extra_steps`", name)
 
 
-class _Comparison:
+class _ModelComparison:
     """Compares trained weights with another model on the held-out data.
 
     * start: the other model, usually the starting one.
@@ -182,66 +182,74 @@ class _Comparison:
         self.work = work
         self.published = model.network.architecture in ("unet", "unet3d")  # which are too slow for regions
         self.regions = [] if self.published else read_regions(patches.path)[::step]
-        self.trials = list(trials_of(self.regions, model, work))
+        self.trials = list(region_trials(self.regions, model, work))
 
-    def choose(self, network: nn.Module, description: Description) -> tuple[Description, Choice]:
+    def choose(
+        self, network: nn.Module, description: ModelDescription
+    ) -> tuple[ModelDescription, WeightsChoice]:
         """Return the better description of a network, with or without its filter, and whether to keep it."""
-        trained = self._loaded(network, description, "trained")
+        trained = self._save_and_load(network, description, "trained")
         scores = self._scores(trained)
         if with_filter := _with_periodic_filter(description, self.start.description):
-            filtered = self._loaded(network, with_filter, "filtered")
+            filtered = self._save_and_load(network, with_filter, "filtered")
             filtered_scores = self._scores(filtered)
             cost = scores.gain_over(filtered_scores)
-            if cost.decibels - cost.error < FILTER_COST:
+            if cost.decibels - cost.error < MAX_FILTER_COST_DB:
                 trained = filtered
                 scores = filtered_scores
         if description.scale != self.start.description.scale:
-            baseline, gain = self._least_gain(scores)
-            return trained.description, Choice(True, *gain, self._data, baseline=baseline)
+            baseline, gain = self._gain_over_best_baseline(scores)
+            return trained.description, WeightsChoice(True, *gain, self._data_description, baseline=baseline)
         gain = scores.gain_over(self._scores(self.start))
         if self.patches.facts.lateral:
             return trained.description, self._choose_along_z(trained, gain)
-        return trained.description, self._choose(trained, gain, self._data)
+        return trained.description, self._choose(trained, gain, self._data_description)
 
-    def _choose(self, trained: RestorationModel, gain: Improvement, data: str) -> Choice:
+    def _choose(self, trained: RestorationModel, gain: Improvement, data: str) -> WeightsChoice:
         """Choose by the `gain` of the mean on some `data`, and by that of the samples."""
-        if gain.reversed.clear:
-            return Choice(False, *gain, data)
+        if gain.reversed.is_clear:
+            return WeightsChoice(False, *gain, data)
         samples = self._gain_of_samples(trained)
         # a model of simulated examples is meant for other data too, so it need only be no worse here
-        is_good_enough = gain.clear or self.model.simulates_examples
-        if not (is_good_enough or samples.clear):
-            return Choice(False, *gain, data)
-        objection = self._objection() or ("its samples were worse" if samples.reversed.clear else "")
-        return Choice(
-            not objection, *gain, data, objection, samples=samples.decibels if samples.clear else 0.0
+        is_good_enough = gain.is_clear or self.model.simulates_examples
+        if not (is_good_enough or samples.is_clear):
+            return WeightsChoice(False, *gain, data)
+        objection = self._objection() or ("its samples were worse" if samples.reversed.is_clear else "")
+        return WeightsChoice(
+            not objection, *gain, data, objection, samples=samples.decibels if samples.is_clear else 0.0
         )
 
-    def deficit(self, network: nn.Module, description: Description) -> float | None:
+    def deficit(self, network: nn.Module, description: ModelDescription) -> float | None:
         """Return by how many dB a network is worse than the other model; 0 if unclear, None if not worse."""
         score = self._scores
         if not self.trials and (description.context or description.learned_from == "hidden pixels"):
             score = partial(denoising_scores, patches=self.patches, augmentation=self.model.augmentation)
-        loss_db = score(self.start).gain_over(score(self._loaded(network, description, "trained"))).decibels
-        if loss_db > SMALLEST_GAIN:
+        loss_db = (
+            score(self.start).gain_over(score(self._save_and_load(network, description, "trained"))).decibels
+        )
+        if loss_db > MIN_GAIN_DB:
             return round(loss_db, 2)
         is_estimated = description.learned_from == "hidden pixels" and not self.patches.facts.measured
-        return 0 if is_estimated and loss_db > -ESTIMATE_ERROR else None
+        return 0 if is_estimated and loss_db > -MAX_ESTIMATE_ERROR_DB else None
 
-    def _choose_along_z(self, trained: RestorationModel, lateral: Improvement) -> Choice:
+    def _choose_along_z(self, trained: RestorationModel, lateral: Improvement) -> WeightsChoice:
         """Keep weights only if they predict left-out slices better, as well as the lateral planes."""
         trials = list(trials_along_z(self.regions, self.work))
         if not trials:
-            return Choice.unmeasured("the gain along z is unknown, because too few slices could be left out")
-        gain = scores_of(trained, trials).gain_over(scores_of(self.start, trials))
+            return WeightsChoice.unmeasured(
+                "the gain along z is unknown, because too few slices could be left out"
+            )
+        gain = restoration_scores(trained, trials).gain_over(restoration_scores(self.start, trials))
         # the planes along y and those along x hold the same voxels, so half of the blocks are repeats
         gain = Improvement(gain.decibels, sqrt(2) * gain.error)
         data = "slices left out along z (the gain at the real spacing, which is half as wide, is unknown)"
-        if lateral.reversed.clear or (gain.clear and not lateral.clear):
-            return Choice(False, *gain, data, "it was no better in lateral planes" if gain.clear else "")
+        if lateral.reversed.is_clear or (gain.is_clear and not lateral.is_clear):
+            return WeightsChoice(
+                False, *gain, data, "it was no better in lateral planes" if gain.is_clear else ""
+            )
         return self._choose(trained, gain, data)
 
-    def _least_gain(self, scores: Scores) -> tuple[str, Improvement]:
+    def _gain_over_best_baseline(self, scores: BlockScores) -> tuple[str, Improvement]:
         """Return the strongest baseline of a model with another zoom than its start, and the gain over it."""
         start = self._scores(self.start)
         if not self.trials:
@@ -254,9 +262,9 @@ class _Comparison:
         return baseline, scores.gain_over(baselines[baseline])
 
     @property
-    def _data(self) -> str:
+    def _data_description(self) -> str:
         anisotropic = self.model.task == "vemdiffuse-a"
-        if self.trials and is_degraded(read_link(self.patches.path)):
+        if self.trials and is_degraded(read_provenance(self.patches.path)):
             return "degraded copies of held-out regions (the gain on real scans is unknown)"
         if self.trials:
             return "left-out slices" if anisotropic else "held-out regions"
@@ -271,21 +279,23 @@ class _Comparison:
         planes = self.patches.facts.lateral
         return planes.objection if planes else ""
 
-    def _loaded(self, network: nn.Module, description: Description, name: str) -> RestorationModel:
+    def _save_and_load(
+        self, network: nn.Module, description: ModelDescription, name: str
+    ) -> RestorationModel:
         save_model(self.work / name, network, description)
         return RestorationModel.load(self.work / name, str(self.start.device), self.start.precision)
 
-    def _scores(self, model: RestorationModel) -> Scores:
+    def _scores(self, model: RestorationModel) -> BlockScores:
         """Return the squared errors of a model in blocks of the regions or, without any, in patches."""
         if self.trials:
-            return scores_of(model, self.trials)
+            return restoration_scores(model, self.trials)
         stretch = self.patches.facts.published_range and not model.description.needs_published_range
         examples = restored_patches(
             model.network, model.process, self.patches, self.model.augmentation, self.published, stretch
         )
         if self.published and isinstance(self.start.process, PublishedProcess):  # both only draw samples
-            return Scores(np.square([example.crps for example in examples]))
-        return Scores(np.array([example.error_of_mean for example in examples]))
+            return BlockScores(np.square([example.crps for example in examples]))
+        return BlockScores(np.array([example.error_of_mean for example in examples]))
 
     def _gain_of_samples(self, trained: RestorationModel) -> Improvement:
         """Return by how much the samples of a model are better; 0 if they cannot be compared."""
@@ -298,12 +308,12 @@ class _Comparison:
         return Improvement.of(sample_errors(trained, self.trials), sample_errors(self.start, self.trials))
 
 
-def is_degraded(patches: Link) -> bool:
+def is_degraded(patches: Provenance) -> bool:
     """Return whether the inputs of some patches were simulated by degrading clean images."""
     return any(link.stage == "degrade" for _, link in patches.chain())
 
 
-def _with_periodic_filter(trained: Description, start: Description) -> Description | None:
+def _with_periodic_filter(trained: ModelDescription, start: ModelDescription) -> ModelDescription | None:
     """Return a description with the filter that keeps lattices, if the starting model has it."""
     mean, inherited = (getattr(description.network, "mean", None) for description in (trained, start))
     if not (mean and inherited and inherited.keep_periodic):
@@ -312,13 +322,13 @@ def _with_periodic_filter(trained: Description, start: Description) -> Descripti
     return trained.but(network=network)
 
 
-def as_starting_model(trained: Description, start: Description) -> Description:
+def as_starting_model(trained: ModelDescription, start: ModelDescription) -> ModelDescription:
     """Return the description of the starting model, with the name and the history of a trained one."""
     kept_keys = ("name", "made", "task", "training", "augmentation", "emdiffuse")
     return start.but(**{key: getattr(trained, key) for key in kept_keys})
 
 
-def _description(run: Run) -> Description:
+def _describe_trained_model(run: TrainingRun) -> ModelDescription:
     """Return the description of the trained weights."""
     model = run.model
     patches = run.patches
@@ -330,7 +340,7 @@ def _description(run: Run) -> Description:
     start = read_description(model_folder(init_from)) if init_from else None
     objective = Objective(prediction="flow" if is_native else "epsilon")
     is_plain_denoiser = model.task == "emdiffuse-n" and not model.patches.context
-    return Description(
+    return ModelDescription(
         name=provenance.name,
         made=provenance,
         task=model.task,
@@ -346,7 +356,7 @@ def _description(run: Run) -> Description:
         augmentation=model.augmentation.model_dump(mode="json"),
         sources=tuple(dict.fromkeys((*patches.facts.sources, *_inherited_sources(model)))),
         emdiffuse=__version__,
-        pixels=_pixel_range(patches, model, start),
+        pixels=_pixel_size_range(patches, model, start),
         zoom=zoom,
         published_range=patches.facts.published_range,
         input_noise=_input_noise(patches) if _is_specialised(model) else None,
@@ -355,7 +365,7 @@ def _description(run: Run) -> Description:
         helps_in_narrow_gaps=start is not None and start.helps_in_narrow_gaps,
         # In super-resolution, that correction would undo the deblurring that real pairs teach.
         keeps_texture=is_plain_denoiser and start is not None and start.keeps_texture,
-        **_slices_known(patches, model, start),
+        **_training_slice_keys(patches, model, start),
     )
 
 
@@ -381,47 +391,53 @@ def _is_specialised(model: Model) -> bool:
 
 def _input_noise(patches: PatchStore) -> list[list[float]] | None:
     """Return the range of the noise of the training inputs along y, and that along x."""
-    ratios = directional_noise_ratios(image[0] for image in _inputs(patches, patches.condition.shape[1] // 2))
+    ratios = directional_noise_ratios(
+        image[0] for image in _training_inputs(patches, patches.condition.shape[1] // 2)
+    )
     return np.quantile(ratios, (0.1, 0.9), 0).T.round(4).tolist() if len(ratios) else None
 
 
-def _inputs(patches: PatchStore, channel: int) -> Iterator[NDArray[Any]]:
+def _training_inputs(patches: PatchStore, channel: int) -> Iterator[NDArray[Any]]:
     """Yield a channel (1, y, x) of some training inputs, one at a time, as they may not fit the memory."""
-    stride = -(-len(patches.training) // NOISE_SAMPLES)  # rounded up
+    stride = -(-len(patches.training) // NOISE_SAMPLE_COUNT)  # rounded up
     for row in patches.training[::stride]:
         yield patches.condition[row : row + 1, channel : channel + 1, :, :][0]
 
 
-def _pixel_range(patches: PatchStore, model: Model, start: Description | None) -> tuple[float, float] | None:
+def _pixel_size_range(
+    patches: PatchStore, model: Model, start: ModelDescription | None
+) -> tuple[float, float] | None:
     """Return the range of pixel sizes that the model is trained for, if known."""
     patch_range = patches.facts.pixels
-    if patch_range and UNKNOWN_PIXEL not in patch_range and _is_specialised(model):
+    if patch_range and UNKNOWN_PIXEL_SIZE not in patch_range and _is_specialised(model):
         return patch_range
     ranges = [patch_range, start.pixels] if start else [patch_range]
     ends = [end for pixels in ranges if pixels is not None for end in pixels]
     return None if None in ranges else (min(ends), max(ends))
 
 
-def _still_prefers_dark_membranes(patches: PatchStore, start: Description) -> bool:
+def _still_prefers_dark_membranes(patches: PatchStore, start: ModelDescription) -> bool:
     """Return whether the starting model prefers dark membranes, and was not trained on bright ones now."""
     if not start.prefers_dark_membranes:
         return False
-    scores = [membrane_darkness(image[0], tissue_pixels(image[0])) for image in _inputs(patches, channel=1)]
-    return bool(np.mean(scores) >= BRIGHT)
+    scores = [
+        membrane_darkness(image[0], tissue_pixels(image[0])) for image in _training_inputs(patches, channel=1)
+    ]
+    return bool(np.mean(scores) >= BRIGHT_MEMBRANE_THRESHOLD)
 
 
-def _slices_known(patches: PatchStore, model: Model, start: Description | None) -> dict[str, Any]:
+def _training_slice_keys(patches: PatchStore, model: Model, start: ModelDescription | None) -> dict[str, Any]:
     """Return the keys that say on which slices a model, or its starting model, was trained."""
     denoiser_of_start = start.denoiser if start and start.sees_removed else None
     denoiser = model.augmentation.denoiser or denoiser_of_start
     if denoiser:
-        return CORRECTING | {"denoiser": denoiser}
+        return SLICE_CORRECTION_KEYS | {"denoiser": denoiser}
     if model.augmentation.disturbances or (start and start.corrects_slices):
-        return CORRECTING
+        return SLICE_CORRECTION_KEYS
     inherited = start.noise if start else 0.0
     if inherited is None or not TASKS[model.task].volumetric:
         return {"noise": None}
-    levels = np.concatenate([haar_noise_ratio(image) for image in _inputs(patches, channel=1)])
+    levels = np.concatenate([haar_noise_ratio(image) for image in _training_inputs(patches, channel=1)])
     return {"noise": max(inherited, float(np.quantile(levels, NOISE_QUANTILE)) if levels.size else 0.0)}
 
 
@@ -429,5 +445,5 @@ def _inherited_sources(model: Model) -> tuple[SourceFile, ...]:
     """Return the training sources of the starting model, and of the one that restored the patches."""
     teachers = [model.training.init_from]
     if model.patches.restored_planes:
-        teachers.append(model.patches.restorer or RESTORER)
+        teachers.append(model.patches.restorer or DEFAULT_RESTORER)
     return tuple(source for name in teachers if name for source in training_sources(model_folder(name)))

@@ -21,22 +21,22 @@ from emdiffuse.runtime.errors import ModelError
 from emdiffuse.runtime.progress import logger
 from emdiffuse.training import checkpoints
 
-FILES = ("best.pt", "state.pt")
+STATE_FILES = ("best.pt", "state.pt")
 """Files of a saved training state; the last one identifies it."""
 
 
 def keep_round(run: Path, number: int) -> None:
     """Keep the state with which a round ended."""
-    link_files(run, run / f"round-{number}", FILES)
+    link_files(run, run / f"round-{number}", STATE_FILES)
 
 
-def latest_round(run: Path, identities: Sequence[str]) -> int:
+def restore_latest_round(run: Path, identities: Sequence[str]) -> int:
     """Return the last round whose state is saved, and make that state the current one; 0 if there is none."""
-    current = checkpoints.identity_of(run) if len(identities) > 1 else None
+    current = checkpoints.saved_identity_in(run) if len(identities) > 1 else None
     for number in reversed(range(len(identities))):
         round_folder = run / f"round-{number}"
-        if number < len(identities) - 1 and checkpoints.identity_of(round_folder) == identities[number]:
-            link_files(round_folder, run, FILES)
+        if number < len(identities) - 1 and checkpoints.saved_identity_in(round_folder) == identities[number]:
+            link_files(round_folder, run, STATE_FILES)
             return number
         if current == identities[number]:
             return number

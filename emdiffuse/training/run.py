@@ -19,47 +19,53 @@ from torch import Tensor
 from emdiffuse.config import Model, Training
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.core.batch import Batch
-from emdiffuse.models.backups import kept_model
-from emdiffuse.models.devices import device_errors
+from emdiffuse.models.backups import backup_folder
+from emdiffuse.models.devices import translate_device_errors
 from emdiffuse.models.saving import require_model_folder
 from emdiffuse.patches.cut import PatchStore
 from emdiffuse.runtime.errors import DataError, EmdiffuseError, StoreError
 from emdiffuse.runtime.extras import require
 from emdiffuse.runtime.files.atomic import write_json
 from emdiffuse.runtime.files.work_folders import require_short_path
-from emdiffuse.runtime.interruption import Interrupted, Stop
+from emdiffuse.runtime.interruption import Interrupted, StopRequest
 from emdiffuse.runtime.progress import logger, progress
-from emdiffuse.runtime.status import TRAINING_STATUS
-from emdiffuse.stores.facts import require_made
-from emdiffuse.stores.provenance import Link
+from emdiffuse.runtime.status import TRAINING_STATUS_FILE
+from emdiffuse.stores.facts import require_provenance
+from emdiffuse.stores.provenance import Provenance
 from emdiffuse.training import checkpoints
-from emdiffuse.training.convergence import Timing
+from emdiffuse.training.convergence import DurationEstimator
 from emdiffuse.training.curve import STATS_FILE
 from emdiffuse.training.feed import batches, crops_of_step
-from emdiffuse.training.parallel import Ranks, process_group
-from emdiffuse.training.provenance import pin_starting_model, record_settings, round_links
-from emdiffuse.training.rounds import keep_round, latest_round, warn_of_raised_steps
+from emdiffuse.training.parallel import ProcessRank, process_group
+from emdiffuse.training.provenance import pin_starting_model, record_settings, round_provenances
+from emdiffuse.training.rounds import keep_round, restore_latest_round, warn_of_raised_steps
 from emdiffuse.training.starting_model import width_notices
-from emdiffuse.training.state import TrainingState, new_state, resume, save, saved_weight_names
+from emdiffuse.training.state import (
+    TrainingState,
+    load_saved_state,
+    new_state,
+    save_state,
+    saved_weight_names,
+)
 from emdiffuse.training.validation import validate
 
 if TYPE_CHECKING:  # only installed for training
     from torch.utils.tensorboard import SummaryWriter
 
-LOSS_EVERY = 10
+STEPS_PER_LOSS_POINT = 10
 """Number of steps whose mean loss is one point of the curve in TensorBoard."""
-NESTED = 150
+NESTED_PATH_LENGTH = 150
 """Characters that the work folders of the final comparison may add to the path of an experiment."""
 
 
 @contextmanager
 def open_run(
-    store: Path, model: Model, name: str, experiment: Path, device: str, stop: Stop
-) -> Iterator[Run]:
+    store: Path, model: Model, name: str, experiment: Path, device: str, stop: StopRequest
+) -> Iterator[TrainingRun]:
     """Begin or resume a training run; the arguments are those of `train`."""
     patches = PatchStore(store)
-    require_cut_for(patches, model)
-    patches_link = require_made(patches.facts, store)
+    require_matching_patches(patches, model)
+    patches_link = require_provenance(patches.facts, store)
     model = pin_starting_model(model, name, patches_link, experiment)
     for notice in width_notices(model, name):
         logger.warning("%s", notice)
@@ -68,25 +74,25 @@ def open_run(
     initial = model.training.init_from
     folder = experiment / "run"
     require_model_folder(experiment / "best", [store, *([model_folder(initial)] if initial else [])])
-    require_short_path(experiment, experiment, NESTED)
+    require_short_path(experiment, experiment, NESTED_PATH_LENGTH)
     folder.mkdir(parents=True, exist_ok=True)
     with (
         process_group(device) as ranks,
-        device_errors("lower `patches.size`"),
+        translate_device_errors("lower `patches.size`"),
         checkpoints.training_lock(folder / "lock") if ranks.first else nullcontext(),
     ):
-        ranks.require_divides(model.training.batch)
-        rounds = round_links(model, name, patches_link, experiment)
+        ranks.require_divisible_batch(model.training.batch)
+        rounds = round_provenances(model, name, patches_link, experiment)
         identities = [link.hash for link in rounds]
         state = new_state(model, patches, ranks.device, saved_weight_names(folder, identities))
-        run = Run(state, model, patches, folder, rounds, ranks, stop)
+        run = TrainingRun(state, model, patches, folder, rounds, ranks, stop)
         run.resume()
-        with _open_board(folder, state) if ranks.first else nullcontext() as run.board:
+        with _open_tensorboard(folder, state) if ranks.first else nullcontext() as run.board:
             yield run
 
 
 @dataclass
-class Run:
+class TrainingRun:
     """A training run in one process; only the first process validates and saves.
 
     * folder: holds the saved state.
@@ -100,9 +106,9 @@ class Run:
     model: Model
     patches: PatchStore
     folder: Path
-    rounds: list[Link]
-    ranks: Ranks
-    stop: Stop
+    rounds: list[Provenance]
+    ranks: ProcessRank
+    stop: StopRequest
     board: SummaryWriter | None = None
     round: int = 0
     stop_reason: str = ""
@@ -116,17 +122,19 @@ class Run:
         state = self.state
         ranks = self.ranks
         identities = [link.hash for link in self.rounds]
-        self.round = int(ranks.gather(latest_round(self.folder, identities) if ranks.first else 0)[0][0])
-        resume(self.folder, identities[self.round], state)
+        self.round = int(
+            ranks.gather(restore_latest_round(self.folder, identities) if ranks.first else 0)[0][0]
+        )
+        load_saved_state(self.folder, identities[self.round], state)
         if ranks.first:
             record_settings(self.folder, self.rounds[0])
         if ranks.first and state.step == 0:
-            warn_of_raised_steps(self.model, kept_model(self.folder.parent / "best"))
+            warn_of_raised_steps(self.model, backup_folder(self.folder.parent / "best"))
         if len({step for (step,) in ranks.gather(state.step)}) > 1:
             raise StoreError(
                 f"{self.folder}: the processes found different states; all nodes must share this folder"
             )
-        ranks.share_weights(state.network)
+        ranks.broadcast_weights(state.network)
         logger.info(
             "training %s on %s, process %d of %d: %d weights, %d training blocks, %d validation patches",
             self.rounds[0].name, ranks.device, ranks.rank + 1, ranks.size,
@@ -172,8 +180,8 @@ class Run:
         state.losses.append(loss)
         state.step += 1
         state.seconds = self._seconds
-        if self.board and (state.step % LOSS_EVERY == 0 or state.step in (1, self._last_step)):
-            self.board.add_scalar("loss", np.mean(state.losses[-LOSS_EVERY:]), state.step)
+        if self.board and (state.step % STEPS_PER_LOSS_POINT == 0 or state.step in (1, self._last_step)):
+            self.board.add_scalar("loss", np.mean(state.losses[-STEPS_PER_LOSS_POINT:]), state.step)
 
     def validate(self) -> None:
         """Validate, and share the number of validations without improvement with all processes."""
@@ -200,7 +208,7 @@ class Run:
     @property
     def status(self) -> Path:
         """The file from which ``emdiffuse progress`` reads."""
-        return self.folder / TRAINING_STATUS
+        return self.folder / TRAINING_STATUS_FILE
 
     @property
     def _training(self) -> Training:
@@ -231,7 +239,7 @@ class Run:
         steps = range(state.step, limit)
         seconds = state.seconds - first_second
         bar = progress(steps, limit, "training", "step", state.step, allowed_seconds - seconds, self.status)
-        timing = Timing(training, limit, seconds)
+        timing = DurationEstimator(training, limit, seconds)
         self.stop_reason = f"all {limit} steps were completed"
         for step in bar if ranks.first else steps:
             fraction = max(
@@ -246,7 +254,7 @@ class Run:
 
     def _save(self) -> None:
         if self.ranks.first:
-            save(self.folder, self.rounds[self.round].hash, self.state)
+            save_state(self.folder, self.rounds[self.round].hash, self.state)
         self._last_save_time = time.monotonic()
 
     def _fail(self, loss: float) -> None:
@@ -270,9 +278,9 @@ class Run:
         )
 
 
-def require_cut_for(patches: PatchStore, model: Model) -> None:
+def require_matching_patches(patches: PatchStore, model: Model) -> None:
     """Refuse patches cut with other settings, because a model must be trained on what it claims to handle."""
-    recorded = require_made(patches.facts, patches.path).settings
+    recorded = require_provenance(patches.facts, patches.path).settings
     expected = {"task": model.task, "factors": [*model.factors], "thicknesses": [*model.thicknesses]}
     for key, value in expected.items():
         if key in recorded and recorded[key] != value:
@@ -297,7 +305,7 @@ def _stop_reason(state: TrainingState, training: Training, fraction: float) -> s
 
 
 @contextmanager
-def _open_board(run: Path, state: TrainingState) -> Iterator[SummaryWriter]:
+def _open_tensorboard(run: Path, state: TrainingState) -> Iterator[SummaryWriter]:
     """Open the TensorBoard log, without the steps that an interruption undid."""
     require("tensorboard", "workflow", "Training")
     from torch.utils.tensorboard import SummaryWriter

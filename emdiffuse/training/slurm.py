@@ -14,7 +14,7 @@ from emdiffuse.runtime.progress import logger
 from emdiffuse.runtime.slurm import commands
 from emdiffuse.runtime.slurm.jobs import JobState, query_job
 
-FAILED = {
+END_STATE_REASONS = {
     "BOOT_FAIL": "its node did not start",
     "CANCELLED": "it was cancelled",
     "COMPLETED": "it ended without a result",
@@ -27,7 +27,7 @@ FAILED = {
     "TIMEOUT": "its time limit passed before it could save; request more (`runtime` of the rule `train`)",
 }
 """States of an ended job, and what they mean if it left no result."""
-CONNECTION = ("SLURM_CONF", "SLURM_CONF_SERVER", "SLURM_CLUSTERS", "SLURM_JWT")
+CONNECTION_VARIABLES = ("SLURM_CONF", "SLURM_CONF_SERVER", "SLURM_CLUSTERS", "SLURM_JWT")
 """Environment variables by which SLURM's commands find the controller."""
 
 
@@ -56,11 +56,11 @@ def nodes_down(nodes: str) -> list[str]:
     return sorted(node for node, state in states.items() if state.startswith("down") or state[-1] == "*")
 
 
-def failure(state: JobState | None) -> str | None:
+def failure_reason(state: JobState | None) -> str | None:
     """Return why a job without a result has ended, or else None."""
     if state is None:
         return "SLURM no longer lists it, and it left no result"
-    if state.state not in FAILED:
+    if state.state not in END_STATE_REASONS:
         return None
     code, signal_number = (int(part) for part in (state.exit_code or "0:0").split(":"))
     if code > 128:  # srun reports a signal as 128 plus its number
@@ -69,7 +69,7 @@ def failure(state: JobState | None) -> str | None:
         return f"it was killed by signal {signal_number}" + (
             ", perhaps out of memory" if signal_number == 9 else ""
         )
-    return FAILED[state.state].format(code=code)
+    return END_STATE_REASONS[state.state].format(code=code)
 
 
 def require_plain_folder(folder: Path) -> None:
@@ -84,7 +84,7 @@ def cancel(job: str) -> None:
     deadline = time.monotonic() + 60
     while time.monotonic() < deadline:
         state = query_job(job)
-        if state is None or state.state in FAILED:
+        if state is None or state.state in END_STATE_REASONS:
             return
         time.sleep(0.5)
 
@@ -99,7 +99,7 @@ def submission_environment(overridden: Collection[str] = ()) -> Iterator[None]:
     prefixes = [f"SBATCH_{name}" for name in overridden]
     if "SLURM_JOB_ID" in os.environ:
         prefixes += ["SLURM_", "SRUN_"]
-    names = [key for key in os.environ if key.startswith(tuple(prefixes)) and key not in CONNECTION]
+    names = [key for key in os.environ if key.startswith(tuple(prefixes)) and key not in CONNECTION_VARIABLES]
     hidden = {key: os.environ.pop(key) for key in names}
     try:
         yield
@@ -107,7 +107,7 @@ def submission_environment(overridden: Collection[str] = ()) -> Iterator[None]:
         os.environ.update(hidden)
 
 
-class Log:
+class JobLog:
     """The log of a job, copied to standard error and the log files of this process as it grows.
 
     Unless `whole` is set, copying starts at the last lines of an existing file.

@@ -8,11 +8,18 @@ from typing import Any
 from emdiffuse.config import Model, Network
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.models.description import DESCRIPTION_FILE, read_description
-from emdiffuse.models.specs import FILTERS, FirstNativeSpec, LinearSpec, NativeSpec, Unet3dSpec, UnetSpec
+from emdiffuse.models.specs import (
+    MEAN_FILTER_FIELDS,
+    FirstNativeSpec,
+    LinearSpec,
+    NativeSpec,
+    Unet3dSpec,
+    UnetSpec,
+)
 from emdiffuse.runtime.errors import ConfigError
 
 
-def network_like(start: str) -> dict[str, Any]:
+def inherited_network_settings(start: str) -> dict[str, Any]:
     """Return the section `network` that fits the weights of the model that ``--model`` names."""
     spec = read_description(model_folder(start)).network
     if isinstance(spec, LinearSpec):
@@ -30,7 +37,9 @@ def network_like(start: str) -> dict[str, Any]:
     return {
         "architecture": spec.architecture,
         "channels": spec.channels if isinstance(spec, NativeSpec) else spec.base_channels,
-        **spec.model_dump(mode="json", include={"multipliers", "blocks", "mean"}, exclude={"mean": FILTERS}),
+        **spec.model_dump(
+            mode="json", include={"multipliers", "blocks", "mean"}, exclude={"mean": MEAN_FILTER_FIELDS}
+        ),
     }
 
 
@@ -42,7 +51,7 @@ def width_notices(model: Model, name: str) -> Iterator[str]:
     spec = read_description(model_folder(start)).network
     if not isinstance(spec, NativeSpec | UnetSpec | Unet3dSpec):
         return
-    inherited = Network(**network_like(start))
+    inherited = Network(**inherited_network_settings(start))
     for key in ("channels", "multipliers"):
         if getattr(model.network, key) not in (getattr(inherited, key), getattr(Network(), key)):
             yield (

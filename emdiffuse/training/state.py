@@ -19,26 +19,26 @@ import numpy as np
 import torch
 from torch import nn
 
-from emdiffuse.compat.training_states import current_state
+from emdiffuse.compat.training_states import upgrade_training_state
 from emdiffuse.config import Model, Network
-from emdiffuse.config.migrations import migrate, numbered
-from emdiffuse.config.registry import PLUGIN, import_plugins
+from emdiffuse.config.migrations import migrate, with_format_version
+from emdiffuse.config.registry import PLUGIN_ARCHITECTURE, import_plugins
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.config.tasks import TASKS
-from emdiffuse.core.batch import Reach, plain_estimate
+from emdiffuse.core.batch import BlindSpotRadii, plain_estimate
 from emdiffuse.core.networks.native import NativeNetwork, blocks_per_level
 from emdiffuse.core.networks.reverse import ADAPTER_RANK
 from emdiffuse.core.process import Process
-from emdiffuse.models.description import REVISION
+from emdiffuse.models.description import CURRENT_REVISION
 from emdiffuse.models.inference import RestorationModel
-from emdiffuse.models.networks.build import build_network, grow
+from emdiffuse.models.networks.build import build_network, copy_into_deeper_network
 from emdiffuse.models.networks.plugin import plugin_spec
 from emdiffuse.models.networks.precision import autocast_for
 from emdiffuse.models.networks.weights import load_weights
 from emdiffuse.models.processes import Loss, loss_function, new_process
 from emdiffuse.models.specs import (
-    FILTERS,
-    UNCERTAINTY,
+    MEAN_FILTER_FIELDS,
+    UNCERTAINTY_PREFIX,
     MeanSpec,
     NativeSpec,
     NetworkSpec,
@@ -50,16 +50,16 @@ from emdiffuse.patches.cut import PatchStore
 from emdiffuse.runtime.errors import ConfigError, DataError, StoreError
 from emdiffuse.runtime.progress import logger
 from emdiffuse.training import checkpoints
-from emdiffuse.training.blind_spot import blind_spot_of, self_supervision_summary
-from emdiffuse.training.examples.gaps import NARROWING
+from emdiffuse.training.blind_spot import blind_spot_extent, self_supervision_summary
+from emdiffuse.training.examples.gaps import MAX_GAP_NARROWING
 from emdiffuse.training.feed import read_batch
 from emdiffuse.training.optimizers import new_optimizer
 
 PROGRESS_FIELDS = ("step", "seconds", "best", "stale", "losses", "history", "round_starts", "revision")
-SCALE_PATCHES = 256
+RESIDUAL_SCALE_PATCHES = 256
 """Number of patches on which the scale of the residual is measured."""
-STATEFUL = ("network", "average", "optimizer", "scaler")
-OF_THE_MEAN = ("mean.", "timing.", "adapters.")
+STATE_DICT_FIELDS = ("network", "average", "optimizer", "scaler")
+MEAN_WEIGHT_PREFIXES = ("mean.", "timing.", "adapters.")
 LAST_WITH_SAMPLER = {"emdiffuse-n": "emdiffuse-n@8", "emdiffuse-r": "emdiffuse-r@4"}
 """Models that supply the native network (e.g. for a blind spot) if the starting one has a reverse process."""
 
@@ -87,7 +87,7 @@ class TrainingState:
     autocast: torch.autocast
     scaler: torch.amp.GradScaler
     start: RestorationModel | None = None
-    revision: int = REVISION
+    revision: int = CURRENT_REVISION
     step: int = 0
     seconds: float = 0.0
     best: float = -math.inf
@@ -100,12 +100,12 @@ class TrainingState:
 def new_state(
     model: Model, patches: PatchStore, device: torch.device, saved_weights: Collection[str] = ()
 ) -> TrainingState:
-    """Build the network, its moving average and the optimizer; see `_as_begun` for the `saved_weights`."""
+    """Build the network, its moving average and the optimizer; see also `_spec_of_saved_run`."""
     training = model.training
     import_plugins(model.plugins)
     torch.manual_seed(training.seed)
     # Measure the scale of the network's output.
-    spot = blind_spot_of(patches, training)
+    spot = blind_spot_extent(patches, training)
     scale = _residual_scale(patches, spot)
     noise = model.augmentation.scan_noise
     if noise is not None:
@@ -134,7 +134,7 @@ def new_state(
         if model.network.reverse_process:
             raise ConfigError("network.reverse_process: it cannot be learned without clean images; remove it")
     # Build the network and everything that updates it.
-    spec = _as_begun(network_spec(model, scale, initial, spot), model, saved_weights)
+    spec = _spec_of_saved_run(network_spec(model, scale, initial, spot), model, saved_weights)
     network, average = (build_network(spec, model.network.checkpointing) for _ in range(2))
     if start:
         _load_initial_weights(network, spec, start)
@@ -152,7 +152,7 @@ def new_state(
     return TrainingState(process, loss, spec, network, average, optimizer, autocast, scaler, start)
 
 
-def _residual_scale(patches: PatchStore, spot: Reach | None) -> float:
+def _residual_scale(patches: PatchStore, spot: BlindSpotRadii | None) -> float:
     """Return the standard deviation of the targets about their plain estimates: the unit of the output.
 
     With a blind spot, it includes the noise, which cannot be predicted.
@@ -160,7 +160,7 @@ def _residual_scale(patches: PatchStore, spot: Reach | None) -> float:
     if spot is None and patches.facts.residual_scale:  # a saved run may have begun with it
         return patches.facts.residual_scale
     squares = []
-    for row in patches.training[:: max(len(patches.training) // SCALE_PATCHES, 1)]:
+    for row in patches.training[:: max(len(patches.training) // RESIDUAL_SCALE_PATCHES, 1)]:
         batch, target = read_batch(patches, row)
         estimate = plain_estimate(batch.condition, batch.positions, spot)
         squares.append(float((target - estimate).square().nanmean()))
@@ -180,7 +180,7 @@ def _load_initial_weights(network: nn.Module, spec: NetworkSpec, start: Restorat
         load_weights(start.directory, network)
         return
     new_mean, old_mean = (
-        network_settings.mean and network_settings.mean.model_dump(exclude=FILTERS)
+        network_settings.mean and network_settings.mean.model_dump(exclude=MEAN_FILTER_FIELDS)
         for network_settings in (spec, initial)
     )
     if new_mean and old_mean and new_mean != old_mean:
@@ -191,40 +191,45 @@ def _load_initial_weights(network: nn.Module, spec: NetworkSpec, start: Restorat
         )
     if initial.reverse_process and not spec.reverse_process:
         predecessor = RestorationModel.load(model_folder(LAST_WITH_SAMPLER[start.description.task]))
-        _copy_fitting_weights(predecessor.network, network, with_mean=False)
+        _copy_matching_weights(predecessor.network, network, with_mean=False)
     shape_keys = {"conditions", "channels", "multipliers"}
     if spec.reverse_process or initial.reverse_process:
-        _copy_fitting_weights(start.network, network, with_mean=new_mean == old_mean)
+        _copy_matching_weights(start.network, network, with_mean=new_mean == old_mean)
     elif (
         spec.model_dump(include=shape_keys) == initial.model_dump(include=shape_keys)
         and initial.blocks != spec.blocks
     ):
         assert isinstance(start.network, NativeNetwork) and isinstance(network, NativeNetwork)
-        grow(start.network, network, with_mean=new_mean == old_mean)
+        copy_into_deeper_network(start.network, network, with_mean=new_mean == old_mean)
     else:
         fresh_prefixes = []  # the parts that only one of the two networks has
         if new_mean != old_mean:
             fresh_prefixes.append("mean.")
         if spec.uncertainty != initial.uncertainty:
-            fresh_prefixes.append(UNCERTAINTY)
+            fresh_prefixes.append(UNCERTAINTY_PREFIX)
         if spec.sees_removed != initial.sees_removed:
             fresh_prefixes += ["removed_entry.", "bypass."]
         load_weights(start.directory, network, tuple(fresh_prefixes))
 
 
-def _copy_fitting_weights(start: nn.Module, network: nn.Module, with_mean: bool) -> None:
+def _copy_matching_weights(start: nn.Module, network: nn.Module, with_mean: bool) -> None:
     """Copy the weights that both networks have, with the same name and shape."""
     shapes = {name: tensor.shape for name, tensor in network.state_dict().items()}
     weights = {
         name: tensor for name, tensor in start.state_dict().items() if shapes.get(name) == tensor.shape
     }
     if not with_mean:
-        weights = {name: tensor for name, tensor in weights.items() if not name.startswith(OF_THE_MEAN)}
+        weights = {
+            name: tensor for name, tensor in weights.items() if not name.startswith(MEAN_WEIGHT_PREFIXES)
+        }
     network.load_state_dict(weights, strict=False)
 
 
 def network_spec(
-    model: Model, residual_scale: float, initial: NetworkSpec | None = None, blind_spot: Reach | None = None
+    model: Model,
+    residual_scale: float,
+    initial: NetworkSpec | None = None,
+    blind_spot: BlindSpotRadii | None = None,
 ) -> NetworkSpec:
     """Return the network specified by a model's settings.
 
@@ -238,7 +243,7 @@ def network_spec(
     * initial: the network of the starting model, if any.
     """
     settings = model.network
-    if settings.kind is PLUGIN:
+    if settings.kind is PLUGIN_ARCHITECTURE:
         return plugin_spec(settings.architecture, TASKS[model.task].volumetric, dict(settings.options))
     if settings.architecture == "native":
         return _native_spec(model, residual_scale, initial, blind_spot)
@@ -253,7 +258,7 @@ def network_spec(
 
 
 def _native_spec(
-    model: Model, residual_scale: float, initial: NetworkSpec | None, blind_spot: Reach | None
+    model: Model, residual_scale: float, initial: NetworkSpec | None, blind_spot: BlindSpotRadii | None
 ) -> NativeSpec:
     settings = model.network
     training = model.training
@@ -263,7 +268,7 @@ def _native_spec(
     # Cover the factors and thicknesses of both the data and the starting model.
     factors: list[float] = [*model.factors]
     if volumetric and model.simulates_examples:
-        factors.append(min(factors) - NARROWING)
+        factors.append(min(factors) - MAX_GAP_NARROWING)
     thicknesses: list[float] = [*model.thicknesses]
     if start is not None:
         residual_scale = start.residual_scale
@@ -279,7 +284,7 @@ def _native_spec(
     if reverse_process and not has_uncertainty:
         raise ConfigError("training.uncertainty_share: the reverse process needs the variance; set it to 0.1")
     if reverse_process and mean is None:
-        mean = _mean_like(settings, start)
+        mean = _default_mean_spec(settings, start)
     optional_keys = _multipliers(settings)
     if not volumetric:
         optional_keys["conditions"] = 1 + 2 * model.patches.context
@@ -304,7 +309,7 @@ def _native_spec(
     return _match_depth(spec, start)
 
 
-def _mean_spec(model: Model, start: NativeSpec | None, blind_spot: Reach | None) -> MeanSpec | None:
+def _mean_spec(model: Model, start: NativeSpec | None, blind_spot: BlindSpotRadii | None) -> MeanSpec | None:
     """Return the separate network for the mean: that of the settings, or that of the starting model."""
     configured = model.network.mean
     if configured is not None and blind_spot is not None:
@@ -320,7 +325,7 @@ def _mean_spec(model: Model, start: NativeSpec | None, blind_spot: Reach | None)
     return mean.but(drop_faint=start.mean.drop_faint, keep_periodic=False)
 
 
-def _mean_like(settings: Network, start: NativeSpec | None) -> MeanSpec:
+def _default_mean_spec(settings: Network, start: NativeSpec | None) -> MeanSpec:
     """Return the network of a reverse process without the key `mean`; it has the sizes of `settings`."""
     if start is not None:
         raise ConfigError(
@@ -337,7 +342,7 @@ def _published_spec(model: Model) -> UnetSpec | Unet3dSpec:
     outputs: Literal[1, 2] = 2 if model.training.loss == "difficulty" else 1
     sizes = _multipliers(settings)
     sizes |= {"base_channels": settings.channels, "blocks": settings.blocks, "dropout": settings.dropout}
-    if settings.kind.whole_gaps:
+    if settings.kind.restores_whole_gaps:
         return Unet3dSpec(out_channels=outputs, **sizes)
     return UnetSpec(
         in_channels=task.published_channels, out_channels=outputs, slice_index=task.volumetric, **sizes
@@ -359,11 +364,13 @@ def _match_depth(spec: NativeSpec, initial: NativeSpec) -> NativeSpec:
     return spec.but(blocks=deepest[0] if len(set(deepest)) == 1 else deepest)
 
 
-def save(run: Path, identity: str, state: TrainingState) -> None:
+def save_state(run: Path, identity: str, state: TrainingState) -> None:
     """Save everything needed to resume."""
     content = {name: getattr(state, name) for name in PROGRESS_FIELDS}
-    parts = {name: getattr(state, name).state_dict() for name in STATEFUL}
-    checkpoints.write(run / "state.pt", numbered("training", {"identity": identity, **content, **parts}))
+    parts = {name: getattr(state, name).state_dict() for name in STATE_DICT_FIELDS}
+    checkpoints.write(
+        run / "state.pt", with_format_version("training", {"identity": identity, **content, **parts})
+    )
 
 
 def saved_weight_names(run: Path, identities: Sequence[str]) -> Collection[str]:
@@ -376,26 +383,26 @@ def saved_weight_names(run: Path, identities: Sequence[str]) -> Collection[str]:
     return ()
 
 
-def _as_begun(spec: NetworkSpec, model: Model, saved_weights: Collection[str]) -> NetworkSpec:
+def _spec_of_saved_run(spec: NetworkSpec, model: Model, saved_weights: Collection[str]) -> NetworkSpec:
     """Return the network with which a saved run must resume, if an earlier version began it."""
-    if model.network.kind.whole_gaps and "cond_embed.0.weight" in saved_weights:
+    if model.network.kind.restores_whole_gaps and "cond_embed.0.weight" in saved_weights:
         return _published_spec(model)  # without a residual
     if isinstance(spec, NativeSpec) and saved_weights and "adapters.0.filters" not in saved_weights:
         return spec.but(adapter_rank=0)
     return spec
 
 
-def resume(run: Path, identity: str, state: TrainingState) -> None:
+def load_saved_state(run: Path, identity: str, state: TrainingState) -> None:
     """Resume from the saved state of the same settings and data, if there is one."""
     path = run / "state.pt"
     saved = checkpoints.read(path, identity)
     if saved is None:
         return
-    saved = current_state(migrate("training", saved, path))
+    saved = upgrade_training_state(migrate("training", saved, path))
     remedy = "restore the file from a backup, or delete it to train from the beginning"
-    if missing := [name for name in (*STATEFUL, *PROGRESS_FIELDS) if name not in saved]:
+    if missing := [name for name in (*STATE_DICT_FIELDS, *PROGRESS_FIELDS) if name not in saved]:
         raise StoreError(f"{path}: this saved training lacks {', '.join(missing)}; {remedy}", path)
-    for name in STATEFUL:
+    for name in STATE_DICT_FIELDS:
         if name == "scaler" and not saved[name]:  # that of a device with another default precision
             continue
         try:

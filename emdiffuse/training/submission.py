@@ -27,15 +27,15 @@ from emdiffuse.config.settings import Section, added_field
 from emdiffuse.runtime.errors import EmdiffuseError, LaunchError
 from emdiffuse.runtime.extras import require
 from emdiffuse.runtime.files.atomic import write_json
-from emdiffuse.runtime.interruption import Interrupted, Stop, caught
+from emdiffuse.runtime.interruption import Interrupted, StopRequest, catch_signals
 from emdiffuse.runtime.progress import logger
-from emdiffuse.runtime.slurm.jobs import FULL_QUEUE, JobState, query_job
-from emdiffuse.runtime.slurm.requests import Request
-from emdiffuse.runtime.slurm.watch import NOT_REQUEUED, STUCK_MINUTES, Watch
+from emdiffuse.runtime.slurm.jobs import FULL_QUEUE_REASONS, JobState, query_job
+from emdiffuse.runtime.slurm.requests import JobRequest
+from emdiffuse.runtime.slurm.watch import NOT_REQUEUED_MESSAGE, STUCK_MINUTES, StuckJobMonitor
 from emdiffuse.training import slurm
 from emdiffuse.training.checkpoints import saved_steps, training_lock
 from emdiffuse.training.launch import TrainingJob
-from emdiffuse.training.slurm import Log
+from emdiffuse.training.slurm import JobLog
 
 POLL_SECONDS = 10.0
 """Longest time between two queries to SLURM."""
@@ -44,9 +44,18 @@ GRACE_SECONDS = 15.0
 FULL_QUEUE_SECONDS = 30
 """Time between two attempts to submit to a full queue."""
 NODE_FAILURES = ("NODE_FAIL", "BOOT_FAIL")
-MAX_FRUITLESS_LOSSES = 3
+MAX_NODE_LOSSES_WITHOUT_PROGRESS = 3
 """Jobs in a row that may lose a node without having saved a new state."""
-ALWAYS_SET = ("JOB_NAME", "TIMELIMIT", "MEM_PER", "OUTPUT", "ERROR", "OPEN_MODE", "SIGNAL", "NO_REQUEUE")
+FIXED_SBATCH_OPTIONS = (
+    "JOB_NAME",
+    "TIMELIMIT",
+    "MEM_PER",
+    "OUTPUT",
+    "ERROR",
+    "OPEN_MODE",
+    "SIGNAL",
+    "NO_REQUEUE",
+)
 """Options of sbatch that every training job sets, by the names of their environment variables."""
 
 
@@ -113,21 +122,21 @@ def train_on_slurm(work: TrainingJob, resources: Resources) -> None:
     slurm.require_plain_folder(work.experiment)
     if resources.cluster:  # for the commands that follow the job
         os.environ["SLURM_CLUSTERS"] = resources.cluster
-    with caught(signal.SIGINT, signal.SIGTERM) as stop:
+    with catch_signals(signal.SIGINT, signal.SIGTERM) as stop:
         attempts = 2  # resubmit once if the job ended while Snakemake removed its outputs
         node_losses: list[object] = []  # the saved steps at each lost node
         while attempts:
-            job, is_new = _wait_for_room(work, resources, stop)
-            log = Log(JobPaths(work.run / "slurm", job, 0).stdout, is_new)
+            job, is_new = _submit_when_accepted(work, resources, stop)
+            log = JobLog(JobPaths(work.run / "slurm", job, 0).stdout, is_new)
             try:
-                _follow(job, work, log, stop, resources.stuck_minutes)
+                _follow_job(job, work, log, stop, resources.stuck_minutes)
                 attempts -= 1
             except Preempted as preempted:
                 logger.warning("%s; submitting it again, to resume", preempted)
                 continue
             except NodeLost as lost:
                 node_losses.append(saved_steps(work.run))
-                _require_hope(lost, node_losses, resources.requeues)
+                _check_node_losses(lost, node_losses, resources.requeues)
                 logger.warning("%s; submitting it again, to resume", lost)
                 continue
             finally:
@@ -137,17 +146,17 @@ def train_on_slurm(work: TrainingJob, resources: Resources) -> None:
     raise LaunchError(f"job {job} ({work.job_name}) completed but left no {work.experiment / 'best'}")
 
 
-def _require_hope(lost: NodeLost, node_losses: list[object], limit: int | None) -> None:
+def _check_node_losses(lost: NodeLost, node_losses: list[object], limit: int | None) -> None:
     """Raise an error if a run loses more nodes than the user's `limit`, or keeps losing them at one step."""
     if limit is not None and len(node_losses) > limit:
         raise LaunchError(f"{lost}, and `requeues` allows no further job; start again to resume")
-    if node_losses.count(node_losses[-1]) > MAX_FRUITLESS_LOSSES:
+    if node_losses.count(node_losses[-1]) > MAX_NODE_LOSSES_WITHOUT_PROGRESS:
         raise LaunchError(f"{lost}, as were others before it advanced; check the nodes, and start again")
 
 
-def _wait_for_room(work: TrainingJob, resources: Resources, stop: Stop) -> tuple[str, bool]:
+def _submit_when_accepted(work: TrainingJob, resources: Resources, stop: StopRequest) -> tuple[str, bool]:
     """Return the job to follow, and whether it is new, as soon as the queue accepts it."""
-    watch = Watch(logger.warning)
+    watch = StuckJobMonitor(logger.warning)
     while not stop.number:
         try:
             return _attach_or_submit(work, resources)
@@ -167,7 +176,7 @@ def _attach_or_submit(work: TrainingJob, resources: Resources) -> tuple[str, boo
     with training_lock(work.run / "launch.lock"):
         record = json.loads(record_file.read_text(encoding="utf-8")) if record_file.exists() else None
         state = query_job(record["job"]) if record else None
-        if record and state and state.name == work.job_name and state.state not in slurm.FAILED:
+        if record and state and state.name == work.job_name and state.state not in slurm.END_STATE_REASONS:
             if _may_follow(record, state, work, resources):
                 return record["job"], False
             slurm.cancel(record["job"])
@@ -209,11 +218,11 @@ def _submit(work: TrainingJob, resources: Resources) -> str:
     from submitit.core.utils import FailedJobError
 
     values = resources.model_dump(exclude={"requeue", "requeues", "stuck_minutes"}, exclude_none=True)
-    options = Request(**values, is_training=True).options()
+    options = JobRequest(**values, is_training=True).options()
     options["export"] = "ALL"  # whatever the site's default is, as for the other jobs
     options["requeue" if resources.requeue else "no-requeue"] = True
     cpus = resources.cpus
-    overridden = [*ALWAYS_SET, *(name.upper().replace("-", "_") for name in options)]
+    overridden = [*FIXED_SBATCH_OPTIONS, *(name.upper().replace("-", "_") for name in options)]
     if resources.gpus:
         overridden += ["GPUS", "GRES"]
     with slurm.submission_environment(overridden):
@@ -236,7 +245,7 @@ def _submit(work: TrainingJob, resources: Resources) -> str:
         try:
             return str(executor.submit(work).job_id)
         except FailedJobError as error:
-            if limit := FULL_QUEUE.search(str(error)):
+            if limit := FULL_QUEUE_REASONS.search(str(error)):
                 raise QueueIsFull(
                     f"{work.job_name}: the queue is full ({limit[0]}); waiting for room"
                 ) from None
@@ -245,14 +254,14 @@ def _submit(work: TrainingJob, resources: Resources) -> str:
 
 
 @dataclass
-class _Follower:
+class _JobMonitor:
     """Tracks a job between queries; `poll` raises an error once the job can no longer finish."""
 
     job: str
     label: str
-    log: Log
+    log: JobLog
     stuck_minutes: int
-    _watch: Watch = field(default_factory=lambda: Watch(logger.warning))
+    _watch: StuckJobMonitor = field(default_factory=lambda: StuckJobMonitor(logger.warning))
     _last_running_state: JobState | None = None  # the last state in which it had nodes
 
     def poll(self, now: float) -> None:
@@ -263,19 +272,19 @@ class _Follower:
             logger.warning("%s", error)
             return
         condition = (state.state, state.reason) if state else None
-        seconds = self._watch.lasted(self.job, condition, now)
+        seconds = self._watch.seconds_in_situation(self.job, condition, now)
         if state:
             if not seconds:
                 _log_state(self.label, state)
             self._follow_nodes(state)
-            if cause := self._watch.hopeless(state, seconds, self.stuck_minutes):
+            if cause := self._watch.cancellation_reason(state, seconds, self.stuck_minutes):
                 self._fail(f"it {cause} for the rule `train`, and start again")
 
-        reason = slurm.failure(state)
+        reason = slurm.failure_reason(state)
         if not reason or seconds <= GRACE_SECONDS:
             return
         if state and _was_preempted(state):
-            raise Preempted(f"{self.label}: it {NOT_REQUEUED}")
+            raise Preempted(f"{self.label}: it {NOT_REQUEUED_MESSAGE}")
         # Its tasks may have been reported dead before the node was.
         if loss := self._lost_nodes_message() or (state and state.state in NODE_FAILURES and reason):
             raise NodeLost(f"{self.label}: {loss}")
@@ -308,13 +317,13 @@ def _was_preempted(state: JobState) -> bool:
     return state.state == "PREEMPTED"
 
 
-def _follow(job: str, work: TrainingJob, log: Log, stop: Stop, stuck_minutes: int) -> None:
+def _follow_job(job: str, work: TrainingJob, log: JobLog, stop: StopRequest, stuck_minutes: int) -> None:
     """Wait for the end of a job."""
     from submitit.core.utils import JobPaths, pickle_load
 
     label = f"job {job} ({work.job_name})"
     result = JobPaths(work.run / "slurm", job, 0).result_pickle
-    monitor = _Follower(job, label, log, stuck_minutes)
+    monitor = _JobMonitor(job, label, log, stuck_minutes)
     start_time = time.monotonic()
     last_poll = -POLL_SECONDS
     while not result.exists():
@@ -326,9 +335,8 @@ def _follow(job: str, work: TrainingJob, log: Log, stop: Stop, stuck_minutes: in
             )
         log.drain()
         now = time.monotonic()
-        interval = min(
-            1 + (now - start_time) / 20, POLL_SECONDS
-        )  # short at first, when most jobs start or fail
+        # short at first, when most jobs start or fail
+        interval = min(1 + (now - start_time) / 20, POLL_SECONDS)
         if now - last_poll > interval:
             last_poll = now
             monitor.poll(now)

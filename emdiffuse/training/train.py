@@ -24,17 +24,17 @@ from torch import Tensor
 from emdiffuse.config import Model
 from emdiffuse.core.batch import Batch
 from emdiffuse.core.devices import to_device
-from emdiffuse.core.process import Draws
-from emdiffuse.models.devices import may_be_full
-from emdiffuse.models.networks.precision import arithmetic
-from emdiffuse.runtime.interruption import Stop
+from emdiffuse.core.process import RandomDraws
+from emdiffuse.models.devices import may_be_out_of_memory
+from emdiffuse.models.networks.precision import arithmetic_settings
+from emdiffuse.runtime.interruption import StopRequest
 from emdiffuse.runtime.paths import local_path
 from emdiffuse.runtime.progress import logger
-from emdiffuse.training.feed import DIFFUSION, DROPOUT, seed_of
+from emdiffuse.training.feed import DIFFUSION_STREAM, DROPOUT_STREAM, stream_seed
 from emdiffuse.training.lateral import slice_axis
-from emdiffuse.training.optimizers import learning_rate, update, update_average
+from emdiffuse.training.optimizers import learning_rate, optimizer_step, update_average
 from emdiffuse.training.result import finish
-from emdiffuse.training.run import Run, open_run
+from emdiffuse.training.run import TrainingRun, open_run
 from emdiffuse.training.uncertainty import UncertaintyRound
 
 
@@ -44,7 +44,7 @@ def train(
     name: str,
     experiment: Path,
     device: str = "auto",
-    stop: Stop | None = None,
+    stop: StopRequest | None = None,
 ) -> None:
     """Train a model from a patch store, or resume an interrupted training.
 
@@ -78,28 +78,31 @@ def train(
     """
     experiment = local_path(experiment)
     best = experiment / "best"
-    with open_run(local_path(store), model, name, experiment, device, stop or Stop()) as run:
-        _take_steps(run)
+    with open_run(local_path(store), model, name, experiment, device, stop or StopRequest()) as run:
+        _run_steps(run)
         if model.training.uncertainty_share:
             last_round = UncertaintyRound.after(run)
-            _take_steps(last_round)
+            _run_steps(last_round)
             last_round.finish(best)
         else:
             finish(run, best)
 
 
-def _take_steps(run: Run) -> None:
+def _run_steps(run: TrainingRun) -> None:
     state = run.state
     training = run.model.training
     ranks = run.ranks
     micro_batch_size = ceil(training.batch / ranks.size / training.accumulate)
-    with arithmetic(ranks.device, training.precision):  # released for `finish`, whose threads need the GPU
+    # released for `finish`, whose threads need the GPU
+    with arithmetic_settings(ranks.device, training.precision):
         for examples, fraction in run.steps():
-            local_loss, micro_batch_size = _within_memory(partial(_backward, run, examples), micro_batch_size)
+            local_loss, micro_batch_size = _backward_within_memory(
+                partial(_backward, run, examples), micro_batch_size
+            )
             ranks.average_gradients(state.network)
             loss = run.mean_over_processes(local_loss)
             rate = learning_rate(training, state.step - state.round_starts[-1][0], fraction)
-            update(state.network, state.optimizer, rate, state.scaler)
+            optimizer_step(state.network, state.optimizer, rate, state.scaler)
             update_average(state.average, state.network, training.ema, state.step)
             run.count_step(loss)
             if state.step % training.validate_every == 0:
@@ -107,13 +110,13 @@ def _take_steps(run: Run) -> None:
             run.save_if_due()
 
 
-def _within_memory(backward: Callable[[int], Tensor], micro_batch_size: int) -> tuple[Tensor, int]:
+def _backward_within_memory(backward: Callable[[int], Tensor], micro_batch_size: int) -> tuple[Tensor, int]:
     """Halve the number of patches in a pass until it fits the device; return the loss and that number."""
     while True:
         try:
             return backward(micro_batch_size), micro_batch_size
         except RuntimeError as error:
-            if micro_batch_size == 1 or not may_be_full(error):
+            if micro_batch_size == 1 or not may_be_out_of_memory(error):
                 raise
         torch.cuda.empty_cache()  # cuDNN also needs memory outside PyTorch's cache
         micro_batch_size = ceil(micro_batch_size / 2)
@@ -122,7 +125,7 @@ def _within_memory(backward: Callable[[int], Tensor], micro_batch_size: int) -> 
         )
 
 
-def _backward(run: Run, examples: tuple[Batch, Tensor], micro_batch_size: int) -> Tensor:
+def _backward(run: TrainingRun, examples: tuple[Batch, Tensor], micro_batch_size: int) -> Tensor:
     """Compute the gradients of this process's part of a batch, and return its loss."""
     state = run.state
     training = run.model.training
@@ -132,10 +135,12 @@ def _backward(run: Run, examples: tuple[Batch, Tensor], micro_batch_size: int) -
     target = to_device(examples[1], ranks.device)
     device = ranks.device if ranks.device.type == "cuda" else "cpu"
     rows = torch.from_numpy(ranks.part(training.batch))
-    draws = Draws(seed_of(training.seed, state.step, DIFFUSION), training.batch, rows, device)
+    draws = RandomDraws(
+        stream_seed(training.seed, state.step, DIFFUSION_STREAM), training.batch, rows, device
+    )
     arguments, objective = state.process.example(inputs, target, draws)
     state.optimizer.zero_grad(set_to_none=True)
-    torch.manual_seed(seed_of(training.seed, state.step, DROPOUT))
+    torch.manual_seed(stream_seed(training.seed, state.step, DROPOUT_STREAM))
     losses = []
     for *part, part_objective in zip(
         *(tensor.split(micro_batch_size) for tensor in (*arguments, objective)), strict=True

@@ -29,43 +29,43 @@ from emdiffuse.core.batch import Batch
 from emdiffuse.core.flow import NativeProcess
 from emdiffuse.core.networks.uncertainty import UncertaintyNetwork
 from emdiffuse.core.uncertainty import UncertaintyProcess
-from emdiffuse.models.backups import keep_model
+from emdiffuse.models.backups import back_up_model
 from emdiffuse.models.card import write_card
-from emdiffuse.models.description import model_link, training_sources
+from emdiffuse.models.description import model_provenance, training_sources
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.networks.precision import autocast_for
 from emdiffuse.models.networks.weights import save_model
 from emdiffuse.patches.held_out import read_regions
-from emdiffuse.runtime.files.atomic import replaced_file
+from emdiffuse.runtime.files.atomic import atomic_file
 from emdiffuse.runtime.files.moving import remove
-from emdiffuse.runtime.mentions import filtered
+from emdiffuse.runtime.mentions import filter_messages
 from emdiffuse.runtime.progress import logger
-from emdiffuse.runtime.status import TRAINING_STATUS
+from emdiffuse.runtime.status import TRAINING_STATUS_FILE
 from emdiffuse.runtime.wording import plural
-from emdiffuse.training.comparison import trials_of
+from emdiffuse.training.comparison import region_trials
 from emdiffuse.training.optimizers import new_optimizer
 from emdiffuse.training.result import finish
-from emdiffuse.training.run import Run
-from emdiffuse.training.state import TrainingState, resume
+from emdiffuse.training.run import TrainingRun
+from emdiffuse.training.state import TrainingState, load_saved_state
 
-NO_EXAMPLES = 1e-9
+NEGLIGIBLE_MEAN_FRACTION = 1e-9
 """A `mean_share` that rounds to no example of any batch; the key does not allow 0."""
-SETTINGS = {"optimizer": "muon", "learning_rate": 3e-3, "warmup": 10, "weight_decay": 0.01, "ema": 0.98}
+ROUND_SETTINGS = {"optimizer": "muon", "learning_rate": 3e-3, "warmup": 10, "weight_decay": 0.01, "ema": 0.98}
 """The settings of the round that do not depend on those of the mean."""
 COVERAGE = 0.9
 """Fraction of the errors that the calibrated interval must contain."""
-HALF_WIDTH = 1.645
+HALF_WIDTH_SIGMAS = 1.645
 """Half width of that interval for a normal distribution, in standard deviations."""
-LARGEST_SCALING = 4.0
+MAX_SCALING = 4.0
 """Largest factor by which held-out regions may change the standard deviation, either way."""
 
 
 @dataclass
-class UncertaintyRound(Run):
+class UncertaintyRound(TrainingRun):
     """The round, which is not validated: it ends with the moving average of its weights."""
 
     @classmethod
-    def after(cls, run: Run) -> UncertaintyRound:
+    def after(cls, run: TrainingRun) -> UncertaintyRound:
         """Write the mean model of a run whose steps are done, and begin or resume the round that follows."""
         mean_folder = run.folder / "mean"
         device = run.ranks.device
@@ -73,9 +73,9 @@ class UncertaintyRound(Run):
         mean = RestorationModel.load(mean_folder, str(device))
         assert isinstance(mean.process, NativeProcess)
         configured = run.model.training
-        training = configured.part(configured.uncertainty_share).but(**SETTINGS)
+        training = configured.part(configured.uncertainty_share).but(**ROUND_SETTINGS)
         training = training.but(
-            extra_steps=(), patience=None, mean_share=NO_EXAMPLES, seed=configured.seed + 1
+            extra_steps=(), patience=None, mean_share=NEGLIGIBLE_MEAN_FRACTION, seed=configured.seed + 1
         )
         torch.manual_seed(training.seed)
         network = (mean.uncertainty or UncertaintyNetwork(not mean.description.fills_gaps)).to(device)
@@ -90,10 +90,10 @@ class UncertaintyRound(Run):
             *autocast_for(device, training.precision, training=True),
         )
         folder = run.folder / "uncertainty"
-        provenance = model_link(mean.directory)
+        provenance = model_provenance(mean.directory)
         folder.mkdir(exist_ok=True)
-        resume(folder, provenance.hash, state)
-        run.ranks.share_weights(network)
+        load_saved_state(folder, provenance.hash, state)
+        run.ranks.broadcast_weights(network)
         logger.info("%s: learning the errors of the mean, for the uncertainty", provenance.name)
         # the variance is that of the first step, so it learns from the examples of that step
         model = run.model.but(training=training, network=run.model.network.but(reverse_process=False))
@@ -101,11 +101,11 @@ class UncertaintyRound(Run):
 
     @property
     def status(self) -> Path:
-        """See `Run`."""
-        return self.folder.with_name(TRAINING_STATUS)
+        """See `TrainingRun`."""
+        return self.folder.with_name(TRAINING_STATUS_FILE)
 
     def steps(self) -> Iterator[tuple[tuple[Batch, Tensor], float]]:
-        """See `Run`."""
+        """See `TrainingRun`."""
         yield from self._steps_of_round()
         self._save()
 
@@ -122,11 +122,11 @@ class UncertaintyRound(Run):
             save_model(unscaled, mean.network, description)
             network.get_buffer("gain").mul_(self._calibration_factor(unscaled))
             for name in ("batch.png", "metrics.json"):
-                with replaced_file(out / name) as copy:
+                with atomic_file(out / name) as copy:
                     copy.write_bytes((mean.directory / name).read_bytes())
             save_model(out, mean.network, description)
             write_card(out)
-            keep_model(out)
+            back_up_model(out)
             remove(mean.directory)
             self.status.unlink(missing_ok=True)
         self.ranks.wait()
@@ -135,16 +135,16 @@ class UncertaintyRound(Run):
         """Return the factor that calibrates a model's uncertainty on held-out regions; remove its folder."""
         model = RestorationModel.load(folder, str(self.ranks.device))
         ratios = [np.empty(0)]
-        with filtered(lambda record: False):  # the messages would be about temporary files
-            for trial in trials_of(read_regions(self.patches.path), self.model, folder / "regions"):
+        with filter_messages(lambda record: False):  # the messages would be about temporary files
+            for trial in region_trials(read_regions(self.patches.path), self.model, folder / "regions"):
                 restored, deviation = trial.outputs(model, Sampler(uncertainty=True))
                 is_valid = (deviation > 0) & np.isfinite(trial.truth)
                 ratios.append(np.abs(trial.voxel_errors(restored))[is_valid] / deviation[is_valid])
         remove(folder)
         errors = np.concatenate(ratios)
-        scaling = float(np.quantile(errors, COVERAGE)) / HALF_WIDTH if len(errors) else 1.0
-        smallest_scaling = 1 if self.model.simulates_examples else 1 / LARGEST_SCALING
-        scaling = min(max(scaling, smallest_scaling), LARGEST_SCALING)
+        scaling = float(np.quantile(errors, COVERAGE)) / HALF_WIDTH_SIGMAS if len(errors) else 1.0
+        smallest_scaling = 1 if self.model.simulates_examples else 1 / MAX_SCALING
+        scaling = min(max(scaling, smallest_scaling), MAX_SCALING)
         message = "%s: the uncertainty was trained for %s, and scaled by %.2f to fit the held-out data"
         logger.info(message, model.description.name, plural(self.state.step, "step"), scaling)
         return scaling

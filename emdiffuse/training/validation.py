@@ -26,41 +26,41 @@ import torch
 from numpy.typing import NDArray
 from torch import Tensor, nn
 
-from emdiffuse.acquisition.intensities.statistics import HIGH, LOW
+from emdiffuse.acquisition.intensities.statistics import HIGH_PERCENTILE, LOW_PERCENTILE
 from emdiffuse.config import Augmentation, Sampler
 from emdiffuse.core.batch import Batch, plain_estimate
 from emdiffuse.core.flow import NativeProcess
-from emdiffuse.core.process import Draws, Process
+from emdiffuse.core.process import Process, RandomDraws
 from emdiffuse.core.published import PublishedProcess
 from emdiffuse.evaluation.metrics import psnr, ssim
 from emdiffuse.models.description import PUBLISHED_SAMPLER
 from emdiffuse.patches.cut import PatchStore
-from emdiffuse.patches.origins import BLANK
+from emdiffuse.patches.origins import MIN_PATCH_STD
 from emdiffuse.runtime.files.atomic import as_json_line, write_atomically
-from emdiffuse.runtime.progress import clock, logger
+from emdiffuse.runtime.progress import format_clock, logger
 from emdiffuse.training import checkpoints
-from emdiffuse.training.blind_spot import hide
-from emdiffuse.training.convergence import score
+from emdiffuse.training.blind_spot import hide_pixels
+from emdiffuse.training.convergence import validation_score
 from emdiffuse.training.curve import STATS_FILE, describe_validation
-from emdiffuse.training.feed import MASKING, VALIDATION, read_batch, seed_of
+from emdiffuse.training.feed import MASKING_STREAM, VALIDATION_STREAM, read_batch, stream_seed
 from emdiffuse.training.lateral import slice_axis
 from emdiffuse.training.state import TrainingState
 
 if TYPE_CHECKING:  # only installed for training
     from torch.utils.tensorboard import SummaryWriter
 
-PATCHES = 64
+PATCHES_PER_VALIDATION = 64
 """Number of patches restored, or of network evaluations, per validation."""
 MAX_PSNR = 99.0
 """PSNR reported for identical images, so that means stay finite."""
-PREVIEWS = 6
+PREVIEW_ROWS = 6
 """Number of examples in a preview image."""
 
 Picture = NDArray[np.uint8]
 Images = NDArray[np.float32]
 
 
-class Restored(NamedTuple):
+class RestoredPatch(NamedTuple):
     """A restored validation patch.
 
     * source: (H, W), the input.
@@ -111,7 +111,7 @@ def validate(
     network, process = (model.network, model.process) if model else (state.average, state.process)
     with state.autocast:
         examples = list(restored_patches(network, process, patches, augmentation))
-    metrics = _scores(examples, patches.facts.measured)
+    metrics = _validation_metrics(examples, patches.facts.measured)
     entry: dict[str, float] = {"step": state.step, "seconds": round(state.seconds, 1)}
     if state.losses:
         entry["loss"] = float(np.mean(state.losses))
@@ -123,11 +123,11 @@ def validate(
     title = "validation: input, plain estimate, restored, target"
     board.add_image(title, _preview(examples), state.step, dataformats="HW")
     board.flush()
-    logger.info("step %d (%s): %s", state.step, clock(state.seconds), describe_validation(entry))
+    logger.info("step %d (%s): %s", state.step, format_clock(state.seconds), describe_validation(entry))
     if model is None:
         state.stale += 1
-        if score(entry) > state.best:
-            state.best = score(entry)
+        if validation_score(entry) > state.best:
+            state.best = validation_score(entry)
             state.stale = 0
             checkpoints.write(run / "best.pt", state.average.state_dict())
 
@@ -139,7 +139,7 @@ def restored_patches(
     augmentation: Augmentation,
     few: bool = False,
     stretch: bool = False,
-) -> Iterator[Restored]:
+) -> Iterator[RestoredPatch]:
     """Restore evenly spaced validation patches, with hidden pixels if there is no other truth.
 
     * few: restore only as many patches as a published network has time for.
@@ -147,21 +147,23 @@ def restored_patches(
     """
     steps = PUBLISHED_SAMPLER.steps if isinstance(process, PublishedProcess) else 1
     sampler = Sampler(name=PUBLISHED_SAMPLER.name, steps=steps)
-    count = PATCHES // (PUBLISHED_SAMPLER.steps if few else steps)
+    count = PATCHES_PER_VALIDATION // (PUBLISHED_SAMPLER.steps if few else steps)
     spot = process.blind_spot if isinstance(process, NativeProcess) else None
     device = next(network.parameters()).device
     for row in validation_rows(patches, count):
         batch, target = read_batch(patches, row, augmentation if patches.facts.measured else None)
         if spot is not None and not patches.facts.measured:
-            condition, target = hide(
-                batch.condition, target, spot, Draws(seed_of(row, 0, MASKING), 1).uniform
+            condition, target = hide_pixels(
+                batch.condition, target, spot, RandomDraws(stream_seed(row, 0, MASKING_STREAM), 1).uniform
             )
             batch = batch._replace(condition=condition)
         centre, half_range = _measured_range(batch.condition) if stretch else (0.0, 1.0)
         network_batch = batch._replace(condition=(batch.condition - centre) / half_range).to(device)
         # Draw two samples, or compute the mean if the sampler has a single step.
         with torch.inference_mode():
-            noises = [partial(_noise, row, batch, device, draw * steps) for draw in range(min(steps, 2))]
+            noises = [
+                partial(_sampler_noise, row, batch, device, draw * steps) for draw in range(min(steps, 2))
+            ]
             samples = [process.sample(network, network_batch, sampler, noise) for noise in noises]
         is_present = ~batch.positions[0].isnan()
         plain = plain_estimate(batch.condition, batch.positions, spot)
@@ -170,27 +172,27 @@ def restored_patches(
             estimates = [axis.as_measured(estimate, target) for estimate in estimates]
         baseline, *restored = (image[0, is_present].numpy() for image in estimates)
         source = batch.condition[0, min(batch.condition.shape[1] // 2, 2)].numpy()
-        yield Restored(source, baseline, restored[0], target[0, is_present].numpy(), restored[-1])
+        yield RestoredPatch(source, baseline, restored[0], target[0, is_present].numpy(), restored[-1])
 
 
 def _measured_range(images: Tensor) -> tuple[float, float]:
     """Return the middle of the intensity range of some images, and half its width."""
-    low, high = np.percentile(images.numpy(), (LOW, HIGH)).tolist()
-    return (low + high) / 2, max((high - low) / 2, BLANK)
+    low, high = np.percentile(images.numpy(), (LOW_PERCENTILE, HIGH_PERCENTILE)).tolist()
+    return (low + high) / 2, max((high - low) / 2, MIN_PATCH_STD)
 
 
-def validation_rows(patches: PatchStore, count: int = PATCHES) -> list[int]:
+def validation_rows(patches: PatchStore, count: int = PATCHES_PER_VALIDATION) -> list[int]:
     """Return the rows of up to `count` evenly spaced validation patches."""
     stride = max(len(patches.validation) // count, 1)
     return [int(row) for row in patches.validation[::stride][:count]]
 
 
-def _noise(row: int, batch: Batch, device: torch.device, offset: int, step: int) -> Tensor:
-    generator = torch.Generator().manual_seed(seed_of(row, offset + step, VALIDATION))
+def _sampler_noise(row: int, batch: Batch, device: torch.device, offset: int, step: int) -> Tensor:
+    generator = torch.Generator().manual_seed(stream_seed(row, offset + step, VALIDATION_STREAM))
     return torch.randn(batch.shape, generator=generator).to(device)
 
 
-def _scores(examples: Sequence[Restored], measured: bool) -> dict[str, float]:
+def _validation_metrics(examples: Sequence[RestoredPatch], measured: bool) -> dict[str, float]:
     """Return PSNR and SSIM of both estimates if the targets are `measured`, and else their squared errors."""
     scores: dict[str, list[float]] = defaultdict(list)
     for example in examples:
@@ -207,10 +209,10 @@ def _scores(examples: Sequence[Restored], measured: bool) -> dict[str, float]:
     return {name: float(np.mean(values)) for name, values in scores.items()}
 
 
-def _preview(examples: Sequence[Restored]) -> Picture:
+def _preview(examples: Sequence[RestoredPatch]) -> Picture:
     """Draw the first examples; where a target has only hidden pixels, the input fills the others."""
     rows = []
-    for source, plain, restored, target, _ in examples[:PREVIEWS]:
+    for source, plain, restored, target, _ in examples[:PREVIEW_ROWS]:
         images = [stack[len(stack) // 2] for stack in (plain, restored, target)]
         rows.append([source, *(np.where(np.isnan(image), source, image) for image in images)])
     return montage(rows)
@@ -226,7 +228,7 @@ def batch_picture(batch: Batch, target: Tensor) -> Picture:
         [*source, truth[depth // 2].nan_to_num(-1.0).numpy()]
         for source, truth, depth in zip(batch.condition.numpy(), target, depths, strict=True)
     ]
-    return montage(rows[:PREVIEWS])
+    return montage(rows[:PREVIEW_ROWS])
 
 
 def montage(rows: list[list[Images]]) -> Picture:

@@ -12,7 +12,7 @@ from emdiffuse.enhance.lazy import Restored
 from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.extras import install_advice
-from emdiffuse.runtime.mentions import forwarded
+from emdiffuse.runtime.mentions import forward_messages
 from emdiffuse.runtime.progress import logger
 from emdiffuse.viewing.layers import napari_layers
 
@@ -50,7 +50,7 @@ def view(store: Path | str, host: str = LOOPBACK, port: int = 0, how: Enhancemen
 
     if host not in (LOOPBACK, "localhost", "::1"):
         logger.warning("anyone who can reach %s and knows the address can look at %s", host, store)
-    with browser(host, port) as (viewer, address), forwarded(partial(show_message, viewer)):
+    with browser(host, port) as (viewer, address), forward_messages(partial(show_message, viewer)):
         restored = show(viewer, store, how)
         try:
             print(f"Open this address to look at {store} (stop with Ctrl-C):\n{address}", flush=True)
@@ -89,7 +89,7 @@ def view_in_napari(store: Path | str, how: Enhancement | None = None) -> None:
         ) from None
 
     messages: list[str] = []
-    with forwarded(messages.append):
+    with forward_messages(messages.append):
         restored = Restored(str(store), how) if how is not None and how.restores else None
         if restored is not None:
             restored.log_hint(lambda settings: command_line("view", [store], settings, "--napari"))

@@ -23,11 +23,16 @@ from emdiffuse.acquisition.conversion.on_demand import SourceVolume
 from emdiffuse.enhance.lazy import Restored, Scan
 from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.imaging.voxels import LazyVoxels
-from emdiffuse.readers.measured import Uncorrected
-from emdiffuse.restoration.planning.plan import REMOVED, is_denoising, restored_origin, restored_voxel_size
+from emdiffuse.readers.measured import UncorrectedSource
+from emdiffuse.restoration.planning.plan import (
+    REMOVED_OUTPUT,
+    is_denoising,
+    restored_origin,
+    restored_voxel_size,
+)
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.viewing.layers import layers_with_raw
-from emdiffuse.viewing.levels import Levels, LiveLevels, reload_buffers
+from emdiffuse.viewing.levels import LiveVolume, PyramidVolume, reload_buffers
 from emdiffuse.viewing.live import REMOVED_DISPLAY_FRACTION, LiveView, close_all_views
 
 PANEL_AREA_SHAPE = (700, 1360)
@@ -90,7 +95,7 @@ def show(
             units = ["nm" if unit == "nanometer" else "" for unit in layer["units"]]
             names = "tczyx"[-len(units) :]
             on_error = partial(_set_status, viewer, "reading")
-            volume = Levels(layer["data"], layer["scale"], units, names, layer["translate"], on_error)
+            volume = PyramidVolume(layer["data"], layer["scale"], units, names, layer["translate"], on_error)
             if number == 0:
                 state.dimensions = _view_axes(volume)
             contrast = layer["contrast_limits"] or volume.contrast()
@@ -118,9 +123,9 @@ def show_restored(viewer: neuroglancer.Viewer, restored: Restored) -> None:
     corner = np.divide(origin, voxel_size)
     assert isinstance(volume.source, SourceVolume)
     # The raw layer has the measured values, without any correction.
-    uncorrected = Uncorrected(volume.source.source, restored.measured.source)
+    uncorrected = UncorrectedSource(volume.source.source, restored.measured.source)
     cached = SourceVolume(uncorrected, scan.voxel_size, scan.made, images=True).header.array
-    raw = Levels(
+    raw = PyramidVolume(
         [cached],
         scan.voxel_size,
         units,
@@ -131,7 +136,7 @@ def show_restored(viewer: neuroglancer.Viewer, restored: Restored) -> None:
         _set_status(viewer, "command", f"To write what you see: {restored.command}")
     # Add the layers, with one column of panels for each.
     buffers = _live_levels(viewer, LiveView(volume), voxel_size, units, origin)
-    extra_outputs = [*([REMOVED] if is_denoising(plan) else []), *plan.quantities[1:]]
+    extra_outputs = [*([REMOVED_OUTPUT] if is_denoising(plan) else []), *plan.quantities[1:]]
     names = ["raw", "restored", *extra_outputs]
     contrast = (scan.intensity.low, scan.intensity.high)
     planes = ["xy"] if restored.ndim == 2 or plan.images else ["xy", "xz"]
@@ -148,11 +153,11 @@ def show_restored(viewer: neuroglancer.Viewer, restored: Restored) -> None:
         for name in extra_outputs:
             limit = REMOVED_DISPLAY_FRACTION * scan.intensity.span
             levels = _live_levels(viewer, LiveView(volume, name), voxel_size, units, origin)
-            _add_layer(state, name, (-limit, limit) if name == REMOVED else (0, limit / 2), levels)
+            _add_layer(state, name, (-limit, limit) if name == REMOVED_OUTPUT else (0, limit / 2), levels)
         state.layout = neuroglancer.column_layout([_side_by_side(names, plane) for plane in planes])
 
 
-def _inner_slices(raw: Levels) -> list[Levels]:
+def _inner_slices(raw: PyramidVolume) -> list[PyramidVolume]:
     """Return a scan without its first and last slice, whose thick voxels would protrude from the result."""
     array = raw.levels[0]
     z, y, x = raw.position
@@ -164,7 +169,7 @@ def _inner_slices(raw: Levels) -> list[Levels]:
         lambda box: array[(slice(box[0].start + 1, box[0].stop + 1), *box[1:])],
     )
     units = ["nm" if unit else "" for unit in raw.dimensions.units]
-    return [Levels([inner], raw.voxel_size, units, position=(z + raw.voxel_size[0], y, x))]
+    return [PyramidVolume([inner], raw.voxel_size, units, position=(z + raw.voxel_size[0], y, x))]
 
 
 def _live_levels(
@@ -173,9 +178,9 @@ def _live_levels(
     voxel_size: Sequence[float],
     units: Sequence[str],
     origin: Sequence[float],
-) -> list[LiveLevels]:
+) -> list[LiveVolume]:
     """Connect a live view to the viewer, and return its two buffers; see `levels.reload_buffers`."""
-    buffers = [LiveLevels(live, voxel_size, units, origin) for _ in range(2)]
+    buffers = [LiveVolume(live, voxel_size, units, origin) for _ in range(2)]
 
     def update() -> None:
         if live.output == "restored":
@@ -219,7 +224,7 @@ def _add_layer(
     state: neuroglancer.ViewerState,
     name: str,
     contrast: tuple[float, float] | None,
-    volumes: Sequence[Levels],
+    volumes: Sequence[PyramidVolume],
     visible: bool = True,
 ) -> None:
     """Add a layer of superimposed volumes, the last on top."""
@@ -235,6 +240,6 @@ def _add_layer(
     state.layers.append(name=name, layer=layer, visible=visible)
 
 
-def _view_axes(volume: Levels) -> neuroglancer.CoordinateSpace:
+def _view_axes(volume: PyramidVolume) -> neuroglancer.CoordinateSpace:
     """Return the axes of the view, which are those of the array in reverse order."""
     return neuroglancer.CoordinateSpace(dict(reversed(volume.dimensions.to_json().items())))

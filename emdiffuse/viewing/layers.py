@@ -16,12 +16,12 @@ from numpy.typing import NDArray
 
 from emdiffuse.config.reading import Reading
 from emdiffuse.config.sources import parse_source
-from emdiffuse.core.boxes import with_bounds
-from emdiffuse.enhance.arrays import portions
+from emdiffuse.core.boxes import explicit_box
+from emdiffuse.enhance.arrays import dask_chunk_shape
 from emdiffuse.enhance.lazy import Scan
 from emdiffuse.enhance.results import is_result
 from emdiffuse.enhance.settings import Enhancement
-from emdiffuse.readers.formats.zarr import node_at, open_array
+from emdiffuse.readers.formats.zarr import open_zarr_array, read_node
 from emdiffuse.readers.ome_images import StoredImage, find_images
 from emdiffuse.readers.reasons import read_errors
 from emdiffuse.runtime.errors import DataError, StoreError
@@ -40,18 +40,18 @@ class StoredLevel:
     def __init__(self, path: Path) -> None:
         self.path = str(path)
         with read_errors(self.path, "Zarr array"):
-            metadata = node_at(self.path)[1]
+            metadata = read_node(self.path)[1]
             if metadata is None:
                 raise StoreError(f"{path}: this level is missing; copy the store again")
-            self._array = open_array(self.path, metadata)
+            self._array = open_zarr_array(self.path, metadata)
         self.shape = tuple(self._array.shape)
         self.dtype = np.dtype(self._array.dtype)
         self.ndim = len(self.shape)
-        self.chunks = portions(self.shape, self._array.block, self.dtype.itemsize)
+        self.chunks = dask_chunk_shape(self.shape, self._array.block, self.dtype.itemsize)
 
     def __getitem__(self, key: tuple[slice, ...]) -> NDArray[Any]:
         with read_errors(self.path, "Zarr array"):
-            return np.asarray(self._array[with_bounds(key, self.shape)])
+            return np.asarray(self._array[explicit_box(key, self.shape)])
 
     @property
     def dask(self) -> Any:
@@ -62,7 +62,7 @@ class StoredLevel:
         return dask.array.from_array(self, self.chunks, asarray=False, fancy=False, meta=empty)
 
 
-def layers_of(source: Path | str | Scan, settings: Enhancement | None = None) -> list[dict[str, Any]]:
+def source_layers(source: Path | str | Scan, settings: Enhancement | None = None) -> list[dict[str, Any]]:
     """Return the layers of a source, without reading voxels: the images of an OME-Zarr store, or one scan."""
     if isinstance(source, Scan):
         return [_scan_layer([source])]
@@ -84,7 +84,7 @@ def layers_of(source: Path | str | Scan, settings: Enhancement | None = None) ->
 
 def layers_with_raw(source: Path | str | Scan, settings: Enhancement | None = None) -> list[dict[str, Any]]:
     """Return the layers of a source; for a whole result, its raw data follow as a hidden second layer."""
-    layers = layers_of(source, settings)
+    layers = source_layers(source, settings)
     first, *others = layers
     is_whole = settings is None or settings.reading == Reading()
     if isinstance(source, Scan) or not (is_whole and is_result(Path(source))):
@@ -95,7 +95,7 @@ def layers_with_raw(source: Path | str | Scan, settings: Enhancement | None = No
     raw_source = raw_on_grid(Path(source)) if store is None or store.facts.slices_moved else None
     if store and not raw_source:
         raw_source = raw_in_store(store)
-        store_layer = layers_of(store.path)[0]
+        store_layer = source_layers(store.path)[0]
         raw_layer |= {key: store_layer[key] for key in ("scale", "translate")}
     if not raw_source:
         announce("%s: its raw data were not found, so it is shown alone", source)
@@ -159,7 +159,7 @@ def napari_layers(
     source: Path | str | Scan, settings: Enhancement | None = None, with_raw: bool = False
 ) -> list[dict[str, Any]]:
     """Return the layers as dask arrays: napari crops to the view before it selects a slice."""
-    layers = layers_with_raw(source, settings) if with_raw else layers_of(source, settings)
+    layers = layers_with_raw(source, settings) if with_raw else source_layers(source, settings)
     origin = (source.given, source.settings) if isinstance(source, Scan) else (str(source), settings)
     for layer in layers:
         levels = [level.dask for level in layer["data"]]

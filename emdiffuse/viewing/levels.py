@@ -44,7 +44,7 @@ CONTRAST_SAMPLE_SIDE = 512
 """Side in pixels of the part from which the contrast is estimated."""
 
 
-class Levels(neuroglancer.LocalVolume):
+class PyramidVolume(neuroglancer.LocalVolume):
     """An image whose resolution levels Neuroglancer reads in flat parts.
 
     * levels: finest first; anything that slices like a numpy array.
@@ -147,7 +147,7 @@ class Levels(neuroglancer.LocalVolume):
         return (low, high) if low < high else None
 
 
-class LiveLevels(Levels):
+class LiveVolume(PyramidVolume):
     """A restoration that is computed as Neuroglancer requests its parts."""
 
     def __init__(
@@ -176,7 +176,7 @@ class LiveLevels(Levels):
         return _downsample(np.concatenate(planes), (1, *factor[1:]))
 
 
-def reload_buffers(buffers: Sequence[LiveLevels]) -> None:
+def reload_buffers(buffers: Sequence[LiveVolume]) -> None:
     """Make Neuroglancer reload the visible parts, and cancel the work on all others.
 
     A source is blank while it reloads, so the restoration is double-buffered: two superimposed copies reload

@@ -23,11 +23,11 @@ from weakref import WeakSet
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.core.boxes import Box, cells_in, intersect, overlaps, relative_to, shape_of
+from emdiffuse.core.boxes import Box, intersect, overlapping_cells, overlaps, relative_to, shape_of
 from emdiffuse.core.tiles import Bounds
-from emdiffuse.restoration.running.on_demand import RestoredVolume, key_of
+from emdiffuse.restoration.running.on_demand import RestoredVolume, cache_key
 from emdiffuse.runtime.errors import EmdiffuseError
-from emdiffuse.runtime.progress import Stopped, logger
+from emdiffuse.runtime.progress import WorkCancelled, logger
 from emdiffuse.runtime.threads import thread_count
 from emdiffuse.runtime.wording import plural
 
@@ -122,7 +122,7 @@ class LiveView:
         """Cover a box with parts on a fixed grid; along an axis of length 1 they are not extended."""
         lengths = zip(shape_of(box), self._part_shape, strict=True)
         cell = [1 if length == 1 else side for length, side in lengths]
-        return {key_of(part): part for _, part in cells_in(box, cell, self.shape)}
+        return {cache_key(part): part for _, part in overlapping_cells(box, cell, self.shape)}
 
     def _placeholder(self, box: Box) -> NDArray[Any]:
         """Return the nearest measured voxels; zeros for outputs that the input does not have."""
@@ -173,7 +173,7 @@ class LiveView:
                 return self.volume.preview(self.output, part.box), False
             on_progress = partial(self._cancel_if_hidden, [part.box, *missing])
             return self.volume.read(self.output, part.box, on_progress), True
-        except Stopped:
+        except WorkCancelled:
             return part.values, False
         except Exception as error:  # includes running out of memory, and interpreter shutdown
             self._error = str(error) if isinstance(error, EmdiffuseError) else f"internal error: {error!r}"
@@ -183,7 +183,7 @@ class LiveView:
     def _cancel_if_hidden(self, boxes: Sequence[Box], tiles: int) -> None:
         with self._condition:
             if not any(overlaps(box, part.box) for box in boxes for part in self._visible.values()):
-                raise Stopped
+                raise WorkCancelled
 
     def _redraw(self) -> None:
         """Call `on_change`, at a limited rate, for as long as new values arrive."""

@@ -16,7 +16,7 @@ from emdiffuse.readers.measured import measured_values
 from emdiffuse.runtime.errors import EmdiffuseError
 from emdiffuse.runtime.files.manifest import Manifest
 from emdiffuse.stores.volume import Volume, open_volume
-from emdiffuse.writers.stamps import stamp
+from emdiffuse.writers.stamps import make_stamp
 
 _FIRST_SOURCE = re.compile(r"; sources: (.+?) SHA-256 ")
 
@@ -25,7 +25,7 @@ def registered_input(result: Path) -> Volume | None:
     """Return the project's store from which a result was restored, unless its slices were corrected."""
     with suppress(EmdiffuseError, IndexError):
         restored = open_volume(result)
-        store = open_volume(layout.registered(result.resolve().parents[3], str(restored.facts.dataset)))
+        store = open_volume(layout.registered_store(result.resolve().parents[3], str(restored.facts.dataset)))
         is_corrected = store.facts.corrected or store.facts.destriped or store.facts.evened
         if (
             store.made.hash in {provenance.hash for _, provenance in restored.made.chain()}
@@ -46,7 +46,7 @@ def raw_on_grid(result: Path) -> Source | None:
     """Return the raw files of a result on its grid: cropped, aligned and repeated along z."""
     for path in (*_recorded_sources(result), *_stamped_sources(result)):
         with suppress(EmdiffuseError, OSError):
-            placement = open_stack(result, Reading()).placement.of_copy()
+            placement = open_stack(result, Reading()).placement.for_copy()
             raw = open_stack(path, _recorded_reading(result), repair=True, canvas=True)
             if raw.shape == placement.raw.shape:
                 return measured_values(raw, placement.steps)
@@ -83,5 +83,5 @@ def _stamped_sources(result: Path) -> Iterator[Path]:
         for folder in (result.parent, Path()):
             subfolders = [path.parent for path in folder.glob(f"*/{glob.escape(Path(name).name)}")]
             for path in (folder / name, *subfolders, *(subfolder / name for subfolder in subfolders)):
-                if path.exists() and stamp(path, result).place in history:
+                if path.exists() and make_stamp(path, result).path_digest in history:
                     yield path

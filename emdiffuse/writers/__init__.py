@@ -21,14 +21,19 @@ from emdiffuse.runtime import system
 from emdiffuse.runtime.errors import ConfigError, DataError, InUseError
 from emdiffuse.runtime.extras import require
 from emdiffuse.runtime.files import hdf5_additions
-from emdiffuse.runtime.files.additions import NO_GRID, Grid
-from emdiffuse.runtime.files.atomic import NESTED, scratch, swap_in
+from emdiffuse.runtime.files.additions import NO_GRID, ImageGrid
+from emdiffuse.runtime.files.atomic import NESTED_PATH_LENGTH, scratch_folder, swap_in
 from emdiffuse.runtime.files.disks import is_io_error
-from emdiffuse.runtime.files.embedded import HDF5, MRC, TIFF
-from emdiffuse.runtime.files.embedded import true_suffix as true_suffix
-from emdiffuse.runtime.files.manifest import mark, seal
+from emdiffuse.runtime.files.embedded import HDF5_SUFFIXES, MRC_SUFFIXES, TIFF_SUFFIXES
+from emdiffuse.runtime.files.manifest import write_checksums, write_manifest
 from emdiffuse.runtime.files.moving import move, unused_name
-from emdiffuse.runtime.files.replacing import Origin, Successor, make_way, may_overwrite, require_replaceable
+from emdiffuse.runtime.files.replacing import (
+    OutputOrigin,
+    Replacement,
+    may_overwrite,
+    prepare_replacement,
+    require_replaceable,
+)
 from emdiffuse.runtime.progress import logger
 
 if TYPE_CHECKING:
@@ -59,10 +64,10 @@ class VolumeFormat(StrEnum):
         return self in (VolumeFormat.tiff, VolumeFormat.tiff_slices, VolumeFormat.mrc, VolumeFormat.hdf5)
 
 
-ENDINGS = {
-    VolumeFormat.tiff: TIFF,
-    VolumeFormat.mrc: MRC,
-    VolumeFormat.hdf5: HDF5,
+FORMAT_SUFFIXES = {
+    VolumeFormat.tiff: TIFF_SUFFIXES,
+    VolumeFormat.mrc: MRC_SUFFIXES,
+    VolumeFormat.hdf5: HDF5_SUFFIXES,
     VolumeFormat.ome_zarr: (".zarr",),
     VolumeFormat.precomputed: (".precomputed",),
     VolumeFormat.png: (".png",),
@@ -77,7 +82,7 @@ _WRITERS = {
     VolumeFormat.precomputed: ("precomputed", "write_precomputed"),
     VolumeFormat.png: ("png", "write_png"),
 }
-ACTIVITY = "writing"
+WRITING_ACTIVITY = "writing"
 """The suffix of an output's work folder."""
 _LIBRARIES = {VolumeFormat.mrc: "mrcfile", VolumeFormat.hdf5: "h5py"}
 
@@ -86,10 +91,10 @@ def format_of(path: Path) -> VolumeFormat:
     """Return the format that a path's extension indicates; without an extension, it is a folder of slices."""
     if path.name not in ("", "..") and not path.suffix:
         return VolumeFormat.tiff_slices
-    for format, extensions in ENDINGS.items():
+    for format, extensions in FORMAT_SUFFIXES.items():
         if path.suffix.lower() in extensions:
             return format
-    supported = ", ".join(extensions[0] for extensions in ENDINGS.values())
+    supported = ", ".join(extensions[0] for extensions in FORMAT_SUFFIXES.values())
     raise ConfigError(
         f"{path}: choose the format by the extension: {supported}, or none for a folder of slices"
     )
@@ -105,7 +110,7 @@ def require_writable(
     path: Path,
     inputs: Iterable[Path | str],
     format: VolumeFormat | None = None,
-    origin: Origin | None = None,
+    origin: OutputOrigin | None = None,
 ) -> None:
     """Refuse an output if the library for its format is missing, or if it may not be replaced.
 
@@ -115,16 +120,16 @@ def require_writable(
     """
     format = format or format_of(path)
     require_library(format, path)
-    require_replaceable(path, Successor(is_folder=format.folder, inputs=inputs, origin=origin))
+    require_replaceable(path, Replacement(is_folder=format.folder, inputs=inputs, origin=origin))
 
 
-def require_fitting(path: Path, shape: Sequence[int], format: VolumeFormat | None = None) -> None:
+def require_supported_shape(path: Path, shape: Sequence[int], format: VolumeFormat | None = None) -> None:
     """Refuse a shape (z, y, x) that the format, or users' additions to an earlier output, cannot take."""
     format = format or format_of(path)
     require_library(format, path)
     holds_additions = format.folder or format is VolumeFormat.hdf5
-    grid = Grid(tuple(shape)) if holds_additions else NO_GRID
-    require_replaceable(path, Successor(is_folder=format.folder, grid=grid))
+    grid = ImageGrid(tuple(shape)) if holds_additions else NO_GRID
+    require_replaceable(path, Replacement(is_folder=format.folder, grid=grid))
     if format is VolumeFormat.png and shape[0] != 1:
         raise DataError(f"{path}: a PNG holds one image, but there are {shape[0]}; write .tif or .ome.zarr")
 
@@ -149,16 +154,16 @@ def write(
     """
     format = format or format_of(path)
     module, name = _WRITERS[format]
-    require_fitting(path, image.voxels.shape, format)
+    require_supported_shape(path, image.voxels.shape, format)
     warn_of_lost_metadata(path, image, format)
-    status = outcome(path)
+    status = write_status(path)
     writer = getattr(importlib.import_module(f"emdiffuse.writers.{module}"), name)
     target = path.resolve() if format.folder else path
     is_resumable = format in (VolumeFormat.tiff, VolumeFormat.mrc, VolumeFormat.hdf5)
     with _open_work_folder(target, image, identity if is_resumable else "") as (work, journal):
         result = work if format.folder else work / f"output{path.suffix}"
         if format.folder:
-            mark(work)
+            write_manifest(work)
         writer(result, image, path, *([journal] if is_resumable else []))
         try:
             _publish(result, target, image)
@@ -175,22 +180,23 @@ def write(
 def _open_work_folder(path: Path, image: OutputImage, identity: str) -> Iterator[tuple[Path, Journal]]:
     """Yield a hidden folder beside an output, and a journal; both outlast a kill or an I/O error."""
     from emdiffuse.runtime.journal import NO_JOURNAL, partial_store, record_folders
-    from emdiffuse.runtime.memory import this_build
+    from emdiffuse.runtime.memory import current_build_digest
     from emdiffuse.stores.provenance import digest
     from emdiffuse.writers.bands import is_large
 
-    has_room = not (path.is_symlink() or system.is_too_long(path, 2 * NESTED))  # for a lasting folder
+    # whether a lasting folder can be made beside the output
+    has_room = not (path.is_symlink() or system.is_path_too_long(path, 2 * NESTED_PATH_LENGTH))
     if identity and is_large(image) and has_room:
-        key = digest(this_build(), identity)
+        key = digest(current_build_digest(), identity)
         try:
-            with partial_store(path, ACTIVITY, key, outlasts=_is_worth_resuming) as store:
+            with partial_store(path, WRITING_ACTIVITY, key, keep_after_error=_is_worth_resuming) as store:
                 yield store.path, store.journal
         except Exception:
-            for records in record_folders(path, ACTIVITY):
+            for records in record_folders(path, WRITING_ACTIVITY):
                 logger.info("%s: what was written is kept in %s, to resume from", path, records.parents[1])
             raise
     else:
-        with scratch(path) as work:
+        with scratch_folder(path) as work:
             yield work, NO_JOURNAL
 
 
@@ -218,13 +224,13 @@ def _publish(result: Path, path: Path, image: OutputImage) -> None:
     if result.is_dir():
         swap_in(result, path, sealed=True, tissue=tissue)
         return
-    seal(result)
-    make_way(path, Successor(tissue=tissue, finished=result))
+    write_checksums(result)
+    prepare_replacement(path, Replacement(tissue=tissue, finished=result))
     if not may_overwrite() and hdf5_additions.is_hdf5(path):
-        hdf5_additions.carry_over(path, result)
+        hdf5_additions.copy_additions(path, result)
     move(result, path)
 
 
-def outcome(path: Path) -> str:
+def write_status(path: Path) -> str:
     """Return "replaced" if there is an output to replace, otherwise "written", for messages."""
     return "replaced" if path.exists() else "written"

@@ -18,7 +18,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.core.boxes import Box, shape_of
-from emdiffuse.runtime.files.atomic import replaced_file
+from emdiffuse.runtime.files.atomic import atomic_file
 from emdiffuse.runtime.files.moving import remove
 from emdiffuse.runtime.journal import Journal
 from emdiffuse.runtime.threads import thread_count
@@ -27,27 +27,29 @@ from emdiffuse.writers.output_image import OutputImage
 
 BAND_VOXELS = 2**24
 """Voxels of a band, unless a single row of blocks has more."""
-MAX_BYTES = 2**28
+MAX_BAND_BYTES = 2**28
 """Bytes of a band, unless a single slice of it has more."""
 MAX_CORES = 8
 """Cores that copy bands; more would wait for the disk."""
 
 
-class Place(NamedTuple):
+class SliceLocation(NamedTuple):
     """The `file` that holds a slice, and the `offset` of its first stored row in bytes."""
 
     file: Path
     offset: int
 
 
-def consecutive_places(file: Path, start: int, shape: Sequence[int], dtype: np.dtype[Any]) -> list[Place]:
+def consecutive_locations(
+    file: Path, start: int, shape: Sequence[int], dtype: np.dtype[Any]
+) -> list[SliceLocation]:
     """Return the locations of uncompressed slices that follow each other in a file.
 
     * start: byte offset of the first slice.
     * shape: (z, y, x) of the stored image.
     """
     depth, height, width = shape
-    return [Place(file, start + z * height * width * dtype.itemsize) for z in range(depth)]
+    return [SliceLocation(file, start + z * height * width * dtype.itemsize) for z in range(depth)]
 
 
 def is_large(image: OutputImage) -> bool:
@@ -55,7 +57,7 @@ def is_large(image: OutputImage) -> bool:
     return prod(image.voxels.shape) > BAND_VOXELS
 
 
-def bands_of(image: OutputImage) -> list[Box]:
+def band_boxes(image: OutputImage) -> list[Box]:
     """Return the bands (z, y, x) that cover an image."""
     shape = image.voxels.shape
     _, height, width = shape
@@ -64,11 +66,11 @@ def bands_of(image: OutputImage) -> list[Box]:
     rows = min(rows * max(BAND_VOXELS // (depth * rows * width), 1), height)
     depth *= max(BAND_VOXELS // (depth * rows * width), 1)
     # Very large blocks are rather decoded several times than held in memory.
-    depth = min(depth, max(MAX_BYTES // (rows * width * image.voxels.dtype.itemsize), 1))
+    depth = min(depth, max(MAX_BAND_BYTES // (rows * width * image.voxels.dtype.itemsize), 1))
     return grid_boxes(shape, (depth, rows, width))
 
 
-def in_whole_slices(image: OutputImage) -> OutputImage:
+def with_whole_slice_bands(image: OutputImage) -> OutputImage:
     """Return an image whose bands are whole slices."""
     return replace(image, block=(image.block[0], *image.voxels.shape[1:]))
 
@@ -79,7 +81,7 @@ def begin_file(path: Path, create: Callable[[Path], object], journal: Journal) -
         create(path)
     elif not path.exists():
         remove(journal.folder / "bands")  # they describe a file that is gone
-        with replaced_file(path) as temporary:
+        with atomic_file(path) as temporary:
             create(temporary)
 
 
@@ -92,7 +94,7 @@ def copy_bands(
     * destination: the name of the output in progress messages.
     * journal: records the finished bands, so that an interrupted call resumes.
     """
-    bands = bands_of(image)
+    bands = band_boxes(image)
 
     def copy_range(numbers: range) -> Iterator[Any]:
         for number in numbers:
@@ -107,13 +109,13 @@ def _band_thread_count(image: OutputImage, band: Box) -> int:
     cores = thread_count(MAX_CORES) if image.parallel else 1
     if cores == 1:
         return 1
-    bands_in_memory = MAX_BYTES // (prod(shape_of(band)) * image.voxels.dtype.itemsize)
+    bands_in_memory = MAX_BAND_BYTES // (prod(shape_of(band)) * image.voxels.dtype.itemsize)
     return min(cores + 1, max(bands_in_memory, 2))  # one thread is usually waiting for the disk
 
 
 def write_bands(
     image: OutputImage,
-    locations: Sequence[Place],
+    locations: Sequence[SliceLocation],
     as_stored: Callable[[NDArray[Any]], NDArray[Any]],
     destination: Path,
     journal: Journal,
@@ -139,7 +141,9 @@ def write_bands(
     return copy_bands(image, write, destination, journal)
 
 
-def _write_band(band: NDArray[Any], locations: Sequence[Place], first_row: int, durable: bool) -> None:
+def _write_band(
+    band: NDArray[Any], locations: Sequence[SliceLocation], first_row: int, durable: bool
+) -> None:
     """Write a band. If it is `durable`, it reaches the disk before the journal can record it."""
     for location, rows in zip(locations, band, strict=True):
         with location.file.open("r+b") as file:

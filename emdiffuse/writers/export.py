@@ -18,39 +18,39 @@ from numpy.typing import NDArray
 
 from emdiffuse.config.reading import Reading
 from emdiffuse.config.sources import parse_source
-from emdiffuse.config.voxel_sizes import with_sides_of_file
+from emdiffuse.config.voxel_sizes import complete_voxel_size
 from emdiffuse.imaging.voxels import LazyVoxels, Voxels
 from emdiffuse.readers import open_source, open_stack
 from emdiffuse.readers.base import DTYPES
 from emdiffuse.readers.continuity import are_separate_images
-from emdiffuse.readers.corrected import upright
-from emdiffuse.readers.formats.zarr import node_at
-from emdiffuse.readers.labels import open_labels, open_segmentation, placed
+from emdiffuse.readers.corrected import as_upright
+from emdiffuse.readers.formats.zarr import read_node
+from emdiffuse.readers.labels import open_labels, open_segmentation, warp_labels
 from emdiffuse.readers.ome_images import StoredImage, declares_image, find_images
 from emdiffuse.readers.placing import require_overlap
-from emdiffuse.readers.state import state_of_files
+from emdiffuse.readers.state import fingerprint_files
 from emdiffuse.runtime.errors import ConfigError, DataError, EmdiffuseError, StoreError
 from emdiffuse.runtime.files.additions import image_metadata
 from emdiffuse.runtime.files.manifest import Manifest
 from emdiffuse.runtime.progress import logger
 from emdiffuse.runtime.wording import format_sides
-from emdiffuse.stores.array import CHUNK
-from emdiffuse.stores.facts import EMPTY_LAYER, Display
-from emdiffuse.stores.placement import RECORD, Placement, Step, known_size
+from emdiffuse.stores.array import CHUNK_SHAPE
+from emdiffuse.stores.facts import EMPTY_LAYER, DisplayHints
+from emdiffuse.stores.placement import PLACEMENT_ATTRIBUTE, GridStep, Placement, known_pixel_size
 from emdiffuse.writers import VolumeFormat, require_writable, write
-from emdiffuse.writers.from_source import display_of, image_of_source
+from emdiffuse.writers.from_source import display_settings, image_of_source
 from emdiffuse.writers.label_grids import mapping_to_labels
 from emdiffuse.writers.levels import read_shards
 from emdiffuse.writers.output_image import OutputImage
 from emdiffuse.writers.stamps import (
     Stamp,
+    make_stamp,
     methods_entry,
     split_methods,
-    stamp,
-    unstamped_conversion,
+    unstamped_conversion_evidence,
 )
 from emdiffuse.writers.tiff import without_calibration
-from emdiffuse.writers.views import nearest_voxels, resample_voxels, rescale_intensity
+from emdiffuse.writers.views import resample_labels, resample_voxels, rescale_intensity
 
 MAX_RESAMPLING_FACTOR = 64.0
 """Largest ratio between the sizes of a new and an old voxel, either way."""
@@ -90,9 +90,9 @@ def export_volume(
     """
     inputs = [parse_source(str(path)).path for path in (source, like, drawn_on) if path is not None]
     reading = reading or Reading()
-    input_stamp = input_stamp or stamp(source, out, reading, "export")
+    input_stamp = input_stamp or make_stamp(source, out, reading, "export")
     require_writable(
-        out, inputs, format, input_stamp._replace(evidence=lambda: unstamped_conversion(source, out))
+        out, inputs, format, input_stamp._replace(evidence=lambda: unstamped_conversion_evidence(source, out))
     )
 
     # Open the source as labels on another grid, or as an image.
@@ -108,17 +108,18 @@ def export_volume(
         image = _open_image(source, reading, labels)
         image = replace(image, history=description or _with_methods(image.history, Path(source)))
         if voxel_size is not None:
-            image = resampled(image, voxel_size, source)
+            image = resample_image(image, voxel_size, source)
 
     # Convert the data type.
     if bits is not None:
-        keeps_values = image.objects and not span
+        keeps_values = image.has_object_ids and not span
         image = _cast_labels(image, bits, source) if keeps_values else convert_bit_depth(image, bits, span)
 
     # Write it; an interrupted export resumes if the files and the request are unchanged.
     image = replace(image, history=f"{input_stamp}; {image.history}", parallel=True)
     request = repr((format, bits, span, voxel_size, reading, labels, like, drawn_on, image.history))
-    identity = state_of_files(image.files) + request if image.files else ""  # data at a URL may have changed
+    # data at a URL may have changed
+    identity = fingerprint_files(image.files) + request if image.files else ""
     outcome = write(out, image, format, keep=True, identity=identity)
     logger.info("%s: %s", out, outcome)
 
@@ -169,7 +170,7 @@ def _labels_on_grid(
     annotated = None if drawn_on is None else open_stack(drawn_on, Reading(), repair=True)
     sides = None
     if measured_size is not None:
-        sides = [side for side in with_sides_of_file(measured_size, labels.voxel_size) if side]
+        sides = [side for side in complete_voxel_size(measured_size, labels.voxel_size) if side]
         if len(sides) < 3:
             raise DataError(
                 f"{source}: the file lacks the other sides of its voxels; give `--voxel-size Z,Y,X`"
@@ -179,10 +180,10 @@ def _labels_on_grid(
     image = image_of_source(labels, Path(source), reading)
     return replace(
         image_of_source(volume, Path(like), Reading()),
-        voxels=placed(upright(labels), mapping, volume.shape).voxels,
-        display=Display(),
+        voxels=warp_labels(as_upright(labels), mapping, volume.shape).voxels,
+        display=DisplayHints(),
         name=image.name,
-        objects=True,
+        has_object_ids=True,
         history=f"{image.history} on the grid of {Path(like).name}",
         tiff_metadata=None,
         mrc_metadata=image.mrc_metadata,
@@ -206,20 +207,20 @@ def _cast_labels(labels: OutputImage, bits: int, source: Path | str) -> OutputIm
         return narrow
 
     voxels = LazyVoxels(labels.voxels.shape, dtype, read)
-    return replace(labels, voxels=voxels, coarser=(), tiff_metadata=None)
+    return replace(labels, voxels=voxels, coarser_levels=(), tiff_metadata=None)
 
 
 def _image_of_store(path: Path, image: StoredImage) -> OutputImage:
     """Return an image of an OME-Zarr store whose axes are in our order, with all levels."""
     group = path / image.group
-    finest, *coarser = (_open_level(group, image, number) for number in range(len(image.levels)))
-    display = Display()
+    finest, *coarser_levels = (_open_level(group, image, number) for number in range(len(image.levels)))
+    display = DisplayHints()
     placement = None
-    block = CHUNK
+    block = CHUNK_SHAPE
     with contextlib.suppress(EmdiffuseError):
         source = open_source(group)
-        display = display_of(source)
-        placement = source.placement.of_copy()
+        display = display_settings(source)
+        placement = source.placement.for_copy()
         block = source.block
     history = str(image_metadata(group).get("description", f"exported from {path.name}"))
 
@@ -239,9 +240,9 @@ def _image_of_store(path: Path, image: StoredImage) -> OutputImage:
         volume=not (is_separate_images or display.frames),
         display=display.but(window=display.window or image.contrast),
         name=image.name,
-        objects=finest.dtype.kind in "iu" and finest.dtype.itemsize > 2,
+        has_object_ids=finest.dtype.kind in "iu" and finest.dtype.itemsize > 2,
         history=history,
-        coarser=coarser,
+        coarser_levels=coarser_levels,
         scales=[(z, y, x) for z, y, x in image.factors[1:]],
         placement=placement,
         block=block,
@@ -251,10 +252,10 @@ def _image_of_store(path: Path, image: StoredImage) -> OutputImage:
 
 def _lacks_pixel_size(image: StoredImage) -> bool:
     """Return whether the scale of our own images is only a placeholder for an unknown size."""
-    record = image.facts["emdiffuse"].get(RECORD)
+    record = image.facts["emdiffuse"].get(PLACEMENT_ATTRIBUTE)
     with contextlib.suppress(ValueError):  # earlier versions did not record it
         return Placement.model_validate(record).raw.voxel_size[2] is None
-    return known_size(image.scale[2]) is None
+    return known_pixel_size(image.scale[2]) is None
 
 
 def _main_image(path: Path, images: Sequence[StoredImage]) -> StoredImage:
@@ -277,7 +278,7 @@ def _main_image(path: Path, images: Sequence[StoredImage]) -> StoredImage:
 def _open_level(group: Path, image: StoredImage, number: int) -> Voxels:
     """Return a level of an image: through our readers, which detect damage, unless it holds labels."""
     path = group / image.levels[number]
-    _, metadata = node_at(str(path), required=False)
+    _, metadata = read_node(str(path), required=False)
     if metadata and metadata.get("data_type") not in DTYPES:  # Zarr 2 names its types differently
         import zarr  # which takes long
 
@@ -287,10 +288,10 @@ def _open_level(group: Path, image: StoredImage, number: int) -> Voxels:
     return open_source(group, reading=Reading(level=number)).voxels
 
 
-def resampled(image: OutputImage, voxel_size: Sequence[float | None], source: Path | str) -> OutputImage:
+def resample_image(image: OutputImage, voxel_size: Sequence[float | None], source: Path | str) -> OutputImage:
     """Return an image resampled to another voxel size, covering the same region."""
     stated_sides = list(image.voxel_size)
-    new_size = [float(side or 0) for side in with_sides_of_file(voxel_size, image.voxel_size)]
+    new_size = [float(side or 0) for side in complete_voxel_size(voxel_size, image.voxel_size)]
     single_image = image.voxels.shape[0] == 1 and stated_sides[0] is None
     if image.display.frames or single_image:  # which have no z to resample
         stated_sides[0] = new_size[0] = 1.0
@@ -304,7 +305,7 @@ def resampled(image: OutputImage, voxel_size: Sequence[float | None], source: Pa
             f"{source}: its voxels have {stated_size} nm; choose a `--voxel-size` that is closer to it"
         )
 
-    resample = nearest_voxels if image.objects else resample_voxels
+    resample = resample_labels if image.has_object_ids else resample_voxels
     voxels = resample(image.voxels, factors)
     # the origin is the centre of the first voxel, whose corner stays in place
     axes = zip(image.origin, old_size, new_size, strict=True)
@@ -312,16 +313,16 @@ def resampled(image: OutputImage, voxel_size: Sequence[float | None], source: Pa
     spacing = image.voxel_size[0] if factors[0] == 1 else new_size[0]
     placement = image.placement
     if placement:
-        placement = placement.then(Step.resampling(voxels.shape, factors))
+        placement = placement.then(GridStep.resampling(voxels.shape, factors))
     return replace(
         image,
         voxels=voxels,
         placement=placement,
         voxel_size=(spacing, new_size[1], new_size[2]),
         origin=(z, y, x),
-        coarser=(),
+        coarser_levels=(),
         labels=(),
-        tiff_metadata=image.tiff_metadata.on_new_pixels() if image.tiff_metadata else None,
+        tiff_metadata=image.tiff_metadata.without_private_tags() if image.tiff_metadata else None,
     )
 
 
@@ -339,7 +340,7 @@ def convert_bit_depth(image: OutputImage, bits: int, span: tuple[float, float] |
     return replace(
         image,
         voxels=rescale_intensity(image.voxels, low, high, dtype),
-        coarser=[rescale_intensity(level, low, high, dtype) for level in image.coarser],
+        coarser_levels=[rescale_intensity(level, low, high, dtype) for level in image.coarser_levels],
         display=image.display.but(window=(0.0, float(largest))),
         history=f"{image.history}; {mapping}",
         tiff_metadata=without_calibration(image.tiff_metadata) if image.tiff_metadata else None,

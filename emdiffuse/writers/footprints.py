@@ -24,13 +24,19 @@ from emdiffuse.readers.base import Source
 from emdiffuse.readers.labels import open_labels
 from emdiffuse.runtime.errors import DataError, EmdiffuseError, StoreError
 from emdiffuse.runtime.files.additions import image_metadata, json_or_empty
-from emdiffuse.runtime.files.hdf5_additions import DATASET, is_hdf5
-from emdiffuse.runtime.files.replacing import Successor, require_replaceable
-from emdiffuse.runtime.progress import silenced
+from emdiffuse.runtime.files.hdf5_additions import RAW_DATASET, is_hdf5
+from emdiffuse.runtime.files.replacing import Replacement, require_replaceable
+from emdiffuse.runtime.progress import silence_logging
 from emdiffuse.stores.digests import read_digests
-from emdiffuse.stores.placement import RECORD, TOLERANCE, Placement, VoxelGrid, nearest
-from emdiffuse.stores.placement import Mapping as Moves
-from emdiffuse.stores.provenance import digest, metadata_file, read_record
+from emdiffuse.stores.placement import (
+    PLACEMENT_ATTRIBUTE,
+    VOXEL_SIZE_TOLERANCE,
+    Placement,
+    VoxelGrid,
+    nearest_voxel,
+)
+from emdiffuse.stores.placement import CoordinateMap as Moves
+from emdiffuse.stores.provenance import digest, metadata_file, read_raw_metadata
 
 MAX_SHIFT_PIXELS = 1.0
 """Pixels by which tissue may move under its labels; the default tolerance of an alignment."""
@@ -56,9 +62,13 @@ class Footprint:
     missing: Sequence[int] = ()
 
     @classmethod
-    def of_facts(cls, metadata: Mapping[str, Any], pixels: Sequence[str] = ()) -> Footprint:
+    def from_metadata(cls, metadata: Mapping[str, Any], pixels: Sequence[str] = ()) -> Footprint:
         """Return the footprint of a store from its metadata, given as JSON data."""
-        placement = Placement.model_validate(metadata[RECORD]) if metadata.get(RECORD) else None
+        placement = (
+            Placement.model_validate(metadata[PLACEMENT_ATTRIBUTE])
+            if metadata.get(PLACEMENT_ATTRIBUTE)
+            else None
+        )
         files = [source["sha256"] for source in metadata.get("sources", ())]
         slice_count = placement.raw.shape[0] if placement else len(files)
         if 0 < len(files) < slice_count:
@@ -70,17 +80,17 @@ class Footprint:
     def of_folder(cls, folder: Path) -> Footprint:
         """Return the footprint of a store, also of one that is being made again, or of an exported folder."""
         with suppress(StoreError):
-            metadata = read_record(metadata_file(folder))
+            metadata = read_raw_metadata(metadata_file(folder))
             if metadata.get("sources"):
                 digests = read_digests(folder / "restored" / "0") or read_digests(folder / "0")
-                return cls.of_facts(metadata, digests.of_inputs if digests else ())
-        return cls.of_facts({RECORD: image_metadata(folder).get(RECORD)})
+                return cls.from_metadata(metadata, digests.input_slice_digests if digests else ())
+        return cls.from_metadata({PLACEMENT_ATTRIBUTE: image_metadata(folder).get(PLACEMENT_ATTRIBUTE)})
 
     def movement_in(self, output: Path, added: Sequence[Path]) -> str | None:
         """Describe how the tissue under an output's additions would move in this image; None if it stays."""
         if output.is_dir():
             return Footprint.of_folder(output).movement(self, added)
-        has_datasets = not all(addition.name.startswith(("@", f"{DATASET}@")) for addition in added)
+        has_datasets = not all(addition.name.startswith(("@", f"{RAW_DATASET}@")) for addition in added)
         return Footprint(_read_placement(output)).movement(self) if has_datasets else None
 
     def covers(self, output: Path) -> bool:
@@ -123,7 +133,7 @@ class Footprint:
             if abs(new_slice - old_slice) > MAX_SHIFT_SLICES:
                 return f"slice {z} would come from another depth"
             shift = np.hypot(*(new_points - old_points)).max()
-            has_moved = shift > MAX_SHIFT_PIXELS and int(nearest(old_slice)) not in replaced
+            has_moved = shift > MAX_SHIFT_PIXELS and int(nearest_voxel(old_slice)) not in replaced
             if has_moved and (not labels or any(_has_labels(array, z) for array in labels)):
                 return f"the tissue of slice {z} would move by {shift:.1f} pixels"
         return None
@@ -154,7 +164,7 @@ class Footprint:
 
 def require_same_tissue(old: Path, new: Path) -> None:
     """Refuse a finished replacement for a store if users' additions would lie on other tissue in it."""
-    require_replaceable(old, Successor(is_folder=True, tissue=Footprint.of_folder(new), finished=new))
+    require_replaceable(old, Replacement(is_folder=True, tissue=Footprint.of_folder(new), finished=new))
 
 
 def _read_placement(output: Path) -> Placement | None:
@@ -169,13 +179,13 @@ def _read_placement(output: Path) -> Placement | None:
         import h5py
 
         with h5py.File(output) as file:
-            record = file[DATASET].attrs.get(RECORD)
+            record = file[RAW_DATASET].attrs.get(PLACEMENT_ATTRIBUTE)
             if record:
                 return Placement.model_validate_json(record)
-            return Placement(raw=VoxelGrid(shape=file[DATASET].shape))
+            return Placement(raw=VoxelGrid(shape=file[RAW_DATASET].shape))
     for open_file in (open_stack, open_labels):
-        with suppress(EmdiffuseError), silenced():
-            return open_file(output, Reading()).placement.of_copy()
+        with suppress(EmdiffuseError), silence_logging():
+            return open_file(output, Reading()).placement.for_copy()
     return None
 
 
@@ -216,7 +226,7 @@ def _has_grid_of_image(labels: Source, image: Placement) -> bool:
     *earlier, grid = image.grids
     spacing = labels.stated_size[0]
     if spacing and grid.voxel_size[0]:
-        has_its_slices = isclose(spacing, grid.voxel_size[0], rel_tol=TOLERANCE)
+        has_its_slices = isclose(spacing, grid.voxel_size[0], rel_tol=VOXEL_SIZE_TOLERANCE)
     else:  # they may have been drawn on the measured slices alone
         has_its_slices = labels.shape[0] not in {other.shape[0] for other in earlier} - {grid.shape[0]}
     return has_its_slices and labels.shape[1:] == grid.shape[1:]

@@ -25,13 +25,13 @@ import h5py
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.core.boxes import Box, ceil_to
+from emdiffuse.core.boxes import Box, round_up_to_multiple
 from emdiffuse.runtime.files.embedded import PROGRAM
-from emdiffuse.runtime.files.hdf5_additions import DATASET, added_names
+from emdiffuse.runtime.files.hdf5_additions import RAW_DATASET, added_names
 from emdiffuse.runtime.journal import NO_JOURNAL, Journal
-from emdiffuse.stores.array import CHUNK
+from emdiffuse.stores.array import CHUNK_SHAPE
 from emdiffuse.stores.grids import grid_shape
-from emdiffuse.stores.placement import RECORD
+from emdiffuse.stores.placement import PLACEMENT_ATTRIBUTE
 from emdiffuse.writers.bands import begin_file, copy_bands, flush_to_disk, is_large
 from emdiffuse.writers.levels import read_shards
 from emdiffuse.writers.output_image import OutputImage
@@ -42,7 +42,7 @@ AXIS_TYPE_FLAGS = {"t": 8, "z": 2, "y": 2, "x": 2}
 
 def write_hdf5(path: Path, image: OutputImage, destination: Path, journal: Journal = NO_JOURNAL) -> None:
     """Write an image as HDF5; see `tiff.write_tiff`."""
-    if image.objects or not is_large(image):
+    if image.has_object_ids or not is_large(image):
         _write_compressed(path, image, destination)
         return
     if path.exists() and not _is_resumable(path):
@@ -50,19 +50,21 @@ def write_hdf5(path: Path, image: OutputImage, destination: Path, journal: Journ
     begin_file(path, partial(_create_uncompressed, image=image), journal)
     chunks = _ChunkWriter(path, durable=journal.folder is not None)
     # A band has whole rows of chunks, and their whole depth if memory allows.
-    block = tuple(ceil_to(side, chunk) for side, chunk in zip(image.block, CHUNK, strict=False))
+    block = tuple(
+        round_up_to_multiple(side, chunk) for side, chunk in zip(image.block, CHUNK_SHAPE, strict=False)
+    )
     copy_bands(replace(image, block=block), chunks.write, destination, journal)
 
 
 def _chunk_shape(shape: tuple[int, ...]) -> tuple[int, ...]:
-    return tuple(min(chunk, side) for chunk, side in zip(CHUNK, shape, strict=False))
+    return tuple(min(chunk, side) for chunk, side in zip(CHUNK_SHAPE, shape, strict=False))
 
 
 def _write_compressed(path: Path, image: OutputImage, destination: Path) -> None:
     voxels = image.voxels
     with h5py.File(path, "w") as file:
         data = file.create_dataset(
-            DATASET,
+            RAW_DATASET,
             voxels.shape,
             voxels.dtype,
             chunks=_chunk_shape(voxels.shape),
@@ -79,7 +81,7 @@ def _create_uncompressed(path: Path, image: OutputImage) -> None:
     """Write the metadata, and leave room for all chunks."""
     shape = image.voxels.shape
     _, rows, columns = _chunk_shape(shape)
-    layers = ceil(shape[0] / CHUNK[0])
+    layers = ceil(shape[0] / CHUNK_SHAPE[0])
     depth = ceil(shape[0] / layers)  # the last chunks take their whole room, so they should be nearly full
     settings = h5py.h5p.create(h5py.h5p.DATASET_CREATE)
     settings.set_chunk((depth, rows, columns))
@@ -88,7 +90,7 @@ def _create_uncompressed(path: Path, image: OutputImage) -> None:
     settings.set_obj_track_times(False)
     with h5py.File(path, "w") as file:
         hdf5_type = h5py.h5t.py_create(image.voxels.dtype)
-        h5py.h5d.create(file.id, DATASET.encode(), hdf5_type, h5py.h5s.create_simple(shape), settings)
+        h5py.h5d.create(file.id, RAW_DATASET.encode(), hdf5_type, h5py.h5s.create_simple(shape), settings)
         _write_attributes(file, image)
 
 
@@ -110,7 +112,7 @@ class _ChunkWriter:
         self.path = path
         self.durable = durable
         with h5py.File(path) as file:
-            data = file[DATASET]
+            data = file[RAW_DATASET]
             self.shape = data.chunks
             self.dtype = data.dtype
             self.offsets = np.zeros(grid_shape(data.shape, self.shape), np.int64)
@@ -152,7 +154,7 @@ class _ChunkWriter:
 def _write_attributes(file: Any, image: OutputImage) -> None:
     """Write the attributes of a file and of its dataset."""
     file.attrs["program"] = PROGRAM
-    data = file[DATASET]
+    data = file[RAW_DATASET]
     for dimension, axis in zip(data.dims, image.axes, strict=True):
         dimension.label = axis
     axes = [
@@ -163,7 +165,7 @@ def _write_attributes(file: Any, image: OutputImage) -> None:
     if image.history:
         data.attrs["description"] = image.history
     if image.record:
-        data.attrs[RECORD] = image.record
+        data.attrs[PLACEMENT_ATTRIBUTE] = image.record
     *_, pixel = image.voxel_size
     if pixel is not None:
         # 0.057 micrometers times 1000 is a little less than 57

@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Sequence
 from pathlib import Path
 
-from emdiffuse.compat.unrecorded import measured_voxel_size
+from emdiffuse.compat.unrecorded import raw_voxel_size
 from emdiffuse.readers.base import Source
-from emdiffuse.readers.contents import times
-from emdiffuse.readers.placing import locate
+from emdiffuse.readers.contents import format_shape
+from emdiffuse.readers.placing import locate_layer
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.progress import logger
-from emdiffuse.stores.placement import Mapping, Placement
+from emdiffuse.stores.placement import CoordinateMap, Placement
 
 REMEDY = "name the volume that they were drawn on with `--drawn-on`, or give their `--voxel-size`"
 
@@ -21,7 +21,7 @@ def mapping_to_labels(
     labels: Source,
     measured_size: Sequence[float] | None = None,
     drawn_on: Source | None = None,
-) -> Mapping:
+) -> CoordinateMap:
     """Return the coordinate map from a volume to labels.
 
     * measured_size: the voxel size of the measured slices, for a file that does not state it.
@@ -30,28 +30,28 @@ def mapping_to_labels(
     if drawn_on is not None:
         label_placement = labels.placement.but(earlier=None)
         remedy = f"give them the shape of {drawn_on.name}, or save them with their voxel size and position"
-        annotated_to_labels = locate(
+        annotated_to_labels = locate_layer(
             label_placement, Placement(raw=drawn_on.placement.raw), labels.name, remedy=remedy
         )
-        return Mapping(
+        return CoordinateMap(
             (*mapping_to_labels(volume, drawn_on, measured_size).moves, *annotated_to_labels.moves)
         )
-    label_placement = labels.placement.of_copy()
-    target = volume.placement.of_copy()
+    label_placement = labels.placement.for_copy()
+    target = volume.placement.for_copy()
     if labels.placement.earlier or volume.placement.earlier:
         is_new_shape = all(grid.shape != volume.shape for grid in target.grids[:-1])
         if target.steps and is_new_shape and not labels.placement.earlier and labels.shape == volume.shape:
             target = Placement(raw=volume.placement.raw)  # they were drawn on the volume itself
         if measured_size and not labels.placement.earlier:
             label_placement = label_placement.with_voxel_size(measured_size)
-        return locate(label_placement, target, labels.name, remedy=REMEDY)
-    measured_size = measured_size or (None if labels.voxel_size else measured_voxel_size(Path(volume.name)))
+        return locate_layer(label_placement, target, labels.name, remedy=REMEDY)
+    measured_size = measured_size or (None if labels.voxel_size else raw_voxel_size(Path(volume.name)))
     return _mapping_without_provenance(label_placement, target, measured_size, labels.name, volume.name)
 
 
 def _mapping_without_provenance(
     labels: Placement, volume: Placement, measured_size: Sequence[float] | None, name: str, volume_name: str
-) -> Mapping:
+) -> CoordinateMap:
     """Return the mapping between two files of which neither records how it was made from the other."""
     labels_are_coarser = labels.shape[0] <= volume.shape[0]
     measured, restored = (labels, volume) if labels_are_coarser else (volume, labels)
@@ -62,11 +62,11 @@ def _mapping_without_provenance(
     if is_assumed := bool(pixel and same_pixels and not restored.raw.has_pixel_size):
         restored = restored.with_voxel_size((pixel, pixel, pixel))  # as is every restored volume
     labels, volume = (measured, restored) if labels_are_coarser else (restored, measured)
-    mapping = locate(labels, volume, name, remedy=REMEDY)
+    mapping = locate_layer(labels, volume, name, remedy=REMEDY)
     if is_assumed and not mapping.rounded:
         raise DataError(
-            f"{name}: its {times(labels.shape)} voxels do not cover the region of the {times(volume.shape)} "
-            f"of {volume_name}; {REMEDY}"
+            f"{name}: its {format_shape(labels.shape)} voxels do not cover the region of the "
+            f"{format_shape(volume.shape)} of {volume_name}; {REMEDY}"
         )
     if measured.shape[0] != restored.shape[0] and measured.raw.voxel_size[0] != restored.raw.voxel_size[0]:
         logger.warning(

@@ -16,11 +16,11 @@ import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.imaging.voxels import LazyVoxels, Voxels
-from emdiffuse.readers.contents import read_at
+from emdiffuse.readers.contents import read_at_indices
 from emdiffuse.runtime.progress import progress
-from emdiffuse.stores.array import SHARD, Box
+from emdiffuse.stores.array import SHARD_SHAPE, Box
 from emdiffuse.stores.grids import grid_boxes, grid_shape
-from emdiffuse.stores.pyramid import average_box, halving
+from emdiffuse.stores.pyramid import average_box, downsampling_step
 from emdiffuse.writers.output_image import OutputImage
 
 Scale = tuple[int, int, int]
@@ -49,14 +49,16 @@ def _at_indices(voxels: Voxels, indices: Sequence[NDArray[np.intp]]) -> LazyVoxe
     """Return a view of the voxels at some indices along each axis."""
 
     def read(box: Box) -> NDArray[Any]:
-        return read_at(voxels.__getitem__, [side[part] for side, part in zip(indices, box, strict=True)])
+        return read_at_indices(
+            voxels.__getitem__, [side[part] for side, part in zip(indices, box, strict=True)]
+        )
 
     return LazyVoxels(tuple(len(side) for side in indices), voxels.dtype, read)
 
 
 def read_shards(voxels: Voxels, label: str) -> Iterator[tuple[Box, NDArray[Any]]]:
     """Yield the box (z, y, x) and the values of each shard, and report the progress under a `label`."""
-    boxes = grid_boxes(voxels.shape, SHARD)
+    boxes = grid_boxes(voxels.shape, SHARD_SHAPE)
     for box in progress(boxes, len(boxes), label, "part"):
         yield box, _read(voxels, box)
 
@@ -75,7 +77,7 @@ def write_levels(
       factors.
     """
     on_grid = not any(np.mod(offset, scale).any() for scale in image.scales)
-    copy_levels = bool(image.coarser) and on_grid
+    copy_levels = bool(image.coarser_levels) and on_grid
     spacing, *sides = (side or 1.0 for side in image.voxel_size)
     if image.display.frames or not image.volume:
         spacing = inf  # frames and separate images are never averaged with each other
@@ -92,18 +94,18 @@ def write_levels(
 
         # The next level is either copied from the image, or computed from the one just written.
         if copy_levels:
-            if number == len(image.coarser):
+            if number == len(image.coarser_levels):
                 return scales
-            source = image.coarser[number]
+            source = image.coarser_levels[number]
             scale = image.scales[number]
             continue
-        step = halving(source.shape, np.multiply(scale, size).tolist())
+        step = downsampling_step(source.shape, np.multiply(scale, size).tolist())
         if step is None:
             return scales
         # Padding in front makes the averaged blocks begin on the global grid.
         widths = [first // factor % stride for first, factor, stride in zip(offset, scale, step, strict=True)]
         written = LazyVoxels(source.shape, np.dtype(source.dtype.name), partial(_read, target))
-        shrink = subsample if image.objects else downsample  # the mean of two object IDs is no object
+        shrink = subsample if image.has_object_ids else downsample  # the mean of two object IDs is no object
         source = shrink(pad_front(written, widths), step)
         scale = tuple(np.multiply(scale, step).tolist())
 

@@ -21,11 +21,11 @@ from numpy.typing import NDArray
 
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.files.embedded import PROGRAM
-from emdiffuse.runtime.files.manifest import UNSEALED
+from emdiffuse.runtime.files.manifest import CHECKSUM_PLACEHOLDER
 from emdiffuse.runtime.journal import NO_JOURNAL, Journal
-from emdiffuse.stores.placement import MRC_MARK
-from emdiffuse.writers.bands import begin_file, consecutive_places, write_bands
-from emdiffuse.writers.mrc_metadata import COUNTS
+from emdiffuse.stores.placement import PLACEMENT_MRC_PREFIX
+from emdiffuse.writers.bands import begin_file, consecutive_locations, write_bands
+from emdiffuse.writers.mrc_metadata import RECORD_COUNTS_OFFSET
 from emdiffuse.writers.output_image import OutputImage
 from emdiffuse.writers.stamps import methods_entry, split_methods
 
@@ -56,7 +56,7 @@ def write_mrc(path: Path, image: OutputImage, destination: Path, journal: Journa
 
     # Write the voxels, and collect their statistics on the way.
     begin_file(path, create, journal)
-    locations = consecutive_places(path, HEADER_BYTES + len(extended_header), shape, stored_dtype)
+    locations = consecutive_locations(path, HEADER_BYTES + len(extended_header), shape, stored_dtype)
     statistics = write_bands(
         image,
         locations,
@@ -101,7 +101,7 @@ def _extended_text(image: OutputImage) -> bytes:
     _, methods = split_methods(image.history)
     text = f"{methods_entry(methods)};".encode() if methods else b""
     if image.record:
-        text += MRC_MARK + image.record.encode()
+        text += PLACEMENT_MRC_PREFIX + image.record.encode()
     return text + b" " * (-len(text) % LABEL_LENGTH)
 
 
@@ -109,14 +109,14 @@ def _write_labels(header: Any, image: OutputImage, has_records: bool) -> None:
     """Write the titles of the source and the history into a header, and the type of its extended header."""
     history, _ = split_methods(image.history)  # the header would cut that paragraph short
     original = image.mrc_metadata
-    text = f"{PROGRAM}: {UNSEALED}{history}".encode()
+    text = f"{PROGRAM}: {CHECKSUM_PLACEHOLDER}{history}".encode()
     own_lines = [text[start : start + LABEL_LENGTH] for start in range(0, len(text), LABEL_LENGTH)]
     lines = [*original.titles, *own_lines][:MAX_LABELS]
     header.label[: len(lines)] = lines
     header.nlabl = len(lines)
     if has_records:
         header.exttyp = original.kind
-        start = COUNTS - header.dtype.fields["extra2"][1]
+        start = RECORD_COUNTS_OFFSET - header.dtype.fields["extra2"][1]
         header.extra2 = bytes(start) + original.counts + bytes(header.extra2.nbytes - start - 4)
     elif header.nsymbt:
         header.exttyp = b"MRCO"  # lines of text

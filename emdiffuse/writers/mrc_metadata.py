@@ -17,7 +17,7 @@ from itertools import takewhile
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from emdiffuse.config.sources import kind_of
+from emdiffuse.config.sources import format_of_file
 from emdiffuse.runtime.files.embedded import PROGRAM
 
 if TYPE_CHECKING:
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 SYMMETRY_HEADER_TYPES = (b"CCP4", b"MRCO")
 """Types of extended headers that describe a crystal, not sections."""
-COUNTS = 128
+RECORD_COUNTS_OFFSET = 128
 """Position in the header of the two 16-bit numbers that describe a record."""
 FLAG_BYTES = (2, 6, 4, 2, 2, 4, 2, 4, 2, 4, 2)
 """Bytes that each of SerialEM's flags adds to a record."""
@@ -60,7 +60,7 @@ def mrc_metadata_of(source: Source, first_slice: int = 0) -> MrcMetadata:
 
 def read_mrc_metadata(path: Path) -> MrcMetadata:
     """Return the metadata of a file; none unless it is MRC."""
-    if kind_of(path.name) != "mrc" or not path.is_file():
+    if format_of_file(path.name) != "mrc" or not path.is_file():
         return MrcMetadata()
     import mrcfile
 
@@ -74,7 +74,7 @@ def read_mrc_metadata(path: Path) -> MrcMetadata:
     foreign = takewhile(lambda label: not label.startswith(PROGRAM.encode()), labels)
     titles = tuple(label for label in foreign if label)[:MAX_TITLES]
     kind = bytes(header.exttyp)
-    counts = header.tobytes()[COUNTS : COUNTS + 4]
+    counts = header.tobytes()[RECORD_COUNTS_OFFSET : RECORD_COUNTS_OFFSET + 4]
     if not any(content) or kind in SYMMETRY_HEADER_TYPES:
         return MrcMetadata(titles)
     size = _record_size(header, counts, content)

@@ -13,15 +13,15 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from emdiffuse.config.voxel_sizes import UNKNOWN_SIZE, Size
+from emdiffuse.config.voxel_sizes import UNKNOWN_SIZE, PartialVoxelSize
 from emdiffuse.imaging.voxels import Voxels
-from emdiffuse.stores.array import CHUNK
-from emdiffuse.stores.facts import Display
+from emdiffuse.stores.array import CHUNK_SHAPE
+from emdiffuse.stores.facts import DisplayHints
 from emdiffuse.stores.placement import Placement
 from emdiffuse.writers.mrc_metadata import MrcMetadata
 
 if TYPE_CHECKING:
-    from emdiffuse.writers.tiff_facts import TiffFacts
+    from emdiffuse.writers.tiff_facts import TiffMetadata
 
 
 @dataclass(frozen=True)
@@ -29,7 +29,7 @@ class OutputImage:
     """A volume, a movie or separate images, to be written in any format.
 
     * volume: whether the slices form a volume, rather than being separate images.
-    * objects: whether the values are object IDs.
+    * has_object_ids: whether the values are object IDs.
     * history: how the voxels were made, in one line of ASCII.
     * labels: a name for each slice, or empty.
     * coarser, scales: existing pyramid levels and their downsampling factors (z, y, x).
@@ -43,21 +43,21 @@ class OutputImage:
     """
 
     voxels: Voxels
-    voxel_size: Size = UNKNOWN_SIZE
+    voxel_size: PartialVoxelSize = UNKNOWN_SIZE
     origin: tuple[float, float, float] = (0.0, 0.0, 0.0)
     volume: bool = True
-    display: Display = field(default_factory=Display)
+    display: DisplayHints = field(default_factory=DisplayHints)
     name: str = "image"
-    objects: bool = False
+    has_object_ids: bool = False
     history: str = ""
     labels: Sequence[str] = ()
-    coarser: Sequence[Voxels] = ()
+    coarser_levels: Sequence[Voxels] = ()
     scales: Sequence[tuple[int, int, int]] = ()
-    tiff_metadata: TiffFacts | None = None
+    tiff_metadata: TiffMetadata | None = None
     bottom: float | None = None
     mrc_metadata: MrcMetadata = field(default_factory=MrcMetadata)
     placement: Placement | None = None
-    block: tuple[int, ...] = CHUNK
+    block: tuple[int, ...] = CHUNK_SHAPE
     files: Sequence[Path] = ()
     parallel: bool = False
 

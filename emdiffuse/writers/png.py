@@ -12,9 +12,9 @@ import numpy as np
 
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.files.embedded import PROGRAM
-from emdiffuse.runtime.files.manifest import UNSEALED
+from emdiffuse.runtime.files.manifest import CHECKSUM_PLACEHOLDER
 from emdiffuse.stores.grids import whole_box
-from emdiffuse.stores.placement import RECORD
+from emdiffuse.stores.placement import PLACEMENT_ATTRIBUTE
 from emdiffuse.writers.output_image import OutputImage
 
 
@@ -37,8 +37,8 @@ def save_png(path: Path, picture: Any, history: str, record: str = "") -> None:
 
     text = PngInfo()
     text.add_text("Software", PROGRAM)
-    text.add_text("Comment", UNSEALED)
+    text.add_text("Comment", CHECKSUM_PLACEHOLDER)
     text.add_text("Description", history)
     if record:
-        text.add_text(RECORD, record)
+        text.add_text(PLACEMENT_ATTRIBUTE, record)
     picture.save(path, "PNG", pnginfo=text, dpi=picture.info.get("dpi"))

@@ -24,12 +24,12 @@ from emdiffuse.imaging.voxels import Voxels
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.files.atomic import write_json
 from emdiffuse.runtime.progress import logger
-from emdiffuse.stores.array import local_store
-from emdiffuse.stores.placement import RECORD
+from emdiffuse.stores.array import kvstore_spec
+from emdiffuse.stores.placement import PLACEMENT_ATTRIBUTE
 from emdiffuse.writers.levels import Scale, write_levels
 from emdiffuse.writers.output_image import OutputImage
 
-CHUNK = 64
+CHUNK_SIDE = 64
 """Side of a chunk, in voxels."""
 DTYPES = ("uint8", "int8", "uint16", "int16", "uint32", "int32", "uint64", "float32")
 SEGMENTATION_DTYPES = ("uint16", "uint32", "int32", "uint64")
@@ -54,18 +54,20 @@ def write_precomputed(folder: Path, image: OutputImage, destination: Path) -> No
         level_offset = [first // factor for first, factor in zip(offset, scale, strict=True)]
         spec = {
             "driver": "neuroglancer_precomputed",
-            "kvstore": local_store(folder),
+            "kvstore": kvstore_spec(folder),
             "store_data_equal_to_fill_value": True,  # readers take an omitted chunk for a lost one
             "multiscale_metadata": {
                 "data_type": dtype.name,
                 "num_channels": 1,
-                "type": "segmentation" if image.objects and dtype.name in SEGMENTATION_DTYPES else "image",
+                "type": "segmentation"
+                if image.has_object_ids and dtype.name in SEGMENTATION_DTYPES
+                else "image",
             },
             "scale_metadata": {
                 "size": list(source.shape[::-1]),
                 "resolution": resolution[::-1],
                 "voxel_offset": level_offset[::-1],
-                "chunk_size": [CHUNK] * 3,
+                "chunk_size": [CHUNK_SIDE] * 3,
                 "encoding": "raw",
             },
         }
@@ -74,7 +76,7 @@ def write_precomputed(folder: Path, image: OutputImage, destination: Path) -> No
 
     write_levels(image, create, destination, offset)
     info = json.loads((folder / "info").read_text(encoding="utf-8"))
-    extra_info = {"description": image.history, RECORD: json.loads(image.record or "null")}
+    extra_info = {"description": image.history, PLACEMENT_ATTRIBUTE: json.loads(image.record or "null")}
     write_json(folder / "info", info | {key: value for key, value in extra_info.items() if value})
 
 

@@ -18,10 +18,10 @@ from typing import Any, Literal, NamedTuple
 
 from emdiffuse.compat.unrecorded import CONVERTED_PHRASE, unstamped_kind
 from emdiffuse.config.reading import Reading
-from emdiffuse.config.sources import SourceName, image_files, parse_source
+from emdiffuse.config.sources import ParsedSource, image_files, parse_source
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.runtime.errors import DataError
-from emdiffuse.runtime.files.embedded import METHODS
+from emdiffuse.runtime.files.embedded import METHODS_PATTERN
 from emdiffuse.runtime.files.manifest import Manifest
 from emdiffuse.stores.provenance import digest
 
@@ -39,7 +39,7 @@ class Stamp(NamedTuple):
     """Identifies the input and the purpose of an output.
 
     * kind: "result", "export" or "alignment".
-    * place: digest of the input's path.
+    * path_digest: digest of the input's path.
     * part: digest of the image that was selected in the input, if any.
     * files: number of the input's files that are not empty.
     * names: digests of their sorted names, of which the first and the last are saved.
@@ -49,7 +49,7 @@ class Stamp(NamedTuple):
     """
 
     kind: str
-    place: str
+    path_digest: str
     part: str = ""
     files: int = 0
     names: tuple[str, ...] = ()
@@ -62,7 +62,7 @@ class Stamp(NamedTuple):
         old_task = next(iter(_TASK.findall(history)), None)
         if old.kind != self.kind:
             return f"this is not an earlier {self.kind} of the same input"
-        has_same_path = old.place == self.place != _NO_PATH_DIGEST
+        has_same_path = old.path_digest == self.path_digest != _NO_PATH_DIGEST
         if old.part != self.part or not (has_same_path or _mentions_all(history, self.evidence())):
             return f"this is the {old.kind} of another file"
         if self.kind == "result" and _EQUIVALENT_TASKS.get(old_task, old_task) != _EQUIVALENT_TASKS.get(
@@ -74,7 +74,7 @@ class Stamp(NamedTuple):
     def lost_files(self, history: str) -> str | None:
         """Return a clause for a message if the input has lost files since the output was made."""
         old = _parse_stamp(history)
-        if old.place != self.place or not (self.names and old.names):
+        if old.path_digest != self.path_digest or not (self.names and old.names):
             return None
         positions = [number for number, name in enumerate(self.names) if name in old.names]
         if set(old.names) <= set(self.names):
@@ -91,10 +91,10 @@ class Stamp(NamedTuple):
     def __str__(self) -> str:
         series = f"+{self.files}-{self.names[0]}-{self.names[-1]}" if self.files > 1 else ""
         selection = f"/{self.part}" if self.part else ""
-        return f"{self.kind}-of:{self.place}{selection}{series}"
+        return f"{self.kind}-of:{self.path_digest}{selection}{series}"
 
 
-def stamp(
+def make_stamp(
     source: Any,
     output: Path,
     reading: Reading | None = None,
@@ -122,7 +122,7 @@ def stamp(
     return Stamp(kind, digest(location)[:12], digest(selection)[:6] if selected else "").with_files(files)
 
 
-def _files_of_series(source: SourceName, reading: Reading) -> list[Path]:
+def _files_of_series(source: ParsedSource, reading: Reading) -> list[Path]:
     """Return those files of a source whose absence its reader would accept."""
     with suppress(DataError, OSError):  # the reader says what is wrong
         files: Iterable[Path] = []
@@ -137,8 +137,8 @@ def _files_of_series(source: SourceName, reading: Reading) -> list[Path]:
 def _parse_stamp(history: str) -> Stamp:
     """Return the stamp of an output, or only its kind if it has none."""
     if match := _STAMP.search(history):
-        kind, place, part, files, names = match.groups("")
-        return Stamp(kind, place, part, int(files or 0), tuple(names.split("-")[1:]))
+        kind, path_digest, part, files, names = match.groups("")
+        return Stamp(kind, path_digest, part, int(files or 0), tuple(names.split("-")[1:]))
     return Stamp(unstamped_kind(history), "")
 
 
@@ -147,12 +147,12 @@ def _mentions_all(history: str, evidence: Iterable[str]) -> bool:
     return bool(are_mentioned) and all(are_mentioned)
 
 
-def unstamped_conversion(source: Path | str, output: Path) -> list[str]:
+def unstamped_conversion_evidence(source: Path | str, output: Path) -> list[str]:
     """Return the evidence that an earlier version, which recorded only a name, converted a source."""
     return [] if _STAMP.search(Manifest(output).history) else [f"{CONVERTED_PHRASE}{Path(source).name}"]
 
 
-def if_stamped(path: Path, new: Stamp) -> Stamp | None:
+def stamp_to_check(path: Path, new: Stamp) -> Stamp | None:
     """Return the stamp `new` if the file at `path` records its input, so that both can be compared."""
     return new if names_its_input(path) else None
 
@@ -169,4 +169,4 @@ def methods_entry(paragraph: str) -> str:
 
 def split_methods(history: str) -> tuple[str, str]:
     """Return a history without its paragraph for a methods section, and that paragraph, if any."""
-    return METHODS.sub("", history), next(iter(METHODS.findall(history)), "")
+    return METHODS_PATTERN.sub("", history), next(iter(METHODS_PATTERN.findall(history)), "")

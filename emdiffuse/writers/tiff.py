@@ -24,25 +24,25 @@ import numpy as np
 import tifffile
 from numpy.typing import NDArray
 
-from emdiffuse.config.units import UNITS
-from emdiffuse.runtime.files.embedded import IMAGE_HISTORY, PROGRAM
-from emdiffuse.runtime.files.manifest import UNSEALED
+from emdiffuse.config.units import NANOMETERS_BY_SPELLING
+from emdiffuse.runtime.files.embedded import IMAGE_HISTORY_TAG, PROGRAM
+from emdiffuse.runtime.files.manifest import CHECKSUM_PLACEHOLDER
 from emdiffuse.runtime.journal import NO_JOURNAL, Journal
 from emdiffuse.runtime.mentions import announce
 from emdiffuse.runtime.progress import logger, progress
 from emdiffuse.stores.intensity import cast_to
-from emdiffuse.stores.placement import TIFF_TAG
+from emdiffuse.stores.placement import PLACEMENT_TIFF_TAG
 from emdiffuse.writers.bands import (
-    Place,
-    bands_of,
+    SliceLocation,
+    band_boxes,
     begin_file,
-    consecutive_places,
-    in_whole_slices,
+    consecutive_locations,
     is_large,
+    with_whole_slice_bands,
     write_bands,
 )
 from emdiffuse.writers.output_image import OutputImage
-from emdiffuse.writers.tiff_facts import TiffFacts
+from emdiffuse.writers.tiff_facts import TiffMetadata
 
 ORIENTATION_TAG = 274
 X_POSITION_TAG = 286
@@ -66,9 +66,9 @@ def write_tiff(path: Path, image: OutputImage, destination: Path, journal: Journ
     if layout.kind != "imagej" and depth > 1 and image.voxel_size[0] is not None:
         _explain_spacing(destination, layout.kind, layout.dtype)
     # Compression saves little of EM images, and the bands of a large stack need fixed offsets.
-    is_worth_compressing = depth == 1 or image.objects or not is_large(image)
+    is_worth_compressing = depth == 1 or image.has_object_ids or not is_large(image)
     if layout.original.compressed and layout.kind != "imagej" and is_worth_compressing:
-        slabs = (np.asarray(image.voxels[band]) for band in bands_of(in_whole_slices(image)))
+        slabs = (np.asarray(image.voxels[band]) for band in band_boxes(with_whole_slice_bands(image)))
         planes = (layout.as_stored(plane) for slab in slabs for plane in slab)
         layout.create(
             path, progress(planes, depth, f"writing {destination}", "slice") if depth > 1 else planes
@@ -83,7 +83,7 @@ def write_slices(folder: Path, image: OutputImage, destination: Path) -> None:
     depth, height, width = image.voxels.shape
     first_z, y, x = image.origin
     spacing = image.voxel_size[0]
-    original = image.tiff_metadata or TiffFacts(stored=image.voxels.dtype)
+    original = image.tiff_metadata or TiffMetadata(stored=image.voxels.dtype)
     if spacing:  # which a plain TIFF cannot state
         original = replace(original, kind="imagej")
     locations = []
@@ -109,12 +109,12 @@ class _TiffLayout:
 
     def __init__(self, image: OutputImage, name: Path) -> None:
         self.image = image
-        self.original = original = image.tiff_metadata or TiffFacts(stored=image.voxels.dtype)
+        self.original = original = image.tiff_metadata or TiffMetadata(stored=image.voxels.dtype)
         stored = original.stored
         is_converted = stored is not None and stored.name in ROUND_TRIP_TYPES
         self.dtype = np.dtype(stored if is_converted else image.voxels.dtype)
         depth, *sides = image.voxels.shape
-        self.shape = (depth, *(sides[::-1] if original.shown.transposed else sides))
+        self.shape = (depth, *(sides[::-1] if original.tiff_transform.transposed else sides))
         self.big = prod(self.shape) * self.dtype.itemsize > CLASSIC_TIFF_BYTES
         self.kind = _choose_convention(name, image, original, self.dtype, self.big)
 
@@ -123,44 +123,50 @@ class _TiffLayout:
         image = self.image
         original = self.original
         kind = self.kind
-        tags = [*original.tags, (IMAGE_HISTORY, 2, None, UNSEALED + image.history, True)]
+        tags = [*original.tags, (IMAGE_HISTORY_TAG, 2, None, CHECKSUM_PLACEHOLDER + image.history, True)]
         if image.record:
-            tags.append((TIFF_TAG, 2, None, image.record, True))
-        if original.shown.orientation != 1:
-            tags.append((ORIENTATION_TAG, 3, 1, original.shown.orientation, True))
-        options = {"imagej": _imagej, "ome": _ome_options, "plain": _plain_options}[kind](image, original)
+            tags.append((PLACEMENT_TIFF_TAG, 2, None, image.record, True))
+        if original.tiff_transform.orientation != 1:
+            tags.append((ORIENTATION_TAG, 3, 1, original.tiff_transform.orientation, True))
+        options = {"imagej": _imagej_options, "ome": _ome_options, "plain": _plain_options}[kind](
+            image, original
+        )
         options["extratags"] = (*tags, *options.get("extratags", ()))
         with tifffile.TiffWriter(path, bigtiff=self.big, imagej=kind == "imagej", ome=kind == "ome") as tif:
             tif.write(
                 planes,
                 shape=self.shape,
                 dtype=self.dtype,
-                photometric="miniswhite" if original.shown.inverted else "minisblack",
+                photometric="miniswhite" if original.tiff_transform.inverted else "minisblack",
                 compression=None if planes is None else "zlib",
                 software=PROGRAM,
                 **options,
             )
 
-    def slice_locations(self, path: Path) -> list[Place]:
+    def slice_locations(self, path: Path) -> list[SliceLocation]:
         """Return the locations of the uncompressed slices in a file; they follow each other."""
         with tifffile.TiffFile(path) as tif:
             start = tif.pages.first.dataoffsets[0]
-        return consecutive_places(path, start, self.shape, self.dtype)
+        return consecutive_locations(path, start, self.shape, self.dtype)
 
-    def fill(self, locations: Sequence[Place], destination: Path, journal: Journal) -> None:
+    def fill(self, locations: Sequence[SliceLocation], destination: Path, journal: Journal) -> None:
         """Write the uncompressed voxels; slices that are stored rotated or mirrored are read whole."""
-        image = self.image if self.original.shown.orientation == 1 else in_whole_slices(self.image)
+        image = (
+            self.image
+            if self.original.tiff_transform.orientation == 1
+            else with_whole_slice_bands(self.image)
+        )
         write_bands(image, locations, self.as_stored, destination, journal)
 
     def as_stored(self, values: NDArray[Any]) -> NDArray[Any]:
         """Convert values (..., y, x) to the stored form of the input's file."""
         if values.dtype != self.dtype:
             values = cast_to(values.astype(np.float64), self.dtype)
-        return self.original.shown.undo(values)
+        return self.original.tiff_transform.undo(values)
 
 
 def _choose_convention(
-    path: Path, image: OutputImage, original: TiffFacts, dtype: np.dtype[Any], big: bool
+    path: Path, image: OutputImage, original: TiffMetadata, dtype: np.dtype[Any], big: bool
 ) -> str:
     """Return the metadata convention to use: "imagej", "ome" or "plain"."""
     spacing = image.voxel_size[0]
@@ -191,7 +197,7 @@ def _explain_spacing(path: Path, kind: str, dtype: np.dtype[Any]) -> None:
         announce("%s: this is an OME-TIFF; in Fiji, open it with Bio-Formats to get its slice spacing", path)
 
 
-def _imagej(image: OutputImage, original: TiffFacts) -> dict[str, Any]:
+def _imagej_options(image: OutputImage, original: TiffMetadata) -> dict[str, Any]:
     """Return the options of an ImageJ file; its origin is the pixel at position 0.
 
     Lengths are in micrometers, because Bio-Formats takes the spacing for that whatever the unit is.
@@ -210,7 +216,7 @@ def _imagej(image: OutputImage, original: TiffFacts) -> dict[str, Any]:
     if display.frames and display.interval is not None:
         properties |= {"finterval": display.interval, "tunit": "sec"}
     elif spacing is not None:
-        properties["spacing"] = spacing / UNITS["micron"]
+        properties["spacing"] = spacing / NANOMETERS_BY_SPELLING["micron"]
     for axis, size, origin in zip("xyz", image.voxel_size[::-1], image.origin[::-1], strict=True):
         if origin and size:
             properties[f"{axis}origin"] = -origin / size
@@ -222,7 +228,7 @@ def _imagej(image: OutputImage, original: TiffFacts) -> dict[str, Any]:
     return options
 
 
-def _ome_options(image: OutputImage, original: TiffFacts) -> dict[str, Any]:
+def _ome_options(image: OutputImage, original: TiffMetadata) -> dict[str, Any]:
     """Return the options of an OME-TIFF; the origin is stored as the position of each plane."""
     depth = image.voxels.shape[0]
     spacing, *_ = image.voxel_size
@@ -248,20 +254,20 @@ def _ome_options(image: OutputImage, original: TiffFacts) -> dict[str, Any]:
     return {"metadata": metadata} | _resolution_options(image)
 
 
-def _description(image: OutputImage, original: TiffFacts) -> str:
+def _description(image: OutputImage, original: TiffMetadata) -> str:
     """Return the texts of the source, followed by the history."""
     texts = [original.imagej.get("Info"), original.description, image.history]
     return "\n".join(text for text in texts if text)
 
 
-def _plain_options(image: OutputImage, original: TiffFacts) -> dict[str, Any]:
+def _plain_options(image: OutputImage, original: TiffMetadata) -> dict[str, Any]:
     """Return the options of any other file, of which only pixel size and position can be stated."""
     tags = []
     calibrated = image.voxel_size[2] is not None
     _, top, left = image.origin
     for code, origin in ((X_POSITION_TAG, left), (Y_POSITION_TAG, top)):
         if origin > 0 and calibrated:
-            centimeters = Fraction(origin / UNITS["cm"]).limit_denominator(2**31)
+            centimeters = Fraction(origin / NANOMETERS_BY_SPELLING["cm"]).limit_denominator(2**31)
             tags.append((code, 5, 1, (centimeters.numerator, centimeters.denominator), True))
     return {
         "metadata": None,
@@ -275,7 +281,7 @@ def _resolution_options(image: OutputImage, unit: str = "cm", tag: str = "CENTIM
     _, height, width = image.voxel_size
     if width is None or height is None:
         return {}
-    resolution = tuple(_rational(UNITS[unit] / side) for side in (width, height))
+    resolution = tuple(_rational(NANOMETERS_BY_SPELLING[unit] / side) for side in (width, height))
     return {"resolution": resolution, "resolutionunit": tag}
 
 
@@ -284,8 +290,13 @@ def _rational(value: float) -> tuple[int, int]:
     return Fraction(value).limit_denominator(int((2**32 - 1) / max(value, 1))).as_integer_ratio()
 
 
-def without_calibration(original: TiffFacts) -> TiffFacts:
+def without_calibration(original: TiffMetadata) -> TiffMetadata:
     """Return the metadata for a derived quantity: no intensity calibration, inversion or type conversion."""
     calibration = ("cf", "c0", "c1", "vunit")
     properties = {key: value for key, value in original.imagej.items() if key not in calibration}
-    return replace(original, stored=None, shown=replace(original.shown, inverted=False), imagej=properties)
+    return replace(
+        original,
+        stored=None,
+        tiff_transform=replace(original.tiff_transform, inverted=False),
+        imagej=properties,
+    )

@@ -26,12 +26,12 @@ from emdiffuse.readers.base import Source
 from emdiffuse.readers.file_types import detect_type
 from emdiffuse.readers.formats.tiff_sizes import ome_image
 from emdiffuse.readers.formats.tiff_transform import PixelTransform
-from emdiffuse.runtime.files.embedded import IMAGE_HISTORY
-from emdiffuse.stores.placement import TIFF_TAG
+from emdiffuse.runtime.files.embedded import IMAGE_HISTORY_TAG
+from emdiffuse.stores.placement import PLACEMENT_TIFF_TAG
 
 KEPT_TAGS = {269, 271, 272, 285, 306, 315, 316, 33432}
 """Tags that are kept: names, times and persons; and private tags (from 32768 on) not in `FORMAT_TAGS`."""
-FORMAT_TAGS = {34665, 34853, 50838, 50839, IMAGE_HISTORY, TIFF_TAG}
+FORMAT_TAGS = {34665, 34853, 50838, 50839, IMAGE_HISTORY_TAG, PLACEMENT_TIFF_TAG}
 """Private tags of the file's layout (Exif and GPS directories, ImageJ), the history and the placement."""
 KEPT_IMAGEJ_KEYS = ("Info", "Properties", "cf", "c0", "c1", "vunit")
 """Properties of ImageJ that are independent of the pixel grid: texts, and the calibration of intensities."""
@@ -39,7 +39,7 @@ KEPT_OME_KEYS = ("Name", "AcquisitionDate", "Description")
 
 
 @dataclass(frozen=True)
-class TiffFacts:
+class TiffMetadata:
     """Metadata of a TIFF.
 
     * kind: "imagej", "ome" or "plain".
@@ -56,30 +56,32 @@ class TiffFacts:
     tags: tuple[tuple[Any, ...], ...] = ()
     compressed: bool = True
     stored: np.dtype[Any] | None = None
-    shown: PixelTransform = field(default_factory=PixelTransform)
+    tiff_transform: PixelTransform = field(default_factory=PixelTransform)
 
-    def on_new_pixels(self) -> TiffFacts:
+    def without_private_tags(self) -> TiffMetadata:
         """Return the metadata without the tags of microscopes, which refer to the pixels of the file."""
         return replace(self, tags=tuple(tag for tag in self.tags if tag[0] < 32768))
 
 
-def facts_of(source: Source, reading: Reading | None = None) -> TiffFacts:
+def facts_of(source: Source, reading: Reading | None = None) -> TiffMetadata:
     """Return the metadata of a source's file: all of a TIFF, only the data type of other formats.
 
     For a series of files, the first selected file is used.
     """
     if not source.files:
-        return TiffFacts(stored=source.stored)
+        return TiffMetadata(stored=source.stored)
     number = reading.first_slice if source.separate and reading else 0
     first = source.files[min(number, len(source.files) - 1)]
-    is_tiff = source.shown or (source.separate and _is_tiff(first))
+    is_tiff = source.tiff_transform or (source.separate and _is_tiff(first))
     if not is_tiff:
-        return TiffFacts(stored=source.stored)
-    metadata = tiff_facts(first, source.series)
+        return TiffMetadata(stored=source.stored)
+    metadata = read_tiff_metadata(first, source.series)
     if source.separate and metadata.kind == "ome":
         # the OME metadata of one slice do not describe the stack, and would hide its spacing from ImageJ
         metadata = replace(metadata, kind="imagej")
-    return replace(metadata, stored=source.stored, shown=source.shown or metadata.shown)
+    return replace(
+        metadata, stored=source.stored, tiff_transform=source.tiff_transform or metadata.tiff_transform
+    )
 
 
 def _is_tiff(file: Path) -> bool:
@@ -87,7 +89,7 @@ def _is_tiff(file: Path) -> bool:
     return file_type is not None and file_type.remedy == ".tif"
 
 
-def labels_of(metadata: TiffFacts, slices: int, reading: Reading) -> tuple[str, ...]:
+def slice_labels(metadata: TiffMetadata, slices: int, reading: Reading) -> tuple[str, ...]:
     """Return the names of the slices that are read, if the file has one for each slice of one channel."""
     first = reading.first_slice
     single_stack = reading.channel is None and reading.timepoint is None
@@ -95,7 +97,7 @@ def labels_of(metadata: TiffFacts, slices: int, reading: Reading) -> tuple[str, 
     return labels if single_stack and len(labels) == slices else ()
 
 
-def tiff_facts(path: Path, number: int = 0) -> TiffFacts:
+def read_tiff_metadata(path: Path, number: int = 0) -> TiffMetadata:
     """Read the metadata of one series of a TIFF; `number` is its index."""
     with tifffile.TiffFile(path) as tif:
         page = tif.series[number].keyframe if number < len(tif.series) else tif.pages.first
@@ -107,7 +109,7 @@ def tiff_facts(path: Path, number: int = 0) -> TiffFacts:
             texts = element.attrib | {str(child.tag): child.text for child in element if child.text}
             image = {key: texts[key] for key in KEPT_OME_KEYS if key in texts}
         labels = imagej.get("Labels", ())
-        return TiffFacts(
+        return TiffMetadata(
             kind,
             _user_description(page) if kind == "plain" else image.pop("Description", None),
             {key: imagej[key] for key in KEPT_IMAGEJ_KEYS if key in imagej},
@@ -142,7 +144,7 @@ def _user_description(page: Any) -> str | None:
     return text or None
 
 
-def spread(labels: Sequence[str], real: Sequence[int | None]) -> tuple[str, ...]:
+def labels_of_output_slices(labels: Sequence[str], real: Sequence[int | None]) -> tuple[str, ...]:
     """Return a label per output slice; `real` has each one's source index, or None if it is generated."""
     if not labels:
         return ()

@@ -17,11 +17,11 @@ import numpy as np
 from numpy.typing import DTypeLike, NDArray
 
 from emdiffuse.config.reading import Reading
-from emdiffuse.core.boxes import with_bounds
+from emdiffuse.core.boxes import explicit_box
 from emdiffuse.imaging.resampling import weighted_sum
 from emdiffuse.imaging.voxels import LazyVoxels, Voxels
-from emdiffuse.readers.contents import box_around
-from emdiffuse.readers.labels import Nearest, open_labels
+from emdiffuse.readers.contents import bounding_box
+from emdiffuse.readers.labels import NearestNeighbourSource, open_labels
 from emdiffuse.readers.resampled import cubic_kernel
 from emdiffuse.stores.array import Box
 from emdiffuse.stores.intensity import cast_to
@@ -50,7 +50,7 @@ def resample_voxels(voxels: Voxels, steps: Sequence[float]) -> LazyVoxels:
     shape = tuple(max(1, round(n / step)) for n, step in zip(voxels.shape, steps, strict=True))
 
     def read(box: Box) -> NDArray[Any]:
-        z, y, x = with_bounds(box, shape)
+        z, y, x = explicit_box(box, shape)
         voxels_per_row = (z.stop - z.start) * (x.stop - x.start) * prod(steps)
         rows = max(1, int(MAX_STRIP_VOXELS / max(voxels_per_row, 1)))
         strips = [slice(top, min(top + rows, y.stop)) for top in range(y.start, y.stop, rows)]
@@ -59,18 +59,18 @@ def resample_voxels(voxels: Voxels, steps: Sequence[float]) -> LazyVoxels:
     return LazyVoxels(shape, voxels.dtype, read)
 
 
-def nearest_voxels(labels: Voxels, steps: Sequence[float]) -> LazyVoxels:
+def resample_labels(labels: Voxels, steps: Sequence[float]) -> LazyVoxels:
     """Resample labels to the grid of `resample_voxels`, by nearest neighbour."""
     sides = zip(resample_voxels(labels, steps).shape, steps, labels.shape, strict=True)
     positions = [np.minimum((np.arange(new) + 0.5) * step - 0.5, old - 1) for new, step, old in sides]
-    return Nearest(open_labels(labels, Reading(axes="zyx")), positions).voxels
+    return NearestNeighbourSource(open_labels(labels, Reading(axes="zyx")), positions).voxels
 
 
 def _resample_box(voxels: Voxels, steps: Sequence[float], box: Box) -> NDArray[Any]:
     kernels = [
         _resampling_kernel(side, step, n) for side, step, n in zip(box, steps, voxels.shape, strict=True)
     ]
-    values = np.asarray(voxels[box_around(taps for taps, _ in kernels)])
+    values = np.asarray(voxels[bounding_box(taps for taps, _ in kernels)])
     for axis, (taps, weights) in enumerate(kernels):
         values = weighted_sum(values, taps - taps.min(), weights.astype(np.float32), axis)
     return cast_to(values, voxels.dtype)

@@ -2,7 +2,7 @@
 
 Conventions
 -----------
-* Channel name and display range are stated by ``omero``, which viewers use in both versions.
+* Channel name and display range are stated by ``omero_metadata``, which viewers use in both versions.
 * The metadata of the group are written last: without them the store is unfinished.
 """
 
@@ -16,13 +16,13 @@ import tensorstore as ts
 
 from emdiffuse.imaging.voxels import Voxels
 from emdiffuse.runtime.files.atomic import write_json
-from emdiffuse.stores.array import create_image_array, local_store
-from emdiffuse.stores.placement import RECORD
-from emdiffuse.stores.volume import as_frames, multiscale, omero, write_group
+from emdiffuse.stores.array import create_image_array, kvstore_spec
+from emdiffuse.stores.placement import PLACEMENT_ATTRIBUTE
+from emdiffuse.stores.volume import convert_to_time_axis, multiscale, omero_metadata, write_group
 from emdiffuse.writers.levels import Scale, write_levels
 from emdiffuse.writers.output_image import OutputImage
 
-CHUNK = (64, 128, 128)
+ZARR2_CHUNK_SHAPE = (64, 128, 128)
 """Chunks of Zarr 2, which has no shards: large enough for few files, small enough for viewers."""
 COMPRESSOR = {"id": "blosc", "cname": "lz4", "clevel": 5, "shuffle": 1, "blocksize": 0}
 
@@ -34,7 +34,7 @@ def write_zarr(folder: Path, image: OutputImage, destination: Path) -> None:
         return create_image_array(folder / str(number), source.shape, source.dtype, axes=image.axes)
 
     entry = _multiscale(image, write_levels(image, create, destination))
-    ome = {"version": "0.5", "multiscales": [entry], **omero(image.display, image.voxels.dtype)}
+    ome = {"version": "0.5", "multiscales": [entry], **omero_metadata(image.display, image.voxels.dtype)}
     write_group(folder, {"ome": ome})
 
 
@@ -44,10 +44,10 @@ def write_old_zarr(folder: Path, image: OutputImage, destination: Path) -> None:
     def create(number: int, source: Voxels, scale: Scale) -> Any:
         spec = {
             "driver": "zarr",
-            "kvstore": local_store(folder / str(number)),
+            "kvstore": kvstore_spec(folder / str(number)),
             "metadata": {
                 "shape": list(source.shape),
-                "chunks": [min(sides) for sides in zip(CHUNK, source.shape, strict=False)],
+                "chunks": [min(sides) for sides in zip(ZARR2_CHUNK_SHAPE, source.shape, strict=False)],
                 "dtype": source.dtype.str,
                 "compressor": COMPRESSOR,
                 "dimension_separator": "/",
@@ -59,7 +59,9 @@ def write_old_zarr(folder: Path, image: OutputImage, destination: Path) -> None:
 
     entry = {"version": "0.4"} | _multiscale(image, write_levels(image, create, destination))
     write_json(folder / ".zgroup", {"zarr_format": 2})
-    write_json(folder / ".zattrs", {"multiscales": [entry], **omero(image.display, image.voxels.dtype)})
+    write_json(
+        folder / ".zattrs", {"multiscales": [entry], **omero_metadata(image.display, image.voxels.dtype)}
+    )
 
 
 def _multiscale(image: OutputImage, scales: list[Scale]) -> dict[str, Any]:
@@ -72,9 +74,9 @@ def _multiscale(image: OutputImage, scales: list[Scale]) -> dict[str, Any]:
         for axis in entry["axes"]:
             del axis["unit"]
     if image.display.frames:
-        as_frames(entry, image.display.interval)
+        convert_to_time_axis(entry, image.display.interval)
     if image.history:
         entry["metadata"] = {"description": image.history}
     if image.record:
-        entry.setdefault("metadata", {})[RECORD] = json.loads(image.record)
+        entry.setdefault("metadata", {})[PLACEMENT_ATTRIBUTE] = json.loads(image.record)
     return entry

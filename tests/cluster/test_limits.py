@@ -10,7 +10,7 @@ import yaml
 from helpers import ROOT
 from jobs import finished, run, submit, wait_until
 
-from emdiffuse.runtime.slurm.site import ask_site
+from emdiffuse.runtime.slurm.site import query_site
 
 WITHOUT_ACCOUNTING = "/tmp/emdiffuse-slurm/plain/slurm.conf"
 ALONE = ("--resources", "group_minutes=0")
@@ -56,10 +56,15 @@ def converted(folder):
 
 
 def test_limits_of_the_real_cluster_are_read(cluster):
-    site = ask_site()
+    site = query_site()
     assert not site.accesses("owner")
     (gpu,) = site.accesses("gpu", "lab7")
-    assert (gpu.minutes, gpu.most("gres/gpu"), gpu.most("cpu"), gpu.most_nodes) == (240, 1, 2, 2)
+    assert (gpu.minutes, gpu.max_per_node("gres/gpu"), gpu.max_per_node("cpu"), gpu.max_nodes) == (
+        240,
+        1,
+        2,
+        2,
+    )
     assert site.accesses("few", "lab7")[0].total("queued") == 1
 
 

@@ -30,7 +30,7 @@ from emdiffuse.cli import app
 from emdiffuse.config import Model, read_config
 from emdiffuse.readers import open_source
 from emdiffuse.runtime.errors import EmdiffuseError
-from emdiffuse.stores.provenance import read_link
+from emdiffuse.stores.provenance import read_provenance
 from emdiffuse.training.train import train
 
 HERE = Path(__file__).parent
@@ -154,7 +154,7 @@ def run(*arguments: str) -> None:
 
 
 class Soon:
-    """A signal that arrives after a number of steps; see `runtime.interruption.Stop`."""
+    """A signal that arrives after a number of steps; see `runtime.interruption.StopRequest`."""
 
     def __init__(self, steps: int) -> None:
         self.left = steps
@@ -227,7 +227,7 @@ def make(out: Path) -> None:
             "commands": [*lines, *AFTERWARDS],
             "adapt": ADAPT,
             "pixels": {path: checksum(path) for path in images},
-            "provenance": {path: read_link(Path(path)).hash for path in known},
+            "provenance": {path: read_provenance(Path(path)).hash for path in known},
             "surface": surface(),
         }
         Path("record.json").write_text(json.dumps(record), encoding="utf-8")

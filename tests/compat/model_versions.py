@@ -11,8 +11,8 @@ from pathlib import Path
 import numpy as np
 
 import emdiffuse
-from emdiffuse.config.shipped import model_folder, versions
-from emdiffuse.models.description import model_link
+from emdiffuse.config.shipped import model_folder, version_names
+from emdiffuse.models.description import model_provenance
 
 RECORDED = Path(__file__).with_name("model_versions.json")
 MODELS = ("emdiffuse-n", "emdiffuse-r", "vemdiffuse")
@@ -23,7 +23,7 @@ def cases():
     return [
         (version, instrument)
         for name in MODELS
-        for version in versions(name)
+        for version in version_names(name)
         for instrument in (None, "fib-sem")
     ]
 
@@ -44,7 +44,7 @@ def outcome(version, instrument, named=True):
     )
     voxels = np.asarray(restored).ravel()
     return {
-        "model": model_link(model_folder(version)).hash,
+        "model": model_provenance(model_folder(version)).hash,
         "sampler": restored.decision.sampler.model_dump(mode="json", exclude_defaults=True),
         "voxels": voxels[np.linspace(0, voxels.size - 1, 41, dtype=int)].tolist(),
     }

@@ -62,7 +62,7 @@ from surface import missing, surface
 from emdiffuse.cli import app
 from emdiffuse.config import Sampler, read_config
 from emdiffuse.readers import open_source
-from emdiffuse.stores.provenance import read_link
+from emdiffuse.stores.provenance import read_provenance
 
 assert "unheard_of" in Sampler.model_fields
 
@@ -136,7 +136,7 @@ class Kit:
         for path, known in self.record["pixels"].items():
             assert hashlib.sha256(pixels(path).tobytes()).hexdigest() == known, f"{path} has other pixels"
         for path, known in self.record["provenance"].items():
-            assert read_link(Path(path)).hash == known, f"{path} has another hash"
+            assert read_provenance(Path(path)).hash == known, f"{path} has another hash"
 
     def that_nothing_is_made_again(self) -> None:
         """Remove what Snakemake removes before it repeats a job, and repeat all jobs."""

@@ -11,16 +11,16 @@ from learning import model_settings
 from restoring import image_model
 
 from emdiffuse.compat.model_versions import version_used
-from emdiffuse.config.shipped import model_ref, versions
+from emdiffuse.config.shipped import model_ref, version_names
 from emdiffuse.enhance import adapt
 from emdiffuse.enhance.one_file import Enhancement, enhance
 from emdiffuse.enhance.resuming import ResolvedSettings
 from emdiffuse.enhance.watch import watch
-from emdiffuse.models.description import model_link, weights_hash
+from emdiffuse.models.description import model_provenance, weights_hash
 from emdiffuse.models.importing import import_model
 from emdiffuse.project.running.folder import back_up_records
 from emdiffuse.runtime.errors import StoreError
-from emdiffuse.stores.provenance import read_link
+from emdiffuse.stores.provenance import read_provenance
 from emdiffuse.training.launch import TrainingJob, train_locally
 
 PROMISED = {
@@ -52,7 +52,7 @@ PROMISED = {
 
 @pytest.mark.parametrize("name", PROMISED)
 def test_recorded_model_versions_are_still_shipped(name):
-    known = {model_link(model_ref(version)).hash for version in versions(name)}
+    known = {model_provenance(model_ref(version)).hash for version in version_names(name)}
     assert known >= set(PROMISED[name])
 
 
@@ -89,11 +89,11 @@ def test_finished_model_is_not_trained_again(store, tmp_path, caplog):
     caplog.set_level("INFO", "emdiffuse")
     best = tmp_path / "experiments/mine/best"
     train_locally(job("vemdiffuse@1"))
-    identity, weights = read_link(best).hash, weights_hash(best)
+    identity, weights = read_provenance(best).hash, weights_hash(best)
     remove_outputs(best)
     shutil.rmtree(best.parent / "run")  # large, and not needed any more
     train_locally(job("vemdiffuse"))
-    assert (read_link(best).hash, weights_hash(best)) == (identity, weights)
+    assert (read_provenance(best).hash, weights_hash(best)) == (identity, weights)
     assert "continues with vemdiffuse@1" in caplog.text and "`init_from: vemdiffuse@2`" in caplog.text
     assert job("vemdiffuse").identity == identity != job("vemdiffuse@2").identity
 
@@ -120,18 +120,20 @@ def test_imported_model_keeps_its_version(tmp_path, caplog):
     import_model(model_ref("vemdiffuse@1"), "vemdiffuse-i", best)
     shutil.rmtree(best.parent / ".best.kept")  # which efc07a6 did not make
     back_up_records(tmp_path)
-    before = model_link(best).hash
+    before = model_provenance(best).hash
     remove_outputs(best)
     import_model(model_ref("vemdiffuse"), "vemdiffuse-i", best)
-    assert model_link(best).hash == before and "vemdiffuse@2" in caplog.text
+    assert model_provenance(best).hash == before and "vemdiffuse@2" in caplog.text
     remove_outputs(best)
     (best.parent / ".best.kept/model.safetensors").unlink()  # as for a forced job
     caplog.clear()
     import_model(model_ref("vemdiffuse"), "vemdiffuse-i", best)
-    assert model_link(best).hash == before and "nothing to do" not in caplog.text
+    assert model_provenance(best).hash == before and "nothing to do" not in caplog.text
     import_model(model_ref("vemdiffuse@2"), "vemdiffuse-i", best)
-    assert model_link(best).hash != before
-    assert version_used("vemdiffuse", lambda folder: read_link(folder).hash == read_link(best).hash)
+    assert model_provenance(best).hash != before
+    assert version_used(
+        "vemdiffuse", lambda folder: read_provenance(folder).hash == read_provenance(best).hash
+    )
 
 
 @pytest.mark.usefixtures("two_versions")
@@ -155,8 +157,8 @@ def test_interrupted_restoration_keeps_its_model_version(specimen, tmp_path, mon
         with pytest.raises(ZeroDivisionError):
             enhance(tmp_path / "a.tif", tmp_path / "b.ome.zarr", Enhancement(model_ref("emdiffuse-n@1")))
     enhance(tmp_path / "a.tif", tmp_path / "b.ome.zarr", Enhancement(model_ref("emdiffuse-n")))
-    made = read_link(tmp_path / "b.ome.zarr")
-    assert made.inputs[1].hash == model_link(model_ref("emdiffuse-n@1")).hash
+    made = read_provenance(tmp_path / "b.ome.zarr")
+    assert made.inputs[1].hash == model_provenance(model_ref("emdiffuse-n@1")).hash
 
 
 @pytest.mark.usefixtures("two_versions")
@@ -168,9 +170,9 @@ def test_interrupted_adaptation_keeps_its_model(tmp_path):
     older = Enhancement(model_ref("vemdiffuse@1"))
     for version, record in (
         ("vemdiffuse@1", {}),
-        ("vemdiffuse@1", {"model": model_link(model_ref("vemdiffuse@1")).hash}),
+        ("vemdiffuse@1", {"model": model_provenance(model_ref("vemdiffuse@1")).hash}),
         ("vemdiffuse@1", {"settings": ResolvedSettings.of(settings, older).as_json()}),
-        ("vemdiffuse", {"model": model_link(model_ref("vemdiffuse")).hash}),
+        ("vemdiffuse", {"model": model_provenance(model_ref("vemdiffuse")).hash}),
     ):
         state.write_text(json.dumps(record))
         assert adapt.resumed_adaptation(settings, tmp_path / "mine").model == model_ref(version)

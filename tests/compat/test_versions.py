@@ -14,7 +14,7 @@ from learning import model_settings
 from emdiffuse.cli import app
 from emdiffuse.compat.run_folders import require_continuable
 from emdiffuse.config import Dataset, Restoration, validate
-from emdiffuse.config.migrations import KEY, STEPS, migrate, numbered
+from emdiffuse.config.migrations import MIGRATIONS, VERSION_KEY, migrate, with_format_version
 from emdiffuse.evaluation.report.files import read_evaluation
 from emdiffuse.runtime.errors import ConfigError, StoreError
 from emdiffuse.stores.pairs import open_pairs
@@ -24,31 +24,31 @@ from emdiffuse.training.train import train
 EARLY = Path(__file__).with_name("d972d96.tar.gz")
 
 
-@pytest.mark.parametrize("kind", STEPS)
+@pytest.mark.parametrize("kind", MIGRATIONS)
 def test_format_version_is_written_and_newer_versions_are_refused(kind):
-    written = numbered(kind, {"a": 1})
+    written = with_format_version(kind, {"a": 1})
     assert migrate(kind, written, "file") == {"a": 1}
     assert migrate(kind, {"a": 1}, "file")["a"] == 1, "files from before the version was stated"
     with pytest.raises(StoreError, match=r"file:.*newer"):
-        migrate(kind, {**written, KEY: written[KEY] + 1}, "file")
+        migrate(kind, {**written, VERSION_KEY: written[VERSION_KEY] + 1}, "file")
 
 
 def test_migrations_run_once_in_order(monkeypatch):
     steps = (lambda old: {"b": old["a"]}, lambda old: {"c": 2 * old["b"]})
-    monkeypatch.setitem(STEPS, "plan", steps)
-    for content in ({"a": 1}, {KEY: 1, "a": 1}, {KEY: 2, "b": 1}, {KEY: 3, "c": 2}):
+    monkeypatch.setitem(MIGRATIONS, "plan", steps)
+    for content in ({"a": 1}, {VERSION_KEY: 1, "a": 1}, {VERSION_KEY: 2, "b": 1}, {VERSION_KEY: 3, "c": 2}):
         assert migrate("plan", content, "file") == {"c": 2}
 
 
 def test_store_and_a_configuration_of_a_newer_version_are_refused(tmp_path):
     store = write_volume(tmp_path / "a.ome.zarr", np.zeros((2, 16, 16), np.uint8), (10.0, 10.0, 10.0))
     metadata = json.loads((store / "zarr.json").read_text())
-    metadata["attributes"]["emdiffuse"][KEY] += 1
+    metadata["attributes"]["emdiffuse"][VERSION_KEY] += 1
     (store / "zarr.json").write_text(json.dumps(metadata))
     with pytest.raises(StoreError, match="newer emdiffuse"):
         open_volume(store)
     with pytest.raises(ConfigError, match="newer emdiffuse"):
-        validate({KEY: 99})
+        validate({VERSION_KEY: 99})
 
 
 def test_incomplete_checkpoint_is_refused(store, tmp_path):

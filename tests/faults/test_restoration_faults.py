@@ -16,7 +16,7 @@ from helpers import raw_file, write_volume
 from restoring import content, cut, flip, plan_in_small_shards, run, settings, small_shards
 from safetensors.torch import load_file, save_file
 
-from emdiffuse.evaluation.history import description_of
+from emdiffuse.evaluation.history import result_description
 from emdiffuse.restoration.output.stitch import pyramid, stitch
 from emdiffuse.restoration.output.verify import verify_restoration
 from emdiffuse.restoration.planning.plan import open_input, read_plan
@@ -76,7 +76,7 @@ def start_again(plan):
         if not (plan.folder / f"{mark}-1-of-1.done").exists():
             stage(read_plan(path), 1, 1)
             (plan.folder / f"{mark}-1-of-1.done").touch()
-    pyramid(read_plan(path), description_of(read_plan(path)))
+    pyramid(read_plan(path), result_description(read_plan(path)))
 
 
 @pytest.mark.parametrize("count", [2, 3], ids=["shards", "tiles"])
@@ -132,7 +132,7 @@ def test_duplicate_workers_do_not_change_the_result(plan, reference, start, coun
         for worker in workers:
             worker.join()
         assert [worker.exitcode for worker in workers] == [0] * 2 * count
-    pyramid(plan, description_of(plan))
+    pyramid(plan, result_description(plan))
     assert content(plan.restored) == content(reference.restored)
 
 

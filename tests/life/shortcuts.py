@@ -69,5 +69,5 @@ def draw_one_pixel(before, after, title, path):
 translate_rules_once()
 build_parsers_once()
 build_validators_once()
-register_volume.draw_paths = draw_one_pixel
+register_volume.draw_alignment = draw_one_pixel
 snakemake.benchmark.BENCHMARK_INTERVAL_SHORT = snakemake.benchmark.BENCHMARK_INTERVAL

@@ -74,7 +74,7 @@ tifffile.imwrite(FOLDER / "screenshot.tif", viewer.screenshot(canvas_only=False,
 
 # a key shows it as it was, and again restored
 for before in (True, False):
-    widget.switch(viewer)
+    widget.toggle_comparison(viewer)
     assert layer.visible == before and restored.visible != before
 
 # saving computes the rest; cancelled, it writes nothing

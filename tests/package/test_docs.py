@@ -20,7 +20,7 @@ from typer.testing import CliRunner
 from emdiffuse.cli import app
 from emdiffuse.config import json_schema, read_config, shipped
 from emdiffuse.core.networks.unet import UNet
-from emdiffuse.models.description import CORRECTING, Description
+from emdiffuse.models.description import SLICE_CORRECTION_KEYS, ModelDescription
 from emdiffuse.models.networks.build import build_network
 from emdiffuse.models.networks.weights import save_model
 from emdiffuse.models.specs import NativeSpec
@@ -36,13 +36,13 @@ def models(tmp_path_factory):
     folder = tmp_path_factory.mktemp("weights")
     torch.manual_seed(0)
     small = {"channels": 8, "multipliers": (1, 2), "blocks": 1, "residual_scale": 0.2}
-    for name, task in shipped.SHIPPED.items():
+    for name, task in shipped.SHIPPED_TASKS.items():
         volumes = task.startswith("vem")
         spec = NativeSpec(
             **small, **({"factors": (2, 12)} if volumes else {"conditions": 1, "uncertainty": True})
         )
         network = build_network(spec)
-        description = Description(task=task, name=name, factors=(2, 12) if volumes else (), network=spec)
+        description = ModelDescription(task=task, name=name, factors=(2, 12) if volumes else (), network=spec)
         save_model(folder / name, network, description)
     torch.save(UNet(in_channels=2).state_dict(), folder / "published.pth")
     list_as_shipped(folder)
@@ -63,9 +63,9 @@ def workspace(tmp_path, samples, models, monkeypatch):
     monkeypatch.setattr(shipped, "SHIPPED_FOLDER", models)
     for module in ("patches.lateral", "training.result"):  # the small models have no versions
         monkeypatch.setattr(f"emdiffuse.{module}.RESTORER", "vemdiffuse")
-    monkeypatch.setattr("emdiffuse.decision.decision.FILLER", shipped.model_ref("vemdiffuse"))
-    monkeypatch.setitem(CORRECTING, "denoiser", "emdiffuse-n@1")
-    monkeypatch.setattr("emdiffuse.training.recipes.steps_in", lambda minutes: 2)
+    monkeypatch.setattr("emdiffuse.decision.decision.SHIPPED_GAP_FILLER", shipped.model_ref("vemdiffuse"))
+    monkeypatch.setitem(SLICE_CORRECTION_KEYS, "denoiser", "emdiffuse-n@1")
+    monkeypatch.setattr("emdiffuse.training.recipes.steps_for_minutes", lambda minutes: 2)
     monkeypatch.chdir(tmp_path)
     return tmp_path
 

@@ -17,14 +17,14 @@ from slurm_answers import answer
 from benchmarks.support.simulated_gpus import simulated
 from benchmarks.support.simulated_gpus.cards import A100, M2
 from emdiffuse.config import Model, read_config
-from emdiffuse.config.shipped import SHIPPED, SHIPPED_FOLDER
+from emdiffuse.config.shipped import SHIPPED_FOLDER, SHIPPED_TASKS
 from emdiffuse.doctor import checks as doctor
 from emdiffuse.doctor import model_trials
-from emdiffuse.doctor.checks import Check, examine
-from emdiffuse.models.networks.build import NoDetail
+from emdiffuse.doctor.checks import Check, check_machine
+from emdiffuse.models.networks.build import ZeroFlowNetwork
 from emdiffuse.project.estimation import costs, speed, summary, workload
 from emdiffuse.project.estimation.estimate import estimate
-from emdiffuse.project.estimation.speed import Speed, Trials
+from emdiffuse.project.estimation.speed import NetworkSpeed, SpeedTrials
 from emdiffuse.project.estimation.stage_costs import stage_costs
 from emdiffuse.project.rules import RULES
 from emdiffuse.restoration.planning.plan import read_plan
@@ -40,20 +40,20 @@ def _short_disk_trial(monkeypatch):
 
 def findings(folder):
     """Return the findings by subject."""
-    return {check.subject: check for check in examine(folder)}
+    return {check.subject: check for check in check_machine(folder)}
 
 
 def test_doctor_accepts_this_machine(tmp_path):
     checks = findings(tmp_path)
     assert not any(check.fatal for check in checks.values())
     assert checks["PyTorch"].finding.startswith(torch.__version__)
-    assert f"{machine.cores()} cores" in checks["machine"].finding
+    assert f"{machine.available_cores()} cores" in checks["machine"].finding
     assert "MB and" in checks["disk"].finding and not list(tmp_path.iterdir())
 
 
 def test_doctor_gives_advice_for_each_shortcoming(tmp_path, monkeypatch):
     monkeypatch.setattr(sys, "version_info", (3, 99, 0, "final", 0))
-    monkeypatch.setattr(machine, "gpus", lambda: ["NVIDIA A100"])
+    monkeypatch.setattr(machine, "gpu_names", lambda: ["NVIDIA A100"])
     monkeypatch.setattr(torch.version, "cuda", None)
     monkeypatch.setattr(torch.cuda, "is_available", lambda: False)
     monkeypatch.setattr(doctor.shutil, "which", lambda name: "/bin/sinfo" if name == "sinfo" else None)
@@ -63,31 +63,31 @@ def test_doctor_gives_advice_for_each_shortcoming(tmp_path, monkeypatch):
         "show config": "AccountingStorageType = (null)\nMinJobAge = 10 sec\n",
     }
     answer(monkeypatch, answers)
-    monkeypatch.setattr(doctor, "SLOW_BYTES", 1e15)
+    monkeypatch.setattr(doctor, "MIN_BYTES_PER_SECOND", 1e15)
 
     def foreign(purpose):
         raise ConfigError(f"{purpose} needs another torchvision")
 
     monkeypatch.setattr(doctor, "require_torchvision", foreign)
     monkeypatch.setitem(doctor.EXTRAS, "napari", ("no_such_module",))
-    checks = list(examine(tmp_path))
+    checks = list(check_machine(tmp_path))
     advice = {check.subject: check.advice for check in checks if check.advice}
     assert not any(check.fatal for check in checks) and "the tests run with" in advice["Python"]
     assert "has no CUDA support" in advice["GPU"] and "MinJobAge" in advice["accounting"]
     assert "only for training" in advice["preemption"] and "needs another" in advice["torchvision"]
     assert "faster disk" in advice["disk"] and "ssh -L" in advice["browser"]
     assert any("pip install '.[napari]'" in check.advice for check in checks)
-    text = doctor.text(checks)
+    text = doctor.format_checks(checks)
     assert " > Python" in text and text.count("\n") + 1 == len(checks) + sum(1 for c in checks if c.advice)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("card", [A100, M2], ids=lambda card: card.name)
 def test_doctor_compares_every_shipped_model_with_the_cpu(card, monkeypatch):
-    monkeypatch.setattr(model_trials, "SIDES", (64,))
+    monkeypatch.setattr(model_trials, "SLICE_SIDES", (64,))
     with simulated(card):
-        checks = list(doctor.try_models())
-    assert {*SHIPPED, "stack"} <= {check.subject for check in checks}
+        checks = list(doctor.check_models())
+    assert {*SHIPPED_TASKS, "stack"} <= {check.subject for check in checks}
     for check in checks:
         assert not check.advice and f"Mvoxel/s on {card.kind}; " in check.finding, check
 
@@ -97,10 +97,10 @@ def test_doctor_compares_every_shipped_model_with_the_cpu(card, monkeypatch):
 )
 def test_doctor_reports_a_device_that_fails_or_computes_wrongly(fault, finding, monkeypatch):
     monkeypatch.setattr(model_trials, "TRIALS", {"linear": model_trials.TRIALS["linear"]})
-    monkeypatch.setattr(model_trials, "SIDES", (64,))
-    monkeypatch.setattr(NoDetail, "forward", lambda _, x, *others: fault(x) if x.is_cuda else x)
+    monkeypatch.setattr(model_trials, "SLICE_SIDES", (64,))
+    monkeypatch.setattr(ZeroFlowNetwork, "forward", lambda _, x, *others: fault(x) if x.is_cuda else x)
     with simulated(A100):
-        (check,) = doctor.try_models()
+        (check,) = doctor.check_models()
     assert check.fatal and finding in check.finding and "--device cpu" in check.advice
 
 
@@ -110,12 +110,12 @@ def test_folder_that_cannot_be_written_to_is_reported(tmp_path):
 
 
 def test_missing_system_libraries_of_napari_are_named_by_package(monkeypatch):
-    monkeypatch.setattr(doctor, "LIBRARIES", {"libc.so.6": "libc6", "libabsent.so.0": "libabsent0"})
-    assert doctor._libraries().advice.endswith("apt install libabsent0")
+    monkeypatch.setattr(doctor, "QT_LIBRARIES", {"libc.so.6": "libc6", "libabsent.so.0": "libabsent0"})
+    assert doctor._check_qt_libraries().advice.endswith("apt install libabsent0")
 
 
 def test_every_extra_has_a_purpose():
-    assert doctor.EXTRAS.keys() <= doctor.PURPOSES.keys()
+    assert doctor.EXTRAS.keys() <= doctor.EXTRA_PURPOSES.keys()
 
 
 def test_doctor_recommends_bfloat16_only_where_it_is_native(tmp_path, monkeypatch):
@@ -123,11 +123,11 @@ def test_doctor_recommends_bfloat16_only_where_it_is_native(tmp_path, monkeypatc
         (tmp_path / "cpuinfo").write_text(f"flags : {flags}\n")
         assert doctor.machine.has_native_bfloat16(tmp_path / "cpuinfo") is native
     monkeypatch.setattr(doctor.machine, "has_native_bfloat16", lambda: True)
-    assert any("--precision bfloat16" in check.advice for check in examine(tmp_path))
+    assert any("--precision bfloat16" in check.advice for check in check_machine(tmp_path))
 
 
 def test_doctor_gives_no_advice_for_passed_checks():
-    assert doctor.text([Check("thing", "fine")]) == "ok thing       fine"
+    assert doctor.format_checks([Check("thing", "fine")]) == "ok thing       fine"
 
 
 @pytest.fixture
@@ -172,7 +172,7 @@ def test_estimate_counts_match_the_plan(config, dataset, small_model):
 @pytest.mark.parametrize("name", ["vemdiffuse", "emdiffuse-n"])
 def test_estimate_is_the_same_for_model_name_and_folder(config, name):
     values = yaml.safe_load(config.read_text())
-    values["models"] = {"there": {"task": SHIPPED[name]}}
+    values["models"] = {"there": {"task": SHIPPED_TASKS[name]}}
     values["restorations"] = [{"dataset": "thick", "model": "there"}]
     counted = []
     for weights in (name, str(SHIPPED_FOLDER / name)):
@@ -186,15 +186,15 @@ def test_estimate_is_the_same_for_model_name_and_folder(config, name):
 
 
 def with_speed(counted, seconds, gpu_cores, workers, slowness=1.0):
-    fixed = Speed(seconds, seconds / 100)
+    fixed = NetworkSpeed(seconds, seconds / 100)
     trials = SimpleNamespace(gpu_cores=gpu_cores, slowness=slowness, ratio=lambda _: 0.5)
     trials.restoration = trials.training = lambda *_: fixed
     return stage_costs(counted, trials, workers, workers)
 
 
 def test_trials_run_existing_and_untrained_models(config, monkeypatch):
-    monkeypatch.setattr(speed, "SECONDS", 1e-9)
-    counted, trials = estimate(read_config(config)), Trials("cpu")
+    monkeypatch.setattr(speed, "MIN_TRIAL_SECONDS", 1e-9)
+    counted, trials = estimate(read_config(config)), SpeedTrials("cpu")
     training = trials.training(counted.config.models["learned"], counted.training_runs["learned"])
     for measured in (*map(trials.restoration, counted.restorations), training):
         assert 0 < measured.modelled < measured.seconds < 1
@@ -202,13 +202,13 @@ def test_trials_run_existing_and_untrained_models(config, monkeypatch):
 
 
 def test_trials_count_the_arithmetic_of_a_reverse_process(config, monkeypatch):
-    monkeypatch.setattr(speed, "SECONDS", 1e-9)
+    monkeypatch.setattr(speed, "MIN_TRIAL_SECONDS", 1e-9)
     values = yaml.safe_load(config.read_text())
     values["models"] = {"there": {"task": "emdiffuse-n", "weights": "emdiffuse-n"}}
     del values["restorations"][1]
     config.write_text(yaml.safe_dump(values))
     (cost,) = estimate(read_config(config)).restorations
-    assert Trials("cpu").restoration(cost).modelled > 0
+    assert SpeedTrials("cpu").restoration(cost).modelled > 0
 
 
 def test_requests_and_estimate_have_the_same_costs(config):
@@ -220,7 +220,7 @@ def test_requests_and_estimate_have_the_same_costs(config):
     tifffile.imwrite("thick.tif", np.random.default_rng(0).integers(256, size=(40, 200, 200), dtype=np.uint8))
     config.write_text(yaml.safe_dump(values))
     counted = estimate(read_config(config))
-    fields = workload.measure(counted.config, config.parent, lambda _: [Path("thick.tif")])
+    fields = workload.measure_workload(counted.config, config.parent, lambda _: [Path("thick.tif")])
     work = workload.Workload(counted.config.datasets, limits={"convert": 1, "align": 1}, **fields)
     stages, slow = (with_speed(counted, 0, 0, 1, slowness) for slowness in (1, 3))
     for rule in ("acquire", "motion", "align", "restore", "stitch", "export_result"):
@@ -235,7 +235,7 @@ def test_requests_and_estimate_have_the_same_costs(config):
 def test_patches_include_the_blocks_that_are_restored_for_them():
     def seconds(voxels, **patches):
         model = Model(task="vemdiffuse-a", datasets=["a"], factor=6, patches=patches)
-        return costs.seconds_of("patches", costs.size_of_patches(model, voxels))
+        return costs.work_seconds("patches", costs.size_of_patches(model, voxels))
 
     def restoring(voxels, limit):
         return seconds(voxels, limit=limit, restored_planes=True) - seconds(voxels, limit=limit)
@@ -250,7 +250,7 @@ def test_estimated_size_of_a_dataset_is_that_of_its_store(config):
     acquire("cubes.tif", (10, 10, 10), config.parent / "cubes.ome.zarr", "cubes")
     stored = sum(path.stat().st_size for path in config.parent.glob("cubes.ome.zarr/0/c/*/*/*"))
     extent = estimate(read_config(config)).extents["cubes"]
-    assert extent.work.voxels * speed.compression(extent) == pytest.approx(stored, rel=0.1)
+    assert extent.work.voxels * speed.compression_ratio(extent) == pytest.approx(stored, rel=0.1)
 
 
 def test_estimate_counts_pairs_before_and_after_they_are_archived(config, specimen):
@@ -305,30 +305,30 @@ def test_gpu_hours_include_the_wait_for_too_few_cores(config):
     start = len(counted.restorations) * RULES["restore"].start
     one, four = (stages["restore"].gpu - start for stages in runs)
     assert one == pytest.approx(4 * four, rel=0.01)
-    assert "the wait for the 4 cores" in summary.text(counted, runs[1], 1, 4)
+    assert "the wait for the 4 cores" in summary.format_estimate(counted, runs[1], 1, 4)
 
 
 def test_without_a_gpu_its_hours_are_modelled(config):
     counted = estimate(read_config(config))
     stages = with_speed(counted, 1.0, 0, 1)
     assert stages["train"].modelled == pytest.approx(50 * 4 * 64 * 64 / 100, rel=0.01)
-    assert "modelled GPU hours are 2.28 for train and " in summary.text(counted, stages, 1)
+    assert "modelled GPU hours are 2.28 for train and " in summary.format_estimate(counted, stages, 1)
     long_training = {"train": stages["train"]._replace(cpu=31_712 * 3600)}
-    assert "31700 CPU hours" in summary.text(counted, long_training, 1)
+    assert "31700 CPU hours" in summary.format_estimate(counted, long_training, 1)
 
 
 @pytest.mark.parametrize(("native", "on_gpu"), [(True, False), (False, False), (True, True)])
 def test_estimate_recommends_bfloat16_only_on_a_processor_that_has_it(config, monkeypatch, native, on_gpu):
     monkeypatch.setattr(machine, "has_native_bfloat16", lambda: native)
     counted = estimate(read_config(config))
-    text = summary.text(counted, with_speed(counted, 1e-2, on_gpu, 2), 2)
+    text = summary.format_estimate(counted, with_speed(counted, 1e-2, on_gpu, 2), 2)
     assert ("precision: bfloat16" in text) == (native and not on_gpu)
 
 
 def test_printed_estimate_has_every_stage_and_their_sum(config):
     counted = estimate(read_config(config))
     stages = with_speed(counted, 1e-2, False, 2)
-    text = summary.text(counted, stages, 2, cards=("A100",))
+    text = summary.format_estimate(counted, stages, 2, cards=("A100",))
     assert {"acquire", "register", "patches", "train", "restore", "stitch", "report"} <= set(stages)
     assert all(f"\n{name} " in text for name in stages)
     assert f"{sum(stage.cpu for stage in stages.values()) / 3600:.3g} CPU hours, 0 GPU hours" in text

@@ -15,19 +15,19 @@ import yaml
 from helpers import write_volume
 from slurm_answers import answer
 
-from emdiffuse.acquisition.discovery import Input
+from emdiffuse.acquisition.discovery import InputDataset
 from emdiffuse.config import Dataset, validate
 from emdiffuse.config.settings import parse
 from emdiffuse.config.sheet import read_sheet
 from emdiffuse.config.shipped import shipped_model_for
 from emdiffuse.config.voxel_sizes import parse_voxel_size
 from emdiffuse.models.description import read_description
-from emdiffuse.project.completion import complete
-from emdiffuse.project.creation.cluster import Cluster
+from emdiffuse.project.completion import complete_config
+from emdiffuse.project.creation.cluster import ClusterSettings
 from emdiffuse.project.creation.initialise import InitOptions, initialise
-from emdiffuse.project.creation.opening import Opening
+from emdiffuse.project.creation.opening import SourceOptions
 from emdiffuse.project.creation.proposal import GivenModel
-from emdiffuse.project.creation.survey import survey, with_unique_names
+from emdiffuse.project.creation.survey import describe_dataset, with_unique_names
 from emdiffuse.project.creation.write import slurm_profile
 from emdiffuse.runtime.errors import ConfigError, EmdiffuseError
 from emdiffuse.training.starting_model import width_notices
@@ -66,7 +66,7 @@ def written(folder, raw, *names, train=True, **wishes):
     """Write a workflow folder for some of the data; return its configuration as seen by the workflow."""
     initialise(folder, InitOptions(tuple(str(raw / name) for name in names), train=train, **wishes))
     with contextlib.chdir(folder):
-        return complete(validate(yaml.safe_load((folder / "config.yaml").read_text())))
+        return complete_config(validate(yaml.safe_load((folder / "config.yaml").read_text())))
 
 
 THICK, CUBE = (60.0, 10.0, 10.0), (10.0, 10.0, 10.0)
@@ -118,7 +118,7 @@ def test_named_task_is_trained_and_compared_with_the_shipped_model(
     task, names, learned, recipe, raw, tmp_path
 ):
     sizes = tuple(THICK if name.startswith("sized") else CUBE for name in names)
-    cluster = Cluster(gpu_partition="gpu" if task.endswith(("-r", "-i")) else None)
+    cluster = ClusterSettings(gpu_partition="gpu" if task.endswith(("-r", "-i")) else None)
     wishes = {"train": False, "task": task, "recipe": recipe, "cluster": cluster}
     config = written(tmp_path / "run", raw, *names, sizes=sizes, **wishes)
     ((name, model),) = ((name, model) for name, model in config.models.items() if model.datasets)
@@ -213,7 +213,7 @@ def test_volumes_and_images_named_for_testing_are_not_trained_on(
 
 @pytest.mark.parametrize("size", [CUBE, (5.24, 4, 4)])
 def test_isotropic_volume_trains_for_the_stated_factor(size, raw, tmp_path):
-    opening = Opening(factor=Fraction(4))
+    opening = SourceOptions(factor=Fraction(4))
     config = written(tmp_path / "run", raw, "deep.tif", sizes=(size,), task="vemdiffuse-i", opening=opening)
     assert config.models["gaps"].factors == (4,) and config.models["gaps"].datasets == ("deep",)
     assert config.voxel_size("deep_held_out_thin") == (4 * size[1], *size[1:])
@@ -414,7 +414,7 @@ def test_dataset_names_follow_file_names_where_valid(raw, tmp_path, sheet):
 
 
 def test_duplicate_dataset_names_are_made_unique(raw):
-    result = with_unique_names(2 * survey(Input.at(raw / "thick.tif"), raw))
+    result = with_unique_names(2 * describe_dataset(InputDataset.from_source(raw / "thick.tif"), raw))
     assert [(item.name, item.source) for item in result] == [("thick", "thick.tif"), ("thick_2", "thick.tif")]
 
 
@@ -439,7 +439,7 @@ SINFO = "short*|1:00:00|(null)\nlong|7-00:00:00|(null)\nfast|infinite|gpu:a100:4
 def test_cluster_profile_requests_the_given_partitions(gpu, raw, tmp_path, monkeypatch):
     lines = SINFO if gpu else "short*|1:00:00|(null)\n"
     answer(monkeypatch, {"sinfo": lines})
-    written(tmp_path / "run", raw, "thick.tif", sizes=(THICK,), cluster=Cluster(account="lab7"))
+    written(tmp_path / "run", raw, "thick.tif", sizes=(THICK,), cluster=ClusterSettings(account="lab7"))
     profile = yaml.safe_load((tmp_path / "run/profiles/slurm/profile.yaml").read_text())
     assert profile["default-resources"]["slurm_partition"] == "short"
     assert profile["default-resources"]["slurm_account"] == "lab7"
@@ -449,7 +449,10 @@ def test_cluster_profile_requests_the_given_partitions(gpu, raw, tmp_path, monke
 
 
 def test_unknown_cluster_settings_stay_marked():
-    assert slurm_profile(Cluster()).count("EDIT") == slurm_profile(Cluster(partition="x")).count("EDIT") + 1
+    assert (
+        slurm_profile(ClusterSettings()).count("EDIT")
+        == slurm_profile(ClusterSettings(partition="x")).count("EDIT") + 1
+    )
 
 
 SHEETS = {

@@ -13,7 +13,7 @@ from helpers import ROOT, write_volume
 from npe2 import PluginManifest
 from programs import require
 
-from emdiffuse.config.sources import ENDINGS
+from emdiffuse.config.sources import FORMAT_BY_EXTENSION
 from emdiffuse.napari.reader import get_reader, read
 
 NUMBER = 77 + os.getpid() % 1000
@@ -41,7 +41,7 @@ def test_plugin_manifest_is_valid():
     manifest.validate_imports()
     assert [widget.display_name for widget in manifest.contributions.widgets] == ["Restore"]
     (reader,) = manifest.contributions.readers
-    assert {f"*{ending}" for ending in ENDINGS} <= set(reader.filename_patterns)
+    assert {f"*{ending}" for ending in FORMAT_BY_EXTENSION} <= set(reader.filename_patterns)
 
 
 def test_reader_splits_channels_stacks_images_and_declines_other_folders(tmp_path):

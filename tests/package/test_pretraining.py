@@ -15,7 +15,7 @@ from helpers import ROOT, write_volume
 from safetensors.torch import load_file
 
 from emdiffuse.config import Model
-from emdiffuse.config.shipped import SHIPPED_FOLDER, model_folder, newest, read_table
+from emdiffuse.config.shipped import SHIPPED_FOLDER, model_folder, newest_version, read_model_table
 from emdiffuse.models.networks.build import load_network
 from emdiffuse.models.shipped import verify_shipped
 from emdiffuse.patches.cut import cut_patches
@@ -51,10 +51,10 @@ def test_shipping_keeps_the_previous_version_and_lists_the_checksums(load, tmp_p
     shipped = tmp_path / "weights"
     shutil.copytree(SHIPPED_FOLDER / name, shipped / name)
     shutil.copy(SHIPPED_FOLDER / "README.md", shipped)
-    version = newest(name)
+    version = newest_version(name)
     monkeypatch.setattr(ship, "SHIPPED_FOLDER", shipped)
     ship.write_table(
-        [row for row in read_table(SHIPPED_FOLDER) if (row.name, row.version) == (name, version)]
+        [row for row in read_model_table(SHIPPED_FOLDER) if (row.name, row.version) == (name, version)]
     )
 
     run(ship, name, model_folder(f"{name}@2"))
@@ -63,7 +63,7 @@ def test_shipping_keeps_the_previous_version_and_lists_the_checksums(load, tmp_p
     assert_trained(weights_of(shipped / name), weights_of(SHIPPED_FOLDER / name))
 
     run(ship, name, model_folder(f"{name}@2"))  # the same weights again
-    weights = [row.file for row in read_table(shipped) if row.file.endswith(".safetensors")]
+    weights = [row.file for row in read_model_table(shipped) if row.file.endswith(".safetensors")]
     assert weights == [previous, f"{name}/model.safetensors", f"{name}/model.safetensors"]
     assert verify_shipped(shipped) == len([*shipped.glob("*/*"), "README.md"])
 

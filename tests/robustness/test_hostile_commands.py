@@ -174,8 +174,9 @@ def call(samples, tmp_path, monkeypatch):
     shutil.copytree(samples, workspace)
     monkeypatch.chdir(workspace)
     monkeypatch.setattr("emdiffuse.viewing.browser.wait", lambda: None)  # for Ctrl-C
-    monkeypatch.setattr("emdiffuse.acquisition.samples._images", tuple)  # simulating these takes seconds
-    monkeypatch.setattr("emdiffuse.acquisition.samples._volumes", tuple)
+    # simulating these takes seconds
+    monkeypatch.setattr("emdiffuse.acquisition.samples._image_samples", tuple)
+    monkeypatch.setattr("emdiffuse.acquisition.samples._volume_samples", tuple)
     for variable in ("OMP_NUM_THREADS", "MKL_NUM_THREADS", "OPENBLAS_NUM_THREADS"):
         monkeypatch.setenv(variable, "1")
 

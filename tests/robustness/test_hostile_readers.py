@@ -14,7 +14,7 @@ from hostile import as_text, bounded, damages, odd_files, variants
 from microscope_files import amira, czi, digital_micrograph, fibsem, imaris, n5, nrrd, webknossos
 
 from emdiffuse.config.reading import Raw, Reading
-from emdiffuse.config.sources import Kind, parse_source
+from emdiffuse.config.sources import SourceFormat, parse_source
 from emdiffuse.readers import open_source
 from emdiffuse.writers import VolumeFormat
 from emdiffuse.writers.export import export_volume
@@ -149,4 +149,4 @@ def test_every_reader_has_a_sample(tmp_path):
     for number, make in enumerate(MAKERS.values()):
         (tmp_path / str(number)).mkdir()
         kinds.add(parse_source(str(make(tmp_path / str(number)))).kind)
-    assert kinds == set(typing.get_args(Kind))
+    assert kinds == set(typing.get_args(SourceFormat))

@@ -27,11 +27,11 @@ from emdiffuse.registration.register import register
 from emdiffuse.restoration.planning.planner import make_plan
 from emdiffuse.runtime.errors import OutputError
 from emdiffuse.runtime.files import atomic
-from emdiffuse.runtime.files.additions import KEPT
-from emdiffuse.runtime.files.atomic import replaced, swap_in
-from emdiffuse.runtime.files.replacing import overwriting
+from emdiffuse.runtime.files.additions import METADATA_BACKUP
+from emdiffuse.runtime.files.atomic import atomic_folder, swap_in
+from emdiffuse.runtime.files.replacing import overwrite_option
 from emdiffuse.stores.volume import write_group
-from emdiffuse.training.raft_training import Recipe, read_sources, train_raft
+from emdiffuse.training.raft_training import RaftSettings, read_sources, train_raft
 
 NOISE = Degrade(dataset="a", noise={"electrons": 20})
 SIZE = (10.0, 10.0, 10.0)
@@ -67,12 +67,12 @@ def foreign(workspace, source):
 
 def foreign_store(workspace, source):
     folder = workspace / "mine.zarr"
-    shutil.copytree(workspace / "volume.ome.zarr", folder, ignore=shutil.ignore_patterns(KEPT))
+    shutil.copytree(workspace / "volume.ome.zarr", folder, ignore=shutil.ignore_patterns(METADATA_BACKUP))
     return folder
 
 
 def notes_in_our_own(workspace, source):
-    with replaced(workspace / "mine.zarr") as partial:
+    with atomic_folder(workspace / "mine.zarr") as partial:
         write_group(partial, {})
     (workspace / "mine.zarr/notes.txt").write_text("years of work")
     return workspace / "mine.zarr"
@@ -148,7 +148,7 @@ def test_plan_does_not_delete_its_own_input(workspace, small_model):
 
 def train_flow(workspace, out):
     stack = workspace / "stack.tif"
-    train_raft(read_sources([stack], []), out, Recipe(minutes=0.001, batch=1, updates=1), [stack])
+    train_raft(read_sources([stack], []), out, RaftSettings(minutes=0.001, batch=1, updates=1), [stack])
 
 
 ONE_CALL = Sampler(steps=1)
@@ -191,7 +191,7 @@ def test_foreign_file_is_not_replaced(workspace, maker):
     for content in ("years of work", (workspace / "scan.tif").read_bytes().decode("latin-1"), ""):
         out.write_text(content, encoding="latin-1")
         before = snapshot(workspace)
-        with pytest.raises(OutputError, match=f"{out.name}: .*`--overwrite`"), overwriting(False):
+        with pytest.raises(OutputError, match=f"{out.name}: .*`--overwrite`"), overwrite_option(False):
             make(workspace, out)
         assert snapshot(workspace) == before
 
@@ -262,7 +262,7 @@ def test_replacement_is_atomic(tmp_path, monkeypatch, exchange):
     if not exchange:
         monkeypatch.setattr(atomic.system, "exchange", lambda *_: False)
     for number in "12":
-        with replaced(tmp_path / "a.zarr") as partial:
+        with atomic_folder(tmp_path / "a.zarr") as partial:
             (partial / "c").mkdir()
             (partial / "c" / number).touch()
     assert [path.name for path in (tmp_path / "a.zarr/c").iterdir()] == ["2"]
@@ -278,7 +278,7 @@ def test_files_have_the_permissions_of_the_umask(workspace, umask):
     try:
         image_model(workspace / "best")
         enhance(workspace / "scan.tif", workspace / "out/out.tif", Enhancement(workspace / "model", ONE_CALL))
-        with replaced(workspace / "a.zarr") as partial:
+        with atomic_folder(workspace / "a.zarr") as partial:
             atomic.write_atomically(partial / "zarr.json", "{}")
     finally:
         os.umask(before)

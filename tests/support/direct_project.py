@@ -12,18 +12,18 @@ from emdiffuse.cli import stages
 from emdiffuse.config import Config, layout
 from emdiffuse.config.layout import RESULTS
 from emdiffuse.config.shipped import model_folder
-from emdiffuse.project.completion import complete
-from emdiffuse.project.running.data.cleaning import Cleaning
+from emdiffuse.project.completion import complete_config
+from emdiffuse.project.running.data.cleaning import StoreCleaner
 from emdiffuse.project.running.data.raw_inputs import RawInput
 from emdiffuse.restoration.output.stitch import pyramid, stitch
 from emdiffuse.restoration.planning.planner import make_plan
 from emdiffuse.restoration.running.worker import restore
 from emdiffuse.stores.array import Array
 
-ACQUIRED = layout.acquired(RESULTS, "a")
-REGISTERED = layout.registered(RESULTS, "a")
+ACQUIRED = layout.acquired_store(RESULTS, "a")
+REGISTERED = layout.registered_store(RESULTS, "a")
 QUALITY = layout.alignment_quality(RESULTS, "a")
-RESTORED = layout.restored(RESULTS, "a", "m")
+RESTORED = layout.restored_store(RESULTS, "a", "m")
 LABELS = RESTORED / "restored/labels/cells"
 FACTOR = 2
 
@@ -53,7 +53,7 @@ def settings(**keys) -> dict:
 
 
 def configured(**keys) -> Config:
-    return complete(Config.model_validate(settings(**keys)))
+    return complete_config(Config.model_validate(settings(**keys)))
 
 
 def raw(**keys) -> RawInput:
@@ -80,7 +80,7 @@ def run(**keys) -> None:
 
 
 def clean(**keys) -> None:
-    cleaning = Cleaning(configured(**keys), Path())
+    cleaning = StoreCleaner(configured(**keys), Path())
     cleaning.delete([store.path for store in cleaning.stores() if not store.kept])
 
 

@@ -10,7 +10,7 @@ from emdiffuse.core.slice_grid import SliceGrid
 from emdiffuse.evaluation.baselines import interpolate
 from emdiffuse.evaluation.evaluate import evaluate
 from emdiffuse.stores.array import create_image_array
-from emdiffuse.stores.volume import write_image
+from emdiffuse.stores.volume import write_image_metadata
 
 
 def tissue(shape, seed=0, dtype=np.uint8):
@@ -53,7 +53,7 @@ class Case:
                 "model": "m",
                 "estimator": "posterior mean in one network evaluation",
             }
-        write_image(path, name, voxel_size, volume_facts(values, voxel_size, **defaults | facts))
+        write_image_metadata(path, name, voxel_size, volume_facts(values, voxel_size, **defaults | facts))
 
     def run(self):
         paths = (self.folder / f"{name}.ome.zarr" for name in ("restored", "thin", "truth"))

@@ -136,8 +136,8 @@ def _warm_up() -> None:
     from emdiffuse.cli import app
     from emdiffuse.config import Config, Dataset, Restoration
     from emdiffuse.config.settings import Section
-    from emdiffuse.config.text import ExpectedValue
-    from emdiffuse.runtime.memory import this_build
+    from emdiffuse.config.text import SchemaNode
+    from emdiffuse.runtime.memory import current_build_digest
 
     typer.main.get_command = functools.cache(typer.main.get_command)
     typer.main.get_command(app)
@@ -147,8 +147,8 @@ def _warm_up() -> None:
         section.model_rebuild(raise_errors=False)  # otherwise, validators are built on first use
         sections += section.__subclasses__()
     for section in (Config, Dataset, Restoration):
-        ExpectedValue.of(section)
-    this_build()
+        SchemaNode.of(section)
+    current_build_digest()
     figure = Figure()
     figure.subplots().imshow([[0]])
     figure.savefig(io.BytesIO())

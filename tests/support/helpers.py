@@ -11,10 +11,10 @@ import pytest
 from filelock import FileLock
 
 from emdiffuse.stores.array import create_image_array
-from emdiffuse.stores.facts import PairField, PairsFacts, RestoredFacts, VolumeFacts
+from emdiffuse.stores.facts import PairField, PairsMetadata, RestoredMetadata, VolumeMetadata
 from emdiffuse.stores.pairs import finish_pairs
-from emdiffuse.stores.provenance import made_by
-from emdiffuse.stores.volume import write_image
+from emdiffuse.stores.provenance import stage_provenance
+from emdiffuse.stores.volume import write_image_metadata
 
 ROOT = Path(__file__).parents[2]
 INTENSITY = {"minimum": 0.0, "maximum": 255.0, "low": 20.0, "high": 230.0}
@@ -41,13 +41,15 @@ RESTORED = {"model", "task", "estimator", "sampler", "weights", "calibration", "
 RESTORED |= {"real_slices", "reliability"}
 
 
-def volume_facts(values: np.ndarray, voxel_size: Sequence[float], **facts: object) -> VolumeFacts:
+def volume_facts(values: np.ndarray, voxel_size: Sequence[float], **facts: object) -> VolumeMetadata:
     """Return the metadata of a volume, or of a restored volume if one of its keys is given."""
     content = hashlib.sha256(values.tobytes()).hexdigest()
-    made = made_by("test", "", {"content": content, "voxel_size": list(voxel_size), "facts": repr(facts)})
+    made = stage_provenance(
+        "test", "", {"content": content, "voxel_size": list(voxel_size), "facts": repr(facts)}
+    )
     if RESTORED & facts.keys():
-        return RestoredFacts.model_validate({"made": made, **facts, "stage": "restored"})
-    return VolumeFacts.model_validate({"stage": "register", "made": made, **facts})
+        return RestoredMetadata.model_validate({"made": made, **facts, "stage": "restored"})
+    return VolumeMetadata.model_validate({"stage": "register", "made": made, **facts})
 
 
 def write_volume(
@@ -59,7 +61,7 @@ def write_volume(
     for box in array.boxes():
         array[box] = values[box]
     known = {"dataset": path.name.split(".")[0], "intensity": INTENSITY, **facts}
-    write_image(path, path.name, voxel_size, volume_facts(values, voxel_size, **known))
+    write_image_metadata(path, path.name, voxel_size, volume_facts(values, voxel_size, **known))
     return path
 
 
@@ -68,7 +70,7 @@ def write_pairs(
 ) -> Path:
     """Write a store of registered image pairs (moving, fixed), one per field, like the pipeline."""
     fields = []
-    made = made_by("test", "", {"content": hashlib.sha256(repr(pairs).encode()).hexdigest()})
+    made = stage_provenance("test", "", {"content": hashlib.sha256(repr(pairs).encode()).hexdigest()})
     for number, pair in enumerate(pairs):
         group = f"{number:04d}"
         for name, image, side in zip(("moving", "fixed"), pair, (5.0 * scale, 5.0), strict=True):
@@ -76,7 +78,7 @@ def write_pairs(
         fields.append(PairField(group=group, name=f"cell_1/noise_level_1/image{number}"))
     name = path.name.split(".")[0]
     known = {"stage": "register", "dataset": name, "made": made, "scale": scale, "fields": tuple(fields)}
-    finish_pairs(path, PairsFacts.model_validate({**known, **facts}))
+    finish_pairs(path, PairsMetadata.model_validate({**known, **facts}))
     return path
 
 

@@ -24,14 +24,14 @@ def train_briefly(monkeypatch, steps=2, samples=False):
     if not samples:
         monkeypatch.setattr("emdiffuse.training.result.sample_errors", lambda model, trials: np.ones(2))
     for name, value in {
-        "training.recipes.steps_in": lambda minutes: steps,
-        "training.recipes.DATA_SCALES": (0.005, 0.005),
+        "training.recipes.steps_for_minutes": lambda minutes: steps,
+        "training.recipes.DATA_SCALE_RANGE": (0.005, 0.005),
         "enhance.distillation.TRAINING_WINDOWS": 3,
         "enhance.distillation.TEST_WINDOWS": 1,
-        "patches.held_out.MOST_VOLUMES": 1,
-        "patches.held_out.MOST_IMAGES": 1,
-        "patches.held_out.GAPS": 4,
-        "training.validation.PATCHES": 2,
+        "patches.held_out.MAX_VOLUME_REGIONS": 1,
+        "patches.held_out.MAX_IMAGE_REGIONS": 1,
+        "patches.held_out.MAX_REGION_GAPS": 4,
+        "training.validation.PATCHES_PER_VALIDATION": 2,
     }.items():
         monkeypatch.setattr(f"emdiffuse.{name}", value)
 

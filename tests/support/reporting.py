@@ -18,7 +18,7 @@ from emdiffuse.config.settings import parse
 from emdiffuse.evaluation.evaluate import evaluate
 from emdiffuse.evaluation.report.write import write_report
 from emdiffuse.stores.array import create_image_array
-from emdiffuse.stores.volume import write_image
+from emdiffuse.stores.volume import write_image_metadata
 
 CONFIG = {
     "datasets": {
@@ -69,8 +69,8 @@ CALIBRATION = {
 def whole_range():
     """Let panels show the smallest value as black and the largest as white; the toy volumes are small."""
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("emdiffuse.imaging.figures.PERCENTILES", (0, 100))
-        patch.setattr("emdiffuse.evaluation.report.pictures.SIDE", 64)
+        patch.setattr("emdiffuse.imaging.figures.DISPLAY_PERCENTILES", (0, 100))
+        patch.setattr("emdiffuse.evaluation.report.pictures.MAX_REGION_SIDE", 64)
         yield
 
 
@@ -80,7 +80,7 @@ def write(
     shutil.rmtree(path, ignore_errors=True)
     array = create_image_array(path / "0", values.shape, values.dtype)
     array[:, :, :] = values
-    write_image(path, path.name, voxel_size, volume_facts(values, voxel_size, **facts))
+    write_image_metadata(path, path.name, voxel_size, volume_facts(values, voxel_size, **facts))
 
 
 def run(folder: Path, restored: np.ndarray, truth: np.ndarray) -> None:

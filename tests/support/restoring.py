@@ -9,7 +9,7 @@ import torch
 
 from emdiffuse.config import Restoration
 from emdiffuse.core.networks.native import NativeNetwork
-from emdiffuse.models.description import Description
+from emdiffuse.models.description import ModelDescription
 from emdiffuse.models.networks.weights import save_model
 from emdiffuse.restoration.output.stitch import pyramid, stitch
 from emdiffuse.restoration.planning.plan import read_plan
@@ -49,7 +49,7 @@ def image_model(folder, task="emdiffuse-n"):
         "task": task,
         "network": {"architecture": "native", **spec},
     }
-    save_model(folder, network, Description.model_validate(description))
+    save_model(folder, network, ModelDescription.model_validate(description))
     return folder
 
 
@@ -75,7 +75,7 @@ def volumes(plan):
 
 def small_shards():
     """Return a context in which new arrays have shards of 32 x 64 x 64 voxels."""
-    return mock.patch.object(array, "shard_shape", partial(array.shard_shape, shard=array.CHUNK))
+    return mock.patch.object(array, "shard_shape", partial(array.shard_shape, shard=array.CHUNK_SHAPE))
 
 
 def plan_in_small_shards(dataset, model, folder, **others):

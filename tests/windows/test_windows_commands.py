@@ -63,11 +63,11 @@ def test_check_writes_its_verdict(folder):
 
 
 def test_adapt_writes_a_model_at_the_longest_path_that_it_accepts(folder, capsys, monkeypatch):
-    monkeypatch.setattr(system, "_limits_paths", lambda: True)
+    monkeypatch.setattr(system, "_has_path_limit", lambda: True)
     train_briefly(monkeypatch, steps=1)
     tifffile.imwrite("volume.tif", isotropic_volume().values[:25:6, :72, :36])
     command = "adapt volume.tif --model vemdiffuse --voxel-size 60,10,10 --out"
-    longest = system.MAX_PATH - adapt.NESTED - len("/.modèle.adapting")
+    longest = system.MAX_PATH_LENGTH - adapt.NESTED_PATH_LENGTH - len("/.modèle.adapting")
     with tempfile.TemporaryDirectory() as name:  # whose path is shorter than that of the test's folder
         deep = Path(name, "d" * (longest - len(name) - 1))
         assert run(command, f"{deep}d/modèle") == 1

@@ -33,7 +33,7 @@ def calls():
 
 @pytest.fixture
 def impatient(monkeypatch):
-    monkeypatch.setattr(moving, "PAUSES", (0.01,))
+    monkeypatch.setattr(moving, "RETRY_DELAY_SECONDS", (0.01,))
 
 
 def test_sources_may_have_drive_letters_and_backslashes(folder):
@@ -69,7 +69,7 @@ def test_enhance_reads_and_writes_on_a_share(folder):
 
 
 def test_long_paths_work_or_are_refused_before_the_work(folder, capsys, calls, monkeypatch):
-    monkeypatch.setattr(system, "_limits_paths", lambda: True)
+    monkeypatch.setattr(system, "_has_path_limit", lambda: True)
     deep, too_deep = (folder / ("d" * (length - len(str(folder)) - 1)) for length in (138, 200))
     assert run("enhance scan.tif", too_deep / "clean.tif") == 1
     assert "enable long paths" in capsys.readouterr().err and not calls

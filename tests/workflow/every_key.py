@@ -24,9 +24,9 @@ from torchvision.models import alexnet
 
 from emdiffuse.config import Config
 from emdiffuse.core.networks.native import NativeNetwork
-from emdiffuse.models.description import Description
+from emdiffuse.models.description import ModelDescription
 from emdiffuse.models.networks.weights import save_model
-from emdiffuse.registration.provenance import SHIPPED
+from emdiffuse.registration.provenance import SHIPPED_WEIGHTS
 
 Values = dict[str, Any]
 
@@ -390,7 +390,7 @@ def write_raw(folder: Path, specimen: NDArray[np.uint8]) -> None:
         for role, image in (("noisy", noisy), ("clean", clean)):
             tifffile.imwrite(folder / "two pairs" / f"{role}_{number}.tif", image)
     (folder / "moves.json").write_text(json.dumps({"slices": [{"shift": [z % 2, 0]} for z in range(5)]}))
-    weights = load_file(SHIPPED)
+    weights = load_file(SHIPPED_WEIGHTS)
     save_file({name: value * 1.01 for name, value in weights.items()}, folder / "flow.safetensors")
     for seed, name, task in (
         (0, "given", "vemdiffuse-i"),
@@ -438,4 +438,4 @@ def _write_model(folder: Path, seed: int, task: str) -> None:
         "objective": {"prediction": "flow"},
     }
     description |= {} if task == "emdiffuse-n" else {"factors": [3]}
-    save_model(folder, network, Description.model_validate(description))
+    save_model(folder, network, ModelDescription.model_validate(description))

@@ -7,7 +7,7 @@ import pytest
 import tifffile
 from small_project import Project
 
-from emdiffuse.evaluation.methods import baselines_of
+from emdiffuse.evaluation.methods import available_baselines
 from emdiffuse.stores.pairs import open_pairs
 from emdiffuse.stores.volume import open_volume
 
@@ -63,7 +63,7 @@ def test_scan_is_denoised_and_calibrated_by_ground_truth_or_a_second_scan(tmp_pa
     restored = open_volume(project.folder / "results/restored/scan/denoise/restored.ome.zarr")
     assert restored.array.shape == (1, *specimen.shape[1:]) and restored.voxel_size == (50, 4, 4)
     metrics = json.loads((project.folder / "results/evaluation/scan/denoise.json").read_text())
-    assert list(metrics["methods"]) == [*baselines_of("emdiffuse-n"), "smoothed", "restored"]
+    assert list(metrics["methods"]) == [*available_baselines("emdiffuse-n"), "smoothed", "restored"]
     assert metrics["beats"]["psnr"] and metrics["gain"]["psnr"]["mean"] > 1
     calibration = json.loads((project.folder / "results/calibration/scan/denoise.json").read_text())
     assert (calibration["dataset"], calibration["units"]) == ("held", 36)

@@ -13,10 +13,10 @@ from browsing import browsed
 from helpers import ROOT
 from small_project import Project
 
-from emdiffuse.config.stages import STAGES
+from emdiffuse.config.stages import RULES_BY_STAGE
 from emdiffuse.project.rules import RULES
 from emdiffuse.restoration.planning.plan import read_plan
-from emdiffuse.restoration.running.shards import Shards
+from emdiffuse.restoration.running.shards import OutputShards
 
 
 def demo(project):
@@ -52,7 +52,7 @@ def test_demo_leads_with_its_volume_and_shows_each_task_with_its_gain(tmp_path, 
         "restored-1-of-2.done",
         "restored-2-of-2.done",
     ]
-    shards = Shards(read_plan(plan))
+    shards = OutputShards(read_plan(plan))
     assert shards.owned(1, 2) and shards.owned(2, 2), "both workers have something to restore"
     alignment = json.loads((tmp_path / "results/registered/block.quality.json").read_text(encoding="utf-8"))
     assert alignment["aligned"] and "slices were moved" in alignment["conclusion"]
@@ -79,7 +79,7 @@ def test_all_four_tasks_beat_a_classical_method(tmp_path, samples, commands):
 
 
 def test_every_rule_belongs_to_one_stage():
-    assert sorted(rule for rules in STAGES.values() for rule in rules) == sorted(RULES)
+    assert sorted(rule for rules in RULES_BY_STAGE.values() for rule in rules) == sorted(RULES)
 
 
 def test_each_stage_has_one_line_and_a_second_run_has_nothing_to_do(project):
@@ -87,7 +87,7 @@ def test_each_stage_has_one_line_and_a_second_run_has_nothing_to_do(project):
     first, second = demo(project), demo(project)
     assert first.returncode == second.returncode == 0 and not first.stderr, first.stderr
     outcomes = re.findall(r"(?m)^ *\d+:\d\d  (\w+): (.*)", first.stdout)
-    current = [(stage, "up to date") for stage in STAGES if stage not in ("Calibrate", "Report")]
+    current = [(stage, "up to date") for stage in RULES_BY_STAGE if stage not in ("Calibrate", "Report")]
     assert outcomes == [*current, ("Report", "done (1 job)")]
     assert len(first.stdout.splitlines()) == 1 + len(outcomes)
     assert ["up to date" in line for line in second.stdout.splitlines()[1:]] == [True]

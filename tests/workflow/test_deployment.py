@@ -14,7 +14,7 @@ from small_project import Project
 from emdiffuse.config import Config
 from emdiffuse.project.running.cluster.containers import (
     ContainerDidNotStart,
-    Image,
+    ContainerImage,
     bind_folders,
     configure_apptainer,
     require_same_build,
@@ -138,7 +138,7 @@ def check_image(tmp_path, stand_ins, monkeypatch):
 
     def check(script):
         (tmp_path / "my.sif").write_text(script)
-        require_same_build(Image("my.sif", tmp_path / "my.sif"), options="--contain")
+        require_same_build(ContainerImage("my.sif", tmp_path / "my.sif"), options="--contain")
 
     return check
 

@@ -26,7 +26,7 @@ from helpers import ROOT
 from small_project import snakemake
 
 from emdiffuse.stores.facts import EMPTY_LAYER
-from emdiffuse.stores.provenance import read_link
+from emdiffuse.stores.provenance import read_provenance
 
 TIMES = {"seconds", "times", "checkpoint_minutes"}
 """Not compared. The checkpoint interval changes no weight, so a finished model keeps its old one."""
@@ -117,7 +117,7 @@ def computed_results(folder):
         files = [path for path in result.rglob("*") if "c" in path.parts or path.name == "best.pt"]
         files = [path for path in files if EMPTY_LAYER not in path.parts]  # small; written with the metadata
         facts = sorted((str(f), f.stat().st_ino, f.stat().st_mtime_ns) for f in files if f.is_file())
-        contents[result] = read_link(result).hash, facts
+        contents[result] = read_provenance(result).hash, facts
     return contents
 
 

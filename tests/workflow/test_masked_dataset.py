@@ -11,7 +11,7 @@ from small_project import Project
 
 import emdiffuse
 from emdiffuse.restoration.planning.plan import read_plan
-from emdiffuse.stores.provenance import read_link
+from emdiffuse.stores.provenance import read_provenance
 from emdiffuse.stores.tissue import TissueMask
 from emdiffuse.writers import write
 from emdiffuse.writers.export import export_volume
@@ -36,7 +36,7 @@ def test_edited_mask_restores_again_without_converting_again(tmp_path, commands)
     project = Project.existing(tmp_path, config, commands)
     project.run("--set-scatter", "restore=1", "stitch=1", *TARGETS)
     plan = read_plan(tmp_path / "results/restored/a/m/plan.json")
-    assert plan.skipped >= 0.5 and plan.tissue in read_link(tmp_path / TARGETS[2]).inputs[0].inputs
+    assert plan.skipped >= 0.5 and plan.tissue in read_provenance(tmp_path / TARGETS[2]).inputs[0].inputs
     tifffile.imwrite(tmp_path / "my mask.tif", mask[:, ::-1])
     rules = {job.split()[0] for job in project.pending(*TARGETS)}
     assert rules == {"plan", "restore", "stitch", "pyramid", "check"}

@@ -20,7 +20,7 @@ from restoring import flip
 from small_project import snakemake
 
 from emdiffuse.project.running.status.jobs import JobRecord
-from emdiffuse.project.running.status.progress import stages_of
+from emdiffuse.project.running.status.progress import read_stages
 
 MODULE = """
 from emdiffuse.project.workflow import configuration, snakefile
@@ -94,7 +94,7 @@ class Folder:
         return zarr.open_array(self.path / store / "restored/0", mode="r")[:]
 
     def states(self):
-        return {stage.stage: stage.state for stage in stages_of(self.path, self.path / "results")}
+        return {stage.stage: stage.state for stage in read_stages(self.path, self.path / "results")}
 
 
 @pytest.fixture(scope="module")

@@ -60,7 +60,8 @@ def test_published_config_plans_a_whole_run(path, folder, commands):
 
 @pytest.mark.parametrize("path", marked(FILES, 3), ids=lambda path: path.stem)
 def test_published_training_takes_a_step(path, tmp_path, specimen, monkeypatch):
-    monkeypatch.setattr(validation, "PATCHES", 8)  # network calls at a validation: of one patch
+    # network calls at a validation: of one patch
+    monkeypatch.setattr(validation, "PATCHES_PER_VALIDATION", 8)
     model = Config.model_validate(yaml.safe_load(path.read_text())).models["published"]
     known = model.training
     assert (known.batch, known.learning_rate, known.ema, model.patches.size) == (64, 5e-5, 0.9999, 256)

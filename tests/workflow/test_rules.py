@@ -16,8 +16,8 @@ from helpers import ROOT
 from small_project import Project, snakemake
 
 from emdiffuse.config.shipped import SHIPPED_FOLDER
-from emdiffuse.project.rules import PARTS, RULES
-from emdiffuse.project.running.staleness import Staleness
+from emdiffuse.project.rules import PARENT_RULES, RULES
+from emdiffuse.project.running.staleness import StalenessChecker
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.slurm.commands import require_slurm
 
@@ -61,7 +61,7 @@ def test_every_rule_is_listed_and_declares_its_resources():
         assert "emdiffuse --log {log:q} --threads {threads} " in body, name
         assert f'**requests("{name}"' in body and "IN_CLUSTER_JOB" in body, name
         assert (f'short_jobs("{name}")' in body) == (f'previous_job("{name}")' in body), name
-        assert name in ("restore", "stitch") or hasattr(Staleness, PARTS.get(name, name)), name
+        assert name in ("restore", "stitch") or hasattr(StalenessChecker, PARENT_RULES.get(name, name)), name
 
 
 def test_every_rule_says_what_it_does_and_where_its_output_goes():

@@ -17,7 +17,7 @@ import yaml
 from emdiffuse.cli.app import text_or_file
 from emdiffuse.project.creation.initialise import InitOptions, initialise
 from emdiffuse.project.creation.proposal import GivenModel
-from emdiffuse.project.running.status.progress import stages_of
+from emdiffuse.project.running.status.progress import read_stages
 
 SBATCH = """
 if [ "$1" = --test-only ]; then ! cat refusal 2>/dev/null; exit; fi
@@ -89,7 +89,7 @@ def test_broken_file_stays_out_of_the_groups_and_an_edited_sheet_is_ignored(shee
     assert all(word in line for line in submissions() for word in ("--mem 4000 ", "task=1 ", "--nodes=1 "))
     assert "srun" not in Path("jobs.log").read_text(encoding="utf-8")
     assert re.search(r"^error: .*s1\.tif: .*truncated.*\(see logs/acquire/s1\.log\)$", output, re.MULTILINE)
-    states = {stage.name: stage.state for stage in stages_of(tmp_path, tmp_path / "results")}
+    states = {stage.name: stage.state for stage in read_stages(tmp_path, tmp_path / "results")}
     assert states == {f"s{row}": "failed" if row == 1 else "done" for row in range(7)}
 
 

@@ -19,7 +19,7 @@ from emdiffuse.config.registry import announce_plugins
 from emdiffuse.config.shipped import model_file, model_folder
 from emdiffuse.project.running.cluster.containers import configure_apptainer
 from emdiffuse.project.running.events import scheduled_run
-from emdiffuse.project.running.invocation import SCATTER
+from emdiffuse.project.running.invocation import SCATTER_SECTION
 from emdiffuse.project.running.run import add_command_to_path
 from emdiffuse.project.running.data.snapshot import as_argument
 from emdiffuse.runtime.files.additions import json_or_empty
@@ -67,7 +67,7 @@ WORKERS = dict(convert=1, align=1, restore=2, stitch=0)
 
 
 scattergather:
-    **(WORKERS | RUN.invocation.declared(SCATTER)),
+    **(WORKERS | RUN.invocation.declared(SCATTER_SECTION)),
 
 
 def one_of(names):

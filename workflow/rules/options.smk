@@ -2,7 +2,7 @@
 import json
 import shlex
 
-from emdiffuse.project.patch_settings import model_to_cut
+from emdiffuse.project.patch_settings import model_with_patch_settings
 from emdiffuse.project.running.cluster.sbatch import gpu_count
 
 
@@ -83,7 +83,7 @@ def own_inputs(wildcards, input):
 
 def patch_settings(wildcards):
     """Return the settings of the patch store, which does not depend on the training."""
-    model = model_to_cut(CONFIG, wildcards.model, RUN_FOLDER)
+    model = model_with_patch_settings(CONFIG, wildcards.model, RUN_FOLDER)
     keys = {"task", "datasets", "factor", "thickness", "patches", "examples"}
     if model.network.architecture == "unet":  # some keys of `patches` are only for it
         keys.add("network")
@@ -192,7 +192,7 @@ def lpips_option(wildcards):
 
 def exported_file(wildcards):
     name = restoration(wildcards).file_name
-    return prefixed(layout.exported(RESULTS, name, CONFIG.export))
+    return prefixed(layout.exported_path(RESULTS, name, CONFIG.export))
 
 
 def report_settings(wildcards):

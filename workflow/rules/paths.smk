@@ -5,14 +5,14 @@ from emdiffuse.config.layout import RESULTS
 
 DATASET, MODEL = "{dataset}", "{model}"
 
-ACQUIRED = str(layout.acquired(RESULTS, DATASET) / "zarr.json")
-REGISTERED = str(layout.registered(RESULTS, DATASET) / "zarr.json")
+ACQUIRED = str(layout.acquired_store(RESULTS, DATASET) / "zarr.json")
+REGISTERED = str(layout.registered_store(RESULTS, DATASET) / "zarr.json")
 QUALITY = str(layout.alignment_quality(RESULTS, DATASET))
 QUALITY_FIGURE = str(Path(QUALITY).with_suffix(".png"))
 PATCHES = str(layout.patches(RESULTS, MODEL) / "zarr.json")
 DECISION = str(layout.decision(RESULTS, DATASET, MODEL))
 PLAN = str(layout.plan(RESULTS, DATASET, MODEL))
-RESTORED = str(layout.restored(RESULTS, DATASET, MODEL) / "zarr.json")
+RESTORED = str(layout.restored_store(RESULTS, DATASET, MODEL) / "zarr.json")
 EXPORT_DONE = str(layout.export_marker(RESULTS, DATASET, MODEL))
 CALIBRATION = str(layout.calibration(RESULTS, DATASET, MODEL))
 BASELINES = str(layout.baselines(RESULTS, DATASET, "{baselines}"))

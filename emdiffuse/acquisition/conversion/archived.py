@@ -18,23 +18,23 @@ from numpy.typing import NDArray
 from emdiffuse.config import Dataset
 from emdiffuse.readers import apply_reading
 from emdiffuse.readers.base import Source
-from emdiffuse.readers.contents import Location, from_other_end
+from emdiffuse.readers.contents import Location, mirror_range
 from emdiffuse.readers.corrected import SourceView
 from emdiffuse.readers.series import open_series
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.stores.array import Array
-from emdiffuse.stores.facts import VolumeFacts, parse_facts
-from emdiffuse.stores.provenance import metadata_file, read_record
+from emdiffuse.stores.facts import VolumeMetadata, parse_metadata
+from emdiffuse.stores.provenance import metadata_file, read_raw_metadata
 
 CACHE_BYTES = 2**29
 """Memory for decoded chunks, each of which holds a part of many slices."""
 
 
-def open_continued(
+def open_with_archived_files(
     dataset: Dataset, files: Sequence[Path], archived: Collection[Path], store: Path
 ) -> Source:
     """Open a dataset's present `files` together with the `archived` ones, whose slices its `store` holds."""
-    metadata = parse_facts(VolumeFacts, read_record(metadata_file(store)), store)
+    metadata = parse_metadata(VolumeMetadata, read_raw_metadata(metadata_file(store)), store)
     names = metadata.slice_files or [Path(source.path).name for source in metadata.sources]
     counts = Counter(names)
     depths = {file: counts[file.name] for file in archived}
@@ -64,7 +64,12 @@ class PartlyArchivedSource(SourceView):
     """A stack whose `stored` slices are read from the `array` of its earlier conversion."""
 
     def __init__(
-        self, stack: Source, array: Array, metadata: VolumeFacts, stored: set[int], archived: Collection[Path]
+        self,
+        stack: Source,
+        array: Array,
+        metadata: VolumeMetadata,
+        stored: set[int],
+        archived: Collection[Path],
     ) -> None:
         self.wrap(stack)
         self._array = array
@@ -97,4 +102,4 @@ class PartlyArchivedSource(SourceView):
         if self.upright:
             return self._array[slice(z0, z1), y, x]
         height = self.shape[1]
-        return self._array[slice(z0, z1), from_other_end(y, height), x][:, ::-1]
+        return self._array[slice(z0, z1), mirror_range(y, height), x][:, ::-1]

@@ -2,8 +2,8 @@
 
 * A file is identified by the SHA-256 of its bytes, a folder of chunks by the names and bytes of all its
   files, and a URL by its metadata, so that its pixels are read only once.
-* SHA-256 is sequential, so a file of more than `MAX_WHOLE` bytes is hashed in pieces, by several jobs.
-  A store that recorded the checksum of such a file as a whole keeps it.
+* SHA-256 is sequential, so a file of more than `MAX_WHOLE_FILE_BYTES` bytes is hashed in pieces, by several
+  jobs. A store that recorded the checksum of such a file as a whole keeps it.
 * Sources that are gone or have shrunk count as unchanged: their store may be the only complete copy.
 """
 
@@ -15,18 +15,18 @@ from pathlib import Path
 from typing import NamedTuple
 
 from emdiffuse.readers.base import Source
-from emdiffuse.readers.state import bytes_in, files_in, state_of_files, status_of, unreadable
+from emdiffuse.readers.state import files_in, fingerprint_files, stat_file, total_bytes, unreadable_error
 from emdiffuse.runtime.errors import DataError, StoreError
 from emdiffuse.runtime.journal import NO_JOURNAL, Journal
 from emdiffuse.stores.pairs import holds_pairs, open_pairs
-from emdiffuse.stores.provenance import SourceFile, kept_copy, read_record
+from emdiffuse.stores.provenance import SourceFile, backup_path, read_raw_metadata
 from emdiffuse.stores.volume import open_volume
 
 HASHING_THREADS = 4
 """Files that are hashed at once; hashlib releases the GIL."""
-MAX_WHOLE = 2**37
+MAX_WHOLE_FILE_BYTES = 2**37
 """Size of the largest file that is hashed as a whole, which takes a few minutes."""
-PIECE = 2**32
+PIECE_BYTES = 2**32
 """Size of the pieces in which a larger file is hashed."""
 BUFFER_BYTES = 2**20
 """Bytes that are read at once."""
@@ -40,7 +40,7 @@ class _Piece(NamedTuple):
     length: int
 
 
-def checksums(
+def source_checksums(
     source: Source, name: str, journal: Journal = NO_JOURNAL, store: Path | None = None
 ) -> tuple[SourceFile, ...]:
     """Return the path, size in bytes and SHA-256 of all files of a source.
@@ -49,7 +49,7 @@ def checksums(
     `name` labels the progress.
     """
     if not source.files:
-        return (SourceFile(path=source.name, bytes=len(source.metadata), sha256=state_of(source)),)
+        return (SourceFile(path=source.name, bytes=len(source.metadata), sha256=source_state(source)),)
     whole = store is not None and _was_hashed_whole(store)
     files = list(file_checksums(source.files, name, source.checksums, journal, whole))
     for position, file in source.archived.items():
@@ -58,10 +58,10 @@ def checksums(
 
 
 def _was_hashed_whole(store: Path) -> bool:
-    """Return whether a store has the checksum of a file of more than `MAX_WHOLE` bytes as a whole."""
+    """Return whether a store has a single checksum for a file larger than `MAX_WHOLE_FILE_BYTES`."""
     try:
-        sources = read_record(kept_copy(store / "zarr.json"))["sources"]
-        return any(file["bytes"] > MAX_WHOLE and "piece_bytes" not in file for file in sources)
+        sources = read_raw_metadata(backup_path(store / "zarr.json"))["sources"]
+        return any(file["bytes"] > MAX_WHOLE_FILE_BYTES and "piece_bytes" not in file for file in sources)
     except (StoreError, KeyError, TypeError):
         return False
 
@@ -80,8 +80,8 @@ def file_checksums(
     * whole: whether even very large files are hashed as a whole, instead of in pieces.
     """
     contents = {path: sorted(files_in(path)) for path in paths}
-    sizes = {file: status_of(file).st_size for files in contents.values() for file in files}
-    large = set() if whole else {path for path in paths if sizes.get(path, 0) > MAX_WHOLE}
+    sizes = {file: stat_file(file).st_size for files in contents.values() for file in files}
+    large = set() if whole else {path for path in paths if sizes.get(path, 0) > MAX_WHOLE_FILE_BYTES}
     pieces = [
         piece for file, size in sizes.items() for piece in _split_into_pieces(file, size, file in large)
     ]
@@ -104,7 +104,9 @@ def file_checksums(
     def describe(path: Path) -> SourceFile:
         size = sum(sizes[file] for file in contents[path])
         if path in large:
-            return SourceFile(path=str(path), bytes=size, sha256=_hash_text(hashes[path]), piece_bytes=PIECE)
+            return SourceFile(
+                path=str(path), bytes=size, sha256=_hash_text(hashes[path]), piece_bytes=PIECE_BYTES
+            )
         if path in hashes:
             return SourceFile(path=str(path), bytes=size, sha256=hashes[path])
         listing = "".join(f"{file.relative_to(path).as_posix()}\0{hashes[file]}\n" for file in contents[path])
@@ -116,7 +118,7 @@ def file_checksums(
 def _split_into_pieces(file: Path, size: int, is_divided: bool) -> list[_Piece]:
     if not is_divided:
         return [_Piece(file, 0, size)]
-    return [_Piece(file, start, min(PIECE, size - start)) for start in range(0, size, PIECE)]
+    return [_Piece(file, start, min(PIECE_BYTES, size - start)) for start in range(0, size, PIECE_BYTES)]
 
 
 def _hash_text(text: str) -> str:
@@ -131,24 +133,24 @@ def _hash_piece(file: Path, start: int, length: int) -> str:
             for offset in range(0, length, BUFFER_BYTES):
                 checksum.update(content.read(min(BUFFER_BYTES, length - offset)))
     except OSError as error:
-        raise unreadable(file, error) from None
+        raise unreadable_error(file, error) from None
     return checksum.hexdigest()
 
 
-def state_of(source: Source) -> str:
+def source_state(source: Source) -> str:
     """Return a fingerprint that changes whenever a source may have changed, without reading its files."""
     if not source.files:
         return hashlib.sha256(source.metadata).hexdigest()
-    return state_of_files(source.files)
+    return fingerprint_files(source.files)
 
 
-def require_state(paths: Sequence[Path], state: str, name: str) -> None:
+def require_same_state(paths: Sequence[Path], state: str, name: str) -> None:
     """Refuse files that have changed since their conversion began, when they were in the given `state`.
 
     Pixels and checksums are read at different times, so a store could otherwise record the checksum of a new
     file with the pixels of the old one, and would never be recognised as out of date.
     """
-    if paths and state_of_files(paths) != state:
+    if paths and fingerprint_files(paths) != state:
         raise DataError(f"{name}: modified during its conversion; start again when nothing writes to it")
 
 
@@ -159,7 +161,7 @@ def has_lost_sources(sources: Iterable[SourceFile]) -> bool:
 
 def _may_be_lost(source: SourceFile) -> bool:
     path = Path(source.path)
-    return not path.exists() or bytes_in(path) < (source.bytes or 0)
+    return not path.exists() or total_bytes(path) < (source.bytes or 0)
 
 
 def require_unchanged(store: Path) -> None:

@@ -3,8 +3,8 @@
 * `SourceVolume.measured_around` returns a `Volume` whose pixels and metadata equal those that `acquire`
   would store, for the requested slices and the trusted ones around them. It is not valid for other slices.
 * Each slice is measured once; its statistics take a few hundred bytes.
-* A large stack is screened in parts of `PART` slices, each when it is first read. That misses only a defect
-  that lasts for many slices, or lies at the side of a very wide one; see `screening.MARGIN_SLICES`.
+* A large stack is screened in parts of `SCREENED_SLICES` slices, each when it is first read. That misses only
+  a defect that lasts for many slices, or lies at the side of a very wide one; see `screening.MARGIN_SLICES`.
 * Sources that decode only whole slices get an LRU cache of `CACHE_BYTES`.
 """
 
@@ -31,35 +31,35 @@ from emdiffuse.acquisition.intensities import matched_ranges as matching
 from emdiffuse.acquisition.intensities.ranges import (
     SliceStatistics,
     TypicalSlice,
-    doubtful,
-    ranges_of,
+    apply_particle_option,
+    find_doubtful_slices,
+    image_ranges,
     typical_slices,
-    with_particles,
 )
-from emdiffuse.acquisition.intensities.statistics import measure
+from emdiffuse.acquisition.intensities.statistics import measure_intensities
 from emdiffuse.imaging.voxels import LazyVoxels
-from emdiffuse.readers.base import EVERYTHING, Source
-from emdiffuse.runtime.threads import Memo, thread_count
+from emdiffuse.readers.base import WHOLE_AXIS, Source
+from emdiffuse.runtime.threads import ThreadSafeCache, thread_count
 from emdiffuse.stores.array import Array, Box
-from emdiffuse.stores.facts import VolumeFacts
-from emdiffuse.stores.header import Header
+from emdiffuse.stores.facts import VolumeMetadata
+from emdiffuse.stores.header import VolumeHeader
 from emdiffuse.stores.intensity import Intensity
-from emdiffuse.stores.provenance import Link
-from emdiffuse.stores.record import LazyRecord, MeasuredCells
+from emdiffuse.stores.provenance import Provenance
+from emdiffuse.stores.record import CellCache, LazyCellStatistics
 from emdiffuse.stores.volume import Volume
 
 CACHE_BYTES = 2**28
 """Memory for decoded slices, in bytes."""
-PART = 32
+SCREENED_SLICES = 32
 """Number of slices of a large stack that are screened at once."""
-SUPPORT_SLICES = matching.REACH + 3
+SUPPORT_SLICES = matching.INFLUENCE_RADIUS + 3
 """Usable slices on each side that affect a slice's range; three of them by its interpolation."""
 
 
 class _LocalMetadata(NamedTuple):
     """The metadata around a range of slices, and the trusted slice that replaces each missing one."""
 
-    facts: VolumeFacts
+    facts: VolumeMetadata
     substitutes: Mapping[int, int]
 
 
@@ -70,7 +70,7 @@ class SourceVolume:
         self,
         source: Source,
         voxel_size: tuple[float, float, float],
-        provenance: Link,
+        provenance: Provenance,
         images: bool = False,
         thickness: float = 0.0,
         positions: tuple[float, ...] = (),
@@ -82,23 +82,23 @@ class SourceVolume:
         self.thickness = thickness
         self.positions = positions
         self._statistics: dict[int, SliceStatistics] = {}
-        self._cells = MeasuredCells()
-        self._decoded_slices: Memo[NDArray[Any]] = Memo(
+        self._cells = CellCache()
+        self._decoded_slices: ThreadSafeCache[NDArray[Any]] = ThreadSafeCache(
             CACHE_BYTES // (prod(source.shape[1:]) * source.dtype.itemsize)
         )
         self._is_screened_in_parts = not images and is_screened_in_parts(source)
-        self._screened_parts: Memo[Source] = Memo(capacity=64)
+        self._screened_parts: ThreadSafeCache[Source] = ThreadSafeCache(capacity=64)
         # Not whole volumes, which refer back to this object: such a cycle would keep the file open.
-        self._metadata_cache: Memo[_LocalMetadata] = Memo(capacity=64)
+        self._metadata_cache: ThreadSafeCache[_LocalMetadata] = ThreadSafeCache(capacity=64)
         if self._is_screened_in_parts and source.damage is not None:
             from emdiffuse.acquisition.defects.damage_mask import check_damage_mask  # loads OpenCV
 
             check_damage_mask(source, source.damage)
 
     @property
-    def header(self) -> Header:
+    def header(self) -> VolumeHeader:
         """The metadata that are known without measuring any slice."""
-        return Header(
+        return VolumeHeader(
             path=Path(self.source.name),
             array=self._voxels({}),
             voxel_size=self.voxel_size,
@@ -115,11 +115,11 @@ class SourceVolume:
         """Return the source with the corrections that apply around slice `z`, found on first use."""
         if self.images:
             return self.source
-        first = z // PART * PART
-        among = range(first, first + PART) if self._is_screened_in_parts else None
+        first = z // SCREENED_SLICES * SCREENED_SLICES
+        among = range(first, first + SCREENED_SLICES) if self._is_screened_in_parts else None
         return self._screened_parts.get(among, partial(correct_odd_slices, self.source, among=among))
 
-    def read(self, zs: range, y: slice = EVERYTHING, x: slice = EVERYTHING) -> NDArray[Any]:
+    def read(self, zs: range, y: slice = WHOLE_AXIS, x: slice = WHOLE_AXIS) -> NDArray[Any]:
         """Return a region (z, y, x) of consecutive slices."""
         if self.source.decodes_whole_slices and self._decoded_slices.capacity >= 4:
             planes = (
@@ -144,7 +144,9 @@ class SourceVolume:
     def _measure(self, slices: Sequence[int]) -> list[SliceStatistics]:
         zs = range(slices[0], slices[-1] + 1)
         chosen = [z - slices[0] for z in slices]
-        return measure(lambda y, x: self.read(zs, y, x)[chosen], self.source.shape, self.source.valid)
+        return measure_intensities(
+            lambda y, x: self.read(zs, y, x)[chosen], self.source.shape, self.source.valid
+        )
 
     def _typical_slice(self, slices: range) -> TypicalSlice:
         numbers = typical_slices(slices)
@@ -166,7 +168,7 @@ class SourceVolume:
         )
         pixels = cast(Array, self._voxels(substitutes))
         translation = self.source.translation_at(self.voxel_size)
-        record = LazyRecord(pixels, self.source.valid, metadata.missing, self._cells)
+        record = LazyCellStatistics(pixels, self.source.valid, metadata.missing, self._cells)
         return Volume(Path(self.source.name), pixels, self.voxel_size, metadata, translation, record=record)
 
     def _measure_metadata(self, first: int, last: int) -> _LocalMetadata:
@@ -174,10 +176,10 @@ class SourceVolume:
         count = self.source.shape[0]
         if self.images:
             examined = range(first, last + 1)
-            images = with_particles(
+            images = apply_particle_option(
                 self.measured(examined), self.source.particles == "restore", self.source.name
             )
-            return self._local_metadata([], self._intensity(ranges_of(images), examined), examined)
+            return self._local_metadata([], self._intensity(image_ranges(images), examined), examined)
 
         # Widen the range until it has enough usable slices on both sides.
         margin = SUPPORT_SLICES + 1
@@ -209,7 +211,7 @@ class SourceVolume:
     def _local_metadata(self, missing: list[int], intensity: Intensity, examined: range) -> _LocalMetadata:
         """Return metadata that are valid for the `examined` slices."""
         header = self.header
-        metadata = VolumeFacts(
+        metadata = VolumeMetadata(
             stage="acquire",
             kind=header.kind,
             made=header.made,
@@ -238,6 +240,6 @@ class SourceVolume:
         """Return which of these slices cannot be trusted."""
         slices = dict(zip(examined, self.measured(examined), strict=True))
         missing = {z for z in examined if z in self._corrected_source(z).missing}
-        by_reason = doubtful(slices, self.source.shape[0], self._typical_slice, missing)
+        by_reason = find_doubtful_slices(slices, self.source.shape[0], self._typical_slice, missing)
         untrusted = untrusted_slices(self._corrected_source(examined.start), by_reason)
         return sorted(missing.union(untrusted).intersection(examined))

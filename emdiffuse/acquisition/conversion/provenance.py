@@ -10,14 +10,14 @@ from emdiffuse.config import Dataset, Degrade
 from emdiffuse.config.datasets import Disturbances
 from emdiffuse.config.reading import Reading
 from emdiffuse.config.sources import parse_source
-from emdiffuse.stores.provenance import Link, made_by
+from emdiffuse.stores.provenance import Provenance, stage_provenance
 
 SETTINGS_FROM_FILES = ("corrections", "turned", "altered")
 """Recorded settings that follow from the raw files and the other settings."""
 
 
 @dataclass(frozen=True, kw_only=True)
-class Conversion:
+class ConversionSettings:
     """How a volume or a stack of images is converted; see `acquire` for most fields.
 
     * within: the part of a source's name that selects data inside a file. The file itself is identified by
@@ -41,11 +41,11 @@ class Conversion:
     is_aligned_later: bool = False
 
     @classmethod
-    def of(cls, dataset: Dataset) -> Conversion:
+    def of(cls, dataset: Dataset) -> ConversionSettings:
         """Return the conversion that a dataset asks for."""
         size = dataset.voxel_size
         return cls(
-            within="" if dataset.combines or dataset.aligned_by else selection(dataset.source),
+            within="" if dataset.combines or dataset.aligned_by else selection_in_file(dataset.source),
             reading=dataset.reading,
             voxel_size=size.nanometers if size else None,
             override=size is not None and size.override,
@@ -100,12 +100,12 @@ def pairs_settings(
     }
 
 
-def conversion_link(dataset: Dataset, recorded: Link) -> Link:
+def conversion_provenance(dataset: Dataset, recorded: Provenance) -> Provenance:
     """Return the provenance that a raw dataset would get if its files are those of an earlier conversion.
 
     What a conversion finds in the files, such as corrections or their voxel size, is taken from `recorded`.
     """
-    conversion = Conversion.of(dataset)
+    conversion = ConversionSettings.of(dataset)
     given = conversion.voxel_size or ()
     recorded_size: Any = recorded.settings.get("voxel_size") or given
     size = [side or recorded_side for side, recorded_side in zip(given, recorded_size, strict=False)]
@@ -129,28 +129,28 @@ def conversion_link(dataset: Dataset, recorded: Link) -> Link:
         (*SETTINGS_FROM_FILES, "voxel_size") if not size or dataset.square_pixels else SETTINGS_FROM_FILES
     )
     settings |= {key: value for key, value in recorded.settings.items() if key in from_files}
-    return made_by("acquire", recorded.name, settings, *recorded.inputs)
+    return stage_provenance("acquire", recorded.name, settings, *recorded.inputs)
 
 
-def selection(source: str | None) -> str:
+def selection_in_file(source: str | None) -> str:
     """Return the part of a source that selects data inside a file."""
     return source.replace(parse_source(source).path, "") if source else ""
 
 
-def thinning_link(
-    name: str, factor: int, thickness: float, origin: Link, disturbances: Disturbances | None = None
-) -> Link:
+def thinning_provenance(
+    name: str, factor: int, thickness: float, origin: Provenance, disturbances: Disturbances | None = None
+) -> Provenance:
     """Return the provenance of a volume made of every `factor`-th slice of another."""
     settings: dict[str, Any] = {"factor": factor, "thickness": thickness}
     if disturbances:
         settings["disturbances"] = disturbances.model_dump(mode="json")
-    return made_by("keep-every", name, settings, origin)
+    return stage_provenance("keep-every", name, settings, origin)
 
 
-def degradation_link(name: str, settings: Degrade, images: bool, origin: Link) -> Link:
+def degradation_provenance(name: str, settings: Degrade, images: bool, origin: Provenance) -> Provenance:
     """Return the provenance of degraded images, or of pairs of degraded and clean ones."""
     hashed = {
         "kind": "images" if images else "pairs",
         **settings.model_dump(mode="json", exclude={"dataset"}),
     }
-    return made_by("degrade", name, hashed, origin)
+    return stage_provenance("degrade", name, hashed, origin)

@@ -8,15 +8,15 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from emdiffuse.config.voxel_sizes import with_sides_of_file
+from emdiffuse.config.voxel_sizes import complete_voxel_size
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.sizes import Size
 from emdiffuse.runtime.errors import DataError
-from emdiffuse.stores.placement import UNKNOWN_PIXEL
+from emdiffuse.stores.placement import UNKNOWN_PIXEL_SIZE
 
 SIZE_TOLERANCE = 0.01
 """Relative tolerance between the given voxel size and that of the source."""
-SQUARE = 0.01
+SQUARE_TOLERANCE = 0.01
 """Relative tolerance between y and x of a source, whose sizes are rounded."""
 
 
@@ -37,7 +37,7 @@ def agreed_voxel_size(
         return _size_from_source(source, stated_size, images, square)
     z, y, x = given
     if z is None or y is None or x is None:
-        spacing, y, x = _size_from_source(source, with_sides_of_file(given, stated_size), images, square)
+        spacing, y, x = _size_from_source(source, complete_voxel_size(given, stated_size), images, square)
         z = z or spacing
     sides = [side for side in stated_size[1:] if side is not None]
     is_shorter_side = y == x and len(sides) == 2 and abs(y - min(sides)) <= SIZE_TOLERANCE * y
@@ -56,17 +56,17 @@ def _size_from_source(
     """Return the voxel size stated by a source."""
     z, y, x = stated_size
     if None in stated_size and not images:
-        raise unknown_size(source.name, stated_size)
+        raise unknown_size_error(source.name, stated_size)
     if y is None or x is None:
-        return (UNKNOWN_PIXEL, UNKNOWN_PIXEL, UNKNOWN_PIXEL)
-    if abs(y - x) <= SQUARE * y:
+        return (UNKNOWN_PIXEL_SIZE, UNKNOWN_PIXEL_SIZE, UNKNOWN_PIXEL_SIZE)
+    if abs(y - x) <= SQUARE_TOLERANCE * y:
         y = x = (y + x) / 2
     elif square:
         _require_square(source, y, x)
     return (min(y, x) if images or z is None else z, y, x)
 
 
-def unknown_size(name: str, known: Size, alternative: str = "") -> DataError:
+def unknown_size_error(name: str, known: Size, alternative: str = "") -> DataError:
     """Return the error for a volume whose file states only the `known` sides of its voxel size.
 
     `alternative` is another remedy to offer to the user.
@@ -83,7 +83,7 @@ def unknown_size(name: str, known: Size, alternative: str = "") -> DataError:
 
 
 def _require_square(source: Source, y: float, x: float) -> None:
-    if abs(y - x) > SQUARE * y:
+    if abs(y - x) > SQUARE_TOLERANCE * y:
         raise DataError(
             f"{source.name}: pixels are {y:.4g} nm high and {x:.4g} nm wide, but only square pixels can be "
             f"restored: set `square_pixels: true` to resample them to {min(y, x):.4g} nm, or, if the "
@@ -105,7 +105,7 @@ def _require_agreement(name: str, stated_size: Size, given: Sequence[float], ima
         )
 
 
-def square_size(size: tuple[float, float, float]) -> tuple[float, float, float]:
+def square_voxel_size(size: tuple[float, float, float]) -> tuple[float, float, float]:
     """Return a voxel size (z, y, x) after rectangular pixels have been resampled to their shorter side."""
     z, y, x = size
-    return size if abs(y - x) <= SQUARE * y else (z, min(y, x), min(y, x))
+    return size if abs(y - x) <= SQUARE_TOLERANCE * y else (z, min(y, x), min(y, x))

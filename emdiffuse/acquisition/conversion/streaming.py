@@ -3,7 +3,7 @@
 * The array is cut into *slabs*: the fewest whole shards that cover a block of the source, which it decodes at
   once. A slab is written by one process, and each of its shards by one thread.
 * A slab of one shard is read directly. A larger one (the slices of a row of shards, for most TIFF files) is
-  collected in memory up to `SLAB_MEMORY`, and beyond that in a scratch file beside the store.
+  collected in memory up to `MAX_SLAB_BYTES`, and beyond that in a scratch file beside the store.
 * Slices are measured in the array, so that no number depends on the format, or on jobs and threads.
 """
 
@@ -25,15 +25,15 @@ import numpy as np
 from numpy.typing import DTypeLike, NDArray
 
 from emdiffuse.acquisition.intensities.ranges import SliceStatistics
-from emdiffuse.acquisition.intensities.statistics import Statistics, extremes_of, measure
-from emdiffuse.core.boxes import ceil_to, cells_in, relative_to, shape_of
+from emdiffuse.acquisition.intensities.statistics import StackStatistics, finite_extremes, measure_intensities
+from emdiffuse.core.boxes import overlapping_cells, relative_to, round_up_to_multiple, shape_of
 from emdiffuse.runtime.journal import Journal
-from emdiffuse.runtime.threads import in_order, thread_count
+from emdiffuse.runtime.threads import map_in_order, thread_count
 from emdiffuse.stores.array import Array, Box, create_image_array
 from emdiffuse.stores.digests import record_pixel_digests
 from emdiffuse.stores.grids import grid_boxes
 
-SLAB_MEMORY = 2**28
+MAX_SLAB_BYTES = 2**28
 """Largest slab that is kept in memory, in bytes."""
 MAX_DECODING_BYTES = 2**28
 """Bytes of the blocks that are decoded at a time; a decoder needs about three times as much."""
@@ -41,12 +41,12 @@ ValidRegion = tuple[slice, slice]
 BoxReader = Callable[[Box], NDArray[Any]]
 
 
-def default_workers() -> int:
+def default_thread_count() -> int:
     """Return the default number of threads for converting a volume."""
     return thread_count(limit=8)
 
 
-def shared_array(path: Path, shape: Sequence[int], dtype: DTypeLike, journal: Journal) -> Array:
+def open_shared_array(path: Path, shape: Sequence[int], dtype: DTypeLike, journal: Journal) -> Array:
     """Open the image array that all processes write; creating it again changes nothing."""
     array = create_image_array(path, shape, dtype, keep_chunks=True, check=journal.require_current)
     if journal.memory and journal.memory.earlier:
@@ -54,7 +54,7 @@ def shared_array(path: Path, shape: Sequence[int], dtype: DTypeLike, journal: Jo
     return array
 
 
-def stream(
+def copy_into_array(
     array: Array,
     read: BoxReader,
     valid: ValidRegion,
@@ -62,7 +62,7 @@ def stream(
     journal: Journal,
     threads: int,
     block: Sequence[int] = (1, 1, 1),
-) -> Statistics:
+) -> StackStatistics:
     """Fill an array with the boxes that `read` returns, and return its intensity statistics.
 
     * valid: the rows and columns that are measured, which exclude any data bar.
@@ -71,13 +71,13 @@ def stream(
     """
     block = [min(side, limit) for side, limit in zip(block, array.shape, strict=False)]
     depth, height, width = array.chunk
-    slab_shape = (depth, ceil_to(block[1], height), ceil_to(block[2], width))
+    slab_shape = (depth, round_up_to_multiple(block[1], height), round_up_to_multiple(block[2], width))
     slabs = grid_boxes(array.shape, slab_shape)
     is_single_shard = slab_shape == array.chunk
 
     def write_shard(shard: Box, values: NDArray[Any]) -> tuple[float, float]:
         array[shard] = values
-        return extremes_of(values[:, : max(valid[0].stop - shard[1].start, 0)])  # above the data bar
+        return finite_extremes(values[:, : max(valid[0].stop - shard[1].start, 0)])  # above the data bar
 
     def copy_slabs(numbers: range) -> Iterator[NDArray[np.float64]]:
         for slab in (slabs[number] for number in numbers):
@@ -88,7 +88,10 @@ def stream(
                 yield np.array([lows.min(), highs.max()])
 
     def is_intact(number: int, _: object) -> bool:
-        return all(array.is_complete(shard) for _, shard in cells_in(slabs[number], array.chunk, array.shape))
+        return all(
+            array.is_complete(shard)
+            for _, shard in overlapping_cells(slabs[number], array.chunk, array.shape)
+        )
 
     extremes = journal.map(
         "copy",
@@ -101,7 +104,7 @@ def stream(
     )
     lowest, highest = np.transpose(extremes)
     slices, digests = measure_slices(array, valid, f"{label}: intensities", journal, threads)
-    return Statistics(array.dtype, slices, (float(lowest.min()), float(highest.max())), digests)
+    return StackStatistics(array.dtype, slices, (float(lowest.min()), float(highest.max())), digests)
 
 
 def _copy_slab(
@@ -113,7 +116,7 @@ def _copy_slab(
     threads: int,
 ) -> list[tuple[float, float]]:
     """Read a slab layer by layer into a buffer, and return the results of writing it shard by shard."""
-    shards = [box for _, box in cells_in(slab, array.chunk, array.shape)]
+    shards = [box for _, box in overlapping_cells(slab, array.chunk, array.shape)]
     itemsize = array.dtype.itemsize
     offsets = list(accumulate((prod(shape_of(shard)) * itemsize for shard in shards), initial=0))
     zs, rows, columns = slab
@@ -139,11 +142,15 @@ def _copy_slab(
         return write(shards[number], values)
 
     size = offsets[-1]
-    with io.BytesIO(bytes(size)) if size <= SLAB_MEMORY else tempfile.TemporaryFile(dir=array.path) as buffer:
+    with (
+        io.BytesIO(bytes(size))
+        if size <= MAX_SLAB_BYTES
+        else tempfile.TemporaryFile(dir=array.path) as buffer
+    ):
         with ThreadPoolExecutor(decoders) as pool:
-            list(in_order(pool, buffer_layer, range(zs.start, zs.stop, depth), decoders))
+            list(map_in_order(pool, buffer_layer, range(zs.start, zs.stop, depth), decoders))
         with ThreadPoolExecutor(threads) as pool:
-            return list(in_order(pool, flush_shard, range(len(shards)), threads))
+            return list(map_in_order(pool, flush_shard, range(len(shards)), threads))
 
 
 def measure_slices(
@@ -153,12 +160,12 @@ def measure_slices(
     digests = record_pixel_digests(array, f"{label} (digests)", journal, threads)
 
     def measure_row(zs: range) -> list[tuple[Any, ...]]:
-        measured = measure(lambda y, x: array[slice(zs.start, zs.stop), y, x], array.shape, valid)
+        measured = measure_intensities(lambda y, x: array[slice(zs.start, zs.stop), y, x], array.shape, valid)
         return [astuple(statistics) for statistics in measured]
 
     def cached_row(zs: range) -> list[tuple[Any, ...]]:
         inputs = ("intensities", array.dtype.name, array.shape[1:], valid, digests[zs.start : zs.stop])
-        return journal.recalled(inputs, partial(measure_row, zs))
+        return journal.cached_result(inputs, partial(measure_row, zs))
 
     rows = journal.map(
         "intensities", cached_row, array.shape[0], label, "slice", size=array.chunk[0], threads=threads

@@ -8,9 +8,9 @@ from typing import NamedTuple
 import cv2
 import numpy as np
 
-from emdiffuse.imaging.fill import fill
-from emdiffuse.imaging.morphology import Mask, coverage, dilate
-from emdiffuse.imaging.warping import Image, gradient_of, smoothed
+from emdiffuse.imaging.fill import fill_mask
+from emdiffuse.imaging.morphology import Mask, covered_fraction, dilate
+from emdiffuse.imaging.warping import Image, gaussian_blur, morphological_gradient
 
 SMOOTHING_SIGMA = 1.5
 """Smoothing of the thumbnails, in their pixels."""
@@ -52,26 +52,28 @@ class SliceAppearance(NamedTuple):
 
 def appearance_of(thumbnail: Image) -> SliceAppearance:
     """Describe a slice by its thumbnail."""
-    margin = dilate(_outside_specimen(fill(thumbnail)), PADDING_EDGE_WIDTH) | _noisy_background(thumbnail)
-    if 0 < coverage(margin) < 1:
+    margin = dilate(_outside_specimen(fill_mask(thumbnail)), PADDING_EDGE_WIDTH) | _noisy_background(
+        thumbnail
+    )
+    if 0 < covered_fraction(margin) < 1:
         thumbnail = np.where(margin, np.median(thumbnail[~margin]), thumbnail)
     thumbnail = _without_spikes(thumbnail)
-    image = smoothed(thumbnail, SMOOTHING_SIGMA)
-    texture = smoothed(np.abs(image - smoothed(image, TEXTURE_SIGMA / 2)), TEXTURE_SIGMA)
+    image = gaussian_blur(thumbnail, SMOOTHING_SIGMA)
+    texture = gaussian_blur(np.abs(image - gaussian_blur(image, TEXTURE_SIGMA / 2)), TEXTURE_SIGMA)
     return SliceAppearance(image, texture, margin, thumbnail)
 
 
 def _noisy_background(thumbnail: Image) -> Mask:
     """Return a dark or bright margin that has noise, such as the bare support beside a section."""
-    image = smoothed(thumbnail, SMOOTHING_SIGMA)
-    gradient = cv2.blur(gradient_of(image), (5, 5))
+    image = gaussian_blur(thumbnail, SMOOTHING_SIGMA)
+    gradient = cv2.blur(morphological_gradient(image), (5, 5))
     distance = np.abs(image - np.median(image[SUBSAMPLE]))
     is_smooth = gradient < MAX_BACKGROUND_GRADIENT * np.median(gradient[SUBSAMPLE])
     is_distinct = distance > np.median(distance[SUBSAMPLE])
     background = _outside_specimen(is_smooth & is_distinct)
     margin = dilate(background, RESIN_EDGE_WIDTH)
     # The outline of a section cuts off a corner of the field, unlike most debris and tears at its edge.
-    is_background = coverage(background) >= MIN_BACKGROUND_FRACTION and margin[CORNERS].any()
+    is_background = covered_fraction(background) >= MIN_BACKGROUND_FRACTION and margin[CORNERS].any()
     return margin & is_background
 
 
@@ -94,7 +96,7 @@ def common_tissue(slices: Sequence[SliceAppearance]) -> tuple[Mask, list[Mask]]:
     resin = [view.texture <= limit for view in slices]
     content = ~np.any([view.margin for view in slices], axis=0)
     tissue = content & ~resin[0] & ~resin[2]
-    if content.all() and coverage(tissue) >= FULL_TISSUE_FRACTION:
+    if content.all() and covered_fraction(tissue) >= FULL_TISSUE_FRACTION:
         return content, [view.margin for view in slices]
 
     # A wide fold is as plain as resin, but has another brightness than the resin of the slice before.

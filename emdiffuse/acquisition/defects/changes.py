@@ -15,13 +15,13 @@ from typing import Any, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.config.slice_numbers import runs_of
+from emdiffuse.config.slice_numbers import consecutive_runs
 from emdiffuse.core.boxes import intersect, shape_of
-from emdiffuse.imaging.measures import Measures
+from emdiffuse.imaging.measures import CellMeasures
 from emdiffuse.runtime.progress import logger
-from emdiffuse.stores.cells import Record
-from emdiffuse.stores.findings import MAX_BRIDGED, Finding, Region, slices_of
-from emdiffuse.stores.record import PART
+from emdiffuse.stores.cells import CellStatistics
+from emdiffuse.stores.findings import MAX_BRIDGED_SLICES, Finding, Region, affected_slices
+from emdiffuse.stores.record import PART_SHAPE
 
 Series = NDArray[np.floating[Any]]
 SliceRun = tuple[int, int]
@@ -55,11 +55,11 @@ BEST_PERCENTILE = 15
 """Percentile of a measure that represents the best slices of a stack."""
 MIN_TISSUE_FRACTION = 0.3
 """Fraction of tissue from which a cell is judged."""
-MAX_VALUES = 2**22
+MAX_REGIONS = 2**22
 """Maximum number of regions in all slices together; cells are pooled to stay below it."""
 
 
-def find_changes(record: Record, explained: Collection[int] = ()) -> list[Finding]:
+def find_changes(record: CellStatistics, explained: Collection[int] = ()) -> list[Finding]:
     """Return the findings in the cell statistics of a stack, skipping the slices listed in `explained`."""
     with warnings.catch_warnings(action="ignore", category=RuntimeWarning):  # of regions without tissue
         regions = _RegionMeasures(record)
@@ -67,7 +67,7 @@ def find_changes(record: Record, explained: Collection[int] = ()) -> list[Findin
         if np.isfinite(measures.sharpness).any((1, 2)).sum() < BASELINE_SLICES:
             logger.info("the focus was not judged, because the slices are too few, too small or too noisy")
         findings = regions.findings("blurred", -np.log(measures.sharpness + 0.01), BLUR_THRESHOLDS, explained)
-        explained = {*explained, *slices_of(finding for finding in findings if finding.region is None)}
+        explained = {*explained, *affected_slices(finding for finding in findings if finding.region is None)}
         findings += regions.findings("noisy", np.log(measures.grain), NOISE_THRESHOLDS, explained)
         brightness = measures.brightness / np.nanmedian(measures.contrast)
         findings += regions.findings("brighter", brightness, BRIGHTNESS_THRESHOLDS, explained)
@@ -78,14 +78,16 @@ def find_changes(record: Record, explained: Collection[int] = ()) -> list[Findin
 class _RegionMeasures:
     """The `measures` (z, row, column) of the tissue, in squares of `side` cells."""
 
-    def __init__(self, record: Record) -> None:
+    def __init__(self, record: CellStatistics) -> None:
         self.grid = record.grid
-        self.side = ceil(sqrt(prod(record.shape) / MAX_VALUES))
+        self.side = ceil(sqrt(prod(record.shape) / MAX_REGIONS))
         slices = range(record.shape[0])
-        slabs = [self._pool_cells(record.read(slices[z : z + PART[0]])) for z in slices[:: PART[0]]]
-        self.measures = Measures(*np.concatenate(slabs, 1))
+        slabs = [
+            self._pool_cells(record.read(slices[z : z + PART_SHAPE[0]])) for z in slices[:: PART_SHAPE[0]]
+        ]
+        self.measures = CellMeasures(*np.concatenate(slabs, 1))
 
-    def _pool_cells(self, cells: Measures) -> Series:
+    def _pool_cells(self, cells: CellMeasures) -> Series:
         values = np.where(cells.tissue >= MIN_TISSUE_FRACTION, cells, np.nan)
         rows, columns = (ceil(count / self.side) for count in self.grid.shape)
         margins = [(0, -count % self.side) for count in self.grid.shape]
@@ -110,14 +112,14 @@ class _RegionMeasures:
             return findings
 
         # The other slices are judged region by region. Brief and lasting changes are reported separately.
-        values[list(slices_of(findings))] = np.nan
+        values[list(affected_slices(findings))] = np.nan
         brief, lasting = np.zeros((2, *values.shape), np.bool_)
         for row, column in np.argwhere(np.nanmax(values, 0) - np.nanmin(values, 0) > limits.part):
             for first, last in _elevated_runs(values[:, row, column], limits.part):
-                marked = brief if last - first < MAX_BRIDGED else lasting
+                marked = brief if last - first < MAX_BRIDGED_SLICES else lasting
                 marked[first : last + 1, row, column] = True
         for marked in (brief, lasting):
-            for first, last in runs_of(np.flatnonzero(marked.any((1, 2))).tolist()):
+            for first, last in consecutive_runs(np.flatnonzero(marked.any((1, 2))).tolist()):
                 region = self._bounding_box(marked[first : last + 1].any(0))
                 findings.append(Finding(kind=kind, first=first, last=last, region=region))
         return findings
@@ -144,10 +146,13 @@ def _elevated_runs(series: Series, jump: float, gradual: float = np.inf) -> list
 
     # A gradual change counts if it lasts, and extends to where it is half as large.
     excess = (values - np.percentile(values, BEST_PERCENTILE)) / max(gradual, scatter)
-    for first, last in runs_of(np.flatnonzero(excess > 1 / 2).tolist()):
-        if np.sum(excess[first : last + 1] > 1) > MAX_BRIDGED:
+    for first, last in consecutive_runs(np.flatnonzero(excess > 1 / 2).tolist()):
+        if np.sum(excess[first : last + 1] > 1) > MAX_BRIDGED_SLICES:
             is_raised[first : last + 1] = True
-    return [(int(zs[first]), int(zs[last])) for first, last in runs_of(np.flatnonzero(is_raised).tolist())]
+    return [
+        (int(zs[first]), int(zs[last]))
+        for first, last in consecutive_runs(np.flatnonzero(is_raised).tolist())
+    ]
 
 
 def _in_episodes(values: Series, jump: float) -> NDArray[np.bool_]:

@@ -36,11 +36,19 @@ from numpy.typing import NDArray
 
 from emdiffuse.acquisition.defects.appearance import SliceAppearance, common_tissue
 from emdiffuse.core.boxes import Box
-from emdiffuse.imaging.morphology import Mask, close, dilate
-from emdiffuse.imaging.noise import TINY
+from emdiffuse.imaging.morphology import Mask, binary_closing, dilate
+from emdiffuse.imaging.noise import EPSILON
 from emdiffuse.imaging.slice_matching.overlay import match_thumbnails, matched_positions
-from emdiffuse.imaging.slice_matching.patches import Matches, significance_of
-from emdiffuse.imaging.warping import Image, binned, correlation, gradient_of, inside, smoothed, warp
+from emdiffuse.imaging.slice_matching.patches import PatchMatches, significance_of
+from emdiffuse.imaging.warping import (
+    Image,
+    bin_image,
+    correlation,
+    gaussian_blur,
+    is_inside,
+    morphological_gradient,
+    warp,
+)
 
 MIN_SIDE = 48
 """Smaller images are not examined."""
@@ -153,12 +161,12 @@ class NormalisedSlice(NamedTuple):
         texture = scaled - cv2.blur(scaled, (2 * SURROUNDINGS_RADIUS + 1,) * 2)
         return cls(scaled, texture.clip(-MAX_TEXTURE, MAX_TEXTURE), ~outside, median, contrast)
 
-    def warped(self, matches: Matches | None) -> NormalisedSlice:
+    def warped(self, matches: PatchMatches | None) -> NormalisedSlice:
         """Warp this neighbour onto the reference slice, using the matches of that slice's patches."""
         positions = matched_positions(matches, self.image.shape)
         planes = (self.image, self.texture, self.is_valid.astype(np.float32))
         image, texture, known = (warp(plane, positions, cubic=False) for plane in planes)
-        is_valid = inside(positions, image.shape) & (known == 1)
+        is_valid = is_inside(positions, image.shape) & (known == 1)
         return self._replace(image=image, texture=texture, is_valid=is_valid)
 
     def on_scale_of(self, other: NormalisedSlice) -> Image:
@@ -213,7 +221,7 @@ def find_damage(
         return []
 
     # Some damage shows in the brightness.
-    gradient = smoothed(gradient_of(sharp), DETAIL_SIGMA)
+    gradient = gaussian_blur(morphological_gradient(sharp), DETAIL_SIGMA)
     flat = gradient < FLAT_GRADIENT_FRACTION * _percentile(gradient, tissue, 60)
     regions: list[Mask] = []
     for sign in (1, -1):
@@ -237,7 +245,7 @@ def find_damage(
         return []
 
     # Regions that nearly touch are merged into one piece.
-    damaged = dilate(close(np.any(regions, axis=0), CLOSING_RADIUS), MOTION_RADIUS)
+    damaged = dilate(binary_closing(np.any(regions, axis=0), CLOSING_RADIUS), MOTION_RADIUS)
     count, labels = cv2.connectedComponents(damaged.view(np.uint8))
     masks = [(labels == label) & reference.is_valid for label in range(1, count)]
     return [DamagedRegion(mask, index == 1 and triple.matches_around(mask, damaged)) for mask in masks]
@@ -256,14 +264,14 @@ def _unmatched_regions(reference: NormalisedSlice, other: NormalisedSlice, tissu
     """Yield the regions in which a slice has much less of a neighbour's texture than it usually has."""
     is_valid = reference.is_valid & other.is_valid
     expected = other.texture * is_valid
-    cross_power = binned(reference.texture * expected, SAMPLE_STRIDE)
-    power = binned(expected**2, SAMPLE_STRIDE)
-    is_judged = binned(is_valid & tissue, SAMPLE_STRIDE) > 0.5
-    prior = RESIN_POWER_FRACTION * power.mean() + TINY
+    cross_power = bin_image(reference.texture * expected, SAMPLE_STRIDE)
+    power = bin_image(expected**2, SAMPLE_STRIDE)
+    is_judged = bin_image(is_valid & tissue, SAMPLE_STRIDE) > 0.5
+    prior = RESIN_POWER_FRACTION * power.mean() + EPSILON
 
     def match_within(sigma: float) -> Image:
-        return (smoothed(cross_power, sigma / SAMPLE_STRIDE) + prior) / (
-            smoothed(power, sigma / SAMPLE_STRIDE) + prior
+        return (gaussian_blur(cross_power, sigma / SAMPLE_STRIDE) + prior) / (
+            gaussian_blur(power, sigma / SAMPLE_STRIDE) + prior
         )
 
     # A region is grown from a core that matches very poorly, out to where the match recovers.
@@ -343,10 +351,10 @@ class _SliceWithNeighbours:
     def creases(self, sign: int, sharp: Image, known: Mask) -> Iterator[Mask]:
         """Yield bright lines outside the `known` damage, or for a negative `sign` the dark ones."""
         # Straight lines are fitted to the pixels that differ from the neighbours on a fine scale.
-        image = sign * (smoothed(sharp, CREASE_SIGMA) - self.reference.median) / self.reference.contrast
+        image = sign * (gaussian_blur(sharp, CREASE_SIGMA) - self.reference.median) / self.reference.contrast
         neighbours = [sign * neighbour.image for neighbour in self.neighbours]
         difference = image - np.add(*neighbours) / 2
-        narrow = np.asarray(difference - smoothed(difference, DETAIL_SIGMA), np.float32)
+        narrow = np.asarray(difference - gaussian_blur(difference, DETAIL_SIGMA), np.float32)
         votes = self.compared & ~known & (narrow > _percentile(narrow, self.tissue, CREASE_PERCENTILE))
         lines = cv2.HoughLinesP(
             votes.view(np.uint8),
@@ -379,7 +387,7 @@ class _SliceWithNeighbours:
         measured = [sign * neighbour.on_scale_of(self.reference) for neighbour in self.neighbours]
         highest = np.maximum(np.maximum(*scaled), np.maximum(*measured))
         between = np.maximum(np.add(*scaled), np.add(*measured)) / 2
-        offset = smoothed((image - between) * self.reference.is_valid, REGION_SIGMA)
+        offset = gaussian_blur((image - between) * self.reference.is_valid, REGION_SIGMA)
         tile_offset = self._tile_offsets(offset, flat)
 
         # A void is a connected flat region that differs from the mean of the neighbours.
@@ -402,14 +410,14 @@ class _SliceWithNeighbours:
         differs = (excess > OUTLINE_DIFFERENCE) | (is_extreme & (excess > INTACT_DIFFERENCE))
         # Where a specimen begins, a slice differs from the mean of its neighbours, but not from both.
         differs_on_average = (offset - tile_offset > OUTLINE_DIFFERENCE) & (
-            smoothed(excess, REGION_SIGMA) > INTACT_DIFFERENCE
+            gaussian_blur(excess, REGION_SIGMA) > INTACT_DIFFERENCE
         )
         _, labels = cv2.connectedComponents((differs | differs_on_average).view(np.uint8))
         sums = np.bincount(labels[differs], evidence[differs]) / self.threshold_factor
         for label in np.flatnonzero(sums > MIN_DEBRIS_EVIDENCE[0]):
             region = labels == label
             extreme = region & is_extreme
-            detail = np.abs(sharp - cv2.medianBlur(sharp, 5)) + TINY
+            detail = np.abs(sharp - cv2.medianBlur(sharp, 5)) + EPSILON
             relative_detail = np.median(detail[extreme]) / _percentile(detail, self.tissue, 50)
             min_evidence = np.interp(relative_detail, DEBRIS_DETAIL_RANGE, MIN_DEBRIS_EVIDENCE)
             is_speck = extreme.sum() * binning**2 < SPECK_AREA
@@ -420,7 +428,7 @@ class _SliceWithNeighbours:
     def _tile_offsets(self, offset: Image, flat: Mask) -> Image:
         """Return the harmless brightness offset of stitched tiles: wide areas whose detail still matches."""
         tile_offset = np.zeros_like(offset)
-        interiors = ~dilate(~close(offset > INTACT_DIFFERENCE, CLOSING_RADIUS), SURROUNDINGS_RADIUS)
+        interiors = ~dilate(~binary_closing(offset > INTACT_DIFFERENCE, CLOSING_RADIUS), SURROUNDINGS_RADIUS)
         _, labels = cv2.connectedComponents(interiors.view(np.uint8))
         for label in np.flatnonzero(np.bincount(labels[interiors]) > (2 * SURROUNDINGS_RADIUS) ** 2):
             interior = labels == label
@@ -434,7 +442,7 @@ class _SliceWithNeighbours:
         """Return how much of the neighbours' texture the slice has in a region; what is flat has none."""
         reference = self.reference.texture * ~flat
         expected = np.mean([neighbour.texture[region] for neighbour in self.neighbours], axis=0)
-        return float(reference[region] @ expected / (expected @ expected + TINY))
+        return float(reference[region] @ expected / (expected @ expected + EPSILON))
 
 
 def _line_contrast(ends: NDArray[Any], image: Image, neighbours: Sequence[Image]) -> float:

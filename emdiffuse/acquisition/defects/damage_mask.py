@@ -12,8 +12,8 @@ from math import prod
 import numpy as np
 
 from emdiffuse.acquisition.defects.local_repair import MAX_FILL_DISTANCE
-from emdiffuse.acquisition.defects.thumbnails import READ_DEPTH, Area
-from emdiffuse.core.boxes import ceil_to, shape_of
+from emdiffuse.acquisition.defects.thumbnails import READ_DEPTH, BinnedArea
+from emdiffuse.core.boxes import round_up_to_multiple, shape_of
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.labels import random_cells
 from emdiffuse.readers.reasons import warn_once
@@ -27,7 +27,7 @@ MAX_PERSISTENT_FRACTION = 0.01
 """Largest plausible fraction that is marked in `UNFILLABLE_RUN` consecutive slices."""
 UNFILLABLE_RUN = 2 * MAX_FILL_DISTANCE + 1
 """Number of consecutive damaged slices whose middle one has no intact pixel within reach."""
-MAX_READ = 2**28
+MAX_READ_VOXELS = 2**28
 """Number of voxels above which only a sample of a mask is read."""
 SAMPLE_SIDE = 256
 """Side of the regions of that sample, in pixels."""
@@ -62,7 +62,7 @@ def check_damage_mask(source: Source, mask: Source, journal: Journal = NO_JOURNA
 
 
 def _are_marked(mask: Source, zs: range) -> list[bool]:
-    return [bool(image.any()) for image in Area.of(mask.valid).read(mask, zs)]
+    return [bool(image.any()) for image in BinnedArea.of(mask.valid).read(mask, zs)]
 
 
 def _measure_mask(mask: Source) -> tuple[float, float, bool, list[int]]:
@@ -72,11 +72,11 @@ def _measure_mask(mask: Source) -> tuple[float, float, bool, list[int]]:
     the whole mask was read, and the marked slices.
     """
     cell = [
-        ceil_to(side, block)
+        round_up_to_multiple(side, block)
         for side, block in zip((UNFILLABLE_RUN, SAMPLE_SIDE, SAMPLE_SIDE), mask.block, strict=True)
     ]
-    is_exact = prod(mask.shape) <= MAX_READ
-    max_regions = MAX_READ if is_exact else max(MAX_READ // prod(cell), 3)
+    is_exact = prod(mask.shape) <= MAX_READ_VOXELS
+    max_regions = MAX_READ_VOXELS if is_exact else max(MAX_READ_VOXELS // prod(cell), 3)
     regions = sorted(random_cells(mask.shape, cell, max_regions))  # in the order of the file
     marked = persistent = 0
     zs: set[int] = set()

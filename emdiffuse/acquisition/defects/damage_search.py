@@ -20,8 +20,8 @@ from numpy.typing import NDArray
 
 from emdiffuse.acquisition.defects.appearance import SliceAppearance, appearance_of
 from emdiffuse.acquisition.defects.damage import find_damage
-from emdiffuse.acquisition.defects.thumbnails import Area
-from emdiffuse.core.boxes import Box, expand, hull, intersect, overlaps, relative_to, shape_of
+from emdiffuse.acquisition.defects.thumbnails import BinnedArea
+from emdiffuse.core.boxes import Box, bounding_box, expand, intersect, overlaps, relative_to, shape_of
 from emdiffuse.imaging.morphology import Mask
 from emdiffuse.imaging.warping import Image
 from emdiffuse.readers.base import Source
@@ -50,7 +50,7 @@ class Damage(NamedTuple):
     * is_certain: whether it may be filled in.
     """
 
-    area: Area
+    area: BinnedArea
     z: int
     outline: Outline
     is_certain: bool
@@ -70,7 +70,7 @@ class Damage(NamedTuple):
             rows, columns = (np.r_[side] // area.binning for side in relative_to(part, area.box))
             mask[relative_to(part, box)] |= bins.take(rows, 0, mode="clip").take(columns, 1, mode="clip")
 
-    def bins_in(self, area: Area) -> Mask:
+    def bins_in(self, area: BinnedArea) -> Mask:
         """Return the mask of this damage in the thumbnail of any area."""
         offset = [own.start - other.start for own, other in zip(self.area.box, area.box, strict=True)]
         outline = (self.outline * self.area.binning + offset[::-1]) // area.binning
@@ -146,13 +146,13 @@ def search_blocks(source: Source, tissue: Box, zs: range, journal: Journal | Non
     """Return the damage in the blocks that overlap the `tissue`; with a journal, progress is shown."""
     if max(shape_of(tissue)) <= MAX_BLOCK_SIDE:
         return []
-    block = Area.of(tuple(slice(0, min(length, MAX_BLOCK_SIDE)) for length in shape_of(source.valid)))
-    field = Area(source.valid, block.binning)
+    block = BinnedArea.of(tuple(slice(0, min(length, MAX_BLOCK_SIDE)) for length in shape_of(source.valid)))
+    field = BinnedArea(source.valid, block.binning)
     # Each task searches a few slices of one group of blocks.
     max_depth = np.clip(source.block[0], *TASK_DEPTH_RANGE)
     tasks = []
     for blocks in _blocks_read_together(source, field, tissue):
-        depth = int(np.clip(MAX_TASK_BINS // prod(shape_of(hull(blocks))), 1, max_depth))
+        depth = int(np.clip(MAX_TASK_BINS // prod(shape_of(bounding_box(blocks))), 1, max_depth))
         tasks += [(blocks, zs[start : start + depth]) for start in range(0, len(zs), depth)]
 
     def search(numbers: range) -> Iterator[list[DamageOutlines]]:
@@ -172,7 +172,7 @@ def search_blocks(source: Source, tissue: Box, zs: range, journal: Journal | Non
     return damage
 
 
-def _blocks_read_together(source: Source, field: Area, tissue: Box) -> Iterator[Sequence[Box]]:
+def _blocks_read_together(source: Source, field: BinnedArea, tissue: Box) -> Iterator[Sequence[Box]]:
     """Yield the bins of the blocks that overlap the tissue, in groups that the source decodes at once."""
     axes = []
     for length, decoded in zip(field.shape, source.block[1:], strict=True):
@@ -187,10 +187,10 @@ def _blocks_read_together(source: Source, field: Area, tissue: Box) -> Iterator[
 
 
 def _search_group(
-    source: Source, field: Area, blocks: Sequence[Box], zs: range, journal: Journal
+    source: Source, field: BinnedArea, blocks: Sequence[Box], zs: range, journal: Journal
 ) -> list[DamageOutlines]:
     """Return the damage of some slices in each block of a group."""
-    bins = expand(hull(blocks), OVERLAP_BINS, field.shape)
+    bins = expand(bounding_box(blocks), OVERLAP_BINS, field.shape)
     area = field.part(bins)
     images = dict(zip(zs, area.read(source, zs), strict=True))
     present = _present_slices(source)
@@ -201,7 +201,7 @@ def _search_group(
         padded = expand(block, OVERLAP_BINS, field.shape)
         thumbnails = [(z, images[z][relative_to(padded, bins)]) for z in numbers]
         inputs.append((thumbnails, end_slices(source, numbers), field.binning, relative_to(block, padded)))
-    return journal.recalled(("damage", inputs), lambda: [search_thumbnails(*args) for args in inputs])
+    return journal.cached_result(("damage", inputs), lambda: [search_thumbnails(*args) for args in inputs])
 
 
 def _present_slices(source: Source) -> list[int]:

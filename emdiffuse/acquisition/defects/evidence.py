@@ -19,11 +19,11 @@ from numpy.typing import NDArray
 from emdiffuse.core.boxes import Box, shape_of
 from emdiffuse.imaging.figures import display_range
 from emdiffuse.imaging.voxels import Voxels
-from emdiffuse.runtime.files.atomic import replaced_file
-from emdiffuse.stores.findings import KINDS, Finding, slices_of
+from emdiffuse.runtime.files.atomic import atomic_file
+from emdiffuse.stores.findings import KIND_DESCRIPTIONS, Finding, affected_slices
 
-FILE = ".findings.npz"
-SIDE = 256
+PICTURES_FILE = ".findings.npz"
+PICTURE_SIDE = 256
 """Largest side of a picture, in its pixels."""
 MAX_PICTURES = 40
 """Maximum number of findings of a stack that get a picture."""
@@ -31,35 +31,35 @@ MAX_WINDOW_SIDE = 4096
 """Largest side of the region that a picture shows."""
 FULL_RESOLUTION_KINDS = ("blurred", "noisy", "repeated", "thin cut", "displaced")
 """Kinds that show only at full resolution."""
-Pictures = dict[str, NDArray[np.uint8]]
-"""Pairs of images (2, y, x), each under the key that `key_of` gives its finding."""
+FindingPictures = dict[str, NDArray[np.uint8]]
+"""Pairs of images (2, y, x), each under the key that `picture_key` gives its finding."""
 
 
-def key_of(finding: Finding) -> str:
+def picture_key(finding: Finding) -> str:
     """Return the name of a finding's picture."""
     kind = f"possibly {finding.kind}" if finding.uncertain else finding.kind
     return f"{kind} {finding.first}-{finding.last}"
 
 
-def foremost(findings: Sequence[Finding], count: int = MAX_PICTURES) -> list[Finding]:
+def main_findings(findings: Sequence[Finding], count: int = MAX_PICTURES) -> list[Finding]:
     """Return at most `count` findings, alternating between kinds so that a frequent kind hides no other."""
     longest_first = sorted(findings, key=lambda finding: -len(finding.slices))
-    by_kind = [[finding for finding in longest_first if finding.kind == kind] for kind in KINDS]
+    by_kind = [[finding for finding in longest_first if finding.kind == kind] for kind in KIND_DESCRIPTIONS]
     chosen = [finding for group in zip_longest(*by_kind) for finding in group if finding][:count]
     return sorted(chosen, key=lambda finding: finding.first)
 
 
 def take_pictures(
     voxels: Voxels, findings: Sequence[Finding], tissue: Box, missing: Sequence[int] = ()
-) -> Pictures:
+) -> FindingPictures:
     """Return a picture of the affected slice and of an intact one, for the main findings.
 
     * tissue: the box (y, x) on which the pictures of whole slices are centred.
     * missing: the slices that cannot be shown.
     """
-    brief = slices_of(finding for finding in findings if not finding.is_lasting)
+    brief = affected_slices(finding for finding in findings if not finding.is_lasting)
     pictures = {}
-    for finding in foremost(findings):
+    for finding in main_findings(findings):
         present = [z for z in finding.slices if z not in missing] or [finding.first]
         affected = present[len(present) // 2]
         others = set(range(voxels.shape[0])).difference(brief, missing, finding.slices)
@@ -70,7 +70,7 @@ def take_pictures(
         black, white = display_range(images[1])
         margin = (white - black) / 4 or 1.0
         grey = np.interp(images, (black - margin, white + margin), (0, 255))
-        pictures[key_of(finding)] = grey.astype(np.uint8)
+        pictures[picture_key(finding)] = grey.astype(np.uint8)
     return pictures
 
 
@@ -80,9 +80,9 @@ def _window(finding: Finding, size: Sequence[int], tissue: Box) -> Box:
     side = MAX_WINDOW_SIDE
     if finding.region:
         centre = (slice(*finding.region[:2]), slice(*finding.region[2:]))
-        side = int(np.clip(2 * max(shape_of(centre)), SIDE, MAX_WINDOW_SIDE))
+        side = int(np.clip(2 * max(shape_of(centre)), PICTURE_SIDE, MAX_WINDOW_SIDE))
     if finding.kind in FULL_RESOLUTION_KINDS:
-        side = SIDE
+        side = PICTURE_SIDE
     window = []
     for part, length in zip(centre, size, strict=True):
         start = max(min((part.start + part.stop - side) // 2, length - side), 0)
@@ -91,15 +91,15 @@ def _window(finding: Finding, size: Sequence[int], tissue: Box) -> Box:
 
 
 def _binned_window(voxels: Voxels, z: int, window: Box) -> NDArray[np.float32]:
-    from emdiffuse.imaging.warping import binned  # loads OpenCV
+    from emdiffuse.imaging.warping import bin_image  # loads OpenCV
 
     image = voxels[(slice(z, z + 1), *window)][0]
-    return binned(image, min(ceil(max(image.shape) / SIDE), *image.shape))
+    return bin_image(image, min(ceil(max(image.shape) / PICTURE_SIDE), *image.shape))
 
 
 def save_arrays(path: Path, arrays: dict[str, Any]) -> None:
     """Write named arrays, such as pictures."""
-    with replaced_file(path) as temporary, temporary.open("wb") as file:
+    with atomic_file(path) as temporary, temporary.open("wb") as file:
         np.savez(file, **arrays)
 
 

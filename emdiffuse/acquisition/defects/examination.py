@@ -4,38 +4,38 @@ from __future__ import annotations
 
 from emdiffuse.acquisition.defects import evidence
 from emdiffuse.acquisition.defects.changes import find_changes
-from emdiffuse.acquisition.defects.findings import slice_files, warn_of_findings, with_rest
+from emdiffuse.acquisition.defects.findings import slice_files, warn_of_findings, with_suggested_crop
 from emdiffuse.imaging.sampling import tissue_field
 from emdiffuse.readers.base import Source
-from emdiffuse.stores.facts import VolumeFacts
-from emdiffuse.stores.findings import CHANGES, Finding, slices_of
-from emdiffuse.stores.record import record_of
+from emdiffuse.stores.facts import VolumeMetadata
+from emdiffuse.stores.findings import QUALITY_KINDS, Finding, affected_slices
+from emdiffuse.stores.record import cell_statistics
 from emdiffuse.stores.volume import Volume
 
 
-def examined(volume: Volume, source: Source, has_record: bool) -> VolumeFacts:
+def examine_stack(volume: Volume, source: Source, has_record: bool) -> VolumeMetadata:
     """Return the metadata of a converted stack with all its findings, and save their pictures."""
     findings = findings_with_changes(volume, source) if has_record else volume.facts.findings or ()
     # A slice that the user excludes may be unreadable.
     if pictured := [finding for finding in findings if finding.kind != "excluded"]:
-        tissue = tissue_field(volume.array, evidence.SIDE, volume.valid)
+        tissue = tissue_field(volume.array, evidence.PICTURE_SIDE, volume.valid)
         pictures = evidence.take_pictures(source.voxels, pictured, tissue, source.missing)
-        evidence.save_arrays(volume.path / evidence.FILE, pictures)
+        evidence.save_arrays(volume.path / evidence.PICTURES_FILE, pictures)
     return volume.facts.but(findings=findings, slice_files=slice_files(source))
 
 
 def findings_with_changes(volume: Volume, source: Source) -> tuple[Finding, ...]:
     """Return a stack's findings, including changes of focus, noise and brightness; warn of new ones."""
     known = volume.facts.findings or ()
-    screened = [finding for finding in known if finding.kind not in CHANGES]
-    explained = slices_of(finding for finding in screened if finding.kind in ("damaged", "blank"))
+    screened = [finding for finding in known if finding.kind not in QUALITY_KINDS]
+    explained = affected_slices(finding for finding in screened if finding.kind in ("damaged", "blank"))
     crop = volume.facts.sources[0].crop
-    changes = find_changes(record_of(volume), explained)
+    changes = find_changes(cell_statistics(volume), explained)
     changes = [entry for entry in changes if not _is_only_motion(source, entry)]
-    changes = [with_rest(entry, source.shape[0], crop) for entry in changes]
+    changes = [with_suggested_crop(entry, source.shape[0], crop) for entry in changes]
     warn_of_findings(source, [finding for finding in changes if finding not in known])
 
-    blurred = slices_of(finding for finding in changes if finding.kind == "blurred")
+    blurred = affected_slices(finding for finding in changes if finding.kind == "blurred")
     return *(entry for entry in screened if entry.kind != "unmatched" or entry.first not in blurred), *changes
 
 
@@ -44,8 +44,8 @@ def _is_only_motion(source: Source, finding: Finding) -> bool:
     zs = (finding.first - 1, finding.first) if finding.first else (finding.last + 1, finding.last)
     if finding.kind not in ("brighter", "darker") or set(zs) & {*source.missing, source.shape[0]}:
         return False
-    from emdiffuse.acquisition.defects.thumbnails import Area  # both load OpenCV
+    from emdiffuse.acquisition.defects.thumbnails import BinnedArea  # both load OpenCV
     from emdiffuse.imaging.slice_matching.overlay import brightness_change
 
-    usual, changed = (Area.of(source.valid).read_slice(source, z) for z in zs)
+    usual, changed = (BinnedArea.of(source.valid).read_slice(source, z) for z in zs)
     return bool(abs(brightness_change(usual, changed)) < abs(changed.mean() - usual.mean()) / 2)

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from emdiffuse.config.reading import Crop
-from emdiffuse.config.slice_numbers import in_words
+from emdiffuse.config.slice_numbers import describe_slices
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.reasons import warn_once
 from emdiffuse.runtime.mentions import announce
-from emdiffuse.stores.findings import HARMLESS, Finding, slices_of
+from emdiffuse.stores.findings import HARMLESS_KINDS, Finding, affected_slices
 
 MAX_WARNINGS = 20
 """Maximum number of findings that one detector warns of individually."""
@@ -17,12 +17,12 @@ MAX_WARNINGS = 20
 
 def slice_files(source: Source) -> tuple[str, ...]:
     """Return the name of each slice's file, if there are several; an absent slice has none."""
-    absent = set(source.missing) - slices_of(source.findings)
+    absent = set(source.missing) - affected_slices(source.findings)
     names = tuple("" if z in absent else source.file_of(z) for z in range(source.shape[0]))
     return names if any(names) else ()
 
 
-def with_rest(finding: Finding, count: int, crop: Crop | None) -> Finding:
+def with_suggested_crop(finding: Finding, count: int, crop: Crop | None) -> Finding:
     """Add to a lasting finding the crop that avoids it.
 
     * count: the number of slices in the stack.
@@ -39,11 +39,11 @@ def with_rest(finding: Finding, count: int, crop: Crop | None) -> Finding:
 def warn_of_findings(source: Source, findings: Sequence[Finding]) -> None:
     """Log a warning for each finding, or only a remark if it is harmless."""
     for finding in findings[:MAX_WARNINGS]:
-        finding = finding.named(source.file_of)
-        if finding.kind in HARMLESS:
+        finding = finding.with_files(source.file_of)
+        if finding.kind in HARMLESS_KINDS:
             announce("%s: %s", source.name, finding.statement)
         else:
             warn_once("%s: %s", source.name, finding.describe(source.findings))
     if others := findings[MAX_WARNINGS:]:
-        slices = source.with_file_names(in_words(sorted(slices_of(others))))
+        slices = source.with_file_names(describe_slices(sorted(affected_slices(others))))
         warn_once("%s: there are more findings in %s", source.name, slices)

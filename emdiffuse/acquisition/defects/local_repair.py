@@ -14,18 +14,18 @@ import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.acquisition.defects.damage_search import Damage
-from emdiffuse.acquisition.defects.thumbnails import Area
-from emdiffuse.core.boxes import Box, cells_in, expand, intersect, relative_to, shape_of
-from emdiffuse.imaging.morphology import Mask, coverage
+from emdiffuse.acquisition.defects.thumbnails import BinnedArea
+from emdiffuse.core.boxes import Box, expand, intersect, overlapping_cells, relative_to, shape_of
+from emdiffuse.imaging.morphology import Mask, covered_fraction
 from emdiffuse.imaging.slice_flow import FlowInterpolator
 from emdiffuse.imaging.slice_matching.overlay import match_thumbnails
-from emdiffuse.imaging.warping import Image, smoothed, warp
+from emdiffuse.imaging.warping import Image, gaussian_blur, warp
 from emdiffuse.readers.base import Source
-from emdiffuse.readers.corrected import Corrected, Corrections
-from emdiffuse.runtime.threads import Memo
+from emdiffuse.readers.corrected import CorrectedSource, Corrections
+from emdiffuse.runtime.threads import ThreadSafeCache
 from emdiffuse.stores.intensity import cast_to
 
-TILE = 512
+TILE_SIDE = 512
 """Side of a tile, in pixels."""
 HALO_WIDTH = 64
 """Width of the surroundings that are read with a tile, in pixels."""
@@ -39,7 +39,7 @@ BLENDING_SIGMAS = (32.0, 4.0, 1.5)
 """Distances in pixels over which the difference between the slice and its estimate is continued inwards."""
 
 
-class _BlankedSource(Corrected):
+class _BlankedSource(CorrectedSource):
     """A corrected stack in which the regions of the user's mask and the detected ones are 0."""
 
     def __init__(self, source: Source, corrections: Corrections, detected: Sequence[Damage]) -> None:
@@ -80,14 +80,14 @@ class _BlankedSource(Corrected):
         return warp(image, np.moveaxis(positions - start, -1, 0).astype(np.float32), cubic=False)
 
 
-class RepairedSource(Corrected):
+class RepairedSource(CorrectedSource):
     """A corrected stack in which the regions of the user's mask and the detected ones are filled in."""
 
     def __init__(self, source: Source, corrections: Corrections, detected: Sequence[Damage] = ()) -> None:
         super().__init__(source, corrections)
         self._blanked = _BlankedSource(source, corrections, detected)
-        self._tiles: Memo[NDArray[Any]] = Memo(64)
-        self.altered += "filled in "
+        self._tiles: ThreadSafeCache[NDArray[Any]] = ThreadSafeCache(64)
+        self.correction_history += "filled in "
 
     def _read(self, z0: int, z1: int, y: slice, x: slice) -> NDArray[Any]:
         values = super()._read(z0, z1, y, x)
@@ -95,7 +95,7 @@ class RepairedSource(Corrected):
             damaged = self._blanked.damaged(z, (y, x))
             if not damaged.any():
                 continue
-            for index, tile in cells_in((y, x), (TILE, TILE), self.shape[1:]):
+            for index, tile in overlapping_cells((y, x), (TILE_SIDE, TILE_SIDE), self.shape[1:]):
                 common = intersect(tile, (y, x))
                 inside = relative_to(common, (y, x))
                 if damaged[inside].any():
@@ -103,12 +103,12 @@ class RepairedSource(Corrected):
                     plane[inside] = repaired[relative_to(common, tile)]
         return values
 
-    def _surroundings(self, z: int, box: Box) -> tuple[Area, Image]:
+    def _surroundings(self, z: int, box: Box) -> tuple[BinnedArea, Image]:
         """Return an area around a box in which enough of a slice is intact, and its thumbnail."""
         while True:
-            area = Area.of(box)
+            area = BinnedArea.of(box)
             thumbnail = area.read_slice(self._blanked, z)
-            if coverage(thumbnail != 0) >= MIN_INTACT_FRACTION or shape_of(box) == self.shape[1:]:
+            if covered_fraction(thumbnail != 0) >= MIN_INTACT_FRACTION or shape_of(box) == self.shape[1:]:
                 return area, thumbnail
             box = expand(box, max(shape_of(box)), self.shape[1:])
 
@@ -176,7 +176,7 @@ def _best_estimate(interpolations: list[Image], image: Image) -> Image:
     offset = np.median((image - interpolations[0])[known])
     mean = image[known].mean()
     candidates = (
-        smoothed(np.nan_to_num(plane + offset, nan=mean), s)
+        gaussian_blur(np.nan_to_num(plane + offset, nan=mean), s)
         for plane in interpolations
         for s in SMOOTHING_SIGMAS
     )
@@ -184,5 +184,7 @@ def _best_estimate(interpolations: list[Image], image: Image) -> Image:
     # The remaining difference is continued into the damage, from coarse to fine, to hide the seam.
     for sigma in BLENDING_SIGMAS:
         difference = np.where(known, image - estimate, 0)
-        estimate = estimate + smoothed(difference, sigma) / (smoothed(known.astype(np.float32), sigma) + 0.1)
+        estimate = estimate + gaussian_blur(difference, sigma) / (
+            gaussian_blur(known.astype(np.float32), sigma) + 0.1
+        )
     return np.where(estimated, estimate, np.float32(np.nan))

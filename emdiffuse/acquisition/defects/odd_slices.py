@@ -7,7 +7,8 @@
   minority is odd. Slices that have too little in common with their neighbours are never reported.
 * Blank and partly empty slices are found from the contrast in a grid of cells, and repeated block faces from
   an unusually small difference to the preceding slice.
-* A verdict depends only on the slices nearby (`PART`), except that the majority sets the normal polarity.
+* A verdict depends only on the slices nearby (`PART_SLICES`), except that the majority sets the normal
+  polarity.
 """
 
 from __future__ import annotations
@@ -33,10 +34,10 @@ from emdiffuse.acquisition.defects.slice_comparison import (
     peak_heights,
 )
 from emdiffuse.imaging.morphology import dilate
-from emdiffuse.imaging.phase_correlation import spectrum_of
-from emdiffuse.imaging.warping import warp_linearly
+from emdiffuse.imaging.phase_correlation import windowed_spectrum
+from emdiffuse.imaging.warping import warp_affine
 
-PART = 64
+PART_SLICES = 64
 """Number of slices that are judged together."""
 PART_MARGIN_SLICES = 32
 """Number of slices on each side of them that serve as context."""
@@ -139,9 +140,9 @@ def find_odd_slices(
     thin: Slices = ()
     heights: dict[SlicePair, tuple[float, ...]] = {}
     # Each part of the stack is judged with a margin, but only the verdicts on its own slices are kept.
-    for part, group in groupby(slices, lambda z: z // PART):
+    for part, group in groupby(slices, lambda z: z // PART_SLICES):
         own = set(group)
-        window = range(part * PART - PART_MARGIN_SLICES, (part + 1) * PART + PART_MARGIN_SLICES)
+        window = range(part * PART_SLICES - PART_MARGIN_SLICES, (part + 1) * PART_SLICES + PART_MARGIN_SLICES)
         nearby = {z: slices[z] for z in window if z in slices}
         inner_ends = {min(nearby), max(nearby)} - {min(slices), max(slices)}
         odd, part_heights = _judge_part(nearby, reread, {*open_ends, *inner_ends})
@@ -485,7 +486,7 @@ def _magnified_slices(
 def _rescaled_height(reread: FeatureReader, noise: float, pair: SlicePair, scale: float) -> float:
     """Return the peak height of two slices after the larger one was shrunk; it is at least the `noise`."""
     larger, smaller = (reread(z) for z in (pair if scale < 1 else pair[::-1]))
-    shrunk = spectrum_of(warp_linearly(larger.texture, max(scale, 1 / scale) * np.eye(2)), taper=0.5)
+    shrunk = windowed_spectrum(warp_affine(larger.texture, max(scale, 1 / scale) * np.eye(2)), taper=0.5)
     surface = correlation_z_scores(shrunk, smaller.spectrum, max(larger.extent, smaller.extent))
     return max(noise, *peak_heights(surface))
 

@@ -17,24 +17,24 @@ from typing import Any
 import numpy as np
 
 from emdiffuse.acquisition.defects.findings import warn_of_findings
-from emdiffuse.acquisition.intensities.ranges import ENDS
+from emdiffuse.acquisition.intensities.ranges import EMPTY_ENDS
 from emdiffuse.readers.base import Source
-from emdiffuse.readers.corrected import Corrected
+from emdiffuse.readers.corrected import CorrectedSource
 from emdiffuse.runtime.errors import DataError, StoreError
 from emdiffuse.runtime.journal import NO_JOURNAL, Journal
-from emdiffuse.runtime.wording import first_few
+from emdiffuse.runtime.wording import abbreviated_list
 from emdiffuse.stores.array import Array
-from emdiffuse.stores.digests import record_copies
-from emdiffuse.stores.findings import Finding, findings_for
-from emdiffuse.stores.provenance import kept_copy, read_link
+from emdiffuse.stores.digests import record_copied_slices
+from emdiffuse.stores.findings import Finding, findings_for_slices
+from emdiffuse.stores.provenance import backup_path, read_provenance
 
 REASON_DESCRIPTIONS = {
-    ENDS: "slices without an image at an end of the stack",
+    EMPTY_ENDS: "slices without an image at an end of the stack",
     "blank": "slices without an image",
     "repeated": "slices identical to the previous one",
     "saturated": "slices that are mostly black or white",
 }
-MAX_SLICES = 512
+MAX_WHOLE_SCREENING_SLICES = 512
 """Number of slices up to which a stack is screened as a whole even for a viewer."""
 MAX_WHOLE_SCREENING_VOXELS = 2**28
 """The same limit on the number of voxels."""
@@ -47,10 +47,10 @@ def untrusted_slices(source: Source, doubtful: Mapping[str, Sequence[int]]) -> l
 
     Two other slices must show an image.
     """
-    left_out = {reason: zs for reason, zs in doubtful.items() if source.auto_correct and reason != ENDS}
+    left_out = {reason: zs for reason, zs in doubtful.items() if source.auto_correct and reason != EMPTY_ENDS}
     untrusted = sorted(set(source.missing).union(*left_out.values()))
-    ends = {ENDS: doubtful[ENDS]}
-    unusable = len(untrusted) + len(doubtful[ENDS])
+    ends = {EMPTY_ENDS: doubtful[EMPTY_ENDS]}
+    unusable = len(untrusted) + len(doubtful[EMPTY_ENDS])
     if unusable and source.shape[0] - unusable < 2:
         reason = (
             _describe_doubtful(source, ends | left_out)
@@ -63,10 +63,10 @@ def untrusted_slices(source: Source, doubtful: Mapping[str, Sequence[int]]) -> l
 
 def doubtful_findings(source: Source, doubtful: Mapping[str, Sequence[int]]) -> list[Finding]:
     """Return the findings about the doubtful slices of a volume."""
-    findings = findings_for("blank", doubtful[ENDS])
+    findings = findings_for_slices("blank", doubtful[EMPTY_ENDS])
     for reason, zs in doubtful.items():
-        if reason != ENDS:
-            findings += findings_for(reason, zs, "left out" if source.auto_correct else "kept")
+        if reason != EMPTY_ENDS:
+            findings += findings_for_slices(reason, zs, "left out" if source.auto_correct else "kept")
     return findings
 
 
@@ -77,7 +77,7 @@ def _describe_doubtful(source: Source, doubtful: Mapping[str, Sequence[int]]) ->
         )
 
     return "; ".join(
-        f"{REASON_DESCRIPTIONS[reason]} (counted from 0): {first_few([name(z) for z in numbers])}"
+        f"{REASON_DESCRIPTIONS[reason]} (counted from 0): {abbreviated_list([name(z) for z in numbers])}"
         for reason, numbers in doubtful.items()
         if numbers
     )
@@ -86,7 +86,7 @@ def _describe_doubtful(source: Source, doubtful: Mapping[str, Sequence[int]]) ->
 def recorded_corrections(out: Path) -> dict[str, Any]:
     """Return the corrections in a store's provenance; empty if there is no store."""
     try:
-        settings = read_link(kept_copy(out / "zarr.json")).settings
+        settings = read_provenance(backup_path(out / "zarr.json")).settings
     except StoreError:
         return {}
     return {key: value for key, value in settings.items() if key == CORRECTIONS_KEY}
@@ -100,23 +100,23 @@ def corrections_to_record(
     Doubtful slices are omitted: earlier versions left them out too, and their stores keep their hash.
     """
     settings: dict[str, Any] = {"rescaled": rescaled} if rescaled else {}
-    if isinstance(source, Corrected):
+    if isinstance(source, CorrectedSource):
         missing = sorted(set(source.corrections.missing).difference(*doubtful.values()))
         settings |= replace(source.corrections, missing=tuple(missing)).settings()
     return {CORRECTIONS_KEY: settings} if settings else {}
 
 
 def correct_odd_slices(source: Source, journal: Journal = NO_JOURNAL, among: range | None = None) -> Source:
-    """Return a volume with its odd slices corrected; see `screened`."""
-    from emdiffuse.acquisition.defects.screening import screened  # loads OpenCV, which images do not need
+    """Return a volume with its odd slices corrected; see `screen_stack`."""
+    from emdiffuse.acquisition.defects.screening import screen_stack  # loads OpenCV, which images do not need
 
-    return screened(source, journal=journal, among=among)
+    return screen_stack(source, journal=journal, among=among)
 
 
 def is_screened_in_parts(source: Source) -> bool:
     """Return whether a stack is too large to be screened as a whole when only a region is needed."""
     return source.odd_slices == "auto" and (
-        source.shape[0] > MAX_SLICES or prod(source.shape) > MAX_WHOLE_SCREENING_VOXELS
+        source.shape[0] > MAX_WHOLE_SCREENING_SLICES or prod(source.shape) > MAX_WHOLE_SCREENING_VOXELS
     )
 
 
@@ -150,4 +150,4 @@ def fill_untrusted(array: Array, untrusted: Sequence[int], journal: Journal) -> 
     journal.map(
         "fill", fill, len(shards), label, "shard", is_intact=lambda n, filled: file_signature(n) == filled
     )
-    record_copies(array, nearest, journal)
+    record_copied_slices(array, nearest, journal)

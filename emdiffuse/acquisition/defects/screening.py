@@ -29,23 +29,23 @@ from emdiffuse.acquisition.defects.local_repair import RepairedSource
 from emdiffuse.acquisition.defects.odd_slices import OddSlices, find_odd_slices, matching_slices
 from emdiffuse.acquisition.defects.slice_comparison import (
     MAX_LAG,
-    Comparer,
+    SliceComparer,
     SliceComparison,
     SliceFeatures,
-    features_of,
+    slice_features,
 )
-from emdiffuse.acquisition.defects.thumbnails import READ_DEPTH, Area
+from emdiffuse.acquisition.defects.thumbnails import READ_DEPTH, BinnedArea
 from emdiffuse.core.boxes import shape_of
-from emdiffuse.imaging.fill import fill
-from emdiffuse.imaging.same_tissue import Cells, change_between, measure_cells
-from emdiffuse.imaging.sampling import tissue_field, tissue_region, widened
+from emdiffuse.imaging.fill import fill_mask
+from emdiffuse.imaging.same_tissue import BlockStatistics, measure_cells, measure_intensity_change
+from emdiffuse.imaging.sampling import expand_by_one_cell, tissue_field, tissue_region
 from emdiffuse.imaging.warping import Image
 from emdiffuse.readers.base import Source
-from emdiffuse.readers.corrected import Corrected, Corrections
+from emdiffuse.readers.corrected import CorrectedSource, Corrections
 from emdiffuse.runtime.journal import NO_JOURNAL, Journal, slices_per_task
 from emdiffuse.runtime.mentions import announce
-from emdiffuse.runtime.threads import in_order, thread_count
-from emdiffuse.stores.findings import findings_for, slices_of
+from emdiffuse.runtime.threads import map_in_order, thread_count
+from emdiffuse.stores.findings import affected_slices, findings_for_slices
 
 MARGIN_SLICES = 12
 """Number of slices on each side of a part of a stack that are screened with it."""
@@ -68,17 +68,17 @@ ComparedSlice = tuple[float, SliceComparison, DamageOutlines]
 """A slice's median and its comparison with earlier slices; the last of a group has the group's damage."""
 
 
-def _comparison_area(source: Source, bounded: bool = False) -> Area:
+def _comparison_area(source: Source, bounded: bool = False) -> BinnedArea:
     """Return the area in which slices are compared, chosen so that a small specimen fills it.
 
     If it is `bounded`, its sides are at most `MAX_FIELD_SIDE`.
     """
     if bounded and max(shape_of(source.valid)) > MAX_FIELD_SIDE:
-        return Area.of(tissue_field(source.voxels, MAX_FIELD_SIDE, source.valid))
-    return Area.of(widened(tissue_region(source.voxels, source.valid), source.valid))
+        return BinnedArea.of(tissue_field(source.voxels, MAX_FIELD_SIDE, source.valid))
+    return BinnedArea.of(expand_by_one_cell(tissue_region(source.voxels, source.valid), source.valid))
 
 
-def screened(
+def screen_stack(
     source: Source, aligning: bool = False, journal: Journal = NO_JOURNAL, among: range | None = None
 ) -> Source:
     """Return a stack with its odd slices corrected and named in a warning, if its settings ask for that.
@@ -87,36 +87,36 @@ def screened(
     * among: the only slices for which the result must hold. The caller then checks the mask of damage.
     """
     marked = [] if source.damage is None or among else check_damage_mask(source, source.damage, journal)
-    masked = tuple(findings_for("masked", marked, "filled in"))
+    masked = tuple(findings_for_slices("masked", marked, "filled in"))
     # Only what is still odd once the user's mask is filled in needs another finding.
     filled = source if source.damage is None else RepairedSource(source, Corrections(findings=masked))
     if source.odd_slices == "keep":
         return filled
     region = _comparison_area(source, bounded=among is not None)
-    odd, medians = classify(filled, journal, region, among)
+    odd, medians = classify_slices(filled, journal, region, among)
     corrections = _choose_corrections(source, region, aligning, odd, medians)
     corrections = replace(corrections, findings=masked + corrections.findings)
     if corrections.repaired or source.damage is not None:
         return RepairedSource(source, corrections, odd.certain_damage if source.repair else ())
-    return Corrected(source, corrections)
+    return CorrectedSource(source, corrections)
 
 
 def _choose_corrections(
-    source: Source, region: Area, aligning: bool, odd: OddSlices, medians: Mapping[int, float]
+    source: Source, region: BinnedArea, aligning: bool, odd: OddSlices, medians: Mapping[int, float]
 ) -> Corrections:
     """Return the corrections of a stack, and warn about them and about what is left as it is."""
     findings = findings_of_damage(odd.damage, "filled in" if source.repair else "kept")
-    findings += findings_for("thin cut", odd.thin)
-    findings += findings_for("unmatched", () if aligning else odd.unmatched)
+    findings += findings_for_slices("thin cut", odd.thin)
+    findings += findings_for_slices("unmatched", () if aligning else odd.unmatched)
     repaired = tuple(sorted({piece.z for piece in odd.certain_damage})) if source.repair else ()
     missing = tuple(sorted(set(chain(*odd.unusable.values()))))
     usable = {z: median for z, median in medians.items() if z not in missing}
     inverted = tuple(z for z in odd.inverted if z in usable)
     if len(usable) < 2:
         missing = inverted = ()
-    findings += findings_for("inverted", inverted, "inverted back")
+    findings += findings_for_slices("inverted", inverted, "inverted back")
     for kind, zs in odd.unusable.items():
-        findings += findings_for(kind, zs, "left out" if missing else "kept")
+        findings += findings_for_slices(kind, zs, "left out" if missing else "kept")
     warn_of_findings(source, findings)
     levels: list[float] = []
     for run, neighbours in _inverted_runs(list(usable), inverted):
@@ -124,8 +124,11 @@ def _choose_corrections(
     return Corrections(missing, inverted, tuple(levels), repaired, tuple(findings))
 
 
-def classify(
-    source: Source, journal: Journal = NO_JOURNAL, region: Area | None = None, among: range | None = None
+def classify_slices(
+    source: Source,
+    journal: Journal = NO_JOURNAL,
+    region: BinnedArea | None = None,
+    among: range | None = None,
 ) -> tuple[OddSlices, dict[int, float]]:
     """Return the odd slices of a stack or of its part, and the median of each slice that was compared."""
     count = source.shape[0]
@@ -150,7 +153,7 @@ def classify(
 
     @lru_cache(8)
     def reread(z: int) -> SliceFeatures:
-        return features_of(region.read_slice(source, z))
+        return slice_features(region.read_slice(source, z))
 
     open_ends = []
     if zs.start > 0:
@@ -165,7 +168,7 @@ def classify(
 
     # The blocks of a wide slice are compared with the nearest usable slices.
     explained = {*odd.inverted, *chain(*odd.unusable.values())}
-    usable = Corrected(source, Corrections(missing=tuple(explained)))
+    usable = CorrectedSource(source, Corrections(missing=tuple(explained)))
     pieces = [piece for row in rows if row for piece in row[2]]
     damage = [
         Damage(region, z, outline, is_certain) for z, outline, is_certain in pieces if z not in explained
@@ -177,7 +180,7 @@ def classify(
 
     # Beside a fold, ordinary slices look alike, and so does what was filled in.
     damaged = {item.z for item in damage}
-    disturbed = damaged | slices_of(item for item in source.findings if item.kind == "masked")
+    disturbed = damaged | affected_slices(item for item in source.findings if item.kind == "masked")
     thin = tuple(z for z in odd.thin if all(abs(z - other) > MAX_LAG for other in disturbed))
     return replace(odd, damaged=tuple(sorted(damaged)), damage=tuple(damage), thin=thin), medians
 
@@ -194,7 +197,7 @@ def _inverted_runs(usable: Sequence[int], inverted: Sequence[int]) -> Iterator[t
 
 def _inversion_level(
     source: Source,
-    region: Area,
+    region: BinnedArea,
     run: Sequence[int],
     neighbours: Sequence[int],
     medians: Mapping[int, float],
@@ -211,11 +214,13 @@ def _inversion_level(
     for neighbour in neighbours:
         end = run[0] if neighbour < run[0] else run[-1]
         normal = region.read_slice(source, neighbour)
-        change = change_between(_thumbnail_cells(normal), _thumbnail_cells(-region.read_slice(source, end)))
+        change = measure_intensity_change(
+            _thumbnail_cells(normal), _thumbnail_cells(-region.read_slice(source, end))
+        )
         if change:
             tissue_levels.append(change.before - change.after)
         median_levels.append(medians[neighbour] + medians[end])
-        contrasts.append(float(np.std(normal, where=~fill(normal))))
+        contrasts.append(float(np.std(normal, where=~fill_mask(normal))))
     levels = tissue_levels or median_levels  # a median also follows the content, as at the specimen's surface
     level = float(np.mean(levels))
     if source.dtype.kind == "f":
@@ -225,34 +230,33 @@ def _inversion_level(
     min_tolerance, max_tolerance = np.multiply(FULL_SCALE_TOLERANCES, max(contrasts))
     if not tissue_levels:
         tolerance = max_tolerance + np.ptp(levels) / 2
-    elif (
-        min_tolerance < abs(level - full_scale) <= max_tolerance
-    ):  # only then is it worth reading more slices
+    # only then is it worth reading more slices
+    elif min_tolerance < abs(level - full_scale) <= max_tolerance:
         tolerance = FLICKER_MULTIPLE * _flicker(source, region, run, medians)
     else:
         tolerance = min_tolerance
     return full_scale if abs(level - full_scale) <= tolerance else float(round(level))
 
 
-def _flicker(source: Source, region: Area, run: Sequence[int], usable: Collection[int]) -> float:
+def _flicker(source: Source, region: BinnedArea, run: Sequence[int], usable: Collection[int]) -> float:
     """Return the usual second difference of the brightness beside a run of slices; infinite if unknown."""
     before = range(run[0] - FLICKER_SLICES, run[0])
     after = range(run[-1] + 1, run[-1] + 1 + FLICKER_SLICES)
     second_differences = []
     for side in (before, after):
         cells = [_thumbnail_cells(region.read_slice(source, z)) for z in side if z in usable]
-        changes = (change_between(earlier, later) for earlier, later in pairwise(cells))
+        changes = (measure_intensity_change(earlier, later) for earlier, later in pairwise(cells))
         steps = [change.after - change.before if change else np.nan for change in changes]
         second_differences += np.abs(np.diff(steps)).tolist()
     return float(np.nanmedian(second_differences)) if np.isfinite(second_differences).any() else np.inf
 
 
-def _thumbnail_cells(thumbnail: Image) -> Cells:
-    return Cells(*measure_cells(thumbnail, fill(thumbnail), 1))
+def _thumbnail_cells(thumbnail: Image) -> BlockStatistics:
+    return BlockStatistics(*measure_cells(thumbnail, fill_mask(thumbnail), 1))
 
 
 def _compare_slices(
-    source: Source, region: Area, journal: Journal, zs: range
+    source: Source, region: BinnedArea, journal: Journal, zs: range
 ) -> Iterator[ComparedSlice | None]:
     """Yield what `_compare_previews` finds in some slices, or None for a missing one.
 
@@ -266,7 +270,7 @@ def _compare_slices(
         group_zs = list(group)
         present = [(z, preview) for z, preview in islice(previews, len(group_zs)) if z not in missing]
         inputs = preceding, present, end_slices(source, dict(preceding + present)), region.binning
-        rows = iter(journal.recalled(("comparisons", *inputs), partial(_compare_previews, *inputs)))
+        rows = iter(journal.cached_result(("comparisons", *inputs), partial(_compare_previews, *inputs)))
         yield from (None if z in missing else next(rows) for z in group_zs)
         preceding = [*preceding, *present][-MAX_LAG:]
         present.clear()  # before the next previews are read
@@ -279,21 +283,21 @@ def _compare_previews(
     binning: int,
 ) -> list[ComparedSlice]:
     """Compare some numbered thumbnails, which follow the `preceding` ones."""
-    comparer = Comparer()
+    comparer = SliceComparer()
     damaged = search_thumbnails([*preceding[-2:], *previews], ends, binning)
     last = max(dict(previews), default=None)
     rows = []
     for z, thumbnail in (*preceding, *previews):
-        compared = comparer.compare(z, features_of(thumbnail))
+        compared = comparer.compare(z, slice_features(thumbnail))
         rows.append((float(np.median(thumbnail)), compared, damaged if z == last else []))
     return rows[len(preceding) :]
 
 
-def _read_previews(source: Source, region: Area, zs: range) -> Iterator[Image]:
+def _read_previews(source: Source, region: BinnedArea, zs: range) -> Iterator[Image]:
     """Yield the previews of slices, reading ahead in several threads."""
     step = min(source.block[0], READ_DEPTH)
     threads = thread_count(8)
     starts = range(zs.start // step * step, zs.stop, step)
     slabs = [range(max(z, zs.start), min(z + step, zs.stop)) for z in starts]
     with ThreadPoolExecutor(threads) as pool:
-        yield from chain.from_iterable(in_order(pool, partial(region.read, source), slabs, threads))
+        yield from chain.from_iterable(map_in_order(pool, partial(region.read, source), slabs, threads))

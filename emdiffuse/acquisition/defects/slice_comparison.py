@@ -9,18 +9,18 @@ from typing import NamedTuple
 import numpy as np
 from numpy.typing import ArrayLike, NDArray
 
-from emdiffuse.imaging.fill import fill
-from emdiffuse.imaging.morphology import Mask, coverage, dilate
+from emdiffuse.imaging.fill import fill_mask
+from emdiffuse.imaging.morphology import Mask, covered_fraction, dilate
 from emdiffuse.imaging.phase_correlation import (
-    BAND,
-    FAR_PENALTY,
+    BAND_PASS_SIGMAS,
+    LARGE_SHIFT_PENALTY,
     Spectrum,
-    around_centre,
+    crop_to_radii,
     integer_peak,
     phase_correlation,
-    spectrum_of,
+    windowed_spectrum,
 )
-from emdiffuse.imaging.warping import Image, smoothed
+from emdiffuse.imaging.warping import Image, gaussian_blur
 
 MAX_LAG = 3
 """Number of preceding slices that a slice is compared with; bridges two odd slices in a row."""
@@ -69,28 +69,31 @@ class SliceFeatures(NamedTuple):
         return float(np.std(self.coarse, dtype=np.float64, where=~self.padding))
 
 
-def features_of(thumbnail: Image) -> SliceFeatures:
+def slice_features(thumbnail: Image) -> SliceFeatures:
     """Compute the features of a thumbnail (y, x)."""
     padding = _padding(thumbnail)
     median = float(np.median(thumbnail[~padding]))
     # The edge of the padding is the same in every slice, and must not make them look alike.
     thumbnail = np.where(padding, 0, thumbnail - median)
     weight = (~padding).astype(np.float32)
-    fine, broad = (weight * smoothed(thumbnail, sigma) / (smoothed(weight, sigma) + 1e-6) for sigma in BAND)
+    fine, broad = (
+        weight * gaussian_blur(thumbnail, sigma) / (gaussian_blur(weight, sigma) + 1e-6)
+        for sigma in BAND_PASS_SIGMAS
+    )
     texture = fine - broad
     spread = 1.5 * float(np.median(np.abs(texture[~padding]))) or 1.0
     texture = np.clip(texture, -3 * spread, 3 * spread) / spread  # holes and folds must not dominate
     extent = float(np.sqrt(1 - padding.mean()))
-    spectrum = spectrum_of(texture, taper=0.5)
+    spectrum = windowed_spectrum(texture, taper=0.5)
     contrast = _cell_contrasts(fine, padding)
-    coarse = smoothed(thumbnail, COARSE_SIGMA)
+    coarse = gaussian_blur(thumbnail, COARSE_SIGMA)
     coarse -= coarse.mean(dtype=np.float64)
     return SliceFeatures(texture, spectrum, contrast, extent, thumbnail, padding, median, coarse)
 
 
 def _padding(thumbnail: Image) -> Mask:
     """Return the pixels without data; none in an image of a few counts, whose values are equal by chance."""
-    padding = dilate(fill(thumbnail), 1)  # binning mixes it into the adjacent pixels
+    padding = dilate(fill_mask(thumbnail), 1)  # binning mixes it into the adjacent pixels
     equal = (thumbnail == np.roll(thumbnail, 1, 0))[~padding]
     return padding if equal.size and equal.mean() < MAX_EQUAL_FRACTION else np.zeros_like(padding)
 
@@ -128,7 +131,7 @@ class SliceComparison(NamedTuple):
     correlations: Mapping[SlicePair, float] = {}
 
 
-class Comparer:
+class SliceComparer:
     """Compares each slice that it is given with the preceding ones."""
 
     def __init__(self) -> None:
@@ -154,7 +157,7 @@ class Comparer:
                 shift = integer_peak(np.abs(surface))
                 correlation = overlap_correlation(earlier.texture, current.texture, shift)
                 compared.differences[z - 1, z] = 1 - abs(correlation)
-                changed = coverage(earlier.padding != current.padding)
+                changed = covered_fraction(earlier.padding != current.padding)
                 compared = compared._replace(margin_change=changed / current.extent**2)
         self._recent.append((z, current))
         return compared
@@ -162,15 +165,15 @@ class Comparer:
 
 def correlation_z_scores(fixed: Spectrum, moving: Spectrum, extent: float) -> Image:
     """Return the phase correlation for shifts of up to a third of the tissue, in standard deviations."""
-    surface = around_centre(phase_correlation(fixed, moving, band=None), np.divide(fixed.shape, 3 / extent))
+    surface = crop_to_radii(phase_correlation(fixed, moving, band=None), np.divide(fixed.shape, 3 / extent))
     return np.asarray(surface / (surface.std() + 1e-12), np.float32)
 
 
 def peak_heights(surface: Image) -> tuple[float, float]:
     """Return the heights of the positive and of the negative peak."""
-    near = around_centre(surface, np.divide(surface.shape, 8))
+    near = crop_to_radii(surface, np.divide(surface.shape, 8))
     same, opposite = (
-        float(max(np.max(sign * near), np.max(sign * surface) / FAR_PENALTY)) for sign in (1, -1)
+        float(max(np.max(sign * near), np.max(sign * surface) / LARGE_SHIFT_PENALTY)) for sign in (1, -1)
     )
     return same, opposite
 

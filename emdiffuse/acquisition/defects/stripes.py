@@ -22,8 +22,8 @@ import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.core.boxes import central_box
-from emdiffuse.imaging.fill import fill, without_padding
-from emdiffuse.imaging.sampling import CELL, Window, central_windows
+from emdiffuse.imaging.fill import crop_padding, fill_mask
+from emdiffuse.imaging.sampling import CELL_SIZE, TissueWindow, central_windows
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.corrected import SourceView
 from emdiffuse.runtime.progress import logger
@@ -54,7 +54,7 @@ MIN_JITTER = 0.1
 """Smallest jitter of scan lines that is reported, in pixels."""
 SPIKE_MARGIN = 1.0
 """Distance outside the intensity range, in widths of the range, beyond which a value is a spike."""
-SMALLEST = 64
+MIN_IMAGE_SIDE = 64
 """Minimum side of an image that is measured, in pixels."""
 WAVELET = "db6"
 DAMPING_SIGMA = 1.0
@@ -72,21 +72,21 @@ def find_artefacts(source: Source) -> tuple[Artefact, ...]:
     centre = central_box([side.stop for side in source.valid], MAX_MEASURED_SIDE)
     windows = central_windows(source.voxels, chosen, MAX_MEASURED_SIDE, len(chosen), source.valid)
 
-    def read(window: Window) -> Image:
+    def read(window: TissueWindow) -> Image:
         z, y, x = window
         image = np.nan_to_num(source.read(z, z + 1, y, x)[0].astype(np.float32))
-        edge = 0 if (y, x) == centre else min(CELL, max(min(image.shape) - SMALLEST, 0) // 2)
-        return without_padding(image[edge : -edge or None, edge : -edge or None])  # an outline is no stripe
+        edge = 0 if (y, x) == centre else min(CELL_SIZE, max(min(image.shape) - MIN_IMAGE_SIDE, 0) // 2)
+        return crop_padding(image[edge : -edge or None, edge : -edge or None])  # an outline is no stripe
 
     # one slice in memory at a time; a sixteenth of the pixels suffices for the range
     images = enumerate(read(window) for window in windows)
-    samples = {n: image[::4, ::4].ravel() for n, image in images if min(image.shape) >= SMALLEST}
+    samples = {n: image[::4, ::4].ravel() for n, image in images if min(image.shape) >= MIN_IMAGE_SIDE}
     if not samples:
         logger.info("%s: the images are too small to look for stripes", source.name)
         return ()
     low, high = _range_without_spikes(np.concatenate(list(samples.values())))
     clipped = (np.clip(read(windows[n]), low, high) for n in samples)
-    detected = artefacts(clipped, (high - low) / (1 + 2 * SPIKE_MARGIN))
+    detected = detect_artefacts(clipped, (high - low) / (1 + 2 * SPIKE_MARGIN))
     for artefact in detected:
         logger.warning("%s: %s (standard deviation)", source.name, artefact.description)
     return detected
@@ -98,7 +98,7 @@ def _range_without_spikes(values: NDArray[Any]) -> tuple[float, float]:
     return float(low - SPIKE_MARGIN * (high - low)), float(high + SPIKE_MARGIN * (high - low))
 
 
-def artefacts(images: Iterable[Image], span: float) -> tuple[Artefact, ...]:
+def detect_artefacts(images: Iterable[Image], span: float) -> tuple[Artefact, ...]:
     """Return the artefacts of images (y, x) with the intensity range `span`; see the module."""
     detected = []
     kinds: list[tuple[ArtefactKind, float]] = [
@@ -109,10 +109,10 @@ def artefacts(images: Iterable[Image], span: float) -> tuple[Artefact, ...]:
     measured = np.array(
         [
             (
-                stripes(image),
-                stripes(image.T),
+                stripe_covariances(image),
+                stripe_covariances(image.T),
                 jitter_covariances(image),
-                stripes(image.T, NARROW_STRIPE_SIGMA),
+                stripe_covariances(image.T, NARROW_STRIPE_SIGMA),
             )
             for image in images
         ]
@@ -133,7 +133,7 @@ def artefacts(images: Iterable[Image], span: float) -> tuple[Artefact, ...]:
     return tuple(detected)
 
 
-def stripes(image: Image, sigma: float = MAX_STRIPE_WIDTH / 2) -> NDArray[np.float64]:
+def stripe_covariances(image: Image, sigma: float = MAX_STRIPE_WIDTH / 2) -> NDArray[np.float64]:
     """Return the covariances of the column profiles of bands, one for each pair of bands."""
     bands = (np.sort(band, 0) for band in np.array_split(image, BAND_COUNT))  # faster than `np.median`
     medians = [band[[(len(band) - 1) // 2, len(band) // 2]].mean(0) for band in bands]
@@ -181,7 +181,7 @@ def destripe(image: NDArray[Any], detected: Sequence[Artefact]) -> NDArray[Any]:
     kinds = {artefact.kind for artefact in detected} - {"line jitter"}
     if not kinds:
         return image
-    kept = fill(image) | ~np.isfinite(image)  # padding has no stripes
+    kept = fill_mask(image) | ~np.isfinite(image)  # padding has no stripes
     if kept.all():
         return image
     low, high = _range_without_spikes(image[~kept])
@@ -214,7 +214,7 @@ def _remove_vertical_stripes(image: Image) -> Image:
     return out[margin[0] : margin[0] + rows, margin[1] : margin[1] + columns]
 
 
-class Destriped(SourceView):
+class DestripedSource(SourceView):
     """A source without stripes; slices are always read whole."""
 
     def __init__(self, source: Source, detected: Sequence[Artefact]) -> None:

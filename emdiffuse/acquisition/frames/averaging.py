@@ -15,27 +15,27 @@ import numpy as np
 from scipy import ndimage
 
 from emdiffuse.acquisition.frames.camera import (
-    MAX_FRAMES,
-    MIN_FRAMES,
+    MAX_PATTERN_FRAMES,
+    MIN_PATTERN_FRAMES,
     CoarsePattern,
-    bad_pixels,
     central_field,
+    find_bad_pixels,
     find_coarse_pattern,
-    share_pattern,
-    without_streaks,
+    have_common_pattern,
+    remove_streaks,
 )
-from emdiffuse.acquisition.frames.contrast import Mask, detail, mean_product, relative_gain
+from emdiffuse.acquisition.frames.contrast import Mask, high_pass, mean_product, relative_gain
 from emdiffuse.acquisition.frames.drift import (
-    STATIONARY,
+    NO_DISPLACEMENT,
     Displacement,
-    enlarge,
+    enlarge_from_grid,
     find_displacement,
     find_shift,
-    find_shift_beside_pattern,
-    shrink,
+    find_shift_ignoring_pattern,
+    shrink_to_grid,
 )
-from emdiffuse.imaging.noise import TINY, laplacian_noise_variance
-from emdiffuse.imaging.warping import Image, smoothed
+from emdiffuse.imaging.noise import EPSILON, laplacian_noise_variance
+from emdiffuse.imaging.warping import Image, gaussian_blur
 from emdiffuse.runtime.progress import progress
 
 ANCHOR_PROBE_FRAMES = 5
@@ -49,14 +49,14 @@ DEFECT_THRESHOLD = 8.0
 
 
 @dataclass(frozen=True)
-class Average:
+class FrameAverage:
     """The result of averaging frames.
 
     * weights: the weight of each frame that was used, by its number.
     * rejected: the reason for which each other frame was left out.
     * drift: the largest shift of a frame from the anchor, in pixels.
     * bad_pixels: the number of hot or dead camera pixels that were ignored.
-    * patterned: whether the camera's fixed pattern allowed only a rigid alignment.
+    * has_fixed_pattern: whether the camera's fixed pattern allowed only a rigid alignment.
     """
 
     image: Image
@@ -64,14 +64,14 @@ class Average:
     rejected: dict[int, str]
     drift: float
     bad_pixels: int = 0
-    patterned: bool = False
+    has_fixed_pattern: bool = False
 
 
 @dataclass(frozen=True)
 class _FrameFit:
     """The geometry and intensities of a frame relative to the anchor."""
 
-    displacement: Displacement = STATIONARY
+    displacement: Displacement = NO_DISPLACEMENT
     gain: float = 1.0
     offset: float = 0.0
 
@@ -121,14 +121,14 @@ class _FrameReader:
                 highest = np.fmax(highest, frame)
         # Burnt-in labels and scale bars are identical in all frames, and must not move with the tissue.
         self.overlay = _uniform_regions(lowest == highest, side=3)
-        self.bad_pixel_mask = bad_pixels(lowest, highest) & ~self.overlay
+        self.bad_pixel_mask = find_bad_pixels(lowest, highest) & ~self.overlay
         if not correct:
             self.bad_pixel_mask[:] = False
         self.coarse_pattern: CoarsePattern | None = None
         self.usable = [number for number in numbers if number not in self.rejected]
 
     @property
-    def patterned(self) -> bool:
+    def has_fixed_pattern(self) -> bool:
         """Whether the frames share a fixed pattern, beneath which the specimen drifts."""
         return self.has_fine_pattern or self.coarse_pattern is not None
 
@@ -140,7 +140,7 @@ class _FrameReader:
         count = len(self.usable)
         for early, late in {(0, count - 1), (count // 3, 2 * count // 3)}:
             (first, measured), (second, also_measured) = (self.read(self.usable[n]) for n in (early, late))
-            if share_pattern(first, second, measured & also_measured):
+            if have_common_pattern(first, second, measured & also_measured):
                 return True
         return False
 
@@ -168,7 +168,7 @@ def _uniform_regions(equal: Mask, side: int) -> Mask:
 
 def average_frames(
     read: Callable[[int], Image], numbers: Sequence[int], correct: bool = True
-) -> Average | None:
+) -> FrameAverage | None:
     """Average the frames with the given numbers; return None unless at least two show the same field.
 
     `read` returns a frame as float32, with NaN where it has no data. Without `correct`, no defects are
@@ -182,7 +182,7 @@ def average_frames(
 
     # Align the frames, and again if a coarse fixed pattern may have misled the alignment.
     fits, mean = _align_frames(frames, usable, anchor)
-    if correct and not frames.patterned:
+    if correct and not frames.has_fixed_pattern:
         pattern = _find_coarse_pattern(frames, fits, mean.image)
         if pattern:
             frames.coarse_pattern = pattern
@@ -190,7 +190,7 @@ def average_frames(
 
     # Leave out the frames that are blurred or match no others.
     blurred = [number for number, fit in fits.items() if correct and _is_blurred(frames, number, fit, mean)]
-    if frames.patterned or len(blurred) == len(fits):  # there is nothing sharper to compare them with
+    if frames.has_fixed_pattern or len(blurred) == len(fits):  # there is nothing sharper to compare them with
         blurred = []
     unmatched = [number for number in usable if number not in fits]
     rejected = frames.rejected | dict.fromkeys(unmatched, "no match with the others")
@@ -200,24 +200,28 @@ def average_frames(
         anchor = sharp[0]
         fits, mean = _align_frames(frames, sharp, anchor)
     if len(fits) == 1:
-        return Average(read(anchor), {anchor: 1.0}, rejected, 0.0)
+        return FrameAverage(read(anchor), {anchor: 1.0}, rejected, 0.0)
 
     # Average them, with less weight for noisy frames and at local defects.
     weights, defect_weights = _frame_weights(frames, fits, mean)
     result = _WeightedMean(read(anchor))
     for number, fit in fits.items():
         image, mask = frames.read_aligned(number, fit)
-        local_weight = enlarge(defect_weights[number], image.shape) if correct else np.ones_like(image)
+        local_weight = (
+            enlarge_from_grid(defect_weights[number], image.shape) if correct else np.ones_like(image)
+        )
         result.add(image, weights[number] * local_weight * mask)
     drift = max(float(np.hypot(*fit.displacement.shift)) for fit in fits.values())
 
     # Remove the traces of a fixed pattern, and put burnt-in labels back.
     image = result.image
-    if frames.patterned:
+    if frames.has_fixed_pattern:
         motion = [(weights[number], fit.displacement.shift) for number, fit in fits.items()]
-        image = without_streaks(image, frames.read(min(fits))[0], frames.read(max(fits))[0], motion)
+        image = remove_streaks(image, frames.read(min(fits))[0], frames.read(max(fits))[0], motion)
     image = np.where(frames.overlay, result.fallback, image)
-    return Average(image, weights, rejected, drift, int(frames.bad_pixel_mask.sum()), frames.patterned)
+    return FrameAverage(
+        image, weights, rejected, drift, int(frames.bad_pixel_mask.sum()), frames.has_fixed_pattern
+    )
 
 
 def _find_anchor(frames: _FrameReader, numbers: Sequence[int]) -> int | None:
@@ -238,11 +242,11 @@ def _find_coarse_pattern(
     frames: _FrameReader, fits: dict[int, _FrameFit], mean: Image
 ) -> CoarsePattern | None:
     """Return a pattern that explains a sample of the frames better than their alignment does, if any."""
-    if len(fits) < MIN_FRAMES:
+    if len(fits) < MIN_PATTERN_FRAMES:
         return None
     fields = []
     aligned_fields = []
-    for index in np.linspace(0, len(fits) - 1, min(len(fits), MAX_FRAMES), dtype=int):
+    for index in np.linspace(0, len(fits) - 1, min(len(fits), MAX_PATTERN_FRAMES), dtype=int):
         number = sorted(fits)[index]
         image, mask = frames.read_aligned(number, fits[number])
         fields.append(central_field(frames.read(number)[0]))
@@ -259,16 +263,17 @@ def _align_frames(
     mean = _WeightedMean(image)
     mean.add(image, mask)
     first = image
-    expected = STATIONARY.shift
+    expected = NO_DISPLACEMENT.shift
     others = sorted(set(numbers) - {anchor}, key=lambda number: (number < anchor, number))
     for number in progress(others, len(others), "aligning frames", "frame"):
         template = mean.image
         frame, measured = frames.read(number)
 
         # Align the frame with the mean so far.
-        if frames.patterned:  # the mean holds shifted copies of the pattern, so it cannot be the template
+        # the mean holds shifted copies of the pattern, so it cannot be the template
+        if frames.has_fixed_pattern:
             coarse = frames.coarse_pattern
-            shift = coarse.shift(first, frame) if coarse else find_shift_beside_pattern(first, frame)
+            shift = coarse.shift(first, frame) if coarse else find_shift_ignoring_pattern(first, frame)
             displacement = None if shift is None else Displacement(shift[:, None, None])
         else:
             displacement = find_displacement(template, frame, expected)
@@ -279,7 +284,7 @@ def _align_frames(
         # Match its brightness and contrast, and add it to the mean.
         image, mask = displacement.apply(frame, measured)
         overlap = mask & (mean.weight > 0)
-        gain, offset = _match_intensities(image, template, overlap, fit_gain=not frames.patterned)
+        gain, offset = _match_intensities(image, template, overlap, fit_gain=not frames.has_fixed_pattern)
         if gain > 0:
             fits[number] = _FrameFit(displacement, gain, offset)
             mean.add((image - offset) / gain, mask)
@@ -296,7 +301,7 @@ def _match_intensities(image: Image, template: Image, overlap: Mask, fit_gain: b
         difference = image - gain * template
         offset = float(difference[overlap].mean())
         # Exclude outlying regions from the next round.
-        deviation = smoothed(difference, sigma=4.0)
+        deviation = gaussian_blur(difference, sigma=4.0)
         deviation = np.abs(deviation - np.median(deviation[overlap]))
         overlap = overlap & (deviation <= 6 * np.median(deviation[overlap]))
     return gain, offset
@@ -311,7 +316,7 @@ def _is_blurred(frames: _FrameReader, number: int, fit: _FrameFit, mean: _Weight
     image, mask = frames.read_aligned(number, fit)
     others, overlap = mean.excluding(image, mask)
     impulse = np.pad(np.ones((1, 1), np.float32), 16)
-    band, reference, kernel = (detail(smoothed(part, 1.2), 1.5) for part in (image, others, impulse))
+    band, reference, kernel = (high_pass(gaussian_blur(part, 1.2), 1.5) for part in (image, others, impulse))
     noise = 0.8 * laplacian_noise_variance(frames.read(number)[0] / fit.gain) * float(np.sum(kernel**2))
     covariance = mean_product(band, reference, overlap)
     return covariance > noise and mean_product(band, band, overlap) - noise < MIN_SHARPNESS * covariance
@@ -332,20 +337,23 @@ def _frame_weights(
         others, overlap = mean.excluding(image, mask)
 
         # The noise variance gives the weight of the frame.
-        residual = detail(image - others, 2.0)
-        variance = mean_product(detail(image, 2.0), residual, overlap)
-        precisions[number] = 1 / max(variance, 0.02 * mean_product(residual, residual, overlap), TINY)
+        residual = high_pass(image - others, 2.0)
+        variance = mean_product(high_pass(image, 2.0), residual, overlap)
+        precisions[number] = 1 / max(variance, 0.02 * mean_product(residual, residual, overlap), EPSILON)
 
         # The typical local deviation from the other frames sets the tolerance for defects.
-        thumbnails[number] = shrink(np.where(mask, image, mean.image))
-        energy = smoothed(shrink(image - others) ** 2, 1.5)
-        tolerances[number] = DEFECT_THRESHOLD * float(np.median(enlarge(energy, image.shape)[overlap])) + TINY
+        thumbnails[number] = shrink_to_grid(np.where(mask, image, mean.image))
+        energy = gaussian_blur(shrink_to_grid(image - others) ** 2, 1.5)
+        tolerances[number] = (
+            DEFECT_THRESHOLD * float(np.median(enlarge_from_grid(energy, image.shape)[overlap])) + EPSILON
+        )
 
     # Reduce the weight where a frame deviates from the median of all frames.
     votes = list(thumbnails.values())
     median = np.median(votes if len(votes) % 2 else [votes[0], *votes], axis=0)  # the anchor breaks ties
     defect_weights = {
-        number: 1 / (1 + np.minimum(smoothed((thumbnail - median) ** 2, 1.5) / tolerances[number], 100) ** 4)
+        number: 1
+        / (1 + np.minimum(gaussian_blur((thumbnail - median) ** 2, 1.5) / tolerances[number], 100) ** 4)
         for number, thumbnail in thumbnails.items()
     }
     total = sum(precisions.values())

@@ -22,11 +22,11 @@ from numpy.typing import NDArray
 from scipy.optimize import minimize
 
 from emdiffuse.acquisition.frames.contrast import Mask
-from emdiffuse.acquisition.frames.drift import Shift, find_shift_beside_pattern
+from emdiffuse.acquisition.frames.drift import Shift, find_shift_ignoring_pattern
 from emdiffuse.core.boxes import central_box, shape_of
-from emdiffuse.imaging.noise import TINY
-from emdiffuse.imaging.phase_correlation import peak, spectrum_of
-from emdiffuse.imaging.warping import Image, correlation, identity, inside, smoothed, warp
+from emdiffuse.imaging.noise import EPSILON
+from emdiffuse.imaging.phase_correlation import subpixel_peak, windowed_spectrum
+from emdiffuse.imaging.warping import Image, correlation, gaussian_blur, identity_map, is_inside, warp
 
 BAD_PIXEL_THRESHOLD = 4.0
 """Distance of a bad pixel from its surroundings, as a multiple of their own spread."""
@@ -39,9 +39,9 @@ SPECTRUM_SMOOTHING_SIGMA = 2.5
 WeightedShifts = Sequence[tuple[float, Shift]]
 """The weight and the shift of each frame."""
 
-MIN_FRAMES = 4
+MIN_PATTERN_FRAMES = 4
 """Fewest frames from which a coarse pattern can be estimated."""
-MAX_FRAMES = 8
+MAX_PATTERN_FRAMES = 8
 """Number of frames that are sampled for it from a longer series."""
 CENTRAL_FIELD_SIDE = 384
 """Largest side of the central field that is examined, in pixels."""
@@ -57,7 +57,7 @@ Spectra = NDArray[np.complexfloating[Any, Any]]
 Shifts = NDArray[np.float64]
 
 
-def bad_pixels(lowest: Image, highest: Image) -> Mask:
+def find_bad_pixels(lowest: Image, highest: Image) -> Mask:
     """Return the pixels that are far from their surroundings in every frame, given their extremes."""
     lowest, highest = (np.nan_to_num(part, posinf=0, neginf=0) for part in (lowest, highest))
     floor, ceiling = (cv2.medianBlur(part, 5) for part in (lowest, highest))
@@ -66,19 +66,19 @@ def bad_pixels(lowest: Image, highest: Image) -> Mask:
     return np.asarray((tolerance > 0) & ((lowest > ceiling + tolerance) | (highest < floor - tolerance)))
 
 
-def share_pattern(first: Image, second: Image, measured: Mask) -> bool:
+def have_common_pattern(first: Image, second: Image, measured: Mask) -> bool:
     """Return whether the finest detail of two frames stands still although the specimen has moved."""
     details = [(_finest_detail(first, axis), _finest_detail(second, axis)) for axis in (0, 1)]
     static_correlations = [correlation(*pair, measured) for pair in details]
     if (
         max(static_correlations) < MIN_PATTERN_CORRELATION
-        or (shift := find_shift_beside_pattern(first, second)) is None
+        or (shift := find_shift_ignoring_pattern(first, second)) is None
     ):
         return False
     fixed, moving = details[int(np.argmax(static_correlations))]
-    positions = identity(first.shape) + np.rint(shift)[:, None, None]
+    positions = identity_map(first.shape) + np.rint(shift)[:, None, None]
     aligned_correlation = correlation(
-        fixed, warp(moving, positions), measured & inside(positions, first.shape)
+        fixed, warp(moving, positions), measured & is_inside(positions, first.shape)
     )
     return max(static_correlations) > aligned_correlation + MIN_PATTERN_CORRELATION / 2
 
@@ -91,7 +91,7 @@ def _finest_detail(image: Image, axis: int) -> Image:
     return np.asarray(np.clip(differences, -limit, limit), np.float32)
 
 
-def without_streaks(average: Image, first: Image, last: Image, motion: WeightedShifts) -> Image:
+def remove_streaks(average: Image, first: Image, last: Image, motion: WeightedShifts) -> Image:
     """Suppress the streaks into which drift smears a pattern of columns, rows or single pixels.
 
     A denoiser would mistake them for fibres. The pattern's variance is measured in the `first` and `last`
@@ -123,8 +123,8 @@ def _estimate_streaks(image: Image, variance: float, motion: WeightedShifts) -> 
     transfer = sum(np.outer(weight * np.exp(y * dy), np.exp(x * dx)) for weight, (dy, dx) in motion)
 
     # Compare the expected power of the streaks with the image's own.
-    power = np.fft.ifftshift(smoothed(np.fft.fftshift(np.abs(spectrum) ** 2), SPECTRUM_SMOOTHING_SIGMA))
-    wiener_gain = np.minimum(variance * np.abs(transfer) ** 2 / (power + TINY), 1)
+    power = np.fft.ifftshift(gaussian_blur(np.fft.fftshift(np.abs(spectrum) ** 2), SPECTRUM_SMOOTHING_SIGMA))
+    wiener_gain = np.minimum(variance * np.abs(transfer) ** 2 / (power + EPSILON), 1)
     inner = tuple(slice(n, n + side) for n, side in zip(margins, image.shape, strict=True))
     return np.asarray(scipy.fft.ifft2(wiener_gain * spectrum, norm="ortho").real[inner], np.float32)
 
@@ -143,14 +143,14 @@ class _FrequencyBand:
         self.weights = np.ones(self.mask.sum())
 
     def spectrum(self, field: Image) -> Spectra:
-        return np.asarray(spectrum_of(field, taper=0.5).values[..., self.mask] * self.weights)
+        return np.asarray(windowed_spectrum(field, taper=0.5).values[..., self.mask] * self.weights)
 
     def suppress_noise(self, fields: Image) -> None:
         """Weight the frequencies by how much more the frames differ there than at the quietest ones."""
         rings = np.unique((RINGS_PER_RADIAN * np.hypot(*self.frequencies)).astype(int), return_inverse=True)[
             1
         ]
-        power = np.bincount(rings, self.spectrum(fields).var(0)) / np.bincount(rings) + TINY
+        power = np.bincount(rings, self.spectrum(fields).var(0)) / np.bincount(rings) + EPSILON
         self.weights = np.sqrt(1 - 0.95 * power.min() / power)[rings]
 
     def phases(self, shifts: Shifts) -> Spectra:
@@ -159,7 +159,7 @@ class _FrequencyBand:
     def shift(self, fixed: Spectra, moving: Spectra) -> Shifts:
         cross = np.zeros(self.mask.shape, np.complex64)
         cross[self.mask] = fixed.conj() * moving
-        return peak(np.fft.fftshift(scipy.fft.irfft2(cross, self.shape)))
+        return subpixel_peak(np.fft.fftshift(scipy.fft.irfft2(cross, self.shape)))
 
 
 @dataclass(frozen=True)

@@ -10,15 +10,21 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.acquisition.frames.averaging import Average, average_frames
-from emdiffuse.acquisition.frames.detectors import HALO, Match, fuse, match_detector, shows_structure
+from emdiffuse.acquisition.frames.averaging import FrameAverage, average_frames
+from emdiffuse.acquisition.frames.detectors import (
+    HALO,
+    DetectorMatch,
+    fuse_detectors,
+    match_detector,
+    shows_structure,
+)
 from emdiffuse.acquisition.intensities.counts import announce_float32
 from emdiffuse.config.reading import Reading
 from emdiffuse.core.boxes import Box, expand, relative_to, shape_of
 from emdiffuse.imaging.sampling import tissue_region
 from emdiffuse.imaging.warping import Image
 from emdiffuse.readers.base import Source
-from emdiffuse.readers.contents import times
+from emdiffuse.readers.contents import format_shape
 from emdiffuse.readers.corrected import SourceView
 from emdiffuse.readers.reasons import warn_once
 from emdiffuse.runtime.errors import ConfigError, DataError
@@ -47,7 +53,7 @@ class _CombinedSource(SourceView):
             primary.look_for_data_bar()
         self.wrap(primary)
         self.files = list(dict.fromkeys(file for part in parts for file in part.files))
-        self.identify = lambda: b"".join(part.metadata for part in parts)
+        self.compute_fingerprint = lambda: b"".join(part.metadata for part in parts)
         _require_min_size(primary)
 
 
@@ -90,14 +96,16 @@ class AveragedFrames(_CombinedSource):
 
         # The metadata now describe a single image.
         self.shape = self.block = (1, *self.shape[1:])
-        self.placement = self.placement.of_one_slice()
+        self.placement = self.placement.for_averaged_frames()
         if self.voxel_size is not None:
             self.voxel_size = (None, *self.voxel_size[1:])
         self.flat = True
         self.frames = False
         self.interval = None
         self.missing = ()
-        self.altered += f"frames averaged {hashlib.sha256(self._image.tobytes()).hexdigest()[:16]} "
+        self.correction_history += (
+            f"frames averaged {hashlib.sha256(self._image.tobytes()).hexdigest()[:16]} "
+        )
 
     def _select_frames(self, count: int, reading: Reading) -> list[int]:
         if reading.without and max(reading.without) >= count:
@@ -109,18 +117,17 @@ class AveragedFrames(_CombinedSource):
             raise DataError(f"{self.name}: `frames` needs two or more frames; give a stack, or several files")
         return numbers
 
-    def _log_average(self, average: Average, names: Sequence[str]) -> None:
+    def _log_average(self, average: FrameAverage, names: Sequence[str]) -> None:
         for number, reason in sorted(average.rejected.items()):
-            remedy = (
-                AUTO_CORRECT_HINT if reason in ("duplicate", "blurred") else ""
-            )  # the others cannot be aligned
+            # the others cannot be aligned
+            remedy = AUTO_CORRECT_HINT if reason in ("duplicate", "blurred") else ""
             warn_once(
                 "%s: frame %d (counted from 0) is left out: %s%s", names[number], number, reason, remedy
             )
         if average.bad_pixels:
             message = "%s: %d hot or dead pixels of the camera are ignored where other frames cover them"
             announce(message + AUTO_CORRECT_HINT, self.name, average.bad_pixels)
-        if average.patterned:
+        if average.has_fixed_pattern:
             warn_once(
                 "%s: the camera has a fixed pattern, so the frames are aligned only rigidly, and traces of "
                 "it may remain unless you apply a gain reference first" + AUTO_CORRECT_HINT,
@@ -141,7 +148,7 @@ class AveragedFrames(_CombinedSource):
 
 def _require_compatible(stacks: Sequence[Source]) -> None:
     def describe(stack: Source) -> str:
-        return f"{times(stack.shape[1:])} pixels of {stack.dtype}"
+        return f"{format_shape(stack.shape[1:])} pixels of {stack.dtype}"
 
     for stack in stacks:
         if len(stacks) > 1 and stack.shape[0] > 1:
@@ -169,8 +176,8 @@ class FusedDetectors(_CombinedSource):
         samples = [_sample_patches(channel, region) for channel in channels]
         primary = next((number for number, patches in enumerate(samples) if shows_structure(patches)), 0)
         super().__init__(channels[primary], channels, reading)
-        self.altered += "detectors fused "
-        self._matches: dict[Source, Match] = {}
+        self.correction_history += "detectors fused "
+        self._matches: dict[Source, DetectorMatch] = {}
         names = [channel.channel or str(number) for number, channel in enumerate(channels)]
         for channel, patches, name in zip(channels, samples, names, strict=True):
             if channel is self._source:
@@ -200,7 +207,9 @@ class FusedDetectors(_CombinedSource):
         rows = self.valid[0].stop - window[0].start
         for z in range(z1 - z0 if rows > 0 else 0):
             first, *others = (stack[z, :rows].astype(np.float32) for stack in (primary, *secondaries))
-            primary[z, :rows] = cast_to(fuse(first, others, list(self._matches.values())), self.dtype)
+            primary[z, :rows] = cast_to(
+                fuse_detectors(first, others, list(self._matches.values())), self.dtype
+            )
         return primary[:, *relative_to((y, x), window)].copy()
 
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.imaging.warping import Image, smoothed
+from emdiffuse.imaging.warping import Image, gaussian_blur
 
 Mask = NDArray[np.bool_]
 NOISE_CORRELATION_ROWS = 3
@@ -18,12 +18,12 @@ SHADING_SIGMA = 12.0
 """Sigma, in pixels, of the Gaussian that separates shading from structure."""
 
 
-def detail(image: Image, sigma: float = SHADING_SIGMA) -> Image:
+def high_pass(image: Image, sigma: float = SHADING_SIGMA) -> Image:
     """Return the high-pass filtered image."""
-    return image - smoothed(image, sigma)
+    return image - gaussian_blur(image, sigma)
 
 
-def surroundings(image: Image) -> Image:
+def predict_from_nearby_rows(image: Image) -> Image:
     """Predict each pixel from the rows `NOISE_CORRELATION_ROWS` above and below it."""
     padded = np.pad(image, ((NOISE_CORRELATION_ROWS, NOISE_CORRELATION_ROWS), (0, 0)))
     return (padded[: -2 * NOISE_CORRELATION_ROWS] + padded[2 * NOISE_CORRELATION_ROWS :]) / np.float32(2)
@@ -36,9 +36,9 @@ def mean_product(first: Image, second: Image, mask: Mask | bool = True) -> float
 
 def relative_gain(image: Image, reference: Image, mask: Mask | bool = True) -> float:
     """Return the contrast of an image relative to a reference; negative if it is inverted."""
-    image = detail(image)
-    reference = detail(reference)
-    instrument = surroundings(reference)
+    image = high_pass(image)
+    reference = high_pass(reference)
+    instrument = predict_from_nearby_rows(reference)
     signal = mean_product(reference, instrument, mask)
     if signal <= 0.02 * mean_product(reference, reference, mask):  # no structure that spans several rows
         return 1.0

@@ -16,10 +16,15 @@ import numpy as np
 from numpy.typing import NDArray
 from scipy import ndimage
 
-from emdiffuse.acquisition.frames.contrast import detail, mean_product, relative_gain, surroundings
-from emdiffuse.imaging.noise import TINY, laplacian_noise_variance
-from emdiffuse.imaging.phase_correlation import peak, phase_correlation, spectrum_of
-from emdiffuse.imaging.resampling import TAPS, keys_weights
+from emdiffuse.acquisition.frames.contrast import (
+    high_pass,
+    mean_product,
+    predict_from_nearby_rows,
+    relative_gain,
+)
+from emdiffuse.imaging.noise import EPSILON, laplacian_noise_variance
+from emdiffuse.imaging.phase_correlation import phase_correlation, subpixel_peak, windowed_spectrum
+from emdiffuse.imaging.resampling import CUBIC_TAP_OFFSETS, keys_weights
 from emdiffuse.imaging.warping import Image, correlation
 
 BAND_SIGMAS = (1.0, 2.0, 4.0)
@@ -53,7 +58,7 @@ MAX_PRIMARY_NOISE_FRACTION = 0.98
 
 
 @dataclass(frozen=True)
-class Match:
+class DetectorMatch:
     """How a secondary detector relates to the primary one.
 
     * offset: the shift (y, x) from a pixel of the primary detector to the same point in the secondary one.
@@ -85,11 +90,13 @@ def _frequency_bands(image: Image) -> list[Image]:
 
 def shows_structure(patches: Sequence[Image]) -> bool:
     """Return whether a detector recorded more than noise."""
-    details = (detail(patch) for patch in patches)
-    return bool(np.mean([correlation(patch, surroundings(patch)) for patch in details]) > 0.03)
+    details = (high_pass(patch) for patch in patches)
+    return bool(np.mean([correlation(patch, predict_from_nearby_rows(patch)) for patch in details]) > 0.03)
 
 
-def match_detector(primary: Sequence[Image], secondary: Sequence[Image], align: bool = True) -> Match | None:
+def match_detector(
+    primary: Sequence[Image], secondary: Sequence[Image], align: bool = True
+) -> DetectorMatch | None:
     """Compare the same patches of two detectors; return None if their contrast agrees in too few."""
     # Register the secondary detector, and crop the margin that its offset leaves unknown.
     offset = _find_offset(primary, secondary) if align else (0.0, 0.0)
@@ -121,17 +128,17 @@ def match_detector(primary: Sequence[Image], secondary: Sequence[Image], align: 
     ratio = np.median(
         [laplacian_noise_variance(first) / laplacian_noise_variance(second / gain) for first, second in pairs]
     )
-    difference = np.maximum(primary_variance + secondary_variance, TINY)
+    difference = np.maximum(primary_variance + secondary_variance, EPSILON)
     bounded_variance = np.minimum(primary_variance, NOISE_MARGIN * ratio * secondary_variance)
     primary_noise = np.clip(bounded_variance, 0, MAX_PRIMARY_NOISE_FRACTION * difference)
-    return Match(offset, gain, primary_noise, difference)
+    return DetectorMatch(offset, gain, primary_noise, difference)
 
 
 def _find_offset(primary: Sequence[Image], secondary: Sequence[Image]) -> tuple[float, float]:
     """Return the offset of two detectors, whatever the sign of their contrast; 0 if it is negligible."""
-    fixed, moving = (spectrum_of(np.stack(patches), taper=0.5) for patches in (primary, secondary))
+    fixed, moving = (windowed_spectrum(np.stack(patches), taper=0.5) for patches in (primary, secondary))
     surface = phase_correlation(fixed, moving, band=(1.0, 4.0)).sum(0)
-    offset = peak(np.abs(surface))
+    offset = subpixel_peak(np.abs(surface))
     y, x = np.where(np.abs(offset) < MIN_OFFSET, 0.0, offset).tolist()
     return y, x
 
@@ -142,7 +149,7 @@ def _shift_image(image: Image, offset: Sequence[float]) -> Image:
         if distance:
             whole, fraction = divmod(distance, 1)
             weights = np.zeros(2 * (abs(int(whole)) + 2) + 1)
-            weights[len(weights) // 2 + int(whole) + TAPS] = keys_weights(np.array(fraction))
+            weights[len(weights) // 2 + int(whole) + CUBIC_TAP_OFFSETS] = keys_weights(np.array(fraction))
             image = ndimage.correlate1d(image, weights, axis, mode="nearest")
     return image
 
@@ -153,7 +160,7 @@ def _independent_variances(first: Image, second: Image) -> list[tuple[float, flo
     return [(mean_product(a, a - b), mean_product(b, b - a)) for a, b in bands]
 
 
-def fuse(primary: Image, secondaries: Sequence[Image], matches: Sequence[Match]) -> Image:
+def fuse_detectors(primary: Image, secondaries: Sequence[Image], matches: Sequence[DetectorMatch]) -> Image:
     """Return the primary image with less noise. It stays unchanged near NaN."""
     corrections = np.zeros((len(BAND_SIGMAS), *primary.shape))
     weights = np.ones_like(corrections)
@@ -179,7 +186,7 @@ def fuse(primary: Image, secondaries: Sequence[Image], matches: Sequence[Match])
     return np.asarray(fused, np.float32)
 
 
-def _excess_noise(primary: Image, matches: Sequence[Match]) -> Image:
+def _excess_noise(primary: Image, matches: Sequence[DetectorMatch]) -> Image:
     """Estimate the noise that the primary image has beyond that of the fused one, with a local Wiener filter.
 
     A denoiser would mistake a small patch of stronger noise for structure, and keep it.
@@ -189,12 +196,12 @@ def _excess_noise(primary: Image, matches: Sequence[Match]) -> Image:
     weight = 1 + sum(match.weights for match in matches)
     excess = np.zeros_like(primary)
     for band, variance, limit in zip(_frequency_bands(primary), noise, 1 - weight**-0.5, strict=True):
-        energy = _blur(band**2, FEATURE_WINDOW_SIGMAS[-1]) + TINY
+        energy = _blur(band**2, FEATURE_WINDOW_SIGMAS[-1]) + EPSILON
         excess += np.nan_to_num(band * np.minimum(variance / energy, limit))
     return excess
 
 
-def _agreement_map(differences: Sequence[Image], match: Match) -> Image:
+def _agreement_map(differences: Sequence[Image], match: DetectorMatch) -> Image:
     """Return a map that falls from 1 to 0 around what only one of two detectors shows."""
     bands = zip(differences, FEATURE_WINDOW_SIGMAS, match.difference_noise, strict=True)
     excesses = [_blur(np.nan_to_num(band) ** 2, window) / noise for band, window, noise in bands]

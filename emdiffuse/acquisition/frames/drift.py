@@ -15,11 +15,19 @@ import scipy.fft
 from numpy.typing import ArrayLike, NDArray
 from scipy import ndimage
 
-from emdiffuse.acquisition.frames.contrast import Mask, detail
-from emdiffuse.imaging.noise import TINY
-from emdiffuse.imaging.phase_correlation import peak, spectrum_of
-from emdiffuse.imaging.refinement import refined
-from emdiffuse.imaging.warping import Image, Map, correlation, identity, inside, smoothed, warp
+from emdiffuse.acquisition.frames.contrast import Mask, high_pass
+from emdiffuse.imaging.noise import EPSILON
+from emdiffuse.imaging.phase_correlation import subpixel_peak, windowed_spectrum
+from emdiffuse.imaging.refinement import refine_flow
+from emdiffuse.imaging.warping import (
+    Image,
+    PositionMap,
+    correlation,
+    gaussian_blur,
+    identity_map,
+    is_inside,
+    warp,
+)
 
 MIN_PEAK_SIGNIFICANCE = 6.0
 """Height that a correlation peak must reach, in standard deviations of the correlation at other shifts."""
@@ -47,7 +55,7 @@ CrossSpectrum = NDArray[np.complex64]
 class Displacement:
     """A smooth displacement field (2, rows, columns), sampled every `GRID_SPACING` pixels."""
 
-    field: Map
+    field: PositionMap
 
     @property
     def shift(self) -> Shift:
@@ -58,21 +66,23 @@ class Displacement:
         """Resample a frame, and the mask of its measured pixels, onto the template's grid."""
         if not self.field.any():
             return frame, measured
-        positions = identity(frame.shape) + np.stack([enlarge(axis, frame.shape) for axis in self.field])
+        positions = identity_map(frame.shape) + np.stack(
+            [enlarge_from_grid(axis, frame.shape) for axis in self.field]
+        )
         covered = warp(measured.astype(np.float32), positions, cubic=False) > 0.999
-        return warp(frame, positions), covered & inside(positions, frame.shape)
+        return warp(frame, positions), covered & is_inside(positions, frame.shape)
 
 
-STATIONARY = Displacement(np.zeros((2, 1, 1), np.float32))
+NO_DISPLACEMENT = Displacement(np.zeros((2, 1, 1), np.float32))
 
 
-def shrink(image: Image) -> Image:
+def shrink_to_grid(image: Image) -> Image:
     """Average an image over blocks of `GRID_SPACING` pixels."""
     height, width = (-(-side // GRID_SPACING) for side in image.shape)
     return np.asarray(cv2.resize(image, (width, height), interpolation=cv2.INTER_AREA), np.float32)
 
 
-def enlarge(image: Image, shape: tuple[int, ...]) -> Image:
+def enlarge_from_grid(image: Image, shape: tuple[int, ...]) -> Image:
     """Interpolate a shrunken image back to its full shape."""
     return np.asarray(cv2.resize(image, shape[::-1], interpolation=cv2.INTER_LINEAR), np.float32)
 
@@ -93,7 +103,7 @@ def find_shift(template: Image, frame: Image, expected: ArrayLike = (0, 0)) -> S
     return periodic
 
 
-def find_shift_beside_pattern(template: Image, frame: Image) -> Shift | None:
+def find_shift_ignoring_pattern(template: Image, frame: Image) -> Shift | None:
     """Return the sub-pixel drift between two frames that share a fixed pattern, or None if there is no match.
 
     Offsets of rows and columns are subtracted. The rest of the pattern is white, so that it adds a constant
@@ -107,14 +117,14 @@ def find_shift_beside_pattern(template: Image, frame: Image) -> Shift | None:
         low_pass = np.exp(-2 * (np.pi * sigma * frequency) ** 2)
         surface = _correlation_surface(cross * (low_pass * (1 - low_pass**9)) ** 2, shape, frame.shape)
         if surface.max() > MIN_PEAK_SIGNIFICANCE * _robust_std(surface):
-            return peak(surface).astype(np.float32)
+            return subpixel_peak(surface).astype(np.float32)
     return None
 
 
 def _cross_spectrum(fixed: Image, moving: Image, taper: float) -> tuple[CrossSpectrum, list[int]]:
     """Return the cross-power spectrum of two images, and their shape after padding."""
     shape = [scipy.fft.next_fast_len(side, real=True) for side in fixed.shape]
-    first, second = (spectrum_of(image, shape, taper).values for image in (fixed, moving))
+    first, second = (windowed_spectrum(image, shape, taper).values for image in (fixed, moving))
     return first.conj() * second, shape
 
 
@@ -127,7 +137,7 @@ def _correlation_surface(cross: CrossSpectrum, padded: Sequence[int], shape: Seq
 
 def _robust_std(surface: Image) -> float:
     """Return a robust standard deviation."""
-    return 1.4826 * float(np.median(np.abs(surface))) + TINY
+    return 1.4826 * float(np.median(np.abs(surface))) + EPSILON
 
 
 def _have_common_lattice(cross: CrossSpectrum, padded: Sequence[int], shape: Sequence[int]) -> bool:
@@ -153,8 +163,8 @@ def _nearest_peak(surface: Image, expected: ArrayLike, height: float) -> Shift:
 
 def _band_pass(image: Image, sigma: float) -> Image:
     """Band-pass an image, and clip it so that a few bright particles cannot dominate a correlation."""
-    band = detail(smoothed(image - image.mean(), sigma), 3 * sigma)
-    return np.asarray(np.clip(band / (band.std() + TINY), -2, 2), np.float32)
+    band = high_pass(gaussian_blur(image - image.mean(), sigma), 3 * sigma)
+    return np.asarray(np.clip(band / (band.std() + EPSILON), -2, 2), np.float32)
 
 
 def find_displacement(template: Image, frame: Image, expected: ArrayLike = (0, 0)) -> Displacement | None:
@@ -171,10 +181,10 @@ def find_displacement(template: Image, frame: Image, expected: ArrayLike = (0, 0
     # Refine the displacement field with ever narrower windows.
     structure = _band_pass(template, sigma=1.0)
     for narrowest in (4 * MIN_WINDOW_SIGMA, 2 * MIN_WINDOW_SIGMA, MIN_WINDOW_SIGMA):
-        positions = identity(frame.shape) + flow
+        positions = identity_map(frame.shape) + flow
         agreement = correlation(
-            structure, _band_pass(warp(frame, positions), 1.0), inside(positions, frame.shape)
+            structure, _band_pass(warp(frame, positions), 1.0), is_inside(positions, frame.shape)
         )
         noise_to_signal = np.sqrt(1 / np.clip(agreement, 0.05, 1) - 1)
-        flow = refined(template, frame, flow, [max(narrowest, WINDOW_SIGMA_PER_NOISE * noise_to_signal)])
-    return Displacement(np.stack([shrink(axis) for axis in flow]))
+        flow = refine_flow(template, frame, flow, [max(narrowest, WINDOW_SIGMA_PER_NOISE * noise_to_signal)])
+    return Displacement(np.stack([shrink_to_grid(axis) for axis in flow]))

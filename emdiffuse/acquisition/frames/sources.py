@@ -48,7 +48,7 @@ def open_dataset(dataset: Dataset) -> Source:
     )
 
 
-def open_side(path: Path, reading: Reading) -> Source:
+def open_pair_image(path: Path, reading: Reading) -> Source:
     """Open a file of an image pair, without the options that select the same part of both files."""
     return open_combined(path, reading.but(crop=None, without=()), images=True)
 

@@ -18,8 +18,8 @@ import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.core.boxes import Box, relative_to
-from emdiffuse.imaging.fill import RUN, fill
-from emdiffuse.imaging.sampling import MOSTLY, Survey
+from emdiffuse.imaging.fill import MIN_RUN_LENGTH, fill_mask
+from emdiffuse.imaging.sampling import MIN_TISSUE_FRACTION, ContrastMap
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.corrected import SourceView
 from emdiffuse.runtime.journal import NO_JOURNAL, Journal
@@ -53,7 +53,7 @@ class BrightnessAdjustment(NamedTuple):
     target: Levels
 
 
-class Evened(SourceView):
+class EqualisedSource(SourceView):
     """A view of a volume with equalised slices; creating it measures every slice."""
 
     def __init__(self, source: Source, threads: int, journal: Journal = NO_JOURNAL) -> None:
@@ -72,11 +72,11 @@ class Evened(SourceView):
 
     def _read_with_fill(self, z: int, box: Box) -> tuple[NDArray[Any], NDArray[np.bool_]]:
         """Return a box (y, x) of a slice, and the mask of its padding and its data bar."""
-        around = tuple(slice(max(side.start - RUN, 0), side.stop + RUN) for side in box)
+        around = tuple(slice(max(side.start - MIN_RUN_LENGTH, 0), side.stop + MIN_RUN_LENGTH) for side in box)
         values = self._source.plane(z, *around)
         unchanged = np.ones(values.shape, np.bool_)
         rows = max(self.valid[0].stop - around[0].start, 0)
-        unchanged[:rows] = fill(values[:rows])
+        unchanged[:rows] = fill_mask(values[:rows])
         return values[relative_to(box, around)], unchanged[relative_to(box, around)]
 
     def _measure_levels(self, z: int) -> tuple[Levels, float]:
@@ -94,11 +94,12 @@ class Evened(SourceView):
         grid = np.concatenate(samples)
 
         # If much of the slice is resin, measure its tissue as one cell.
-        survey = Survey.of(grid[None], 0, whole_box(grid.shape))
+        survey = ContrastMap.of(grid[None], 0, whole_box(grid.shape))
         measured = cell_levels(grid, (height, width))
         tissue = survey.tissue(survey.highest)
         if tissue.any() and (
-            tissue.sum() < MOSTLY * np.isfinite(survey.contrast).sum() or np.isnan(measured).all()
+            tissue.sum() < MIN_TISSUE_FRACTION * np.isfinite(survey.contrast).sum()
+            or np.isnan(measured).all()
         ):
             pixels = grid[survey.pixels(survey.inner(tissue))]
             measured[:] = cell_levels(pixels[np.isfinite(pixels)][None], (1, 1))

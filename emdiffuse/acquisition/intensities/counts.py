@@ -11,7 +11,7 @@ from emdiffuse.runtime.mentions import announce
 
 MAX_COUNT_RANGE = 10
 """Largest range of values for which rounding costs a noticeable part of the gain."""
-WINDOW = 128
+WINDOW_SIDE = 128
 """Side of the windows that are examined, in pixels."""
 
 
@@ -23,11 +23,15 @@ def has_few_counts(source: Source) -> bool:
     height, width = (side.stop for side in source.valid)
 
     # Windows lie at the centre and at both ends of each axis.
-    tops, lefts = (dict.fromkeys(max(n - WINDOW, 0) * k // 2 for k in (1, 0, 2)) for n in (height, width))
+    tops, lefts = (
+        dict.fromkeys(max(n - WINDOW_SIDE, 0) * k // 2 for k in (1, 0, 2)) for n in (height, width)
+    )
     low = np.inf
     high = -np.inf
     for z, top, left in product(dict.fromkeys((0, depth // 2, depth - 1)), tops, lefts):
-        window = source.read(z, z + 1, slice(top, min(top + WINDOW, height)), slice(left, left + WINDOW))
+        window = source.read(
+            z, z + 1, slice(top, min(top + WINDOW_SIDE, height)), slice(left, left + WINDOW_SIDE)
+        )
         darkest, brightest = np.percentile(window, (0.05, 99.95))  # without hot pixels
         low = min(low, darkest)
         high = max(high, brightest)
@@ -36,12 +40,12 @@ def has_few_counts(source: Source) -> bool:
     return bool(high > low)
 
 
-def avoid_rounding(source: Source) -> bool:
+def use_float32_for_low_counts(source: Source) -> bool:
     """Read a source as float32 from now on if it has few counts, and return whether it has."""
     if not (source.auto_correct and has_few_counts(source)):
         return False
     source.dtype = source.stored = np.dtype(np.float32)
-    source.altered += "as float32 "
+    source.correction_history += "as float32 "
     announce_float32(source.name)
     return True
 

@@ -4,12 +4,12 @@
 2. These changes show the flicker of each slice (`slice_flicker`).
 3. The *steady* range of a slice is that without flicker. It follows jumps of brightness or contrast at once.
    Otherwise it covers the content of the nearby slices, and changes so slowly that a network does not notice.
-   A slice whose range is `locally_changed`, as by charging, does not affect it.
+   A slice whose range is `find_locally_changed`, as by charging, does not affect it.
 4. The *matched* range is the steady range with the flicker of the slice.
 
 A network sees each slice scaled by its matched range, in training as in a restoration. Mapping the result
 back by the steady range removes the flicker. Missing and uniform slices are skipped; both ranges depend on
-`REACH` usable slices on each side.
+`INFLUENCE_RADIUS` usable slices on each side.
 """
 
 from __future__ import annotations
@@ -23,32 +23,32 @@ import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.acquisition.intensities.ranges import (
-    COMPARED,
+    COMPARISON_RADIUS,
     SliceStatistics,
-    locally_changed,
-    ranges_of,
-    rounded,
+    find_locally_changed,
+    image_ranges,
+    round_ranges,
 )
 from emdiffuse.acquisition.intensities.slice_flicker import (
-    CONTRAST,
-    FLICKER_REACH,
-    Changes,
+    FLICKER_RADIUS,
+    STD_PER_RANGE,
     LinearMap,
+    SliceChanges,
     Values,
-    around_each,
-    as_excess,
-    as_gain,
+    excess_to_gain,
     flicker_correction,
-    from_neighbours,
+    gain_to_excess,
+    maps_from_neighbours,
+    neighbour_values,
 )
-from emdiffuse.imaging.same_tissue import Cells, Change, change_between
+from emdiffuse.imaging.same_tissue import BlockStatistics, IntensityChange, measure_intensity_change
 from emdiffuse.stores.intensity import firm_threshold
 
 OUTLIER_RADIUS = 2
 """Radius, in slices, of the median filter that removes unusual ranges."""
 BLEND_RADIUS = 6
 """Number of slices on each side whose content a range covers, and over which it is smoothed."""
-REACH = FLICKER_REACH + COMPARED + OUTLIER_RADIUS + 2 * BLEND_RADIUS + 2
+INFLUENCE_RADIUS = FLICKER_RADIUS + COMPARISON_RADIUS + OUTLIER_RADIUS + 2 * BLEND_RADIUS + 2
 """Number of usable slices on each side that can affect the ranges of a slice."""
 MIN_JUMP_SIGNIFICANCE = 3.0
 """Standard errors up to which a jump is ignored; it counts in full from twice as many."""
@@ -73,40 +73,40 @@ def matched_ranges(slices: Sequence[SliceStatistics], missing: Collection[int] =
     """Return the ranges of consecutive slices; `missing` holds indices into `slices`."""
     indices = usable_slices(slices, missing)
     if not indices:
-        lows, highs = ranges_of(slices)
+        lows, highs = image_ranges(slices)
         extremes = np.repeat([[lows.min()], [highs.max()]], len(slices), axis=1)
         return MatchedRanges(extremes, extremes)
 
     # Compare each usable slice with the preceding one.
     usable = [slices[z] for z in indices]
     measured_ranges = np.array([(plane.low, plane.high) for plane in usable]).T
-    contrast = CONTRAST * np.array([plane.width for plane in usable])
+    contrast = STD_PER_RANGE * np.array([plane.width for plane in usable])
     rows = [_no_change(usable[0]), *(_measure_change(*pair) for pair in pairwise(usable))]
-    changes = Changes(*np.array(rows).T)
+    changes = SliceChanges(*np.array(rows).T)
 
     # Remove the flicker, smooth the ranges between the jumps, and put the flicker back.
-    structure = np.array([Cells(*plane.cells).contrast for plane in usable])
+    structure = np.array([BlockStatistics(*plane.cells).contrast for plane in usable])
     correction = flicker_correction(changes, contrast, structure)
     jumps = _find_jumps(changes, correction, contrast)
-    is_changed = locally_changed(slices, indices)[indices]
+    is_changed = find_locally_changed(slices, indices)[indices]
     steady = _smooth_ranges(correction(measured_ranges), is_changed, jumps)
     matched = correction.undo(steady)
 
     def for_all_slices(ranges: Values) -> Values:
-        return rounded(np.interp(np.arange(len(slices)), indices, side) for side in ranges)
+        return round_ranges(np.interp(np.arange(len(slices)), indices, side) for side in ranges)
 
     return MatchedRanges(for_all_slices(matched), for_all_slices(steady))
 
 
-def _no_change(plane: SliceStatistics) -> Change:
+def _no_change(plane: SliceStatistics) -> IntensityChange:
     middle = (plane.low + plane.high) / 2
-    return Change(middle, middle, 1.0, 0.0, 0.0)
+    return IntensityChange(middle, middle, 1.0, 0.0, 0.0)
 
 
-@lru_cache(8 * REACH)  # a volume that is read on demand asks for overlapping parts
-def _measure_change(first: SliceStatistics, second: SliceStatistics) -> Change:
+@lru_cache(8 * INFLUENCE_RADIUS)  # a volume that is read on demand asks for overlapping parts
+def _measure_change(first: SliceStatistics, second: SliceStatistics) -> IntensityChange:
     """Return the change between two slices; without common tissue, there is none that could be measured."""
-    change = change_between(Cells(*first.cells), Cells(*second.cells))
+    change = measure_intensity_change(BlockStatistics(*first.cells), BlockStatistics(*second.cells))
     if change is not None:
         return change
     gap = max(first.low, second.low) - min(first.high, second.high)
@@ -114,12 +114,12 @@ def _measure_change(first: SliceStatistics, second: SliceStatistics) -> Change:
         return _no_change(second)
     # No range could serve both, so each keeps its own.
     before, after = ((plane.low + plane.high) / 2 for plane in (first, second))
-    return Change(before, after, second.width / first.width, 0.0, 0.0)
+    return IntensityChange(before, after, second.width / first.width, 0.0, 0.0)
 
 
-def _find_jumps(changes: Changes, correction: LinearMap, contrast: Values) -> LinearMap:
+def _find_jumps(changes: SliceChanges, correction: LinearMap, contrast: Values) -> LinearMap:
     """Return the large and significant changes that remain between slices once flicker is removed."""
-    preceding_correction = LinearMap(*(around_each(values, 1)[0] for values in correction))
+    preceding_correction = LinearMap(*(neighbour_values(values, 1)[0] for values in correction))
     before = preceding_correction(changes.before)
     shift = correction(changes.after) - before
     gain = changes.gain * correction.gain / preceding_correction.gain
@@ -128,19 +128,19 @@ def _find_jumps(changes: Changes, correction: LinearMap, contrast: Values) -> Li
     level_tolerance = np.maximum(MIN_JUMP_SIGNIFICANCE * changes.level_error, MIN_RELATIVE_JUMP * contrast)
     gain_tolerance = np.maximum(MIN_JUMP_SIGNIFICANCE * changes.gain_error, MIN_RELATIVE_JUMP)
     shift = firm_threshold(shift, level_tolerance)
-    gain = as_gain(firm_threshold(as_excess(gain), gain_tolerance))
+    gain = excess_to_gain(firm_threshold(gain_to_excess(gain), gain_tolerance))
     return LinearMap(gain, (1 - gain) * before + shift)
 
 
 def _neighbour_ranges(ranges: Values, jumps: LinearMap, reach: int) -> Values:
     """Return the ranges of the neighbours (2, 2 * reach + 1, N) of each slice, in its own intensities."""
-    return from_neighbours(jumps, reach)(around_each(ranges, reach).swapaxes(0, 1))
+    return maps_from_neighbours(jumps, reach)(neighbour_values(ranges, reach).swapaxes(0, 1))
 
 
 def _smooth_ranges(ranges: Values, is_changed: NDArray[np.bool_], jumps: LinearMap) -> Values:
     """Return ranges (2, N) that cover the usual ones nearby, and change slowly except at the jumps."""
     # A locally changed slice takes the narrowest range nearby.
-    nearby = _neighbour_ranges(ranges, jumps, COMPARED)
+    nearby = _neighbour_ranges(ranges, jumps, COMPARISON_RADIUS)
     narrowest = np.diff(nearby, axis=0).argmin(1, keepdims=True)
     ranges = np.where(is_changed, np.take_along_axis(nearby, narrowest, 1)[:, 0], ranges)
 

@@ -2,7 +2,7 @@
 
 * A separate image has its own range, which ignores particles (gold, precipitates). The slices of a volume
   get theirs from `matched_ranges`, which ignores one that is widened by a part of its field, as by charging
-  (`locally_changed`).
+  (`find_locally_changed`).
 * A *doubtful* slice is identical to the previous one, uniform between slices that are not, or faint or
   saturated between slices that show the specimen. Elsewhere, such a slice may be plain resin or padding.
 * These decisions depend only on the slices nearby (`SLICES_PER_PART`), so any part of a volume can be
@@ -22,8 +22,8 @@ from numpy.typing import NDArray
 
 from emdiffuse.readers.reasons import warn_once
 from emdiffuse.runtime.progress import logger
-from emdiffuse.runtime.wording import first_few
-from emdiffuse.stores.intensity import INPUT_LIMIT
+from emdiffuse.runtime.wording import abbreviated_list
+from emdiffuse.stores.intensity import MAX_NETWORK_INPUT
 
 TYPICAL_SLICE_COUNT = 16
 """Number of evenly spaced slices that represent a volume, or a part of it."""
@@ -31,7 +31,7 @@ SLICES_PER_PART = 64
 """Slices are judged in parts of this length, by the typical slices of that part and the adjacent ones."""
 BLANK_RANGE_FRACTION = 0.05
 """A slice whose range is at most this fraction of the median slice's is blank."""
-FAINT = 0.2
+FAINT_RANGE_FRACTION = 0.2
 """A slice whose range is below this fraction of the median slice's is faint."""
 MAX_EXTRA_CLIPPING = 0.5
 """A slice is saturated if its clipped fraction exceeds the median slice's by this much."""
@@ -39,11 +39,11 @@ MIN_GREY_LEVELS = 24
 """Number of grey levels between low and high below which a warning is given."""
 MIN_ASYMMETRY = 1.3
 """Factor by which one side of a range must grow more than the other for the change to count as local."""
-COMPARED = 3
+COMPARISON_RADIUS = 3
 """Number of slices on each side with which a slice is compared."""
 MAX_RANGE_GROWTH = 2.5
 """A range that grows by more than this factor marks the beginning of the specimen in its resin."""
-ENDS = "ends"
+EMPTY_ENDS = "ends"
 """Key of the uniform slices before and after the specimen, which are kept."""
 
 
@@ -58,7 +58,7 @@ class SliceStatistics:
     * tissue: the intensity range without particles.
     * extent: the intensity range including even the rarest particles.
     * median: the median of the pixels that show specimen; NaN in a small field.
-    * cells: the fields of `same_tissue.Cells`, (3, cells).
+    * cells: the fields of `same_tissue.BlockStatistics`, (3, cells).
     """
 
     low: float
@@ -105,7 +105,8 @@ class TypicalSlice:
         """Return whether the sampled slices on both sides of slice `z` show the specimen."""
         sides = self.flanking_slices(z)
         return bool(sides) and all(
-            plane.width >= FAINT * self.width and not self.is_saturated(plane) for plane in sides
+            plane.width >= FAINT_RANGE_FRACTION * self.width and not self.is_saturated(plane)
+            for plane in sides
         )
 
     def is_saturated(self, plane: SliceStatistics) -> bool:
@@ -121,13 +122,13 @@ def typical_slices(slices: range) -> list[int]:
     ]
 
 
-def doubtful(
+def find_doubtful_slices(
     slices: Mapping[int, SliceStatistics],
     count: int,
     typical_of: Callable[[range], TypicalSlice],
     missing: Collection[int] = (),
 ) -> dict[str, list[int]]:
-    """Return the indices of the doubtful slices by reason: "blank", "repeated", "saturated" or `ENDS`.
+    """Return the indices of the doubtful slices by reason: "blank", "repeated", "saturated" or `EMPTY_ENDS`.
 
     * slices: the statistics of the slices to judge, by index.
     * count: the number of slices in the whole volume.
@@ -141,14 +142,14 @@ def doubtful(
             range(max((part - 1) * SLICES_PER_PART, 0), min((part + 2) * SLICES_PER_PART, count))
         )
 
-    by_reason: dict[str, list[int]] = {ENDS: [], "blank": [], "repeated": [], "saturated": []}
+    by_reason: dict[str, list[int]] = {EMPTY_ENDS: [], "blank": [], "repeated": [], "saturated": []}
     previous_digest = None
     for z, plane in slices.items():
         if z in missing:
             continue
         typical = typical_around(z // SLICES_PER_PART)
         if not plane.width and not typical.flanking_slices(z):
-            by_reason[ENDS].append(z)
+            by_reason[EMPTY_ENDS].append(z)
         elif not plane.width or (
             plane.width <= BLANK_RANGE_FRACTION * typical.width and typical.is_inside_specimen(z)
         ):
@@ -161,21 +162,21 @@ def doubtful(
     return by_reason
 
 
-def ranges_of(images: Sequence[SliceStatistics]) -> NDArray[np.float64]:
+def image_ranges(images: Sequence[SliceStatistics]) -> NDArray[np.float64]:
     """Return the scaling range (2, N) of separate images."""
     raw = raw_ranges(images, images=True)
     extremes = np.array([(image.lowest, image.highest) for image in images]).T
     # a uniform image has nothing to scale, but needs a range that its digits can express
     padding = np.where(extremes[0] == extremes[1], np.maximum(0.5, 1e-6 * np.abs(extremes[0])), 0.0)
-    return rounded(np.where(np.isnan(raw), extremes + padding * [[-1], [1]], raw))
+    return round_ranges(np.where(np.isnan(raw), extremes + padding * [[-1], [1]], raw))
 
 
-def rounded(ranges: Iterable[NDArray[np.float64]]) -> NDArray[np.float64]:
+def round_ranges(ranges: Iterable[NDArray[np.float64]]) -> NDArray[np.float64]:
     """Return ranges (2, N) with the nine digits that a store keeps."""
     return np.array([[float(f"{end:.9g}") for end in side] for side in ranges])
 
 
-def locally_changed(slices: Sequence[SliceStatistics], usable: Sequence[int]) -> NDArray[np.bool_]:
+def find_locally_changed(slices: Sequence[SliceStatistics], usable: Sequence[int]) -> NDArray[np.bool_]:
     """Return a mask (N,) of the slices whose range is much wider on one side than that of two nearby ones.
 
     Brightness and contrast change both sides of the median alike. One side alone is changed by a part of the
@@ -187,9 +188,9 @@ def locally_changed(slices: Sequence[SliceStatistics], usable: Sequence[int]) ->
         levels[:, z] = slices[z].low, slices[z].median, slices[z].high
 
     # How much the dark and the bright half of each range exceed those of each nearby slice.
-    padded = np.pad(levels, ((0, 0), (COMPARED, COMPARED)), constant_values=np.nan)
+    padded = np.pad(levels, ((0, 0), (COMPARISON_RADIUS, COMPARISON_RADIUS)), constant_values=np.nan)
     own = levels[..., None]
-    others = sliding_window_view(padded, 2 * COMPARED + 1, axis=1)
+    others = sliding_window_view(padded, 2 * COMPARISON_RADIUS + 1, axis=1)
     with np.errstate(all="ignore"):
         growth = np.diff(own, axis=0) / np.diff(others, axis=0)
 
@@ -207,12 +208,14 @@ def raw_ranges(slices: Sequence[SliceStatistics], images: bool = False) -> NDArr
     return raw
 
 
-def with_particles(slices: Sequence[SliceStatistics], restored: bool, where: str) -> list[SliceStatistics]:
+def apply_particle_option(
+    slices: Sequence[SliceStatistics], restored: bool, where: str
+) -> list[SliceStatistics]:
     """Widen each image's range to include its particles if they are `restored`; otherwise warn of any."""
     if restored:
         return [replace(plane, tissue=plane.extent) for plane in slices]
     tissue, extent = np.array([(plane.tissue, plane.extent) for plane in slices]).transpose(1, 2, 0)
-    if (2 * np.abs(extent - tissue.mean(0)) > INPUT_LIMIT * np.ptp(tissue, axis=0)).any():
+    if (2 * np.abs(extent - tissue.mean(0)) > MAX_NETWORK_INPUT * np.ptp(tissue, axis=0)).any():
         warn_once(
             "%s: particles far brighter or darker than the tissue keep their values; `particles: restore` "
             "denoises them too",
@@ -232,11 +235,11 @@ def warn_low_contrast(
     """
     widths = raw[1] - raw[0]
     few_levels = dtype.kind in "iu" and used < MIN_GREY_LEVELS
-    faint = np.flatnonzero((widths < FAINT * used) | few_levels)
+    faint = np.flatnonzero((widths < FAINT_RANGE_FRACTION * used) | few_levels)
     if len(faint):
         widest = float(np.nan_to_num(widths[faint]).max())
         advice = "unless they are empty, check their contrast, because lost detail cannot be restored"
         if np.any(few_levels):
             advice = "the result is rounded to whole numbers too, unless the input is converted to float32"
         message = "%s: slices %s (counted from 0) use little of the intensity range: %.3g at most; %s"
-        logger.warning(message, where, first_few(faint.tolist()), widest, advice)
+        logger.warning(message, where, abbreviated_list(faint.tolist()), widest, advice)

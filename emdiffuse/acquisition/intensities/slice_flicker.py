@@ -15,7 +15,7 @@ from numpy.typing import NDArray
 
 from emdiffuse.stores.intensity import firm_threshold
 
-FLICKER_REACH = 4
+FLICKER_RADIUS = 4
 """Number of slices on each side whose trend defines the flicker."""
 NEAREST_RADIUS = 2
 """Number of slices on each side from which a single flickering slice must differ."""
@@ -35,7 +35,7 @@ MIN_SIGNIFICANCE = 2.0
 """Standard errors up to which flicker is ignored; it counts in full from twice as many."""
 MIN_RELATIVE_ERROR = 0.005
 """Lower limit for errors of the contrast, and of the brightness relative to it. Tissue itself changes."""
-CONTRAST = 0.2
+STD_PER_RANGE = 0.2
 """Standard deviation of a slice, as a fraction of its range."""
 Values = NDArray[np.float64]
 
@@ -55,7 +55,7 @@ class LinearMap(NamedTuple):
         return (intensities - self.offset) / self.gain
 
 
-class Changes(NamedTuple):
+class SliceChanges(NamedTuple):
     """The `Change` from the preceding slice to each slice; there is none for the first."""
 
     before: Values
@@ -70,14 +70,14 @@ class Changes(NamedTuple):
         return LinearMap(self.gain, self.after - self.gain * self.before)
 
 
-def around_each(values: Values, reach: int) -> Values:
+def neighbour_values(values: Values, reach: int) -> Values:
     """Return the values (..., N) around each slice, (2 * reach + 1, ..., N); the ends are repeated."""
     count = values.shape[-1]
     indices = np.arange(count) + np.arange(-reach, reach + 1)[:, None]
     return np.ascontiguousarray(np.moveaxis(values[..., indices.clip(0, count - 1)], -2, 0))
 
 
-def from_neighbours(steps: LinearMap, reach: int) -> LinearMap:
+def maps_from_neighbours(steps: LinearMap, reach: int) -> LinearMap:
     """Chain the steps between slices into mappings from the neighbours to each slice."""
     count = steps.gain.shape[-1]
     # Beyond the ends, nothing changes.
@@ -103,23 +103,23 @@ def _structure_similarity(structure: Values) -> Values:
 
     Where a specimen begins, it fades in over the whole field, which looks like flicker.
     """
-    nearby = around_each(structure, FLICKER_REACH)
+    nearby = neighbour_values(structure, FLICKER_RADIUS)
     ratio = np.fmax.reduce(nearby) / np.fmin.reduce(nearby)
     return np.nan_to_num(np.interp(ratio, STRUCTURE_RATIO_RANGE, (1, 0)))
 
 
-def flicker_correction(changes: Changes, contrast: Values, structure: Values) -> LinearMap:
+def flicker_correction(changes: SliceChanges, contrast: Values, structure: Values) -> LinearMap:
     """Return the mapping that gives each slice the brightness and contrast of those around it.
 
     `contrast` is in the units of the changes, and `structure` is any measure of the detail in each slice.
     """
     weight = _structure_similarity(structure)
-    neighbours = from_neighbours(changes.mapping, FLICKER_REACH)
+    neighbours = maps_from_neighbours(changes.mapping, FLICKER_RADIUS)
     level = changes.after
     level_error = np.maximum(changes.level_error, MIN_RELATIVE_ERROR * contrast)
     shift = weight * _estimate_flicker(neighbours.undo(level) - level, level_error)
     gain_error = np.maximum(changes.gain_error, MIN_RELATIVE_ERROR)
-    gain = as_gain(weight * _estimate_flicker(as_excess(1 / neighbours.gain), gain_error))
+    gain = excess_to_gain(weight * _estimate_flicker(gain_to_excess(1 / neighbours.gain), gain_error))
     return LinearMap(gain, (1 - gain) * level + shift)
 
 
@@ -129,29 +129,29 @@ def _estimate_flicker(differences: Values, errors: Values) -> Values:
     Among steady slices, one must differ significantly from most of the nearest ones. Where all slices
     flicker, each is brought to their `_local_trend`.
 
-    * differences: how each neighbour differs from the slice, (2 * `FLICKER_REACH` + 1, ..., N).
+    * differences: how each neighbour differs from the slice, (2 * `FLICKER_RADIUS` + 1, ..., N).
     * errors: the standard errors of the steps between consecutive slices, (..., N).
     """
     if errors.shape[-1] < 3:
         return np.zeros_like(errors)
-    centre = FLICKER_REACH
+    centre = FLICKER_RADIUS
     nearest = slice(centre - NEAREST_RADIUS, centre + NEAREST_RADIUS + 1)
 
     # Estimate the flicker as if the neighbours were steady.
     # Errors are added in full, since a growing structure biases consecutive steps in the same way.
-    cumulative_errors = np.cumsum(around_each(errors, FLICKER_REACH), 0)
+    cumulative_errors = np.cumsum(neighbour_values(errors, FLICKER_RADIUS), 0)
     tolerance = MIN_SIGNIFICANCE * np.maximum(np.abs(cumulative_errors - cumulative_errors[centre]), errors)
     isolated = np.median(firm_threshold(differences, tolerance)[nearest], 0)
 
     # Estimate it as if all slices flickered.
     second_differences = np.abs(differences[centre - 1] + differences[centre + 1])
-    limits = FLICKER_LIMIT_FACTOR * np.median(around_each(second_differences, FLICKER_REACH), axis=0)
+    limits = FLICKER_LIMIT_FACTOR * np.median(neighbour_values(second_differences, FLICKER_RADIUS), axis=0)
     trend = _local_trend(differences, limits)
 
     # Blend the two by how significantly the nearby slices flicker.
-    significance = second_differences / around_each(errors, 1)[1:].max(0)
+    significance = second_differences / neighbour_values(errors, 1)[1:].max(0)
     significance[..., [0, -1]] = np.nan
-    typical_significance = np.nanmedian(around_each(significance, FLICKER_REACH), 0)
+    typical_significance = np.nanmedian(neighbour_values(significance, FLICKER_RADIUS), 0)
     trend_weight = np.interp(typical_significance, FLICKER_SIGNIFICANCE_RANGE, (0, 1))
     return np.asarray(isolated + trend_weight * (trend - isolated))
 
@@ -163,7 +163,7 @@ def _local_trend(differences: Values, limits: Values) -> Values:
     within `limits` of their median, so that a jump or an odd slice hardly moves the line.
     """
     count = differences.shape[-1]
-    distances = np.arange(-FLICKER_REACH, FLICKER_REACH + 1).reshape(-1, *[1] * limits.ndim)
+    distances = np.arange(-FLICKER_RADIUS, FLICKER_RADIUS + 1).reshape(-1, *[1] * limits.ndim)
     indices = np.arange(count) + distances
     in_stack = (indices >= 0) & (indices < count)
     median = np.nanmedian(np.where(in_stack & in_stack[::-1], differences, np.nan), 0)
@@ -178,12 +178,12 @@ def _local_trend(differences: Values, limits: Values) -> Values:
     return np.asarray(np.average(values, 0, weights) - slope * centre)
 
 
-def as_excess(gain: Values) -> Values:
+def gain_to_excess(gain: Values) -> Values:
     """Return by how much a gain exceeds 1, or minus that of its inverse: nearly the logarithm, but exact."""
     return np.where(gain > 1, gain - 1, 1 - 1 / gain)
 
 
-def as_gain(excess: Values) -> Values:
-    """Undo `as_excess`."""
+def excess_to_gain(excess: Values) -> Values:
+    """Undo `gain_to_excess`."""
     factor = 1 + np.abs(excess)
     return np.where(excess > 0, factor, 1 / factor)

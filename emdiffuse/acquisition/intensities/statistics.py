@@ -26,25 +26,25 @@ from numpy.typing import NDArray
 
 from emdiffuse.acquisition.intensities.matched_ranges import matched_ranges, usable_slices
 from emdiffuse.acquisition.intensities.ranges import (
-    FAINT,
+    FAINT_RANGE_FRACTION,
     SliceStatistics,
     TypicalSlice,
-    doubtful,
-    locally_changed,
-    ranges_of,
+    find_doubtful_slices,
+    find_locally_changed,
+    image_ranges,
     raw_ranges,
     typical_slices,
     warn_low_contrast,
 )
-from emdiffuse.imaging.fill import fill
+from emdiffuse.imaging.fill import fill_mask
 from emdiffuse.imaging.same_tissue import measure_cells
 from emdiffuse.runtime.errors import DataError
-from emdiffuse.stores.array import CHUNK, SHARD, Box, shard_shape
+from emdiffuse.stores.array import CHUNK_SHAPE, SHARD_SHAPE, Box, shard_shape
 from emdiffuse.stores.intensity import Intensity
 
-LOW = 0.5
+LOW_PERCENTILE = 0.5
 """Percentile at the low end of an intensity range."""
-HIGH = 99.5
+HIGH_PERCENTILE = 99.5
 """Percentile at its high end."""
 MAX_SAMPLES = 2**16
 """Approximate maximum number of pixels that are sampled from a slice."""
@@ -100,13 +100,13 @@ def _measured_parts(shape: Sequence[int]) -> list[tuple[slice, slice]]:
         if shard_count <= MEASURED_SHARDS_PER_SIDE:
             size = step
         else:
-            size = MEASURED_SHARDS_PER_SIDE * step // part_count // CHUNK[1] * CHUNK[1]
+            size = MEASURED_SHARDS_PER_SIDE * step // part_count // CHUNK_SHAPE[1] * CHUNK_SHAPE[1]
         starts = [(2 * i + 1) * shard_count // (2 * part_count) * step for i in range(part_count)]
         sides.append([slice(start, min(start + size, length)) for start in starts])
     return [(y, x) for y in sides[0] for x in sides[1]]
 
 
-def measure(
+def measure_intensities(
     read: Callable[[slice, slice], NDArray[Any]], shape: Sequence[int], valid: Box
 ) -> list[SliceStatistics]:
     """Measure the `valid` part of some slices of a stack; `read` returns their given rows and columns."""
@@ -123,7 +123,7 @@ def measure_image(image: NDArray[Any]) -> SliceStatistics:
     return _statistics_from_samples([_sample_part(image, corner=(0, 0), size=image.shape, valid=whole)])
 
 
-def extremes_of(plane: NDArray[Any]) -> tuple[float, float]:
+def finite_extremes(plane: NDArray[Any]) -> tuple[float, float]:
     """Return the extremes of the finite pixels; (inf, -inf) if there are none."""
     finite = plane[np.isfinite(plane)] if plane.dtype.kind == "f" else plane
     return (float(finite.min()), float(finite.max())) if finite.size else (np.inf, -np.inf)
@@ -141,7 +141,7 @@ def _sample_part(
     """
     measured_sides = [
         min(side, MEASURED_SHARDS_PER_SIDE * shard_side)
-        for side, shard_side in zip(size, SHARD[1:], strict=False)
+        for side, shard_side in zip(size, SHARD_SHAPE[1:], strict=False)
     ]
     step = ceil(sqrt(prod(measured_sides) / MAX_SAMPLES))
     digest = xxhash.xxh3_128(repr(list(corner)).encode())
@@ -149,7 +149,7 @@ def _sample_part(
     rows, columns = (max(side.stop - start, 0) for side, start in zip(valid, corner, strict=True))
     plane = plane[:rows, :columns]  # the data bar follows the image
     grid = tuple(slice(-start % step, None, step) for start in corner)
-    filled = fill(plane)
+    filled = fill_mask(plane)
     near_fill = _near_fill(filled)
     finite = np.isfinite(plane[grid])
     return _PartSample(
@@ -195,7 +195,9 @@ def _statistics_from_samples(samples: Sequence[_PartSample]) -> SliceStatistics:
     tissue = extent = (np.nan, np.nan)
     specimen = _specimen_values(values, fill, edge)
     if len(specimen) > MIN_SPECIMEN_FRACTION * len(values) or _is_small_specimen(specimen):
-        low, high = np.percentile(specimen, [LOW, HIGH], method="inverted_cdf").astype(float)
+        low, high = np.percentile(specimen, [LOW_PERCENTILE, HIGH_PERCENTILE], method="inverted_cdf").astype(
+            float
+        )
         extent = _range_with_particles(specimen, low, high)
         if not structure.size or np.median(structure) > MIN_TISSUE_STRUCTURE:
             tissue = _range_without_particles(specimen, low, high)
@@ -251,12 +253,14 @@ def _range_without_particles(specimen: NDArray[Any], low: float, high: float) ->
     if not (dark < middle < bright) or (lower_limit <= low and high <= upper_limit):
         return low, high
     kept = specimen[(specimen >= lower_limit) & (specimen <= upper_limit)]
-    low, high = np.percentile(kept, [LOW, HIGH], method="inverted_cdf").astype(float).tolist()
+    low, high = (
+        np.percentile(kept, [LOW_PERCENTILE, HIGH_PERCENTILE], method="inverted_cdf").astype(float).tolist()
+    )
     return low, high
 
 
 @dataclass
-class Statistics:
+class StackStatistics:
     """The intensity statistics of a volume or a stack of images.
 
     * slices: the statistics of each slice.
@@ -272,7 +276,7 @@ class Statistics:
     def add_image(self, image: NDArray[Any]) -> None:
         """Add an image (y, x) as the next slice."""
         self.slices.append(measure_image(image))
-        lowest, highest = extremes_of(image)
+        lowest, highest = finite_extremes(image)
         self.ends = min(self.ends[0], lowest), max(self.ends[1], highest)
 
     @property
@@ -284,14 +288,16 @@ class Statistics:
         return TypicalSlice.of({z: self.slices[z] for z in typical_slices(slices)})
 
     def doubtful(self, missing: Collection[int] = ()) -> dict[str, list[int]]:
-        """Return the indices of blank, repeated and saturated slices by reason; see `ranges.doubtful`."""
-        return doubtful(dict(enumerate(self.slices)), len(self.slices), self._typical_slice, missing)
+        """Return the blank, repeated and saturated slices by reason; see `ranges.find_doubtful_slices`."""
+        return find_doubtful_slices(
+            dict(enumerate(self.slices)), len(self.slices), self._typical_slice, missing
+        )
 
     def locally_changed(self, missing: Collection[int]) -> list[int]:
-        """Return the indices of the slices with a one-sided range; see `ranges.locally_changed`."""
-        min_width = FAINT * self.typical.width
+        """Return the indices of the slices with a one-sided range; see `ranges.find_locally_changed`."""
+        min_width = FAINT_RANGE_FRACTION * self.typical.width
         usable = [z for z in usable_slices(self.slices, missing) if self.slices[z].width >= min_width]
-        return np.flatnonzero(locally_changed(self.slices, usable)).tolist()
+        return np.flatnonzero(find_locally_changed(self.slices, usable)).tolist()
 
     def extremes(self, where: str) -> tuple[float, float]:
         """Return the lowest and highest finite value; refuse data that are constant or have none."""
@@ -315,7 +321,7 @@ class Statistics:
         lowest, highest = self.extremes(where)
         raw = raw_ranges(self.slices, images)
         if images:
-            ranges = ranges_of(self.slices)
+            ranges = image_ranges(self.slices)
             warn_low_contrast(where, raw, ranges[1] - ranges[0], self.dtype)
             low, high = np.median(ranges, axis=1).tolist()
             intensity = Intensity(minimum=lowest, maximum=highest, low=low, high=high, invert=invert)

@@ -11,7 +11,7 @@ from collections.abc import Iterable
 from functools import cache
 from pathlib import Path
 
-from emdiffuse.acquisition.pairs.layouts import pairs_of
+from emdiffuse.acquisition.pairs.layouts import dataset_pairs
 from emdiffuse.config import Config, Dataset
 from emdiffuse.config.sources import source_files
 from emdiffuse.runtime.errors import ConfigError, DataError
@@ -49,7 +49,7 @@ def _raw_files(dataset: Dataset) -> list[Path]:
         if dataset.pairs is None:
             return source_files(dataset.source or "")
         # the pages of stacks are told apart by the evaluation
-        pairs = [pair for pair in pairs_of(dataset).pairs if pair.page is None]
+        pairs = [pair for pair in dataset_pairs(dataset).pairs if pair.page is None]
         return sorted({path for pair in pairs for path in (pair.moving, pair.fixed)})
     except DataError:
         return []

@@ -2,8 +2,8 @@
 
 * Hidden files and folders, and the case of extensions, are ignored.
 * A *pattern* names the files below a folder with placeholders: ``{role}`` (which image of the pair, by one
-  of `MOVING` or `FIXED`), ``{field}``, and optionally ``{specimen}`` and ``{level}`` (noise or zoom level). A
-  placeholder matches anything but a slash.
+  of `INPUT_WORDS` or `TARGET_WORDS`), ``{field}``, and optionally ``{specimen}`` and ``{level}`` (noise or
+  zoom level). A placeholder matches anything but a slash.
 * Other names are paired by `names`, if the images show the same fields. The noisier or coarser side is
   the input, unless the user names the `roles`. Two stacks are paired page by page.
 * In a dwell-time series (``<region>/<stem>_<number>.tif``) all numbers but the highest are noisy images of
@@ -26,20 +26,20 @@ from math import ceil
 from pathlib import Path
 from typing import NamedTuple
 
-from emdiffuse.acquisition.pairs.names import Roles, Side, files_by_field, possible_roles
+from emdiffuse.acquisition.pairs.names import InputSide, Roles, files_by_field, possible_roles
 from emdiffuse.acquisition.pairs.words import (
-    FIXED,
-    MOVING,
+    INPUT_WORDS,
+    TARGET_WORDS,
+    are_detector_names,
     differ_in_bare_number,
     distinguishing_words,
-    names_detectors,
-    names_scans,
+    has_scan_word,
 )
 from emdiffuse.config import Dataset
-from emdiffuse.config.reading import AS_STORED, Reading
-from emdiffuse.config.sources import PICTURES, SUFFIXES, is_slice
+from emdiffuse.config.reading import DEFAULT_READING, Reading
+from emdiffuse.config.sources import PICTURE_EXTENSIONS, SUFFIXES, is_slice_file
 from emdiffuse.runtime.errors import DataError
-from emdiffuse.runtime.files.outputs import is_own
+from emdiffuse.runtime.files.outputs import is_own_output
 from emdiffuse.runtime.files.own_files import DERIVED_NAME, without_own_files
 from emdiffuse.runtime.wording import natural_key, plural
 
@@ -53,7 +53,7 @@ MAX_SERIES_LENGTH = 20
 """Most scans of a field, on average, that still count as a series of dwell times."""
 MAX_LAYOUTS_TRIED = 6
 """Number of possible layouts whose images are compared."""
-SAMPLES = 3
+SAMPLED_PAIRS = 3
 """Number of pairs that are compared for each layout."""
 
 
@@ -100,7 +100,7 @@ def detectors_message(folder: Path, listing: PairListing, roles: Sequence[str]) 
 
 
 @dataclass(frozen=True)
-class Pair:
+class PairFiles:
     """The two files of an image pair.
 
     * specimen, level: the specimen, and the noise or zoom level; empty if the names do not state them.
@@ -125,17 +125,17 @@ class Pair:
 class PairListing:
     """The image pairs that were found in a folder.
 
-    * alone: the images without a partner.
+    * unpaired: the images without a partner.
     * roles: the words that mark the inputs and the targets; None if they are known words.
     * scans: the roles of the noisy scans, if there are no clean images.
     """
 
-    pairs: tuple[Pair, ...]
-    alone: tuple[str, ...]
+    pairs: tuple[PairFiles, ...]
+    unpaired: tuple[str, ...]
     roles: Roles | None = None
     scans: tuple[str, ...] | None = None
 
-    def sample(self, count: int) -> tuple[Pair, ...]:
+    def sample(self, count: int) -> tuple[PairFiles, ...]:
         """Return up to `count` pairs, spread evenly."""
         return self.pairs[:: ceil(len(self.pairs) / count)]
 
@@ -167,8 +167,8 @@ class PairListing:
         text = plural(len(self.pairs), "pair")
         if groups:
             text = f"{groups}, {text}"
-        if self.alone:
-            text += f"; {plural(len(self.alone), 'image')} without a partner"
+        if self.unpaired:
+            text += f"; {plural(len(self.unpaired), 'image')} without a partner"
         return f"found {text}"
 
 
@@ -197,9 +197,9 @@ def _images_below(folder: Path) -> Iterator[Path]:
         subfolders[:] = [name for name in subfolders if not name.startswith(".")]
         for name in names:
             path = Path(parent, name)
-            if not is_slice(path):
+            if not is_slice_file(path):
                 continue
-            stray_result = DERIVED_NAME.search(name) and is_own(path)
+            stray_result = DERIVED_NAME.search(name) and is_own_output(path)
             if not stray_result:
                 yield path
 
@@ -212,7 +212,7 @@ def is_numbered_stack(folder: Path, names: list[str], reading: Reading) -> bool:
     return len(names) > 2 or _page_count(folder / names[0], reading) == 1
 
 
-def pairs_of(dataset: Dataset) -> PairListing:
+def dataset_pairs(dataset: Dataset) -> PairListing:
     """Return the pairs that a dataset selects."""
     pairs = dataset.pairs
     assert pairs is not None
@@ -228,7 +228,7 @@ def find_pairs(
     scale: int | None = None,
     scans: Sequence[str] | None = None,
     roles: Roles | None = None,
-    reading: Reading = AS_STORED,
+    reading: Reading = DEFAULT_READING,
     pair_detectors: bool = True,
     pair_numbers: bool = True,
 ) -> PairListing:
@@ -250,7 +250,7 @@ def find_pairs(
     if scans is not None:
         listing = _pair_repeated_scans(folder, files, pattern, scans)
     elif pattern is not None:
-        words = _role_words(roles) if roles else (MOVING, FIXED)
+        words = _role_words(roles) if roles else (INPUT_WORDS, TARGET_WORDS)
         listing = _pair_by_pattern(folder, files, pattern, words)
         if not listing.pairs:
             raise DataError(
@@ -283,7 +283,7 @@ def _detect_layout(
     if known.pairs:
         # "high" and "low" may describe the speed or the noise, rather than the quality
         flipped = _pair_by_roles(folder, files, ("high", "low"))
-        if flipped.files() == known.files() and _input_side(flipped, reading) is Side.FIRST:
+        if flipped.files() == known.files() and _input_side(flipped, reading) is InputSide.FIRST:
             return flipped
         return known
     series = _pair_by_series(folder, files, scale)
@@ -300,12 +300,12 @@ def _is_dwell_series(series: PairListing, reading: Reading) -> bool:
     fastest_scans = tuple({pair.field: pair for pair in reversed(series.pairs)}.values())
     if not 0 < len(series.pairs) <= MAX_SERIES_LENGTH * len(fastest_scans):
         return False
-    if _input_side(PairListing(fastest_scans, ()), reading) is not Side.FIRST:
+    if _input_side(PairListing(fastest_scans, ()), reading) is not InputSide.FIRST:
         return False
     across_fields = tuple(replace(one, fixed=other.moving) for one, other in pairwise(fastest_scans))
     if not across_fields:
         return True
-    return _input_side(PairListing(across_fields, ()), reading) in (Side.UNCLEAR, Side.UNRELATED)
+    return _input_side(PairListing(across_fields, ()), reading) in (InputSide.UNCLEAR, InputSide.UNRELATED)
 
 
 def _pair_by_content(
@@ -322,7 +322,7 @@ def _pair_by_content(
     detectors = {
         roles: listing
         for roles, listing in candidates.items()
-        if names_detectors(roles) and not pair_detectors
+        if are_detector_names(roles) and not pair_detectors
     }
     slices = [] if pair_numbers else [roles for roles in candidates if differ_in_bare_number(roles)]
     candidates = {
@@ -353,7 +353,7 @@ def _pair_by_content(
         f"{files[0]}); give partners the same name and number of pages, or describe it by `pattern`"
     )
     subfolders = list({Path(file).parent.as_posix() for file in files})
-    if nested and names_scans(distinguishing_words(subfolders)):
+    if nested and has_scan_word(distinguishing_words(subfolders)):
         raise DataError(f"{message}; if they are no pairs, add `--images` or `--instrument`")
     raise NoPairsError(message)
 
@@ -366,10 +366,10 @@ def _judge_candidates(
     unclear: list[Roles] = []
     for (first, second), listing in islice(candidates.items(), MAX_LAYOUTS_TRIED):
         side = _input_side(listing, reading)
-        if side is Side.UNCLEAR:
+        if side is InputSide.UNCLEAR:
             unclear.append((first, second))
-        elif side in (Side.FIRST, Side.SECOND):
-            clear.append((first, second) if side is Side.FIRST else (second, first))
+        elif side in (InputSide.FIRST, InputSide.SECOND):
+            clear.append((first, second) if side is InputSide.FIRST else (second, first))
             explains_all_files = 2 * len(listing.pairs) == file_count
             if explains_all_files:
                 break
@@ -402,35 +402,37 @@ def _are_slices(files: list[str]) -> bool:
     return len(varying) < 2
 
 
-def _input_side(listing: PairListing, reading: Reading) -> Side:
+def _input_side(listing: PairListing, reading: Reading) -> InputSide:
     """Return the side that is the input in a clear majority of the sampled pairs."""
     from emdiffuse.acquisition.pairs.pixels import compare_files  # imports OpenCV
 
-    sides = [compare_files((pair.moving, pair.fixed), reading).side for pair in listing.sample(SAMPLES)]
-    related = len(sides) - sides.count(Side.UNRELATED)
+    sides = [compare_files((pair.moving, pair.fixed), reading).side for pair in listing.sample(SAMPLED_PAIRS)]
+    related = len(sides) - sides.count(InputSide.UNRELATED)
     if related < len(sides) / 2:
-        return Side.UNRELATED
-    margin = sides.count(Side.FIRST) - sides.count(Side.SECOND)
+        return InputSide.UNRELATED
+    margin = sides.count(InputSide.FIRST) - sides.count(InputSide.SECOND)
     if abs(margin) <= related / 2:
-        return Side.UNCLEAR
-    return Side.FIRST if margin > 0 else Side.SECOND
+        return InputSide.UNCLEAR
+    return InputSide.FIRST if margin > 0 else InputSide.SECOND
 
 
 def _pair_by_roles(folder: Path, files: list[str], roles: Roles) -> PairListing:
     """Pair the files whose names differ only in two roles."""
     moving, fixed = files_by_field(files, roles)
     fields = sorted(moving.keys() & fixed.keys())
-    pairs = [Pair(field, "", "", folder / moving[field], folder / fixed[field], field) for field in fields]
-    alone = [file for field, file in (moving | fixed).items() if not (field in moving and field in fixed)]
-    return PairListing(tuple(pairs), tuple(sorted(alone)), roles)
+    pairs = [
+        PairFiles(field, "", "", folder / moving[field], folder / fixed[field], field) for field in fields
+    ]
+    unpaired = [file for field, file in (moving | fixed).items() if not (field in moving and field in fixed)]
+    return PairListing(tuple(pairs), tuple(sorted(unpaired)), roles)
 
 
 def _page_count(path: Path, reading: Reading) -> int:
     """Return the number of pages of a file; 1 if it is unreadable, which is reported when it is read."""
-    from emdiffuse.acquisition.frames.sources import open_side
+    from emdiffuse.acquisition.frames.sources import open_pair_image
 
     try:
-        return open_side(path, reading).shape[0]
+        return open_pair_image(path, reading).shape[0]
     except DataError:
         return 1
 
@@ -438,7 +440,7 @@ def _page_count(path: Path, reading: Reading) -> int:
 def _split_into_pages(listing: PairListing, reading: Reading) -> PairListing:
     """Replace each pair of stacks by the pairs of its pages."""
 
-    def pages(pair: Pair) -> list[Pair]:
+    def pages(pair: PairFiles) -> list[PairFiles]:
         depth = _page_count(pair.moving, reading)
         if depth == 1 or depth != _page_count(pair.fixed, reading):
             return [pair]
@@ -452,7 +454,7 @@ def _split_into_pages(listing: PairListing, reading: Reading) -> PairListing:
             )
         return [replace(pair, name=f"{pair.name}/{z}", field=f"{pair.field}/{z}", page=z) for z in kept]
 
-    if all(pages(pair) == [pair] for pair in listing.sample(4 * SAMPLES)):  # spares opening every file
+    if all(pages(pair) == [pair] for pair in listing.sample(4 * SAMPLED_PAIRS)):  # spares opening every file
         return listing
     return replace(listing, pairs=tuple(page for pair in listing.pairs for page in pages(pair)))
 
@@ -478,8 +480,8 @@ def _pair_repeated_scans(
             f"{folder}: no two scans named {' and '.join(scans)} show the same field; the first file is "
             f"{files[0]}; describe the names by `pattern`, with {{role}} for the name of the scan"
         )
-    alone = dict.fromkeys(name for part in best for name in part.alone)
-    return PairListing(tuple(pairs), tuple(alone), scans=tuple(scans))
+    unpaired = dict.fromkeys(name for part in best for name in part.unpaired)
+    return PairListing(tuple(pairs), tuple(unpaired), scans=tuple(scans))
 
 
 def _role_words(roles: Roles) -> Sequence[Sequence[str]]:
@@ -499,7 +501,7 @@ def _pair_by_pattern(
     folder: Path,
     files: list[str],
     pattern: str,
-    roles: Sequence[Sequence[str]] = (MOVING, FIXED),
+    roles: Sequence[Sequence[str]] = (INPUT_WORDS, TARGET_WORDS),
 ) -> PairListing:
     """Match files against a pattern, and pair the two roles of each field."""
     expression = _compile_pattern(pattern)
@@ -520,7 +522,7 @@ def _pair_by_pattern(
 
     complete = moving.keys() & fixed.keys()
     pairs = [
-        Pair(
+        PairFiles(
             name="/".join(part for part in key if part),
             specimen=key.specimen,
             level=key.level,
@@ -530,8 +532,8 @@ def _pair_by_pattern(
         )
         for key in sorted(complete)
     ]
-    alone = [side[key] for side in (moving, fixed) for key in sorted(side.keys() - complete)]
-    return PairListing(tuple(pairs), tuple(alone))
+    unpaired = [side[key] for side in (moving, fixed) for key in sorted(side.keys() - complete)]
+    return PairListing(tuple(pairs), tuple(unpaired))
 
 
 def _compile_pattern(pattern: str) -> re.Pattern[str]:
@@ -549,7 +551,7 @@ def _compile_pattern(pattern: str) -> re.Pattern[str]:
     suffix = Path(pattern).suffix
     endings = [suffix.lower()]
     if pattern in KNOWN_PATTERNS:  # the known layouts match all image formats
-        endings = [*SUFFIXES, *PICTURES]
+        endings = [*SUFFIXES, *PICTURE_EXTENSIONS]
     elif suffix.lower() in SUFFIXES:  # a TIFF pattern matches all TIFF extensions
         endings = [*SUFFIXES]
     stem = text.removesuffix(re.escape(suffix))
@@ -560,7 +562,7 @@ def _compile_pattern(pattern: str) -> re.Pattern[str]:
 def _pair_by_series(folder: Path, files: list[str], scale: int | None) -> PairListing:
     """Pair images of dwell-time series; the highest number at the highest magnification is clean."""
     pairs = []
-    alone = []
+    unpaired = []
     for field, magnifications in sorted(_series_of_fields(files).items()):
         highest = max(magnifications)
         series = magnifications[highest]
@@ -573,9 +575,9 @@ def _pair_by_series(folder: Path, files: list[str], scale: int | None) -> PairLi
             )
         moving = coarse if coarse is not None and scale == 2 else series
         if not moving:
-            alone.append(clean)
+            unpaired.append(clean)
         for number, file in sorted(moving.items()):
-            pair = Pair(
+            pair = PairFiles(
                 name=Path(file).with_suffix("").as_posix(),
                 specimen=field.rpartition("/")[0],
                 level=f"dwell_time_{number}",
@@ -585,7 +587,7 @@ def _pair_by_series(folder: Path, files: list[str], scale: int | None) -> PairLi
                 wide=moving is coarse,
             )
             pairs.append(pair)
-    return PairListing(tuple(pairs), tuple(alone))
+    return PairListing(tuple(pairs), tuple(unpaired))
 
 
 def _series_of_fields(files: list[str]) -> dict[str, dict[int, dict[int, str]]]:

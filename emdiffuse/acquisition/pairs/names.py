@@ -20,7 +20,7 @@ from emdiffuse.runtime.wording import natural_key
 
 Roles = tuple[str, str]
 FilesByField = dict[str, str]
-WORD = re.compile(r"[^\W\d_]+|\d+")
+WORD_PATTERN = re.compile(r"[^\W\d_]+|\d+")
 SEPARATORS = "_-. "
 MAX_WORDS_PER_ROLE = 4
 """Maximum number of words that a role takes up in a name."""
@@ -28,7 +28,7 @@ MAX_ROLES_PER_FIELD = 4
 """Maximum number of roles of one field; more are probably the numbers of slices."""
 
 
-class Side(Enum):
+class InputSide(Enum):
     """Which of two images is the input, by being coarser or noisier."""
 
     FIRST = auto()
@@ -127,7 +127,7 @@ def _roles_in(file: str) -> Iterator[str]:
     *folders, name = splitext(file)[0].split("/")
     yield ""
     yield from folders
-    words = list(WORD.finditer(name))
+    words = list(WORD_PATTERN.finditer(name))
     for number, first in enumerate(words):
         for last in words[number : number + MAX_WORDS_PER_ROLE]:
             yield name[first.start() : last.end()]
@@ -146,7 +146,7 @@ def _field_name(file: str, role: str) -> str:
 
 def _without_last_mention(name: str, role: str) -> str:
     """Remove a role from a name, where it last occurs as whole words."""
-    edges = {edge for word in WORD.finditer(name) for edge in word.span()}
+    edges = {edge for word in WORD_PATTERN.finditer(name) for edge in word.span()}
     starts = [start for start in edges if name.startswith(role, start) and start + len(role) in edges]
     if not starts:
         return name

@@ -15,14 +15,14 @@ from typing import Any, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.acquisition.frames.sources import open_side
-from emdiffuse.acquisition.pairs.names import Side
+from emdiffuse.acquisition.frames.sources import open_pair_image
+from emdiffuse.acquisition.pairs.names import InputSide
 from emdiffuse.config.reading import Crop, Reading
 from emdiffuse.core.boxes import central_box, central_slice
-from emdiffuse.imaging.matching import Match, match_field, resized
+from emdiffuse.imaging.matching import FieldMatch, match_field, rescale_image
 from emdiffuse.imaging.noise import row_difference_noise_ratio
 from emdiffuse.imaging.sampling import tissue_windows
-from emdiffuse.imaging.warping import smoothed
+from emdiffuse.imaging.warping import gaussian_blur
 from emdiffuse.readers.base import Source
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.stores.intensity import cast_to
@@ -30,7 +30,7 @@ from emdiffuse.stores.pairs import SCALES
 
 SIZE_TOLERANCE = 0.02
 """Relative difference up to which two images have the same size."""
-COARSER = 1.2
+DISTINCT_PIXEL_RATIO = 1.2
 """Ratio of the pixel sizes from which two images clearly differ in them."""
 DISTINCT_NOISE_RATIO = 1.15
 """Ratio of the noise from which two images clearly differ in it."""
@@ -40,52 +40,52 @@ MIN_SHARED_NOISE = 0.8
 """Fraction of their finest variation that two images share if they stem from one scan."""
 TINY = 1e-20
 """Guards a division against zero."""
-WINDOW = 4096
+MAX_WINDOW_SIDE = 4096
 """Largest side of the parts of two images that are read to find out whether they are a pair."""
 
 
-class Likeness(NamedTuple):
+class PairComparison(NamedTuple):
     """The result of comparing two images: `side` says which is the input, and the rest is the evidence."""
 
-    side: Side
-    coarser: bool = False
+    side: InputSide
+    is_coarser: bool = False
     """Whether `side` has the larger pixels."""
     noise_ratio: float = 1
     """The noise of the second image over that of the first, each relative to its contrast."""
     first_is_blurred: bool = False
-    copies: bool = False
+    are_copies: bool = False
     """Whether the two have their noise in common, and so stem from one scan."""
 
 
-def compare_files(paths: Sequence[Path], reading: Reading) -> Likeness:
+def compare_files(paths: Sequence[Path], reading: Reading) -> PairComparison:
     """Compare the middles of two files."""
-    sources = [open_side(path, reading) for path in paths]
+    sources = [open_pair_image(path, reading) for path in paths]
     if sources[0].shape[0] != sources[1].shape[0]:
-        return Likeness(Side.UNRELATED)
-    first, second = (read_middle(source, source.shape[0] // 2, WINDOW) for source in sources)
+        return PairComparison(InputSide.UNRELATED)
+    first, second = (read_centre(source, source.shape[0] // 2, MAX_WINDOW_SIDE) for source in sources)
 
     # the smaller image is more likely the coarse one, so it is tried first
-    directions = [(Side.FIRST, first, second), (Side.SECOND, second, first)]
+    directions = [(InputSide.FIRST, first, second), (InputSide.SECOND, second, first)]
     if first.size > second.size:
         directions.reverse()
     for side, coarse, fine in directions:
         match = match_field(coarse, fine, max(fine.shape[1] / coarse.shape[1], 1))
         if match is None:
             continue
-        if match.ratio > COARSER:
-            return Likeness(side, coarser=True)
+        if match.ratio > DISTINCT_PIXEL_RATIO:
+            return PairComparison(side, is_coarser=True)
         corner = np.rint(match.corner).astype(int)
-        return _compare_noise(first, second, corner if side is Side.FIRST else -corner)
-    return Likeness(Side.UNRELATED)
+        return _compare_noise(first, second, corner if side is InputSide.FIRST else -corner)
+    return PairComparison(InputSide.UNRELATED)
 
 
-def read_middle(source: Source, page: int, side: int) -> NDArray[Any]:
+def read_centre(source: Source, page: int, side: int) -> NDArray[Any]:
     """Read the centre (y, x) of a page, at most `side` pixels wide."""
     image: NDArray[Any] = source.read(page, page + 1, *central_box(source.shape[1:], side))[0]
     return image
 
 
-def _compare_noise(first: NDArray[Any], second: NDArray[Any], corner: NDArray[Any]) -> Likeness:
+def _compare_noise(first: NDArray[Any], second: NDArray[Any], corner: NDArray[Any]) -> PairComparison:
     """Compare images with one pixel size. The `corner` (y, x) of the second is in pixels of the first."""
     start = np.maximum(corner, 0)
     stop = np.minimum(first.shape, corner + second.shape)
@@ -93,26 +93,26 @@ def _compare_noise(first: NDArray[Any], second: NDArray[Any], corner: NDArray[An
     second = second[_box(start - corner, stop - corner)].astype(np.float32)
 
     # In resin, the only contrast is the noise itself.
-    windows = tissue_windows((first + second)[None], [0], WINDOW, 1)
+    windows = tissue_windows((first + second)[None], [0], MAX_WINDOW_SIDE, 1)
     tissue = windows[0][1:] if windows else np.s_[:, :]
     first_noise = row_difference_noise_ratio([first[tissue]])
     second_noise = row_difference_noise_ratio([second[tissue]])
-    side = Side.UNCLEAR
+    side = InputSide.UNCLEAR
     if first_noise > DISTINCT_NOISE_RATIO * second_noise:
-        side = Side.FIRST
+        side = InputSide.FIRST
     elif second_noise > DISTINCT_NOISE_RATIO * first_noise:
-        side = Side.SECOND
+        side = InputSide.SECOND
 
     # Noise in the second image leaves these gains equal, whereas detail that the first lacks raises one.
     fine_gain = _regression_slope(_band_pass(first, fine=1, coarse=2), _band_pass(second, fine=1, coarse=2))
     coarse_gain = _regression_slope(_band_pass(first, fine=4, coarse=8), _band_pass(second, fine=4, coarse=8))
     one, other = np.diff([first, second], 2, axis=1)
     shared_noise = _regression_slope(one, other) * _regression_slope(other, one)  # their correlation, squared
-    return Likeness(
+    return PairComparison(
         side,
         noise_ratio=second_noise / max(first_noise, TINY),
         first_is_blurred=fine_gain > DISTINCT_SHARPNESS_RATIO * coarse_gain,
-        copies=shared_noise > MIN_SHARED_NOISE,
+        are_copies=shared_noise > MIN_SHARED_NOISE,
     )
 
 
@@ -122,7 +122,7 @@ def _box(starts: NDArray[Any], stops: NDArray[Any]) -> tuple[slice, ...]:
 
 def _band_pass(image: NDArray[np.float32], fine: float, coarse: float) -> NDArray[Any]:
     """Return the structure between two scales, in pixels."""
-    return smoothed(image, fine) - smoothed(image, coarse)
+    return gaussian_blur(image, fine) - gaussian_blur(image, coarse)
 
 
 def _regression_slope(image: NDArray[Any], other: NDArray[Any]) -> float:
@@ -141,12 +141,12 @@ class PairImages(NamedTuple):
     moving: NDArray[Any]
     fixed: NDArray[Any]
     sources: Sequence[Source]
-    match: Match | None
+    match: FieldMatch | None
 
     @classmethod
     def read(cls, paths: Sequence[Path], page: int | None, wide: bool, reading: Reading) -> PairImages:
-        """Read two images, or a page of two stacks; see `layouts.Pair`."""
-        sources = [open_side(path, reading) for path in paths]
+        """Read two images, or a page of two stacks; see `layouts.PairFiles`."""
+        sources = [open_pair_image(path, reading) for path in paths]
         images = [_read_page(source, page, reading) for source in sources]
         # both lose the larger of their data bars, so that they still show the same field
         bar = max(source.bar / source.shape[1] for source in sources)
@@ -162,14 +162,16 @@ class PairImages(NamedTuple):
         """Pixel size of the input over that of the target; small deviations are left to registration."""
         ratio = self.match.ratio if self.match else self.fixed.shape[1] / self.moving.shape[1]
         for scale in SCALES:
-            if 1 / COARSER <= ratio / scale <= COARSER and _sizes_match(self.moving, self.fixed, scale):
+            if 1 / DISTINCT_PIXEL_RATIO <= ratio / scale <= DISTINCT_PIXEL_RATIO and _sizes_match(
+                self.moving, self.fixed, scale
+            ):
                 return scale
         return ratio
 
     @property
     def scale(self) -> int:
         """The integer ratio of pixel sizes that suits the pair."""
-        if self.ratio <= COARSER:
+        if self.ratio <= DISTINCT_PIXEL_RATIO:
             return 1
         nearest = floor(self.ratio + 0.5)
         return min(max(nearest, 2), SCALES[-1])
@@ -188,14 +190,14 @@ class PairImages(NamedTuple):
         """Return the target with pixels that are `scale` times as fine as those of the input."""
         if self.match is None:  # only the sizes can vouch for the pair
             if not _sizes_match(self.moving, self.fixed, scale):
-                raise self.misfit(scale)
+                raise self.scale_mismatch_error(scale)
             return self.fixed
         same_task = (scale > 1) == (self.scale > 1)
         if not same_task:
-            raise self.misfit(scale)
+            raise self.scale_mismatch_error(scale)
         if self.ratio == scale:
             return self.fixed
-        return cast_to(resized(self.fixed, scale / self.ratio), self.fixed.dtype)
+        return cast_to(rescale_image(self.fixed, scale / self.ratio), self.fixed.dtype)
 
     def _common_field(
         self, fixed: NDArray[Any], scale: int, crop: Crop | None
@@ -214,7 +216,7 @@ class PairImages(NamedTuple):
         in_fixed = _box(scale * (start - corner), scale * (stop - corner))
         return self.moving[in_moving], fixed[in_fixed]
 
-    def misfit(self, scale: int) -> DataError:
+    def scale_mismatch_error(self, scale: int) -> DataError:
         """Return the error for a pair whose images do not match at the given scale."""
         sizes = [" x ".join(map(str, image.shape)) for image in (self.moving, self.fixed)]
         return DataError(
@@ -245,7 +247,7 @@ def _sizes_match(moving: NDArray[Any], fixed: NDArray[Any], scale: int) -> bool:
 
 def _match_type_and_intensity(moving: NDArray[Any], fixed: NDArray[Any], scale: int) -> NDArray[Any]:
     """Return a target with the type, brightness and contrast of its input, measured without the noise."""
-    smooth_input = smoothed(moving.astype(np.float32), 4)
-    smooth_target = smoothed(resized(fixed, 1 / scale), 4)
+    smooth_input = gaussian_blur(moving.astype(np.float32), 4)
+    smooth_target = gaussian_blur(rescale_image(fixed, 1 / scale), 4)
     gain = smooth_input.std() / smooth_target.std()
     return cast_to((fixed - smooth_target.mean()) * gain + smooth_input.mean(), moving.dtype)

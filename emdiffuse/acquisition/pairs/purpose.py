@@ -13,9 +13,9 @@ from itertools import pairwise
 from pathlib import Path
 from statistics import median
 
-from emdiffuse.acquisition.frames.sources import open_side
+from emdiffuse.acquisition.frames.sources import open_pair_image
 from emdiffuse.acquisition.pairs.layouts import (
-    SAMPLES,
+    SAMPLED_PAIRS,
     DetectorsError,
     EqualScansError,
     NoPairsError,
@@ -25,12 +25,12 @@ from emdiffuse.acquisition.pairs.layouts import (
     find_pairs,
     is_numbered_stack,
 )
-from emdiffuse.acquisition.pairs.names import Roles, Side
-from emdiffuse.acquisition.pairs.pixels import Likeness, compare_files, read_middle
-from emdiffuse.acquisition.pairs.words import names_scans
-from emdiffuse.config.reading import AS_STORED, Reading
-from emdiffuse.config.sources import is_slice
-from emdiffuse.config.tiles import refuse_tiles_below
+from emdiffuse.acquisition.pairs.names import InputSide, Roles
+from emdiffuse.acquisition.pairs.pixels import PairComparison, compare_files, read_centre
+from emdiffuse.acquisition.pairs.words import has_scan_word
+from emdiffuse.config.reading import DEFAULT_READING, Reading
+from emdiffuse.config.sources import is_slice_file
+from emdiffuse.config.tiles import refuse_tiles_in_subfolders
 from emdiffuse.readers import continuity
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.mentions import announce
@@ -50,30 +50,30 @@ class PairSearch:
     * roles: the folder or word that marks the inputs, and that of the targets, if the user gave them.
     * for_project: whether the pairs are for a project; only a project can train on repeated scans, or on both
       magnifications of a series.
-    * described: whether the user has described the data as something else. They are then pairs only if both
-      their names and their images say so.
+    * is_declared_otherwise: whether the user has described the data as something else. They are then pairs
+      only if both their names and their images say so.
     * has_slices: whether an option implies that the data have slices. Numbers in the names then count these.
     """
 
     roles: Roles | None = None
-    reading: Reading = AS_STORED
+    reading: Reading = DEFAULT_READING
     for_project: bool = False
-    described: bool = False
+    is_declared_otherwise: bool = False
     has_slices: bool = False
 
 
-def pairs_in(folder: Path, roles: Roles | None = None) -> PairListing | None:
+def find_training_pairs(folder: Path, roles: Roles | None = None) -> PairListing | None:
     """Return the pairs of a folder, or None if it holds volumes or separate images."""
-    return next(iter(kinds_of_pairs_in(folder, PairSearch(roles))), None)
+    return next(iter(find_pair_listings(folder, PairSearch(roles))), None)
 
 
-def kinds_of_pairs_in(folder: Path, search: PairSearch) -> list[PairListing]:
+def find_pair_listings(folder: Path, search: PairSearch) -> list[PairListing]:
     """Return a listing for each kind of pairs in a folder; none if it holds volumes or separate images."""
     reading = search.reading
     if search.roles:
         with suppress(NoPairsError):  # the roles may be meant for another folder
             return [find_pairs(folder, roles=search.roles, reading=reading)]
-    own_images = [path.name for path in folder.glob("*") if is_slice(path)]
+    own_images = [path.name for path in folder.glob("*") if is_slice_file(path)]
     if is_numbered_stack(folder, own_images, reading):
         return []
     try:
@@ -82,14 +82,14 @@ def kinds_of_pairs_in(folder: Path, search: PairSearch) -> list[PairListing]:
         return []
     except DataError as error:
         if not own_images:
-            refuse_tiles_below(str(folder))
+            refuse_tiles_in_subfolders(str(folder))
         needs_choice = isinstance(error, DetectorsError) and search.has_slices  # both show one volume
-        if not own_images and (needs_choice or not search.described):
+        if not own_images and (needs_choice or not search.is_declared_otherwise):
             raise
         if own_images or isinstance(error, DetectorsError):
             logger.warning("%s; they are not taken for pairs", error)
         return []
-    if search.described and not _are_clearly_pairs(listings[0], reading):
+    if search.is_declared_otherwise and not _are_clearly_pairs(listings[0], reading):
         roles = listings[0].roles or listings[0].scans or ("INPUT", "TARGET")
         message = "%s: taken as the options describe it; if it holds training pairs instead, add `roles: %s`"
         announce(message, folder, list(roles[:2]))
@@ -101,7 +101,7 @@ def kinds_of_pairs_in(folder: Path, search: PairSearch) -> list[PairListing]:
 def _are_clearly_pairs(listing: PairListing, reading: Reading) -> bool:
     """Return whether the names of pairs say how they were scanned, and their images show the same fields."""
     roles = listing.roles or listing.scans
-    if roles and not names_scans(roles):
+    if roles and not has_scan_word(roles):
         return False
     return listing.pairs[0].wide or not _show_different_fields(_compare_sample(listing, reading))
 
@@ -109,7 +109,7 @@ def _are_clearly_pairs(listing: PairListing, reading: Reading) -> bool:
 def _detect_listings(folder: Path, search: PairSearch, nested: bool) -> list[PairListing]:
     reading = search.reading
     for_project = search.for_project
-    pair_numbers = not (search.described or search.has_slices)
+    pair_numbers = not (search.is_declared_otherwise or search.has_slices)
     try:
         return [find_pairs(folder, reading=reading, pair_detectors=False, pair_numbers=pair_numbers)]
     except TwoMagnificationsError:
@@ -120,7 +120,7 @@ def _detect_listings(folder: Path, search: PairSearch, nested: bool) -> list[Pai
         if not for_project:
             raise
         listing = find_pairs(folder, scans=error.scans, reading=reading)
-        if any(comparison.copies for comparison in _compare_sample(listing, reading)):
+        if any(comparison.are_copies for comparison in _compare_sample(listing, reading)):
             raise DataError(
                 f"{folder}: '{error.scans[0]}' and '{error.scans[1]}' are copies of the same scans, so "
                 "nothing can be learned from them as pairs; give only one of them"
@@ -135,7 +135,7 @@ def _detect_listings(folder: Path, search: PairSearch, nested: bool) -> list[Pai
 def _warn_if_detectors(folder: Path, listing: PairListing, reading: Reading) -> None:
     """Warn if both sides are volumes, and their names do not say that they were scanned differently."""
     roles = listing.roles or listing.scans
-    if roles and not names_scans(roles) and _are_consecutive(listing, reading):
+    if roles and not has_scan_word(roles) and _are_consecutive(listing, reading):
         logger.warning("%s; they are taken for pairs", detectors_message(folder, listing, roles))
 
 
@@ -145,18 +145,19 @@ def _are_consecutive(listing: PairListing, reading: Reading, min_fields: int = M
     if len(one_per_field) < min_fields:
         return False
     fields = sorted(one_per_field, key=natural_key)
-    first = max(len(fields) // 2 - SAMPLES // 2 - 1, 0)
-    pairs = [one_per_field[field] for field in fields[first : first + SAMPLES + 1]]
+    first = max(len(fields) // 2 - SAMPLED_PAIRS // 2 - 1, 0)
+    pairs = [one_per_field[field] for field in fields[first : first + SAMPLED_PAIRS + 1]]
     images = [
-        read_middle(open_side(pair.fixed, reading), pair.page or 0, continuity.WINDOW) for pair in pairs
+        read_centre(open_pair_image(pair.fixed, reading), pair.page or 0, continuity.COMPARISON_WINDOW)
+        for pair in pairs
     ]
     if len({image.shape for image in images}) > 1:
         return False
     similarities = [continuity.similarity(one, other) for one, other in pairwise(images)]
-    return median(similarities) >= continuity.RELATED
+    return median(similarities) >= continuity.MIN_SIMILARITY
 
 
-def check_sides(folder: Path | str, listing: PairListing, reading: Reading = AS_STORED) -> None:
+def check_sides(folder: Path | str, listing: PairListing, reading: Reading = DEFAULT_READING) -> None:
     """Refuse inputs with finer pixels than their targets, and warn unless the targets are cleaner."""
     if listing.scans or listing.pairs[0].wide:
         return
@@ -167,7 +168,7 @@ def check_sides(folder: Path | str, listing: PairListing, reading: Reading = AS_
     if listing.roles:
         remedy = f"name the input first, as in `roles: {list(listing.roles[::-1])}`"
 
-    if _is_majority([pair.coarser and pair.side is Side.SECOND for pair in comparisons]):
+    if _is_majority([pair.is_coarser and pair.side is InputSide.SECOND for pair in comparisons]):
         raise DataError(
             f"{folder}: the targets, such as {fixed}, have larger pixels than the inputs, such as {moving}; "
             f"{remedy}"
@@ -194,18 +195,18 @@ def check_sides(folder: Path | str, listing: PairListing, reading: Reading = AS_
         )  # fmt: skip
 
 
-def _show_different_fields(comparisons: Sequence[Likeness]) -> bool:
-    return _is_majority([pair.side is Side.UNRELATED for pair in comparisons])
+def _show_different_fields(comparisons: Sequence[PairComparison]) -> bool:
+    return _is_majority([pair.side is InputSide.UNRELATED for pair in comparisons])
 
 
-def _are_equal_scans(comparison: Likeness) -> bool:
-    return comparison.side is Side.UNCLEAR and not (comparison.first_is_blurred or comparison.copies)
+def _are_equal_scans(comparison: PairComparison) -> bool:
+    return comparison.side is InputSide.UNCLEAR and not (comparison.first_is_blurred or comparison.are_copies)
 
 
-def _compare_sample(listing: PairListing, reading: Reading) -> list[Likeness]:
+def _compare_sample(listing: PairListing, reading: Reading) -> list[PairComparison]:
     """Compare the files of a few pairs; unreadable ones are reported when they are converted."""
     comparisons = []
-    for paths in dict.fromkeys((pair.moving, pair.fixed) for pair in listing.sample(SAMPLES)):
+    for paths in dict.fromkeys((pair.moving, pair.fixed) for pair in listing.sample(SAMPLED_PAIRS)):
         try:
             comparisons.append(compare_files(paths, reading))
         except DataError:

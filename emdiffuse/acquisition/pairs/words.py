@@ -6,10 +6,10 @@ import re
 from collections import Counter
 from collections.abc import Sequence
 
-from emdiffuse.acquisition.pairs.names import WORD, Roles
+from emdiffuse.acquisition.pairs.names import WORD_PATTERN, Roles
 
-MOVING = ("wf", "img", "image", "input", "noisy", "raw", "lr", "low", "moving")
-FIXED = ("gt", "target", "clean", "truth", "hr", "high", "fixed")
+INPUT_WORDS = ("wf", "img", "image", "input", "noisy", "raw", "lr", "low", "moving")
+TARGET_WORDS = ("gt", "target", "clean", "truth", "hr", "high", "fixed")
 SCAN_WORDS = (
     "fast", "slow", "quick", "short", "long", "coarse", "fine", "blurred", "sharp", "source", "reference",
     "ref", "dose", "dwell", "ns", "us", "µs", "avg", "average", "averaged", "frame", "frames", "scan",
@@ -30,21 +30,21 @@ TEST_PATTERN = re.compile(
 TRAINING_PATTERN = re.compile(r"train(?:ing)?(?:set|data)?")
 
 
-def names_detectors(roles: Roles) -> bool:
+def are_detector_names(roles: Roles) -> bool:
     """Return whether two roles are different detectors, such as ESB and SE2, or ch0 and ch1."""
     first, second = (DETECTOR_PATTERN.findall(role.lower()) for role in roles)
     return bool(first) and bool(second) and first != second
 
 
-def names_scans(roles: Sequence[str]) -> bool:
+def has_scan_word(roles: Sequence[str]) -> bool:
     """Return whether some role says how its images were scanned, or how good they are."""
-    return not set(_split_words(" ".join(roles))).isdisjoint([*MOVING, *FIXED, *SCAN_WORDS])
+    return not set(_split_words(" ".join(roles))).isdisjoint([*INPUT_WORDS, *TARGET_WORDS, *SCAN_WORDS])
 
 
 def differ_in_bare_number(roles: Roles) -> bool:
     """Return whether two roles differ only in a number that has no unit, unlike 1us and 30us."""
     first, second = (re.sub(r"\d+", "0", role) for role in roles)
-    return first == second and not names_scans(roles)
+    return first == second and not has_scan_word(roles)
 
 
 def distinguishing_words(names: Sequence[str]) -> list[str]:
@@ -53,7 +53,7 @@ def distinguishing_words(names: Sequence[str]) -> list[str]:
     return sorted(word for word, count in counts.items() if count < len(names))
 
 
-def names_test(text: str) -> bool:
+def is_test_name(text: str) -> bool:
     """Return whether a name says that its data are for testing or validation, and not for training."""
     return any(TEST_PATTERN.fullmatch(word) for word in _split_words(text)) and not is_training_name(text)
 
@@ -63,7 +63,7 @@ def is_training_name(text: str) -> bool:
     return any(TRAINING_PATTERN.fullmatch(word) for word in _split_words(text))
 
 
-def kept_for_testing(names: Sequence[str]) -> dict[str, str]:
+def find_test_names(names: Sequence[str]) -> dict[str, str]:
     """Return the names that are marked as test data, each with the folder or name that marks it.
 
     A word such as "test" counts in the name of a folder. In that of a file, it counts only if other files say
@@ -75,7 +75,7 @@ def kept_for_testing(names: Sequence[str]) -> dict[str, str]:
         parts = name.split("/")
         relevant_parts = parts if has_training_names else parts[:-1]
         for depth, part in enumerate(relevant_parts, start=1):
-            if names_test(part):
+            if is_test_name(part):
                 marks[name] = "/".join(parts[:depth])
                 break
     return marks if len(marks) < len(set(names)) else {}
@@ -83,4 +83,4 @@ def kept_for_testing(names: Sequence[str]) -> dict[str, str]:
 
 def _split_words(text: str) -> list[str]:
     spaced = re.sub(r"(?<=[a-z])(?=[A-Z])", " ", text)  # TestImages
-    return WORD.findall(spaced.lower())
+    return WORD_PATTERN.findall(spaced.lower())

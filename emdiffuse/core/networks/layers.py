@@ -17,9 +17,9 @@ import torch.nn.functional as F
 from torch import Tensor, nn
 from torch.utils.checkpoint import checkpoint
 
-from emdiffuse.core.boxes import ceil_to
+from emdiffuse.core.boxes import round_up_to_multiple
 
-Layer = TypeVar("Layer", bound=nn.Module)
+LayerType = TypeVar("LayerType", bound=nn.Module)
 CPU_CHUNK_ACTIVATIONS = 2**17
 """Number of activations that the head computes at a time on a CPU. Four times as many took up to a fifth
 longer."""
@@ -31,14 +31,14 @@ def is_cpu_inference(x: Tensor) -> bool:
     return x.device.type == "cpu" and not is_recorded
 
 
-def zeroed(layer: Layer) -> Layer:
+def zero_module(layer: LayerType) -> LayerType:
     """Set the weights of a layer to zero, so that a new residual branch adds nothing."""
     for parameter in layer.parameters():
         nn.init.zeros_(parameter)
     return layer
 
 
-def run(layer: nn.Module, checkpointing: bool, *arguments: Tensor | None) -> Tensor:
+def call_layer(layer: nn.Module, checkpointing: bool, *arguments: Tensor | None) -> Tensor:
     """Call a layer; with `checkpointing`, the backward pass recomputes its activations (arXiv 1604.06174)."""
     recompute = checkpointing and torch.is_grad_enabled()
     out: Tensor = checkpoint(layer, *arguments, use_reentrant=False) if recompute else layer(*arguments)
@@ -50,7 +50,7 @@ def silu(x: Tensor) -> Tensor:
     return F.silu(x, inplace=not torch.is_grad_enabled())
 
 
-def add(x: Tensor, y: Tensor) -> Tensor:
+def add_in_place(x: Tensor, y: Tensor) -> Tensor:
     """Return x + y; overwrite `x` if autograd does not need it."""
     return x + y if torch.is_grad_enabled() else x.add_(y)
 
@@ -109,7 +109,7 @@ class NativeBlock(nn.Module):
         self.norm2 = PixelNorm(out_channels)
         self.conv1 = nn.Conv2d(channels, out_channels, 3, padding=1)
         self.conv2 = nn.Conv2d(out_channels, out_channels, 3, padding=1)
-        self.affine = zeroed(nn.Linear(embedding, 2 * out_channels))
+        self.affine = zero_module(nn.Linear(embedding, 2 * out_channels))
         self.skip = nn.Conv2d(channels, out_channels, 1) if channels != out_channels else nn.Identity()
         nn.init.zeros_(self.conv2.weight)
 
@@ -122,7 +122,7 @@ class NativeBlock(nn.Module):
             return _add_pointwise(h, self.skip, x)
         if x.shape[1] < h.shape[1]:
             x = F.pad(x, (0, 0, 0, 0, 0, h.shape[1] - x.shape[1]))
-        return add(h, x)
+        return add_in_place(h, x)
 
 
 def _convolve(layer: nn.Conv2d, x: Tensor) -> Tensor:
@@ -136,7 +136,7 @@ def _convolve(layer: nn.Conv2d, x: Tensor) -> Tensor:
 def _add_pointwise(h: Tensor, layer: nn.Conv2d, x: Tensor) -> Tensor:
     """Return h plus a 1 x 1 convolution of x; in inference on a CPU, the sum is computed in place."""
     if not is_cpu_inference(x) or torch.is_autocast_enabled("cpu"):
-        return add(h, _convolve(layer, x))
+        return add_in_place(h, _convolve(layer, x))
     assert layer.bias is not None
     h = h.contiguous(memory_format=torch.channels_last)
     weight = layer.weight[:, : x.shape[1], 0, 0]
@@ -180,7 +180,7 @@ def run_levels(
     skips = []
     for layer in (*down, *up):
         if isinstance(layer, NativeBlock):
-            h = run(layer, checkpointing, h, embedding)
+            h = call_layer(layer, checkpointing, h, embedding)
         elif isinstance(layer, nn.Conv2d):  # one level down
             skips.append(h)
             h = layer(h)
@@ -197,8 +197,8 @@ class Bypass(nn.Module):
 
     def __init__(self, images: int, channels: int, embedding: int) -> None:
         super().__init__()
-        self.gates = zeroed(nn.Conv2d(channels, images, 1))
-        self.weights = zeroed(nn.Linear(embedding, images))
+        self.gates = zero_module(nn.Conv2d(channels, images, 1))
+        self.weights = zero_module(nn.Linear(embedding, images))
 
     def forward(self, images: Tensor, features: Tensor, embedding: Tensor) -> Tensor:
         """Mix the first K images (N, K, H, W) into slices (N, D, H, W), given their embedding (N, D, E)."""
@@ -219,7 +219,7 @@ class Head(nn.Module):
         self.norm = PixelNorm(channels)
         self.affine = nn.Linear(embedding, 2 * channels)
         self.own = nn.Conv2d(4, channels, 3, padding=1, bias=False)
-        self.exit = zeroed(nn.Conv2d(channels, 4, 1))
+        self.exit = zero_module(nn.Conv2d(channels, 4, 1))
 
     def forward(self, features: Tensor, noisy: Tensor | None, embedding: Tensor, gaps: Tensor) -> Tensor:
         """Return P slices (P, 4, H, W), whose channels are 2 x 2 pixels, from the features of N gaps.
@@ -238,7 +238,7 @@ class Head(nn.Module):
         else:
             h = select_examples(h, gaps)
             h = torch.addcmul(shift, h, 1 + scale, out=None if torch.is_grad_enabled() else h)
-        h = h if noisy is None else add(h, self.own(noisy))
+        h = h if noisy is None else add_in_place(h, self.own(noisy))
         out: Tensor = self.exit(silu(h))
         return out
 
@@ -248,7 +248,8 @@ class Head(nn.Module):
         gain = gain.flatten(2).mT
         shift = shift.flatten(2).mT
         weight = self.exit.weight.flatten(1).expand(len(gain), -1, -1)
-        chunk_size = ceil_to(1 + CPU_CHUNK_ACTIVATIONS // gain.numel(), 32)  # a multiple of any SIMD width
+        # a multiple of any SIMD width
+        chunk_size = round_up_to_multiple(1 + CPU_CHUNK_ACTIVATIONS // gain.numel(), 32)
         chunks = []
         for pixels in _pixel_matrix(h).split(chunk_size):
             features = silu(torch.addcmul(shift, pixels, gain))

@@ -16,7 +16,8 @@ removed is therefore fitted locally as a mix of frequency bands of the image, wh
 cannot invent anything. The rest is the network's own contribution. It is kept where it is strong, as at
 membranes, and shrunk to zero where it is weak compared with the noise.
 
-The fit is made on a grid of `CELL` pixels, as tiles are, and reaches about 3 `CELL` pixels around a pixel.
+The fit is made on a grid of `FIT_CELL_SIZE` pixels, as tiles are, and reaches about 3 `FIT_CELL_SIZE` pixels
+around a pixel.
 """
 
 from __future__ import annotations
@@ -29,7 +30,13 @@ import torch
 import torch.nn.functional as F
 from torch import Tensor, nn
 
-from emdiffuse.core.networks.layers import add, depth_to_space, is_cpu_inference, space_to_depth, zeroed
+from emdiffuse.core.networks.layers import (
+    add_in_place,
+    depth_to_space,
+    is_cpu_inference,
+    space_to_depth,
+    zero_module,
+)
 from emdiffuse.core.networks.periodic import periodic_part
 
 Modulation = tuple[Tensor, Tensor]
@@ -40,7 +47,7 @@ KernelLookup = Callable[[nn.Module], Tensor]
 INITIAL_GAIN = 0.1
 """Size of the output of a new block, relative to its input."""
 
-CELL = 16
+FIT_CELL_SIZE = 16
 """Side of the cells in which the fit is made, in pixels. Each fit also uses the adjacent cells."""
 FAINT_DETAIL_THRESHOLD = 0.08
 """Amplitude, relative to the removed noise, below which the network's own detail is removed."""
@@ -48,11 +55,11 @@ FIT_OCTAVES = 4
 """Number of frequency bands in the fit."""
 FIT_RIDGE = 1e-3
 """Fraction of each band's power that is added to it, to make the fit stable."""
-TINY = 1e-12
+EPSILON = 1e-12
 """Keeps divisions and solutions finite on flat images."""
 
 
-def own_kernel(layer: nn.Module) -> Tensor:
+def stored_kernel(layer: nn.Module) -> Tensor:
     """Return the weights of a convolution."""
     return cast(Tensor, layer.weight)
 
@@ -70,7 +77,7 @@ class PlainBlock(nn.Module):
         nn.init.normal_(self.conv2.weight, std=INITIAL_GAIN / (9 * channels) ** 0.5)
 
     def forward(
-        self, x: Tensor, modulation: Modulation | None = None, kernel: KernelLookup = own_kernel
+        self, x: Tensor, modulation: Modulation | None = None, kernel: KernelLookup = stored_kernel
     ) -> Tensor:
         """Map x (N, C, H, W) to the same shape."""
         h = F.conv2d(x, kernel(self.conv1), padding=1)
@@ -78,7 +85,7 @@ class PlainBlock(nn.Module):
             scale, shift = modulation
             h = torch.addcmul(shift, h, scale)
         h = F.relu(h, inplace=not torch.is_grad_enabled())
-        return add(F.conv2d(h, kernel(self.conv2), padding=1), x)
+        return add_in_place(F.conv2d(h, kernel(self.conv2), padding=1), x)
 
 
 class MeanNetwork(nn.Module):
@@ -90,7 +97,7 @@ class MeanNetwork(nn.Module):
     * inputs: the number of input images.
     * keep_periodic: whether periodic structure in the predicted noise stays in the image
       (`networks.periodic`).
-    * drop_faint: whether faint detail that the network adds is removed, except in training (`faint_part`).
+    * drop_faint: whether faint detail that the network adds is removed, except in training (`faint_detail`).
 
     The attribute `block_sizes` lists the stride and the channels of each block, in the order in which they
     run.
@@ -121,18 +128,18 @@ class MeanNetwork(nn.Module):
         self.widen = nn.ModuleList(
             nn.ConvTranspose2d(coarse, fine, 2, 2, bias=False) for fine, coarse in width_pairs
         )
-        self.exit = zeroed(nn.Conv2d(widths[0], 4, 3, padding=1, bias=False))
+        self.exit = zero_module(nn.Conv2d(widths[0], 4, 3, padding=1, bias=False))
         self.to(memory_format=torch.channels_last)
 
     def forward(self, image: Tensor) -> Tensor:
         """Return the posterior mean of images (N, 1, H, W), whose sides are multiples of the stride."""
         noise = self.residual(image)
         if self.drop_faint and not self.training:
-            noise = noise - faint_part(image, noise)
+            noise = noise - faint_detail(image, noise)
         return image - noise + periodic_part(noise) if self.keep_periodic else image - noise
 
     def residual(
-        self, image: Tensor, modulations: Iterable[Modulation] = (), kernel: KernelLookup = own_kernel
+        self, image: Tensor, modulations: Iterable[Modulation] = (), kernel: KernelLookup = stored_kernel
     ) -> Tensor:
         """Return the noise (N, 1, H, W) that is to be subtracted from images (N, inputs, H, W).
 
@@ -161,7 +168,7 @@ class MeanNetwork(nn.Module):
             for block in self.up[level].children():
                 h = block(h, next(remaining, None), kernel)
             if level:
-                h = add(F.conv_transpose2d(h, kernel(self.widen[level - 1]), stride=2), skips.pop())
+                h = add_in_place(F.conv_transpose2d(h, kernel(self.widen[level - 1]), stride=2), skips.pop())
         return depth_to_space(_output_convolution(h, kernel(self.exit)))
 
 
@@ -173,40 +180,40 @@ def _output_convolution(h: Tensor, kernel: Tensor) -> Tensor:
     return depth_to_space(F.conv2d(h, torch.stack(shifted, 1).flatten(0, 1), stride=2, padding=1))
 
 
-def faint_part(images: Tensor, noise: Tensor) -> Tensor:
+def faint_detail(images: Tensor, noise: Tensor) -> Tensor:
     """Return the faint part of the noise removed from images (N, 1, H, W) that no linear filter gives."""
     height, width = images.shape[2:]
-    padding = (0, -width % CELL, 0, -height % CELL)
+    padding = (0, -width % FIT_CELL_SIZE, 0, -height % FIT_CELL_SIZE)
     images, noise = (F.pad(tensor.float(), padding, mode="replicate") for tensor in (images, noise))
 
     # Fit the noise around each cell as a mixture of the image's octaves, by ridge regression.
-    signals = torch.cat([*octaves(images, FIT_OCTAVES), noise], 1)
+    signals = torch.cat([*octave_bands(images, FIT_OCTAVES), noise], 1)
     with torch.autocast(images.device.type, enabled=False):
         moments = _second_moments(signals)
         gram = moments[..., :FIT_OCTAVES, :FIT_OCTAVES]
         cross = moments[..., :FIT_OCTAVES, FIT_OCTAVES:]
-        gram = gram + torch.diag_embed(FIT_RIDGE * gram.diagonal(dim1=-2, dim2=-1) + TINY)
+        gram = gram + torch.diag_embed(FIT_RIDGE * gram.diagonal(dim1=-2, dim2=-1) + EPSILON)
         inverse, _ = torch.linalg.inv_ex(gram.contiguous())  # otherwise wrong on MPS (PyTorch issue 165850)
         weights = (inverse @ cross)[..., 0].permute(0, 3, 1, 2)
 
     # Select what the fit leaves unexplained, where its local power is low compared with the noise.
     unexplained = noise - (_upsample_cells(weights) * signals[:, :FIT_OCTAVES]).sum(1, keepdim=True)
-    power = binomial(binomial(binomial(unexplained * unexplained, 1), 2), 4)
+    power = binomial_filter(binomial_filter(binomial_filter(unexplained * unexplained, 1), 2), 4)
     limit = FAINT_DETAIL_THRESHOLD**2 * _upsample_cells(moments[:, None, ..., FIT_OCTAVES, FIT_OCTAVES])
-    return (unexplained * (limit / (power + TINY)).clamp(max=1))[..., :height, :width]
+    return (unexplained * (limit / (power + EPSILON)).clamp(max=1))[..., :height, :width]
 
 
-def octaves(images: Tensor, count: int) -> list[Tensor]:
+def octave_bands(images: Tensor, count: int) -> list[Tensor]:
     """Return the finest `count` bands of a Laplacian pyramid of images, all at full resolution."""
     bands = []
     for octave in range(count):
-        smooth = binomial(images, 2**octave)
+        smooth = binomial_filter(images, 2**octave)
         bands.append(images - smooth)
         images = smooth
     return bands
 
 
-def binomial(images: Tensor, step: int) -> Tensor:
+def binomial_filter(images: Tensor, step: int) -> Tensor:
     """Filter images with the weights 1/4, 1/2 and 1/4 at a distance of `step` pixels along both axes."""
     x = F.pad(images, (step,) * 4, mode="replicate")
     x = x[..., :-step] + x[..., step:]
@@ -217,11 +224,16 @@ def binomial(images: Tensor, step: int) -> Tensor:
 
 def _second_moments(signals: Tensor) -> Tensor:
     """Return the mean products (N, row, column, C, C) of signals (N, C, H, W) around each cell."""
-    cells = signals.unfold(2, CELL, CELL).unfold(3, CELL, CELL).permute(0, 2, 3, 1, 4, 5).flatten(4)
-    products = (cells @ cells.mT / CELL**2).permute(0, 3, 4, 1, 2)
-    return binomial(products.flatten(1, 2), 1).view(products.shape).permute(0, 3, 4, 1, 2)
+    cells = (
+        signals.unfold(2, FIT_CELL_SIZE, FIT_CELL_SIZE)
+        .unfold(3, FIT_CELL_SIZE, FIT_CELL_SIZE)
+        .permute(0, 2, 3, 1, 4, 5)
+        .flatten(4)
+    )
+    products = (cells @ cells.mT / FIT_CELL_SIZE**2).permute(0, 3, 4, 1, 2)
+    return binomial_filter(products.flatten(1, 2), 1).view(products.shape).permute(0, 3, 4, 1, 2)
 
 
 def _upsample_cells(cells: Tensor) -> Tensor:
     """Interpolate values of cells bilinearly to the pixels."""
-    return F.interpolate(cells.contiguous(), scale_factor=CELL, mode="bilinear")
+    return F.interpolate(cells.contiguous(), scale_factor=FIT_CELL_SIZE, mode="bilinear")

@@ -43,22 +43,22 @@ import torch
 import torch.nn.functional as F
 from torch import Tensor, nn
 
-from emdiffuse.core.batch import POSITION_FEATURES, Reach, position_features
+from emdiffuse.core.batch import POSITION_FEATURE_COUNT, BlindSpotRadii, position_features
 from emdiffuse.core.devices import to_device
 from emdiffuse.core.networks.layers import (
     Bypass,
     Head,
     NativeBlock,
-    add,
+    add_in_place,
     build_levels,
+    call_layer,
     depth_to_space,
     is_cpu_inference,
-    run,
     run_levels,
     space_to_depth,
-    zeroed,
+    zero_module,
 )
-from emdiffuse.core.networks.mean import MeanNetwork, binomial
+from emdiffuse.core.networks.mean import MeanNetwork, binomial_filter
 from emdiffuse.core.networks.uncertainty import UncertaintyNetwork
 from emdiffuse.core.slice_grid import CONDITION_OFFSETS
 
@@ -77,7 +77,7 @@ def blocks_per_level(blocks: int | Sequence[int], levels: int) -> tuple[int, ...
 
 def _estimate_removed_tissue(removed: Tensor) -> tuple[Tensor, Tensor]:
     """Return the Wiener estimate of the tissue in what was removed, and its gain at half resolution."""
-    power = binomial(binomial(binomial(F.avg_pool2d(removed.square(), 2), 1), 2), 4)
+    power = binomial_filter(binomial_filter(binomial_filter(F.avg_pool2d(removed.square(), 2), 1), 2), 4)
     gain = FINE_TISSUE_AMPLITUDE**2 / (FINE_TISSUE_AMPLITUDE**2 + power)
     return removed * F.interpolate(gain, scale_factor=2), gain
 
@@ -105,7 +105,7 @@ class NativeNetwork(nn.Module):
         residual_scale: float = 1.0,
         factors: Sequence[float] = (1.0, 12.0),
         thickness: Sequence[float] = (0.0, 1.0),
-        blind_spot: Reach | None = None,
+        blind_spot: BlindSpotRadii | None = None,
         mean: Mapping[str, Any] | None = None,
         checkpointing: bool = False,
         uncertainty: bool = False,
@@ -128,7 +128,9 @@ class NativeNetwork(nn.Module):
             nn.Linear(embedding_size, embedding_size),
         )
         self.place = nn.Sequential(
-            nn.Linear(POSITION_FEATURES, embedding_size), nn.SiLU(), nn.Linear(embedding_size, embedding_size)
+            nn.Linear(POSITION_FEATURE_COUNT, embedding_size),
+            nn.SiLU(),
+            nn.Linear(embedding_size, embedding_size),
         )
         fills_gaps = conditions == len(CONDITION_OFFSETS)
         mixed_images = MIXED_IMAGE_COUNT if fills_gaps else 1
@@ -151,7 +153,7 @@ class NativeNetwork(nn.Module):
         # Optional parts.
         self.removed_entry = self.bypass = None
         if sees_removed:
-            self.removed_entry = zeroed(nn.Conv2d(5 * conditions, widths[0], 3, padding=1, bias=False))
+            self.removed_entry = zero_module(nn.Conv2d(5 * conditions, widths[0], 3, padding=1, bias=False))
             self.bypass = Bypass(2 * conditions - 1, last_channels, embedding_size)
         self.uncertainty = UncertaintyNetwork(images=not fills_gaps) if uncertainty else None
         self.to(memory_format=torch.channels_last)
@@ -227,7 +229,7 @@ class NativeNetwork(nn.Module):
         if self.removed_entry and removed.shape[1]:
             removed, tissue_gain = _estimate_removed_tissue(removed)
             features = torch.cat([space_to_depth(removed / FINE_TISSUE_AMPLITUDE), 1 - tissue_gain], 1)
-            encoded = add(encoded, self.removed_entry(4 * features))
+            encoded = add_in_place(encoded, self.removed_entry(4 * features))
         detail = self.bypass and torch.cat([condition.diff(dim=1), removed], 1) / self.residual_scale
 
         # Embed the positions, and derive the weights that mix the noisy slices.
@@ -261,15 +263,17 @@ class NativeNetwork(nn.Module):
             level_embedding = self.embed(self._level_features(gamma, factor, thickness))
             embedding = F.silu(level_embedding)
             h = run_levels(self.down, self.up, h, embedding, self.checkpointing)
-            h = run(self.last, self.checkpointing, torch.cat([h, *skip_inputs], 1), embedding)
+            h = call_layer(self.last, self.checkpointing, torch.cat([h, *skip_inputs], 1), embedding)
             # Run the head once for each slice, and leave absent slices at zero.
             slice_embedding = F.silu(level_embedding[gaps] + position_embedding[gaps, slices])
-            out = depth_to_space(run(self.head, self.checkpointing, h, noisy, slice_embedding, gaps))
+            out = depth_to_space(call_layer(self.head, self.checkpointing, h, noisy, slice_embedding, gaps))
             if len(gaps) < present.numel():
                 out = out.new_zeros(x.shape).index_put((gaps, slices), out[:, 0])
             out = out.view_as(x)
             if self.bypass:
-                return add(out, self.bypass(detail, h, F.silu(level_embedding[:, None] + position_embedding)))
+                return add_in_place(
+                    out, self.bypass(detail, h, F.silu(level_embedding[:, None] + position_embedding))
+                )
             return out
 
         return flow

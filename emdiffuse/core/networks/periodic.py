@@ -5,8 +5,8 @@ starts to see fringes in noise. In a local power spectrum, however, a lattice is
 smooth spectrum of the noise. The filter here passes such peaks and nothing else. It only scales Fourier
 coefficients of its input by factors from 0 to 1, so it cannot add a pattern that was not measured.
 
-Windows lie on a grid of `HOP` pixels, as tiles do, and the result at a pixel depends on at most 3 `HOP`
-pixels around it.
+Windows lie on a grid of `WINDOW_STEP` pixels, as tiles do, and the result at a pixel depends on at most 3
+`WINDOW_STEP` pixels around it.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from torch import Tensor
 
 from emdiffuse.core.networks.layers import is_cpu_inference
 
-HOP = 16
+WINDOW_STEP = 16
 """Distance between windows, in pixels. They are twice as wide."""
 PEAK_RATIO_RANGE = (5.0, 8.0)
 """Power, relative to the background, from which a peak starts to pass, and from which it passes in full."""
@@ -34,7 +34,9 @@ def periodic_part(images: Tensor, guides: Tensor | None = None) -> Tensor:
     height, width = images.shape[2:]
 
     # Compute the power spectra of overlapping, tapered windows.
-    taper = torch.sin(torch.pi * (torch.arange(2 * HOP, device=images.device) + 0.5) / (2 * HOP))
+    taper = torch.sin(
+        torch.pi * (torch.arange(2 * WINDOW_STEP, device=images.device) + 0.5) / (2 * WINDOW_STEP)
+    )
     taper = taper[:, None] * taper  # its squares add up to one where windows overlap
     windows = _sliding_windows(images)
     guide_spectra = torch.fft.rfft2(_sliding_windows(images if guides is None else guides) * taper)
@@ -55,16 +57,19 @@ def periodic_part(images: Tensor, guides: Tensor | None = None) -> Tensor:
     else:
         peaks = filter_windows(slice(None))
     # Add up the four windows that cover each square of the grid.
-    rows = peaks[:, :-1, :, HOP:] + peaks[:, 1:, :, :HOP]
-    squares = rows[:, :, :-1, :, HOP:] + rows[:, :, 1:, :, :HOP]
+    rows = peaks[:, :-1, :, WINDOW_STEP:] + peaks[:, 1:, :, :WINDOW_STEP]
+    squares = rows[:, :, :-1, :, WINDOW_STEP:] + rows[:, :, 1:, :, :WINDOW_STEP]
     return squares.transpose(2, 3).flatten(3).flatten(1, 2)[:, None, :height, :width]
 
 
 def _sliding_windows(images: Tensor) -> Tensor:
     """Return the overlapping windows (N, row, column, y, x) of images (N, 1, H, W)."""
     height, width = images.shape[2:]
-    padded = F.pad(images.float(), (HOP, HOP + -width % HOP, HOP, HOP + -height % HOP))
-    return padded[:, 0].unfold(1, 2 * HOP, HOP).unfold(2, 2 * HOP, HOP)
+    padded = F.pad(
+        images.float(),
+        (WINDOW_STEP, WINDOW_STEP + -width % WINDOW_STEP, WINDOW_STEP, WINDOW_STEP + -height % WINDOW_STEP),
+    )
+    return padded[:, 0].unfold(1, 2 * WINDOW_STEP, WINDOW_STEP).unfold(2, 2 * WINDOW_STEP, WINDOW_STEP)
 
 
 def _average_adjacent_windows(power: Tensor) -> Tensor:
@@ -75,7 +80,7 @@ def _average_adjacent_windows(power: Tensor) -> Tensor:
 
 def _may_have_peak(power: Tensor) -> Tensor:
     """Return which power spectra (..., fy, fx) pass a quick test for peaks, which looks only along fy."""
-    identity = torch.eye(2 * HOP, device=power.device)
+    identity = torch.eye(2 * WINDOW_STEP, device=power.device)
     excess_filter = identity - PEAK_RATIO_RANGE[0] / 6 * _sums_along_y(identity)
     with torch.autocast("cpu", enabled=False):
         excess = excess_filter @ power  # twice as fast as the sums of all spectra
@@ -85,9 +90,11 @@ def _may_have_peak(power: Tensor) -> Tensor:
 def _peak_gains(power: Tensor) -> Tensor:
     """Map power spectra (..., fy, fx >= 0) to Wiener gains around their peaks, and to zero elsewhere."""
     ratio = power / (_background_power(power) + 1e-20)
-    is_resolved = torch.fft.fftfreq(2 * HOP, device=power.device).abs() < 1 / SHORTEST_PERIOD
+    is_resolved = torch.fft.fftfreq(2 * WINDOW_STEP, device=power.device).abs() < 1 / SHORTEST_PERIOD
     low, high = PEAK_RATIO_RANGE
-    peaks = (ratio.clamp(low, high) - low) * ((is_resolved[:, None] & is_resolved[: HOP + 1]) / (high - low))
+    peaks = (ratio.clamp(low, high) - low) * (
+        (is_resolved[:, None] & is_resolved[: WINDOW_STEP + 1]) / (high - low)
+    )
     # the taper spreads a peak over its neighbours
     peaks = F.pad(peaks.maximum(peaks.roll(1, -2)).maximum(peaks.roll(-1, -2)), (1, 1))
     peaks = peaks[..., :-2].maximum(peaks[..., 1:-1]).maximum(peaks[..., 2:])

@@ -19,8 +19,8 @@ import torch
 import torch.nn.functional as F
 from torch import Tensor, nn
 
-from emdiffuse.core.networks.layers import zeroed
-from emdiffuse.core.networks.mean import MeanNetwork, Modulation, own_kernel
+from emdiffuse.core.networks.layers import zero_module
+from emdiffuse.core.networks.mean import MeanNetwork, Modulation, stored_kernel
 from emdiffuse.core.networks.uncertainty import UncertaintyNetwork
 
 TIME_FEATURE_COUNT = 3
@@ -62,7 +62,8 @@ class ReverseNetwork(nn.Module):
         self.residual_scale = residual_scale
         self.stride = 2 ** len(self.mean.down)
         self.timing = nn.ModuleList(
-            zeroed(nn.Linear(TIME_FEATURE_COUNT, 2 * width, bias=False)) for _, width in self.mean.block_sizes
+            zero_module(nn.Linear(TIME_FEATURE_COUNT, 2 * width, bias=False))
+            for _, width in self.mean.block_sizes
         )
         self.uncertainty = UncertaintyNetwork(images=False)
         layers = [layer for layer in self.mean.modules() if isinstance(layer, nn.Conv2d | nn.ConvTranspose2d)]
@@ -97,7 +98,7 @@ class ReverseNetwork(nn.Module):
 
     def adapted_kernel(self, layer: nn.Module) -> Tensor:
         """Return the kernel of a convolution in the steps after the first."""
-        kernel = own_kernel(layer)
+        kernel = stored_kernel(layer)
         return self.adapter_of[layer](kernel) if self.adapter_of else kernel
 
     def modulations(self, time: Tensor, noise: Tensor) -> Iterator[Modulation]:

@@ -17,9 +17,9 @@ import torch
 import torch.nn.functional as F
 from torch import Tensor, nn
 
-from emdiffuse.core.batch import POSITION_FEATURES, Batch, plain_estimate, position_features
-from emdiffuse.core.networks.layers import add, depth_to_space, space_to_depth, zeroed
-from emdiffuse.core.networks.mean import binomial, octaves
+from emdiffuse.core.batch import POSITION_FEATURE_COUNT, Batch, plain_estimate, position_features
+from emdiffuse.core.networks.layers import add_in_place, depth_to_space, space_to_depth, zero_module
+from emdiffuse.core.networks.mean import binomial_filter, octave_bands
 from emdiffuse.core.slice_grid import CONDITION_OFFSETS
 
 VARIANCE_CELL_SIZE = 4
@@ -39,13 +39,13 @@ class DilatedNetwork(nn.Module):
         super().__init__()
         self.entry = nn.Conv2d(inputs, channels, 3, padding=1, padding_mode="replicate")
         self.layers = nn.ModuleList(nn.Conv2d(channels, channels, 3, 1, step, step) for step in dilations)
-        self.exit = zeroed(nn.Conv2d(channels, outputs, 3, padding=1))
+        self.exit = zero_module(nn.Conv2d(channels, outputs, 3, padding=1))
 
     def forward(self, x: Tensor) -> Tensor:
         """Map x (N, inputs, H, W) to float32 (N, outputs, H, W)."""
         h = self.entry(x.contiguous(memory_format=torch.channels_last))
         for layer in self.layers:
-            h = add(layer(F.silu(h)), h)
+            h = add_in_place(layer(F.silu(h)), h)
         out: Tensor = self.exit(h)
         return out.float()
 
@@ -60,7 +60,7 @@ class UncertaintyNetwork(nn.Module):
 
     def __init__(self, images: bool) -> None:
         super().__init__()
-        self.variance = DilatedNetwork(6 + POSITION_FEATURES, 24, 1, (1, 2))
+        self.variance = DilatedNetwork(6 + POSITION_FEATURE_COUNT, 24, 1, (1, 2))
         self.sampler = DilatedNetwork(4 * 5, 40, 4, (1, 2, 1, 1)) if images else None
         self.register_buffer("gain", torch.ones(()))
 
@@ -83,13 +83,19 @@ class UncertaintyNetwork(nn.Module):
 
         # Measure local powers: of the correction by the network, the change across the gap, and fine detail.
         removed = plain_estimate(slices, batch.positions) - mean
-        signals = [removed, after - before, binomial(removed, 1), *octaves(mean, 2), *octaves(after, 1)]
+        signals = [
+            removed,
+            after - before,
+            binomial_filter(removed, 1),
+            *octave_bands(mean, 2),
+            *octave_bands(after, 1),
+        ]
         powers = [
             F.avg_pool2d(x * x, VARIANCE_CELL_SIZE, ceil_mode=True).expand(-1, depth, -1, -1) for x in signals
         ]
 
         # The first two give the unit of the variance, so that the network sees only ratios.
-        unit = binomial(binomial(powers[0] + powers[1] / 16, 1), 2) + MIN_ERROR_UNIT**2
+        unit = binomial_filter(binomial_filter(powers[0] + powers[1] / 16, 1), 2) + MIN_ERROR_UNIT**2
         ratios = (torch.stack(powers, 2) / unit[:, :, None] + MIN_RELATIVE_POWER).log() / 3
 
         # From these and its position in the gap, predict the deviation of each cell in that unit.
@@ -107,7 +113,7 @@ class UncertaintyNetwork(nn.Module):
         """Return ``velocity(x, gamma)`` of the noisy residuals (N, 1, H, W) around a mean."""
         # Give the context in units of the deviation; asinh compresses strong edges.
         removed = plain_estimate(batch.condition, batch.positions) - mean
-        context = (torch.cat([removed, *octaves(mean, 2)], 1) / deviation).asinh()
+        context = (torch.cat([removed, *octave_bands(mean, 2)], 1) / deviation).asinh()
 
         def velocity(x: Tensor, gamma: Tensor) -> Tensor:
             assert self.sampler is not None

@@ -26,7 +26,7 @@ import torch
 import torch.nn.functional as F
 from torch import Tensor, nn
 
-from emdiffuse.core.networks.layers import run, silu, zeroed
+from emdiffuse.core.networks.layers import call_layer, silu, zero_module
 
 Resampling = Literal["none", "down", "up"]
 
@@ -107,7 +107,7 @@ class UNet(nn.Module):
                 self.output_blocks.append(stage)
 
         self.out = nn.Sequential(
-            norm(channels), nn.SiLU(), zeroed(make_convolution(dims, channels, out_channels, 3))
+            norm(channels), nn.SiLU(), zero_module(make_convolution(dims, channels, out_channels, 3))
         )
 
     def forward(self, x: Tensor, gamma: Tensor, index: Tensor | None = None) -> Tensor:
@@ -150,7 +150,7 @@ class UNet(nn.Module):
     def _run_stage(self, stage: nn.Module, h: Tensor, embedding: Tensor) -> Tensor:
         for layer in stage.children():
             arguments = (h, embedding) if isinstance(layer, ResidualBlock) else (h,)
-            h = run(layer, self.checkpointing, *arguments)
+            h = call_layer(layer, self.checkpointing, *arguments)
         return h
 
 
@@ -243,7 +243,7 @@ class ResidualBlock(nn.Module):
             norm(out_channels),
             nn.SiLU(),
             nn.Dropout(dropout),
-            zeroed(make_convolution(dims, out_channels, out_channels, 3)),
+            zero_module(make_convolution(dims, out_channels, out_channels, 3)),
         )
         self.skip_connection = (
             nn.Identity()
@@ -260,7 +260,7 @@ class ResidualBlock(nn.Module):
             x = downsample_by_two(x)
         elif self.resampling == "up":
             h = upsampled_convolution(h, convolve)
-            x = double(x)
+            x = upsample_by_two(x)
         else:
             h = convolve(h)
         norm, _, dropout, convolve = self.out_layers
@@ -282,7 +282,7 @@ class AttentionBlock(nn.Module):
         self.heads = max((n for n in range(1, channels // head_channels + 1) if channels % n == 0), default=1)
         self.norm = GroupNorm(groups, channels)
         self.qkv = nn.Conv1d(channels, 3 * channels, 1)
-        self.proj_out = zeroed(nn.Conv1d(channels, channels, 1))
+        self.proj_out = zero_module(nn.Conv1d(channels, channels, 1))
 
     def forward(self, x: Tensor) -> Tensor:
         """Apply the block to an image (N, C, ...); heads are split before queries, keys and values."""
@@ -299,7 +299,7 @@ def downsample_by_two(x: Tensor) -> Tensor:
     return F.avg_pool2d(x, 2) if x.ndim == 4 else F.avg_pool3d(x, (1, 2, 2))
 
 
-def double(x: Tensor) -> Tensor:
+def upsample_by_two(x: Tensor) -> Tensor:
     """Repeat every pixel 2x2 times in (N, C, H, W) or (N, C, D, H, W)."""
     return F.interpolate(x, scale_factor=(1.0,) * (x.ndim - 4) + (2.0, 2.0), mode="nearest")
 
@@ -311,7 +311,7 @@ def upsampled_convolution(x: Tensor, convolve: nn.Module) -> Tensor:
     the sum of the four copies of the 3x3 kernel shifted by 0 or 1 along either axis.
     """
     if not isinstance(convolve, nn.Conv2d):
-        return convolve(double(x))
+        return convolve(upsample_by_two(x))
     flipped = convolve.weight.flip(2, 3).transpose(0, 1)
     rows = F.pad(flipped, (0, 0, 0, 1)) + F.pad(flipped, (0, 0, 1, 0))
     kernel = F.pad(rows, (0, 1)) + F.pad(rows, (1, 0))

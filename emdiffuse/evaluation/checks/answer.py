@@ -6,13 +6,13 @@ from abc import ABC, abstractmethod
 from dataclasses import asdict
 from typing import Any, Self
 
-from emdiffuse.evaluation.verdict import SHIPPED_MODEL, Gain, against_shipped
+from emdiffuse.evaluation.verdict import SHIPPED_MODEL, Gain, verdict_against_shipped
 
-RESTORE_AS_CHECKED = "Restore it with the same options."
+RESTORE_ADVICE = "Restore it with the same options."
 """The advice if the model helps; the command line gives the command instead."""
 
 
-class Answer(ABC):
+class CheckResult(ABC):
     """The result of a check; `str` gives the text that the user reads.
 
     For a model that the user trained, `shipped` holds the result of the shipped model on the same regions.
@@ -63,7 +63,7 @@ class Answer(ABC):
         return None
 
     def __str__(self) -> str:
-        shipped_lines = [f"{against_shipped(self.over_shipped)}."] if self.over_shipped else []
+        shipped_lines = [f"{verdict_against_shipped(self.over_shipped)}."] if self.over_shipped else []
         gain_lines = [f"  {gain}" for gain in self.comparisons]
         return "\n".join(
             [self.conclusion, *gain_lines, *shipped_lines, self.sentence, *self.remarks, self.advice]

@@ -19,15 +19,15 @@ import torch
 from numpy.typing import NDArray
 from scipy.ndimage import gaussian_filter
 
-from emdiffuse.evaluation.checks.removed import ADDED, Denoiser, sample_noise
+from emdiffuse.evaluation.checks.removed import ADDED_NOISE_STRENGTH, Denoiser, sample_noise
 from emdiffuse.evaluation.checks.second_scan import Image
-from emdiffuse.imaging.resampling import back_projected, block_means, enlarge
+from emdiffuse.imaging.resampling import block_means, enlarge, enlarge_by_back_projection
 from emdiffuse.restoration.corrections.coarse_texture import least_removal, removed_texture
-from emdiffuse.restoration.planning.probes import Window
+from emdiffuse.restoration.planning.probes import ProbeWindow
 
 Enlarger = Callable[[Image], NDArray[np.floating]]
 
-BASELINES = {"cubic": enlarge, "back_projection": back_projected}
+ENLARGEMENT_BASELINES = {"cubic": enlarge, "back_projection": enlarge_by_back_projection}
 DETAIL_SIGMA = 1.0
 """Standard deviation in pixels of the Gaussian that removes the fine detail of a scan."""
 CONTRAST_SIGMA = 8.0
@@ -57,7 +57,7 @@ class EnlargedRegion:
     * centre: the pixel (y, x) of the scan at which that loss occurs.
     """
 
-    window: Window
+    window: ProbeWindow
     scan: Image
     restored: Image
     errors: dict[str, QuarterErrors]
@@ -66,7 +66,7 @@ class EnlargedRegion:
 
 
 def measure_enlargement(
-    window: Window, scan: Image, model: Enlarger, scale: int, reference: Denoiser
+    window: ProbeWindow, scan: Image, model: Enlarger, scale: int, reference: Denoiser
 ) -> EnlargedRegion:
     """Test a model that enlarges images.
 
@@ -76,16 +76,20 @@ def measure_enlargement(
     """
     height, width = (side // scale * scale for side in scan.shape)
     scan = scan[:height, :width]
-    noise, usable, removable = sample_noise(scan, reference)
+    noise, usable, removable_fraction = sample_noise(scan, reference)
 
     def method_errors(method: Enlarger) -> QuarterErrors:
         result = method(block_means(scan, scale))
-        passed_noise = (method(block_means(scan + ADDED * noise, scale)) - result) / ADDED
-        shared_noise = passed_noise * noise * usable * (1 + 1 / removable)
+        passed_noise = (
+            method(block_means(scan + ADDED_NOISE_STRENGTH * noise, scale)) - result
+        ) / ADDED_NOISE_STRENGTH
+        shared_noise = passed_noise * noise * usable * (1 + 1 / removable_fraction)
         return QuarterErrors(_means_of_quarters((result - scan) ** 2), _means_of_quarters(shared_noise))
 
     # Score all methods on the binned copy.
-    errors = {name: method_errors(partial(method, scale=scale)) for name, method in BASELINES.items()}
+    errors = {
+        name: method_errors(partial(method, scale=scale)) for name, method in ENLARGEMENT_BASELINES.items()
+    }
     errors["restored"] = method_errors(model)
 
     # Enlarge the scan itself, and find where it loses the most contrast.

@@ -11,16 +11,16 @@ from typing import Any
 
 import numpy as np
 
-from emdiffuse.evaluation.checks.answer import RESTORE_AS_CHECKED, Answer
+from emdiffuse.evaluation.checks.answer import RESTORE_ADVICE, CheckResult
 from emdiffuse.evaluation.checks.dense_texture import LostTexture
-from emdiffuse.evaluation.checks.drawing import Panel, draw
-from emdiffuse.evaluation.checks.pictures import denoised_row, marked
-from emdiffuse.evaluation.checks.removed import SIGMAS, Removal, Response
-from emdiffuse.evaluation.checks.second_scan import SecondScan, resolutions, weakening
-from emdiffuse.evaluation.checks.spectra import Invention, Lattice
-from emdiffuse.evaluation.verdict import Gain, conclusion, overall, percent
+from emdiffuse.evaluation.checks.drawing import Panel, draw_check_picture
+from emdiffuse.evaluation.checks.pictures import denoised_row, mark_block
+from emdiffuse.evaluation.checks.removed import GAUSSIAN_SIGMAS, DenoiserResponse, RemovalMeasurement
+from emdiffuse.evaluation.checks.second_scan import ScanComparison, lost_structure_fraction, scan_resolutions
+from emdiffuse.evaluation.checks.spectra import InventedDetail, LostLattice
+from emdiffuse.evaluation.verdict import Gain, format_percent, overall_outcome, verdict_sentence
 from emdiffuse.imaging.noise import excess_over_white
-from emdiffuse.runtime.wording import plural, significant
+from emdiffuse.runtime.wording import format_two_digits, plural
 
 MIN_STRUCTURE_FRACTION = 0.1
 """Fraction of the fine detail that must be more than noise for its loss to be measured."""
@@ -54,7 +54,7 @@ FAULT_CONCLUSIONS = {
 
 
 @dataclass(frozen=True)
-class NoiseCheck(Answer):
+class NoiseCheck(CheckResult):
     """The result of testing a denoiser; `str` gives the text that the user reads.
 
     * source, model: the names of the data and of the model.
@@ -70,7 +70,7 @@ class NoiseCheck(Answer):
 
     source: str
     model: str
-    removals: tuple[Removal, ...]
+    removals: tuple[RemovalMeasurement, ...]
     gains: dict[str, float] | None = None
     neighbours: bool = False
     strength: float = 1.0
@@ -81,7 +81,7 @@ class NoiseCheck(Answer):
     texture: LostTexture | None = None
 
     @cached_property
-    def second_scans(self) -> list[SecondScan]:
+    def second_scans(self) -> list[ScanComparison]:
         """Comparisons with a second scan, if there is one."""
         return [removal.second for removal in self.removals if removal.second is not None]
 
@@ -99,7 +99,7 @@ class NoiseCheck(Answer):
         return float(np.sqrt(np.mean(variances)))
 
     @property
-    def measurable(self) -> bool:
+    def is_measurable(self) -> bool:
         """Whether there is enough fine structure beside the noise."""
         detail = sum(removal.unchanged.kept for removal in self.removals)
         structure = _structure_power(
@@ -136,7 +136,7 @@ class NoiseCheck(Answer):
         return float(np.clip(low, 0, 1)), float(np.clip(high, 0, 1))
 
     @property
-    def worst(self) -> Removal:
+    def worst_region(self) -> RemovalMeasurement:
         """The region in which the model removes the most fine structure."""
         return max(self.removals, key=_lost_structure)
 
@@ -153,14 +153,17 @@ class NoiseCheck(Answer):
 
         A wider filter would be easy to beat in contrast, and nobody would use it.
         """
-        removed = [0.0, *(_noise_removed(self.removals, sigma) for sigma in SIGMAS)]
-        return min(float(np.interp(self.noise_removed, removed, (0, *SIGMAS))), self.best_gaussian)
+        removed = [0.0, *(_noise_removed(self.removals, sigma) for sigma in GAUSSIAN_SIGMAS)]
+        return min(float(np.interp(self.noise_removed, removed, (0, *GAUSSIAN_SIGMAS))), self.best_gaussian)
 
     @property
     def gaussian_weakening(self) -> float:
         """The loss of contrast in fine structure that the filter with `gaussian_sigma` causes."""
-        lost = [0.0, *(float(np.mean(_contrast_loss_bounds(self.removals, sigma))) for sigma in SIGMAS)]
-        return float(np.clip(np.interp(self.gaussian_sigma, (0, *SIGMAS), lost), 0, 1))
+        lost = [
+            0.0,
+            *(float(np.mean(_contrast_loss_bounds(self.removals, sigma))) for sigma in GAUSSIAN_SIGMAS),
+        ]
+        return float(np.clip(np.interp(self.gaussian_sigma, (0, *GAUSSIAN_SIGMAS), lost), 0, 1))
 
     @property
     def invented(self) -> float | None:
@@ -168,12 +171,12 @@ class NoiseCheck(Answer):
         return self._worst_invention.fraction if self._worst_invention else None
 
     @property
-    def _worst_invention(self) -> Invention | None:
+    def _worst_invention(self) -> InventedDetail | None:
         inventions = [removal.invention for removal in self.removals if removal.invention]
         return max(inventions, key=lambda invention: invention.fraction, default=None)
 
     @property
-    def lattice(self) -> Lattice | None:
+    def lattice(self) -> LostLattice | None:
         """The periodic pattern that loses the most contrast, if any loses much."""
         lattices = [removal.lattice for removal in self.removals if removal.lattice]
         lattice = max(lattices, key=lambda candidate: candidate.lost, default=None)
@@ -182,7 +185,7 @@ class NoiseCheck(Answer):
     @cached_property
     def resolutions(self) -> tuple[float, float] | None:
         """Resolution before and after in pixels, by Fourier ring correlation; None without a second scan."""
-        return resolutions(self.second_scans) if self.second_scans else None
+        return scan_resolutions(self.second_scans) if self.second_scans else None
 
     def error_reduction(self, sigma: float | None = None, strength: float = 1.0) -> float:
         """Estimate by how many percent the model, or a Gaussian, lowers the squared error of the scan.
@@ -191,26 +194,31 @@ class NoiseCheck(Answer):
         """
         change = sum(
             strength**2 * response.change
-            + strength * (response.passed - removal.unchanged.passed) * (1 + 1 / removal.removable)
+            + strength
+            * (response.noise_covariance - removal.unchanged.noise_covariance)
+            * (1 + 1 / removal.removable_fraction)
             for removal, response in zip(self.removals, _responses(self.removals, sigma), strict=True)
         )
-        noise = sum(removal.unchanged.passed * (1 + 1 / removal.removable) / 2 for removal in self.removals)
+        noise = sum(
+            removal.unchanged.noise_covariance * (1 + 1 / removal.removable_fraction) / 2
+            for removal in self.removals
+        )
         return -100 * change / (noise or 1)
 
     @property
     def best_gaussian(self) -> float:
         """Sigma in pixels of the Gaussian with the smallest estimated error."""
-        return max(SIGMAS, key=self.error_reduction)
+        return max(GAUSSIAN_SIGMAS, key=self.error_reduction)
 
     @property
     def better_gaussian(self) -> float | None:
         """The `best_gaussian` if its estimated error is clearly below the model's, or None."""
-        return self.best_gaussian if self.measurable and self._error_gain.outcome == "worse" else None
+        return self.best_gaussian if self.is_measurable and self._error_gain.outcome == "worse" else None
 
     @property
     def better_strength(self) -> float | None:
         """A `strength` whose estimated error is clearly below that of the tested one, or None."""
-        if not (self.strength and self.measurable):
+        if not (self.strength and self.is_measurable):
             return None
         reductions = {
             strength: self.error_reduction(strength=strength / self.strength)
@@ -237,13 +245,13 @@ class NoiseCheck(Answer):
         if self.doubt <= DOUBT_LIMITS[0]:
             return self.estimates
         clear = [gain for gain in self.estimates if gain.outcome != "same"]
-        is_decided = overall(clear) == "worse" or clear[:1] == self.estimates[:1]
+        is_decided = overall_outcome(clear) == "worse" or clear[:1] == self.estimates[:1]
         return clear if is_decided else []
 
     @cached_property
     def estimates(self) -> list[Gain]:
         """The gains over Gaussian filters in error and in contrast; a stack allows 3-D filters too."""
-        if not self.measurable:
+        if not self.is_measurable:
             return []
         contrast_gain = 100 * (self.gaussian_weakening - self.weakening)
         contrast = _gain_with_interval(
@@ -263,7 +271,7 @@ class NoiseCheck(Answer):
         """Return the gain over another model that denoised the same regions."""
         gain = self.error_reduction() - other.error_reduction()
         estimate = _gain_with_interval("error reduction", baseline, gain)
-        return estimate if self.measurable else replace(estimate, low=None, high=None)
+        return estimate if self.is_measurable else replace(estimate, low=None, high=None)
 
     @property
     def outcome(self) -> str:
@@ -275,7 +283,7 @@ class NoiseCheck(Answer):
             "ineffective": self.noise_removed < MIN_NOISE_REMOVED,
             "unclear": not self.comparisons,
         }
-        outcome = overall(self.comparisons)
+        outcome = overall_outcome(self.comparisons)
         if outcome == "better" and self.comparisons[0].outcome != "better":  # contrast alone is no gain
             outcome = "same"
         return next((fault for fault, applies in faults.items() if applies), outcome)
@@ -290,14 +298,14 @@ class NoiseCheck(Answer):
         """The first sentence of the answer: whether the model helps."""
         if self.outcome in FAULT_CONCLUSIONS:
             return FAULT_CONCLUSIONS[self.outcome].format(model=self.model, source=self.source)
-        return conclusion(self.model, f"a Gaussian filter on {self.source}", self.comparisons)
+        return verdict_sentence(self.model, f"a Gaussian filter on {self.source}", self.comparisons)
 
     @property
     def advice(self) -> str:
         """What to do next; the settings that a measurement favours come first."""
         if self.interpolator:
             harmful = self.outcome in ("erases", "smooths", "invents", "worse")
-            return "Restore it with `denoise_first: false`." if harmful else RESTORE_AS_CHECKED
+            return "Restore it with `denoise_first: false`." if harmful else RESTORE_ADVICE
         if self._shipped_model_advice:
             return self._shipped_model_advice
         if self.outcome == "erases":
@@ -315,7 +323,7 @@ class NoiseCheck(Answer):
             command = "emdiffuse adapt --model emdiffuse-n" if self.adaptable else "emdiffuse init --train"
             return f"The model does not know this noise: train it on these data with `{command}`."
         if self.outcome == "better":
-            return RESTORE_AS_CHECKED
+            return RESTORE_ADVICE
         if not self.comparisons:
             return "Judge by the picture: the removed part should show no membranes or other tissue."
         if (reduction := self.error_reduction()) > ACCURACY_POINTS:
@@ -325,7 +333,7 @@ class NoiseCheck(Answer):
     @property
     def _meets_unfamiliar_noise(self) -> bool:
         """Whether the shipped model leaves noise that a Gaussian removes, which is where training gains."""
-        loses_to_gaussian = self.measurable and self.estimates[0].outcome == "worse"
+        loses_to_gaussian = self.is_measurable and self.estimates[0].outcome == "worse"
         return (
             loses_to_gaussian
             and self.outcome == "ineffective"
@@ -338,34 +346,37 @@ class NoiseCheck(Answer):
         """A sentence that says how much noise was removed."""
         count = plural(len(self.removals), "region")
         return (
-            f"{self.model} removes about {percent(self.noise_removed)} of the noise in {self.source} "
-            f"({count}; the removed part has sigma = {significant(self.noise)} grey levels)."
+            f"{self.model} removes about {format_percent(self.noise_removed)} of the noise in {self.source} "
+            f"({count}; the removed part has sigma = {format_two_digits(self.noise)} grey levels)."
         )
 
     @property
     def remarks(self) -> list[str]:
         """What was lost, what was invented, and why this model was tested."""
         remarks = ["The image has too little fine structure beside its noise to measure any loss."]
-        if self.measurable:
+        if self.is_measurable:
             low, high = (round(100 * end) for end in self.limits)
             remarks = [
-                f"Fine structure loses {percent(self.weakening)} of its contrast ({low} to {high} %). "
-                f"Some loss is unavoidable; {self._gaussian_phrase} costs {percent(self.gaussian_weakening)}."
+                f"Fine structure loses {format_percent(self.weakening)} of its contrast ({low} to {high} %). "
+                f"Some loss is unavoidable; {self._gaussian_phrase} costs "
+                f"{format_percent(self.gaussian_weakening)}."
             ]
         if self.lost_texture is not None:
             remarks.append(
-                f"Dense texture loses at least {percent(self.lost_texture.fraction)} of its contrast in the "
-                f"region that loses most ({self._describe_position(self.lost_texture)}), "
+                f"Dense texture loses at least {format_percent(self.lost_texture.fraction)} of its contrast "
+                f"in the region that loses most ({self._describe_position(self.lost_texture)}), "
                 "which the picture marks."
             )
-        elif self.measurable and len(self.removals) > 1:
-            remarks[0] += f" Look at the region that loses most ({self._describe_position(self.worst)})."
-        if self.measurable and self.doubt > DOUBT_LIMITS[0]:
+        elif self.is_measurable and len(self.removals) > 1:
+            remarks[0] += (
+                f" Look at the region that loses most ({self._describe_position(self.worst_region)})."
+            )
+        if self.is_measurable and self.doubt > DOUBT_LIMITS[0]:
             remarks.append("The test cannot tell this grain from fine tissue, so more of it may be lost.")
         if self.lattice is not None:
             remarks.append(
                 f"A periodic pattern with a period of {self.lattice.period:.1f} pixels loses "
-                f"{percent(self.lattice.lost)} of its contrast."
+                f"{format_percent(self.lattice.lost)} of its contrast."
             )
         if self.resolutions is not None:
             before, after = self.resolutions
@@ -376,8 +387,8 @@ class NoiseCheck(Answer):
         if self.invented is not None:
             remarks.append(
                 f"In pure noise like that of this image, the model invents detail "
-                f"with {percent(self.invented, 1)} of the contrast; "
-                f"up to {percent(MAX_INVENTED_CONTRAST)} is hardly visible."
+                f"with {format_percent(self.invented, 1)} of the contrast; "
+                f"up to {format_percent(MAX_INVENTED_CONTRAST)} is hardly visible."
             )
         if self.interpolator:
             remarks.append(
@@ -390,25 +401,25 @@ class NoiseCheck(Answer):
         """Write a PNG of the region that lost most and of the test for invented detail, beside a Gaussian."""
         make_row = partial(denoised_row, sigma=self.better_gaussian or self.gaussian_sigma, model=self.model)
 
-        def region_row(region: Removal | LostTexture) -> list[Panel]:
+        def region_row(region: RemovalMeasurement | LostTexture) -> list[Panel]:
             return make_row(f"Scan ({self._describe_position(region)})", region.scan, region.restored)
 
         rows = []
         if lost := self.lost_texture:
-            rows.append(marked(region_row(lost), lost.centre))
+            rows.append(mark_block(region_row(lost), lost.centre))
         if self.lattice:
             rows.append(
                 region_row(next(removal for removal in self.removals if removal.lattice == self.lattice))
             )
         if not rows:
-            rows.append(region_row(self.worst))
+            rows.append(region_row(self.worst_region))
         if invention := self._worst_invention:
             rows.append(
                 make_row("Pure noise: shapes in its result are invented", invention.field, invention.restored)
             )
-        draw(path, self.conclusion, rows, self.pixel_size)
+        draw_check_picture(path, self.conclusion, rows, self.pixel_size)
 
-    def _describe_position(self, region: Removal | LostTexture) -> str:
+    def _describe_position(self, region: RemovalMeasurement | LostTexture) -> str:
         """Return where a tested region begins, or where the lost texture lies, in words."""
         z, y, x = region.window
         position = f"from row {y.start}, column {x.start}"
@@ -421,16 +432,16 @@ class NoiseCheck(Answer):
     def as_json(self) -> dict[str, Any]:
         """Return the numbers and sentences as JSON data."""
         lost = self.lost_texture
-        worst = lost or self.worst
+        worst_region = lost or self.worst_region
         return {
             "kind": "removed noise",
             **self._common_json(),
             "outcome": self.outcome,
             "verdict": self.verdict,
             "noise_removed": round(self.noise_removed, 4),
-            "weakening": round(self.weakening, 4) if self.measurable else None,
-            "limits": [round(end, 4) for end in self.limits] if self.measurable else None,
-            "gaussian_weakening": round(self.gaussian_weakening, 4) if self.measurable else None,
+            "weakening": round(self.weakening, 4) if self.is_measurable else None,
+            "limits": [round(end, 4) for end in self.limits] if self.is_measurable else None,
+            "gaussian_weakening": round(self.gaussian_weakening, 4) if self.is_measurable else None,
             "invented": None if self.invented is None else round(self.invented, 4),
             "lattice": None if self.lattice is None else self.lattice._asdict(),
             "noise": round(self.noise, 3),
@@ -439,7 +450,7 @@ class NoiseCheck(Answer):
             "gains": self.gains,
             "resolutions": self.resolutions,
             "places": [removal.window.as_json() for removal in self.removals],
-            "worst_place": worst.window.as_json(),
+            "worst_place": worst_region.window.as_json(),
             "lost_texture": None if lost is None else round(lost.fraction, 4),
         }
 
@@ -451,30 +462,32 @@ def _gain_with_interval(
     return Gain(measure, baseline, gain, gain - accuracy - doubt, gain + accuracy)
 
 
-def _responses(removals: Sequence[Removal], sigma: float | None) -> list[Response]:
+def _responses(removals: Sequence[RemovalMeasurement], sigma: float | None) -> list[DenoiserResponse]:
     """Return the responses of a Gaussian, or of the model if there is no `sigma`."""
     return [removal.model if sigma is None else removal.gaussians[sigma] for removal in removals]
 
 
-def _noise_removed(removals: Sequence[Removal], sigma: float | None = None) -> float:
-    before = sum(removal.unchanged.remaining for removal in removals)
-    after = sum(response.remaining for response in _responses(removals, sigma))
+def _noise_removed(removals: Sequence[RemovalMeasurement], sigma: float | None = None) -> float:
+    before = sum(removal.unchanged.remaining_noise for removal in removals)
+    after = sum(response.remaining_noise for response in _responses(removals, sigma))
     return max(1 - float(np.sqrt(after / before)), 0.0) if before else 0.0
 
 
-def _structure_power(removals: Sequence[Removal], responses: Sequence[Response], strong_noise: bool) -> float:
+def _structure_power(
+    removals: Sequence[RemovalMeasurement], responses: Sequence[DenoiserResponse], strong_noise: bool
+) -> float:
     """Return the power of the fine structure in some responses, without that of the noise.
 
     With `strong_noise`, the noise is scaled up to include the part that the reference denoiser leaves.
     """
     pairs = zip(removals, responses, strict=True)
     return sum(
-        response.kept - response.kept_noise / (removal.removable if strong_noise else 1)
+        response.kept - response.kept_noise / (removal.removable_fraction if strong_noise else 1)
         for removal, response in pairs
     )
 
 
-def _lost_structure(removal: Removal) -> float:
+def _lost_structure(removal: RemovalMeasurement) -> float:
     """Return the power of the fine structure that the model removes.
 
     Unlike the fraction that is removed, this is small in empty resin.
@@ -484,10 +497,10 @@ def _lost_structure(removal: Removal) -> float:
     return before - after
 
 
-def _contrast_loss_bounds(removals: Sequence[Removal], sigma: float | None = None) -> list[float]:
+def _contrast_loss_bounds(removals: Sequence[RemovalMeasurement], sigma: float | None = None) -> list[float]:
     """Return the loss of fine structure for the strongest and the weakest noise that is plausible."""
     if sigma is None and (scans := [removal.second for removal in removals if removal.second]):
-        return [weakening(scans)] * 2
+        return [lost_structure_fraction(scans)] * 2
     after = _responses(removals, sigma)
     before = [removal.unchanged for removal in removals]
     return [

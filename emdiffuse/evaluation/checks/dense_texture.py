@@ -17,17 +17,23 @@ from torch import Tensor
 
 from emdiffuse.core.boxes import slice_around
 from emdiffuse.evaluation.checks.second_scan import Image
-from emdiffuse.restoration.corrections.texture import CELL, CENTRES, band_powers, keep_texture, pooled
-from emdiffuse.restoration.planning.probes import Window
-from emdiffuse.restoration.running.noise_bounds import BLOCK, NoiseBounds
-from emdiffuse.stores.intensity import from_unit, to_unit
+from emdiffuse.restoration.corrections.texture import (
+    BAND_CENTRES,
+    CELL_SIZE,
+    band_powers,
+    keep_texture,
+    pool_powers,
+)
+from emdiffuse.restoration.planning.probes import ProbeWindow
+from emdiffuse.restoration.running.noise_bounds import BLOCK_SIZE, NoiseBoundEstimator
+from emdiffuse.stores.intensity import from_network_units, to_network_units
 from emdiffuse.stores.volume import Volume
 
 MIN_TEXTURE_POWER_RATIO = 2.0
 """Ratio of the scan's power to the bound on its noise above which there is certainly texture."""
 MAX_SEARCHED_BLOCKS = 64
 """Maximum number of blocks that are searched for dense texture."""
-TEXTURE_BANDS = slice(1, len(CENTRES))
+TEXTURE_BANDS = slice(1, len(BAND_CENTRES))
 """The bands that count as texture; the coarsest is left out."""
 
 
@@ -39,7 +45,7 @@ class LostTexture(NamedTuple):
     * fraction: the fraction of the contrast that is lost there
     """
 
-    window: Window
+    window: ProbeWindow
     scan: Image
     restored: Image
     centre: tuple[int, int]
@@ -51,21 +57,21 @@ class TextureTest:
 
     def __init__(self, volume: Volume) -> None:
         self.volume = volume
-        self.bounds = NoiseBounds()
+        self.bounds = NoiseBoundEstimator()
 
-    def densest_windows(self, slices: Sequence[int], side: int, count: int) -> list[Window]:
+    def densest_windows(self, slices: Sequence[int], side: int, count: int) -> list[ProbeWindow]:
         """Return up to `count` square windows around the densest texture in the given slices."""
         rows, columns = self.volume.valid
         corners = [
             (z, y, x)
             for z in slices
-            for y in range(0, rows.stop - CELL + 1, BLOCK)
-            for x in range(0, columns.stop - CELL + 1, BLOCK)
+            for y in range(0, rows.stop - CELL_SIZE + 1, BLOCK_SIZE)
+            for x in range(0, columns.stop - CELL_SIZE + 1, BLOCK_SIZE)
         ]
         sampled_corners = np.random.default_rng(0).permutation(corners)[:MAX_SEARCHED_BLOCKS].tolist()
         candidates = sorted((self._densest_point(*corner) for corner in sampled_corners), reverse=True)
         windows = [
-            Window(z, slice_around(y, side, rows), slice_around(x, side, columns))
+            ProbeWindow(z, slice_around(y, side, rows), slice_around(x, side, columns))
             for density, z, y, x in candidates
             if density > MIN_TEXTURE_POWER_RATIO
             and self.volume.is_tissue((slice(z, z + 1), slice(y, y + 1), slice(x, x + 1)))
@@ -75,33 +81,35 @@ class TextureTest:
     def _densest_point(self, z: int, y: int, x: int) -> tuple[float, int, int, int]:
         """Return the highest power in a block relative to the noise, and its slice, row and column."""
         _, height, width = self.volume.array.shape
-        sides = slice(y, min(y + BLOCK, height)), slice(x, min(x + BLOCK, width))
+        sides = slice(y, min(y + BLOCK_SIZE, height)), slice(x, min(x + BLOCK_SIZE, width))
         bound = self.bounds.around(self.volume, z, sides)
         if bound is None:
             return 0.0, z, y, x
         powers = self.bounds.powers(self.volume, z, *sides)
-        excess = (powers[:-1] / bound.at(pooled(powers)[-1]))[TEXTURE_BANDS].nan_to_num(nan=0.0, posinf=0.0)
+        excess = (powers[:-1] / bound.at(pool_powers(powers)[-1]))[TEXTURE_BANDS].nan_to_num(
+            nan=0.0, posinf=0.0
+        )
         # The weakest of nine cells counts, because a membrane does not fill them all.
         density = -F.max_pool2d(-excess, kernel_size=3, stride=1, padding=1).amin(dim=0)
         row, column = _centre_of_highest(density)
         return float(density.max()), z, y + row, x + column
 
-    def as_in_the_slice(self, window: Window, scan: Image, restored: Image) -> Image:
+    def restore_texture_from_context(self, window: ProbeWindow, scan: Image, restored: Image) -> Image:
         """Put back the texture that the window would have kept if its whole slice had been restored."""
         bound = self.bounds.around(self.volume, window.z, (window.y, window.x))
         before = self._to_network_units(window, restored)
         after = keep_texture(self._to_network_units(window, scan), before, bound)
         if torch.equal(before, after):
             return restored
-        image = from_unit(after[None].numpy(), self.volume.intensity.at(window.z))[0]
+        image = from_network_units(after[None].numpy(), self.volume.intensity.at(window.z))[0]
         return image[: scan.shape[0], : scan.shape[1]].astype(float)
 
-    def worst_loss(self, results: Iterable[tuple[Window, Image, Image]]) -> LostTexture | None:
+    def worst_loss(self, results: Iterable[tuple[ProbeWindow, Image, Image]]) -> LostTexture | None:
         """Return the largest loss among windows, each with its scan and restoration; None without any."""
         losses = (self._texture_loss(*result) for result in results)
         return max((loss for loss in losses if loss), key=lambda loss: loss.fraction, default=None)
 
-    def _texture_loss(self, window: Window, scan: Image, restored: Image) -> LostTexture | None:
+    def _texture_loss(self, window: ProbeWindow, scan: Image, restored: Image) -> LostTexture | None:
         bound = self.bounds.around(self.volume, window.z, (window.y, window.x))
         if bound is None:
             return None
@@ -109,13 +117,14 @@ class TextureTest:
         # Measure the local power in each band: of the scan, of the result, and of the removed part.
         images = [self._to_network_units(window, scan), self._to_network_units(window, restored)]
         images.append(images[0] - images[1])
-        before, after, removed = (pooled(pooled(band_powers(image))) for image in images)
+        before, after, removed = (pool_powers(pool_powers(band_powers(image))) for image in images)
         noise = bound.at(before[-1])[TEXTURE_BANDS]
         texture = (before[TEXTURE_BANDS] - noise).clamp(min=0)
 
         # The loss is the covariance of the removed part with the scan, minus the most that noise can explain.
         lost = ((before - after + removed)[TEXTURE_BANDS] / 2 - noise).clamp(min=0)
-        band_weights = torch.tensor(CENTRES[TEXTURE_BANDS])[:, None, None]  # a ring grows with its radius
+        # a ring grows with its radius
+        band_weights = torch.tensor(BAND_CENTRES[TEXTURE_BANDS])[:, None, None]
         fractions = (band_weights * lost).sum(dim=0) / (band_weights * texture).sum(dim=0)
 
         # Only cells whose texture clearly exceeds the noise count.
@@ -125,13 +134,13 @@ class TextureTest:
             return None
         return LostTexture(window, scan, restored, _centre_of_highest(fractions), float(fractions.max()))
 
-    def _to_network_units(self, window: Window, image: Image) -> Tensor:
+    def _to_network_units(self, window: ProbeWindow, image: Image) -> Tensor:
         """Return an image in network units, mirrored so that it consists of whole cells."""
-        padded = np.pad(image, [(0, -length % CELL) for length in image.shape], "symmetric")
-        return torch.from_numpy(to_unit(padded[None], self.volume.intensity.at(window.z))[0])
+        padded = np.pad(image, [(0, -length % CELL_SIZE) for length in image.shape], "symmetric")
+        return torch.from_numpy(to_network_units(padded[None], self.volume.intensity.at(window.z))[0])
 
 
 def _centre_of_highest(cells: Tensor) -> tuple[int, int]:
     """Return the central pixel of the cell with the highest value."""
     row, column = divmod(int(cells.argmax()), cells.shape[1])
-    return row * CELL + CELL // 2, column * CELL + CELL // 2
+    return row * CELL_SIZE + CELL_SIZE // 2, column * CELL_SIZE + CELL_SIZE // 2

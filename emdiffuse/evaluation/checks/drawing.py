@@ -14,13 +14,13 @@ import numpy as np
 from numpy.typing import NDArray
 from PIL import Image, ImageDraw, ImageFont, PngImagePlugin
 
-from emdiffuse.evaluation.metrics.left_out import BLOCK
+from emdiffuse.evaluation.metrics.left_out import ERROR_BLOCK_SIDE
 from emdiffuse.imaging.figures import ScaleBar, scale_bar
-from emdiffuse.runtime.files.atomic import replaced_file
+from emdiffuse.runtime.files.atomic import atomic_file
 from emdiffuse.runtime.files.embedded import PROGRAM
 from emdiffuse.runtime.paths import local_path
 
-WIDTH = 1200
+PICTURE_WIDTH = 1200
 """Width of a picture, in pixels."""
 PANEL_MARGIN = 4
 """Width of the margin around each panel, in pixels."""
@@ -50,11 +50,13 @@ class Panel(NamedTuple):
     marks: Sequence[tuple[int, int]] = ()
 
 
-def draw(path: str | Path, heading: str, rows: Sequence[Sequence[Panel]], pixel_size: float | None) -> None:
+def draw_check_picture(
+    path: str | Path, heading: str, rows: Sequence[Sequence[Panel]], pixel_size: float | None
+) -> None:
     """Write rows of panels as a PNG, each with a scale bar; `pixel_size` is in nanometres."""
-    strips = [_render_text(heading.replace("`", ""), WIDTH, HEADING_FONT_SIZE)]
+    strips = [_render_text(heading.replace("`", ""), PICTURE_WIDTH, HEADING_FONT_SIZE)]
     for row in rows:
-        width = WIDTH // len(row)
+        width = PICTURE_WIDTH // len(row)
         panels = [_render_panel(panel, width - 2 * PANEL_MARGIN) for panel in row]
         _add_scale_bar(panels[0], scale_bar(row[0].image.shape[1], pixel_size))
         strips.append(_side_by_side([_render_text(panel.title, width, TITLE_FONT_SIZE) for panel in row]))
@@ -62,7 +64,7 @@ def draw(path: str | Path, heading: str, rows: Sequence[Sequence[Panel]], pixel_
     picture = Image.fromarray(np.vstack([np.asarray(strip) for strip in strips]))
     metadata = PngImagePlugin.PngInfo()
     metadata.add_text("Software", PROGRAM)
-    with replaced_file(local_path(path)) as partial:
+    with atomic_file(local_path(path)) as partial:
         picture.save(partial, "PNG", pnginfo=metadata)
 
 
@@ -73,7 +75,7 @@ def _render_panel(panel: Panel, width: int) -> Image.Image:
     size = (max(round(zoom * columns), 1), max(round(zoom * rows), 1))
     picture = Image.fromarray(grey).resize(size, Image.Resampling.NEAREST).convert("RGB")
     for y, x in panel.marks:
-        corners = [zoom * coordinate for coordinate in (x, y, x + BLOCK, y + BLOCK)]
+        corners = [zoom * coordinate for coordinate in (x, y, x + ERROR_BLOCK_SIDE, y + ERROR_BLOCK_SIDE)]
         ImageDraw.Draw(picture).rectangle(corners, outline="darkorange", width=2)
     return picture
 
@@ -108,8 +110,10 @@ def _render_text(text: str, width: int, size: int) -> Image.Image:
 
 def _side_by_side(pictures: Sequence[Image.Image]) -> Image.Image:
     """Centre each picture in a column of its own."""
-    strip = Image.new("RGB", (WIDTH, max(picture.height for picture in pictures) + PANEL_MARGIN), "white")
-    column_width = WIDTH // len(pictures)
+    strip = Image.new(
+        "RGB", (PICTURE_WIDTH, max(picture.height for picture in pictures) + PANEL_MARGIN), "white"
+    )
+    column_width = PICTURE_WIDTH // len(pictures)
     for number, picture in enumerate(pictures):
         strip.paste(picture, (number * column_width + (column_width - picture.width) // 2, 0))
     return strip

@@ -10,12 +10,12 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.evaluation.checks.answer import RESTORE_AS_CHECKED, Answer
-from emdiffuse.evaluation.checks.binned_copy import BASELINES, EnlargedRegion
-from emdiffuse.evaluation.checks.drawing import draw
+from emdiffuse.evaluation.checks.answer import RESTORE_ADVICE, CheckResult
+from emdiffuse.evaluation.checks.binned_copy import ENLARGEMENT_BASELINES, EnlargedRegion
+from emdiffuse.evaluation.checks.drawing import draw_check_picture
 from emdiffuse.evaluation.checks.pictures import enlarged_row
-from emdiffuse.evaluation.methods import phrase
-from emdiffuse.evaluation.verdict import Gain, conclusion, overall, percent
+from emdiffuse.evaluation.methods import method_phrase
+from emdiffuse.evaluation.verdict import Gain, format_percent, overall_outcome, verdict_sentence
 from emdiffuse.imaging.noise import excess_over_white
 from emdiffuse.runtime.wording import plural
 
@@ -24,7 +24,7 @@ MAX_LOST_CONTRAST = 0.12
 
 
 @dataclass(frozen=True)
-class EnlargementCheck(Answer):
+class EnlargementCheck(CheckResult):
     """The result of testing a model that enlarges images; `str` gives the text that the user reads.
 
     * source, model: the names of the data and of the model.
@@ -62,14 +62,14 @@ class EnlargementCheck(Answer):
         def log_error(name: str) -> float:
             return float(np.log([self.errors(name), self.errors(name, self.certain_noise)]).mean())
 
-        return min(BASELINES, key=log_error)
+        return min(ENLARGEMENT_BASELINES, key=log_error)
 
     def _gain_over_method(self, other: EnlargementCheck, method: str, name: str) -> Gain:
         """Return the gain over a method of a check, with an interval that allows for the uncertain noise."""
         gains = []
         for weight in (1, self.certain_noise):
             ratios = other.errors(method, weight) / self.errors("restored", weight)
-            gains.append(Gain.of_regions("PSNR", name, 10 * np.log10(ratios)))
+            gains.append(Gain.from_regions("PSNR", name, 10 * np.log10(ratios)))
         ends = [end for gain in gains for end in (gain.low, gain.high) if end is not None]
         mean = np.mean([gain.mean or 0.0 for gain in gains])
         return replace(gains[0], mean=float(mean), low=min(ends), high=max(ends))
@@ -77,7 +77,7 @@ class EnlargementCheck(Answer):
     @cached_property
     def comparisons(self) -> list[Gain]:
         """The gain over the best classical method."""
-        return [self._gain_over_method(self, self.baseline, phrase(self.baseline))]
+        return [self._gain_over_method(self, self.baseline, method_phrase(self.baseline))]
 
     def gain_over(self, other: EnlargementCheck, baseline: str) -> Gain:
         """Return the gain over another model that enlarged the same regions."""
@@ -89,31 +89,31 @@ class EnlargementCheck(Answer):
         return self.comparisons[0].mean or 0.0
 
     @property
-    def worst(self) -> EnlargedRegion:
+    def worst_region(self) -> EnlargedRegion:
         """The region with the largest local loss of fine contrast."""
         return max(self.regions, key=lambda region: region.lost_contrast)
 
     @property
     def lost_contrast(self) -> float:
         """Lower limit of the largest local loss of fine contrast, as a fraction."""
-        return self.worst.lost_contrast
+        return self.worst_region.lost_contrast
 
     @property
-    def smooths(self) -> bool:
+    def erases_detail(self) -> bool:
         """Whether the model erases detail that was measured."""
         return self.lost_contrast > MAX_LOST_CONTRAST
 
     @property
     def verdict(self) -> str:
         """The outcome of the comparison, or "smooths" if measured detail is erased."""
-        return "smooths" if self.smooths else overall(self.comparisons)
+        return "smooths" if self.erases_detail else overall_outcome(self.comparisons)
 
     @property
     def conclusion(self) -> str:
         """The first sentence of the answer: whether the model helps."""
-        if self.smooths:
+        if self.erases_detail:
             return f"{self.model} erases dense texture in {self.source}."
-        return conclusion(self.model, f"the best interpolation of {self.source}", self.comparisons)
+        return verdict_sentence(self.model, f"the best interpolation of {self.source}", self.comparisons)
 
     @property
     def sentence(self) -> str:
@@ -127,12 +127,14 @@ class EnlargementCheck(Answer):
     def remarks(self) -> list[str]:
         """The gain over the other classical method, and the largest local loss of contrast."""
         others = [
-            self._gain_over_method(self, name, phrase(name)) for name in BASELINES if name != self.baseline
+            self._gain_over_method(self, name, method_phrase(name))
+            for name in ENLARGEMENT_BASELINES
+            if name != self.baseline
         ]
         return [
             *(f"The gain over {gain.rival} is {gain.amount} ({gain.interval})." for gain in others),
             f"When the image itself is enlarged, the worst place ({self._worst_position}) loses at least "
-            f"{percent(self.lost_contrast)} of its fine contrast; the picture marks it.",
+            f"{format_percent(self.lost_contrast)} of its fine contrast; the picture marks it.",
         ]
 
     @property
@@ -140,10 +142,10 @@ class EnlargementCheck(Answer):
         """What to do next."""
         if self._shipped_model_advice:
             return self._shipped_model_advice
-        if self.smooths:
+        if self.erases_detail:
             return "Look at the marked region; if its texture is tissue, restore it with `strength: 0.5`."
         if self.verdict == "better":
-            return RESTORE_AS_CHECKED
+            return RESTORE_ADVICE
         if self.verdict == "worse":
             return (
                 "Interpolate these images, or fine-tune the model on finer ones with `emdiffuse init --task`."
@@ -152,18 +154,18 @@ class EnlargementCheck(Answer):
 
     @property
     def _worst_position(self) -> str:
-        z, y, x = self.worst.window
-        row, column = self.worst.centre
+        z, y, x = self.worst_region.window
+        row, column = self.worst_region.centre
         position = f"around row {y.start + row}, column {x.start + column}"
         in_stack = any(region.window.z for region in self.regions)
         return f"slice {z}, {position}" if in_stack else position
 
     def save(self, path: str | Path) -> None:
         """Write a PNG of the worst region beside its back-projection, with what was removed."""
-        scale = len(self.worst.restored) // len(self.worst.scan)
-        row = enlarged_row(f"Scan ({self._worst_position})", self.worst, self.model)
+        scale = len(self.worst_region.restored) // len(self.worst_region.scan)
+        row = enlarged_row(f"Scan ({self._worst_position})", self.worst_region, self.model)
         pixel_size = self.pixel_size / scale if self.pixel_size else self.pixel_size
-        draw(path, self.conclusion, [row], pixel_size)
+        draw_check_picture(path, self.conclusion, [row], pixel_size)
 
     def as_json(self) -> dict[str, Any]:
         """Return the numbers and sentences as JSON data."""
@@ -173,8 +175,8 @@ class EnlargementCheck(Answer):
             "verdict": self.verdict,
             "baseline": self.baseline,
             "gain": round(self.gain, 3),
-            "smooths": self.smooths,
+            "smooths": self.erases_detail,
             "lost_contrast": round(self.lost_contrast, 4),
             "places": [region.window.as_json() for region in self.regions],
-            "worst_place": self.worst.window.as_json(),
+            "worst_place": self.worst_region.window.as_json(),
         }

@@ -20,19 +20,19 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.evaluation.checks.answer import RESTORE_AS_CHECKED, Answer
-from emdiffuse.evaluation.checks.drawing import draw
+from emdiffuse.evaluation.checks.answer import RESTORE_ADVICE, CheckResult
+from emdiffuse.evaluation.checks.drawing import draw_check_picture
 from emdiffuse.evaluation.checks.left_out import Image, LeftOutSlice
 from emdiffuse.evaluation.checks.pictures import left_out_row, section_row, side_row
 from emdiffuse.evaluation.checks.section import RestoredSection
-from emdiffuse.evaluation.methods import phrase
-from emdiffuse.evaluation.verdict import Gain, conclusion, overall, percent
-from emdiffuse.restoration.planning.probes import Window
-from emdiffuse.runtime.wording import plural, significant
+from emdiffuse.evaluation.methods import method_phrase
+from emdiffuse.evaluation.verdict import Gain, format_percent, overall_outcome, verdict_sentence
+from emdiffuse.restoration.planning.probes import ProbeWindow
+from emdiffuse.runtime.wording import format_two_digits, plural
 
 MIN_STANDARD_ERRORS = 2.0
 """Standard errors by which interpolation must be better in a region for the model to have failed there."""
-MARGIN = 0.1
+MIN_RELATIVE_LOSS = 0.1
 """Fraction of the error of interpolation by which it must be better there."""
 UNUSUAL_ERROR_RATIO = 2.5
 """A slice is unlike its neighbours where its error exceeds the typical error by this factor."""
@@ -45,7 +45,7 @@ MIN_MASKED_GAIN_DB = 0.3
 
 
 @dataclass(frozen=True)
-class GapCheck(Answer):
+class GapCheck(CheckResult):
     """The result of a test on left-out slices; `str` gives the text that the user reads.
 
     * source, model: the names of the data and of the model.
@@ -116,13 +116,13 @@ class GapCheck(Answer):
         restored = overlaps.pop("restored")
         best = max(overlaps, key=lambda name: overlaps[name].mean())
         return [
-            Gain.of_regions("PSNR", interpolation_phrase(self.baseline), self.gains),
-            Gain.of_regions("membrane overlap", interpolation_phrase(best), restored - overlaps[best]),
+            Gain.from_regions("PSNR", interpolation_phrase(self.baseline), self.gains),
+            Gain.from_regions("membrane overlap", interpolation_phrase(best), restored - overlaps[best]),
         ]
 
     def gain_over(self, other: GapCheck, baseline: str) -> Gain:
         """Return the gain in PSNR over another model that restored the same slices."""
-        return Gain.of_regions(
+        return Gain.from_regions(
             "PSNR", baseline, _gain_in_decibels(other.errors["restored"], self.errors["restored"])
         )
 
@@ -130,7 +130,7 @@ class GapCheck(Answer):
     def over_linear(self) -> Gain:
         """The gain over plain linear interpolation, the only baseline that a command writes."""
         gains = _gain_in_decibels(self.errors["linear"], self.errors["restored"])
-        return Gain.of_regions("PSNR", phrase("linear"), gains)
+        return Gain.from_regions("PSNR", method_phrase("linear"), gains)
 
     @property
     def noise(self) -> float:
@@ -146,7 +146,7 @@ class GapCheck(Answer):
         return None if min(clean_errors) < 0.1 * self.noise**2 else float(_gain_in_decibels(*clean_errors))
 
     @cached_property
-    def worse(self) -> list[Window]:
+    def worse_regions(self) -> list[ProbeWindow]:
         """Regions that interpolation restores significantly better."""
         windows = []
         for comparison in self.compared:
@@ -158,13 +158,13 @@ class GapCheck(Answer):
                     excess_error.std(ddof=1) / np.sqrt(excess_error.size) if excess_error.size > 1 else 0.0
                 )
                 if excess_error.mean() > max(
-                    MIN_STANDARD_ERRORS * standard_error, MARGIN * interpolated[part].mean()
+                    MIN_STANDARD_ERRORS * standard_error, MIN_RELATIVE_LOSS * interpolated[part].mean()
                 ):
                     windows.append(window)
         return windows
 
     @cached_property
-    def unusual(self) -> list[Window]:
+    def unusual_regions(self) -> list[ProbeWindow]:
         """Regions where a slice is unlike its neighbours, so that no method restores it.
 
         Smoothing does not count: it lowers the error of an unrelated slice merely by erasing the estimate.
@@ -189,7 +189,7 @@ class GapCheck(Answer):
     @property
     def outcome(self) -> str:
         """The outcome of both `comparisons` together."""
-        return overall(self.comparisons)
+        return overall_outcome(self.comparisons)
 
     @property
     def verdict(self) -> str:
@@ -199,14 +199,14 @@ class GapCheck(Answer):
     @property
     def conclusion(self) -> str:
         """The first sentence of the result: whether the model helps."""
-        sentence = conclusion(self.model, f"the best interpolation of {self.source}", self.comparisons)
-        if self.section and self.smooths:
-            kept = percent(self.section.kept)
+        sentence = verdict_sentence(self.model, f"the best interpolation of {self.source}", self.comparisons)
+        if self.section and self.erases_detail:
+            kept = format_percent(self.section.kept)
             return f"{sentence} It erases measured detail: fine structure keeps only {kept} of its contrast."
         return sentence
 
     @property
-    def smooths(self) -> bool:
+    def erases_detail(self) -> bool:
         """Whether a network removes anatomy from the measured slices."""
         return self.section is not None and self.section.is_smoothed and self.model != "linear"
 
@@ -227,10 +227,10 @@ class GapCheck(Answer):
             return self._shipped_model_advice
         if self.model == "linear":
             return "This model only interpolates: try `--model vemdiffuse`."
-        if self.smooths:
+        if self.erases_detail:
             return "Look at what was removed; the newest `vemdiffuse`, or `--consistent`, keeps more."
         if self.outcome == "better":
-            return RESTORE_AS_CHECKED
+            return RESTORE_ADVICE
         if self.outcome == "worse" and self.over_linear.outcome == "worse":
             return f"Restore it with `--model linear`. {self.over_linear}"
         if self.over_linear.outcome == "better":
@@ -253,15 +253,15 @@ class GapCheck(Answer):
             )
         if self.clean_gain is not None and abs(self.clean_gain) > abs(self.gain) + MIN_MASKED_GAIN_DB:
             remarks.append(
-                f"The noise of the measured slices (sigma = {significant(self.noise)}) masks part of the "
-                f"difference; corrected for it, the gain in PSNR is {self.clean_gain:+.2f} dB."
+                f"The noise of the measured slices (sigma = {format_two_digits(self.noise)}) masks part of "
+                f"the difference; corrected for it, the gain in PSNR is {self.clean_gain:+.2f} dB."
             )
-        if self.worse and self.verdict != "worse":
-            remarks.append(f"Interpolation has the smaller error in {_list_windows(self.worse)}.")
-        if self.unusual:
+        if self.worse_regions and self.verdict != "worse":
+            remarks.append(f"Interpolation has the smaller error in {_list_windows(self.worse_regions)}.")
+        if self.unusual_regions:
             remarks.append(
-                f"No method restores {_list_windows(self.unusual)}: the slice is unlike its neighbours, "
-                "as after damage or a jump."
+                f"No method restores {_list_windows(self.unusual_regions)}: the slice is unlike its "
+                "neighbours, as after damage or a jump."
             )
         return remarks
 
@@ -275,7 +275,7 @@ class GapCheck(Answer):
             title = f"{self.model}: {self.gains[index]:+.1f} dB ({remark}); largest errors marked"
             rows.append(left_out_row(self.compared[index], self.baseline, title))
         heading = f"{self.conclusion} {self.advice}" if self.displaced else self.conclusion
-        draw(path, heading, rows, self.pixel_size)
+        draw_check_picture(path, heading, rows, self.pixel_size)
 
     def as_json(self) -> dict[str, Any]:
         """Return the numbers and sentences as JSON data."""
@@ -288,7 +288,7 @@ class GapCheck(Answer):
             **self._common_json(),
             "outcome": self.outcome,
             "verdict": self.verdict,
-            "smooths": self.smooths,
+            "smooths": self.erases_detail,
             "baseline": self.baseline,
             "gain": round(self.gain, 3),
             "interval": None if self.interval is None else [round(end, 3) for end in self.interval],
@@ -300,14 +300,14 @@ class GapCheck(Answer):
 
 def interpolation_phrase(baseline: str) -> str:
     """Return the name of a baseline of this test in a sentence."""
-    return "smoothed interpolation" if baseline == "smoothed" else phrase(baseline)
+    return "smoothed interpolation" if baseline == "smoothed" else method_phrase(baseline)
 
 
 def _gain_in_decibels(baseline: Any, restored: Any) -> NDArray[np.float64]:
     return np.asarray(10 * np.log10(baseline / restored), np.float64)
 
 
-def _list_windows(windows: Sequence[Window]) -> str:
+def _list_windows(windows: Sequence[ProbeWindow]) -> str:
     """Return the positions of windows in words, at most three."""
     named = "; ".join(map(str, windows[:3]))
     return f"{named}; and {len(windows) - 3} more regions" if len(windows) > 3 else named

@@ -24,14 +24,14 @@ from numpy.typing import NDArray
 from emdiffuse.core.boxes import slice_around
 from emdiffuse.core.slice_grid import SliceGrid
 from emdiffuse.evaluation.baselines import interpolate
-from emdiffuse.evaluation.methods import baselines_of
-from emdiffuse.evaluation.metrics.left_out import BLOCK, block_means, leave_out
+from emdiffuse.evaluation.methods import available_baselines
+from emdiffuse.evaluation.metrics.left_out import ERROR_BLOCK_SIDE, error_block_means, leave_out_grids
 from emdiffuse.evaluation.metrics.structures import membrane_overlap
 from emdiffuse.imaging.noise import haar_noise
 from emdiffuse.imaging.tuning import best_sigmas
-from emdiffuse.imaging.warping import smoothed
+from emdiffuse.imaging.warping import gaussian_blur
 from emdiffuse.restoration.planning.grids import slice_grid
-from emdiffuse.restoration.planning.probes import Window
+from emdiffuse.restoration.planning.probes import ProbeWindow
 from emdiffuse.stores.volume import Volume
 
 KEPT_PER_SIDE = 4
@@ -47,7 +47,7 @@ SIDE_VIEW_DEPTH = 96
 SIDE_VIEW_ROWS = 64
 """Number of rows around a side view that the methods are given."""
 Image = NDArray[np.float32]
-Restore = Callable[[NDArray[Any], SliceGrid, slice], NDArray[Any]]
+StackRestorer = Callable[[NDArray[Any], SliceGrid, slice], NDArray[Any]]
 """A function that restores the kept slices (z, y, x) on a grid, and returns the requested output slices."""
 
 
@@ -57,14 +57,14 @@ class LeftOutSlice:
 
     * window: the part of the slice that is compared.
     * images: the measured slice, and its estimates by method (y, x); ``restored`` is the model's.
-    * errors: mean squared error of each method in blocks of `BLOCK` pixels (rows, columns).
+    * errors: mean squared error of each method in blocks of `ERROR_BLOCK_SIDE` pixels (rows, columns).
     * overlaps: overlap of each method's membranes with those of the measured slice, in percent.
     * contrast: variance of the measured slice in the same blocks, about the mean of the window.
     * noise: standard deviation of the measured slice's noise.
-    * smoothing: the interpolation and the sigma of the Gaussian that make up the method ``smoothed``.
+    * smoothing: the interpolation and the sigma of the Gaussian that make up the method ``gaussian_blur``.
     """
 
-    window: Window
+    window: ProbeWindow
     measured: Image
     images: dict[str, Image]
     errors: dict[str, NDArray[np.float64]]
@@ -73,7 +73,7 @@ class LeftOutSlice:
     noise: float
     smoothing: tuple[str, float]
 
-    def parts(self) -> Iterator[tuple[Window, tuple[slice, slice]]]:
+    def parts(self) -> Iterator[tuple[ProbeWindow, tuple[slice, slice]]]:
         """Yield the quarters of the window, and their blocks; a small window is not divided."""
         along_y, along_x = (
             _halves(blocks, pixels)
@@ -83,7 +83,7 @@ class LeftOutSlice:
             yield self.window.part(y, x), (rows, columns)
 
 
-def compare_with_interpolation(volume: Volume, restore: Restore, window: Window) -> LeftOutSlice:
+def compare_with_interpolation(volume: Volume, restore: StackRestorer, window: ProbeWindow) -> LeftOutSlice:
     """Leave out the slice of a window, and compare its restoration with plain and smoothed interpolation."""
     # Keep every second slice around the window.
     earlier, later = (
@@ -91,12 +91,12 @@ def compare_with_interpolation(volume: Volume, restore: Restore, window: Window)
         for sign in (-1, 1)
     )
     kept = np.stack([window._replace(z=z).read(volume) for z in sorted(earlier + later)])
-    grid, full_grid = leave_out(slice_grid(volume), len(kept))
+    grid, full_grid = leave_out_grids(slice_grid(volume), len(kept))
 
     # Fill the gap, and average each estimate over the thickness of the left-out slice.
-    first, weights = full_grid.integrated(2 * len(earlier) - 1)
+    first, weights = full_grid.integration_weights(2 * len(earlier) - 1)
     z_range = range(first, first + len(weights))
-    _, *baselines = baselines_of("vemdiffuse-i", grid.thick)  # without the nearest slice
+    _, *baselines = available_baselines("vemdiffuse-i", grid.thick)  # without the nearest slice
     estimates = {name: interpolate(kept, grid, z_range, name) for name in baselines}
     estimates["restored"] = restore(kept, grid, slice(z_range.start, z_range.stop))
     images = {name: np.tensordot(weights, slices, 1).astype(np.float32) for name, slices in estimates.items()}
@@ -114,21 +114,25 @@ def compare_with_interpolation(volume: Volume, restore: Restore, window: Window)
 
     # Score all of them away from the edges of the window.
     images = {name: image[inner] for name, image in images.items()}
-    errors = {name: block_means((image - measured) ** 2) for name, image in images.items()}
+    errors = {name: error_block_means((image - measured) ** 2) for name, image in images.items()}
     sign = -1 if volume.intensity.invert else 1  # membranes must be dark
     overlaps = {name: 100 * membrane_overlap(sign * image, sign * measured) for name, image in images.items()}
-    contrast = block_means((measured - measured.mean()) ** 2)
+    contrast = error_block_means((measured - measured.mean()) ** 2)
     noise = float(haar_noise(measured))
     return LeftOutSlice(
         window.part(*inner), measured, images, errors, overlaps, contrast, noise, (kind, sigma)
     )
 
 
-def side_view(volume: Volume, restore: Restore, left_out: LeftOutSlice, baseline: str) -> dict[str, Image]:
+def side_view(
+    volume: Volume, restore: StackRestorer, left_out: LeftOutSlice, baseline: str
+) -> dict[str, Image]:
     """Return the xz plane through a tested slice: as measured (``input``), interpolated, and restored."""
     z, y, x = left_out.window
-    strip = Window(z, slice_around((y.start + y.stop) // 2, SIDE_VIEW_ROWS, y), x)
-    slices, grid, _ = slices_around(volume, strip, ceil(SIDE_VIEW_DEPTH / 2 / slice_grid(volume).factor))
+    strip = ProbeWindow(z, slice_around((y.start + y.stop) // 2, SIDE_VIEW_ROWS, y), x)
+    slices, grid, _ = read_surrounding_slices(
+        volume, strip, ceil(SIDE_VIEW_DEPTH / 2 / slice_grid(volume).factor)
+    )
     z_range = range(grid.length)
     kind, sigma = left_out.smoothing if baseline == "smoothed" else (baseline, 0)
     sigma /= 2  # it was tuned on gaps that are twice as wide
@@ -141,7 +145,9 @@ def side_view(volume: Volume, restore: Restore, left_out: LeftOutSlice, baseline
     return {name: values[:, slices.shape[1] // 2].astype(np.float32) for name, values in volumes.items()}
 
 
-def slices_around(volume: Volume, window: Window, radius: int) -> tuple[NDArray[Any], SliceGrid, int]:
+def read_surrounding_slices(
+    volume: Volume, window: ProbeWindow, radius: int
+) -> tuple[NDArray[Any], SliceGrid, int]:
     """Read a window in its slice and in up to `radius` slices on each side.
 
     Returns the slices (z, y, x), their grid, and the index of the window's own slice among them.
@@ -156,7 +162,7 @@ def slices_around(volume: Volume, window: Window, radius: int) -> tuple[NDArray[
 
 
 def _optional_blur(image: Image, sigma: float) -> Image:
-    return smoothed(image, sigma) if sigma else image
+    return gaussian_blur(image, sigma) if sigma else image
 
 
 def _halves(block_count: int, pixel_count: int) -> list[tuple[slice, slice]]:
@@ -164,7 +170,7 @@ def _halves(block_count: int, pixel_count: int) -> list[tuple[slice, slice]]:
     if block_count < 2 * MIN_QUARTER_BLOCKS:
         return [(slice(block_count), slice(0, pixel_count))]
     half = block_count // 2
-    middle = half * BLOCK
+    middle = half * ERROR_BLOCK_SIDE
     return [(slice(half), slice(0, middle)), (slice(half, block_count), slice(middle, pixel_count))]
 
 

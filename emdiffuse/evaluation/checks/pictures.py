@@ -14,12 +14,12 @@ from emdiffuse.evaluation.checks.binned_copy import EnlargedRegion
 from emdiffuse.evaluation.checks.drawing import Panel
 from emdiffuse.evaluation.checks.left_out import LeftOutSlice
 from emdiffuse.evaluation.checks.section import RestoredSection
-from emdiffuse.evaluation.methods import label
-from emdiffuse.evaluation.metrics.left_out import BLOCK
+from emdiffuse.evaluation.methods import method_label
+from emdiffuse.evaluation.metrics.left_out import ERROR_BLOCK_SIDE
 from emdiffuse.imaging.figures import display_range
-from emdiffuse.imaging.resampling import back_projected, block_means
-from emdiffuse.restoration.planning.probes import Window
-from emdiffuse.runtime.wording import significant
+from emdiffuse.imaging.resampling import block_means, enlarge_by_back_projection
+from emdiffuse.restoration.planning.probes import ProbeWindow
+from emdiffuse.runtime.wording import format_two_digits
 
 MARKED_BLOCK_COUNT = 3
 """Number of blocks of a window that are marked, where the restoration differs most from the slice."""
@@ -33,7 +33,7 @@ def left_out_row(comparison: LeftOutSlice, baseline: str, title: str) -> list[Pa
     limits = display_range(comparison.measured)
     worst = np.argsort(errors, axis=None)[-MARKED_BLOCK_COUNT:] if errors.size > MARKED_BLOCK_COUNT else ()
     blocks = (divmod(int(index), errors.shape[1]) for index in worst)
-    marks = [(row * BLOCK, column * BLOCK) for row, column in blocks]
+    marks = [(row * ERROR_BLOCK_SIDE, column * ERROR_BLOCK_SIDE) for row, column in blocks]
     shown = {
         f"Measured, left out ({describe_window(comparison.window)})": comparison.measured,
         _baseline_title(baseline): comparison.images[baseline],
@@ -56,7 +56,11 @@ def denoised_row(
     limits = display_range(scan)
     return [
         Panel(title, scan, limits),
-        Panel(f"Gaussian filter (sigma = {significant(sigma)} pixels)", gaussian_filter(scan, sigma), limits),
+        Panel(
+            f"Gaussian filter (sigma = {format_two_digits(sigma)} pixels)",
+            gaussian_filter(scan, sigma),
+            limits,
+        ),
         Panel(model, restored, limits),
         _difference_panel("Removed noise", scan - restored),
     ]
@@ -76,12 +80,14 @@ def enlarged_row(title: str, region: EnlargedRegion, model: str) -> list[Panel]:
     pixel = np.ones((scale, scale))
     row = [
         Panel(title, np.kron(scan, pixel), limits),
-        Panel(label("back_projection"), back_projected(region.scan, scale)[fine_box], limits),
+        Panel(
+            method_label("back_projection"), enlarge_by_back_projection(region.scan, scale)[fine_box], limits
+        ),
         Panel(model, restored, limits),
         _difference_panel("Removed from the scan", np.kron(scan - block_means(restored, scale), pixel)),
     ]
     y, x = (scale * (centre - side.start) for centre, side in zip(region.centre, box, strict=True))
-    return marked(row, (y, x))
+    return mark_block(row, (y, x))
 
 
 def section_row(section: RestoredSection, model: str) -> list[Panel]:
@@ -96,21 +102,21 @@ def section_row(section: RestoredSection, model: str) -> list[Panel]:
 
 def _difference_panel(title: str, removed: NDArray[Any]) -> Panel:
     spread = 3 * float(np.std(removed)) or 1.0
-    return Panel(f"{title} (±{significant(spread)} grey levels)", removed, (-spread, spread))
+    return Panel(f"{title} (±{format_two_digits(spread)} grey levels)", removed, (-spread, spread))
 
 
-def marked(row: Sequence[Panel], centre: tuple[int, int]) -> list[Panel]:
+def mark_block(row: Sequence[Panel], centre: tuple[int, int]) -> list[Panel]:
     """Return panels in which the block around a pixel (y, x) is marked."""
-    last_corner = np.maximum(np.subtract(row[0].image.shape, BLOCK), 0)
-    y, x = np.clip(np.subtract(centre, BLOCK // 2), 0, last_corner).tolist()
+    last_corner = np.maximum(np.subtract(row[0].image.shape, ERROR_BLOCK_SIDE), 0)
+    y, x = np.clip(np.subtract(centre, ERROR_BLOCK_SIDE // 2), 0, last_corner).tolist()
     return [panel._replace(marks=[(y, x)]) for panel in row]
 
 
-def describe_window(window: Window) -> str:
+def describe_window(window: ProbeWindow) -> str:
     """Return where a window begins, in words."""
     z, y, x = window
     return f"slice {z}, from row {y.start}, column {x.start}"
 
 
 def _baseline_title(baseline: str) -> str:
-    return "Smoothed interpolation" if baseline == "smoothed" else label(baseline)
+    return "Smoothed interpolation" if baseline == "smoothed" else method_label(baseline)

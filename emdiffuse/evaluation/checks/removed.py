@@ -24,17 +24,22 @@ from numpy.typing import NDArray
 from scipy.ndimage import gaussian_filter, laplace, maximum_filter, minimum_filter, uniform_filter
 
 from emdiffuse.core.boxes import slice_around
-from emdiffuse.evaluation.checks.second_scan import Image, SecondScan, fine_structure
-from emdiffuse.evaluation.checks.spectra import Invention, Lattice, find_lost_lattice, without_lattices
-from emdiffuse.restoration.planning.probes import Window
+from emdiffuse.evaluation.checks.second_scan import Image, ScanComparison, fine_structure
+from emdiffuse.evaluation.checks.spectra import (
+    InventedDetail,
+    LostLattice,
+    find_lost_lattice,
+    remove_lattices,
+)
+from emdiffuse.restoration.planning.probes import ProbeWindow
 
 NOISE_PATCH_SIDE = 16
 """Side of the patches from which the added noise is assembled, in pixels."""
 FLAT_FRACTION = 0.25
 """Fraction of an image that counts as flat."""
-ADDED = 0.5
+ADDED_NOISE_STRENGTH = 0.5
 """Strength of the added noise, relative to the removed part."""
-SIGMAS = (0.3, 0.4, 0.5, 0.6, 0.7, 0.85, 1.0, 1.2, 1.4, 2.0, 2.8, 4.0)
+GAUSSIAN_SIGMAS = (0.3, 0.4, 0.5, 0.6, 0.7, 0.85, 1.0, 1.2, 1.4, 2.0, 2.8, 4.0)
 """Sigmas of the Gaussian filters that the result is compared with, in pixels."""
 BRIGHTNESS_BINS = 12
 """Number of brightness bins in which the noise is measured."""
@@ -48,55 +53,55 @@ Denoiser = Callable[[Image], Image]
 Mask = NDArray[np.bool_]
 
 
-class Response(NamedTuple):
+class DenoiserResponse(NamedTuple):
     """The response of a denoiser to a scan and to added noise, in the notation of the module's docstring.
 
     * kept: <Lr, Ly>, the fine structure of the scan that remains in the result.
     * kept_noise: <Ld, Ln>, the same for the added noise.
-    * remaining: <d, d>, the variance of the noise that the denoiser leaves.
+    * remaining_noise: <d, d>, the variance of the noise that the denoiser leaves.
     * change: <r - y, r - y>, the mean squared change of the scan.
-    * passed: <d, n>; from this and the change, Stein's formula estimates the error.
+    * noise_covariance: <d, n>; from this and the change, Stein's formula estimates the error.
     """
 
     kept: float
     kept_noise: float
-    remaining: float
+    remaining_noise: float
     change: float
-    passed: float
+    noise_covariance: float
 
 
 @dataclass(frozen=True)
-class Removal:
+class RemovalMeasurement:
     """Measurements of what a denoiser removed from a window.
 
     * scan, restored: the window (y, x) before and after denoising.
     * usable: the mask of the pixels that were measured.
-    * removable: the fraction of the variance of noise that the reference removes in flat regions.
+    * removable_fraction: the fraction of the variance of noise that the reference removes in flat regions.
     * model, unchanged, gaussians: the responses of the denoiser, of the identity, and of Gaussians by sigma.
     * lattice: a periodic pattern that was lost, if any.
     * invention: the test for invented detail, if it was run.
     * second: the comparison with a second scan, if there is one.
     """
 
-    window: Window
+    window: ProbeWindow
     scan: Image
     restored: Image
     usable: Mask
-    removable: float
-    model: Response
-    unchanged: Response
-    gaussians: dict[float, Response]
-    lattice: Lattice | None
-    invention: Invention | None = None
-    second: SecondScan | None = None
+    removable_fraction: float
+    model: DenoiserResponse
+    unchanged: DenoiserResponse
+    gaussians: dict[float, DenoiserResponse]
+    lattice: LostLattice | None
+    invention: InventedDetail | None = None
+    second: ScanComparison | None = None
 
 
 class NoiseSample(NamedTuple):
-    """Synthetic noise like that of a scan; see `Removal` for the other fields."""
+    """Synthetic noise like that of a scan; see `RemovalMeasurement` for the other fields."""
 
     noise: Image
     usable: Mask
-    removable: float
+    removable_fraction: float
 
 
 def sample_noise(scan: Image, reference: Denoiser) -> NoiseSample:
@@ -111,40 +116,45 @@ def sample_noise(scan: Image, reference: Denoiser) -> NoiseSample:
     slope = gaussian_filter(np.hypot(*np.gradient(gaussian_filter(denoised, 1.5))), NOISE_PATCH_SIDE / 4)
     slope[~usable] = np.inf
     noise = noise_level * _assemble_noise(
-        without_lattices(scan - denoised) / np.maximum(noise_level, 0.1), slope
+        remove_lattices(scan - denoised) / np.maximum(noise_level, 0.1), slope
     )
 
     # The fraction of it that the reference removes again tells how much stronger the true noise may be.
     flat = slope <= np.quantile(slope[usable], FLAT_FRACTION)
-    removed = noise - (reference(scan + ADDED * noise) - denoised) / ADDED
-    removable = float(np.mean(removed[flat] ** 2) / max(np.mean(noise[flat] ** 2), 1e-30))
-    return NoiseSample(noise, usable, min(max(removable, 0.05), 1.0))
+    removed = noise - (reference(scan + ADDED_NOISE_STRENGTH * noise) - denoised) / ADDED_NOISE_STRENGTH
+    removable_fraction = float(np.mean(removed[flat] ** 2) / max(np.mean(noise[flat] ** 2), 1e-30))
+    return NoiseSample(noise, usable, min(max(removable_fraction, 0.05), 1.0))
 
 
-def measure_removal(window: Window, scan: Image, denoise: Denoiser, reference: Denoiser) -> Removal:
+def measure_removal(
+    window: ProbeWindow, scan: Image, denoise: Denoiser, reference: Denoiser
+) -> RemovalMeasurement:
     """Denoise an image (y, x) twice, the second time with more noise, and measure what was removed."""
-    noise, usable, removable = sample_noise(scan, reference)
+    noise, usable, removable_fraction = sample_noise(scan, reference)
 
     # Measure what each method does to the scan, and how much of the added noise it lets through.
     fine_scan = fine_structure(scan)
     fine_noise = fine_structure(noise)
 
-    def response(result: Image, passed_noise: Image) -> Response:
+    def response(result: Image, passed_noise: Image) -> DenoiserResponse:
         kept = fine_structure(result) * fine_scan, fine_structure(passed_noise) * fine_noise
         products = (*kept, passed_noise**2, (result - scan) ** 2, passed_noise * noise)
-        return Response(*(float(np.mean(term * usable)) for term in products))
+        return DenoiserResponse(*(float(np.mean(term * usable)) for term in products))
 
     restored = denoise(scan)
-    return Removal(
+    return RemovalMeasurement(
         window=window,
         scan=scan,
         restored=restored,
         usable=usable,
-        removable=removable,
-        model=response(restored, (denoise(scan + ADDED * noise) - restored) / ADDED),
+        removable_fraction=removable_fraction,
+        model=response(
+            restored, (denoise(scan + ADDED_NOISE_STRENGTH * noise) - restored) / ADDED_NOISE_STRENGTH
+        ),
         unchanged=response(scan, noise),
         gaussians={
-            sigma: response(gaussian_filter(scan, sigma), gaussian_filter(noise, sigma)) for sigma in SIGMAS
+            sigma: response(gaussian_filter(scan, sigma), gaussian_filter(noise, sigma))
+            for sigma in GAUSSIAN_SIGMAS
         },
         lattice=find_lost_lattice(scan, restored),
     )

@@ -24,7 +24,7 @@ Image = NDArray[np.float64]
 
 
 @dataclass(frozen=True)
-class SecondScan:
+class ScanComparison:
     """A comparison of two scans of one window, and of their restorations.
 
     * displacement: the distance by which the second scan is displaced, in pixels.
@@ -39,14 +39,14 @@ class SecondScan:
     rings: list[Image]
 
 
-def compare_scans(first: Image, second: Image, restored: tuple[Image, Image]) -> SecondScan:
+def compare_scans(first: Image, second: Image, restored: tuple[Image, Image]) -> ScanComparison:
     """Compare two scans (y, x) of one field, and their restorations."""
     from skimage.registration import phase_cross_correlation
 
     second_detail = fine_structure(second)
     shape = first.shape
     shift, _, _ = phase_cross_correlation(*restored, upsample_factor=10, normalization=None)
-    return SecondScan(
+    return ScanComparison(
         displacement=np.hypot(*shift),
         kept=float(np.mean(fine_structure(restored[0]) * second_detail)),
         shared=float(np.mean(fine_structure(first) * second_detail)),
@@ -54,17 +54,17 @@ def compare_scans(first: Image, second: Image, restored: tuple[Image, Image]) ->
     )
 
 
-def displacement(scans: Sequence[SecondScan]) -> float:
+def median_displacement(scans: Sequence[ScanComparison]) -> float:
     """Return the distance between two scans in pixels, the median over all windows."""
     return float(np.median([scan.displacement for scan in scans]))
 
 
-def weakening(scans: Sequence[SecondScan]) -> float:
+def lost_structure_fraction(scans: Sequence[ScanComparison]) -> float:
     """Return the fraction of fine structure that was removed."""
     return 1 - sum(scan.kept for scan in scans) / max(sum(scan.shared for scan in scans), 1e-9)
 
 
-def resolutions(scans: Sequence[SecondScan]) -> tuple[float, float]:
+def scan_resolutions(scans: Sequence[ScanComparison]) -> tuple[float, float]:
     """Return the resolution of the scans and of the restored ones, in pixels."""
     before, after = np.sum([scan.rings for scan in scans], axis=0)
     return correlation_resolution(before), correlation_resolution(after)

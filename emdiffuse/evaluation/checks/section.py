@@ -14,9 +14,9 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.evaluation.checks.left_out import Image, Restore, slices_around
-from emdiffuse.imaging.warping import smoothed
-from emdiffuse.restoration.planning.probes import Window
+from emdiffuse.evaluation.checks.left_out import Image, StackRestorer, read_surrounding_slices
+from emdiffuse.imaging.warping import gaussian_blur
+from emdiffuse.restoration.planning.probes import ProbeWindow
 from emdiffuse.stores.volume import Volume
 
 FINE_SIGMA = 1
@@ -35,7 +35,7 @@ NEIGHBOURS_PER_SIDE = 3
 class RestoredSection:
     """A window of a slice (y, x): as it was measured, denoised alone, and in the result."""
 
-    window: Window
+    window: ProbeWindow
     measured: Image
     denoised: Image
     restored: Image
@@ -55,11 +55,11 @@ class RestoredSection:
 
 
 def restore_section(
-    volume: Volume, restore: Restore, denoise: Callable[[Any], NDArray[Any]], window: Window
+    volume: Volume, restore: StackRestorer, denoise: Callable[[Any], NDArray[Any]], window: ProbeWindow
 ) -> RestoredSection:
     """Restore the slices around a window at their real spacing, and average the result over its slice."""
-    slices, grid, middle = slices_around(volume, window, NEIGHBOURS_PER_SIDE)
-    first, weights = grid.integrated(middle)
+    slices, grid, middle = read_surrounding_slices(volume, window, NEIGHBOURS_PER_SIDE)
+    first, weights = grid.integration_weights(middle)
     restored = np.tensordot(weights, restore(slices, grid, slice(first, first + len(weights))), 1)
     measured = np.nan_to_num(slices[middle])
     images = (np.nan_to_num(image).astype(np.float32) for image in (measured, denoise(measured), restored))
@@ -69,7 +69,7 @@ def restore_section(
 def _relative_contrast(image: Image, reference: Image) -> float:
     """Return the contrast of an image's fine structure relative to a reference, or 1 if that has none."""
     detail, reference_detail = (
-        smoothed(plane, FINE_SIGMA) - smoothed(plane, COARSE_SIGMA) for plane in (image, reference)
+        gaussian_blur(plane, FINE_SIGMA) - gaussian_blur(plane, COARSE_SIGMA) for plane in (image, reference)
     )
     power = np.sum(reference_detail**2)
     return float(np.sum(detail * reference_detail) / power) if power else 1.0

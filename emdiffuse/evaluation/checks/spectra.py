@@ -25,7 +25,7 @@ MIN_LATTICE_FRACTION = 0.01
 """Smallest fraction of a lattice in the variance of the removed part."""
 
 
-class Invention(NamedTuple):
+class InventedDetail(NamedTuple):
     """The result of denoising structureless noise.
 
     * field, restored: the noise (y, x) before and after denoising
@@ -37,7 +37,7 @@ class Invention(NamedTuple):
     fraction: float
 
 
-class Lattice(NamedTuple):
+class LostLattice(NamedTuple):
     """A periodic pattern in the removed part: its period in pixels, and the fraction of it that is lost."""
 
     period: float
@@ -59,7 +59,7 @@ def random_field(image: Image, seed: int = 0) -> Image:
     return np.asarray(np.fft.ifft2(spectrum).real + image.mean())
 
 
-def measure_invention(image: Image, denoise: Callable[[Image], Image]) -> Invention:
+def measure_invention(image: Image, denoise: Callable[[Image], Image]) -> InventedDetail:
     """Denoise a `random_field` of an image, and measure the fine detail that no linear filter explains."""
     field = random_field(image)
     restored = denoise(field)
@@ -78,10 +78,10 @@ def measure_invention(image: Image, denoise: Callable[[Image], Image]) -> Invent
         for length in image.shape
     )
     detail = (unexplained - gaussian_filter(unexplained, 2))[inner]
-    return Invention(field, restored, float(detail.std() / (field.std() or 1)))
+    return InventedDetail(field, restored, float(detail.std() / (field.std() or 1)))
 
 
-def find_lost_lattice(scan: Image, restored: Image) -> Lattice | None:
+def find_lost_lattice(scan: Image, restored: Image) -> LostLattice | None:
     """Return the strongest periodic pattern in what was removed from a scan, if there is one."""
     removed = _power_spectrum(scan - restored)
     peaks = _peak_mask(removed)
@@ -89,10 +89,10 @@ def find_lost_lattice(scan: Image, restored: Image) -> Lattice | None:
         return None
     strongest = np.unravel_index(np.where(peaks, removed, 0).argmax(), removed.shape)
     lost = np.sqrt(removed[strongest] / _power_spectrum(scan)[strongest])
-    return Lattice(1 / float(_frequencies(scan.shape)[strongest]), min(float(lost), 1.0))
+    return LostLattice(1 / float(_frequencies(scan.shape)[strongest]), min(float(lost), 1.0))
 
 
-def without_lattices(image: Image) -> Image:
+def remove_lattices(image: Image) -> Image:
     """Return an image without the peaks of its spectrum."""
     peaks = _peak_neighbourhoods(_power_spectrum(image))
     return np.fft.ifft2(np.fft.fft2(image) * ~peaks).real if peaks.any() else image

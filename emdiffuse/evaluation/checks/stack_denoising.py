@@ -11,23 +11,23 @@ from scipy.ndimage import gaussian_filter
 
 from emdiffuse.imaging.tuning import best_sigmas
 from emdiffuse.models.inference import RestorationModel
-from emdiffuse.models.neighbours.bands import Floats
-from emdiffuse.models.neighbours.fusion import GAINS
-from emdiffuse.models.neighbours.risk import Method, error_estimator
+from emdiffuse.models.neighbours.bands import FloatArray
+from emdiffuse.models.neighbours.fusion import GAIN_RAMP_DB
+from emdiffuse.models.neighbours.risk import StackDenoiser, error_estimator
 from emdiffuse.models.neighbours.wiener import WienerFilter
-from emdiffuse.restoration.corrections.denoising import fuse, posterior_mean
+from emdiffuse.restoration.corrections.denoising import fuse_array, posterior_mean
 
-ErrorEstimator = Callable[[Method], float]
+ErrorEstimator = Callable[[StackDenoiser], float]
 
 
 def model_errors(estimators: Sequence[ErrorEstimator], model: RestorationModel) -> tuple[float, float]:
     """Return the total errors of a denoiser on some stacks: with neighbouring slices, and without them."""
-    as_volume = _total_error(estimators, lambda stack: fuse(model, stack).denoised)
+    as_volume = _total_error(estimators, lambda stack: fuse_array(model, stack).denoised)
     alone = _total_error(estimators, lambda stack: posterior_mean(model, stack[0]))
     return as_volume, alone
 
 
-def compare_denoisers(stacks: Sequence[Floats], model: RestorationModel) -> dict[str, float] | None:
+def compare_denoisers(stacks: Sequence[FloatArray], model: RestorationModel) -> dict[str, float] | None:
     """Return the gains in dB of denoising as a volume, and of the best Gaussians, over slice-wise denoising.
 
     The result is None if the slices differ too much to separate their noise from the tissue.
@@ -35,13 +35,13 @@ def compare_denoisers(stacks: Sequence[Floats], model: RestorationModel) -> dict
     estimators = []
     for stack in stacks:
         wiener = WienerFilter(stack, posterior_mean(model, stack[0]))
-        if wiener.gain > GAINS[0]:
+        if wiener.gain > GAIN_RAMP_DB[0]:
             estimators.append(error_estimator(stack, wiener))
     if 2 * len(estimators) < len(stacks):
         return None
 
     def gaussian_error(in_plane: float, along_z: float = 0) -> float:
-        return _total_error(estimators, partial(_gaussian, in_plane, along_z))
+        return _total_error(estimators, partial(_gaussian_denoise, in_plane, along_z))
 
     as_volume, alone = model_errors(estimators, model)
     errors = {"volume": as_volume}
@@ -52,11 +52,11 @@ def compare_denoisers(stacks: Sequence[Floats], model: RestorationModel) -> dict
     return {name: round(10 * log10(alone / error), 2) for name, error in errors.items()}
 
 
-def _total_error(estimators: Sequence[ErrorEstimator], method: Method) -> float:
+def _total_error(estimators: Sequence[ErrorEstimator], method: StackDenoiser) -> float:
     return sum(error(method) for error in estimators)
 
 
-def _gaussian(in_plane: float, along_z: float, stack: Floats) -> Floats:
+def _gaussian_denoise(in_plane: float, along_z: float, stack: FloatArray) -> FloatArray:
     """Return the first slice of a smoothed stack, whose other slices follow in pairs by their distance."""
     distances = (np.arange(len(stack)) + 1) // 2
     centred = stack - stack.mean(axis=(1, 2), keepdims=True) + stack[0].mean()

@@ -12,7 +12,7 @@ Conventions
 """
 
 from emdiffuse.evaluation.metrics.base import Measure, Metric, Piece, Scores, Setting, Vector
-from emdiffuse.evaluation.metrics.continuity import Continuity
+from emdiffuse.evaluation.metrics.continuity import SliceContinuity
 from emdiffuse.evaluation.metrics.features import (
     FeatureSimilarity,
     fsim,
@@ -21,11 +21,11 @@ from emdiffuse.evaluation.metrics.features import (
     phase_congruency,
 )
 from emdiffuse.evaluation.metrics.fidelity import Fidelity, nrmse, psnr, psnr_of
-from emdiffuse.evaluation.metrics.perceptual import Perceptual
-from emdiffuse.evaluation.metrics.similarity import Similarity, ms_ssim, ssim, ssim_map
+from emdiffuse.evaluation.metrics.perceptual import PerceptualDistance
+from emdiffuse.evaluation.metrics.similarity import StructuralSimilarity, ms_ssim, ssim, ssim_map
 from emdiffuse.evaluation.metrics.spectral import (
     RINGS,
-    Resolution,
+    FourierResolution,
     correlation_resolution,
     decorrelation_resolution,
     high_frequency_power,
@@ -33,16 +33,16 @@ from emdiffuse.evaluation.metrics.spectral import (
     ring_sums,
     spectrum,
 )
-from emdiffuse.evaluation.metrics.structures import Structures
+from emdiffuse.evaluation.metrics.structures import StructureOverlap
 
 METRICS: tuple[type[Metric], ...] = (
     Fidelity,
-    Similarity,
+    StructuralSimilarity,
     FeatureSimilarity,
-    Resolution,
-    Perceptual,
-    Structures,
-    Continuity,
+    FourierResolution,
+    PerceptualDistance,
+    StructureOverlap,
+    SliceContinuity,
 )
 RELATIVE = Measure(
     "frc_ratio",

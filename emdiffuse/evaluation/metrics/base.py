@@ -18,13 +18,13 @@ from typing import Any, ClassVar, TypeVar
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.evaluation.blocks import PLANES, EvaluationBlock
+from emdiffuse.evaluation.blocks import PLANE_NORMAL_AXES, EvaluationBlock
 
 Image = NDArray[Any]
 Vector = NDArray[np.float64]
 Scores = dict[str, dict[str, Vector]]
 """Values of all planes, by orientation and name; NaN where undefined."""
-DerivedValue = TypeVar("Derived")
+DerivedValue = TypeVar("DerivedValue")
 
 
 @dataclass(frozen=True)
@@ -85,7 +85,7 @@ class Setting:
     @property
     def orientations(self) -> dict[str, int]:
         """The orientations of the measured planes, each with the axis that is perpendicular to them."""
-        return {"xy": 0} if self.images else PLANES
+        return {"xy": 0} if self.images else PLANE_NORMAL_AXES
 
     @property
     def centre(self) -> float:
@@ -184,6 +184,6 @@ class Metric(ABC):
             total += other.sums[name]
 
 
-def ratio(numerator: Vector, denominator: Vector) -> Vector:
+def safe_divide(numerator: Vector, denominator: Vector) -> Vector:
     """Divide two arrays, with NaN where the denominator is not positive."""
     return np.divide(numerator, denominator, out=np.full(numerator.shape, np.nan), where=denominator > 0)

@@ -11,10 +11,10 @@ from itertools import pairwise
 import numpy as np
 
 from emdiffuse.evaluation.blocks import EvaluationBlock
-from emdiffuse.evaluation.metrics.base import Measure, Metric, Piece, Scores, Setting, Vector, ratio
+from emdiffuse.evaluation.metrics.base import Measure, Metric, Piece, Scores, Setting, Vector, safe_divide
 
 
-class Continuity(Metric):
+class SliceContinuity(Metric):
     """The differences between neighbouring slices, relative to those of the truth; for volumes only."""
 
     measures = (
@@ -56,7 +56,7 @@ class Continuity(Metric):
 
     def score(self) -> Scores:
         """Return both ratios in xy."""
-        return {"xy": {name: ratio(*sums.T) for name, sums in self.sums.items()}}
+        return {"xy": {name: safe_divide(*sums.T) for name, sums in self.sums.items()}}
 
 
 def _slice_differences(piece: Piece) -> Vector:

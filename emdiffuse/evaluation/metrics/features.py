@@ -12,7 +12,7 @@ from numpy import fft
 from numpy.typing import NDArray
 
 from emdiffuse.evaluation.blocks import EvaluationBlock
-from emdiffuse.evaluation.metrics.base import Image, Measure, Metric, Piece, Scores, Setting, ratio
+from emdiffuse.evaluation.metrics.base import Image, Measure, Metric, Piece, Scores, Setting, safe_divide
 from emdiffuse.imaging.resampling import block_means
 
 FloatArray = NDArray[np.float64]
@@ -209,7 +209,7 @@ class FeatureSimilarity(Metric):
 
     def score(self) -> Scores:
         """Return FSIM in xy."""
-        return {"xy": {"fsim": ratio(*self.sums["fsim"].T)}}
+        return {"xy": {"fsim": safe_divide(*self.sums["fsim"].T)}}
 
 
 def _plane_features(piece: Piece) -> list[FsimFeatures]:

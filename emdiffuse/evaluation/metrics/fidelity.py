@@ -7,7 +7,16 @@ from math import inf, log10, sqrt
 import numpy as np
 
 from emdiffuse.evaluation.blocks import EvaluationBlock
-from emdiffuse.evaluation.metrics.base import Image, Measure, Metric, Piece, Scores, Setting, Vector, ratio
+from emdiffuse.evaluation.metrics.base import (
+    Image,
+    Measure,
+    Metric,
+    Piece,
+    Scores,
+    Setting,
+    Vector,
+    safe_divide,
+)
 
 
 def psnr_of(mean_squared_error: float, data_range: float) -> float:
@@ -96,7 +105,9 @@ class Fidelity(Metric):
         """Return PSNR for all orientations, and the other metrics in xy."""
         scores: Scores = {}
         for orientation in self.setting.orientations:
-            mean_squared_error = ratio(self.sums[f"error {orientation}"], self.sums[f"voxels {orientation}"])
+            mean_squared_error = safe_divide(
+                self.sums[f"error {orientation}"], self.sums[f"voxels {orientation}"]
+            )
             scores[orientation] = {"psnr": self._psnr(mean_squared_error)}
         with np.errstate(divide="ignore", invalid="ignore"):
             scores["xy"]["nrmse"] = np.sqrt(self.sums["error xy"] / self.sums["energy"])
@@ -111,12 +122,12 @@ class Fidelity(Metric):
 
     def _error_after_linear_fit(self) -> Vector:
         """Return the mean squared error of every image after the best linear fit to its truth."""
-        moments = ratio(self.sums["moments"].T, self.sums["voxels xy"])
+        moments = safe_divide(self.sums["moments"].T, self.sums["voxels xy"])
         mean, true_mean, square, true_square, product = moments
         variance = square - mean**2
         true_variance = true_square - true_mean**2
         covariance = product - mean * true_mean
-        explained = np.nan_to_num(ratio(covariance**2, variance))
+        explained = np.nan_to_num(safe_divide(covariance**2, variance))
         return np.maximum(true_variance - explained, 0)
 
 

@@ -11,11 +11,11 @@ from numpy.typing import NDArray
 from emdiffuse.config import MAXIMUM_FACTOR
 from emdiffuse.core.slice_grid import SliceGrid
 
-BLOCK = 32
+ERROR_BLOCK_SIDE = 32
 """Side of the blocks whose errors count as independent, in pixels."""
 
 
-def leave_out(grid: SliceGrid, kept_count: int) -> tuple[SliceGrid, SliceGrid]:
+def leave_out_grids(grid: SliceGrid, kept_count: int) -> tuple[SliceGrid, SliceGrid]:
     """Return the grid of the kept slices, and the grid that also has the left-out slices between them.
 
     Both have the same output slices. The spacing is rounded to whole pixels, and gaps that are too wide for a
@@ -28,12 +28,14 @@ def leave_out(grid: SliceGrid, kept_count: int) -> tuple[SliceGrid, SliceGrid]:
     )
 
 
-def block_means(values: NDArray[Any]) -> NDArray[np.float64]:
-    """Return the means (rows, columns) of one or more images in blocks of at least `BLOCK` pixels a side.
+def error_block_means(values: NDArray[Any]) -> NDArray[np.float64]:
+    """Return the means (rows, columns) of images in blocks with sides of at least `ERROR_BLOCK_SIDE`.
 
     NaN values are ignored. A block that has no other values gives NaN.
     """
-    row_starts, column_starts = (BLOCK * np.arange(max(side // BLOCK, 1)) for side in values.shape[-2:])
+    row_starts, column_starts = (
+        ERROR_BLOCK_SIDE * np.arange(max(side // ERROR_BLOCK_SIDE, 1)) for side in values.shape[-2:]
+    )
 
     def block_sums(images: NDArray[Any]) -> NDArray[np.float64]:
         total = np.nansum(np.array(images, float, ndmin=3), 0)

@@ -21,20 +21,20 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.config.paths import ALEXNET, FETCHED, require_lpips
+from emdiffuse.config.paths import ALEXNET_URL, TORCHVISION_WEIGHTS, require_lpips
 from emdiffuse.evaluation.blocks import EvaluationBlock
-from emdiffuse.evaluation.metrics.base import Measure, Metric, Piece, Scores, Setting, ratio
+from emdiffuse.evaluation.metrics.base import Measure, Metric, Piece, Scores, Setting, safe_divide
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.extras import require_torchvision
 from emdiffuse.runtime.progress import logger
 
-SMALLEST = 31
+MIN_PLANE_SIDE = 31
 """Side in pixels of the smallest plane that has features at every stage of AlexNet."""
-TIMEOUT = 15
+DOWNLOAD_TIMEOUT_SECONDS = 15
 """Seconds without an answer after which the download is given up; a firewall may never refuse it."""
 LPIPS_SKIPPED_MESSAGE = (
     "LPIPS is left out, because its weights could not be downloaded. To measure it without internet access, "
-    f"copy {ALEXNET} to this machine, and give its path as `lpips`."
+    f"copy {ALEXNET_URL} to this machine, and give its path as `lpips`."
 )
 
 
@@ -45,7 +45,7 @@ class DownloadError(Exception):
 class Lpips:
     """Learned perceptual image patch similarity (Zhang et al. 2018, arXiv 1801.03924, version 0.1).
 
-    `backbone` is a file with torchvision's AlexNet weights, or `FETCHED`.
+    `backbone` is a file with torchvision's AlexNet weights, or `TORCHVISION_WEIGHTS`.
     """
 
     def __init__(self, backbone: Path) -> None:
@@ -55,7 +55,7 @@ class Lpips:
         from torchmetrics.image.lpip import LearnedPerceptualImagePatchSimilarity
         from torchvision.models import alexnet
 
-        if backbone == FETCHED:
+        if backbone == TORCHVISION_WEIGHTS:
             backbone = _fetch_backbone()
         try:
             # weights_only: unpickling, as torchvision does, could run code
@@ -64,12 +64,12 @@ class Lpips:
                 alexnet().load_state_dict(weights, assign=True)  # checks names and shapes
         except Exception:
             raise ConfigError(
-                f"{backbone}: not torchvision's AlexNet weights, or truncated; download {ALEXNET}"
+                f"{backbone}: not torchvision's AlexNet weights, or truncated; download {ALEXNET_URL}"
             ) from None
         hub_folder = torch.hub.get_dir()
         with tempfile.TemporaryDirectory() as folder:
             # torchvision uses this file instead of downloading
-            cached = Path(folder) / "checkpoints" / Path(ALEXNET).name
+            cached = Path(folder) / "checkpoints" / Path(ALEXNET_URL).name
             cached.parent.mkdir()
             torch.save(weights, cached)
             torch.hub.set_dir(folder)
@@ -83,7 +83,7 @@ class Lpips:
         """Return the distance of two planes, clipped to the intensity range; NaN if they are too small."""
         import torch
 
-        if min(truth.shape) < SMALLEST:
+        if min(truth.shape) < MIN_PLANE_SIDE:
             return float("nan")
         scaled = (np.clip((v.astype(np.float32) - low) * (2 / data_range) - 1, -1, 1) for v in (image, truth))
         pictures = [torch.from_numpy(plane).expand(1, 3, *truth.shape) for plane in scaled]
@@ -99,18 +99,18 @@ def _fetch_backbone() -> Path:
     from torchvision.models import AlexNet_Weights
 
     timeout = socket.getdefaulttimeout()
-    socket.setdefaulttimeout(TIMEOUT)  # torchvision has no argument for it
+    socket.setdefaulttimeout(DOWNLOAD_TIMEOUT_SECONDS)  # torchvision has no argument for it
     try:
         AlexNet_Weights.IMAGENET1K_V1.get_state_dict(progress=False, check_hash=True, weights_only=True)
     except (OSError, HTTPException, RuntimeError) as error:  # the last if a proxy sends its own page instead
         raise DownloadError(error) from error
     finally:
         socket.setdefaulttimeout(timeout)
-    return Path(torch.hub.get_dir()) / "checkpoints" / Path(ALEXNET).name
+    return Path(torch.hub.get_dir()) / "checkpoints" / Path(ALEXNET_URL).name
 
 
 @lru_cache(maxsize=1)
-def _lpips(backbone: Path) -> Lpips | None:
+def _load_lpips(backbone: Path) -> Lpips | None:
     try:
         return Lpips(backbone)
     except DownloadError as error:
@@ -120,10 +120,10 @@ def _lpips(backbone: Path) -> Lpips | None:
 
 def lpips_note(backbone: Path | None) -> str | None:
     """Return a sentence for the report if LPIPS is requested, but cannot be measured."""
-    return LPIPS_SKIPPED_MESSAGE if backbone and _lpips(backbone) is None else None
+    return LPIPS_SKIPPED_MESSAGE if backbone and _load_lpips(backbone) is None else None
 
 
-class Perceptual(Metric):
+class PerceptualDistance(Metric):
     """LPIPS of tiles in xy, if requested; a costly metric."""
 
     measures = (
@@ -138,7 +138,7 @@ class Perceptual(Metric):
 
     def __init__(self, setting: Setting) -> None:
         super().__init__(setting)
-        self.network = _lpips(setting.lpips) if setting.lpips else None
+        self.network = _load_lpips(setting.lpips) if setting.lpips else None
         self.per_plane("lpips", entries=(2,))
 
     def add(self, ours: Piece, truth: Piece, block: EvaluationBlock) -> None:
@@ -156,4 +156,4 @@ class Perceptual(Metric):
         """Return LPIPS in xy, if measured."""
         if self.setting.lpips is None:
             return {}
-        return {"xy": {"lpips": ratio(*self.sums["lpips"].T)}}
+        return {"xy": {"lpips": safe_divide(*self.sums["lpips"].T)}}

@@ -16,16 +16,16 @@ import cv2
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.evaluation.blocks import MARGIN, EvaluationBlock, inside
-from emdiffuse.evaluation.metrics.base import Image, Measure, Metric, Piece, Scores, Setting, ratio
-from emdiffuse.imaging.warping import binned
+from emdiffuse.evaluation.blocks import SSIM_RADIUS, EvaluationBlock, valid_ssim_range
+from emdiffuse.evaluation.metrics.base import Image, Measure, Metric, Piece, Scores, Setting, safe_divide
+from emdiffuse.imaging.warping import bin_image
 
 FloatImage = NDArray[np.float32]
 ImagePair = tuple[FloatImage, FloatImage]
 
 SCALE_WEIGHTS = (0.0448, 0.2856, 0.3001, 0.2363, 0.1333)
 """Exponents of MS-SSIM's scales, from fine to coarse."""
-_WINDOW: FloatImage = np.asarray(cv2.getGaussianKernel(2 * MARGIN + 1, 1.5, cv2.CV_32F), np.float32)
+_WINDOW: FloatImage = np.asarray(cv2.getGaussianKernel(2 * SSIM_RADIUS + 1, 1.5, cv2.CV_32F), np.float32)
 _IDENTITY_KERNEL = np.ones(1, np.float32)
 
 
@@ -123,7 +123,7 @@ def ssim(image: Image, truth: Image, data_range: float) -> float:
 
 def _inner_mean(plane: FloatImage) -> float:
     """Return the mean of the pixels whose window is within a plane."""
-    rows, columns = (inside(length) for length in plane.shape)
+    rows, columns = (valid_ssim_range(length) for length in plane.shape)
     return float(plane[rows, columns].mean(dtype=np.float64))
 
 
@@ -158,7 +158,7 @@ def _combine_scales(
     a: FloatImage, b: FloatImage, finest: ImagePair, centre: float, data_range: float
 ) -> float:
     """Return MS-SSIM of two centred planes, given the terms of SSIM at the finest scale."""
-    window = 2 * MARGIN + 1
+    window = 2 * SSIM_RADIUS + 1
     scale_count = max(1, sum(min(a.shape) >> scale >= window for scale in range(len(SCALE_WEIGHTS))))
 
     # Each scale contributes its contrast factor, and the coarsest one also its luminance.
@@ -178,10 +178,10 @@ def _combine_scales(
 def _downsample_by_two(plane: FloatImage) -> FloatImage:
     """Bin 2 x 2 pixels; an odd last row or column is dropped."""
     rows, columns = (n // 2 * 2 for n in plane.shape)
-    return binned(plane[:rows, :columns], 2)
+    return bin_image(plane[:rows, :columns], 2)
 
 
-class Similarity(Metric):
+class StructuralSimilarity(Metric):
     """SSIM of planes in all orientations, and MS-SSIM of tiles in xy."""
 
     measures = (
@@ -234,10 +234,10 @@ class Similarity(Metric):
     def score(self) -> Scores:
         """Return SSIM for all orientations, and MS-SSIM in xy."""
         scores = {
-            name: {"ssim": ratio(self.sums[f"similarity {name}"], self.sums[f"windows {name}"])}
+            name: {"ssim": safe_divide(self.sums[f"similarity {name}"], self.sums[f"windows {name}"])}
             for name in self.setting.orientations
         }
-        scores["xy"]["ms_ssim"] = ratio(*self.sums["ms_ssim"].T)
+        scores["xy"]["ms_ssim"] = safe_divide(*self.sums["ms_ssim"].T)
         return scores
 
 

@@ -21,7 +21,16 @@ from numpy import fft
 from numpy.typing import NDArray
 
 from emdiffuse.evaluation.blocks import EvaluationBlock
-from emdiffuse.evaluation.metrics.base import Image, Measure, Metric, Piece, Scores, Setting, Vector, ratio
+from emdiffuse.evaluation.metrics.base import (
+    Image,
+    Measure,
+    Metric,
+    Piece,
+    Scores,
+    Setting,
+    Vector,
+    safe_divide,
+)
 
 FloatArray = NDArray[np.float64]
 Spectrum = NDArray[Any]
@@ -183,7 +192,7 @@ def correlation_resolution(sums: FloatArray) -> float:
     product = np.sqrt(power[occupied] * true_power[occupied])
     if not product.any():
         return float("nan")
-    curve = np.nan_to_num(ratio(cross_power[occupied], product))
+    curve = np.nan_to_num(safe_divide(cross_power[occupied], product))
     curve = np.concatenate([[1.0], curve])
     frequencies = np.concatenate([[0.0], _RING_FREQUENCIES[occupied]])
 
@@ -224,7 +233,7 @@ def decorrelation_resolution(sums: FloatArray) -> float:
 
     # Correlate each filtered image with its phases, up to each ring.
     norms = np.sqrt(np.outer(filter_gains**2 @ power, count.cumsum()))
-    curves = np.nan_to_num(ratio(np.cumsum(amplitude * filter_gains, axis=1), norms))
+    curves = np.nan_to_num(safe_divide(np.cumsum(amplitude * filter_gains, axis=1), norms))
     finest = _peak_indices(curves).max()
     return float(1 / _RING_FREQUENCIES[finest]) if finest else np.nan
 
@@ -238,7 +247,7 @@ def _peak_indices(curves: FloatArray) -> NDArray[np.int64]:
     return peaks
 
 
-class Resolution(Metric):
+class FourierResolution(Metric):
     """Fourier metrics: resolution of planes (rings) and blocks (shells), and fine detail."""
 
     measures = (
@@ -303,7 +312,7 @@ class Resolution(Metric):
             "xy": {
                 "frc_resolution": in_nanometres(correlation_resolution, rings),
                 "decorrelation_resolution": in_nanometres(decorrelation_resolution, rings),
-                "high_frequency_ratio": ratio(*self.sums["power"].T),
+                "high_frequency_ratio": safe_divide(*self.sums["power"].T),
             }
         }
         if not self.setting.images:

@@ -19,7 +19,7 @@ from numpy.typing import NDArray
 from scipy.ndimage import gaussian_filter
 
 from emdiffuse.evaluation.blocks import EvaluationBlock
-from emdiffuse.evaluation.metrics.base import Measure, Metric, Piece, Scores, Setting, ratio
+from emdiffuse.evaluation.metrics.base import Measure, Metric, Piece, Scores, Setting, safe_divide
 
 Mask = NDArray[np.bool_]
 
@@ -36,7 +36,7 @@ MIN_MEMBRANE_AREA = 4
 """Minimum area of a membrane, in squared widths."""
 
 
-def segment(plane: NDArray[Any], voxel: float) -> dict[str, Mask]:
+def segment_structures(plane: NDArray[Any], voxel: float) -> dict[str, Mask]:
     """Segment a plane with pixels of `voxel` nm.
 
     ``membranes`` are dark ridges: the larger eigenvalue of the Hessian, at the scale of a membrane, exceeds
@@ -50,11 +50,13 @@ def segment(plane: NDArray[Any], voxel: float) -> dict[str, Mask]:
 def membrane_overlap(plane: NDArray[Any], reference: NDArray[Any]) -> float:
     """Return the intersection over union of the strongest dark ridges of two planes, 0 to 1.
 
-    Both get the same area of ridges. With a threshold for each, as in `segment`, adding grain to a smooth
-    plane would enlarge its mask and could raise the overlap.
+    Both get the same area of ridges. With a threshold for each, as in `segment_structures`, adding grain to a
+    smooth plane would enlarge its mask and could raise the overlap.
     """
     ridges = (_ridge_strength(values.astype(np.float32), MIN_RIDGE_SIGMA) for values in (plane, reference))
-    intersection, union = overlap(*(ridge > np.quantile(ridge, 1 - RIDGE_AREA_FRACTION) for ridge in ridges))
+    intersection, union = intersection_and_union(
+        *(ridge > np.quantile(ridge, 1 - RIDGE_AREA_FRACTION) for ridge in ridges)
+    )
     return intersection / max(union, 1)
 
 
@@ -98,12 +100,12 @@ def _above_otsu_threshold(values: NDArray[np.float32]) -> Mask:
     return above
 
 
-def overlap(mask: Mask, truth: Mask) -> tuple[int, int]:
+def intersection_and_union(mask: Mask, truth: Mask) -> tuple[int, int]:
     """Return the areas of intersection and union, in pixels, to be summed over tiles."""
     return int((mask & truth).sum()), int((mask | truth).sum())
 
 
-class Structures(Metric):
+class StructureOverlap(Metric):
     """Overlap of segmented structures in xy, pooled over the tiles of each plane; a costly metric."""
 
     measures = (
@@ -134,12 +136,12 @@ class Structures(Metric):
             block.costly, _segment_planes(ours), truth.once(_segment_planes), strict=True
         ):
             for name in STRUCTURES:
-                self.sums[name][block.places[0][row]] += overlap(masks[name], true_masks[name])
+                self.sums[name][block.places[0][row]] += intersection_and_union(masks[name], true_masks[name])
 
     def score(self) -> Scores:
         """Return intersection over union; NaN for planes where neither has the structure."""
-        return {"xy": {f"{name}_iou": ratio(*self.sums[name].T) for name in STRUCTURES}}
+        return {"xy": {f"{name}_iou": safe_divide(*self.sums[name].T) for name in STRUCTURES}}
 
 
 def _segment_planes(piece: Piece) -> list[dict[str, Mask]]:
-    return [segment(piece.plane(row), piece.setting.voxel) for row in piece.block.costly]
+    return [segment_structures(piece.plane(row), piece.setting.voxel) for row in piece.block.costly]

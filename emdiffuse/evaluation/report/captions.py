@@ -6,15 +6,15 @@ from collections import defaultdict
 from collections.abc import Iterable
 from pathlib import Path
 
-from emdiffuse.compat.model_versions import FAULTS
+from emdiffuse.compat.model_versions import KNOWN_FAULTS
 from emdiffuse.config import Config, Model, Restoration
 from emdiffuse.config.restorations import DEFAULT_LABEL
-from emdiffuse.config.shipped import SHIPPED, versions
+from emdiffuse.config.shipped import SHIPPED_TASKS, version_names
 from emdiffuse.readers.simulation import DEGRADATION, SPECIMEN, shows_islet, simulated_parts
-from emdiffuse.runtime.wording import first_few
+from emdiffuse.runtime.wording import abbreviated_list
 
-SIMULATED = "Gains on the simulated specimen can be several times those on real tissue."
-ISLET = (
+SIMULATION_CAVEAT = "Gains on the simulated specimen can be several times those on real tissue."
+ISLET_CAVEAT = (
     "The pretrained models were trained on parts of the islet image, although not on its fields for testing "
     "and calibration, so they may do less well on your images."
 )
@@ -50,12 +50,12 @@ def _weights_name(model: Model) -> str | None:
     return (path.parent if path.name == "best" else path).name
 
 
-def unversioned(weights: object) -> str:
+def strip_version(weights: object) -> str:
     """Return the name of some weights without a version such as ``@2``."""
     return str(weights).partition("@")[0]
 
 
-def data_kind(config: Config, datasets: Iterable[str], degraded: bool = False) -> str:
+def describe_data_kind(config: Config, datasets: Iterable[str], degraded: bool = False) -> str:
     """Say whether the specimen and the degradation of some datasets are real or simulated.
 
     `degraded` means that a simulated degradation is applied to them later.
@@ -83,28 +83,28 @@ def raw_source(config: Config, name: str) -> str:
     return str(raw.pairs.folder if raw.pairs else raw.source)
 
 
-def faulty_versions(restorations: Iterable[tuple[str, str]]) -> list[str]:
+def faulty_version_warnings(restorations: Iterable[tuple[str, str]]) -> list[str]:
     """Return advice on repeating results that a faulty model made, given (dataset, model version) pairs."""
     datasets = defaultdict(list)
     for dataset, version in restorations:
-        if version in FAULTS:
+        if version in KNOWN_FAULTS:
             datasets[version].append(dataset)
     sentences = []
     for version, names in datasets.items():
-        latest = versions(unversioned(version))[0]
+        latest = version_names(strip_version(version))[0]
         sentences.append(
-            f"{version}, which restored {first_few(names)}, {FAULTS[version]}. To correct that, name "
-            f"{latest} as the model of the restoration, and run the project again."
+            f"{version}, which restored {abbreviated_list(names)}, {KNOWN_FAULTS[version]}. To correct that, "
+            f"name {latest} as the model of the restoration, and run the project again."
         )
     return sentences
 
 
-def caveats(config: Config) -> list[str]:
+def sample_data_caveats(config: Config) -> list[str]:
     """Return sentences on why results on the sample files may be better than those on a user's data."""
     sources = {raw_source(config, restoration.dataset) for restoration in config.restorations}
     starting_weights = (model.weights or model.training.init_from for model in config.models.values())
-    uses_shipped = any(unversioned(name) in SHIPPED for name in starting_weights)
-    sentences = [SIMULATED] if any(SPECIMEN in simulated_parts(source) for source in sources) else []
+    uses_shipped = any(strip_version(name) in SHIPPED_TASKS for name in starting_weights)
+    sentences = [SIMULATION_CAVEAT] if any(SPECIMEN in simulated_parts(source) for source in sources) else []
     if uses_shipped and any(shows_islet(source) for source in sources):
-        sentences.append(ISLET)
+        sentences.append(ISLET_CAVEAT)
     return sentences

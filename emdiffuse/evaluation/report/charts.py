@@ -9,15 +9,15 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.config.slice_numbers import runs_of
+from emdiffuse.config.slice_numbers import consecutive_runs
 
-BINS = 250
+MAX_DEPTH_BINS = 250
 """Maximum number of bins of a curve along z. Each keeps its extremes, so that one odd slice stays visible."""
 MIN_RELATIVE_RANGE = 0.4
 """Minimum range of such a curve's axis, relative to its values, so that a steady measure looks steady."""
 
 
-def chart(title: str, history: list[dict[str, Any]], keys: dict[str, str]) -> dict[str, Any] | None:
+def training_chart(title: str, history: list[dict[str, Any]], keys: dict[str, str]) -> dict[str, Any] | None:
     """Return a line chart over training steps, or None if no line has two points.
 
     `keys` maps the keys of the history's entries to the labels of their lines.
@@ -26,10 +26,10 @@ def chart(title: str, history: list[dict[str, Any]], keys: dict[str, str]) -> di
     for key, label in keys.items():
         points = [(entry["step"], entry[key]) for entry in history if isinstance(entry.get(key), int | float)]
         lines[label] = [(x, y) for x, y in points if math.isfinite(y)]
-    return plot(title, lines, "{} steps") if any(len(points) > 1 for points in lines.values()) else None
+    return line_chart(title, lines, "{} steps") if any(len(points) > 1 for points in lines.values()) else None
 
 
-def plot(title: str, lines: dict[str, list[tuple[float, float]]], end_format: str) -> dict[str, Any]:
+def line_chart(title: str, lines: dict[str, list[tuple[float, float]]], end_format: str) -> dict[str, Any]:
     """Return a line chart from x = 0, in units of a 300 x 150 plot; empty lines are omitted.
 
     * lines: the (x, y) points of each line, by its label
@@ -89,7 +89,7 @@ def _svg_path(xs: NDArray[Any]) -> str:
     """Return the SVG path through the extremes of each bin of slices, with a break at bins of only NaN."""
     steps = []
     command = "M"
-    for bin_slices in np.array_split(np.arange(len(xs)), min(BINS, len(xs))):
+    for bin_slices in np.array_split(np.arange(len(xs)), min(MAX_DEPTH_BINS, len(xs))):
         finite_slices = bin_slices[np.isfinite(xs[bin_slices])]
         if not finite_slices.size:
             command = "M"
@@ -104,13 +104,15 @@ def _svg_path(xs: NDArray[Any]) -> str:
 
 def depth_bands(slices: Iterable[int], count: int) -> list[tuple[float, float]]:
     """Return the top and the height, in percent, of the bands that mark some of `count` slices."""
-    bins = min(BINS, count)
-    runs = runs_of({z * bins // count for z in slices})
+    bins = min(MAX_DEPTH_BINS, count)
+    runs = consecutive_runs({z * bins // count for z in slices})
     return [(round(100 * first / bins, 1), round(100 * (last + 1 - first) / bins, 1)) for first, last in runs]
 
 
-def depth_ticks(count: int, most: int) -> dict[int, float]:
-    """Return up to `most` round slice numbers, each with its position in percent."""
+def depth_ticks(count: int, max_ticks: int) -> dict[int, float]:
+    """Return up to `max_ticks` round slice numbers, each with its position in percent."""
     power = 10 ** max(len(str(count)) - 2, 0)
-    step = next(power * multiple for multiple in (1, 2, 5, 10, 20, 50) if count <= most * power * multiple)
+    step = next(
+        power * multiple for multiple in (1, 2, 5, 10, 20, 50) if count <= max_ticks * power * multiple
+    )
     return {z: round(100 * (z + 0.5) / count, 2) for z in range(0, count, step)}

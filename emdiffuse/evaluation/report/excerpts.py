@@ -19,21 +19,30 @@ from numpy.typing import NDArray
 
 from emdiffuse.config import Config, Restoration, layout
 from emdiffuse.config.settings import Section
-from emdiffuse.core.boxes import Box, coarsened, expand, hull, intersect, relative_to, shape_of, slice_around
+from emdiffuse.core.boxes import (
+    Box,
+    bounding_box,
+    downscale_box,
+    expand,
+    intersect,
+    relative_to,
+    shape_of,
+    slice_around,
+)
 from emdiffuse.core.slice_grid import SliceGrid
-from emdiffuse.evaluation.baselines import MARGIN, REACH
-from emdiffuse.evaluation.comparison import grid_of
+from emdiffuse.evaluation.baselines import CONTEXT_MARGIN, SPLINE_RADIUS
+from emdiffuse.evaluation.comparison import output_grid
 from emdiffuse.evaluation.provenance import excerpt_hash
-from emdiffuse.evaluation.report.pictures import View, open_results, smoothing_of
-from emdiffuse.evaluation.report.viewer import DEPTH
+from emdiffuse.evaluation.report.pictures import RestorationView, open_results, tuned_smoothing
+from emdiffuse.evaluation.report.viewer import MAX_VIEWER_SLICES
 from emdiffuse.imaging.voxels import LazyVoxels
 from emdiffuse.runtime.errors import OutputError, StoreError
-from emdiffuse.runtime.files.atomic import replaced_file
+from emdiffuse.runtime.files.atomic import atomic_file
 from emdiffuse.stores.array import Array
-from emdiffuse.stores.facts import RestoredFacts, VolumeFacts, parse_facts
+from emdiffuse.stores.facts import RestoredMetadata, VolumeMetadata, parse_metadata
 from emdiffuse.stores.volume import Volume
 
-NOT_WRITABLE = (OSError, OutputError)
+WRITE_ERRORS = (OSError, OutputError)
 """Errors after which the report is made without saving excerpts, since the results may be read-only."""
 
 
@@ -47,7 +56,7 @@ class ExcerptVolume(Section):
 
 
 class ExcerptHeader(Section):
-    """The fields of a `View` that an excerpt was cut from; `box` has the start and stop of each axis."""
+    """What an excerpt was cut from (see `RestorationView`); `box` has the start and stop of each axis."""
 
     box: tuple[tuple[int, int], ...]
     middle: tuple[int, ...]
@@ -55,10 +64,11 @@ class ExcerptHeader(Section):
     parts: dict[str, ExcerptVolume]
 
 
-def keep_excerpt(config: Config, restoration: Restoration, results: Path, view: View) -> None:
+def save_excerpt(config: Config, restoration: Restoration, results: Path, view: RestorationView) -> None:
     """Save the voxels of the input and the ground truth that a view can show."""
-    viewer_box = view.slices(DEPTH), *view.box[1:]
-    shown_box = viewer_box if view.images else hull([viewer_box, view.box])  # side views show the whole box
+    viewer_box = view.slices(MAX_VIEWER_SLICES), *view.box[1:]
+    # side views show the whole box
+    shown_box = viewer_box if view.images else bounding_box([viewer_box, view.box])
     regions = {"input": _input_region(view, shown_box)}
     if "truth" in view.volumes:
         regions["truth"] = shown_box
@@ -80,7 +90,7 @@ def keep_excerpt(config: Config, restoration: Restoration, results: Path, view: 
     box = tuple((side.start, side.stop) for side in view.box)
     header = ExcerptHeader(box=box, middle=view.middle, contrast=view.contrast, parts=parts)
     path = layout.excerpt(results, restoration.dataset, restoration.label)
-    with replaced_file(path) as temporary, temporary.open("wb") as file:
+    with atomic_file(path) as temporary, temporary.open("wb") as file:
         np.savez(
             file,
             hash=excerpt_hash(config, restoration, results),
@@ -91,7 +101,7 @@ def keep_excerpt(config: Config, restoration: Restoration, results: Path, view: 
 
 def open_excerpt(
     config: Config, restoration: Restoration, results: Path, scores: dict[str, Any], side: int
-) -> View:
+) -> RestorationView:
     """Return the view that an excerpt holds, with at most `side` voxels a side; see `open_view`."""
     path = layout.excerpt(results, restoration.dataset, restoration.label)
     with np.load(path) as file:
@@ -107,36 +117,36 @@ def open_excerpt(
     if sample is not None:
         _, y, x = relative_to(box, saved_box)
         sample = sample[y, x]
-    return View(
+    return RestorationView(
         volumes=volumes | open_results(config, restoration, results),
-        grid=grid_of(volumes["input"], config.models[restoration.model].task),
+        grid=output_grid(volumes["input"], config.models[restoration.model].task),
         box=box,
         middle=header.middle,
         contrast=header.contrast,
-        smoothing=smoothing_of(scores),
+        smoothing=tuned_smoothing(scores),
         sample=sample,
     )
 
 
-def keep_metadata(config: Config, results: Path) -> None:
+def copy_store_metadata(config: Config, results: Path) -> None:
     """Copy the metadata of the converted and registered stores, with their modification times."""
     for name in config.datasets:
-        for store in (layout.acquired(results, name), layout.registered(results, name)):
+        for store in (layout.acquired_store(results, name), layout.registered_store(results, name)):
             if (store / "zarr.json").exists():
-                with replaced_file(layout.kept_metadata(results, store) / "zarr.json") as temporary:
+                with atomic_file(layout.metadata_copy(results, store) / "zarr.json") as temporary:
                     shutil.copy2(store / "zarr.json", temporary)
 
 
-def _input_region(view: View, shown: Box) -> Box:
+def _input_region(view: RestorationView, shown: Box) -> Box:
     """Return the region of the input from which the baselines compute a region of the result."""
     slices, *window = shown
     grid = view.grid
     if isinstance(grid, SliceGrid):
-        first = max(grid.gap_of(slices.start) - REACH, 0)
-        last = min(grid.gap_of(slices.stop - 1) + REACH, grid.gaps)
-        slices = slice(grid.good[first], grid.good[last] + 1)
+        first = max(grid.gap_of(slices.start) - SPLINE_RADIUS, 0)
+        last = min(grid.gap_of(slices.stop - 1) + SPLINE_RADIUS, grid.gaps)
+        slices = slice(grid.bounding_slices[first], grid.bounding_slices[last] + 1)
     shape = view.input.array.shape
-    region = slices, *expand(coarsened(window, view.scale), MARGIN, shape[1:])
+    region = slices, *expand(downscale_box(window, view.scale), CONTEXT_MARGIN, shape[1:])
     return view.smoothing.support(region, shape) if view.smoothing else region
 
 
@@ -150,6 +160,8 @@ def _excerpt_volume(path: Path, part: ExcerptVolume, values: NDArray[Any]) -> Vo
             raise StoreError(f"{path}: it lacks voxels that the report shows; delete it and start again")
         return values[relative_to(box, saved_box)]
 
-    metadata_class = RestoredFacts if part.facts.get("stage") == "restored" else VolumeFacts
+    metadata_class = RestoredMetadata if part.facts.get("stage") == "restored" else VolumeMetadata
     voxels = LazyVoxels(part.shape, values.dtype, read)
-    return Volume(path, cast(Array, voxels), part.voxel_size, parse_facts(metadata_class, part.facts, path))
+    return Volume(
+        path, cast(Array, voxels), part.voxel_size, parse_metadata(metadata_class, part.facts, path)
+    )

@@ -6,7 +6,7 @@ import json
 from pathlib import Path
 from typing import Any
 
-from emdiffuse.compat.checks import current_check
+from emdiffuse.compat.checks import upgrade_check
 from emdiffuse.config import Restoration, layout
 from emdiffuse.config.migrations import migrate
 from emdiffuse.runtime.errors import StoreError
@@ -44,7 +44,7 @@ def read_result(path: Path) -> dict[str, Any] | None:
     result = read_json(path)
     if not result:
         return result
-    return current_check(migrate("evaluation", result, path))
+    return upgrade_check(migrate("evaluation", result, path))
 
 
 def read_evaluation(results: Path, restoration: Restoration) -> dict[str, Any] | None:
@@ -58,6 +58,6 @@ def read_evaluation(results: Path, restoration: Restoration) -> dict[str, Any] |
     return evaluation
 
 
-def label_of(evaluation: dict[str, Any]) -> str:
+def evaluation_label(evaluation: dict[str, Any]) -> str:
     """Return the `Restoration.label` of an evaluation from `read_evaluation`."""
     return str(evaluation.get("name") or evaluation["model"])

@@ -11,15 +11,15 @@ from typing import Any
 from emdiffuse.compat.model_versions import version_used
 from emdiffuse.config import Config, Model, Restoration, layout
 from emdiffuse.config.instruments import Instrument
-from emdiffuse.evaluation.history import paragraph_of
-from emdiffuse.evaluation.procedure import Procedure, model_of
-from emdiffuse.evaluation.report.overview import Row
-from emdiffuse.evaluation.report.pictures import View
-from emdiffuse.evaluation.report.verdicts import gains_of
+from emdiffuse.evaluation.history import read_methods_paragraph
+from emdiffuse.evaluation.procedure import RestorationProcedure, cite_model_of_store
+from emdiffuse.evaluation.report.overview import RestorationRow
+from emdiffuse.evaluation.report.pictures import RestorationView
+from emdiffuse.evaluation.report.verdicts import result_gains
 from emdiffuse.evaluation.verdict import Gain
 from emdiffuse.models.description import WEIGHTS_FILE
-from emdiffuse.models.importing import same_weights
-from emdiffuse.runtime.wording import first_few, listed
+from emdiffuse.models.importing import have_same_weights
+from emdiffuse.runtime.wording import abbreviated_list, join_with_and
 
 MAX_LISTED_TESTS = 5
 """A common paragraph is followed by the tests of its restorations only if there are at most this many."""
@@ -55,46 +55,48 @@ REFERENCES = {
 """Citations (text, doi, subject), by the name of the metric, method, sampler or key that needs them."""
 
 
-def methods(results: Path, restorations: list[Row]) -> list[tuple[str, str]]:
+def methods_paragraphs(results: Path, restorations: list[RestorationRow]) -> list[tuple[str, str]]:
     """Return each distinct methods paragraph with its tests, after the names of the datasets it describes."""
     groups = defaultdict(list)
     for row in restorations:
-        stored_paragraph = paragraph_of(layout.restored(results, row.name, row.item.label))
+        stored_paragraph = read_methods_paragraph(layout.restored_store(results, row.name, row.item.label))
         groups[stored_paragraph or row.procedure.paragraph()].append(row)
     paragraphs = []
     for paragraph, rows in groups.items():
         names = list(dict.fromkeys(row.name for row in rows))
         tests = [_validation_sentence(row.result) for row in rows] if len(rows) <= MAX_LISTED_TESTS else []
         text = " ".join(part for part in [paragraph, *tests] if part)
-        paragraphs.append((first_few(names), text))
+        paragraphs.append((abbreviated_list(names), text))
     return paragraphs
 
 
-def procedure_shown(config: Config, restoration: Restoration, view: View) -> Procedure:
+def procedure_from_view(
+    config: Config, restoration: Restoration, view: RestorationView
+) -> RestorationProcedure:
     """Return how the result in a view was made."""
     result = view.restored
-    model = model_of(result.path, view.facts)
+    model = cite_model_of_store(result.path, view.facts)
     instrument_name = config.datasets[config.origin(restoration.dataset)].instrument
     instrument = Instrument(instrument_name) if instrument_name else None
-    return Procedure(view.facts, view.input.facts, view.grid, result.voxel_size, model, instrument)
+    return RestorationProcedure(view.facts, view.input.facts, view.grid, result.voxel_size, model, instrument)
 
 
-def origin_of(name: str, model: Model, folder: Path, metrics: Mapping[str, Any]) -> str:
+def describe_model_origin(name: str, model: Model, folder: Path, metrics: Mapping[str, Any]) -> str:
     """Say how the model in a folder was trained, or that fine-tuning did not change it."""
     start = model.training.init_from
-    data = listed(model.datasets)
+    data = join_with_and(model.datasets)
     if not start:
         return f"The model {name} was trained on {data}."
     if metrics.get("outlook", {}).get("kept_step") != 0:
         return f"The model {name} was fine-tuned from {start} on {data}."
     if (folder / WEIGHTS_FILE).exists():
-        start = version_used(start, partial(same_weights, folder)) or start
+        start = version_used(start, partial(have_same_weights, folder)) or start
     return f"The model {name} equals {start}, which fine-tuning on {data} did not improve."
 
 
 def _validation_sentence(result: dict[str, Any]) -> str | None:
     """Describe the outcome of an evaluation or a check, if it has one."""
-    gains = gains_of(result)
+    gains = result_gains(result)
     if result.get("kind") == "removed noise":
         return f"The noise that was removed from {result['dataset']} was examined for lost structure."
     amounts = " and ".join(_describe_gain(gain) for gain in gains if gain.interval)
@@ -117,7 +119,7 @@ def _describe_gain(gain: Gain) -> str:
     return f"{gain.amount} in {gain.measure} (95 % interval {gain.interval})"
 
 
-def references(config: Config, evaluations: list[dict[str, Any]]) -> list[tuple[str, str, str]]:
+def cited_references(config: Config, evaluations: list[dict[str, Any]]) -> list[tuple[str, str, str]]:
     """Return the publications that this run is based on."""
     samplers: list[str] = [
         restoration.sampler.name for restoration in config.restorations if restoration.sampler.name

@@ -9,12 +9,12 @@ from typing import Any
 from emdiffuse.config import Config, Restoration, layout
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.decision.record import ModelChoice
-from emdiffuse.evaluation.procedure import Procedure
-from emdiffuse.evaluation.report.captions import data_kind, restoration_name
-from emdiffuse.evaluation.report.shipped import shipped_beside
-from emdiffuse.evaluation.report.verdicts import gains_of, verdict_of, warning_of
-from emdiffuse.evaluation.verdict import Gain, overall, percent
-from emdiffuse.runtime.wording import first_few, in_letters
+from emdiffuse.evaluation.procedure import RestorationProcedure
+from emdiffuse.evaluation.report.captions import describe_data_kind, restoration_name
+from emdiffuse.evaluation.report.shipped import shipped_restorations
+from emdiffuse.evaluation.report.verdicts import check_warning, result_gains, summary_verdict
+from emdiffuse.evaluation.verdict import Gain, format_percent, overall_outcome
+from emdiffuse.runtime.wording import abbreviated_list, spell_count
 from emdiffuse.stores.findings import Finding
 
 IRREGULAR_PLURALS = {"is": "are", "has": "have"}
@@ -47,7 +47,7 @@ REMOVED_NOISE_PREDICATES = {
 """The predicates by outcome: against a ground truth, and in the checks without one."""
 
 
-class Row:
+class RestorationRow:
     """A restoration in the report.
 
     * item: its entry in the configuration.
@@ -57,11 +57,11 @@ class Row:
     * number: its position in the configuration, counted from 1.
     * choices: the decisions between a trained model and its fallback.
 
-    `restorations.gather` adds what comes from the voxels: the `procedure`, and for some rows `thumbnails` or
-    a `section`.
+    `restorations.restoration_rows` adds what comes from the voxels: the `procedure`, and for some rows
+    `thumbnails` or a `section`.
     """
 
-    procedure: Procedure
+    procedure: RestorationProcedure
     thumbnails: dict[str, Any]
 
     def __init__(
@@ -84,16 +84,16 @@ class Row:
 
         self.name = item.dataset
         self.model = restoration_name(config, item)
-        self.path = layout.restored(layout.RESULTS, item.dataset, item.label).as_posix()
-        self.data_kind = data_kind(config, [item.dataset])
+        self.path = layout.restored_store(layout.RESULTS, item.dataset, item.label).as_posix()
+        self.data_kind = describe_data_kind(config, [item.dataset])
         self.done = _task_summary(config, item)
         self.trust = _describe_uncertainty(item, result)
 
-        gains = gains_of(result)
+        gains = result_gains(result)
         self.gains = gains
-        self.verdict = verdict_of(result)
-        outcome = overall(gains) if gains else "unmeasured"
-        self.outcome: str = "warning" if warning_of(result) else outcome
+        self.verdict = summary_verdict(result)
+        outcome = overall_outcome(gains) if gains else "unmeasured"
+        self.outcome: str = "warning" if check_warning(result) else outcome
         if _is_sample_beside_mean(config, item):  # the model is judged by that mean
             shipped = None
             self.shipped = None
@@ -102,7 +102,7 @@ class Row:
                 self.verdict = "A sample, which trades PSNR for texture"
         self.warns = self.outcome in ("worse", "warning")
         self.is_open = any(finding.is_open for finding in findings)
-        self.repeats = bool(shipped and shipped.identical and shipped_beside(config, item))
+        self.repeats = bool(shipped and shipped.identical and shipped_restorations(config, item))
 
 
 def _is_sample_beside_mean(config: Config, item: Restoration) -> bool:
@@ -113,12 +113,12 @@ def _is_sample_beside_mean(config: Config, item: Restoration) -> bool:
     return is_sample(item) and not all(is_sample(other) for other in others)
 
 
-def summary(rows: list[Row]) -> str:
+def summarise_restorations(rows: list[RestorationRow]) -> str:
     """Return one sentence that compares the restorations with the best classical methods."""
     if not rows:
         return "There are no restorations to report."
     counts = Counter(_predicate(row) for row in rows)
-    total = in_letters(len(rows))
+    total = spell_count(len(rows))
     if len(counts) == 1:
         (predicate,) = counts
         subjects = {1: "The restoration", 2: "Both restorations"}
@@ -126,28 +126,28 @@ def summary(rows: list[Row]) -> str:
         sentence = f"{subject} {_conjugated(predicate, len(rows))}."
     else:
         *others, last = [
-            f"{in_letters(count)} {_conjugated(predicate, count)}"
+            f"{spell_count(count)} {_conjugated(predicate, count)}"
             for predicate, count in counts.most_common()
         ]
         sentence = f"Of the {total} restorations, {', '.join(others)}, and {last}."
     return " ".join([sentence, *_choice_summary(rows), *_training_summary(rows)])
 
 
-def soundness(findings: dict[str, list[Finding]]) -> str:
+def describe_data_quality(findings: dict[str, list[Finding]]) -> str:
     """Return one sentence on the findings of all stacks, if there are any stacks."""
     if not findings:
         return ""
     if names := [name for name in findings if any(finding.is_open for finding in findings[name])]:
-        return f"Some defects of {first_few(names, 5)} are still in the result; they are listed below."
+        return f"Some defects of {abbreviated_list(names, 5)} are still in the result; they are listed below."
     if any(findings.values()):
         return "The defects that were found in the slices are corrected or harmless."
     return "No defect was found in the slices."
 
 
-def _predicate(row: Row) -> str:
+def _predicate(row: RestorationRow) -> str:
     """Return what is known about a restoration. One that repeats the shipped model's is no new evidence."""
     if row.repeats:
-        return "is identical to that of the shipped model"
+        return "is identical to that of the pretrained model"
     test = row.result.get("kind")
     outcome = row.outcome
     if test == "left-out slices" and outcome in INTERPOLATION_PHRASES:
@@ -166,7 +166,7 @@ def _conjugated(predicate: str, count: int) -> str:
     return predicate if count == 1 else f"{plural} {rest}"
 
 
-def _choice_summary(rows: list[Row]) -> list[str]:
+def _choice_summary(rows: list[RestorationRow]) -> list[str]:
     """Return a sentence for each trained model that was not used on some datasets."""
     rejected = defaultdict(list)
     for row in rows:
@@ -174,25 +174,25 @@ def _choice_summary(rows: list[Row]) -> list[str]:
             if not choice.use_trained:
                 rejected[choice.trained, choice.fallback].append(row.name)
     return [
-        f"On {first_few(names, 5)}, the trained model '{trained}' was no better than {fallback}, which was "
-        "used instead."
+        f"On {abbreviated_list(names, 5)}, the trained model '{trained}' was no better than {fallback}, "
+        "which was used instead."
         for (trained, fallback), names in rejected.items()
     ]
 
 
-def _training_summary(rows: list[Row]) -> list[str]:
+def _training_summary(rows: list[RestorationRow]) -> list[str]:
     """Return a sentence on how often a trained model is better than the shipped one, if any was trained."""
     outcomes = [row.shipped.outcome for row in rows if row.shipped]
     compared = [outcome for outcome in outcomes if outcome in ("better", "worse", "same")]
     if not compared:
-        return ["Whether training gained anything over the shipped model is unknown."] if outcomes else []
+        return ["Whether training gained anything over the pretrained model is unknown."] if outcomes else []
     scope = " on the test data" if any(row.choices for row in rows) else ""
     better = compared.count("better")
     count = len(compared)
     if not better:
-        return [f"Training did not improve on the shipped model{scope}."]
+        return [f"Training did not improve on the pretrained model{scope}."]
     portion = f" in {better} of {count} comparisons" if better < count else ""
-    return [f"Training improved on the shipped model{scope}{portion}."]
+    return [f"Training improved on the pretrained model{scope}{portion}."]
 
 
 def _task_summary(config: Config, item: Restoration) -> str:
@@ -210,9 +210,9 @@ def _describe_uncertainty(item: Restoration, result: dict[str, Any]) -> str:
             return f"Spread of {item.sampler.samples} diffusion samples"
         return "Predicted error" if item.sampler.uncertainty else ""
     nominal = 1 - item.calibration.alpha
-    intervals = f"Calibrated {percent(nominal)} intervals"
+    intervals = f"Calibrated {format_percent(nominal)} intervals"
     coverage = (result.get("trust") or {}).get("coverage")
     if not coverage:
         return intervals
     only = "only " if coverage[0]["high"] < nominal else ""
-    return f"{intervals}, which contain {only}{percent(coverage[0]['mean'], 1)} of the true values"
+    return f"{intervals}, which contain {only}{format_percent(coverage[0]['mean'], 1)} of the true values"

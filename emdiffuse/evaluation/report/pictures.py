@@ -26,21 +26,21 @@ import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.config import Config, Restoration, layout
-from emdiffuse.core.boxes import Box, central_slice, coarsened, shape_of, slice_around
+from emdiffuse.core.boxes import Box, central_slice, downscale_box, shape_of, slice_around
 from emdiffuse.core.slice_grid import ImageStack, SliceGrid
 from emdiffuse.evaluation.baselines import compute_baseline
-from emdiffuse.evaluation.blocks import PLANES
-from emdiffuse.evaluation.comparison import grid_of, open_uncertainty
-from emdiffuse.evaluation.methods import beside
-from emdiffuse.evaluation.metrics.structures import segment
-from emdiffuse.evaluation.procedure import restoration_facts
+from emdiffuse.evaluation.blocks import PLANE_NORMAL_AXES
+from emdiffuse.evaluation.comparison import open_uncertainty, output_grid
+from emdiffuse.evaluation.methods import other_model_method
+from emdiffuse.evaluation.metrics.structures import segment_structures
+from emdiffuse.evaluation.procedure import restoration_metadata
 from emdiffuse.evaluation.smoothing import Smoothing
-from emdiffuse.evaluation.truth_alignment import view_of
+from emdiffuse.evaluation.truth_alignment import shifted_view
 from emdiffuse.imaging import figures
 from emdiffuse.imaging.sampling import tissue_field
-from emdiffuse.imaging.warping import binned
-from emdiffuse.stores.facts import RestoredFacts
-from emdiffuse.stores.placement import known_size
+from emdiffuse.imaging.warping import bin_image
+from emdiffuse.stores.facts import RestoredMetadata
+from emdiffuse.stores.placement import known_pixel_size
 from emdiffuse.stores.volume import Volume, open_volume
 
 WEBP_QUALITIES = (None, 98, 96, 94, 92, 90, 87, 84, 80, 75, 68, 60)
@@ -49,14 +49,14 @@ LOSSLESS_OPTIONS: dict[str, Any] = {"lossless": True, "level": 25, "method": 2}
 """Low encoder effort: on EM images the default takes three times as long and saves 0.3 %."""
 BYTES_PER_PIXEL = 16
 """Bytes per pixel of the region that all images together may take, with few slices in the viewer."""
-SIDE = 320
+MAX_REGION_SIDE = 320
 """Largest side of the region that is shown, in pixels."""
 CARD_BYTES = 200_000
 """Budget of the pictures of a restoration on the first screen."""
 
 
 @dataclass(frozen=True)
-class View:
+class RestorationView:
     """The volumes of a restoration, and the region that is shown.
 
     * volumes: the volumes, by the name of their method
@@ -98,7 +98,7 @@ class View:
     @property
     def pixel_size(self) -> float | None:
         """Side of a restored pixel in nm, or None if the raw data did not state it."""
-        is_known = known_size(self.input.voxel_size[2]) is not None
+        is_known = known_pixel_size(self.input.voxel_size[2]) is not None
         return self.voxel if is_known else None
 
     def position(self, axis: int, index: int) -> str:
@@ -119,7 +119,7 @@ class View:
         return "linear"
 
     @property
-    def facts(self) -> RestoredFacts:
+    def facts(self) -> RestoredMetadata:
         """Metadata of the restored volume."""
         return self.restored.restoration
 
@@ -160,24 +160,24 @@ class View:
 
 def affordable_side(budget: int) -> int:
     """Return the side of the largest region whose images fit into a budget of bytes."""
-    return min(SIDE, math.isqrt(budget // BYTES_PER_PIXEL))
+    return min(MAX_REGION_SIDE, math.isqrt(budget // BYTES_PER_PIXEL))
 
 
 def open_view(
     config: Config, restoration: Restoration, results: Path, scores: dict[str, Any], side: int
-) -> View:
+) -> RestorationView:
     """Open the volumes of a restoration, and choose a region in the tissue, at most `side` voxels a side.
 
     The shifts of the truth and the tuned filter are taken from the `scores`, if these are an evaluation.
     """
-    source = layout.registered(results, config.input_store(restoration))
+    source = layout.registered_store(results, config.input_store(restoration))
     if restoration.real_slices:
-        source = layout.restored(results, restoration.dataset, restoration.real_slices)
+        source = layout.restored_store(results, restoration.dataset, restoration.real_slices)
     volumes = {"input": open_volume(source), **open_results(config, restoration, results)}
     if config.truth(restoration):
-        unshifted_truth = open_volume(layout.registered(results, config.truth_store(restoration)))
-        volumes["truth"] = view_of(unshifted_truth, shifts=np.array(scores.get("truth_shifts", [])))
-    grid = grid_of(volumes["input"], config.models[restoration.model].task)
+        unshifted_truth = open_volume(layout.registered_store(results, config.truth_store(restoration)))
+        volumes["truth"] = shifted_view(unshifted_truth, shifts=np.array(scores.get("truth_shifts", [])))
+    grid = output_grid(volumes["input"], config.models[restoration.model].task)
 
     # Choose a box that holds a generated slice, and lies within the tissue.
     z = _middle_slice(grid)
@@ -187,24 +187,26 @@ def open_view(
     window = tissue_field(volumes["restored"].array, side)
     box = slices, *window
     middle = (z, *((part.start + part.stop) // 2 for part in window))
-    return View(volumes, grid, box, middle, _display_limits(volumes, window), smoothing_of(scores))
+    return RestorationView(
+        volumes, grid, box, middle, _display_limits(volumes, window), tuned_smoothing(scores)
+    )
 
 
 def open_results(config: Config, restoration: Restoration, results: Path) -> dict[str, Volume]:
     """Open a restored volume, its uncertainty, and the other restorations that are shown beside it."""
-    store = layout.restored(results, restoration.dataset, restoration.label)
+    store = layout.restored_store(results, restoration.dataset, restoration.label)
     restored = open_volume(store)
-    volumes = {"restored": replace(restored, facts=restoration_facts(restored))}
+    volumes = {"restored": replace(restored, facts=restoration_metadata(restored))}
     if uncertainty := open_uncertainty(store):
         volumes["uncertainty"] = uncertainty
     for other in config.beside(restoration):
-        result = open_volume(layout.restored(results, other.dataset, other.label))
+        result = open_volume(layout.restored_store(results, other.dataset, other.label))
         if result.array.shape == restored.array.shape:  # models may enlarge by different factors
-            volumes[beside(other.label)] = result
+            volumes[other_model_method(other.label)] = result
     return volumes
 
 
-def smoothing_of(scores: dict[str, Any]) -> Smoothing | None:
+def tuned_smoothing(scores: dict[str, Any]) -> Smoothing | None:
     """Return the filter that was tuned against the ground truth, if the scores are an evaluation."""
     return Smoothing(**scores["smoothing"]) if "smoothing" in scores else None
 
@@ -220,30 +222,30 @@ def _display_limits(volumes: dict[str, Volume], window: Sequence[slice]) -> tupl
     """Return the intensities to show as black and white, from the ground truth or else the input."""
     reference = volumes.get("truth", volumes["input"]).array
     scale = volumes["restored"].array.shape[1] // reference.shape[1]
-    window = coarsened(window, scale)
+    window = downscale_box(window, scale)
     indices = np.unique(np.linspace(0, reference.shape[0] - 1, 16).astype(int))
     sample = [reference[(slice(z, z + 1), *window)] for z in indices.tolist()]
-    return contrast_of(np.concatenate(sample))
+    return display_limits(np.concatenate(sample))
 
 
-def contrast_of(values: NDArray[Any]) -> tuple[float, float]:
+def display_limits(values: NDArray[Any]) -> tuple[float, float]:
     """Return the intensities to show as black and white, which differ even for a blank image."""
     low, high = figures.display_range(values)
     return low, high if high > low else low + 1
 
 
-def side_by_side(view: View, names: Sequence[str], budget: int) -> dict[str, Any]:
+def side_by_side(view: RestorationView, names: Sequence[str], budget: int) -> dict[str, Any]:
     """Return pictures of some methods, in the plane that changes most: xz if gaps were filled, else xy."""
     plane = "xy" if view.images else "xz"
-    axis = PLANES[plane]
+    axis = PLANE_NORMAL_AXES[plane]
     planes = [to_gray(view.plane(name, axis), *view.contrast) for name in names]
     *_, width = shape_of(view.box)
-    bar = scale_bar(width, view.pixel_size)
-    pictures = dict(zip(names, encode(planes, budget), strict=True))
+    bar = scale_bar_fields(width, view.pixel_size)
+    pictures = dict(zip(names, encode_webp(planes, budget), strict=True))
     return {"pictures": pictures, "plane": plane, "bar": bar}
 
 
-def card(view: View, evaluation: dict[str, Any] | None) -> dict[str, Any]:
+def overview_pictures(view: RestorationView, evaluation: dict[str, Any] | None) -> dict[str, Any]:
     """Return the pictures of the input, the best or usual baseline, the result, a sample and the truth."""
     baseline = evaluation["best"]["psnr"]["method"] if evaluation else view.baseline
     if baseline in ("input", "bm3d"):  # one is shown anyway, and the other may not be installed
@@ -253,8 +255,8 @@ def card(view: View, evaluation: dict[str, Any] | None) -> dict[str, Any]:
     return side_by_side(view, ["input", baseline, "restored", *sample, *truth], CARD_BYTES)
 
 
-def panels(
-    view: View, names: list[str], budget: int, hatched: NDArray[np.float32] | None
+def panel_rows(
+    view: RestorationView, names: list[str], budget: int, hatched: NDArray[np.float32] | None
 ) -> tuple[list[dict[str, Any]], float | None]:
     """Return the rows of images of a restoration, and the error that is shown as white, if there is a truth.
 
@@ -287,12 +289,12 @@ def panels(
 
     # Encode all images together, so that they get the same quality.
     pictures = [to_gray(values, *row.contrast) for row in rows for values in row.cells.values()]
-    encoded = iter(encode(pictures, budget))
+    encoded = iter(encode_webp(pictures, budget))
     template_rows = []
     for row in rows:
         height, width = next(iter(row.cells.values())).shape
         cells = {name: next(encoded) for name in row.cells}
-        bar = scale_bar(width, view.pixel_size)
+        bar = scale_bar_fields(width, view.pixel_size)
         template_rows.append(
             {"kind": row.kind, "at": row.position, "bar": bar, "wide": width >= 2 * height, "cells": cells}
         )
@@ -308,18 +310,18 @@ class _PanelRow(NamedTuple):
     contrast: tuple[float, float]
 
 
-def _row_of_plane(view: View, names: list[str], plane: str) -> _PanelRow:
+def _row_of_plane(view: RestorationView, names: list[str], plane: str) -> _PanelRow:
     """Return the middle plane of an orientation."""
-    axis = PLANES[plane]
+    axis = PLANE_NORMAL_AXES[plane]
     cells = {name: view.plane(name, axis) for name in names}
     return _PanelRow(plane, view.position(axis, view.middle[axis]), cells, view.contrast)
 
 
-def _row_of_section(view: View, grid: SliceGrid) -> _PanelRow:
+def _row_of_section(view: RestorationView, grid: SliceGrid) -> _PanelRow:
     """Return a measured slice, the result averaged over its thickness, and their difference on mid-grey."""
     z, _ = grid.beside(view.middle[0])
     window = view.box[1:]
-    first, weights = grid.integrated(z)
+    first, weights = grid.integration_weights(z)
     (measured,) = np.nan_to_num(view.input.array[slice(z, z + 1), *window].astype(np.float32))
     averaged = np.tensordot(weights, view.read("restored", (slice(first, first + len(weights)), *window)), 1)
     removed = measured - averaged + np.mean(view.contrast)
@@ -327,7 +329,7 @@ def _row_of_section(view: View, grid: SliceGrid) -> _PanelRow:
     return _PanelRow("section", f"slice {z}", cells, view.contrast)
 
 
-def _row_of_differences(view: View, xy_row: _PanelRow) -> _PanelRow:
+def _row_of_differences(view: RestorationView, xy_row: _PanelRow) -> _PanelRow:
     """Return the absolute errors of a row's images against its truth, and any predicted uncertainty."""
     truth = xy_row.cells["truth"]
     errors = {name: np.abs(values - truth) for name, values in xy_row.cells.items() if name != "truth"}
@@ -341,7 +343,7 @@ def _row_of_differences(view: View, xy_row: _PanelRow) -> _PanelRow:
 
 def _segmentation_picture(plane: NDArray[np.float32], voxel: float) -> NDArray[np.float32]:
     """Return the segmentation of a plane: membranes white, large dark regions grey."""
-    masks = segment(plane, voxel)
+    masks = segment_structures(plane, voxel)
     return np.where(masks["membranes"], 255, np.where(masks["dark"], 120, 0)).astype(np.float32)
 
 
@@ -351,7 +353,7 @@ def to_gray(values: NDArray[Any], black: float, white: float) -> NDArray[np.uint
     return np.rint((shown - np.float32(black)) * np.float32(255 / (white - black))).astype(np.uint8)
 
 
-def encode(pictures: list[NDArray[np.uint8]], budget: int) -> list[str]:
+def encode_webp(pictures: list[NDArray[np.uint8]], budget: int) -> list[str]:
     """Return grey images as data URIs, in the best quality that stays within the budget in bytes."""
 
     @cache
@@ -368,14 +370,14 @@ def encode(pictures: list[NDArray[np.uint8]], budget: int) -> list[str]:
     return [data_uri(data) for data in encoded(best)]
 
 
-def encode_within(pictures: list[NDArray[np.uint8]], budget: int) -> list[str]:
-    """Return grey images as `encode` does, but halve their size until they fit."""
+def encode_webp_within_budget(pictures: list[NDArray[np.uint8]], budget: int) -> list[str]:
+    """Return grey images as `encode_webp` does, but halve their size until they fit."""
     while True:
-        encoded = encode(pictures, budget)
+        encoded = encode_webp(pictures, budget)
         size = sum(picture_bytes(uri) for uri in encoded)
         if size <= budget or min(min(picture.shape) for picture in pictures) < 2:
             return encoded
-        pictures = [binned(picture, 2).astype(np.uint8) for picture in pictures]
+        pictures = [bin_image(picture, 2).astype(np.uint8) for picture in pictures]
 
 
 def data_uri(data: bytes, kind: str = "webp") -> str:
@@ -388,7 +390,7 @@ def picture_bytes(picture: str) -> int:
     return len(picture.partition(",")[2].rstrip("=")) * 3 // 4
 
 
-def scale_bar(pixels: int, pixel_size: float | None) -> dict[str, Any]:
+def scale_bar_fields(pixels: int, pixel_size: float | None) -> dict[str, Any]:
     """Return the scale bar of an image for the template: its width in percent, and its label."""
     fraction, text = figures.scale_bar(pixels, pixel_size)
     return {"percent": round(100 * fraction, 3), "text": text}

@@ -19,24 +19,24 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from emdiffuse.config import Config, layout
-from emdiffuse.config.stages import STAGES
+from emdiffuse.config.stages import RULES_BY_STAGE
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.evaluation.report.captions import raw_source
-from emdiffuse.evaluation.report.settings import datasets_of, models_of
+from emdiffuse.evaluation.report.settings import models_in_use, used_datasets
 from emdiffuse.runtime.errors import StoreError
-from emdiffuse.runtime.progress import clock
-from emdiffuse.runtime.wording import listed
-from emdiffuse.stores.provenance import read_record
+from emdiffuse.runtime.progress import format_clock
+from emdiffuse.runtime.wording import join_with_and
+from emdiffuse.stores.provenance import read_raw_metadata
 
 MAX_LISTED_NAMES = 5
 """Maximum number of names in a list."""
-Work = Iterator[tuple[str, str, str]]
+StageEntries = Iterator[tuple[str, str, str]]
 """Entries of a stage, a sentence on what it did, and a name for the placeholder in that sentence."""
 
 
-def pipeline(config: Config, results: Path, times: list[dict[str, Any]]) -> list[dict[str, Any]]:
+def pipeline_rows(config: Config, results: Path, times: list[dict[str, Any]]) -> list[dict[str, Any]]:
     """Return a row for each stage that had any work; `times` are the `stage_times` of the rules."""
-    stages: dict[str, dict[str, list[str]]] = {stage: defaultdict(list) for stage in STAGES}
+    stages: dict[str, dict[str, list[str]]] = {stage: defaultdict(list) for stage in RULES_BY_STAGE}
     for stage, sentence, name in (
         *_preparation_entries(config, results),
         *_training_entries(config),
@@ -45,8 +45,8 @@ def pipeline(config: Config, results: Path, times: list[dict[str, Any]]) -> list
         stages[stage][sentence].append(name)
     rows = []
     for stage, work in stages.items():
-        rules = [row for row in times if row["stage"] in STAGES[stage]]
-        time = clock(sum(row["seconds"] for row in rules)) if rules else None
+        rules = [row for row in times if row["stage"] in RULES_BY_STAGE[stage]]
+        time = format_clock(sum(row["seconds"] for row in rules)) if rules else None
         memory = max((row["memory"] for row in rules if row["memory"]), default=None)
         if sentences := [sentence.format(_list_names(names)) for sentence, names in work.items()]:
             rows.append({"stage": stage, "sentences": sentences, "time": time, "memory": memory})
@@ -57,13 +57,13 @@ def _list_names(names: list[str]) -> str:
     names = list(dict.fromkeys(names))
     if len(names) > MAX_LISTED_NAMES:
         names = [*names[: MAX_LISTED_NAMES - 1], f"{len(names) - MAX_LISTED_NAMES + 1} more"]
-    return listed(names)
+    return join_with_and(names)
 
 
-def _preparation_entries(config: Config, results: Path) -> Work:
+def _preparation_entries(config: Config, results: Path) -> StageEntries:
     references = (restoration.second_scan or config.truth(restoration) for restoration in config.restorations)
     truths = (name for name in references if name)
-    for name in dict.fromkeys([*datasets_of(config), *truths]):
+    for name in dict.fromkeys([*used_datasets(config), *truths]):
         yield (
             "Acquire",
             "Converted the raw data in {} to OME-Zarr.",
@@ -73,11 +73,11 @@ def _preparation_entries(config: Config, results: Path) -> Work:
             yield "Acquire", "Simulated anisotropic slices for {}.", name
         elif config.datasets[name].degrade:
             yield "Acquire", "Simulated noisy or coarse scans for {}.", name
-        store = layout.registered(results, name)
+        store = layout.registered_store(results, name)
         if not (store / "zarr.json").exists():
-            store = layout.kept_metadata(results, store)
+            store = layout.metadata_copy(results, store)
         with suppress(StoreError):  # a ground truth of pairs has no such store
-            yield from _alignment_entries(name, read_record(store))
+            yield from _alignment_entries(name, read_raw_metadata(store))
 
 
 def _short_source_name(source: str) -> str:
@@ -86,7 +86,7 @@ def _short_source_name(source: str) -> str:
     return Path(path.parent.name, path.name).as_posix()
 
 
-def _alignment_entries(name: str, metadata: dict[str, Any]) -> Work:
+def _alignment_entries(name: str, metadata: dict[str, Any]) -> StageEntries:
     """Yield the entry on the alignment of a dataset; separate images have none."""
     if metadata.get("kind") == "pairs":
         yield "Register", "Registered the image pairs of {}.", name
@@ -96,8 +96,8 @@ def _alignment_entries(name: str, metadata: dict[str, Any]) -> Work:
         yield "Register", "Checked the alignment of {}, and moved no slice.", name
 
 
-def _training_entries(config: Config) -> Work:
-    for name in models_of(config):
+def _training_entries(config: Config) -> StageEntries:
+    for name in models_in_use(config):
         model = config.models[name]
         if model.weights:
             continue
@@ -108,7 +108,7 @@ def _training_entries(config: Config) -> Work:
         yield "Train", "Fine-tuned the model {}." if start else "Trained the model {} from scratch.", name
 
 
-def _restoration_entries(config: Config) -> Work:
+def _restoration_entries(config: Config) -> StageEntries:
     for restoration in config.restorations:
         task = TASKS[config.models[restoration.model].task]
         action = "Enlarged" if task.scale > 1 else "Denoised"
@@ -135,7 +135,7 @@ def stage_times(results: Path, names: set[str], training: dict[str, float]) -> l
     * training: the seconds that each model's training run recorded itself
     """
     rows = []
-    for rule in (rule for rules in STAGES.values() for rule in rules):
+    for rule in (rule for rules in RULES_BY_STAGE.values() for rule in rules):
         seconds = []
         memory = []
         for name, job in _benchmarked_jobs(layout.benchmarks(results) / rule, names):

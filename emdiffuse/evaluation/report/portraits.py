@@ -16,19 +16,19 @@ from numpy.typing import NDArray
 from emdiffuse.acquisition.defects import evidence
 from emdiffuse.acquisition.defects.changes import find_changes
 from emdiffuse.acquisition.defects.damage_search import findings_of_damage
-from emdiffuse.acquisition.defects.screening import classify
+from emdiffuse.acquisition.defects.screening import classify_slices
 from emdiffuse.config import Config, layout
 from emdiffuse.config.settings import Section
-from emdiffuse.evaluation.findings import findings_of, stored_facts
-from emdiffuse.evaluation.report.excerpts import NOT_WRITABLE
+from emdiffuse.evaluation.findings import dataset_findings, stored_metadata
+from emdiffuse.evaluation.report.excerpts import WRITE_ERRORS
 from emdiffuse.evaluation.report.side_views import Plane, affordable_columns, side_view
 from emdiffuse.imaging.sampling import tissue_field
 from emdiffuse.registration.stacks.alignment_check import CachedVolume
 from emdiffuse.runtime.errors import DataError
-from emdiffuse.stores.findings import CHANGES, TURNS, Finding, slices_of
+from emdiffuse.stores.findings import ORIENTATION_KINDS, QUALITY_KINDS, Finding, affected_slices
 from emdiffuse.stores.metadata import is_finished
 from emdiffuse.stores.provenance import digest
-from emdiffuse.stores.record import record_of
+from emdiffuse.stores.record import cell_statistics
 from emdiffuse.stores.volume import Volume, open_volume
 
 SLICE_MEASURES = ("tissue", "brightness", "contrast", "noise", "sharpness")
@@ -52,16 +52,16 @@ class PortraitHeader(Section):
     changes: tuple[Finding, ...]
 
 
-class Portrait(NamedTuple):
+class StackPortrait(NamedTuple):
     """A side view (z, x) as acquired, the measures of each slice, and the pictures of the findings."""
 
     header: PortraitHeader
     side: Plane
     curves: dict[str, NDArray[np.float32]]
-    pictures: evidence.Pictures
+    pictures: evidence.FindingPictures
 
 
-def stacks_of(config: Config) -> list[str]:
+def stack_datasets(config: Config) -> list[str]:
     """Return the restored datasets whose images are consecutive slices."""
     names = []
     for item in config.restorations:
@@ -71,11 +71,11 @@ def stacks_of(config: Config) -> list[str]:
     return list(dict.fromkeys(names))
 
 
-def portrait_of(results: Path, dataset: str) -> Portrait | None:
+def load_or_make_portrait(results: Path, dataset: str) -> StackPortrait | None:
     """Return the portrait of a stack, and save it; None if the stores were deleted before one was saved."""
     path = layout.portrait(results, dataset)
-    stores = (layout.acquired(results, dataset), layout.registered(results, dataset))
-    metadata = [stored_facts(results, store) for store in stores]
+    stores = (layout.acquired_store(results, dataset), layout.registered_store(results, dataset))
+    metadata = [stored_metadata(results, store) for store in stores]
     stores_hash = digest(*(entry for entry in metadata if entry))
     saved = _portrait_from_arrays(evidence.load_arrays(path))
     if saved and saved.header.made == stores_hash:
@@ -83,44 +83,44 @@ def portrait_of(results: Path, dataset: str) -> Portrait | None:
     volumes = [open_volume(store) for store in stores if is_finished(store)]
     if not volumes:
         return None
-    portrait = _make_portrait(volumes[0], volumes[-1], findings_of(results, dataset), stores_hash)
+    portrait = _make_portrait(volumes[0], volumes[-1], dataset_findings(results, dataset), stores_hash)
     arrays = {"header": portrait.header.model_dump_json(), "side": portrait.side}
-    with suppress(*NOT_WRITABLE):
+    with suppress(*WRITE_ERRORS):
         evidence.save_arrays(path, arrays | portrait.curves | portrait.pictures)
     return portrait
 
 
-def _portrait_from_arrays(arrays: dict[str, NDArray[Any]]) -> Portrait | None:
+def _portrait_from_arrays(arrays: dict[str, NDArray[Any]]) -> StackPortrait | None:
     with suppress(KeyError, ValueError):
         header = PortraitHeader.model_validate_json(arrays.pop("header").item())
         curves = {name: arrays.pop(name) for name in SLICE_MEASURES}
-        return Portrait(header, arrays.pop("side"), curves, arrays)
+        return StackPortrait(header, arrays.pop("side"), curves, arrays)
     return None
 
 
 def _make_portrait(
     acquired: Volume, registered: Volume, findings: list[Finding], stores_hash: str
-) -> Portrait:
+) -> StackPortrait:
     # Take the curves of the slices. Stores of earlier versions still have to be examined.
     array = acquired.array
     is_examined = acquired.facts.findings is not None
     curves = dict.fromkeys(SLICE_MEASURES, np.full(array.shape[0], np.nan, np.float32))
     changes = []
     if is_examined or prod(array.shape) <= MAX_UNMEASURED_VOXELS:
-        record = record_of(registered)
+        record = cell_statistics(registered)
         measures = record.curves()
         curves = {name: getattr(measures, name) for name in SLICE_MEASURES}
         if not is_examined:
             with suppress(DataError):  # slices with NaN cannot be compared
-                odd, _ = classify(CachedVolume(acquired))
+                odd, _ = classify_slices(CachedVolume(acquired))
                 changes = findings_of_damage(odd.damage)
-            changes += find_changes(record, slices_of(changes))
+            changes += find_changes(record, affected_slices(changes))
 
     # Collect the pictures of all findings.
-    tissue = tissue_field(array, evidence.SIDE, acquired.valid)
-    kinds = ("displaced", "unrelated", *TURNS, *CHANGES)
+    tissue = tissue_field(array, evidence.PICTURE_SIDE, acquired.valid)
+    kinds = ("displaced", "unrelated", *ORIENTATION_KINDS, *QUALITY_KINDS)
     alignment_findings = [finding for finding in findings if finding.kind in kinds]
-    pictures = evidence.load_arrays(acquired.path / evidence.FILE)
+    pictures = evidence.load_arrays(acquired.path / evidence.PICTURES_FILE)
     pictures |= evidence.take_pictures(array, changes, tissue)
     pictures |= evidence.take_pictures(registered.array, alignment_findings, tissue)
 
@@ -131,4 +131,4 @@ def _make_portrait(
     side[list(acquired.facts.missing)] = np.nan  # the store has copies of their neighbours
     limits = (columns.start, columns.stop)
     header = PortraitHeader(made=stores_hash, shape=array.shape, row=row, columns=limits, changes=changes)
-    return Portrait(header, side, curves, pictures)
+    return StackPortrait(header, side, curves, pictures)

@@ -9,52 +9,55 @@ from typing import Any
 from emdiffuse.config import Config, layout
 from emdiffuse.config.shipped import shipped_model_for
 from emdiffuse.config.tasks import TASKS
-from emdiffuse.evaluation.report.captions import data_kind
-from emdiffuse.evaluation.report.charts import chart
+from emdiffuse.evaluation.report.captions import describe_data_kind
+from emdiffuse.evaluation.report.charts import training_chart
 from emdiffuse.evaluation.report.files import read_json
 from emdiffuse.evaluation.report.pictures import data_uri
-from emdiffuse.evaluation.report.portraits import stacks_of
-from emdiffuse.evaluation.report.settings import datasets_of
-from emdiffuse.evaluation.report.shipped import with_datasets
-from emdiffuse.evaluation.report.tables import field_rows
-from emdiffuse.evaluation.verdict import Gain, against_shipped
-from emdiffuse.runtime.progress import duration
+from emdiffuse.evaluation.report.portraits import stack_datasets
+from emdiffuse.evaluation.report.settings import used_datasets
+from emdiffuse.evaluation.report.shipped import gains_naming_datasets
+from emdiffuse.evaluation.report.tables import pair_rows
+from emdiffuse.evaluation.verdict import Gain, verdict_against_shipped
+from emdiffuse.runtime.progress import format_duration
 
-LISTED = 12
+MAX_SHOWN_DATASETS = 12
 """Maximum number of datasets whose alignment is shown."""
 TRAINING_FORMATTERS: dict[str, Callable[[Any], str]] = {
     "steps": "{} steps".format,
-    "seconds": duration,
+    "seconds": format_duration,
     "device": "on {}".format,
     "learned": str,
 }
 """Formatters of the metrics that the summary line of a training run states."""
 
 
-def alignable(config: Config) -> list[str]:
+def datasets_with_alignment_section(config: Config) -> list[str]:
     """Return the pairs, and the volumes that are only trained on; restored stacks have their own section."""
-    stacks = set(stacks_of(config))
-    return [name for name in datasets_of(config) if not (config.datasets[name].images or name in stacks)]
+    stacks = set(stack_datasets(config))
+    return [name for name in used_datasets(config) if not (config.datasets[name].images or name in stacks)]
 
 
-def alignments(config: Config, results: Path) -> list[dict[str, Any]]:
+def alignment_sections(config: Config, results: Path) -> list[dict[str, Any]]:
     """Return the sections on the alignment of the first few datasets, misaligned ones first."""
-    qualities = {name: read_json(layout.alignment_quality(results, name)) for name in alignable(config)}
+    qualities = {
+        name: read_json(layout.alignment_quality(results, name))
+        for name in datasets_with_alignment_section(config)
+    }
     names = sorted(qualities, key=lambda name: (qualities[name] or {}).get("aligned") is not False)
     return [
         {
             "name": name,
-            "data_kind": data_kind(config, [name]),
+            "data_kind": describe_data_kind(config, [name]),
             "conclusion": quality.get("conclusion"),
             "image": _png_data_uri(layout.alignment_quality(results, name).with_suffix(".png")),
-            "fields": field_rows(quality.get("fields", [])),
+            "fields": pair_rows(quality.get("fields", [])),
         }
-        for name in names[:LISTED]
+        for name in names[:MAX_SHOWN_DATASETS]
         if (quality := qualities[name]) is not None
     ]
 
 
-def training(
+def training_section(
     config: Config, experiments: Path, name: str, metrics: dict[str, Any], tested: dict[str, Gain]
 ) -> dict[str, Any]:
     """Return the section on a model's training: its gains on test data, a summary line, curves and a batch.
@@ -70,24 +73,28 @@ def training(
     ]
     history = [entry for entry in metrics.get("history", []) if "step" in entry]
     charts = [
-        chart("Training loss", history, {"loss": "training"}),
-        chart("Validation PSNR (dB)", history, {"validation_psnr": "model", "plain_psnr": "input or linear"}),
-        chart(
+        training_chart("Training loss", history, {"loss": "training"}),
+        training_chart(
+            "Validation PSNR (dB)", history, {"validation_psnr": "model", "plain_psnr": "input or linear"}
+        ),
+        training_chart(
             "Validation error to noisy pixels (range 2, noise included)",
             history,
             {"validation_loss": "model", "plain_loss": "pixels around"},
         ),
-        chart("Validation SSIM", history, {"validation_ssim": "model", "plain_ssim": "input or linear"}),
+        training_chart(
+            "Validation SSIM", history, {"validation_ssim": "model", "plain_ssim": "input or linear"}
+        ),
     ]
     return {
         "name": name,
         "facts": ", ".join(summary_parts),
-        "tested": [against_shipped(gain) for gain in with_datasets(tested)],
+        "tested": [verdict_against_shipped(gain) for gain in gains_naming_datasets(tested)],
         "shipped": shipped_model_for(model.task),
         "outlook": metrics.get("outlook", {}).get("sentences", []),
         "charts": [curve for curve in charts if curve],
         "batch": _png_data_uri(experiments / name / "best" / "batch.png"),
-        "data_kind": data_kind(config, model.datasets, degraded=TASKS[model.task].volumetric),
+        "data_kind": describe_data_kind(config, model.datasets, degraded=TASKS[model.task].volumetric),
     }
 
 

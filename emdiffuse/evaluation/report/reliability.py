@@ -8,10 +8,10 @@ from __future__ import annotations
 
 from typing import Any
 
-from emdiffuse.evaluation.report.charts import plot
-from emdiffuse.evaluation.verdict import percent
-from emdiffuse.runtime.wording import first_few
-from emdiffuse.stores.facts import CalibrationFacts, Reliability
+from emdiffuse.evaluation.report.charts import line_chart
+from emdiffuse.evaluation.verdict import format_percent
+from emdiffuse.runtime.wording import abbreviated_list
+from emdiffuse.stores.facts import CalibrationMetadata, Reliability
 
 MAX_LISTED_SLICES = 12
 """Maximum number of slices or images listed as not reliable."""
@@ -25,7 +25,7 @@ def trust_section(
     evaluation: dict[str, Any],
     reliability: Reliability | None,
     unit: str,
-    calibration: CalibrationFacts | None = None,
+    calibration: CalibrationMetadata | None = None,
 ) -> dict[str, Any] | None:
     """Return the section on a restoration's uncertainty, or None if it has none.
 
@@ -62,17 +62,17 @@ def _describe_scores(reliability: Reliability, unit: str) -> str:
         "their score, the 99th percentile of the standard deviation as a fraction of the intensity range, is "
         f"at most {threshold:g}. The largest score is {max(scores):.3f}."
     )
-    return f"{text} Not reliable: {first_few(unreliable, MAX_LISTED_SLICES)}." if unreliable else text
+    return f"{text} Not reliable: {abbreviated_list(unreliable, MAX_LISTED_SLICES)}." if unreliable else text
 
 
 def _describe_guarantee(calibration: dict[str, Any]) -> str:
     """Return what the intervals promise, and what the promise is based on."""
     text = (
         f"Intervals of {calibration['scale']:.2f} standard deviations were calibrated on "
-        f"{calibration['dataset']}. They promise, with {percent(1 - calibration['delta'])} confidence, "
-        f"that at least {percent(1 - calibration['alpha'])} of the true values lie inside, on average "
-        f"over similar fields. The promise is based on {calibration['units']} independent units, each one "
-        f"{calibration['unit']}."
+        f"{calibration['dataset']}. They promise, with {format_percent(1 - calibration['delta'])} "
+        f"confidence, that at least {format_percent(1 - calibration['alpha'])} of the true values lie "
+        f"inside, on average over similar fields. The promise is based on {calibration['units']} independent "
+        f"units, each one {calibration['unit']}."
     )
     if "noise" not in calibration:
         return text
@@ -92,9 +92,10 @@ def _describe_coverage(trust: dict[str, Any], evaluation: dict[str, Any]) -> lis
     undercovered = "; ".join(trust["doubtful"])
     return [
         _describe_guarantee(calibration),
-        f"On these data, which were not used for calibration, {percent(overall['mean'], 1)} lie inside "
-        f"(95 % interval {percent(overall['low'], 1)} to {percent(overall['high'], 1)}). The average "
-        f"interval is {trust['width']:.3g} wide, with an intensity range of {evaluation['data_range']:g}.",
+        f"On these data, which were not used for calibration, {format_percent(overall['mean'], 1)} lie "
+        f"inside (95 % interval {format_percent(overall['low'], 1)} to "
+        f"{format_percent(overall['high'], 1)}). The average interval is {trust['width']:.3g} wide, with an "
+        f"intensity range of {evaluation['data_range']:g}.",
         f"The promise is not kept for {undercovered}. Do not trust the intervals there."
         if undercovered
         else "In no group of voxels do they contain significantly less than promised.",
@@ -107,10 +108,10 @@ def _coverage_chart(rows: list[dict[str, float]]) -> dict[str, Any]:
         name: [(100 * row["nominal"], 100 * row[key]) for row in rows if key in row]
         for key, name in (("calibrated", "calibrated"), ("gaussian", "Gaussian"), ("nominal", "promised"))
     }
-    return plot("True values within the intervals (%)", lines, "{:.0f} % promised")
+    return line_chart("True values within the intervals (%)", lines, "{:.0f} % promised")
 
 
 def _sparsification_chart(rows: list[dict[str, float]]) -> dict[str, Any]:
     """Return a chart of the remaining error against the percentage of voxels removed."""
     lines = {key: [(100 * row["share"], row[key]) for row in rows] for key in ("uncertainty", "oracle")}
-    return plot("Remaining relative error, most uncertain voxels removed", lines, "{:.0f} % removed")
+    return line_chart("Remaining relative error, most uncertain voxels removed", lines, "{:.0f} % removed")

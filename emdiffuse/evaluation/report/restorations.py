@@ -13,38 +13,38 @@ import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.config import Config, Model, Restoration, layout
-from emdiffuse.config.shipped import SHIPPED
-from emdiffuse.core.boxes import coarsened
+from emdiffuse.config.shipped import SHIPPED_TASKS
+from emdiffuse.core.boxes import downscale_box
 from emdiffuse.core.slice_grid import ImageStack
 from emdiffuse.decision.record import choices_of, read_decision
-from emdiffuse.evaluation.history import cited_weights, shortened
-from emdiffuse.evaluation.methods import is_beside
+from emdiffuse.evaluation.history import cited_weights, shorten_provenance
+from emdiffuse.evaluation.methods import is_other_model
 from emdiffuse.evaluation.provenance import needs_excerpt
 from emdiffuse.evaluation.report import pictures
-from emdiffuse.evaluation.report.captions import model_name, unversioned
-from emdiffuse.evaluation.report.excerpts import NOT_WRITABLE, keep_excerpt, open_excerpt
+from emdiffuse.evaluation.report.captions import model_name, strip_version
+from emdiffuse.evaluation.report.excerpts import WRITE_ERRORS, open_excerpt, save_excerpt
 from emdiffuse.evaluation.report.files import read_evaluation, read_result
-from emdiffuse.evaluation.report.methods import procedure_shown
-from emdiffuse.evaluation.report.overview import Row
-from emdiffuse.evaluation.report.pictures import View, open_view, picture_bytes
+from emdiffuse.evaluation.report.methods import procedure_from_view
+from emdiffuse.evaluation.report.overview import RestorationRow
+from emdiffuse.evaluation.report.pictures import RestorationView, open_view, picture_bytes
 from emdiffuse.evaluation.report.reliability import trust_section
 from emdiffuse.evaluation.report.samples import diffusion_sample
-from emdiffuse.evaluation.report.shipped import gain_of
-from emdiffuse.evaluation.report.tables import metric_table, with_others
-from emdiffuse.evaluation.report.verdicts import check_section, surpassing, verdict
-from emdiffuse.evaluation.report.viewer import viewer
-from emdiffuse.evaluation.verdict import Gain, capitalized, percent
+from emdiffuse.evaluation.report.shipped import gain_over_shipped
+from emdiffuse.evaluation.report.tables import add_other_restorations, metric_table
+from emdiffuse.evaluation.report.verdicts import check_section, describe_better_methods, full_verdict
+from emdiffuse.evaluation.report.viewer import build_viewer_data
+from emdiffuse.evaluation.verdict import Gain, capitalise_first, format_percent
 from emdiffuse.imaging import figures
-from emdiffuse.runtime.wording import distance, plural
-from emdiffuse.stores.facts import EMPTY_LAYER, RestoredFacts, VolumeFacts
+from emdiffuse.runtime.wording import format_distance, plural
+from emdiffuse.stores.facts import EMPTY_LAYER, RestoredMetadata, VolumeMetadata
 from emdiffuse.stores.findings import Finding
 from emdiffuse.stores.volume import open_volume
 
 NO_TRUTH_SENTENCE = "There is no ground truth to compare with: the report shows images, but no metrics."
 CHECKED_SENTENCE = "There is no ground truth, so the restoration was tested on the data themselves."
-DETAILED = 12
+MAX_DETAILED_SECTIONS = 12
 """Maximum number of restorations with a section of their own; the others have a row and thumbnails."""
-CARDS = 3
+MAX_CARDS = 3
 """Maximum number of restorations that are pictured on the first screen."""
 THUMBNAIL_SIDE = 64
 """Side of a thumbnail, in pixels."""
@@ -56,13 +56,13 @@ HATCH_SPACING = 8
 """Distance between hatching lines, in pixels."""
 
 
-def gather(
+def restoration_rows(
     config: Config,
     results: Path,
     budget: int,
     test_gains: dict[str, dict[str, Gain]],
     findings: dict[str, list[Finding]],
-) -> list[Row]:
+) -> list[RestorationRow]:
     """Return a row for each restoration.
 
     * budget: the maximum size of all images together, in bytes.
@@ -74,35 +74,39 @@ def gather(
         result = _read_scores(config, item, results) or {}
         choices = choices_of(item, results)
         compare_with_shipped = item.model in test_gains and not choices
-        shipped = gain_of(config, item, test_gains[item.model], result) if compare_with_shipped else None
-        rows.append(Row(config, item, result, shipped, findings.get(item.dataset, ()), number, choices))
-    budget -= CARDS * pictures.CARD_BYTES
+        shipped = (
+            gain_over_shipped(config, item, test_gains[item.model], result) if compare_with_shipped else None
+        )
+        rows.append(
+            RestorationRow(config, item, result, shipped, findings.get(item.dataset, ()), number, choices)
+        )
+    budget -= MAX_CARDS * pictures.CARD_BYTES
 
     # A long table has thumbnails, which take at most half of the budget.
-    if len(rows) > DETAILED:
+    if len(rows) > MAX_DETAILED_SECTIONS:
         step = math.ceil(len(rows) * THUMBNAIL_BYTES / (budget // 2))
         for index, row in enumerate(rows):
             view = _view(config, row, results, THUMBNAIL_SIDE)
-            row.procedure = procedure_shown(config, row.item, view)
+            row.procedure = procedure_from_view(config, row.item, view)
             if index % step == 0:
                 row.thumbnails = pictures.side_by_side(view, ("input", "restored"), THUMBNAIL_BYTES)
                 budget -= THUMBNAIL_BYTES
 
-    def voxel_count(row: Row) -> int:
-        return math.prod(open_volume(layout.restored(results, row.name, row.item.label)).array.shape)
+    def voxel_count(row: RestorationRow) -> int:
+        return math.prod(open_volume(layout.restored_store(results, row.name, row.item.label)).array.shape)
 
     # Small volumes get their sections first, and leave budget for the others.
-    detailed = sorted(urgent_first(rows)[:DETAILED], key=voxel_count)
+    detailed = sorted(urgent_first(rows)[:MAX_DETAILED_SECTIONS], key=voxel_count)
     for position, row in enumerate(detailed):
         allowance = budget // (len(detailed) - position)
         view = _view(config, row, results, pictures.affordable_side(allowance))
-        row.procedure = procedure_shown(config, row.item, view)
+        row.procedure = procedure_from_view(config, row.item, view)
         row.section, used = _section(config, row, results, view, allowance)
         budget -= used
     return rows
 
 
-def _view(config: Config, row: Row, results: Path, side: int) -> View:
+def _view(config: Config, row: RestorationRow, results: Path, side: int) -> RestorationView:
     """Return the view of a restoration, and keep it as the excerpt; a thumbnail needs no sample."""
     item = row.item
     if needs_excerpt(config, item, results):
@@ -110,8 +114,8 @@ def _view(config: Config, row: Row, results: Path, side: int) -> View:
     view = open_view(config, item, results, row.result, side)
     if side > THUMBNAIL_SIDE:
         view = replace(view, sample=diffusion_sample(view))
-    with suppress(*NOT_WRITABLE):
-        keep_excerpt(config, item, results, view)
+    with suppress(*WRITE_ERRORS):
+        save_excerpt(config, item, results, view)
     return view
 
 
@@ -124,12 +128,14 @@ def _read_scores(config: Config, item: Restoration, results: Path) -> dict[str, 
     return None
 
 
-def urgent_first(rows: list[Row]) -> list[Row]:
+def urgent_first(rows: list[RestorationRow]) -> list[RestorationRow]:
     """Return the restorations with a warning, then those with open findings, and then the others."""
     return sorted(rows, key=lambda row: (not row.warns, not row.is_open))
 
 
-def _section(config: Config, row: Row, results: Path, view: View, budget: int) -> tuple[dict[str, Any], int]:
+def _section(
+    config: Config, row: RestorationRow, results: Path, view: RestorationView, budget: int
+) -> tuple[dict[str, Any], int]:
     """Return the section of one restoration, and the bytes of its images, which stay within `budget`."""
     item = row.item
     result = row.result
@@ -141,9 +147,9 @@ def _section(config: Config, row: Row, results: Path, view: View, budget: int) -
     evaluation = None
     if "best" in result:
         scores = [read_evaluation(results, other) for other in config.beside(item)]
-        evaluation = with_others(result, [score for score in scores if score])
+        evaluation = add_other_restorations(result, [score for score in scores if score])
         section = {
-            "conclusion": f"{verdict(evaluation)} {surpassing(evaluation)}",
+            "conclusion": f"{full_verdict(evaluation)} {describe_better_methods(evaluation)}",
             "table": metric_table(evaluation),
         }
     elif result:
@@ -155,12 +161,12 @@ def _section(config: Config, row: Row, results: Path, view: View, budget: int) -
 
     # The panels take a quarter of the remaining bytes, and the viewer the rest.
     baseline = [] if view.images else [view.baseline]
-    others = [name for name in view.volumes if is_beside(name)][:MAX_OTHERS_PICTURED]
+    others = [name for name in view.volumes if is_other_model(name)][:MAX_OTHERS_PICTURED]
     truth = ["truth"] if "truth" in view.volumes else []
     names = ["input", *baseline, "restored", *others, *truth]
-    panels, white = pictures.panels(view, names, (budget - used) // 4, hatched(view))
+    panels, white = pictures.panel_rows(view, names, (budget - used) // 4, hatch_empty_regions(view))
     used += sum(picture_bytes(image) for panel in panels for image in panel["cells"].values())
-    viewer_data = viewer(view, config.models[item.model].task, white, budget - used)
+    viewer_data = build_viewer_data(view, config.models[item.model].task, white, budget - used)
     used += sum(picture_bytes(sheet["image"]) for sheet in viewer_data["sheets"].values())
 
     weights = cited_weights(metadata, row.procedure.model)
@@ -170,12 +176,12 @@ def _section(config: Config, row: Row, results: Path, view: View, budget: int) -
         "images": view.images,
         "evaluation": evaluation,
         "steps": _decided_steps(item, results),
-        "card": pictures.card(view, evaluation),
-        "sentences": _describe_restoration(config, row, view) + sentence(metadata, view.images),
+        "card": pictures.overview_pictures(view, evaluation),
+        "sentences": _describe_restoration(config, row, view) + describe_empty_regions(metadata, view.images),
         "reliability": trust_section(result, metadata.reliability, unit, metadata.calibration),
-        "provenance": shortened(metadata.made, weights).describe() if metadata.made else "",
+        "provenance": shorten_provenance(metadata.made, weights).describe() if metadata.made else "",
         "panels": panels,
-        "percentiles": figures.PERCENTILES,
+        "percentiles": figures.DISPLAY_PERCENTILES,
         "viewer": viewer_data,
     }
     return section, used
@@ -187,10 +193,10 @@ def _decided_steps(item: Restoration, results: Path) -> tuple[str, ...]:
     if not (item.decide and path.exists()):
         return ()
     steps = (line.partition(". ")[2].replace("`", "") for line in read_decision(path).steps)
-    return tuple(f"{capitalized(step)}." for step in steps)
+    return tuple(f"{capitalise_first(step)}." for step in steps)
 
 
-def _describe_restoration(config: Config, row: Row, view: View) -> list[str]:
+def _describe_restoration(config: Config, row: RestorationRow, view: RestorationView) -> list[str]:
     """Return a few sentences on what was done."""
     item = row.item
     model = config.models[item.model]
@@ -206,7 +212,7 @@ def _describe_restoration(config: Config, row: Row, view: View) -> list[str]:
         clean = "the clean images of these pairs" if truth == item.dataset else truth
         compared = f"The images are compared with {clean}{unseen}."
     else:
-        spacing = distance(depth / lateral, view.pixel_size)
+        spacing = format_distance(depth / lateral, view.pixel_size)
         new_spacing = f", {lateral:.4g} nm apart," if view.pixel_size else ""
         action = f"({view.grid.slices} slices, {spacing} apart) was restored to {view.grid.length} slices"
         action += new_spacing
@@ -219,10 +225,10 @@ def _describe_restoration(config: Config, row: Row, view: View) -> list[str]:
     if truth is None:
         compared = CHECKED_SENTENCE if row.result else NO_TRUTH_SENTENCE
     real = [] if view.images else list(_describe_real_slices(item, view))
-    return [f"{item.dataset} {action} by {method}.", *_artefacts(source.facts), *real, compared]
+    return [f"{item.dataset} {action} by {method}.", *_describe_artefacts(source.facts), *real, compared]
 
 
-def _describe_real_slices(item: Restoration, view: View) -> Iterator[str]:
+def _describe_real_slices(item: Restoration, view: RestorationView) -> Iterator[str]:
     """Say how the real slices were denoised, and what texture they have if they are in the result."""
     if first_pass := view.facts.real_slices:
         yield (
@@ -244,7 +250,7 @@ def _describe_real_slices(item: Restoration, view: View) -> Iterator[str]:
         )
 
 
-def _artefacts(metadata: VolumeFacts) -> list[str]:
+def _describe_artefacts(metadata: VolumeMetadata) -> list[str]:
     """Return a sentence on the structured artefacts of the raw data."""
     if not metadata.artefacts:
         return []
@@ -257,7 +263,7 @@ def model_origin(model: Model) -> str:
     """Return where the weights of a model come from."""
     if model.weights == "linear":
         return "which only interpolates"
-    if unversioned(model.weights) in SHIPPED:
+    if strip_version(model.weights) in SHIPPED_TASKS:
         return "which comes with emdiffuse"
     if model.weights is not None:
         return f"whose weights were read from {Path(model.weights).name} (training data unknown)"
@@ -272,7 +278,7 @@ def _held_out_clause(item: Restoration, model: Model) -> str:
     return f", {subject} were not among its training data"
 
 
-def sentence(restored: RestoredFacts, images: bool) -> list[str]:
+def describe_empty_regions(restored: RestoredMetadata, images: bool) -> list[str]:
     """Return a sentence on the fraction of empty regions, and what became of them."""
     empty = restored.empty
     if empty is None or not empty.share:
@@ -282,21 +288,21 @@ def sentence(restored: RestoredFacts, images: bool) -> list[str]:
         treatment = f"Nothing was generated there; the input was {fallback}."
     else:
         treatment = "They were restored like the rest, so do not trust any detail there."
-    portion = percent(empty.share, 1) if empty.share >= 0.001 else "less than 0.1 %"
+    portion = format_percent(empty.share, 1) if empty.share >= 0.001 else "less than 0.1 %"
     return [
         f"Empty regions, such as resin, make up {portion} of the result, and are marked in its layer "
         f"'{EMPTY_LAYER}'. {treatment}"
     ]
 
 
-def hatched(view: View) -> NDArray[np.float32] | None:
+def hatch_empty_regions(view: RestorationView) -> NDArray[np.float32] | None:
     """Return the xy plane that is shown, with empty regions hatched, or None if there are none."""
     regions = view.facts.empty
     if regions is None:
         return None
     window = view.box[1:]
     layer = open_volume(view.restored.path / EMPTY_LAYER).array
-    (blocks,) = layer[view.slices(1), *coarsened(window, regions.block)]
+    (blocks,) = layer[view.slices(1), *downscale_box(window, regions.block)]
     y, x = (np.r_[side] // regions.block for side in window)  # the block of each pixel
     empty = blocks[np.ix_(y - y[0], x - x[0])] > 127
     if not empty.any():

@@ -6,14 +6,14 @@ import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.config import Tiling
-from emdiffuse.evaluation.report.pictures import View
+from emdiffuse.evaluation.report.pictures import RestorationView
 from emdiffuse.restoration.planning.plan import open_input, read_plan
 from emdiffuse.runtime.errors import EmdiffuseError
 
 SMALL_TILES = Tiling(tile=192, halo=16, blend=16)
 
 
-def diffusion_sample(view: View) -> NDArray[np.float32] | None:
+def diffusion_sample(view: RestorationView) -> NDArray[np.float32] | None:
     """Return the xy plane as `texture: 1` restores it, if the result is a mean with a predicted error."""
     used_sampler = view.facts.sampler
     if not used_sampler or not used_sampler.uncertainty or used_sampler.texture or used_sampler.sharpen:

@@ -14,28 +14,30 @@ from typing import Any
 import numpy as np
 
 from emdiffuse.config import Config, Restoration
-from emdiffuse.config.shipped import SHIPPED, shipped_model_for
+from emdiffuse.config.shipped import SHIPPED_TASKS, shipped_model_for
 from emdiffuse.evaluation.evaluate import scores_from_json
-from emdiffuse.evaluation.report.captions import unversioned
+from emdiffuse.evaluation.report.captions import strip_version
 from emdiffuse.evaluation.report.files import read_evaluation
-from emdiffuse.evaluation.tables import summary
+from emdiffuse.evaluation.tables import summarise_values
 from emdiffuse.evaluation.verdict import SHIPPED_MODEL, Gain
 
 
 def gains_on_test_data(config: Config, results: Path) -> dict[str, dict[str, Gain]]:
     """Return the gain of each trained model over the shipped one, by dataset with a ground truth."""
     gains: dict[str, dict[str, Gain]] = {
-        name: {} for name, model in config.models.items() if unversioned(model.weights) not in SHIPPED
+        name: {} for name, model in config.models.items() if strip_version(model.weights) not in SHIPPED_TASKS
     }
     for item in config.restorations:
-        if item.model in gains and (gain := _gain(config, item, results)):
+        if item.model in gains and (gain := _gain_on_same_voxels(config, item, results)):
             # A model counts with its best restoration, since a sample always has a lower PSNR than the mean.
             other = gains[item.model].get(item.dataset, gain)
             gains[item.model][item.dataset] = max(gain, other, key=attrgetter("mean"))
     return gains
 
 
-def gain_of(config: Config, item: Restoration, test_gains: dict[str, Gain], result: dict[str, Any]) -> Gain:
+def gain_over_shipped(
+    config: Config, item: Restoration, test_gains: dict[str, Gain], result: dict[str, Any]
+) -> Gain:
     """Return the best evidence on a restoration by a trained model.
 
     Its own ground truth comes first, then its check. The model's other test data count only if that check
@@ -57,27 +59,27 @@ def gain_of(config: Config, item: Restoration, test_gains: dict[str, Gain], resu
     has_lost = checked.measure == "PSNR" and (checked.mean or 0) < 0
     if has_lost or checked.outcome in ("better", "worse"):
         return checked
-    return next(iter(with_datasets(test_gains)), checked)
+    return next(iter(gains_naming_datasets(test_gains)), checked)
 
 
-def with_datasets(test_gains: dict[str, Gain]) -> list[Gain]:
+def gains_naming_datasets(test_gains: dict[str, Gain]) -> list[Gain]:
     """Return the gains of a model, each naming the dataset on which it was measured."""
     return [replace(gain, rival=f"{SHIPPED_MODEL} on {dataset}") for dataset, gain in test_gains.items()]
 
 
-def shipped_beside(config: Config, item: Restoration) -> list[Restoration]:
+def shipped_restorations(config: Config, item: Restoration) -> list[Restoration]:
     """Return the restorations of the same dataset by the shipped model of the task."""
     shipped = shipped_model_for(config.models[item.model].task)
     return [
         other
         for other in config.restorations
-        if other.dataset == item.dataset and unversioned(config.models[other.model].weights) == shipped
+        if other.dataset == item.dataset and strip_version(config.models[other.model].weights) == shipped
     ]
 
 
-def _gain(config: Config, item: Restoration, results: Path) -> Gain | None:
+def _gain_on_same_voxels(config: Config, item: Restoration, results: Path) -> Gain | None:
     """Return the gain over a restoration by the shipped model that was measured on the same voxels."""
-    for other in shipped_beside(config, item):
+    for other in shipped_restorations(config, item):
         if other in config.beside(item):
             trained = read_evaluation(results, item)
             shipped = read_evaluation(results, other)
@@ -99,7 +101,7 @@ def paired_gain(trained: dict[str, Any], shipped: dict[str, Any]) -> Gain | None
         differences = np.subtract(
             *(scores_from_json(evaluation["parts"]["psnr"]) for evaluation in (trained, shipped))
         )
-    spread = summary(differences, np.array(trained["parts"]["groups"]))
+    spread = summarise_values(differences, np.array(trained["parts"]["groups"]))
     centre, low, high = (spread[key] for key in ("mean", "low", "high"))
     if centre is None or low is None or high is None:
         return gain

@@ -11,7 +11,7 @@ from numpy.typing import NDArray
 
 from emdiffuse.core.boxes import central_slice
 from emdiffuse.core.slice_grid import ImageStack, SliceGrid
-from emdiffuse.stores.array import CHUNK, SHARD, Array
+from emdiffuse.stores.array import CHUNK_SHAPE, SHARD_SHAPE, Array
 from emdiffuse.stores.volume import Volume
 
 MAX_HEIGHT = 1000
@@ -28,15 +28,15 @@ Plane = NDArray[np.float32]
 def affordable_columns(array: Array) -> slice:
     """Return the columns that the side views show: all, or the central ones of a huge volume."""
     depth, _, width = array.shape
-    return central_slice(width, max(MAX_ACQUIRED_VOXELS // (depth * CHUNK[1]), MAX_WIDTH))
+    return central_slice(width, max(MAX_ACQUIRED_VOXELS // (depth * CHUNK_SHAPE[1]), MAX_WIDTH))
 
 
 def side_view(array: Array, row: int, columns: slice) -> Plane:
     """Return a row of every slice, binned along x."""
     slabs = []
-    for z in range(0, array.shape[0], SHARD[0]):
-        slab = array[z : min(z + SHARD[0], array.shape[0]), row : row + 1, columns][:, 0]
-        slabs.append(fitted(np.nan_to_num(slab.astype(np.float32), posinf=0, neginf=0)))
+    for z in range(0, array.shape[0], SHARD_SHAPE[0]):
+        slab = array[z : min(z + SHARD_SHAPE[0], array.shape[0]), row : row + 1, columns][:, 0]
+        slabs.append(shrink_to_fit(np.nan_to_num(slab.astype(np.float32), posinf=0, neginf=0)))
     return np.concatenate(slabs)
 
 
@@ -57,7 +57,7 @@ def restored_side_view(volume: Volume, grid: SliceGrid | ImageStack, y: float, x
     knots = [centres[0] - spacing, *centres, centres[-1] + spacing]
     result_positions = np.interp(input_positions, range(-1, grid.slices + 1), knots)
     rows = ((result_positions + 0.5) * depth / grid.length).astype(int)
-    return fitted(plane[rows.clip(0, depth - 1)])
+    return shrink_to_fit(plane[rows.clip(0, depth - 1)])
 
 
 def slice_centres(grid: SliceGrid | ImageStack) -> list[float]:
@@ -69,7 +69,7 @@ def slice_centres(grid: SliceGrid | ImageStack) -> list[float]:
 
 def _affordable_level(level: Array) -> Array:
     """Return the finest level of a pyramid of which a whole plane can be read quickly."""
-    while level.shape[0] * CHUNK[1] * level.shape[2] > MAX_RESTORED_VOXELS:
+    while level.shape[0] * CHUNK_SHAPE[1] * level.shape[2] > MAX_RESTORED_VOXELS:
         coarser = level.path.with_name(str(int(level.path.name) + 1))
         if not coarser.exists():
             break
@@ -77,7 +77,7 @@ def _affordable_level(level: Array) -> Array:
     return level
 
 
-def fitted(plane: Plane) -> Plane:
+def shrink_to_fit(plane: Plane) -> Plane:
     """Shrink a plane by averaging, so that it is no larger than a side view may be."""
     size = (min(plane.shape[1], MAX_WIDTH), min(plane.shape[0], MAX_HEIGHT))
     return np.asarray(cv2.resize(plane, size, interpolation=cv2.INTER_AREA), np.float32)

@@ -9,14 +9,14 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.evaluation.findings import file_name
+from emdiffuse.evaluation.findings import slice_file_name
 from emdiffuse.evaluation.tables import as_csv
 from emdiffuse.imaging.cell_grid import CellGrid
 from emdiffuse.runtime.files.embedded import SLICES_HEADING
-from emdiffuse.stores.facts import VolumeFacts
+from emdiffuse.stores.facts import VolumeMetadata
 from emdiffuse.stores.findings import Finding
 from emdiffuse.stores.placement import Placement
-from emdiffuse.stores.transforms import unpacked
+from emdiffuse.stores.transforms import unpack_transforms
 
 SliceColumns = dict[str, NDArray[Any]]
 
@@ -36,8 +36,8 @@ def measured_columns(curves: SliceColumns, quality: Mapping[str, Any], placement
     move = np.zeros(count)
     for step in placement.steps:
         if step.alignment and step.shape[0] == count:
-            transforms = unpacked(step.alignment, step.shape)
-            move += [transforms.largest_move(z) for z in range(count)]
+            transforms = unpack_transforms(step.alignment, step.shape)
+            move += [transforms.max_displacement(z) for z in range(count)]
     return curves | {"match": match, "shift": shift, "move": move}
 
 
@@ -56,7 +56,7 @@ def damaged_fractions(findings: Sequence[Finding], shape: Sequence[int]) -> NDAr
 
 
 def slice_table(
-    metadata: VolumeFacts, columns: SliceColumns, findings: Sequence[Finding], centres: Sequence[float]
+    metadata: VolumeMetadata, columns: SliceColumns, findings: Sequence[Finding], centres: Sequence[float]
 ) -> str:
     """Return the table as CSV; `centres` are the positions of the slices in the result."""
     by_slice = defaultdict(list)
@@ -67,7 +67,7 @@ def slice_table(
     for z, centre in enumerate(centres):
         row = {
             "slice": z,
-            "file": file_name(metadata, z),
+            "file": slice_file_name(metadata, z),
             "finding": "; ".join(finding.kind for finding in by_slice[z]),
             "action": "; ".join(finding.action for finding in by_slice[z]),
             "result_slice": round(centre),

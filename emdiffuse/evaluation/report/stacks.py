@@ -10,24 +10,34 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.acquisition.defects.evidence import foremost, key_of
-from emdiffuse.acquisition.defects.findings import with_rest
+from emdiffuse.acquisition.defects.evidence import main_findings, picture_key
+from emdiffuse.acquisition.defects.findings import with_suggested_crop
 from emdiffuse.config import Config, layout
 from emdiffuse.core.slice_grid import SliceGrid
-from emdiffuse.evaluation.findings import acquisition_facts, findings_of
+from emdiffuse.evaluation.findings import acquisition_metadata, dataset_findings
 from emdiffuse.evaluation.report.charts import depth_bands, depth_profile, depth_ticks
-from emdiffuse.evaluation.report.excerpts import NOT_WRITABLE
+from emdiffuse.evaluation.report.excerpts import WRITE_ERRORS
 from emdiffuse.evaluation.report.files import read_json
-from emdiffuse.evaluation.report.overview import Row
-from emdiffuse.evaluation.report.pictures import contrast_of, encode_within, picture_bytes, to_gray
-from emdiffuse.evaluation.report.portraits import Portrait, PortraitHeader, portrait_of, stacks_of
-from emdiffuse.evaluation.report.side_views import fitted, restored_side_view, slice_centres
+from emdiffuse.evaluation.report.overview import RestorationRow
+from emdiffuse.evaluation.report.pictures import (
+    display_limits,
+    encode_webp_within_budget,
+    picture_bytes,
+    to_gray,
+)
+from emdiffuse.evaluation.report.portraits import (
+    PortraitHeader,
+    StackPortrait,
+    load_or_make_portrait,
+    stack_datasets,
+)
+from emdiffuse.evaluation.report.side_views import restored_side_view, shrink_to_fit, slice_centres
 from emdiffuse.evaluation.report.slices import damaged_fractions, measured_columns, slice_table
-from emdiffuse.evaluation.verdict import capitalized
+from emdiffuse.evaluation.verdict import capitalise_first
 from emdiffuse.runtime.files.atomic import write_atomically
-from emdiffuse.runtime.files.outputs import require_free
-from emdiffuse.stores.facts import VolumeFacts
-from emdiffuse.stores.findings import Finding, slices_of
+from emdiffuse.runtime.files.outputs import require_replaceable_file
+from emdiffuse.stores.facts import VolumeMetadata
+from emdiffuse.stores.findings import Finding, affected_slices
 from emdiffuse.stores.volume import open_volume
 
 MAX_SHOWN_STACKS = 24
@@ -61,14 +71,15 @@ def reserved_characters(stack_count: int) -> int:
 def all_findings(config: Config, results: Path) -> FindingsByDataset:
     """Return the findings of each stack, beginning with the stacks that have open ones."""
     by_dataset = {}
-    for name in stacks_of(config):
+    for name in stack_datasets(config):
         changes = []
-        if portrait := portrait_of(results, name):
+        if portrait := load_or_make_portrait(results, name):
             header = portrait.header
             changes = [
-                with_rest(change, header.shape[0], config.datasets[name].crop) for change in header.changes
+                with_suggested_crop(change, header.shape[0], config.datasets[name].crop)
+                for change in header.changes
             ]
-        by_dataset[name] = findings_of(results, name, changes)
+        by_dataset[name] = dataset_findings(results, name, changes)
     ranks = {
         name: (not any(finding.is_open for finding in findings), not findings)
         for name, findings in by_dataset.items()
@@ -77,7 +88,7 @@ def all_findings(config: Config, results: Path) -> FindingsByDataset:
 
 
 def stack_sections(
-    config: Config, results: Path, names: Collection[str], rows: list[Row]
+    config: Config, results: Path, names: Collection[str], rows: list[RestorationRow]
 ) -> list[dict[str, Any]]:
     """Write the table of each stack, and return the sections of the first ones.
 
@@ -86,7 +97,7 @@ def stack_sections(
     sections: list[dict[str, Any]] = []
     for name in names:
         restorations = (row for row in rows if row.name == name)
-        stack = Stack(
+        stack = StackSection(
             config, results, max(restorations, key=lambda row: isinstance(row.procedure.grid, SliceGrid))
         )
         stack.write_table()
@@ -97,20 +108,20 @@ def stack_sections(
     return sections
 
 
-class Stack:
+class StackSection:
     """The report's section on a stack, which is shown with one of its restorations."""
 
-    def __init__(self, config: Config, results: Path, row: Row) -> None:
+    def __init__(self, config: Config, results: Path, row: RestorationRow) -> None:
         name = row.name
         self.row = row
         self.findings = row.findings
         self.is_derived = config.datasets[name].derived
         self.grid = row.procedure.grid
-        self.result = open_volume(layout.restored(results, name, row.item.label))
+        self.result = open_volume(layout.restored_store(results, name, row.item.label))
         self.table = layout.slice_table(results, name)
-        self.metadata = acquisition_facts(results, name) or VolumeFacts()
+        self.metadata = acquisition_metadata(results, name) or VolumeMetadata()
         self.quality = read_json(layout.alignment_quality(results, name)) or {}
-        self.portrait = portrait_of(results, name)
+        self.portrait = load_or_make_portrait(results, name)
         self.columns = {}
         if self.portrait:
             self.columns = measured_columns(self.portrait.curves, self.quality, self.result.placement)
@@ -119,8 +130,8 @@ class Stack:
     def write_table(self) -> None:
         """Write the table of slices, unless the results are read-only or a user's file has its name."""
         text = slice_table(self.metadata, self.columns, self.findings, slice_centres(self.grid))
-        with suppress(*NOT_WRITABLE):
-            require_free(self.table)
+        with suppress(*WRITE_ERRORS):
+            require_replaceable_file(self.table)
             write_atomically(self.table, text)
 
     def section(self, budget: int) -> dict[str, Any]:
@@ -136,7 +147,7 @@ class Stack:
             "table": layout.slice_table(layout.RESULTS, self.row.name).as_posix(),
         }
         if portrait := self.portrait:
-            views = encode_within(self._side_views(portrait), budget // 3)
+            views = encode_webp_within_budget(self._side_views(portrait), budget // 3)
             budget -= sum(picture_bytes(view) for view in views)
             true_aspect = self._true_aspect(portrait.header)
             aspect = np.clip(true_aspect, *ASPECT_RATIO_LIMITS)
@@ -149,8 +160,8 @@ class Stack:
                 "views": views,
                 "aspect": aspect,
                 "stretch": true_aspect / aspect,
-                "ticks": depth_ticks(self.grid.slices, most=8 if aspect < 3 else 3),
-                "bands": depth_bands(slices_of(self.findings), self.grid.slices),
+                "ticks": depth_ticks(self.grid.slices, max_ticks=8 if aspect < 3 else 3),
+                "bands": depth_bands(affected_slices(self.findings), self.grid.slices),
                 "curves": curves,
             }
         cards = self._finding_cards(budget)
@@ -162,28 +173,30 @@ class Stack:
         depth, _, width = np.multiply(self.result.array.shape, self.result.voxel_size)
         return float(width / depth * (last - first) / header.shape[2])
 
-    def _side_views(self, portrait: Portrait) -> list[NDArray[np.uint8]]:
+    def _side_views(self, portrait: StackPortrait) -> list[NDArray[np.uint8]]:
         """Return the stack as acquired and as restored, with the same contrast."""
         header = portrait.header
         _, height, width = header.shape
         xs = [column / width for column in header.columns]
         restored = restored_side_view(self.result, self.grid, (header.row + 0.5) / height, xs)
-        black, white = contrast_of(portrait.side)
-        acquired = fitted(np.nan_to_num(portrait.side, nan=black))
+        black, white = display_limits(portrait.side)
+        acquired = shrink_to_fit(np.nan_to_num(portrait.side, nan=black))
         return [to_gray(plane, black, white) for plane in (acquired, restored)]
 
     def _finding_cards(self, budget: int) -> list[dict[str, Any]]:
         """Return the text, the position along z and the pictures of the most important findings."""
-        shown = foremost(self.findings)
+        shown = main_findings(self.findings)
         pictures = self.portrait.pictures if self.portrait else {}
         return [
             {
-                "statement": capitalized(finding.statement),
+                "statement": capitalise_first(finding.statement),
                 "treatment": finding.treatment,
                 "advice": finding.advice(self.findings),
                 "is_open": finding.is_open,
                 "middle": round(50 * (finding.first + finding.last + 1) / self.grid.slices, 2),
-                "pictures": encode_within(list(pictures.get(key_of(finding), ())), budget // len(shown)),
+                "pictures": encode_webp_within_budget(
+                    list(pictures.get(picture_key(finding), ())), budget // len(shown)
+                ),
             }
             for finding in shown
         ]

@@ -11,12 +11,12 @@ from collections.abc import Iterator
 from dataclasses import asdict
 from typing import Any
 
-from emdiffuse.evaluation.methods import beside
+from emdiffuse.evaluation.methods import other_model_method
 from emdiffuse.evaluation.metrics import MEASURES
-from emdiffuse.evaluation.report.files import label_of
-from emdiffuse.evaluation.report.overview import Row
+from emdiffuse.evaluation.report.files import evaluation_label
+from emdiffuse.evaluation.report.overview import RestorationRow
 from emdiffuse.evaluation.tables import as_csv, csv_rows
-from emdiffuse.evaluation.verdict import FORMATS, POINTS
+from emdiffuse.evaluation.verdict import GAIN_FORMATS, PERCENTAGE_POINT_FORMAT
 from emdiffuse.runtime.files.embedded import REPORT_HEADING
 
 MAIN_METRICS = (
@@ -32,17 +32,17 @@ MAIN_METRICS = (
 TableCell = dict[str, Any]
 
 
-def with_others(evaluation: dict[str, Any], others: list[dict[str, Any]]) -> dict[str, Any]:
+def add_other_restorations(evaluation: dict[str, Any], others: list[dict[str, Any]]) -> dict[str, Any]:
     """Add other restorations, measured on the same voxels, to the table of an evaluation.
 
-    Each becomes one more method; ``beside`` holds their estimators.
+    Each becomes one more method; ``other_model_method`` holds their estimators.
     """
     methods = dict(evaluation["methods"])
     restored = methods.pop("restored")
     estimators = {}
     for other in others:
         if evaluation.get("ground") and other.get("ground") == evaluation["ground"]:
-            name = beside(label_of(other))
+            name = other_model_method(evaluation_label(other))
             methods[name] = other["methods"]["restored"]
             estimators[name] = other["estimator"]
     return {**evaluation, "methods": {**methods, "restored": restored}, "beside": estimators}
@@ -69,7 +69,7 @@ def metric_table(evaluation: dict[str, Any]) -> list[dict[str, Any]]:
     ]
 
 
-def heading(measure: str) -> str:
+def metric_heading(measure: str) -> str:
     """Return the display name of a metric."""
     return MEASURES[measure].heading if measure in MEASURES else measure.replace("_", " ")
 
@@ -99,7 +99,7 @@ def _metric_cells(evaluation: dict[str, Any], plane: str, measure: str) -> dict[
     return cells
 
 
-def report_table(restorations: list[Row]) -> str:
+def report_table(restorations: list[RestorationRow]) -> str:
     """Return ``report.csv``: a row for each restoration, and then all scores against a ground truth."""
     overview = []
     scores = []
@@ -112,7 +112,7 @@ def report_table(restorations: list[Row]) -> str:
             "result": row.path,
         }
         for gain in row.gains[:1]:
-            _, unit = FORMATS.get(gain.measure, POINTS)
+            _, unit = GAIN_FORMATS.get(gain.measure, PERCENTAGE_POINT_FORMAT)
             cells |= asdict(gain) | _label_columns(f"gain in {gain.measure}", unit.strip())
         overview.append(cells)
         if "best" in row.result:
@@ -133,7 +133,7 @@ def _label_columns(measure: str, unit: str, method: str = "restored") -> dict[st
     return {"measure": measure, "unit": unit, "method": method, "identical": 0}
 
 
-def field_rows(fields: list[dict[str, Any]]) -> list[list[str]]:
+def pair_rows(fields: list[dict[str, Any]]) -> list[list[str]]:
     """Return a row of text for each registered pair: its measurements, or why it is excluded."""
     rows = []
     for field in fields:

@@ -8,21 +8,21 @@ from typing import Any
 import imagecodecs
 
 from emdiffuse.compat.checks import WORSE_THAN_GAUSSIAN
-from emdiffuse.evaluation.checks.answer import RESTORE_AS_CHECKED
-from emdiffuse.evaluation.methods import label, phrase
+from emdiffuse.evaluation.checks.answer import RESTORE_ADVICE
+from emdiffuse.evaluation.methods import method_label, method_phrase
 from emdiffuse.evaluation.report.pictures import data_uri
 from emdiffuse.evaluation.verdict import (
-    FORMATS,
+    GAIN_FORMATS,
     Gain,
-    capitalized,
-    conclusion,
-    overall,
-    percent,
+    capitalise_first,
+    format_percent,
+    overall_outcome,
     short_verdict,
+    verdict_sentence,
 )
-from emdiffuse.runtime.mentions import Mention, respell
+from emdiffuse.runtime.mentions import SettingMention, respell_settings
 
-MEASURES = {"psnr": "PSNR", "ssim": "SSIM"}
+MEASURE_NAMES = {"psnr": "PSNR", "ssim": "SSIM"}
 CHECK_SUFFIXES = {
     "left-out slices": " (on left-out slices)",
     "removed noise": " (estimated)",
@@ -41,20 +41,20 @@ FAULT_WARNINGS = {
 """Findings about a denoiser that the reader must not overlook."""
 
 
-def gains_of(result: dict[str, Any]) -> list[Gain]:
+def result_gains(result: dict[str, Any]) -> list[Gain]:
     """Return the gains over the best classical methods, from an evaluation (in xy planes) or a check."""
     if "best" in result:
-        best = {name: result["best"][key] for key, name in MEASURES.items()}
+        best = {name: result["best"][key] for key, name in MEASURE_NAMES.items()}
         if "resolution" in result:
             best["resolution"] = result["resolution"]
         return [
-            Gain(name, phrase(entry["method"]), entry["mean"], entry["low"], entry["high"])
+            Gain(name, method_phrase(entry["method"]), entry["mean"], entry["low"], entry["high"])
             for name, entry in best.items()
         ]
     return [Gain(**fields) for fields in result.get("comparisons", ())]
 
 
-def warning_of(result: dict[str, Any]) -> str | None:
+def check_warning(result: dict[str, Any]) -> str | None:
     """Return the fault that a check found, if any."""
     if result.get("smooths"):
         return "Erases measured detail"
@@ -63,35 +63,35 @@ def warning_of(result: dict[str, Any]) -> str | None:
     return FAULT_WARNINGS.get(result.get("verdict", ""))
 
 
-def verdict_of(result: dict[str, Any]) -> str:
+def summary_verdict(result: dict[str, Any]) -> str:
     """Return an evaluation or a check in a few words."""
-    if warning := warning_of(result):
+    if warning := check_warning(result):
         return warning
-    if gains := gains_of(result):
+    if gains := result_gains(result):
         return short_verdict(gains) + CHECK_SUFFIXES.get(result.get("kind", ""), "")
     if "noise_removed" in result:
-        return f"Removes about {percent(result['noise_removed'])} of the noise; judge by the picture"
+        return f"Removes about {format_percent(result['noise_removed'])} of the noise; judge by the picture"
     if result.get("weakening") is None:
         return "Not measured: too little to test on" if result else "Not measured: no ground truth"
-    return f"Fine structure keeps {percent(1 - result['weakening'])} of its contrast"
+    return f"Fine structure keeps {format_percent(1 - result['weakening'])} of its contrast"
 
 
-def verdict(evaluation: dict[str, Any]) -> str:
+def full_verdict(evaluation: dict[str, Any]) -> str:
     """Return the full verdict from the comparison with the best classical methods."""
-    gains = gains_of(evaluation)
-    opening = conclusion("the restoration", "the best classical method", gains)
-    sentences = [capitalized(opening), *(str(gain) for gain in gains), evaluation.get("warning")]
+    gains = result_gains(evaluation)
+    opening = verdict_sentence("the restoration", "the best classical method", gains)
+    sentences = [capitalise_first(opening), *(str(gain) for gain in gains), evaluation.get("warning")]
     return " ".join(sentence for sentence in sentences if sentence)
 
 
-def surpassing(evaluation: dict[str, Any]) -> str:
+def describe_better_methods(evaluation: dict[str, Any]) -> str:
     """Return a sentence that names the methods whose printed mean in xy exceeds that of the restoration."""
     methods = evaluation["methods"]
     winners = []
     for method in methods:
         better = []
-        for measure, name in MEASURES.items():
-            digits, _ = FORMATS[name]
+        for measure, name in MEASURE_NAMES.items():
+            digits, _ = GAIN_FORMATS[name]
             restored = methods["restored"]["xy"][measure]["mean"]
             baseline = methods[method]["xy"][measure]["mean"]
             if restored is not None and (
@@ -99,7 +99,7 @@ def surpassing(evaluation: dict[str, Any]) -> str:
             ):
                 better.append(name)
         if better:
-            winners.append(f"{label(method)} ({' and '.join(better)})")
+            winners.append(f"{method_label(method)} ({' and '.join(better)})")
     return f"Higher on average than the restoration: {', '.join(winners)}." if winners else ""
 
 
@@ -112,23 +112,23 @@ def check_section(
     * picture: its PNG, which is left out if it shows another outcome than the text
     * is_trained: whether the user trained the model
     """
-    gains = gains_of(check)
+    gains = result_gains(check)
     opening = check.get("conclusion")
     if gains and opening is None:
-        opening = conclusion(model, f"the best interpolation of {dataset}", gains)
+        opening = verdict_sentence(model, f"the best interpolation of {dataset}", gains)
     pictured_outcome = check.get("outcome_in_picture")
-    contradicts = pictured_outcome is not None and pictured_outcome != overall(gains)
+    contradicts = pictured_outcome is not None and pictured_outcome != overall_outcome(gains)
     sentences = [opening, *(str(gain) for gain in gains), check["sentence"], *check["remarks"]]
     advice = check.get("advice", "")
-    if not is_trained and advice != RESTORE_AS_CHECKED:  # the workflow has already done that
-        sentences.append(respell(advice, _spell_as_key))
+    if not is_trained and advice != RESTORE_ADVICE:  # the workflow has already done that
+        sentences.append(respell_settings(advice, _spell_as_key))
     return {
         "sentences": [sentence.replace("`", "") for sentence in sentences if sentence],
         "image": _webp_data_uri(picture) if picture.exists() and not contradicts else "",
     }
 
 
-def _spell_as_key(mention: Mention) -> str | None:
+def _spell_as_key(mention: SettingMention) -> str | None:
     """Spell an option of `check` as the key of a configuration."""
     return {"model": f"weights: {mention.value}", "neighbours": "neighbours: true"}.get(mention.key)
 

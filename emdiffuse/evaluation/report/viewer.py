@@ -6,7 +6,7 @@ Conventions
   side and row by row. The browser converts grey values back to intensities,
   ``low + grey / 255 * (high - low)``, for all planes, differences and uncertainties that it draws.
 * For volumes, nearest, linear and cubic interpolation are not embedded: the browser computes them from the
-  real slices and the embedded weights (`baselines.weights_of`).
+  real slices and the embedded weights (`baselines.interpolation_weights`).
 * Grey values equal the intensities if these are 8-bit; otherwise they span the contrast plus a quarter of it
   on either side.
 * Sheets are lossless if their budget allows; otherwise ``error`` is the root mean square error of an
@@ -25,28 +25,28 @@ from numpy.typing import NDArray
 
 from emdiffuse.core.boxes import Box, shape_of
 from emdiffuse.core.slice_grid import SliceGrid
-from emdiffuse.evaluation.baselines import weights_of
-from emdiffuse.evaluation.methods import baselines_of, is_beside
-from emdiffuse.evaluation.report.pictures import View, encode, picture_bytes, to_gray
+from emdiffuse.evaluation.baselines import interpolation_weights
+from emdiffuse.evaluation.methods import available_baselines, is_other_model
+from emdiffuse.evaluation.report.pictures import RestorationView, encode_webp, picture_bytes, to_gray
 
-DEPTH = 61
+MAX_VIEWER_SLICES = 61
 """Maximum number of slices in the viewer."""
-SIDE = 16000
+MAX_SHEET_SIDE = 16000
 """Longest side of a sheet; WebP allows 16383."""
 BROWSER_METHODS = ("input", "linear", "cubic")
 """Methods that the browser computes from the real slices of a volume."""
 
 
-def viewer(view: View, task: str, white: float | None, budget: int) -> dict[str, Any]:
+def build_viewer_data(view: RestorationView, task: str, white: float | None, budget: int) -> dict[str, Any]:
     """Return the JSON data of a restoration's viewer (``templates/report.js``), within `budget` bytes.
 
     `white` is the difference or uncertainty that is drawn in full colour; None without ground truth.
     """
     # Choose the methods, and a region that fits into the budget.
-    baselines = [name for name in baselines_of(task) if name not in ("input", "nearest", "bm3d")]
+    baselines = [name for name in available_baselines(task) if name not in ("input", "nearest", "bm3d")]
     baselines += ["smoothed"] if view.smoothing else []
     stored = [name for name in ("restored", "truth", "uncertainty") if name in view.volumes]
-    other_models = [name for name in view.volumes if is_beside(name)]
+    other_models = [name for name in view.volumes if is_other_model(name)]
     names = ["input", *baselines, *other_models, *stored]
     embedded = [name for name in names if view.images or name not in BROWSER_METHODS]
     region = _affordable_region(view, embedded, budget)
@@ -89,19 +89,21 @@ def viewer(view: View, task: str, white: float | None, budget: int) -> dict[str,
     }
 
 
-def _first_baseline(view: View) -> str:
+def _first_baseline(view: RestorationView) -> str:
     """Return what the viewer first shows beside the result: without ground truth, another restoration."""
-    others = [name for name in view.volumes if is_beside(name)]
+    others = [name for name in view.volumes if is_other_model(name)]
     if others and "truth" not in view.volumes:
         return others[0]
     return "input" if view.images else view.baseline
 
 
-def _interpolation_data(view: View, grid: SliceGrid, slices: range) -> tuple[dict[str, Any], NDArray[Any]]:
+def _interpolation_data(
+    view: RestorationView, grid: SliceGrid, slices: range
+) -> tuple[dict[str, Any], NDArray[Any]]:
     """Return the sparse weights with which the browser interpolates, and the real slices that they mix."""
     weights = {}
     for name in BROWSER_METHODS:
-        first, matrix = weights_of(grid, slices, name)
+        first, matrix = interpolation_weights(grid, slices, name)
         weights[name] = [[[int(i), round(float(row[i]), 6)] for i in np.flatnonzero(row)] for row in matrix]
     return weights, view.input.array[(slice(first, first + matrix.shape[1]), *view.box[1:])]
 
@@ -110,10 +112,12 @@ def _encode_stacks(
     stacks: dict[str, NDArray[np.uint8]], spans: dict[str, tuple[float, float]], budget: int
 ) -> tuple[dict[str, Any], float]:
     """Return each stack as one compressed sheet of slices, and the largest error of the compression."""
-    sheets = [sheet(stack, _sheet_columns(*stack.shape)) for stack in stacks.values()]
+    sheets = [tile_slices(stack, _sheet_columns(*stack.shape)) for stack in stacks.values()]
     encoded = {}
     errors = []
-    for (name, stack), original, image in zip(stacks.items(), sheets, encode(sheets, budget), strict=True):
+    for (name, stack), original, image in zip(
+        stacks.items(), sheets, encode_webp(sheets, budget), strict=True
+    ):
         low, high = spans[name]
         columns = _sheet_columns(*stack.shape)
         encoded[name] = {"image": image, "low": low, "high": high, "slices": len(stack), "columns": columns}
@@ -121,15 +125,15 @@ def _encode_stacks(
     return encoded, max(errors)
 
 
-def _affordable_region(view: View, names: list[str], budget: int) -> Box:
+def _affordable_region(view: RestorationView, names: list[str], budget: int) -> Box:
     """Choose as many slices around the middle as fit into the budget at the lowest quality."""
     probe = to_gray(view.plane(names[-1], axis=0), *view.contrast)
-    bytes_per_slice = picture_bytes(encode([probe], budget=0)[0]) * len(names)
-    count = max(min(DEPTH, budget // bytes_per_slice), 1)
+    bytes_per_slice = picture_bytes(encode_webp([probe], budget=0)[0]) * len(names)
+    count = max(min(MAX_VIEWER_SLICES, budget // bytes_per_slice), 1)
     return view.slices(count), *view.box[1:]
 
 
-def _intensity_span(view: View) -> tuple[float, float]:
+def _intensity_span(view: RestorationView) -> tuple[float, float]:
     """Return the intensities of the grey values 0 and 255."""
     if view.restored.array.dtype == np.uint8:
         return 0.0, 255.0
@@ -141,12 +145,12 @@ def _intensity_span(view: View) -> tuple[float, float]:
 def _sheet_columns(depth: int, height: int, width: int) -> int:
     """Return the number of slices per row that makes a sheet nearly square, and not too large."""
     columns = max(round(math.sqrt(depth * height / width)), 1)
-    while math.ceil(depth / columns) * height > SIDE:
+    while math.ceil(depth / columns) * height > MAX_SHEET_SIDE:
         columns += 1
-    return min(columns, depth, max(SIDE // width, 1))
+    return min(columns, depth, max(MAX_SHEET_SIDE // width, 1))
 
 
-def sheet(stack: NDArray[np.uint8], columns: int) -> NDArray[np.uint8]:
+def tile_slices(stack: NDArray[np.uint8], columns: int) -> NDArray[np.uint8]:
     """Arrange the slices of a stack (z, y, x) side by side, row by row; the rest of the last row is black."""
     depth, height, width = stack.shape
     rows = math.ceil(depth / columns)
@@ -161,7 +165,7 @@ def _compression_error(picture: str, original: NDArray[np.uint8]) -> float:
     return float(np.sqrt(np.mean((decoded[..., 0].astype(np.float32) - original) ** 2)))
 
 
-def _slice_title(view: View, z: int) -> str:
+def _slice_title(view: RestorationView, z: int) -> str:
     position = view.position(0, z)
     kind = "generated" if view.grid.real(z) is None else "real"
     return position if view.images else f"{position}, {kind} slice"

@@ -2,8 +2,8 @@
 
 Conventions
 -----------
-* Nothing here changes a number: `evaluation`, `registration` and `training` measured what is shown; missing
-  results are omitted.
+* Nothing here changes a number: `evaluation`, `registration` and `training_section` measured what is shown;
+  missing results are omitted.
 * Only a limited number of restorations are shown in detail, so that a large sheet stays quick to open.
 * The file needs no network, and its content security policy forbids using one. It stays below 15 MB.
 """
@@ -21,26 +21,36 @@ import jinja2
 
 from emdiffuse.config import Config, Restoration
 from emdiffuse.decision.record import choices_of
-from emdiffuse.evaluation.findings import as_json, tally
-from emdiffuse.evaluation.methods import label
+from emdiffuse.evaluation.findings import findings_as_json, summarise_findings
+from emdiffuse.evaluation.methods import method_label
 from emdiffuse.evaluation.provenance import has_stores, report_hash
-from emdiffuse.evaluation.report.captions import caveats, faulty_versions
-from emdiffuse.evaluation.report.excerpts import NOT_WRITABLE, keep_metadata
+from emdiffuse.evaluation.report.captions import faulty_version_warnings, sample_data_caveats
+from emdiffuse.evaluation.report.excerpts import WRITE_ERRORS, copy_store_metadata
 from emdiffuse.evaluation.report.files import read_json
-from emdiffuse.evaluation.report.methods import methods, origin_of, references
-from emdiffuse.evaluation.report.overview import Row, soundness, summary
-from emdiffuse.evaluation.report.pipeline import pipeline, stage_times
-from emdiffuse.evaluation.report.preparation import LISTED, alignable, alignments, training
-from emdiffuse.evaluation.report.restorations import CARDS, gather, urgent_first
-from emdiffuse.evaluation.report.settings import models_of, parameters, subjects_of, versions
+from emdiffuse.evaluation.report.methods import cited_references, describe_model_origin, methods_paragraphs
+from emdiffuse.evaluation.report.overview import RestorationRow, describe_data_quality, summarise_restorations
+from emdiffuse.evaluation.report.pipeline import pipeline_rows, stage_times
+from emdiffuse.evaluation.report.preparation import (
+    MAX_SHOWN_DATASETS,
+    alignment_sections,
+    datasets_with_alignment_section,
+    training_section,
+)
+from emdiffuse.evaluation.report.restorations import MAX_CARDS, restoration_rows, urgent_first
+from emdiffuse.evaluation.report.settings import (
+    installed_versions,
+    job_subjects,
+    models_in_use,
+    settings_groups,
+)
 from emdiffuse.evaluation.report.shipped import gains_on_test_data
 from emdiffuse.evaluation.report.stacks import all_findings, reserved_characters, stack_sections
-from emdiffuse.evaluation.report.tables import heading, report_table
-from emdiffuse.evaluation.verdict import against_shipped, percent
-from emdiffuse.runtime.files.atomic import finite, write_atomically, write_json
+from emdiffuse.evaluation.report.tables import metric_heading, report_table
+from emdiffuse.evaluation.verdict import format_percent, verdict_against_shipped
+from emdiffuse.runtime.files.atomic import replace_non_finite, write_atomically, write_json
 from emdiffuse.runtime.files.embedded import PROGRAM
-from emdiffuse.runtime.files.outputs import require_free
-from emdiffuse.runtime.wording import significant
+from emdiffuse.runtime.files.outputs import require_replaceable_file
+from emdiffuse.runtime.wording import format_two_digits
 
 IMAGE_BUDGET = 14_000_000
 """Maximum number of characters of all encoded images together."""
@@ -61,33 +71,38 @@ def write_report(
     * failures: the jobs that failed in a run, each with ``name``, ``stage``, ``reason`` and ``log``.
     * left_out: the raw files of each dataset that the run did not take.
     """
-    require_free(out)
+    require_replaceable_file(out)
     for suffix in (".html", ".csv", ".json"):
-        require_free(out.with_suffix(suffix))
-    with suppress(*NOT_WRITABLE):
-        keep_metadata(config, results)
+        require_replaceable_file(out.with_suffix(suffix))
+    with suppress(*WRITE_ERRORS):
+        copy_store_metadata(config, results)
     # The restorations get the bytes that the other figures leave.
-    aligned = alignments(config, results)
+    aligned = alignment_sections(config, results)
     runs = _training_runs(config, results, experiments)
     test_gains = gains_on_test_data(config, results)
-    trained = [training(config, experiments, name, entry, test_gains[name]) for name, entry in runs.items()]
+    trained = [
+        training_section(config, experiments, name, entry, test_gains[name]) for name, entry in runs.items()
+    ]
     findings = all_findings(config, results)
     figures = [entry["image"] for entry in aligned] + [entry["batch"] for entry in trained]
     budget = _bytes_left(sum(len(image) for image in figures if image) + reserved_characters(len(findings)))
-    origins = [origin_of(name, config.models[name], experiments / name / "best", runs[name]) for name in runs]
-    restorations = gather(config, results, budget, test_gains, findings)
+    origins = [
+        describe_model_origin(name, config.models[name], experiments / name / "best", runs[name])
+        for name in runs
+    ]
+    restorations = restoration_rows(config, results, budget, test_gains, findings)
     stacks = stack_sections(config, results, findings, restorations)
     # The numbers are saved as JSON too.
     evaluations = [row.result for row in restorations if "best" in row.result]
     checks = [row.result for row in restorations if "kind" in row.result]
     seconds = {name: entry["seconds"] for name, entry in runs.items() if "seconds" in entry}
-    times = stage_times(results, subjects_of(config), seconds)
+    times = stage_times(results, job_subjects(config), seconds)
     numbers = {
         "program": PROGRAM,
         "title": config.title,
         **({"failures": failures} if failures else {"inputs": report_hash(config, results)}),
         **({"left_out": left_out} if left_out else {}),
-        "findings": as_json(findings),
+        "findings": findings_as_json(findings),
         "evaluations": evaluations,
         **({"checks": checks} if checks else {}),
         "against_shipped": [
@@ -102,7 +117,7 @@ def write_report(
         ],
         "trainings": runs,
         "times": times,
-        "versions": versions(),
+        "versions": installed_versions(),
     }
     # The page shows the restorations with warnings first.
     detailed = [row for row in urgent_first(restorations) if row.section]
@@ -115,22 +130,22 @@ def write_report(
         overview=urgent_first(restorations),
         stacks=stacks,
         findings=findings,
-        soundness=soundness(findings),
-        summary=summary(restorations),
-        caveats=faulty_versions(used_models) + caveats(config),
+        soundness=describe_data_quality(findings),
+        summary=summarise_restorations(restorations),
+        caveats=faulty_version_warnings(used_models) + sample_data_caveats(config),
         warnings=[row for row in restorations if row.warns],
         table_first=table_first,
         cards=_cards(detailed, findings) or (detailed[:1] if table_first else []),
         restorations=detailed,
         alignments=aligned,
-        more_alignments=len(alignable(config)) > LISTED,
+        more_alignments=len(datasets_with_alignment_section(config)) > MAX_SHOWN_DATASETS,
         training_runs=trained,
-        pipeline=pipeline(config, results, times),
-        parameters=parameters(config, [row.item for row in detailed]),
-        methods=methods(results, restorations),
+        pipeline=pipeline_rows(config, results, times),
+        parameters=settings_groups(config, [row.item for row in detailed]),
+        methods=methods_paragraphs(results, restorations),
         origins=origins,
         versions=numbers["versions"],
-        references=references(config, evaluations),
+        references=cited_references(config, evaluations),
     )
     write_json(out.with_suffix(".json"), numbers)
     write_atomically(out.with_suffix(".csv"), report_table(restorations))
@@ -141,24 +156,24 @@ def keep_excerpts(config: Config, finished: Sequence[Restoration], results: Path
     """Keep the excerpts that a report of the finished restorations would, without writing it."""
     shown = tuple(item for item in finished if has_stores(config, item, results))
     config = config.but(restorations=shown)
-    gather(config, results, _bytes_left(used=0), test_gains={}, findings={})
+    restoration_rows(config, results, _bytes_left(used=0), test_gains={}, findings={})
 
 
 def _training_runs(config: Config, results: Path, experiments: Path) -> dict[str, Any]:
     """Return the metrics of each model that the project has trained, also if another was chosen."""
     candidates = [choice.trained for item in config.restorations for choice in choices_of(item, results)]
-    trained = [name for name in (*models_of(config), *candidates) if not config.models[name].weights]
+    trained = [name for name in (*models_in_use(config), *candidates) if not config.models[name].weights]
     histories = {name: read_json(experiments / name / "best" / "metrics.json") for name in trained}
     return {name: history for name, history in histories.items() if history}
 
 
-def _cards(restorations: list[Row], stacks: Collection[str]) -> list[Row]:
+def _cards(restorations: list[RestorationRow], stacks: Collection[str]) -> list[RestorationRow]:
     """Return the restorations to picture at the top. A stack has its side views, unless it has a truth."""
-    cards: dict[str, Row] = {}
+    cards: dict[str, RestorationRow] = {}
     for row in restorations:
         if row.name not in stacks or "truth" in row.section["card"]["pictures"]:
             cards.setdefault(row.name, row)
-    return sorted(cards.values(), key=lambda row: row.number)[:CARDS]
+    return sorted(cards.values(), key=lambda row: row.number)[:MAX_CARDS]
 
 
 def _bytes_left(used: int) -> int:
@@ -171,7 +186,16 @@ def _bytes_left(used: int) -> int:
 def _template() -> jinja2.Template:
     loader = jinja2.PackageLoader("emdiffuse.evaluation.report")
     environment = jinja2.Environment(loader=loader, autoescape=True, trim_blocks=True, lstrip_blocks=True)
-    environment.filters |= {"label": label, "heading": heading, "finite": finite, "significant": significant}
-    environment.filters |= {"percent": percent, "against_shipped": against_shipped, "number": "{:.4g}".format}
-    environment.filters |= {"tally": tally}
+    environment.filters |= {
+        "label": method_label,
+        "heading": metric_heading,
+        "finite": replace_non_finite,
+        "significant": format_two_digits,
+    }
+    environment.filters |= {
+        "percent": format_percent,
+        "against_shipped": verdict_against_shipped,
+        "number": "{:.4g}".format,
+    }
+    environment.filters |= {"tally": summarise_findings}
     return environment.get_template("report.html.j2")

@@ -9,17 +9,17 @@ import numpy as np
 
 from emdiffuse.core.boxes import Box, intersect, relative_to, shape_of
 from emdiffuse.imaging.slice_matching.patches import (
-    RADIUS,
-    SIGNIFICANCE,
+    MIN_SIGNIFICANCE,
+    SEARCH_RADIUS,
     Float64Array,
-    Matches,
     PatchGrid,
+    PatchMatches,
     PatchSearch,
     normalised_texture,
 )
-from emdiffuse.imaging.slice_matching.poses import Pose, nearby_pose, searched_pose
-from emdiffuse.imaging.warping import Image, binned
-from emdiffuse.runtime.threads import Memo
+from emdiffuse.imaging.slice_matching.poses import Pose, find_nearby_pose, search_all_poses
+from emdiffuse.imaging.warping import Image, bin_image
+from emdiffuse.runtime.threads import ThreadSafeCache
 
 MIN_CONTROL_RATIO = 1.35
 """Factor by which a weak match must exceed its control. Neighbours at an anisotropy of 10 reach about 1.9."""
@@ -34,7 +34,7 @@ CACHED_SLICES = 5
 """Number of slices whose textures are kept."""
 
 
-class Matcher:
+class SliceMatcher:
     """Matches pairs of slices from coarse to fine.
 
     * overviews: the binned slices, by their numbers.
@@ -58,16 +58,16 @@ class Matcher:
         self.finest = finest or levels[-1].binning
         self.may_rotate = may_rotate
         self.size = levels[-1].size
-        self._textures: Memo[Image] = Memo(CACHED_SLICES * len(levels))
+        self._textures: ThreadSafeCache[Image] = ThreadSafeCache(CACHED_SLICES * len(levels))
 
     def _whole_box(self, binning: int) -> Box:
         return tuple(slice(0, n // binning) for n in self.size)
 
     def _texture_within(self, z: int, binning: int, box: Box) -> Image:
         ratio = binning // self.binning
-        return self._textures.get((z, binning), lambda: normalised_texture(binned(self.overviews[z], ratio)))[
-            box
-        ]
+        return self._textures.get(
+            (z, binning), lambda: normalised_texture(bin_image(self.overviews[z], ratio))
+        )[box]
 
     def _texture(self, z: int, binning: int, box: Box) -> Image:
         """Return a box of the texture of a binned slice, which is 0 beyond its edges."""
@@ -89,53 +89,55 @@ class Matcher:
         binning = search.grid.binning
         search.run(partial(self._texture, first, binning), partial(self._texture, second, binning), *region)
 
-    def match(self, first: int, second: int, any_angle: bool = False) -> Matches | None:
+    def match(self, first: int, second: int, any_angle: bool = False) -> PatchMatches | None:
         """Match two slices as they are, or else in the pose that their thumbnails suggest."""
         best = self._refine_pose(first, second, Pose())
         if best.is_convincing:
             return best
-        searches = [partial(nearby_pose, may_rotate=self.may_rotate)]
+        searches = [partial(find_nearby_pose, may_rotate=self.may_rotate)]
         if any_angle and self.may_rotate:
-            searches.append(partial(searched_pose))
+            searches.append(partial(search_all_poses))
         for find_pose in searches:
             pose = find_pose(self.overviews[first], self.overviews[second])
             posed = self._refine_pose(first, second, pose) if pose else best
             # A large shift leaves fewer patches to agree, so clearly better correlations count too.
             margin = 0 if posed.similarity > MIN_CONTROL_RATIO * best.similarity else 1
             covers_field = posed.is_broad and posed.similarity > MIN_KEPT_SIMILARITY * best.similarity
-            if covers_field and posed.significance > max(best.significance + margin, SIGNIFICANCE / 2):
+            if covers_field and posed.significance > max(best.significance + margin, MIN_SIGNIFICANCE / 2):
                 best = posed
-            if best.significance > SIGNIFICANCE and self._beats_chance(first, second, best):
+            if best.significance > MIN_SIGNIFICANCE and self._beats_chance(first, second, best):
                 return best
         return best if self._beats_chance(first, second, best) else None
 
-    def match_near(self, first: int, second: int, shift: Float64Array) -> Matches | None:
+    def match_near(self, first: int, second: int, shift: Float64Array) -> PatchMatches | None:
         """Match two slices around an expected shift (y, x) in unbinned pixels."""
         y, x = shift / self.binning
         matches = self._refine_pose(first, second, Pose(shift=(x, y)))
         return matches if self._beats_chance(first, second, matches) else None
 
-    def _beats_chance(self, first: int, second: int, matches: Matches) -> bool:
+    def _beats_chance(self, first: int, second: int, matches: PatchMatches) -> bool:
         """Judge a match by the agreement of its patches, or if that leaves a doubt, by a control."""
         if matches.is_convincing:
             return True
-        if not SIGNIFICANCE / 4 < matches.significance < 2 * SIGNIFICANCE:
-            return matches.significance > SIGNIFICANCE
+        if not MIN_SIGNIFICANCE / 4 < matches.significance < 2 * MIN_SIGNIFICANCE:
+            return matches.significance > MIN_SIGNIFICANCE
         return self.beats_control(first, second, matches)
 
-    def beats_control(self, first: int, second: int, matches: Matches) -> bool:
+    def beats_control(self, first: int, second: int, matches: PatchMatches) -> bool:
         """Return whether patches match clearly better than in the same slice upside down.
 
         Between thick sections the patches move in all directions, so their agreement alone says little.
         """
-        control = PatchSearch(matches.grid, Matches.from_affine(matches.grid, -matches.linear, matches.shift))
+        control = PatchSearch(
+            matches.grid, PatchMatches.from_affine(matches.grid, -matches.linear, matches.shift)
+        )
         self.run(control, first, second)
         return matches.similarity > MIN_CONTROL_RATIO * control.result().similarity
 
-    def _refine_pose(self, first: int, second: int, pose: Pose) -> Matches:
+    def _refine_pose(self, first: int, second: int, pose: Pose) -> PatchMatches:
         """Refine a pose on each level of the overviews."""
         shift = self.binning * np.array(pose.shift[::-1])
-        matches = Matches.from_affine(self.levels[0], pose.linear[::-1, ::-1], shift)
+        matches = PatchMatches.from_affine(self.levels[0], pose.linear[::-1, ::-1], shift)
         for grid in self.levels:
             # The search is repeated around its own result until that hardly changes.
             guess = matches
@@ -147,11 +149,11 @@ class Matcher:
                     result = guess
                 change = np.abs(result.affine(grid.centres) - guess.affine(grid.centres)).max()
                 # Widely scattered patches reach the border of the search, which must then be well centred.
-                slack = RADIUS * grid.binning * result.agreement / 2
-                if change < slack or result.significance < SIGNIFICANCE / 2:
+                slack = SEARCH_RADIUS * grid.binning * result.agreement / 2
+                if change < slack or result.significance < MIN_SIGNIFICANCE / 2:
                     break
                 guess = result
             is_last_resort = grid.binning == self.finest and not matches.significance
-            if result.significance > SIGNIFICANCE or is_last_resort:
+            if result.significance > MIN_SIGNIFICANCE or is_last_resort:
                 matches = result
         return matches

@@ -5,9 +5,9 @@ from __future__ import annotations
 import cv2
 import numpy as np
 
-from emdiffuse.imaging.slice_matching.matcher import Matcher
-from emdiffuse.imaging.slice_matching.patches import RADIUS, SIDE, Matches, PatchGrid
-from emdiffuse.imaging.warping import Image, Map, binned, identity, inside, warp
+from emdiffuse.imaging.slice_matching.matcher import SliceMatcher
+from emdiffuse.imaging.slice_matching.patches import PATCH_SIDE, SEARCH_RADIUS, PatchGrid, PatchMatches
+from emdiffuse.imaging.warping import Image, PositionMap, bin_image, identity_map, is_inside, warp
 
 MATCH_BINNING = 2
 """Binning at which thumbnails are matched, unless they are too narrow for it."""
@@ -19,23 +19,23 @@ WARP_SIGMA = 1.5
 """Width over which local displacements are averaged, in patches."""
 
 
-def match_thumbnails(image: Image, other: Image, any_angle: bool = False) -> Matches | None:
+def match_thumbnails(image: Image, other: Image, any_angle: bool = False) -> PatchMatches | None:
     """Return where the patches of a thumbnail lie in another one; None if the two do not match."""
     height, width = image.shape
-    if min(height, width) < SIDE + RADIUS:
+    if min(height, width) < PATCH_SIDE + SEARCH_RADIUS:
         return None
-    binning = MATCH_BINNING if min(height, width) >= 2 * MATCH_BINNING * SIDE else 1
-    overviews = {0: binned(image, binning), 1: binned(other, binning)}
-    matcher = Matcher(overviews, binning, [PatchGrid((height, width), binning)])
+    binning = MATCH_BINNING if min(height, width) >= 2 * MATCH_BINNING * PATCH_SIDE else 1
+    overviews = {0: bin_image(image, binning), 1: bin_image(other, binning)}
+    matcher = SliceMatcher(overviews, binning, [PatchGrid((height, width), binning)])
     matches = matcher.match(0, 1)
     if any_angle and not matches and min(height, width) >= MIN_ANGLE_SEARCH_SIDE and matcher.has_tissue(0):
         return matcher.match(0, 1, any_angle=True)
     return matches
 
 
-def matched_positions(matches: Matches | None, shape: tuple[int, ...]) -> Map:
+def matched_positions(matches: PatchMatches | None, shape: tuple[int, ...]) -> PositionMap:
     """Return where each pixel of a thumbnail lies in the other (2, y, x); without matches, it stays."""
-    pixels = identity(shape)
+    pixels = identity_map(shape)
     if matches is None:
         return pixels
     y, x = (np.arange(side, dtype=np.float32) - (side - 1) / 2 for side in shape)
@@ -54,4 +54,4 @@ def matched_positions(matches: Matches | None, shape: tuple[int, ...]) -> Map:
 def brightness_change(image: Image, other: Image) -> float:
     """Return how much brighter another thumbnail is on average, where the two overlap after matching."""
     positions = matched_positions(match_thumbnails(image, other), image.shape)
-    return float(np.mean(warp(other, positions) - image, where=inside(positions, image.shape)))
+    return float(np.mean(warp(other, positions) - image, where=is_inside(positions, image.shape)))

@@ -21,12 +21,12 @@ from numpy.lib.stride_tricks import sliding_window_view
 from numpy.typing import NDArray
 
 from emdiffuse.core.boxes import Box
-from emdiffuse.imaging.phase_correlation import peaks
-from emdiffuse.imaging.warping import Image, gradient_of, smoothed, warp
+from emdiffuse.imaging.phase_correlation import subpixel_peaks
+from emdiffuse.imaging.warping import Image, gaussian_blur, morphological_gradient, warp
 
-SIDE = 20
+PATCH_SIDE = 20
 """Side of a patch, in binned pixels."""
-RADIUS = 6
+SEARCH_RADIUS = 6
 """Radius within which a patch is searched for, in binned pixels."""
 PATCH_SPACING = 32
 """Distance between patches, in binned pixels."""
@@ -40,7 +40,7 @@ CHANCE_CORRELATION = 0.3
 """Correlation that the noise of resin or of a ruined slice reaches somewhere in a search area."""
 AGREEMENT_RADIUS = 2.0
 """Distance from the common motion within which a patch agrees with it, in binned pixels."""
-SIGNIFICANCE = 4.0
+MIN_SIGNIFICANCE = 4.0
 """Significance from which two slices match. Unrelated medulla reaches it in less than 1 % of pairs."""
 AFFINE_FIT_PATCHES = 3
 """Number of patches that an affine map fits exactly, whatever they show."""
@@ -60,10 +60,10 @@ def normalised_texture(image: Image) -> Image:
     through the tissue.
     """
     window = (CONTRAST_WINDOW, CONTRAST_WINDOW)
-    smooth = smoothed(image, NOISE_SIGMA)
+    smooth = gaussian_blur(image, NOISE_SIGMA)
     detail = smooth - cv2.blur(smooth, window)
     contrast = cv2.blur(np.abs(detail), window)
-    is_flat = gradient_of(image, 5) == 0
+    is_flat = morphological_gradient(image, 5) == 0
     is_padding = cv2.dilate(is_flat.view(np.uint8), np.ones(window, np.uint8))
     contrast[is_padding.view(np.bool_) | (contrast <= 0)] = np.inf
     return np.asarray(detail / contrast, np.float32)
@@ -81,19 +81,19 @@ class PatchGrid:
         """The first rows and the first columns of the patches, in binned pixels."""
         sides = np.array(self.size) // self.binning
         spacing = np.interp(np.sqrt(sides.prod()), *SPACING_BY_FIELD_SIDE)
-        free = np.maximum(sides - SIDE, 0)
+        free = np.maximum(sides - PATCH_SIDE, 0)
         return [np.linspace(0, n, round(n / spacing) + 1).astype(int) for n in free]
 
     @cached_property
     def centres(self) -> Float64Array:
         """The positions (rows, columns, 2) of the patches."""
         corners = np.stack(np.meshgrid(*self.corners, indexing="ij"), -1)
-        return np.asarray((corners + SIDE / 2) * self.binning - np.divide(self.size, 2))
+        return np.asarray((corners + PATCH_SIDE / 2) * self.binning - np.divide(self.size, 2))
 
     @property
     def overlap(self) -> float:
         """The number of patches that share a pixel, and so count as one."""
-        covered = self.centres[..., 0].size * (SIDE * self.binning) ** 2
+        covered = self.centres[..., 0].size * (PATCH_SIDE * self.binning) ** 2
         return max(covered / (self.size[0] * self.size[1]), 1.0)
 
     def regions(self, side: int) -> list[Box]:
@@ -138,7 +138,7 @@ class PatchSpread(NamedTuple):
 
 
 @dataclass(frozen=True)
-class Matches:
+class PatchMatches:
     """Where the patches of a grid lie in another slice: at ``linear @ centre + shift + residual``.
 
     * linear: a 2 x 2 matrix for positions (y, x).
@@ -154,7 +154,7 @@ class Matches:
     correlations: NDArray[np.float16]
 
     @classmethod
-    def from_affine(cls, grid: PatchGrid, linear: Float64Array, shift: Float64Array) -> Matches:
+    def from_affine(cls, grid: PatchGrid, linear: Float64Array, shift: Float64Array) -> PatchMatches:
         """Return an affine map that no patch has confirmed yet."""
         zeros = np.zeros(grid.centres.shape, np.float16)
         return cls(grid, linear, shift, zeros, zeros[..., 0])
@@ -169,9 +169,8 @@ class Matches:
         radii = np.sqrt(weights @ (positions - centre) ** 2 + 1)
         scatter = float(np.sqrt(weights @ _squared_lengths(self.residuals).ravel() / 2))
         independent = 1 / np.sum(weights**2) / self.grid.overlap
-        penalty = (
-            1 + (SIGNIFICANCE / max(self.significance, 1)) ** 4
-        )  # many patches of a weak match are false
+        # many patches of a weak match are false
+        penalty = 1 + (MIN_SIGNIFICANCE / max(self.significance, 1)) ** 4
         return PatchSpread(
             centre, radii, scatter, max(independent - AFFINE_FIT_PATCHES, independent / 4) / penalty
         )
@@ -204,7 +203,7 @@ class Matches:
     @cached_property
     def significance(self) -> float:
         """By how many standard deviations the agreement exceeds that of chance."""
-        chance = np.pi * AGREEMENT_RADIUS**2 / (2 * RADIUS - 1) ** 2
+        chance = np.pi * AGREEMENT_RADIUS**2 / (2 * SEARCH_RADIUS - 1) ** 2
         matching = int(np.count_nonzero(self.correlations > CHANCE_CORRELATION))
         independent = max(matching - AFFINE_FIT_PATCHES, 0) / self.grid.overlap
         return float((self.agreement - chance) * np.sqrt(independent / (chance * (1 - chance))))
@@ -214,7 +213,7 @@ class Matches:
         """Whether so much of the field agrees that no other pose can be better."""
         agreeing = self.agreement * np.count_nonzero(self.correlations > CHANCE_CORRELATION)
         min_agreeing = max(np.count_nonzero(self.correlations) / 3, 2 * AFFINE_FIT_PATCHES)
-        return bool(self.significance > SIGNIFICANCE and agreeing > min_agreeing)
+        return bool(self.significance > MIN_SIGNIFICANCE and agreeing > min_agreeing)
 
     @property
     def is_broad(self) -> bool:
@@ -238,11 +237,11 @@ class Matches:
         weights = robust_weights(residuals - medians, self.correlations)
         weighted = np.dstack([residuals * weights[..., None], weights])
         # The wider mean fills folds and resin, and fades to 0 far from any tissue.
-        sums = smoothed(weighted, sigma) + 0.01 * smoothed(weighted, 2)
+        sums = gaussian_blur(weighted, sigma) + 0.01 * gaussian_blur(weighted, 2)
         return self.grid.sample(sums[..., :2] / (sums[..., 2:] + 1e-4), positions)
 
 
-def significance_of(matches: Matches | None) -> float:
+def significance_of(matches: PatchMatches | None) -> float:
     """Return the significance of some matches, or 0 without any."""
     return matches.significance if matches else 0.0
 
@@ -250,7 +249,7 @@ def significance_of(matches: Matches | None) -> float:
 class PatchSearch:
     """The search for the patches of a grid near a `guess`, which can proceed region by region."""
 
-    def __init__(self, grid: PatchGrid, guess: Matches) -> None:
+    def __init__(self, grid: PatchGrid, guess: PatchMatches) -> None:
         self.grid = grid
         self.guess = guess
         expected = guess.affine(grid.centres)
@@ -267,26 +266,28 @@ class PatchSearch:
         grid = self.grid
         rows = grid.corners[0][region[0]]
         columns = grid.corners[1][region[1]]
-        image = first((slice(rows[0], rows[-1] + SIDE), slice(columns[0], columns[-1] + SIDE)))
-        patches = sliding_window_view(image, (SIDE, SIDE))[np.ix_(rows - rows[0], columns - columns[0])]
+        image = first((slice(rows[0], rows[-1] + PATCH_SIDE), slice(columns[0], columns[-1] + PATCH_SIDE)))
+        patches = sliding_window_view(image, (PATCH_SIDE, PATCH_SIDE))[
+            np.ix_(rows - rows[0], columns - columns[0])
+        ]
         # Each patch is correlated with the area around its expected position in the second slice.
         centres = (self.positions[region] + np.divide(grid.size, 2)) / grid.binning - 0.5
         areas = _search_areas(second, centres.reshape(-1, 2), self.guess.linear)
         batch_starts = range(BATCH_PATCHES, len(areas), BATCH_PATCHES)
         batches = zip(
-            np.split(patches.reshape(-1, SIDE, SIDE), batch_starts),
+            np.split(patches.reshape(-1, PATCH_SIDE, PATCH_SIDE), batch_starts),
             np.split(areas, batch_starts),
             strict=True,
         )
         surfaces = [correlate(patch_batch, area_batch) for patch_batch, area_batch in batches]
-        shifts, heights = subpixel_peaks(np.concatenate(surfaces))
+        shifts, heights = refined_peaks(np.concatenate(surfaces))
         # A peak on the border of the search area is no match.
-        is_on_border = np.abs(shifts).max(1) == RADIUS
+        is_on_border = np.abs(shifts).max(1) == SEARCH_RADIUS
         heights[is_on_border] = np.minimum(heights[is_on_border], CHANCE_CORRELATION / 2)
         self.positions[region] += (grid.binning * shifts @ self.guess.linear.T).reshape(centres.shape)
         self.correlations[region] = heights.reshape(centres.shape[:2])
 
-    def result(self) -> Matches:
+    def result(self) -> PatchMatches:
         """Fit an affine map to the patches."""
         usable = self.correlations > CHANCE_CORRELATION
         centres = self.grid.centres
@@ -297,24 +298,27 @@ class PatchSearch:
             fitted = robust_fit(design[usable], motions[usable], self.correlations[usable])
         residuals = (motions - design @ fitted).astype(np.float16)
         linear = self.guess.linear + fitted[:2].T
-        return Matches(self.grid, linear, self.guess.shift + fitted[2], residuals, self.correlations)
+        return PatchMatches(self.grid, linear, self.guess.shift + fitted[2], residuals, self.correlations)
 
 
-def subpixel_peaks(surfaces: Image) -> tuple[Float64Array, Float64Array]:
+def refined_peaks(surfaces: Image) -> tuple[Float64Array, Float64Array]:
     """Return the subpixel shifts (n, 2) and the heights of the peaks of correlation surfaces (n, y, x).
 
-    Unlike `peaks`, it fits both axes together, as they are coupled on the ridge of an oblique membrane.
+    Unlike `subpixel_peaks`, it fits both axes together, as they are coupled on the ridge of an oblique
+    membrane.
     """
-    shifts, heights = peaks(surfaces)
-    nearest = np.rint(shifts).astype(int).clip(1 - RADIUS, RADIUS - 1)
-    around = sliding_window_view(surfaces, (3, 3), (1, 2))[np.arange(len(shifts)), *(nearest + RADIUS - 1).T]
+    shifts, heights = subpixel_peaks(surfaces)
+    nearest = np.rint(shifts).astype(int).clip(1 - SEARCH_RADIUS, SEARCH_RADIUS - 1)
+    around = sliding_window_view(surfaces, (3, 3), (1, 2))[
+        np.arange(len(shifts)), *(nearest + SEARCH_RADIUS - 1).T
+    ]
     # A quadratic with a mixed term is fitted to the 3 x 3 values around each peak.
     curvatures = np.stack([around[:, :, 1], around[:, 1]], 1) @ [-1, 2, -1]
     mixed_derivative = around @ [-1, 0, 1] @ [-1, 0, 1] / 4
     coupling = mixed_derivative[:, None] / curvatures.clip(1e-6)
     fractions = shifts - nearest
     joint = (fractions + coupling * fractions[:, ::-1]) / (1 - coupling.prod(1, keepdims=True)).clip(0.2)
-    is_inside = (np.abs(shifts) < RADIUS).all(1, keepdims=True)
+    is_inside = (np.abs(shifts) < SEARCH_RADIUS).all(1, keepdims=True)
     return np.where(is_inside, nearest + joint.clip(-0.9, 0.9), shifts), heights
 
 
@@ -324,7 +328,7 @@ def robust_fit(
     """Fit by iteratively reweighted least squares, with weights so narrow that fixed edges do not pull."""
     fitted = np.zeros((3, 2))
     fitted[2] = np.median(motions, 0)
-    ridge = np.diag([SIDE, SIDE, 0])  # for patches that lie on one line
+    ridge = np.diag([PATCH_SIDE, PATCH_SIDE, 0])  # for patches that lie on one line
     for _ in range(6):
         weighted = design.T * robust_weights(motions - design @ fitted, correlations, width=0.5)
         fitted[:] = np.linalg.solve(weighted @ design + ridge, weighted @ motions)
@@ -351,7 +355,7 @@ def robust_weights(
 
 def _search_areas(texture: TextureReader, centres: Float64Array, linear: Float64Array) -> Image:
     """Return the areas (n, y, x) around centres (n, 2) in binned pixels, along the axes of a linear map."""
-    side = SIDE + 2 * RADIUS
+    side = PATCH_SIDE + 2 * SEARCH_RADIUS
     offsets = linear @ (np.indices((side, side)).reshape(2, -1) - (side - 1) / 2)
     low = np.floor(centres.min(0) + offsets.min(1)).astype(int)
     high = np.ceil(centres.max(0) + offsets.max(1)).astype(int) + 1
@@ -362,16 +366,16 @@ def _search_areas(texture: TextureReader, centres: Float64Array, linear: Float64
 def correlate(patches: Image, areas: Image) -> Image:
     """Return the normalised correlations (n, y, x) of textures; 0 where they are mostly padding."""
     shape = areas.shape[1:]
-    count = 2 * RADIUS + 1
+    count = 2 * SEARCH_RADIUS + 1
     spectra = scipy.fft.rfft2(patches, shape).conj() * scipy.fft.rfft2(areas)
     products = scipy.fft.irfft(scipy.fft.ifft(spectra, axis=1)[:, :count], shape[1])[..., :count]
-    windows = np.tri(count, shape[0], SIDE - 1, np.float32) - np.tri(count, shape[0], -1, np.float32)
+    windows = np.tri(count, shape[0], PATCH_SIDE - 1, np.float32) - np.tri(count, shape[0], -1, np.float32)
     # Both energies must refer to the overlap, or the edge of the padding would attract the match.
     in_areas = windows @ (areas != 0).astype(np.float32) @ windows.T + 1e-3
     in_patches = (patches != 0).sum((1, 2), np.float32, keepdims=True) + 1e-3
     of_areas = windows @ areas**2 @ windows.T / in_areas
     of_patches = np.einsum("nyx,nyx->n", patches, patches)[:, None, None] / in_patches
     overlaps = np.minimum(in_areas, in_patches)
-    is_shown = overlaps[:, RADIUS, RADIUS, None, None] > 0.6 * SIDE**2
-    norms = overlaps.clip(SIDE**2 / 2) * np.sqrt(of_patches * of_areas + 1e-6)
+    is_shown = overlaps[:, SEARCH_RADIUS, SEARCH_RADIUS, None, None] > 0.6 * PATCH_SIDE**2
+    norms = overlaps.clip(PATCH_SIDE**2 / 2) * np.sqrt(of_patches * of_areas + 1e-6)
     return np.asarray(is_shown * products / norms)

@@ -18,16 +18,16 @@ import numpy as np
 import scipy.fft
 from numpy.typing import ArrayLike
 
-from emdiffuse.imaging.matching import resized
+from emdiffuse.imaging.matching import rescale_image
 from emdiffuse.imaging.phase_correlation import (
     Spectrum,
-    around_centre,
+    crop_to_radii,
     integer_peak,
     phase_correlation,
-    spectrum_of,
+    windowed_spectrum,
 )
 from emdiffuse.imaging.slice_matching.patches import Float64Array, normalised_texture
-from emdiffuse.imaging.warping import Image, smoothed, warp_linearly
+from emdiffuse.imaging.warping import Image, gaussian_blur, warp_affine
 
 THUMBNAIL_SIDE = 256
 """Side of the thumbnails that are compared, in pixels."""
@@ -89,25 +89,25 @@ class _Thumbnail:
 
     @cached_property
     def spectrum(self) -> Spectrum:
-        return spectrum_of(self.image, self.padded_shape, taper=0.5)
+        return windowed_spectrum(self.image, self.padded_shape, taper=0.5)
 
     @cached_property
     def small(self) -> _Thumbnail:
         """The thumbnail on which all angles are searched."""
         scale = max(np.sqrt(self.image.size) / ANGLE_SEARCH_SIDE, 1.0)
-        return _Thumbnail(resized(smoothed(self.image, scale / 2), 1 / scale))
+        return _Thumbnail(rescale_image(gaussian_blur(self.image, scale / 2), 1 / scale))
 
     def rotated(self, pose: Pose) -> _Thumbnail:
         """Resample the image by the mirroring and rotation of a pose."""
         if not (pose.angle or pose.mirrored):
             return self
-        return _Thumbnail(warp_linearly(self.image, pose.linear, beyond=float(self.image.mean())))
+        return _Thumbnail(warp_affine(self.image, pose.linear, beyond=float(self.image.mean())))
 
     def match(self, moving: _Thumbnail, angle: float = 0.0, mirrored: bool = False) -> Pose:
         """Return the pose with this orientation for which ``moving(linear p + shift)`` matches at p."""
         orientation = Pose(angle, mirrored)
         surface = phase_correlation(self.spectrum, moving.rotated(orientation).spectrum, BAND_SIGMAS)
-        surface = around_centre(surface, np.divide(self.image.shape, 2))
+        surface = crop_to_radii(surface, np.divide(self.image.shape, 2))
         discounted = surface / _discounts_of_shifts(surface.shape)
         x, y = orientation.linear @ integer_peak(discounted)[::-1]
         significance = discounted.max() / (surface.std() + 1e-12)
@@ -145,7 +145,7 @@ def _refine_angle(fixed: _Thumbnail, moving: _Thumbnail, start: Pose) -> Pose:
     return best._replace(angle=best.angle + vertex)
 
 
-def nearby_pose(first: Image, second: Image, may_rotate: bool = True) -> Pose | None:
+def find_nearby_pose(first: Image, second: Image, may_rotate: bool = True) -> Pose | None:
     """Return the pose of an image that is shifted, and slightly rotated if allowed; None if none fits."""
     fixed = _thumbnail(first)
     moving = _thumbnail(second)
@@ -155,7 +155,7 @@ def nearby_pose(first: Image, second: Image, may_rotate: bool = True) -> Pose | 
     return _at_image_scale(pose, first) if pose.evidence > MIN_EVIDENCE else None
 
 
-def searched_pose(first: Image, second: Image) -> Pose | None:
+def search_all_poses(first: Image, second: Image) -> Pose | None:
     """Return the best pose among all angles, with and without mirroring; None if none stands out."""
     fixed = _thumbnail(first)
     moving = _thumbnail(second)
@@ -174,7 +174,7 @@ def _reduction_factor(image: Image) -> float:
 
 
 def _thumbnail(image: Image) -> _Thumbnail:
-    return _Thumbnail(normalised_texture(resized(image, 1 / _reduction_factor(image))))
+    return _Thumbnail(normalised_texture(rescale_image(image, 1 / _reduction_factor(image))))
 
 
 def _at_image_scale(pose: Pose, image: Image) -> Pose:

@@ -17,15 +17,15 @@ import torch.nn.functional as F
 from numpy.typing import NDArray
 from torch import Tensor
 
-from emdiffuse.core.devices import exact_float, widest_float
+from emdiffuse.core.devices import dtype_without_tf32, widest_float_dtype
 from emdiffuse.models.devices import upload
 
-CENTRES = (0.0, 0.1, 0.25, 0.45, 0.7, 1.0)
+BAND_CENTRES = (0.0, 0.1, 0.25, 0.45, 0.7, 1.0)
 """Centre frequencies of the bands along y and along x: a grid, as scan noise differs between the axes."""
-Floats = NDArray[np.floating[Any]]
+FloatArray = NDArray[np.floating[Any]]
 
 
-class Bands:
+class FrequencyBands:
     """The frequency bands of images of one shape (y, x), row by row; the last is the finest.
 
     `sizes` (band,) is the effective number of coefficients in each band.
@@ -40,7 +40,7 @@ class Bands:
         """Return the spectra of images (n, y, x)."""
         return self._y.forward(self._x.forward(images - images.mean((1, 2), keepdim=True)).mT)
 
-    def covariances(self, spectra: Tensor) -> Floats:
+    def covariances(self, spectra: Tensor) -> FloatArray:
         """Return the covariances (band, n, n) among n spectra."""
         rows, columns = np.triu_indices(len(spectra))
         matrices = np.empty((len(self.sizes), len(spectra), len(spectra)))
@@ -53,23 +53,23 @@ class Bands:
         matrices[:, rows, columns] = matrices[:, columns, rows] = means
         return matrices
 
-    def covariance(self, spectrum: Tensor, others: Tensor) -> Floats:
+    def covariance(self, spectrum: Tensor, others: Tensor) -> FloatArray:
         """Return the covariances (band, n) of a spectrum with n others."""
         return self._band_means([spectrum * others])
 
-    def _band_means(self, products: Iterable[Tensor]) -> Floats:
+    def _band_means(self, products: Iterable[Tensor]) -> FloatArray:
         """Return the means (band, n) of n products of spectra, which come in groups."""
         # neighbouring slices are so alike that their covariances become indefinite in TF32
-        exact = exact_float(self.device)
-        wide = widest_float(self.device)
+        exact = dtype_without_tf32(self.device)
+        wide = widest_float_dtype(self.device)
         sum_weights = self._x.sum_weights.to(exact)
         along_x = torch.cat([sum_weights @ group.to(exact) for group in products]).to(wide)
         sums = F.linear(along_x, self._y.sum_weights.to(wide)).mT.flatten(1).cpu().numpy()
         return np.asarray(sums.T / self.sizes[:, None])
 
-    def mix(self, spectra: Tensor, weights: Floats) -> Tensor:
+    def mix(self, spectra: Tensor, weights: FloatArray) -> Tensor:
         """Return m images (m, y, x), each the sum of n spectra with its weights (m, band, n)."""
-        grids = weights.reshape(len(weights), len(CENTRES), len(CENTRES), -1).transpose(0, 3, 2, 1)
+        grids = weights.reshape(len(weights), len(BAND_CENTRES), len(BAND_CENTRES), -1).transpose(0, 3, 2, 1)
         along_x = self._x.gains.T @ as_tensor(grids, self.device)
         return self._x.inverse(self._y.inverse(self._weighted_sums(spectra, along_x)).mT)
 
@@ -107,7 +107,9 @@ class _CosineTransform:
 
         # Each band is a triangle around its centre frequency.
         frequencies = np.stack([k, length - k], 1).ravel()
-        gains = np.stack([np.interp(frequencies / length, CENTRES, peak) for peak in np.eye(len(CENTRES))], 1)
+        gains = np.stack(
+            [np.interp(frequencies / length, BAND_CENTRES, peak) for peak in np.eye(len(BAND_CENTRES))], 1
+        )
         sum_weights = (
             gains * (np.arange(len(frequencies)) <= length)[:, None] * (frequencies < length)[:, None]
         )
@@ -129,7 +131,7 @@ class _CosineTransform:
         return shuffled.gather(-1, self._inverse_order.expand_as(shuffled))
 
 
-def as_tensor(values: Tensor | Floats, device: torch.device | str | None = None) -> Tensor:
+def as_tensor(values: Tensor | FloatArray, device: torch.device | str | None = None) -> Tensor:
     """Return values as a float32 tensor, by default on the device where they are."""
     if isinstance(values, Tensor):
         return values if device is None else values.to(device)
@@ -137,6 +139,6 @@ def as_tensor(values: Tensor | Floats, device: torch.device | str | None = None)
 
 
 @lru_cache(2)
-def bands_of(shape: tuple[int, ...], device: torch.device) -> Bands:
+def cached_bands(shape: tuple[int, ...], device: torch.device) -> FrequencyBands:
     """Return the bands of a shape, which all tiles of a restoration share."""
-    return Bands(shape, device)
+    return FrequencyBands(shape, device)

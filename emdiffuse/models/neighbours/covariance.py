@@ -7,7 +7,7 @@ from typing import NamedTuple
 import numpy as np
 from torch import Tensor
 
-from emdiffuse.models.neighbours.bands import CENTRES, Floats, as_tensor, bands_of
+from emdiffuse.models.neighbours.bands import BAND_CENTRES, FloatArray, as_tensor, cached_bands
 
 COPY_CORRELATION = 0.9
 """Correlation in the finest band above which one slice counts as a copy of another."""
@@ -19,27 +19,27 @@ MIN_SOURCE_CORRELATION = 0.3
 MIN_UNPREDICTABLE_RATIO = 0.6
 """Unpredictable fraction of a neighbour, relative to that of the slice, below which the neighbour counts as
 interpolated with only one of its sources in the stack."""
-DIAGONAL_BANDS = [n * (len(CENTRES) + 1) for n, centre in enumerate(CENTRES) if centre > 0.4]
+DIAGONAL_BANDS = [n * (len(BAND_CENTRES) + 1) for n, centre in enumerate(BAND_CENTRES) if centre > 0.4]
 """Bands in which measured slices differ much; noise with a wide grain is absent from the finest of them."""
 BLANK_POWER_RATIO = 1e-4
 """Power of a neighbour, relative to that of the slice, below which it counts as blank."""
 RIDGE = 1e-6
 """Fraction of the variances that is added to them, so that covariances can be inverted."""
-FINE_BANDS = np.add.outer(CENTRES, CENTRES).ravel() > 1.1
+FINE_BANDS = np.add.outer(BAND_CENTRES, BAND_CENTRES).ravel() > 1.1
 """The bands in which noise outweighs tissue."""
 MAX_FALLOFF_RATIO = 0.75
 """Largest fall of a recorded spectrum towards the finest band, relative to that towards the band before."""
 ADJACENT_DAMPING_RATIO = 0.15
 """Damping of the second finest band by Lanczos interpolation, relative to that of the finest, in dB."""
-FEATURES = 9
+COVARIANCE_FEATURE_COUNT = 9
 """Number of features that come from the covariance."""
-DENOISER_FEATURES = 2
+DENOISER_FEATURE_COUNT = 2
 """Number of features that come from a denoiser."""
-TINY = 1e-20
+EPSILON = 1e-20
 """Guards divisions against zero."""
 
 
-class Evidence(NamedTuple):
+class NoiseFeatures(NamedTuple):
     """The input of the network that estimates the noise of a slice.
 
     * features: (feature, band); they depend neither on the contrast nor on the order of the neighbours.
@@ -48,22 +48,22 @@ class Evidence(NamedTuple):
       fine bands were noise.
     """
 
-    features: Floats
-    precision: Floats
-    coupling: Floats
+    features: FloatArray
+    precision: FloatArray
+    coupling: FloatArray
 
 
 class StackCovariance:
     """The spectra and covariances of a stack (n, y, x), without blank, copied or interpolated neighbours."""
 
-    def __init__(self, stack: Tensor | Floats, spectra: Tensor | None = None) -> None:
+    def __init__(self, stack: Tensor | FloatArray, spectra: Tensor | None = None) -> None:
         stack = as_tensor(stack)
         self.image = stack[0]
-        self.bands = bands_of(tuple(stack.shape[1:]), stack.device)
+        self.bands = cached_bands(tuple(stack.shape[1:]), stack.device)
         if spectra is None:
             spectra = self.bands.spectra(stack)
         covariance = self.bands.covariances(spectra)
-        covariance += np.eye(len(stack)) * (RIDGE * covariance + TINY)
+        covariance += np.eye(len(stack)) * (RIDGE * covariance + EPSILON)
         usable = _drop_blanks_and_copies(covariance, _drop_interpolated(covariance))
         rows = slice(None) if len(usable) == len(stack) else usable  # a list would copy them
         self.slices = stack[rows]
@@ -71,13 +71,13 @@ class StackCovariance:
         self.covariance = covariance[:, usable][:, :, usable]
         self.precision = _regularised_inverse(self.covariance, self.bands.sizes)
 
-    def as_recorded(self, power: Floats) -> Floats:
+    def as_recorded(self, power: FloatArray) -> FloatArray:
         """Return a power spectrum (band,) as it was before any alignment damped its finest bands.
 
         A recorded spectrum levels off towards the Nyquist frequency. One that falls ever faster would pass
         for that of coarse noise, and the slice would be smoothed too much.
         """
-        grid = power.reshape(len(CENTRES), len(CENTRES)).copy()
+        grid = power.reshape(len(BAND_CENTRES), len(BAND_CENTRES)).copy()
         for rows in (grid, grid.T):
             # The columns are those in which noise is strong, without the other axis's damped one.
             middle, fine, finest = np.log(rows[-3:, -3:-1]).mean(1)
@@ -88,11 +88,11 @@ class StackCovariance:
             rows[-2] *= np.exp(ADJACENT_DAMPING_RATIO * damping)
         return grid.ravel()
 
-    def shared(self, image: Tensor | Floats) -> Floats:
+    def shared(self, image: Tensor | FloatArray) -> FloatArray:
         """Return the covariances (band, n) of an image with the slices."""
         return self.bands.covariance(self.bands.spectra(as_tensor(image)[None]), self.spectra)
 
-    def evidence(self, alone: Tensor | Floats | None = None) -> Evidence:
+    def noise_features(self, alone: Tensor | FloatArray | None = None) -> NoiseFeatures:
         """Return the features from which the noise of the first slice is estimated.
 
         `alone` is that slice, denoised without its neighbours. Two estimates of the noise are among the
@@ -123,22 +123,22 @@ class StackCovariance:
         # Regress each slice on the first, in the fine bands.
         slopes = self.covariance[FINE_BANDS, 0] / power[FINE_BANDS, None]
         coupling = self.bands.sizes[FINE_BANDS] @ slopes / self.bands.sizes[FINE_BANDS].sum()
-        return Evidence(np.clip(features, -8, 8), self.precision, coupling)
+        return NoiseFeatures(np.clip(features, -8, 8), self.precision, coupling)
 
 
-def _quantiles(ordered: Floats, fractions: list[float]) -> Floats:
+def _quantiles(ordered: FloatArray, fractions: list[float]) -> FloatArray:
     """Return quantiles along the first axis, which is sorted; `np.quantile` would take most of the time."""
     distances = np.subtract.outer(np.multiply(fractions, len(ordered) - 1), np.arange(len(ordered)))
     return np.asarray(np.maximum(1 - np.abs(distances), 0) @ ordered)
 
 
-def _correlation(covariance: Floats) -> Floats:
+def _correlation(covariance: FloatArray) -> FloatArray:
     """Return the correlation matrices of covariance matrices (band, n, n)."""
     deviation = np.sqrt(np.einsum("bnn->bn", covariance))
     return covariance / (deviation[:, :, None] * deviation[:, None, :])
 
 
-def _regularised_inverse(covariance: Floats, samples: Floats) -> Floats:
+def _regularised_inverse(covariance: FloatArray, samples: FloatArray) -> FloatArray:
     """Return the inverses of covariances (band, n, n), given the number of samples (band,) of each.
 
     Sampling spreads equal eigenvalues by about ``sqrt(n / samples)`` (Marchenko and Pastur), and a filter
@@ -152,7 +152,7 @@ def _regularised_inverse(covariance: Floats, samples: Floats) -> Floats:
     return np.asarray(np.einsum("bnk,bk,bmk->bnm", vectors, 1 / smoothed, vectors))
 
 
-def _drop_interpolated(covariance: Floats) -> list[int]:
+def _drop_interpolated(covariance: FloatArray) -> list[int]:
     """Return the first slice, and those that remain when none is interpolated from the others.
 
     An interpolated slice repeats the noise of its sources, which would pass for tissue. If it is the first
@@ -178,7 +178,7 @@ def _drop_interpolated(covariance: Floats) -> list[int]:
             return kept
 
 
-def _drop_blanks_and_copies(covariance: Floats, slices: list[int]) -> list[int]:
+def _drop_blanks_and_copies(covariance: FloatArray, slices: list[int]) -> list[int]:
     """Return the first of some slices, and those that are neither blank nor a copy of another."""
     power = covariance[-1].diagonal()
     correlation = np.abs(_correlation(covariance)[-1])

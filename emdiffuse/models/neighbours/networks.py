@@ -17,13 +17,17 @@ from safetensors.torch import load_file
 from torch import Tensor, nn
 
 from emdiffuse.core.networks.mean import MeanNetwork
-from emdiffuse.models.devices import exclusive
+from emdiffuse.models.devices import device_lock
 from emdiffuse.models.inference import RestorationModel
-from emdiffuse.models.neighbours.bands import CENTRES, Floats
-from emdiffuse.models.neighbours.covariance import DENOISER_FEATURES, FEATURES, Evidence
+from emdiffuse.models.neighbours.bands import BAND_CENTRES, FloatArray
+from emdiffuse.models.neighbours.covariance import (
+    COVARIANCE_FEATURE_COUNT,
+    DENOISER_FEATURE_COUNT,
+    NoiseFeatures,
+)
 
-FOLDER = Path(__file__).parents[1] / "weights" / "neighbours"
-NEAREST = 4
+WEIGHTS_FOLDER = Path(__file__).parents[1] / "weights" / "neighbours"
+NEIGHBOUR_COUNT = 4
 """Number of neighbours that the refiner and the student see."""
 
 
@@ -32,7 +36,7 @@ class BandGridBlock(nn.Module):
 
     def __init__(self, channels: int) -> None:
         super().__init__()
-        side = len(CENTRES)
+        side = len(BAND_CENTRES)
         self.band, self.grid, self.exit = (nn.Conv2d(channels, channels, 1) for _ in range(3))
         self.row, self.column = (nn.Conv2d(channels, channels, size) for size in ((1, side), (side, 1)))
 
@@ -48,17 +52,17 @@ class NoiseNetwork(nn.Module):
     def __init__(self, features: int, channels: int = 32, blocks: int = 3) -> None:
         super().__init__()
         self.entry = nn.Conv2d(features, channels, 1)
-        self.position = nn.Parameter(torch.zeros(1, channels, len(CENTRES), len(CENTRES)))
+        self.position = nn.Parameter(torch.zeros(1, channels, len(BAND_CENTRES), len(BAND_CENTRES)))
         self.body = nn.Sequential(
             *(BandGridBlock(channels) for _ in range(blocks)), nn.Conv2d(channels, 2, 1)
         )
 
     def forward(self, features: Tensor, precision: Tensor, coupling: Tensor) -> tuple[Tensor, Tensor]:
-        """Map a batch of `Evidence` to the noise power (N, band) and its coupling (N, band, slice).
+        """Map a batch of `NoiseFeatures` to the noise power (N, band) and its coupling (N, band, slice).
 
         The power never exceeds what the measured covariance allows.
         """
-        grid = self.entry(features.unflatten(2, (len(CENTRES), -1))) + self.position
+        grid = self.entry(features.unflatten(2, (len(BAND_CENTRES), -1))) + self.position
         fraction, shared = self.body(grid).flatten(2).sigmoid().unbind(1)
         coupling = F.pad(shared[:, :, None] * coupling[:, None, 1:], (1, 0), value=1)
         return fraction / (coupling[..., None] * precision * coupling[:, :, None]).sum((2, 3)), coupling
@@ -72,18 +76,18 @@ class Refiner(MeanNetwork):
         return self.residual(image)
 
 
-NETWORKS: dict[str, Callable[[], nn.Module]] = {
-    "noise": partial(NoiseNetwork, FEATURES + DENOISER_FEATURES),
-    "refiner": partial(Refiner, 48, (1, 1, 1), blocks=1, inputs=6 + 2 * NEAREST),
-    "student_noise": partial(NoiseNetwork, FEATURES),
-    "student": partial(Refiner, 16, (2, 3, 4), blocks=1, inputs=4 + NEAREST),
+NETWORK_BUILDERS: dict[str, Callable[[], nn.Module]] = {
+    "noise": partial(NoiseNetwork, COVARIANCE_FEATURE_COUNT + DENOISER_FEATURE_COUNT),
+    "refiner": partial(Refiner, 48, (1, 1, 1), blocks=1, inputs=6 + 2 * NEIGHBOUR_COUNT),
+    "student_noise": partial(NoiseNetwork, COVARIANCE_FEATURE_COUNT),
+    "student": partial(Refiner, 16, (2, 3, 4), blocks=1, inputs=4 + NEIGHBOUR_COUNT),
 }
 
 
 @torch.inference_mode()
-def estimate_noise(evidence: Evidence) -> tuple[Floats, Floats]:
+def estimate_noise(evidence: NoiseFeatures) -> tuple[FloatArray, FloatArray]:
     """Return the noise power (band,) of a slice, and the coupling (band, n) of each slice's noise to it."""
-    name = "student_noise" if len(evidence.features) == FEATURES else "noise"
+    name = "student_noise" if len(evidence.features) == COVARIANCE_FEATURE_COUNT else "noise"
     network = _load_network(name, torch.device("cpu"), torch.float64)
     power, coupling = network(*(torch.from_numpy(array)[None] for array in evidence))
     return power[0].numpy(), coupling[0].numpy()
@@ -100,7 +104,7 @@ def estimate_error(model: RestorationModel, name: str, context: Tensor) -> Tenso
 @cache
 @torch.inference_mode(False)  # it outlives the call that loads it
 def _load_network(name: str, device: torch.device, dtype: torch.dtype) -> nn.Module:
-    network = NETWORKS[name]()
-    network.load_state_dict(load_file(FOLDER / f"{name}.safetensors"))
-    with exclusive(device):
+    network = NETWORK_BUILDERS[name]()
+    network.load_state_dict(load_file(WEIGHTS_FOLDER / f"{name}.safetensors"))
+    with device_lock(device):
         return network.to(device, dtype)

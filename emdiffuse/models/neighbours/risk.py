@@ -12,16 +12,16 @@ from collections.abc import Callable
 
 import numpy as np
 
-from emdiffuse.models.neighbours.bands import Floats, as_tensor
+from emdiffuse.models.neighbours.bands import FloatArray, as_tensor
 from emdiffuse.models.neighbours.wiener import WienerFilter
 
-PROBE = 0.1
+PROBE_STRENGTH = 0.1
 """Strength of the added noise, relative to that of the slice."""
-Method = Callable[[Floats], Floats]
+StackDenoiser = Callable[[FloatArray], FloatArray]
 """Maps a stack (n, y, x) to its first slice, denoised."""
 
 
-def error_estimator(stack: Floats, wiener: WienerFilter) -> Callable[[Method], float]:
+def error_estimator(stack: FloatArray, wiener: WienerFilter) -> Callable[[StackDenoiser], float]:
     """Return the function that gives the mean squared error of a method on the first slice of a stack."""
     # Perturb the slice with a little noise of its own spectrum.
     bands = wiener.bands
@@ -30,11 +30,11 @@ def error_estimator(stack: Floats, wiener: WienerFilter) -> Callable[[Method], f
     noise = bands.mix(white, np.sqrt(wiener.noise)[None, :, None])[0].cpu().numpy()
     variance = np.average(wiener.noise, weights=bands.sizes)
     perturbed = stack.astype(np.float64)
-    perturbed[0] += PROBE * noise
+    perturbed[0] += PROBE_STRENGTH * noise
 
-    def error(method: Method) -> float:
+    def error(method: StackDenoiser) -> float:
         denoised = method(stack)
-        response = (method(perturbed) - denoised) / PROBE
+        response = (method(perturbed) - denoised) / PROBE_STRENGTH
         return float(np.mean((denoised - stack[0]) ** 2) - variance + 2 * np.mean(noise * response))
 
     return error

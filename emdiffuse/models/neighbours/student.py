@@ -11,10 +11,17 @@ import torch
 from torch import Tensor
 
 from emdiffuse.core.networks.periodic import periodic_part
-from emdiffuse.models.filters import blur
-from emdiffuse.models.neighbours.covariance import TINY
-from emdiffuse.models.neighbours.fusion import AVERAGING, DETAIL, WINDOW, Draft, Fusion, Operator
-from emdiffuse.models.neighbours.networks import NEAREST
+from emdiffuse.models.filters import fast_gaussian
+from emdiffuse.models.neighbours.covariance import EPSILON
+from emdiffuse.models.neighbours.fusion import (
+    AVERAGING_STRENGTH,
+    DETAIL_SIGMA,
+    POWER_WINDOW_SIGMA,
+    DraftEstimate,
+    FusedSlice,
+    ImageOperator,
+)
+from emdiffuse.models.neighbours.networks import NEIGHBOUR_COUNT
 from emdiffuse.models.neighbours.wiener import WienerFilter
 
 MIN_GAIN_DB = 0.03
@@ -29,7 +36,9 @@ EXCESS_POWER_RAMP = (2.5, 4.0)
 it is put back in full."""
 
 
-def fuse_by_student(wiener: WienerFilter, denoise: Operator, student: Operator) -> Fusion[Tensor]:
+def fuse_by_student(
+    wiener: WienerFilter, denoise: ImageOperator, student: ImageOperator
+) -> FusedSlice[Tensor]:
     """Denoise the first slice of a stack, given its filter, a denoiser of images and the student.
 
     The denoiser of images takes noise for tissue if an alignment has resampled it, and then loses up to 9 dB.
@@ -39,7 +48,7 @@ def fuse_by_student(wiener: WienerFilter, denoise: Operator, student: Operator) 
     if wiener.gain >= MIN_GAIN_DB:
         return _denoise_with_student(wiener, student)
     image = wiener.image
-    alone = Fusion(denoise(image), image, 0.0)
+    alone = FusedSlice(denoise(image), image, 0.0)
 
     # The neighbours promise little, so use them only if the denoiser of images has failed.
     has_neighbours = len(wiener.slices) > 1
@@ -61,23 +70,23 @@ def _erases_tissue(wiener: WienerFilter, removed: Tensor) -> bool:
     return bool(shared[1:].max() > wiener.level**2)
 
 
-def _denoise_with_student(wiener: WienerFilter, student: Operator) -> Fusion[Tensor]:
+def _denoise_with_student(wiener: WienerFilter, student: ImageOperator) -> FusedSlice[Tensor]:
     """Correct the Wiener estimate by the student, and put back periodic and strong structure."""
     image = wiener.image
     linear, average, context = linear_draft(wiener)
     denoised = linear - student(context)
     denoised += periodic_part((image - denoised)[None, None], (average - denoised)[None, None])[0, 0]
-    return Fusion(denoised + _removed_structure(image - denoised), average, 1.0)
+    return FusedSlice(denoised + _removed_structure(image - denoised), average, 1.0)
 
 
-def linear_draft(wiener: WienerFilter) -> Draft:
+def linear_draft(wiener: WienerFilter) -> DraftEstimate:
     """Return the Wiener estimate, the average of the slices, and the student's input.
 
     The nearest neighbours are compared with the estimate at equal contrast. Each difference is weighted by
     the neighbour's correlation with the slice, and is zero if the neighbour is missing.
     """
-    linear, average = wiener.estimates(AVERAGING)
-    context = linear.new_zeros((4 + NEAREST, *linear.shape))
+    linear, average = wiener.estimates(AVERAGING_STRENGTH)
+    context = linear.new_zeros((4 + NEIGHBOUR_COUNT, *linear.shape))
     tissue = linear - linear.mean()
     # the factors give all channels similar amplitudes
     torch.mul(tissue, 0.5, out=context[0])
@@ -85,12 +94,12 @@ def linear_draft(wiener: WienerFilter) -> Draft:
     torch.sub(wiener.image, linear, out=context[2])
     torch.sub(average, linear, out=context[3])
     covariance = np.average(wiener.covariance, axis=0, weights=wiener.bands.sizes)
-    for n, neighbour in enumerate(wiener.slices[1 : NEAREST + 1], 1):
+    for n, neighbour in enumerate(wiener.slices[1 : NEIGHBOUR_COUNT + 1], 1):
         slope = covariance[0, n] / covariance[n, n]
         correlation = abs(covariance[0, n]) / np.sqrt(covariance[0, 0] * covariance[n, n])
         difference = torch.sub(neighbour, neighbour.mean(), out=context[3 + n])
         difference.mul_(slope).sub_(tissue, alpha=correlation)
-    return Draft(linear, average, context)
+    return DraftEstimate(linear, average, context)
 
 
 def _removed_structure(removed: Tensor) -> Tensor:
@@ -98,9 +107,9 @@ def _removed_structure(removed: Tensor) -> Tensor:
 
     Noise may vary with the brightness, so its local power is measured in the finest detail.
     """
-    coarse = blur(removed[None], DETAIL)[0]
-    power, fine = blur(torch.stack([coarse, removed - coarse]).square_(), WINDOW)
-    noise = power.mean() * (fine / (fine.mean() + TINY)).clamp_(min=1) + TINY
+    coarse = fast_gaussian(removed[None], DETAIL_SIGMA)[0]
+    power, fine = fast_gaussian(torch.stack([coarse, removed - coarse]).square_(), POWER_WINDOW_SIGMA)
+    noise = power.mean() * (fine / (fine.mean() + EPSILON)).clamp_(min=1) + EPSILON
     return coarse * (
         (power / noise - EXCESS_POWER_RAMP[0]) / (EXCESS_POWER_RAMP[1] - EXCESS_POWER_RAMP[0])
     ).clamp_(0, 1)

@@ -17,8 +17,8 @@ from typing import Any
 import numpy as np
 from torch import Tensor
 
-from emdiffuse.models.neighbours.bands import Floats
-from emdiffuse.models.neighbours.covariance import RIDGE, TINY, StackCovariance
+from emdiffuse.models.neighbours.bands import FloatArray
+from emdiffuse.models.neighbours.covariance import EPSILON, RIDGE, StackCovariance
 from emdiffuse.models.neighbours.networks import estimate_noise
 
 
@@ -31,10 +31,13 @@ class WienerFilter(StackCovariance):
     """
 
     def __init__(
-        self, stack: Tensor | Floats, alone: Tensor | Floats | None = None, spectra: Tensor | None = None
+        self,
+        stack: Tensor | FloatArray,
+        alone: Tensor | FloatArray | None = None,
+        spectra: Tensor | None = None,
     ) -> None:
         super().__init__(stack, spectra)
-        self.noise, coupling = estimate_noise(self.evidence(alone))
+        self.noise, coupling = estimate_noise(self.noise_features(alone))
         self.removal_weights = np.einsum("bnm,bm->bn", self.precision, coupling)
         self.max_noise = 1 / np.einsum("bn,bn->b", self.removal_weights, coupling)  # most noise that C allows
 
@@ -50,9 +53,9 @@ class WienerFilter(StackCovariance):
         alone = self._expected_error(self.covariance[:, 0, 0])
         return float(10 * np.log10(alone / with_neighbours))
 
-    def _expected_error(self, power: Floats) -> np.floating[Any]:
+    def _expected_error(self, power: FloatArray) -> np.floating[Any]:
         """Return the summed squared error of a filter, given the power (band,) that it cannot predict."""
-        return np.sum(self.bands.sizes * self.noise * np.maximum(1 - self.noise / power, RIDGE)) + TINY
+        return np.sum(self.bands.sizes * self.noise * np.maximum(1 - self.noise / power, RIDGE)) + EPSILON
 
     def estimates(self, strength: float) -> Tensor:
         """Return the linear estimate of the slice without its noise, and an average of the slices (2, y, x).

@@ -14,7 +14,7 @@ from torch import Tensor, nn
 
 from emdiffuse.config.registry import NETWORKS
 from emdiffuse.core.networks.joint import JointNetwork
-from emdiffuse.core.networks.layers import NativeBlock, zeroed
+from emdiffuse.core.networks.layers import NativeBlock, zero_module
 from emdiffuse.core.networks.native import NativeNetwork
 from emdiffuse.core.networks.reverse import ReverseNetwork
 from emdiffuse.core.networks.unet import UNet
@@ -39,7 +39,7 @@ def build_network(spec: NetworkSpec, checkpointing: bool = False) -> nn.Module:
     if isinstance(spec, PluginSpec):
         return PluginNetwork(spec)
     if isinstance(spec, LinearSpec):
-        return NoDetail()
+        return ZeroFlowNetwork()
     if isinstance(spec, FirstNativeSpec):
         return FirstNativeNetwork(spec)
     if isinstance(spec, NativeSpec) and spec.mean and spec.reverse_process:
@@ -65,16 +65,16 @@ def load_network(model_dir: Path | str, device: torch.device | str = "cpu") -> n
     network = build_network(spec)
     load_weights(model_dir, network)
     network = network.to(device).eval()
-    return channels_last(network) if torch.device(device).type == "cuda" else network
+    return to_channels_last(network) if torch.device(device).type == "cuda" else network
 
 
-def channels_last(network: nn.Module) -> nn.Module:
+def to_channels_last(network: nn.Module) -> nn.Module:
     """Convert a network to the channels-last layout, which is fastest in half precision on a GPU."""
     is_3d = any(parameter.ndim == 5 for parameter in network.parameters())
     return network.to(memory_format=torch.channels_last_3d if is_3d else torch.channels_last)
 
 
-class NoDetail(nn.Module):
+class ZeroFlowNetwork(nn.Module):
     """A substitute for a native network, which adds nothing to the linear interpolation of a gap."""
 
     def forward(self, x: Tensor, gamma: Tensor, *batch: Tensor) -> Tensor:
@@ -83,7 +83,7 @@ class NoDetail(nn.Module):
 
 
 @torch.no_grad()
-def grow(small: NativeNetwork, large: NativeNetwork, with_mean: bool = True) -> None:
+def copy_into_deeper_network(small: NativeNetwork, large: NativeNetwork, with_mean: bool = True) -> None:
     """Copy the weights of a network into one with more blocks per level, which then gives the same output.
 
     Both must have the same channels and levels; `large` is modified in place. Their separate networks for the
@@ -101,7 +101,7 @@ def grow(small: NativeNetwork, large: NativeNetwork, with_mean: bool = True) -> 
             for source, target in zip(stage, deeper, strict=False):
                 target.load_state_dict(source.state_dict())
             for added in deeper[len(stage) :]:
-                zeroed(added.get_submodule("conv2"))
+                zero_module(added.get_submodule("conv2"))
 
 
 def _stages(path: nn.ModuleList) -> list[list[nn.Module]]:

@@ -22,7 +22,7 @@ from emdiffuse.core.batch import plain_estimate
 from emdiffuse.models.specs import PluginSpec
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.progress import logger
-from emdiffuse.stores.provenance import Link, raw_file
+from emdiffuse.stores.provenance import Provenance, raw_file_provenance
 
 
 class PluginNetwork(nn.Module):
@@ -73,11 +73,11 @@ class PluginNetwork(nn.Module):
         return output[:, :, :height, :width].to(images.dtype)
 
 
-def warn_if_edited(spec: PluginSpec, training: Link | None, model: Path | str) -> None:
+def warn_if_edited(spec: PluginSpec, training: Provenance | None, model: Path | str) -> None:
     """Warn if the source file of a plug-in network has changed since the model was trained."""
     file = NETWORKS.tracked_file(spec.name)
     recorded = {link.hash for link in training.inputs if link.stage == "raw"} if training else set()
-    if file and recorded and raw_file(file).hash not in recorded:
+    if file and recorded and raw_file_provenance(file).hash not in recorded:
         logger.warning(
             "%s: this plug-in has changed since %s was trained, so the results may be wrong; restore the "
             "file, or train the model again",

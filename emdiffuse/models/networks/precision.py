@@ -8,8 +8,8 @@ Conventions
   float32, so that no gradient vanishes.
 * The scaler always exists, but has no effect unless the precision is float16, so the training loop needs no
   branch.
-* PyTorch's settings for float32 belong to the whole process, so `arithmetic` restores them. They have two
-  interfaces, ``allow_tf32`` and ``fp32_precision``. Reading the first fails while they disagree, and
+* PyTorch's settings for float32 belong to the whole process, so `arithmetic_settings` restores them. They
+  have two interfaces, ``allow_tf32`` and ``fp32_precision``. Reading the first fails while they disagree, and
   PyTorch's compiler reads it, so both are set.
 """
 
@@ -21,7 +21,7 @@ from typing import Any
 
 import torch
 
-from emdiffuse.models.devices import exclusive
+from emdiffuse.models.devices import device_lock
 
 PRECISION_DTYPES = {
     "float32": torch.float32,
@@ -64,13 +64,15 @@ def dtype_for(device: torch.device | str, precision: str = "auto", training: boo
 
 
 @contextmanager
-def arithmetic(device: torch.device, precision: str = "auto", reproducible: bool = False) -> Iterator[None]:
+def arithmetic_settings(
+    device: torch.device, precision: str = "auto", reproducible: bool = False
+) -> Iterator[None]:
     """Lock a GPU for this thread, and set how it computes in float32 until the block ends.
 
     Matrix products are exact. Convolutions use TF32 or not if `precision` says so, and with `reproducible`
     only algorithms that give the same bits in every run.
     """
-    with exclusive(device), ExitStack() as undo:
+    with device_lock(device), ExitStack() as undo:
         if device.type == "cuda":
             _use_exact_products(undo)
             if precision in ("float32", "tf32"):

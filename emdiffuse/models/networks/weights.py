@@ -20,10 +20,14 @@ from emdiffuse.core.networks.unet import UNet
 from emdiffuse.models.description import (
     PUBLISHED_SCHEDULE,
     WEIGHTS_FILE,
-    Description,
+    ModelDescription,
     Objective,
 )
-from emdiffuse.models.finite_weights import invalid_weight, read_errors, require_finite_weights
+from emdiffuse.models.finite_weights import (
+    invalid_weight_error,
+    require_finite_weights,
+    translate_read_errors,
+)
 from emdiffuse.models.saving import write_model
 from emdiffuse.models.specs import UnetSpec
 from emdiffuse.runtime.errors import ModelError
@@ -40,7 +44,7 @@ SCHEDULE_BUFFERS = (
 """Entries of a published checkpoint besides the network: its known noise schedule."""
 
 
-def save_model(directory: Path | str, network: nn.Module, description: Description) -> None:
+def save_model(directory: Path | str, network: nn.Module, description: ModelDescription) -> None:
     """Write a network and its description as a model folder."""
     # cloned, because safetensors refuses tied weights
     weights = {
@@ -55,7 +59,7 @@ def load_weights(directory: Path | str, network: nn.Module, skip_prefix: tuple[s
     Weights whose names begin with `skip_prefix` keep their current values.
     """
     path = model_file(directory, WEIGHTS_FILE)
-    with read_errors(path):
+    with translate_read_errors(path):
         weights = load_file(path)
     require_finite_weights(path, buffers=any(not buffer.is_floating_point() for buffer in network.buffers()))
     loaded = {name: tensor for name, tensor in weights.items() if not name.startswith(skip_prefix)}
@@ -70,12 +74,12 @@ def require_weights(directory: Path | str, network: nn.Module) -> None:
     description cannot exhaust the memory.
     """
     path = model_file(directory, WEIGHTS_FILE)
-    with read_errors(path), safe_open(path, framework="pt") as file:
+    with translate_read_errors(path), safe_open(path, framework="pt") as file:
         shapes = {name: tuple(file.get_slice(name).get_shape()) for name in file.keys()}  # noqa: SIM118
     _require_shapes(network, shapes, path)
 
 
-def import_published(path: Path | str, task: str) -> tuple[UNet, Description]:
+def import_published(path: Path | str, task: str) -> tuple[UNet, ModelDescription]:
     """Read a published EMDiffuse checkpoint.
 
     The ``.pth`` file holds a state dict, possibly under the prefix ``denoise_fn.`` and with the buffers of
@@ -94,10 +98,10 @@ def import_published(path: Path | str, task: str) -> tuple[UNet, Description]:
     _load_state(network, weights, path)
     for name, tensor in weights.items():
         if not tensor.is_floating_point():
-            raise invalid_weight(path, name, f"of type {tensor.dtype}")
+            raise invalid_weight_error(path, name, f"of type {tensor.dtype}")
         if not tensor.isfinite().all():
-            raise invalid_weight(path, name, "NaN or infinite in places")
-    description = Description(
+            raise invalid_weight_error(path, name, "NaN or infinite in places")
+    description = ModelDescription(
         task=task,
         network=spec,
         objective=Objective(prediction="epsilon", schedule=PUBLISHED_SCHEDULE, clip=(-1.0, 1.0)),

@@ -10,21 +10,21 @@ import yaml
 
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.progress import logger
-from emdiffuse.runtime.slurm.choice import completed, describe_choice
+from emdiffuse.runtime.slurm.choice import complete_request, describe_choice
 from emdiffuse.runtime.slurm.obstacles import (
     cores_per_gpu,
-    either,
     find_obstacle,
-    granted,
+    granted_accesses,
+    join_with_or,
     suitable_partitions,
 )
-from emdiffuse.runtime.slurm.requests import Request
-from emdiffuse.runtime.slurm.site import Site, ask_site, most_minutes
-from emdiffuse.runtime.slurm.trials import Trials
+from emdiffuse.runtime.slurm.requests import JobRequest
+from emdiffuse.runtime.slurm.site import Site, common_time_limit, query_site
+from emdiffuse.runtime.slurm.trials import TrialSubmitter
 
 
 @dataclass(frozen=True)
-class Cluster:
+class ClusterSettings:
     """The SLURM settings for a profile; None where they are unknown.
 
     * partition, gpu_partition: for jobs without and with a GPU; "" if the site chooses the partition.
@@ -42,13 +42,13 @@ class Cluster:
     cores_per_gpu: int | None = None
 
 
-def complete_cluster(given: Cluster, ask: Callable[[str, str], str] | None) -> Cluster:
+def complete_cluster(given: ClusterSettings, ask: Callable[[str, str], str] | None) -> ClusterSettings:
     """Check the settings that were given, and complete them from what SLURM allows and by asking."""
-    site = ask_site()
+    site = query_site()
     if not site.partitions:
         return given
-    trials = Trials()
-    base_request = Request(account=given.account or "").with_login_defaults()
+    trials = TrialSubmitter()
+    base_request = JobRequest(account=given.account or "").with_login_defaults()
     cpu_request = replace(base_request, partition=given.partition or "")
     gpu_request = replace(base_request, partition=given.gpu_partition or "", gpus=1)
     if given.partition or given.account:
@@ -64,11 +64,11 @@ def complete_cluster(given: Cluster, ask: Callable[[str, str], str] | None) -> C
     account = given.account
     if cpu_request.account != base_request.account:
         account = cpu_request.account
-    cluster = Cluster(
+    cluster = ClusterSettings(
         cpu_request.named_partition,
         account=account,
         gpu=False,
-        minutes=most_minutes(granted(site, cpu_request)),
+        minutes=common_time_limit(granted_accesses(site, cpu_request)),
     )
     if not gpu_request.partition:
         if any(partition.gpu_models for partition in site.partitions.values()):
@@ -78,7 +78,7 @@ def complete_cluster(given: Cluster, ask: Callable[[str, str], str] | None) -> C
         cluster,
         gpu_partition=gpu_request.named_partition,
         gpu=True,
-        gpu_minutes=most_minutes(granted(site, gpu_request)),
+        gpu_minutes=common_time_limit(granted_accesses(site, gpu_request)),
         cores_per_gpu=cores_per_gpu(site, gpu_request),
     )
 
@@ -88,16 +88,16 @@ def names_a_partition(profile: Path) -> bool:
     return "slurm_partition" in yaml.safe_load(profile.read_bytes())["default-resources"]
 
 
-def _check_option(site: Site, trials: Trials, request: Request, option: str) -> None:
+def _check_option(site: Site, trials: TrialSubmitter, request: JobRequest, option: str) -> None:
     """Stop if SLURM refuses jobs because of an option, and warn if we doubt that they would start."""
-    request = completed(site, request, trials)
+    request = complete_request(site, request, trials)
     verdict = trials.verdict(request)
     obstacle = find_obstacle(site, request)
     if obstacle is None or obstacle.key not in ("partition", "account", "gpus"):
         if verdict.outcome != "refused":
             return
         refusal = f"SLURM refuses a trial job ({verdict.words})"
-        if obstacle is None and completed(site, replace(request, partition=""), trials).is_routed:
+        if obstacle is None and complete_request(site, replace(request, partition=""), trials).is_routed:
             raise ConfigError(
                 f"{option}: {refusal}; leave this option out, as the site chooses the partition"
             )
@@ -118,10 +118,14 @@ def _check_option(site: Site, trials: Trials, request: Request, option: str) -> 
 
 
 def _choose_partition(
-    site: Site, trials: Trials, request: Request, option: str, ask: Callable[[str, str], str] | None
-) -> Request:
+    site: Site,
+    trials: TrialSubmitter,
+    request: JobRequest,
+    option: str,
+    ask: Callable[[str, str], str] | None,
+) -> JobRequest:
     """Complete a request, and say or ask which partition it gets."""
-    choice = completed(site, request, trials)
+    choice = complete_request(site, request, trials)
     if request.partition or not choice.partition:
         return choice
     names = list(
@@ -132,5 +136,5 @@ def _choose_partition(
         return choice
     question = f"Partition for jobs {'with' if request.gpus else 'without'} a GPU ({', '.join(names)})?"
     while (answer := ask(question, choice.partition).strip()) not in names:
-        logger.warning("please answer %s", either(names))
-    return completed(site, replace(request, partition=answer), trials)
+        logger.warning("please answer %s", join_with_or(names))
+    return complete_request(site, replace(request, partition=answer), trials)

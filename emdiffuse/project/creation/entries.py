@@ -7,23 +7,23 @@ from dataclasses import dataclass, replace
 
 from emdiffuse.acquisition.conversion.surveying import inspect_dataset
 from emdiffuse.acquisition.intensities.counts import has_few_counts
-from emdiffuse.config import LARGEST_FACTOR, Restoration
+from emdiffuse.config import MAX_FILLED_FACTOR, Restoration
 from emdiffuse.config.instruments import IF_NEEDED
 from emdiffuse.config.shipped import shipped_model_for
 from emdiffuse.decision.request import Request
 from emdiffuse.decision.steps import Decision
 from emdiffuse.project.completion import Project, expected_decision
-from emdiffuse.project.creation.proposal import GivenModel, ModelToTrain, Proposal
+from emdiffuse.project.creation.proposal import GivenModel, ModelProposal, ModelToTrain
 from emdiffuse.project.creation.survey import RawData
 
-GIVEN_DENOISER = "denoiser"
+GIVEN_DENOISER_ENTRY = "denoiser"
 """The entry of the model that ``--denoiser`` names."""
-SHIPPED_ZOOM = 2
+MAX_SHIPPED_ZOOM = 2
 """Largest ratio of the pixel sizes at which a shipped model restores pairs."""
 
 
 @dataclass(frozen=True)
-class Entry:
+class RestorationEntry:
     """The keys of a restoration in the configuration. The workflow decides whatever is None."""
 
     dataset: str
@@ -34,10 +34,12 @@ class Entry:
     only_if_better: bool = False
 
 
-def entry_for(data: RawData, proposal: Proposal, denoiser: GivenModel | None) -> Entry:
+def restoration_entry(
+    data: RawData, proposal: ModelProposal, denoiser: GivenModel | None
+) -> RestorationEntry:
     """Return the restoration entry for a dataset, with the models that the user named or that are trained."""
     model = proposal.model
-    entry = Entry(data.name, denoiser=GIVEN_DENOISER if denoiser else None)
+    entry = RestorationEntry(data.name, denoiser=GIVEN_DENOISER_ENTRY if denoiser else None)
     if isinstance(model, GivenModel):
         return replace(entry, model=proposal.model_name) if model.named else entry
     if model.factors and not data.anisotropic:  # there are no gaps to fill
@@ -45,23 +47,23 @@ def entry_for(data: RawData, proposal: Proposal, denoiser: GivenModel | None) ->
 
     # The published recipe is asked for by name, and no other model has a higher zoom.
     has_alternative = not model.is_published and all(
-        pairs.scale <= SHIPPED_ZOOM for pairs in proposal.training
+        pairs.scale <= MAX_SHIPPED_ZOOM for pairs in proposal.training
     )
     entry = replace(entry, only_if_better=has_alternative)
     suits_chain = not (model.noisy or model.is_published)  # these work without neighbours or further steps
     denoises_slices = model.task == "emdiffuse-n" and suits_chain and data.kind == "volume"
-    for part in proposal.further:
+    for part in proposal.other_proposals:
         if data in part.restored:  # its gaps are filled by a model of their own
             own_denoiser = model.name if denoises_slices else None
             return replace(entry, model=part.model_name, denoiser=entry.denoiser or own_denoiser)
-    if not denoises_slices or data.ratio > LARGEST_FACTOR:
+    if not denoises_slices or data.ratio > MAX_FILLED_FACTOR:
         return replace(entry, model=model.name)
     if data.isotropic:
         return replace(entry, model=model.name, neighbours=True)
     return replace(entry, name="gaps", denoiser=entry.denoiser or model.name)
 
 
-def as_training_data(data: RawData, proposal: Proposal) -> RawData:
+def as_training_data(data: RawData, proposal: ModelProposal) -> RawData:
     """Return a dataset with the keys that it needs if a model is trained or tested on it.
 
     Such data are converted as their entry says, so that no restoration can cause retraining.
@@ -86,7 +88,7 @@ def surveyed_decision(project: Project, item: Restoration) -> Decision[Request]:
     return expected_decision(request, project.models, survey)
 
 
-def lines_of(decision: Decision[Request], proposal: Proposal) -> list[str]:
+def describe_steps(decision: Decision[Request], proposal: ModelProposal) -> list[str]:
     """Return the steps in words, naming the trained model instead of its shipped placeholder."""
     lines = ["".join(filter(str.isprintable, line)) for line in decision.lines]
     if isinstance(proposal.model, GivenModel):

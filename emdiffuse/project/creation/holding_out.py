@@ -8,37 +8,37 @@ from itertools import takewhile
 from math import ceil
 from typing import Any
 
-from emdiffuse.acquisition.pairs.words import kept_for_testing
+from emdiffuse.acquisition.pairs.words import find_test_names
 from emdiffuse.config.reading import Crop
 from emdiffuse.config.sources import without_wildcards
 from emdiffuse.patches.gaps import gap_length
 from emdiffuse.project.creation.survey import RawData
 from emdiffuse.runtime.errors import ConfigError
-from emdiffuse.runtime.paths import absolute
+from emdiffuse.runtime.paths import make_absolute
 from emdiffuse.runtime.progress import logger
-from emdiffuse.runtime.wording import first_few
+from emdiffuse.runtime.wording import abbreviated_list
 
 HELD_OUT_FRACTION = 1 / 8
 """Fraction of the specimens, fields or slices that are held out."""
 MAX_HELD_OUT = 5
 """Largest number of specimens, fields or images that are held out."""
-TEST_GAPS = (3, 16)
+TEST_GAP_RANGE = (3, 16)
 """Smallest and largest number of gaps in the held-out end of an isotropic volume."""
-FEWEST_ROWS = 32
+MIN_TEST_ROWS = 32
 """Smallest height of the held-out end of an anisotropic volume: that of a small patch."""
-MOST_DEGRADED = 200
+MAX_DEGRADED_SLICES = 200
 """Number of slices of a stack that are made into pairs; neighbouring ones would add little."""
 DEGRADATIONS: dict[str, dict[str, Any]] = {
     "emdiffuse-n": {"noise": {"electrons": [20, 400], "gaussian": [0.02, 0.1], "correlation": [0, 0.5]}},
     "emdiffuse-r": {"bin": 2, "noise": {"electrons": [100, 800], "gaussian": [0, 0.03]}},
 }
 """How clean images become the fast or coarse scans of a task."""
-Divided = tuple[tuple[RawData, ...], tuple[RawData, ...]]
+TrainTestSplit = tuple[tuple[RawData, ...], tuple[RawData, ...]]
 """The data to train on, and those to test on."""
 
 
 @dataclass(frozen=True)
-class Derived:
+class DerivedDataset:
     """A dataset that is made from another one, with its `keys` in the configuration."""
 
     name: str
@@ -46,47 +46,49 @@ class Derived:
     comment: str
 
 
-def held_out(data: RawData) -> list[str]:
+def held_out_names(data: RawData) -> list[str]:
     """Return the names that select the pairs to hold out; none unless others remain for training."""
-    if data.own_test:
-        return list(data.own_test)
+    if data.reserved_for_testing:
+        return list(data.reserved_for_testing)
     if len(data.groups) < 2:
         return []
-    return [name for group in data.groups[-_count(len(data.groups)) :] for name in group]
+    return [name for group in data.groups[-_held_out_count(len(data.groups)) :] for name in group]
 
 
-def split_by_name(datasets: Sequence[RawData]) -> Divided:
+def split_by_name(datasets: Sequence[RawData]) -> TrainTestSplit:
     """Return the volumes or images to train on, and those whose names keep them for testing.
 
-    The name of a stack counts as that of a folder does; see `kept_for_testing`.
+    The name of a stack counts as that of a folder does; see `find_test_names`.
     """
-    paths = [absolute(without_wildcards(data.typed_path)) for data in datasets]
+    paths = [make_absolute(without_wildcards(data.typed_path)) for data in datasets]
     levels = zip(*(path.parts for path in paths), strict=False)
     shared = len(list(takewhile(lambda level: len(set(level)) == 1, levels)))
     names = [
         "/".join(path.parts[shared:]) + ("/" if data.shape[0] > 1 else "")
         for data, path in zip(datasets, paths, strict=True)
     ]
-    marks = kept_for_testing(names)
+    marks = find_test_names(names)
     tests = tuple(data for data, name in zip(datasets, names, strict=True) if name in marks)
     if tests:
-        logger.info("%s: not trained on, as the name asks", first_few([data.typed_path for data in tests], 3))
+        logger.info(
+            "%s: not trained on, as the name asks", abbreviated_list([data.typed_path for data in tests], 3)
+        )
     return tuple(data for data, name in zip(datasets, names, strict=True) if name not in marks), tests
 
 
-def _count(total: int) -> int:
+def _held_out_count(total: int) -> int:
     return min(ceil(total * HELD_OUT_FRACTION), MAX_HELD_OUT)
 
 
-def fewest_slices(factor: int, thickness: float = 0) -> int:
+def min_training_slices(factor: int, thickness: float = 0) -> int:
     """Return the depth of an isotropic volume that holds a gap for training and one for validation."""
     return 2 * gap_length(factor, thickness) + factor
 
 
 def require_depth(volume: RawData, factor: int, thickness: float) -> int:
-    """Return the minimum number of slices (`fewest_slices`), and refuse a volume that has fewer."""
+    """Return the minimum number of slices (`min_training_slices`), and refuse a volume that has fewer."""
     depth = volume.shape[0]
-    needed = fewest_slices(factor, thickness)
+    needed = min_training_slices(factor, thickness)
     if depth < needed:
         raise ConfigError(
             f"{volume.typed_path}: {depth} slices are too few to learn gaps with a factor of {factor}; give "
@@ -95,50 +97,50 @@ def require_depth(volume: RawData, factor: int, thickness: float) -> int:
     return needed
 
 
-def divide_volumes(volumes: Sequence[RawData], factor: int, thickness: float) -> Divided:
+def split_volumes(volumes: Sequence[RawData], factor: int, thickness: float) -> TrainTestSplit:
     """Return isotropic volumes to train on, and one to test on: the last, or the end of a single one."""
     *others, last = volumes
     if others:
         return tuple(others), (last,)
     depth, height, _ = last.shape
     needed = require_depth(last, factor, thickness)
-    min_gaps, max_gaps = TEST_GAPS
+    min_gaps, max_gaps = TEST_GAP_RANGE
     length = factor * min(max(round(depth * HELD_OUT_FRACTION / factor), min_gaps), max_gaps) + 1
     return _split(last, 0, length) if depth - length >= needed else _split(last, 1, height // 4)
 
 
-def divide_images(stacks: Sequence[RawData]) -> Divided:
+def split_images(stacks: Sequence[RawData]) -> TrainTestSplit:
     """Return clean images to train on, and some to test on; of a single image, these are its last rows."""
     *others, last = stacks
     count, height, _ = last.shape
     if count > 1:
-        training, test = _split(last, 0, _count(count))
+        training, test = _split(last, 0, _held_out_count(count))
         return (*others, *training), test
     return (tuple(others), (last,)) if others else _split(last, 1, height // 4)
 
 
-def far_end(volume: RawData) -> RawData:
+def validation_strip(volume: RawData) -> RawData:
     """Return some slices of the last rows of an anisotropic volume, which are only used for validation."""
     depth, height, _ = volume.shape
-    rows = max(int(height * HELD_OUT_FRACTION), FEWEST_ROWS)
+    rows = max(int(height * HELD_OUT_FRACTION), MIN_TEST_ROWS)
     _, (strip,) = _split(volume, 1, min(rows, height - 1))
-    return _part(strip, 0, 0, min(depth, TEST_GAPS[1] + 1))
+    return _crop(strip, 0, 0, min(depth, TEST_GAP_RANGE[1] + 1))
 
 
-def last_image(images: RawData, patch: int) -> RawData:
+def validation_image(images: RawData, patch: int) -> RawData:
     """Return the last of some noisy images, or the last rows of one, which are only used for validation."""
     _, (test,) = _split(images, 0, 1) if images.shape[0] > 1 else _split(images, 1, patch)
     return test
 
 
-def _split(data: RawData, axis: int, length: int) -> Divided:
+def _split(data: RawData, axis: int, length: int) -> TrainTestSplit:
     """Split data along an axis into a training part and a test part of the given `length`."""
     border = data.shape[axis] - length
-    test = replace(_part(data, axis, border, data.shape[axis]), name=f"{data.name}_held_out")
-    return (_part(data, axis, 0, border),), (test,)
+    test = replace(_crop(data, axis, border, data.shape[axis]), name=f"{data.name}_held_out")
+    return (_crop(data, axis, 0, border),), (test,)
 
 
-def _part(data: RawData, axis: int, start: int, stop: int) -> RawData:
+def _crop(data: RawData, axis: int, start: int, stop: int) -> RawData:
     """Crop data, which the user may have cropped already."""
     crop = data.opening.reading.crop or Crop()
     key = "zyx"[axis]
@@ -152,20 +154,24 @@ def _part(data: RawData, axis: int, start: int, stop: int) -> RawData:
     return replace(data, shape=(depth, height, width), opening=opening, further_keys=keys)
 
 
-def thinned(volume: RawData, factor: int, thickness: float) -> Derived:
+def thinned_dataset(volume: RawData, factor: int, thickness: float) -> DerivedDataset:
     """Return the anisotropic version of an isotropic volume."""
     keys = {"dataset": volume.name, "factor": factor, **({"thickness": thickness} if thickness else {})}
-    return Derived(f"{volume.name}_thin", {"keep_every": keys}, "the omitted slices are the ground truth")
+    return DerivedDataset(
+        f"{volume.name}_thin", {"keep_every": keys}, "the omitted slices are the ground truth"
+    )
 
 
-def degraded_pairs(clean: RawData, task: str, entry: str) -> Derived:
+def degraded_pairs(clean: RawData, task: str, entry: str) -> DerivedDataset:
     """Return the pairs on which a task is trained, if there are only clean images, in a dataset `entry`."""
-    every = ceil(clean.shape[0] / MOST_DEGRADED)
+    every = ceil(clean.shape[0] / MAX_DEGRADED_SLICES)
     keys = {"dataset": entry, **DEGRADATIONS[task], **({"every": every} if every > 1 else {})}
-    return Derived(f"{clean.name}_pairs", {"degrade": keys}, "simulated scans; make them resemble yours")
+    return DerivedDataset(
+        f"{clean.name}_pairs", {"degrade": keys}, "simulated scans; make them resemble yours"
+    )
 
 
-def degraded_test(clean: RawData, task: str, entry: str) -> Derived:
+def degraded_test(clean: RawData, task: str, entry: str) -> DerivedDataset:
     """Return the degraded images on which such a model is scored."""
     keys = {"degrade": {"dataset": entry, **DEGRADATIONS[task], "seed": 1}, "images": True}
-    return Derived(f"{clean.name}_degraded", keys, "held out from training, to evaluate the model")
+    return DerivedDataset(f"{clean.name}_degraded", keys, "held out from training, to evaluate the model")

@@ -13,33 +13,44 @@ from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
 
-from emdiffuse.acquisition.conversion.sizes import SQUARE, unknown_size
-from emdiffuse.acquisition.discovery import Stated, find_datasets
+from emdiffuse.acquisition.conversion.sizes import SQUARE_TOLERANCE, unknown_size_error
+from emdiffuse.acquisition.discovery import DiscoveryOptions, find_datasets
 from emdiffuse.acquisition.pairs.purpose import PairSearch
 from emdiffuse.config import MAXIMUM_FACTOR, Config, validate
 from emdiffuse.config.instruments import Instrument, has_gaps
 from emdiffuse.config.tasks import TASKS
-from emdiffuse.config.text import read_text
-from emdiffuse.config.voxel_sizes import parse_voxel_size, with_sides_of_file
+from emdiffuse.config.text import parse_yaml_or_json
+from emdiffuse.config.voxel_sizes import complete_voxel_size, parse_voxel_size
 from emdiffuse.decision.request import Request
 from emdiffuse.decision.steps import Denoise
-from emdiffuse.project.completion import Project, complete
-from emdiffuse.project.creation.cluster import Cluster, complete_cluster
-from emdiffuse.project.creation.entries import as_training_data, entry_for, lines_of, surveyed_decision
-from emdiffuse.project.creation.opening import PLAINLY, Opening
+from emdiffuse.project.completion import Project, complete_config
+from emdiffuse.project.creation.cluster import ClusterSettings, complete_cluster
+from emdiffuse.project.creation.entries import (
+    as_training_data,
+    describe_steps,
+    restoration_entry,
+    surveyed_decision,
+)
+from emdiffuse.project.creation.opening import DEFAULT_SOURCE_OPTIONS, SourceOptions
 from emdiffuse.project.creation.proposal import (
     GivenModel,
-    Proposal,
-    Wish,
+    ModelProposal,
+    TrainingChoices,
     other_tasks,
     propose,
-    shipped_for,
-    suitable,
+    suitable_shipped_model,
+    suitable_training_data,
     with_given_model,
-    with_remaining,
+    with_unused_data_restored,
 )
 from emdiffuse.project.creation.settings import with_recipe
-from emdiffuse.project.creation.survey import Kind, RawData, first_scans, survey, with_unique_names
+from emdiffuse.project.creation.survey import (
+    DataKind,
+    RawData,
+    describe_dataset,
+    first_scans,
+    with_unique_names,
+)
 from emdiffuse.project.creation.write import (
     MAX_INLINE_DATASETS,
     config_text,
@@ -48,7 +59,7 @@ from emdiffuse.project.creation.write import (
     slurm_profile,
     write_folder,
 )
-from emdiffuse.readers.arrivals import LAST_COMPLETE, ending_at
+from emdiffuse.readers.arrivals import LAST_COMPLETE, stacks_ending_at
 from emdiffuse.readers.sizes import Size
 from emdiffuse.runtime import machine
 from emdiffuse.runtime.errors import ConfigError, EmdiffuseError
@@ -56,16 +67,16 @@ from emdiffuse.runtime.extras import require_extra
 from emdiffuse.runtime.mentions import warn_no_effect
 from emdiffuse.runtime.progress import logger
 from emdiffuse.runtime.system import WINDOWS
-from emdiffuse.training.recipes import Device, this_cpu
+from emdiffuse.training.recipes import DeviceKind, local_cpu_kind
 
-Ask = Callable[[str, str], str]
+AskFunction = Callable[[str, str], str]
 """Function that asks the user a question with a default; an empty default requires an answer."""
 Answer = TypeVar("Answer")
-UNSTATED: Size = (1.0, 1.0, 1.0)
-"""Size of the pixels of images that do not state it; `stores.placement.UNKNOWN_PIXEL`."""
-NEARLY_ISOTROPIC = 1.5
+PLACEHOLDER_VOXEL_SIZE: Size = (1.0, 1.0, 1.0)
+"""Size of the pixels of images that do not state it; `stores.placement.UNKNOWN_PIXEL_SIZE`."""
+NEARLY_ISOTROPIC_RATIO = 1.5
 """Ratio of the sides of a voxel below which the nearest whole anisotropy factor is 1."""
-MAX_LISTED = 4
+MAX_LISTED_DATASETS = 4
 """Number of datasets whose steps are listed."""
 
 
@@ -86,12 +97,12 @@ class InitOptions:
     model: GivenModel | None = None
     train: bool = False
     sheet: bool = False
-    cluster: Cluster = field(default_factory=Cluster)
+    cluster: ClusterSettings = field(default_factory=ClusterSettings)
     thickness: tuple[float, ...] = ()
     instrument: tuple[Instrument, ...] = ()
     denoiser: GivenModel | None = None
     roles: tuple[str, str] | None = None
-    opening: Opening = PLAINLY
+    opening: SourceOptions = DEFAULT_SOURCE_OPTIONS
     task: str | None = None
     recipe: str | None = None
     minutes: float | None = None
@@ -114,8 +125,8 @@ class InitOptions:
         return TASKS[task].volumetric if task else None
 
 
-@ending_at(LAST_COMPLETE)
-def initialise(folder: Path, options: InitOptions, ask: Ask | None = None) -> Proposal:
+@stacks_ending_at(LAST_COMPLETE)
+def initialise(folder: Path, options: InitOptions, ask: AskFunction | None = None) -> ModelProposal:
     """Write a workflow folder without replacing any file; without `ask`, missing information is an error."""
     _require_extras(options.cluster)
     if (options.training_factor or 0) > MAXIMUM_FACTOR:
@@ -129,8 +140,8 @@ def initialise(folder: Path, options: InitOptions, ask: Ask | None = None) -> Pr
         require_extra("pairs", "Registering image pairs")
     for data in datasets:
         logger.info("%s", data)
-    datasets = [_with_square_pixels(_complete(data, options, ask)) for data in datasets]
-    if options.task == "vemdiffuse-i" and not suitable(datasets, options.task):
+    datasets = [_with_square_pixels(_complete_metadata(data, options, ask)) for data in datasets]
+    if options.task == "vemdiffuse-i" and not suitable_training_data(datasets, options.task):
         datasets = [_as_isotropic(data) for data in datasets]
     _warn_of_ignored(options, datasets)
 
@@ -138,19 +149,21 @@ def initialise(folder: Path, options: InitOptions, ask: Ask | None = None) -> Pr
     gpus = _gpu_count()
     options, proposal = _feasible_proposal(datasets, options, _training_device(options.cluster, gpus))
     for data in datasets:
-        if data.typed_path not in proposal.used:
+        if data.typed_path not in proposal.used_paths:
             logger.warning(
                 "%s: left out, as this model cannot use it; run init again for it", data.typed_path
             )
-    entries = [entry_for(data, proposal, options.denoiser) for data in proposal.restored]
+    entries = [restoration_entry(data, proposal, options.denoiser) for data in proposal.restored]
     proposal = proposal.with_data(partial(as_training_data, proposal=proposal))
 
     # Write the files.
     sheet = bool(proposal.restored) and (options.sheet or len(proposal.restored) > MAX_INLINE_DATASETS)
     files = {
-        "config.yaml": config_text(proposal, entries, options.denoiser, sheet, _wish(options).is_stated),
+        "config.yaml": config_text(
+            proposal, entries, options.denoiser, sheet, _training_choices(options).is_stated
+        ),
         "Snakefile": (Path(__file__).parent / "templates" / "Snakefile").read_text(encoding="utf-8"),
-        "profiles/local/profile.yaml": local_profile(machine.cores(), gpus, len(datasets)),
+        "profiles/local/profile.yaml": local_profile(machine.available_cores(), gpus, len(datasets)),
         "profiles/slurm/profile.yaml": slurm_profile(complete_cluster(options.cluster, ask)),
     }
     if sheet:
@@ -161,18 +174,18 @@ def initialise(folder: Path, options: InitOptions, ask: Ask | None = None) -> Pr
     try:
         with contextlib.chdir(folder):
             config_path = str(folder / "config.yaml")
-            config = validate(read_text(files["config.yaml"], config_path, Config), config_path)
-            _log_steps(complete(config, config_path), proposal, options)
+            config = validate(parse_yaml_or_json(files["config.yaml"], config_path, Config), config_path)
+            _log_steps(complete_config(config, config_path), proposal, options)
     except EmdiffuseError:
         for name in files:
             (folder / name).unlink()
         raise
-    _log_hint(folder, proposal, sheet)
+    _log_thickness_hint(folder, proposal, sheet)
     return proposal
 
 
-def _wish(options: InitOptions) -> Wish:
-    return Wish(
+def _training_choices(options: InitOptions) -> TrainingChoices:
+    return TrainingChoices(
         options.task,
         options.recipe,
         options.model if options.trains else None,
@@ -182,28 +195,28 @@ def _wish(options: InitOptions) -> Wish:
 
 
 def _feasible_proposal(
-    datasets: Sequence[RawData], options: InitOptions, device: Device
-) -> tuple[InitOptions, Proposal]:
+    datasets: Sequence[RawData], options: InitOptions, device: DeviceKind
+) -> tuple[InitOptions, ModelProposal]:
     """Return the options that take effect, and their proposal; a model that cannot learn is used as it is."""
     try:
-        return options, _proposal(datasets, options, device)
+        return options, _choose_models(datasets, options, device)
     except ConfigError as obstacle:
         if not (options.train and options.model) or options.task or options.recipe or options.minutes:
             raise
         without_training = replace(options, train=False)
-        proposal = _proposal(datasets, without_training, device)
+        proposal = _choose_models(datasets, without_training, device)
         warn_no_effect(["train"], f"this model cannot be fine-tuned here ({obstacle})")
         return without_training, proposal
 
 
-def _proposal(datasets: Sequence[RawData], options: InitOptions, device: Device) -> Proposal:
+def _choose_models(datasets: Sequence[RawData], options: InitOptions, device: DeviceKind) -> ModelProposal:
     """Choose the models, and say why, and which other tasks the data suit."""
-    if not options.trains and (given := options.model or shipped_for(datasets)):
+    if not options.trains and (given := options.model or suitable_shipped_model(datasets)):
         proposal = with_given_model(datasets, given)
         logger.info("%s", proposal.reason)
         return proposal
-    wish = _wish(options).with_recipe_of_start()
-    proposal = with_remaining(with_recipe(propose(datasets, wish), wish, device), datasets)
+    wish = _training_choices(options).with_recipe_of_start()
+    proposal = with_unused_data_restored(with_recipe(propose(datasets, wish), wish, device), datasets)
     if not any(part.restored or part.test_scales for part in proposal.parts):
         raise ConfigError(
             f"{datasets[0].typed_path}: a single field to learn from, and nothing to restore; add images or "
@@ -216,7 +229,7 @@ def _proposal(datasets: Sequence[RawData], options: InitOptions, device: Device)
     return proposal
 
 
-def _require_extras(cluster: Cluster) -> None:
+def _require_extras(cluster: ClusterSettings) -> None:
     """Refuse to write a project that could not run. On Windows, it is meant for another machine."""
     if WINDOWS:
         return
@@ -225,18 +238,20 @@ def _require_extras(cluster: Cluster) -> None:
     require_extra("workflow", "A project")
 
 
-def _log_steps(project: Project, proposal: Proposal, options: InitOptions) -> None:
+def _log_steps(project: Project, proposal: ModelProposal, options: InitOptions) -> None:
     """List the steps that the workflow will decide on, for the first few datasets."""
     denoises = False
-    for data, item in zip(proposal.restored[:MAX_LISTED], project.restorations, strict=False):
+    for data, item in zip(proposal.restored[:MAX_LISTED_DATASETS], project.restorations, strict=False):
         decision = surveyed_decision(project, item)
-        logger.info("%s: the steps are\n  %s", data.typed_path, "\n  ".join(lines_of(decision, proposal)))
+        logger.info(
+            "%s: the steps are\n  %s", data.typed_path, "\n  ".join(describe_steps(decision, proposal))
+        )
         denoises |= decision.step(Denoise) is not None
     if options.denoiser and not denoises:
         warn_no_effect(["denoiser"], "no step denoises")
 
 
-def _log_hint(folder: Path, proposal: Proposal, sheet: bool) -> None:
+def _log_thickness_hint(folder: Path, proposal: ModelProposal, sheet: bool) -> None:
     """Say if gaps will be filled between slices that were merely assumed to be thin."""
     assumed = [data for data in proposal.restored if data.anisotropic and data.thickness is None]
     assumed = [data for data in assumed if not data.instrument]
@@ -291,25 +306,25 @@ def _survey_all(folder: Path, options: InitOptions, options_are_shared: bool) ->
         opening = replace(options.opening, size=size, canvas=canvas, images=options.images)
         if options.training_factor:
             opening = replace(opening, factor=None)
-        stated = _stated(options, opening, instrument, thickness)
+        stated = _stated_properties(options, opening, instrument, thickness)
         options_apply = canvas or not options_are_shared
         search = PairSearch(
             options.roles,
             for_project=options.trains or options.model is None,
-            described=options_apply and stated.explicit,
+            is_declared_otherwise=options_apply and stated.explicit,
             has_slices=options_apply and stated.kind == "volume",
         )
         for dataset_input in find_datasets(
             [raw] if isinstance(raw, str) else raw, replace(stated, pairs=search)
         ):
-            inspected = survey(dataset_input, folder, opening)
+            inspected = describe_dataset(dataset_input, folder, opening)
             datasets += [replace(data, instrument=instrument, thickness=thickness) for data in inspected]
     return datasets
 
 
-def _stated(
-    options: InitOptions, opening: Opening, instrument: Instrument | None, thickness: float | None
-) -> Stated:
+def _stated_properties(
+    options: InitOptions, opening: SourceOptions, instrument: Instrument | None, thickness: float | None
+) -> DiscoveryOptions:
     """Return what the options say about one path."""
     request = Request(
         None,
@@ -320,7 +335,7 @@ def _stated(
         repair=opening.repair,
         instrument=instrument,
     )
-    stated = replace(Stated.by(request), canvas=opening.canvas)
+    stated = replace(DiscoveryOptions.from_request(request), canvas=opening.canvas)
     if options.images:
         return replace(stated, kind="images", explicit=True, results="each" if options.sheet else None)
     return replace(stated, kind="volume", explicit=True) if options.fills_gaps else stated
@@ -339,23 +354,23 @@ def _for_each_source(option: str, given: tuple[Any, ...], sources: Sequence[obje
     return values
 
 
-def _complete(data: RawData, options: InitOptions, ask: Ask | None) -> RawData:
+def _complete_metadata(data: RawData, options: InitOptions, ask: AskFunction | None) -> RawData:
     """Determine what the files do not state: whether it is a volume, the voxel size, and the thickness."""
     is_described = data.size[0] or data.instrument or data.opening.needs_volume
     if data.kind == "volume" and ask is not None and not is_described:
         question = f"{data.typed_path}: are these slices of one volume (v), or separate images (i)?"
-        kinds: dict[str, Kind] = {"v": "volume", "volume": "volume", "i": "images", "images": "images"}
+        kinds: dict[str, DataKind] = {"v": "volume", "volume": "volume", "i": "images", "images": "images"}
         data = replace(data, kind=_ask_choice(ask, question, kinds))
     if data.kind != "volume":
         data = replace(data, instrument=None, thickness=None)
         pixel = data.size[1]  # separate images have no slice spacing
         if pixel is None:  # denoising does not need a pixel size
-            return replace(data, size=UNSTATED, sized=False)
+            return replace(data, size=PLACEHOLDER_VOXEL_SIZE, has_voxel_size=False)
         return replace(data, size=(pixel, pixel, pixel)) if None in data.size else data
     while None in data.size:
         if ask is None:
-            raise unknown_size(data.typed_path, data.size, "`--images` (if these are separate images)")
-        data = replace(data, size=with_sides_of_file(_ask_size(data, ask), data.size))
+            raise unknown_size_error(data.typed_path, data.size, "`--images` (if these are separate images)")
+        data = replace(data, size=complete_voxel_size(_ask_size(data, ask), data.size))
     if data.isotropic or options.fills_gaps is False:
         return replace(data, thickness=None)
     if ask is not None and data.thickness is None and not data.instrument:
@@ -368,7 +383,7 @@ def _complete(data: RawData, options: InitOptions, ask: Ask | None) -> RawData:
     return data
 
 
-def _ask_choice(ask: Ask, question: str, answers: Mapping[str, Answer]) -> Answer:
+def _ask_choice(ask: AskFunction, question: str, answers: Mapping[str, Answer]) -> Answer:
     """Repeat a question until one of the `answers` is given; the first is the default."""
     while (answer := ask(question, next(iter(answers))).strip().lower()) not in answers:
         logger.warning("please answer %s or %s", *[choice for choice in answers if len(choice) == 1])
@@ -379,16 +394,20 @@ def _with_square_pixels(data: RawData) -> RawData:
     """Mark rectangular pixels for resampling to their shorter side."""
     z, y, x = data.size
     assert z is not None and y is not None and x is not None
-    if data.kind == "pairs" or abs(y - x) <= SQUARE * y:
+    if data.kind == "pairs" or abs(y - x) <= SQUARE_TOLERANCE * y:
         return data
     message = "%s: pixels are %g nm high and %g nm wide; they will be resampled to %g nm"
     logger.info(message, data.typed_path, y, x, min(y, x))
-    return replace(data, size=(min(y, x) if data.kind == "images" else z, y, x), stretched=True)
+    return replace(data, size=(min(y, x) if data.kind == "images" else z, y, x), has_rectangular_pixels=True)
 
 
 def _as_isotropic(data: RawData) -> RawData:
     """Give a nearly isotropic volume cubic voxels, so that each of its slices is a target for training."""
-    if data.kind != "volume" or data.stretched or not 1 / NEARLY_ISOTROPIC < data.ratio < NEARLY_ISOTROPIC:
+    if (
+        data.kind != "volume"
+        or data.has_rectangular_pixels
+        or not 1 / NEARLY_ISOTROPIC_RATIO < data.ratio < NEARLY_ISOTROPIC_RATIO
+    ):
         return data
     spacing, pixel, _ = data.size
     message = "%s: nearly isotropic, so its slices count as %g nm apart instead of %g nm"
@@ -397,7 +416,7 @@ def _as_isotropic(data: RawData) -> RawData:
     return replace(data, size=(pixel, pixel, pixel), thickness=None, opening=opening)
 
 
-def _ask_size(data: RawData, ask: Ask) -> Size:
+def _ask_size(data: RawData, ask: AskFunction) -> Size:
     """Ask for a voxel size until the answer is valid."""
     question = (
         f"{data.typed_path}: voxel size in nanometers (slice spacing, pixel height, width; such as 50,8,8)?"
@@ -411,7 +430,7 @@ def _ask_size(data: RawData, ask: Ask) -> Size:
 
 def _gpu_count() -> int:
     """Count the GPUs of this machine that PyTorch can use."""
-    listed = machine.gpus()
+    listed = machine.gpu_names()
     if not listed:
         return 0
     from emdiffuse.models.devices import usable_gpus  # loads PyTorch
@@ -422,8 +441,8 @@ def _gpu_count() -> int:
     return len(usable)
 
 
-def _training_device(cluster: Cluster, gpus: int) -> Device:
+def _training_device(cluster: ClusterSettings, gpus: int) -> DeviceKind:
     """Return what will train the model; the nodes of a cluster may have other processors than this one."""
     if gpus or cluster.gpu_partition:
         return "gpu"
-    return "cpu" if cluster.partition else this_cpu()
+    return "cpu" if cluster.partition else local_cpu_kind()

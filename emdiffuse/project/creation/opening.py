@@ -8,15 +8,15 @@ from typing import Any
 
 from emdiffuse.acquisition.conversion.sizes import agreed_voxel_size
 from emdiffuse.acquisition.frames.sources import open_combined
-from emdiffuse.config.reading import AS_STORED, Reading
+from emdiffuse.config.reading import DEFAULT_READING, Reading
 from emdiffuse.config.slice_positions import mean_spacing
-from emdiffuse.config.voxel_sizes import Size, with_sides_of_file
+from emdiffuse.config.voxel_sizes import PartialVoxelSize, complete_voxel_size
 from emdiffuse.readers.base import Source
 from emdiffuse.runtime.errors import ConfigError, DataError
 
 
 @dataclass(frozen=True)
-class Opening:
+class SourceOptions:
     """The options of `init` that concern a source.
 
     * repair: whether missing or unreadable slices are accepted.
@@ -27,12 +27,12 @@ class Opening:
     * images: whether the slices are separate images.
     """
 
-    reading: Reading = AS_STORED
+    reading: Reading = DEFAULT_READING
     repair: bool = False
     override: bool = False
     tissue_mask: str | None = None
     factor: Fraction | None = None
-    size: Size | None = None
+    size: PartialVoxelSize | None = None
     canvas: bool = False
     images: bool = False
 
@@ -40,9 +40,9 @@ class Opening:
         """Open a source as its conversion will."""
         return open_combined(path, self.reading, self.repair, canvas=self.canvas)
 
-    def size_of(self, source: Source, is_volume: bool) -> Size:
+    def size_of(self, source: Source, is_volume: bool) -> PartialVoxelSize:
         """Return the voxel size from the options and the source, which must agree."""
-        z, y, x = with_sides_of_file(self.size, source.voxel_size)
+        z, y, x = complete_voxel_size(self.size, source.voxel_size)
         if self.factor and is_volume:
             if self.size:
                 raise ConfigError("give either `--factor` or `--voxel-size`, not both")
@@ -75,4 +75,4 @@ class Opening:
         return keys
 
 
-PLAINLY = Opening()
+DEFAULT_SOURCE_OPTIONS = SourceOptions()

@@ -2,8 +2,8 @@
 
 Conventions
 -----------
-* The user's `Wish` may name the task, the recipe and the starting model. A task is trained on all data that
-  suit it. Without one, it follows from the data (`likely_task`).
+* The user's `TrainingChoices` may name the task, the recipe and the starting model. A task is trained on all
+  data that suit it. Without one, it follows from the data (`likely_task`).
 * Pairs are training data, except for those that are held out to evaluate the model: the owner's own test
   data, or else a few. Each kind of pairs trains a model of its own, and the first restores the other data.
 * Volumes and images whose names say "test" or "validation" are not trained on either.
@@ -22,29 +22,29 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
-from emdiffuse.acquisition.pairs.words import names_test
-from emdiffuse.config.datasets import LARGEST_FACTOR, training_factors
-from emdiffuse.config.shipped import SHIPPED, model_ref, shipped_model_for
+from emdiffuse.acquisition.pairs.words import is_test_name
+from emdiffuse.config.datasets import MAX_FILLED_FACTOR, training_factors
+from emdiffuse.config.shipped import SHIPPED_TASKS, model_ref, shipped_model_for
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.decision.decision import default_model
 from emdiffuse.models.description import read_description
 from emdiffuse.project.creation import holding_out
-from emdiffuse.project.creation.holding_out import Derived, held_out
-from emdiffuse.project.creation.survey import RawData, as_given
+from emdiffuse.project.creation.holding_out import DerivedDataset, held_out_names
+from emdiffuse.project.creation.survey import RawData, path_for_config
 from emdiffuse.runtime.errors import ConfigError
-from emdiffuse.stores.survey import Survey
+from emdiffuse.stores.survey import InputSurvey
 from emdiffuse.training.recipes import is_noisy
-from emdiffuse.training.starting_model import network_like
+from emdiffuse.training.starting_model import inherited_network_settings
 
-PATCH = 64
+PATCH_SIZE = 64
 """Side of a patch, in pixels."""
-MARGIN = 16
+VALIDATION_MARGIN = 16
 """Distance between training and validation patches, in pixels."""
-THINNING = 6
+DEFAULT_THINNING_FACTOR = 6
 """Factor by which an isotropic volume is thinned, if no volume with gaps is given."""
-SAME_PIXEL = 1.2
+SAME_PIXEL_SIZE_RATIO = 1.2
 """Ratio up to which images count as equally fine."""
-NEEDS = {
+REQUIRED_TRAINING_DATA = {
     "emdiffuse-n": "pairs of a fast and a slow scan, or images or a volume",
     "emdiffuse-r": "pairs of a coarse and a fine scan, or fine images",
     "vemdiffuse-i": "an isotropic volume",
@@ -75,7 +75,7 @@ class GivenModel:
 
 
 @dataclass(frozen=True)
-class Wish:
+class TrainingChoices:
     """The user's choices for training.
 
     * start: the model to fine-tune.
@@ -95,9 +95,9 @@ class Wish:
     @property
     def is_stated(self) -> bool:
         """Whether the user chose more than the time; the report then always shows the shipped model too."""
-        return self != Wish(minutes=self.minutes)
+        return self != TrainingChoices(minutes=self.minutes)
 
-    def with_recipe_of_start(self) -> Wish:
+    def with_recipe_of_start(self) -> TrainingChoices:
         """Add the recipe that the starting model needs, and refuse options that do not suit it."""
         start = self.start
         if start is None:
@@ -105,7 +105,9 @@ class Wish:
         option = f"--model {start.weights}"
         if self.task and shipped_model_for(self.task) != shipped_model_for(start.task):
             raise ConfigError(f"{option}: it was trained for {start.task}; leave it out, or `--task`")
-        recipe = "fine-tune" if network_like(start.path)["architecture"] == "native" else "published"
+        recipe = (
+            "fine-tune" if inherited_network_settings(start.path)["architecture"] == "native" else "published"
+        )
         if self.recipe not in (None, recipe):
             raise ConfigError(f"{option}: its network needs `--recipe {recipe}`; leave out one of the two")
         return replace(self, recipe=recipe)
@@ -132,7 +134,7 @@ class ModelToTrain:
 
 
 @dataclass(frozen=True)
-class Proposal:
+class ModelProposal:
     """A proposed configuration.
 
     * restored: the data to restore.
@@ -141,30 +143,30 @@ class Proposal:
     * reason: explains the choice in one sentence.
     * tests: the data that only evaluate the model: pairs, a part of what is restored, or the truths of the
       last `derived` datasets.
-    * further: a proposal for each other model.
+    * other_proposals: a proposal for each other model.
     """
 
     model: GivenModel | ModelToTrain
     restored: tuple[RawData, ...]
     training: tuple[RawData, ...] = ()
-    derived: tuple[Derived, ...] = ()
+    derived: tuple[DerivedDataset, ...] = ()
     reason: str = ""
     tests: tuple[RawData, ...] = ()
-    further: tuple[Proposal, ...] = ()
+    other_proposals: tuple[ModelProposal, ...] = ()
 
     @property
-    def parts(self) -> tuple[Proposal, ...]:
+    def parts(self) -> tuple[ModelProposal, ...]:
         """The proposal of each model, beginning with this one."""
-        return (self, *self.further)
+        return (self, *self.other_proposals)
 
-    def with_data(self, change: Callable[[RawData], RawData]) -> Proposal:
+    def with_data(self, change: Callable[[RawData], RawData]) -> ModelProposal:
         """Return this proposal with a `change` to each volume and each stack of images."""
         return replace(
             self,
             restored=tuple(change(data) for data in self.restored),
             training=tuple(change(data) for data in self.training),
             tests=tuple(change(data) for data in self.tests),
-            further=tuple(part.with_data(change) for part in self.further),
+            other_proposals=tuple(part.with_data(change) for part in self.other_proposals),
         )
 
     @property
@@ -174,7 +176,7 @@ class Proposal:
         return self.training or tuple(data for data in self.restored if data.name in self.model.datasets)
 
     @property
-    def used(self) -> set[str]:
+    def used_paths(self) -> set[str]:
         """The paths of all data that have a purpose."""
         return {
             data.typed_path for part in self.parts for data in (*part.restored, *part.training, *part.tests)
@@ -184,9 +186,9 @@ class Proposal:
     def tested(self) -> list[RawData]:
         """The training data of which some pairs are held out and scored, which needs clean images."""
         scored = [data for data in self.training if not data.keys.scans]
-        if self.tests or any(data.own_test for data in scored):
-            return [data for data in scored if data.own_test]
-        return [data for data in scored if held_out(data)]
+        if self.tests or any(data.reserved_for_testing for data in scored):
+            return [data for data in scored if data.reserved_for_testing]
+        return [data for data in scored if held_out_names(data)]
 
     @property
     def test_scales(self) -> dict[str, int]:
@@ -207,17 +209,19 @@ def named_model(model: str | None, folder: Path) -> GivenModel | None:
     if model is None:
         return None
     reference = model_ref(model)
-    if reference.is_shipped and (model in SHIPPED or not Path(model).exists()):
+    if reference.is_shipped and (model in SHIPPED_TASKS or not Path(model).exists()):
         return GivenModel(reference.as_typed, read_description(reference).task)
-    return GivenModel(as_given(model, folder), read_description(reference).task, typed=model)
+    return GivenModel(path_for_config(model, folder), read_description(reference).task, typed=model)
 
 
-def suitable(datasets: Sequence[RawData], task: str) -> tuple[RawData, ...]:
+def suitable_training_data(datasets: Sequence[RawData], task: str) -> tuple[RawData, ...]:
     """Return the data from which a task can learn; pairs are better than images alone."""
     if task == "vemdiffuse-a":
         return tuple(data for data in datasets if data.anisotropic)
     if task == "vemdiffuse-i":
-        return tuple(data for data in datasets if data.kind == "volume" and data.sized and data.isotropic)
+        return tuple(
+            data for data in datasets if data.kind == "volume" and data.has_voxel_size and data.isotropic
+        )
     pairs = [data for data in datasets if data.kind == "pairs"]
     of_task = tuple(data for data in pairs if (data.scale > 1) == (task == "emdiffuse-r"))
     return of_task or _without_pairs(datasets)
@@ -229,12 +233,14 @@ def _without_pairs(datasets: Sequence[RawData]) -> tuple[RawData, ...]:
 
 def likely_task(datasets: Sequence[RawData], start: GivenModel | None) -> str:
     """Return the task that a starting model, or else some data without pairs, suggest."""
-    isotropic = suitable(datasets, "vemdiffuse-i")
+    isotropic = suitable_training_data(datasets, "vemdiffuse-i")
     if start and not TASKS[start.task].volumetric:
         return start.task
-    if start or suitable(datasets, "vemdiffuse-a"):
+    if start or suitable_training_data(datasets, "vemdiffuse-a"):
         return "vemdiffuse-i" if isotropic else "vemdiffuse-a"
-    is_deep = any(data.shape[0] >= holding_out.fewest_slices(THINNING) for data in isotropic)
+    is_deep = any(
+        data.shape[0] >= holding_out.min_training_slices(DEFAULT_THINNING_FACTOR) for data in isotropic
+    )
     has_test = is_deep or len(isotropic) > 1
     is_to_be_denoised = any(data.instrument for data in isotropic) or _are_noisy(isotropic)
     return "vemdiffuse-i" if has_test and not is_to_be_denoised else "emdiffuse-n"
@@ -244,52 +250,52 @@ def _are_noisy(datasets: Sequence[RawData]) -> bool:
     return any(is_noisy(data.open_source().voxels) for data in datasets)
 
 
-def propose(datasets: Sequence[RawData], wish: Wish) -> Proposal:
+def propose(datasets: Sequence[RawData], wish: TrainingChoices) -> ModelProposal:
     """Choose the models to train, and the data that they restore. Volumes must have a voxel size."""
     pairs = tuple(data for data in datasets if data.kind == "pairs")
     if pairs and not (wish.task or wish.start):
-        return _from_everything(pairs, datasets, wish)
+        return _propose_from_all_data(pairs, datasets, wish)
     task = wish.task or likely_task(datasets, wish.start)
-    training = suitable(datasets, task)
+    training = suitable_training_data(datasets, task)
     if not training:
         other = other_tasks(datasets, task)[-1]
         option = f"--model {shipped_model_for(other)}" if wish.start else f"--task {other}"
         raise ConfigError(
-            f"{datasets[0].typed_path}: {task} learns from {NEEDS[task]}, but these data have none; add "
-            f"some, check --voxel-size, or use `{option}`"
+            f"{datasets[0].typed_path}: {task} learns from {REQUIRED_TRAINING_DATA[task]}, but these data "
+            f"have none; add some, check --voxel-size, or use `{option}`"
         )
     if TASKS[task].volumetric:
-        return _for_gaps(task, training, suitable(datasets, "vemdiffuse-a"), wish)
+        return _propose_gap_filling(task, training, suitable_training_data(datasets, "vemdiffuse-a"), wish)
     if training[0].kind == "pairs":
-        return _from_pairs(training, _without_pairs(datasets))
+        return _propose_from_pairs(training, _without_pairs(datasets))
     uses_neighbours = not wish.for_project and all(data.kind == "volume" for data in training)
     if task == "emdiffuse-n" and (uses_neighbours or _are_noisy(training)):
-        return _from_noisy(training, wish)
-    return _from_clean(task, training, wish)
+        return _propose_from_noisy(training, wish)
+    return _propose_from_clean(task, training, wish)
 
 
-def with_remaining(proposal: Proposal, datasets: Sequence[RawData]) -> Proposal:
+def with_unused_data_restored(proposal: ModelProposal, datasets: Sequence[RawData]) -> ModelProposal:
     """Return a proposal that also restores the images and volumes for which it had no purpose."""
-    remaining = [data for data in _without_pairs(datasets) if data.typed_path not in proposal.used]
+    remaining = [data for data in _without_pairs(datasets) if data.typed_path not in proposal.used_paths]
     return replace(proposal, restored=(*proposal.restored, *remaining))
 
 
 def other_tasks(datasets: Sequence[RawData], *tasks: str) -> list[str]:
     """Return the tasks that the data also suit."""
-    return [task for task in TASKS if task not in tasks and suitable(datasets, task)]
+    return [task for task in TASKS if task not in tasks and suitable_training_data(datasets, task)]
 
 
 def _require_supported_ratios(datasets: Sequence[RawData]) -> None:
     for volume in datasets:
-        if volume.anisotropic and not 1 < volume.ratio <= LARGEST_FACTOR:
+        if volume.anisotropic and not 1 < volume.ratio <= MAX_FILLED_FACTOR:
             raise ConfigError(
                 f"{volume.typed_path}: voxels are {volume.ratio:g} times as long as wide, but gaps can only "
-                f"be filled at 1 to {LARGEST_FACTOR} times; correct --voxel-size, or denoise the "
+                f"be filled at 1 to {MAX_FILLED_FACTOR} times; correct --voxel-size, or denoise the "
                 "volume with --model emdiffuse-n"
             )
 
 
-def shipped_for(datasets: Sequence[RawData]) -> GivenModel | None:
+def suitable_shipped_model(datasets: Sequence[RawData]) -> GivenModel | None:
     """Return the shipped model that suits the data, or None if they include training data."""
     volumes = [data for data in datasets if data.kind == "volume"]
     isotropic = any(volume.isotropic for volume in volumes)
@@ -298,19 +304,21 @@ def shipped_for(datasets: Sequence[RawData]) -> GivenModel | None:
     if has_examples or any(data.kind == "pairs" for data in datasets):
         return None
     largest_ratio = max((volume.ratio for volume in volumes), default=1)
-    name = default_model(Survey(True, largest_ratio)).name
-    return GivenModel(name, SHIPPED[name], named=False)
+    name = default_model(InputSurvey(True, largest_ratio)).name
+    return GivenModel(name, SHIPPED_TASKS[name], named=False)
 
 
-def with_given_model(datasets: Sequence[RawData], given: GivenModel) -> Proposal:
+def with_given_model(datasets: Sequence[RawData], given: GivenModel) -> ModelProposal:
     """Propose to restore all data that the given model can restore."""
     volumetric = TASKS[given.task].volumetric
     if volumetric:
         _require_supported_ratios(datasets)
     if not given.named:
-        return Proposal(given, tuple(datasets), reason="the data are restored by the shipped models")
+        return ModelProposal(given, tuple(datasets), reason="the data are restored by the pretrained models")
     restored = tuple(data for data in _without_pairs(datasets) if not volumetric or data.anisotropic)
-    tests = tuple(_test_pairs(data) for data in suitable(datasets, given.task) if data.kind == "pairs")
+    tests = tuple(
+        _test_pairs(data) for data in suitable_training_data(datasets, given.task) if data.kind == "pairs"
+    )
     if not (restored or tests):
         supported = "an anisotropic volume" if volumetric else "images or a volume"
         raise ConfigError(
@@ -319,67 +327,74 @@ def with_given_model(datasets: Sequence[RawData], given: GivenModel) -> Proposal
     reason = f"the data are restored by {given.weights} ({TASKS[given.task].title})"
     if tests:
         reason += ", which is scored on the pairs"
-    return Proposal(given, restored, reason=reason, tests=tests)
+    return ModelProposal(given, restored, reason=reason, tests=tests)
 
 
 def _test_pairs(pairs: RawData) -> RawData:
     """Return the pairs of a folder that score a finished model: those that are named for testing, or all."""
-    only = pairs.own_test or pairs.keys.only
-    return replace(pairs, own_test=(), keys=replace(pairs.keys, only=only))
+    only = pairs.reserved_for_testing or pairs.keys.only
+    return replace(pairs, reserved_for_testing=(), keys=replace(pairs.keys, only=only))
 
 
-def _trainable(stacks: Sequence[RawData]) -> tuple[RawData, ...]:
+def _large_enough_to_train(stacks: Sequence[RawData]) -> tuple[RawData, ...]:
     """Return the images that are large enough for training patches and separate validation patches."""
 
     def is_large(count: int, height: int, width: int) -> bool:
-        return width >= PATCH and height >= (PATCH if count > 1 else 2 * PATCH + MARGIN)
+        return width >= PATCH_SIZE and height >= (
+            PATCH_SIZE if count > 1 else 2 * PATCH_SIZE + VALIDATION_MARGIN
+        )
 
     large = tuple(data for data in stacks if is_large(*data.shape))
     if not large:
         _, height, width = stacks[0].shape
         raise ConfigError(
             f"{stacks[0].typed_path}: {height} x {width} pixels are too few to learn from; give larger "
-            "images or a folder of pairs, or use a shipped model as it is, such as `--model emdiffuse-n`"
+            "images or a folder of pairs, or use a pretrained model as it is, such as `--model emdiffuse-n`"
         )
     return large
 
 
-def _from_noisy(images: tuple[RawData, ...], wish: Wish) -> Proposal:
+def _propose_from_noisy(images: tuple[RawData, ...], wish: TrainingChoices) -> ModelProposal:
     """Propose a denoiser that learns from noisy images alone."""
     fits_patches = not wish.for_project and all(data.kind == "volume" for data in images)  # as `adapt` does
     training, _ = holding_out.split_by_name(images)
     if not fits_patches:
-        training = _trainable(training)
+        training = _large_enough_to_train(training)
     model = ModelToTrain("denoise", "emdiffuse-n", _names(training), noisy=True)
     last = _as_images(training[-1])
-    tests = (holding_out.last_image(last, PATCH),) if wish.is_stated and last.kind == "images" else ()
+    tests = (
+        (holding_out.validation_image(last, PATCH_SIZE),) if wish.is_stated and last.kind == "images" else ()
+    )
     reason = "there are no pairs, so a denoiser learns from the noisy images alone"
-    return Proposal(model, images, reason=reason, tests=tests)
+    return ModelProposal(model, images, reason=reason, tests=tests)
 
 
-def _from_clean(task: str, images: tuple[RawData, ...], wish: Wish) -> Proposal:
+def _propose_from_clean(task: str, images: tuple[RawData, ...], wish: TrainingChoices) -> ModelProposal:
     """Propose a model that learns from degraded copies; for super-resolution, those of the finest images."""
-    pixels = {data.name: data.size[2] or 1 for data in images if data.sized and task == "emdiffuse-r"}
+    pixels = {
+        data.name: data.size[2] or 1 for data in images if data.has_voxel_size and task == "emdiffuse-r"
+    }
     finest = min(pixels.values(), default=1)
-    coarse = tuple(data for data in images if pixels.get(data.name, finest) > SAME_PIXEL * finest)
+    coarse = tuple(data for data in images if pixels.get(data.name, finest) > SAME_PIXEL_SIZE_RATIO * finest)
     training, tests = holding_out.split_by_name([_as_images(data) for data in images if data not in coarse])
     if not wish.for_project:
         tests = ()
     elif not tests:
-        training, tests = holding_out.divide_images(training)
+        training, tests = holding_out.split_images(training)
     restored = images if wish.for_project else coarse
-    training = _trainable(training)
-    pairs = [holding_out.degraded_pairs(data, task, _name_beside(data, restored)) for data in training]
+    training = _large_enough_to_train(training)
+    pairs = [holding_out.degraded_pairs(data, task, _distinct_name(data, restored)) for data in training]
     model = ModelToTrain(_model_name(task), task, tuple(derived.name for derived in pairs))
     reason = f"a model learns from degraded copies of the images ({TASKS[task].title})"
-    degraded_tests = [holding_out.degraded_test(test, task, _name_beside(test, restored)) for test in tests]
+    degraded_tests = [holding_out.degraded_test(test, task, _distinct_name(test, restored)) for test in tests]
     training, tests = (
-        tuple(replace(data, name=_name_beside(data, restored)) for data in part) for part in (training, tests)
+        tuple(replace(data, name=_distinct_name(data, restored)) for data in part)
+        for part in (training, tests)
     )
-    return Proposal(model, restored, training, (*pairs, *degraded_tests), reason, tests)
+    return ModelProposal(model, restored, training, (*pairs, *degraded_tests), reason, tests)
 
 
-def _name_beside(clean: RawData, restored: Sequence[RawData]) -> str:
+def _distinct_name(clean: RawData, restored: Sequence[RawData]) -> str:
     """Return a name for clean images; it is a new one if the same file is restored with other keys."""
     is_taken = clean.name in _names(restored) and clean not in restored
     return f"{clean.name}_clean" if is_taken else clean.name
@@ -391,37 +406,45 @@ def _as_images(data: RawData) -> RawData:
     )
 
 
-def _from_everything(pairs: tuple[RawData, ...], datasets: Sequence[RawData], wish: Wish) -> Proposal:
+def _propose_from_all_data(
+    pairs: tuple[RawData, ...], datasets: Sequence[RawData], wish: TrainingChoices
+) -> ModelProposal:
     """Propose a model for each kind of pairs, and one for gaps if there are both kinds of volumes."""
     _require_supported_ratios(datasets)
     images = tuple(data for data in datasets if data.kind == "images")
-    isotropic, anisotropic = (suitable(datasets, task) for task in ("vemdiffuse-i", "vemdiffuse-a"))
+    isotropic, anisotropic = (
+        suitable_training_data(datasets, task) for task in ("vemdiffuse-i", "vemdiffuse-a")
+    )
     if not (isotropic and anisotropic):
-        return _from_pairs(pairs, _without_pairs(datasets))
-    proposal = _from_pairs(pairs, images + anisotropic)
-    gaps = _for_gaps("vemdiffuse-i", isotropic, anisotropic, wish)
-    return replace(proposal, reason=f"{proposal.reason}; {gaps.reason}", further=(*proposal.further, gaps))
+        return _propose_from_pairs(pairs, _without_pairs(datasets))
+    proposal = _propose_from_pairs(pairs, images + anisotropic)
+    gaps = _propose_gap_filling("vemdiffuse-i", isotropic, anisotropic, wish)
+    return replace(
+        proposal,
+        reason=f"{proposal.reason}; {gaps.reason}",
+        other_proposals=(*proposal.other_proposals, gaps),
+    )
 
 
-def _from_pairs(pairs: tuple[RawData, ...], restored: tuple[RawData, ...]) -> Proposal:
+def _propose_from_pairs(pairs: tuple[RawData, ...], restored: tuple[RawData, ...]) -> ModelProposal:
     """Propose a model for each kind of pairs; the first restores images or the slices of volumes."""
     kinds = defaultdict(list)
     for data in pairs:
         kinds[data.scale, bool(data.keys.scans)].append(data)
-    parts: list[Proposal] = []
+    parts: list[ModelProposal] = []
     for kind in kinds.values():
-        parts.append(_from_one_kind(kind, taken=[part.model_name for part in parts]))
+        parts.append(_propose_from_one_kind(kind, taken=[part.model_name for part in parts]))
     reason = "; ".join(part.reason for part in parts)
     if restored and len(parts) > 1:
         reason += f"; '{parts[0].model_name}' restores the other data"
-    return replace(parts[0], restored=restored, reason=reason, further=tuple(parts[1:]))
+    return replace(parts[0], restored=restored, reason=reason, other_proposals=tuple(parts[1:]))
 
 
-def _from_one_kind(pairs: Sequence[RawData], taken: Sequence[str]) -> Proposal:
+def _propose_from_one_kind(pairs: Sequence[RawData], taken: Sequence[str]) -> ModelProposal:
     """Propose a model for pairs of one scale, under a name that is not `taken`."""
     scale = pairs[0].scale
     repeated = bool(pairs[0].keys.scans)
-    tests = tuple(data for data in pairs if names_test(Path(data.typed_path).name))
+    tests = tuple(data for data in pairs if is_test_name(Path(data.typed_path).name))
     if len(tests) == len(pairs):
         tests = ()
     training = tuple(data for data in pairs if data not in tests)
@@ -436,14 +459,14 @@ def _from_one_kind(pairs: Sequence[RawData], taken: Sequence[str]) -> Proposal:
         reason = (
             f"the scans are equally noisy, so {subject} learns to predict one from the other (Noise2Noise)"
         )
-        return Proposal(model, (), training, reason=reason)
+        return ModelProposal(model, (), training, reason=reason)
     reason = f"{subject} learns from the pairs ({TASKS[task].title})"
-    return Proposal(model, (), training, reason=reason, tests=tests)
+    return ModelProposal(model, (), training, reason=reason, tests=tests)
 
 
-def _for_gaps(
-    task: str, training: tuple[RawData, ...], anisotropic: tuple[RawData, ...], wish: Wish
-) -> Proposal:
+def _propose_gap_filling(
+    task: str, training: tuple[RawData, ...], anisotropic: tuple[RawData, ...], wish: TrainingChoices
+) -> ModelProposal:
     """Propose to fill the gaps of anisotropic volumes, trained on isotropic ones or their own planes."""
     _require_supported_ratios(anisotropic)
     training, tests = holding_out.split_by_name(training)
@@ -451,31 +474,33 @@ def _for_gaps(
     # Choose the anisotropy factors to train for.
     ratios = [data.ratio for data in anisotropic]
     if wish.factor or not ratios:
-        ratios.append(wish.factor or THINNING)
+        ratios.append(wish.factor or DEFAULT_THINNING_FACTOR)
     if wish.recipe == "published":  # its network knows only whole factors
         ratios = [round(ratio) for ratio in ratios]
     factors = training_factors(ratios)
     model = ModelToTrain("gaps", task, _names(training), factors)
     if task == "vemdiffuse-a":
         reason = "a model learns from the xy planes of the volumes themselves"
-        tests = (holding_out.far_end(training[-1]),) if wish.is_stated else ()
-        return Proposal(model, anisotropic, reason=reason, tests=tests)
+        tests = (holding_out.validation_strip(training[-1]),) if wish.is_stated else ()
+        return ModelProposal(model, anisotropic, reason=reason, tests=tests)
     reason = "a model learns to fill gaps from isotropic volumes"
     if not wish.for_project or (anisotropic and not (wish.is_stated or tests)):
-        return Proposal(model, anisotropic, training, reason=reason)
+        return ModelProposal(model, anisotropic, training, reason=reason)
 
     # Thin some held-out isotropic data, so that the omitted slices are the ground truth.
     factor = training_factors(ratios[-1:])[-1] if wish.factor else factors[-1]
     thickness = max((data.slice_thickness for data in anisotropic), default=0)
     if not tests:
-        training, tests = holding_out.divide_volumes(training, factor, thickness)
+        training, tests = holding_out.split_volumes(training, factor, thickness)
     if wish.task:
         for volume in training:
             holding_out.require_depth(volume, factor, thickness)
-    thinned = tuple(holding_out.thinned(test, factor, thickness) for test in tests)
+    thinned = tuple(holding_out.thinned_dataset(test, factor, thickness) for test in tests)
     subject = tests[0].name if len(tests) == 1 else "each test volume"
     reason += f"; {subject} is thinned by a factor of {factor}, restored, and compared with itself"
-    return Proposal(replace(model, datasets=_names(training)), anisotropic, training, thinned, reason, tests)
+    return ModelProposal(
+        replace(model, datasets=_names(training)), anisotropic, training, thinned, reason, tests
+    )
 
 
 def _names(datasets: Sequence[RawData]) -> tuple[str, ...]:

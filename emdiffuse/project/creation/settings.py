@@ -7,15 +7,21 @@ from dataclasses import replace
 from typing import Any
 
 from emdiffuse.config import Patches
-from emdiffuse.config.published import PUBLISHED
+from emdiffuse.config.published import PUBLISHED_DEFAULTS
 from emdiffuse.config.shipped import shipped_model_for
 from emdiffuse.patches.gaps import gap_length
-from emdiffuse.patches.origins import training_length
-from emdiffuse.project.creation.proposal import ModelToTrain, Proposal, Wish
+from emdiffuse.patches.origins import split_bounds
+from emdiffuse.project.creation.proposal import ModelProposal, ModelToTrain, TrainingChoices
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.progress import logger
-from emdiffuse.training.recipes import Device, disturbances_of, fine_tuning, from_noisy_images, within_budget
-from emdiffuse.training.starting_model import network_like
+from emdiffuse.training.recipes import (
+    DeviceKind,
+    fine_tuning_recipe,
+    fit_to_time_budget,
+    measure_disturbances,
+    self_supervised_recipe,
+)
+from emdiffuse.training.starting_model import inherited_network_settings
 
 CANDIDATE_PATCH_SIZES = (128, 64, 48, 32, 16)
 """Sides of the patches that are tried on a small volume, in pixels."""
@@ -23,7 +29,7 @@ MIN_PATCH_SIZE = 32
 """Side of the patches of the narrowest data, in pixels."""
 
 
-def with_recipe(proposal: Proposal, wish: Wish, device: Device) -> Proposal:
+def with_recipe(proposal: ModelProposal, wish: TrainingChoices, device: DeviceKind) -> ModelProposal:
     """Add the settings for training on the proposed data."""
     model = proposal.model
     assert isinstance(model, ModelToTrain)
@@ -31,24 +37,26 @@ def with_recipe(proposal: Proposal, wish: Wish, device: Device) -> Proposal:
     if wish.recipe == "published":
         keys = _published_recipe(proposal, model, wish)
     elif model.noisy:
-        keys = from_noisy_images(
+        keys = self_supervised_recipe(
             start if wish.start or wish.recipe else None, device, min(smallest_shape(proposal)[1:])
         )
     else:
-        keys = fine_tuned(proposal, model, start, device)
-    keys = within_budget(keys, device, wish.minutes)
+        keys = fine_tuning_settings(proposal, model, start, device)
+    keys = fit_to_time_budget(keys, device, wish.minutes)
     if wish.start:
         keys["training"]["init_from"] = wish.start.weights
     settings = {key: value for key, value in keys.items() if value}
-    further = tuple(with_recipe(part, wish, device) for part in proposal.further)
-    return replace(proposal, model=replace(model, settings=settings), further=further)
+    other_proposals = tuple(with_recipe(part, wish, device) for part in proposal.other_proposals)
+    return replace(proposal, model=replace(model, settings=settings), other_proposals=other_proposals)
 
 
-def fine_tuned(proposal: Proposal, model: ModelToTrain, start: str, device: Device) -> dict[str, Any]:
+def fine_tuning_settings(
+    proposal: ModelProposal, model: ModelToTrain, start: str, device: DeviceKind
+) -> dict[str, Any]:
     """Return the recipe that fine-tunes a model; gaps are trained like those that will be filled."""
     shape = smallest_shape(proposal)
     side = min(shape[1:])
-    keys: dict[str, Any] = fine_tuning(model.task, start, device, side)
+    keys: dict[str, Any] = fine_tuning_recipe(model.task, start, device, side)
     patches = keys["patches"]
     if model.task == "vemdiffuse-i" and side < patches["size"]:
         patches["size"] = MIN_PATCH_SIZE
@@ -59,30 +67,30 @@ def fine_tuned(proposal: Proposal, model: ModelToTrain, start: str, device: Devi
     thick = max(thicknesses)
     if model.task == "vemdiffuse-a":
         factor = max(model.factors)
-        patches["size"] = fitting_size(Patches(**patches), shape, factor, gap_length(factor, thick))
+        patches["size"] = fitting_patch_size(Patches(**patches), shape, factor, gap_length(factor, thick))
     volume, *isotropic = (
         data.open_source().voxels for data in (proposal.restored[0], *proposal.training[:1])
     )
-    keys["augmentation"]["disturbances"] = disturbances_of(volume, thick > 0, *isotropic)
+    keys["augmentation"]["disturbances"] = measure_disturbances(volume, thick > 0, *isotropic)
     return {"thickness": thick if thin == thick else [thin, thick], **keys}
 
 
-def smallest_shape(proposal: Proposal) -> tuple[int, int, int]:
+def smallest_shape(proposal: ModelProposal) -> tuple[int, int, int]:
     """Return the shape of the training data whose images have the shortest side."""
     return min((data.shape for data in proposal.sources), key=lambda shape: min(shape[1:]))
 
 
-def fitting_size(patches: Patches, shape: Sequence[int], margin: int, fewest_rows: int = 0) -> int:
+def fitting_patch_size(patches: Patches, shape: Sequence[int], margin: int, fewest_rows: int = 0) -> int:
     """Return the largest size, up to that of `patches`, that fits beside the held-out rows of a volume."""
     _, height, width = shape
     for size in CANDIDATE_PATCH_SIZES:
-        rows, _ = training_length(height, patches.validation, max(fewest_rows, size), margin)
+        rows, _ = split_bounds(height, patches.validation, max(fewest_rows, size), margin)
         if size <= min(patches.size, rows, width):
             break
     return size
 
 
-def _published_recipe(proposal: Proposal, model: ModelToTrain, wish: Wish) -> dict[str, Any]:
+def _published_recipe(proposal: ModelProposal, model: ModelToTrain, wish: TrainingChoices) -> dict[str, Any]:
     """Return the recipe of the paper, with the keys that a user is likely to change."""
     if model.noisy:
         raise ConfigError(
@@ -95,17 +103,17 @@ def _published_recipe(proposal: Proposal, model: ModelToTrain, wish: Wish) -> di
                 f"{data.typed_path}: the published network needs a whole anisotropy factor, not "
                 f"{data.ratio:.4g}; round the slice spacing in `--voxel-size`, or use `--recipe fine-tune`"
             )
-    training = {key: PUBLISHED["training"][key] for key in ("steps", "batch", "validate_every")}
+    training = {key: PUBLISHED_DEFAULTS["training"][key] for key in ("steps", "batch", "validate_every")}
     keys: dict[str, Any] = {
         "recipe": "published",
         "patches": {"size": _published_patch_size(proposal, model)},
     }
     if wish.start:
-        keys["network"] = network_like(wish.start.path)
+        keys["network"] = inherited_network_settings(wish.start.path)
     return keys | {"training": training}
 
 
-def _published_patch_size(proposal: Proposal, model: ModelToTrain) -> int:
+def _published_patch_size(proposal: ModelProposal, model: ModelToTrain) -> int:
     """Halve the published size of a patch until the data have room for it, and for a validation patch."""
     room: list[float] = []
     for data in proposal.sources:
@@ -114,9 +122,9 @@ def _published_patch_size(proposal: Proposal, model: ModelToTrain) -> int:
         room += [height // 2.5 if divides_rows else height, width]
     if any(data.kind == "pairs" for data in proposal.training):  # registration masks their edges
         room = [0.9 * side for side in room]
-    size: int = PUBLISHED["patches"]["size"]
+    size: int = PUBLISHED_DEFAULTS["patches"]["size"]
     while size > max(min(room), MIN_PATCH_SIZE):
         size //= 2
-    if size < PUBLISHED["patches"]["size"]:
+    if size < PUBLISHED_DEFAULTS["patches"]["size"]:
         logger.warning("the images are too small for the published patches, so these have %d pixels", size)
     return size

@@ -13,25 +13,25 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Literal
 
-from emdiffuse.acquisition.discovery import Input, with_distinct_names
-from emdiffuse.acquisition.frames.sources import open_side
+from emdiffuse.acquisition.discovery import InputDataset, with_distinct_names
+from emdiffuse.acquisition.frames.sources import open_pair_image
 from emdiffuse.acquisition.image_pairs import log_partners, typical_pair
-from emdiffuse.acquisition.pairs.layouts import Pair, PairListing
+from emdiffuse.acquisition.pairs.layouts import PairFiles, PairListing
 from emdiffuse.acquisition.pairs.purpose import check_sides
-from emdiffuse.acquisition.pairs.words import kept_for_testing
-from emdiffuse.config.instruments import ISOTROPIC, Instrument
-from emdiffuse.config.names import allowed_name
-from emdiffuse.config.reading import AS_STORED, Reading
+from emdiffuse.acquisition.pairs.words import find_test_names
+from emdiffuse.config.instruments import MAX_ISOTROPIC_RATIO, Instrument
+from emdiffuse.config.names import sanitise_name
+from emdiffuse.config.reading import DEFAULT_READING, Reading
 from emdiffuse.config.sources import parse_source, without_wildcards
-from emdiffuse.config.voxel_sizes import with_sides_of_file
-from emdiffuse.project.creation.opening import PLAINLY, Opening
+from emdiffuse.config.voxel_sizes import complete_voxel_size
+from emdiffuse.project.creation.opening import DEFAULT_SOURCE_OPTIONS, SourceOptions
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.sizes import Size
 from emdiffuse.runtime.progress import logger
 from emdiffuse.runtime.system import as_posix
-from emdiffuse.runtime.wording import first_few, plural
+from emdiffuse.runtime.wording import abbreviated_list, plural
 
-Kind = Literal["volume", "images", "pairs"]
+DataKind = Literal["volume", "images", "pairs"]
 UNKNOWN_VOXEL_SIZE: Size = (None, None, None)
 MIN_SPECIMENS = 3
 """Number of specimens from which whole ones can be spared for testing."""
@@ -60,38 +60,38 @@ class RawData:
     * found: the result of `acquisition.discovery`.
     * source: the path for the configuration.
     * shape: (z, y, x); for pairs, their number followed by the shape of a clean image.
-    * size: the voxel size; only a placeholder unless `sized` is set.
+    * size: the voxel size; only a placeholder unless `has_voxel_size` is set.
     * scale: for pairs, the ratio of the two pixel sizes.
-    * stretched: whether the pixels are rectangular, and will be made square.
+    * has_rectangular_pixels: whether the pixels are rectangular, and will be made square.
     * thickness: that of a slice, as a fraction of the slice spacing.
     * groups: for each specimen or field, the names that select its pairs.
     * alignment: the method for the configuration, if the default would not do.
-    * own_test: the names that select the pairs which the owner keeps for testing.
+    * reserved_for_testing: the names that select the pairs which the owner keeps for testing.
     * first_scans: the files of the first of some repeated scans.
     * further_keys: the configuration keys for the options in `opening`.
     """
 
     typed_path: str
-    found: Input
+    found: InputDataset
     name: str
     source: str
-    kind: Kind
+    kind: DataKind
     shape: tuple[int, int, int]
     dtype: str
     size: Size = UNKNOWN_VOXEL_SIZE
     scale: int = 1
-    stretched: bool = False
+    has_rectangular_pixels: bool = False
     thickness: float | None = None
-    sized: bool = True
+    has_voxel_size: bool = True
     groups: tuple[tuple[str, ...], ...] = ()
     roles: tuple[str, str] | None = None
     instrument: Instrument | None = None
     alignment: str | None = None
     float32: bool = False
     keys: PairsKeys = PairsKeys()
-    own_test: tuple[str, ...] = ()
+    reserved_for_testing: tuple[str, ...] = ()
     first_scans: tuple[str, ...] = ()
-    opening: Opening = PLAINLY
+    opening: SourceOptions = DEFAULT_SOURCE_OPTIONS
     further_keys: dict[str, Any] = field(default_factory=dict, hash=False)
 
     def open_source(self) -> Source:
@@ -115,7 +115,7 @@ class RawData:
     @property
     def isotropic(self) -> bool:
         """Whether voxels are cubes, or nearly so."""
-        return 1 / ISOTROPIC <= self.ratio <= ISOTROPIC
+        return 1 / MAX_ISOTROPIC_RATIO <= self.ratio <= MAX_ISOTROPIC_RATIO
 
     @property
     def anisotropic(self) -> bool:
@@ -134,7 +134,9 @@ class RawData:
         return f"{self.typed_path}: {description} {y} x {x} pixels, {self.dtype}{size}"
 
 
-def survey(dataset_input: Input, folder: Path, opening: Opening = PLAINLY) -> list[RawData]:
+def describe_dataset(
+    dataset_input: InputDataset, folder: Path, opening: SourceOptions = DEFAULT_SOURCE_OPTIONS
+) -> list[RawData]:
     """Describe a dataset, or each kind of pairs in it; sources are made relative to the workflow `folder`."""
     if not dataset_input.pairs:
         return [
@@ -144,23 +146,25 @@ def survey(dataset_input: Input, folder: Path, opening: Opening = PLAINLY) -> li
         ]
     pairs = _describe_kinds(Path(dataset_input.source), folder, dataset_input.pairs)
     return [
-        replace(data, size=with_sides_of_file(opening.size, data.size), opening=opening) for data in pairs
+        replace(data, size=complete_voxel_size(opening.size, data.size), opening=opening) for data in pairs
     ]
 
 
-def _describe_source(dataset_input: Input, source: Source, folder: Path, opening: Opening) -> RawData:
+def _describe_source(
+    dataset_input: InputDataset, source: Source, folder: Path, opening: SourceOptions
+) -> RawData:
     path = dataset_input.source
     is_volume = source.shape[0] > 1 and not opening.images
-    kind: Kind = "volume" if is_volume else "images"
+    kind: DataKind = "volume" if is_volume else "images"
     size = opening.size_of(source, is_volume)
     keys = opening.dataset_keys(is_volume)
     for key in keys.keys() & {"damage_mask", "tissue_mask"}:
-        keys[key] = as_given(keys[key], folder)
+        keys[key] = path_for_config(keys[key], folder)
     data = RawData(
         path,
         dataset_input,
         _dataset_name(path),
-        as_given(path, folder),
+        path_for_config(path, folder),
         kind,
         source.shape,
         source.dtype.name,
@@ -172,7 +176,9 @@ def _describe_source(dataset_input: Input, source: Source, folder: Path, opening
 def first_scans(data: RawData, folder: Path) -> list[RawData]:
     """Return the first of some repeated scans, as images to restore."""
     scans = [
-        scan for path in data.first_scans for scan in survey(Input.at(path), folder, Opening(images=True))
+        scan
+        for path in data.first_scans
+        for scan in describe_dataset(InputDataset.from_source(path), folder, SourceOptions(images=True))
     ]
     return [replace(scan, size=data.size) for scan in scans]
 
@@ -202,7 +208,7 @@ def _divide_by_scale(directory: Path, listing: PairListing) -> list[tuple[PairLi
         return whole
     subfolders = defaultdict(list)
     for name, pair in examples.items():
-        coarse, fine = (open_side(path, AS_STORED).shape[2] for path in (pair.moving, pair.fixed))
+        coarse, fine = (open_pair_image(path, DEFAULT_READING).shape[2] for path in (pair.moving, pair.fixed))
         subfolders[round(fine / coarse)].append(name)
     if len(subfolders) == 1:
         return whole
@@ -211,7 +217,7 @@ def _divide_by_scale(directory: Path, listing: PairListing) -> list[tuple[PairLi
 
 
 def describe_pairs(
-    directory: Path, folder: Path, listing: PairListing, keys: PairsKeys, reading: Reading = AS_STORED
+    directory: Path, folder: Path, listing: PairListing, keys: PairsKeys, reading: Reading = DEFAULT_READING
 ) -> RawData:
     """Return the dataset for pairs of one kind.
 
@@ -226,13 +232,15 @@ def describe_pairs(
 
     # Find the pairs whose names reserve them for testing.
     names = [pair.name for pair in listing.pairs]
-    marks = kept_for_testing([*names, *listing.alone])
-    own_test = tuple(dict.fromkeys(marks[name] for name in names if name in marks))
+    marks = find_test_names([*names, *listing.unpaired])
+    reserved_for_testing = tuple(dict.fromkeys(marks[name] for name in names if name in marks))
     if all(name in marks for name in names):
-        own_test = ()
-    if own_test:
-        logger.info("%s: %s will not be trained on, as its name asks", path, first_few(own_test, 3))
-    if listing.alone and all(file in marks for file in listing.alone):  # test images without targets
+        reserved_for_testing = ()
+    if reserved_for_testing:
+        logger.info(
+            "%s: %s will not be trained on, as its name asks", path, abbreviated_list(reserved_for_testing, 3)
+        )
+    if listing.unpaired and all(file in marks for file in listing.unpaired):  # test images without targets
         keys = replace(keys, keep_going=True)
 
     scans: dict[str, str] = {}
@@ -240,9 +248,9 @@ def describe_pairs(
         scans.setdefault(pair.field, str(pair.moving))
     return RawData(
         typed_path=path,
-        found=Input.at(path),
+        found=InputDataset.from_source(path),
         name=_dataset_name(path),
-        source=as_given(path, folder),
+        source=path_for_config(path, folder),
         kind="pairs",
         shape=(len(listing.pairs), *target.shape),
         dtype=target.dtype.name,
@@ -251,12 +259,12 @@ def describe_pairs(
         groups=_independent_groups(listing.pairs),
         roles=listing.roles,
         keys=keys,
-        own_test=own_test,
+        reserved_for_testing=reserved_for_testing,
         first_scans=tuple(dict.fromkeys(scans.values())),
     )
 
 
-def _independent_groups(pairs: Sequence[Pair]) -> tuple[tuple[str, ...], ...]:
+def _independent_groups(pairs: Sequence[PairFiles]) -> tuple[tuple[str, ...], ...]:
     """Group pairs by specimen, or if there are few, by field with all its noise levels."""
     specimens = dict.fromkeys(pair.specimen for pair in pairs)
     if len(specimens) >= MIN_SPECIMENS:
@@ -276,10 +284,10 @@ def _dataset_name(path: str) -> str:
     stem = re.sub(r"(\.ome)?\.\w+$", "", stem)
     if not stem.strip("*"):
         stem = without_wildcards(source.path).name
-    return allowed_name(stem)
+    return sanitise_name(stem)
 
 
-def as_given(path: str, folder: Path) -> str:
+def path_for_config(path: str, folder: Path) -> str:
     """Return a path as the configuration in `folder` should state it, without resolving links.
 
     It is relative if it was typed that way or lies in or beside `folder`, so that both can be moved together.
@@ -317,6 +325,6 @@ def with_unique_names(datasets: Sequence[RawData]) -> list[RawData]:
     return renamed
 
 
-def _full_name(dataset_input: Input, name: str) -> str:
+def _full_name(dataset_input: InputDataset, name: str) -> str:
     subfolders = dataset_input.subfolders()
-    return allowed_name("_".join([*subfolders, name])) if subfolders else name
+    return sanitise_name("_".join([*subfolders, name])) if subfolders else name

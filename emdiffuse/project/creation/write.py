@@ -16,23 +16,23 @@ from pathlib import Path
 import jinja2
 import yaml
 
-from emdiffuse.config.sheet import EVERY
-from emdiffuse.config.shipped import SHIPPED, shipped_model_for
+from emdiffuse.config.sheet import EVERY_ROW
+from emdiffuse.config.shipped import SHIPPED_TASKS, shipped_model_for
 from emdiffuse.config.tasks import TASKS
-from emdiffuse.project.creation.cluster import Cluster
-from emdiffuse.project.creation.entries import GIVEN_DENOISER, SHIPPED_ZOOM, Entry
-from emdiffuse.project.creation.holding_out import held_out
-from emdiffuse.project.creation.proposal import GivenModel, ModelToTrain, Proposal
+from emdiffuse.project.creation.cluster import ClusterSettings
+from emdiffuse.project.creation.entries import GIVEN_DENOISER_ENTRY, MAX_SHIPPED_ZOOM, RestorationEntry
+from emdiffuse.project.creation.holding_out import held_out_names
+from emdiffuse.project.creation.proposal import GivenModel, ModelProposal, ModelToTrain
 from emdiffuse.project.creation.survey import RawData
 from emdiffuse.project.estimation.costs import MAX_GPU_THREADS, cores_per_gpu
-from emdiffuse.project.estimation.workload import FEW_DATASETS, MAX_MINUTES
+from emdiffuse.project.estimation.workload import MAX_MINUTES, MAX_OPENED_DATASETS
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.files.atomic import write_atomically
 from emdiffuse.version import __version__
 
 MAX_INLINE_DATASETS = 1
 """Maximum number of restored datasets in the configuration itself; more are written to a sheet."""
-FORMULA = ("=", "+", "-", "@")
+FORMULA_PREFIXES = ("=", "+", "-", "@")
 """First characters by which spreadsheets recognise a formula."""
 SNAKEMAKE_NAMES = ("attempt", "branch", "collect", "evaluate", "exists", "lookup", "threads", "wildcards")
 """Ordinary words that Snakemake defines when it evaluates a resource."""
@@ -50,14 +50,18 @@ def _render(template: str, **values: object) -> str:
         number=lambda value: f"{value:.15g}",
         quoted=_yaml_string,
         flow=_yaml_line,
-        held_out=held_out,
+        held_out=held_out_names,
         resource=_resource_value,
     )
     return environment.get_template(template).render(values)
 
 
 def config_text(
-    proposal: Proposal, entries: list[Entry], denoiser: GivenModel | None, sheet: bool, thorough: bool
+    proposal: ModelProposal,
+    entries: list[RestorationEntry],
+    denoiser: GivenModel | None,
+    sheet: bool,
+    thorough: bool,
 ) -> str:
     """Return the text of ``config.yaml``.
 
@@ -69,7 +73,7 @@ def config_text(
     supporting = (data for part in proposal.parts for data in (*part.training, *part.tests))
     training = [data for data in supporting if data not in proposal.restored]
     tested = [data for part in proposal.parts for data in part.tested]
-    distinct_entries = {replace(entry, dataset=EVERY) for entry in entries}
+    distinct_entries = {replace(entry, dataset=EVERY_ROW) for entry in entries}
     if sheet and len(distinct_entries) == 1:
         entries = list(distinct_entries)
     is_decided = isinstance(proposal.model, GivenModel) and not proposal.model.named
@@ -86,23 +90,23 @@ def config_text(
         tested=tested,
         parts=() if is_decided else proposal.parts,
         baselines=_baselines(proposal, thorough),
-        shipped_tasks=SHIPPED,
+        shipped_tasks=SHIPPED_TASKS,
         tasks=TASKS,
         entries=entries,
-        others={GIVEN_DENOISER: denoiser} if denoiser else {},
+        others={GIVEN_DENOISER_ENTRY: denoiser} if denoiser else {},
         noisy=isinstance(proposal.model, ModelToTrain) and proposal.model.noisy,
         title_of_report=(" and ".join(shown) if len(shown) <= 3 else f"{len(shown)} datasets")[:200],
     )
 
 
-def _baselines(proposal: Proposal, always: bool) -> dict[str, tuple[str, list[str]]]:
+def _baselines(proposal: ModelProposal, always: bool) -> dict[str, tuple[str, list[str]]]:
     """Return the entries of the shipped models, each with its weights and the test data that it restores.
 
     With `always`, a task without test data is compared on a dataset that is restored anyway.
     """
     baselines: dict[str, tuple[str, list[str]]] = {}
     for part in proposal.parts:
-        datasets = [name for name, scale in part.test_scales.items() if scale <= SHIPPED_ZOOM]
+        datasets = [name for name, scale in part.test_scales.items() if scale <= MAX_SHIPPED_ZOOM]
         if always and not part.test_scales:
             datasets = [data.name for data in part.restored[:1]]
         weights = shipped_model_for(part.model.task)
@@ -155,21 +159,26 @@ def sheet_text(restored: tuple[RawData, ...]) -> str:
 
 def _sheet_row(data: RawData) -> dict[str, str]:
     return {
-        "name": f"'{data.name}" if data.name.startswith((*FORMULA, "#")) else data.name,
-        "source": f"./{data.source}" if data.source.startswith((*FORMULA, " ", "'")) else data.source,
-        **{axis: f"{side:.15g}" if data.sized else "" for axis, side in zip("zyx", data.size, strict=True)},
+        "name": f"'{data.name}" if data.name.startswith((*FORMULA_PREFIXES, "#")) else data.name,
+        "source": f"./{data.source}"
+        if data.source.startswith((*FORMULA_PREFIXES, " ", "'"))
+        else data.source,
+        **{
+            axis: f"{side:.15g}" if data.has_voxel_size else ""
+            for axis, side in zip("zyx", data.size, strict=True)
+        },
         "override": "true" if data.opening.override else "",
         "images": "true" if data.kind == "images" else "",
-        "square_pixels": "true" if data.stretched else "",
+        "square_pixels": "true" if data.has_rectangular_pixels else "",
         "instrument": data.instrument or "",
         "slice_thickness": "" if data.thickness is None else f"{data.thickness:g}",
         "float32": "true" if data.float32 else "",
         "alignment": data.alignment or "",
-        **{key: _cell(value) for key, value in data.further_keys.items()},
+        **{key: _sheet_cell(value) for key, value in data.further_keys.items()},
     }
 
 
-def _cell(value: object) -> str:
+def _sheet_cell(value: object) -> str:
     return value if isinstance(value, str) else _yaml_line(value)
 
 
@@ -177,11 +186,15 @@ def local_profile(cores: int, gpus: int, datasets: int = 1) -> str:
     """Return the profile of this machine, with one worker per GPU, or else per core."""
     threads = cores_per_gpu(cores, gpus)
     return _render(
-        "local.yaml.j2", cores=cores, gpus=gpus, gpu_threads=threads, many_datasets=datasets > FEW_DATASETS
+        "local.yaml.j2",
+        cores=cores,
+        gpus=gpus,
+        gpu_threads=threads,
+        many_datasets=datasets > MAX_OPENED_DATASETS,
     )
 
 
-def slurm_profile(cluster: Cluster) -> str:
+def slurm_profile(cluster: ClusterSettings) -> str:
     """Return the profile of a cluster."""
     threads = min(cluster.cores_per_gpu or 0, MAX_GPU_THREADS)
     return _render("slurm.yaml.j2", cluster=cluster, gpu_threads=threads, day=MAX_MINUTES)

@@ -21,7 +21,7 @@ BLOCK_OVERLAP = 1.4
 """Typical ratio of the side of a training block to the distance between two blocks."""
 
 
-class Size(NamedTuple):
+class WorkSize(NamedTuple):
     """The size of a stage's work.
 
     * items: number of slices, patches or restorations that it reads.
@@ -42,13 +42,13 @@ class WorkRate(NamedTuple):
     * voxel: nanoseconds per voxel that is read.
     * restored: nanoseconds per restored voxel.
     * item: seconds per item.
-    * most: number of voxels at which the work stops growing.
+    * max_voxels: number of voxels at which the work stops growing.
     """
 
     voxel: float = 0
     restored: float = 0
     item: float = 0
-    most: float = inf
+    max_voxels: float = inf
 
 
 RATES = {
@@ -65,15 +65,15 @@ RATES = {
     "degrade": WorkRate(voxel=400, item=0.03),
     "split_pairs": WorkRate(voxel=500, item=1),
     "flow": WorkRate(voxel=10_000, item=3),  # registering pairs
-    "check_alignment": WorkRate(voxel=70, item=0.002, most=2**30),
+    "check_alignment": WorkRate(voxel=70, item=0.002, max_voxels=2**30),
     "record": WorkRate(voxel=100),  # of an input that has none yet
     "finish": WorkRate(voxel=6),  # what the workers of a dataset have done
     "patches": WorkRate(voxel=10, item=0.003),
     "plan": WorkRate(restored=0.3),  # 5 ms for each shard, on a network file system
     "pyramid": WorkRate(restored=0.3),
-    "calibrate": WorkRate(restored=250, most=SAMPLED_VOXELS),
-    "baselines": WorkRate(restored=7000, most=SAMPLED_VOXELS),
-    "evaluate": WorkRate(restored=2200, most=SAMPLED_VOXELS),
+    "calibrate": WorkRate(restored=250, max_voxels=SAMPLED_VOXELS),
+    "baselines": WorkRate(restored=7000, max_voxels=SAMPLED_VOXELS),
+    "evaluate": WorkRate(restored=2200, max_voxels=SAMPLED_VOXELS),
     "report": WorkRate(restored=0.3, item=20),
 }
 """The rates of the kinds of work, most of which are named after their rule."""
@@ -81,20 +81,20 @@ PROBE_SECONDS = 0.0085
 """Time of the probe of `Trials.slowness` on the reference machine."""
 GPU_FLOPS = 18e12
 """FLOP/s that the networks reach on a modelled A100."""
-STEP_SECONDS = 0.018
+STEP_LAUNCH_SECONDS = 0.018
 """Time to launch a training step on that GPU."""
 MAX_GPU_THREADS = 8
 """Most cores that a job uses to keep a GPU busy."""
 MAX_EXPORT_THREADS = 8
 """Most cores that an export uses; see `writers.bands`, which is slow to import."""
-USUAL_CORES = 2
+DEFAULT_CORES = 2
 """Cores that every node has. SLURM never starts a job that requests more than its nodes have."""
 
 CHECKED_PIXELS = 24 * 256**2
 """Pixels that the check of a model restores."""
 MAX_CHECK_SECONDS = 600
 """Longest time that this check spends in the network."""
-WORKER_SECONDS = 600
+MIN_WORKER_SECONDS = 600
 """Least work that is worth a job of its own."""
 MAX_HELPERS = 100
 """Default limit on the number of jobs that convert, align or stitch."""
@@ -102,12 +102,14 @@ CHECK_ONLY_METHODS = ("auto", "check")
 """The methods of alignment that only check a volume."""
 
 
-def seconds_of(kind: str, size: Size) -> float:
+def work_seconds(kind: str, size: WorkSize) -> float:
     """Return the time of a kind of work on one core, without that of starting a job."""
     if kind == "check":
         return min(size.network * CHECKED_PIXELS / max(size.voxels, 1), MAX_CHECK_SECONDS)
     rate = RATES.get(kind, WorkRate())
-    nanoseconds = rate.voxel * min(size.voxels, rate.most) + rate.restored * min(size.restored, rate.most)
+    nanoseconds = rate.voxel * min(size.voxels, rate.max_voxels) + rate.restored * min(
+        size.restored, rate.max_voxels
+    )
     seconds = 1e-9 * nanoseconds + rate.item * size.items
     if kind == "patches":
         seconds += size.network
@@ -116,16 +118,16 @@ def seconds_of(kind: str, size: Size) -> float:
 
 def network_seconds(pixels: float) -> float:
     """Return the time of one evaluation of a shipped network on a number of pixels."""
-    return seconds_of("network", Size(voxels=pixels))
+    return work_seconds("network", WorkSize(voxels=pixels))
 
 
-def restoring_seconds(size: Size, gpu_cores: int = 0, slowness: float = 1) -> float:
+def restoring_seconds(size: WorkSize, gpu_cores: int = 0, slowness: float = 1) -> float:
     """Return the time of a restoration on one core, or on a GPU.
 
     * gpu_cores: number of cores that feed the GPU; 0 without a GPU.
     * slowness: time of a core relative to the reference machine.
     """
-    host = slowness * seconds_of("restore", size)
+    host = slowness * work_seconds("restore", size)
     if gpu_cores:
         return max(size.network, host / gpu_cores)
     return size.network + host
@@ -136,19 +138,19 @@ def cores_per_gpu(cores: int, gpus: int) -> int:
     return min(max(cores // max(gpus, 1), 1), MAX_GPU_THREADS)
 
 
-def helper_count(kind: str, size: Size) -> int:
+def helper_count(kind: str, size: WorkSize) -> int:
     """Return the number of jobs that share a kind of work on a dataset by default."""
-    return min(ceil(seconds_of(kind, size) / WORKER_SECONDS), MAX_HELPERS)
+    return min(ceil(work_seconds(kind, size) / MIN_WORKER_SECONDS), MAX_HELPERS)
 
 
-def conversion(dataset: Dataset) -> str:
+def conversion_kind(dataset: Dataset) -> str:
     """Return the kind of work that makes the store of a dataset."""
     if dataset.keep_every:
         return "keep_every"
     return "degrade" if dataset.degrade else "acquire"
 
 
-def alignment(dataset: Dataset) -> tuple[str, ...]:
+def alignment_kinds(dataset: Dataset) -> tuple[str, ...]:
     """Return the kinds of work that register a dataset, if its slices turn out to be displaced."""
     if dataset.holds_pairs:
         return ("flow",) if dataset.pairs else ()
@@ -157,7 +159,7 @@ def alignment(dataset: Dataset) -> tuple[str, ...]:
     return ("align",) if dataset.alignment.transforms else ("motion", "align")
 
 
-def size_of_patches(model: Model, voxels: float) -> Size:
+def size_of_patches(model: Model, voxels: float) -> WorkSize:
     """Return the size of storing blocks, in patches, and of restoring the blocks that need it."""
     settings = model.patches
     copies = BLOCK_OVERLAP**2
@@ -166,10 +168,10 @@ def size_of_patches(model: Model, voxels: float) -> Size:
         copies *= BLOCK_OVERLAP * kinds * len(model.factors) / (max(model.factors) + 3)
     patches = min(ceil(copies * voxels / settings.size**2), settings.limit)
     if not settings.restored_planes:
-        return Size(patches, voxels)
+        return WorkSize(patches, voxels)
 
     from emdiffuse.patches import gaps, lateral  # slow to import
 
     blocks = ceil(settings.limit / lateral.PATCHES_PER_BLOCK) + 2 * len(model.datasets)  # for validation
-    pixels = min(blocks * gaps.BLOCK_SIDE**3 / max(model.factors), voxels)
-    return Size(patches, voxels, network=network_seconds(pixels))
+    pixels = min(blocks * gaps.MAX_BLOCK_SIDE**3 / max(model.factors), voxels)
+    return WorkSize(patches, voxels, network=network_seconds(pixels))

@@ -15,25 +15,25 @@ from pathlib import Path
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.acquisition.frames.sources import open_dataset, open_side
-from emdiffuse.acquisition.pairs.layouts import pairs_of
+from emdiffuse.acquisition.frames.sources import open_dataset, open_pair_image
+from emdiffuse.acquisition.pairs.layouts import dataset_pairs
 from emdiffuse.config import Config, Dataset, Model, Restoration, anisotropy_factor
-from emdiffuse.config.paths import converted
+from emdiffuse.config.paths import converted_store
 from emdiffuse.config.registry import import_plugins
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.config.sources import parse_source
 from emdiffuse.config.tasks import TASKS
-from emdiffuse.config.voxel_sizes import with_sides_of_file
+from emdiffuse.config.voxel_sizes import complete_voxel_size
 from emdiffuse.core.slice_grid import ImageStack, SliceGrid
 from emdiffuse.core.tiles import BlockGrid
 from emdiffuse.imaging.uniform import uniform_value
-from emdiffuse.models.description import Description, read_description
+from emdiffuse.models.description import ModelDescription, read_description
 from emdiffuse.models.specs import UnetSpec
-from emdiffuse.project.completion import complete
-from emdiffuse.project.estimation.costs import Size
-from emdiffuse.project.estimation.workload import FEW_DATASETS
+from emdiffuse.project.completion import complete_config
+from emdiffuse.project.estimation.costs import WorkSize
+from emdiffuse.project.estimation.workload import MAX_OPENED_DATASETS
 from emdiffuse.readers import open_source
-from emdiffuse.readers.arrivals import LAST_COMPLETE, ending_at
+from emdiffuse.readers.arrivals import LAST_COMPLETE, stacks_ending_at
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.tissue import read_tissue_mask
 from emdiffuse.restoration.corrections.tissue_border import FADING_SLICES
@@ -45,7 +45,7 @@ from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.progress import logger
 from emdiffuse.stores.array import Array, shard_shape
 from emdiffuse.stores.pairs import open_pairs
-from emdiffuse.stores.placement import Placement, Step
+from emdiffuse.stores.placement import GridStep, Placement
 from emdiffuse.stores.volume import open_volume
 
 MIN_SAMPLED_ROWS = 6
@@ -63,7 +63,7 @@ SILVER_RATIO_STEP = 2**0.5 - 1
 
 
 @dataclass(frozen=True)
-class Extent:
+class DatasetExtent:
     """The size of a dataset.
 
     * shape: (z, y, x).
@@ -78,9 +78,9 @@ class Extent:
     thickness: float = 0.0
 
     @property
-    def work(self) -> Size:
+    def work(self) -> WorkSize:
         """The size of the work on the dataset."""
-        return Size(self.shape[0], prod(self.shape))
+        return WorkSize(self.shape[0], prod(self.shape))
 
 
 @dataclass(frozen=True)
@@ -92,8 +92,8 @@ class RestorationCost:
     """
 
     item: Restoration
-    description: Description
-    extent: Extent
+    description: ModelDescription
+    extent: DatasetExtent
     grid: BlockGrid
     computed: float
     masked: bool
@@ -125,14 +125,14 @@ class RestorationCost:
         return prod(self.grid.volume)
 
     @property
-    def assembled(self) -> float:
+    def nonblank_fraction(self) -> float:
         """Fraction of the voxels that are not blank canvas; around a mask there may be resin."""
         return 1.0 if self.masked else self.computed
 
-    def work(self, network: float = 0) -> Size:
+    def work(self, network: float = 0) -> WorkSize:
         """Return the size of the work; `network` is the seconds that the networks take per tile pixel."""
-        effort = max(self.assembled, BLANK_SHARD_COST)
-        return Size(0, effort * prod(self.extent.shape), effort * self.voxels, network * self.pixels)
+        effort = max(self.nonblank_fraction, BLANK_SHARD_COST)
+        return WorkSize(0, effort * prod(self.extent.shape), effort * self.voxels, network * self.pixels)
 
     @property
     def outputs(self) -> tuple[int, int]:
@@ -161,52 +161,54 @@ class Estimate:
     """The work of a configuration; `training_runs` describes the models that are to be trained."""
 
     config: Config
-    extents: dict[str, Extent]
+    extents: dict[str, DatasetExtent]
     restorations: tuple[RestorationCost, ...]
-    training_runs: dict[str, Description]
+    training_runs: dict[str, ModelDescription]
 
 
-@ending_at(LAST_COMPLETE)
+@stacks_ending_at(LAST_COMPLETE)
 def estimate(config: Config, folders: Sequence[Path] = ()) -> Estimate:
     """Count the work of a configuration.
 
     For archived raw data, the converted store in the working directory or in `folders` is used.
     """
-    config = complete(config)
+    config = complete_config(config)
     import_plugins(file for model in config.models.values() for file in model.plugins)
     extents = {name: _dataset_extent(config, name, folders) for name in config.datasets}
     descriptions = {name: _model_description(config, model) for name, model in config.models.items()}
     restorations = tuple(
-        _restoration(config, item, descriptions[item.model], extents[item.dataset], folders)
+        _restoration_cost(config, item, descriptions[item.model], extents[item.dataset], folders)
         for item in config.restorations
     )
     training_runs = {name: descriptions[name] for name, model in config.models.items() if not model.weights}
     return Estimate(config, extents, restorations, training_runs)
 
 
-def _model_description(config: Config, model: Model) -> Description:
+def _model_description(config: Config, model: Model) -> ModelDescription:
     """Return the description of a model: as it will be trained, of its folder, or as it was published."""
     from emdiffuse.training.state import network_spec
 
     if not model.weights:
         network = network_spec(model, 1.0)
-        return Description(task=model.task, factors=model.factors, network=network, zoom=config.zoom(model))
+        return ModelDescription(
+            task=model.task, factors=model.factors, network=network, zoom=config.zoom(model)
+        )
     folder = model_folder(model.weights)
     if folder.is_dir():
         return read_description(folder)
     task = TASKS[model.task]
     spec = UnetSpec(in_channels=task.published_channels, slice_index=task.volumetric)
-    return Description(task=model.task, network=spec)
+    return ModelDescription(task=model.task, network=spec)
 
 
-def _dataset_extent(config: Config, name: str, folders: Sequence[Path]) -> Extent:
+def _dataset_extent(config: Config, name: str, folders: Sequence[Path]) -> DatasetExtent:
     """Return the size of a dataset, from its files or derived from another dataset."""
     dataset = config.datasets[name]
     if dataset.pairs:
-        return _extent_of_pairs(dataset, converted(name, folders))
+        return _extent_of_pairs(dataset, converted_store(name, folders))
     origin = config.datasets[config.origin(name)]
     assert origin.source is not None
-    store = None if parse_source(origin.source).exists else converted(config.origin(name), folders)
+    store = None if parse_source(origin.source).exists else converted_store(config.origin(name), folders)
     if store is not None:
         logger.warning("%s is missing; using the size of %s", origin.source, store)
         source = open_source(str(store))
@@ -216,7 +218,7 @@ def _dataset_extent(config: Config, name: str, folders: Sequence[Path]) -> Exten
     size = config.voxel_size(name)
     factor = dataset.keep_every.factor if dataset.keep_every else 1
     given = origin.voxel_size.nanometers if origin.voxel_size else None
-    spacing, height, width = with_sides_of_file(given, source.voxel_size)
+    spacing, height, width = complete_voxel_size(given, source.voxel_size)
     if size is None and spacing and height and width:
         size = (spacing * factor, height, width)
     z = ceil(z / factor)
@@ -225,24 +227,28 @@ def _dataset_extent(config: Config, name: str, folders: Sequence[Path]) -> Exten
         y = y // dataset.degrade.bin
         x = x // dataset.degrade.bin
     thickness = dataset.keep_every.thickness if dataset.keep_every else origin.slice_thickness
-    return Extent((z, y, x), source, size, thickness)
+    return DatasetExtent((z, y, x), source, size, thickness)
 
 
-def _extent_of_pairs(dataset: Dataset, store: Path | None) -> Extent:
+def _extent_of_pairs(dataset: Dataset, store: Path | None) -> DatasetExtent:
     """Return the number and size of the inputs of pairs, from their store if they are archived."""
     if store is not None and dataset.pairs and not Path(dataset.pairs.folder).exists():
         fields = open_pairs(store).fields
         count = len(fields)
         image = open_source(store / fields[0].group / "moving")
     else:
-        selected = pairs_of(dataset).pairs
+        selected = dataset_pairs(dataset).pairs
         count = len(selected)
-        image = open_side(selected[0].moving, dataset.reading)
-    return Extent((count, image.shape[1], image.shape[2]), image, None)
+        image = open_pair_image(selected[0].moving, dataset.reading)
+    return DatasetExtent((count, image.shape[1], image.shape[2]), image, None)
 
 
-def _restoration(
-    config: Config, item: Restoration, description: Description, extent: Extent, folders: Sequence[Path]
+def _restoration_cost(
+    config: Config,
+    item: Restoration,
+    description: ModelDescription,
+    extent: DatasetExtent,
+    folders: Sequence[Path],
 ) -> RestorationCost:
     """Return the work of a restoration, with the tiles that `restoration.planning.planner` will choose."""
     slices, height, width = extent.shape
@@ -262,14 +268,16 @@ def _restoration(
     grid = BlockGrid(z, *tile_axes(tiling, sides), tiling.block)
     mask = config.restoration_mask(item)
     computed = 1.0
-    if not config.datasets[item.dataset].holds_pairs and (mask or len(config.datasets) <= FEW_DATASETS):
-        computed = computed_share(
-            grid, description.scale, extent.source, converted(item.dataset, folders), mask, extent.size
+    if not config.datasets[item.dataset].holds_pairs and (
+        mask or len(config.datasets) <= MAX_OPENED_DATASETS
+    ):
+        computed = computed_fraction(
+            grid, description.scale, extent.source, converted_store(item.dataset, folders), mask, extent.size
         )
     return RestorationCost(item, description, extent, grid, computed, bool(mask))
 
 
-def computed_share(
+def computed_fraction(
     grid: BlockGrid,
     scale: int,
     source: Source,
@@ -315,7 +323,7 @@ def _placement(
         volume = open_volume(store)
         if volume.array.shape == shape:
             return volume.placement
-    placement = source.placement.then(Step.resampling(shape, np.divide(source.shape, shape).tolist()))
+    placement = source.placement.then(GridStep.resampling(shape, np.divide(source.shape, shape).tolist()))
     return placement.with_voxel_size(size) if size and not placement.raw.has_pixel_size else placement
 
 

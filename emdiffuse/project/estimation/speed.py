@@ -23,21 +23,21 @@ from emdiffuse.config import Model, Sampler
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.core.batch import Batch
 from emdiffuse.core.boxes import central_slice
-from emdiffuse.core.process import Draws
+from emdiffuse.core.process import RandomDraws
 from emdiffuse.core.slice_grid import CONDITION_OFFSETS
-from emdiffuse.models.description import Description, read_description
+from emdiffuse.models.description import ModelDescription, read_description
 from emdiffuse.models.devices import resolve_device
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.networks.build import build_network
-from emdiffuse.models.networks.precision import arithmetic, autocast_for
+from emdiffuse.models.networks.precision import arithmetic_settings, autocast_for
 from emdiffuse.models.processes import new_process, process_of
 from emdiffuse.project.estimation import costs
-from emdiffuse.project.estimation.estimate import Extent, RestorationCost
+from emdiffuse.project.estimation.estimate import DatasetExtent, RestorationCost
 from emdiffuse.runtime import machine
 from emdiffuse.runtime.allocator import keep_freed_memory
 from emdiffuse.stores.array import create_image_array
 
-SECONDS = 0.5
+MIN_TRIAL_SECONDS = 0.5
 """Least duration of a trial, after a first run that selects algorithms and grows the heap."""
 PROBE_REPEATS = 100
 """Number of times that the speed of a core is probed, which together take up to a second."""
@@ -49,7 +49,7 @@ CPU_TRIAL_PIXELS = 8 * 48**2
 """Pixels of a trial step on a CPU, where the time per patch does not depend on more."""
 
 
-class Speed(NamedTuple):
+class NetworkSpeed(NamedTuple):
     """Seconds that the networks take per pixel of a tile or a patch.
 
     * seconds: measured on this machine.
@@ -60,7 +60,7 @@ class Speed(NamedTuple):
     modelled: float
 
 
-class Trials:
+class SpeedTrials:
     """The trials on a `device`; each result is reused for all work of the same kind.
 
     With `all_threads`, as `enhance` uses them, the networks are timed by the clock. `gpu_cores` are the cores
@@ -70,11 +70,11 @@ class Trials:
     def __init__(self, device: str, all_threads: bool = False) -> None:
         self._device = torch.device(resolve_device(device))
         self._threads = torch.get_num_threads() if all_threads else 1
-        self._speeds: dict[Hashable, Speed] = {}
+        self._speeds: dict[Hashable, NetworkSpeed] = {}
         self._ratios: dict[str, float] = {}
         self.gpu_cores = 0
         if self._device.type != "cpu":
-            self.gpu_cores = costs.cores_per_gpu(machine.cores(), len(machine.gpus()))
+            self.gpu_cores = costs.cores_per_gpu(machine.available_cores(), len(machine.gpu_names()))
         keep_freed_memory()
 
     @cached_property
@@ -88,7 +88,7 @@ class Trials:
         # The fastest one counts, since other work can slow a login node by a half for a moment.
         return min(timeit.repeat(probe, number=1, repeat=PROBE_REPEATS)) / costs.PROBE_SECONDS
 
-    def restoration(self, cost: RestorationCost) -> Speed:
+    def restoration(self, cost: RestorationCost) -> NetworkSpeed:
         """Return the speed of the networks of a restoration, with its denoiser."""
         item = cost.item
         key = (item.model, item.denoiser, item.sampler.canonical(), cost.slices)
@@ -99,20 +99,20 @@ class Trials:
                 speeds.append(
                     self._time_restoring(read_description(model_folder("emdiffuse-n")), Sampler(), shape)
                 )
-            self._speeds[key] = Speed(
+            self._speeds[key] = NetworkSpeed(
                 seconds=sum(speed.seconds for speed in speeds),
                 modelled=sum(speed.modelled for speed in speeds),
             )
         return self._speeds[key]
 
-    def training(self, model: Model, description: Description) -> Speed:
+    def training(self, model: Model, description: ModelDescription) -> NetworkSpeed:
         """Return the speed of a training run."""
         training = model.training
         side = model.patches.size
         count = training.batch if self.gpu_cores else min(training.batch, CPU_TRIAL_PIXELS // side**2 + 1)
         batch = _random_batch(description, count, (side, side), max(model.factors) - 1).to(self._device)
         clean = torch.randn(batch.shape).to(self._device)
-        draws = Draws(0, count, device=self._device if self._device.type == "cuda" else "cpu")
+        draws = RandomDraws(0, count, device=self._device if self._device.type == "cuda" else "cpu")
         network = build_network(description.network, model.network.checkpointing).to(self._device)
         process = new_process(network, training)
         optimizer = torch.optim.AdamW(network.parameters(), lr=0)
@@ -128,18 +128,18 @@ class Trials:
             optimizer.step()
             loss.item()  # waits for a GPU
 
-        with arithmetic(self._device, training.precision):
+        with arithmetic_settings(self._device, training.precision):
             return self._measure_speed(step, count * side**2)
 
-    def ratio(self, extent: Extent) -> float:
+    def ratio(self, extent: DatasetExtent) -> float:
         """Return the compressed size of a dataset, as a fraction."""
         if extent.source.name not in self._ratios and len(self._ratios) < MAX_COMPRESSION_TRIALS:
-            self._ratios[extent.source.name] = compression(extent)
+            self._ratios[extent.source.name] = compression_ratio(extent)
         return self._ratios.get(extent.source.name) or [*self._ratios.values()][-1]
 
     def _time_restoring(
-        self, description: Description, sampler: Sampler, shape: tuple[int, int], slices: int = 1
-    ) -> Speed:
+        self, description: ModelDescription, sampler: Sampler, shape: tuple[int, int], slices: int = 1
+    ) -> NetworkSpeed:
         """Time a tile with few steps and samples, and scale the result to all evaluations."""
         network = build_network(description.network).to(self._device).eval()
         network.requires_grad_(False)  # or counting the arithmetic of a reverse process fails
@@ -157,7 +157,7 @@ class Trials:
             lambda: model.restore(batch, short, lambda *_: noise), fraction_of_calls * shape[0] * shape[1]
         )
 
-    def _measure_speed(self, run: Callable[[], object], pixels: float) -> Speed:
+    def _measure_speed(self, run: Callable[[], object], pixels: float) -> NetworkSpeed:
         """Time some work. Without a GPU, its arithmetic is counted first, to model one."""
         by_cpu_time = self._threads == 1 and not self.gpu_cores
         counter = FlopCounterMode(display=False)
@@ -169,20 +169,20 @@ class Trials:
             seconds = _mean_seconds(run, time.process_time if by_cpu_time else time.perf_counter)
         finally:
             torch.set_num_threads(threads)
-        return Speed(seconds / pixels, counter.get_total_flops() / costs.GPU_FLOPS / pixels)
+        return NetworkSpeed(seconds / pixels, counter.get_total_flops() / costs.GPU_FLOPS / pixels)
 
 
 def _mean_seconds(run: Callable[[], object], clock: Callable[[], float]) -> float:
-    """Return the mean time of some work, which is repeated for at least `SECONDS`."""
+    """Return the mean time of some work, which is repeated for at least `MIN_TRIAL_SECONDS`."""
     start = clock()
     count = 0
-    while not count or clock() - start < SECONDS:
+    while not count or clock() - start < MIN_TRIAL_SECONDS:
         run()
         count += 1
     return (clock() - start) / count
 
 
-def _random_batch(description: Description, count: int, shape: tuple[int, int], slices: int) -> Batch:
+def _random_batch(description: ModelDescription, count: int, shape: tuple[int, int], slices: int) -> Batch:
     """Return a batch of images, or of gaps with some slices."""
     if not description.fills_gaps:
         return Batch.of_images(torch.randn(count, 1 + 2 * description.context, *shape))
@@ -191,7 +191,7 @@ def _random_batch(description: Description, count: int, shape: tuple[int, int], 
     return Batch.of_gaps(condition, torch.arange(1, width) / width, width)
 
 
-def compression(extent: Extent) -> float:
+def compression_ratio(extent: DatasetExtent) -> float:
     """Return the size of the centre of a dataset in a store, as a fraction of the size of its voxels."""
     source = extent.source
     zs, y, x = (

@@ -8,20 +8,20 @@ from math import inf
 from typing import NamedTuple
 
 from emdiffuse.config import Config
-from emdiffuse.config.shipped import SHIPPED, model_folder
+from emdiffuse.config.shipped import SHIPPED_TASKS, model_folder
 from emdiffuse.core.slice_grid import CONDITION_OFFSETS
-from emdiffuse.core.tiles import tiles_in
+from emdiffuse.core.tiles import tiles_in_box
 from emdiffuse.models.networks.build import build_network
 from emdiffuse.project.estimation import costs
-from emdiffuse.project.estimation.costs import Size, seconds_of
+from emdiffuse.project.estimation.costs import WorkSize, work_seconds
 from emdiffuse.project.estimation.estimate import Estimate, RestorationCost
-from emdiffuse.project.estimation.speed import Trials
+from emdiffuse.project.estimation.speed import SpeedTrials
 from emdiffuse.project.estimation.workload import LOCAL_WORKER_SECONDS
 from emdiffuse.project.rules import RULES
-from emdiffuse.restoration.planning.footprint import held_voxels
+from emdiffuse.restoration.planning.footprint import max_held_voxels
 from emdiffuse.restoration.running.regions import CHECKPOINT_SECONDS
-from emdiffuse.runtime.machine import cores
-from emdiffuse.stores.array import SHARD
+from emdiffuse.runtime.machine import available_cores
+from emdiffuse.stores.array import SHARD_SHAPE
 from emdiffuse.writers import VolumeFormat
 
 REPORT_BYTES = 12e6
@@ -30,30 +30,30 @@ COMPARISON_SECONDS = 150
 """Time to compare a fine-tuned model with its start, on the reference machine."""
 TRAINING_THREADS = 8
 """Maximum number of threads that speed up training."""
-THREADED = ("train", "export_result")
+THREADED_STAGES = ("train", "export_result")
 """The stages whose work is shared by the threads of one job."""
-SAVED_COPIES = 6
+SAVED_WEIGHT_COPIES = 6
 """Copies of the weights on disk: the network, its average, two moments of Adam, the best state, the model."""
 FLOAT_COMPRESSION = 0.85
 """Compressed size of computed floats, as a fraction."""
-STRIPS = 0.1
+TEMPORARY_FILE_FRACTION = 0.1
 """Size of the temporary files of workers, as a fraction of their result."""
-PACKED_SEAMS = 0.3
+SEAM_BYTES_PER_VOXEL = 0.3
 """Bytes per voxel that seams add to a stored tile."""
 
 
-class Work(NamedTuple):
+class StageWork(NamedTuple):
     """One stage's work for one dataset, model or restoration.
 
     * cpu, gpu: seconds on the cores and on a GPU of this machine.
-    * shares: largest number of workers that can share it.
+    * max_workers: largest number of workers that can share it.
     * bytes: what it adds to the disk.
     * modelled: seconds on a modelled GPU.
     """
 
     stage: str
     cpu: float
-    shares: int = 1
+    max_workers: int = 1
     bytes: float = 0.0
     gpu: float = 0.0
     modelled: float = 0.0
@@ -69,14 +69,14 @@ class StageCost(NamedTuple):
     modelled: float
 
 
-def stage_costs(estimate: Estimate, trials: Trials, workers: int, gpus: int) -> dict[str, StageCost]:
+def stage_costs(estimate: Estimate, trials: SpeedTrials, workers: int, gpus: int) -> dict[str, StageCost]:
     """Return the cost of each stage that has work.
 
     * workers: number of jobs that run at a time.
     * gpus: how many of these run on a GPU.
     """
     by_stage = defaultdict(list)
-    for work in _Run(estimate, trials, workers).works():
+    for work in _WorkCounter(estimate, trials, workers).works():
         by_stage[work.stage].append(work)
 
     stages = {}
@@ -87,11 +87,11 @@ def stage_costs(estimate: Estimate, trials: Trials, workers: int, gpus: int) -> 
         available = gpus if on_gpu else workers
         cpu = occupied = longest = 0.0
         for work in works:
-            shares = min(work.shares, available)
+            max_workers = min(work.max_workers, available)
             busy = work.gpu or work.cpu
-            cpu += work.cpu + start * (1 if stage in THREADED else shares)
-            occupied += busy + start * shares
-            longest = max(longest, busy / shares + start)
+            cpu += work.cpu + start * (1 if stage in THREADED_STAGES else max_workers)
+            occupied += busy + start * max_workers
+            longest = max(longest, busy / max_workers + start)
 
         # The stage ends when its longest part and all workers are done.
         wall = max(longest, occupied / available)
@@ -101,12 +101,12 @@ def stage_costs(estimate: Estimate, trials: Trials, workers: int, gpus: int) -> 
     return stages
 
 
-class _Run(NamedTuple):
+class _WorkCounter(NamedTuple):
     estimate: Estimate
-    trials: Trials
+    trials: SpeedTrials
     workers: int
 
-    def works(self) -> Iterator[Work]:
+    def works(self) -> Iterator[StageWork]:
         config = self.estimate.config
         restorations = self.estimate.restorations
         for name in config.datasets:
@@ -121,26 +121,26 @@ class _Run(NamedTuple):
         yield from (self._work("baselines", cost.work()) for cost in baselines.values())
         yield from (self._work("evaluate", cost.work()) for cost in evaluated)
         if restorations:
-            yield self._work("report", Size(len(restorations)), REPORT_BYTES)
+            yield self._work("report", WorkSize(len(restorations)), REPORT_BYTES)
 
-    def _work(self, kind: str, size: Size, stored: float = 0.0, shares: int = 1) -> Work:
+    def _work(self, kind: str, size: WorkSize, stored: float = 0.0, max_workers: int = 1) -> StageWork:
         """Return work that has a rate; that without a rule of its own is done by `register`."""
         stage = kind if kind in RULES else "register"
-        return Work(stage, self.trials.slowness * seconds_of(kind, size), shares, stored)
+        return StageWork(stage, self.trials.slowness * work_seconds(kind, size), max_workers, stored)
 
-    def _dataset(self, name: str) -> Iterator[Work]:
+    def _dataset(self, name: str) -> Iterator[StageWork]:
         dataset = self.estimate.config.datasets[name]
         extent = self.estimate.extents[name]
         size = extent.work
         stored = size.voxels * extent.source.dtype.itemsize * self.trials.ratio(extent)
         if dataset.holds_pairs:
             stored *= 2
-        for kind in (costs.conversion(dataset), *costs.alignment(dataset)):
+        for kind in (costs.conversion_kind(dataset), *costs.alignment_kinds(dataset)):
             writes = kind not in ("motion", "check_alignment")
-            shares = 1 if dataset.pairs else costs.helper_count(kind, size)
-            yield self._work(kind, size, stored if writes else 0.0, shares)
+            max_workers = 1 if dataset.pairs else costs.helper_count(kind, size)
+            yield self._work(kind, size, stored if writes else 0.0, max_workers)
 
-    def _training(self, name: str) -> Iterator[Work]:
+    def _training(self, name: str) -> Iterator[StageWork]:
         model = self.estimate.config.models[name]
         description = self.estimate.training_runs[name]
         training = model.training
@@ -155,20 +155,20 @@ class _Run(NamedTuple):
         steps = sum(training.rounds)
         limit = 60 * (training.minutes or inf)
         seconds = steps * training.batch * pixels * speed.seconds
-        modelled = min(steps * (training.batch * pixels * speed.modelled + costs.STEP_SECONDS), limit)
-        stored = SAVED_COPIES * sum(
+        modelled = min(steps * (training.batch * pixels * speed.modelled + costs.STEP_LAUNCH_SECONDS), limit)
+        stored = SAVED_WEIGHT_COPIES * sum(
             weights.nbytes for weights in build_network(description.network).parameters()
         )
         if self.trials.gpu_cores:
             seconds = min(seconds, limit)
-            yield Work("train", seconds, 1, stored, gpu=seconds)
+            yield StageWork("train", seconds, 1, stored, gpu=seconds)
         else:
-            seconds = min(seconds, limit * min(cores(), TRAINING_THREADS))
+            seconds = min(seconds, limit * min(available_cores(), TRAINING_THREADS))
             if training.init_from:
                 seconds += self.trials.slowness * COMPARISON_SECONDS
-            yield Work("train", seconds, TRAINING_THREADS, stored, modelled=modelled)
+            yield StageWork("train", seconds, TRAINING_THREADS, stored, modelled=modelled)
 
-    def _restoration(self, config: Config, cost: RestorationCost) -> Iterator[Work]:
+    def _restoration(self, config: Config, cost: RestorationCost) -> Iterator[StageWork]:
         trials = self.trials
         speed = trials.restoration(cost)
         size = cost.work(speed.seconds)
@@ -177,8 +177,8 @@ class _Run(NamedTuple):
         images, maps = cost.outputs
         itemsize = cost.extent.source.dtype.itemsize
         voxel_bytes = images * itemsize * trials.ratio(cost.extent) + 4 * maps * FLOAT_COMPRESSION
-        stored = cost.voxels * cost.assembled * voxel_bytes
-        temporary = max(STRIPS * stored, _checkpoint_bytes(cost, size.network, self.workers))
+        stored = cost.voxels * cost.nonblank_fraction * voxel_bytes
+        temporary = max(TEMPORARY_FILE_FRACTION * stored, _checkpoint_bytes(cost, size.network, self.workers))
         levels = max(stored * (cost.pyramid - 1) - temporary, 0)
 
         seconds = costs.restoring_seconds(size, trials.gpu_cores, trials.slowness)
@@ -192,33 +192,33 @@ class _Run(NamedTuple):
             yield restoring._replace(cpu=seconds, modelled=modelled)
         yield self._work("stitch", size, levels, cost.shards)
         if config.export:
-            export = self._work("export_result", Size(restored=cost.voxels), cost.voxels * itemsize)
+            export = self._work("export_result", WorkSize(restored=cost.voxels), cost.voxels * itemsize)
             is_long = export.cpu > LOCAL_WORKER_SECONDS and VolumeFormat(config.export).is_written_in_bands
-            yield export._replace(shares=costs.MAX_EXPORT_THREADS if is_long else 1)
+            yield export._replace(max_workers=costs.MAX_EXPORT_THREADS if is_long else 1)
         if config.is_checked(cost.item):
-            yield Work("check", seconds_of("check", size))
+            yield StageWork("check", work_seconds("check", size))
         if cost.item.only_if_better:
-            yield Work("decide", seconds_of("check", size))
+            yield StageWork("decide", work_seconds("check", size))
         for kind, runs in (("decide", cost.item.decide), ("calibrate", cost.item.calibration)):
             if runs:
                 yield self._work(kind, size)
         yield from (self._work(kind, size) for kind in ("plan", "pyramid"))
 
 
-def _import_work(weights: str) -> Work:
+def _import_work(weights: str) -> StageWork:
     """Return the work of copying a model; shipped weights double in size, as they become float32."""
     source = model_folder(weights)
     files = source.glob("*.safetensors") if source.is_dir() else (path for path in [source] if path.exists())
     size = sum(file.stat().st_size for file in files)
-    if weights in SHIPPED:
+    if weights in SHIPPED_TASKS:
         size *= 2
-    return Work("import_weights", cpu=0, bytes=size)
+    return StageWork("import_weights", cpu=0, bytes=size)
 
 
 def _checkpoint_bytes(cost: RestorationCost, seconds: float, workers: int) -> float:
     """Return the size of the tiles that workers store if the first shard of each is slow to finish."""
-    first_shard = tuple(slice(0, min(sides)) for sides in zip(cost.grid.volume, SHARD, strict=True))
-    if seconds * len(tiles_in(cost.grid, first_shard)) <= CHECKPOINT_SECONDS * cost.tiles:
+    first_shard = tuple(slice(0, min(sides)) for sides in zip(cost.grid.volume, SHARD_SHAPE, strict=True))
+    if seconds * len(tiles_in_box(cost.grid, first_shard)) <= CHECKPOINT_SECONDS * cost.tiles:
         return 0.0
-    voxels = min(workers * held_voxels(cost.grid), cost.voxels)
-    return voxels * (cost.extent.source.dtype.itemsize + PACKED_SEAMS + 4 * cost.item.sampler.has_map)
+    voxels = min(workers * max_held_voxels(cost.grid), cost.voxels)
+    return voxels * (cost.extent.source.dtype.itemsize + SEAM_BYTES_PER_VOXEL + 4 * cost.item.sampler.has_map)

@@ -14,11 +14,11 @@ from emdiffuse.project.estimation.costs import MAX_GPU_THREADS
 from emdiffuse.project.estimation.estimate import Estimate, RestorationCost
 from emdiffuse.project.estimation.stage_costs import StageCost
 from emdiffuse.runtime import machine
-from emdiffuse.runtime.progress import duration
+from emdiffuse.runtime.progress import format_duration
 from emdiffuse.runtime.wording import plural
 
 
-def text(
+def format_estimate(
     estimate: Estimate,
     stages: Mapping[str, StageCost],
     workers: int,
@@ -35,7 +35,7 @@ def text(
     total = StageCost(*(sum(column) for column in zip(*stages.values(), strict=True)))
     rows = [("stage", "CPU time", "GPU time", "wall time", "disk")]
     for name, cost in (*stages.items(), ("total", total)):
-        times = (duration(seconds) if seconds else "-" for seconds in (cost.cpu, cost.gpu, cost.wall))
+        times = (format_duration(seconds) if seconds else "-" for seconds in (cost.cpu, cost.gpu, cost.wall))
         rows.append((name, *times, tqdm.format_sizeof(cost.bytes, "B") if cost.bytes else "-"))  # type: ignore[arg-type]
     lines = [_describe_training(name, config.models[name]) for name in estimate.training_runs]
     lines += [_describe_restoration(cost) for cost in estimate.restorations]
@@ -44,7 +44,7 @@ def text(
         f"On machines like this one, the run needs about {_format_hours(total.cpu)} CPU hours, "
         f"{_format_hours(total.gpu)} GPU hours and {tqdm.format_sizeof(total.bytes, 'B')} of disk space "
         "at its peak.",
-        f"With {plural(workers, 'worker')} (`set-scatter`), it takes about {duration(total.wall)} "
+        f"With {plural(workers, 'worker')} (`set-scatter`), it takes about {format_duration(total.wall)} "
         "plus queueing.",
     ]
     if any(dataset.alignment.method == IF_NEEDED for dataset in config.datasets.values()):
@@ -62,7 +62,7 @@ def text(
         )
     if estimate.restorations and not total.gpu and machine.has_native_bfloat16():
         setting = "`precision: bfloat16` for `restore` under `set-resources` in the profile"
-        lines.append(f"With {setting}, {machine.BFLOAT16_GAIN}.")
+        lines.append(f"With {setting}, {machine.BFLOAT16_GAIN_MESSAGE}.")
     lines += [
         f"{card}: unknown; run this command on a machine with this card to measure it" for card in cards
     ]

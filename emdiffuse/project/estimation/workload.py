@@ -16,38 +16,38 @@ from pathlib import Path
 from emdiffuse.config import Config, Dataset, Restoration, Training, layout
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.config.tasks import TASKS
-from emdiffuse.project.completion import UNKNOWN_FACTOR
+from emdiffuse.project.completion import ASSUMED_ANISOTROPY
 from emdiffuse.project.estimation import costs
-from emdiffuse.project.estimation.costs import Size
+from emdiffuse.project.estimation.costs import WorkSize
 from emdiffuse.project.rules import RULES
 from emdiffuse.runtime.errors import EmdiffuseError
 from emdiffuse.runtime.journal import slices_per_task
 
-PUBLISHED_COST = 10
+PUBLISHED_NETWORK_SLOWDOWN = 10
 """How many times slower a published network is assumed to be than a shipped one."""
 GPU_SPEEDUP = 50
 """How many times faster an old GPU is assumed to be than a core."""
-USUAL_STEPS = 8
+ASSUMED_SAMPLER_STEPS = 8
 """Assumed steps of a sampler."""
 LOCAL_WORKER_SECONDS = 30
 """Least work that is worth a worker of its own on one machine."""
 SLOWEST_STEP_MINUTES = 0.5
 """The time that a training job requests for each step; one that needs more requeues itself."""
-MARGIN = 3
+TIME_SAFETY_FACTOR = 3
 """Factor by which the time that a job requests exceeds its estimate."""
 MIN_MINUTES = 10
 """Time that every job requests in addition."""
 MAX_MINUTES = 1440
 """Longest time that a job requests."""
-UNKNOWN_VOXELS = 10**11
+ASSUMED_REMOTE_VOXELS = 10**11
 """Assumed size of a remote volume."""
-FEW_DATASETS = 50
+MAX_OPENED_DATASETS = 50
 """Most datasets whose files are opened to find their shapes."""
-SMALL_BYTES = 10**8
+MAX_UNPACKED_BYTES = 10**8
 """Size from which a compressed file is not opened for that, as it would be unpacked."""
-PACKED = (".gz", ".bz2", ".nrrd", ".nhdr")
+COMPRESSED_SUFFIXES = (".gz", ".bz2", ".nrrd", ".nhdr")
 """Suffixes of files that may be compressed as a whole."""
-HELPED_BY = {
+HELPER_RULES = {
     "acquire": "convert",
     "keep_every": "convert",
     "degrade": "convert",
@@ -73,7 +73,7 @@ class Workload:
     gpu_cores: int = 0
     on_cluster: bool = True
     unmeasured: Collection[str] = ()
-    export_cores: int = costs.USUAL_CORES
+    export_cores: int = costs.DEFAULT_CORES
     compared: Collection[str] = ()
 
     def seconds(self, rule: str, wildcards: Mapping[str, str], skipped: float = 0.0) -> float:
@@ -84,15 +84,15 @@ class Workload:
     def threads(self, rule: str, wildcards: Mapping[str, str]) -> int:
         """Return the threads of a job; a short one, most of which is start-up, gets only one."""
         if rule == "restore":  # on one machine, each core has a worker of its own
-            return self.gpu_cores or (costs.USUAL_CORES if self.on_cluster else 1)
+            return self.gpu_cores or (costs.DEFAULT_CORES if self.on_cluster else 1)
         seconds = self._total_seconds(rule, wildcards)
         if rule == "export_result" and seconds > self._worker_seconds:
             return self.export_cores
-        return 1 if seconds < LOCAL_WORKER_SECONDS else costs.USUAL_CORES
+        return 1 if seconds < LOCAL_WORKER_SECONDS else costs.DEFAULT_CORES
 
     def workers(self, rule: str, wildcards: Mapping[str, str]) -> int:
         """Return how many workers share the restoration or the stitching of a volume."""
-        limit = self.limits[rule] or (costs.MAX_HELPERS if self.on_cluster else costs.USUAL_CORES)
+        limit = self.limits[rule] or (costs.MAX_HELPERS if self.on_cluster else costs.DEFAULT_CORES)
         workers = ceil(self._total_seconds(rule, wildcards) / self._worker_seconds)
         if not self.on_cluster:  # the cores or GPUs are divided among the restorations by their size
             restored = self._size(f"{wildcards['dataset']}/{wildcards['model']}").restored
@@ -104,14 +104,14 @@ class Workload:
         dataset = self.datasets[name]
         size = self._size(name)
         if rule == "convert":
-            kind = costs.conversion(dataset)
+            kind = costs.conversion_kind(dataset)
             is_divisible = not dataset.pairs
             workers = self.limits[rule]
         else:
             kind = rule
-            is_divisible = rule in costs.alignment(dataset) and not dataset.images
+            is_divisible = rule in costs.alignment_kinds(dataset) and not dataset.images
             workers = self.limits["align"]
-        if workers == 1 and size.voxels != UNKNOWN_VOXELS:
+        if workers == 1 and size.voxels != ASSUMED_REMOTE_VOXELS:
             workers = costs.helper_count(kind, size)
             if rule == "motion" and (slices := int(size.items)):
                 depth = slices_per_task((slices, int(size.voxels) // slices, 1))
@@ -120,10 +120,10 @@ class Workload:
 
     @property
     def _worker_seconds(self) -> float:
-        return costs.WORKER_SECONDS if self.on_cluster else LOCAL_WORKER_SECONDS
+        return costs.MIN_WORKER_SECONDS if self.on_cluster else LOCAL_WORKER_SECONDS
 
-    def _size(self, name: str) -> Size:
-        return Size(*self.sizes[name])  # which is a list in a job's snapshot
+    def _size(self, name: str) -> WorkSize:
+        return WorkSize(*self.sizes[name])  # which is a list in a job's snapshot
 
     def _total_seconds(self, rule: str, wildcards: Mapping[str, str], skipped: float = 0.0) -> float:
         name = f"{wildcards.get('dataset', '')}/{wildcards.get('model', '')}".removesuffix("/")
@@ -131,16 +131,16 @@ class Workload:
         if rule == "restore":
             network = (1 - skipped) * size.network / (GPU_SPEEDUP if self.gpu_cores else 1)
             return costs.restoring_seconds(size._replace(network=network), self.gpu_cores)
-        return sum(costs.seconds_of(kind, size) for kind in self._kinds(rule, name))
+        return sum(costs.work_seconds(kind, size) for kind in self._kinds(rule, name))
 
     def _kinds(self, rule: str, name: str) -> Sequence[str]:
         """Return the kinds of work that the jobs of a rule do."""
-        if rule in HELPED_BY and self.helpers(HELPED_BY[rule], name):
+        if rule in HELPER_RULES and self.helpers(HELPER_RULES[rule], name):
             return ["finish"]
         if rule == "convert":
-            return [costs.conversion(self.datasets[name])]
+            return [costs.conversion_kind(self.datasets[name])]
         if rule in ("displacements", "register", "split_pairs"):
-            kinds = [rule, *costs.alignment(self.datasets[name])]
+            kinds = [rule, *costs.alignment_kinds(self.datasets[name])]
             return [kind for kind in kinds if (rule, kind) != ("displacements", "align")]
         if rule == "plan" and name in self.unmeasured:
             return [rule, "record"]
@@ -151,7 +151,7 @@ class Workload:
 
 def requested_minutes(seconds: float) -> int:
     """Return the time limit of a job whose work is estimated at `seconds`."""
-    return min(MIN_MINUTES + ceil(MARGIN * seconds / 60), MAX_MINUTES)
+    return min(MIN_MINUTES + ceil(TIME_SAFETY_FACTOR * seconds / 60), MAX_MINUTES)
 
 
 def training_minutes(training: Training) -> int:
@@ -160,7 +160,9 @@ def training_minutes(training: Training) -> int:
     return min(ceil(rounds) + 2 * MIN_MINUTES, MAX_MINUTES)
 
 
-def measure(config: Config, folder: Path, raw_paths: Callable[[str], Sequence[Path]]) -> dict[str, object]:
+def measure_workload(
+    config: Config, folder: Path, raw_paths: Callable[[str], Sequence[Path]]
+) -> dict[str, object]:
     """Return the fields of a `Workload` that follow from the data; `raw_paths` lists those of a dataset."""
     raw = {
         name: _raw_size(config, name, folder, raw_paths(name))
@@ -170,7 +172,7 @@ def measure(config: Config, folder: Path, raw_paths: Callable[[str], Sequence[Pa
     sizes = {}
     for name, dataset in config.datasets.items():
         step = dataset.keep_every.factor if dataset.keep_every else 1
-        sizes[name] = Size(*(count // step for count in raw[config.origin(name)]))
+        sizes[name] = WorkSize(*(count // step for count in raw[config.origin(name)]))
     for name, model in config.models.items():
         sizes[f"/{name}"] = costs.size_of_patches(
             model, sum(sizes[dataset].voxels for dataset in model.datasets)
@@ -184,20 +186,20 @@ def measure(config: Config, folder: Path, raw_paths: Callable[[str], Sequence[Pa
         name = f"{item.dataset}/{item.label}"
         model = config.models[item.model]
         task = TASKS[model.task]
-        z, y, _ = config.voxel_size(item.dataset) or (UNKNOWN_FACTOR, 1, 1)
+        z, y, _ = config.voxel_size(item.dataset) or (ASSUMED_ANISOTROPY, 1, 1)
         slices, voxels, *_ = sizes[item.dataset]
         pixels = voxels * (config.zoom(model) or task.scale) ** 2
         factor = z / y if task.volumetric else 1
         key = (item.model, item.sampler.canonical(), factor)
         if key not in evaluations:
-            evaluations[key] = _evaluations(config, item, factor)
+            evaluations[key] = _network_evaluations(config, item, factor)
         network = costs.network_seconds(pixels * (evaluations[key] + bool(item.denoiser)))
-        sizes[name] = Size(slices, voxels, pixels * factor, network)
-        sizes[item.dataset] = Size(slices, voxels, pixels * factor)  # its baselines are as large
+        sizes[name] = WorkSize(slices, voxels, pixels * factor, network)
+        sizes[item.dataset] = WorkSize(slices, voxels, pixels * factor)  # its baselines are as large
         total += pixels * factor
         if task.volumetric and _lacks_record(item, folder):
             unmeasured.append(name)
-    sizes[""] = Size(len(config.restorations), restored=total)
+    sizes[""] = WorkSize(len(config.restorations), restored=total)
     compared = [f"{item.dataset}/{item.label}" for item in config.restorations if item.only_if_better]
     return {"sizes": sizes, "unmeasured": unmeasured, "compared": compared}
 
@@ -206,45 +208,56 @@ def _lacks_record(item: Restoration, folder: Path) -> bool:
     """Return whether the input of a restoration comes from an earlier version, or from no measuring job."""
     if item.real_slices:
         return True
-    stores = (path(folder / layout.RESULTS, item.dataset) for path in (layout.acquired, layout.registered))
-    return any((store / "0").exists() and not (store / "0" / layout.RECORD).exists() for store in stores)
+    stores = (
+        path(folder / layout.RESULTS, item.dataset)
+        for path in (layout.acquired_store, layout.registered_store)
+    )
+    return any(
+        (store / "0").exists() and not (store / "0" / layout.STATISTICS_FOLDER).exists() for store in stores
+    )
 
 
 def _raw_size(config: Config, name: str, folder: Path, paths: Sequence[Path]) -> tuple[int, int]:
     """Return the slices (0 if unknown) and voxels of a raw dataset: from its store, header or file sizes."""
     with suppress(OSError, ValueError, KeyError):
-        metadata = layout.acquired(folder / layout.RESULTS, name) / "0" / "zarr.json"
+        metadata = layout.acquired_store(folder / layout.RESULTS, name) / "0" / "zarr.json"
         shape = json.loads(metadata.read_bytes())["shape"]
         return shape[0], prod(shape)
     if not paths:
-        return 0, UNKNOWN_VOXELS
+        return 0, ASSUMED_REMOTE_VOXELS
     dataset = config.datasets[name]
     size = sum(path.stat().st_size for path in paths)
-    is_quick = len(paths) == 1 and (size < SMALL_BYTES or paths[0].suffix.lower() not in PACKED)
-    is_worth_opening = is_quick and len(config.datasets) <= FEW_DATASETS
+    is_quick = len(paths) == 1 and (
+        size < MAX_UNPACKED_BYTES or paths[0].suffix.lower() not in COMPRESSED_SUFFIXES
+    )
+    is_worth_opening = is_quick and len(config.datasets) <= MAX_OPENED_DATASETS
     if dataset.source and (paths[0].is_dir() or is_worth_opening):
         from emdiffuse.readers import open_source
-        from emdiffuse.runtime.progress import silenced
+        from emdiffuse.runtime.progress import silence_logging
 
-        with suppress(EmdiffuseError, OSError), silenced():  # its job reports what is wrong with a file
+        # its job reports what is wrong with a file
+        with (
+            suppress(EmdiffuseError, OSError),
+            silence_logging(),
+        ):
             shape = open_source(dataset.source, True, dataset.reading, dataset.images).shape
             return shape[0], prod(shape)
     return len(paths) if len(paths) > 1 else 0, size
 
 
-def _evaluations(config: Config, item: Restoration, slices: float) -> float:
+def _network_evaluations(config: Config, item: Restoration, slices: float) -> float:
     """Return how many evaluations of a shipped network a gap of some slices, or an image, is worth."""
     from emdiffuse.models.description import read_description
 
     model = config.models[item.model]
     sampler = item.sampler
-    published = PUBLISHED_COST * slices  # such a network is evaluated for each slice
+    published = PUBLISHED_NETWORK_SLOWDOWN * slices  # such a network is evaluated for each slice
     if model.weights:
         with suppress(EmdiffuseError):  # a published checkpoint has no description
             description = read_description(model_folder(model.weights))
             has_network = description.network.architecture != "linear"
             return has_network * description.calls(sampler) * (1 if description.native else published)
-    calls = (sampler.steps or USUAL_STEPS) * sampler.samples
+    calls = (sampler.steps or ASSUMED_SAMPLER_STEPS) * sampler.samples
     if model.weights or model.network.architecture != "native":
         return calls * published
     return 1 + calls * sampler.draws

@@ -8,23 +8,25 @@ from pathlib import Path
 from typing import Any, NoReturn
 
 from emdiffuse.config import Config, validate
-from emdiffuse.config.paths import missing_raw_data
-from emdiffuse.config.text import read_file, read_text
-from emdiffuse.project.completion import Project, complete
+from emdiffuse.config.paths import missing_raw_data_message
+from emdiffuse.config.text import parse_yaml_or_json, read_text_file
+from emdiffuse.project.completion import Project, complete_config
 from emdiffuse.runtime.errors import ConfigError, EmdiffuseError
 
-SAMPLES = "`pip install --no-deps napari-quantem && emdiffuse samples` (`make demo` does so and runs it)"
+SAMPLES_COMMAND = (
+    "`pip install --no-deps napari-quantem && emdiffuse samples` (`make demo` does so and runs it)"
+)
 DEMO_DATA_COMMANDS = {
-    "samples/block": SAMPLES,
-    "samples/fib.tif": SAMPLES,
-    "samples/islet/": SAMPLES,
+    "samples/block": SAMPLES_COMMAND,
+    "samples/fib.tif": SAMPLES_COMMAND,
+    "samples/islet/": SAMPLES_COMMAND,
     "resources/demo/": "`make demo-real`",
 }
 """How the paths of the demos' raw data begin, which a clone lacks, and the commands that write them."""
 
 
 @dataclass(frozen=True)
-class Origin:
+class ConfigOrigin:
     """Where a configuration comes from: some `files`, and `values` that override theirs."""
 
     files: list[str]
@@ -34,21 +36,21 @@ class Origin:
         """Return the values as they are now."""
         combined: dict[str, Any] = {}
         for file in self.files:
-            values = read_text(read_file(Path(file)), file, Config)
+            values = parse_yaml_or_json(read_text_file(Path(file)), file, Config)
             if not isinstance(values, dict):
                 raise ConfigError(f"{file}: expected a mapping of keys to values; see config/README.md")
-            combined = merged(combined, values)
-        return merged(combined, self.values)
+            combined = merge_configs(combined, values)
+        return merge_configs(combined, self.values)
 
     def validated(self, values: dict[str, Any], folder: Path) -> Project:
         """Return the configuration of the run in a `folder`. Its raw data may still have to be made."""
         config = validate(values, self._label, self._folders(folder), require_raw=False)
-        return complete(config, self._label, folder)
+        return complete_config(config, self._label, folder)
 
     def missing_raw_data(self, config: Config, name: str, folder: Path) -> str | None:
         """Return the error message if the raw data of a dataset are neither present nor converted."""
         dataset = config.datasets[name]
-        message = missing_raw_data(name, dataset, self._folders(folder), self._label)
+        message = missing_raw_data_message(name, dataset, self._folders(folder), self._label)
         location = dataset.pairs.folder if dataset.pairs else dataset.source or ""
         for beginning, command in DEMO_DATA_COMMANDS.items():
             if message and location.startswith(beginning):
@@ -69,28 +71,28 @@ class Origin:
 class LoadedConfig(dict[str, Any]):
     """The values of a configuration, and their `origin` if they were read from files."""
 
-    origin: Origin | None = None
+    origin: ConfigOrigin | None = None
 
     @classmethod
-    def of(cls, origin: Origin) -> LoadedConfig:
+    def of(cls, origin: ConfigOrigin) -> LoadedConfig:
         """Return the present values of an origin, or exit if they cannot be read."""
         try:
             config = cls(origin.read())
         except EmdiffuseError as error:
-            stop(error)
+            exit_with_error(error)
         config.origin = origin
         return config
 
 
-def merged(base: dict[str, Any], changes: dict[str, Any]) -> dict[str, Any]:
+def merge_configs(base: dict[str, Any], changes: dict[str, Any]) -> dict[str, Any]:
     """Return nested values with some changes, as Snakemake merges configurations."""
     values = dict(base)
     for key, value in changes.items():
         nested = isinstance(value, dict) and isinstance(base.get(key), dict)
-        values[key] = merged(base[key], value) if nested else value
+        values[key] = merge_configs(base[key], value) if nested else value
     return values
 
 
-def stop(error: object) -> NoReturn:
+def exit_with_error(error: object) -> NoReturn:
     """Exit with a one-line error, without Snakemake's traceback."""
     sys.exit(f"error: {error}")

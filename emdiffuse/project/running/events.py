@@ -26,31 +26,31 @@ from snakemake_interface_logger_plugins.common import LogEvent
 from emdiffuse.acquisition.pairs.held_out import require_held_out
 from emdiffuse.config import layout
 from emdiffuse.project.exports import unit_notice
-from emdiffuse.project.notices import notices
+from emdiffuse.project.notices import startup_notices
 from emdiffuse.project.rules import RULES
 from emdiffuse.project.running.cluster.job_warnings import JobWarnings
 from emdiffuse.project.running.cluster.scheduling import Scheduling
 from emdiffuse.project.running.cluster.waiting import queue_watch
-from emdiffuse.project.running.configuration import stop
-from emdiffuse.project.running.data.keeping import CONVERSIONS, jobs_behind, refused_conversions
+from emdiffuse.project.running.configuration import exit_with_error
+from emdiffuse.project.running.data.keeping import CONVERSION_RULES, refused_conversions, with_dependent_jobs
 from emdiffuse.project.running.data.raw_inputs import RawFiles, RawInput
 from emdiffuse.project.running.data.snapshot import as_argument
-from emdiffuse.project.running.folder import back_up_records, hold_lock, put_back_plan
+from emdiffuse.project.running.folder import back_up_records, hold_lock, restore_plan_file
 from emdiffuse.project.running.invocation import PlannedJob, once_per_workflow
-from emdiffuse.project.running.run import Run
+from emdiffuse.project.running.run import WorkflowRun
 from emdiffuse.project.running.status.ending import print_findings, print_results
 from emdiffuse.project.running.status.jobs import Job, is_newer
-from emdiffuse.readers.arrivals import describe_waiting, ending_at
+from emdiffuse.readers.arrivals import describe_waiting, stacks_ending_at
 from emdiffuse.runtime.errors import EmdiffuseError
 from emdiffuse.runtime.journal import record_folders
 from emdiffuse.runtime.paths import files_below
 from emdiffuse.runtime.slurm.commands import require_slurm
-from emdiffuse.runtime.slurm.jobs import own_state, query_job, requeue
-from emdiffuse.runtime.status import SUPERSEDED, TRAINING_STATUS, earlier_log, is_superseded
+from emdiffuse.runtime.slurm.jobs import enclosing_job_state, query_job, requeue
+from emdiffuse.runtime.status import SUPERSEDED_MESSAGE, TRAINING_STATUS_FILE, earlier_log, is_superseded
 from emdiffuse.runtime.wording import plural
 from emdiffuse.stores.metadata import is_finished
 from emdiffuse.training.slurm import require_plain_folder
-from emdiffuse.writers import ACTIVITY
+from emdiffuse.writers import WRITING_ACTIVITY
 
 MAX_LISTED_REASONS = 20
 """Most reasons that one message lists."""
@@ -76,14 +76,14 @@ TEMPORARY_NAME_PATTERN = re.compile(r"\.partial-|[._]lock")
 
 
 @once_per_workflow
-def scheduled_run(workflow: Any, folder: Path) -> tuple[Run, Scheduling]:
+def scheduled_run(workflow: Any, folder: Path) -> tuple[WorkflowRun, Scheduling]:
     """Return the one run of a workflow in a folder, which from now on reacts to Snakemake's events.
 
     Each ``use rule`` statement evaluates the Snakefile again, and gets the same run.
     """
     # Snakemake causes this warning when it evaluates its default for `disk_mb` too early.
     warnings.filterwarnings("ignore", "coroutine 'InputFiles.*' was never awaited", RuntimeWarning)
-    run = Run(workflow, folder)
+    run = WorkflowRun(workflow, folder)
     scheduling = Scheduling(run)
     if run.invocation.is_main:
         run.invocation.restore_profile_limits()
@@ -101,7 +101,7 @@ def scheduled_run(workflow: Any, folder: Path) -> tuple[Run, Scheduling]:
 class EventListener(logging.Handler):
     """A handler that passes each event to the method of the same name, such as ``job_info``."""
 
-    def __init__(self, run: Run) -> None:
+    def __init__(self, run: WorkflowRun) -> None:
         super().__init__()
         self.run = run
         self.invocation = run.invocation
@@ -119,7 +119,7 @@ class ClusterJobListener(EventListener):
     def emit(self, record: logging.LogRecord) -> None:
         """Handle an event, unless a later run has started: Snakemake would remove the outputs of its jobs."""
         if is_superseded():
-            print(f"error: {SUPERSEDED}", file=sys.stderr, flush=True)
+            print(f"error: {SUPERSEDED_MESSAGE}", file=sys.stderr, flush=True)
             os._exit(1)  # this may be another thread than the main one
         super().emit(record)
 
@@ -131,7 +131,7 @@ class ClusterJobListener(EventListener):
             with suppress(OSError):  # the job reports a full disk
                 start = run.record.now()
                 requeue_before_time_limit(
-                    lambda: any(has_saved_work(run, job, start) for job in jobs), most_requeues(run, jobs)
+                    lambda: any(has_saved_work(run, job, start) for job in jobs), requeue_limit(run, jobs)
                 )
 
     def job_info(self, record: Any) -> None:
@@ -144,7 +144,7 @@ class ClusterJobListener(EventListener):
 class MainProcessListener(EventListener):
     """Handles the events in the process that the user started."""
 
-    def __init__(self, run: Run, scheduling: Scheduling) -> None:
+    def __init__(self, run: WorkflowRun, scheduling: Scheduling) -> None:
         super().__init__(run)
         self.scheduling = scheduling
         self._has_begun = False
@@ -189,8 +189,8 @@ class MainProcessListener(EventListener):
             require_held_out(config)
             self.scheduling.require_valid_resources()
         except EmdiffuseError as error:
-            stop(error)
-        for notice in [*notices(config), unit_notice(config, self.run.results)]:
+            exit_with_error(error)
+        for notice in [*startup_notices(config), unit_notice(config, self.run.results)]:
             if notice:
                 logger.warning(notice)
 
@@ -257,14 +257,14 @@ class MainProcessListener(EventListener):
         refusals = self._refusals
         self._refusals = {}
         if refusals and self.invocation.is_dry_run:
-            stop("\nerror: ".join(dict.fromkeys(refusals.values())))
+            exit_with_error("\nerror: ".join(dict.fromkeys(refusals.values())))
         if self._jobs:
             self._conclude()
         has_begun = self._has_begun
         self._has_begun = False
         for name in self.run.left_out if has_begun else ():
             if self.run.refusal(name) and self.run.raw(name).new_files:  # nobody reads a scheduled run's log
-                stop(f"{self.run.refusal(name)}; until then, its new files are left out")
+                exit_with_error(f"{self.run.refusal(name)}; until then, its new files are left out")
 
     def _conclude(self) -> None:
         """Record the last jobs, and list the results and the failures."""
@@ -275,9 +275,9 @@ class MainProcessListener(EventListener):
         self._jobs = {}
         for job in jobs:
             if job.rule == "acquire" and job.state == "failed":
-                self.run.raw(job.name).put_back()
+                self.run.raw(job.name).restore_metadata()
             elif job.rule == "plan" and job.state == "failed":
-                put_back_plan(self.run.results, **job.wildcards)
+                restore_plan_file(self.run.results, **job.wildcards)
         print_results(jobs, self._submitted)
         print_findings(self.run.results, self.run.config.datasets)
         # A job that failed in the same way in several attempts is listed once.
@@ -289,7 +289,7 @@ class MainProcessListener(EventListener):
 
     def _converted_files(self, name: str) -> RawFiles | None:
         """Return the files that a conversion is about to read, which a user's rule may just have made."""
-        with ending_at(self.run.last_files.get(name)):
+        with stacks_ending_at(self.run.last_files.get(name)):
             return RawInput.of(self.run.config, self.run.folder, name).state()
 
     def _register_new_jobs(self) -> None:
@@ -325,25 +325,25 @@ class MainProcessListener(EventListener):
                 run.record.add(jobs.values())
                 self._jobs |= jobs
         except (EmdiffuseError, OSError) as error:
-            stop(error)
+            exit_with_error(error)
 
     def _discard_forced_work(self, jobs: dict[int, Job]) -> None:
         """Discard the work of the forced jobs, except for those that could not do it again."""
         from emdiffuse.project.running.forcing import discard_forced, require_remakable  # slow to import
 
         run = self.run
-        blocked = jobs_behind(run, set(self._refusals))
+        blocked = with_dependent_jobs(run, set(self._refusals))
         forced = {}
         confirmed = set()
         for number, job in jobs.items():
             if number in blocked or not self.invocation.forces(run.planned[number]):
                 continue
-            if job.rule not in CONVERSIONS or not run.raw(job.name).loss:
+            if job.rule not in CONVERSION_RULES or not run.raw(job.name).loss:
                 forced[number] = job
             elif run.confirms_loss(job.name):  # the store stays whole until its replacement is finished
                 run.raw(job.name).confirm_loss()
                 confirmed.add(number)
-        given_up = jobs_behind(run, confirmed)
+        given_up = with_dependent_jobs(run, confirmed)
         require_remakable(
             [job for number, job in forced.items() if number not in given_up], run.config, run.folder
         )
@@ -384,7 +384,7 @@ class MainProcessListener(EventListener):
     def _finish(self, job: Job) -> None:
         self.run.record.update([job], state="done")
         if files := self._raw_files.pop(job, None):
-            files.confirm(layout.acquired(self.run.results, job.name))
+            files.confirm(layout.acquired_store(self.run.results, job.name))
 
     def _explain_reruns(self) -> list[str]:
         """Return a line for each change that makes jobs run again, and one on the grouping of jobs."""
@@ -442,21 +442,21 @@ def _list_failures(failed: list[Job]) -> None:
         print(f"error: {job.reason}{log}", file=sys.stderr)
 
 
-def most_requeues(run: Run, jobs: Iterable[Job]) -> float:
+def requeue_limit(run: WorkflowRun, jobs: Iterable[Job]) -> float:
     """Return how often a cluster job may requeue itself. Only the user limits this for training."""
     if any(job.rule == "train" for job in jobs):
         return float(run.invocation.resources(run.name_of("train")).get("requeues", "inf"))
     return MAX_REQUEUES
 
 
-def has_saved_work(run: Run, job: Job, since: float) -> bool:
+def has_saved_work(run: WorkflowRun, job: Job, since: float) -> bool:
     """Return whether a job has advanced since a time, in a way that its next attempt builds on."""
     if job.rule == "train":  # it saves its state when it is requeued
-        return is_newer(layout.training_run(run.folder, job.name) / TRAINING_STATUS, since)
+        return is_newer(layout.training_run(run.folder, job.name) / TRAINING_STATUS_FILE, since)
     if job.rule == "export_result" and (format := run.config.export):
         (item,) = (entry for entry in run.config.restorations if f"{entry.dataset}/{entry.label}" == job.name)
         return has_new_files(
-            record_folders(layout.exported(run.results, item.file_name, format), ACTIVITY), since
+            record_folders(layout.exported_path(run.results, item.file_name, format), WRITING_ACTIVITY), since
         )
     return has_new_files(job.work_folders(run.folder), since)
 
@@ -466,7 +466,7 @@ def requeue_before_time_limit(has_advanced: Callable[[], bool], limit: float = M
     job = os.environ.get("SLURM_JOB_ID")
     if job and os.environ.get(WATCHED_VARIABLE) != job:
         os.environ[WATCHED_VARIABLE] = job
-        threading.Thread(target=watch, args=(job, has_advanced, limit), daemon=True).start()
+        threading.Thread(target=watch_time_limit, args=(job, has_advanced, limit), daemon=True).start()
 
 
 def has_new_files(folders: Iterable[Path], since: float) -> bool:
@@ -475,7 +475,7 @@ def has_new_files(folders: Iterable[Path], since: float) -> bool:
     return any(is_newer(file, since) and not TEMPORARY_NAME_PATTERN.search(str(file)) for file in files)
 
 
-def watch(job: str, has_advanced: Callable[[], bool], limit: float = MAX_REQUEUES) -> None:
+def watch_time_limit(job: str, has_advanced: Callable[[], bool], limit: float = MAX_REQUEUES) -> None:
     """Wait until a SLURM job is close to its time limit, and requeue it up to `limit` times if it advances.
 
     This uses up no retry. A job that has saved nothing runs into the limit, and is retried with more time.
@@ -483,7 +483,7 @@ def watch(job: str, has_advanced: Callable[[], bool], limit: float = MAX_REQUEUE
     pause: float = FIRST_QUERY_SECONDS
     while pause > 1:  # the job may have been suspended or extended meanwhile
         time.sleep(pause)
-        state = own_state(job)
+        state = enclosing_job_state(job)
         if state.time_limit is None or state.run_time is None or state.restarts >= limit:
             return
         margin = min(REQUEUE_MARGIN_SECONDS, MAX_REQUEUE_MARGIN_FRACTION * state.time_limit)

@@ -17,13 +17,13 @@ from emdiffuse.runtime.files.additions import added_attributes
 from emdiffuse.runtime.files.links import link_file
 from emdiffuse.runtime.files.locks import lock
 from emdiffuse.runtime.system import lock_descriptor
-from emdiffuse.stores.provenance import kept_copy, read_link
+from emdiffuse.stores.provenance import backup_path, read_provenance
 
-LOCK = Path(".snakemake/emdiffuse.lock")
+RUN_LOCK_FILE = Path(".snakemake/emdiffuse.lock")
 
 
 @contextmanager
-def entered(folder: Path) -> Iterator[tuple[Config, Path]]:
+def enter_run_folder(folder: Path) -> Iterator[tuple[Config, Path]]:
     """Change to the working directory of the latest run; yield its present configuration and folder."""
     origin, prefix = JobRecord(folder).origin()
     workdir = folder if prefix.is_absolute() else folder.absolute().joinpath(*[".."] * len(prefix.parts))
@@ -38,8 +38,8 @@ def hold_lock(folder: Path) -> IO[str]:
     Snakemake's own lock survives a run that was killed or whose machine failed, and would then demand
     ``--unlock`` instead of resuming; the kernel frees this one. So the profiles set ``nolock``.
     """
-    (folder / LOCK).parent.mkdir(exist_ok=True)
-    file = (folder / LOCK).open("w", encoding="utf-8")
+    (folder / RUN_LOCK_FILE).parent.mkdir(exist_ok=True)
+    file = (folder / RUN_LOCK_FILE).open("w", encoding="utf-8")
     try:
         lock(file, "the workflow")
     except BlockingIOError:
@@ -50,7 +50,7 @@ def hold_lock(folder: Path) -> IO[str]:
 
 def is_running(folder: Path) -> bool:
     """Return whether a run is active in a folder, which may be the `prefix` of a module."""
-    locks = (parent / LOCK for parent in (folder, *folder.absolute().parents))
+    locks = (parent / RUN_LOCK_FILE for parent in (folder, *folder.absolute().parents))
     path = next((file for file in locks if file.exists()), None)
     if path is None:
         return False
@@ -62,15 +62,15 @@ def is_running(folder: Path) -> bool:
     return False
 
 
-def put_back_plan(results: Path, dataset: str, model: str) -> None:
+def restore_plan_file(results: Path, dataset: str, model: str) -> None:
     """Restore the plan that Snakemake removed for a job that then left the finished result alone."""
     from emdiffuse.restoration.planning.plan import read_plan
 
     plan = layout.plan(results, dataset, model)
     with suppress(StoreError, OSError):
-        result = read_link(layout.restored(results, dataset, model) / "zarr.json")
-        if not plan.exists() and read_plan(kept_copy(plan)).hash == result.hash:
-            link_file(kept_copy(plan), plan)
+        result = read_provenance(layout.restored_store(results, dataset, model) / "zarr.json")
+        if not plan.exists() and read_plan(backup_path(plan)).hash == result.hash:
+            link_file(backup_path(plan), plan)
 
 
 def back_up_records(run: Path) -> None:
@@ -78,13 +78,13 @@ def back_up_records(run: Path) -> None:
 
     That is the provenance written by earlier versions, and attributes that users added to stores.
     """
-    from emdiffuse.compat.run_folders import PROVENANCE_FILES, keep_plans
-    from emdiffuse.models.backups import keep_model
+    from emdiffuse.compat.run_folders import PROVENANCE_FILES, back_up_plans
+    from emdiffuse.models.backups import back_up_model
 
-    keep_plans(run)
+    back_up_plans(run)
     for description in run.glob("experiments/*/best/model.json"):
-        keep_model(description.parent)
+        back_up_model(description.parent)
     for pattern in PROVENANCE_FILES:
         for file in run.glob(pattern):
             if file.name == "zarr.json" and added_attributes(file.parent):
-                shutil.copy2(file, kept_copy(file))
+                shutil.copy2(file, backup_path(file))

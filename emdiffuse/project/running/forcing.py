@@ -14,31 +14,31 @@ from pathlib import Path
 
 from emdiffuse.config import Config, layout
 from emdiffuse.config.sources import parse_source
-from emdiffuse.models.backups import discard_training, kept_model
+from emdiffuse.models.backups import backup_folder, discard_training
 from emdiffuse.models.description import WEIGHTS_FILE
-from emdiffuse.project.rules import PARTS
-from emdiffuse.project.running.data.remaking import Remaking
-from emdiffuse.project.running.status.jobs import Job, plan_of
+from emdiffuse.project.rules import PARENT_RULES
+from emdiffuse.project.running.data.remaking import StoreDependencies
+from emdiffuse.project.running.status.jobs import Job, plan_path
 from emdiffuse.restoration.output.written import discard_chunks
 from emdiffuse.restoration.planning.plan import read_plan
 from emdiffuse.runtime.errors import EmdiffuseError
 from emdiffuse.runtime.files.manifest import Manifest
 from emdiffuse.runtime.files.replacing import require_replaceable
-from emdiffuse.stores.provenance import discard_record, file_or_copy, metadata_file, read_link
+from emdiffuse.stores.provenance import discard_provenance, file_or_backup, metadata_file, read_provenance
 
 ALWAYS_RECOMPUTED = ("decide", "plan", "export_result", "report")
 """Rules that keep no work."""
 STORE_OF_RULE = {
-    "keep_every": layout.acquired,
-    "degrade": layout.acquired,
-    "register": layout.registered,
+    "keep_every": layout.acquired_store,
+    "degrade": layout.acquired_store,
+    "register": layout.registered_store,
     "patches": layout.patches,
 }
 """The stores that rules make from other stores."""
-QUALITY = ".quality.json"
+QUALITY_SUFFIX = ".quality.json"
 RESTORATION_RECORDS = (layout.plan, layout.calibration, layout.baselines, layout.evaluation, layout.check)
 RECORD_PATTERNS = (
-    *(str(path(layout.RESULTS, "*")) for path in (layout.acquired, layout.patches)),
+    *(str(path(layout.RESULTS, "*")) for path in (layout.acquired_store, layout.patches)),
     *(f"{layout.RESULTS}/registered/{name}" for name in ("*.zarr", "*/*.zarr", "*.quality.json")),
     *(str(path(layout.RESULTS, "*", "*")) for path in RESTORATION_RECORDS),
     str(layout.model(Path(), "*") / "model.json"),
@@ -55,11 +55,11 @@ def discard_forced(jobs: list[Job], config: Config, folder: Path) -> list[str]:
         with suppress(EmdiffuseError):  # it has not been made yet
             hashes.update(_hashes_hiding_changes(job, config, results))
         if job.rule in ("restore", "stitch", "pyramid"):
-            _discard_restoration(plan_of(job.name, results), job.rule)
+            _discard_restoration(plan_path(job.name, results), job.rule)
         elif job.rule == "train":
             discard_training(layout.model(folder, job.name))
         elif job.rule == "import_weights":  # the rest of the copy tells the version of a shipped model
-            (kept_model(layout.model(folder, job.name)) / WEIGHTS_FILE).unlink(missing_ok=True)
+            (backup_folder(layout.model(folder, job.name)) / WEIGHTS_FILE).unlink(missing_ok=True)
         elif job.rule not in ALWAYS_RECOMPUTED:
             for work in job.work_folders(folder):
                 shutil.rmtree(work, ignore_errors=True)
@@ -77,8 +77,8 @@ def discard_forced(jobs: list[Job], config: Config, folder: Path) -> list[str]:
     # Discard the records, except for alignments on which labels depend.
     notices = []
     for record in dict.fromkeys(records):
-        if not record.name.endswith(QUALITY):
-            discard_record(record)
+        if not record.name.endswith(QUALITY_SUFFIX):
+            discard_provenance(record)
         elif notice := _discard_alignment(record, config, results):
             notices.append(notice)
     return notices
@@ -87,11 +87,11 @@ def discard_forced(jobs: list[Job], config: Config, folder: Path) -> list[str]:
 def require_remakable(jobs: list[Job], config: Config, folder: Path) -> None:
     """Refuse to force jobs whose inputs are incomplete and cannot be made again."""
     results = folder / layout.RESULTS
-    remaking = Remaking(config, folder, must_be_identical=False)
+    remaking = StoreDependencies(config, folder, must_be_identical=False)
     for job in jobs:
-        stage = PARTS.get(job.rule, job.rule)
+        stage = PARENT_RULES.get(job.rule, job.rule)
         if stage in ("restore", "stitch", "pyramid"):
-            output = layout.restored(results, job.wildcards["dataset"], job.wildcards["model"])
+            output = layout.restored_store(results, job.wildcards["dataset"], job.wildcards["model"])
         elif stage == "train":
             output = layout.model(folder, job.name)
         elif stage in STORE_OF_RULE:
@@ -99,36 +99,38 @@ def require_remakable(jobs: list[Job], config: Config, folder: Path) -> None:
         else:
             continue
         if remaking.obstacle(output):
-            require_replaceable(output, remaking.successor(output))
+            require_replaceable(output, remaking.future_replacement(output))
 
 
 def _discard_alignment(quality: Path, config: Config, results: Path) -> str | None:
     """Have a dataset aligned anew; if labels lie on its alignment, only return a notice."""
     from emdiffuse.registration.stacks.saved_transforms import SavedTransforms  # which loads OpenCV
 
-    dataset = quality.name.removesuffix(QUALITY)
+    dataset = quality.name.removesuffix(QUALITY_SUFFIX)
     transforms = SavedTransforms(quality)
     if transforms.path.exists() and (labels := _first_addition(dataset, config, results)):
         return f"{dataset}: its transforms are kept for {labels}; move that elsewhere to align it anew"
     transforms.discard()
-    discard_record(quality)
+    discard_provenance(quality)
     return None
 
 
 def _first_addition(dataset: str, config: Config, results: Path) -> Path | None:
     """Return something that a user has added to the volumes that lie on the alignment of a dataset."""
-    restored = [layout.restored(results, dataset, item.label) for item in config.restorations_of(dataset)]
-    stores = [layout.registered(results, dataset), *restored]
+    restored = [
+        layout.restored_store(results, dataset, item.label) for item in config.restorations_of(dataset)
+    ]
+    stores = [layout.registered_store(results, dataset), *restored]
     return next((addition for store in stores for addition in Manifest(store).additions), None)
 
 
 def _results_of(job: Job, results: Path) -> list[Path]:
     """Return the outputs of a job, or of the job that finishes the store of which it makes a part."""
     if job.rule == "convert":
-        return [layout.acquired(results, job.name) / "zarr.json"]
-    if job.rule in PARTS:
+        return [layout.acquired_store(results, job.name) / "zarr.json"]
+    if job.rule in PARENT_RULES:
         return [
-            layout.registered(results, job.name) / "zarr.json",
+            layout.registered_store(results, job.name) / "zarr.json",
             layout.alignment_quality(results, job.name),
         ]
     return [Path(output) for output in job.outputs]
@@ -137,13 +139,13 @@ def _results_of(job: Job, results: Path) -> list[Path]:
 def _hashes_hiding_changes(job: Job, config: Config, results: Path) -> Iterator[str]:
     """Yield the hash of a job's result, if its voxels can change without it."""
     if job.rule == "restore":
-        yield read_plan(plan_of(job.name, results)).hash
+        yield read_plan(plan_path(job.name, results)).hash
     elif job.rule in ("acquire", "convert") and parse_source(config.datasets[job.name].source or "").remote:
-        file = metadata_file(layout.acquired(results, job.name))
+        file = metadata_file(layout.acquired_store(results, job.name))
         if file.exists():
-            yield read_link(file).hash
+            yield read_provenance(file).hash
         else:
-            yield read_link(file_or_copy(layout.alignment_quality(results, job.name))).inputs[0].hash
+            yield read_provenance(file_or_backup(layout.alignment_quality(results, job.name))).inputs[0].hash
 
 
 def _records_made_from(hashes: set[str], folder: Path) -> Iterator[Path]:
@@ -153,11 +155,11 @@ def _records_made_from(hashes: set[str], folder: Path) -> Iterator[Path]:
     for path in (path for pattern in RECORD_PATTERNS for path in folder.glob(pattern)):
         record = path / "zarr.json" if path.is_dir() else path
         with suppress(OSError):
-            text = file_or_copy(record).read_text(encoding="utf-8")
+            text = file_or_backup(record).read_text(encoding="utf-8")
             if any(known in text for known in hashes):
                 yield record
 
 
 def _discard_restoration(plan: Path, stage: str = "restore") -> None:
     with suppress(EmdiffuseError):  # there is no plan yet
-        discard_chunks(read_plan(file_or_copy(plan)), stage)
+        discard_chunks(read_plan(file_or_backup(plan)), stage)

@@ -21,18 +21,18 @@ import yaml
 from snakemake.resources import Resource
 from snakemake_interface_executor_plugins.settings import DeploymentMethod, ExecMode
 
-from emdiffuse.project.running.cluster.containers import Image
-from emdiffuse.project.running.configuration import LoadedConfig, Origin, merged
-from emdiffuse.project.running.data.snapshot import Snapshot
-from emdiffuse.runtime.paths import absolute
+from emdiffuse.project.running.cluster.containers import ContainerImage
+from emdiffuse.project.running.configuration import ConfigOrigin, LoadedConfig, merge_configs
+from emdiffuse.project.running.data.snapshot import RunSnapshot
+from emdiffuse.runtime.paths import make_absolute
 
 Instance = TypeVar("Instance")
 LOCAL_EXECUTORS = (None, "local", "dryrun", "touch")
 SITE_RESOURCES = ("slurm_account", "qos", "constraint", "clusters", "slurm_extra")
 # Sections of a profile, under names that no rule can have.
-DEFAULTS = "--default-resources"
-THREADS = "--set-threads"
-SCATTER = "--set-scatter"
+DEFAULTS_SECTION = "--default-resources"
+THREADS_SECTION = "--set-threads"
+SCATTER_SECTION = "--set-scatter"
 LIMITS_SECTION = "--resources"
 RESOURCE_OPTION_PREFIXES = ("--prof", "--workflow-p", "--set-", "--default-r", "--res")
 """How the options begin that give resources; Snakemake accepts abbreviations."""
@@ -65,7 +65,7 @@ class Invocation:
         mode = workflow.workflow_settings.exec_mode
         self.is_main = mode == ExecMode.DEFAULT
         self.is_cluster_job = mode == ExecMode.REMOTE
-        self.snapshot = Snapshot(self.is_main)
+        self.snapshot = RunSnapshot(self.is_main)
         self.group_numbers = count(1)  # shared by all modules
 
     @property
@@ -82,7 +82,7 @@ class Invocation:
         """Read ``--configfile``, or else a `file` or those of the Snakefile, and add ``--config``."""
         settings = self._workflow.config_settings
         files = settings.configfiles or ([file] if file else self._workflow.configfiles)
-        return LoadedConfig.of(Origin([str(path) for path in files], dict(settings.config)))
+        return LoadedConfig.of(ConfigOrigin([str(path) for path in files], dict(settings.config)))
 
     def has_loaded(self, values: dict[str, Any]) -> bool:
         """Return whether some values are those of Snakemake's files; a parent workflow may change them."""
@@ -90,8 +90,10 @@ class Invocation:
         files = self._workflow.configfiles
         for file in files:
             with suppress(OSError, yaml.YAMLError):
-                loaded = merged(loaded, yaml.safe_load(Path(file).read_bytes()) or {})
-        return bool(files) and values == merged(loaded, self._workflow.config_settings.overwrite_config)
+                loaded = merge_configs(loaded, yaml.safe_load(Path(file).read_bytes()) or {})
+        return bool(files) and values == merge_configs(
+            loaded, self._workflow.config_settings.overwrite_config
+        )
 
     @property
     def uses_containers(self) -> bool:
@@ -103,13 +105,13 @@ class Invocation:
         """The value of ``--apptainer-args``."""
         return self._workflow.deployment_settings.apptainer_args or ""
 
-    def images(self, numbers: Collection[int]) -> set[Image]:
+    def images(self, numbers: Collection[int]) -> set[ContainerImage]:
         """Return the images of those among some jobs that still have to run in a container."""
         images = set()
         for job in self._workflow.dag.needrun_jobs():
             if job.jobid in numbers and job.container_img_path:
                 path = os.path.expandvars(job.container_img_path)  # Snakemake passes it to a shell
-                images.add(Image(job.container_img_url, Path(path).expanduser()))
+                images.add(ContainerImage(job.container_img_url, Path(path).expanduser()))
         return images
 
     @property
@@ -197,14 +199,16 @@ class Invocation:
         sections = _resources_by_rule(_parse_options(*profiles, *others))
 
         # Of a profile that another one replaces, only the account and the like stay in force.
-        defaults = sections[DEFAULTS]
+        defaults = sections[DEFAULTS_SECTION]
         for profile in reversed(profiles):
-            own = _resources_by_rule(_parse_options(profile, "--workflow-profile=none"))[DEFAULTS]
+            own = _resources_by_rule(_parse_options(profile, "--workflow-profile=none"))[DEFAULTS_SECTION]
             defaults = {key: own[key] for key in SITE_RESOURCES if key in own} | defaults
 
         # What a rule declares would override the defaults that Snakemake has kept.
-        kept = _resources_by_rule(given)[DEFAULTS]
-        return sections | {DEFAULTS: {key: value for key, value in defaults.items() if key not in kept}}
+        kept = _resources_by_rule(given)[DEFAULTS_SECTION]
+        return sections | {
+            DEFAULTS_SECTION: {key: value for key, value in defaults.items() if key not in kept}
+        }
 
     def declared(self, rule: str) -> dict[str, Any]:
         """Return what the profiles have for a rule or in a section, as a rule would declare it."""
@@ -227,13 +231,18 @@ class Invocation:
     def set_resources(self) -> dict[str, dict[str, str]]:
         """The values of ``--set-resources``, by rule."""
         kept = self._settings.overwrite_resources
-        rules = {*kept, *self._profile_sections} - {DEFAULTS, THREADS, SCATTER, LIMITS_SECTION}
+        rules = {*kept, *self._profile_sections} - {
+            DEFAULTS_SECTION,
+            THREADS_SECTION,
+            SCATTER_SECTION,
+            LIMITS_SECTION,
+        }
         return {rule: self._merge_with_profiles(rule, kept.get(rule, {})) for rule in rules}
 
     @cached_property
     def set_threads(self) -> dict[str, str]:
         """The values of ``--set-threads``, by rule."""
-        return self._merge_with_profiles(THREADS, self._settings.overwrite_threads)
+        return self._merge_with_profiles(THREADS_SECTION, self._settings.overwrite_threads)
 
     def resources(self, rule: str) -> dict[str, str]:
         """Return the resources that the profile gives to a rule, including the defaults."""
@@ -251,7 +260,7 @@ class Invocation:
 
     def forces_file(self, file: Path | str) -> bool:
         """Return whether the user forces a file by its name."""
-        return absolute(file) in (absolute(name) for name in self._forced_names)
+        return make_absolute(file) in (make_absolute(name) for name in self._forced_names)
 
     def has_rule_for(self, path: Path) -> bool:
         """Return whether a rule can make a file or a folder."""
@@ -307,14 +316,14 @@ class Invocation:
     @cached_property
     def default_resources(self) -> dict[str, str]:
         """The values of ``--default-resources``."""
-        return self._merge_with_profiles(DEFAULTS, self._settings.default_resources or {})
+        return self._merge_with_profiles(DEFAULTS_SECTION, self._settings.default_resources or {})
 
     def _executor_has(self, setting: str) -> bool:
         plugin = self._workflow.executor_plugin  # None for options such as --dag
         return bool(plugin and getattr(plugin.common_settings, setting))
 
 
-def minutes_of(text: str) -> int:
+def parse_minutes(text: str) -> int:
     """Read a time as Snakemake reads `runtime`: minutes, or a number with a unit such as ``4h``."""
     return int(Resource("runtime", text).value or 0)
 
@@ -331,9 +340,9 @@ def _parse_options(*arguments: str) -> dict[str, Any]:
 def _resources_by_rule(options: Mapping[str, Any]) -> dict[str, dict[str, Any]]:
     """Return the resources in Snakemake's options by rule, with the other sections."""
     sections = {
-        DEFAULTS: options.get("default_resources"),
-        THREADS: options.get("set_threads"),
-        SCATTER: options.get("set_scatter"),
+        DEFAULTS_SECTION: options.get("default_resources"),
+        THREADS_SECTION: options.get("set_threads"),
+        SCATTER_SECTION: options.get("set_scatter"),
         LIMITS_SECTION: options.get("resources"),
     }
     sections |= options.get("set_resources") or {}

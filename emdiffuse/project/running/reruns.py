@@ -22,15 +22,15 @@ from typing import Any, Literal, NamedTuple
 
 from snakemake.logging import logger
 
-from emdiffuse.project.rules import INTERMEDIATE, PARTS, RULES, Incomplete
+from emdiffuse.project.rules import INTERMEDIATE_RULES, PARENT_RULES, RULES, IncompleteStoreReason
 
-Changes = Literal["nothing", "execution", "result"]
+RuleChanges = Literal["nothing", "execution", "result"]
 """What a user has changed with ``use rule ... with:``. Inputs and parameters change the result."""
 RerunCheck = Callable[[str, Mapping[str, str], list[Path]], str | None]
 """Given a rule, and the wildcards and outputs of its job, says why the job must run again, if it must."""
 TRIGGERS = ("params_changed", "input_changed", "code_changed", "software_stack_changed")
 METADATA_ATTRIBUTES = ("no_metadata", "outdated_metadata")
-GRAPH = ("jobs", "depending", "forcerules", "forcefiles", "job_dependencies")
+DAG_ATTRIBUTES = ("jobs", "depending", "forcerules", "forcefiles", "job_dependencies")
 """What the wrapper of `DAG.update_needrun` uses. Most of it exists only once the graph is built."""
 UNKNOWN_VERSION_MESSAGE = "emdiffuse does not know this version of Snakemake ({})"
 
@@ -39,10 +39,10 @@ class UsedRule(NamedTuple):
     """The `name` under which a Snakefile uses one of our rules, and what it `changes`."""
 
     name: str
-    changes: Changes
+    changes: RuleChanges
 
 
-class Reruns:
+class RerunPolicy:
     """Lets a `judge` decide on the jobs of our `rules`, which are kept under their original names.
 
     If a user has changed a rule, Snakemake's triggers stay on; if its result, they alone decide.
@@ -114,13 +114,13 @@ class Reruns:
 
         original = getattr(DAG, "update_needrun", None)
         if not inspect.iscoroutinefunction(original):
-            _warn_of_followers("DAG.update_needrun")
+            _warn_of_dependent_reruns("DAG.update_needrun")
             return
         # The first verdict stands: Snakemake asks again once it has chained unrelated jobs into groups.
         unchanged: dict[tuple[str, ...], bool] = {}
 
         def lacks_a_result(job: Any) -> bool:
-            may_be_deleted = self.original_name(job.name) in INTERMEDIATE
+            may_be_deleted = self.original_name(job.name) in INTERMEDIATE_RULES
             return not may_be_deleted and not all(os.path.exists(output) for output in job.output)  # noqa: PTH110
 
         def is_unchanged(dag: Any, job: Any) -> bool:
@@ -132,16 +132,16 @@ class Reruns:
                     and not _is_forced(dag, job)
                     and not lacks_a_result(job)
                     and all(is_unchanged(dag, earlier) for earlier in dag.job_dependencies(job))
-                    and isinstance(reason_of(job).judge(), Incomplete | None)
+                    and isinstance(reason_of(job).judge(), IncompleteStoreReason | None)
                 )
             return unchanged[key]
 
         async def update_needrun(dag: Any, *arguments: Any, **options: Any) -> None:
-            if missing := [name for name in GRAPH if not hasattr(dag, name)]:
-                _warn_of_followers(f"DAG.{missing[0]}")
+            if missing := [name for name in DAG_ATTRIBUTES if not hasattr(dag, name)]:
+                _warn_of_dependent_reruns(f"DAG.{missing[0]}")
                 await original(dag, *arguments, **options)
                 return
-            stores = [job for job in dag.jobs if self.original_name(job.name) in INTERMEDIATE]
+            stores = [job for job in dag.jobs if self.original_name(job.name) in INTERMEDIATE_RULES]
             hidden = {job: dag.depending[job] for job in stores if is_unchanged(dag, job)}
             for job, followers in hidden.items():
                 dag.depending[job] = {
@@ -162,10 +162,12 @@ class Reruns:
 
     def _always_reruns_after(self, job: Any, later: Any) -> bool:
         """Return whether a job runs whenever an earlier one does: a user's, or another part of one store."""
-        is_part = self.original_name(job.name) in PARTS or self.original_name(later.name) in PARTS
+        is_part = (
+            self.original_name(job.name) in PARENT_RULES or self.original_name(later.name) in PARENT_RULES
+        )
         return is_part or not self._is_left_to_judge(later)
 
-    def _changes(self) -> Changes:
+    def _changes(self) -> RuleChanges:
         """Return what the ``use rule`` statements that are being evaluated change."""
         overrides = []
         modifier = self._workflow.modifier
@@ -188,7 +190,7 @@ class Reruns:
 
 
 @cache
-def _warn_of_followers(name: str) -> None:
+def _warn_of_dependent_reruns(name: str) -> None:
     cause = UNKNOWN_VERSION_MESSAGE.format(f"{name} has changed")
     logger.warning(
         f"{cause}, so Snakemake's own triggers decide what runs after a deleted store is made again"
@@ -199,7 +201,7 @@ def _is_forced(dag: Any, job: Any) -> bool:
     return job.rule in dag.forcerules or not dag.forcefiles.isdisjoint(job.output)
 
 
-def _reason_classes() -> dict[Changes, type]:
+def _reason_classes() -> dict[RuleChanges, type]:
     """Return the kinds of Snakemake's `Reason` that ask a judge: without its triggers, and with them."""
     from snakemake.jobs import Reason
 

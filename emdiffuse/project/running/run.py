@@ -21,24 +21,28 @@ from snakemake.logging import logger
 from emdiffuse.config import layout
 from emdiffuse.evaluation.report.files import read_json
 from emdiffuse.project.completion import Project
-from emdiffuse.project.running.cluster.containers import ContainerDidNotStart, Image, require_same_build
-from emdiffuse.project.running.configuration import LoadedConfig, Origin, stop
+from emdiffuse.project.running.cluster.containers import (
+    ContainerDidNotStart,
+    ContainerImage,
+    require_same_build,
+)
+from emdiffuse.project.running.configuration import ConfigOrigin, LoadedConfig, exit_with_error
 from emdiffuse.project.running.data.raw_inputs import RawInput
 from emdiffuse.project.running.invocation import PlannedJob, invocation_of
-from emdiffuse.project.running.reruns import Reruns
-from emdiffuse.project.running.status.jobs import Job, JobRecord, is_newer, subject
+from emdiffuse.project.running.reruns import RerunPolicy
+from emdiffuse.project.running.status.jobs import Job, JobRecord, is_newer, job_subject
 from emdiffuse.runtime.errors import EmdiffuseError, LaunchError
 from emdiffuse.runtime.extras import require_extra
-from emdiffuse.runtime.system import NO_WORKFLOW, WINDOWS
+from emdiffuse.runtime.system import NO_WORKFLOW_MESSAGE, WINDOWS
 from emdiffuse.writers import VolumeFormat, require_library
 
 if TYPE_CHECKING:
-    from emdiffuse.project.running.staleness import Staleness
+    from emdiffuse.project.running.staleness import StalenessChecker
 
 PATH_VARIABLE = re.compile(r"<\w+>")
 
 
-class Run:
+class WorkflowRun:
     """A run of a Snakemake `workflow` whose results lie in `folder`.
 
     * planned: the jobs of all rules, by number.
@@ -52,20 +56,20 @@ class Run:
         self.folder = folder
         self.results = folder / layout.RESULTS
         self.record = JobRecord(folder)
-        self.origin = Origin([], {})
-        self.reruns = Reruns(workflow, self._judge)
+        self.origin = ConfigOrigin([], {})
+        self.reruns = RerunPolicy(workflow, self._judge)
         self.rules = self.reruns.rules
         self.planned: dict[int, PlannedJob] = {}
         self.jobs: dict[int, Job] = {}
         self._raw: dict[str, RawInput] = {}
-        self._checked_images: set[Image] = set()
+        self._checked_images: set[ContainerImage] = set()
         self.rerun_reasons: set[str] = set()
         self.missing_input_errors: dict[str, str] = {}
 
     def configure(self, values: dict[str, Any]) -> Project:
         """Validate the `config` of the Snakefile. A job gets the configuration with which the run started."""
         if WINDOWS:
-            stop(NO_WORKFLOW)
+            exit_with_error(NO_WORKFLOW_MESSAGE)
         snapshot = self.invocation.snapshot
         key = f"configuration of {self.folder}"
         if snapshot.saved:
@@ -73,11 +77,11 @@ class Run:
         else:
             if not isinstance(values, LoadedConfig) and self.invocation.has_loaded(values):
                 values = self.invocation.configuration()  # parsed again, as the commands would
-            self.origin = getattr(values, "origin", None) or Origin([], values)
+            self.origin = getattr(values, "origin", None) or ConfigOrigin([], values)
             try:
                 self.config = self.origin.validated(values, self.folder)
             except EmdiffuseError as error:
-                stop(error)
+                exit_with_error(error)
             snapshot.frozen(key, self.config.as_snapshot)
         return self.config
 
@@ -146,7 +150,7 @@ class Run:
             return self.external_inputs(raw.inputs())
         message = self.origin.missing_raw_data(self.config, name, self.folder)
         if not message or raw.path.exists() or not (inputs := self.external_inputs([raw.path])):
-            stop(message or f"datasets.{name}: {raw.missing}")
+            exit_with_error(message or f"datasets.{name}: {raw.missing}")
         self.missing_input_errors[inputs[0]] = message
         return inputs
 
@@ -168,7 +172,7 @@ class Run:
             return self.external_inputs([raw.path])
         if not raw.can_continue():
             return []  # the job refuses to work, if anything needs it
-        raw.put_back()
+        raw.restore_metadata()
         # Snakemake drops a job that lacks an input, even a forced one, and continues from its output.
         return self.external_inputs([raw.store / "lost raw data"])
 
@@ -184,7 +188,7 @@ class Run:
         self.missing_input_errors = {}
         made = {output for job in self.planned.values() for output in job.outputs}
         for path in (path for path in awaited if path not in made):
-            stop(awaited[path])
+            exit_with_error(awaited[path])
 
     def require_extras(self) -> None:
         """Exit if a job needs an extra that is missing, such as those that `workflow` does not include."""
@@ -198,7 +202,7 @@ class Run:
             if self.config.export and any(job.rule == "export_result" for job in waiting):
                 require_library(VolumeFormat(self.config.export), "export")
         except EmdiffuseError as error:
-            stop(error)
+            exit_with_error(error)
 
     def require_images(self) -> None:
         """Exit if the image of some jobs is missing, or has another emdiffuse. A dry run only warns."""
@@ -212,7 +216,7 @@ class Run:
             except LaunchError as error:
                 may_start_on_nodes = isinstance(error, ContainerDidNotStart) and self.invocation.submits
                 if not (self.invocation.is_dry_run or may_start_on_nodes):
-                    stop(error)
+                    exit_with_error(error)
                 logger.warning(f"warning: {error}")
 
     def external_inputs(self, files: Iterable[Path]) -> list[str]:
@@ -229,11 +233,11 @@ class Run:
         return [local(str(file)) for file in literal if not is_newer(file, now)]
 
     @cached_property
-    def _staleness(self) -> Staleness:
+    def _staleness(self) -> StalenessChecker:
         """The verdicts on existing results. Only the main process needs them, and imports their stages."""
-        from emdiffuse.project.running.staleness import Staleness
+        from emdiffuse.project.running.staleness import StalenessChecker
 
-        return Staleness(self.config, self.folder, logger.info)
+        return StalenessChecker(self.config, self.folder, logger.info)
 
     def _left_out_files_changed(self) -> str | None:
         """Return why the report is out of date, if it names other files as left out."""
@@ -250,7 +254,7 @@ class Run:
         if rule == "report" and not cause:
             cause = self._left_out_files_changed()
         if cause:
-            self.rerun_reasons.add(f"{subject(wildcards) or rule}: {cause}")
+            self.rerun_reasons.add(f"{job_subject(wildcards) or rule}: {cause}")
         return cause
 
 

@@ -1,8 +1,8 @@
 """Decide which results of a run are out of date, and say why.
 
-Every result records its provenance (`stores.provenance.Link`), and every stage has a function that returns
-the provenance that its result should have. A job and the workflow both compare these two, so modification
-times and Snakemake's metadata play no part, and a project can be copied or moved.
+Every result records its provenance (`stores.provenance.Provenance`), and every stage has a function that
+returns the provenance that its result should have. A job and the workflow both compare these two, so
+modification times and Snakemake's metadata play no part, and a project can be copied or moved.
 
 A missing result is not out of date: Snakemake makes it if something needs it. An intermediate store that was
 deleted is judged by the provenance that later results keep of it. A store that has lost some of its files is
@@ -17,50 +17,61 @@ from functools import cache, cached_property
 from pathlib import Path
 from typing import Any
 
-from emdiffuse.acquisition.conversion.provenance import conversion_link, degradation_link, thinning_link
-from emdiffuse.compat.model_versions import offer
+from emdiffuse.acquisition.conversion.provenance import (
+    conversion_provenance,
+    degradation_provenance,
+    thinning_provenance,
+)
+from emdiffuse.compat.model_versions import newer_version_notice
 from emdiffuse.config import Config, Restoration, layout
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.config.sources import parse_source
-from emdiffuse.decision.in_project import decision_link
+from emdiffuse.decision.in_project import decision_provenance
 from emdiffuse.decision.record import read_decision, with_decisions
 from emdiffuse.evaluation.provenance import (
-    baselines_link,
-    calibration_link,
-    check_link,
-    evaluation_link,
-    lpips_link,
+    baselines_provenance,
+    calibration_provenance,
+    check_provenance,
+    evaluation_provenance,
+    lpips_provenance,
     report_hash,
 )
-from emdiffuse.models.backups import has_whole_weights
-from emdiffuse.models.description import WEIGHTS_FILE, model_link, read_description
-from emdiffuse.models.importing import import_link, imported_version, is_copy
-from emdiffuse.patches.provenance import patches_link
-from emdiffuse.project.completion import complete
+from emdiffuse.models.backups import has_complete_weights
+from emdiffuse.models.description import WEIGHTS_FILE, model_provenance, read_description
+from emdiffuse.models.importing import import_provenance, imported_version, is_copy
+from emdiffuse.patches.provenance import patches_provenance
+from emdiffuse.project.completion import complete_config
 from emdiffuse.project.exports import reason_to_export
-from emdiffuse.project.patch_settings import model_to_cut
-from emdiffuse.project.rules import PARTS, Incomplete
+from emdiffuse.project.patch_settings import model_with_patch_settings
+from emdiffuse.project.rules import PARENT_RULES, IncompleteStoreReason
 from emdiffuse.project.running.data.raw_inputs import RawInput
-from emdiffuse.project.running.data.remaking import Remaking
-from emdiffuse.readers.tissue import is_placed, tissue_links
-from emdiffuse.registration.provenance import alignment_link, is_widely_spaced, split_links
-from emdiffuse.restoration.planning.begun import range_warning, settings_as_begun
+from emdiffuse.project.running.data.remaking import StoreDependencies
+from emdiffuse.readers.tissue import needs_placement, tissue_provenances
+from emdiffuse.registration.provenance import alignment_provenance, is_widely_spaced, split_provenance
+from emdiffuse.restoration.planning.begun import range_warning, with_stored_defaults
 from emdiffuse.restoration.planning.plan import Plan, read_plan
-from emdiffuse.restoration.planning.provenance import intervals_link, restoration_link
+from emdiffuse.restoration.planning.provenance import intervals_provenance, restoration_provenance
 from emdiffuse.runtime.errors import EmdiffuseError
 from emdiffuse.runtime.files.additions import json_or_empty
 from emdiffuse.runtime.files.manifest import Manifest, describe_loss
 from emdiffuse.stores.metadata import is_finished
-from emdiffuse.stores.provenance import Link, raw_file, read_link, read_record
-from emdiffuse.stores.tissue import masked_link
+from emdiffuse.stores.provenance import Provenance, raw_file_provenance, read_provenance, read_raw_metadata
+from emdiffuse.stores.tissue import masked_provenance
 from emdiffuse.stores.volume import open_volume
-from emdiffuse.training.provenance import NEWER_START, recorded_start, round_links, starting_from
+from emdiffuse.training.provenance import (
+    NEWER_START_ADVICE,
+    recorded_starting_version,
+    round_provenances,
+    with_starting_model,
+)
 
 CONFIG_KEY_OF_SETTING = {"kind": "images", "thickness": "slice_thickness", "within": "source"}
 """Configuration keys of the conversion settings that are recorded under other names."""
 
 
-def difference(recorded: Link, expected: Link, key: Callable[[str], str] = str) -> str | None:
+def describe_difference(
+    recorded: Provenance, expected: Provenance, key: Callable[[str], str] = str
+) -> str | None:
     """Return what differs between two links, or None; `key` gives the configuration key of a setting."""
     if recorded.hash == expected.hash:
         return None
@@ -81,7 +92,7 @@ def _different_keys(first: Mapping[str, Any], second: Mapping[str, Any]) -> Iter
             yield key
 
 
-class Staleness:
+class StalenessChecker:
     """Checks whether the results in a `folder` are out of date; one method per rule takes its wildcards.
 
     For a restoration, the wildcard `model` is its label. `notify` shows a message.
@@ -90,13 +101,13 @@ class Staleness:
     def __init__(self, config: Config, folder: Path, notify: Callable[[str], None]) -> None:
         self.folder = folder
         self.results = folder / layout.RESULTS
-        self.config = with_decisions(complete(config), self.results)
+        self.config = with_decisions(complete_config(config), self.results)
         self._notify = cache(notify)
         self._lost_file = cache(lambda store: Manifest(store).missing() if is_finished(store) else None)
-        self._raw_file = cache(raw_file)
-        self._tissue_links = cache(tissue_links)
+        self._raw_file = cache(raw_file_provenance)
+        self._tissue_links = cache(tissue_provenances)
         self._description = cache(lambda model: read_description(layout.model(folder, model)))
-        self._model_link = cache(lambda model: model_link(layout.model(folder, model)))
+        self._model_link = cache(lambda model: model_provenance(layout.model(folder, model)))
         self._plan = cache(self._read_plan)
         self._result = cache(self._read_result)
         self._restorations = {(item.dataset, item.label): item for item in self.config.restorations}
@@ -105,12 +116,12 @@ class Staleness:
         """Return why a job must run again, or None if its outputs are up to date or do not exist."""
         names = {key: value for key, value in wildcards.items() if key != "scatteritem"}
         exists = any(output.exists() for output in outputs)
-        if not exists and (rule in PARTS or "scatteritem" in wildcards):
+        if not exists and (rule in PARENT_RULES or "scatteritem" in wildcards):
             return None
         try:
             if rule in ("restore", "stitch"):
                 return self._check_worker_marker(outputs[0], **names)
-            stage = PARTS.get(rule, rule)
+            stage = PARENT_RULES.get(rule, rule)
             judge: Callable[..., str | None] = getattr(self, stage)
             # the markers of parts do not say what they were made for
             return (
@@ -121,28 +132,32 @@ class Staleness:
         except (EmdiffuseError, OSError, ValueError, KeyError, TypeError, IndexError):
             if not exists or self._has_lost_an_input(wildcards):
                 return None
-            return "it is unfinished" if rule in PARTS else "an input is missing, or a record is unreadable"
+            return (
+                "it is unfinished"
+                if rule in PARENT_RULES
+                else "an input is missing, or a record is unreadable"
+            )
 
-    def _check_lost_files(self, rule: str, names: Mapping[str, str]) -> Incomplete | None:
+    def _check_lost_files(self, rule: str, names: Mapping[str, str]) -> IncompleteStoreReason | None:
         """Return which file the intermediate store of a job has lost, if that store can be made again."""
         stores = []
         if rule in ("acquire", "keep_every", "degrade"):
-            stores = [layout.acquired(self.results, names["dataset"])]
+            stores = [layout.acquired_store(self.results, names["dataset"])]
         elif rule in ("register", "split_pairs"):
             parts = ("",) if rule == "register" else ("/input", "/truth")
-            stores = [layout.registered(self.results, names["dataset"] + part) for part in parts]
+            stores = [layout.registered_store(self.results, names["dataset"] + part) for part in parts]
         elif rule == "patches":
             stores = [layout.patches(self.results, names["model"])]
         for store in stores:
             if (lost := self._lost_file(store)) and not self._remaking.obstacle(store):
-                return Incomplete(describe_loss(lost))
+                return IncompleteStoreReason(describe_loss(lost))
         return None
 
     def _check_lost_weights(self, rule: str, names: Mapping[str, str]) -> str | None:
         if rule not in ("train", "import_weights"):
             return None
         model = layout.model(self.folder, names["model"])
-        return None if has_whole_weights(model) else describe_loss(model / WEIGHTS_FILE)
+        return None if has_complete_weights(model) else describe_loss(model / WEIGHTS_FILE)
 
     def _has_lost_an_input(self, wildcards: Mapping[str, str]) -> bool:
         """Return whether a mask or transforms are gone with the raw data, so that a job could only fail."""
@@ -165,21 +180,21 @@ class Staleness:
         recorded = self._acquired_provenance(dataset)
         if thinning := settings.keep_every:
             origin = self._acquired_provenance(thinning.dataset)
-            expected = thinning_link(
+            expected = thinning_provenance(
                 dataset, thinning.factor, thinning.thickness, origin, thinning.disturbances
             )
-            return difference(recorded, expected, "keep_every.{}".format)
+            return describe_difference(recorded, expected, "keep_every.{}".format)
         if degrade := settings.degrade:
-            expected = degradation_link(
+            expected = degradation_provenance(
                 dataset, degrade, settings.images, self._acquired_provenance(degrade.dataset)
             )
-            return difference(recorded, expected, "degrade.{}".format)
+            return describe_difference(recorded, expected, "degrade.{}".format)
         raw = RawInput.of(self.config, self.folder, dataset)
         files = None if raw.refusal else raw.state()
         if files is None and raw.has_settings_of(recorded):
             return None
-        expected = conversion_link(settings, recorded)
-        reason = difference(
+        expected = conversion_provenance(settings, recorded)
+        reason = describe_difference(
             recorded, expected, lambda key: CONFIG_KEY_OF_SETTING.get(key, key.removeprefix("reading."))
         )
         if reason or files is None:
@@ -191,47 +206,51 @@ class Staleness:
     def register(self, dataset: str) -> str | None:
         """Judge a registered dataset."""
         quality = layout.alignment_quality(self.results, dataset)
-        store = layout.registered(self.results, dataset)
-        recorded = read_link(quality)
+        store = layout.registered_store(self.results, dataset)
+        recorded = read_provenance(quality)
         alignment = self.config.alignment(dataset)
         kind = "images" if self.config.holds_images(dataset) else "volume"
         kind = "pairs" if self.config.datasets[dataset].holds_pairs else kind
         widely_spaced = alignment.method == "warp" and kind == "volume"
-        acquired = layout.acquired(self.results, dataset)
+        acquired = layout.acquired_store(self.results, dataset)
         if widely_spaced and is_finished(acquired):
             widely_spaced = is_widely_spaced(acquired)
         elif widely_spaced:
             widely_spaced = recorded.settings["method"] == "elastic"
-        if is_finished(store) and read_link(store).hash != read_record(quality)["registered"]:
+        if is_finished(store) and read_provenance(store).hash != read_raw_metadata(quality)["registered"]:
             return f"{store} was replaced"
-        expected = alignment_link(kind, dataset, alignment, self._acquired_provenance(dataset), widely_spaced)
-        return difference(recorded, expected, "alignment.{}".format)
+        expected = alignment_provenance(
+            kind, dataset, alignment, self._acquired_provenance(dataset), widely_spaced
+        )
+        return describe_difference(recorded, expected, "alignment.{}".format)
 
     def split_pairs(self, dataset: str) -> str | None:
         """Judge the inputs and the ground truths of held-out pairs."""
-        recorded = read_link(layout.registered(self.results, f"{dataset}/truth"))
-        _, expected = split_links(dataset, self.config.alignment(dataset), self._acquired_provenance(dataset))
-        return difference(recorded, expected, "alignment.{}".format)
+        recorded = read_provenance(layout.registered_store(self.results, f"{dataset}/truth"))
+        _, expected = split_provenance(
+            dataset, self.config.alignment(dataset), self._acquired_provenance(dataset)
+        )
+        return describe_difference(recorded, expected, "alignment.{}".format)
 
     def patches(self, model: str) -> str | None:
         """Judge the training patches of a model."""
-        settings = model_to_cut(self.config, model, self.folder)
+        settings = model_with_patch_settings(self.config, model, self.folder)
         datasets = [
             self._masked_provenance(self._registered_provenance(name), name) for name in settings.datasets
         ]
-        expected = patches_link(settings, datasets)
-        return difference(self._patches_provenance(model), expected, "patches.{}".format)
+        expected = patches_provenance(settings, datasets)
+        return describe_difference(self._patches_provenance(model), expected, "patches.{}".format)
 
     def train(self, model: str) -> str | None:
         """Judge a trained model."""
         settings = self.config.model_to_train(model, self.folder)
         patches = self._patches_provenance(model)
         folder = layout.model(self.folder, model)
-        recorded = read_link(folder)
-        if version := recorded_start(settings, model, patches, folder.parent):
-            settings = starting_from(settings, version)
-            self._offer_upgrade(model, version, NEWER_START)
-        return difference(recorded, round_links(settings, model, patches, folder.parent)[-1])
+        recorded = read_provenance(folder)
+        if version := recorded_starting_version(settings, model, patches, folder.parent):
+            settings = with_starting_model(settings, version)
+            self._offer_upgrade(model, version, NEWER_START_ADVICE)
+        return describe_difference(recorded, round_provenances(settings, model, patches, folder.parent)[-1])
 
     def import_weights(self, model: str) -> str | None:
         """Judge an imported model."""
@@ -247,7 +266,8 @@ class Staleness:
             is_unchanged = is_copy(folder, source)
         else:
             is_unchanged = (
-                read_link(folder).hash == import_link(model, settings.task, self._raw_file(source)).hash
+                read_provenance(folder).hash
+                == import_provenance(model, settings.task, self._raw_file(source)).hash
             )
         return None if is_unchanged else "weights changed"
 
@@ -256,8 +276,10 @@ class Staleness:
         item = self._restorations[dataset, model]
         request = self.config.request_of(item)
         models = [self._model_link(name) for name in request.models]
-        expected = decision_link(dataset, request, self._input_provenance(item), models)
-        return difference(read_decision(layout.decision(self.results, dataset, model)).made, expected)
+        expected = decision_provenance(dataset, request, self._input_provenance(item), models)
+        return describe_difference(
+            read_decision(layout.decision(self.results, dataset, model)).made, expected
+        )
 
     def plan(self, dataset: str, model: str) -> str | None:
         """Judge the plan of a restoration. What it measured in its input is taken from the plan itself."""
@@ -270,21 +292,23 @@ class Staleness:
         description = self._description(item.model)
         denoiser = self._description(item.denoiser) if item.denoiser else None
         tissue = self._tissue_provenance(self.config.restoration_mask(item), dataset)
-        expected = restoration_link(
-            settings_as_begun(plan, item, description, denoiser),
+        expected = restoration_provenance(
+            with_stored_defaults(plan, item, description, denoiser),
             self._input_provenance(item),
             self._model_link(item.model),
             tissue,
             self._denoiser_provenance(item),
         )
-        if reason := difference(plan.restored_by, expected):
+        if reason := describe_difference(plan.restored_by, expected):
             return reason
         if warning := range_warning(plan, description):
             self._notify(f"'{dataset}' by '{model}': {warning}")
 
         # Compare what does not change these voxels, and look for lost files.
         if item.calibration:
-            expected = intervals_link(expected, read_link(layout.calibration(self.results, dataset, model)))
+            expected = intervals_provenance(
+                expected, read_provenance(layout.calibration(self.results, dataset, model))
+            )
         lost = self._lost_file(plan.restored) if plan.restored.exists() else plan.restored
         if plan.hash != expected.hash:
             return "calibration changed"
@@ -308,8 +332,8 @@ class Staleness:
         format = self.config.export
         if format is None:
             return None
-        restored = layout.restored(self.results, dataset, model)
-        out = layout.exported(self.results, self._restorations[dataset, model].file_name, format)
+        restored = layout.restored_store(self.results, dataset, model)
+        out = layout.exported_path(self.results, self._restorations[dataset, model].file_name, format)
         return reason_to_export(restored, out, format, layout.export_marker(self.results, dataset, model))
 
     def calibrate(self, dataset: str, model: str) -> str | None:
@@ -324,28 +348,30 @@ class Staleness:
             self._input_provenance(other),
             truth,
         )
-        expected = calibration_link(other.dataset, item.calibration, bool(other.second_scan), *volumes)
-        return difference(read_link(recorded), expected, "calibration.{}".format)
+        expected = calibration_provenance(other.dataset, item.calibration, bool(other.second_scan), *volumes)
+        return describe_difference(read_provenance(recorded), expected, "calibration.{}".format)
 
     def baselines(self, dataset: str, baselines: str) -> str | None:
         """Judge the scores of classical methods. They are kept when an upgrade brings further methods."""
-        recorded = read_link(layout.baselines(self.results, dataset, baselines))
+        recorded = read_provenance(layout.baselines(self.results, dataset, baselines))
         item = self.config.restoration_with(dataset, baselines)
         truth = self._registered_provenance(self.config.truth_store(item))
-        lpips = lpips_link(self.config.lpips, self._raw_file)
-        expected = baselines_link(dataset, recorded.settings, self._input_provenance(item), truth, lpips)
-        return difference(recorded, expected)
+        lpips = lpips_provenance(self.config.lpips, self._raw_file)
+        expected = baselines_provenance(
+            dataset, recorded.settings, self._input_provenance(item), truth, lpips
+        )
+        return describe_difference(recorded, expected)
 
     def evaluate(self, dataset: str, model: str) -> str | None:
         """Judge the evaluation of a restoration."""
         item = self._restorations[dataset, model]
         recorded = layout.evaluation(self.results, dataset, model)
-        link = read_link(recorded)
-        baselines = read_link(layout.baselines(self.results, dataset, self.config.baselines(item)))
+        link = read_provenance(recorded)
+        baselines = read_provenance(layout.baselines(self.results, dataset, self.config.baselines(item)))
         reliable = None if link.settings["reliable"] is None else item.reliable
         names = {**link.settings, "dataset": dataset, "model": item.model}
-        return difference(
-            link, evaluation_link(names, reliable, self._restored_provenance(dataset, model), baselines)
+        return describe_difference(
+            link, evaluation_provenance(names, reliable, self._restored_provenance(dataset, model), baselines)
         )
 
     def check(self, dataset: str, model: str) -> str | None:
@@ -353,8 +379,10 @@ class Staleness:
         item = self._restorations[dataset, model]
         recorded = layout.check(self.results, dataset, model)
         source = self._masked_provenance(self._input_provenance(item), dataset)
-        expected = check_link(item, source, self._model_link(item.model), self._denoiser_provenance(item))
-        return difference(read_link(recorded), expected)
+        expected = check_provenance(
+            item, source, self._model_link(item.model), self._denoiser_provenance(item)
+        )
+        return describe_difference(read_provenance(recorded), expected)
 
     def report(self) -> str | None:
         """Judge the report."""
@@ -369,38 +397,43 @@ class Staleness:
         return None if finished or marker.read_bytes().strip() == plan.hash.encode() else "its plan changed"
 
     def _offer_upgrade(self, model: str, version: str, instruction: str) -> None:
-        if message := offer(version, instruction):
+        if message := newer_version_notice(version, instruction):
             self._notify(f"models.{model}: {message}")
 
-    def _acquired_provenance(self, dataset: str) -> Link:
-        store = layout.acquired(self.results, dataset)
+    def _acquired_provenance(self, dataset: str) -> Provenance:
+        store = layout.acquired_store(self.results, dataset)
         if is_finished(store):
-            return read_link(store)
+            return read_provenance(store)
         quality = layout.alignment_quality(self.results, dataset)
         if quality.exists():
-            return read_link(quality).inputs[0]
-        return read_link(layout.kept_metadata(self.results, store))  # only other datasets were made from it
+            return read_provenance(quality).inputs[0]
+        # only other datasets were made from it
+        return read_provenance(layout.metadata_copy(self.results, store))
 
-    def _registered_provenance(self, dataset: str) -> Link:
-        store = layout.registered(self.results, dataset)
+    def _registered_provenance(self, dataset: str) -> Provenance:
+        store = layout.registered_store(self.results, dataset)
         if is_finished(store):
-            return read_link(store)
+            return read_provenance(store)
         pairs, _, part = dataset.partition("/")
         if part:
-            images, truth = split_links(pairs, self.config.alignment(pairs), self._acquired_provenance(pairs))
+            images, truth = split_provenance(
+                pairs, self.config.alignment(pairs), self._acquired_provenance(pairs)
+            )
             return images if part == "input" else truth
         return self._provenance_by_hash[
-            read_record(layout.alignment_quality(self.results, dataset))["registered"]
+            read_raw_metadata(layout.alignment_quality(self.results, dataset))["registered"]
         ]
 
-    def _patches_provenance(self, model: str) -> Link:
+    def _patches_provenance(self, model: str) -> Provenance:
         store = layout.patches(self.results, model)
         return (
-            read_link(store) if is_finished(store) else read_link(layout.model(self.folder, model)).inputs[0]
+            read_provenance(store)
+            if is_finished(store)
+            else read_provenance(layout.model(self.folder, model)).inputs[0]
         )
 
-    def _restored_provenance(self, dataset: str, model: str) -> Link:
-        return Link.model_validate(self._result(dataset, model)["made"])
+    def _restored_provenance(self, dataset: str, model: str) -> Provenance:
+        return Provenance.model_validate(self._result(dataset, model)["made"])
 
     def _read_plan(self, dataset: str, model: str) -> Plan:
         """Read a plan for the cache, without the model's training files, which take megabytes per row."""
@@ -408,34 +441,37 @@ class Staleness:
         return plan.but(facts=plan.facts.but(training_sources=()))
 
     def _read_result(self, dataset: str, model: str) -> dict[str, Any]:
-        return read_record(layout.restored(self.results, dataset, model)) | {"training_sources": ()}
+        return read_raw_metadata(layout.restored_store(self.results, dataset, model)) | {
+            "training_sources": ()
+        }
 
-    def _masked_provenance(self, volume: Link, dataset: str) -> Link:
-        return masked_link(volume, self._tissue_provenance(self.config.tissue_mask(dataset), dataset))
+    def _masked_provenance(self, volume: Provenance, dataset: str) -> Provenance:
+        return masked_provenance(volume, self._tissue_provenance(self.config.tissue_mask(dataset), dataset))
 
-    def _tissue_provenance(self, mask: str | None, dataset: str) -> Link | None:
+    def _tissue_provenance(self, mask: str | None, dataset: str) -> Provenance | None:
         if not mask:
             return None
         covering, placed = self._tissue_links(mask)
-        store = layout.registered(self.results, dataset)
+        store = layout.registered_store(self.results, dataset)
         if is_finished(store):
-            return placed if is_placed(mask, open_volume(store).placement) else covering
+            return placed if needs_placement(mask, open_volume(store).placement) else covering
         return placed if placed.hash in self._provenance_by_hash else covering
 
-    def _denoiser_provenance(self, item: Restoration) -> Link | None:
+    def _denoiser_provenance(self, item: Restoration) -> Provenance | None:
         return self._model_link(item.denoiser) if item.denoiser else None
 
-    def _input_provenance(self, item: Restoration) -> Link:
+    def _input_provenance(self, item: Restoration) -> Provenance:
         if item.real_slices:
             return self._restored_provenance(item.dataset, item.real_slices)
         return self._registered_provenance(self.config.input_store(item))
 
     @cached_property
-    def _remaking(self) -> Remaking:
-        return Remaking(self.config, self.folder, decode=False)  # every run asks, and deletes nothing
+    def _remaking(self) -> StoreDependencies:
+        # every run asks, and deletes nothing
+        return StoreDependencies(self.config, self.folder, decode=False)
 
     @cached_property
-    def _provenance_by_hash(self) -> dict[str, Link]:
+    def _provenance_by_hash(self) -> dict[str, Provenance]:
         """The provenance of everything that plans, baselines, calibrations and models were made from."""
         of_restorations = (layout.plan, layout.baselines, layout.calibration)
         patterns = [path(layout.RESULTS, "*", "*") for path in of_restorations]
@@ -443,4 +479,6 @@ class Staleness:
         files = (file for pattern in patterns for file in self.folder.glob(str(pattern)))
         records = (json_or_empty(file) for file in files)
         links = (record.get("restored_by") or record.get("made") for record in records)
-        return {link.hash: link for made in links if made for _, link in Link.model_validate(made).chain()}
+        return {
+            link.hash: link for made in links if made for _, link in Provenance.model_validate(made).chain()
+        }

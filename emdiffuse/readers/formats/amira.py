@@ -80,12 +80,12 @@ def _decompress(file: Path, start: int, compression: str, packed_bytes: int) -> 
         if compression.lower() == "hxzip":
             yield from decompress_stream(source, zlib.decompressobj())
         elif compression.lower() == "hxbyterle":
-            yield run_lengths(source.read(packed_bytes))
+            yield decode_run_lengths(source.read(packed_bytes))
         else:
             raise ReadFailure(f"pixels packed as {compression} cannot be read; export it uncompressed")
 
 
-def run_lengths(packed: bytes) -> bytes:
+def decode_run_lengths(packed: bytes) -> bytes:
     """Decode Amira's run lengths: n and a byte repeated n times, or 128 + n and n literal bytes."""
     parts = []
     stream = io.BytesIO(packed)

@@ -43,7 +43,7 @@ from emdiffuse.readers.formats.bigdataviewer import read_view_setups
 from emdiffuse.readers.reasons import ReadFailure
 from emdiffuse.runtime.extras import install_advice, require
 from emdiffuse.stores.grids import grid_shape, whole_box
-from emdiffuse.stores.placement import RECORD
+from emdiffuse.stores.placement import PLACEMENT_ATTRIBUTE
 
 MAX_LISTED_ARRAYS = 5
 """Maximum number of arrays that a message names."""
@@ -129,7 +129,7 @@ def images(location: Location) -> list[FileImage]:
         level = partial(_open_level, node)
         address = f"{location.path}:/{path}"
         channels = [Channel(name)] if name else []
-        placement = node.attrs.get(RECORD) if is_from_emdiffuse else None
+        placement = node.attrs.get(PLACEMENT_ATTRIBUTE) if is_from_emdiffuse else None
         images.append(
             FileImage(
                 [level],

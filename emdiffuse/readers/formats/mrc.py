@@ -22,7 +22,7 @@ from emdiffuse.readers.contents import Axis, FileImage, Level, Location, single_
 from emdiffuse.readers.flat import MappedArray, uncompressed_file
 from emdiffuse.readers.reasons import ReadFailure, warn_once
 from emdiffuse.runtime.extras import require
-from emdiffuse.stores.placement import MRC_MARK
+from emdiffuse.stores.placement import PLACEMENT_MRC_PREFIX
 
 HEADER_BYTES = 1024
 """Bytes of the fixed header; the extended one follows it."""
@@ -76,7 +76,7 @@ def images(location: Location) -> list[FileImage]:
     is_early_fei = (
         not is_from_imod and bytes(header.exttyp).startswith(b"FEI") and int(header.nversion) == 20140
     )
-    placement = None if extended is None else extended.tobytes().partition(MRC_MARK)[2]
+    placement = None if extended is None else extended.tobytes().partition(PLACEMENT_MRC_PREFIX)[2]
     return [
         single_level_image(
             Level(array, axes), upright=is_early_fei or int(header.mapr) == -2, placement=placement

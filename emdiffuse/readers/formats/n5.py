@@ -28,8 +28,8 @@ from typing import Any
 import numpy as np
 import xxhash
 
-from emdiffuse.readers.chunked import RepackedArray, StoredArray, open_chunked, reverse_axes
-from emdiffuse.readers.contents import Axis, FileImage, Level, Location, Metadata, times
+from emdiffuse.readers.chunked import RepackedArray, TensorstoreArray, open_chunked, reverse_axes
+from emdiffuse.readers.contents import Axis, FileImage, Level, Location, Metadata, format_shape
 from emdiffuse.readers.formats.bigdataviewer import read_view_setups
 from emdiffuse.readers.groups import images_below
 from emdiffuse.readers.reasons import ReadFailure
@@ -50,7 +50,7 @@ COMPRESSION_PARAMETERS = (
 """Parameters of compressions that tensorstore knows; it refuses others, although reading needs none."""
 
 LZ4_HEADER = struct.Struct("<8sB3I")
-SEED = 0x9747B28C
+LZ4_CHECKSUM_SEED = 0x9747B28C
 """The seed with which lz4-java computes the checksums of its blocks."""
 
 
@@ -88,7 +88,7 @@ def _node_images(location: Location, min_rank: int = 0) -> list[FileImage]:
     _, _, finest = levels[0]
     if len(finest["dimensions"]) < min_rank:
         return []
-    summary = f"{times(finest['dimensions'][::-1])} {finest.get('dataType')}"
+    summary = f"{format_shape(finest['dimensions'][::-1])} {finest.get('dataType')}"
     labels = bool(finest.get("isLabelMultiset") or group_attributes.get("isLabelMultiset"))
     labels |= (group_attributes.get("painteraData") or {}).get("type") == "label"
     openers = [partial(_open_level, *level, group_attributes) for level in levels]
@@ -122,7 +122,7 @@ def _open_level(path: str, number: int, attributes: Metadata, group_attributes: 
             name: value for name, value in compression.items() if name in COMPRESSION_PARAMETERS
         }
         spec = {"driver": "n5", "kvstore": key_value_store(path), "metadata": metadata}
-        open_direct = partial(StoredArray, path, spec | {"assume_metadata": True}, reverse_axes)
+        open_direct = partial(TensorstoreArray, path, spec | {"assume_metadata": True}, reverse_axes)
         array = open_chunked(path, open_direct, partial(open_repacked, {"attributes.json": metadata}))
     return Level(array, _axes(path, attributes, group_attributes, number, len(array.shape)), array.block)
 
@@ -133,7 +133,7 @@ def decompress_lz4_block(_: str, block: bytes) -> bytes:
     header_bytes = 4 + 4 * rank
     if mode == 1:  # the number of elements follows the shape
         header_bytes += 4
-    return block[:header_bytes] + unpacked(block[header_bytes:])
+    return block[:header_bytes] + decode_lz4_stream(block[header_bytes:])
 
 
 def block_key(block_shape: Sequence[int], first_voxel: Sequence[int]) -> list[str]:
@@ -210,7 +210,7 @@ def _downsampling_factors(
     return [1.0] * (rank - len(values)) + values if len(values) > 1 else values * rank
 
 
-def unpacked(content: bytes) -> bytes:
+def decode_lz4_stream(content: bytes) -> bytes:
     """Decode Java's ``LZ4BlockOutputStream``; raise an exception if it is truncated or damaged."""
     import imagecodecs
 
@@ -224,7 +224,8 @@ def unpacked(content: bytes) -> bytes:
         if size:
             is_raw = token >> 4 == 1  # the upper four bits name the method
             original = part if is_raw else bytes(imagecodecs.lz4_decode(part, out=size))
-            if xxhash.xxh32_intdigest(original, SEED) & 0x0FFFFFFF != checksum:  # lz4-java keeps 28 bits
+            # lz4-java keeps 28 bits
+            if xxhash.xxh32_intdigest(original, LZ4_CHECKSUM_SEED) & 0x0FFFFFFF != checksum:
                 raise ValueError("its checksum is wrong: the block is damaged")
             parts.append(original)
     return b"".join(parts)

@@ -18,7 +18,7 @@ from typing import Any
 import numpy as np
 
 from emdiffuse.readers.contents import Axis, Channel, Metadata
-from emdiffuse.stores.placement import RECORD
+from emdiffuse.stores.placement import PLACEMENT_ATTRIBUTE
 
 
 @dataclass(frozen=True)
@@ -58,7 +58,7 @@ def parse_multiscales(attributes: Metadata) -> list[OmeImage]:
 
 
 def _recorded_placement(section: Any) -> Any:
-    return section.get(RECORD) if isinstance(section, Mapping) else None
+    return section.get(PLACEMENT_ATTRIBUTE) if isinstance(section, Mapping) else None
 
 
 def _level_axes(image: Metadata, level: Metadata) -> list[Axis]:

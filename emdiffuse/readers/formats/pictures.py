@@ -23,12 +23,20 @@ import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.imaging.voxels import LazyVoxels
-from emdiffuse.readers.contents import Axis, FileImage, Index, Level, Location, single_level_image, times
+from emdiffuse.readers.contents import (
+    Axis,
+    FileImage,
+    Index,
+    Level,
+    Location,
+    format_shape,
+    single_level_image,
+)
 from emdiffuse.readers.flat import read_head
 from emdiffuse.readers.formats.tiff_transform import PixelTransform
 from emdiffuse.readers.formats.vendors import sidecar_metadata
 from emdiffuse.readers.reasons import ReadFailure, read_errors, warn_once
-from emdiffuse.stores.placement import RECORD
+from emdiffuse.stores.placement import PLACEMENT_ATTRIBUTE
 
 SIGNATURES = (
     b"\x89PNG", b"\xff\xd8\xff", b"BM", b"GIF8", b"RIFF", b"\0\0\0\x0cjP", b"\xff\x4f\xff\x51", b"P5", b"P2",
@@ -100,7 +108,7 @@ def images(location: Location) -> list[FileImage]:
         orientation = picture.getexif().get(ORIENTATION_TAG, 1)
         # One grey value may be transparent, for which imagecodecs adds an alpha channel.
         has_transparency = "transparency" in picture.info
-        placement = picture.info.get(RECORD)
+        placement = picture.info.get(PLACEMENT_ATTRIBUTE)
     if frame_count > 1:
         raise ReadFailure(f"this is a movie of {frame_count} images; save them as TIFF")
     if format_name in LOSSY_FORMATS:
@@ -126,7 +134,7 @@ def require_plausible_shape(shape: Sequence[int], file_bytes: int) -> None:
     """Refuse a header that states more pixels than a file of this size can hold, before decoding."""
     if prod(shape) > max(MAX_UNCHECKED_PIXELS, MAX_PIXELS_PER_BYTE * file_bytes):
         raise ReadFailure(
-            f"its header states {times(shape)} pixels, but the file has only {file_bytes} bytes; "
+            f"its header states {format_shape(shape)} pixels, but the file has only {file_bytes} bytes; "
             "it is damaged or truncated, so copy or export it again"
         )
 

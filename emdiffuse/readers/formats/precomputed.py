@@ -17,11 +17,11 @@ from math import prod
 from pathlib import Path
 from typing import Any
 
-from emdiffuse.readers.chunked import ChunkKeys, RepackedArray, StoredArray, open_chunked, reverse_axes
-from emdiffuse.readers.contents import Axis, FileImage, Level, Location, Metadata, times
+from emdiffuse.readers.chunked import ChunkKeys, RepackedArray, TensorstoreArray, open_chunked, reverse_axes
+from emdiffuse.readers.contents import Axis, FileImage, Level, Location, Metadata, format_shape
 from emdiffuse.readers.reasons import ReadFailure
 from emdiffuse.readers.stores import key_value_store, read_json, redirect_target
-from emdiffuse.stores.placement import RECORD
+from emdiffuse.stores.placement import PLACEMENT_ATTRIBUTE
 
 DECODERS = {".gz": "gzip_decode", ".br": "brotli_decode", ".zstd": "zstd_decode"}
 """Suffixes of compressed chunks, and what imagecodecs calls the codec."""
@@ -50,10 +50,16 @@ def images(location: Location) -> list[FileImage]:
             "or prefix it with zarr:// or n5://"
         ) from None
     levels = [partial(_open_level, path, metadata, n, scales[n]) for n in numbers]
-    summary = f"{times(size[::-1])} {metadata.get('data_type')}"
+    summary = f"{format_shape(size[::-1])} {metadata.get('data_type')}"
     labels = metadata.get("type") == "segmentation"
     return [
-        FileImage(levels, summary=summary, labels=labels, metadata=metadata, placement=metadata.get(RECORD))
+        FileImage(
+            levels,
+            summary=summary,
+            labels=labels,
+            metadata=metadata,
+            placement=metadata.get(PLACEMENT_ATTRIBUTE),
+        )
     ]
 
 
@@ -78,9 +84,9 @@ def _open_scale(path: str, info: Metadata, number: int, key: ChunkKeys) -> Any:
     if "://" not in path and folder.is_dir() and any(file.suffix in DECODERS for file in folder.iterdir()):
         return open_repacked()
 
-    def open_direct(url: str = path) -> StoredArray:
+    def open_direct(url: str = path) -> TensorstoreArray:
         spec_with_store = spec | {"kvstore": key_value_store(url)}
-        return StoredArray(url, spec_with_store, reverse_axes, None if sharded else key, sharded)
+        return TensorstoreArray(url, spec_with_store, reverse_axes, None if sharded else key, sharded)
 
     return open_chunked(
         path, open_direct, lambda: open_direct(redirect_target(path, "info")) if sharded else open_repacked()

@@ -11,7 +11,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.readers.contents import Axis, FileImage, Level, Location, single_level_image, times
+from emdiffuse.readers.contents import Axis, FileImage, Level, Location, format_shape, single_level_image
 from emdiffuse.readers.flat import MappedArray, uncompressed_file
 from emdiffuse.readers.reasons import ReadFailure
 
@@ -36,8 +36,8 @@ def images(location: Location) -> list[FileImage]:
     array = MappedArray(uncompressed_file(location), raw.shape, stored, raw.offset)
     if array.available_bytes != array.needed_bytes:
         raise ReadFailure(
-            f"`raw` states {times(raw.shape)} pixels of {raw.dtype} after {raw.offset} bytes, which makes "
-            f"{array.needed_bytes} bytes, but the file has {array.available_bytes}; correct `raw`"
+            f"`raw` states {format_shape(raw.shape)} pixels of {raw.dtype} after {raw.offset} bytes, which "
+            f"makes {array.needed_bytes} bytes, but the file has {array.available_bytes}; correct `raw`"
         )
     if "byte_order" not in raw.model_fields_set:
         *slices, rows, columns = raw.shape

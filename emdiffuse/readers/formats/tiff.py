@@ -30,7 +30,7 @@ import numpy as np
 import tifffile
 from numpy.typing import NDArray
 
-from emdiffuse.core.boxes import cells_in, intersect, relative_to, shape_of
+from emdiffuse.core.boxes import intersect, overlapping_cells, relative_to, shape_of
 from emdiffuse.imaging.voxels import LazyVoxels, Voxels
 from emdiffuse.readers.base import LARGE_SLICE_BYTES
 from emdiffuse.readers.canvas import canvas_shape, have_similar_shapes, read_on_canvas, warn_of_canvas
@@ -43,7 +43,7 @@ from emdiffuse.readers.contents import (
     Location,
     PlanewiseArray,
     describe_array,
-    from_other_end,
+    mirror_range,
 )
 from emdiffuse.readers.flat import MappedArray
 from emdiffuse.readers.formats.pictures import require_plausible_shape, warn_of_lossy_format
@@ -59,7 +59,7 @@ from emdiffuse.readers.formats.tiff_transform import (
 from emdiffuse.readers.formats.vendors import vendor_metadata
 from emdiffuse.readers.reasons import ReadFailure, read_errors, warn_once
 from emdiffuse.stores.grids import whole_box
-from emdiffuse.stores.placement import TIFF_TAG
+from emdiffuse.stores.placement import PLACEMENT_TIFF_TAG
 
 ASPECT_TOLERANCE = 0.02
 """Relative tolerance between the aspect ratios of an overview and its image."""
@@ -106,7 +106,7 @@ def images(location: Location) -> list[FileImage]:
                 auxiliary=series not in full_size_series
                 or (series is not largest and _is_overview(series, largest)),
                 files=sorted(files) or None,
-                placement=series.keyframe.tags.valueof(TIFF_TAG),
+                placement=series.keyframe.tags.valueof(PLACEMENT_TIFF_TAG),
             )
         )
     return contents
@@ -209,7 +209,7 @@ def _open_level(
             block[axis_in_page - keyframe.ndim] = height
     axes = tiff_axes(tif, names, series_index, level, location.file, transform.orientation)
     bar = vendor_metadata(keyframe, location.file).bar if transform.orientation == 1 else 0
-    return Level(array, axes, block, shown=transform, bar=bar or 0)
+    return Level(array, axes, block, tiff_transform=transform, bar=bar or 0)
 
 
 def _open_contiguous(
@@ -373,9 +373,9 @@ def read_window(frame: Any, rows: slice, columns: slice, orientation: int) -> ND
     file = Path(frame.parent.filehandle.path)
     height, width = page.shape[1::-1] if orientation >= FIRST_TRANSPOSED_ORIENTATION else page.shape[:2]
     if orientation in COLUMN_FLIP_ORIENTATIONS:
-        columns = from_other_end(columns, width)
+        columns = mirror_range(columns, width)
     if orientation in ROW_FLIP_ORIENTATIONS:
-        rows = from_other_end(rows, height)
+        rows = mirror_range(rows, height)
     if orientation >= FIRST_TRANSPOSED_ORIENTATION:
         rows, columns = columns, rows
     if not _is_uncompressed_strip(page):
@@ -392,7 +392,7 @@ def _decode_window(frame: Any, file: Path, rows: slice, columns: slice) -> NDArr
     segments_per_row = -(-page.imagewidth // page.chunks[1])
     window = np.empty((*shape_of(box), page.samplesperpixel), page.dtype)
     with file.open("rb") as stream:
-        for (row, column), cell in cells_in(box, page.chunks[:2], page.shape[:2]):
+        for (row, column), cell in overlapping_cells(box, page.chunks[:2], page.shape[:2]):
             number = row * segments_per_row + column
             overlap = intersect(cell, box)
             stream.seek(frame.dataoffsets[number])

@@ -17,7 +17,7 @@ from xml.etree import ElementTree
 
 import tifffile
 
-from emdiffuse.config.units import UNITS
+from emdiffuse.config.units import NANOMETERS_BY_SPELLING
 from emdiffuse.readers.contents import Axis, Channel
 from emdiffuse.readers.formats.vendors import (
     ZEISS_TAG,
@@ -66,9 +66,8 @@ def tiff_axes(
         axes["t"] = Axis("t", interval, "s")
     elif "z" not in names:  # slices that are labelled as time points
         axes["t"] = axes["z"]._replace(name="t")
-    if tif.series[series].keyframe.description.startswith(
-        MIB_PREFIX
-    ):  # MIB does not name the axis of its pages
+    # MIB does not name the axis of its pages
+    if tif.series[series].keyframe.description.startswith(MIB_PREFIX):
         axes.setdefault(names[0], axes["z"]._replace(name=names[0]))
     return [axes.get(name, Axis(name)) for name in names]
 
@@ -213,7 +212,7 @@ def _gatan_size(page: Any) -> Size | None:
 def _size_from_resolution(page: Any) -> Size | None:
     if is_jeol_tem(page):
         return None
-    unit = UNITS[{2: "inch", 3: "cm"}[int(page.tags["ResolutionUnit"].value)]]
+    unit = NANOMETERS_BY_SPELLING[{2: "inch", 3: "cm"}[int(page.tags["ResolutionUnit"].value)]]
     y, x = pixel_size_from_resolution(page)
     return None, y * unit, x * unit
 

@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 from xml.etree import ElementTree
 
-from emdiffuse.config.units import UNITS
+from emdiffuse.config.units import NANOMETERS_BY_SPELLING
 from emdiffuse.readers.sizes import plausible_size, unit_in_nanometers
 
 # The TIFF tags in which each maker stores its metadata.
@@ -179,7 +179,7 @@ def _read_zeiss(page: Any) -> VendorMetadata:
     with contextlib.suppress(KeyError, IndexError, TypeError, ValueError):
         display_pixel_size = float(metadata[""][ZEISS_PIXEL_SIZE_INDEX]) * 1e9
     lengths = {
-        key: float(metadata[key][1]) * UNITS[str(metadata[key][2]).strip().lower()]
+        key: float(metadata[key][1]) * NANOMETERS_BY_SPELLING[str(metadata[key][2]).strip().lower()]
         for key in ZEISS_KEYS
         if key in metadata
     }
@@ -232,7 +232,7 @@ def _read_jeol_tem(page: Any) -> VendorMetadata:
     if _element_text(root, "ModeString").strip() != "MAG" or not magnification:
         return VendorMetadata()
     y, x = pixel_size_from_resolution(page)
-    unit = UNITS["inch" if int(page.tags["ResolutionUnit"].value) == 2 else "cm"]
+    unit = NANOMETERS_BY_SPELLING["inch" if int(page.tags["ResolutionUnit"].value) == 2 else "cm"]
     return VendorMetadata(y * unit / magnification, x * unit / magnification)
 
 

@@ -145,8 +145,8 @@ def _open_level(dataset: str, properties: Metadata, layer: Metadata, mag: Metada
     if kind == "neuroglancerprecomputed":  # which states its own position and size
         return precomputed.images(Location(path, path, "precomputed"))[0].levels[0]()
     if kind in ("zarr", "zarr3"):
-        metadata = zarr.node_at(path)[1] or {}
-        array: Any = zarr.open_array(path, metadata)
+        metadata = zarr.read_node(path)[1] or {}
+        array: Any = zarr.open_zarr_array(path, metadata)
         names = _axis_order(layer, mag, len(array.shape))
         names = names or metadata.get("dimension_names") or "cxyz"[-len(array.shape) :]
         level = Level(array, [Axis(name) for name in names], array.block)
@@ -278,16 +278,15 @@ class WkwArray(KeyedArray):
     def _read_block(self, file: Path, position: Sequence[int]) -> NDArray[Any]:
         """Return a block (z, y, x, c) of a cube, given its position (z, y, x) in blocks."""
         header = read_header(file)
-        index = morton(position)
+        index = morton_index(position)
         side = header.block
         channels = header.channels
         size = side**3 * channels * header.dtype.itemsize
         start = header.offset + index * size
         end = start + size
         with file.open("rb") as stream:
-            if (
-                header.compression != UNCOMPRESSED
-            ):  # the ends of all blocks follow the offset of the first one
+            # the ends of all blocks follow the offset of the first one
+            if header.compression != UNCOMPRESSED:
                 stream.seek(WKW_HEADER.size + 8 * (index - 1))
                 start, end = struct.unpack("<2Q", stream.read(16))
             stream.seek(start)
@@ -301,7 +300,7 @@ class WkwArray(KeyedArray):
         return np.frombuffer(content, header.dtype).reshape(side, side, side, channels)
 
 
-def morton(position: Sequence[int]) -> int:
+def morton_index(position: Sequence[int]) -> int:
     """Return the Morton number of a block (z, y, x): bits of x, y and z interleaved, lowest first."""
     z, y, x = position
     bits = range(max(n.bit_length() for n in position))

@@ -17,8 +17,8 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from emdiffuse.readers.chunked import StoredArray, open_chunked
-from emdiffuse.readers.contents import Axis, FileImage, Level, Location, Metadata, named_axes, times
+from emdiffuse.readers.chunked import TensorstoreArray, open_chunked
+from emdiffuse.readers.contents import Axis, FileImage, Level, Location, Metadata, format_shape, named_axes
 from emdiffuse.readers.formats import ome
 from emdiffuse.readers.groups import images_at, images_below
 from emdiffuse.readers.reasons import ReadFailure
@@ -39,7 +39,7 @@ def images(location: Location) -> list[FileImage]:
     """Return the images of a group, or an array."""
     if location.inside:
         location = replace(location, path=f"{location.path}/{location.inside}", inside="")
-    attributes, array = node_at(location.path)
+    attributes, array = read_node(location.path)
     return _node_images(location.path, attributes, array) or _nested_images(location, attributes)
 
 
@@ -79,7 +79,7 @@ def _nested_images(location: Location, attributes: Metadata) -> list[FileImage]:
             raise ReadFailure(
                 f"this is a Zarr group, not an image; name the array in it, such as {location.path}/0"
             )
-        series, _ = node_at(f"{location.path}/OME", required=False)
+        series, _ = read_node(f"{location.path}/OME", required=False)
         numbers = series.get("ome", series).get("series") or ["0"]
         return [image for number in numbers for image in images_at(location, str(number), images)]
     archive, inside = split_archive_path(location.path)
@@ -93,7 +93,7 @@ def _nested_images(location: Location, attributes: Metadata) -> list[FileImage]:
 
 
 def _child_images(child: Location) -> list[FileImage]:
-    return _node_images(child.path, *node_at(child.path, required=False), min_rank=2)
+    return _node_images(child.path, *read_node(child.path, required=False), min_rank=2)
 
 
 def _array_image(path: str, attributes: Metadata, array: Metadata) -> FileImage:
@@ -102,12 +102,12 @@ def _array_image(path: str, attributes: Metadata, array: Metadata) -> FileImage:
     images: list[ome.OmeImage] = []
     if parent and not parent.endswith(":/"):
         try:
-            images = ome.parse_multiscales(node_at(parent, required=False)[0])
+            images = ome.parse_multiscales(read_node(parent, required=False)[0])
         except NoResponseError:
             raise
         except ReadFailure:  # the parent of an array need not be readable
             pass
-    summary = f"{times(array['shape'])} {array.get('data_type') or array.get('dtype')}"
+    summary = f"{format_shape(array['shape'])} {array.get('data_type') or array.get('dtype')}"
     standalone = ome.OmeImage(name="", paths=[name_in_group], axes=[[]], channels=(), labels=False)
     image = next((image for image in images if name_in_group in image.paths), standalone)
     levels = [partial(_open_level, path, image.axes[list(image.paths).index(name_in_group)])]
@@ -123,10 +123,10 @@ def _array_image(path: str, attributes: Metadata, array: Metadata) -> FileImage:
 
 def _open_level(path: str, axes: Sequence[Axis]) -> Level:
     """Open an array; its dimension names apply if the image does not name its axes."""
-    attributes, metadata = node_at(path)
+    attributes, metadata = read_node(path)
     if metadata is None:
         raise ReadFailure(f"its level '{path.rpartition('/')[2]}' is not an array; copy the store again")
-    array = open_array(path, metadata)
+    array = open_zarr_array(path, metadata)
     rank = len(array.shape)
     names = metadata.get("dimension_names") or attributes.get("_ARRAY_DIMENSIONS") or []
     if len(axes) != rank:
@@ -134,7 +134,7 @@ def _open_level(path: str, axes: Sequence[Axis]) -> Level:
     return Level(array, axes, array.block)
 
 
-def open_array(path: str, metadata: Metadata) -> Any:
+def open_zarr_array(path: str, metadata: Metadata) -> Any:
     """Open an array, given its metadata, with tensorstore or zarr-python."""
     driver = "zarr3" if metadata.get("zarr_format") == 3 else "zarr"
     sharded = any(codec.get("name") == "sharding_indexed" for codec in metadata.get("codecs") or [])
@@ -147,7 +147,7 @@ def open_array(path: str, metadata: Metadata) -> Any:
         return ZarrPythonArray(path, metadata, key)
 
     try:
-        direct = partial(StoredArray, path, spec, key=key if sharded else None, sharded=sharded)
+        direct = partial(TensorstoreArray, path, spec, key=key if sharded else None, sharded=sharded)
         return open_chunked(path, direct, with_zarr_python)
     except ReadFailure as error:
         if not any(word in str(error).lower() for word in CODEC_ERROR_WORDS):
@@ -173,7 +173,7 @@ def chunk_keys(metadata: Metadata, first_voxel: Sequence[int]) -> list[str]:
     ]
 
 
-def node_at(path: str, required: bool = True) -> tuple[dict[str, Any], dict[str, Any] | None]:
+def read_node(path: str, required: bool = True) -> tuple[dict[str, Any], dict[str, Any] | None]:
     """Return the attributes of a Zarr group or array, and the array's metadata, which are None for a group.
 
     A folder without Zarr metadata counts as an empty group, as does a missing path unless `required`.

@@ -14,24 +14,24 @@ import numpy as np
 import tifffile
 from numpy.typing import NDArray
 
-from emdiffuse.config.units import UNITS
-from emdiffuse.imaging.warping import normalised
+from emdiffuse.config.units import NANOMETERS_BY_SPELLING
+from emdiffuse.imaging.warping import normalise_contrast
 from emdiffuse.readers import open_source
-from emdiffuse.readers.corrected import upright
+from emdiffuse.readers.corrected import as_upright
 from emdiffuse.readers.sizes import Size
-from emdiffuse.registration.figures import draw_field, overlay
-from emdiffuse.registration.pairs.pair import NotRegistered, register_pair
-from emdiffuse.registration.pairs.raft import Flow
-from emdiffuse.registration.pairs.register_pairs import averaged
+from emdiffuse.registration.figures import draw_pair_registration, overlay
+from emdiffuse.registration.pairs.pair import RegistrationError, register_pair
+from emdiffuse.registration.pairs.raft import OpticalFlow
+from emdiffuse.registration.pairs.register_pairs import bin_image
 from emdiffuse.runtime.errors import ConfigError, DataError
-from emdiffuse.runtime.files.atomic import scratch, write_json
-from emdiffuse.runtime.files.embedded import IMAGE_HISTORY, PROGRAM
-from emdiffuse.runtime.files.manifest import UNSEALED, seal
+from emdiffuse.runtime.files.atomic import scratch_folder, write_json
+from emdiffuse.runtime.files.embedded import IMAGE_HISTORY_TAG, PROGRAM
+from emdiffuse.runtime.files.manifest import CHECKSUM_PLACEHOLDER, write_checksums
 from emdiffuse.runtime.files.moving import move
-from emdiffuse.runtime.files.outputs import require_free
+from emdiffuse.runtime.files.outputs import require_replaceable_file
 from emdiffuse.runtime.files.replacing import set_aside
 from emdiffuse.runtime.progress import logger
-from emdiffuse.writers.stamps import if_stamped, stamp
+from emdiffuse.writers.stamps import make_stamp, stamp_to_check
 
 SIDECAR_SUFFIXES = ("flow.tif", "mask.tif", "json", "png")
 """Suffixes of the files written beside the warped image."""
@@ -57,27 +57,27 @@ def align(
         raise ConfigError(f"{out}: the aligned image is written as TIFF; choose a name that ends in .tif")
     sidecars = [f"{out.stem}.{ending}" for ending in SIDECAR_SUFFIXES]
     flow_name, mask_name, report_name, figure_name = sidecars
-    input_stamp = stamp(moving, out, kind="alignment")
+    input_stamp = make_stamp(moving, out, kind="alignment")
     for file in (out, *(out.with_name(name) for name in sidecars)):
-        require_free(file, [moving, fixed], if_stamped(file, input_stamp))
+        require_replaceable_file(file, [moving, fixed], stamp_to_check(file, input_stamp))
 
     # Register the images.
     source, _ = _read_image(moving)
     reference, reference_size = _read_image(fixed)
-    target = averaged(reference, scale)
+    target = bin_image(reference, scale)
     try:
-        result = register_pair(target, source, Flow(weights))
-    except NotRegistered as error:
+        result = register_pair(target, source, OpticalFlow(weights))
+    except RegistrationError as error:
         raise DataError(f"{moving}: cannot be aligned to {fixed}: {error}") from None
     displacement = result.quality["displacement"]
     ncc = result.quality["ncc"]
 
     # Write all files in a scratch folder, and then move them to their final paths.
-    with scratch(out) as folder:
+    with scratch_folder(out) as folder:
         tiff_options: dict[str, Any] = {
             "compression": "zlib",
             "software": PROGRAM,
-            "extratags": [(IMAGE_HISTORY, 2, None, UNSEALED, True)],
+            "extratags": [(IMAGE_HISTORY_TAG, 2, None, CHECKSUM_PLACEHOLDER, True)],
             **(
                 _resolution_options(voxel_size, scale=1)
                 if voxel_size
@@ -88,7 +88,7 @@ def align(
         tifffile.imwrite(folder / flow_name, result.displacement, **tiff_options)
         tifffile.imwrite(folder / mask_name, result.mask.astype(np.uint8) * 255, **tiff_options)
         for file in folder.iterdir():
-            seal(file)
+            write_checksums(file)
         report = {
             "program": PROGRAM,
             "stamp": str(input_stamp),
@@ -98,8 +98,11 @@ def align(
             **result.quality,
         }
         write_json(folder / report_name, report)
-        before, after = (overlay(normalised(image), normalised(target)) for image in (source, result.moving))
-        draw_field(moving.name, ncc, before, after, result.displacement, folder / figure_name)
+        before, after = (
+            overlay(normalise_contrast(image), normalise_contrast(target))
+            for image in (source, result.moving)
+        )
+        draw_pair_registration(moving.name, ncc, before, after, result.displacement, folder / figure_name)
         figure = out.with_name(figure_name)
         if figure.exists() and not figure.with_suffix(".json").exists():
             set_aside(figure)
@@ -121,13 +124,13 @@ def _resolution_options(size: Size | None, scale: int) -> dict[str, Any]:
     _, height, width = size or (None, None, None)
     if height is None or width is None:
         return {}
-    per_centimeter = tuple(UNITS["cm"] / (side * scale) for side in (width, height))
+    per_centimeter = tuple(NANOMETERS_BY_SPELLING["cm"] / (side * scale) for side in (width, height))
     return {"resolution": per_centimeter, "resolutionunit": "CENTIMETER"}
 
 
 def _read_image(path: Path) -> tuple[NDArray[Any], Size | None]:
     """Read one image (y, x), and its voxel size."""
-    source = upright(open_source(str(path)))
+    source = as_upright(open_source(str(path)))
     if source.shape[0] != 1:
         raise DataError(f"{path}: expected one image, but the file contains {source.shape[0]}")
     return source.read(0, 1)[0], source.voxel_size

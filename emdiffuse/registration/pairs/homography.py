@@ -15,8 +15,16 @@ import cv2
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.imaging.phase_correlation import integer_peak, phase_correlation, spectrum_of
-from emdiffuse.imaging.warping import Image, Map, Matrix, binned, mapped, normalised, smoothed
+from emdiffuse.imaging.phase_correlation import integer_peak, phase_correlation, windowed_spectrum
+from emdiffuse.imaging.warping import (
+    Image,
+    Matrix,
+    PositionMap,
+    apply_homography,
+    bin_image,
+    gaussian_blur,
+    normalise_contrast,
+)
 
 MAX_FEATURES = 4000
 """Maximum number of ORB features that are taken from an image."""
@@ -39,19 +47,21 @@ class Homography:
 
     def magnification(self, shape: tuple[int, ...]) -> float:
         """Return the ratio of lengths in the moving image to those in the fixed image of `shape` (y, x)."""
-        area = cv2.contourArea(mapped(self.matrix, _corners(shape)).T)
+        area = cv2.contourArea(apply_homography(self.matrix, _corners(shape)).T)
         return float(np.sqrt(area / np.prod(shape)))
 
 
-def shift_of(fixed: Image, moving: Image, binning: int = 2) -> NDArray[np.float64]:
+def estimate_shift(fixed: Image, moving: Image, binning: int = 2) -> NDArray[np.float64]:
     """Return the shift (y, x) at which ``moving(p + shift)`` matches ``fixed(p)``, to `binning` pixels."""
     padded = [2 * (max(a, b) // binning) for a, b in zip(fixed.shape, moving.shape, strict=True)]
-    first, second = (spectrum_of(binned(normalised(image), binning), padded) for image in (fixed, moving))
+    first, second = (
+        windowed_spectrum(bin_image(normalise_contrast(image), binning), padded) for image in (fixed, moving)
+    )
     surface = phase_correlation(first, second, band=(1.5, 16.0))
     return binning * integer_peak(surface).astype(np.float64)
 
 
-def homography_of(
+def estimate_homography(
     fixed: Image, moving: Image, prior: Matrix | None = None, max_distance: float = np.inf
 ) -> Homography | None:
     """Fit a homography to ORB features; return None if there are too few inliers.
@@ -64,7 +74,9 @@ def homography_of(
     )
     features = []
     for image in (fixed, moving):
-        grey = np.clip(128 + 127 * normalised(smoothed(image, SMOOTHING_SIGMA)), 0, 255).astype(np.uint8)
+        grey = np.clip(128 + 127 * normalise_contrast(gaussian_blur(image, SMOOTHING_SIGMA)), 0, 255).astype(
+            np.uint8
+        )
         features.append(orb.detectAndCompute(grey, None))
     if any(len(points) < MIN_INLIERS for points, _ in features):
         return None
@@ -75,7 +87,7 @@ def homography_of(
     source = np.array([fixed_keypoints[match.queryIdx].pt for match in matches])
     target = np.array([moving_keypoints[match.trainIdx].pt for match in matches])
     if prior is not None and len(source):
-        expected = mapped(prior, source[:, ::-1].T)[::-1].T
+        expected = apply_homography(prior, source[:, ::-1].T)[::-1].T
         near = np.hypot(*(target - expected).T) <= max_distance
         source = source[near]
         target = target[near]
@@ -95,7 +107,7 @@ def homography_of(
     return Homography(np.asarray(homography, np.float64), int(inliers.sum()))
 
 
-def _corners(shape: tuple[int, ...]) -> Map:
+def _corners(shape: tuple[int, ...]) -> PositionMap:
     """Return the corners (2, 4) of an image, in order around it."""
     height, width = shape
     return np.array([[0, 0, height, height], [0, width, width, 0]], np.float32)
@@ -103,7 +115,7 @@ def _corners(shape: tuple[int, ...]) -> Map:
 
 def _is_plausible(matrix: NDArray[Any], shape: tuple[int, ...]) -> bool:
     """Return whether a homography keeps a rectangle nearly rectangular, by its angles and sides."""
-    corners = mapped(matrix, _corners(shape)).astype(np.float64)
+    corners = apply_homography(matrix, _corners(shape)).astype(np.float64)
     sides = np.roll(corners, -1, axis=1) - corners
     lengths = np.hypot(*sides)
     stretches = lengths / np.tile(shape[::-1], 2)

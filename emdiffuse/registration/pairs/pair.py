@@ -25,29 +25,29 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.imaging.phase_correlation import correlate_patches, patch_spectra, peak
-from emdiffuse.imaging.refinement import refined
+from emdiffuse.imaging.phase_correlation import correlate_patches, patch_spectra, subpixel_peak
+from emdiffuse.imaging.refinement import refine_flow
 from emdiffuse.imaging.resampling import enlarge
 from emdiffuse.imaging.sampling import tissue_mask
 from emdiffuse.imaging.warping import (
     Image,
-    Map,
     Matrix,
-    composed,
+    PositionMap,
+    apply_homography,
+    compose_maps,
     correlation,
-    identity,
-    inside,
-    mapped,
-    smoothed,
+    gaussian_blur,
+    identity_map,
+    is_inside,
     translation,
     warp,
 )
-from emdiffuse.registration.pairs.homography import Homography, homography_of, shift_of
+from emdiffuse.registration.pairs.homography import Homography, estimate_homography, estimate_shift
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.stores.intensity import cast_to
 
 if TYPE_CHECKING:
-    from emdiffuse.registration.pairs.raft import Flow
+    from emdiffuse.registration.pairs.raft import OpticalFlow
 
 CORRELATION_SIGMA = 1.5
 """Sigma of the Gaussian before cross-correlation, in pixels, so that it compares structure, not noise."""
@@ -79,12 +79,12 @@ MIN_SHIFT = 0.05
 """Smallest global shift that is corrected, in pixels."""
 
 
-class NotRegistered(DataError):
+class RegistrationError(DataError):
     """Raised if a pair cannot be registered; the message is the reason, without the pair's name."""
 
 
 @dataclass(frozen=True)
-class Limits:
+class RegistrationLimits:
     """Thresholds for refusing a pair.
 
     * correlation: minimum correlation after registration.
@@ -96,7 +96,7 @@ class Limits:
 
 
 @dataclass
-class Registered:
+class RegisteredPair:
     """A registered pair, on the grid of the fixed image.
 
     * moving: the warped image, in its original type.
@@ -107,43 +107,48 @@ class Registered:
 
     moving: NDArray[Any]
     mask: NDArray[np.bool_]
-    displacement: Map
+    displacement: PositionMap
     quality: dict[str, Any]
 
-    def positions(self, scale: int) -> Map:
+    def positions(self, scale: int) -> PositionMap:
         """Return the map for images with `scale` times as many pixels a side."""
         displacement = scale * enlarge(self.displacement, scale)
-        return identity(displacement.shape[1:]) + displacement
+        return identity_map(displacement.shape[1:]) + displacement
 
-    def likeness_to(self, fixed: NDArray[Any]) -> tuple[float, float]:
+    def intensity_fit_to(self, fixed: NDArray[Any]) -> tuple[float, float]:
         """Return the gain and the offset that match the warped image to the fixed one."""
         region = tuple(slice(side) for side in self.mask.shape)
         return fit_intensity(self.moving, fixed[region], self.mask)
 
 
 def register_pair(
-    fixed: NDArray[Any], moving: NDArray[Any], flow: Flow, limits: Limits = Limits()
-) -> Registered:
-    """Register a moving image (y, x) to a fixed one, or raise `NotRegistered` with the reason.
+    fixed: NDArray[Any],
+    moving: NDArray[Any],
+    flow: OpticalFlow,
+    limits: RegistrationLimits = RegistrationLimits(),
+) -> RegisteredPair:
+    """Register a moving image (y, x) to a fixed one, or raise `RegistrationError` with the reason.
 
     Types and ranges are arbitrary, and sizes may differ slightly.
     """
     target = _as_valid_image(fixed)
     source = _as_valid_image(moving)
-    positions = identity(target.shape)
+    positions = identity_map(target.shape)
     everywhere = np.ones(target.shape, np.bool_)
     before = _warped_correlation(target, source, positions)
 
     # Fit one homography, which tells whether the images show the same field.
     coarse = coarse_homography(target, source)
-    coarse_map = mapped(coarse.matrix, positions)
+    coarse_map = apply_homography(coarse.matrix, positions)
     magnification = coarse.magnification(target.shape)
     after_coarse = _warped_correlation(target, source, coarse_map)
     factor = max(magnification, 1 / magnification)
     if coarse.inliers and factor > MAX_MAGNIFICATION_RATIO:
-        raise NotRegistered(f"the images differ in magnification by a factor of {factor:.2f}")
+        raise RegistrationError(f"the images differ in magnification by a factor of {factor:.2f}")
     if after_coarse < limits.correlation:
-        raise NotRegistered(f"the images do not show the same field (correlation at most {after_coarse:.2f})")
+        raise RegistrationError(
+            f"the images do not show the same field (correlation at most {after_coarse:.2f})"
+        )
 
     # Refine it by the flow in the tissue, unless that makes the images less alike.
     tissue = tissue_mask(target) & tissue_mask(warp(source, coarse_map))
@@ -152,13 +157,13 @@ def register_pair(
     final_map, covered, quality = _register_tiles(target, source, tissue, coarse, flow)
     reasons = _describe_dropped_tiles(quality["tiles"])
     if not covered[tissue].any():
-        raise NotRegistered(f"no part can be registered ({reasons})")
+        raise RegistrationError(f"no part can be registered ({reasons})")
     after = _warped_correlation(target, source, final_map, covered)
     if after < after_coarse:
         final_map = coarse_map
         covered = everywhere
         after = after_coarse
-    mask = covered & inside(final_map, source.shape)
+    mask = covered & is_inside(final_map, source.shape)
     ncc = {"before": before, "homography": after_coarse, "after": after}
     quality |= {
         "ncc": ncc,
@@ -179,17 +184,17 @@ def register_pair(
         if np.hypot(*shift) < MIN_SHIFT or after < before:
             ncc["after"] = before
             quality |= {"changed": False, "rejected": 0.0}
-            return Registered(moving.copy(), everywhere, np.zeros_like(positions), quality)
-        mask = inside(final_map, source.shape)
+            return RegisteredPair(moving.copy(), everywhere, np.zeros_like(positions), quality)
+        mask = is_inside(final_map, source.shape)
         quality |= _displacement_summary(final_map - positions, mask, tissue)
     if quality["rejected"] > limits.rejected:
-        raise NotRegistered(f"{quality['rejected']:.0%} of the pixels cannot be registered ({reasons})")
+        raise RegistrationError(f"{quality['rejected']:.0%} of the pixels cannot be registered ({reasons})")
     warped = cast_to(warp(source, final_map), moving.dtype)
-    return Registered(warped, mask, final_map - positions, {**quality, "changed": True})
+    return RegisteredPair(warped, mask, final_map - positions, {**quality, "changed": True})
 
 
 def _displacement_summary(
-    displacement: Map, mask: NDArray[np.bool_], tissue: NDArray[np.bool_]
+    displacement: PositionMap, mask: NDArray[np.bool_], tissue: NDArray[np.bool_]
 ) -> dict[str, Any]:
     """Return how far a map moves pixels, and the fraction of the tissue that is masked."""
     sizes = np.hypot(*displacement)[mask] if mask.any() else np.zeros(1)
@@ -202,34 +207,34 @@ def _displacement_summary(
 
 def check_pair(
     fixed: NDArray[Any], moving: NDArray[Any], tolerance: float, least_correlation: float
-) -> Registered:
-    """Measure a pair without warping it; raise `NotRegistered` if it is shifted or uncorrelated.
+) -> RegisteredPair:
+    """Measure a pair without warping it; raise `RegistrationError` if it is shifted or uncorrelated.
 
     `tolerance` is the largest shift that is accepted, in pixels.
     """
     box = tuple(slice(side) for side in np.minimum(fixed.shape, moving.shape))
     target = _as_valid_image(fixed[box])
     source = _as_valid_image(moving[box])
-    positions = identity(target.shape)
+    positions = identity_map(target.shape)
     ncc = _warped_correlation(target, source, positions)
     surface = correlate_patches(patch_spectra(target), patch_spectra(source)).sum(axis=0)
-    distance = float(np.hypot(*peak(surface)))
+    distance = float(np.hypot(*subpixel_peak(surface)))
     if ncc < least_correlation:
-        raise NotRegistered(f"the images do not show the same field (correlation {ncc:.2f})")
+        raise RegistrationError(f"the images do not show the same field (correlation {ncc:.2f})")
     if distance > tolerance:
-        raise NotRegistered(
+        raise RegistrationError(
             f"the images are shifted by {distance:.1f} pixels, more than `alignment.tolerance`"
         )
     sizes = {"median": distance, "percentile_95": distance}
     quality = {"ncc": {"before": ncc, "after": ncc}, "displacement": sizes, "rejected": 0.0, "changed": False}
-    return Registered(moving[box], np.ones(target.shape, np.bool_), np.zeros_like(positions), quality)
+    return RegisteredPair(moving[box], np.ones(target.shape, np.bool_), np.zeros_like(positions), quality)
 
 
 def _as_valid_image(image: NDArray[Any]) -> Image:
     """Return an image as float32, refusing blank and non-finite ones."""
     values = image.astype(np.float32)
     if not np.isfinite(values).all() or np.ptp(values) == 0:
-        raise NotRegistered("one of the images is blank, or not finite")
+        raise RegistrationError("one of the images is blank, or not finite")
     return values
 
 
@@ -239,37 +244,42 @@ def _describe_dropped_tiles(tiles: dict[str, Any]) -> str:
 
 
 def _warped_correlation(
-    fixed: Image, moving: Image, positions: Map, valid: NDArray[np.bool_] | None = None
+    fixed: Image, moving: Image, positions: PositionMap, valid: NDArray[np.bool_] | None = None
 ) -> float:
     """Return the correlation of the smoothed images where they overlap; 0 if the overlap is too small."""
-    known = inside(positions, moving.shape)
+    known = is_inside(positions, moving.shape)
     if valid is not None:
         known &= valid
     if known.mean() < MIN_OVERLAP_FRACTION:
         return 0.0
     return correlation(
-        smoothed(fixed, CORRELATION_SIGMA), smoothed(warp(moving, positions), CORRELATION_SIGMA), known
+        gaussian_blur(fixed, CORRELATION_SIGMA),
+        gaussian_blur(warp(moving, positions), CORRELATION_SIGMA),
+        known,
     )
 
 
 def coarse_homography(fixed: Image, moving: Image) -> Homography:
     """Return the best of no movement, the shift, and the homography near the shift or anywhere."""
-    positions = identity(fixed.shape)
-    shift = translation(shift_of(fixed, moving))
+    positions = identity_map(fixed.shape)
+    shift = translation(estimate_shift(fixed, moving))
     candidates = [Homography(np.eye(3), inliers=0), Homography(shift, inliers=0)]
-    if fitted := homography_of(fixed, moving, shift, MAX_MATCH_DISTANCE) or homography_of(fixed, moving):
+    if fitted := estimate_homography(fixed, moving, shift, MAX_MATCH_DISTANCE) or estimate_homography(
+        fixed, moving
+    ):
         candidates.append(fitted)
     scores = [
-        _warped_correlation(fixed, moving, mapped(candidate.matrix, positions)) for candidate in candidates
+        _warped_correlation(fixed, moving, apply_homography(candidate.matrix, positions))
+        for candidate in candidates
     ]
     return candidates[int(np.argmax(scores))]
 
 
 def _register_tiles(
-    fixed: Image, moving: Image, tissue: NDArray[np.bool_], coarse: Homography, flow: Flow
-) -> tuple[Map, NDArray[np.bool_], dict[str, Any]]:
+    fixed: Image, moving: Image, tissue: NDArray[np.bool_], coarse: Homography, flow: OpticalFlow
+) -> tuple[PositionMap, NDArray[np.bool_], dict[str, Any]]:
     """Return the map, the mask of trusted pixels, and counts of tiles."""
-    positions = mapped(coarse.matrix, identity(fixed.shape))
+    positions = apply_homography(coarse.matrix, identity_map(fixed.shape))
     displacement = np.zeros(positions.shape)
     total_weight = np.zeros(fixed.shape)
     disagreement = np.zeros(fixed.shape)
@@ -283,7 +293,7 @@ def _register_tiles(
             tile_map, mismatch = _register_tile(
                 fixed[box], moving, tissue[box], coarse.matrix @ translation(corner), flow
             )
-        except NotRegistered as error:
+        except RegistrationError as error:
             dropped[str(error)] += 1
             continue
         weight = _blending_weights(mismatch.shape)
@@ -319,50 +329,52 @@ def _blending_weights(shape: tuple[int, ...]) -> NDArray[np.float64]:
 
 
 def _register_tile(
-    fixed: Image, moving: Image, tissue: NDArray[np.bool_], matrix: Matrix, flow: Flow
-) -> tuple[Map, Image]:
-    """Return the map of a tile and its forward-backward disagreement, or raise `NotRegistered`.
+    fixed: Image, moving: Image, tissue: NDArray[np.bool_], matrix: Matrix, flow: OpticalFlow
+) -> tuple[PositionMap, Image]:
+    """Return the map of a tile and its forward-backward disagreement, or raise `RegistrationError`.
 
     `fixed` is the tile, `moving` the whole image, and `matrix` the homography between them.
     """
-    positions = identity(fixed.shape)
-    valid = inside(mapped(matrix, positions), moving.shape)
+    positions = identity_map(fixed.shape)
+    valid = is_inside(apply_homography(matrix, positions), moving.shape)
     if valid.mean() < MIN_OVERLAP_FRACTION:
-        raise NotRegistered("outside the other image")
+        raise RegistrationError("outside the other image")
     valid_tissue = valid & tissue
     if not valid_tissue.any():
-        return mapped(matrix, positions), np.zeros(fixed.shape, np.float32)
+        return apply_homography(matrix, positions), np.zeros(fixed.shape, np.float32)
 
     # Compute the flow in both directions, whose sum should vanish.
     matrix, before = _refit_homography(fixed, moving, matrix)
-    warped = warp(moving, mapped(matrix, positions))
+    warped = warp(moving, apply_homography(matrix, positions))
     if min(np.ptp(fixed), np.ptp(warped)) == 0:
-        raise NotRegistered("blank")
-    forward = refined(fixed, warped, flow(fixed, warped))
-    backward = refined(warped, fixed, flow(warped, fixed))
-    mismatch = np.hypot(*(forward + composed(positions + forward, backward)))
+        raise RegistrationError("blank")
+    forward = refine_flow(fixed, warped, flow(fixed, warped))
+    backward = refine_flow(warped, fixed, flow(warped, fixed))
+    mismatch = np.hypot(*(forward + compose_maps(positions + forward, backward)))
     mismatch = np.where(valid_tissue, mismatch, 0).astype(np.float32)
     if np.median(mismatch[valid_tissue]) > MAX_TILE_DISAGREEMENT:
-        raise NotRegistered("forward and backward flow disagree")
+        raise RegistrationError("forward and backward flow disagree")
 
     # Beyond the edge of the tissue, the flow fades into its median.
-    weight = np.minimum(2 * smoothed(tissue.astype(np.float32), BROAD_SIGMA), 1)
+    weight = np.minimum(2 * gaussian_blur(tissue.astype(np.float32), BROAD_SIGMA), 1)
     median_flow = np.median(forward[:, valid_tissue], axis=1)[:, None, None]
     faded = (weight * forward + (1 - weight) * median_flow).astype(np.float32)
-    tile_map = mapped(matrix, positions + faded)
+    tile_map = apply_homography(matrix, positions + faded)
     if _warped_correlation(fixed, moving, tile_map) < before - MIN_CORRELATION_GAIN:
-        raise NotRegistered("the flow does not make the images more similar")
+        raise RegistrationError("the flow does not make the images more similar")
     return tile_map, mismatch
 
 
 def _refit_homography(fixed: Image, moving: Image, matrix: Matrix) -> tuple[Matrix, float]:
     """Return the better of the given and the tile's own homography, and the correlation with it."""
-    positions = identity(fixed.shape)
-    score = _warped_correlation(fixed, moving, mapped(matrix, positions))
-    local = homography_of(fixed, warp(moving, mapped(matrix, positions)), np.eye(3), MAX_TILE_MATCH_DISTANCE)
+    positions = identity_map(fixed.shape)
+    score = _warped_correlation(fixed, moving, apply_homography(matrix, positions))
+    local = estimate_homography(
+        fixed, warp(moving, apply_homography(matrix, positions)), np.eye(3), MAX_TILE_MATCH_DISTANCE
+    )
     if local is not None:
         refitted = matrix @ local.matrix
-        refitted_score = _warped_correlation(fixed, moving, mapped(refitted, positions))
+        refitted_score = _warped_correlation(fixed, moving, apply_homography(refitted, positions))
         if refitted_score > score + MIN_CORRELATION_GAIN:
             return refitted, refitted_score
     return matrix, score
@@ -374,7 +386,7 @@ def fit_intensity(
     """Fit the gain and offset that match an image to a registered one, smoothed to ignore noise."""
     valid = slice(None) if mask is None or not mask.any() else mask
     broad, target = (
-        smoothed(values.astype(np.float32), BROAD_SIGMA)[valid].ravel() for values in (image, other)
+        gaussian_blur(values.astype(np.float32), BROAD_SIGMA)[valid].ravel() for values in (image, other)
     )
     contrast, brightness = np.polyfit(broad, target, 1)
     return float(contrast), float(brightness)

@@ -20,46 +20,48 @@ from numpy.typing import NDArray
 from safetensors.torch import load_file
 from torch import Tensor
 
-from emdiffuse.core.boxes import ceil_to
-from emdiffuse.imaging.warping import normalised
+from emdiffuse.core.boxes import round_up_to_multiple
+from emdiffuse.imaging.warping import normalise_contrast
 from emdiffuse.models.devices import resolve_device
-from emdiffuse.registration.provenance import file_of_weights
+from emdiffuse.registration.provenance import weights_file
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.extras import require_torchvision
 
 MIN_IMAGE_SIDE = 128
 """Minimum height and width for the network's coarsest level; smaller images are padded."""
-UPDATES = 12
+FLOW_ITERATIONS = 12
 """Number of flow iterations."""
 RAFT_PURPOSE = "The optical flow that aligns images"
 """The subject of the error message if torchvision is missing."""
 
 
-class Flow:
+class OpticalFlow:
     """Optical flow by RAFT, with the weights "shipped", "torchvision", or those of a file."""
 
     def __init__(self, weights: str = "shipped") -> None:
         device = resolve_device("auto")
         self.device = torch.device(device if device.startswith("cuda") else "cpu")
-        self.network = load(weights).eval().to(self.device)
+        self.network = load_raft(weights).eval().to(self.device)
 
     def __call__(self, fixed: NDArray[np.floating], moving: NDArray[np.floating]) -> NDArray[np.float32]:
         """Return the flow (2, y, x) from one image (y, x) to another of the same shape."""
         height, width = fixed.shape
-        pair = as_input(np.stack([normalised(image) for image in (fixed, moving)])).to(self.device)
-        below, right = (max(MIN_IMAGE_SIDE, ceil_to(n, 8)) - n for n in fixed.shape)
+        pair = as_network_input(np.stack([normalise_contrast(image) for image in (fixed, moving)])).to(
+            self.device
+        )
+        below, right = (max(MIN_IMAGE_SIDE, round_up_to_multiple(n, 8)) - n for n in fixed.shape)
         pair = torch.nn.functional.pad(pair, (0, right, 0, below), mode="replicate")
         with torch.inference_mode():
-            flow = self.network(pair[:1], pair[1:], num_flow_updates=UPDATES)[-1]
+            flow = self.network(pair[:1], pair[1:], num_flow_updates=FLOW_ITERATIONS)[-1]
         return np.ascontiguousarray(flow[0, :, :height, :width].flip(0).cpu().numpy())
 
 
-def as_input(images: NDArray[np.float32]) -> Tensor:
+def as_network_input(images: NDArray[np.float32]) -> Tensor:
     """Return normalised images (n, y, x) as the network's input (n, 3, y, x)."""
     return torch.from_numpy(images)[:, None].expand(-1, 3, -1, -1).contiguous()
 
 
-def load(weights: str) -> torch.nn.Module:
+def load_raft(weights: str) -> torch.nn.Module:
     """Return the network with the given weights; see the module for their names."""
     if weights == "torchvision":
         require_torchvision(RAFT_PURPOSE)
@@ -72,11 +74,11 @@ def load(weights: str) -> torch.nn.Module:
                 f"weights 'torchvision' cannot be downloaded ({error}); use 'shipped', or the path of a file"
             ) from None
         return _network_from_state(dict(state), weights)
-    path = file_of_weights(weights)
+    path = weights_file(weights)
     return _network_from_state(_read_weights(path), str(path))
 
 
-def build(large: bool = False) -> torch.nn.Module:
+def build_raft(large: bool = False) -> torch.nn.Module:
     """Return RAFT, small or large, with random weights."""
     require_torchvision(RAFT_PURPOSE)
     from torchvision.models.optical_flow import raft_large, raft_small
@@ -103,7 +105,7 @@ def _read_weights(path: Path) -> dict[str, Tensor]:
 def _network_from_state(state: Mapping[str, Tensor], where: str) -> torch.nn.Module:
     """Build the network that a state dictionary belongs to."""
     state = {name: value.float() for name, value in state.items()}
-    network = build(large=any(name.startswith("mask_predictor") for name in state))
+    network = build_raft(large=any(name.startswith("mask_predictor") for name in state))
     try:
         network.load_state_dict(state)
     except RuntimeError:

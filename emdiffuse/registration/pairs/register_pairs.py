@@ -20,30 +20,30 @@ from numpy.typing import NDArray
 from emdiffuse.config import Alignment
 from emdiffuse.imaging.resampling import block_means
 from emdiffuse.imaging.warping import warp
-from emdiffuse.registration.figures import Colors, draw_field, draw_gallery, overlay
+from emdiffuse.registration.figures import RgbImage, draw_gallery, draw_pair_registration, overlay
 from emdiffuse.registration.pairs.pair import (
-    Limits,
-    NotRegistered,
-    Registered,
+    RegisteredPair,
+    RegistrationError,
+    RegistrationLimits,
     check_pair,
     register_pair,
 )
-from emdiffuse.registration.provenance import link_of_weights
+from emdiffuse.registration.provenance import weights_provenance
 from emdiffuse.runtime.errors import DataError
-from emdiffuse.runtime.files.atomic import replaced, write_json
+from emdiffuse.runtime.files.atomic import atomic_folder, write_json
 from emdiffuse.runtime.files.embedded import PROGRAM
-from emdiffuse.runtime.files.outputs import require_free
+from emdiffuse.runtime.files.outputs import require_replaceable_file
 from emdiffuse.runtime.progress import logger, progress
-from emdiffuse.stores.array import link, write_plane
-from emdiffuse.stores.facts import PairField, VolumeFacts, require_made
-from emdiffuse.stores.intensity import cast_to, to_unit
+from emdiffuse.stores.array import link_array, write_plane
+from emdiffuse.stores.facts import PairField, VolumeMetadata, require_provenance
+from emdiffuse.stores.intensity import cast_to, to_network_units
 from emdiffuse.stores.pairs import PairStore, finish_pairs, open_pairs
-from emdiffuse.stores.provenance import Link, made_by
-from emdiffuse.stores.volume import write_image
+from emdiffuse.stores.provenance import Provenance, stage_provenance
+from emdiffuse.stores.volume import write_image_metadata
 
 PREVIEW_PAIRS = 4
 """Number of pairs in the figure of a dataset."""
-RegistrationMethod = Callable[[NDArray[Any], NDArray[Any]], Registered]
+RegistrationMethod = Callable[[NDArray[Any], NDArray[Any]], RegisteredPair]
 
 
 def register_pairs(store: Path, alignment: Alignment, out: Path, quality: Path, figure: Path) -> None:
@@ -59,21 +59,21 @@ def register_pairs(store: Path, alignment: Alignment, out: Path, quality: Path, 
     provenance = _provenance(pairs, alignment)
     figures = {field.group: figure.with_suffix("") / f"{field.group}.png" for field in pairs.fields}
     for path in figures.values():
-        require_free(path)
+        require_replaceable_file(path)
     fields: list[PairField] = []
-    previews: list[tuple[float, list[tuple[str, Colors]]]] = []
-    with replaced(out, [store]) as temporary:
+    previews: list[tuple[float, list[tuple[str, RgbImage]]]] = []
+    with atomic_folder(out, [store]) as temporary:
         # Register, write and draw each pair.
         for field in progress(pairs.fields, len(pairs.fields), "registration", "pair"):
             scan, clean = (pairs.image(field, role).array[:, :, :][0] for role in ("moving", "fixed"))
-            target = averaged(clean, pairs.scale)
+            target = bin_image(clean, pairs.scale)
             result = None
             try:
                 result = register(scan, target)
                 entry = field.but(quality=result.quality)
                 if alignment.equal_brightness:
-                    entry = entry.but(likeness=result.likeness_to(scan))
-            except NotRegistered as error:
+                    entry = entry.but(likeness=result.intensity_fit_to(scan))
+            except RegistrationError as error:
                 entry = field.but(excluded=str(error))
                 logger.warning("%s: %s: %s; excluded from training", store, field.name, error)
             _write_field(temporary / field.group, pairs, entry, result)
@@ -114,31 +114,35 @@ def registration_method(alignment: Alignment) -> RegistrationMethod:
         return lambda fixed, moving: check_pair(
             fixed, moving, alignment.tolerance, alignment.least_correlation
         )
-    from emdiffuse.registration.pairs.raft import Flow  # imports torch, which checking does not need
+    from emdiffuse.registration.pairs.raft import OpticalFlow  # imports torch, which checking does not need
 
-    flow = Flow(alignment.weights)
-    limits = Limits(alignment.least_correlation)
+    flow = OpticalFlow(alignment.weights)
+    limits = RegistrationLimits(alignment.least_correlation)
     return lambda fixed, moving: register_pair(fixed, moving, flow, limits)
 
 
-def _provenance(pairs: PairStore, alignment: Alignment) -> Link:
+def _provenance(pairs: PairStore, alignment: Alignment) -> Provenance:
     """Return the provenance of registered pairs: how they are warped, and which are excluded."""
     settings = {"kind": "pairs", "least_correlation": alignment.least_correlation}
     if alignment.equal_brightness:
         settings["equal_brightness"] = True
     name = pairs.facts.dataset or ""
-    input_provenance = require_made(pairs.facts, pairs.path)
+    input_provenance = require_provenance(pairs.facts, pairs.path)
     if alignment.method == "check":
-        return made_by("register", name, {**settings, "tolerance": alignment.tolerance}, input_provenance)
-    return made_by("register", name, settings, input_provenance, link_of_weights(alignment.weights))
+        return stage_provenance(
+            "register", name, {**settings, "tolerance": alignment.tolerance}, input_provenance
+        )
+    return stage_provenance(
+        "register", name, settings, input_provenance, weights_provenance(alignment.weights)
+    )
 
 
-def averaged(image: NDArray[Any], scale: int) -> NDArray[Any]:
+def bin_image(image: NDArray[Any], scale: int) -> NDArray[Any]:
     """Bin an image (y, x) to pixels `scale` times as large; a remainder at the end is dropped."""
     return image if scale == 1 else block_means(image.astype(np.float32), scale)
 
 
-def _write_field(group: Path, pairs: PairStore, field: PairField, result: Registered | None) -> None:
+def _write_field(group: Path, pairs: PairStore, field: PairField, result: RegisteredPair | None) -> None:
     """Write the images of a field, unchanged ones by hard links, and the mask if any."""
     moved = result if result is not None and result.quality["changed"] else None
     for role in ("moving", "fixed"):
@@ -147,15 +151,15 @@ def _write_field(group: Path, pairs: PairStore, field: PairField, result: Regist
             clean = image.array[:, :, :][0]
             write_plane(group / role / "0", cast_to(warp(clean, moved.positions(pairs.scale)), clean.dtype))
         else:
-            link(image.array.path, group / role / "0")
+            link_array(image.array.path, group / role / "0")
         metadata = image.facts.but(stage="register")
-        write_image(group / role, field.name, image.voxel_size, metadata, image.translation)
+        write_image_metadata(group / role, field.name, image.voxel_size, metadata, image.translation)
     if moved:
         fixed = pairs.image(field, "fixed")
         mask = moved.mask.repeat(pairs.scale, 0).repeat(pairs.scale, 1).astype(np.uint8)
         write_plane(group / "mask" / "0", mask)
-        metadata = VolumeFacts(stage="register", kind="images", dataset=pairs.facts.dataset)
-        write_image(group / "mask", field.name, fixed.voxel_size, metadata, fixed.translation)
+        metadata = VolumeMetadata(stage="register", kind="images", dataset=pairs.facts.dataset)
+        write_image_metadata(group / "mask", field.name, fixed.voxel_size, metadata, fixed.translation)
 
 
 def _draw_overlays(
@@ -163,19 +167,19 @@ def _draw_overlays(
     field: PairField,
     clean: NDArray[Any],
     scan: NDArray[Any],
-    result: Registered | None,
+    result: RegisteredPair | None,
     path: Path,
-) -> list[tuple[str, Colors]]:
+) -> list[tuple[str, RgbImage]]:
     """Draw a field, and return its overlays with titles."""
     ranges = {role: pairs.image(field, role).intensity.at(0) for role in ("moving", "fixed")}
-    source = to_unit(scan, ranges["moving"])
-    before = overlay(source, to_unit(clean, ranges["fixed"]))
+    source = to_network_units(scan, ranges["moving"])
+    before = overlay(source, to_network_units(clean, ranges["fixed"]))
     if result is None:
         return [(f"{field.name}: excluded", before)] * 2
     ncc = result.quality["ncc"]
-    after = overlay(source, to_unit(result.moving, ranges["fixed"]))
+    after = overlay(source, to_network_units(result.moving, ranges["fixed"]))
     after[~result.mask] = 1
-    draw_field(field.name, ncc, before, after, result.displacement, path)
+    draw_pair_registration(field.name, ncc, before, after, result.displacement, path)
     return [
         (f"{field.name}: before ({ncc['before']:.3f})", before),
         (f"after ({ncc['after']:.3f})", after),

@@ -17,34 +17,38 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.acquisition.intensities.statistics import Statistics
+from emdiffuse.acquisition.intensities.statistics import StackStatistics
 from emdiffuse.config import Alignment
 from emdiffuse.imaging.fill import inner_rectangle
-from emdiffuse.imaging.warping import inside, resample
-from emdiffuse.registration.pairs.pair import NotRegistered
-from emdiffuse.registration.pairs.register_pairs import averaged, registration_method
-from emdiffuse.registration.provenance import split_links
+from emdiffuse.imaging.warping import is_inside, resample
+from emdiffuse.registration.pairs.pair import RegistrationError
+from emdiffuse.registration.pairs.register_pairs import bin_image, registration_method
+from emdiffuse.registration.provenance import split_provenance
 from emdiffuse.runtime.errors import DataError
-from emdiffuse.runtime.files.atomic import replaced
+from emdiffuse.runtime.files.atomic import atomic_folder
 from emdiffuse.runtime.progress import logger, progress
 from emdiffuse.stores.array import create_image_array
-from emdiffuse.stores.facts import VolumeFacts, require_made
+from emdiffuse.stores.facts import VolumeMetadata, require_provenance
 from emdiffuse.stores.intensity import cast_to
 from emdiffuse.stores.pairs import PairStore, open_pairs
-from emdiffuse.stores.provenance import reuse
-from emdiffuse.stores.volume import Volume, write_image
+from emdiffuse.stores.provenance import reuse_if_current
+from emdiffuse.stores.volume import Volume, write_image_metadata
 
 
 def split_pairs(store: Path, alignment: Alignment, inputs: Path, truths: Path) -> None:
     """Write the inputs of an acquired store of pairs, and their registered clean images, as two stacks."""
     pairs = open_pairs(store)
     name = pairs.facts.dataset or ""
-    input_provenance, truth_provenance = split_links(name, alignment, require_made(pairs.facts, store))
-    if reuse(inputs, lambda: input_provenance) and reuse(truths, lambda: truth_provenance):
+    input_provenance, truth_provenance = split_provenance(
+        name, alignment, require_provenance(pairs.facts, store)
+    )
+    if reuse_if_current(inputs, lambda: input_provenance) and reuse_if_current(
+        truths, lambda: truth_provenance
+    ):
         return
     with (
-        replaced(inputs, [store]) as new_inputs,
-        replaced(truths, [store]) as new_truths,
+        atomic_folder(inputs, [store]) as new_inputs,
+        atomic_folder(truths, [store]) as new_truths,
         TemporaryDirectory(dir=new_truths) as scratch,
     ):
         # Register each pair, and keep its images on disk.
@@ -72,8 +76,8 @@ def split_pairs(store: Path, alignment: Alignment, inputs: Path, truths: Path) -
         common: dict[str, Any] = {"stage": "register", "kind": "images", "dataset": name}
         common |= {"sources": pairs.facts.sources, "alignment": {"conclusion": conclusion, "pairs": names}}
         for role, out, metadata in (
-            ("moving", new_inputs, VolumeFacts(**common, made=input_provenance)),
-            ("fixed", new_truths, VolumeFacts(**common, made=truth_provenance, overlap=overlap)),
+            ("moving", new_inputs, VolumeMetadata(**common, made=input_provenance)),
+            ("fixed", new_truths, VolumeMetadata(**common, made=truth_provenance, overlap=overlap)),
         ):
             files = [Path(scratch, f"{role}{number}.npy") for number in range(len(names))]
             _write_stack(out, files, pairs.image(pairs.fields[0], role), metadata)
@@ -89,17 +93,17 @@ def _registered_pairs(
     for field in progress(pairs.fields, len(pairs.fields), "registration", "pair"):
         image, clean = (pairs.image(field, role).array[:, :, :][0] for role in ("moving", "fixed"))
         try:
-            result = register(image, averaged(clean, scale))
-        except NotRegistered as error:
+            result = register(image, bin_image(clean, scale))
+        except RegistrationError as error:
             logger.warning("%s: %s: %s; it is neither restored nor scored", pairs.path, field.name, error)
             continue
         positions = result.positions(scale)[:, : height * scale, : width * scale]
         truth = resample(clean, positions)
         if alignment.equal_brightness:
-            gain, offset = result.likeness_to(image)
+            gain, offset = result.intensity_fit_to(image)
             truth = gain * truth + np.float32(offset)
         distance = float(np.median(np.hypot(*result.displacement))) * scale
-        mask = inside(positions, clean.shape)
+        mask = is_inside(positions, clean.shape)
         yield field.name, image[:height, :width], cast_to(truth, clean.dtype), mask, distance
 
 
@@ -115,9 +119,9 @@ def _conclusion(
     )
 
 
-def _write_stack(out: Path, files: list[Path], template: Volume, metadata: VolumeFacts) -> None:
+def _write_stack(out: Path, files: list[Path], template: Volume, metadata: VolumeMetadata) -> None:
     """Write saved images as one stack, with the voxel size and contrast of one of them."""
-    statistics = Statistics(template.array.dtype)
+    statistics = StackStatistics(template.array.dtype)
     for file in files:
         image = np.load(file)
         statistics.add_image(image)
@@ -126,4 +130,4 @@ def _write_stack(out: Path, files: list[Path], template: Volume, metadata: Volum
         array[box] = np.stack([np.array(np.load(file, mmap_mode="r")[box[1:]]) for file in files[box[0]]])
     name = metadata.dataset or ""
     intensity = statistics.intensity(name, images=True, invert=template.intensity.invert)
-    write_image(out, name, template.voxel_size, metadata.but(intensity=intensity))
+    write_image_metadata(out, name, template.voxel_size, metadata.but(intensity=intensity))

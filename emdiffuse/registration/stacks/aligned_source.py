@@ -1,8 +1,8 @@
 """A view of a stack that applies its alignment transforms on reading.
 
 Each pixel is interpolated once from the stored slice, independently of the region that is read. Unmoved
-slices are returned unchanged. Outside a slice its edge is repeated for `EDGE_MARGIN` pixels; beyond that,
-pixels are 0, or NaN in a masked source. Labels take the value of the nearest pixel.
+slices are returned unchanged. Outside a slice its edge is repeated for `EDGE_MARGIN_PIXELS` pixels; beyond
+that, pixels are 0, or NaN in a masked source. Labels take the value of the nearest pixel.
 """
 
 from __future__ import annotations
@@ -15,29 +15,38 @@ import cv2
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.core.boxes import cells_in, intersect, relative_to
-from emdiffuse.imaging.fill import RUN, fill
+from emdiffuse.core.boxes import intersect, overlapping_cells, relative_to
+from emdiffuse.imaging.fill import MIN_RUN_LENGTH, fill_mask
 from emdiffuse.imaging.morphology import dilate
-from emdiffuse.imaging.warping import STEPS, TAPS, Image, Map, gradient_of, resample, shifted, warp
+from emdiffuse.imaging.warping import (
+    MAX_KERNEL_RADIUS,
+    SUBPIXEL_STEPS,
+    Image,
+    PositionMap,
+    morphological_gradient,
+    resample,
+    resample_shifted,
+    warp,
+)
 from emdiffuse.readers.base import Source
-from emdiffuse.readers.canvas import EDGE_MARGIN
+from emdiffuse.readers.canvas import EDGE_MARGIN_PIXELS
 from emdiffuse.readers.corrected import SourceView
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.stores.intensity import cast_to
-from emdiffuse.stores.placement import Step
-from emdiffuse.stores.transforms import Transforms
+from emdiffuse.stores.placement import GridStep
+from emdiffuse.stores.transforms import SliceTransforms
 
-TILE = 1024
+TILE_SIDE = 1024
 """Maximum side of a tile that is interpolated at once, in pixels; larger ones leave the cache."""
 NEIGHBOURHOOD = np.ones((3, 3), np.uint8)
 LOWEST_FLOAT = np.finfo(np.float32).min
 Interpolator = Callable[[NDArray[Any]], Image]
 
 
-class Aligned(SourceView):
+class AlignedSource(SourceView):
     """A source whose slices are moved by transforms."""
 
-    def __init__(self, source: Source, transforms: Transforms) -> None:
+    def __init__(self, source: Source, transforms: SliceTransforms) -> None:
         if (len(transforms.order), *transforms.size) != source.shape:
             raise DataError(f"{source.name}: the transforms belong to a stack of another shape")
         self.wrap(source)
@@ -46,11 +55,11 @@ class Aligned(SourceView):
         self.stored = self.dtype = source.dtype
         aligned_index = {stored: z for z, stored in enumerate(transforms.order)}
         self.missing = tuple(sorted(aligned_index.get(z, z) for z in source.missing))
-        self.altered = f"{source.altered}aligned {transforms.identity}"
+        self.correction_history = f"{source.correction_history}aligned {transforms.identity}"
         self._moves = cache(transforms.moves)
         if any(self._moves(z) for z in range(source.shape[0])):
             from_top = transforms if source.upright else transforms.flipped()
-            self.placement = source.placement.then(Step(shape=source.shape, alignment=from_top.packed()))
+            self.placement = source.placement.then(GridStep(shape=source.shape, alignment=from_top.packed()))
 
     def _where(self, z: int) -> str:
         return self._source.where(self.transforms.order[z])
@@ -60,7 +69,7 @@ class Aligned(SourceView):
         if not any(moved):
             return self._source.read(z0, z1, y, x)
         out = np.empty((z1 - z0, y.stop - y.start, x.stop - x.start), self.dtype)
-        cells = cells_in((y, x), (TILE, TILE), self.transforms.size)
+        cells = overlapping_cells((y, x), (TILE_SIDE, TILE_SIDE), self.transforms.size)
         tiles = [intersect(cell, (y, x)) for _, cell in cells if out.size]
         for z, plane, moves in zip(range(z0, z1), out, moved, strict=True):
             if moves:
@@ -86,22 +95,26 @@ class Aligned(SourceView):
             origins -= corner  # exact, so that the positions do not depend on the region
             lanczos: Interpolator = partial(resample, positions=origins)
             if (shift := self.transforms.pure_shift(z)) is not None:
-                first = np.rint(shift * STEPS) / STEPS + (rows.start, columns.start) - corner.ravel()
-                lanczos = partial(shifted, first=first, shape=origins.shape[1:])
+                first = (
+                    np.rint(shift * SUBPIXEL_STEPS) / SUBPIXEL_STEPS
+                    + (rows.start, columns.start)
+                    - corner.ravel()
+                )
+                lanczos = partial(resample_shifted, first=first, shape=origins.shape[1:])
             tile = resample_with_padding(values, origins, lanczos)
         tile[unknown] = fill_value
         return tile
 
-    def _is_outside(self, origins: Map) -> NDArray[np.bool_]:
+    def _is_outside(self, origins: PositionMap) -> NDArray[np.bool_]:
         """Return which positions (2, y, x) lie beyond the margin of a stored slice."""
         last = np.array(self.transforms.size, np.float32)[:, None, None] - 1
-        return np.asarray(((origins < -EDGE_MARGIN) | (origins > last + EDGE_MARGIN)).any(0))
+        return np.asarray(((origins < -EDGE_MARGIN_PIXELS) | (origins > last + EDGE_MARGIN_PIXELS)).any(0))
 
-    def _stored_around(self, z: int, positions: Map) -> tuple[NDArray[Any], Map]:
+    def _stored_around(self, z: int, positions: PositionMap) -> tuple[NDArray[Any], PositionMap]:
         """Read the part of a slice that positions (2, y, x) need; also return its corner."""
         size = np.array(self.transforms.size)
         stored = self.transforms.order[z]
-        reach = TAPS + RUN + 2  # of the interpolation, and of the search for padding
+        reach = MAX_KERNEL_RADIUS + MIN_RUN_LENGTH + 2  # of the interpolation, and of the search for padding
         low = np.clip(np.floor(positions.min((1, 2))) - reach, 0, size - 1).astype(int)
         high = np.clip(np.ceil(positions.max((1, 2))) + reach + 1, low + 1, size).astype(int)
         rows, columns = (slice(start, stop) for start, stop in zip(low, high, strict=True))
@@ -109,7 +122,9 @@ class Aligned(SourceView):
         return values, low[:, None, None].astype(np.float32)
 
 
-def resample_with_padding(values: NDArray[Any], positions: Map, lanczos: Interpolator) -> NDArray[Any]:
+def resample_with_padding(
+    values: NDArray[Any], positions: PositionMap, lanczos: Interpolator
+) -> NDArray[Any]:
     """Sample an image at positions (2, ...) with the function `lanczos`, and keep its data type.
 
     Shifts by whole pixels are exact. Masked pixels and padding of any value do not mix with the tissue: a
@@ -134,13 +149,13 @@ def resample_with_padding(values: NDArray[Any], positions: Map, lanczos: Interpo
 
 def _padding(values: NDArray[Any]) -> NDArray[np.bool_]:
     """Return the runs of zeros, and those of other values that are three pixels wide, unlike a ramp."""
-    runs = fill(values)
+    runs = fill_mask(values)
     if not runs.any():
         return runs
     image = np.nan_to_num(values.astype(np.float32))
-    is_flat = runs & (gradient_of(image) == 0)
+    is_flat = runs & (morphological_gradient(image) == 0)
     return np.asarray((runs & (values == 0)) | dilate(is_flat, 1))
 
 
-def _touches(mask: NDArray[np.bool_], positions: Map) -> NDArray[np.bool_]:
+def _touches(mask: NDArray[np.bool_], positions: PositionMap) -> NDArray[np.bool_]:
     return warp(mask.astype(np.float32), positions, cubic=False) > 0

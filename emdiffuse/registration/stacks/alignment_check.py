@@ -29,15 +29,15 @@ from emdiffuse.registration.stacks.judging import (
 from emdiffuse.registration.stacks.solving import SolverSettings, min_field_side
 from emdiffuse.registration.stacks.stack_figure import draw_quality
 from emdiffuse.runtime.errors import DataError
-from emdiffuse.runtime.files.atomic import replaced, write_json
+from emdiffuse.runtime.files.atomic import atomic_folder, write_json
 from emdiffuse.runtime.files.embedded import PROGRAM
-from emdiffuse.runtime.memory import Memory
+from emdiffuse.runtime.memory import ResultCache
 from emdiffuse.runtime.progress import logger
-from emdiffuse.stores.array import Array, link
+from emdiffuse.stores.array import Array, link_array
 from emdiffuse.stores.digests import slice_digests
-from emdiffuse.stores.placement import known_size
-from emdiffuse.stores.provenance import Link, made_by
-from emdiffuse.stores.volume import Volume, open_volume, write_image
+from emdiffuse.stores.placement import known_pixel_size
+from emdiffuse.stores.provenance import Provenance, stage_provenance
+from emdiffuse.stores.volume import Volume, open_volume, write_image_metadata
 from emdiffuse.writers.footprints import require_same_tissue
 
 MAX_CHECKED_VOXELS = 2**30
@@ -110,16 +110,16 @@ def _checked_fields(source: Source, tissue: Box, pixels: int, spacing: float) ->
     return fields[: max(pixels // side**2, 1)]
 
 
-def is_displaced(source: Source, spacing: float) -> bool:
+def needs_alignment(source: Source, spacing: float) -> bool:
     """Return whether a stack needs alignment; if not, warn of slices that show unrelated tissue."""
     if prod(source.shape[1:]) < min_field_side(spacing) ** 2:
         return False
     quality = check_stack(source, spacing, voxels=MAX_HINT_VOXELS)
     if (quality["unrelated"] or not quality["aligned"]) and not is_screened_in_parts(source):
-        from emdiffuse.acquisition.defects.screening import screened
+        from emdiffuse.acquisition.defects.screening import screen_stack
 
-        corrected = screened(source)  # odd slices also look displaced
-        if corrected.altered != source.altered:
+        corrected = screen_stack(source)  # odd slices also look displaced
+        if corrected.correction_history != source.correction_history:
             quality = check_stack(corrected, spacing, voxels=MAX_HINT_VOXELS)
     if quality["unrelated"] and quality["aligned"]:
         warn_once("%s: %s", source.name, source.with_file_names(describe_unrelated(quality["unrelated"])))
@@ -140,7 +140,7 @@ def check_alignment(volume: Path, alignment: Alignment, out: Path, quality: Path
         unrelated = opened.facts.with_file_names(describe_unrelated(report["unrelated"]))
         logger.warning("%s: %s", report["dataset"], unrelated)
         report["conclusion"] += f" However, {describe_unrelated(report['unrelated'])}."
-    for remark in (describe_drift(report, known_size(opened.voxel_size[2])), report["caveat"]):
+    for remark in (describe_drift(report, known_pixel_size(opened.voxel_size[2])), report["caveat"]):
         if remark:
             report["conclusion"] += f" {remark}"
     write_json(quality, report)
@@ -163,8 +163,8 @@ def link_registered(
     volume: Volume,
     report: dict[str, Any],
     out: Path,
-    provenance: Link | None = None,
-    memory: Memory | None = None,
+    provenance: Provenance | None = None,
+    memory: ResultCache | None = None,
 ) -> None:
     """Hard-link a volume to `out`, and add a summary of its quality file to the metadata.
 
@@ -184,11 +184,11 @@ def link_registered(
     metadata = volume.facts
     if metadata.findings is not None:  # derived volumes and those of earlier versions were never examined
         metadata = metadata.but(findings=findings_with_changes(volume, CachedVolume(volume)))
-    with replaced(out, [volume.path]) as temporary:
-        link(volume.array.path, temporary / "0")
+    with atomic_folder(out, [volume.path]) as temporary:
+        link_array(volume.array.path, temporary / "0")
         if memory is not None:
-            memory.hand_over(temporary)
-        made = provenance or made_by("register", name, {}, volume.made)
+            memory.copy_results_to(temporary)
+        made = provenance or stage_provenance("register", name, {}, volume.made)
         metadata = metadata.but(stage="register", made=made, alignment=summary)
-        write_image(temporary, name, volume.voxel_size, metadata, volume.translation)
+        write_image_metadata(temporary, name, volume.voxel_size, metadata, volume.translation)
         require_same_tissue(out, temporary)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import numpy as np
 
-from emdiffuse.stores.transforms import Transforms
+from emdiffuse.stores.transforms import SliceTransforms
 
 EDGE_POINTS = 33
 """Number of points at which each edge of a slice is followed through its transform."""
@@ -12,7 +12,7 @@ PIXEL_RADIUS = 0.5
 """Distance by which the data of a pixel reach beyond its centre, in pixels."""
 
 
-def common_box(transforms: Transforms) -> tuple[range, range]:
+def common_box(transforms: SliceTransforms) -> tuple[range, range]:
     """Return the rows and the columns of a box that lies within every aligned slice; they may be empty."""
     height, width = transforms.size
     rows, columns = (np.linspace(0, side - 1, EDGE_POINTS) for side in (height, width))
@@ -34,7 +34,7 @@ def common_box(transforms: Transforms) -> tuple[range, range]:
     return range(top, bottom + 1), range(left, right + 1)
 
 
-def describe_common_crop(transforms: Transforms, flipped: bool = False) -> str:
+def describe_common_crop(transforms: SliceTransforms, flipped: bool = False) -> str:
     """Return a sentence with the crop that all slices cover, if that is less than the whole.
 
     With `flipped`, the rows are counted from the other end.

@@ -19,7 +19,7 @@ from emdiffuse.config.reading import Crop
 from emdiffuse.core.boxes import Box
 from emdiffuse.imaging.sampling import tissue_region
 from emdiffuse.readers.base import Source
-from emdiffuse.readers.corrected import Corrected, Corrections
+from emdiffuse.readers.corrected import CorrectedSource, Corrections
 from emdiffuse.registration.stacks.judging import (
     AlignmentQuality,
     describe_drift,
@@ -28,13 +28,13 @@ from emdiffuse.registration.stacks.judging import (
     doubtful_slices,
     judge_alignment,
 )
-from emdiffuse.registration.stacks.measuring import Measurements, finest_binning
+from emdiffuse.registration.stacks.measuring import StackMatches, finest_binning
 from emdiffuse.registration.stacks.solving import SolverSettings, StackSolution, min_field_side, solve
-from emdiffuse.runtime.files.atomic import replaced_file
+from emdiffuse.runtime.files.atomic import atomic_file
 from emdiffuse.runtime.journal import NO_JOURNAL, Journal
-from emdiffuse.runtime.memory import fingerprint, this_build
-from emdiffuse.stores.placement import known_size
-from emdiffuse.stores.transforms import Transforms
+from emdiffuse.runtime.memory import current_build_digest, fingerprint
+from emdiffuse.stores.placement import known_pixel_size
+from emdiffuse.stores.transforms import SliceTransforms
 
 NOTABLE_ANGLE = 5.0
 """Rotations above this many degrees are findings."""
@@ -53,7 +53,7 @@ class StackAlignment:
     * quality: the content of the quality file; None if the transforms were given.
     """
 
-    transforms: Transforms
+    transforms: SliceTransforms
     notes: list[str] = field(default_factory=list)
     unrelated: list[int] = field(default_factory=list)
     drift: str = ""
@@ -61,7 +61,7 @@ class StackAlignment:
 
     def save(self, path: Path, key: str) -> None:
         """Save the alignment without rounding, under a `key` that identifies its stack and settings."""
-        with replaced_file(path) as temporary, temporary.open("wb") as file:
+        with atomic_file(path) as temporary, temporary.open("wb") as file:
             findings: dict[str, Any] = {name: getattr(self, name) for name in SAVED_FIELDS}
             np.savez(
                 file, made=key, quality=json.dumps(self.quality).encode(), **findings, **vars(self.transforms)
@@ -74,7 +74,7 @@ class StackAlignment:
             arrays = np.load(file)
             if str(arrays["made"]) == key:
                 size, order = (tuple(arrays[name].tolist()) for name in ("size", "order"))
-                transforms = Transforms(size, arrays["matrices"], arrays["bends"], order)
+                transforms = SliceTransforms(size, arrays["matrices"], arrays["bends"], order)
                 findings = {name: arrays[name].tolist() for name in SAVED_FIELDS if name in arrays}
                 quality = json.loads(arrays["quality"].item()) if "quality" in arrays else None
                 return cls(transforms, **findings, quality=quality)
@@ -108,7 +108,7 @@ class StackAlignment:
             return "No slice is displaced from its neighbours, so all were left as they are."
         if not moved:
             return "The slices were left as they are."
-        sizes = {z: self.transforms.largest_move(z) for z in moved}
+        sizes = {z: self.transforms.max_displacement(z) for z in moved}
         worst = max(sizes, key=lambda z: sizes[z])
         bent = [z for z in moved if self.transforms.bends[z].any()]
         summary = (
@@ -119,7 +119,7 @@ class StackAlignment:
         return f"{summary}. {'; '.join(self.notes[:8]).capitalize()}{more}." if self.notes else f"{summary}."
 
 
-def estimate(
+def estimate_alignment(
     source: Source,
     spacing: float,
     method: str = "elastic",
@@ -158,26 +158,29 @@ def estimate(
 
 def measure_and_solve(
     source: Source, box: Box, settings: SolverSettings, journal: Journal = NO_JOURNAL
-) -> tuple[Measurements, StackSolution]:
+) -> tuple[StackMatches, StackSolution]:
     """Match the slices in a box (y, x) of a stack, and solve for their transforms."""
     y, x = box
-    part = Corrected(source, Corrections())
+    part = CorrectedSource(source, Corrections())
     part.crop(Crop(y=(y.start, y.stop), x=(x.start, x.stop)))
     if journal.folder:  # it may hold records of other settings, or of the stack before its screening
         journal.require_current()
-        folder = journal.folder / fingerprint([this_build(), source.altered, str(settings)])[:8]
+        folder = (
+            journal.folder
+            / fingerprint([current_build_digest(), source.correction_history, str(settings)])[:8]
+        )
         folder.mkdir(exist_ok=True)
         journal = replace(journal, folder=folder)
-    digests = [fingerprint([digest, source.altered, box]) for digest in source.stored_digests]
+    digests = [fingerprint([digest, source.correction_history, box]) for digest in source.stored_digests]
     binning = finest_binning(part.shape[1:], settings.spacing, settings.pixel_size)
-    links = Measurements(part, journal, digests, binning, settings.any_angle)
+    links = StackMatches(part, journal, digests, binning, settings.any_angle)
     return links, solve(links, settings, journal)
 
 
 def pixel_size_of(source: Source) -> float | None:
     """Return the pixel size in nanometers, if it is known."""
     pixel = source.voxel_size[2] if source.voxel_size else None
-    return known_size(pixel) if pixel else None
+    return known_pixel_size(pixel) if pixel else None
 
 
 def _orientation(matrix: NDArray[np.float64]) -> tuple[bool, float]:
@@ -187,7 +190,7 @@ def _orientation(matrix: NDArray[np.float64]) -> tuple[bool, float]:
     return mirrored, abs(float(np.degrees(angle)))
 
 
-def _slice_notes(transforms: Transforms, bridged: list[int]) -> list[str]:
+def _slice_notes(transforms: SliceTransforms, bridged: list[int]) -> list[str]:
     """Describe the slices that were rotated, mirrored, swapped or bridged."""
     notes = []
     for z, (matrix, stored) in enumerate(zip(transforms.matrices, transforms.order, strict=True)):

@@ -21,14 +21,14 @@ from pathlib import Path
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.imaging.warping import Matrix, about_centre
+from emdiffuse.imaging.warping import Matrix, homography_about_centre
 from emdiffuse.readers.base import Source
 from emdiffuse.readers.reasons import read_errors, warn_once
-from emdiffuse.registration.provenance import XML_FILES
+from emdiffuse.registration.provenance import XML_GLOB
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.wording import natural_key, plural
-from emdiffuse.stores.placement import Mapping, Placement, nearest
-from emdiffuse.stores.transforms import Transforms, bend_at, from_entries
+from emdiffuse.stores.placement import CoordinateMap, Placement, nearest_voxel
+from emdiffuse.stores.transforms import SliceTransforms, interpolate_mesh, parse_transforms
 
 MAX_BYTES = 2**28
 """Size limit for the file of another program."""
@@ -43,13 +43,13 @@ _PATCH = re.compile(r"<t2_patch\b([^>]*)>", re.S)
 _MATRIX = re.compile(r'transform="matrix\(([^)"]*)\)"')
 
 
-def transforms_for(path: Path, source: Source) -> Transforms:
+def transforms_for(path: Path, source: Source) -> SliceTransforms:
     """Read the transforms for a source, which may be a crop of what another program has aligned."""
     placement = source.placement
     if not (_is_foreign(path) and placement.steps):
         return read_transforms(path, source.shape, source.upright)
     depth = source.shape[0]
-    zs = nearest(Mapping.backwards(placement.steps)(np.arange(depth), 0, 0)[0])
+    zs = nearest_voxel(CoordinateMap.backwards(placement.steps)(np.arange(depth), 0, 0)[0])
     try:
         whole = read_transforms(path, placement.raw.shape, source.upright)
     except DataError:  # the file may list only the slices that are read
@@ -75,10 +75,10 @@ def _is_foreign(path: Path) -> bool:
     return path.is_dir() or path.name.lower().endswith(FOREIGN_SUFFIXES)
 
 
-def _crop_transforms(whole: Transforms, zs: NDArray[np.intp], placement: Placement) -> Transforms:
+def _crop_transforms(whole: SliceTransforms, zs: NDArray[np.intp], placement: Placement) -> SliceTransforms:
     """Return the transforms of some raw slices, in the pixels of a volume that was cut from them."""
     _, height, width = placement.shape
-    _, (top, second_row), (left, second_column) = Mapping.backwards(placement.steps)(
+    _, (top, second_row), (left, second_column) = CoordinateMap.backwards(placement.steps)(
         0, np.arange(2), np.arange(2)
     )
     scale = np.array([second_row - top, second_column - left])
@@ -89,11 +89,11 @@ def _crop_transforms(whole: Transforms, zs: NDArray[np.intp], placement: Placeme
     rows = np.linspace(0, height - 1, whole.bends.shape[2])
     columns = np.linspace(0, width - 1, whole.bends.shape[3])
     nodes = np.stack(np.meshgrid(top + scale[0] * rows, left + scale[1] * columns, indexing="ij"))
-    bends = np.stack([bend_at(whole.bends[z], whole.size, nodes) for z in zs]) / scale[:, None, None]
-    return Transforms((height, width), matrices, bends.astype(np.float32), tuple(range(len(zs))))
+    bends = np.stack([interpolate_mesh(whole.bends[z], whole.size, nodes) for z in zs]) / scale[:, None, None]
+    return SliceTransforms((height, width), matrices, bends.astype(np.float32), tuple(range(len(zs))))
 
 
-def read_transforms(path: Path, shape: tuple[int, int, int], upright: bool = True) -> Transforms:
+def read_transforms(path: Path, shape: tuple[int, int, int], upright: bool = True) -> SliceTransforms:
     """Read the transforms for a stack of a shape, which is `upright` if its first row is the top one."""
     if path.is_dir():
         return _read_fiji(path, shape)
@@ -111,7 +111,7 @@ def read_transforms(path: Path, shape: tuple[int, int, int], upright: bool = Tru
         content = json.loads(path.read_text(encoding="utf-8"))
     except (ValueError, RecursionError):
         raise DataError(f"{path}: not readable as JSON; give {SUPPORTED_FORMATS}") from None
-    return from_entries(path, content, shape)
+    return parse_transforms(path, content, shape)
 
 
 def _require_small(path: Path) -> Path:
@@ -136,7 +136,7 @@ def _parse_numbers(text: str) -> list[float]:
     return numbers if all(abs(number) < 1e9 for number in numbers) else []
 
 
-def _from_forward_matrices(path: Path, forward: list[Matrix], shape: tuple[int, int, int]) -> Transforms:
+def _from_forward_matrices(path: Path, forward: list[Matrix], shape: tuple[int, int, int]) -> SliceTransforms:
     """Return the transforms for matrices that map each slice to the aligned stack."""
     if len(forward) != shape[0]:
         raise DataError(
@@ -145,23 +145,25 @@ def _from_forward_matrices(path: Path, forward: list[Matrix], shape: tuple[int, 
     for z, matrix in enumerate(forward):
         if not 1e-6 < abs(np.linalg.det(matrix)) < 1e6:
             raise DataError(f"{path}: the transform of slice {z} cannot be inverted; correct it")
-    return replace(Transforms.still(shape[0], shape[1:]), matrices=np.linalg.inv(forward).astype(np.float64))
+    return replace(
+        SliceTransforms.unmoved(shape[0], shape[1:]), matrices=np.linalg.inv(forward).astype(np.float64)
+    )
 
 
-def _read_imod(path: Path, shape: tuple[int, int, int]) -> Transforms:
+def _read_imod(path: Path, shape: tuple[int, int, int]) -> SliceTransforms:
     lines = [line for line in _read_text(path).splitlines() if line.strip()]
     forward = []
     for z, line in enumerate(lines):
         numbers = _parse_numbers(line)
         if len(numbers) != 6:
             raise DataError(f"{path}: slice {z} needs six numbers; apply IMOD's warping files with newstack")
-        forward.append(about_centre(shape[1:], np.reshape(numbers[:4], (2, 2)), numbers[4:]))
+        forward.append(homography_about_centre(shape[1:], np.reshape(numbers[:4], (2, 2)), numbers[4:]))
     return _from_forward_matrices(path, forward, shape)
 
 
-def _read_fiji(folder: Path, shape: tuple[int, int, int]) -> Transforms:
+def _read_fiji(folder: Path, shape: tuple[int, int, int]) -> SliceTransforms:
     forward = []
-    for file in sorted(folder.glob(f"[!.]{XML_FILES}"), key=lambda file: natural_key(file.name)):
+    for file in sorted(folder.glob(f"[!.]{XML_GLOB}"), key=lambda file: natural_key(file.name)):
         entries = [dict(_ATTRIBUTE.findall(entry)) for entry in _FIJI_TRANSFORM.findall(_read_text(file))]
         matrix = np.eye(3)
         for entry in entries or [{}]:
@@ -187,7 +189,7 @@ def _fiji_matrix(file: Path, entry: dict[str, str]) -> Matrix:
     return np.array([[a, c, x], [b, d, y], [0, 0, 1]])
 
 
-def _read_trakem2(path: Path, shape: tuple[int, int, int]) -> Transforms:
+def _read_trakem2(path: Path, shape: tuple[int, int, int]) -> SliceTransforms:
     text = _read_text(path)
     has_models = _FIJI_TRANSFORM.search(text)  # a project also declares this element in its document type
     if has_models and "<t2_layer" not in text:
@@ -214,7 +216,7 @@ def _read_trakem2(path: Path, shape: tuple[int, int, int]) -> Transforms:
     return _from_forward_matrices(path, list(forward), shape)
 
 
-def _read_sofima(path: Path, shape: tuple[int, int, int]) -> Transforms:
+def _read_sofima(path: Path, shape: tuple[int, int, int]) -> SliceTransforms:
     try:
         values = np.load(path, allow_pickle=False)
     except (ValueError, EOFError):
@@ -226,4 +228,4 @@ def _read_sofima(path: Path, shape: tuple[int, int, int]) -> Transforms:
     if not np.isfinite(values).all():
         raise DataError(f"{path}: has grid points without a position (NaN); fill them with SOFIMA first")
     bends = values[::-1].transpose(1, 0, 2, 3).astype(np.float32, "C")
-    return replace(Transforms.still(shape[0], shape[1:]), bends=bends)
+    return replace(SliceTransforms.unmoved(shape[0], shape[1:]), bends=bends)

@@ -21,15 +21,15 @@ from emdiffuse.imaging.slice_matching.patches import (
     AFFINE_FIT_PATCHES,
     CHANCE_CORRELATION,
     MIN_STEP_ERROR,
-    RADIUS,
+    SEARCH_RADIUS,
     Float64Array,
-    Matches,
+    PatchMatches,
     normalised_texture,
     robust_fit,
     robust_weights,
     subpixel_peaks,
 )
-from emdiffuse.imaging.warping import Image, smoothed, warp_linearly
+from emdiffuse.imaging.warping import Image, gaussian_blur, warp_affine
 
 DETAIL_SIGMAS = (0.6, 1.2)
 """Scales of the detail within a texture, in pixels. Finer ones were better only without noise."""
@@ -43,21 +43,24 @@ CHANCE_SCORE = 9.0
 
 def fine_detail(image: Image) -> Image:
     """Return the finest detail of an image."""
-    smooth = smoothed(normalised_texture(image), DETAIL_SIGMAS[0])
-    return (smooth - smoothed(smooth, DETAIL_SIGMAS[1])).clip(-MAX_DETAIL, MAX_DETAIL)
+    smooth = gaussian_blur(normalised_texture(image), DETAIL_SIGMAS[0])
+    return (smooth - gaussian_blur(smooth, DETAIL_SIGMAS[1])).clip(-MAX_DETAIL, MAX_DETAIL)
 
 
-def shift_refinement(first: Image, second: Image, matches: Matches) -> Float64Array:
+def shift_refinement(first: Image, second: Image, matches: PatchMatches) -> Float64Array:
     """Return the correction (y, x) of the shift of two slices, given their finest detail and matches."""
     centre = matches.spread.centre
     max_change = MAX_CHANGE_IN_ERRORS * matches.spread.error
-    patch = first[RADIUS:-RADIUS, RADIUS:-RADIUS]
-    is_far = np.abs(np.mgrid[-RADIUS : RADIUS + 1, -RADIUS : RADIUS + 1]).max(0) > ceil(max_change) + 1
+    patch = first[SEARCH_RADIUS:-SEARCH_RADIUS, SEARCH_RADIUS:-SEARCH_RADIUS]
+    is_far = (
+        np.abs(np.mgrid[-SEARCH_RADIUS : SEARCH_RADIUS + 1, -SEARCH_RADIUS : SEARCH_RADIUS + 1]).max(0)
+        > ceil(max_change) + 1
+    )
     candidates = []
     # The linear map of the patches may be the tissue's, which upright membranes do not follow.
     for linear in (np.eye(2), matches.linear):
         shift = matches.affine(centre) - linear @ centre
-        moved = warp_linearly(second, linear[::-1, ::-1], np.rint(shift[::-1]), cv2.INTER_CUBIC)
+        moved = warp_affine(second, linear[::-1, ::-1], np.rint(shift[::-1]), cv2.INTER_CUBIC)
         surface = np.asarray(cv2.matchTemplate(moved, patch, cv2.TM_CCORR), np.float32)
         surface[is_far] = 0
         (offset,), (height,) = subpixel_peaks(surface[None] / (cv2.norm(patch) * cv2.norm(second) + 1e-9))
@@ -68,8 +71,8 @@ def shift_refinement(first: Image, second: Image, matches: Matches) -> Float64Ar
     return np.asarray(confidence * change.clip(-max_change, max_change))
 
 
-def steadied(
-    refinements: Float64Array, errors: Float64Array, links: Sequence[Matches], joints: Sequence[int]
+def adjust_refinements(
+    refinements: Float64Array, errors: Float64Array, links: Sequence[PatchMatches], joints: Sequence[int]
 ) -> Float64Array:
     """Adjust the refinements by least squares, so that consecutive links agree on the motion of the tissue.
 
@@ -91,7 +94,7 @@ def steadied(
     return np.asarray(np.linalg.lstsq(np.vstack(equations), np.hstack(targets))[0].reshape(-1, 2))
 
 
-def _change_of_patches(first: Matches, second: Matches) -> tuple[Float64Array, float]:
+def _change_of_patches(first: PatchMatches, second: PatchMatches) -> tuple[Float64Array, float]:
     """Return the common change (y, x) of the residuals of the same tissue, and its standard error."""
     grid = second.grid
     origins = (grid.centres - first.shift) @ np.linalg.inv(first.linear).T

@@ -17,18 +17,18 @@ from typing import Any
 
 import numpy as np
 
-from emdiffuse.config.slice_numbers import in_words
+from emdiffuse.config.slice_numbers import describe_slices
 from emdiffuse.core.boxes import Box
-from emdiffuse.imaging.slice_matching.patches import CHANCE_CORRELATION, SIGNIFICANCE
-from emdiffuse.registration.stacks.measuring import STRETCH_SLICES, Measurements
+from emdiffuse.imaging.slice_matching.patches import CHANCE_CORRELATION, MIN_SIGNIFICANCE
+from emdiffuse.registration.stacks.measuring import STRETCH_SLICES, StackMatches
 from emdiffuse.registration.stacks.solving import (
     MESH_FIELD_MULTIPLE,
     SolverSettings,
     StackSolution,
     min_field_side,
 )
-from emdiffuse.runtime.wording import first_few
-from emdiffuse.stores.findings import slices_of
+from emdiffuse.runtime.wording import abbreviated_list
+from emdiffuse.stores.findings import affected_slices
 
 AlignmentQuality = dict[str, Any]
 """The content of a quality file, with distances in pixels."""
@@ -44,7 +44,7 @@ MIN_DRIFT_RATIO_IF_DISPLACED = 0.8
 SMALL_FIELD_CAVEAT = "In so small a field, a fold or a tear can go unnoticed."
 MIN_GAP_FIELD_SIDE = 120
 """Side of the smallest field that has enough patches for a significant match across a gap."""
-RELIABLE_SIGNIFICANCE = 2 * SIGNIFICANCE
+RELIABLE_SIGNIFICANCE = 2 * MIN_SIGNIFICANCE
 """Median significance of links at which none is missed by chance. Intact hippocampus misses some at 5.6."""
 CHANCE_LINK_FRACTION = 0.3
 """Fraction of unrelated slices that may be linked by chance."""
@@ -55,7 +55,7 @@ UNALIGNED_FACTOR = 2.0
 
 
 def judge_alignment(
-    links: Measurements, solution: StackSolution, settings: SolverSettings, field: Box, is_applied: bool
+    links: StackMatches, solution: StackSolution, settings: SolverSettings, field: Box, is_applied: bool
 ) -> AlignmentQuality:
     """Return the content of the quality file for a stack.
 
@@ -139,7 +139,7 @@ def _limits(settings: SolverSettings, is_evenly_spaced: bool) -> dict[str, float
     return {"drift": settings.tolerance * spacing, "jitter": settings.tolerance * bending}
 
 
-def _pair_entries(links: Measurements, solution: StackSolution, is_applied: bool) -> list[dict[str, float]]:
+def _pair_entries(links: StackMatches, solution: StackSolution, is_applied: bool) -> list[dict[str, float]]:
     """Return the step per slice and the correlation of each link."""
     pairs = []
     for link in links:
@@ -157,7 +157,9 @@ def _verdict(quality: AlignmentQuality, reason: str) -> str:
     if reason:
         return f"not aligned: {reason}"
     if unmatched := doubtful_slices(quality):
-        return f"in place where they match, but some tissue of {in_words(unmatched)} could not be matched"
+        return (
+            f"in place where they match, but some tissue of {describe_slices(unmatched)} could not be matched"
+        )
     limit = quality["limits"]["jitter"]
     return f"aligned: no matched region is more than {limit:.1f} pixels off its neighbours"
 
@@ -180,7 +182,7 @@ def _slice_offsets(pairs: list[dict[str, float]]) -> list[dict[str, float]]:
 
 
 def _unmatched_slices(
-    links: Measurements, pairs: list[dict[str, float]], max_step: float, is_large: bool
+    links: StackMatches, pairs: list[dict[str, float]], max_step: float, is_large: bool
 ) -> list[int]:
     """Return the slices whose tissue was not found in the next one with an image.
 
@@ -194,13 +196,13 @@ def _unmatched_slices(
     for first, second in pairwise(link for link in links if not link.is_blank):
         continues = second.matches is not None or (second.z - first.z == 1 and not is_large)
         if second.z - second.earlier > 1:
-            continues = second.significance > SIGNIFICANCE and speeds[second.earlier] <= max_step
+            continues = second.significance > MIN_SIGNIFICANCE and speeds[second.earlier] <= max_step
         if first.has_tissue and second.has_tissue and not continues:
             unmatched.append(first.z)
     return unmatched
 
 
-def _is_unrelated(links: Measurements, z: int, must_match: bool) -> bool:
+def _is_unrelated(links: StackMatches, z: int, must_match: bool) -> bool:
     """Return whether an unmatched slice is evidence of other tissue.
 
     It is before a gap, and where the slices nearby match reliably. Where they hardly ever match, it is
@@ -216,13 +218,13 @@ def _is_unrelated(links: Measurements, z: int, must_match: bool) -> bool:
     return bool(np.median(significances) >= RELIABLE_SIGNIFICANCE)
 
 
-def _misplaced_repairs(links: Measurements, solution: StackSolution) -> Iterator[int]:
+def _misplaced_repairs(links: StackMatches, solution: StackSolution) -> Iterator[int]:
     """Yield the repaired slices in which a region still matches neither neighbour.
 
     Far from a fold in a wide slice, the tissue that it has drawn aside looks intact, and is not filled in.
     """
     matches = solution.survey.matches
-    for z in slices_of(finding for finding in links.source.findings if finding.action == "filled in"):
+    for z in affected_slices(finding for finding in links.source.findings if finding.action == "filled in"):
         usual = matches[max(z - 2, 0) : z + 4].max(0)
         if np.any(
             (matches[z : z + 2].max(0) < UNMATCHED_FRACTION * usual)
@@ -246,7 +248,8 @@ def _describe_excess(quality: AlignmentQuality) -> str:
     reasons = []
     if slices:
         reasons.append(
-            f"{first_few(slices, 5)}, relative to the neighbouring slices (limit {limits['jitter']:.2f})"
+            f"{abbreviated_list(slices, 5)}, relative to the neighbouring slices (limit "
+            f"{limits['jitter']:.2f})"
         )
     drift = quality["drift"]["pixels"]
     if drift > limits["drift"]:
@@ -274,15 +277,15 @@ def describe_drift(quality: AlignmentQuality, pixel_size: float | None) -> str:
 def describe_unrelated(zs: Sequence[int]) -> str:
     """Return the warning for slices that show other tissue than the next one."""
     return (
-        f"the tissue does not continue after {in_words(zs)} (counted from 0), so whatever is restored there "
-        "is invented, and may be out of place; check for lost or folded sections, and a wrong order"
+        f"the tissue does not continue after {describe_slices(zs)} (counted from 0), so whatever is restored "
+        "there is invented, and may be out of place; check for lost or folded sections, and a wrong order"
     )
 
 
 def describe_reoriented(mirrored: Sequence[int], rotated: Sequence[int]) -> str:
     """Return the warning for slices that the alignment has mirrored or rotated far."""
     moves = {"mirrored": mirrored, "rotated": rotated}
-    actions = " and ".join(f"{verb} {in_words(zs)}" for verb, zs in moves.items() if zs)
+    actions = " and ".join(f"{verb} {describe_slices(zs)}" for verb, zs in moves.items() if zs)
     return (
         f"the alignment has {actions} (counted from 0); check in a side view that the tissue continues there"
     )

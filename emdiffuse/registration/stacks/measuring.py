@@ -20,25 +20,25 @@ from typing import Any
 
 import numpy as np
 
-from emdiffuse.core.boxes import Box, cells_in, expand, relative_to, shape_of
-from emdiffuse.imaging.slice_matching.matcher import MIN_CONTROL_RATIO, Matcher
+from emdiffuse.core.boxes import Box, expand, overlapping_cells, relative_to, shape_of
+from emdiffuse.imaging.slice_matching.matcher import MIN_CONTROL_RATIO, SliceMatcher
 from emdiffuse.imaging.slice_matching.patches import (
     CONTRAST_WINDOW,
-    RADIUS,
-    SIDE,
-    SIGNIFICANCE,
-    Matches,
+    MIN_SIGNIFICANCE,
+    PATCH_SIDE,
+    SEARCH_RADIUS,
     PatchGrid,
+    PatchMatches,
     PatchSearch,
     normalised_texture,
     significance_of,
 )
-from emdiffuse.imaging.warping import Image, binned
+from emdiffuse.imaging.warping import Image, bin_image
 from emdiffuse.readers.base import Source
 from emdiffuse.registration.stacks.fine_shift import fine_detail, shift_refinement
 from emdiffuse.runtime.journal import Journal
 from emdiffuse.runtime.threads import thread_count
-from emdiffuse.stores.digests import UNKNOWN
+from emdiffuse.stores.digests import UNKNOWN_DIGEST
 
 STRETCH_SLICES = 32
 """Number of slices that are measured together."""
@@ -54,11 +54,11 @@ LEVEL_RATIO = 4
 """Ratio of the binnings of two levels."""
 GAP_BINNING_FACTORS = (2, 4)
 """Further binnings at which slices are compared across lost ones, where only larger structures continue."""
-OVERVIEW = 2**20
+MAX_OVERVIEW_PIXELS = 2**20
 """Maximum number of pixels of an overview, which is a binned slice that is held in memory."""
 MAX_REFINED_PIXELS = 2**19
 """Maximum number of pixels of a slice whose shift is refined. In larger ones, tissue motion cancels."""
-REGION = 1024
+REGION_SIDE = 1024
 """Side of the regions in which a chunked volume is read, in pixels."""
 MAX_LINK_CANDIDATES = 4
 """Number of earlier slices among which a slice looks for its match."""
@@ -83,11 +83,11 @@ class SliceMatch:
 
     z: int
     earlier: int
-    matches: Matches | None = None
+    matches: PatchMatches | None = None
     is_blank: bool = False
     has_tissue: bool = True
     is_swapped: bool = False
-    shift_refinement: Sequence[float] = (0.0, 0.0)
+    refinement: Sequence[float] = (0.0, 0.0)
 
     @property
     def significance(self) -> float:
@@ -120,7 +120,9 @@ class SliceMatch:
         binning, linear, shift, text = record["matches"]
         grid = grids(binning)
         patches = np.frombuffer(base64.b64decode(text), np.float16).reshape(len(grid.centres), -1, 3)
-        return replace(cls(**record), matches=Matches(grid, linear, shift, patches[..., :2], patches[..., 2]))
+        return replace(
+            cls(**record), matches=PatchMatches(grid, linear, shift, patches[..., :2], patches[..., 2])
+        )
 
 
 def finest_binning(size: tuple[int, int], spacing: float, pixel_size: float | None) -> int:
@@ -136,12 +138,12 @@ def finest_binning(size: tuple[int, int], spacing: float, pixel_size: float | No
 def pyramid_grids(size: tuple[int, int], finest: int) -> list[PatchGrid]:
     """Return the grids on which slices of a size are compared, from coarse to fine."""
     binnings = [finest]
-    while max(size) > 16 * SIDE * binnings[0] and min(size) >= LEVEL_RATIO * SIDE * binnings[0]:
+    while max(size) > 16 * PATCH_SIDE * binnings[0] and min(size) >= LEVEL_RATIO * PATCH_SIDE * binnings[0]:
         binnings.insert(0, LEVEL_RATIO * binnings[0])
     return [PatchGrid(size, binning) for binning in binnings]
 
 
-class Measurements:
+class StackMatches:
     """The links of all slices of a stack, indexed by slice number.
 
     * journal: keeps the links on disk instead of in memory.
@@ -166,7 +168,7 @@ class Measurements:
         self._journal = journal if digests else replace(journal, memory=None)
         self._grids = cache(partial(PatchGrid, self.size))
         self._stretch = lru_cache(3 if journal.folder else None)(self._load_or_measure)
-        self._digests = digests or [UNKNOWN] * self.depth
+        self._digests = digests or [UNKNOWN_DIGEST] * self.depth
         journal.map("measured", self._measure, self.depth, "measuring shifts", "slice", size=STRETCH_SLICES)
 
     def __getitem__(self, z: int) -> SliceMatch:
@@ -188,10 +190,10 @@ class Measurements:
         search = (self.binning, self.any_angle)
         inputs = ("links", zs, self.size, source.dtype.name, search, [(z, self._digests[z]) for z in needed])
         measure = partial(measure_stretch, source, zs, needed, *search)
-        recall = partial(self._journal.recalled, inputs, measure)
+        recall = partial(self._journal.cached_result, inputs, measure)
         return [
             SliceMatch.unpacked(record, self._grids)
-            for record in self._journal.once(f"links-{start}", recall)
+            for record in self._journal.compute_once(f"links-{start}", recall)
         ]
 
 
@@ -202,13 +204,14 @@ def measure_stretch(
 
     * zs: the slices to link.
     * needed: the slices to read, which include neighbours but no missing slices.
-    * binning, any_angle: see `Measurements`.
+    * binning, any_angle: see `StackMatches`.
     """
     shorter, longer = sorted(source.shape[1:])
-    if shorter < binning * SIDE or longer < binning * (SIDE + RADIUS):  # one patch cannot be verified
+    # one patch cannot be verified
+    if shorter < binning * PATCH_SIDE or longer < binning * (PATCH_SIDE + SEARCH_RADIUS):
         return [SliceMatch(z, z - 1, is_blank=z not in needed).packed() for z in zs]
     with ThreadPoolExecutor(thread_count(4)) as pool:
-        stretch = _Stretch(source, needed, pool, binning, any_angle)
+        stretch = _StretchMatcher(source, needed, pool, binning, any_angle)
         by_slice = stretch.links(zs.start)
         links = [by_slice.get(z, SliceMatch(z, z - 1, is_blank=True, has_tissue=False)) for z in zs]
         for grid in stretch.finer_levels:
@@ -218,7 +221,7 @@ def measure_stretch(
     return [link.packed() for link in links]
 
 
-class _Stretch(Matcher):
+class _StretchMatcher(SliceMatcher):
     """Some slices of a source, with their overviews."""
 
     def __init__(
@@ -226,24 +229,24 @@ class _Stretch(Matcher):
     ) -> None:
         self.source = source
         self.pool = pool
-        self.region = REGION if source.block[0] > 1 else 4 * REGION
+        self.region = REGION_SIDE if source.block[0] > 1 else 4 * REGION_SIDE
         size = source.shape[1:]
         coarsest, *others = pyramid_grids(size, finest)
-        self.finer_levels = [grid for grid in others if prod(size) > OVERVIEW * grid.binning**2]
+        self.finer_levels = [grid for grid in others if prod(size) > MAX_OVERVIEW_PIXELS * grid.binning**2]
         in_memory = [coarsest, *others[: len(others) - len(self.finer_levels)]]
         super().__init__({}, in_memory[-1].binning, in_memory, finest, may_rotate=any_angle)
 
         # The overviews are read region by region, for all slices together, because these share chunks.
         whole = self._whole_box(self.binning)
         overviews = np.empty((len(zs), *shape_of(whole)), np.float32)
-        for _, box in cells_in(whole, (self.region // self.binning,) * 2, shape_of(whole)):
+        for _, box in overlapping_cells(whole, (self.region // self.binning,) * 2, shape_of(whole)):
             for overview, z in zip(overviews, zs, strict=True):
                 overview[box] = self._read(z, self.binning, box)
         self.overviews = {z: image for z, image in zip(zs, overviews, strict=True) if np.ptp(image) > 0}
 
     def _read(self, z: int, binning: int, box: Box) -> Image:
         sides = (slice(int(side.start) * binning, int(side.stop) * binning) for side in box)
-        return binned(self.source.read(z, z + 1, *sides)[0], binning)
+        return bin_image(self.source.read(z, z + 1, *sides)[0], binning)
 
     def _texture_within(self, z: int, binning: int, box: Box) -> Image:
         if binning >= self.binning:
@@ -265,7 +268,7 @@ class _Stretch(Matcher):
                     search_widely=failures < MAX_RECENT_FAILURES,
                 )
                 # Lone matches among many failures do not pay for more searches.
-                is_significant = links[z].significance > SIGNIFICANCE
+                is_significant = links[z].significance > MIN_SIGNIFICANCE
                 failures = (
                     max(failures - 0.25, 0) if is_significant else min(failures + 1, MAX_RECENT_FAILURES + 1)
                 )
@@ -291,16 +294,16 @@ class _Stretch(Matcher):
             if z - earlier > 1 and not number:
                 matches = self._across_gap(earlier, z, matches)
             candidate = SliceMatch(z, earlier, matches)
-            is_credible = candidate.significance > min(skipped, SIGNIFICANCE)
+            is_credible = candidate.significance > min(skipped, MIN_SIGNIFICANCE)
             if is_credible and candidate.similarity > MIN_CONTROL_RATIO * link.similarity:
                 link = candidate
             if link.matches and (number or link.matches.is_convincing or not self._is_far(link.matches)):
                 break
         return link
 
-    def _is_far(self, matches: Matches) -> bool:
+    def _is_far(self, matches: PatchMatches) -> bool:
         """Return whether a shift lies beyond the reach of the patches, so that it had to be searched for."""
-        return bool(np.abs(matches.shift).max() > RADIUS * self.finest)
+        return bool(np.abs(matches.shift).max() > SEARCH_RADIUS * self.finest)
 
     def _with_opposite_step(self, link: SliceMatch, links: dict[int, SliceMatch]) -> SliceMatch:
         """Return a link, or a better one that undoes a large step just before or after it.
@@ -317,13 +320,13 @@ class _Stretch(Matcher):
                 link = max(link, returning, key=lambda option: option.similarity)
         return link
 
-    def _across_gap(self, first: int, second: int, matches: Matches | None) -> Matches | None:
+    def _across_gap(self, first: int, second: int, matches: PatchMatches | None) -> PatchMatches | None:
         """Return the finest significant match of two slices with a gap between them, or else the best one."""
         for binning in (ratio * self.finest for ratio in GAP_BINNING_FACTORS):
-            fits = self.binning <= binning <= min(self.size) / (SIDE + RADIUS)
-            if fits and significance_of(matches) < SIGNIFICANCE:
+            fits = self.binning <= binning <= min(self.size) / (PATCH_SIDE + SEARCH_RADIUS)
+            if fits and significance_of(matches) < MIN_SIGNIFICANCE:
                 grids = [PatchGrid(self.size, binning)]
-                matcher = Matcher(self.overviews, self.binning, grids, may_rotate=self.may_rotate)
+                matcher = SliceMatcher(self.overviews, self.binning, grids, may_rotate=self.may_rotate)
                 coarse = matcher.match(first, second)
                 # Few and overlapping patches also agree by chance.
                 if coarse and matcher.beats_control(first, second, coarse):
@@ -367,6 +370,6 @@ class _Stretch(Matcher):
         refined = list(links)
         for n, search in searches.items():
             result = search.result()
-            if result.significance > SIGNIFICANCE:
+            if result.significance > MIN_SIGNIFICANCE:
                 refined[n] = replace(links[n], matches=result)
         return refined

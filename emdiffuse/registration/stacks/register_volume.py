@@ -18,12 +18,12 @@ import numpy as np
 from emdiffuse.acquisition.conversion.streaming import measure_slices
 from emdiffuse.acquisition.defects.repair import fill_untrusted
 from emdiffuse.acquisition.intensities.ranges import SliceStatistics
-from emdiffuse.acquisition.intensities.statistics import Statistics
+from emdiffuse.acquisition.intensities.statistics import StackStatistics
 from emdiffuse.config import Alignment
-from emdiffuse.config.instruments import Instrument, may_turn
+from emdiffuse.config.instruments import Instrument, searches_large_rotations
 from emdiffuse.registration.align_stack import aligned
-from emdiffuse.registration.provenance import link_of_transforms, registration_link
-from emdiffuse.registration.stacks.aligned_source import Aligned
+from emdiffuse.registration.provenance import registration_provenance, transforms_provenance
+from emdiffuse.registration.stacks.aligned_source import AlignedSource
 from emdiffuse.registration.stacks.alignment_check import (
     CachedVolume,
     check_volume,
@@ -34,26 +34,26 @@ from emdiffuse.registration.stacks.coverage import describe_common_crop
 from emdiffuse.registration.stacks.estimation import TOO_SMALL_NOTE, StackAlignment
 from emdiffuse.registration.stacks.external_transforms import warn_of_level
 from emdiffuse.registration.stacks.saved_transforms import SavedTransforms
-from emdiffuse.registration.stacks.stack_figure import draw_paths
+from emdiffuse.registration.stacks.stack_figure import draw_alignment
 from emdiffuse.runtime.errors import ReplacedError, StoreError
 from emdiffuse.runtime.files.atomic import write_json
 from emdiffuse.runtime.files.moving import discard
 from emdiffuse.runtime.files.work_folders import join_work_folder
-from emdiffuse.runtime.journal import NO_JOURNAL, Journal, Share
-from emdiffuse.runtime.memory import Memory, this_build
+from emdiffuse.runtime.journal import NO_JOURNAL, Journal, WorkerSlot
+from emdiffuse.runtime.memory import ResultCache, current_build_digest
 from emdiffuse.runtime.progress import logger
 from emdiffuse.runtime.threads import thread_count
 from emdiffuse.stores.array import Array, Box, create_image_array
-from emdiffuse.stores.placement import Step
-from emdiffuse.stores.provenance import digest, made_by
-from emdiffuse.stores.record import StoredRecord
-from emdiffuse.stores.volume import Volume, open_volume, write_image
+from emdiffuse.stores.placement import GridStep
+from emdiffuse.stores.provenance import digest, stage_provenance
+from emdiffuse.stores.record import StoredCellStatistics
+from emdiffuse.stores.volume import Volume, open_volume, write_image_metadata
 
 
 def align_volume(job: AlignmentJob, out: Path, quality: Path, figure: Path) -> None:
     """Finish a job and write the volume, its quality file and a figure; an aligned one is hard-linked."""
     alignment = job.alignment()
-    stack = Aligned(job.source, alignment.transforms)
+    stack = AlignedSource(job.source, alignment.transforms)
     result = job.finished(stack)
     report = quality_report(result, alignment.quality or check_volume(result, job.tolerance))
     sentence = job.keep_transforms(alignment)
@@ -64,11 +64,11 @@ def align_volume(job: AlignmentJob, out: Path, quality: Path, figure: Path) -> N
     if crop := describe_common_crop(alignment.transforms):
         report["conclusion"] += f" {crop}"
     write_json(quality, report)
-    draw_paths(job.source, stack, sentence, figure)
+    draw_alignment(job.source, stack, sentence, figure)
     link_registered(result, report, out, None if result is job.volume else job.result, job.memory)
 
 
-def write_shards(array: Array, stack: Aligned, digests: Sequence[str], journal: Journal) -> None:
+def write_shards(array: Array, stack: AlignedSource, digests: Sequence[str], journal: Journal) -> None:
     """Write the shards of an aligned stack that are still missing.
 
     The `digests` are those of the stored slices. A shard with the same pixels and transforms as before is
@@ -99,9 +99,9 @@ def write_shards(array: Array, stack: Aligned, digests: Sequence[str], journal: 
 
     def write(numbers: range) -> Iterator[None]:
         for index in (shards[number] for number in numbers):
-            if not array.intact(index):
-                checksum = journal.recalled(inputs_of(array.box(index)), partial(write_anew, index))
-                if not (array.exists(index) or array.take_over(index, checksum)):
+            if not array.is_intact(index):
+                checksum = journal.cached_result(inputs_of(array.box(index)), partial(write_anew, index))
+                if not (array.exists(index) or array.link_if_unchanged(index, checksum)):
                     write_anew(index)
             yield None
 
@@ -115,7 +115,8 @@ def write_shards(array: Array, stack: Aligned, digests: Sequence[str], journal: 
 class AlignmentJob:
     """The resumable alignment of an acquired volume; the array at `path` exists only if slices move.
 
-    * builds_on: the earlier result, whose measurements and shards are kept where their inputs are the same.
+    * earlier_store: the earlier result, whose measurements and shards are kept where their inputs are the
+      same.
     * quality: the quality file, beside which the transforms are saved.
     * instrument: limits the search, and is not hashed.
     """
@@ -125,7 +126,7 @@ class AlignmentJob:
         volume: Path,
         alignment: Alignment,
         work_folder: Path,
-        builds_on: Path | None = None,
+        earlier_store: Path | None = None,
         quality: Path | None = None,
         instrument: Instrument | None = None,
     ) -> None:
@@ -133,7 +134,7 @@ class AlignmentJob:
         self.source = CachedVolume(self.volume)
         self.method = "elastic" if alignment.method == "warp" else alignment.method
         self.tolerance = alignment.tolerance
-        self.any_angle = may_turn(instrument, self.method)
+        self.any_angle = searches_large_rotations(instrument, self.method)
         self.work_folder = work_folder
         self.path = work_folder / "0"
         self._cache = work_folder / "found.npz"
@@ -144,17 +145,17 @@ class AlignmentJob:
             settings["drift"] = self.drift
         inputs = [self.volume.made]
         if self.transforms_file:
-            inputs.append(link_of_transforms(self.transforms_file))
+            inputs.append(transforms_provenance(self.transforms_file))
         name = self.volume.facts.dataset or volume.name.split(".")[0]
-        self.provenance = made_by("register", name, settings, *inputs)
+        self.provenance = stage_provenance("register", name, settings, *inputs)
         # earlier versions kept the intensity ranges of the unaligned slices
-        self.result = made_by("register", name, settings | {"ranges": "aligned"}, *inputs)
-        self._records = work_folder / digest(this_build(), self.provenance.hash)
-        self.memory = Memory(self._records, builds_on)
-        self._registration = registration_link("volume", volume, alignment)
+        self.result = stage_provenance("register", name, settings | {"ranges": "aligned"}, *inputs)
+        self._records = work_folder / digest(current_build_digest(), self.provenance.hash)
+        self.memory = ResultCache(self._records, earlier_store)
+        self._registration = registration_provenance("volume", volume, alignment)
         self._saved_transforms = SavedTransforms(quality or work_folder / f"{name}.quality.json")
 
-    def _journal(self, slot: Share | None) -> Journal:
+    def _journal(self, slot: WorkerSlot | None) -> Journal:
         join_work_folder(self.work_folder)
         self._records.mkdir(exist_ok=True)
         return Journal(self._records, slot, self.memory)
@@ -162,7 +163,7 @@ class AlignmentJob:
     def _cached_alignment(self) -> StackAlignment | None:
         return StackAlignment.load(self._cache, self.provenance.hash)
 
-    def measure(self, slot: Share | None = None) -> StackAlignment:
+    def measure(self, slot: WorkerSlot | None = None) -> StackAlignment:
         """Return the saved alignment, or estimate it together with any other process that does so."""
         if saved := self._cached_alignment():
             return saved
@@ -214,14 +215,14 @@ class AlignmentJob:
             self._saved_transforms.write(alignment.transforms, self._registration, alignment.sentence)
         return self._saved_transforms.conclusion
 
-    def write(self, slot: Share | None = None) -> list[SliceStatistics]:
+    def write(self, slot: WorkerSlot | None = None) -> list[SliceStatistics]:
         """Write the missing shards and measure the slices, together with any other process that does so."""
         saved = self._cached_alignment()
         if saved is None:
             raise StoreError(
                 f"{self.work_folder}: the transforms have not been estimated; first run this without --worker"
             )
-        stack = Aligned(self.source, saved.transforms)
+        stack = AlignedSource(self.source, saved.transforms)
         slices_move = self.path.exists()
         array = Array(self.path if slices_move else self.volume.array.path)
         if self.memory.earlier is not None:
@@ -235,11 +236,11 @@ class AlignmentJob:
                 raise ReplacedError(self.path)
             write_shards(array, stack, digests, journal)
             slices, digests = measure_slices(array, self.volume.valid, label, journal, thread_count(4))
-        record = StoredRecord(array, self.volume.valid, stack.missing, digests)
+        record = StoredCellStatistics(array, self.volume.valid, stack.missing, digests)
         record.write(f"{label}: noise and sharpness", journal, thread_count(4))
         return slices
 
-    def finished(self, stack: Aligned) -> Volume:
+    def finished(self, stack: AlignedSource) -> Volume:
         """Complete the volume as `acquire` would from aligned slices, and open it."""
         slices = self.write()
         if not slices:  # nothing moves
@@ -247,18 +248,18 @@ class AlignmentJob:
         missing = stack.missing
         transforms = stack.transforms
         ends = min(entry.lowest for entry in slices), max(entry.highest for entry in slices)
-        statistics = Statistics(self.source.dtype, slices, ends)
+        statistics = StackStatistics(self.source.dtype, slices, ends)
         name = str(self.volume.path)
         intensity = statistics.intensity(name, missing=missing, invert=self.volume.intensity.invert)
         fill_untrusted(Array(self.path), missing, self._journal(None))
         zs = transforms.moved
-        moved = {"largest": max(transforms.largest_move(z) for z in zs), "slices": len(zs)}
-        step = Step(shape=self.source.shape, alignment=transforms.packed())
+        moved = {"largest": max(transforms.max_displacement(z) for z in zs), "slices": len(zs)}
+        step = GridStep(shape=self.source.shape, alignment=transforms.packed())
         placement = self.volume.facts.placement_after(step)
         metadata = self.volume.facts.but(
             slices_moved=moved, placement=placement, intensity=intensity, missing=missing
         )
-        write_image(
+        write_image_metadata(
             self.work_folder, self.volume.path.name, self.volume.voxel_size, metadata, self.volume.translation
         )
         return open_volume(self.work_folder)

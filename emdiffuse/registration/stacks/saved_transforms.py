@@ -15,8 +15,13 @@ from emdiffuse.registration.stacks.external_transforms import read_transforms
 from emdiffuse.runtime.errors import DataError, StoreError
 from emdiffuse.runtime.files.moving import discard
 from emdiffuse.stores.placement import Placement
-from emdiffuse.stores.provenance import Link, file_or_copy, read_link, read_record
-from emdiffuse.stores.transforms import MAX_PLACED, Transforms, meshes_of, unpacked
+from emdiffuse.stores.provenance import Provenance, file_or_backup, read_provenance, read_raw_metadata
+from emdiffuse.stores.transforms import (
+    MAX_PACKED_MESH_VALUES,
+    SliceTransforms,
+    meshes_path,
+    unpack_transforms,
+)
 
 
 @dataclass(frozen=True)
@@ -33,29 +38,33 @@ class SavedTransforms:
     @property
     def conclusion(self) -> str:
         """The sentence that summarises the transforms."""
-        return str(read_record(self.path).get("conclusion", ""))
+        return str(read_raw_metadata(self.path).get("conclusion", ""))
 
-    def write(self, transforms: Transforms, alignment: Link, conclusion: str) -> None:
+    def write(self, transforms: SliceTransforms, alignment: Provenance, conclusion: str) -> None:
         """Save the transforms of an alignment with this provenance."""
         transforms.write(self.path, alignment=alignment.hash, conclusion=conclusion)
 
-    def read(self, alignment: Link, shape: tuple[int, int, int]) -> Transforms | None:
+    def read(self, alignment: Provenance, shape: tuple[int, int, int]) -> SliceTransforms | None:
         """Return the transforms; None if they are missing, are damaged or belong to another alignment."""
         with suppress(StoreError, DataError):
             # Files of version 0.2.0 and earlier leave their provenance to the quality file.
-            recorded = read_record(self.path).get("alignment") or read_link(file_or_copy(self.quality)).hash
+            recorded = (
+                read_raw_metadata(self.path).get("alignment")
+                or read_provenance(file_or_backup(self.quality)).hash
+            )
             if recorded == alignment.hash:
                 return read_transforms(self.path, shape)
         return None
 
-    def recover(self, store: Link) -> Transforms | None:
+    def recover(self, store: Provenance) -> SliceTransforms | None:
         """Return the slightly rounded transforms that a project keeps in the metadata of a deleted store."""
         with suppress(StoreError, DataError):
-            placement = read_record(self._kept_metadata).get("placement")
-            if placement and read_link(self._kept_metadata).hash == store.hash:
+            placement = read_raw_metadata(self._kept_metadata).get("placement")
+            if placement and read_provenance(self._kept_metadata).hash == store.hash:
                 step = Placement.model_validate(placement).steps[-1]
-                transforms = unpacked(step.alignment, step.shape)
-                if 4 * transforms.bends.size <= MAX_PLACED:  # larger meshes may have been coarsened
+                transforms = unpack_transforms(step.alignment, step.shape)
+                # larger meshes may have been coarsened
+                if 4 * transforms.bends.size <= MAX_PACKED_MESH_VALUES:
                     return transforms
         return None
 
@@ -63,7 +72,7 @@ class SavedTransforms:
         """Remove the transforms, so that they are estimated again."""
         self._kept_metadata.unlink(missing_ok=True)
         self.path.unlink(missing_ok=True)
-        discard(meshes_of(self.path))
+        discard(meshes_path(self.path))
 
     @property
     def _dataset(self) -> str:
@@ -72,4 +81,4 @@ class SavedTransforms:
     @property
     def _kept_metadata(self) -> Path:
         results = self.quality.absolute().parent.parent
-        return layout.kept_metadata(results, layout.registered(results, self._dataset)) / "zarr.json"
+        return layout.metadata_copy(results, layout.registered_store(results, self._dataset)) / "zarr.json"

@@ -23,14 +23,19 @@ import scipy.fft
 from numpy.typing import NDArray
 from scipy.ndimage import binary_erosion, convolve1d, gaussian_filter, uniform_filter
 
-from emdiffuse.imaging.slice_matching.patches import CHANCE_CORRELATION, MIN_STEP_ERROR, Float64Array, Matches
-from emdiffuse.imaging.warping import about_centre, smoothed
-from emdiffuse.registration.stacks.fine_shift import steadied
-from emdiffuse.registration.stacks.measuring import MAX_REFINED_PIXELS, STRETCH_SLICES, Measurements
+from emdiffuse.imaging.slice_matching.patches import (
+    CHANCE_CORRELATION,
+    MIN_STEP_ERROR,
+    Float64Array,
+    PatchMatches,
+)
+from emdiffuse.imaging.warping import gaussian_blur, homography_about_centre
+from emdiffuse.registration.stacks.fine_shift import adjust_refinements
+from emdiffuse.registration.stacks.measuring import MAX_REFINED_PIXELS, STRETCH_SLICES, StackMatches
 from emdiffuse.registration.stacks.motion_model import MIN_SHIFT_SIGNIFICANCE
-from emdiffuse.registration.stacks.trajectory import Chain, Trajectory, WindowPath, fading_windows
+from emdiffuse.registration.stacks.trajectory import LinkChain, Trajectory, WindowPath, fading_windows
 from emdiffuse.runtime.journal import Journal
-from emdiffuse.stores.transforms import BEND_STEP, Transforms
+from emdiffuse.stores.transforms import MESH_PRECISION, SliceTransforms
 
 NODE_SPACING = 48
 """Largest distance between the nodes of a mesh, in binned pixels. With 64, 40 % more of a warp remains."""
@@ -111,7 +116,7 @@ class StackSolution(NamedTuple):
     * steps: the shifts (z, 2) that remain between each slice and the earlier one that it is linked to.
     """
 
-    transforms: Transforms
+    transforms: SliceTransforms
     survey: RegionSurvey
     steps: Float64Array
 
@@ -121,9 +126,9 @@ def min_field_side(spacing: float) -> float:
     return 24 * max(spacing, 1.0) + 40
 
 
-def solve(links: Measurements, settings: SolverSettings, journal: Journal) -> StackSolution:
+def solve(links: StackMatches, settings: SolverSettings, journal: Journal) -> StackSolution:
     """Solve each window of a stack, and fade them into each other."""
-    frame = _Orientations(*journal.once("frame", partial(_find_orientations, links)))
+    frame = _Orientations(*journal.compute_once("frame", partial(_find_orientations, links)))
     windows = fading_windows(links.depth)
 
     def affine_paths() -> list[WindowPath]:
@@ -131,10 +136,10 @@ def solve(links: Measurements, settings: SolverSettings, journal: Journal) -> St
         shifts = Trajectory(settings.tolerance, removes_drift=settings.drift == "remove")
         return [_WindowSolver(links, frame, zs, settings).affine(angles, shifts) for zs, _ in windows]
 
-    paths = journal.once("affine", affine_paths)
+    paths = journal.compute_once("affine", affine_paths)
 
     def solve_window(n: int) -> tuple[Any, ...]:
-        return journal.once(
+        return journal.compute_once(
             f"window-{n}",
             lambda: _WindowSolver(links, frame, windows[n][0], settings).solve_meshes(WindowPath(*paths[n])),
         )
@@ -175,7 +180,7 @@ class _Orientations(NamedTuple):
     rotations: Float64Array
 
 
-def _find_orientations(links: Measurements) -> _Orientations:
+def _find_orientations(links: StackMatches) -> _Orientations:
     """Follow the links through a stack; a slice without one lies like most of its predecessors."""
     ranks = np.arange(links.depth)
     mirrored = np.zeros(links.depth, np.bool_)
@@ -208,7 +213,7 @@ class _WindowSolver:
     """The links among some consecutive slices of a stack, which are solved together."""
 
     def __init__(
-        self, links: Measurements, frame: _Orientations, zs: slice, settings: SolverSettings
+        self, links: StackMatches, frame: _Orientations, zs: slice, settings: SolverSettings
     ) -> None:
         self.size = links.size
         self.nodes = _mesh_nodes(links)
@@ -217,7 +222,7 @@ class _WindowSolver:
         self.ranks = frame.ranks[zs]
         self.mirrored = frame.mirrored[zs]
         self.rotations = frame.rotations[zs]
-        self.matches: list[Matches] = []
+        self.matches: list[PatchMatches] = []
         self.refinements = []
         pairs = []
         for z in range(zs.start, zs.stop):
@@ -231,7 +236,7 @@ class _WindowSolver:
         has_tissue = [links[z].has_tissue and not links[z].is_blank for z in range(zs.start, zs.stop)]
         self.is_inner = binary_erosion(has_tissue)
         self.errors = np.hypot([matches.spread.error for matches in self.matches], MIN_STEP_ERROR)
-        self.chain = Chain(pairs, self.ranks, settings.spacing)
+        self.chain = LinkChain(pairs, self.ranks, settings.spacing)
 
     def affine(self, angles: Trajectory, shifts: Trajectory) -> WindowPath:
         """Return the affine parameters of the slices, and extend the trajectories of angles and shifts."""
@@ -291,7 +296,7 @@ class _WindowSolver:
         is_joint = (chain.later[:-1] == chain.earlier[1:]) & (np.diff(chain.gaps[:, 0]) == 0)
         if np.prod(self.size) > MAX_REFINED_PIXELS or not is_joint.any():
             return refinements
-        return steadied(refinements, self.errors, self.matches, np.flatnonzero(is_joint).tolist())
+        return adjust_refinements(refinements, self.errors, self.matches, np.flatnonzero(is_joint).tolist())
 
     def solve_meshes(self, path: WindowPath) -> tuple[str, Float64Array, Float64Array, Float64Array]:
         """Solve the meshes for an affine path.
@@ -425,7 +430,7 @@ class _WindowSolver:
             )
             step[:] = (positions - origins[later]) @ inverses[later].T
             correlations[later] = matches.grid.sample(
-                smoothed(matches.correlations, NODE_SIGMA), origins[earlier]
+                gaussian_blur(matches.correlations, NODE_SIGMA), origins[earlier]
             )
         return steps, correlations
 
@@ -468,7 +473,7 @@ class _WindowSolver:
         return offsets
 
 
-def _mesh_nodes(links: Measurements) -> Float64Array:
+def _mesh_nodes(links: StackMatches) -> Float64Array:
     """Return the positions (rows, columns, 2) of the nodes of a mesh, which include the corners."""
     spacing = NODE_SPACING * links.binning
     lines = [np.linspace(1 - n, n - 1, -(-n // spacing) + 1) / 2 for n in links.size]
@@ -524,12 +529,12 @@ def _linear_maps(
 
 def _transforms(
     size: tuple[int, int], frame: _Orientations, parameters: Float64Array, bends: NDArray[np.float32]
-) -> Transforms:
+) -> SliceTransforms:
     """Return the transforms for the parameters and meshes of the stored slices."""
     matrices = np.empty((len(parameters), 3, 3))
     for z, linear in enumerate(_linear_maps(size, frame.mirrored, parameters)):
-        matrices[z] = about_centre(size, linear[::-1, ::-1], (linear @ parameters[z, SHIFT])[::-1])
-        bends[z] = np.rint(bends[z] / BEND_STEP) * BEND_STEP + 0.0
+        matrices[z] = homography_about_centre(size, linear[::-1, ::-1], (linear @ parameters[z, SHIFT])[::-1])
+        bends[z] = np.rint(bends[z] / MESH_PRECISION) * MESH_PRECISION + 0.0
     # Slices that are aligned as they lie were most likely recorded in order.
     moves = np.asarray(parameters.any(1))
     order = np.where(moves | moves[frame.ranks], frame.ranks, np.arange(len(moves)))
@@ -537,4 +542,4 @@ def _transforms(
     bends[swapped] = bends[order[swapped]]
     if not bends.any():
         bends = bends[..., :2, :2].copy()
-    return Transforms(size, matrices[order], bends, tuple(order.tolist()))
+    return SliceTransforms(size, matrices[order], bends, tuple(order.tolist()))

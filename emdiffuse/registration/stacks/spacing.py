@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import numpy as np
 
-from emdiffuse.acquisition.defects.slice_comparison import features_of, overlap_correlation
+from emdiffuse.acquisition.defects.slice_comparison import overlap_correlation, slice_features
 from emdiffuse.config.datasets import MAXIMUM_FACTOR
 from emdiffuse.imaging.phase_correlation import integer_peak, phase_correlation
 from emdiffuse.imaging.sampling import central_windows
@@ -20,11 +20,11 @@ SAMPLED_PAIRS = 9
 """Number of slice pairs that are compared."""
 FIELD_SIDE = 192
 """Side of the field in which they are compared, in pixels."""
-MIN_ESTIMATE = 3
+MIN_ESTIMATED_SPACING = 3
 """Smaller estimates count as 1, since noise alone produces them in isotropic volumes."""
 
 
-def spacing_of(source: Source) -> float:
+def slice_spacing(source: Source) -> float:
     """Return the slice spacing in pixels, from the file's metadata or else from its images."""
     z, _, x = source.stated_size
     if z and x:
@@ -34,7 +34,7 @@ def spacing_of(source: Source) -> float:
         return 1.0
     windows = central_windows(source.voxels, range(depth - 1), FIELD_SIDE, SAMPLED_PAIRS)
     spacing = float(np.median([_equivalent_lag(source, *window) for window in windows] or [1]))
-    if spacing < MIN_ESTIMATE:
+    if spacing < MIN_ESTIMATED_SPACING:
         return 1.0
     logger.info(
         "%s: no slice spacing is stated; using %g pixels, estimated from the images (see `--voxel-size`)",
@@ -46,7 +46,7 @@ def spacing_of(source: Source) -> float:
 
 def _equivalent_lag(source: Source, z: int, y: slice, x: slice) -> int:
     """Return the lateral shift at which slice z differs from itself as much as from slice z + 1."""
-    first, second = (features_of(image) for image in np.nan_to_num(source.read(z, z + 2, y, x)))
+    first, second = (slice_features(image) for image in np.nan_to_num(source.read(z, z + 2, y, x)))
     shift = integer_peak(np.abs(phase_correlation(first.spectrum, second.spectrum, band=None)))
     axial = abs(overlap_correlation(first.texture, second.texture, shift))
     for lag in range(1, MAXIMUM_FACTOR):

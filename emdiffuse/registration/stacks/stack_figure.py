@@ -14,13 +14,13 @@ from numpy.typing import NDArray
 
 from emdiffuse.imaging.figures import draw_panel, save_figure
 from emdiffuse.imaging.sampling import tissue_field
-from emdiffuse.imaging.warping import normalised
+from emdiffuse.imaging.warping import normalise_contrast
 from emdiffuse.readers.base import Source
 from emdiffuse.registration.figures import overlay
-from emdiffuse.registration.stacks.aligned_source import Aligned
-from emdiffuse.runtime.files.atomic import replaced_file
+from emdiffuse.registration.stacks.aligned_source import AlignedSource
+from emdiffuse.runtime.files.atomic import atomic_file
 from emdiffuse.runtime.files.embedded import PROGRAM
-from emdiffuse.stores.transforms import Transforms
+from emdiffuse.stores.transforms import SliceTransforms
 
 OVERLAY_SIDE = 360
 """Side of the part of a slice that is shown, in pixels."""
@@ -29,7 +29,7 @@ OVERLAY_COUNT = 3
 FRAME_MS = 800
 
 
-def draw_paths(before: Source, after: Aligned, title: str, path: Path) -> None:
+def draw_alignment(before: Source, after: AlignedSource, title: str, path: Path) -> None:
     """Draw how the slices of a stack were moved."""
     from matplotlib.backends.backend_agg import FigureCanvasAgg
     from matplotlib.figure import Figure
@@ -51,14 +51,14 @@ def draw_paths(before: Source, after: Aligned, title: str, path: Path) -> None:
     for name, stack in (("before", before), ("after", after)):
         for axis, z in zip(panels, worst, strict=False):
             pair = (stack.plane(index, *field).astype(np.float32) for index in (z, z - 1 if z else 1))
-            image, neighbour = (normalised(np.nan_to_num(plane)) for plane in pair)
+            image, neighbour = (normalise_contrast(np.nan_to_num(plane)) for plane in pair)
             draw_panel(axis, overlay(image, neighbour), f"slice {z} on its neighbour: {name}")
         canvas.draw()
         figure.set_layout_engine("none")
         frames.append(Image.fromarray(np.asarray(canvas.buffer_rgba())).convert("RGB"))
     info = PngImagePlugin.PngInfo()
     info.add_text("Software", PROGRAM)  # marks the file as ours
-    with replaced_file(path) as temporary:
+    with atomic_file(path) as temporary:
         frames[0].save(
             temporary, "PNG", save_all=True, append_images=frames[1:], duration=FRAME_MS, loop=0, pnginfo=info
         )
@@ -74,7 +74,7 @@ def _most_moved(displacements: NDArray[np.float64], missing: set[int]) -> list[i
     return sorted(ranked[:OVERLAY_COUNT])
 
 
-def _plot_transforms(figure: Any, transforms: Transforms, worst: list[int]) -> None:
+def _plot_transforms(figure: Any, transforms: SliceTransforms, worst: list[int]) -> None:
     """Plot the shift, rotation, stretch and bend of every slice."""
     depth = len(transforms.order)
     side = max(transforms.size) / 2

@@ -111,7 +111,7 @@ class WindowPath(NamedTuple):
         return self._replace(total=self.total + offset, resting=self.resting + offset)
 
 
-class Chain:
+class LinkChain:
     """The links in a window, and the components of motion that may explain their steps.
 
     * pairs: the indices (earlier, later) of the two slices of each link.
@@ -230,10 +230,10 @@ class Trajectory:
         self._origin = np.zeros(1)
         self._recent_moves: deque[Float64Array] = deque(maxlen=len(MOVE_DECAY_WEIGHTS))
 
-    def extend(self, chain: Chain, steps: Float64Array, tissue: list[MotionComponent]) -> WindowPath:
+    def extend(self, chain: LinkChain, steps: Float64Array, tissue: list[MotionComponent]) -> WindowPath:
         """Return the path of the next window, given the steps (links, series) of its chain.
 
-        The `tissue` begins with the two components of `Chain.tissue`.
+        The `tissue` begins with the two components of `LinkChain.tissue`.
         """
         still = np.zeros((len(chain.ranks), steps.shape[1]))
         errors = tissue[0].steps.diagonal()
@@ -261,7 +261,7 @@ class Trajectory:
         return self._continue_previous(path, chain, must_last=bool(drifts or is_scattered))
 
     def _motions(
-        self, chain: Chain, steps: Float64Array, tissue: list[MotionComponent], error: float
+        self, chain: LinkChain, steps: Float64Array, tissue: list[MotionComponent], error: float
     ) -> dict[str, Float64Array]:
         """Decompose steps. Smooth motion may be the microscope's only where there is abrupt motion too.
 
@@ -300,7 +300,7 @@ class Trajectory:
             candidates.append(chain.settling(jumps, penalty))
         return decompose(steps, tissue, candidates, self.tolerance)
 
-    def _continue_previous(self, path: WindowPath, chain: Chain, must_last: bool) -> WindowPath:
+    def _continue_previous(self, path: WindowPath, chain: LinkChain, must_last: bool) -> WindowPath:
         """Move a path so that it continues the previous one, in the middle of their overlap."""
         anchor = min(chain.later, key=lambda z: abs(z - STRETCH_SLICES // 2), default=0) % STRETCH_SLICES
         previous = self._previous

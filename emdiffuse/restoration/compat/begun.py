@@ -6,10 +6,10 @@ import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.config import Restoration, Sampler, Tiling
-from emdiffuse.models.description import Description
+from emdiffuse.models.description import ModelDescription
 from emdiffuse.restoration.planning.plan import Plan, matches_plan
 from emdiffuse.restoration.planning.tile_size import fit_tiling
-from emdiffuse.runtime.files.inputs import require_apart
+from emdiffuse.runtime.files.inputs import require_not_an_input
 from emdiffuse.runtime.files.moving import move, remove
 from emdiffuse.runtime.files.outputs import prepare_output_folder
 from emdiffuse.stores.array import Array
@@ -18,13 +18,15 @@ EARLIER_TILE_BYTES = 6e8
 """The memory in bytes to which tiles were fitted up to commit 3dacf897."""
 
 
-def tiling_as_begun(plan: Plan, requested: Tiling, model: Description) -> Tiling:
+def stored_tiling(plan: Plan, requested: Tiling, model: ModelDescription) -> Tiling:
     """Fit the requested tiling as an earlier version did, if that gives the tiling of the stored plan."""
     earlier = fit_tiling(requested, plan.shape[1:], model.network, memory=EARLIER_TILE_BYTES)
     return earlier if earlier == plan.tiling else fit_tiling(requested, plan.shape[1:], model.network)
 
 
-def with_earlier_defaults(sampler: Sampler, settings: Restoration, model: Description, plan: Plan) -> Sampler:
+def with_earlier_defaults(
+    sampler: Sampler, settings: Restoration, model: ModelDescription, plan: Plan
+) -> Sampler:
     """Return a complete sampler with the defaults that the hash of a stored plan covers.
 
     Up to commit 3dacf897, three of them differed in the plans that lack `matched_ranges`.
@@ -47,17 +49,17 @@ def has_tile_store(plan: Plan) -> bool:
     return matches_plan(plan, plan.tiles)
 
 
-def work_of_blocks(plan: Plan) -> NDArray[np.float64]:
+def block_workload(plan: Plan) -> NDArray[np.float64]:
     """Return 1 for each chunk of a tile store that has to be computed, and 0 for the others."""
     grid = plan.grid
-    is_busy = [float(not grid.idle(grid.at((z, 0, 0)))) for z in range(grid.counts[0])]
+    is_busy = [float(not grid.is_empty_block(grid.at((z, 0, 0)))) for z in range(grid.counts[0])]
     return np.broadcast_to(np.reshape(is_busy, (-1, 1, 1)), (1, *grid.counts))
 
 
-def remove_other_tile_store(plan: Plan) -> None:
+def remove_stale_tile_store(plan: Plan) -> None:
     """Delete a tile store that belongs to another plan."""
     inputs = (plan.input, plan.model)
-    require_apart(plan.tiles, inputs)
+    require_not_an_input(plan.tiles, inputs)
     if plan.tiles.exists() and not has_tile_store(plan):
         remove(prepare_output_folder(plan.tiles, inputs))
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from emdiffuse.config.settings import Record
-from emdiffuse.stores.provenance import Link, digest
+from emdiffuse.stores.provenance import Provenance, digest
 
 RETIRED_FIELDS = ("evened", "denoises_empty", "finds_far_padding")
 """Fields of stored plans for corrections that now always apply."""
@@ -16,7 +16,7 @@ def without_retired_fields(content: dict[str, Any]) -> dict[str, Any]:
     return {key: value for key, value in content.items() if key not in RETIRED_FIELDS}
 
 
-def had_denoising_step(restored_by: Link) -> bool:
+def had_denoising_step(restored_by: Provenance) -> bool:
     """Return whether a plan has a separate denoising step, judging by its provenance.
 
     Up to commit 8981ede4, the plan recorded this nowhere else.
@@ -24,6 +24,6 @@ def had_denoising_step(restored_by: Link) -> bool:
     return any(provenance.stage == "model" for provenance in restored_by.inputs[2:])
 
 
-def first_checksum(plan: Record) -> str:
+def unversioned_checksum(plan: Record) -> str:
     """Return a plan's checksum from before files had versions, which also covers fields without a value."""
     return digest({"version": 2, **plan.model_dump(mode="json")})

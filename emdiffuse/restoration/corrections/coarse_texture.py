@@ -19,12 +19,12 @@ import torch.nn.functional as F
 from torch import Tensor
 
 from emdiffuse.restoration.corrections.texture import (
-    CELL,
-    QUIET,
-    TINY,
+    CELL_SIZE,
+    EPSILON,
+    MIN_RELATIVE_LEVEL,
     NoiseBound,
     band_powers,
-    pooled,
+    pool_powers,
     split_into_bands,
 )
 
@@ -58,11 +58,11 @@ def least_removal(samples: Sequence[tuple[Tensor, Tensor]]) -> NoiseBound | None
     * samples: pairs of a scan (y, x) and what was removed from it.
     """
     cells = torch.cat([_cell_powers(*sample).flatten(1) for sample in samples], 1).cpu()
-    cells = cells[:, cells.isfinite().all(0) & (cells[-1] > TINY)]
+    cells = cells[:, cells.isfinite().all(0) & (cells[-1] > EPSILON)]
     if not cells.numel():
         return None
     # Padding and clipped regions have no noise to lose.
-    cells = cells[:, cells[-1] > QUIET * cells[-1].quantile(0.75)]
+    cells = cells[:, cells[-1] > MIN_RELATIVE_LEVEL * cells[-1].quantile(0.75)]
     removed, level = cells[:-1], cells[-1]
     colour = (removed / level).quantile(UNHARMED_FRACTION, 1)
     least = removed.quantile(UNHARMED_FRACTION, 1)
@@ -82,8 +82,8 @@ def removal_bound(samples: Sequence[tuple[Tensor, Tensor]]) -> NoiseBound | None
 def removed_texture(scan: Tensor, removed: Tensor, bound: NoiseBound) -> Tensor:
     """Return the part of what was removed from a scan (y, x) that exceeds a bound."""
     powers = _cell_powers(scan, removed)
-    gains = (1 - bound.at(powers[-1]) / (powers[:-1] + TINY)).clamp(min=0)
-    gains = F.interpolate(gains[None].contiguous(), scale_factor=CELL, mode="bilinear")[0]
+    gains = (1 - bound.at(powers[-1]) / (powers[:-1] + EPSILON)).clamp(min=0)
+    gains = F.interpolate(gains[None].contiguous(), scale_factor=CELL_SIZE, mode="bilinear")[0]
     padded = _pad_to_cells(removed)
     bands = split_into_bands(padded)
     finest = padded - bands.sum(0)
@@ -105,14 +105,14 @@ def keep_coarse_texture(condition: Tensor, restored: Tensor, bound: NoiseBound |
 def _cell_powers(scan: Tensor, removed: Tensor) -> Tensor:
     """Return the pooled powers of the removed part, followed by the level of the noise in the scan."""
     level = band_powers(_pad_to_cells(scan))[-1:]
-    return pooled(torch.cat([band_powers(_pad_to_cells(removed)), level]))
+    return pool_powers(torch.cat([band_powers(_pad_to_cells(removed)), level]))
 
 
 def _pad_to_cells(image: Tensor) -> Tensor:
     """Extend an image by its mirror image to whole cells; it is at least half a cell wide."""
     height, width = image.shape
-    rows = torch.cat([image, image.flip(0)[: -height % CELL]])
-    return torch.cat([rows, rows.flip(1)[:, : -width % CELL]], 1)
+    rows = torch.cat([image, image.flip(0)[: -height % CELL_SIZE]])
+    return torch.cat([rows, rows.flip(1)[:, : -width % CELL_SIZE]], 1)
 
 
 def _bin(image: Tensor) -> Tensor:

@@ -17,18 +17,18 @@ ResidualProfile = tuple[int, NDArray[np.float64]]
 """The first of a run of output slices, and the fraction of a residual that each of them gets."""
 
 
-def reached_slices(grid: SliceGrid, real: int) -> range:
+def affected_output_slices(grid: SliceGrid, real: int) -> range:
     """Return the output slices over which the residual of a real slice is spread."""
     adjacent = _with_adjacent(grid, real)
-    start, _ = grid.integrated(adjacent[0])
-    last, weights = grid.integrated(adjacent[-1])
+    start, _ = grid.integration_weights(adjacent[0])
+    last, weights = grid.integration_weights(adjacent[-1])
     return range(start, last + len(weights))
 
 
 def smooth_profile(grid: SliceGrid, real: int) -> ResidualProfile:
     """Return a profile without steps that averages to 1 in a real slice, and to 0 in the adjacent ones."""
     adjacent = _with_adjacent(grid, real)
-    affected = reached_slices(grid, real)
+    affected = affected_output_slices(grid, real)
 
     # Interpolate linearly between the centres of the sections.
     centres = [float(grid.centre(z)) for z in adjacent]
@@ -38,7 +38,7 @@ def smooth_profile(grid: SliceGrid, real: int) -> ResidualProfile:
     # Add a parabola in each section, so that the section has the required average.
     fractions = linear.copy()
     for z, average in zip(adjacent, averages, strict=True):
-        first, weights = grid.integrated(z)
+        first, weights = grid.integration_weights(z)
         section = slice(first - affected.start, first - affected.start + len(weights))
         position = np.cumsum(weights) - weights / 2
         parabola = weights * position * (1 - position)
@@ -49,7 +49,7 @@ def smooth_profile(grid: SliceGrid, real: int) -> ResidualProfile:
 
 def flat_profile(grid: SliceGrid, real: int) -> ResidualProfile:
     """Return a profile with steps. It completes restorations that version 0.4.0 began."""
-    first, weights = grid.integrated(real)
+    first, weights = grid.integration_weights(real)
     return first, weights / np.sum(weights**2)
 
 

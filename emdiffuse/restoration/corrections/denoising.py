@@ -16,9 +16,15 @@ from torch import Tensor
 from emdiffuse.config import Sampler
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.core.batch import Batch
-from emdiffuse.models.inference import RestorationModel, WhiteNoise, at_strength, ensemble_mean, shared_model
-from emdiffuse.models.neighbours.bands import Floats, as_tensor
-from emdiffuse.models.neighbours.fusion import Fusion, fuse_by_refiner
+from emdiffuse.models.inference import (
+    RestorationModel,
+    SampleNoiseSource,
+    ensemble_mean,
+    load_cached_model,
+    uncertainty_at_strength,
+)
+from emdiffuse.models.neighbours.bands import FloatArray, as_tensor
+from emdiffuse.models.neighbours.fusion import FusedSlice, fuse_by_refiner
 from emdiffuse.models.neighbours.networks import estimate_error
 from emdiffuse.models.neighbours.student import fuse_by_student
 from emdiffuse.models.neighbours.wiener import WienerFilter
@@ -45,7 +51,7 @@ def denoise(model: RestorationModel, image: Tensor, ensemble: int = 1) -> Tensor
     return _restore_image(model, image, _mean_sampler(ensemble), _no_noise)[0]
 
 
-def posterior_mean(model: RestorationModel, image: Floats) -> Floats:
+def posterior_mean(model: RestorationModel, image: FloatArray) -> FloatArray:
     """Apply `denoise` to an array."""
     return denoise(model, as_tensor(image)).cpu().numpy()
 
@@ -65,20 +71,20 @@ def means_with_texture(
     return torch.stack(images)[:, None]
 
 
-def fuse(model: RestorationModel, stack: Floats) -> Fusion[Floats]:
+def fuse_array(model: RestorationModel, stack: FloatArray) -> FusedSlice[FloatArray]:
     """Apply `fuse_tensors` to an array."""
     denoised, average, fraction = fuse_tensors(model, as_tensor(stack, model.working_device))
-    return Fusion(denoised.cpu().numpy(), average.cpu().numpy(), fraction)
+    return FusedSlice(denoised.cpu().numpy(), average.cpu().numpy(), fraction)
 
 
 @torch.inference_mode()
 def fuse_tensors(
     model: RestorationModel, stack: Tensor, ensemble: int = 1, spectra: Tensor | None = None
-) -> Fusion[Tensor]:
+) -> FusedSlice[Tensor]:
     """Denoise the first slice of a stack (n, y, x) with the help of the others, as the model specifies."""
     denoise_image = partial(denoise, model, ensemble=ensemble)
     if len(stack) == 1:
-        return Fusion(denoise_image(stack[0]), stack[0], 0.0)
+        return FusedSlice(denoise_image(stack[0]), stack[0], 0.0)
     if model.description.student:
         student = partial(ensemble_mean, partial(estimate_error, model, "student"), count=ensemble)
         return fuse_by_student(WienerFilter(stack, spectra=spectra), denoise_image, student)
@@ -88,7 +94,7 @@ def fuse_tensors(
 
 
 def restore_with_neighbours(
-    model: RestorationModel, noisy: NoisyStack, sampler: Sampler, white_noise: WhiteNoise
+    model: RestorationModel, noisy: NoisyStack, sampler: Sampler, white_noise: SampleNoiseSource
 ) -> tuple[Tensor, Tensor]:
     """Return the first slice of a stack (n, y, x) restored with the others, and its standard deviation.
 
@@ -113,10 +119,12 @@ def restore_with_neighbours(
     if strength == 1:
         return restored, deviation
     removed = stack[0] - restored
-    return restored + (1 - strength) * removed, at_strength(deviation, removed, strength, sampler.uncertainty)
+    return restored + (1 - strength) * removed, uncertainty_at_strength(
+        deviation, removed, strength, sampler.uncertainty
+    )
 
 
-def denoise_in_part(
+def denoise_partially(
     model: RestorationModel, noisy: NoisyStack, weight: Tensor, uncertainty: bool
 ) -> list[Tensor]:
     """Return the first slice of a stack, partially denoised, and its standard deviation.
@@ -132,13 +140,13 @@ def denoise_in_part(
     if not (uncertainty and model.uncertainty):
         return [image, image.new_zeros(()).expand_as(image)]
     _, deviation = _restore_image(model, average, Sampler(steps=1, uncertainty=True), _no_noise, denoised)
-    return [image, at_strength(deviation, stack[0] - denoised, weight, predicted=True)]
+    return [image, uncertainty_at_strength(deviation, stack[0] - denoised, weight, predicted=True)]
 
 
 def load_denoiser(plan: Plan, reference_model: RestorationModel) -> RestorationModel:
     """Return the denoiser of a plan, on the device and in the precision of another model."""
-    identity = plan.denoiser_link.hash if plan.denoiser_link else ""
-    return shared_model(
+    identity = plan.denoiser_provenance.hash if plan.denoiser_provenance else ""
+    return load_cached_model(
         model_folder(str(plan.denoiser)), str(reference_model.device), reference_model.precision, identity
     )
 
@@ -155,7 +163,7 @@ def _restore_image(
     model: RestorationModel,
     image: Tensor,
     sampler: Sampler,
-    white_noise: WhiteNoise,
+    white_noise: SampleNoiseSource,
     mean: Tensor | None = None,
 ) -> tuple[Tensor, Tensor]:
     """Return one restored image and its standard deviation."""

@@ -1,10 +1,10 @@
 """Detect empty regions (resin, vacuum, charging), in which no detail should be generated.
 
-* The test is local, so it is independent of tiles and workers. A slice in network units is binned by `BLOCK`.
-  In a window of ``2 * RADIUS + 1`` blocks, V is the variance of the block means and N their noise variance,
-  estimated from diagonal differences (Donoho and Johnstone 1994, doi 10.1093/biomet/81.3.425). Measuring N
-  after binning keeps it valid for correlated noise. In tissue N includes structure, so it is capped at
-  ``MAX_NOISE ** 2``.
+* The test is local, so it is independent of tiles and workers. A slice in network units is binned by
+  `BIN_SIZE`. In a window of ``2 * RADIUS + 1`` blocks, V is the variance of the block means and N their noise
+  variance, estimated from diagonal differences (Donoho and Johnstone 1994, doi 10.1093/biomet/81.3.425).
+  Measuring N after binning keeps it valid for correlated noise. In tissue N includes structure, so it is
+  capped at ``MAX_NOISE ** 2``.
 * A block is *empty* if V is at most ``CONTRAST ** 2 + NOISE_FACTOR * N``, and *structured* from
   `STRUCTURE_FACTOR` times that, with a linear transition. A window that touches tissue is structured, so the
   transition lies inside the empty region. Between two slices, a block must be empty in both.
@@ -26,15 +26,15 @@ from numpy.typing import NDArray
 from emdiffuse.core.boxes import Box, relative_to, shape_of
 from emdiffuse.imaging.uniform import uniform_value
 from emdiffuse.restoration.planning.plan import Plan
-from emdiffuse.runtime.threads import Memo
+from emdiffuse.runtime.threads import ThreadSafeCache
 from emdiffuse.stores.intensity import network_input
 from emdiffuse.stores.volume import Volume
 
-BLOCK = 4
+BIN_SIZE = 4
 """Side of a block of averaged pixels."""
 WINDOW_RADIUS = 4
 """Half width of a window, in blocks; `_window_means` is written for this value."""
-CONTRAST = 0.05
+MIN_CONTRAST = 0.05
 """Standard deviation of the means that counts as structure, without noise: 2.5 % of the range. In real resin
 (mussel, SEM) it was 0.02 to 0.04, in neuropil above 0.15 in 99 of 100 windows."""
 NOISE_FACTOR = 1.5
@@ -43,7 +43,7 @@ MAX_NOISE = 0.05
 """Upper limit of the standard deviation of the noise of means."""
 STRUCTURE_FACTOR = 2.0
 """Multiple of the threshold at which the transition ends."""
-HALO = BLOCK * (WINDOW_RADIUS + 3)
+HALO_PIXELS = BIN_SIZE * (WINDOW_RADIUS + 3)
 """Input pixels needed around a box: the window, plus blocks for differences and interpolation."""
 Blocks = NDArray[np.float64]
 Image = NDArray[np.float32]
@@ -55,16 +55,18 @@ def detect_structure(pixels: Image) -> tuple[Blocks, Blocks]:
     `pixels` (y, x) is in network units, and must begin at a block boundary.
     """
     # Bin the slice.
-    rows, columns = (-n % BLOCK for n in pixels.shape)  # incomplete blocks are padded with the slice's edge
+    # incomplete blocks are padded with the slice's edge
+    rows, columns = (-n % BIN_SIZE for n in pixels.shape)
     padded = np.pad(pixels, ((0, rows), (0, columns)), mode="edge") if rows or columns else pixels
-    strips = reduce(np.add, (padded[i::BLOCK] for i in range(BLOCK)))  # in an order that no shape changes
-    means = reduce(np.add, (strips[:, i::BLOCK] for i in range(BLOCK))).astype(np.float64) / BLOCK**2
+    # in an order that no shape changes
+    strips = reduce(np.add, (padded[i::BIN_SIZE] for i in range(BIN_SIZE)))
+    means = reduce(np.add, (strips[:, i::BIN_SIZE] for i in range(BIN_SIZE))).astype(np.float64) / BIN_SIZE**2
 
     # Compare the local variance of the bins with the variance that noise alone would give.
     extended = np.pad(means, ((0, 1), (0, 1)), mode="edge")
     diagonal = (extended[:-1, :-1] - extended[1:, :-1] - extended[:-1, 1:] + extended[1:, 1:]) ** 2 / 4
     mean_square, local_mean, noise = _window_means(np.stack([means**2, means, diagonal]))
-    ratio = (mean_square - local_mean**2) / (CONTRAST**2 + NOISE_FACTOR * np.minimum(noise, MAX_NOISE**2))
+    ratio = (mean_square - local_mean**2) / (MIN_CONTRAST**2 + NOISE_FACTOR * np.minimum(noise, MAX_NOISE**2))
     return np.clip((ratio - 1) / (STRUCTURE_FACTOR - 1), 0, 1), means
 
 
@@ -102,14 +104,17 @@ class EmptyRegions:
 
     def __init__(self, plan: Plan, volume: Volume, yx_box: Box) -> None:
         self.volume = volume
-        self.size = BLOCK * plan.scale
+        self.size = BIN_SIZE * plan.scale
         scale = plan.scale
         self._area = [
-            slice(max(side.start // scale - HALO, 0) // BLOCK * BLOCK, min(side.stop // scale + HALO, length))
+            slice(
+                max(side.start // scale - HALO_PIXELS, 0) // BIN_SIZE * BIN_SIZE,
+                min(side.stop // scale + HALO_PIXELS, length),
+            )
             for side, length in zip(yx_box, volume.array.shape[1:], strict=True)
         ]
         self.yx_box = relative_to(yx_box, tuple(slice(side.start * scale, None) for side in self._area))
-        self._recent: Memo[StructureAnalysis] = Memo(3)
+        self._recent: ThreadSafeCache[StructureAnalysis] = ThreadSafeCache(3)
 
     def analyse(self, z: int) -> StructureAnalysis:
         """Return the analysis of an input slice."""
@@ -127,7 +132,7 @@ class EmptyRegions:
     def _structure(self, z: int) -> Blocks:
         if z in self._recent or uniform_value(self._pixels(z)) is None:
             return self.analyse(z).structure
-        return np.zeros([-(-n // BLOCK) for n in shape_of(tuple(self._area))])  # blank canvas
+        return np.zeros([-(-n // BIN_SIZE) for n in shape_of(tuple(self._area))])  # blank canvas
 
     def _pixels(self, z: int) -> NDArray[Any]:
         return self.volume.array[(slice(z, z + 1), *self._area)]

@@ -18,11 +18,11 @@ from numpy.typing import NDArray
 from torch import Tensor
 
 from emdiffuse.core.boxes import Box
-from emdiffuse.imaging.measures import Measures
+from emdiffuse.imaging.measures import CellMeasures
 from emdiffuse.models.devices import upload
-from emdiffuse.stores.cells import LEAST_TISSUE
-from emdiffuse.stores.intensity import to_unit
-from emdiffuse.stores.record import record_of
+from emdiffuse.stores.cells import MIN_TISSUE_FRACTION
+from emdiffuse.stores.intensity import to_network_units
+from emdiffuse.stores.record import cell_statistics
 from emdiffuse.stores.volume import Volume
 
 STRETCH_FADE_RANGE = (0.65, 0.85)
@@ -31,7 +31,7 @@ MIN_RANGE_FRACTION = 0.15
 """Smallest fraction of the slice's range that is stretched to the whole range."""
 
 
-class Exposure(NamedTuple):
+class LocalExposure(NamedTuple):
     """The local intensity range at each pixel (y, x): its `middle`, and half its width (`radius`)."""
 
     middle: Tensor
@@ -51,29 +51,29 @@ class Exposure(NamedTuple):
 
 def local_exposure(
     volume: Volume, slices: Sequence[int], yx_box: Box, device: torch.device
-) -> Exposure | None:
+) -> LocalExposure | None:
     """Return the local intensity range in a tile, or None if the tile fills the range of its slices."""
-    statistics = record_of(volume)
+    statistics = cell_statistics(volume)
     cells = statistics.grid.cells(yx_box, 1)
-    measures = Measures(*np.concatenate([statistics.read(range(z, z + 1), cells) for z in slices], 1))
+    measures = CellMeasures(*np.concatenate([statistics.read(range(z, z + 1), cells) for z in slices], 1))
 
     # Find the range of each cell over all the slices.
     extremes = np.concatenate(
-        [to_unit(end, volume.intensity.at(slices)) for end in (measures.low, measures.high)]
+        [to_network_units(end, volume.intensity.at(slices)) for end in (measures.low, measures.high)]
     )
     low = np.fmin.reduce(extremes)
     high = np.fmax.reduce(extremes)
     radius = np.maximum((high - low) / 2, MIN_RANGE_FRACTION)
-    has_tissue = np.fmax.reduce(measures.tissue) >= LEAST_TISSUE
+    has_tissue = np.fmax.reduce(measures.tissue) >= MIN_TISSUE_FRACTION
     weight = np.interp(radius, STRETCH_FADE_RANGE, (1, 0)) * has_tissue
 
     def interpolate_to_pixels(change: NDArray[Any]) -> NDArray[Any]:
         cell_values = np.nan_to_num(weight * change).astype(np.float32)
-        return statistics.grid.between_centres(cell_values, cells, *(np.r_[side] for side in yx_box))
+        return statistics.grid.interpolate(cell_values, cells, *(np.r_[side] for side in yx_box))
 
     if not (weight > 0).any():
         return None
-    return Exposure(
+    return LocalExposure(
         upload(interpolate_to_pixels((low + high) / 2), device),
         upload(1 + interpolate_to_pixels(radius - 1), device),
     )

@@ -13,7 +13,7 @@ import torch
 from torch import Tensor
 
 from emdiffuse.core.boxes import Box
-from emdiffuse.models.filters import upsample
+from emdiffuse.models.filters import upsample_cells
 from emdiffuse.restoration.corrections.empty import EmptyRegions
 from emdiffuse.restoration.corrections.tissue_border import TissueBorder
 from emdiffuse.restoration.planning.plan import Plan
@@ -58,4 +58,4 @@ def pixel_weights(fade: Fade | None, slices: Sequence[int], device: torch.device
     cells = fade.weights(slices)
     if cells.min() >= 1:
         return None
-    return upsample(cells, fade.size, fade.yx_box, device)
+    return upsample_cells(cells, fade.size, fade.yx_box, device)

@@ -12,7 +12,7 @@ import torch
 import torch.nn.functional as F
 from torch import Tensor
 
-from emdiffuse.models.filters import blur
+from emdiffuse.models.filters import fast_gaussian
 
 WINDOW_SIGMA = 2.5
 """Standard deviation of the window in which differences are measured, in pixels."""
@@ -50,7 +50,7 @@ def filling_error(before: Tensor, image: Tensor, after: Tensor) -> Tensor:
 
 def interpolation_error(before: Tensor, after: Tensor) -> Tensor:
     """Return the standard deviation (y, x) of the error of a slice that is interpolated between two."""
-    difference = blur((after - before)[None], NOISE_SIGMA)
+    difference = fast_gaussian((after - before)[None], NOISE_SIGMA)
     return INTERPOLATION_ERROR_RATIO * _local_amplitude(difference, WINDOW_SIGMA)[0]
 
 
@@ -61,4 +61,4 @@ def _grain(images: Tensor, sigma: float) -> Tensor:
 
 
 def _local_amplitude(images: Tensor, sigma: float) -> Tensor:
-    return blur(images * images, sigma).clamp(min=0).sqrt()
+    return fast_gaussian(images * images, sigma).clamp(min=0).sqrt()

@@ -21,16 +21,16 @@ from emdiffuse.config import MINIMUM_FACTOR
 from emdiffuse.core.boxes import Box
 from emdiffuse.restoration.corrections.local_flicker import local_flicker
 from emdiffuse.restoration.planning.plan import Plan
-from emdiffuse.stores.intensity import Intensity, to_unit
+from emdiffuse.stores.intensity import Intensity, to_network_units
 from emdiffuse.stores.volume import Volume
 
-REACH = 2
+MEDIAN_RADIUS = 2
 """Number of slices, and of cells, on each side that a median is taken over."""
 
 
 def reference_slices(z: int, count: int) -> list[int]:
     """Return the window of slices around z whose median brightness that slice is given."""
-    return [min(max(n, 0), count - 1) for n in range(z - REACH, z + REACH + 1)]
+    return [min(max(n, 0), count - 1) for n in range(z - MEDIAN_RADIUS, z + MEDIAN_RADIUS + 1)]
 
 
 def with_steady_ranges(plan: Plan, volume: Volume) -> Volume:
@@ -40,10 +40,10 @@ def with_steady_ranges(plan: Plan, volume: Volume) -> Volume:
     if not plan.corrects_slices:
         return volume
     ranges = volume.intensity.ranges
-    padded = np.pad(ranges, ((0, 0), (REACH, REACH)), mode="edge")
-    steady = np.median(sliding_window_view(padded, 2 * REACH + 1, axis=1), -1)
+    padded = np.pad(ranges, ((0, 0), (MEDIAN_RADIUS, MEDIAN_RADIUS)), mode="edge")
+    steady = np.median(sliding_window_view(padded, 2 * MEDIAN_RADIUS + 1, axis=1), -1)
     lows, highs = np.where([plan.corrects(z) for z in range(ranges.shape[1])], steady, ranges).tolist()
-    intensity = Intensity.model_validate(volume.intensity.as_facts() | {"lows": lows, "highs": highs})
+    intensity = Intensity.model_validate(volume.intensity.as_json() | {"lows": lows, "highs": highs})
     return replace(volume, facts=volume.facts.but(intensity=intensity))
 
 
@@ -57,15 +57,17 @@ def result_intensity(plan: Plan, volume: Volume) -> Intensity:
     return intensity
 
 
-def without_flicker(plan: Plan, volume: Volume, z: int, yx_box: Box) -> NDArray[Any]:
+def read_without_flicker(plan: Plan, volume: Volume, z: int, yx_box: Box) -> NDArray[Any]:
     """Read a box (y, x) of slice z, with the brightness and contrast that the result has there."""
     values: NDArray[Any] = volume.array[(slice(z, z + 1), *yx_box)][0]
 
     # Remove the flicker of single cells.
-    fraction = removed_share(plan)
+    fraction = removed_flicker_fraction(plan)
     if fraction and (cell_flicker := local_flicker(plan, volume, z, yx_box)):
         scaling = volume.intensity.at(z)
-        correction = cell_flicker.correction(to_unit(values, scaling), *(np.r_[side] for side in yx_box))
+        correction = cell_flicker.correction(
+            to_network_units(values, scaling), *(np.r_[side] for side in yx_box)
+        )
         values = values + correction * (fraction * scaling.sign * scaling.span / 2)
 
     # Remove the flicker of the whole slice.
@@ -80,10 +82,10 @@ def without_flicker(plan: Plan, volume: Volume, z: int, yx_box: Box) -> NDArray[
 
 
 def _removes_flicker(plan: Plan, intensity: Intensity) -> bool:
-    return intensity.steady is not None and removed_share(plan) > 0
+    return intensity.steady is not None and removed_flicker_fraction(plan) > 0
 
 
-def removed_share(plan: Plan) -> float:
+def removed_flicker_fraction(plan: Plan) -> float:
     """Return the fraction of the flicker that is removed; none if slices must be reproduced as measured.
 
     Cubic voxels keep their flicker, so the fraction grows with the width of narrow gaps.
@@ -98,8 +100,8 @@ def removed_share(plan: Plan) -> float:
 
 
 def _steady_ranges(plan: Plan, intensity: Intensity, slices: slice = slice(None)) -> NDArray[np.float64]:
-    """Return the ranges (2, N) after the `removed_share` of the flicker has been removed."""
+    """Return the ranges (2, N) after the `removed_flicker_fraction` of the flicker has been removed."""
     assert intensity.steady is not None
     matched = intensity.ranges[:, slices]
     steady = np.array([side[slices] for side in intensity.steady])
-    return np.asarray(matched + removed_share(plan) * (steady - matched))
+    return np.asarray(matched + removed_flicker_fraction(plan) * (steady - matched))

@@ -15,27 +15,27 @@ import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.acquisition.intensities.slice_flicker import (
-    CONTRAST,
-    FLICKER_REACH,
-    Changes,
+    FLICKER_RADIUS,
+    STD_PER_RANGE,
     LinearMap,
+    SliceChanges,
     flicker_correction,
 )
 from emdiffuse.core.boxes import Box
 from emdiffuse.imaging.cell_grid import CellGrid
-from emdiffuse.imaging.measures import Measures
+from emdiffuse.imaging.measures import CellMeasures
 from emdiffuse.restoration.planning.plan import Plan
-from emdiffuse.runtime.threads import Memo
-from emdiffuse.stores.cells import Record
-from emdiffuse.stores.intensity import Scaling, to_unit
-from emdiffuse.stores.record import StoredRecord, record_of
+from emdiffuse.runtime.threads import ThreadSafeCache
+from emdiffuse.stores.cells import CellStatistics
+from emdiffuse.stores.intensity import IntensityScaling, to_network_units
+from emdiffuse.stores.record import StoredCellStatistics, cell_statistics
 from emdiffuse.stores.volume import Volume
 
-REACH = FLICKER_REACH + 1
+CONTEXT_SLICES = FLICKER_RADIUS + 1
 """Number of slices on each side that the flicker of a slice depends on."""
 SLAB_DEPTH = 16
 """Number of slices of a stored volume that are solved at once, which takes little longer than one."""
-_SOLUTION_CACHE: WeakKeyDictionary[Record, Memo[LinearMap]] = WeakKeyDictionary()
+_SOLUTION_CACHE: WeakKeyDictionary[CellStatistics, ThreadSafeCache[LinearMap]] = WeakKeyDictionary()
 
 
 class LocalFlicker(NamedTuple):
@@ -64,8 +64,7 @@ class LocalFlicker(NamedTuple):
 
     def _at_pixels(self, *positions: NDArray[Any]) -> list[NDArray[np.float32]]:
         return [
-            self.grid.between_centres(values, self.cells, *positions)
-            for values in (self.gain - 1, self.offset)
+            self.grid.interpolate(values, self.cells, *positions) for values in (self.gain - 1, self.offset)
         ]
 
 
@@ -76,13 +75,13 @@ def local_flicker(plan: Plan, volume: Volume, z: int, yx_box: Box) -> LocalFlick
     """
     if not (plan.by_cell and volume.intensity.matched):
         return None
-    statistics = record_of(volume)
+    statistics = cell_statistics(volume)
     cells = statistics.grid.cells(yx_box, 1)
     # A slice gets the same bits in any window that covers its reach. On demand, each further one is measured.
-    depth = SLAB_DEPTH if isinstance(statistics, StoredRecord) else 1
+    depth = SLAB_DEPTH if isinstance(statistics, StoredCellStatistics) else 1
     first = z // depth * depth
-    zs = range(max(first - REACH, 0), min(first + depth + REACH, statistics.shape[0]))
-    solutions = _SOLUTION_CACHE.setdefault(statistics, Memo(256))
+    zs = range(max(first - CONTEXT_SLICES, 0), min(first + depth + CONTEXT_SLICES, statistics.shape[0]))
+    solutions = _SOLUTION_CACHE.setdefault(statistics, ThreadSafeCache(256))
     key = (zs, *((side.start, side.stop) for side in cells))
     mapping = solutions.get(key, lambda: _solve_flicker(volume, zs, cells))
     gain, offset = (values[..., z - zs.start].astype(np.float32) for values in mapping)
@@ -93,26 +92,28 @@ def local_flicker(plan: Plan, volume: Volume, z: int, yx_box: Box) -> LocalFlick
 
 def _solve_flicker(volume: Volume, zs: range, cells: Box) -> LinearMap:
     """Return the mapping (row, column, z) that removes the flicker from some cells of some slices."""
-    measures = record_of(volume).read(zs, cells)
+    measures = cell_statistics(volume).read(zs, cells)
     earlier = volume.intensity.at(max(n - 1, zs.start) for n in zs)
     changes = _in_network_units(measures, earlier, volume.intensity.at(zs))
     structure = np.moveaxis(measures.contrast.astype(np.float64), 0, -1)
-    return flicker_correction(changes, np.array(2 * CONTRAST), structure)
+    return flicker_correction(changes, np.array(2 * STD_PER_RANGE), structure)
 
 
-def _in_network_units(measures: Measures, earlier: Scaling, own: Scaling) -> Changes:
+def _in_network_units(
+    measures: CellMeasures, earlier: IntensityScaling, own: IntensityScaling
+) -> SliceChanges:
     """Return the changes (row, column, z) between consecutive slices that remain after scaling.
 
     `own` is the scaling of each slice, and `earlier` that of the slice before it.
     """
-    before = to_unit(measures.before, earlier)
-    after = to_unit(measures.after, own)
+    before = to_network_units(measures.before, earlier)
+    after = to_network_units(measures.after, own)
     gain = measures.gain * earlier.span / own.span
     changes = np.stack([before, after, gain, 2 * measures.level_error / own.span, measures.gain_error])
 
     # Assume no change where none was measured, and in the first slice.
-    level = np.nan_to_num(to_unit(measures.brightness, own))
+    level = np.nan_to_num(to_network_units(measures.brightness, own))
     no_change = np.stack(np.broadcast_arrays(level, level, 1, 0, 0))
     is_known = np.isfinite(changes).all(0)
     is_known[0] = False
-    return Changes(*np.moveaxis(np.where(is_known, changes, no_change), 1, -1))
+    return SliceChanges(*np.moveaxis(np.where(is_known, changes, no_change), 1, -1))

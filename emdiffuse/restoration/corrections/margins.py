@@ -21,28 +21,28 @@ from emdiffuse.restoration.planning.plan import Plan
 from emdiffuse.stores.volume import Volume
 
 if TYPE_CHECKING:
-    from emdiffuse.stores.transforms import Transforms
+    from emdiffuse.stores.transforms import SliceTransforms
 
-TOLERATED = 2
+EDGE_TOLERANCE = 2
 """Width in pixels up to which a repeated edge still counts as measured."""
 Mask = NDArray[np.bool_]
 
 
-def lacking(plan: Plan, volume: Volume, z: int, yx_box: Box) -> Mask:
+def unmeasured_mask(plan: Plan, volume: Volume, z: int, yx_box: Box) -> Mask:
     """Return the mask of the pixels of a box (y, x) that are annotated in a slice, or lie in its margin."""
     if volume.annotations is None:
         return np.zeros(shape_of(yx_box), np.bool_)
-    return volume.annotations.mask(z, *yx_box) | in_margins(plan, volume, [z], yx_box)
+    return volume.annotations.mask(z, *yx_box) | common_margin_mask(plan, volume, [z], yx_box)
 
 
-def in_margins(plan: Plan, volume: Volume, slices: Sequence[int], yx_box: Box) -> Mask:
+def common_margin_mask(plan: Plan, volume: Volume, slices: Sequence[int], yx_box: Box) -> Mask:
     """Return which pixels of a box (y, x) of the output lie in the margins of all slices."""
     steps = volume.placement.all_steps
     if not (plan.denoising_step and volume.annotations and steps and steps[-1].alignment):
         return np.zeros(shape_of(yx_box), np.bool_)
-    from emdiffuse.stores.transforms import unpacked  # which loads OpenCV
+    from emdiffuse.stores.transforms import unpack_transforms  # which loads OpenCV
 
-    transforms = unpacked(steps[-1].alignment, steps[-1].shape)
+    transforms = unpack_transforms(steps[-1].alignment, steps[-1].shape)
     lines = [np.r_[side].clip(0, n - 1) for side, n in zip(yx_box, transforms.size, strict=True)]
     in_all = np.ones(shape_of(yx_box), np.bool_)
     for z in slices:
@@ -51,11 +51,11 @@ def in_margins(plan: Plan, volume: Volume, slices: Sequence[int], yx_box: Box) -
     return in_all
 
 
-def _margin(transforms: Transforms, z: int, rows: NDArray[np.intp], columns: NDArray[np.intp]) -> Mask:
+def _margin(transforms: SliceTransforms, z: int, rows: NDArray[np.intp], columns: NDArray[np.intp]) -> Mask:
     """Return which pixels of some rows and columns come from beyond the edges of a slice."""
 
     def is_outside(positions: NDArray[np.floating], axis: int) -> Mask:
-        return (positions < -TOLERATED) | (positions > transforms.size[axis] - 1 + TOLERATED)
+        return (positions < -EDGE_TOLERANCE) | (positions > transforms.size[axis] - 1 + EDGE_TOLERANCE)
 
     # Apart from the bends, the corners move furthest. That tells which lines may cross an edge.
     corners = np.array([columns[[0, -1, 0, -1]], rows[[0, 0, -1, -1]], np.ones(4)])
@@ -76,7 +76,7 @@ def _margin(transforms: Transforms, z: int, rows: NDArray[np.intp], columns: NDA
     return margin
 
 
-def stand_ins(slices: Sequence[int], masks: Sequence[Mask]) -> list[NDArray[np.generic]]:
+def substitution_weights(slices: Sequence[int], masks: Sequence[Mask]) -> list[NDArray[np.generic]]:
     """Return how to fill the unmeasured pixels of each slice from the nearest slices that show them.
 
     `masks` marks the unmeasured pixels (y, x) of each slice. The result holds the flat indices of the pixels,

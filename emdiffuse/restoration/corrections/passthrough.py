@@ -17,17 +17,17 @@ import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.core.boxes import expand, relative_to
-from emdiffuse.imaging.fill import OPEN, fill, open_canvas
+from emdiffuse.imaging.fill import OPEN_CANVAS_DISTANCE, fill_mask, open_canvas_mask
 from emdiffuse.restoration.planning.plan import Plan, is_denoising
 from emdiffuse.stores.array import Box
-from emdiffuse.stores.intensity import particles, to_unit
+from emdiffuse.stores.intensity import particle_mask, to_network_units
 from emdiffuse.stores.volume import Volume
 
 Plane = NDArray[np.generic]
 Mask = NDArray[np.bool_]
 
 
-class Passthrough:
+class PassthroughPixels:
     """The pass-through pixels of the input slices.
 
     * yx_box: a box (y, x) in output pixels.
@@ -60,18 +60,18 @@ class Passthrough:
 
     def _find_fill(self, z: int) -> tuple[Plane, Mask]:
         """Return a slice, and the mask of its fill, its NaN and, if it is denoised, its particles."""
-        padded = expand(self.yx_box, OPEN, self.volume.array.shape[1:])
+        padded = expand(self.yx_box, OPEN_CANVAS_DISTANCE, self.volume.array.shape[1:])
         inner = relative_to(self.yx_box, padded)
         plane = self.volume.array[(slice(z, z + 1), *padded)][0]
-        mask = fill(plane)[inner]
+        mask = fill_mask(plane)[inner]
         scaling = self.volume.intensity.at(z)
         if mask.any():
-            within_range = mask & ~(np.abs(to_unit(plane[inner], scaling)) > 1)
+            within_range = mask & ~(np.abs(to_network_units(plane[inner], scaling)) > 1)
             mask &= ~within_range
             if self.passes_any_canvas and within_range.any():
-                mask |= within_range & open_canvas(plane)[inner]
+                mask |= within_range & open_canvas_mask(plane)[inner]
         if self.particles:
-            mask |= particles(plane, scaling)[inner]
+            mask |= particle_mask(plane, scaling)[inner]
         plane = plane[inner]
         if plane.dtype.kind == "f":
             mask = mask | np.isnan(plane)

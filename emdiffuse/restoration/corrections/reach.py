@@ -13,10 +13,10 @@ from __future__ import annotations
 
 from emdiffuse.core.boxes import Box, expand
 from emdiffuse.core.slice_grid import ImageStack, SliceGrid
-from emdiffuse.restoration.corrections.consistency import reached_slices
+from emdiffuse.restoration.corrections.consistency import affected_output_slices
 from emdiffuse.restoration.planning.plan import Plan
 
-EVEN_REACH = 2
+EVEN_RADIUS = 2
 """Slices on each side that a real slice may be interpolated from."""
 UNCERTAINTY_SIGMA = 8
 """Standard deviation, in pixels, of the Gaussian that smooths the variance of the samples."""
@@ -57,18 +57,18 @@ def with_even_neighbours(grid: SliceGrid | ImageStack, zs: slice) -> slice:
     return slice(min(needed), max(needed) + 1)
 
 
-def thick_slices(grid: SliceGrid, zs: slice) -> list[int]:
+def contributing_thick_slices(grid: SliceGrid, zs: slice) -> list[int]:
     """Return the trusted real slices whose residual reaches a range of output slices."""
     candidates = range(
-        max(grid.preceding(zs.start - 1) - 1, 0), min(grid.preceding(zs.stop) + 2, grid.slices)
+        max(grid.preceding_slice(zs.start - 1) - 1, 0), min(grid.preceding_slice(zs.stop) + 2, grid.slices)
     )
-    affected = {z: reached_slices(grid, z) for z in candidates if z not in grid.missing}
+    affected = {z: affected_output_slices(grid, z) for z in candidates if z not in grid.missing}
     return [z for z, span in affected.items() if span.start < zs.stop and zs.start < span.stop]
 
 
 def with_thick_slices(grid: SliceGrid | ImageStack, zs: slice) -> slice:
-    """Extend a range of output slices to the whole thickness of its `thick_slices`."""
+    """Extend a range of output slices to the whole thickness of its `contributing_thick_slices`."""
     assert isinstance(grid, SliceGrid)
-    windows = [grid.integrated(z) for z in thick_slices(grid, zs)]
+    windows = [grid.integration_weights(z) for z in contributing_thick_slices(grid, zs)]
     ends = [end for first, weights in windows for end in (first, first + len(weights))]
     return slice(min([zs.start, *ends]), max([zs.stop, *ends]))

@@ -17,20 +17,20 @@ from numpy.typing import NDArray
 
 from emdiffuse.core.boxes import Box
 from emdiffuse.imaging.medians import median
-from emdiffuse.restoration.corrections.flicker import REACH
+from emdiffuse.restoration.corrections.flicker import MEDIAN_RADIUS
 from emdiffuse.restoration.corrections.local_flicker import LocalFlicker
-from emdiffuse.stores.intensity import firm_threshold, to_unit
+from emdiffuse.stores.intensity import firm_threshold, to_network_units
 from emdiffuse.stores.volume import Volume
 
-CELL = 32
+CELL_SIZE = 32
 """Side of a cell, in pixels."""
 SMOOTHING_SIGMA = 1.5
 """Standard deviation of the smoothing Gaussian, in cells: wide enough for tissue to average out."""
 SMOOTHING_RADIUS = 4
 """Distance in cells at which that Gaussian is cut off."""
-MARGIN_CELLS = SMOOTHING_RADIUS + REACH + 1
+MARGIN_CELLS = SMOOTHING_RADIUS + MEDIAN_RADIUS + 1
 """Cells around a tile from which its shading is measured."""
-SURROUNDINGS = (MARGIN_CELLS + 1) * CELL
+MARGIN_PIXELS = (MARGIN_CELLS + 1) * CELL_SIZE
 """Pixels around a tile that these cells may cover."""
 PIXEL_STRIDE = 4
 """Every n-th row and column is measured."""
@@ -46,7 +46,7 @@ def cell_means(volume: Volume, z: int, yx_box: Box, cell_flicker: LocalFlicker |
     rows, row_cells = _sampled_lines(yx_box[0], volume.valid[0])
     columns, column_cells = _sampled_lines(yx_box[1], volume.valid[1])
     box = (slice(z, z + 1), slice(rows[0], rows[-1] + 1), slice(columns[0], columns[-1] + 1))
-    pixels = to_unit(volume.tissue(box)[0, ::PIXEL_STRIDE, ::PIXEL_STRIDE], volume.intensity.at(z))
+    pixels = to_network_units(volume.tissue(box)[0, ::PIXEL_STRIDE, ::PIXEL_STRIDE], volume.intensity.at(z))
     if cell_flicker:
         pixels += cell_flicker.correction(pixels, rows, columns)
 
@@ -56,28 +56,30 @@ def cell_means(volume: Volume, z: int, yx_box: Box, cell_flicker: LocalFlicker |
         [is_known, np.where(is_known, pixels.clip(-MAX_MAGNITUDE, MAX_MAGNITUDE), 0)], dtype=np.float64
     )
     for axis, lines in ((2, columns), (1, rows)):
-        sums = np.add.reduceat(sums, np.unique(lines // CELL, return_index=True)[1], axis)
+        sums = np.add.reduceat(sums, np.unique(lines // CELL_SIZE, return_index=True)[1], axis)
     count, total = sums
     return np.asarray(total / np.maximum(count, 1))[np.ix_(row_cells, column_cells)]
 
 
 def _sampled_lines(side: slice, valid: slice) -> tuple[NDArray[np.intp], NDArray[np.intp]]:
     """Return the lines that are measured along an axis, and which measured cell each cell uses."""
-    cell_indices = np.arange(side.start // CELL - MARGIN_CELLS, -(-side.stop // CELL) + MARGIN_CELLS)
-    lines = np.arange(cell_indices[0] * CELL, (cell_indices[-1] + 1) * CELL, PIXEL_STRIDE)
+    cell_indices = np.arange(
+        side.start // CELL_SIZE - MARGIN_CELLS, -(-side.stop // CELL_SIZE) + MARGIN_CELLS
+    )
+    lines = np.arange(cell_indices[0] * CELL_SIZE, (cell_indices[-1] + 1) * CELL_SIZE, PIXEL_STRIDE)
     lines = lines[(lines >= valid.start) & (lines < valid.stop)]
-    first, last = lines[[0, -1]] // CELL
+    first, last = lines[[0, -1]] // CELL_SIZE
     return lines, cell_indices.clip(first, last) - first
 
 
-def shading(volume: Volume, means: Sequence[CellValues]) -> CellValues:
+def estimate_shading(volume: Volume, means: Sequence[CellValues]) -> CellValues:
     """Return by how much the middle one of some slices is too bright, from their `cell_means`.
 
     The result has the cells of the tile, and one more on each side.
     """
     # Compare the slice with the median along z, and take the median across cells.
-    excess = means[REACH] - median(np.stack(means))
-    windows = sliding_window_view(excess, (2 * REACH + 1,) * 2)
+    excess = means[MEDIAN_RADIUS] - median(np.stack(means))
+    windows = sliding_window_view(excess, (2 * MEDIAN_RADIUS + 1,) * 2)
     smooth = median(windows.reshape(*windows.shape[:2], -1).T).T
 
     # Smooth with a separable Gaussian.
@@ -86,13 +88,15 @@ def shading(volume: Volume, means: Sequence[CellValues]) -> CellValues:
         length = len(smooth) - 2 * SMOOTHING_RADIUS
         smooth = sum(weight * smooth[i : i + length] for i, weight in enumerate(weights / weights.sum())).T
     # Ignore small differences. A field with fewer cells than the median takes gives less evidence.
-    coverage = [min((side.stop - side.start) / (CELL * (2 * REACH + 1)), 1) for side in volume.valid]
+    coverage = [
+        min((side.stop - side.start) / (CELL_SIZE * (2 * MEDIAN_RADIUS + 1)), 1) for side in volume.valid
+    ]
     return firm_threshold(smooth, BRIGHTNESS_TOLERANCE / np.sqrt(np.prod(coverage)))
 
 
-def among_cells(yx_box: Box) -> Box:
-    """Return the box of a tile in pixels, relative to the corner of the result of `shading`."""
-    corners = ((side.start // CELL - 1) * CELL for side in yx_box)
+def box_in_shading(yx_box: Box) -> Box:
+    """Return the box of a tile in pixels, relative to the corner of the result of `estimate_shading`."""
+    corners = ((side.start // CELL_SIZE - 1) * CELL_SIZE for side in yx_box)
     return tuple(
         slice(side.start - corner, side.stop - corner) for side, corner in zip(yx_box, corners, strict=True)
     )

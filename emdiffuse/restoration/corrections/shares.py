@@ -14,7 +14,7 @@ from numpy.typing import NDArray
 
 from emdiffuse.core.boxes import Box
 from emdiffuse.imaging.cell_grid import CellGrid
-from emdiffuse.restoration.corrections.trust import Verdicts, judge, mean_verdict
+from emdiffuse.restoration.corrections.trust import CellVerdicts, judge_cells, mean_verdict
 from emdiffuse.restoration.planning.plan import Plan
 from emdiffuse.stores.volume import Volume
 
@@ -22,7 +22,7 @@ WeightMap = NDArray[np.float32]
 """Values from 0 to 1 for each pixel (y, x), or a single one (1, 1) if they are equal."""
 
 
-class Shares:
+class PixelVerdicts:
     """The verdicts on each pixel of a box (y, x) of slice z.
 
     The methods of `Plan` with the same names give their means over the slice.
@@ -37,19 +37,19 @@ class Shares:
         self._cells = self._grid.cells(yx_box, 1)
 
     @cached_property
-    def _verdicts(self) -> Verdicts:
-        return judge(self.plan, self.volume, self.z, self._cells)
+    def _verdicts(self) -> CellVerdicts:
+        return judge_cells(self.plan, self.volume, self.z, self._cells)
 
-    def denoised_share(self) -> WeightMap:
+    def denoised_weight(self) -> WeightMap:
         """Return the weight of the denoiser's result in what the network sees."""
-        slice_value = self.plan.denoised_share(self.z)
+        slice_value = self.plan.denoised_weight(self.z)
         if not (self.plan.by_cell and slice_value):
             return np.full((1, 1), slice_value, np.float32)
         return self._spread_to_pixels(self.plan.denoiser_strength * self._verdicts.denoised)
 
-    def replaced_share(self) -> WeightMap:
+    def replaced_weight(self) -> WeightMap:
         """Return the weight with which the slice that the network sees replaces the measured one."""
-        slice_value = self.plan.replaced_share(self.z)
+        slice_value = self.plan.replaced_weight(self.z)
         if not (self.plan.by_cell and slice_value):
             return np.full((1, 1), slice_value, np.float32)
         return self._spread_to_pixels(self._verdicts.replaced)
@@ -64,7 +64,7 @@ class Shares:
     @cached_property
     def is_denoised(self) -> bool:
         """Whether the network sees any pixel denoised."""
-        return bool(self.denoised_share().any())
+        return bool(self.denoised_weight().any())
 
     @cached_property
     def corrects(self) -> bool:

@@ -14,7 +14,7 @@ from torch import Tensor
 
 from emdiffuse.core.batch import Batch, linear_interpolation
 from emdiffuse.core.networks.layers import is_cpu_inference
-from emdiffuse.models.filters import blur
+from emdiffuse.models.filters import fast_gaussian
 
 BIN_SIZE = 8
 """Side of the bins in which brightness is measured, in pixels."""
@@ -30,7 +30,7 @@ def with_measured_brightness(restored: Tensor, gap: Batch) -> Tensor:
     """Return the generated slices (D, H, W) of a single gap, corrected near the surfaces of structures."""
     # Detect surfaces by the change in brightness across the four slices around the gap.
     slices = _bin_means(gap.condition[0, :4])
-    smoothed = blur(slices, DETECTION_SIGMA)
+    smoothed = fast_gaussian(slices, DETECTION_SIGMA)
     change = smoothed.amax(0) - smoothed.amin(0)
     low, high = SURFACE_CONTRAST_RANGE
     weight = ((change - low) / (high - low)).clamp(0, 1)
@@ -39,7 +39,7 @@ def with_measured_brightness(restored: Tensor, gap: Batch) -> Tensor:
 
     # Give the result there the coarse brightness of the linear interpolation.
     expected = linear_interpolation(slices[None], gap.positions)[0]
-    correction = weight * blur(expected - _bin_means(restored), CORRECTION_SIGMA)
+    correction = weight * fast_gaussian(expected - _bin_means(restored), CORRECTION_SIGMA)
     return restored + _upsample(correction, *restored.shape[1:])
 
 

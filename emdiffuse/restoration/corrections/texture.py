@@ -6,9 +6,9 @@ strong the noise can be (`NoiseBound`). What the denoiser removed beyond that is
 
 Conventions
 -----------
-* Images are (y, x), with sides that are multiples of `CELL`.
+* Images are (y, x), with sides that are multiples of `CELL_SIZE`.
 * *Powers* are (band, row, column): the mean square of the orthonormal cosine transform of each cell, in the
-  bands around `CENTRES`, followed by the finest band. White noise has its variance in all of them.
+  bands around `BAND_CENTRES`, followed by the finest band. White noise has its variance in all of them.
 * The finest band gives the local *level* of the noise, which varies with the brightness. The *colour* of the
   noise, its spectrum relative to that level, is taken to be the same everywhere.
 
@@ -27,18 +27,18 @@ from numpy.lib.stride_tricks import sliding_window_view
 from numpy.typing import NDArray
 from torch import Tensor
 
-from emdiffuse.core.networks.mean import binomial
+from emdiffuse.core.networks.mean import binomial_filter
 from emdiffuse.models.devices import upload
 
-CELL = 16
+CELL_SIZE = 16
 """Side of the cells in which spectra are measured, in pixels. Each is pooled with the cells around it."""
-CENTRES = (0.2, 0.4, 0.6, 0.8)
+BAND_CENTRES = (0.2, 0.4, 0.6, 0.8)
 """Centres of the bands, as fractions of the Nyquist frequency."""
 BAND_SPACING = 0.2
 """Distance between these centres."""
 NOISE_ONLY_QUANTILE = 0.07
 """Fraction of the cells that is taken to show only noise, in each band."""
-QUIET = 0.15
+MIN_RELATIVE_LEVEL = 0.15
 """Level, relative to the upper quartile, below which a cell is a hole or padding, with another noise."""
 EXCESS_POWER_RANGE = (1.4, 1.6)
 """Texture is put back increasingly as the removed power, relative to the bound, crosses this range."""
@@ -46,7 +46,7 @@ ENLARGED_POWER_RATIO = 3.0
 """Ratio of the second band to the third above which an image may have been enlarged."""
 PADDING_PIXELS = 8
 """Pixels by which an image is mirrored before it is split into bands."""
-TINY = 1e-12
+EPSILON = 1e-12
 """Power below which a cell has no noise; it also prevents divisions by zero."""
 
 Floats = NDArray[np.float32]
@@ -71,31 +71,31 @@ class NoiseBound(NamedTuple):
 def band_powers(image: Tensor) -> Tensor:
     """Return the power (band, row, column) of an image in each band and cell."""
     transform, weights = _cell_filters(image.device)
-    cells = image.unfold(0, CELL, CELL).unfold(1, CELL, CELL)
+    cells = image.unfold(0, CELL_SIZE, CELL_SIZE).unfold(1, CELL_SIZE, CELL_SIZE)
     spectra = transform @ cells @ transform.mT
     return (spectra.square().flatten(2) @ weights).permute(2, 0, 1)
 
 
-def pooled(powers: Tensor) -> Tensor:
+def pool_powers(powers: Tensor) -> Tensor:
     """Average the powers of each cell with those of the cells around it."""
-    return binomial(powers[None], 1)[0]
+    return binomial_filter(powers[None], 1)[0]
 
 
 def noise_bound(powers: Tensor) -> NoiseBound | None:
     """Return the bound that the plainest cells give, or None if none shows noise; `powers` are on the CPU."""
     # Use only noisy cells whose neighbours are noisy too, which excludes holes and padding.
     level = powers[-1].numpy()
-    has_noise = np.isfinite(level) & (level > TINY)
+    has_noise = np.isfinite(level) & (level > EPSILON)
     if not has_noise.any():
         return None
-    has_noise &= level > QUIET * np.quantile(level[has_noise], 0.75)
+    has_noise &= level > MIN_RELATIVE_LEVEL * np.quantile(level[has_noise], 0.75)
     surroundings = sliding_window_view(np.pad(has_noise, 1, mode="edge"), (3, 3))
     usable = surroundings.all((2, 3))
     if not usable.any():
         return None
 
     # Take a low quantile of each band as its noise.
-    cells = pooled(powers).numpy()[:, usable]
+    cells = pool_powers(powers).numpy()[:, usable]
     colour = np.quantile(cells[:-1] / cells[-1], NOISE_ONLY_QUANTILE, axis=1)
     least = np.quantile(cells[:-1], NOISE_ONLY_QUANTILE, axis=1)
     fraction = _noise_fraction(colour)
@@ -124,20 +124,20 @@ def keep_texture(scan: Tensor, denoised: Tensor, bound: NoiseBound | None) -> Te
     if bound is None:
         return denoised
     removed = scan - denoised
-    gains = _restoration_gains(pooled(band_powers(scan)), pooled(band_powers(removed)), bound)
+    gains = _restoration_gains(pool_powers(band_powers(scan)), pool_powers(band_powers(removed)), bound)
     if scan.device.type == "cpu" and not gains.any():  # on a GPU, waiting for the answer would cost more
         return denoised
-    gains = F.interpolate(gains[None].contiguous(), scale_factor=CELL, mode="bilinear")[0]
+    gains = F.interpolate(gains[None].contiguous(), scale_factor=CELL_SIZE, mode="bilinear")[0]
     return denoised + (gains * split_into_bands(removed)).sum(0)
 
 
 def _restoration_gains(scan: Tensor, removed: Tensor, bound: NoiseBound) -> Tensor:
     """Return the fraction of the removed part that is put back in each band and cell, given pooled powers."""
     noise = bound.at(scan[-1])
-    scan = scan[:-1] + TINY
-    removed = removed[:-1] + TINY
+    scan = scan[:-1] + EPSILON
+    removed = removed[:-1] + EPSILON
     # The coarsest band has too few coefficients to serve as evidence, and would mottle empty resin.
-    excess = pooled(removed / noise)[1:].amax(0)
+    excess = pool_powers(removed / noise)[1:].amax(0)
     certainty = ((excess - EXCESS_POWER_RANGE[0]) / (EXCESS_POWER_RANGE[1] - EXCESS_POWER_RANGE[0])).clamp(
         0, 1
     )
@@ -156,8 +156,8 @@ def split_into_bands(image: Tensor) -> Tensor:
 
 def _band_gains(frequency: NDArray[np.float64]) -> Floats:
     """Return the gains (band, ...) of all bands at some radial frequencies."""
-    gains = [1 - np.abs(frequency - centre) / BAND_SPACING for centre in CENTRES]
-    finest = (frequency - CENTRES[-1]) / BAND_SPACING
+    gains = [1 - np.abs(frequency - centre) / BAND_SPACING for centre in BAND_CENTRES]
+    finest = (frequency - BAND_CENTRES[-1]) / BAND_SPACING
     return np.clip([*gains, finest], 0, 1).astype(np.float32)
 
 
@@ -165,9 +165,9 @@ def _band_gains(frequency: NDArray[np.float64]) -> Floats:
 @torch.inference_mode(False)  # they outlive the call
 def _cell_filters(device: torch.device) -> tuple[Tensor, Tensor]:
     """Return the matrix of the cosine transform, and the weight of each coefficient in each band."""
-    along_axis = np.arange(CELL) / CELL
+    along_axis = np.arange(CELL_SIZE) / CELL_SIZE
     # written out, so that a worker need not load SciPy
-    cosines = np.cos(np.pi * np.outer(along_axis, np.arange(CELL) + 0.5))
+    cosines = np.cos(np.pi * np.outer(along_axis, np.arange(CELL_SIZE) + 0.5))
     transform = (cosines / np.linalg.norm(cosines, axis=1, keepdims=True)).astype(np.float32)
     weights = _band_gains(np.hypot(along_axis[:, None], along_axis).ravel()).T ** 2
     return upload(transform, device), upload(np.ascontiguousarray(weights / weights.sum(0)), device)
@@ -178,4 +178,4 @@ def _cell_filters(device: torch.device) -> tuple[Tensor, Tensor]:
 def _image_filters(height: int, width: int, device: torch.device) -> Tensor:
     """Return the gains of all bands but the finest; the first includes all coarser structure."""
     frequency = 2 * np.hypot(np.fft.fftfreq(height)[:, None], np.fft.rfftfreq(width))
-    return upload(_band_gains(np.maximum(frequency, CENTRES[0]))[:-1], device)
+    return upload(_band_gains(np.maximum(frequency, BAND_CENTRES[0]))[:-1], device)

@@ -30,23 +30,23 @@ CUBIC_RADIUS = 2
 """Input pixels on each side that an enlarged pixel depends on."""
 
 
-def fading_gaps(plan: Plan) -> int:
+def fading_gap_count(plan: Plan) -> int:
     """Return the number of gaps, or slices of a stack, over which the weight falls along z."""
     is_separate = plan.facts.kind == "images" and not plan.denoising.neighbours
     return 0 if is_separate else ceil(FADING_SLICES / plan.factor)
 
 
-def reach(tissue: TissueMask) -> int:
+def fade_distance(tissue: TissueMask) -> int:
     """Return the distance from the mask, in input pixels, beyond which the weight is 0."""
     return (2 * (SMOOTHING_RADIUS // tissue.cell[1]) + 2) * tissue.cell[1]
 
 
 def is_near_tissue(plan: Plan, tissue: TissueMask, slices: Sequence[int], yx_box: Box) -> bool:
     """Return whether the weight may exceed 0 between input slices, in a box (y, x) of output pixels."""
-    margins = (fading_gaps(plan), reach(tissue), reach(tissue))
+    margins = (fading_gap_count(plan), fade_distance(tissue), fade_distance(tissue))
     box = (slice(slices[0], slices[-1] + 1), *in_input_pixels(plan, yx_box))
     padded = tuple(slice(side.start - n, side.stop + n) for side, n in zip(box, margins, strict=True))
-    return bool(tissue.cells[tissue.in_cells(padded)].any())
+    return bool(tissue.cells[tissue.overlapping_cells(padded)].any())
 
 
 def in_input_pixels(plan: Plan, yx_box: Box) -> Box:
@@ -64,9 +64,9 @@ class TissueBorder:
     def __init__(self, plan: Plan, tissue: TissueMask, yx_box: Box) -> None:
         self.tissue = tissue
         self.size = tissue.cell[1] * plan.scale
-        self._fading_gaps = fading_gaps(plan)
-        cells = tissue.in_cells((slice(0, 1), *in_input_pixels(plan, yx_box)))[1:]
-        self._area = expand(cells, reach(tissue) // tissue.cell[1], tissue.cells.shape[1:])
+        self._fading_gaps = fading_gap_count(plan)
+        cells = tissue.overlapping_cells((slice(0, 1), *in_input_pixels(plan, yx_box)))[1:]
+        self._area = expand(cells, fade_distance(tissue) // tissue.cell[1], tissue.cells.shape[1:])
         self.yx_box = relative_to(yx_box, tuple(slice(side.start * self.size, None) for side in self._area))
 
     def weights(self, slices: Sequence[int]) -> NDArray[np.float64]:
@@ -80,7 +80,7 @@ class TissueBorder:
     def _smoothed_mask(self, first: int, last: int) -> NDArray[np.float64]:
         """Return 1 in the cells with tissue in a range of slices and in those next to them, then a ramp."""
         tissue = self.tissue
-        zs = tissue.in_cells((slice(first, last + 1), slice(0, 0), slice(0, 0)))[0]
+        zs = tissue.overlapping_cells((slice(first, last + 1), slice(0, 0), slice(0, 0)))[0]
         marked = np.asarray(tissue.cells[zs, *self._area].any(0))
         radius = SMOOTHING_RADIUS // tissue.cell[1]
         if marked.all() or not marked.any():
@@ -96,7 +96,7 @@ def _window_sums(cells: NDArray[Any], radius: int) -> NDArray[np.int16]:
     return sums
 
 
-def input_image(plan: Plan, volume: Volume, z: int, yx_box: Box) -> NDArray[np.float32]:
+def read_enlarged_input(plan: Plan, volume: Volume, z: int, yx_box: Box) -> NDArray[np.float32]:
     """Return a box (y, x) of an input slice on the output's grid, with a middle grey in place of NaN."""
     margin = CUBIC_RADIUS if plan.scale > 1 else 0
     area = expand(in_input_pixels(plan, yx_box), margin, volume.array.shape[1:])

@@ -29,13 +29,13 @@ from numpy.typing import NDArray
 
 from emdiffuse.config import Sampler
 from emdiffuse.core.boxes import Box, expand, shape_of
-from emdiffuse.imaging.measures import Measures
-from emdiffuse.imaging.polarity import BRIGHT
+from emdiffuse.imaging.measures import CellMeasures
+from emdiffuse.imaging.polarity import BRIGHT_MEMBRANE_THRESHOLD
 from emdiffuse.models.description import read_description
 from emdiffuse.restoration.planning.plan import PerSlice, Plan
-from emdiffuse.restoration.running.conditions import trusted_around
-from emdiffuse.stores.cells import LEAST_TISSUE, Record
-from emdiffuse.stores.record import StoredRecord, record_of
+from emdiffuse.restoration.running.conditions import nearest_trusted_slices
+from emdiffuse.stores.cells import MIN_TISSUE_FRACTION, CellStatistics
+from emdiffuse.stores.record import StoredCellStatistics, cell_statistics
 from emdiffuse.stores.volume import Volume
 
 REPLACE_NOISE_RANGE = (0.19, 0.33)
@@ -63,7 +63,7 @@ MAX_NOISE_DISCOUNT = 3.0
 WEIGHT_LEVELS = 8
 """Weights are rounded to this many steps, so that they hardly depend on which pixels were measured."""
 
-REACH = 3
+POOLING_RADIUS = 3
 """Slices on each side whose measurements are pooled with those of a cell and the eight around it."""
 READ_AHEAD_SLICES = 16
 """Number of slices that are requested together, since measuring on demand reads whole chunks."""
@@ -80,7 +80,7 @@ RESIN_CONTRAST = 0.15
 Values = NDArray[np.float64]
 
 
-class Verdicts(NamedTuple):
+class CellVerdicts(NamedTuple):
     """The verdicts on cells (row, column), each from 0 to 1; the module's docstring explains them.
 
     Blank cells are trusted, and have NaN for the other verdicts.
@@ -101,8 +101,8 @@ def with_verdicts(plan: Plan, volume: Volume, slices: range, yx_box: Box | None 
     description = read_description(plan.model)
     if not (plan.denoising_step or description.corrects_slices):
         return plan
-    statistics = record_of(volume)
-    if isinstance(statistics, StoredRecord):
+    statistics = cell_statistics(volume)
+    if isinstance(statistics, StoredCellStatistics):
         statistics.complete(f"measuring the slices of {volume.path.name}")
     volume = replace(plan.with_network_ranges(volume), record=statistics)
 
@@ -112,9 +112,9 @@ def with_verdicts(plan: Plan, volume: Volume, slices: range, yx_box: Box | None 
     for z in slices:
         if (z - slices.start) % READ_AHEAD_SLICES == 0:
             _read_around(statistics, range(z, min(z + READ_AHEAD_SLICES, slices.stop)), cells)
-        rows.append([mean_verdict(verdicts) for verdicts in judge(plan, volume, z, cells)])
+        rows.append([mean_verdict(verdicts) for verdicts in judge_cells(plan, volume, z, cells)])
     padding_slices = (slices.start, plan.slices - slices.stop)
-    means = Verdicts(*np.pad(rows, (padding_slices, (0, 0)), "edge").T)
+    means = CellVerdicts(*np.pad(rows, (padding_slices, (0, 0)), "edge").T)
 
     # Record the verdicts that the model and the plan use.
     fields: dict[str, object] = {"by_cell": statistics.grid.shape != (1, 1)}
@@ -130,17 +130,17 @@ def with_verdicts(plan: Plan, volume: Volume, slices: range, yx_box: Box | None 
     return plan.but(**fields)
 
 
-def judge(plan: Plan, volume: Volume, z: int, cells: Box) -> Verdicts:
+def judge_cells(plan: Plan, volume: Volume, z: int, cells: Box) -> CellVerdicts:
     """Return the verdicts on some cells of a slice; a missing one gets those of the slice that it copies."""
     if z in volume.facts.missing:
-        z = min(trusted_around(volume, z), key=lambda other: abs(other - z))
-    nearby = surroundings(volume, z, cells)
+        z = min(nearest_trusted_slices(volume, z), key=lambda other: abs(other - z))
+    nearby = neighbour_measures(volume, z, cells)
     noise = relative_noise(nearby, float(volume.intensity.at(z).span))
     trust = 1 - plan.sampler.strength * noise_ramp(np.nan_to_num(noise), DISTRUST_NOISE_RANGE)
     discounted = noise / np.clip(volume.voxel_size[2] / REFERENCE_PIXEL_SIZE, 1, MAX_NOISE_DISCOUNT)
     denoised = _denoised_weight(plan, discounted)
     replaced = _replaced_weight(plan, discounted)
-    return Verdicts(denoised, replaced, trust, _inversion_flags(plan, nearby))
+    return CellVerdicts(denoised, replaced, trust, _inversion_flags(plan, nearby))
 
 
 def mean_verdict(verdicts: Values) -> float:
@@ -159,18 +159,23 @@ class NeighbourMeasures(NamedTuple):
     darkness: Values
 
 
-def surroundings(volume: Volume, z: int, cells: Box) -> NeighbourMeasures:
+def neighbour_measures(volume: Volume, z: int, cells: Box) -> NeighbourMeasures:
     """Return the measures that are pooled for some cells of a slice."""
-    measures, padding = _read_around(record_of(volume), range(z, z + 1), cells)
+    measures, padding = _read_around(cell_statistics(volume), range(z, z + 1), cells)
     values = np.array([getattr(measures, name) for name in NeighbourMeasures._fields], np.float64)
     padded = np.pad(values, [(0, 0), *padding], constant_values=np.nan)
-    windows = sliding_window_view(padded, (2 * REACH + 1, 3, 3), (1, 2, 3))
+    windows = sliding_window_view(padded, (2 * POOLING_RADIUS + 1, 3, 3), (1, 2, 3))
     return NeighbourMeasures(*np.ascontiguousarray(windows).reshape(len(values), *shape_of(cells), -1))
 
 
-def _read_around(statistics: Record, zs: range, cells: Box) -> tuple[Measures, list[tuple[int, int]]]:
+def _read_around(
+    statistics: CellStatistics, zs: range, cells: Box
+) -> tuple[CellMeasures, list[tuple[int, int]]]:
     """Return the measures around some cells, and the padding that is needed beyond the volume."""
-    requested = (slice(zs.start - REACH, zs.stop + REACH), *(slice(s.start - 1, s.stop + 1) for s in cells))
+    requested = (
+        slice(zs.start - POOLING_RADIUS, zs.stop + POOLING_RADIUS),
+        *(slice(s.start - 1, s.stop + 1) for s in cells),
+    )
     box = expand(requested, 0, statistics.shape)
     padding = [
         (read.start - side.start, side.stop - read.stop) for read, side in zip(box, requested, strict=True)
@@ -188,7 +193,7 @@ def relative_noise(nearby: NeighbourMeasures, span: float) -> Values:
     centre = nearby.grain.shape[-1] // 2
     ratio = nearby.grain / nearby.grain[..., centre, None]
     similarity = np.interp(np.maximum(ratio, 1 / ratio), GRAIN_RATIO_RANGE, (1, 0))
-    weights = similarity * (nearby.tissue >= LEAST_TISSUE)
+    weights = similarity * (nearby.tissue >= MIN_TISSUE_FRACTION)
     noise_power = np.nansum(weights * nearby.noise**2, -1)
     tissue_power = np.nansum(weights * nearby.contrast**2, -1)
     resin_noise = nearby.noise[..., centre] / (RESIN_CONTRAST * span)
@@ -226,7 +231,7 @@ def _inversion_flags(plan: Plan, nearby: NeighbourMeasures) -> Values:
     darkness = np.nansum(weights * nearby.darkness, -1) / np.nansum(weights, -1)
     # In a small field, one organelle can outweigh the membranes.
     threshold_factor = np.interp(sqrt(prod(plan.shape[1:])), SMALL_FIELD_SIDES, (SMALL_FIELD_FACTOR, 1))
-    return np.asarray(np.heaviside(threshold_factor * BRIGHT - darkness, 0))
+    return np.asarray(np.heaviside(threshold_factor * BRIGHT_MEMBRANE_THRESHOLD - darkness, 0))
 
 
 def compact_per_slice(values: NDArray[Any]) -> PerSlice:

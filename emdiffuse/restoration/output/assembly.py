@@ -23,46 +23,46 @@ import torch
 from numpy.typing import NDArray
 from torch import Tensor
 
-from emdiffuse.core.boxes import Box, expand, hull, intersect, overlaps, relative_to, shape_of
+from emdiffuse.core.boxes import Box, bounding_box, expand, intersect, overlaps, relative_to, shape_of
 from emdiffuse.core.slice_grid import ImageStack, SliceGrid
 from emdiffuse.core.tiles import BlockGrid, Tile
-from emdiffuse.models.devices import device_errors, upload
-from emdiffuse.models.filters import gaussian, upsample
+from emdiffuse.models.devices import translate_device_errors, upload
+from emdiffuse.models.filters import reproducible_gaussian, upsample_cells
 from emdiffuse.restoration.corrections.consistency import flat_profile, smooth_profile
 from emdiffuse.restoration.corrections.fades import Fade, Fades, pixel_weights
-from emdiffuse.restoration.corrections.flicker import without_flicker
-from emdiffuse.restoration.corrections.margins import in_margins, lacking
-from emdiffuse.restoration.corrections.passthrough import Passthrough
+from emdiffuse.restoration.corrections.flicker import read_without_flicker
+from emdiffuse.restoration.corrections.margins import common_margin_mask, unmeasured_mask
+from emdiffuse.restoration.corrections.passthrough import PassthroughPixels
 from emdiffuse.restoration.corrections.reach import (
     UNCERTAINTY_RADIUS,
     UNCERTAINTY_SIGMA,
+    contributing_thick_slices,
     even_weights,
-    thick_slices,
     with_even_neighbours,
     with_thick_slices,
 )
-from emdiffuse.restoration.corrections.shares import Shares
-from emdiffuse.restoration.corrections.tissue_border import input_image
-from emdiffuse.restoration.output.intervals import floors, interval
-from emdiffuse.restoration.planning.plan import BOUNDS, REMOVED, Plan
-from emdiffuse.stores.intensity import Scaling
+from emdiffuse.restoration.corrections.shares import PixelVerdicts
+from emdiffuse.restoration.corrections.tissue_border import read_enlarged_input
+from emdiffuse.restoration.output.intervals import interval_bounds, uncertainty_floor
+from emdiffuse.restoration.planning.plan import BOUND_OUTPUTS, REMOVED_OUTPUT, Plan
+from emdiffuse.stores.intensity import IntensityScaling
 from emdiffuse.stores.volume import Volume, open_volume
 
 SLAB_DEPTH = 16
 """Number of slices that are assembled at a time, so that they stay in a CPU's cache."""
-SMALLER_BATCH = "start again with a smaller `batch`, which resumes the work"
+SMALLER_BATCH_ADVICE = "start again with a smaller `batch`, which resumes the work"
 ReadSums = Callable[[int, Box], Tensor]
 """``read_sums(quantity, box)`` returns blended tiles (z, y, x) in network units, as a new tensor."""
 
 
-class Part(NamedTuple):
+class TileValues(NamedTuple):
     """Windowed values (quantity, z, y, x) of one or more tiles, in a box of the restored volume."""
 
     box: Box
     values: Tensor
 
 
-def blend(grid: BlockGrid, parts: Mapping[Tile, Part], quantity: int, box: Box) -> Tensor:
+def blend_tiles(grid: BlockGrid, parts: Mapping[Tile, TileValues], quantity: int, box: Box) -> Tensor:
     """Return the sum of tiles in a box (z, y, x); their windows add up to one.
 
     `quantity` is an index into `Plan.quantities`. The tiles of each block are added first, as in the tile
@@ -78,15 +78,17 @@ def blend(grid: BlockGrid, parts: Mapping[Tile, Part], quantity: int, box: Box) 
     device = next((part.values.device for part in parts.values()), None)
     total = torch.zeros(shape_of(box), device=device)
     for _, group in groupby(tiles, block_of):
-        members = [Part(parts[tile].box, parts[tile].values[quantity]) for tile in group]
+        members = [TileValues(parts[tile].box, parts[tile].values[quantity]) for tile in group]
         if len(members) > 1:
-            common = intersect(hull(member.box for member in members), box)
-            members = [Part(common, add_parts(torch.zeros(shape_of(common), device=device), common, members))]
+            common = intersect(bounding_box(member.box for member in members), box)
+            members = [
+                TileValues(common, add_parts(torch.zeros(shape_of(common), device=device), common, members))
+            ]
         add_parts(total, box, members)
     return total
 
 
-def add_parts(total: Tensor, box: Box, parts: Iterable[Part]) -> Tensor:
+def add_parts(total: Tensor, box: Box, parts: Iterable[TileValues]) -> Tensor:
     """Add parts (z, y, x) to the tensor that covers a box, in their order."""
     for part in parts:
         overlap = intersect(part.box, box)
@@ -95,17 +97,19 @@ def add_parts(total: Tensor, box: Box, parts: Iterable[Part]) -> Tensor:
 
 
 @torch.inference_mode()
-@device_errors(SMALLER_BATCH)
+@translate_device_errors(SMALLER_BATCH_ADVICE)
 def assemble(plan: Plan, volume: Volume, read_sums: ReadSums, name: str, box: Box) -> NDArray[Any]:
     """Return a box (z, y, x) of an output, in its final type.
 
     * volume: the plan's input.
     * read_sums: returns the blended tiles.
-    * name: one of `Plan.outputs`, or `REMOVED`.
+    * name: one of `Plan.outputs`, or `REMOVED_OUTPUT`.
     """
     assembly = _Assembly(plan, plan.with_network_ranges(volume), read_sums, box[1:])
     zs = box[0]
-    result = np.empty(shape_of(box), np.float32 if name in ("uncertainty", REMOVED) else volume.array.dtype)
+    result = np.empty(
+        shape_of(box), np.float32 if name in ("uncertainty", REMOVED_OUTPUT) else volume.array.dtype
+    )
     for start in range(zs.start, zs.stop, SLAB_DEPTH):
         result[start - zs.start :][:SLAB_DEPTH] = assembly.output(
             name, slice(start, min(start + SLAB_DEPTH, zs.stop))
@@ -114,7 +118,7 @@ def assemble(plan: Plan, volume: Volume, read_sums: ReadSums, name: str, box: Bo
     # Blank the pixels that none of the nearby slices has imaged.
     for slices, group in groupby(_indices(zs), plan.grid.z.beside):
         nearby = range(max(slices[0] - 1, 0), min(slices[-1] + 2, plan.slices))
-        unimaged = in_margins(plan, volume, nearby, box[1:])
+        unimaged = common_margin_mask(plan, volume, nearby, box[1:])
         if unimaged.any():
             for z in group:
                 result[z - zs.start][unimaged] = 0
@@ -130,7 +134,7 @@ class _Assembly:
         self.read_sums = read_sums
         self.yx_box = yx_box
         self.grid = plan.grid.z
-        self.passthrough = Passthrough(plan, volume, yx_box)
+        self.passthrough = PassthroughPixels(plan, volume, yx_box)
         self.fades = Fades.of(plan, volume, yx_box)
 
     def output(self, name: str, zs: slice) -> NDArray[Any]:
@@ -142,16 +146,16 @@ class _Assembly:
         values = self.read_evened(self.restored, zs)
         if plan.sampler.even:
             self._finish_evened(values, zs)
-        restored = download(values, dtype)
-        if name == REMOVED:
+        restored = to_numpy(values, dtype)
+        if name == REMOVED_OUTPUT:
             return self.volume.array[(zs, *self.yx_box)].astype(np.float32) - restored.astype(np.float32)
-        if name not in BOUNDS:
+        if name not in BOUND_OUTPUTS:
             return restored
         assert plan.calibration is not None
-        floor = floors(plan.intensity.at(_indices(zs)))
-        bounds = interval(restored, self.uncertainty(zs).cpu().numpy(), plan.calibration.scale, floor)
-        bound = torch.from_numpy(bounds[BOUNDS.index(name)].astype(np.float32))
-        return download(self.copy_unchanged(bound, zs), dtype)
+        floor = uncertainty_floor(plan.intensity.at(_indices(zs)))
+        bounds = interval_bounds(restored, self.uncertainty(zs).cpu().numpy(), plan.calibration.scale, floor)
+        bound = torch.from_numpy(bounds[BOUND_OUTPUTS.index(name)].astype(np.float32))
+        return to_numpy(self.copy_unchanged(bound, zs), dtype)
 
     def read_evened(self, read: Callable[[slice], Tensor], zs: slice) -> Tensor:
         """Return the slices that `read` gives, with the real ones interpolated if the sampler says so."""
@@ -172,10 +176,11 @@ class _Assembly:
         estimate = self._consistent_estimate(zs) if self.plan.has_consistency else self._estimate(zs)
         for slices, gap, weight in self._faded_runs(self.fades.border, estimate, zs):
             images = [
-                _to_device_of(estimate, input_image(self.plan, self.volume, z, self.yx_box)) for z in slices
+                _to_device_of(estimate, read_enlarged_input(self.plan, self.volume, z, self.yx_box))
+                for z in slices
             ]
             estimate[gap].mul_(weight).add_(self._interpolate_gap(images, _indices(zs)[gap]).mul_(1 - weight))
-        return self.copy_unchanged(rounded(estimate, self.volume.array.dtype), zs)
+        return self.copy_unchanged(round_to_dtype_(estimate, self.volume.array.dtype), zs)
 
     def uncertainty(self, zs: slice) -> Tensor:
         """Return the standard deviation, in intensities."""
@@ -185,7 +190,9 @@ class _Assembly:
             padded = (zs, *expand(self.yx_box, UNCERTAINTY_RADIUS, plan.shape[1:]))
             values = self.read_sums(1, padded)
             for image in values:
-                image.copy_(gaussian(image * image, UNCERTAINTY_SIGMA, UNCERTAINTY_RADIUS).sqrt_())
+                image.copy_(
+                    reproducible_gaussian(image * image, UNCERTAINTY_SIGMA, UNCERTAINTY_RADIUS).sqrt_()
+                )
             values = values[relative_to(box, padded)].contiguous()
         else:
             values = self.read_sums(1, box)
@@ -217,7 +224,7 @@ class _Assembly:
         for z, image in zip(_indices(zs), values, strict=True):
             real = self.grid.real(z)
             if real is not None:
-                rounded(image, self.volume.array.dtype)
+                round_to_dtype_(image, self.volume.array.dtype)
                 if annotations := self.volume.annotations:
                     _copy_where(
                         image, self._read_slice(self.volume, real), annotations.mask(real, *self.yx_box)
@@ -241,8 +248,8 @@ class _Assembly:
         values = self._estimate(padded)
         estimate = values[relative_to((zs,), (padded,))]
         correction = torch.zeros_like(estimate)
-        for z in thick_slices(grid, zs):
-            first, weights = grid.integrated(z)
+        for z in contributing_thick_slices(grid, zs):
+            first, weights = grid.integration_weights(z)
             residual = self._residual(z, values[first - padded.start :][: len(weights)], weights)
             if residual is None:
                 continue
@@ -262,9 +269,9 @@ class _Assembly:
         if not consistency.any():
             return None
         average = sum(weight * image for weight, image in zip(weights.tolist(), section, strict=True))
-        measured = without_flicker(self.plan, self.volume, z, self.yx_box)
+        measured = read_without_flicker(self.plan, self.volume, z, self.yx_box)
         residual = _to_device_of(section, measured) - average
-        hidden = lacking(self.plan, self.volume, z, self.yx_box) | (consistency == 0)
+        hidden = unmeasured_mask(self.plan, self.volume, z, self.yx_box) | (consistency == 0)
         if hidden.any():  # nothing was measured there
             residual.masked_fill_(upload(hidden, section.device), 0)
         return residual.mul_(_to_device_of(section, consistency))
@@ -283,15 +290,15 @@ class _Assembly:
         empty = self.fades.empty
         assert empty is not None
         if isinstance(self.grid, ImageStack):
-            return upsample(empty.analyse(slices[0]).means, empty.size, empty.yx_box, like.device)[None]
+            return upsample_cells(empty.analyse(slices[0]).means, empty.size, empty.yx_box, like.device)[None]
         images = []
         for z in slices:
             analysis = empty.analyse(z)
             image = _to_device_of(like, analysis.pixels)[empty.yx_box]
-            denoised = self._pixel_verdicts(z).denoised_share()
+            denoised = self._pixel_verdicts(z).denoised_weight()
             if denoised.any():
                 weight = _to_device_of(like, denoised)
-                means = upsample(analysis.means, empty.size, empty.yx_box, like.device)
+                means = upsample_cells(analysis.means, empty.size, empty.yx_box, like.device)
                 image = image * (1 - weight) + means * weight
             images.append(image)
         return self._interpolate_gap(images, generated)
@@ -319,13 +326,17 @@ class _Assembly:
             if real is None:
                 continue
             if self.plan.replaces(real):
-                plane, passes_through = Passthrough(self.plan, source, self.yx_box, denoised=True).at([real])
-                _copy_where(image, plane, passes_through | (self._pixel_verdicts(real).replaced_share() == 0))
+                plane, passes_through = PassthroughPixels(self.plan, source, self.yx_box, denoised=True).at(
+                    [real]
+                )
+                _copy_where(
+                    image, plane, passes_through | (self._pixel_verdicts(real).replaced_weight() == 0)
+                )
             else:
                 image.copy_(_to_device_of(values, self._read_slice(source, real)))
 
-    def _pixel_verdicts(self, z: int) -> Shares:
-        return Shares(self.plan, self.volume, z, self.yx_box)
+    def _pixel_verdicts(self, z: int) -> PixelVerdicts:
+        return PixelVerdicts(self.plan, self.volume, z, self.yx_box)
 
     def _read_slice(self, source: Volume, z: int) -> NDArray[Any]:
         return source.array[(slice(z, z + 1), *self.yx_box)][0]
@@ -346,7 +357,7 @@ def _copy_where(images: Tensor, plane: NDArray[Any], mask: NDArray[np.bool_]) ->
         images.copy_(torch.where(upload(mask, images.device), _to_device_of(images, plane), images))
 
 
-def to_intensities(values: Tensor, scaling: Scaling) -> Tensor:
+def to_intensities(values: Tensor, scaling: IntensityScaling) -> Tensor:
     """Map slices (z, y, x) from network units to intensities in place."""
     linear_maps = np.stack([scaling.sign * scaling.span / 2, scaling.low]).reshape(2, -1, 1, 1)
     gains, lows = _to_device_of(values, linear_maps)
@@ -356,14 +367,14 @@ def to_intensities(values: Tensor, scaling: Scaling) -> Tensor:
     return values
 
 
-def rounded(values: Tensor, dtype: np.dtype[Any]) -> Tensor:
+def round_to_dtype_(values: Tensor, dtype: np.dtype[Any]) -> Tensor:
     """Round and clip values in place to those that an integer type can hold."""
     if dtype.kind == "f":
         return values
     return values.round_().clamp_(np.iinfo(dtype).min, np.iinfo(dtype).max)
 
 
-def download(values: Tensor, dtype: np.dtype[Any]) -> NDArray[Any]:
+def to_numpy(values: Tensor, dtype: np.dtype[Any]) -> NDArray[Any]:
     """Return rounded values as an array; they leave the device in their final type."""
     if dtype == np.uint16:  # which not every device supports
         return values.to(torch.int32).to(torch.int16).cpu().numpy().view(np.uint16)

@@ -12,15 +12,15 @@ from numpy.typing import NDArray
 from emdiffuse.config import Sampler
 from emdiffuse.config.settings import parse_record
 from emdiffuse.runtime.errors import DataError, StoreError
-from emdiffuse.stores.facts import CalibrationFacts
-from emdiffuse.stores.intensity import Scaling, cast_to
+from emdiffuse.stores.facts import CalibrationMetadata
+from emdiffuse.stores.intensity import IntensityScaling, cast_to
 from emdiffuse.stores.provenance import SourceFile
 
-FLOOR = 1 / 255
+MIN_UNCERTAINTY = 1 / 255
 """Lower limit of the uncertainty, as a fraction of the range of a slice."""
 
 
-def interval(
+def interval_bounds(
     restored: NDArray[Any], uncertainty: NDArray[Any], scale: float, floor: NDArray[np.float32]
 ) -> tuple[NDArray[Any], NDArray[Any]]:
     """Return ``restored -/+ scale * max(uncertainty, floor)``, rounded outwards to the restored dtype."""
@@ -33,14 +33,14 @@ def interval(
     return cast_to(lower, restored.dtype), cast_to(upper, restored.dtype)
 
 
-def floors(scaling: Scaling) -> NDArray[np.float32]:
+def uncertainty_floor(scaling: IntensityScaling) -> NDArray[np.float32]:
     """Return the lower limit of the uncertainty of restored slices, in intensities: (z, 1, 1)."""
-    return (scaling.span * FLOOR).astype(np.float32)
+    return (scaling.span * MIN_UNCERTAINTY).astype(np.float32)
 
 
 def read_calibration(
     path: Path, weights: str, sampler: Sampler, sources: Sequence[SourceFile]
-) -> CalibrationFacts:
+) -> CalibrationMetadata:
     """Read a calibration, and check that it matches the weights and sampler of a plan.
 
     * weights: the SHA-256 of the plan's weights.
@@ -50,7 +50,7 @@ def read_calibration(
         text = path.read_bytes()
     except FileNotFoundError:
         raise StoreError(f"{path}: there is no calibration; run the stage `calibrate`", path) from None
-    calibration = parse_record(CalibrationFacts, text, path, StoreError, "run the stage `calibrate` again")
+    calibration = parse_record(CalibrationMetadata, text, path, StoreError, "run the stage `calibrate` again")
     same_sampler = calibration.sampler.but(seed=sampler.seed) == sampler
     if calibration.weights != weights or not same_sampler:
         raise StoreError(

@@ -1,14 +1,14 @@
 """The stitch and pyramid stages: complete what the restore workers wrote to an OME-Zarr volume.
 
-* A stitch worker builds its portion of the coarser levels and of the `Summaries`: the layer of empty regions
-  and the reliability scores.
+* A stitch worker builds its portion of the coarser levels and of the `SummaryBuilder`: the layer of empty
+  regions and the reliability scores.
 * A missing or damaged shard removes the marker files of the stage that wrote it, so the next run recomputes
   it.
 * The pyramid stage adds the few coarsest levels, and writes the volume's ``zarr.json`` last; without it the
   volume is unfinished.
 
-A part is a shard of the layer ``empty``, which has one uint8 per block of `empty.BLOCK` input pixels: 255 if
-the block is empty and 0 if it is structured. Each part leaves a small summary, and `pyramid` adds them up.
+A part is a shard of the layer ``empty``, which has one uint8 per block of `empty.BIN_SIZE` input pixels: 255
+if the block is empty and 0 if it is structured. Each part leaves a small summary, and `pyramid` adds them up.
 """
 
 from __future__ import annotations
@@ -25,30 +25,30 @@ from zipfile import BadZipFile
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.core.boxes import Box, cells_in, relative_to, shape_of
-from emdiffuse.core.tiles import owned
+from emdiffuse.core.boxes import Box, overlapping_cells, relative_to, shape_of
+from emdiffuse.core.tiles import worker_indices
 from emdiffuse.restoration.compat.begun import has_tile_store, remove_used_tile_store
-from emdiffuse.restoration.corrections.empty import BLOCK, CONTRAST, NOISE_FACTOR, EmptyRegions
+from emdiffuse.restoration.corrections.empty import BIN_SIZE, MIN_CONTRAST, NOISE_FACTOR, EmptyRegions
 from emdiffuse.restoration.planning.plan import (
     Plan,
     kept_slabs,
-    level_spacing,
-    open_array_of,
     open_input,
+    open_plan_array,
+    pyramid_voxel_size,
     restored_origin,
     restored_voxel_size,
 )
-from emdiffuse.runtime.errors import DamagedError, StoreError
-from emdiffuse.runtime.files.atomic import replaced_file, write_json
+from emdiffuse.runtime.errors import DamagedChunkError, StoreError
+from emdiffuse.runtime.files.atomic import atomic_file, write_json
 from emdiffuse.runtime.files.moving import discard, remove
 from emdiffuse.runtime.progress import progress
-from emdiffuse.stores.array import SHARD, Array, create_image_array
-from emdiffuse.stores.facts import EMPTY_LAYER, EmptyFacts, Reliability, RestoredFacts
+from emdiffuse.stores.array import SHARD_SHAPE, Array, create_image_array
+from emdiffuse.stores.facts import EMPTY_LAYER, EmptyRegionSummary, Reliability, RestoredMetadata
 from emdiffuse.stores.grids import whole_box
 from emdiffuse.stores.metadata import is_finished, read_metadata
-from emdiffuse.stores.provenance import kept_copy
+from emdiffuse.stores.provenance import backup_path
 from emdiffuse.stores.pyramid import Index, Pyramid
-from emdiffuse.stores.volume import Volume, as_frames, multiscale, omero, write_group
+from emdiffuse.stores.volume import Volume, convert_to_time_axis, multiscale, omero_metadata, write_group
 
 SCORE_PERCENTILE = 99
 """Percentile of a slice's uncertainty that is its score."""
@@ -88,35 +88,35 @@ def stitch(plan: Plan, worker: int, workers: int, done: Path | None = None) -> N
     for image_pyramid, level, index in progress(coarser, len(coarser), f"{label}: coarser levels", "shard"):
         try:
             image_pyramid.build(level, index)
-        except DamagedError as error:
+        except DamagedChunkError as error:
             lost.append(error)
     if lost:
         raise _discard_lost_shards(plan, lost)
 
     # Summarise the empty regions and the uncertainty.
     if not (has_tile_store(plan) or is_finished(plan.restored)):  # else level 0 may be unfinished
-        summaries = Summaries(plan, volume)
+        summaries = SummaryBuilder(plan, volume)
         parts = _assigned_to_worker(list(summaries.parts), worker, workers)
         try:
             for index in progress(parts, len(parts), f"{label}: empty regions and scores", "part"):
-                summaries.of_part(index)
-        except DamagedError as error:
+                summaries.summarise_part(index)
+        except DamagedChunkError as error:
             raise _discard_lost_shards(plan, [error]) from None
     plan.mark_done(done)
 
 
 def open_pyramids(plan: Plan) -> dict[str, Pyramid]:
     """Return the levels of each output."""
-    spacing = level_spacing(plan)
-    images = {name: open_array_of(plan, plan.restored / name / "0").path.parent for name in plan.outputs}
+    spacing = pyramid_voxel_size(plan)
+    images = {name: open_plan_array(plan, plan.restored / name / "0").path.parent for name in plan.outputs}
     return {name: Pyramid(image, spacing, plan.hash) for name, image in images.items()}
 
 
 def _assigned_to_worker(indices: list[Index], worker: int, workers: int) -> list[Index]:
-    return [indices[n] for n in owned(len(indices), worker, workers)]
+    return [indices[n] for n in worker_indices(len(indices), worker, workers)]
 
 
-def _discard_lost_shards(plan: Plan, errors: list[DamagedError]) -> StoreError:
+def _discard_lost_shards(plan: Plan, errors: list[DamagedChunkError]) -> StoreError:
     """Have the next run recompute lost shards of level 0, and return the error that says so."""
     if input_errors := [error for error in errors if not error.chunk.is_relative_to(plan.restored)]:
         return input_errors[0]  # of the input
@@ -133,7 +133,7 @@ def _discard_lost_shards(plan: Plan, errors: list[DamagedError]) -> StoreError:
 def pyramid(plan: Plan, description: str = "") -> None:
     """Add the coarsest levels and the metadata to the stitched volume of a plan."""
     pyramids = open_pyramids(plan)
-    summaries = Summaries(plan, open_input(plan))
+    summaries = SummaryBuilder(plan, open_input(plan))
     for leftover in _temporary_files(plan.restored):
         leftover.unlink(missing_ok=True)
 
@@ -143,7 +143,7 @@ def pyramid(plan: Plan, description: str = "") -> None:
             image_pyramid.levels[0].require_whole()
             image_pyramid.complete()
         restored_metadata = plan.facts.but(**summaries.facts())
-    except DamagedError as error:
+    except DamagedChunkError as error:
         raise _discard_lost_shards(plan, [error]) from None
 
     # Write the metadata of each image.
@@ -173,7 +173,7 @@ def pyramid(plan: Plan, description: str = "") -> None:
 def _temporary_files(store: Path) -> list[Path]:
     """Return the temporary files of jobs that were killed while they wrote metadata."""
     files = (file for depth in ("", "*/", "*/[0-9]*/") for file in store.glob(f"{depth}.*zarr.json.*"))
-    return [file for file in files if file != kept_copy(file.with_name("zarr.json"))]  # has user attributes
+    return [file for file in files if file != backup_path(file.with_name("zarr.json"))]  # has user attributes
 
 
 def _finish_image(plan: Plan, name: str, pyramid: Pyramid, description: str) -> dict[str, Any]:
@@ -194,7 +194,7 @@ def _multiscale(plan: Plan, name: str, scales: list[tuple[int, int, int]]) -> di
     paths = [str(n) for n in range(len(scales))]
     image = multiscale(name, restored_voxel_size(plan), paths, scales, restored_origin(plan))
     if plan.facts.display.frames:
-        as_frames(image, plan.facts.display.interval)
+        convert_to_time_axis(image, plan.facts.display.interval)
     return image
 
 
@@ -216,10 +216,10 @@ def _display_metadata(plan: Plan, name: str, array: Array) -> dict[str, Any]:
     display = plan.facts.display
     low = plan.intensity.low
     high = plan.intensity.high
-    return omero(display.but(window=display.window or (low, high)), array.dtype)
+    return omero_metadata(display.but(window=display.window or (low, high)), array.dtype)
 
 
-def describe_origin(facts: RestoredFacts) -> str:
+def describe_origin(facts: RestoredMetadata) -> str:
     """Return a sentence, for readers in other programs, that the volume was computed, not measured."""
     aligned = ", after its slices were aligned" if facts.slices_aligned else ""
     model = f"the model '{facts.model}' ({facts.task}, {facts.estimator}, weights SHA-256 {facts.weights})"
@@ -233,7 +233,7 @@ def describe_origin(facts: RestoredFacts) -> str:
     )
 
 
-class Summaries:
+class SummaryBuilder:
     """Computes the layer of empty regions and the reliability scores of a plan, part by part.
 
     Level 0 of the plan must be complete. `volume` is its input.
@@ -242,12 +242,14 @@ class Summaries:
     def __init__(self, plan: Plan, volume: Volume) -> None:
         self.plan = plan
         self.volume = volume
-        self.block = BLOCK * plan.scale
+        self.block = BIN_SIZE * plan.scale
         self.marks_empty = plan.sampler.empty != "restore"
         self.has_scores = "uncertainty" in plan.outputs
-        part = (SHARD[0], SHARD[1] * self.block, SHARD[2] * self.block)
+        part = (SHARD_SHAPE[0], SHARD_SHAPE[1] * self.block, SHARD_SHAPE[2] * self.block)
         whole = whole_box(plan.shape)
-        self.parts = dict(cells_in(whole, part, plan.shape)) if self.marks_empty or self.has_scores else {}
+        self.parts = (
+            dict(overlapping_cells(whole, part, plan.shape)) if self.marks_empty or self.has_scores else {}
+        )
 
     @cached_property
     def layer(self) -> Array:
@@ -263,7 +265,7 @@ class Summaries:
         check = self.plan.require_current
         return create_image_array(path, shape, np.uint8, attributes, axes, keep_chunks=True, check=check)
 
-    def of_part(self, index: tuple[int, ...]) -> PartSummary:
+    def summarise_part(self, index: tuple[int, ...]) -> PartSummary:
         """Return the summary of a part; compute it, and write its shard of the layer, unless they exist."""
         path = self.plan.summaries / str(index[0]) / f"{index[1]}-{index[2]}.npz"
         if not self.marks_empty or self.layer.exists(index):
@@ -274,25 +276,25 @@ class Summaries:
             summary["empty"] = np.array(self._write_layer(index))
         if self.has_scores:
             summary["histograms"] = self._histograms(self.parts[index])
-        with replaced_file(path, self.plan.require_current) as temporary, temporary.open("wb") as file:
+        with atomic_file(path, self.plan.require_current) as temporary, temporary.open("wb") as file:
             np.savez_compressed(file, allow_pickle=False, **summary)
         return summary
 
-    def facts(self) -> dict[str, EmptyFacts | Reliability]:
+    def facts(self) -> dict[str, EmptyRegionSummary | Reliability]:
         """Return the fields `empty` and `reliability` of the restored volume, as far as it has them."""
         grid = self.plan.grid.z
         empty = 0.0
         counts = np.zeros((grid.length if self.has_scores else 0, HISTOGRAM_BINS), np.int64)
         for index, box in self.parts.items():
-            summary = self.of_part(index)
+            summary = self.summarise_part(index)
             empty += float(summary.get("empty", 0))
             counts[box[0]] += summary.get("histograms", 0)
         generated = [z for gap in range(grid.gaps) for z in grid.generated(gap) or grid.restored(gap)]
-        fields: dict[str, EmptyFacts | Reliability] = {}
+        fields: dict[str, EmptyRegionSummary | Reliability] = {}
         if self.marks_empty:
             empty_fraction = empty / max(len(generated) * self.layer.shape[1] * self.layer.shape[2], 1)
-            fields["empty"] = EmptyFacts(
-                share=round(empty_fraction, 6), block=self.block, contrast=CONTRAST, noisy=NOISE_FACTOR
+            fields["empty"] = EmptyRegionSummary(
+                share=round(empty_fraction, 6), block=self.block, contrast=MIN_CONTRAST, noisy=NOISE_FACTOR
             )
         if self.has_scores:
             fields["reliability"] = _reliability(counts, generated, self.plan.reliable)
@@ -335,7 +337,7 @@ class Summaries:
 
     def _shards_in(self, box: Box) -> Iterator[Box]:
         """Yield the shards of the restored volume in a part, which is too large to hold in memory."""
-        return (shard for _, shard in cells_in(box, SHARD, self.plan.shape))
+        return (shard for _, shard in overlapping_cells(box, SHARD_SHAPE, self.plan.shape))
 
     def _in_blocks(self, box: Box) -> Box:
         return (box[0], *(slice(side.start // self.block, -(-side.stop // self.block)) for side in box[1:]))

@@ -10,15 +10,15 @@ from __future__ import annotations
 from pathlib import Path
 
 from emdiffuse.restoration.planning.plan import create_output, read_plan
-from emdiffuse.runtime.files.shards import METADATA
+from emdiffuse.runtime.files.shards import ZARR_METADATA
 from emdiffuse.runtime.progress import logger
-from emdiffuse.stores.verification import losses, report_losses
+from emdiffuse.stores.verification import find_lost_files, report_lost_files
 from emdiffuse.stores.volume import open_volume
 
 PLAN_FILE = "plan.json"
 
 
-def plan_of(path: Path) -> Path | None:
+def find_plan_file(path: Path) -> Path | None:
     """Return the ``plan.json`` that a path names, contains or lies beside; None if there is none."""
     for folder in (path, path.parent):
         if (folder / PLAN_FILE).is_file():
@@ -34,11 +34,11 @@ def verify_restoration(path: Path, repair: bool = False, share: tuple[int, int] 
     With the worker slot `share` (i, n), only the i-th of every n chunks is read.
     """
     plan = read_plan(path)
-    lost, total = losses(plan.restored, [f"{name}/0" for name in plan.outputs], share=share)
-    report_losses(plan.restored, lost, total, repair)
+    lost, total = find_lost_files(plan.restored, [f"{name}/0" for name in plan.outputs], share=share)
+    report_lost_files(plan.restored, lost, total, repair)
     if not (repair and lost):
         return
-    (plan.restored / METADATA).unlink(missing_ok=True)
+    (plan.restored / ZARR_METADATA).unlink(missing_ok=True)
     for loss in lost:
         name = loss.node.parent.name
         level = loss.node.name

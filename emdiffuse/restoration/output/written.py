@@ -9,40 +9,40 @@ from typing import NamedTuple
 
 import numpy as np
 
-from emdiffuse.restoration.compat.begun import has_tile_store, work_of_blocks
+from emdiffuse.restoration.compat.begun import block_workload, has_tile_store
 from emdiffuse.restoration.planning.plan import Plan, kept_slabs
-from emdiffuse.restoration.running.shards import Shards
+from emdiffuse.restoration.running.shards import OutputShards
 from emdiffuse.runtime.files.moving import remove
 from emdiffuse.stores.array import Array, slab_depth
-from emdiffuse.stores.provenance import discard_record
+from emdiffuse.stores.provenance import discard_provenance
 
 
 class RestorationProgress(NamedTuple):
     """The progress of an unfinished restoration.
 
     * stage: "restore" or "stitch".
-    * share: the finished fraction of that stage.
+    * fraction: the finished fraction of that stage.
     * seconds_left: the estimated time until the stage ends, if it is known.
     * is_active: whether anything was written recently.
     """
 
     stage: str
-    share: float
+    fraction: float
     seconds_left: float | None
     is_active: bool
 
 
-def completion(plan: Plan, window_seconds: float) -> RestorationProgress:
+def measure_progress(plan: Plan, window_seconds: float) -> RestorationProgress:
     """Measure the progress of a restoration, and its speed over the last `window_seconds` seconds."""
     now = time.time()
     array = Array(plan.finest_level)
     written = array.written()
     work = np.ones(array.grid)
     if plan.skipped or kept_slabs(plan):
-        work += Shards(plan).work  # blank and kept shards hardly count
+        work += OutputShards(plan).work  # blank and kept shards hardly count
     if has_tile_store(plan) and len(written) < work.size:
         written = Array(plan.tiles).written()
-        work = work_of_blocks(plan)
+        work = block_workload(plan)
 
     # While level 0 is incomplete, weight each shard by its work.
     if len(written) < np.count_nonzero(work):
@@ -72,7 +72,7 @@ def discard_chunks(plan: Plan, stage: str = "restore") -> None:
 
     `pyramid` builds the coarser levels itself if they are missing, so it needs no `stitch` workers for that.
     """
-    discard_record(plan.restored / "zarr.json")
+    discard_provenance(plan.restored / "zarr.json")
     folders = [level / "c" for level in _coarse_levels(plan)]
     if stage != "pyramid":
         plan.remove_markers("stitch")

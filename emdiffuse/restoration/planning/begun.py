@@ -10,27 +10,27 @@ from __future__ import annotations
 from pathlib import Path
 
 from emdiffuse.config import Restoration, Sampler
-from emdiffuse.models.description import Description
-from emdiffuse.restoration.compat.begun import has_tile_store, tiling_as_begun, with_earlier_defaults
-from emdiffuse.restoration.planning.dependencies import VERDICTS
+from emdiffuse.models.description import ModelDescription
+from emdiffuse.restoration.compat.begun import has_tile_store, stored_tiling, with_earlier_defaults
+from emdiffuse.restoration.planning.dependencies import PER_SLICE_FIELDS
 from emdiffuse.restoration.planning.plan import Plan, matches_plan, read_plan
 from emdiffuse.restoration.planning.provenance import complete_sampler
 from emdiffuse.runtime.errors import StoreError
 from emdiffuse.stores.array import Array
-from emdiffuse.stores.provenance import file_or_copy
+from emdiffuse.stores.provenance import file_or_backup
 
-CHOICES = (
-    *VERDICTS,
+UNHASHED_FIELDS = (
+    *PER_SLICE_FIELDS,
     *("by_cell", "denoising", "weakened_by_trust", "smooth_consistency"),
     *("matched_ranges", "published_range", "cubic", "blended"),
 )
 """Fields of a plan that change voxels, but that its hash does not cover."""
 
 
-def begun_plan(path: Path) -> Plan | None:
+def read_started_plan(path: Path) -> Plan | None:
     """Return the plan that is stored at a path, if anything has been computed for it."""
     try:
-        plan = read_plan(file_or_copy(path))
+        plan = read_plan(file_or_backup(path))
     except StoreError:
         return None
     has_shards = matches_plan(plan, plan.finest_level) and Array(plan.finest_level).written()
@@ -40,16 +40,16 @@ def begun_plan(path: Path) -> Plan | None:
     return None
 
 
-def settings_as_begun(
-    plan: Plan, settings: Restoration, model: Description, denoiser: Description | None
+def with_stored_defaults(
+    plan: Plan, settings: Restoration, model: ModelDescription, denoiser: ModelDescription | None
 ) -> Restoration:
     """Complete settings with the defaults under which the stored plan would have been made for them."""
     sampler = _stored_sampler(plan, settings, model, denoiser)
-    return settings.but(sampler=sampler, tiling=tiling_as_begun(plan, settings.tiling, model))
+    return settings.but(sampler=sampler, tiling=stored_tiling(plan, settings.tiling, model))
 
 
 def _stored_sampler(
-    plan: Plan, settings: Restoration, model: Description, denoiser: Description | None
+    plan: Plan, settings: Restoration, model: ModelDescription, denoiser: ModelDescription | None
 ) -> Sampler:
     if settings.sampler == plan.sampler:
         return plan.sampler
@@ -58,7 +58,7 @@ def _stored_sampler(
     return with_earlier_defaults(sampler, settings, model, plan)
 
 
-def range_warning(plan: Plan, model: Description) -> str | None:
+def range_warning(plan: Plan, model: ModelDescription) -> str | None:
     """Return a warning if a stored plan shows imported weights another range than they were trained in."""
     if plan.published_range or not model.needs_published_range:
         return None
@@ -68,9 +68,9 @@ def range_warning(plan: Plan, model: Description) -> str | None:
     )
 
 
-def with_choices_of(stored: Plan, plan: Plan) -> Plan:
+def with_stored_choices(stored: Plan, plan: Plan) -> Plan:
     """Return a plan with the choices of a stored one. Its paths stay, since the folders may have moved."""
-    choices = {name: getattr(stored, name) for name in CHOICES}
-    if not plan.denoiser_link:  # a model's own denoiser has a name and no path
+    choices = {name: getattr(stored, name) for name in UNHASHED_FIELDS}
+    if not plan.denoiser_provenance:  # a model's own denoiser has a name and no path
         choices["denoiser"] = stored.denoiser
     return plan.but(**choices)

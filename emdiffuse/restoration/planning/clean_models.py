@@ -8,10 +8,10 @@ from math import prod
 
 import numpy as np
 
-from emdiffuse.imaging.measures import Measures
-from emdiffuse.models.description import Description
-from emdiffuse.stores.cells import LEAST_TISSUE
-from emdiffuse.stores.record import record_of
+from emdiffuse.imaging.measures import CellMeasures
+from emdiffuse.models.description import ModelDescription
+from emdiffuse.stores.cells import MIN_TISSUE_FRACTION
+from emdiffuse.stores.record import cell_statistics
 from emdiffuse.stores.volume import Volume
 
 MAX_NOISE_RATIO = 1.4
@@ -24,7 +24,7 @@ MAX_SEARCHED_CELLS = 128
 """Maximum number of cells that are searched for tissue, since a lazy array must measure each."""
 
 
-def is_too_noisy_for(description: Description, volume: Volume) -> bool:
+def is_too_noisy_for(description: ModelDescription, volume: Volume) -> bool:
     """Return whether a model needs the whole volume denoised."""
     if description.corrects_slices or description.noise is None:
         return False
@@ -39,16 +39,16 @@ def _typical_noise(volume: Volume) -> float:
         ratio = (cell.finest / cell.contrast).item()
         if np.isfinite(ratio):
             all_ratios.append(ratio)
-        if cell.tissue >= LEAST_TISSUE:
+        if cell.tissue >= MIN_TISSUE_FRACTION:
             tissue_ratios.append(ratio)
         if len(tissue_ratios) == TISSUE_CELL_COUNT:
             break
     return float(np.median(tissue_ratios or all_ratios or [0]))
 
 
-def _random_cells(volume: Volume) -> Iterator[Measures]:
+def _random_cells(volume: Volume) -> Iterator[CellMeasures]:
     """Yield single cells within any tissue mask, always in the same order."""
-    statistics = record_of(volume)
+    statistics = cell_statistics(volume)
     count = prod(statistics.shape)
     for number in np.random.default_rng(0).choice(count, min(count, MAX_SEARCHED_CELLS**2), replace=False):
         z, row, column = (int(index) for index in np.unravel_index(number, statistics.shape))

@@ -18,32 +18,32 @@ import numpy as np
 
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.core.slice_grid import SliceGrid
-from emdiffuse.models.description import model_link
+from emdiffuse.models.description import model_provenance
 from emdiffuse.restoration.corrections import flicker, local_flicker
 from emdiffuse.restoration.corrections.reach import required_box, with_thick_slices
-from emdiffuse.restoration.corrections.tissue_border import fading_gaps
+from emdiffuse.restoration.corrections.tissue_border import fading_gap_count
 from emdiffuse.restoration.planning.plan import PerSlice, Plan, restored_voxel_size
-from emdiffuse.restoration.running.conditions import NEIGHBOURS, trusted_around
-from emdiffuse.runtime.memory import fingerprint, this_build
+from emdiffuse.restoration.running.conditions import NEIGHBOUR_RADIUS, nearest_trusted_slices
+from emdiffuse.runtime.memory import current_build_digest, fingerprint
 from emdiffuse.stores.context import context_slices
 from emdiffuse.stores.digests import Digests, slice_digests
 from emdiffuse.stores.provenance import digest
 from emdiffuse.stores.volume import Volume
 
-MARGIN = NEIGHBOURS + 2 * flicker.REACH
+MARGIN_SLICES = NEIGHBOUR_RADIUS + 2 * flicker.MEDIAN_RADIUS
 """Slices on each side that an input slice of a network depends on.
 
 It is denoised with its neighbours. Their flicker is measured against further slices, whose intensity ranges
 are medians over further ones again.
 """
-MARGIN_BY_CELL = NEIGHBOURS + flicker.REACH + local_flicker.REACH + 1
+MARGIN_SLICES_BY_CELL = NEIGHBOUR_RADIUS + flicker.MEDIAN_RADIUS + local_flicker.CONTEXT_SLICES + 1
 """The same margin if local flicker is removed, which compares each slice with the next."""
-VERDICTS = [
+PER_SLICE_FIELDS = [
     name for name, field in Plan.model_fields.items() if field.annotation in (PerSlice, PerSlice | None)
 ]
 """Fields of a plan that have a value for each slice."""
 SEPARATELY_HASHED_FIELDS = {
-    *("input", "slices", "missing", "offsets", "shape", *VERDICTS),
+    *("input", "slices", "missing", "offsets", "shape", *PER_SLICE_FIELDS),
     *("model", "denoiser", "tiling", "restored_by", "facts"),
 }
 """Fields of a plan of which the digest covers only the content, or the part that concerns a slab."""
@@ -83,12 +83,12 @@ def slab_context(plan: Plan, volume: Volume, slab: range) -> range:
         network_slices = [
             first_gap,
             last_gap,
-            *trusted_around(volume, first_gap),
-            *trusted_around(volume, last_gap),
+            *nearest_trusted_slices(volume, first_gap),
+            *nearest_trusted_slices(volume, last_gap),
         ]
     if plan.context:
         network_slices += [n for z in network_slices for n in context_slices(z, plan.slices, plan.missing)]
-    margin = max(MARGIN_BY_CELL if plan.by_cell else MARGIN, fading_gaps(plan))
+    margin = max(MARGIN_SLICES_BY_CELL if plan.by_cell else MARGIN_SLICES, fading_gap_count(plan))
     return range(min(network_slices) - margin, max(network_slices) + margin + 1)
 
 
@@ -102,14 +102,14 @@ def _global_settings(plan: Plan, volume: Volume) -> dict[str, Any]:
     # The mean spacing of uneven slices changes with their number, so their own positions count instead.
     spacing = "uneven" if plan.offsets else str(plan.factor)
     return {
-        "the version of emdiffuse": this_build(),
+        "the version of emdiffuse": current_build_digest(),
         "the model": plan.restored_by.inputs[1].hash,
-        "the denoiser": plan.denoiser_link.hash if plan.denoiser_link else None,
+        "the denoiser": plan.denoiser_provenance.hash if plan.denoiser_provenance else None,
         "the sampler": plan.sampler,
         "the tiling": plan.tiling,
         "the calibration": calibration,
         "the field of view": field_of_view,
-        "the voxel size": [restored_voxel_size(plan, volume), spacing, grid.thick, fading_gaps(plan)],
+        "the voxel size": [restored_voxel_size(plan, volume), spacing, grid.thick, fading_gap_count(plan)],
         "the kind of input": [*kind_of_input, metadata.real_slices is not None],
         "the tissue mask": volume.tissue_mask.cell if volume.tissue_mask else None,
         "the choice of steps": plan.model_dump(
@@ -123,14 +123,14 @@ def _input_digests(plan: Plan, volume: Volume) -> list[str]:
     grid = plan.grid.z
     tissue = volume.tissue_mask
     missing = set(plan.missing)
-    bounding_gaps = set(grid.good) if isinstance(grid, SliceGrid) else set()
+    bounding_gaps = set(grid.bounding_slices) if isinstance(grid, SliceGrid) else set()
     transforms = _transform_digests(volume)
-    denoiser = model_link(model_folder(plan.denoiser)).hash if plan.denoiser else None
+    denoiser = model_provenance(model_folder(plan.denoiser)).hash if plan.denoiser else None
     digests = []
     for z, pixels in enumerate(slice_digests(volume)):
-        verdicts = {name: plan.verdict(name, z) for name in VERDICTS}
+        verdicts = {name: plan.verdict(name, z) for name in PER_SLICE_FIELDS}
         # A plan names the model's own denoiser as soon as any slice needs it, which does not concern others.
-        verdicts["denoised"] = plan.denoised_share(z)
+        verdicts["denoised"] = plan.denoised_weight(z)
         properties = {
             "pixels": pixels,
             "range": _range_limits(plan, volume, z),
@@ -140,7 +140,7 @@ def _input_digests(plan: Plan, volume: Volume) -> list[str]:
             "transform": transforms.get(z),
             "tissue": tissue.cells[z // tissue.cell[0]] if tissue else None,
             "verdicts": verdicts,
-            "denoiser": denoiser if plan.denoised_share(z) else None,
+            "denoiser": denoiser if plan.denoised_weight(z) else None,
         }
         digests.append(fingerprint(properties))
     return digests
@@ -161,9 +161,9 @@ def _transform_digests(volume: Volume) -> dict[int, str]:
     steps = volume.placement.all_steps
     if not (steps and steps[-1].alignment):
         return {}
-    from emdiffuse.stores.transforms import unpacked  # which loads OpenCV
+    from emdiffuse.stores.transforms import unpack_transforms  # which loads OpenCV
 
-    transforms = unpacked(steps[-1].alignment, steps[-1].shape)
+    transforms = unpack_transforms(steps[-1].alignment, steps[-1].shape)
     digests = {}
     for z, (matrix, bend) in enumerate(zip(transforms.matrices, transforms.bends, strict=True)):
         if bend.any():

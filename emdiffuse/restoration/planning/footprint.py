@@ -11,12 +11,12 @@ from __future__ import annotations
 from math import prod
 
 from emdiffuse.core.tiles import BlockGrid, TileAxis
-from emdiffuse.models.description import Description
+from emdiffuse.models.description import ModelDescription
 from emdiffuse.models.specs import NativeSpec, PluginSpec
-from emdiffuse.stores.array import SHARD
+from emdiffuse.stores.array import SHARD_SHAPE
 from emdiffuse.stores.cached import CACHE_BYTES
 
-LIBRARIES = {"restore": 1000, "stitch": 1000, "pyramid": 150}
+LIBRARY_MB = {"restore": 1000, "stitch": 1000, "pyramid": 150}
 """Memory for the imports of each stage.
 
 With torch, 580 to 890 MB were measured, depending on machine and build, mostly library pages; without it, 100
@@ -24,7 +24,7 @@ to 115 MB. Stitching needs torch only for a tile store.
 """
 WARM_UP_MB = 200
 """Libraries loaded at first calls, and memory kept by allocators: 50 to 100 MB were measured."""
-NATIVE = 40
+NATIVE_BYTES_PER_VALUE = 40
 """Bytes that a native network holds at once, per channel and pixel of a tile."""
 PUBLISHED_BYTES_PER_VALUE = 110
 """Bytes that a published network holds at once, per channel and pixel of each slice of a tile."""
@@ -34,11 +34,11 @@ GPU_MEMORY_FRACTION = 0.25
 """Fraction of a GPU's memory that the tiles of a batch may need."""
 DRIVER_MB = 2000
 """Host memory that the driver of a GPU needs in each process."""
-WORKERS_PER_GPU = 4
+MAX_PROCESSES_PER_GPU = 4
 """Maximum number of processes per GPU, which keeps it busy; see the `host_costs` benchmark."""
-REGION = (16, 8, 4)
+REGION_SHAPE = (16, 8, 4)
 """Shards along (z, y, x) of a region (`shards`). A wider one needs more memory, but fewer strips."""
-SHARDS_AT_ONCE = 4
+MAX_CONCURRENT_SHARDS = 4
 """Largest number of shards that are assembled and compressed at a time."""
 CARRIED_SLICES = 3
 """Denoised slices that two consecutive gaps share, and that are kept for each tile of a region."""
@@ -46,12 +46,12 @@ SAMPLED_GAPS = 1000
 """Maximum number of gaps that are examined to find the depth of a tile."""
 
 
-def tile_bytes(grid: BlockGrid, description: Description) -> int:
+def tile_bytes(grid: BlockGrid, description: ModelDescription) -> int:
     """Return the memory that a network needs for one tile."""
     network = description.network
     pixels = grid.y.tile * grid.x.tile
     if isinstance(network, NativeSpec):
-        return NATIVE * network.channels * pixels
+        return NATIVE_BYTES_PER_VALUE * network.channels * pixels
     channels = PLUGIN_CHANNELS if isinstance(network, PluginSpec) else network.base_channels
     return PUBLISHED_BYTES_PER_VALUE * channels * pixels * _tile_depth(grid)
 
@@ -60,21 +60,22 @@ def _tile_depth(grid: BlockGrid) -> int:
     return max(len(grid.z.restored(gap)) for gap in range(min(grid.z.gaps, SAMPLED_GAPS)))
 
 
-def held_voxels(grid: BlockGrid) -> int:
+def max_held_voxels(grid: BlockGrid) -> int:
     """Return the maximum number of voxels of tiles that a region holds in memory.
 
     It holds tiles for the current shard, for the next row of shards, and for the next slab.
     """
     depth = _tile_depth(grid)
     length = grid.volume[0]
-    shard = [_extent(axis, side) for axis, side in zip((grid.y, grid.x), SHARD[1:], strict=True)]
+    shard = [_extent(axis, side) for axis, side in zip((grid.y, grid.x), SHARD_SHAPE[1:], strict=True)]
     region = [
-        _extent(axis, n * side) for axis, n, side in zip((grid.y, grid.x), REGION[1:], SHARD[1:], strict=True)
+        _extent(axis, n * side)
+        for axis, n, side in zip((grid.y, grid.x), REGION_SHAPE[1:], SHARD_SHAPE[1:], strict=True)
     ]
     area = min(prod(shard) + grid.y.tile * region[1], prod(region))
     # Thick slices are corrected with the section on either side.
     reach = 2 * depth if grid.z.thick else 0
-    voxels = min(SHARD[0] + 2 * depth + reach, length) * area
+    voxels = min(SHARD_SHAPE[0] + 2 * depth + reach, length) * area
     if depth > 1:
         voxels += (depth + reach) * prod(region)
     return voxels
@@ -82,8 +83,8 @@ def held_voxels(grid: BlockGrid) -> int:
 
 def tiles_per_region(grid: BlockGrid) -> int:
     """Return the maximum number of tiles that a region needs in one gap."""
-    rows = _needed_tiles(grid.y, REGION[1] * SHARD[1])
-    columns = _needed_tiles(grid.x, REGION[2] * SHARD[2])
+    rows = _needed_tiles(grid.y, REGION_SHAPE[1] * SHARD_SHAPE[1])
+    columns = _needed_tiles(grid.x, REGION_SHAPE[2] * SHARD_SHAPE[2])
     return max(len(tiles) for tiles in rows) * max(len(tiles) for tiles in columns)
 
 
@@ -98,7 +99,7 @@ def _extent(axis: TileAxis, side: int) -> int:
     return max(end - begin for begin, end in (axis.support(tiles.start, tiles.stop) for tiles in needed))
 
 
-def tiles_at_once(grid: BlockGrid, description: Description, memory: int) -> int:
+def gpu_batch_size(grid: BlockGrid, description: ModelDescription, memory: int) -> int:
     """Return how many tiles a GPU restores at once: a power of two, and at most those of a block.
 
     It follows the `memory` that the GPU has, not what is free at the moment, because rounding depends on it.
@@ -110,18 +111,18 @@ def tiles_at_once(grid: BlockGrid, description: Description, memory: int) -> int
     return 1 << exponent
 
 
-def memory_mb(grid: BlockGrid, quantities: int, description: Description) -> dict[str, int]:
+def memory_mb(grid: BlockGrid, quantities: int, description: ModelDescription) -> dict[str, int]:
     """Return the memory in MB that a worker of each stage needs, for a number of quantities per voxel."""
-    shard_voxels = prod(min(side, length) for side, length in zip(SHARD, grid.volume, strict=True))
+    shard_voxels = prod(min(side, length) for side, length in zip(SHARD_SHAPE, grid.volume, strict=True))
     voxels = prod(grid.volume)
     # A tile store holds four blocks of float32: summed, waiting, written and encoded.
     block_bytes = 4 * 4 * quantities * prod(grid.chunk)
     # One cache holds cells, and the other whole slices.
     cache_bytes = 2 * min(CACHE_BYTES, 4 * grid.z.slices * prod(grid.volume[1:]))
     copies = 2 if grid.z.thick or quantities > 1 else 1  # of float32, beside the result and its encoding
-    assembly_bytes = (4 * copies + 2) * min(SHARDS_AT_ONCE * shard_voxels, 2 * voxels)
+    assembly_bytes = (4 * copies + 2) * min(MAX_CONCURRENT_SHARDS * shard_voxels, 2 * voxels)
     # Tiles count twice, because they fragment the heap.
-    held_bytes = max(2 * 4 * quantities * held_voxels(grid), block_bytes)
+    held_bytes = max(2 * 4 * quantities * max_held_voxels(grid), block_bytes)
     if description.fills_gaps:
         held_bytes += 4 * quantities * CARRIED_SLICES * tiles_per_region(grid) * grid.y.tile * grid.x.tile
     needed = {
@@ -129,4 +130,4 @@ def memory_mb(grid: BlockGrid, quantities: int, description: Description) -> dic
         "stitch": block_bytes + cache_bytes + 20 * shard_voxels,
         "pyramid": cache_bytes + 20 * shard_voxels,
     }
-    return {stage: LIBRARIES[stage] + WARM_UP_MB + int(size / 1e6) for stage, size in needed.items()}
+    return {stage: LIBRARY_MB[stage] + WARM_UP_MB + int(size / 1e6) for stage, size in needed.items()}

@@ -7,17 +7,17 @@ from fractions import Fraction
 
 import numpy as np
 
-from emdiffuse.config import LARGEST_FACTOR, Tiling, anisotropy_factor
+from emdiffuse.config import MAX_FILLED_FACTOR, Tiling, anisotropy_factor
 from emdiffuse.core.slice_grid import ImageStack, SliceGrid
 from emdiffuse.core.tiles import TileAxis
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.stores.intensity import Intensity
-from emdiffuse.stores.placement import Step
+from emdiffuse.stores.placement import GridStep
 from emdiffuse.stores.volume import Volume
 
 MIN_MEAN_SPACING = 0.5
 """Smallest mean distance between stated slice positions, in pixels."""
-SPACING_LIMITS = (0.01, 10 * LARGEST_FACTOR)
+SPACING_LIMITS = (0.01, 10 * MAX_FILLED_FACTOR)
 """Distances between stated slice positions, in pixels, outside which they are taken for a mistake."""
 
 
@@ -39,10 +39,10 @@ def _stated_spacing(volume: Volume) -> tuple[Fraction, tuple[float, ...]]:
     pixel = volume.voxel_size[1]
     offsets = np.abs(positions - positions[0]) / pixel
     gaps = np.diff(offsets)
-    if not MIN_MEAN_SPACING <= round(gaps.mean(), 6) <= LARGEST_FACTOR:
+    if not MIN_MEAN_SPACING <= round(gaps.mean(), 6) <= MAX_FILLED_FACTOR:
         raise ConfigError(
             f"{volume.path}: the positions are {gaps.mean() * pixel:g} nm apart on average, but must be "
-            f"{MIN_MEAN_SPACING} to {LARGEST_FACTOR} pixels of {pixel:g} nm apart; give them in nanometers"
+            f"{MIN_MEAN_SPACING} to {MAX_FILLED_FACTOR} pixels of {pixel:g} nm apart; give them in nanometers"
         )
     for z, gap in enumerate(gaps):
         if not SPACING_LIMITS[0] <= gap <= SPACING_LIMITS[1]:
@@ -56,12 +56,14 @@ def _stated_spacing(volume: Volume) -> tuple[Fraction, tuple[float, ...]]:
     return factor, () if is_even else tuple(offsets.tolist())
 
 
-def restoration_step(grid: SliceGrid | ImageStack, image_shape: Sequence[int], scale: int) -> Step:
+def restoration_step(grid: SliceGrid | ImageStack, image_shape: Sequence[int], scale: int) -> GridStep:
     """Return the step from the input, whose slices have `image_shape`, to the output enlarged by `scale`."""
-    step = Step.resampling((grid.length, *(side * scale for side in image_shape)), (1, 1 / scale, 1 / scale))
+    step = GridStep.resampling(
+        (grid.length, *(side * scale for side in image_shape)), (1, 1 / scale, 1 / scale)
+    )
     if isinstance(grid, ImageStack):
         return step
-    return Step(
+    return GridStep(
         shape=step.shape,
         start=(-grid.centre(0) / grid.factor, *step.start[1:]),
         scale=(1 / grid.factor, *step.scale[1:]),
@@ -71,7 +73,7 @@ def restoration_step(grid: SliceGrid | ImageStack, image_shape: Sequence[int], s
 
 def _knots(grid: SliceGrid) -> list[float]:
     """Return the positions in the output of the real slices, of the borders between them, and of the ends."""
-    centres, radii = np.array([(grid.centre(z), grid.window_of(z) / 2) for z in range(grid.slices)], float).T
+    centres, radii = np.array([(grid.centre(z), grid.slab_depth(z) / 2) for z in range(grid.slices)], float).T
     begins = centres - radii
     ends = centres + radii
     borders = np.r_[begins[0], (ends[:-1] + begins[1:]) / 2]

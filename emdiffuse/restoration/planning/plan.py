@@ -3,16 +3,17 @@
 Conventions
 -----------
 * The *plan* (``plan.json``) names input, model, tiling and sampler, and records the provenance of tiles and
-  volume (`stores.provenance.Link`). Planning removes what was made from other inputs (`renewal`); workers
-  only open the plan's stores, and refuse those with another hash. A plan that was edited is refused by its
-  checksum, which is that of the file as it is written.
+  volume (`stores.provenance.Provenance`). Planning removes what was made from other inputs (`renewal`);
+  workers only open the plan's stores, and refuse those with another hash. A plan that was edited is refused
+  by its checksum, which is that of the file as it is written.
 * A worker may outlive its run. Whatever it writes is therefore renamed into place only if the restored volume
   still belongs to its plan (`Plan.require_current`).
 * Beside the plan lie the restored volume, and a hidden folder of intermediate files.
 * The *input* is a registered volume, or its slices restored by another model (`Restoration.real_slices`).
 * The *outputs* of a calibrated restoration include the bounds of the interval of every voxel.
-* A worker that has finished its portion leaves a *marker* file (`MARKS`) beside the plan. If a later stage
-  finds damage, it removes the damaged files and the markers, so that the next run recomputes what is missing.
+* A worker that has finished its portion leaves a *marker* file (`MARKER_PATTERNS`) beside the plan. If a
+  later stage finds damage, it removes the damaged files and the markers, so that the next run recomputes what
+  is missing.
 """
 
 from __future__ import annotations
@@ -34,44 +35,44 @@ from emdiffuse.config.settings import Record, added_field, parse_record
 from emdiffuse.config.tasks import Scale
 from emdiffuse.core.slice_grid import ImageStack, SliceGrid
 from emdiffuse.core.tiles import BlockGrid
-from emdiffuse.decision.keys import denoising_in_keys
+from emdiffuse.decision.keys import denoising_from_keys
 from emdiffuse.decision.steps import NO_DENOISING, DenoisingStep
 from emdiffuse.imaging.mirroring import Annotations
 from emdiffuse.imaging.voxels import Voxels
 from emdiffuse.restoration.compat.plans import (
-    first_checksum,
     had_denoising_step,
+    unversioned_checksum,
     without_retired_fields,
 )
 from emdiffuse.restoration.planning.grids import tile_axes
 from emdiffuse.runtime.errors import StoreError
 from emdiffuse.runtime.files.atomic import write_atomically, write_json
 from emdiffuse.runtime.files.disks import read_regular_file
-from emdiffuse.stores.array import CHUNK, Array, create_image_array, require_hash
-from emdiffuse.stores.cached import CACHE_BYTES, CachedArray, UnchangedArray
-from emdiffuse.stores.digests import ATTRIBUTE, Digests
-from emdiffuse.stores.facts import CalibrationFacts, RestoredFacts, require_made
-from emdiffuse.stores.header import Header
+from emdiffuse.stores.array import CHUNK_SHAPE, Array, create_image_array, require_hash
+from emdiffuse.stores.cached import CACHE_BYTES, CachedArray, GuardedArray
+from emdiffuse.stores.digests import DIGESTS_ATTRIBUTE, Digests
+from emdiffuse.stores.facts import CalibrationMetadata, RestoredMetadata, require_provenance
+from emdiffuse.stores.header import VolumeHeader
 from emdiffuse.stores.intensity import Intensity
-from emdiffuse.stores.provenance import Link, digest, kept_copy
-from emdiffuse.stores.record import record_of
+from emdiffuse.stores.provenance import Provenance, backup_path, digest
+from emdiffuse.stores.record import cell_statistics
 from emdiffuse.stores.tissue import TissueMask
 from emdiffuse.stores.volume import Volume, open_volume
 
-BOUNDS = ("lower", "upper")
+BOUND_OUTPUTS = ("lower", "upper")
 """Names of the outputs that hold the ends of the calibrated intervals."""
-REMOVED = "removed"
+REMOVED_OUTPUT = "removed"
 """An output of denoisers that is viewed but never stored: the scan minus the result, float32."""
-INPUT_CELL_SHAPE = (CHUNK[0], 512, 512)
+INPUT_CELL_SHAPE = (CHUNK_SHAPE[0], 512, 512)
 """Shape (z, y, x) of the cells in which the input is cached."""
 MIN_CACHED_CELLS = 18
 """Minimum number of these cells in the cache, which is what a tile needs."""
 MIN_CACHED_SLABS = 4
 """Slabs of whole slices that a shard may need. If the cache holds as many, tiles are read from it too."""
 WORK_PREFIX = ".work-"
-MARKS = {"restore": "restored-*.done", "stitch": "stitched-*.done"}
-Share = Annotated[float, Field(ge=0, le=1)]
-PerSlice = Share | tuple[Share, ...]
+MARKER_PATTERNS = {"restore": "restored-*.done", "stitch": "stitched-*.done"}
+UnitInterval = Annotated[float, Field(ge=0, le=1)]
+PerSlice = UnitInterval | tuple[UnitInterval, ...]
 """A value from 0 to 1 for each input slice, or one for all."""
 
 
@@ -120,8 +121,8 @@ class Plan(Record):
     shape: tuple[int, int, int]
     tiling: Tiling
     reliable: float
-    restored_by: Link
-    facts: RestoredFacts
+    restored_by: Provenance
+    facts: RestoredMetadata
     blocks: int = 0
     memory_mb: dict[str, int] = Field(default_factory=dict)
     denoiser: str | None = added_field(None)
@@ -142,9 +143,9 @@ class Plan(Record):
     folder: Path = Field(Path(), exclude=True)
 
     @property
-    def made(self) -> Link:
+    def made(self) -> Provenance:
         """Provenance of the restored volume."""
-        return require_made(self.facts, self.folder / "plan.json")
+        return require_provenance(self.facts, self.folder / "plan.json")
 
     @property
     def hash(self) -> str:
@@ -152,24 +153,24 @@ class Plan(Record):
         return self.made.hash
 
     @property
-    def source(self) -> Link:
+    def source(self) -> Provenance:
         """Provenance of the input."""
         return self.restored_by.inputs[0]
 
     @property
-    def model_link(self) -> Link:
+    def model_link(self) -> Provenance:
         """Provenance of the model."""
         return self.restored_by.inputs[1]
 
     @property
-    def tissue(self) -> Link | None:
+    def tissue(self) -> Provenance | None:
         """Provenance of the tissue mask, if there is one."""
         return next(
             (provenance for provenance in self.restored_by.inputs[2:] if provenance.stage != "model"), None
         )
 
     @property
-    def denoiser_link(self) -> Link | None:
+    def denoiser_provenance(self) -> Provenance | None:
         """Provenance of the denoiser, if denoising is a step of its own and not part of the model."""
         return next(
             (provenance for provenance in self.restored_by.inputs[2:] if provenance.stage == "model"), None
@@ -224,20 +225,20 @@ class Plan(Record):
         """Whether the plan `corrects` any slice."""
         return self.trust not in (None, 1)
 
-    def denoised_share(self, z: int) -> float:
+    def denoised_weight(self, z: int) -> float:
         """Return the weight of the denoiser's result in what the network sees of a slice."""
         return self.denoiser_strength * _value_at(self.denoised, z) if self.denoiser else 0.0
 
     @property
     def denoiser_strength(self) -> float:
-        """The largest `denoised_share`."""
+        """The largest `denoised_weight`."""
         return 1.0 if self.weakened_by_trust else self.sampler.strength
 
     def replaces(self, z: int) -> bool:
         """Return whether the result shows a slice denoised, in full or in part."""
-        return bool(self.replaced_share(z) and self.denoised_share(z))
+        return bool(self.replaced_weight(z) and self.denoised_weight(z))
 
-    def replaced_share(self, z: int) -> float:
+    def replaced_weight(self, z: int) -> float:
         """Return the weight with which the slice that the network sees replaces the measured one."""
         return _value_at(self.replaced, z)
 
@@ -268,7 +269,7 @@ class Plan(Record):
         return self.facts.intensity
 
     @property
-    def calibration(self) -> CalibrationFacts | None:
+    def calibration(self) -> CalibrationMetadata | None:
         """Calibration of the intervals, if any."""
         return self.facts.calibration
 
@@ -315,7 +316,7 @@ class Plan(Record):
     @property
     def outputs(self) -> tuple[str, ...]:
         """Names of the images of the restored volume."""
-        return self.quantities + (BOUNDS if self.calibration else ())
+        return self.quantities + (BOUND_OUTPUTS if self.calibration else ())
 
     @property
     def grid(self) -> BlockGrid:
@@ -334,7 +335,11 @@ class Plan(Record):
 
     def remove_markers(self, stage: str) -> None:
         """Remove the marker files of a stage, so that its workers check their work at the next start."""
-        for pattern in (f".{MARKS[stage]}.partial-*", MARKS[stage]):  # first those that are being written
+        # first those that are being written
+        for pattern in (
+            f".{MARKER_PATTERNS[stage]}.partial-*",
+            MARKER_PATTERNS[stage],
+        ):
             for marker in self.folder.glob(pattern):
                 marker.unlink(missing_ok=True)
 
@@ -364,7 +369,7 @@ def _block_grid(
 
 
 def is_denoising(plan: Plan) -> bool:
-    """Return whether the result has the voxel grid of the input, so that `REMOVED` is defined."""
+    """Return whether the result has the voxel grid of the input, so that `REMOVED_OUTPUT` is defined."""
     return plan.images and plan.scale == 1
 
 
@@ -376,14 +381,16 @@ def open_input(plan: Plan) -> Volume:
             f"{plan.input}: changed since {plan.folder}/plan.json was made; run the stage `plan` again",
             plan.input,
         )
-    array = UnchangedArray(volume.array)
+    array = GuardedArray(volume.array)
     annotations = None
     cached = CachedArray(array, INPUT_CELL_SHAPE, MIN_CACHED_CELLS)
     if plan.sampler.hide_annotations:  # which are searched in whole slices
         count, height, width = array.shape
-        depth = min(CACHE_BYTES // (height * width * array.dtype.itemsize), CHUNK[0])
+        depth = min(CACHE_BYTES // (height * width * array.dtype.itemsize), CHUNK_SHAPE[0])
         slices = CachedArray(array, (depth, height, width)) if depth else cached
-        if depth >= min(CHUNK[0], count) and slices.capacity >= min(MIN_CACHED_SLABS, ceil(count / depth)):
+        if depth >= min(CHUNK_SHAPE[0], count) and slices.capacity >= min(
+            MIN_CACHED_SLABS, ceil(count / depth)
+        ):
             cached = slices  # so that no chunk is decoded twice
         annotations = plan.annotations(slices, volume.valid, volume.path)
     tissue = TissueMask.load(plan.tissue_file, plan.tissue) if plan.tissue else None
@@ -392,11 +399,13 @@ def open_input(plan: Plan) -> Volume:
         array=cast(Array, cached),
         annotations=annotations,
         tissue_mask=tissue,
-        record=record_of(volume),
+        record=cell_statistics(volume),
     )
 
 
-def restored_voxel_size(plan: Plan, volume: Volume | Header | None = None) -> tuple[float, float, float]:
+def restored_voxel_size(
+    plan: Plan, volume: Volume | VolumeHeader | None = None
+) -> tuple[float, float, float]:
     """Return the voxel size (z, y, x) of the restored volume, in nanometers: of a volume, isotropic.
 
     `volume` is the input, if it is already open.
@@ -405,7 +414,7 @@ def restored_voxel_size(plan: Plan, volume: Volume | Header | None = None) -> tu
     return (z, y / plan.scale, x / plan.scale) if plan.images else (y, y, y)
 
 
-def level_spacing(plan: Plan) -> tuple[float, float, float]:
+def pyramid_voxel_size(plan: Plan) -> tuple[float, float, float]:
     """Return the voxel size (z, y, x) that decides along which axes the coarser levels are averaged."""
     z, y, x = restored_voxel_size(plan)
     if plan.facts.kind == "images" or plan.facts.display.frames:
@@ -413,7 +422,7 @@ def level_spacing(plan: Plan) -> tuple[float, float, float]:
     return z, y, x
 
 
-def restored_origin(plan: Plan, volume: Volume | Header | None = None) -> tuple[float, float, float]:
+def restored_origin(plan: Plan, volume: Volume | VolumeHeader | None = None) -> tuple[float, float, float]:
     """Return the position (z, y, x) of the restored volume: the centre of its first voxel, in nanometers.
 
     The volume covers the same space as its input, so the centre of a smaller voxel lies nearer to the corner;
@@ -434,20 +443,20 @@ def create_output(plan: Plan, name: str, dtype: np.dtype[Any], digests: Digests 
     stored_type = np.dtype(np.float32) if name == "uncertainty" else dtype
     attributes: dict[str, Any] = {"hash": plan.hash}
     if digests is not None:
-        attributes[ATTRIBUTE] = digests.as_json()
+        attributes[DIGESTS_ATTRIBUTE] = digests.as_json()
     create_image_array(path, plan.shape, stored_type, attributes, keep_chunks=True)
 
 
 def matches_plan(plan: Plan, path: Path) -> bool:
     """Return whether an array exists and belongs to this plan."""
     try:
-        open_array_of(plan, path)
+        open_plan_array(plan, path)
     except StoreError:
         return False
     return True
 
 
-def open_array_of(plan: Plan, path: Path) -> Array:
+def open_plan_array(plan: Plan, path: Path) -> Array:
     """Open an array that `make_plan` created for this plan."""
     array = Array(path)
     made = plan.restored_by if path == plan.tiles else plan.made
@@ -463,7 +472,7 @@ def write_plan(plan: Plan, path: Path) -> None:
     content = plan.as_json()
     content["denoising"] = asdict(plan.denoising)  # even its default, or `read_plan` would infer it
     write_json(path, {**content, "checksum": digest(content)})
-    kept_copy(path).unlink(missing_ok=True)  # that of the plan before; see `begun`
+    backup_path(path).unlink(missing_ok=True)  # that of the plan before; see `begun`
 
 
 def read_plan(path: Path) -> Plan:
@@ -484,7 +493,7 @@ def read_plan(path: Path) -> Plan:
         fields = text
         checksum = None  # refused below
     plan = parse_record(Plan, fields, path, StoreError, "run the stage `plan` again")
-    if checksum != digest(content) and checksum != first_checksum(plan):
+    if checksum != digest(content) and checksum != unversioned_checksum(plan):
         raise StoreError(
             f"{path}: the checksum does not match the content: the plan was edited; run the stage `plan` "
             "again",
@@ -493,6 +502,6 @@ def read_plan(path: Path) -> Plan:
 
     # Earlier versions did not record the denoising step.
     if "denoising" not in content:
-        denoising = denoising_in_keys(plan.sampler, not plan.images, had_denoising_step(plan.restored_by))
+        denoising = denoising_from_keys(plan.sampler, not plan.images, had_denoising_step(plan.restored_by))
         plan = plan.but(denoising=denoising)
     return plan.but(folder=path.parent)

@@ -2,10 +2,10 @@
 
 Conventions
 -----------
-* `prepare` decides all that the provenance records, and writes nothing. Every restoration begins with it:
+* `draft_plan` decides all that the provenance records, and writes nothing. Every restoration begins with it:
   those of stores by a workflow, and those whose voxels are computed when they are read (`on_demand`).
 * The noise of the slices is judged afterwards, from their cell statistics: for a store at once
-  (`with_noise`), otherwise when needed.
+  (`with_noise_verdicts`), otherwise when needed.
 """
 
 from __future__ import annotations
@@ -16,54 +16,63 @@ from pathlib import Path
 from typing import Any
 
 from emdiffuse.config import MINIMUM_FACTOR, Restoration, Sampler, anisotropy_factor
-from emdiffuse.config.shipped import ModelRef, model_folder, model_in, name_of
-from emdiffuse.config.slice_numbers import in_words
+from emdiffuse.config.shipped import ModelRef, model_folder, model_in_folder, model_name_of
+from emdiffuse.config.slice_numbers import describe_slices
 from emdiffuse.core.slice_grid import ImageStack, SliceGrid
-from emdiffuse.decision.decision import stated_chain
-from emdiffuse.decision.steps import Chain, DenoiseForNetwork, DenoisingStep
+from emdiffuse.decision.decision import explicit_chain
+from emdiffuse.decision.steps import DenoiseForNetwork, DenoisingStep, StepChain
 from emdiffuse.models.description import (
     WEIGHTS_FILE,
-    Description,
-    model_link,
+    ModelDescription,
+    model_provenance,
     read_description,
     training_sources,
     weights_hash,
 )
 from emdiffuse.models.finite_weights import require_finite_weights
 from emdiffuse.models.importing import shipped_version
-from emdiffuse.readers.tissue import masked
-from emdiffuse.restoration.compat.begun import remove_other_tile_store
+from emdiffuse.readers.tissue import with_tissue_mask
+from emdiffuse.restoration.compat.begun import remove_stale_tile_store
 from emdiffuse.restoration.corrections.flicker import result_intensity
 from emdiffuse.restoration.corrections.trust import initial_trust, with_verdicts
 from emdiffuse.restoration.output.intervals import read_calibration
-from emdiffuse.restoration.planning.begun import begun_plan, range_warning, settings_as_begun, with_choices_of
+from emdiffuse.restoration.planning.begun import (
+    range_warning,
+    read_started_plan,
+    with_stored_choices,
+    with_stored_defaults,
+)
 from emdiffuse.restoration.planning.clean_models import is_too_noisy_for
 from emdiffuse.restoration.planning.footprint import memory_mb
 from emdiffuse.restoration.planning.grids import output_intensity, restoration_step, slice_grid
 from emdiffuse.restoration.planning.plan import Plan, open_input, write_plan
-from emdiffuse.restoration.planning.provenance import complete_sampler, intervals_link, restoration_link
+from emdiffuse.restoration.planning.provenance import (
+    complete_sampler,
+    intervals_provenance,
+    restoration_provenance,
+)
 from emdiffuse.restoration.planning.renewal import renew_store
 from emdiffuse.restoration.planning.tile_size import fit_tiling
 from emdiffuse.restoration.planning.untrained_gaps import describe_untrained_gaps
-from emdiffuse.restoration.running.skipping import estimate_tiles, keep_expected
+from emdiffuse.restoration.running.skipping import estimate_tiles, save_expected_tiles
 from emdiffuse.runtime.errors import ConfigError, DataError
-from emdiffuse.runtime.files.inputs import require_apart
-from emdiffuse.runtime.files.outputs import require_free
+from emdiffuse.runtime.files.inputs import require_not_an_input
+from emdiffuse.runtime.files.outputs import require_replaceable_file
 from emdiffuse.runtime.mentions import announce
 from emdiffuse.runtime.progress import logger
 from emdiffuse.runtime.status import require_latest_run
-from emdiffuse.stores.array import SHARD
+from emdiffuse.stores.array import SHARD_SHAPE
 from emdiffuse.stores.context import require_neighbours
-from emdiffuse.stores.facts import Denoising, RealSlices, RestoredFacts, require_made
-from emdiffuse.stores.placement import UNKNOWN_PIXEL, known_size
-from emdiffuse.stores.provenance import Link
-from emdiffuse.stores.survey import Survey
+from emdiffuse.stores.facts import DenoisingSummary, RealSlices, RestoredMetadata, require_provenance
+from emdiffuse.stores.placement import UNKNOWN_PIXEL_SIZE, known_pixel_size
+from emdiffuse.stores.provenance import Provenance
+from emdiffuse.stores.survey import InputSurvey
 from emdiffuse.stores.volume import Volume, open_volume
 from emdiffuse.version import __version__
 
-CUBIC = "cubic interpolation of the slices, which are denoised first if they are noisy"
+CUBIC_ESTIMATOR = "cubic interpolation of the slices, which are denoised first if they are noisy"
 """The estimator of a volume whose voxels are nearly cubic."""
-BLENDED = "weighted mean of cubic interpolation and the posterior mean in one network evaluation"
+BLENDED_ESTIMATOR = "weighted mean of cubic interpolation and the posterior mean in one network evaluation"
 """The same for a model that `helps_in_narrow_gaps`."""
 
 
@@ -85,34 +94,34 @@ def make_plan(
     * tissue_mask: the part of the volume to restore; by default all of it.
     * out, calibration, temporary: see `plan_chain`.
     """
-    require_free(out, [path for path in (dataset, model, calibration, denoiser) if path])
-    volume = masked(open_volume(dataset), tissue_mask)
-    chain = chain_of_entry(volume, model, settings, denoiser, denoising)
+    require_replaceable_file(out, [path for path in (dataset, model, calibration, denoiser) if path])
+    volume = with_tissue_mask(open_volume(dataset), tissue_mask)
+    chain = chain_from_settings(volume, model, settings, denoiser, denoising)
     return plan_chain(volume, chain, settings, out, calibration, temporary)
 
 
-def chain_of_entry(
+def chain_from_settings(
     volume: Volume,
     model: Path,
     settings: Restoration,
     denoiser: Path | None = None,
     denoising: DenoisingStep | None = None,
-) -> Chain:
+) -> StepChain:
     """Return the steps that an entry of a configuration describes; see `make_plan`."""
     if bool(settings.denoiser) != bool(denoiser):
         raise ConfigError("the key `denoiser` and the folder `--denoiser` belong together; give both")
-    survey = Survey()
+    survey = InputSurvey()
     if read_description(model).fills_gaps and volume.array.shape[0] > 1:
-        survey = Survey(
+        survey = InputSurvey(
             stack=True, factor=float(slice_grid(volume).factor), uneven=bool(volume.facts.positions)
         )
-    denoiser_model = model_in(denoiser) if denoiser else None
-    return stated_chain(model_in(model), denoiser_model, settings.sampler, survey, denoising)
+    denoiser_model = model_in_folder(denoiser) if denoiser else None
+    return explicit_chain(model_in_folder(model), denoiser_model, settings.sampler, survey, denoising)
 
 
 def plan_chain(
     volume: Volume,
-    chain: Chain,
+    chain: StepChain,
     settings: Restoration,
     out: Path,
     calibration: Path | None = None,
@@ -132,12 +141,12 @@ def plan_chain(
         anisotropy_factor(volume.voxel_size, str(volume.path))  # refuses a volume without gaps
 
     # Keep the choices of a started restoration; otherwise judge the noise of the slices.
-    started = begun_plan(out)
-    plan = prepare(volume, chain, settings, calibration, started).but(folder=out.parent)
+    started = read_started_plan(out)
+    plan = draft_plan(volume, chain, settings, calibration, started).but(folder=out.parent)
     if started and (started.restored_by.hash, started.shape) == (plan.restored_by.hash, plan.shape):
-        plan = _with_verdict_metadata(with_choices_of(started, plan), volume)
+        plan = _with_verdict_metadata(with_stored_choices(started, plan), volume)
     else:
-        plan = with_noise(plan, volume)
+        plan = with_noise_verdicts(plan, volume)
     if warning := range_warning(plan, description):
         logger.warning("%s", warning)
     if not temporary:
@@ -158,7 +167,7 @@ def plan_chain(
             plan.facts.shown_inverted,
             plan.slices,
         )
-    shards = prod(ceil(length / side) for length, side in zip(plan.shape, SHARD, strict=True))
+    shards = prod(ceil(length / side) for length, side in zip(plan.shape, SHARD_SHAPE, strict=True))
     logger.info(
         "%s voxels; shards: %d; tiles of %d x %d pixels; network evaluations per tile: %d",
         " x ".join(map(str, plan.shape)), shards, plan.grid.y.tile, plan.grid.x.tile,
@@ -168,9 +177,9 @@ def plan_chain(
     return plan
 
 
-def prepare(
+def draft_plan(
     volume: Volume,
-    chain: Chain,
+    chain: StepChain,
     settings: Restoration,
     calibration: Path | None = None,
     begun: Plan | None = None,
@@ -194,16 +203,21 @@ def prepare(
     denoiser_description = read_description(chain.denoiser) if chain.denoiser else None
     only_for_network = bool(denoiser) and not chain.denoiser
     sampler = complete_sampler(settings, description, denoiser_description, only_for_network, grid.thick)
-    inputs = volume.made, model_link(model), volume.tissue_link, _denoiser_provenance(chain, sampler)
+    inputs = (
+        volume.made,
+        model_provenance(model),
+        volume.tissue_provenance,
+        _denoiser_provenance(chain, sampler),
+    )
     if begun:
-        earlier = settings_as_begun(begun, settings, description, denoiser_description)
-        if restoration_link(earlier, *inputs).hash == begun.restored_by.hash:
+        earlier = with_stored_defaults(begun, settings, description, denoiser_description)
+        if restoration_provenance(earlier, *inputs).hash == begun.restored_by.hash:
             sampler, tiling = earlier.sampler, earlier.tiling
     settings = settings.but(sampler=sampler, tiling=tiling)
-    provenance = restoration_link(settings, *inputs)
+    provenance = restoration_provenance(settings, *inputs)
 
     trust = None
-    if grid.thick and not chain.narrow_gaps and description.weighs_thick_slices(bool(chain.denoiser)):
+    if grid.thick and not chain.narrow_gaps and description.discounts_noisy_slices(bool(chain.denoiser)):
         trust = initial_trust(sampler)
     plan = Plan(
         input=volume.path,
@@ -231,10 +245,10 @@ def prepare(
     )
     blocks = plan.grid
     estimates = {"blocks": len(blocks), "memory_mb": memory_mb(blocks, len(plan.quantities), description)}
-    return with_facts(plan.but(**estimates), volume)
+    return with_measurements(plan.but(**estimates), volume)
 
 
-def _output_slice_grid(volume: Volume, chain: Chain) -> SliceGrid | ImageStack:
+def _output_slice_grid(volume: Volume, chain: StepChain) -> SliceGrid | ImageStack:
     """Return the slices of the result."""
     slices = volume.array.shape[0]
     if not chain.fills_gaps:
@@ -252,9 +266,9 @@ def _check_model(model: ModelRef, volume: Volume) -> None:
     """Refuse a model that cannot restore a volume, and warn if it may not suit it."""
     description = read_description(model)
     size = volume.voxel_size[2] / description.scale
-    if volume.voxel_size[2] != UNKNOWN_PIXEL and (warning := description.pixel_size_warning(size)):
+    if volume.voxel_size[2] != UNKNOWN_PIXEL_SIZE and (warning := description.pixel_size_warning(size)):
         logger.warning("%s: %s", volume.path, warning)
-    if warning := description.deficit_warning:
+    if warning := description.underperformance_warning:
         logger.warning("%s", warning)
     if description.context:
         require_neighbours(volume)
@@ -263,7 +277,7 @@ def _check_model(model: ModelRef, volume: Volume) -> None:
         require_finite_weights(model.folder / WEIGHTS_FILE, buffers=is_plugin)
 
 
-def _choose_denoiser(chain: Chain, volume: Volume) -> str | None:
+def _choose_denoiser(chain: StepChain, volume: Volume) -> str | None:
     """Return the `Plan.denoiser`, as far as it is known before single slices are judged."""
     if chain.denoiser:
         return str(chain.denoiser.folder)
@@ -273,37 +287,37 @@ def _choose_denoiser(chain: Chain, volume: Volume) -> str | None:
     return None
 
 
-def with_noise(plan: Plan, volume: Volume) -> Plan:
+def with_noise_verdicts(plan: Plan, volume: Volume) -> Plan:
     """Judge the noise of all slices of a volume, and return a plan that records the verdicts."""
     return _with_verdict_metadata(with_verdicts(plan, volume, range(plan.slices)), volume)
 
 
 def _with_verdict_metadata(plan: Plan, volume: Volume) -> Plan:
     """Return a plan with the metadata that follow from its verdicts on the slices."""
-    plan = with_facts(plan, volume)
+    plan = with_measurements(plan, volume)
     shown_inverted = sum(plan.inverts(z) for z in range(plan.slices))
-    verdicts = {"denoising": denoising_of(plan), "shown_inverted": shown_inverted}
+    verdicts = {"denoising": denoising_summary(plan), "shown_inverted": shown_inverted}
     return plan.but(facts=plan.facts.but(**verdicts))
 
 
-def denoising_of(plan: Plan) -> Denoising | None:
+def denoising_summary(plan: Plan) -> DenoisingSummary | None:
     """Summarise what a plan denoises before it fills gaps; None if it denoises nothing."""
     trusted = set(range(plan.slices)) - set(plan.missing)
-    denoised = [z for z in trusted if plan.denoised_share(z)]
+    denoised = [z for z in trusted if plan.denoised_weight(z)]
     if not denoised:
         return None
     folder = model_folder(str(plan.denoiser))
     replaced = [z for z in denoised if plan.replaces(z)]
-    in_part = sum(plan.replaced_share(z) < 1 for z in replaced)
+    in_part = sum(plan.replaced_weight(z) < 1 for z in replaced)
     version = shipped_version(folder)
-    name = version or name_of(folder)
+    name = version or model_name_of(folder)
     weights = weights_hash(model_folder(version) if version else folder)
-    return Denoising(
+    return DenoisingSummary(
         model=name, weights=weights, slices=len(denoised), replaced=len(replaced), in_part=in_part
     )
 
 
-def _denoiser_provenance(chain: Chain, sampler: Sampler) -> Link | None:
+def _denoiser_provenance(chain: StepChain, sampler: Sampler) -> Provenance | None:
     if chain.denoiser is None:
         return None
     description = read_description(chain.denoiser)
@@ -314,10 +328,10 @@ def _denoiser_provenance(chain: Chain, sampler: Sampler) -> Link | None:
         )
     if sampler.uncertainty:
         description.require_variance()
-    return model_link(chain.denoiser)
+    return model_provenance(chain.denoiser)
 
 
-def with_facts(plan: Plan, volume: Volume) -> Plan:
+def with_measurements(plan: Plan, volume: Volume) -> Plan:
     """Return a plan with the missing slices and intensity ranges of a volume, or of its measured part."""
     plan = plan.but(missing=volume.facts.missing)
     intensity = output_intensity(result_intensity(plan, volume), plan.grid.z)
@@ -327,12 +341,12 @@ def with_facts(plan: Plan, volume: Volume) -> Plan:
 def _restored_metadata(
     volume: Volume,
     model: Path,
-    tile_provenance: Link,
+    tile_provenance: Provenance,
     settings: Restoration,
     grid: SliceGrid | ImageStack,
     calibration: Path | None,
     cubic: bool,
-) -> RestoredFacts:
+) -> RestoredMetadata:
     """Return the metadata of the restored volume."""
     sampler = settings.sampler
     description = read_description(model)
@@ -343,15 +357,15 @@ def _restored_metadata(
     calibrated = None
     if calibration is not None:
         intervals = read_calibration(calibration, weights, sampler, volume.facts.sources)
-        provenance = intervals_link(tile_provenance, require_made(intervals, calibration))
+        provenance = intervals_provenance(tile_provenance, require_provenance(intervals, calibration))
         calibrated = intervals.but(made=None)  # already part of `made`
     step = restoration_step(grid, volume.array.shape[1:], description.scale)
     estimator = description.estimator(sampler) + neighbours
     if cubic:
-        estimator = BLENDED if description.helps_in_narrow_gaps else CUBIC
+        estimator = BLENDED_ESTIMATOR if description.helps_in_narrow_gaps else CUBIC_ESTIMATOR
     needs_network = sampler.draws or sampler.uncertainty or has_wide_gaps(grid)
-    only_cubic = estimator == CUBIC and not needs_network
-    return RestoredFacts(
+    only_cubic = estimator == CUBIC_ESTIMATOR and not needs_network
+    return RestoredMetadata(
         dataset=settings.dataset,
         made=provenance,
         kind=volume.facts.kind,
@@ -393,7 +407,7 @@ def _earlier_restoration(volume: Volume, settings: Restoration) -> RealSlices | 
     )
 
 
-def _check_sampler(sampler: Sampler, chain: Chain, volume: Volume, grid: SliceGrid | ImageStack) -> None:
+def _check_sampler(sampler: Sampler, chain: StepChain, volume: Volume, grid: SliceGrid | ImageStack) -> None:
     """Refuse settings that no step can follow."""
     model = chain.model.folder
     description = read_description(model)
@@ -418,21 +432,21 @@ def has_wide_gaps(grid: SliceGrid | ImageStack) -> bool:
     return any(grid.width(gap) >= MINIMUM_FACTOR for gap in range(grid.gaps))
 
 
-def _check_gaps(grid: SliceGrid, volume: Volume, description: Description, cubic: bool) -> None:
+def _check_gaps(grid: SliceGrid, volume: Volume, description: ModelDescription, cubic: bool) -> None:
     """Warn about gaps that the model was not trained for, and missing slices that cannot be restored."""
     filled = [gap for gap in range(grid.gaps) if grid.generated(gap)]
-    untrained = [gap for gap in filled if not description.trained_for(grid.width(gap))]
+    untrained = [gap for gap in filled if not description.is_trained_for(grid.width(gap))]
     if cubic or description.helps_in_narrow_gaps:
         untrained = [gap for gap in untrained if grid.width(gap) >= MINIMUM_FACTOR]
     if untrained:
-        pixel_size = known_size(volume.voxel_size[2])
+        pixel_size = known_pixel_size(volume.voxel_size[2])
         message = describe_untrained_gaps(grid, untrained, description.factors, pixel_size)
         logger.warning("%s: %s", volume.path, volume.facts.with_file_names(message))
-    if end_slices := sorted(set(grid.missing) & set(grid.good)):
+    if end_slices := sorted(set(grid.missing) & set(grid.bounding_slices)):
         logger.warning(
             "%s: %s cannot be filled in at an end of the volume, so the nearest good slice is copied",
             volume.path,
-            volume.facts.with_file_names(in_words(end_slices)),
+            volume.facts.with_file_names(describe_slices(end_slices)),
         )
 
 
@@ -445,7 +459,7 @@ def _with_skipped_tiles(plan: Plan, volume: Volume) -> Plan:
     expected = estimate_tiles(plan, open_input(plan))
     if expected.all():
         return plan
-    keep_expected(plan, expected)
+    save_expected_tiles(plan, expected)
     announce("about %.3g %% of the tiles hold tissue; the others are skipped", 100 * expected.mean())
     return plan.but(skipped=float(1 - expected.mean()))
 
@@ -453,6 +467,6 @@ def _with_skipped_tiles(plan: Plan, volume: Volume) -> Plan:
 def _make_stores(plan: Plan, volume: Volume) -> None:
     """Create level 0 of the restored volume unless it belongs to this plan, and remove what does not."""
     require_latest_run()
-    require_apart(plan.restored, (plan.input, plan.model))
-    remove_other_tile_store(plan)
+    require_not_an_input(plan.restored, (plan.input, plan.model))
+    remove_stale_tile_store(plan)
     renew_store(plan, volume)

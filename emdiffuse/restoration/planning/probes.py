@@ -17,23 +17,23 @@ import numpy as np
 from numpy.lib.stride_tricks import sliding_window_view
 from numpy.typing import NDArray
 
-from emdiffuse.core.boxes import ceil_to
+from emdiffuse.core.boxes import round_up_to_multiple
 from emdiffuse.core.tiles import TILE_MULTIPLE
-from emdiffuse.imaging.fill import fill
+from emdiffuse.imaging.fill import fill_mask
 from emdiffuse.imaging.sampling import spread_positions, tissue_windows
-from emdiffuse.restoration.running.conditions import read_condition, stack_slices
+from emdiffuse.restoration.running.conditions import denoising_slices, read_condition
 from emdiffuse.stores.tissue import TissueMask
 from emdiffuse.stores.volume import Volume
 
 MAX_PADDING_FRACTION = 0.5
 """Fraction of padding above which a window is skipped."""
-SMALLEST = 48
+MIN_WINDOW_SIDE = 48
 """Smallest side of a window within a tissue mask, in pixels."""
 MAX_PROBE_SIDE = 192
 """Largest side of a stack, in pixels."""
 
 
-class Window(NamedTuple):
+class ProbeWindow(NamedTuple):
     """A part of one slice."""
 
     z: int
@@ -47,28 +47,29 @@ class Window(NamedTuple):
         """Return the pixels (y, x) of the window."""
         return volume.array[(slice(self.z, self.z + 1), self.y, self.x)][0]
 
-    def part(self, y: slice, x: slice) -> Window:
+    def part(self, y: slice, x: slice) -> ProbeWindow:
         """Return a part of the window, given by rows and columns within it."""
         rows, columns = (
             slice(side.start + inner.start, side.start + inner.stop)
             for side, inner in ((self.y, y), (self.x, x))
         )
-        return Window(self.z, rows, columns)
+        return ProbeWindow(self.z, rows, columns)
 
     def as_json(self) -> dict[str, Any]:
         """Return the position as JSON data."""
         return {"z": self.z, "y": [self.y.start, self.y.stop], "x": [self.x.start, self.x.stop]}
 
 
-def spread_windows(volume: Volume, slices: Sequence[int], side: int, count: int) -> list[Window]:
+def spread_windows(volume: Volume, slices: Sequence[int], side: int, count: int) -> list[ProbeWindow]:
     """Return up to `count` windows in the tissue, at most `side` pixels wide, ordered by slice."""
     if not volume.tissue_mask:
         return [
-            Window(*position) for position in tissue_windows(volume.array, slices, side, count, volume.valid)
+            ProbeWindow(*position)
+            for position in tissue_windows(volume.array, slices, side, count, volume.valid)
         ]
-    windows: list[Window] = []
+    windows: list[ProbeWindow] = []
     for window in _windows_in_mask(volume, volume.tissue_mask, slices, side, count):
-        if window not in windows and fill(window.read(volume)).mean() < MAX_PADDING_FRACTION:
+        if window not in windows and fill_mask(window.read(volume)).mean() < MAX_PADDING_FRACTION:
             windows.append(window)
         if len(windows) == count:
             break
@@ -77,12 +78,12 @@ def spread_windows(volume: Volume, slices: Sequence[int], side: int, count: int)
 
 def _windows_in_mask(
     volume: Volume, tissue: TissueMask, slices: Sequence[int], side: int, count: int
-) -> list[Window]:
+) -> list[ProbeWindow]:
     """Return windows within a mask, of the largest size that fits often enough."""
     marked = tissue.profile(0)
-    windows: list[Window] = []
+    windows: list[ProbeWindow] = []
     spread = spread_positions([z for z in slices if marked[z]], count)
-    while len(windows) < count and side >= SMALLEST:
+    while len(windows) < count and side >= MIN_WINDOW_SIDE:
         placed = (_window_in_mask(tissue, z, volume.valid, side, fraction) for z, (fraction, _) in spread)
         windows = [window for window in placed if window]
         side = side // 2
@@ -91,14 +92,14 @@ def _windows_in_mask(
 
 def _window_in_mask(
     tissue: TissueMask, z: int, valid: tuple[slice, slice], side: int, fraction: float
-) -> Window | None:
+) -> ProbeWindow | None:
     """Return a window within the tissue mask of slice z, or None if none fits.
 
     `fraction`, from 0 to 1, selects it from the list of all positions that fit.
     """
     cell_size = tissue.cell[1]
     shape = [min(side, axis_range.stop) for axis_range in valid]
-    fits = tissue.cells[tissue.in_cells((slice(z, z + 1), *valid))][0]
+    fits = tissue.cells[tissue.overlapping_cells((slice(z, z + 1), *valid))][0]
     for axis, length in enumerate(shape):
         fits = sliding_window_view(fits, -(-length // cell_size), axis).all(-1)
     corners = np.argwhere(fits)
@@ -107,7 +108,7 @@ def _window_in_mask(
     stops = np.minimum(
         corners[int(fraction * len(corners))] * cell_size + shape, [axis_range.stop for axis_range in valid]
     )
-    return Window(
+    return ProbeWindow(
         z, *(slice(stop - length, stop) for stop, length in zip(stops.tolist(), shape, strict=True))
     )
 
@@ -115,13 +116,16 @@ def _window_in_mask(
 def probe_stacks(
     volume: Volume, count: int, slices: Sequence[int] | None = None
 ) -> list[NDArray[np.float32]]:
-    """Return up to `count` stacks (n, y, x): windows of a slice, followed by its `stack_slices`.
+    """Return up to `count` stacks (n, y, x): windows of a slice, followed by its `denoising_slices`.
 
     The windows are taken from the given `slices`, or from all.
     """
     usable = [z for z in slices or range(volume.array.shape[0]) if z not in volume.facts.missing]
     stacks = []
     for z, y, x in spread_windows(volume, usable, MAX_PROBE_SIDE, count):
-        height, width = (ceil_to(side.stop - side.start, TILE_MULTIPLE) for side in (y, x))  # for networks
-        stacks.append(read_condition(volume, stack_slices(volume, z), (y.start, x.start), (height, width)))
+        # for networks
+        height, width = (round_up_to_multiple(side.stop - side.start, TILE_MULTIPLE) for side in (y, x))
+        stacks.append(
+            read_condition(volume, denoising_slices(volume, z), (y.start, x.start), (height, width))
+        )
     return stacks

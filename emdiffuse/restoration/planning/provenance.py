@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 from emdiffuse.config import Restoration, Sampler
-from emdiffuse.models.description import Description
-from emdiffuse.stores.provenance import Link, made_by
+from emdiffuse.models.description import ModelDescription
+from emdiffuse.stores.provenance import Provenance, stage_provenance
 
-FEWEST_STEPS = 4
+MIN_STEPS_FOR_SPREAD = 4
 """Minimum number of steps at which the samples of a volume differ about as much as its errors do."""
 
 
 def complete_sampler(
-    settings: Restoration, description: Description, denoiser: Description | None, denoised: bool, thick: bool
+    settings: Restoration,
+    description: ModelDescription,
+    denoiser: ModelDescription | None,
+    denoised: bool,
+    thick: bool,
 ) -> Sampler:
     """Return the sampler of the settings, with the defaults filled in.
 
@@ -25,7 +29,7 @@ def complete_sampler(
     replaced_by_step = has_denoising_step and sampler.denoise_first
     replaced_by_evening = denoised and sampler.even
     replaced = replaced_by_step or replaced_by_evening
-    weighs_slices = description.weighs_thick_slices(has_denoising_step)
+    weighs_slices = description.discounts_noisy_slices(has_denoising_step)
     is_cleaned = replaced or denoised or weighs_slices
     gives_mean = description.native and not sampler.draws
     if is_cleaned and gives_mean and sampler.empty is None:
@@ -44,22 +48,24 @@ def complete_sampler(
     return sampler
 
 
-def _understates_error(resolved: Sampler, description: Description) -> bool:
+def _understates_error(resolved: Sampler, description: ModelDescription) -> bool:
     """Return whether a map would be the spread of samples with too few steps."""
     steps = resolved.steps or 1
-    return description.fills_gaps and resolved.samples > 1 and steps < FEWEST_STEPS
+    return description.fills_gaps and resolved.samples > 1 and steps < MIN_STEPS_FOR_SPREAD
 
 
-def restoration_link(settings: Restoration, source: Link, model: Link, *optional: Link | None) -> Link:
+def restoration_provenance(
+    settings: Restoration, source: Provenance, model: Provenance, *optional: Provenance | None
+) -> Provenance:
     """Return the provenance of the restored voxels; sampler and tiling must have their final values."""
     inputs = (source, model, *(link for link in optional if link))  # the tissue mask, and the denoiser
     parameters = {
         "sampler": settings.sampler.model_dump(mode="json"),
         "tiling": settings.tiling.model_dump(mode="json"),
     }
-    return made_by("restore", f"{settings.dataset} by {settings.model}", parameters, *inputs)
+    return stage_provenance("restore", f"{settings.dataset} by {settings.model}", parameters, *inputs)
 
 
-def intervals_link(restoration: Link, calibration: Link) -> Link:
+def intervals_provenance(restoration: Provenance, calibration: Provenance) -> Provenance:
     """Return the provenance of a restoration with calibrated intervals."""
-    return made_by("intervals", restoration.name, {}, restoration, calibration)
+    return stage_provenance("intervals", restoration.name, {}, restoration, calibration)

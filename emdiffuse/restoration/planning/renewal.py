@@ -21,33 +21,33 @@ from pathlib import Path
 from emdiffuse.acquisition.conversion.checksums import has_lost_sources
 from emdiffuse.restoration.planning.dependencies import slab_digests
 from emdiffuse.restoration.planning.plan import (
-    MARKS,
+    MARKER_PATTERNS,
     WORK_PREFIX,
     Plan,
     create_output,
-    level_spacing,
     matches_plan,
+    pyramid_voxel_size,
     restored_origin,
     restored_voxel_size,
     work_folder,
 )
 from emdiffuse.runtime.errors import StoreError
-from emdiffuse.runtime.files.additions import MANIFEST, Grid, grid_of
+from emdiffuse.runtime.files.additions import MANIFEST, ImageGrid, read_grid
 from emdiffuse.runtime.files.atomic import write_json
-from emdiffuse.runtime.files.manifest import mark
+from emdiffuse.runtime.files.manifest import write_manifest
 from emdiffuse.runtime.files.moving import move
 from emdiffuse.runtime.files.outputs import prepare_output_folder
-from emdiffuse.runtime.files.replacing import Successor, require_replaceable
+from emdiffuse.runtime.files.replacing import Replacement, require_replaceable
 from emdiffuse.runtime.files.shards import lost_files
 from emdiffuse.runtime.progress import logger
 from emdiffuse.runtime.wording import plural
 from emdiffuse.stores.array import Array, slab_depth
-from emdiffuse.stores.digests import UNKNOWN, Digests, read_digests, write_digests
+from emdiffuse.stores.digests import UNKNOWN_DIGEST, Digests, read_digests, write_digests
 from emdiffuse.stores.facts import EMPTY_LAYER
 from emdiffuse.stores.metadata import read_metadata
-from emdiffuse.stores.provenance import discard_record, kept_copy, metadata_file, read_link
+from emdiffuse.stores.provenance import backup_path, discard_provenance, metadata_file, read_provenance
 from emdiffuse.stores.pyramid import level_scales
-from emdiffuse.stores.verification import first_loss
+from emdiffuse.stores.verification import first_damaged_shard
 from emdiffuse.stores.volume import Volume
 from emdiffuse.writers.footprints import Footprint
 
@@ -56,11 +56,11 @@ def renew_store(plan: Plan, volume: Volume) -> None:
     """Make the restored volume belong to a plan, unless it already does; `volume` is the plan's input."""
     _repair_finished_store(plan, volume)
     input_digests = read_digests(volume.array.path)
-    pixels = input_digests.of_inputs if input_digests else ()
+    pixels = input_digests.input_slice_digests if input_digests else ()
     digests = slab_digests(plan, volume, slab_depth(plan.shape)).but(inputs=pixels)
     earlier = read_digests(plan.finest_level)
     old_footprint = Footprint.of_folder(plan.restored)
-    new_footprint = Footprint.of_facts(plan.facts.as_json() | {"missing": plan.missing}, pixels)
+    new_footprint = Footprint.from_metadata(plan.facts.as_json() | {"missing": plan.missing}, pixels)
 
     # A store that already belongs to this plan is resumed.
     has_hash = all(matches_plan(plan, plan.restored / name / "0") for name in plan.outputs)
@@ -74,16 +74,16 @@ def renew_store(plan: Plan, volume: Volume) -> None:
 
     # Check that the earlier result may be replaced.
     inputs = (plan.input, plan.model)
-    grid = Grid(plan.shape, restored_voxel_size(plan, volume), restored_origin(plan, volume))
-    earlier_grid = grid_of(plan.restored)
+    grid = ImageGrid(plan.shape, restored_voxel_size(plan, volume), restored_origin(plan, volume))
+    earlier_grid = read_grid(plan.restored)
     if earlier_grid is not None and grid.continues(earlier_grid):
         grid = earlier_grid  # what users have added still lies on the same voxels
     unchanged = _unchanged_slabs(earlier, digests)
     # The result is cleared before its successor exists, and may be the last copy of its slices.
     may_be_last_copy = not unchanged and plan.finest_level.exists() and has_lost_sources(volume.facts.sources)
-    loss = first_loss(volume.array, decode=may_be_last_copy)
+    loss = first_damaged_shard(volume.array, decode=may_be_last_copy)
     require_replaceable(
-        plan.restored, Successor(is_folder=True, inputs=inputs, loss=loss, grid=grid, tissue=new_footprint)
+        plan.restored, Replacement(is_folder=True, inputs=inputs, loss=loss, grid=grid, tissue=new_footprint)
     )
 
     # Steps 1 to 3 of the module's docstring.
@@ -95,7 +95,7 @@ def renew_store(plan: Plan, volume: Volume) -> None:
     _mark_unfinished(plan)
     prepare_output_folder(plan.restored, inputs, grid, kept)
     _renew_work_folder(plan, earlier_hash, unchanged)
-    for stage in MARKS:
+    for stage in MARKER_PATTERNS:
         plan.remove_markers(stage)
 
     # Step 4.
@@ -112,13 +112,13 @@ def renew_store(plan: Plan, volume: Volume) -> None:
 def _repair_finished_store(plan: Plan, volume: Volume) -> None:
     """Rewrite the lost manifest and level 0 metadata of a finished result, and drop truncated files."""
     try:
-        made = read_link(metadata_file(plan.restored))
+        made = read_provenance(metadata_file(plan.restored))
     except StoreError:
         return
     if made.hash != plan.hash:
         return
     if not (plan.restored / MANIFEST).exists():
-        mark(plan.restored)
+        write_manifest(plan.restored)
     for file in list(lost_files(plan.restored)):
         file.unlink(missing_ok=True)
     for name in plan.outputs:
@@ -143,7 +143,7 @@ def _revise_digests(plan: Plan, earlier: Digests | None, digests: Digests) -> No
         return
     started = {index[0] for name in plan.outputs for index in Array(plan.restored / name / "0").written()}
     uncertain = started - _unchanged_slabs(earlier, digests)
-    values = [UNKNOWN if slab in uncertain else value for slab, value in enumerate(digests.values)]
+    values = [UNKNOWN_DIGEST if slab in uncertain else value for slab, value in enumerate(digests.values)]
     settings = earlier.settings if uncertain else digests.settings
     revised = digests.but(values=tuple(values), settings=settings)
     if revised != earlier:
@@ -155,7 +155,7 @@ def _release_arrays(plan: Plan, unchanged: Collection[int], depth: int) -> list[
 
     These are the arrays' metadata, and their folders of `unchanged` slabs, which are `depth` slices deep.
     """
-    scales = level_scales(plan.shape, level_spacing(plan))
+    scales = level_scales(plan.shape, pyramid_voxel_size(plan))
     levels = {
         plan.restored / name / str(number): scale[0]
         for name in plan.outputs
@@ -183,14 +183,14 @@ def _release_arrays(plan: Plan, unchanged: Collection[int], depth: int) -> list[
 def _grid_files(plan: Plan) -> list[Path]:
     """Return the files that state the grid and users' attributes, which must outlast an unfinished run."""
     groups = [plan.restored, *(plan.restored / name for name in plan.outputs)]
-    return [plan.finest_level / "zarr.json", *(kept_copy(group / "zarr.json") for group in groups)]
+    return [plan.finest_level / "zarr.json", *(backup_path(group / "zarr.json") for group in groups)]
 
 
 def _mark_unfinished(plan: Plan) -> None:
     """Remove the metadata of the volume and of its images, each of which can be opened on its own."""
     for group in (plan.restored, *(plan.restored / name for name in (*plan.outputs, EMPTY_LAYER))):
         try:
-            discard_record(group / "zarr.json")
+            discard_provenance(group / "zarr.json")
         except (ValueError, KeyError, TypeError, AttributeError):  # damaged
             (group / "zarr.json").unlink(missing_ok=True)
 

@@ -13,17 +13,17 @@ from itertools import product
 from emdiffuse.config import Tiling
 from emdiffuse.core.tiles import TILE_MULTIPLE, TileAxis
 from emdiffuse.models.specs import NativeSpec, NetworkSpec, PluginSpec
-from emdiffuse.restoration.planning.footprint import NATIVE
+from emdiffuse.restoration.planning.footprint import NATIVE_BYTES_PER_VALUE
 
-TILE_MEMORY = 8e8
+MAX_TILE_BYTES = 8e8
 """Bytes that a network may need for one tile. A kept pixel took 4 to 10 % less time than with 0.6 GB, but
 beyond this, the misses of the CPU's cache can cost as much as the smaller overlap saves."""
-TOLERANCE = 1.05
+COST_TOLERANCE = 1.05
 """The smallest tile within this factor of the minimum cost is chosen, so that more cores share the work."""
 
 
 def fit_tiling(
-    tiling: Tiling, shape: Sequence[int], network: NetworkSpec, memory: float = TILE_MEMORY
+    tiling: Tiling, shape: Sequence[int], network: NetworkSpec, memory: float = MAX_TILE_BYTES
 ) -> Tiling:
     """Return the tiling of an image (y, x), with the size of tiles that `tiling.fit` asks for.
 
@@ -37,7 +37,7 @@ def fit_tiling(
         return tiling
     height = width = tiling.tile
     if isinstance(network, NativeSpec):
-        max_pixels = int(memory / (NATIVE * network.channels))  # pixels of a tile
+        max_pixels = int(memory / (NATIVE_BYTES_PER_VALUE * network.channels))  # pixels of a tile
 
         # The cost of a tiling is the number of pixels that the network computes, overlaps included.
         axes = product(*(_candidate_axes(tiling, length, max_pixels // tiling.tile) for length in shape))
@@ -47,7 +47,7 @@ def fit_tiling(
             if y.tile * x.tile <= max_pixels
         }
         min_cost = min(costs.values(), default=0)
-        candidates = (size for size, cost in costs.items() if cost <= TOLERANCE * min_cost)
+        candidates = (size for size, cost in costs.items() if cost <= COST_TOLERANCE * min_cost)
         _, height, width = min(candidates, default=(0, height, width))
 
     # Let a block cover about as many pixels as before.

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from emdiffuse.config.slice_numbers import in_words
+from emdiffuse.config.slice_numbers import describe_slices
 from emdiffuse.core.slice_grid import SliceGrid
-from emdiffuse.runtime.wording import distance
+from emdiffuse.runtime.wording import format_distance
 
 
 def describe_untrained_gaps(
@@ -19,11 +19,13 @@ def describe_untrained_gaps(
     * pixel_size: in nanometers, if it is known.
     """
     widths = _describe_range([float(grid.width(gap)) for gap in gaps], pixel_size)
-    left_out = [z for gap in gaps for z in range(grid.good[gap] + 1, grid.good[gap + 1])]
+    left_out = [
+        z for gap in gaps for z in range(grid.bounding_slices[gap] + 1, grid.bounding_slices[gap + 1])
+    ]
     message = f"one gap is {widths} wide" if len(gaps) == 1 else f"{len(gaps)} gaps are {widths} wide"
-    all_lack_slices = all(grid.good[gap + 1] - grid.good[gap] > 1 for gap in gaps)
+    all_lack_slices = all(grid.bounding_slices[gap + 1] - grid.bounding_slices[gap] > 1 for gap in gaps)
     if all_lack_slices:
-        message = f"without {in_words(left_out)}, {message}"
+        message = f"without {describe_slices(left_out)}, {message}"
     elif len(gaps) == grid.gaps:
         message = f"the slices are {widths} apart"
 
@@ -35,8 +37,8 @@ def describe_untrained_gaps(
 
 def _describe_range(pixels: Sequence[float], pixel_size: float | None) -> str:
     """Return the range of some distances, such as "20 to 120 nm"."""
-    shortest = distance(min(pixels), pixel_size)
-    longest = distance(max(pixels), pixel_size)
+    shortest = format_distance(min(pixels), pixel_size)
+    longest = format_distance(max(pixels), pixel_size)
     if shortest == longest:
         return longest
     return f"{shortest.split()[0]} to {longest}"

@@ -17,7 +17,7 @@ from emdiffuse.imaging.resampling import enlarge
 from emdiffuse.stores.intensity import network_input
 from emdiffuse.stores.volume import Volume
 
-NEIGHBOURS = 3
+NEIGHBOUR_RADIUS = 3
 """Slices on each side that a slice is denoised with."""
 
 
@@ -36,16 +36,16 @@ def read_condition(
 
 def neighbourhood(z: int, slice_count: int) -> range:
     """Return the slices that slice z of a stack is denoised with, including itself."""
-    return range(max(z - NEIGHBOURS, 0), min(z + NEIGHBOURS + 1, slice_count))
+    return range(max(z - NEIGHBOUR_RADIUS, 0), min(z + NEIGHBOUR_RADIUS + 1, slice_count))
 
 
-def stack_slices(volume: Volume, z: int) -> list[int]:
+def denoising_slices(volume: Volume, z: int) -> list[int]:
     """Return slice z, followed by the trusted neighbours that it is denoised with, the nearest first."""
     slices = [n for n in neighbourhood(z, volume.array.shape[0]) if n == z or n not in volume.facts.missing]
     return sorted(slices, key=lambda n: abs(n - z))
 
 
-def trusted_around(volume: Volume, z: int) -> tuple[int, int]:
+def nearest_trusted_slices(volume: Volume, z: int) -> tuple[int, int]:
     """Return the nearest trusted slice at or before z, and that at or after z.
 
     If one side has none, the other's is returned twice.

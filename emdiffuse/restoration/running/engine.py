@@ -14,21 +14,21 @@ from functools import cached_property
 from itertools import tee
 from typing import TYPE_CHECKING
 
-from emdiffuse.core.tiles import Tile, in_batches
+from emdiffuse.core.tiles import Tile, batch_tiles
 from emdiffuse.restoration.planning.footprint import DRIVER_MB, memory_mb, tile_bytes
 from emdiffuse.restoration.planning.plan import Plan
 from emdiffuse.runtime.errors import ConfigError, ModelError
-from emdiffuse.runtime.machine import memory
+from emdiffuse.runtime.machine import available_memory
 from emdiffuse.runtime.progress import logger
 from emdiffuse.stores.volume import Volume
 
 if TYPE_CHECKING:
     from emdiffuse.models.devices import DeviceError
     from emdiffuse.models.inference import RestorationModel
-    from emdiffuse.restoration.output.assembly import Part
+    from emdiffuse.restoration.output.assembly import TileValues
     from emdiffuse.restoration.running.prepared import SliceCache
 
-OnProgress = Callable[[int], None]
+EvaluationCallback = Callable[[int], None]
 """Called after each network evaluation with the number of tiles in it; may raise to cancel the work."""
 
 
@@ -61,7 +61,10 @@ class Engine:
         host_bytes = memory_mb(plan.grid, len(plan.quantities), description)["restore"] * 10**6
         # What the host would need without a GPU also covers the tiles that are held, and CUDA's context.
         gpu_bytes = host_bytes + self._batch_size(plan) * tile_bytes(plan.grid, description)
-        return min(free_memory(self.model.device) // gpu_bytes, memory() // (host_bytes + DRIVER_MB * 10**6))
+        return min(
+            free_memory(self.model.device) // gpu_bytes,
+            available_memory() // (host_bytes + DRIVER_MB * 10**6),
+        )
 
     def in_best_order(self, plan: Plan, tiles: list[Tile]) -> list[Tile]:
         """Sort tiles by depth if they must fill batches; otherwise keep their order, which suits caching."""
@@ -71,9 +74,9 @@ class Engine:
         return sorted(tiles, key=lambda tile: len(grid.generated(tile.gap)))
 
     def _batch_size(self, plan: Plan) -> int:
-        from emdiffuse.restoration.running.inference import batch_for
+        from emdiffuse.restoration.running.inference import default_batch_size
 
-        return self._batch or batch_for(plan.grid, self.model)
+        return self._batch or default_batch_size(plan.grid, self.model)
 
     def fetch(
         self,
@@ -81,9 +84,9 @@ class Engine:
         volume: Volume,
         tiles: Iterable[Tile],
         is_stored: Callable[[Tile], bool],
-        load: Callable[[Tile], Part | None],
-        on_progress: OnProgress,
-    ) -> Generator[Part]:
+        load: Callable[[Tile], TileValues | None],
+        on_progress: EvaluationCallback,
+    ) -> Generator[TileValues]:
         """Yield tiles in order, and compute only those that are not stored or fail to load.
 
         `is_stored` is asked as late as possible, since another worker may provide the tile meanwhile.
@@ -102,13 +105,13 @@ class Engine:
                     yield from self.compute(plan, volume, [tile], on_progress)
 
     def compute(
-        self, plan: Plan, volume: Volume, tiles: Iterable[Tile], on_progress: OnProgress
-    ) -> Generator[Part]:
+        self, plan: Plan, volume: Volume, tiles: Iterable[Tile], on_progress: EvaluationCallback
+    ) -> Generator[TileValues]:
         """Yield tiles in order, falling back to float32 on overflow and to smaller batches on OOM."""
         import torch
 
         from emdiffuse.models.devices import DeviceError
-        from emdiffuse.restoration.running.inference import Inference, simultaneous
+        from emdiffuse.restoration.running.inference import TileRunner, tile_thread_count
         from emdiffuse.restoration.running.prepared import SliceCache, SliceSource
 
         source = iter(tiles)
@@ -124,16 +127,16 @@ class Engine:
         while True:
             model = self.model
             batch = self._batch_size(plan)
-            self._cache = self._cache or SliceCache(plan.grid, simultaneous(plan.grid, model))
-            inference = Inference(SliceSource(plan, volume, model, self._cache), batch)
+            self._cache = self._cache or SliceCache(plan.grid, tile_thread_count(plan.grid, model))
+            inference = TileRunner(SliceSource(plan, volume, model, self._cache), batch)
             try:
-                with closing(inference.run(in_batches(plan.grid, remaining(), batch), on_progress)) as parts:
+                with closing(inference.run(batch_tiles(plan.grid, remaining(), batch), on_progress)) as parts:
                     for part in parts:
                         started.popleft()
                         yield part
                 return
             except ModelError:  # non-finite output
-                if not model.half:
+                if not model.uses_half_precision:
                     raise
                 logger.warning("half precision overflows on %s: continuing in float32", model.device)
                 self.model = replace(model, precision="float32")

@@ -10,18 +10,20 @@ from numpy.typing import ArrayLike
 
 from emdiffuse.core.batch import Batch, cubic_interpolation, linear_interpolation
 from emdiffuse.core.slice_grid import CONDITION_OFFSETS
-from emdiffuse.models.inference import at_strength
-from emdiffuse.restoration.corrections.flicker import removed_share
+from emdiffuse.models.inference import uncertainty_at_strength
+from emdiffuse.restoration.corrections.flicker import removed_flicker_fraction
 from emdiffuse.restoration.corrections.surfaces import with_measured_brightness
-from emdiffuse.restoration.running.prediction import ModelInput, batch_of, predict
-from emdiffuse.restoration.running.prepared import Estimate, SliceSource, TileSlices
-from emdiffuse.restoration.running.views import View
+from emdiffuse.restoration.running.prediction import ModelInput, make_batch, predict
+from emdiffuse.restoration.running.prepared import SliceEstimate, SliceSource, TileSlices
+from emdiffuse.restoration.running.views import NetworkView
 
 NETWORK_WEIGHT = 2 / 3
 """Weight of the network in a gap that is `Plan.blended`; the benchmark `voxel_sizes` measures its gain."""
 
 
-def restore_gaps(source: SliceSource, tiles: Sequence[TileSlices], batch_size: int) -> Iterator[Estimate]:
+def restore_gaps(
+    source: SliceSource, tiles: Sequence[TileSlices], batch_size: int
+) -> Iterator[SliceEstimate]:
     """Yield the restored slices of each tile of a batch."""
     if not source.grid.z.generated(tiles[0].tile.gap):
         yield from (_with_measured_slices(slices) for slices in tiles)
@@ -29,7 +31,7 @@ def restore_gaps(source: SliceSource, tiles: Sequence[TileSlices], batch_size: i
 
     inputs = [_model_input(slices, batch_size) for slices in tiles]
     for model_input, estimate in zip(inputs, _generate(source, inputs, batch_size), strict=True):
-        gap = batch_of(source, [model_input])
+        gap = make_batch(source, [model_input])
         estimate = _keep_surfaces(estimate, model_input.slices, gap)
         estimate = _blend_narrow_gap(estimate, model_input.slices, gap)
         estimate = _add_input_errors(estimate, model_input.slices, gap)
@@ -48,7 +50,7 @@ def _model_input(slices: TileSlices, batch_size: int) -> ModelInput:
         condition = torch.cat([condition, measured - condition])
 
     before = slices.numbers[CONDITION_OFFSETS.index(0)]
-    view = View(slices.verdicts(before).inverts(), slices.is_transposed(before, source.model))
+    view = NetworkView(slices.verdicts(before).inverts(), slices.is_transposed(before, source.model))
     return ModelInput(slices, condition, view)
 
 
@@ -58,7 +60,7 @@ def _sees_removed_noise(source: SliceSource) -> bool:
     return source.model.description.sees_removed and not is_user_trained
 
 
-def _generate(source: SliceSource, inputs: Sequence[ModelInput], batch_size: int) -> list[Estimate]:
+def _generate(source: SliceSource, inputs: Sequence[ModelInput], batch_size: int) -> list[SliceEstimate]:
     """Return the model's estimates, or zeros if interpolation will replace them altogether."""
     plan = source.plan
     all_narrow = all(plan.interpolates(model_input.slices.tile.gap) for model_input in inputs)
@@ -66,8 +68,8 @@ def _generate(source: SliceSource, inputs: Sequence[ModelInput], batch_size: int
         estimates = predict(source, [_to_local_range(model_input) for model_input in inputs], batch_size)
         pairs = zip(estimates, inputs, strict=True)
         return [_from_local_range(estimate, model_input) for estimate, model_input in pairs]
-    batch = batch_of(source, inputs)
-    return [Estimate.certain(zeros) for zeros in batch.condition.new_zeros(batch.shape)]
+    batch = make_batch(source, inputs)
+    return [SliceEstimate.without_error(zeros) for zeros in batch.condition.new_zeros(batch.shape)]
 
 
 def _to_local_range(model_input: ModelInput) -> ModelInput:
@@ -77,18 +79,18 @@ def _to_local_range(model_input: ModelInput) -> ModelInput:
     return model_input._replace(condition=exposure.stretch(model_input.condition, len(CONDITION_OFFSETS)))
 
 
-def _from_local_range(estimate: Estimate, model_input: ModelInput) -> Estimate:
+def _from_local_range(estimate: SliceEstimate, model_input: ModelInput) -> SliceEstimate:
     exposure = model_input.slices.exposure
-    return Estimate(*exposure.undo(*estimate)) if exposure else estimate
+    return SliceEstimate(*exposure.undo(*estimate)) if exposure else estimate
 
 
-def _keep_surfaces(estimate: Estimate, slices: TileSlices, gap: Batch) -> Estimate:
+def _keep_surfaces(estimate: SliceEstimate, slices: TileSlices, gap: Batch) -> SliceEstimate:
     if not slices.source.model.description.corrects_slices:
         return estimate
     return estimate._replace(values=with_measured_brightness(estimate.values, gap))
 
 
-def _blend_narrow_gap(estimate: Estimate, slices: TileSlices, gap: Batch) -> Estimate:
+def _blend_narrow_gap(estimate: SliceEstimate, slices: TileSlices, gap: Batch) -> SliceEstimate:
     """Fill a gap of less than two pixels by cubic interpolation, alone or blended with the network."""
     plan = slices.source.plan
     if not plan.interpolates(slices.tile.gap):
@@ -99,7 +101,7 @@ def _blend_narrow_gap(estimate: Estimate, slices: TileSlices, gap: Batch) -> Est
     return estimate._replace(values=values)
 
 
-def _add_input_errors(estimate: Estimate, slices: TileSlices, gap: Batch) -> Estimate:
+def _add_input_errors(estimate: SliceEstimate, slices: TileSlices, gap: Batch) -> SliceEstimate:
     """Carry the errors of the slices around a gap over into its uncertainty."""
     plan = slices.source.plan
     errors = []
@@ -113,7 +115,7 @@ def _add_input_errors(estimate: Estimate, slices: TileSlices, gap: Batch) -> Est
     return estimate
 
 
-def _with_measured_slices(slices: TileSlices, generated: Estimate | None = None) -> Estimate:
+def _with_measured_slices(slices: TileSlices, generated: SliceEstimate | None = None) -> SliceEstimate:
     """Put the measured slices that belong to a tile around the generated ones."""
     grid = slices.source.grid.z
     gap = slices.tile.gap
@@ -129,20 +131,20 @@ def _with_measured_slices(slices: TileSlices, generated: Estimate | None = None)
         return pieces[0]
     values = torch.cat([piece.values for piece in pieces])
     if not slices.source.plan.sampler.has_map:
-        return Estimate.certain(values)
-    return Estimate(values, torch.cat([piece.deviation for piece in pieces]))
+        return SliceEstimate.without_error(values)
+    return SliceEstimate(values, torch.cat([piece.deviation for piece in pieces]))
 
 
 def _put_flicker_back(
-    estimate: Estimate, slices: TileSlices, numbers: Sequence[int], weights: Sequence[ArrayLike]
-) -> Estimate:
+    estimate: SliceEstimate, slices: TileSlices, numbers: Sequence[int], weights: Sequence[ArrayLike]
+) -> SliceEstimate:
     """Put the fraction of the local flicker that the plan keeps back into an estimate.
 
     * numbers: the input slices whose flicker is put back.
     * weights: for each of them, its weight in each slice of the estimate.
     """
     source = slices.source
-    kept_fraction = 1 - removed_share(source.plan)
+    kept_fraction = 1 - removed_flicker_fraction(source.plan)
     values = estimate.values
     for z, weight in zip(numbers, weights, strict=True):
         if kept_fraction and (cell_flicker := source.flicker_around(z, slices.origin)):
@@ -152,30 +154,30 @@ def _put_flicker_back(
     return estimate._replace(values=values)
 
 
-def _measured_slice(slices: TileSlices, z: int) -> Estimate:
+def _measured_slice(slices: TileSlices, z: int) -> SliceEstimate:
     """Return a measured slice as the denoising step leaves it."""
     plan = slices.source.plan
     verdicts = slices.verdicts(z)
-    if verdicts.is_denoised and verdicts.replaced_share().any():
+    if verdicts.is_denoised and verdicts.replaced_weight().any():
         estimate = _denoised_in_result(slices, z)
     else:  # the assembly copies the measured slice over it
-        estimate = Estimate.certain(slices.denoised(z).values)
+        estimate = SliceEstimate.without_error(slices.denoised(z).values)
     if plan.sampler.has_map:
         return estimate.with_error(slices.filling_error(z))
     return estimate
 
 
-def _denoised_in_result(slices: TileSlices, z: int) -> Estimate:
+def _denoised_in_result(slices: TileSlices, z: int) -> SliceEstimate:
     """Return the mixture of a measured slice and its denoised copy that the result shows."""
     plan = slices.source.plan
     is_sampled = plan.sampler.draws and not slices.source.denoiser_description.mean_only
     denoised = slices.restored(z) if is_sampled else slices.denoised(z)
-    replaced = slices.verdicts(z).replaced_share()
+    replaced = slices.verdicts(z).replaced_weight()
     if replaced.min() == 1:
         return denoised
     weight_map = slices.source.upload(replaced)
     measured = slices.images[z][None]
-    deviation = at_strength(
+    deviation = uncertainty_at_strength(
         denoised.deviation, measured - denoised.values, weight_map, plan.sampler.uncertainty
     )
-    return Estimate(torch.lerp(measured, denoised.values, weight_map), deviation * (weight_map > 0))
+    return SliceEstimate(torch.lerp(measured, denoised.values, weight_map), deviation * (weight_map > 0))

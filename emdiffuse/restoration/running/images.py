@@ -8,13 +8,15 @@ import torch
 
 from emdiffuse.core.tiles import Tile
 from emdiffuse.restoration.corrections.filled_in import interpolation_error
-from emdiffuse.restoration.running.conditions import trusted_around
+from emdiffuse.restoration.running.conditions import nearest_trusted_slices
 from emdiffuse.restoration.running.prediction import ModelInput, predict
-from emdiffuse.restoration.running.prepared import Estimate, SliceSource, TileSlices
-from emdiffuse.restoration.running.views import View
+from emdiffuse.restoration.running.prepared import SliceEstimate, SliceSource, TileSlices
+from emdiffuse.restoration.running.views import NetworkView
 
 
-def restore_images(source: SliceSource, tiles: Sequence[TileSlices], batch_size: int) -> Iterator[Estimate]:
+def restore_images(
+    source: SliceSource, tiles: Sequence[TileSlices], batch_size: int
+) -> Iterator[SliceEstimate]:
     """Yield the restored image of each tile of a batch."""
     if source.plan.denoising.neighbours:
         estimates = [_denoise_with_neighbours(slices) for slices in tiles]
@@ -31,10 +33,10 @@ def restore_images(source: SliceSource, tiles: Sequence[TileSlices], batch_size:
 def _model_input(slices: TileSlices) -> ModelInput:
     condition = torch.stack([slices.images[z] for z in slices.numbers])
     transposed = slices.is_transposed(slices.tile.gap, slices.source.model)
-    return ModelInput(slices, condition, View(transposed=transposed))
+    return ModelInput(slices, condition, NetworkView(transposed=transposed))
 
 
-def _denoise_with_neighbours(slices: TileSlices) -> Estimate:
+def _denoise_with_neighbours(slices: TileSlices) -> SliceEstimate:
     z = slices.tile.gap
     estimate = slices.restored(z)
     if slices.source.plan.sampler.has_map:
@@ -42,14 +44,14 @@ def _denoise_with_neighbours(slices: TileSlices) -> Estimate:
     return estimate
 
 
-def _interpolate_missing(source: SliceSource, tile: Tile, batch_size: int) -> Estimate:
+def _interpolate_missing(source: SliceSource, tile: Tile, batch_size: int) -> SliceEstimate:
     """Return a missing slice of a stack, interpolated between the nearest restored ones."""
-    before, after = trusted_around(source.volume, tile.gap)
+    before, after = nearest_trusted_slices(source.volume, tile.gap)
     (first,) = restore_images(source, [source.read(tile._replace(gap=before))], batch_size)
     (second,) = restore_images(source, [source.read(tile._replace(gap=after))], batch_size)
     position = (tile.gap - before) / max(after - before, 1)
     values = torch.lerp(first.values, second.values, position)
     if not source.plan.sampler.has_map:
-        return Estimate.certain(values)
+        return SliceEstimate.without_error(values)
     deviation = torch.lerp(first.deviation, second.deviation, position)
-    return Estimate(values, deviation).with_error(interpolation_error(first.values[0], second.values[0]))
+    return SliceEstimate(values, deviation).with_error(interpolation_error(first.values[0], second.values[0]))

@@ -9,7 +9,7 @@ from numpy.typing import NDArray
 
 from emdiffuse.core.boxes import Box
 from emdiffuse.models.inference import RestorationModel
-from emdiffuse.restoration.output.assembly import assemble, blend
+from emdiffuse.restoration.output.assembly import assemble, blend_tiles
 from emdiffuse.restoration.planning.plan import Plan
 from emdiffuse.restoration.running.engine import Engine
 from emdiffuse.restoration.running.skipping import needed_tiles
@@ -20,5 +20,5 @@ def restore_box(plan: Plan, volume: Volume, model: RestorationModel, box: Box) -
     """Return a box (z, y, x) of the result of a plan, followed by any uncertainty; `volume` is its input."""
     tiles = needed_tiles(plan, volume, box)
     parts = Engine(lambda: model).compute(plan, volume, tiles, lambda count: None)
-    read_sums = partial(blend, plan.grid, dict(zip(tiles, parts, strict=True)))
+    read_sums = partial(blend_tiles, plan.grid, dict(zip(tiles, parts, strict=True)))
     return [assemble(plan, volume, read_sums, name, box) for name in plan.quantities]

@@ -23,18 +23,18 @@ from torch import Tensor
 
 from emdiffuse.core.boxes import relative_to, shape_of
 from emdiffuse.core.process import after_each_evaluation
-from emdiffuse.core.tiles import BlockGrid, Tile, support
-from emdiffuse.models.devices import device_errors
+from emdiffuse.core.tiles import BlockGrid, Tile, tile_support
+from emdiffuse.models.devices import translate_device_errors
 from emdiffuse.models.inference import RestorationModel
-from emdiffuse.models.networks.precision import arithmetic
-from emdiffuse.restoration.output.assembly import Part
-from emdiffuse.restoration.planning.footprint import tile_bytes, tiles_at_once
+from emdiffuse.models.networks.precision import arithmetic_settings
+from emdiffuse.restoration.output.assembly import TileValues
+from emdiffuse.restoration.planning.footprint import gpu_batch_size, tile_bytes
 from emdiffuse.restoration.running.gaps import restore_gaps
 from emdiffuse.restoration.running.images import restore_images
-from emdiffuse.restoration.running.prepared import Estimate, SliceSource, TileSlices
-from emdiffuse.runtime.machine import memory
-from emdiffuse.runtime.progress import Stopped
-from emdiffuse.runtime.threads import in_order, thread_count
+from emdiffuse.restoration.running.prepared import SliceEstimate, SliceSource, TileSlices
+from emdiffuse.runtime.machine import available_memory
+from emdiffuse.runtime.progress import WorkCancelled
+from emdiffuse.runtime.threads import map_in_order, thread_count
 
 GPU_THREAD_RANGE = (3, 8)
 """Minimum and maximum number of threads that read and write for a GPU."""
@@ -45,13 +45,15 @@ Result = TypeVar("Result")
 
 
 @dataclass(frozen=True)
-class Inference:
+class TileRunner:
     """Restores the tiles of a source, `batch` at a time."""
 
     source: SliceSource
     batch: int
 
-    def run(self, batches: Iterable[Sequence[Tile]], on_progress: Callable[[int], None]) -> Generator[Part]:
+    def run(
+        self, batches: Iterable[Sequence[Tile]], on_progress: Callable[[int], None]
+    ) -> Generator[TileValues]:
         """Yield the tiles of all batches; closing the generator ends the work after the current evaluations.
 
         `on_progress` is called after each network evaluation, with the number of tiles that it advanced.
@@ -60,27 +62,27 @@ class Inference:
         stopped = threading.Event()
         calls = model.description.calls(self.source.plan.sampler)
 
-        def compute(inputs: list[TileSlices]) -> list[Part]:
+        def compute(inputs: list[TileSlices]) -> list[TileValues]:
             counts = repeat(len(inputs), calls)  # evaluations of a denoiser are not part of the total
 
             def after_evaluation() -> None:
                 if stopped.is_set():
-                    raise Stopped
+                    raise WorkCancelled
                 on_progress(next(counts, 0))
 
-            with after_each_evaluation(after_evaluation), arithmetic(model.working_device):
+            with after_each_evaluation(after_evaluation), arithmetic_settings(model.working_device):
                 parts = self.restore(inputs)
             for count in counts:  # if no network was needed
                 on_progress(count)
             return parts
 
-        threads = simultaneous(self.source.grid, model)
+        threads = tile_thread_count(self.source.grid, model)
         if model.working_device.type == "cpu":
-            results = on_threads(lambda tiles: compute(self.read(tiles)), batches, threads)
+            results = map_on_threads(lambda tiles: compute(self.read(tiles)), batches, threads)
         else:
-            results = map(compute, on_threads(self.read, batches, threads))
+            results = map(compute, map_on_threads(self.read, batches, threads))
         try:
-            with device_errors():
+            with translate_device_errors():
                 for parts in results:
                     yield from parts
         finally:
@@ -91,19 +93,19 @@ class Inference:
         return [self.source.read(tile) for tile in tiles]
 
     @torch.inference_mode()
-    def restore(self, inputs: Sequence[TileSlices]) -> list[Part]:
+    def restore(self, inputs: Sequence[TileSlices]) -> list[TileValues]:
         """Return the plan's quantities of a batch of tiles, windowed."""
         restore = restore_images if self.source.plan.images else restore_gaps
         estimates = restore(self.source, inputs, self.batch)
-        return [windowed(slices, estimate) for slices, estimate in zip(inputs, estimates, strict=False)]
+        return [apply_window(slices, estimate) for slices, estimate in zip(inputs, estimates, strict=False)]
 
 
-def windowed(slices: TileSlices, estimate: Estimate) -> Part:
+def apply_window(slices: TileSlices, estimate: SliceEstimate) -> TileValues:
     """Crop the plan's quantities of a tile to its support, and weight them with its window."""
     source = slices.source
     grid = source.grid
     _, row, column = slices.tile
-    box = support(grid, slices.tile)
+    box = tile_support(grid, slices.tile)
 
     def window() -> Tensor:
         return source.upload(grid.y.window(row))[:, None] * source.upload(grid.x.window(column))
@@ -113,29 +115,29 @@ def windowed(slices: TileSlices, estimate: Estimate) -> Part:
     weighted = weights.new_empty((len(quantities), *shape_of(box)))
     for values, out in zip(quantities, weighted, strict=True):
         torch.mul(values[:, *relative_to(box[1:], slices.yx_box)], weights, out=out)
-    return Part(box, weighted)
+    return TileValues(box, weighted)
 
 
-def batch_for(grid: BlockGrid, model: RestorationModel) -> int:
+def default_batch_size(grid: BlockGrid, model: RestorationModel) -> int:
     """Return the number of tiles per network call: one on a CPU, whose cores work on different tiles."""
-    return tiles_at_once(grid, model.description, model.memory)
+    return gpu_batch_size(grid, model.description, model.memory)
 
 
-def simultaneous(grid: BlockGrid, model: RestorationModel) -> int:
+def tile_thread_count(grid: BlockGrid, model: RestorationModel) -> int:
     """Return the number of threads that prepare or compute batches."""
     if model.device.type == "cuda":
         return max(GPU_THREAD_RANGE[0], thread_count(GPU_THREAD_RANGE[1]))
-    tiles_that_fit = int(TILE_MEMORY_FRACTION * memory()) // tile_bytes(grid, model.description)
+    tiles_that_fit = int(TILE_MEMORY_FRACTION * available_memory()) // tile_bytes(grid, model.description)
     return max(1, min(torch.get_num_threads(), tiles_that_fit))
 
 
-def on_threads(
+def map_on_threads(
     work: Callable[[Item], Result], items: Iterable[Item], threads: int, max_ahead: int | None = None
 ) -> Iterator[Result]:
     """Map items in order on the process's pool of `threads`, at most `max_ahead` items in advance."""
     if threads == 1:
         return map(work, items)
-    return in_order(_thread_pool(os.getpid(), threads), work, items, min(threads, max_ahead or threads))
+    return map_in_order(_thread_pool(os.getpid(), threads), work, items, min(threads, max_ahead or threads))
 
 
 @lru_cache(4)

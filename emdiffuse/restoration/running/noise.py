@@ -24,7 +24,7 @@ import torch
 from numpy.typing import NDArray
 from torch import Tensor
 
-from emdiffuse.core.boxes import cells_in, intersect, relative_to
+from emdiffuse.core.boxes import intersect, overlapping_cells, relative_to
 from emdiffuse.models.devices import upload
 
 NOISE_CELL_SIZE = 64
@@ -79,7 +79,9 @@ def noise_field(
     """
     field = np.empty(shape, np.float32)
     zs, ys, xs = (slice(start, start + n) for start, n in zip(origin, shape, strict=True))
-    for (cell_y, cell_x), cell in cells_in((ys, xs), (NOISE_CELL_SIZE, NOISE_CELL_SIZE), (ys.stop, xs.stop)):
+    for (cell_y, cell_x), cell in overlapping_cells(
+        (ys, xs), (NOISE_CELL_SIZE, NOISE_CELL_SIZE), (ys.stop, xs.stop)
+    ):
         cells = _noise_cells(seed, sample, step, range(zs.start, zs.stop), cell_y, cell_x)
         part = intersect(cell, (ys, xs))
         field[:, *relative_to(part, (ys, xs))] = cells[:, *relative_to(part, cell)]

@@ -13,12 +13,12 @@ import torch
 from torch import Tensor
 
 from emdiffuse.core.boxes import Box, shape_of
-from emdiffuse.restoration.corrections.texture import CELL, NoiseBound, band_powers, noise_bound
-from emdiffuse.runtime.threads import Memo
-from emdiffuse.stores.intensity import to_unit
+from emdiffuse.restoration.corrections.texture import CELL_SIZE, NoiseBound, band_powers, noise_bound
+from emdiffuse.runtime.threads import ThreadSafeCache
+from emdiffuse.stores.intensity import to_network_units
 from emdiffuse.stores.volume import Volume
 
-BLOCK = 512
+BLOCK_SIZE = 512
 """Side of a block in pixels, which is that of the cells in which the input is cached."""
 BLOCKS_PER_SIDE = 3
 """Number of blocks along each axis from which a bound is measured."""
@@ -26,12 +26,12 @@ MAX_CACHED_BLOCKS = 1024
 """Number of blocks whose powers are kept, at 20 kB each."""
 
 
-class NoiseBounds:
+class NoiseBoundEstimator:
     """Measures the noise bounds of one input, in network units, and caches what tiles have in common."""
 
     def __init__(self) -> None:
-        self._blocks: Memo[Tensor] = Memo(MAX_CACHED_BLOCKS)
-        self._bounds: Memo[NoiseBound | None] = Memo(MAX_CACHED_BLOCKS)
+        self._blocks: ThreadSafeCache[Tensor] = ThreadSafeCache(MAX_CACHED_BLOCKS)
+        self._bounds: ThreadSafeCache[NoiseBound | None] = ThreadSafeCache(MAX_CACHED_BLOCKS)
 
     def around(self, volume: Volume, z: int, yx_box: Box) -> NoiseBound | None:
         """Return the bound for some rows and columns of a slice."""
@@ -57,17 +57,17 @@ class NoiseBounds:
 
 def _read_powers(volume: Volume, z: int, yx_box: Box) -> Tensor:
     """Return the powers of the whole cells in some rows and columns of a slice, in network units."""
-    height, width = (length // CELL * CELL for length in shape_of(yx_box))
+    height, width = (length // CELL_SIZE * CELL_SIZE for length in shape_of(yx_box))
     pixels = volume.array[(slice(z, z + 1), *yx_box)][:, :height, :width]
     with np.errstate(over="ignore", invalid="ignore"):  # cells that are not finite are ignored
-        (image,) = to_unit(pixels, volume.intensity.at(range(z, z + 1)))
+        (image,) = to_network_units(pixels, volume.intensity.at(range(z, z + 1)))
     return band_powers(torch.from_numpy(image))
 
 
 def _blocks_around(side: slice, length: int) -> list[slice]:
     """Return the blocks along an axis that surround the centre of a range of pixels."""
-    end = length // CELL * CELL
-    starts = range(0, end, BLOCK)
-    centre = (side.start + side.stop) // 2 // BLOCK
+    end = length // CELL_SIZE * CELL_SIZE
+    starts = range(0, end, BLOCK_SIZE)
+    centre = (side.start + side.stop) // 2 // BLOCK_SIZE
     first = max(min(centre - BLOCKS_PER_SIDE // 2, len(starts) - BLOCKS_PER_SIDE), 0)
-    return [slice(start, min(start + BLOCK, end)) for start in starts[first : first + BLOCKS_PER_SIDE]]
+    return [slice(start, min(start + BLOCK_SIZE, end)) for start in starts[first : first + BLOCKS_PER_SIDE]]

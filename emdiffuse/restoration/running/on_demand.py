@@ -21,40 +21,45 @@ from numpy.typing import NDArray
 from emdiffuse.config import Restoration
 from emdiffuse.core.boxes import Box, expand, shape_of
 from emdiffuse.core.slice_grid import ImageStack
-from emdiffuse.core.tiles import Bounds, Tile, support, tiles_in
-from emdiffuse.decision.steps import Chain
+from emdiffuse.core.tiles import Bounds, Tile, tile_support, tiles_in_box
+from emdiffuse.decision.steps import StepChain
 from emdiffuse.imaging.cell_grid import CellGrid
 from emdiffuse.imaging.mirroring import Annotations
 from emdiffuse.models.description import read_description
-from emdiffuse.readers.tissue import masked
+from emdiffuse.readers.tissue import with_tissue_mask
 from emdiffuse.restoration.corrections import local_flicker
 from emdiffuse.restoration.corrections.flicker import reference_slices
 from emdiffuse.restoration.corrections.reach import (
-    EVEN_REACH,
+    EVEN_RADIUS,
     UNCERTAINTY_RADIUS,
     required_box,
     with_thick_slices,
 )
 from emdiffuse.restoration.corrections.trust import with_verdicts
-from emdiffuse.restoration.planning.plan import REMOVED, Plan, is_denoising
-from emdiffuse.restoration.planning.planner import prepare, with_facts
-from emdiffuse.restoration.running.conditions import neighbourhood, read_condition, read_image, trusted_around
-from emdiffuse.restoration.running.engine import Engine, OnProgress
+from emdiffuse.restoration.planning.plan import REMOVED_OUTPUT, Plan, is_denoising
+from emdiffuse.restoration.planning.planner import draft_plan, with_measurements
+from emdiffuse.restoration.running.conditions import (
+    nearest_trusted_slices,
+    neighbourhood,
+    read_condition,
+    read_image,
+)
+from emdiffuse.restoration.running.engine import Engine, EvaluationCallback
 from emdiffuse.restoration.running.skipping import is_computed
 from emdiffuse.restoration.running.unfamiliar_noise import warn_if_noisy
 from emdiffuse.runtime.progress import Progress
-from emdiffuse.runtime.threads import Memo
+from emdiffuse.runtime.threads import ThreadSafeCache
 from emdiffuse.stores.array import Array
 from emdiffuse.stores.context import context_slices
-from emdiffuse.stores.facts import VolumeFacts
-from emdiffuse.stores.header import Header, LazyVolume
-from emdiffuse.stores.intensity import Intensity, cast_to, from_unit
+from emdiffuse.stores.facts import VolumeMetadata
+from emdiffuse.stores.header import LazyVolume, VolumeHeader
+from emdiffuse.stores.intensity import Intensity, cast_to, from_network_units
 from emdiffuse.stores.tissue import TissueMask
 from emdiffuse.stores.volume import Volume
 
 if TYPE_CHECKING:
     from emdiffuse.models.inference import RestorationModel
-    from emdiffuse.restoration.output.assembly import Part
+    from emdiffuse.restoration.output.assembly import TileValues
 
 
 DEFAULT_CACHE_BYTES = 2**30
@@ -78,7 +83,7 @@ class RestoredVolume:
     def __init__(
         self,
         source: LazyVolume,
-        chain: Chain,
+        chain: StepChain,
         settings: Restoration,
         device: str = "auto",
         memory: int = DEFAULT_CACHE_BYTES,
@@ -89,8 +94,8 @@ class RestoredVolume:
         self.source = source
         self.cache = TileCache(memory)
         header = source.header
-        draft = masked(_draft_volume(header), tissue_mask)
-        self.plan = prepare(draft, chain, settings, calibration)
+        draft = with_tissue_mask(_draft_volume(header), tissue_mask)
+        self.plan = draft_plan(draft, chain, settings, calibration)
         self.tissue_mask = tissue = draft.tissue_mask
         # neither refers back to this object, so the tiles are freed as soon as it is
         self._engine = Engine(
@@ -100,8 +105,8 @@ class RestoredVolume:
         if settings.sampler.hide_annotations:
             annotations = self.plan.annotations(header.array, header.valid, header.path)
         self._measured = lru_cache(64)(partial(_measure_around, source, self.plan, annotations, tissue))
-        self._plans_with_verdicts: Memo[Plan] = Memo(64)
-        self._is_computed: Memo[bool] = Memo(MAX_CACHED_DECISIONS)
+        self._plans_with_verdicts: ThreadSafeCache[Plan] = ThreadSafeCache(64)
+        self._is_computed: ThreadSafeCache[bool] = ThreadSafeCache(MAX_CACHED_DECISIONS)
         self._first_read = threading.Lock()
 
     @property
@@ -113,13 +118,15 @@ class RestoredVolume:
         """Return the plan and the input for output slices `begin` to `end` - 1, or a box (y, x) of them."""
         plan, volume, slices = self._measured(begin, end)
         seen = _area_of_tiles(plan, yx_box) if yx_box else volume.valid
-        key = (begin, end, key_of(seen))
+        key = (begin, end, cache_key(seen))
         judged = self._plans_with_verdicts.get(
-            key, lambda: with_facts(with_verdicts(plan, volume, slices, seen), volume)
+            key, lambda: with_measurements(with_verdicts(plan, volume, slices, seen), volume)
         )
         return judged, volume
 
-    def read(self, name: str, box: Box, on_progress: OnProgress = lambda tiles: None) -> NDArray[np.generic]:
+    def read(
+        self, name: str, box: Box, on_progress: EvaluationCallback = lambda tiles: None
+    ) -> NDArray[np.generic]:
         """Compute a box of an output, in parts whose tiles fit into the cache."""
         axis = self._axis_to_split(box)
         if axis is not None:
@@ -129,20 +136,20 @@ class RestoredVolume:
             return np.concatenate(pieces, axis)
         plan, volume = self.around(box[0].start, box[0].stop, box[1:])
         if self._first_read.acquire(blocking=False) and not plan.denoiser:  # never released: warn only once
-            warn_if_noisy(volume, read_description(plan.model), [plan.grid.z.preceding(box[0].start)])
+            warn_if_noisy(volume, read_description(plan.model), [plan.grid.z.preceding_slice(box[0].start)])
         tiles = self._tiles(box)
         with self.cache.pinned(list(tiles)):
             self._compute(plan, volume, tiles, on_progress)
             parts = {tile: self.cache[key] for key, tile in tiles.items()}
-        from emdiffuse.restoration.output.assembly import assemble, blend  # loads PyTorch
+        from emdiffuse.restoration.output.assembly import assemble, blend_tiles  # loads PyTorch
 
-        return assemble(plan, volume, partial(blend, plan.grid, parts), name, box)
+        return assemble(plan, volume, partial(blend_tiles, plan.grid, parts), name, box)
 
     def _tiles(self, box: Box) -> dict[Bounds, Tile]:
         """Return the tiles that must be computed for a box, by their keys in the cache."""
         plan, volume = self.around(box[0].start, box[0].stop, box[1:])
-        tiles = tiles_in(plan.grid, required_box(plan, box))
-        keys = {key_of(support(plan.grid, tile)): tile for tile in tiles}
+        tiles = tiles_in_box(plan.grid, required_box(plan, box))
+        keys = {cache_key(tile_support(plan.grid, tile)): tile for tile in tiles}
         return {
             key: tile
             for key, tile in keys.items()
@@ -150,7 +157,7 @@ class RestoredVolume:
         }
 
     def _compute(
-        self, plan: Plan, volume: Volume, tiles: dict[Bounds, Tile], on_progress: OnProgress
+        self, plan: Plan, volume: Volume, tiles: dict[Bounds, Tile], on_progress: EvaluationCallback
     ) -> None:
         """Compute the tiles that the cache lacks, or wait for the threads that are computing them."""
         while True:
@@ -162,10 +169,10 @@ class RestoredVolume:
                     for part in parts:
                         self.cache.put(part)
 
-    def computed_tiles(self, plan: Plan) -> dict[Tile, Part]:
+    def computed_tiles(self, plan: Plan) -> dict[Tile, TileValues]:
         """Return the cached tiles, numbered as in the plan of the whole restoration."""
-        pairs = ((tile, part) for part in self.cache.snapshot() for tile in tiles_in(plan.grid, part.box))
-        return {tile: part for tile, part in pairs if support(plan.grid, tile) == part.box}
+        pairs = ((tile, part) for part in self.cache.snapshot() for tile in tiles_in_box(plan.grid, part.box))
+        return {tile: part for tile, part in pairs if tile_support(plan.grid, tile) == part.box}
 
     def read_with_progress(self, name: str, box: Box) -> NDArray[np.generic]:
         """Compute a box like `read`, with a progress bar for large reads by the main thread (not by dask)."""
@@ -180,10 +187,10 @@ class RestoredVolume:
     def preview(self, name: str, box: Box) -> NDArray[np.generic]:
         """Return a box without running the network: interpolated slices, or the input image."""
         plan, volume, _ = self._measured(box[0].start, box[0].stop)
-        if name in ("uncertainty", REMOVED):
+        if name in ("uncertainty", REMOVED_OUTPUT):
             return np.zeros(shape_of(box), np.float32)
         scaling = plan.intensity.at(range(box[0].start, box[0].stop))
-        values = cast_to(from_unit(_interpolate(plan, volume, box), scaling), volume.array.dtype)
+        values = cast_to(from_network_units(_interpolate(plan, volume, box), scaling), volume.array.dtype)
         for z, image in enumerate(values, box[0].start):
             real = z if is_denoising(plan) else plan.grid.z.real(z)
             if real is not None:
@@ -207,15 +214,15 @@ class RestoredVolume:
 
 def _load_model(folder: Path, model_hash: str, device: str, precision: str) -> RestorationModel:
     from emdiffuse.models.devices import resolve_device
-    from emdiffuse.models.inference import shared_model
+    from emdiffuse.models.inference import load_cached_model
 
-    return shared_model(folder, resolve_device(device), precision, model_hash)
+    return load_cached_model(folder, resolve_device(device), precision, model_hash)
 
 
-def _draft_volume(header: Header) -> Volume:
+def _draft_volume(header: VolumeHeader) -> Volume:
     """Return a volume to plan with, as if no slice were missing or needed scaling; see `_measure_around`."""
     rows, columns = header.valid
-    metadata = VolumeFacts(
+    metadata = VolumeMetadata(
         kind=header.kind,
         made=header.made,
         thickness=header.thickness,
@@ -237,18 +244,18 @@ def _measure_around(
 ) -> tuple[Plan, Volume, range]:
     """Return the plan without verdicts, its input, and the measured slices that output slices depend on."""
     grid = draft.grid.z
-    first = grid.preceding(begin)
-    last = grid.preceding(end - 1)
+    first = grid.preceding_slice(begin)
+    last = grid.preceding_slice(end - 1)
     has_cells = CellGrid(source.header.valid).shape != (1, 1)
-    margin = local_flicker.REACH if has_cells and not draft.images else 0
+    margin = local_flicker.CONTEXT_SLICES if has_cells and not draft.images else 0
 
     # Measuring may reveal missing slices, so widen the range until it holds all that is needed.
     while True:
         volume = source.measured_around(max(first - margin, 0), min(last + margin, draft.slices - 1))
-        plan = with_facts(draft, volume)
+        plan = with_measurements(draft, volume)
         needed = _required_slices(plan, volume, begin, end)
         if first <= min(needed) and max(needed) <= last:
-            hidden = annotations.reading(volume.array) if annotations else None
+            hidden = annotations.with_array(volume.array) if annotations else None
             scaled = replace(plan.with_network_ranges(volume), annotations=hidden, tissue_mask=tissue)
             return plan, scaled, range(first, last + 1)
         first = min(first, *needed)
@@ -269,14 +276,21 @@ def _required_slices(plan: Plan, volume: Volume, begin: int, end: int) -> list[i
     """Return input slices whose span contains all that output slices `begin` to `end` - 1 depend on."""
     grid = plan.grid.z
     if isinstance(grid, ImageStack):
-        slices = [*trusted_around(volume, begin), *trusted_around(volume, end - 1), begin, end - 1]
+        slices = [
+            *nearest_trusted_slices(volume, begin),
+            *nearest_trusted_slices(volume, end - 1),
+            begin,
+            end - 1,
+        ]
     else:  # `sampler.consistent` and `sampler.even` also read the adjacent output slices
-        radius = EVEN_REACH if plan.sampler.even else 0
+        radius = EVEN_RADIUS if plan.sampler.even else 0
         (zs,) = expand((slice(begin, end),), radius, (grid.length,))
         if grid.thick:  # whether their tiles are skipped depends on as many slices again
             zs = with_thick_slices(grid, with_thick_slices(grid, zs))
         ends = (zs.start, zs.stop - 1)
-        slices = [z for index in ends for z in (grid.preceding(index), *grid.around(grid.gap_of(index)))]
+        slices = [
+            z for index in ends for z in (grid.preceding_slice(index), *grid.around(grid.gap_of(index)))
+        ]
     if plan.denoising.neighbours:
         slices = [n for z in slices for n in neighbourhood(z, plan.slices)]
     if plan.context:
@@ -297,13 +311,15 @@ def _interpolate(plan: Plan, volume: Volume, box: Box) -> NDArray[np.float32]:
             image[:] = read_image(volume, z, corner, shape, plan.scale)[0]
         elif grid.real(z) is None:
             gap = grid.gap_of(z)
-            before, after = read_condition(volume, [grid.good[gap], grid.good[gap + 1]], corner, shape)
+            before, after = read_condition(
+                volume, [grid.bounding_slices[gap], grid.bounding_slices[gap + 1]], corner, shape
+            )
             fraction = np.float32(np.clip(float(grid.position(gap, z)), 0, 1))
             image[:] = before + fraction * (after - before)
     return total
 
 
-def key_of(support: Box) -> Bounds:
+def cache_key(support: Box) -> Bounds:
     """Return the key of a tile: its support, because gaps are renumbered as missing slices are discovered."""
     return tuple((side.start, side.stop) for side in support)
 
@@ -313,7 +329,7 @@ class TileCache:
 
     def __init__(self, capacity: int) -> None:
         self.capacity = capacity
-        self._tiles: OrderedDict[Bounds, Part] = OrderedDict()
+        self._tiles: OrderedDict[Bounds, TileValues] = OrderedDict()
         self._claimed: set[Bounds] = set()
         self._pins: Counter[Bounds] = Counter()
         self._changed = threading.Condition()
@@ -321,18 +337,18 @@ class TileCache:
     def __contains__(self, key: Bounds) -> bool:
         return key in self._tiles
 
-    def __getitem__(self, key: Bounds) -> Part:
+    def __getitem__(self, key: Bounds) -> TileValues:
         with self._changed:
             self._tiles.move_to_end(key)
             return self._tiles[key]
 
-    def put(self, part: Part) -> None:
+    def put(self, part: TileValues) -> None:
         """Add a tile that the caller has claimed."""
         with self._changed:
-            self._tiles[key_of(part.box)] = part
+            self._tiles[cache_key(part.box)] = part
             self._changed.notify_all()
 
-    def snapshot(self) -> list[Part]:
+    def snapshot(self) -> list[TileValues]:
         """Return the cached tiles, without copying their values."""
         with self._changed:
             return list(self._tiles.values())

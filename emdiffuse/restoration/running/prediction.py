@@ -15,11 +15,11 @@ import torch
 from torch import Tensor
 
 from emdiffuse.core.batch import Batch
-from emdiffuse.models.inference import WhiteNoise
+from emdiffuse.models.inference import SampleNoiseSource
 from emdiffuse.restoration.corrections.denoising import means_with_texture
 from emdiffuse.restoration.running.noise import tile_noise
-from emdiffuse.restoration.running.prepared import Estimate, SliceSource, TileSlices
-from emdiffuse.restoration.running.views import View, restore_in_views
+from emdiffuse.restoration.running.prepared import SliceEstimate, SliceSource, TileSlices
+from emdiffuse.restoration.running.views import NetworkView, restore_in_views
 from emdiffuse.stores.intensity import to_published_range
 
 
@@ -33,10 +33,10 @@ class ModelInput(NamedTuple):
 
     slices: TileSlices
     condition: Tensor
-    view: View
+    view: NetworkView
 
 
-def predict(source: SliceSource, inputs: Sequence[ModelInput], batch_size: int) -> list[Estimate]:
+def predict(source: SliceSource, inputs: Sequence[ModelInput], batch_size: int) -> list[SliceEstimate]:
     """Return the model's estimate for each tile."""
     model = source.model
     sampler = source.plan.sampler
@@ -46,11 +46,11 @@ def predict(source: SliceSource, inputs: Sequence[ModelInput], batch_size: int) 
     # Pad the batch to its full size, and cut the noise of each tile from the global field.
     padded = [*inputs] + [inputs[-1]] * (batch_size - len(inputs))
     tiles = [model_input.slices for model_input in padded]
-    batch = batch_of(source, padded)
+    batch = make_batch(source, padded)
     corners = [(source.grid.z.generated(slices.tile.gap).start, *slices.origin) for slices in tiles]
     white_noise = tile_noise(sampler.seed, corners, (batch.shape[1], *source.shape), model.device)
 
-    def restore(oriented: Batch, noise: WhiteNoise) -> tuple[Tensor, Tensor]:
+    def restore(oriented: Batch, noise: SampleNoiseSource) -> tuple[Tensor, Tensor]:
         mean = None
         # Dense texture returns to the mean first, because the samples and the map are derived from it.
         if model.description.keeps_texture and model.description.gives_mean(sampler):
@@ -61,7 +61,7 @@ def predict(source: SliceSource, inputs: Sequence[ModelInput], batch_size: int) 
     values, deviations = restore_in_views(
         restore, batch, white_noise, [model_input.view for model_input in padded]
     )
-    estimates = [Estimate(values[n], deviations[n]) for n in range(len(inputs))]
+    estimates = [SliceEstimate(values[n], deviations[n]) for n in range(len(inputs))]
     if source.plan.published_range:
         pairs = zip(estimates, tiles, strict=False)  # without the padding
         return [_from_published_range(estimate, slices) for estimate, slices in pairs]
@@ -75,9 +75,9 @@ def _in_published_range(model_input: ModelInput) -> ModelInput:
     return model_input._replace(condition=model_input.condition * gain + offset)
 
 
-def _from_published_range(estimate: Estimate, slices: TileSlices) -> Estimate:
+def _from_published_range(estimate: SliceEstimate, slices: TileSlices) -> SliceEstimate:
     gain, offset = _published_gain_and_offset(slices.source, slices.source.grid.z.generated(slices.tile.gap))
-    return Estimate((estimate.values - offset) / gain, estimate.deviation / gain)
+    return SliceEstimate((estimate.values - offset) / gain, estimate.deviation / gain)
 
 
 def _published_gain_and_offset(source: SliceSource, positions: Iterable[Fraction | int]) -> Tensor:
@@ -86,13 +86,13 @@ def _published_gain_and_offset(source: SliceSource, positions: Iterable[Fraction
     return source.upload(to_published_range(scaling, source.volume.array.dtype))
 
 
-def batch_of(source: SliceSource, inputs: Sequence[ModelInput]) -> Batch:
+def make_batch(source: SliceSource, inputs: Sequence[ModelInput]) -> Batch:
     """Return the conditions of tiles together with the geometry of their gaps."""
     grid = source.grid.z
     gaps = [model_input.slices.tile.gap for model_input in inputs]
     conditions = [model_input.condition for model_input in inputs]
     condition = torch.stack(conditions) if len(inputs) > 1 else conditions[0][None]
     positions = source.upload(np.stack([grid.positions(gap) for gap in gaps]))
-    geometry = np.array([[grid.width(gap), grid.thickness_of(gap)] for gap in gaps], np.float32)
+    geometry = np.array([[grid.width(gap), grid.relative_thickness(gap)] for gap in gaps], np.float32)
     factor, thickness = source.upload(geometry.T)
     return Batch(condition, positions, factor, thickness)

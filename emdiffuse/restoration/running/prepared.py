@@ -22,35 +22,41 @@ from emdiffuse.core.boxes import Box, expand
 from emdiffuse.core.slice_grid import SliceGrid
 from emdiffuse.core.tiles import BlockGrid, Tile
 from emdiffuse.imaging.noise import is_scanned_along_columns
-from emdiffuse.models.description import Description, read_description
+from emdiffuse.models.description import ModelDescription, read_description
 from emdiffuse.models.devices import upload
-from emdiffuse.models.filters import upsample
+from emdiffuse.models.filters import upsample_cells
 from emdiffuse.models.inference import RestorationModel
-from emdiffuse.models.neighbours.bands import bands_of
+from emdiffuse.models.neighbours.bands import cached_bands
 from emdiffuse.restoration.corrections.denoising import (
     NoisyStack,
-    denoise_in_part,
+    denoise_partially,
     load_denoiser,
     restore_with_neighbours,
 )
-from emdiffuse.restoration.corrections.exposure import Exposure, local_exposure
+from emdiffuse.restoration.corrections.exposure import LocalExposure, local_exposure
 from emdiffuse.restoration.corrections.filled_in import filling_error
 from emdiffuse.restoration.corrections.flicker import reference_slices, with_steady_ranges
 from emdiffuse.restoration.corrections.local_flicker import LocalFlicker, local_flicker
-from emdiffuse.restoration.corrections.margins import lacking, stand_ins
-from emdiffuse.restoration.corrections.shading import CELL, SURROUNDINGS, among_cells, cell_means, shading
-from emdiffuse.restoration.corrections.shares import Shares
+from emdiffuse.restoration.corrections.margins import substitution_weights, unmeasured_mask
+from emdiffuse.restoration.corrections.shading import (
+    CELL_SIZE,
+    MARGIN_PIXELS,
+    box_in_shading,
+    cell_means,
+    estimate_shading,
+)
+from emdiffuse.restoration.corrections.shares import PixelVerdicts
 from emdiffuse.restoration.corrections.texture import NoiseBound
 from emdiffuse.restoration.planning.footprint import CARRIED_SLICES, tiles_per_region
 from emdiffuse.restoration.planning.plan import Plan
-from emdiffuse.restoration.running.conditions import read_image, stack_slices
+from emdiffuse.restoration.running.conditions import denoising_slices, read_image
 from emdiffuse.restoration.running.noise import tile_noise
-from emdiffuse.restoration.running.noise_bounds import NoiseBounds
-from emdiffuse.restoration.running.removal_bounds import RemovalBounds
-from emdiffuse.restoration.running.views import View
-from emdiffuse.runtime.threads import Memo
+from emdiffuse.restoration.running.noise_bounds import NoiseBoundEstimator
+from emdiffuse.restoration.running.removal_bounds import RemovalBoundEstimator
+from emdiffuse.restoration.running.views import NetworkView
+from emdiffuse.runtime.threads import ThreadSafeCache
 from emdiffuse.stores.context import context_slices
-from emdiffuse.stores.record import record_of
+from emdiffuse.stores.record import cell_statistics
 from emdiffuse.stores.volume import Volume
 
 Origin = tuple[int, int]
@@ -60,39 +66,43 @@ CACHE_ENTRIES_PER_THREAD = 5
 """Further entries for each thread, as each works on a gap of its own."""
 
 
-class Estimate(NamedTuple):
+class SliceEstimate(NamedTuple):
     """Restored slices (D, H, W), and their standard deviation, which matters only if the plan has a map."""
 
     values: Tensor
     deviation: Tensor
 
     @classmethod
-    def certain(cls, values: Tensor) -> Estimate:
+    def without_error(cls, values: Tensor) -> SliceEstimate:
         """Return values with a deviation of zero."""
         return cls(values, values.new_zeros(()).expand_as(values))
 
-    def with_error(self, error: Tensor) -> Estimate:
+    def with_error(self, error: Tensor) -> SliceEstimate:
         """Return the estimate with a further, independent error."""
-        return Estimate(self.values, self.deviation.hypot(error))
+        return SliceEstimate(self.values, self.deviation.hypot(error))
 
 
 class SliceCache:
     """The values that the tiles of one restoration reuse; a region of shards bounds its size."""
 
     def __init__(self, grid: BlockGrid, threads: int) -> None:
-        self.recent: Memo[Any] = Memo(CACHE_ENTRIES_PER_TILE + CACHE_ENTRIES_PER_THREAD * threads)
-        self.verdicts: Memo[Shares] = Memo(self.recent.capacity)
-        self._carried: Memo[Memo[Estimate]] = Memo(tiles_per_region(grid))
+        self.recent: ThreadSafeCache[Any] = ThreadSafeCache(
+            CACHE_ENTRIES_PER_TILE + CACHE_ENTRIES_PER_THREAD * threads
+        )
+        self.verdicts: ThreadSafeCache[PixelVerdicts] = ThreadSafeCache(self.recent.capacity)
+        self._carried: ThreadSafeCache[ThreadSafeCache[SliceEstimate]] = ThreadSafeCache(
+            tiles_per_region(grid)
+        )
 
-    def denoised(self, z: int, origin: Origin, denoise: Callable[[], Estimate]) -> Estimate:
+    def denoised(self, z: int, origin: Origin, denoise: Callable[[], SliceEstimate]) -> SliceEstimate:
         """Return a denoised slice, which is computed only if it is not cached.
 
         A worker visits every position in its region before it moves on to the next slab, whose first gap
         needs the last slices of this one. These are therefore carried over for each position.
         """
         key = ("denoised", z, origin)
-        carried = self._carried.get(origin, lambda: Memo(CARRIED_SLICES))
-        estimate: Estimate = self.recent.get(key, partial(carried.get, key, denoise))
+        carried = self._carried.get(origin, lambda: ThreadSafeCache(CARRIED_SLICES))
+        estimate: SliceEstimate = self.recent.get(key, partial(carried.get, key, denoise))
         return estimate
 
 
@@ -101,7 +111,7 @@ class SliceSource:
 
     def __init__(self, plan: Plan, volume: Volume, model: RestorationModel, cache: SliceCache) -> None:
         self.plan = plan
-        self.volume = volume = replace(volume, record=record_of(volume))
+        self.volume = volume = replace(volume, record=cell_statistics(volume))
         self.model = model
         self.cache = cache
         self.recent = cache.recent
@@ -129,14 +139,14 @@ class SliceSource:
             exposure = local_exposure(self._scaled, numbers, yx_box, self.model.working_device)
         return TileSlices(self, tile, yx_box, numbers, images, along_columns, substitutions, bounds, exposure)
 
-    def verdicts(self, z: int, origin: Origin) -> Shares:
+    def verdicts(self, z: int, origin: Origin) -> PixelVerdicts:
         """Return the verdicts on a slice in a tile."""
-        create_verdicts = partial(Shares, self.plan, self.volume, z, self._tile_box(origin))
+        create_verdicts = partial(PixelVerdicts, self.plan, self.volume, z, self._tile_box(origin))
         return self.cache.verdicts.get((z, origin), create_verdicts)
 
     def with_neighbours(self, z: int) -> list[int]:
         """Return a slice, followed by those that it is denoised with."""
-        return stack_slices(self.volume, z) if self.plan.denoising.neighbours else [z]
+        return denoising_slices(self.volume, z) if self.plan.denoising.neighbours else [z]
 
     def upload(self, array: NDArray[Any]) -> Tensor:
         """Return an array on the device of the slices."""
@@ -148,7 +158,7 @@ class SliceSource:
         return load_denoiser(self.plan, self.model) if self.plan.denoiser else self.model
 
     @cached_property
-    def denoiser_description(self) -> Description:
+    def denoiser_description(self) -> ModelDescription:
         """The description of the `denoiser`, without loading it."""
         if self.plan.denoiser:
             return read_description(model_folder(self.plan.denoiser))
@@ -177,7 +187,7 @@ class SliceSource:
 
     def flicker_around(self, z: int, origin: Origin) -> LocalFlicker | None:
         """Return the local flicker that is removed from a slice in and around a tile."""
-        yx_box = expand(self._tile_box(origin), SURROUNDINGS, self.plan.shape[1:])
+        yx_box = expand(self._tile_box(origin), MARGIN_PIXELS, self.plan.shape[1:])
         return local_flicker(self.plan, self._scaled, z, yx_box)
 
     def _without_shading(self, image: Tensor, z: int, origin: Origin) -> Tensor:
@@ -186,25 +196,27 @@ class SliceSource:
         for n in reference_slices(z, self.plan.slices):
             measure = partial(cell_means, self._scaled, n, yx_box, self.flicker_around(n, origin))
             means.append(self.recent.get(("cells", n, origin), measure))
-        excess = shading(self.volume, means)
+        excess = estimate_shading(self.volume, means)
         if not excess.any():
             return image
-        return image - upsample(excess, CELL, among_cells(yx_box), image.device)
+        return image - upsample_cells(excess, CELL_SIZE, box_in_shading(yx_box), image.device)
 
     def _substitutions(self, numbers: Sequence[int], origin: Origin) -> list[Tensor]:
         masks = []
         for z in numbers:
-            find = partial(lacking, self.plan, self.volume, z, self._tile_box(origin))
+            find = partial(unmeasured_mask, self.plan, self.volume, z, self._tile_box(origin))
             masks.append(self.recent.get(("lacking", z, origin), find))
-        return [self.upload(array) for array in stand_ins(numbers, masks)]
+        return [self.upload(array) for array in substitution_weights(numbers, masks)]
 
     def _noise_bounds(self, numbers: Sequence[int], yx_box: Box) -> dict[int, NoiseBound | None]:
         if not self.denoiser_description.keeps_texture:
             return {}
         if self.plan.scale > 1 and self.grid.y.count == self.grid.x.count == 1:
             return dict.fromkeys(numbers)  # the tile shows the whole slice, so it needs no probes
-        new_bounds = NoiseBounds if self.plan.scale == 1 else partial(RemovalBounds, self.model)
-        bounds: NoiseBounds = self.recent.get("noise bounds", new_bounds)
+        new_bounds = (
+            NoiseBoundEstimator if self.plan.scale == 1 else partial(RemovalBoundEstimator, self.model)
+        )
+        bounds: NoiseBoundEstimator = self.recent.get("noise bounds", new_bounds)
         return {z: bounds.around(self._scaled, z, yx_box) for z in numbers}
 
 
@@ -215,7 +227,8 @@ class TileSlices:
     * numbers: the slices that the model sees.
     * images: these slices, and those that they are denoised with.
     * along_columns: whether each image was scanned along its columns.
-    * stand_ins: how the unmeasured pixels of each are filled from the others; see `margins.stand_ins`.
+    * stand_ins: how the unmeasured pixels of each are filled from the others; see
+      `margins.substitution_weights`.
     * bounds: the bounds of the noise of those slices whose dense texture is kept.
     * exposure: the local range in which the model sees them, unless it is that of the whole slices.
     """
@@ -228,14 +241,14 @@ class TileSlices:
     along_columns: dict[int, bool]
     stand_ins: list[Tensor]
     bounds: dict[int, NoiseBound | None]
-    exposure: Exposure | None
+    exposure: LocalExposure | None
 
     @property
     def origin(self) -> Origin:
         """The first row and column."""
         return self.yx_box[0].start, self.yx_box[1].start
 
-    def verdicts(self, z: int) -> Shares:
+    def verdicts(self, z: int) -> PixelVerdicts:
         """Return the verdicts on a slice."""
         return self.source.verdicts(z, self.origin)
 
@@ -252,29 +265,29 @@ class TileSlices:
             flat[:, pixels] = (weights[:, :, patterns.long()] * flat[:, pixels]).sum(1)
         return stack
 
-    def denoised(self, z: int) -> Estimate:
+    def denoised(self, z: int) -> SliceEstimate:
         """Return a slice as the network for gaps sees it, denoised as far as its verdicts say."""
         source = self.source
         if not self.verdicts(z).is_denoised:
-            return Estimate.certain(self.images[z][None])
+            return SliceEstimate.without_error(self.images[z][None])
 
-        def denoise() -> Estimate:
+        def denoise() -> SliceEstimate:
             view, stack = self._denoiser_input(z)
             uncertainty = source.plan.sampler.uncertainty
-            weight = view.convert_map(source.upload(self.verdicts(z).denoised_share()))
-            image, error = denoise_in_part(source.denoiser, stack, weight, uncertainty)
-            return Estimate(view.convert_image(image)[None], view.convert_map(error)[None])
+            weight = view.convert_map(source.upload(self.verdicts(z).denoised_weight()))
+            image, error = denoise_partially(source.denoiser, stack, weight, uncertainty)
+            return SliceEstimate(view.convert_image(image)[None], view.convert_map(error)[None])
 
         return source.cache.denoised(z, self.origin, denoise)
 
-    def restored(self, z: int) -> Estimate:
+    def restored(self, z: int) -> SliceEstimate:
         """Return a slice as the denoiser restores it with the plan's sampler."""
         denoiser = self.source.denoiser
         sampler = self.source.plan.sampler
         view, stack = self._denoiser_input(z)
         white_noise = tile_noise(sampler.seed, [(z, *self.origin)], (1, *self.source.shape), denoiser.device)
         image, error = restore_with_neighbours(denoiser, stack, sampler, view.convert_noise(white_noise))
-        return Estimate(view.convert_image(image)[None], view.convert_map(error)[None])
+        return SliceEstimate(view.convert_image(image)[None], view.convert_map(error)[None])
 
     def filling_error(self, z: int) -> Tensor:
         """Return the error of the filled-in parts of a slice; 0 unless the tile has both its neighbours."""
@@ -285,15 +298,15 @@ class TileSlices:
             return torch.zeros_like(self.images[z])
         return filling_error(self.images[max(earlier)], self.images[z], self.images[min(later)])
 
-    def _denoiser_input(self, z: int) -> tuple[View, NoisyStack]:
+    def _denoiser_input(self, z: int) -> tuple[NetworkView, NoisyStack]:
         """Return the denoiser's view of a slice, and the slice with its neighbours in that view."""
-        view = View(transposed=self.is_transposed(z, self.source.denoiser))
+        view = NetworkView(transposed=self.is_transposed(z, self.source.denoiser))
         numbers = self.source.with_neighbours(z)
         stack = view.convert_image(torch.stack([self.images[n] for n in numbers]))
         if len(numbers) == 1:
             return view, NoisyStack(stack, None, self.bounds.get(z))
 
-        bands = bands_of(tuple(stack.shape[1:]), stack.device)
+        bands = cached_bands(tuple(stack.shape[1:]), stack.device)
         spectra = []
         for n, image in zip(numbers, stack.split(1), strict=True):
             key = ("spectrum", n, self.origin, view)

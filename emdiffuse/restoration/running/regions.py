@@ -17,15 +17,15 @@ import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.core.tiles import Tile
-from emdiffuse.restoration.output.assembly import Part, assemble, blend
-from emdiffuse.restoration.planning.footprint import SHARDS_AT_ONCE
+from emdiffuse.restoration.output.assembly import TileValues, assemble, blend_tiles
+from emdiffuse.restoration.planning.footprint import MAX_CONCURRENT_SHARDS
 from emdiffuse.restoration.planning.plan import Plan
 from emdiffuse.restoration.running.engine import Engine
-from emdiffuse.restoration.running.inference import on_threads, simultaneous
-from emdiffuse.restoration.running.shards import Index, Shards
+from emdiffuse.restoration.running.inference import map_on_threads, tile_thread_count
+from emdiffuse.restoration.running.shards import Index, OutputShards
 from emdiffuse.restoration.running.skipping import canvas_value, needed_tiles
-from emdiffuse.restoration.running.strips import Strips
-from emdiffuse.runtime.progress import Stopped
+from emdiffuse.restoration.running.strips import StripStore
+from emdiffuse.runtime.progress import WorkCancelled
 from emdiffuse.runtime.threads import background_writer
 from emdiffuse.stores.volume import Volume
 
@@ -33,14 +33,14 @@ CHECKPOINT_SECONDS = 60.0
 """Time without a finished shard after which all tiles are stored, so that a kill loses little work."""
 
 
-class Region:
+class ShardRegion:
     """Unwritten shards that a worker restores in one pass, in the given order."""
 
-    def __init__(self, plan: Plan, volume: Volume, shards: Shards, indices: Sequence[Index]) -> None:
+    def __init__(self, plan: Plan, volume: Volume, shards: OutputShards, indices: Sequence[Index]) -> None:
         self.plan = plan
         self.volume = volume
         self.shards = shards
-        self.strips = Strips(plan, volume)
+        self.strips = StripStore(plan, volume)
         self._canvas_values: dict[Index, Any] = {}
         self._tiles_of_shard: dict[Index, list[Tile]] = {}
         for index in indices:
@@ -52,11 +52,11 @@ class Region:
         self._last_shard_of_tile = {
             tile: index for index, tiles in self._tiles_of_shard.items() for tile in tiles
         }
-        self._held: dict[Tile, Part] = {}
+        self._held: dict[Tile, TileValues] = {}
         self._unsaved: set[Tile] = set()
 
     def restore(
-        self, engine: Engine, known_tiles: Mapping[Tile, Part], advance: Callable[[float], None]
+        self, engine: Engine, known_tiles: Mapping[Tile, TileValues], advance: Callable[[float], None]
     ) -> None:
         """Restore and write the shards.
 
@@ -81,7 +81,7 @@ class Region:
         def is_stored(tile: Tile) -> bool:
             return tile in known_tiles or tile in self.strips
 
-        def load(tile: Tile) -> Part | None:
+        def load(tile: Tile) -> TileValues | None:
             indices = [index for index in self.shards.shards_needing(tile) if index in self._tiles_of_shard]
             part = known_tiles.get(tile) or self.strips.load(
                 tile, self.shards.needed_box(tile, indices), model.working_device
@@ -93,21 +93,23 @@ class Region:
         parts = engine.fetch(
             self.plan, self.volume, tiles, is_stored, load, lambda n: advance(n * progress_per_call)
         )
-        threads = simultaneous(self.plan.grid, model)
+        threads = tile_thread_count(self.plan.grid, model)
         with closing(parts), background_writer(self.strips.save) as save:
             try:
-                for _ in on_threads(self._write, self._ready_shards(parts, save), threads, SHARDS_AT_ONCE):
+                for _ in map_on_threads(
+                    self._write, self._ready_shards(parts, save), threads, MAX_CONCURRENT_SHARDS
+                ):
                     pass
-            except (KeyboardInterrupt, SystemExit, Stopped):
+            except (KeyboardInterrupt, SystemExit, WorkCancelled):
                 self._checkpoint(save)
                 raise
 
     def _belongs_elsewhere(self, tile: Tile) -> bool:
-        return self.shards.home(tile) not in self._tiles_of_shard
+        return self.shards.central_shard(tile) not in self._tiles_of_shard
 
     def _ready_shards(
-        self, parts: Iterator[Part], save: Callable[..., None]
-    ) -> Iterator[tuple[Index, dict[Tile, Part]]]:
+        self, parts: Iterator[TileValues], save: Callable[..., None]
+    ) -> Iterator[tuple[Index, dict[Tile, TileValues]]]:
         """Yield each shard with its tiles, as soon as they are all there."""
         for index, tiles in self._tiles_of_shard.items():
             deadline = time.monotonic() + CHECKPOINT_SECONDS
@@ -142,7 +144,7 @@ class Region:
         if unwritten := [index for index in indices if not self.shards.written(index)]:
             save(tile, self._held[tile], self.shards.needed_box(tile, unwritten))
 
-    def _write(self, ready: tuple[Index, dict[Tile, Part]]) -> None:
+    def _write(self, ready: tuple[Index, dict[Tile, TileValues]]) -> None:
         """Assemble and write a shard, and delete the strips that are no longer needed."""
         index, parts = ready
         for name, array in self.shards.outputs.items():
@@ -152,10 +154,10 @@ class Region:
             if tile in self.strips and not self.shards.unwritten_shards_needing(tile):
                 self.strips.remove(tile)
 
-    def _assemble(self, name: str, index: Index, parts: dict[Tile, Part]) -> NDArray[Any]:
+    def _assemble(self, name: str, index: Index, parts: dict[Tile, TileValues]) -> NDArray[Any]:
         """Return a shard of the output called `name`, or the one value of its blank canvas."""
         value = self._canvas_values[index]
         if value is not None:
             return np.zeros((), np.float32) if name == "uncertainty" else np.asarray(value)
-        read_sums = partial(blend, self.plan.grid, parts)
+        read_sums = partial(blend_tiles, self.plan.grid, parts)
         return assemble(self.plan, self.volume, read_sums, name, self.shards.box(index))

@@ -12,15 +12,15 @@ from itertools import product
 import torch
 from torch import Tensor
 
-from emdiffuse.core.boxes import Box, coarsened, slice_around
+from emdiffuse.core.boxes import Box, downscale_box, slice_around
 from emdiffuse.models.devices import upload
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.restoration.corrections.coarse_texture import SCALE, removal_bound, scan_and_removed
 from emdiffuse.restoration.corrections.denoising import denoise
 from emdiffuse.restoration.corrections.texture import NoiseBound
 from emdiffuse.restoration.running.conditions import read_image
-from emdiffuse.restoration.running.noise_bounds import NoiseBounds
-from emdiffuse.runtime.threads import Memo
+from emdiffuse.restoration.running.noise_bounds import NoiseBoundEstimator
+from emdiffuse.runtime.threads import ThreadSafeCache
 from emdiffuse.stores.volume import Volume
 
 PROBE_SIZE = 96
@@ -29,17 +29,17 @@ MAX_CACHED_PROBES = 256
 """Number of probes that are kept, at 74 kB each."""
 
 
-class RemovalBounds(NoiseBounds):
+class RemovalBoundEstimator(NoiseBoundEstimator):
     """Measures the noise bounds of one input for a model that enlarges it."""
 
     def __init__(self, model: RestorationModel) -> None:
         super().__init__()
         self.model = model.uncompiled()  # or it would be compiled again for the shape of the probes
-        self._probes: Memo[tuple[Tensor, Tensor]] = Memo(MAX_CACHED_PROBES)
+        self._probes: ThreadSafeCache[tuple[Tensor, Tensor]] = ThreadSafeCache(MAX_CACHED_PROBES)
 
     def around(self, volume: Volume, z: int, yx_box: Box) -> NoiseBound | None:
         """Return the bound for some rows and columns of the enlarged slice."""
-        return super().around(volume, z, coarsened(yx_box, SCALE))
+        return super().around(volume, z, downscale_box(yx_box, SCALE))
 
     def _of_blocks(
         self, volume: Volume, z: int, rows: list[slice], columns: list[slice]

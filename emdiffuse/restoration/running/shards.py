@@ -16,23 +16,23 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from emdiffuse.core.boxes import Box, hull, intersect
-from emdiffuse.core.tiles import Tile, TileAxis, require_worker, support
+from emdiffuse.core.boxes import Box, bounding_box, intersect
+from emdiffuse.core.tiles import Tile, TileAxis, require_worker, tile_support
 from emdiffuse.restoration.corrections.reach import required_box
-from emdiffuse.restoration.planning.footprint import REGION
-from emdiffuse.restoration.planning.plan import Plan, kept_slabs, open_array_of
+from emdiffuse.restoration.planning.footprint import REGION_SHAPE
+from emdiffuse.restoration.planning.plan import Plan, kept_slabs, open_plan_array
 from emdiffuse.restoration.running.skipping import expected_tiles
 
 Index = tuple[int, ...]
 
 
-class Shards:
+class OutputShards:
     """The shards of level 0, which all outputs of a plan have in common."""
 
     def __init__(self, plan: Plan) -> None:
         self.plan = plan
         self.grid = plan.grid
-        self.outputs = {name: open_array_of(plan, plan.restored / name / "0") for name in plan.outputs}
+        self.outputs = {name: open_plan_array(plan, plan.restored / name / "0") for name in plan.outputs}
         self._array = self.outputs["restored"]
         self.box = self._array.box
         # the required voxels along each axis depend only on the shard's position along that axis
@@ -76,25 +76,27 @@ class Shards:
         """Return the shards of a worker (counted from 1), in the order in which it writes them."""
         require_worker(worker, workers)
         indices = np.indices(self._array.grid, np.int32).reshape(3, -1).T  # arrays, as there may be millions
-        indices = indices[np.lexsort(region_of(indices.T)[::-1])]
+        indices = indices[np.lexsort(region_index(indices.T)[::-1])]
 
         # Divide the busy shards by their work, and the others by their size.
         work = self.work[*indices.T]
         voxels = self._voxel_counts[*indices.T]
-        owners = np.where(work > 0, owners_of(work, workers), owners_of(voxels * (work == 0), workers))
+        owners = np.where(
+            work > 0, assign_workers(work, workers), assign_workers(voxels * (work == 0), workers)
+        )
         return [tuple(index) for index in indices[owners == worker].tolist()]
 
     def remove_damaged(self) -> None:
         """Read all written shards, and delete those that are damaged."""
         for array in self.outputs.values():
             for index in array.written():
-                array.intact(index)
+                array.is_intact(index)
 
     def shards_needing(self, tile: Tile) -> list[Index]:
         """Return the shards that need a tile."""
         along_axes = (
             [n for n, side in enumerate(sides) if side.start < covered.stop and covered.start < side.stop]
-            for sides, covered in zip(self._required_ranges, support(self.grid, tile), strict=True)
+            for sides, covered in zip(self._required_ranges, tile_support(self.grid, tile), strict=True)
         )
         return list(itertools.product(*along_axes))
 
@@ -102,9 +104,9 @@ class Shards:
         """Return the shards that still need a tile."""
         return [index for index in self.shards_needing(tile) if not self.written(index)]
 
-    def home(self, tile: Tile) -> Index:
+    def central_shard(self, tile: Tile) -> Index:
         """Return the shard that holds the centre of a tile."""
-        sides = zip(support(self.grid, tile), self._array.chunk, strict=True)
+        sides = zip(tile_support(self.grid, tile), self._array.chunk, strict=True)
         return tuple((side.start + side.stop) // 2 // size for side, size in sides)
 
     def needed_box(self, tile: Tile, indices: Iterable[Index]) -> Box:
@@ -113,7 +115,7 @@ class Shards:
             tuple(sides[n] for sides, n in zip(self._required_ranges, index, strict=True))
             for index in indices
         )
-        return intersect(support(self.grid, tile), hull(boxes))
+        return intersect(tile_support(self.grid, tile), bounding_box(boxes))
 
 
 def _overlap_fractions(axis: TileAxis, size: int) -> NDArray[np.float64]:
@@ -124,12 +126,12 @@ def _overlap_fractions(axis: TileAxis, size: int) -> NDArray[np.float64]:
     return np.asarray(lengths / lengths.sum(1, keepdims=True))
 
 
-def owners_of(weights: NDArray[np.float64], workers: int) -> NDArray[np.int64]:
+def assign_workers(weights: NDArray[np.float64], workers: int) -> NDArray[np.int64]:
     """Return the worker (counted from 1) of each item, so that all get runs of about equal weight."""
     return np.asarray((weights.cumsum() - weights / 2) / (weights.sum() or 1) * workers, np.int64) + 1
 
 
-def region_of(index: Iterable[Any]) -> tuple[Any, Any, Any]:
+def region_index(index: Iterable[Any]) -> tuple[Any, Any, Any]:
     """Return the position (y, x, z) of a shard's region; consecutive regions lie on top of each other."""
-    z, y, x = (n // size for n, size in zip(index, REGION, strict=True))
+    z, y, x = (n // size for n, size in zip(index, REGION_SHAPE, strict=True))
     return y, x, z

@@ -20,24 +20,24 @@ import numpy as np
 from numpy.typing import NDArray
 
 from emdiffuse.core.boxes import Box, expand, shape_of
-from emdiffuse.core.tiles import BlockGrid, Tile, support, tiles_in
-from emdiffuse.imaging.fill import OPEN, RUN
+from emdiffuse.core.tiles import BlockGrid, Tile, tile_support, tiles_in_box
+from emdiffuse.imaging.fill import MIN_RUN_LENGTH, OPEN_CANVAS_DISTANCE
 from emdiffuse.imaging.uniform import any_in_ranges, uniform_value
-from emdiffuse.restoration.corrections.empty import HALO
-from emdiffuse.restoration.corrections.passthrough import Passthrough
+from emdiffuse.restoration.corrections.empty import HALO_PIXELS
+from emdiffuse.restoration.corrections.passthrough import PassthroughPixels
 from emdiffuse.restoration.corrections.reach import required_box
 from emdiffuse.restoration.corrections.tissue_border import (
-    fading_gaps,
+    fade_distance,
+    fading_gap_count,
     in_input_pixels,
     is_near_tissue,
-    reach,
 )
 from emdiffuse.restoration.planning.plan import Plan, open_input
-from emdiffuse.runtime.files.atomic import replaced_file
+from emdiffuse.runtime.files.atomic import atomic_file
 from emdiffuse.stores.array import Array
-from emdiffuse.stores.intensity import to_unit
+from emdiffuse.stores.intensity import to_network_units
 from emdiffuse.stores.occupancy import occupied_chunks
-from emdiffuse.stores.record import record_of
+from emdiffuse.stores.record import cell_statistics
 from emdiffuse.stores.tissue import TissueMask
 from emdiffuse.stores.volume import Volume, open_volume
 
@@ -46,12 +46,14 @@ Mask = NDArray[np.bool_]
 
 def needed_tiles(plan: Plan, volume: Volume, box: Box) -> list[Tile]:
     """Return the tiles that must be computed for a box (z, y, x) of the outputs."""
-    return [tile for tile in tiles_in(plan.grid, required_box(plan, box)) if is_computed(plan, volume, tile)]
+    return [
+        tile for tile in tiles_in_box(plan.grid, required_box(plan, box)) if is_computed(plan, volume, tile)
+    ]
 
 
 def is_computed(plan: Plan, volume: Volume, tile: Tile) -> bool:
     """Return whether the result depends on a tile; `volume` is the plan's input."""
-    slices, yx_box = _required_input(plan, support(plan.grid, tile))
+    slices, yx_box = _required_input(plan, tile_support(plan.grid, tile))
     if volume.tissue_mask and not is_near_tissue(plan, volume.tissue_mask, slices, yx_box):
         return False
     pixels = in_input_pixels(plan, yx_box)
@@ -61,8 +63,8 @@ def is_computed(plan: Plan, volume: Volume, tile: Tile) -> bool:
     if _is_padding(value, plan, volume, slices, pixels):
         return False
     if plan.sampler.empty == "plain":
-        return _common_value(volume, slices, expand(pixels, HALO, volume.array.shape[1:])) is None
-    return not Passthrough(plan, volume, yx_box).at(slices)[1].all()
+        return _common_value(volume, slices, expand(pixels, HALO_PIXELS, volume.array.shape[1:])) is None
+    return not PassthroughPixels(plan, volume, yx_box).at(slices)[1].all()
 
 
 def canvas_value(plan: Plan, volume: Volume, box: Box) -> Any:
@@ -93,12 +95,12 @@ def _common_value(volume: Volume, slices: Sequence[int], pixels: Box) -> Any:
 
 def _is_padding(value: Any, plan: Plan, volume: Volume, slices: Sequence[int], pixels: Box) -> bool:
     """Return whether a box of one value is the fill that passes through in all of some slices."""
-    if max(shape_of(pixels)) < RUN:
+    if max(shape_of(pixels)) < MIN_RUN_LENGTH:
         return False
     with np.errstate(over="ignore", invalid="ignore"):
-        if not any(abs(to_unit([value], volume.intensity.at(z))) <= 1 for z in slices):
+        if not any(abs(to_network_units([value], volume.intensity.at(z))) <= 1 for z in slices):
             return True
-    surroundings = expand(pixels, OPEN, volume.array.shape[1:])
+    surroundings = expand(pixels, OPEN_CANVAS_DISTANCE, volume.array.shape[1:])
     return plan.sampler.empty == "mark" and _common_value(volume, slices, surroundings) is not None
 
 
@@ -113,12 +115,12 @@ def expected_tiles(plan: Plan) -> Mask:
         return np.broadcast_to(True, (grid.z.gaps, grid.y.count, grid.x.count))
     with suppress(OSError, EOFError, ValueError, KeyError, BadZipFile, zlib.error), path.open("rb") as file:
         return np.asarray(np.load(file)["tiles"])
-    return keep_expected(plan, estimate_tiles(plan, open_input(plan)))
+    return save_expected_tiles(plan, estimate_tiles(plan, open_input(plan)))
 
 
-def keep_expected(plan: Plan, tiles: Mask) -> Mask:
+def save_expected_tiles(plan: Plan, tiles: Mask) -> Mask:
     """Store and return the tiles for `expected_tiles`."""
-    with replaced_file(plan.work / "expected.npz", plan.require_current) as path, path.open("wb") as file:
+    with atomic_file(plan.work / "expected.npz", plan.require_current) as path, path.open("wb") as file:
         np.savez_compressed(file, tiles=tiles)
     return tiles
 
@@ -127,7 +129,7 @@ def estimate_tiles(plan: Plan, volume: Volume) -> Mask:
     """Estimate which tiles (gap, row, column) of a plan are computed; `volume` is its stored input."""
     grid = plan.grid
     tissue = volume.tissue_mask
-    near = tiles_near_tissue(grid, plan.scale, tissue, fading_gaps(plan)) if tissue else np.True_
+    near = tiles_near_tissue(grid, plan.scale, tissue, fading_gap_count(plan)) if tissue else np.True_
     occupied = occupied_tiles(grid, plan.scale, open_volume(plan.input).array, decode=False)
 
     # Test the first and the last blank tile to learn whether the canvas is skipped.
@@ -142,12 +144,12 @@ def estimate_tiles(plan: Plan, volume: Volume) -> Mask:
 @np.errstate(over="ignore", invalid="ignore")
 def _restores_canvas(plan: Plan, volume: Volume, tile: Tile) -> bool:
     """Return whether a blank tile is computed, judging by the padding in its cell statistics."""
-    slices, yx_box = _required_input(plan, support(plan.grid, tile))
-    statistics = record_of(volume)
+    slices, yx_box = _required_input(plan, tile_support(plan.grid, tile))
+    statistics = cell_statistics(volume)
     cells = statistics.grid.cells(in_input_pixels(plan, yx_box))
     padding = np.concatenate([statistics.read(range(z, z + 1), cells).padding for z in slices])
     changes = np.abs(padding - padding[0]).max(0) > 0
-    is_in_range = np.abs(to_unit(padding, volume.intensity.at(slices))) <= 1
+    is_in_range = np.abs(to_network_units(padding, volume.intensity.at(slices))) <= 1
     return bool(changes.all() or (plan.sampler.empty == "restore" and is_in_range.any()))
 
 
@@ -160,9 +162,10 @@ def occupied_tiles(grid: BlockGrid, scale: int, array: Array, decode: bool = Tru
 
 
 def tiles_near_tissue(grid: BlockGrid, scale: int, tissue: TissueMask, fading: int) -> Mask:
-    """Return which tiles (gap, row, column) lie within the border of a mask; see `fading_gaps`."""
+    """Return which tiles (gap, row, column) lie within the border of a mask; see `fading_gap_count`."""
     in_cells = [
-        _any_in_tiles(cells, grid, tissue.cell[1] * scale, reach(tissue) * scale) for cells in tissue.cells
+        _any_in_tiles(cells, grid, tissue.cell[1] * scale, fade_distance(tissue) * scale)
+        for cells in tissue.cells
     ]
     return _any_in_gaps(np.stack(in_cells), grid, tissue.cell[0], fading)
 

@@ -23,18 +23,24 @@ from numpy.typing import NDArray
 
 from emdiffuse.core.boxes import Box, intersect, relative_to
 from emdiffuse.core.tiles import Tile, TileAxis
-from emdiffuse.models.devices import device_errors, upload
+from emdiffuse.models.devices import translate_device_errors, upload
 from emdiffuse.restoration.corrections.fades import Fades
-from emdiffuse.restoration.output.assembly import SMALLER_BATCH, Part, download, rounded, to_intensities
+from emdiffuse.restoration.output.assembly import (
+    SMALLER_BATCH_ADVICE,
+    TileValues,
+    round_to_dtype_,
+    to_intensities,
+    to_numpy,
+)
 from emdiffuse.restoration.planning.plan import Plan
-from emdiffuse.runtime.files.atomic import replaced_file
-from emdiffuse.stores.intensity import to_unit
+from emdiffuse.runtime.files.atomic import atomic_file
+from emdiffuse.stores.intensity import to_network_units
 from emdiffuse.stores.volume import Volume
 
 PackedStrip = Mapping[str, NDArray[Any]]
 
 
-class Strips:
+class StripStore:
     """The strips of a plan: one uncompressed ``.npz`` file per tile, whose checksums reveal damage."""
 
     def __init__(self, plan: Plan, volume: Volume) -> None:
@@ -51,19 +57,21 @@ class Strips:
         folders = [folder for folder in {path.parent for path in paths} if folder.exists()]
         return paths <= {file for folder in folders for file in folder.iterdir()}
 
-    def save(self, tile: Tile, part: Part, box: Box) -> None:
+    def save(self, tile: Tile, part: TileValues, box: Box) -> None:
         """Store the values of a tile within a box."""
         box = intersect(box, part.box)
-        packed = pack(self.plan, self.volume, tile, Part(box, part.values[:, *relative_to(box, part.box)]))
+        packed = pack_strip(
+            self.plan, self.volume, tile, TileValues(box, part.values[:, *relative_to(box, part.box)])
+        )
         path = self._path(tile)
-        with replaced_file(path, self.plan.require_current) as temporary, temporary.open("wb") as file:
+        with atomic_file(path, self.plan.require_current) as temporary, temporary.open("wb") as file:
             np.savez(file, allow_pickle=False, **packed)
 
-    def load(self, tile: Tile, box: Box, device: torch.device) -> Part | None:
+    def load(self, tile: Tile, box: Box, device: torch.device) -> TileValues | None:
         """Return the stored part of a tile, or None unless it can be read and covers the box."""
         try:
             with self._path(tile).open("rb") as file, np.load(file) as content:
-                part = unpack(self.plan, content, device)
+                part = unpack_strip(self.plan, content, device)
         except (OSError, EOFError, ValueError, KeyError, zipfile.BadZipFile):
             return None
         is_complete = intersect(box, part.box) == box and len(part.values) == len(self.plan.quantities)
@@ -79,8 +87,8 @@ class Strips:
 
 
 @torch.inference_mode()
-@device_errors(SMALLER_BATCH)
-def pack(plan: Plan, volume: Volume, tile: Tile, part: Part) -> PackedStrip:
+@translate_device_errors(SMALLER_BATCH_ADVICE)
+def pack_strip(plan: Plan, volume: Volume, tile: Tile, part: TileValues) -> PackedStrip:
     """Return the arrays that represent a part of a tile; `volume` is the plan's input."""
     box, values = part
     dtype = volume.array.dtype
@@ -93,22 +101,22 @@ def pack(plan: Plan, volume: Volume, tile: Tile, part: Part) -> PackedStrip:
         packed["mixed"] = np.packbits(mixed)
         packed["exact"] = restored.flatten(1).index_select(1, pixels).cpu().numpy()
         scaling = plan.intensity.at(range(box[0].start, box[0].stop))
-        packed["rounded"] = download(rounded(to_intensities(restored, scaling), dtype), dtype)
+        packed["rounded"] = to_numpy(round_to_dtype_(to_intensities(restored, scaling), dtype), dtype)
     return packed | {"values": values.contiguous().cpu().numpy()}
 
 
-@device_errors(SMALLER_BATCH)
-def unpack(plan: Plan, packed: PackedStrip, device: torch.device) -> Part:
+@translate_device_errors(SMALLER_BATCH_ADVICE)
+def unpack_strip(plan: Plan, packed: PackedStrip, device: torch.device) -> TileValues:
     """Return a part that is assembled to the same voxels as the one that was packed."""
     values = packed["values"]
     corner = packed["corner"].tolist()
     box = tuple(slice(start, start + n) for start, n in zip(corner, values.shape[1:], strict=True))
     if "rounded" in packed:
-        restored = to_unit(packed["rounded"], plan.intensity.at(range(box[0].start, box[0].stop)))
+        restored = to_network_units(packed["rounded"], plan.intensity.at(range(box[0].start, box[0].stop)))
         pixels = np.flatnonzero(np.unpackbits(packed["mixed"]))
         restored.reshape(len(restored), -1)[:, pixels] = packed["exact"]
         values = np.concatenate([restored[None], values]) if len(values) else restored[None]
-    return Part(box, upload(values, device))
+    return TileValues(box, upload(values, device))
 
 
 def _blended_mask(plan: Plan, volume: Volume, tile: Tile, box: Box) -> NDArray[np.bool_]:

@@ -10,13 +10,13 @@ from statistics import median
 
 from emdiffuse.imaging.noise import directional_noise_ratios, median_haar_noise_ratio
 from emdiffuse.imaging.resampling import enlarge
-from emdiffuse.models.description import Description
+from emdiffuse.models.description import ModelDescription
 from emdiffuse.restoration.planning.probes import spread_windows
 from emdiffuse.runtime.progress import logger
 from emdiffuse.stores.volume import Volume
 
 
-def warn_if_noisy(volume: Volume, description: Description, slices: Sequence[int]) -> None:
+def warn_if_noisy(volume: Volume, description: ModelDescription, slices: Sequence[int]) -> None:
     """Warn if the noise of these slices differs greatly from that of a model's training data."""
     if description.noise is None and description.input_noise is None:
         return
@@ -24,7 +24,7 @@ def warn_if_noisy(volume: Volume, description: Description, slices: Sequence[int
         logger.warning("%s: %s", volume.path, warning)
 
 
-def unfamiliar_noise(volume: Volume, description: Description, slices: Sequence[int]) -> str | None:
+def unfamiliar_noise(volume: Volume, description: ModelDescription, slices: Sequence[int]) -> str | None:
     """Describe how the noise of these slices differs from that of a model's training data, if it does."""
     images = [window.read(volume) for window in spread_windows(volume, slices, side=256, count=3)]
     ratios = directional_noise_ratios(enlarge(image, description.scale) for image in images)

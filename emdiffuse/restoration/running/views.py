@@ -13,13 +13,13 @@ import torch
 from torch import Tensor
 
 from emdiffuse.core.batch import Batch
-from emdiffuse.models.inference import WhiteNoise
+from emdiffuse.models.inference import SampleNoiseSource
 
-Restore = Callable[[Batch, WhiteNoise], tuple[Tensor, Tensor]]
+RestoreFunction = Callable[[Batch, SampleNoiseSource], tuple[Tensor, Tensor]]
 """Returns the restored slices of a batch and their standard deviation, each (N, D, H, W)."""
 
 
-class View(NamedTuple):
+class NetworkView(NamedTuple):
     """Whether a network sees a tile with inverted contrast, and whether it sees it transposed."""
 
     inverted: bool = False
@@ -33,13 +33,13 @@ class View(NamedTuple):
         """Convert maps (..., y, x), such as deviations, to this view or back; they are never inverted."""
         return values.mT.contiguous() if self.transposed else values
 
-    def convert_noise(self, white_noise: WhiteNoise) -> WhiteNoise:
+    def convert_noise(self, white_noise: SampleNoiseSource) -> SampleNoiseSource:
         """Return noise that stays with its voxels in this view."""
         return lambda sample, step: self.convert_map(white_noise(sample, step))
 
 
 def restore_in_views(
-    restore: Restore, batch: Batch, white_noise: WhiteNoise, views: Sequence[View]
+    restore: RestoreFunction, batch: Batch, white_noise: SampleNoiseSource, views: Sequence[NetworkView]
 ) -> tuple[Tensor, Tensor]:
     """Restore a batch whose tiles each have a view.
 

@@ -21,23 +21,23 @@ from pathlib import Path
 import numpy as np
 
 from emdiffuse.core.tiles import Tile
-from emdiffuse.models.description import model_link, read_description
+from emdiffuse.models.description import model_provenance, read_description
 from emdiffuse.models.devices import resolve_device
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.restoration.compat.begun import has_tile_store
 from emdiffuse.restoration.compat.tile_store import TileStore
-from emdiffuse.restoration.output.assembly import Part
+from emdiffuse.restoration.output.assembly import TileValues
 from emdiffuse.restoration.planning.plan import Plan, open_input
 from emdiffuse.restoration.running.engine import Engine
-from emdiffuse.restoration.running.regions import Region
-from emdiffuse.restoration.running.shards import Index, Shards, owners_of, region_of
+from emdiffuse.restoration.running.regions import ShardRegion
+from emdiffuse.restoration.running.shards import Index, OutputShards, assign_workers, region_index
 from emdiffuse.restoration.running.skipping import needed_tiles
-from emdiffuse.restoration.running.strips import Strips
+from emdiffuse.restoration.running.strips import StripStore
 from emdiffuse.restoration.running.unfamiliar_noise import warn_if_noisy
 from emdiffuse.runtime.errors import StoreError
-from emdiffuse.runtime.helpers import Advance, Helper
+from emdiffuse.runtime.helpers import HelperProcess, ProgressCallback
 from emdiffuse.runtime.progress import Progress, logger
-from emdiffuse.runtime.threads import ahead, background_writer
+from emdiffuse.runtime.threads import background_writer, prefetch
 from emdiffuse.stores.volume import Volume
 
 MIN_SHARDS_PER_WORKER = 2
@@ -53,7 +53,7 @@ def restore(
     batch: int | None = None,
     compilation: str | None = None,
     precision: str = "auto",
-    reuse: Mapping[Tile, Part] | None = None,
+    reuse: Mapping[Tile, TileValues] | None = None,
     done: Path | None = None,
     processes: int = 1,
 ) -> None:
@@ -68,8 +68,11 @@ def restore(
     * processes: maximum number of processes per NVIDIA GPU.
     """
     volume = open_input(plan)
-    for folder, provenance in ((plan.model, plan.restored_by.inputs[1]), (plan.denoiser, plan.denoiser_link)):
-        if provenance and model_link(str(folder)).hash != provenance.hash:
+    for folder, provenance in (
+        (plan.model, plan.restored_by.inputs[1]),
+        (plan.denoiser, plan.denoiser_provenance),
+    ):
+        if provenance and model_provenance(str(folder)).hash != provenance.hash:
             raise StoreError(f"{folder}: changed since the plan was made; run the stage `plan` again")
     if worker == 1 and not plan.facts.denoising:
         warn_if_noisy(volume, read_description(plan.model), range(plan.slices))
@@ -90,8 +93,8 @@ def _write_regions(
     plan: Plan,
     engine: Engine,
     progress_units: Mapping[Index, float],
-    advance: Advance,
-    known_tiles: Mapping[Tile, Part] | None = None,
+    advance: ProgressCallback,
+    known_tiles: Mapping[Tile, TileValues] | None = None,
     volume: Volume | None = None,
 ) -> None:
     """Write shards, region by region.
@@ -101,15 +104,15 @@ def _write_regions(
     * known_tiles: tiles that are already computed.
     """
     volume = volume or open_input(plan)
-    shards = Shards(plan)
+    shards = OutputShards(plan)
 
     def advance_region(total: float, fraction: float) -> None:
         advance(fraction * total)
 
-    groups = [list(group) for _, group in groupby(progress_units, region_of)]
+    groups = [list(group) for _, group in groupby(progress_units, region_index)]
     # a region reads its input to choose its tiles; a GPU must not wait for that
-    regions = (Region(plan, volume, shards, indices) for indices in groups)
-    with ahead(regions, 1) if len(groups) > 1 else nullcontext(regions) as prepared:
+    regions = (ShardRegion(plan, volume, shards, indices) for indices in groups)
+    with prefetch(regions, 1) if len(groups) > 1 else nullcontext(regions) as prepared:
         for indices, region in zip(groups, prepared, strict=True):
             total = sum(progress_units[index] for index in indices)
             region.restore(engine, known_tiles or {}, partial(advance_region, total))
@@ -127,11 +130,11 @@ class _Worker:
         self.number = number
         self.count = count
         self.processes = processes
-        self.shards = Shards(plan)
-        self.strips = Strips(plan, volume)
+        self.shards = OutputShards(plan)
+        self.strips = StripStore(plan, volume)
         self.label = "restoring" if count == 1 else f"restoring, worker {number} of {count}"
 
-    def run(self, known_tiles: Mapping[Tile, Part]) -> None:
+    def run(self, known_tiles: Mapping[Tile, TileValues]) -> None:
         """Restore the worker's shards; `known_tiles` tiles are reused."""
         assigned = self.shards.owned(self.number, self.count)
         all_shards = self.shards.owned(1, 1)
@@ -146,7 +149,7 @@ class _Worker:
             assigned = [index for index in all_shards if index in chosen]
         self._write_shards(assigned, known_tiles)
 
-    def _write_shards(self, assigned: Sequence[Index], known_tiles: Mapping[Tile, Part]) -> None:
+    def _write_shards(self, assigned: Sequence[Index], known_tiles: Mapping[Tile, TileValues]) -> None:
         pending = [index for index in assigned if not self.shards.written(index)]
         if not pending:
             logger.info("%s: no shard is left to write", self.label)
@@ -174,7 +177,7 @@ class _Worker:
         with tracker.bar, ExitStack() as running:
             helpers = []
             for portion in others:
-                helper = Helper(
+                helper = HelperProcess(
                     partial(_write_regions, self.plan, self.engine.copy(), portion), tracker.advance
                 )
                 helpers.append(running.enter_context(closing(helper)))
@@ -195,7 +198,7 @@ class _Worker:
         logger.info("%s: %d processes share the GPU", self.label, count)
         portions: dict[int, dict[Index, float]] = defaultdict(dict)
         for index, owner in zip(
-            progress_units, owners_of(np.array(list(progress_units.values())), count), strict=True
+            progress_units, assign_workers(np.array(list(progress_units.values())), count), strict=True
         ):
             portions[owner][index] = progress_units[index]
         return list(portions.values())

@@ -23,7 +23,7 @@ from emdiffuse.runtime.files.links import link_tree
 
 MANIFEST = ".emdiffuse"
 """File that marks a folder as written by emdiffuse, and lists its contents."""
-SLICES = "slice_*.tif"
+SLICE_PATTERN = "slice_*.tif"
 STANDARD_NODES = re.compile(
     r"\d+|restored|uncertainty|lower|upper|empty|fixed|moving|mask|condition|target|origin|positions"
 )
@@ -42,36 +42,36 @@ _CHUNK_FOLDER = re.compile(r"c|\d[\d._e+-]*")
 _SYSTEM_FILE = re.compile(r"\.DS_Store|\._.*|Thumbs\.db|desktop\.ini|\.nfs[0-9a-f]+|\.snakemake_timestamp")
 _NODE_FILES = {"zarr.json", ".zgroup", ".zarray", "info"}
 """Files that make a folder a node, that is a Zarr group, a Zarr array or a precomputed volume."""
-ADDED = ".added.json"
+ADDED_ATTRIBUTES_FILE = ".added.json"
 """File that holds a group's user attributes while the group is being rewritten."""
-KEPT = ".zarr.json.kept"
+METADATA_BACKUP = ".zarr.json.kept"
 """Backup of a group's metadata, which survives when Snakemake deletes them; see `stores.provenance`."""
-_ATTRIBUTE_FILES = (KEPT, "zarr.json", ".zattrs")
+_ATTRIBUTE_FILES = (METADATA_BACKUP, "zarr.json", ".zattrs")
 
 
-class Grid(NamedTuple):
+class ImageGrid(NamedTuple):
     """Shape, voxel size and position of an image, (z, y, x); the latter two are empty if unknown."""
 
     shape: tuple[int, ...]
     size: tuple[float, ...] = ()
     position: tuple[float, ...] = ()
 
-    def same(self, other: Grid | None) -> bool:
+    def has_same_voxels(self, other: ImageGrid | None) -> bool:
         """Return whether another grid has the same voxels, as far as both are known, and up to rounding."""
         if other is None or self.shape != other.shape:
             return False
         pairs = [*zip(self.size, other.size, strict=False), *zip(self.position, other.position, strict=False)]
         return all(abs(a - b) <= 1e-3 * min(self.size) for a, b in pairs)
 
-    def continues(self, earlier: Grid) -> bool:
+    def continues(self, earlier: ImageGrid) -> bool:
         """Return whether this grid has the voxels of an earlier one, and perhaps more slices after them."""
         if len(self.shape) != len(earlier.shape) or self.shape[0] < earlier.shape[0]:
             return False
         first_slices = self._replace(shape=(earlier.shape[0], *self.shape[1:]))
-        return first_slices.same(earlier)
+        return first_slices.has_same_voxels(earlier)
 
 
-NO_GRID = Grid(())
+NO_GRID = ImageGrid(())
 """Grid of results without images."""
 
 
@@ -79,9 +79,9 @@ def _is_node(folder: Path) -> bool:
     return any((folder / name).exists() for name in _NODE_FILES)
 
 
-def nodes(folder: Path) -> list[str]:
+def list_nodes(folder: Path) -> list[str]:
     """Return the relative paths of the groups, arrays and TIFF slices in a folder."""
-    paths = [path.name for path in folder.glob(SLICES)]
+    paths = [path.name for path in folder.glob(SLICE_PATTERN)]
     for parent, folders, names in os.walk(folder):
         if "c" in folders or ".zarray" in names:
             folders.clear()  # chunks
@@ -90,7 +90,7 @@ def nodes(folder: Path) -> list[str]:
     return paths
 
 
-def additions(folder: Path, written: Collection[str]) -> Iterator[Path]:
+def find_additions(folder: Path, written: Collection[str]) -> Iterator[Path]:
     """Yield the top-level path of each group, array, file or link that a user added to a result.
 
     `written` lists the relative paths of the nodes that emdiffuse wrote; it is empty if they were not
@@ -137,10 +137,10 @@ def _holds_chunks(relative: Path, written: Collection[str]) -> bool:
     return bool(relative.parts)
 
 
-def attributes_of(node: Path) -> dict[str, Any]:
+def read_attributes(node: Path) -> dict[str, Any]:
     """Return the attributes of a group or an array, also while it is being rewritten."""
     attributes: dict[str, Any] = {}
-    for name in (ADDED, *_ATTRIBUTE_FILES):
+    for name in (ADDED_ATTRIBUTES_FILE, *_ATTRIBUTE_FILES):
         content = json_or_empty(node / name)
         values = content if name == ".zattrs" else content.get("attributes")
         if isinstance(values, dict):
@@ -150,11 +150,11 @@ def attributes_of(node: Path) -> dict[str, Any]:
 
 def added_attributes(node: Path) -> dict[str, Any]:
     """Return the attributes of a group or array that emdiffuse did not write."""
-    return {key: value for key, value in attributes_of(node).items() if key not in RESERVED_ATTRIBUTES}
+    return {key: value for key, value in read_attributes(node).items() if key not in RESERVED_ATTRIBUTES}
 
 
 def _multiscale(image: Path) -> Any:
-    attributes = attributes_of(image)
+    attributes = read_attributes(image)
     return attributes.get("ome", attributes)["multiscales"][0]
 
 
@@ -173,7 +173,7 @@ def json_or_empty(file: Path) -> dict[str, Any]:
     return {}
 
 
-def grid_of(folder: Path) -> Grid | None:
+def read_grid(folder: Path) -> ImageGrid | None:
     """Return the grid of the images in a result; None if it has none, or is of another kind."""
     for image in (folder, folder / "restored"):
         with contextlib.suppress(LookupError, TypeError, ValueError):
@@ -183,21 +183,21 @@ def grid_of(folder: Path) -> Grid | None:
                 entry["type"]: tuple(entry[entry["type"]]) for entry in level["coordinateTransformations"]
             }
             shape = (json_or_empty(array / "zarr.json") or json_or_empty(array / ".zarray"))["shape"]
-            return Grid(tuple(shape), transforms["scale"], transforms["translation"])
+            return ImageGrid(tuple(shape), transforms["scale"], transforms["translation"])
     with contextlib.suppress(LookupError, TypeError):
         scale = json_or_empty(folder / "info")["scales"][0]
         size = tuple(scale["resolution"])
         position = tuple(offset * side for offset, side in zip(scale["voxel_offset"], size, strict=True))
-        return Grid(tuple(scale["size"][::-1]), size[::-1], position[::-1])
+        return ImageGrid(tuple(scale["size"][::-1]), size[::-1], position[::-1])
     return None
 
 
-def first_homeless(old: Path, new: Path, written: Collection[str]) -> Path | None:
+def first_incompatible_addition(old: Path, new: Path, written: Collection[str]) -> Path | None:
     """Return the first addition to the result `old` that fits no image of its replacement `new`, if any."""
-    added = list(additions(old, written))
+    added = list(find_additions(old, written))
     attributes = _attributes_by_node(old, written, added)
-    grid = grid_of(old)
-    same_grid = grid is not None and grid.same(grid_of(new))
+    grid = read_grid(old)
+    same_grid = grid is not None and grid.has_same_voxels(read_grid(new))
     for path in (*added, *(old / node / next(iter(values)) for node, values in attributes.items())):
         image = next(parent for parent in path.parents if parent == old or _is_node(parent))
         if not (same_grid and (new / image.relative_to(old)).is_dir()):
@@ -205,9 +205,9 @@ def first_homeless(old: Path, new: Path, written: Collection[str]) -> Path | Non
     return None
 
 
-def carry_over(old: Path, new: Path, written: Collection[str]) -> None:
+def copy_additions(old: Path, new: Path, written: Collection[str]) -> None:
     """Hard-link the additions of the result `old` into its finished replacement `new`."""
-    added = list(additions(old, written))
+    added = list(find_additions(old, written))
     for path in added:
         target = new / path.relative_to(old)
         target.parent.mkdir(parents=True, exist_ok=True)
@@ -220,7 +220,7 @@ def _attributes_by_node(folder: Path, written: Collection[str], added: Collectio
     """Return the attributes that users added to our own groups and arrays."""
     return {
         node: values
-        for node in ("", *(written or nodes(folder)))
+        for node in ("", *(written or list_nodes(folder)))
         if (values := added_attributes(folder / node)) and not _is_below(folder / node, added)
     }
 
@@ -229,14 +229,15 @@ def _is_below(path: Path, folders: Collection[Path]) -> bool:
     return any(path.is_relative_to(folder) for folder in folders)
 
 
-def remove_ours(folder: Path, written: Collection[str], kept: Collection[Path] = ()) -> None:
+def remove_own_files(folder: Path, written: Collection[str], kept: Collection[Path] = ()) -> None:
     """Delete what emdiffuse wrote in a folder, except for the manifest and the `kept` paths.
 
-    Additions stay. Attributes that users added are saved in `ADDED`, since their metadata files are deleted.
+    Additions stay. Attributes that users added are saved in `ADDED_ATTRIBUTES_FILE`, since their metadata
+    files are deleted.
     """
-    added = list(additions(folder, written))
+    added = list(find_additions(folder, written))
     protected = {*added, *kept}
-    attributes = {node: added_attributes(folder / node) for node in ("", *nodes(folder))}
+    attributes = {node: added_attributes(folder / node) for node in ("", *list_nodes(folder))}
 
     def remove(path: Path) -> int:
         """Delete our files at or below a path, and return their number."""
@@ -255,7 +256,9 @@ def remove_ours(folder: Path, written: Collection[str], kept: Collection[Path] =
         pass
     for node, values in attributes.items():
         if values and (folder / node).is_dir() and not _is_below(folder / node, added):
-            (folder / node / ADDED).write_text(json.dumps({"attributes": values}), encoding="utf-8")
+            (folder / node / ADDED_ATTRIBUTES_FILE).write_text(
+                json.dumps({"attributes": values}), encoding="utf-8"
+            )
 
 
 def _add_attributes(node: Path, values: dict[str, Any]) -> None:

@@ -28,42 +28,48 @@ from typing import Any
 
 from emdiffuse.runtime import system
 from emdiffuse.runtime.errors import OutputError
-from emdiffuse.runtime.files.additions import carry_over, nodes
-from emdiffuse.runtime.files.disks import full_disk
+from emdiffuse.runtime.files.additions import copy_additions, list_nodes
+from emdiffuse.runtime.files.disks import full_disk_error
 from emdiffuse.runtime.files.leftovers import remove_leftovers, temporary_name
 from emdiffuse.runtime.files.locks import lock_file
-from emdiffuse.runtime.files.manifest import Manifest, mark, seal
+from emdiffuse.runtime.files.manifest import Manifest, write_checksums, write_manifest
 from emdiffuse.runtime.files.moving import move, remove
-from emdiffuse.runtime.files.outputs import require_own_folder
-from emdiffuse.runtime.files.replacing import Successor, Tissue, make_way, may_overwrite, overwriting
+from emdiffuse.runtime.files.outputs import require_replaceable_folder
+from emdiffuse.runtime.files.replacing import (
+    Replacement,
+    TissueFootprint,
+    may_overwrite,
+    overwrite_option,
+    prepare_replacement,
+)
 from emdiffuse.runtime.status import require_latest_run
 
 GRACE_SECONDS = 0.5
 """Seconds granted to writes in progress when the process is asked to stop."""
 MAX_NAME_BYTES = 200
 """Maximum bytes of a name that will be extended; file systems allow 255."""
-NESTED = 100
+NESTED_PATH_LENGTH = 100
 """Characters that we may add to the path of a hidden folder, for the files inside it."""
 MAX_INDENTED_LENGTH = 100_000
 """Longest JSON text that is indented, in characters; indenting triples long chains of provenance."""
-Check = Callable[[], object] | None
+WriteCheck = Callable[[], object] | None
 
 
-def write_atomically(path: Path, text: str, check: Check = None) -> None:
+def write_atomically(path: Path, text: str, check: WriteCheck = None) -> None:
     """Write a text file atomically: readers see the complete new or the old version."""
     write_bytes(path, text.encode(errors="backslashreplace"), check)  # its paths need not be UTF-8
 
 
-def write_bytes(path: Path, content: bytes, check: Check = None) -> None:
+def write_bytes(path: Path, content: bytes, check: WriteCheck = None) -> None:
     """Write a binary file atomically, and wait until it has reached the disk."""
-    with replaced_file(path, check) as temporary, temporary.open("wb") as file:
+    with atomic_file(path, check) as temporary, temporary.open("wb") as file:
         file.write(content)
         file.flush()
         os.fsync(file.fileno())
 
 
 @contextlib.contextmanager
-def replaced_file(path: Path, check: Check = None) -> Iterator[Path]:
+def atomic_file(path: Path, check: WriteCheck = None) -> Iterator[Path]:
     """Yield a file beside `path` to write to; it replaces `path` if the body and the check succeed."""
     if not path.name:
         raise OutputError(f"'{path}': this is a folder; give the name of a file")
@@ -84,7 +90,7 @@ def replaced_file(path: Path, check: Check = None) -> Iterator[Path]:
 
 
 @contextlib.contextmanager
-def scratch(path: Path) -> Iterator[Path]:
+def scratch_folder(path: Path) -> Iterator[Path]:
     """Yield an empty folder beside `path` to work in, which is removed at the end, even on failure.
 
     Every process works in its own folder, so that processes do not interfere.
@@ -109,7 +115,7 @@ def _temporary_sibling(path: Path) -> Iterator[Path]:
         try:
             yield temporary
         except Exception as error:  # libraries report a full disk in their own words
-            if disk_error := full_disk(path, error):
+            if disk_error := full_disk_error(path, error):
                 raise disk_error from error
             if isinstance(error, OSError) and error.filename == str(temporary):
                 error.filename = str(path)  # which the user knows
@@ -129,7 +135,7 @@ def _discard(path: Path) -> None:
             raise
 
 
-def short(name: str) -> str:
+def safe_name(name: str) -> str:
     """Return the name, or its hash if it is too long for a suffix or unsafe to pass to libraries."""
     encoded = os.fsencode(name)
     safe = name.isprintable() and len(encoded) <= MAX_NAME_BYTES  # excludes bytes that are not UTF-8
@@ -138,26 +144,26 @@ def short(name: str) -> str:
 
 def hidden_name(path: Path) -> str:
     """Return the base name for the hidden files of a path; a short hash where path lengths are limited."""
-    if system.is_too_long(path, 2 * NESTED):  # a work folder may lie in a scratch folder
+    if system.is_path_too_long(path, 2 * NESTED_PATH_LENGTH):  # a work folder may lie in a scratch folder
         return hashlib.sha256(os.fsencode(path.name)).hexdigest()[:8]
-    return short(path.name)
+    return safe_name(path.name)
 
 
 @contextlib.contextmanager
-def replaced(path: Path, inputs: Iterable[Path | str] = ()) -> Iterator[Path]:
+def atomic_folder(path: Path, inputs: Iterable[Path | str] = ()) -> Iterator[Path]:
     """Yield a temporary folder in which to build a store; it replaces `path` if the block succeeds.
 
     A symbolic link is followed. Raises `OutputError`, leaving `path` unchanged, if it may not be replaced.
     """
-    require_own_folder(path, inputs)
+    require_replaceable_folder(path, inputs)
     path = path.resolve()
-    with scratch(path) as partial:
-        mark(partial)
+    with scratch_folder(path) as partial:
+        write_manifest(partial)
         yield partial
         swap_in(partial, path)
 
 
-def swap_in(partial: Path, path: Path, sealed: bool = False, tissue: Tissue | None = None) -> None:
+def swap_in(partial: Path, path: Path, sealed: bool = False, tissue: TissueFootprint | None = None) -> None:
     """Move a folder to `path` atomically, even while other processes do the same.
 
     The old folder ends up at `partial`, for the caller to remove. User additions are carried over. A folder
@@ -168,22 +174,22 @@ def swap_in(partial: Path, path: Path, sealed: bool = False, tissue: Tissue | No
     * tissue: where the new voxels lie in the raw data.
     """
     if sealed:
-        seal(partial)
+        write_checksums(partial)
     elif partial.exists():
-        mark(partial, nodes(partial))
+        write_manifest(partial, list_nodes(partial))
     path.parent.mkdir(parents=True, exist_ok=True)
     name = hidden_name(path)
     previous = path.with_name(f".{name}.previous")
     with lock_file(path.with_name(f".{name}.lock-00000000"), "writing", wait=True):
         require_latest_run()
         if previous.exists():  # left by a process that was killed during the exchange
-            with overwriting(is_allowed=True):
-                require_own_folder(previous)
+            with overwrite_option(is_allowed=True):
+                require_replaceable_folder(previous)
             if not path.exists():
                 move(previous, path)
             remove(previous)
-        successor = Successor(is_folder=True, tissue=tissue, finished=partial)
-        make_way(path, successor)
+        successor = Replacement(is_folder=True, tissue=tissue, finished=partial)
+        prepare_replacement(path, successor)
         if not path.exists():
             try:
                 move(partial, path)
@@ -191,10 +197,10 @@ def swap_in(partial: Path, path: Path, sealed: bool = False, tissue: Tissue | No
             except OSError as error:  # without locks, another process may be faster
                 if error.errno not in (errno.ENOTEMPTY, errno.EEXIST):
                     raise
-            make_way(path, successor)
+            prepare_replacement(path, successor)
         if not may_overwrite():
-            carry_over(path, partial, Manifest(path).nodes)
-        if not system.exchange(partial, path):
+            copy_additions(path, partial, Manifest(path).nodes)
+        if not system.exchange_paths(partial, path):
             _exchange_in_steps(partial, path, previous)
 
 
@@ -209,27 +215,27 @@ def _exchange_in_steps(partial: Path, path: Path, previous: Path) -> None:
     move(previous, partial, output=path)
 
 
-def finite(values: Any) -> Any:
+def replace_non_finite(values: Any) -> Any:
     """Return nested values with None in place of every number that is not finite."""
     if isinstance(values, dict):
-        return {key: finite(value) for key, value in values.items()}
+        return {key: replace_non_finite(value) for key, value in values.items()}
     if isinstance(values, list | tuple):
-        return [finite(value) for value in values]
+        return [replace_non_finite(value) for value in values]
     return None if isinstance(values, float) and not math.isfinite(values) else values
 
 
 def as_json(values: Any) -> str:
     """Return values as JSON text, which is indented unless it is too long for anyone to read."""
-    values = finite(values)
+    values = replace_non_finite(values)
     text = json.dumps(values, separators=(",", ":"), allow_nan=False)
     return text if len(text) > MAX_INDENTED_LENGTH else json.dumps(values, indent=2)
 
 
 def as_json_line(values: Any) -> str:
     """Return values as one line of JSON, with a line break at its end."""
-    return json.dumps(finite(values), allow_nan=False) + "\n"
+    return json.dumps(replace_non_finite(values), allow_nan=False) + "\n"
 
 
-def write_json(path: Path, values: Any, check: Check = None) -> None:
+def write_json(path: Path, values: Any, check: WriteCheck = None) -> None:
     """Write values as a JSON file, atomically."""
     write_atomically(path, as_json(values), check)

@@ -12,14 +12,14 @@ from pathlib import Path
 from emdiffuse.runtime import system
 from emdiffuse.runtime.errors import AccessError, EmdiffuseError
 
-FULL = (errno.ENOSPC, errno.EDQUOT)
+DISK_FULL_ERRNOS = (errno.ENOSPC, errno.EDQUOT)
 MIN_FREE_BYTES = 2**20
 """A disk with fewer free bytes is full."""
 TEMPORARY_NAME_LENGTH = 60
 """Characters that a temporary file may add to the path which an error names."""
-LONG_PATH = (
-    f"its path is too long for Windows, which allows {system.MAX_PATH} characters, including those of hidden "
-    "work folders; choose a folder with a shorter path, or enable long paths in Windows"
+LONG_PATH_MESSAGE = (
+    f"its path is too long for Windows, which allows {system.MAX_PATH_LENGTH} characters, including those of "
+    "hidden work folders; choose a folder with a shorter path, or enable long paths in Windows"
 )
 _REMEDIES = {
     errno.EMFILE: "allow more open files (`ulimit -n`)",
@@ -50,12 +50,12 @@ def describe_failure(path: Path | str, action: str, code: int, message: str = ""
     * message: the cause to report if the errno is unknown.
     """
     cause = os.strerror(code) if code else message or "the cause is unknown"
-    if code in FULL:
+    if code in DISK_FULL_ERRNOS:
         file = Path(path).absolute()  # which need not exist
         mount = next((folder for folder in (file, *file.parents) if os.path.ismount(folder)), file.anchor)
         return f"{path}: cannot be {action}: the disk at {mount} is full; free space there and start again"
-    if code in (errno.ENOENT, errno.EINVAL) and system.is_too_long(path, TEMPORARY_NAME_LENGTH):
-        return f"{path}: cannot be {action}: {LONG_PATH}"
+    if code in (errno.ENOENT, errno.EINVAL) and system.is_path_too_long(path, TEMPORARY_NAME_LENGTH):
+        return f"{path}: cannot be {action}: {LONG_PATH_MESSAGE}"
     remedy = _REMEDIES.get(code, "check the disk")
     reassurance = "; nothing was deleted" if action == "read" else ""
     return f"{path}: cannot be {action}: {cause}{reassurance}; {remedy}, and start again"
@@ -77,10 +77,10 @@ def as_user_error(error: BaseException) -> EmdiffuseError | None:
             f"{error.object!r}: this name is not valid text (UTF-8), which libraries need; rename it"
         )
     if isinstance(error, OSError) and error.errno is not None:
-        has_remedy = error.errno in (*_REMEDIES, *FULL) and error.errno != errno.EINVAL
+        has_remedy = error.errno in (*_REMEDIES, *DISK_FULL_ERRNOS) and error.errno != errno.EINVAL
         if has_remedy or error.filename is not None:
             path = os.fsdecode(error.filename) if isinstance(error.filename, str | bytes) else "a file"
-            action = "written" if error.errno in (*FULL, errno.EROFS, errno.EEXIST) else "used"
+            action = "written" if error.errno in (*DISK_FULL_ERRNOS, errno.EROFS, errno.EEXIST) else "used"
             return AccessError(describe_failure(path, action, error.errno))
     return None
 
@@ -99,12 +99,16 @@ def is_io_error(error: BaseException | None) -> bool:
     )
 
 
-def full_disk(path: Path, error: BaseException) -> AccessError | None:
+def full_disk_error(path: Path, error: BaseException) -> AccessError | None:
     """Return an `AccessError` if a full disk caused the error, however the library reported it."""
     match = re.search(r"os error (\d+)", str(error))
-    code = system.errno_of(int(match[1])) if match else getattr(error, "errno", None) or 0
-    if code in FULL or (not isinstance(error, EmdiffuseError) and _free_bytes(path) < MIN_FREE_BYTES):
-        return AccessError(describe_failure(path, "written", code if code in FULL else errno.ENOSPC))
+    code = system.system_errno(int(match[1])) if match else getattr(error, "errno", None) or 0
+    if code in DISK_FULL_ERRNOS or (
+        not isinstance(error, EmdiffuseError) and _free_bytes(path) < MIN_FREE_BYTES
+    ):
+        return AccessError(
+            describe_failure(path, "written", code if code in DISK_FULL_ERRNOS else errno.ENOSPC)
+        )
     return None
 
 

@@ -12,12 +12,12 @@ from pathlib import Path
 from typing import Any
 
 PROGRAM = "emdiffuse"
-IMAGE_HISTORY = 37395
+IMAGE_HISTORY_TAG = 37395
 """The TIFF tag ImageHistory, which lists what has been done to an image."""
-TIFF = (".tif", ".tiff", ".btf", ".tf8")
-MRC = (".mrc", ".rec", ".map", ".st")
-HDF5 = (".h5", ".hdf5", ".hdf")
-METHODS = re.compile(r'; methods: ([^;"]*)')
+TIFF_SUFFIXES = (".tif", ".tiff", ".btf", ".tf8")
+MRC_SUFFIXES = (".mrc", ".rec", ".map", ".st")
+HDF5_SUFFIXES = (".h5", ".hdf5", ".hdf")
+METHODS_PATTERN = re.compile(r'; methods: ([^;"]*)')
 """The entry of a history that holds a paragraph for a methods section."""
 MRC_LABELS = slice(224, 1024)
 """The bytes of text in the header of an MRC file."""
@@ -34,7 +34,7 @@ SLICES_HEADING = (
     "slice,file,tissue,brightness,contrast,noise,sharpness,damage,match,shift,move,"
     "finding,action,result_slice"
 )
-HEADINGS = (
+CSV_HEADINGS = (
     _MEASURE_COLUMNS,
     _SCORE_COLUMNS,
     REPORT_HEADING,
@@ -47,12 +47,12 @@ HEADINGS = (
 def embedded_text(file: Path) -> str | None:
     """Return what emdiffuse recorded in a file, which may be nothing; None if another program wrote it."""
     try:
-        return _READERS[true_suffix(file)](file) if file.is_file() else None
+        return _READERS[detect_suffix(file)](file) if file.is_file() else None
     except Exception:  # a file that no reader can parse is not ours
         return None
 
 
-def true_suffix(file: Path) -> str:
+def detect_suffix(file: Path) -> str:
     """Return the usual suffix of the format that a file's first bytes show, or else its lowercase suffix."""
     header = _read_header(file)
     matching = (suffix for suffix, signature in SIGNATURES.items() if signature.match(header))
@@ -64,7 +64,7 @@ def _tiff_text(file: Path) -> str | None:
 
     with tifffile.TiffFile(file) as tif:
         page = tif.pages.first
-        return str(page.tags.valueof(IMAGE_HISTORY, "")) if page.software == PROGRAM else None
+        return str(page.tags.valueof(IMAGE_HISTORY_TAG, "")) if page.software == PROGRAM else None
 
 
 def _png_text(file: Path) -> str | None:
@@ -80,7 +80,7 @@ def _mrc_text(file: Path) -> str | None:
     labels = header[MRC_LABELS].strip("\0 ")
     if f"{PROGRAM}: " not in labels:
         return None
-    methods = METHODS.match(header, MRC_LABELS.stop)
+    methods = METHODS_PATTERN.match(header, MRC_LABELS.stop)
     return labels + methods[0] if methods else labels
 
 
@@ -116,7 +116,7 @@ def _zip_text(file: Path) -> str | None:
         return "" if archive.comment.partition(b" ")[0] == PROGRAM.encode() else None
 
 
-def _text(pattern: str, file: Path) -> str | None:
+def _match_header(pattern: str, file: Path) -> str | None:
     """Return "" if the start of a text file matches a pattern, which marks it as ours; otherwise None."""
     return "" if re.search(pattern, _read_header(file)) else None
 
@@ -127,14 +127,14 @@ def _read_header(file: Path) -> str:
 
 
 _READERS: dict[str, Callable[[Path], str | None]] = {
-    **dict.fromkeys(TIFF, _tiff_text),
-    **dict.fromkeys(MRC, _mrc_text),
-    **dict.fromkeys(HDF5, _hdf5_text),
+    **dict.fromkeys(TIFF_SUFFIXES, _tiff_text),
+    **dict.fromkeys(MRC_SUFFIXES, _mrc_text),
+    **dict.fromkeys(HDF5_SUFFIXES, _hdf5_text),
     **dict.fromkeys((".zip", ".pt2"), _zip_text),
     ".png": _png_text,
     ".json": _json_text,
     ".safetensors": _safetensors_text,
-    ".md": partial(_text, f"library_name: {PROGRAM}\r?\n"),  # the header of a model card
-    ".html": partial(_text, f'<meta name="generator" content="{PROGRAM}">'),
-    ".csv": partial(_text, f"^({'|'.join(HEADINGS)})\r?\n"),
+    ".md": partial(_match_header, f"library_name: {PROGRAM}\r?\n"),  # the header of a model card
+    ".html": partial(_match_header, f'<meta name="generator" content="{PROGRAM}">'),
+    ".csv": partial(_match_header, f"^({'|'.join(CSV_HEADINGS)})\r?\n"),
 }

@@ -5,10 +5,10 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any
 
-from emdiffuse.runtime.files.additions import Grid
-from emdiffuse.runtime.files.embedded import HDF5, true_suffix
+from emdiffuse.runtime.files.additions import ImageGrid
+from emdiffuse.runtime.files.embedded import HDF5_SUFFIXES, detect_suffix
 
-DATASET = "raw"
+RAW_DATASET = "raw"
 DATASET_ATTRIBUTES = {"axistags", "description", "element_size_um", "resolution", "offset", "display_range"}
 DATASET_ATTRIBUTES |= {"DIMENSION_LABELS", "DIMENSION_LIST", "placement"}
 """Attributes of the dataset that emdiffuse or HDF5 writes."""
@@ -17,7 +17,7 @@ FILE_ATTRIBUTES = {"program", "manifest"}
 
 def is_hdf5(path: Path) -> bool:
     """Return whether a path is an HDF5 file, whatever its name."""
-    return path.is_file() and true_suffix(path) in HDF5
+    return path.is_file() and detect_suffix(path) in HDF5_SUFFIXES
 
 
 def is_being_written(path: Path) -> bool:
@@ -35,15 +35,15 @@ def is_being_written(path: Path) -> bool:
 
 def added_names(file: Any) -> list[str]:
     """Return the names of the data sets, groups and attributes (``@``) that users added to an open file."""
-    attributes = file[DATASET].attrs if DATASET in file else ()
+    attributes = file[RAW_DATASET].attrs if RAW_DATASET in file else ()
     return [
-        *(name for name in file if name != DATASET),
+        *(name for name in file if name != RAW_DATASET),
         *(f"@{key}" for key in file.attrs if key not in FILE_ATTRIBUTES),
-        *(f"{DATASET}@{key}" for key in attributes if key not in DATASET_ATTRIBUTES),
+        *(f"{RAW_DATASET}@{key}" for key in attributes if key not in DATASET_ATTRIBUTES),
     ]
 
 
-def additions_of(path: Path) -> list[Path]:
+def find_additions(path: Path) -> list[Path]:
     """Return what users added to a file, as paths below it."""
     import h5py
 
@@ -51,32 +51,34 @@ def additions_of(path: Path) -> list[Path]:
         return [path / name for name in added_names(file)]
 
 
-def grid_of(path: Path) -> Grid | None:
+def read_grid(path: Path) -> ImageGrid | None:
     """Return the grid of the image in a file; None if it has none, or has another format."""
     import h5py
 
     if not is_hdf5(path):
         return None
     with h5py.File(path) as file:
-        data = file.get(DATASET)
+        data = file.get(RAW_DATASET)
         if not isinstance(data, h5py.Dataset):
             return None
-        return Grid(data.shape, data.attrs.get("resolution", (1, 1, 1)), data.attrs.get("offset", (0, 0, 0)))
+        return ImageGrid(
+            data.shape, data.attrs.get("resolution", (1, 1, 1)), data.attrs.get("offset", (0, 0, 0))
+        )
 
 
-def carry_over(old: Path, new: Path) -> None:
+def copy_additions(old: Path, new: Path) -> None:
     """Copy users' additions into the file that replaces theirs."""
     import h5py
 
-    if not additions_of(old):
+    if not find_additions(old):
         return
     with h5py.File(old) as old_file, h5py.File(new, "a") as new_file:
-        for name in set(old_file) - {DATASET}:
+        for name in set(old_file) - {RAW_DATASET}:
             link = old_file.get(name, getlink=True)
             if isinstance(link, h5py.HardLink):
                 old_file.copy(name, new_file)
             else:
                 new_file[name] = link
-        for node, reserved in (("/", FILE_ATTRIBUTES), (DATASET, DATASET_ATTRIBUTES)):
+        for node, reserved in (("/", FILE_ATTRIBUTES), (RAW_DATASET, DATASET_ATTRIBUTES)):
             for key in set(old_file[node].attrs) - reserved:
                 new_file[node].attrs[key] = old_file[node].attrs[key]

@@ -10,10 +10,10 @@ from functools import cache
 from pathlib import Path
 
 from emdiffuse.runtime.errors import OutputError
-from emdiffuse.runtime.paths import absolute
+from emdiffuse.runtime.paths import make_absolute
 
 
-def require_apart(output: Path, inputs: Iterable[Path | str]) -> None:
+def require_not_an_input(output: Path, inputs: Iterable[Path | str]) -> None:
     """Raise `OutputError` if the output is an input, contains one, or lies inside one. URLs are ignored."""
     file_id = cache(_file_id)  # thousands of inputs may share their folders
     output_id = file_id(output)
@@ -43,5 +43,5 @@ def _file_id(path: Path) -> Hashable:
 
 def _parents(path: Path) -> Iterator[Path]:
     """Yield the parent folders of a path, both as written and with links resolved."""
-    yield from absolute(path).parents
+    yield from make_absolute(path).parents
     yield from path.resolve().parents

@@ -22,7 +22,7 @@ from emdiffuse.runtime.files.moving import remove
 
 ABANDONED_SECONDS = 7 * 24 * 3600
 """Age at which a temporary file of another machine is removed; its process cannot be asked."""
-TEMPORARY = ".*.partial-*"
+TEMPORARY_PATTERN = ".*.partial-*"
 """Pattern that matches the names of all temporary files and folders."""
 _tokens_in_use: set[str] = set()
 
@@ -30,7 +30,7 @@ _tokens_in_use: set[str] = set()
 @contextlib.contextmanager
 def temporary_name(name: str) -> Iterator[str]:
     """Yield a new name for a temporary version of a file, which counts as in use within the block."""
-    token = f"{_machine()}{secrets.token_hex(3)}{os.getpid():x}"
+    token = f"{_machine_id()}{secrets.token_hex(3)}{os.getpid():x}"
     _tokens_in_use.add(token)
     try:
         yield f".{name}.partial-{token}"
@@ -54,7 +54,7 @@ def remove_leftovers(folder: Path, name: str | None = None) -> None:
 
 
 @cache
-def _machine() -> str:
+def _machine_id() -> str:
     """Return six digits that identify the machine, or the container if that numbers its own processes."""
     name = platform.node()
     with contextlib.suppress(OSError):
@@ -66,7 +66,7 @@ def _writer_has_ended(token: str) -> bool:
     """Return whether the writer that a token names is known to have ended."""
     machine = token[:6]
     hex_pid = token[12:]
-    if machine != _machine() or not hex_pid:
+    if machine != _machine_id() or not hex_pid:
         return False
     if int(hex_pid, 16) == os.getpid():
         return token not in _tokens_in_use

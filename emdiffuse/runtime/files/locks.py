@@ -17,11 +17,11 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import IO, Any
 
-from emdiffuse.runtime.files.moving import retrying
+from emdiffuse.runtime.files.moving import retry_while_denied
 from emdiffuse.runtime.system import lock_descriptor
 
-UNSUPPORTED = (errno.ENOLCK, errno.ENOSYS, errno.EOPNOTSUPP, errno.ENOTSUP, errno.EINVAL)
-_warned: set[str] = set()
+LOCKS_UNSUPPORTED = (errno.ENOLCK, errno.ENOSYS, errno.EOPNOTSUPP, errno.ENOTSUP, errno.EINVAL)
+_warned_purposes: set[str] = set()
 logger = logging.getLogger(__name__)
 
 
@@ -33,10 +33,10 @@ def lock(file: IO[Any], purpose: str, wait: bool = False) -> bool:
     try:
         lock_descriptor(file.fileno(), wait)
     except OSError as error:
-        if error.errno not in UNSUPPORTED:
+        if error.errno not in LOCKS_UNSUPPORTED:
             raise
-        if purpose not in _warned:
-            _warned.add(purpose)
+        if purpose not in _warned_purposes:
+            _warned_purposes.add(purpose)
             logger.warning(
                 "this file system has no locks (%s), so jobs that run at once may repeat work (%s)",
                 error.strerror,
@@ -50,7 +50,9 @@ def lock(file: IO[Any], purpose: str, wait: bool = False) -> bool:
 def lock_file(path: Path, purpose: str, wait: bool = False) -> Iterator[bool]:
     """Create a file, `lock` it, and remove it at the end; yield whether the file system has locks."""
     while True:
-        with retrying(lambda: path.open("ab")) as file:  # Windows denies access to a file being deleted
+        with retry_while_denied(
+            lambda: path.open("ab")
+        ) as file:  # Windows denies access to a file being deleted
             locked = lock(file, purpose, wait=wait)
             if locked and not _is_still_at_path(file, path):  # the previous holder has removed it
                 continue

@@ -4,8 +4,8 @@ Conventions
 -----------
 * A file carries its manifest in its metadata, so that it can be moved and sent alone: the name of the
   program, a checksum, and its history, which begins with what it was made from (`writers.stamps`). A writer
-  puts `UNSEALED` before the history, and `seal` fills it in. The checksum covers every other byte, except in
-  HDF5, where users may add to the file.
+  puts `CHECKSUM_PLACEHOLDER` before the history, and `write_checksums` fills it in. The checksum covers every
+  other byte, except in HDF5, where users may add to the file.
 * A folder has the file `MANIFEST` from the start. Once the folder is finished, each line after the first
   names a group or an array, or else a file and, after a tab, its checksum. Files of Zarr's metadata have
   none, because users add attributes to them.
@@ -30,38 +30,38 @@ from typing import Any, TypeVar
 import xxhash
 
 from emdiffuse.runtime.files.additions import (
-    KEPT,
     MANIFEST,
-    SLICES,
-    additions,
-    attributes_of,
+    METADATA_BACKUP,
+    SLICE_PATTERN,
+    find_additions,
     image_metadata,
     json_or_empty,
-    nodes,
+    list_nodes,
+    read_attributes,
 )
-from emdiffuse.runtime.files.embedded import HDF5, METHODS, embedded_text, true_suffix
-from emdiffuse.runtime.files.shards import METADATA, first_missing, lost_files
-from emdiffuse.runtime.files.truncation import is_cut_short
-from emdiffuse.runtime.paths import absolute
+from emdiffuse.runtime.files.embedded import HDF5_SUFFIXES, METHODS_PATTERN, detect_suffix, embedded_text
+from emdiffuse.runtime.files.shards import ZARR_METADATA, first_lost_file, lost_files
+from emdiffuse.runtime.files.truncation import is_truncated
+from emdiffuse.runtime.paths import make_absolute
 from emdiffuse.runtime.progress import progress
-from emdiffuse.runtime.threads import in_order, thread_count
+from emdiffuse.runtime.threads import map_in_order, thread_count
 
 MANIFEST_HEADING = (
     "This folder was made by emdiffuse. When it is made again, the following is replaced; what you added "
     "stays, or nothing is replaced."
 )
 NO_CHECKSUM = "0" * 16
-UNSEALED = f"checksum:{NO_CHECKSUM}; "
+CHECKSUM_PLACEHOLDER = f"checksum:{NO_CHECKSUM}; "
 _CHECKSUM = re.compile("checksum:([0-9a-f]{16}); ?")
 CRC_BYTES = 4
 """Length of the CRC that follows the checksum in a PNG, and depends on it."""
-BLOCK = 2**24
+READ_BLOCK_BYTES = 2**24
 """Bytes that are read at once."""
 MAX_READERS = 4
 """Threads that read a file for its checksum; one thread can hash what they read."""
 MAX_PARTS_WITHOUT_PROGRESS = 64
 """Number of blocks or files up to which no progress is shown."""
-JSON_FILES = (METADATA, ".zattrs", ".zarray", ".zgroup", "info")
+JSON_FILES = (ZARR_METADATA, ".zattrs", ".zarray", ".zgroup", "info")
 Part = TypeVar("Part")
 
 
@@ -75,7 +75,7 @@ class Manifest:
     def is_ours(self) -> bool:
         """Whether emdiffuse wrote it, even if it was edited since."""
         if self.path.is_dir():  # a purge of old files may leave only the newer of the two
-            return (self.path / MANIFEST).is_file() or (self.path / KEPT).is_file()
+            return (self.path / MANIFEST).is_file() or (self.path / METADATA_BACKUP).is_file()
         return self._text is not None
 
     @property
@@ -83,7 +83,7 @@ class Manifest:
         """The part of its metadata that says how it was made."""
         if not self.path.is_dir():
             return _CHECKSUM.sub("", self._text or "")
-        if first_slice := min(self.path.glob(SLICES), default=None):
+        if first_slice := min(self.path.glob(SLICE_PATTERN), default=None):
             return Manifest(first_slice).history
         with suppress(OSError, ValueError):
             files = (self.path / name for name in ("zarr.json", ".zattrs", "info"))
@@ -93,27 +93,27 @@ class Manifest:
     @property
     def description(self) -> str:
         """The history as a text for people; empty for a store that has a chain of provenance instead."""
-        if self.path.is_file() or any(self.path.glob(SLICES)):
+        if self.path.is_file() or any(self.path.glob(SLICE_PATTERN)):
             return self.history
-        has_chain = "made" in attributes_of(self.path).get("emdiffuse", {})
+        has_chain = "made" in read_attributes(self.path).get("emdiffuse", {})
         return str(image_metadata(self.path).get("description", "")) if self.is_ours and not has_chain else ""
 
     @property
     def methods(self) -> str:
         """The paragraph for a methods section in the history, if there is one."""
-        return next(iter(METHODS.findall(self.history)), "")
+        return next(iter(METHODS_PATTERN.findall(self.history)), "")
 
     @property
     def additions(self) -> list[Path]:
         """The groups, arrays and files that users have added to a folder."""
-        return list(additions(self.path, self.nodes))
+        return list(find_additions(self.path, self.nodes))
 
     @property
     def nodes(self) -> set[str]:
         """The groups, arrays and slices that emdiffuse wrote in a folder; none if that was not recorded."""
         return {line for line in self._lines if "\t" not in line}
 
-    def changed(self) -> Path | None:
+    def first_changed_file(self) -> Path | None:
         """Return a file that differs from what emdiffuse wrote, if there is any."""
         if self._checksum != NO_CHECKSUM:
             return None if _file_checksum(self.path, self._checksum) == self._checksum else self.path
@@ -127,9 +127,11 @@ class Manifest:
     def missing(self) -> Path | None:
         """Return a file, or a part of a folder, that is gone or cut short, if any. This reads no voxels."""
         if self.path.is_file():
-            return self.path if is_cut_short(self.path) else None
-        if not self._file_checksums and any((self.path / name).exists() for name in (METADATA, KEPT)):
-            return first_missing(self.path)
+            return self.path if is_truncated(self.path) else None
+        if not self._file_checksums and any(
+            (self.path / name).exists() for name in (ZARR_METADATA, METADATA_BACKUP)
+        ):
+            return first_lost_file(self.path)
         parts = (self.path / name for name in sorted(self._file_checksums.keys() or self.nodes))
         return next((part for part in parts if not part.exists() or self._is_part_truncated(part)), None)
 
@@ -138,7 +140,7 @@ class Manifest:
             return False
         if part.name in JSON_FILES:
             return not json_or_empty(part)
-        return part in self._lost_shards if (self.path / METADATA).exists() else is_cut_short(part)
+        return part in self._lost_shards if (self.path / ZARR_METADATA).exists() else is_truncated(part)
 
     @cached_property
     def _lost_shards(self) -> set[Path]:
@@ -168,25 +170,25 @@ def describe_loss(file: Path) -> str:
     return f"{file} is cut short" if file.is_file() else f"{file} was deleted"
 
 
-def is_marked(folder: Path) -> bool:
+def is_own_folder(folder: Path) -> bool:
     """Return whether a folder, or the store that contains it, was made by emdiffuse."""
-    path = absolute(folder)
+    path = make_absolute(folder)
     return any(Manifest(parent).is_ours for parent in (path, *path.parents[:3]) if parent.is_dir())
 
 
-def mark(folder: Path, lines: Iterable[str] = ()) -> None:
+def write_manifest(folder: Path, lines: Iterable[str] = ()) -> None:
     """Write the manifest of a folder."""
     (folder / MANIFEST).write_text("\n".join([MANIFEST_HEADING, *lines, ""]), encoding="utf-8")
 
 
-def seal(path: Path) -> None:
+def write_checksums(path: Path) -> None:
     """Complete the manifest of a finished output, before it gets its final name."""
     if path.is_dir():
         _write_folder_checksums(path)
         return
     earlier = Manifest(path)._checksum  # an interrupted call may have written one
     field = f"checksum:{_file_checksum(path, earlier)}; "
-    if true_suffix(path) in HDF5:
+    if detect_suffix(path) in HDF5_SUFFIXES:
         import h5py
 
         with h5py.File(path, "r+") as hdf5:
@@ -196,16 +198,16 @@ def seal(path: Path) -> None:
     with path.open("r+b") as file:
         file.seek(start)
         file.write(field.encode())
-        if true_suffix(path) == ".png":
+        if detect_suffix(path) == ".png":
             file.write(zlib.crc32(f"tEXtComment\0{field}".encode()).to_bytes(CRC_BYTES))
 
 
 def _write_folder_checksums(folder: Path) -> None:
-    lines = nodes(folder)
+    lines = list_nodes(folder)
     for name in _with_progress(sorted(set(_files_in(folder)) - {MANIFEST}), folder):
         is_metadata = name.endswith("zarr.json") or "/." in f"/{name}"
         lines.append(f"{name}\t{'' if is_metadata else _file_checksum(folder / name)}")
-    mark(folder, lines)
+    write_manifest(folder, lines)
 
 
 def _files_in(folder: Path) -> Iterator[str]:
@@ -229,7 +231,7 @@ def _compute_checksum(file: Path, recorded: str | None, state: object) -> str:
     the work on its replacement.
     """
     checksum = xxhash.xxh3_64()
-    is_hdf5 = recorded is not None and true_suffix(file) in HDF5
+    is_hdf5 = recorded is not None and detect_suffix(file) in HDF5_SUFFIXES
     blocks = _dataset_blocks(file) if is_hdf5 else _read_spans(file, _spans_without_checksum(file, recorded))
     for block in blocks:
         checksum.update(block)
@@ -240,7 +242,7 @@ def _spans_without_checksum(path: Path, recorded: str | None) -> list[range]:
     """Return the byte ranges of a file, without those of the `recorded` checksum."""
     size = path.stat().st_size
     if recorded and (position := _checksum_position(path, recorded)) >= 0:
-        return [range(position), range(position + len(UNSEALED) + CRC_BYTES, size)]
+        return [range(position), range(position + len(CHECKSUM_PLACEHOLDER) + CRC_BYTES, size)]
     return [range(size)]
 
 
@@ -274,13 +276,17 @@ def _read_spans(path: Path, spans: Iterable[range]) -> Iterator[bytes]:
             file.seek(block.start)
             return file.read(len(block))
 
-    blocks = [span[start : start + BLOCK] for span in spans for start in range(0, len(span), BLOCK)]
-    if sum(len(block) for block in blocks) <= BLOCK:
+    blocks = [
+        span[start : start + READ_BLOCK_BYTES]
+        for span in spans
+        for start in range(0, len(span), READ_BLOCK_BYTES)
+    ]
+    if sum(len(block) for block in blocks) <= READ_BLOCK_BYTES:
         yield from (read(block) for block in blocks)
         return
     threads = thread_count(MAX_READERS)
     with ThreadPoolExecutor(threads) as pool:
-        yield from in_order(pool, read, _with_progress(blocks, path), threads)
+        yield from map_in_order(pool, read, _with_progress(blocks, path), threads)
 
 
 def _checksum_position(path: Path, recorded: str) -> int:

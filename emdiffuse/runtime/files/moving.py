@@ -19,14 +19,14 @@ from typing import TypeVar
 
 from emdiffuse.runtime.errors import InUseError
 
-PAUSES = (0.01, 0.05, 0.2, 0.5, 1.0, 2.0)
+RETRY_DELAY_SECONDS = (0.01, 0.05, 0.2, 0.5, 1.0, 2.0)
 """Seconds before each retry."""
 Result = TypeVar("Result")
 
 
-def retrying(action: Callable[[], Result]) -> Result:
+def retry_while_denied(action: Callable[[], Result]) -> Result:
     """Call a function, and call it again for a few seconds while access is denied."""
-    for pause in PAUSES:
+    for pause in RETRY_DELAY_SECONDS:
         with contextlib.suppress(PermissionError):
             return action()
         time.sleep(pause)
@@ -36,7 +36,7 @@ def retrying(action: Callable[[], Result]) -> Result:
 def move(source: Path, target: Path, output: Path | None = None) -> None:
     """Rename a file or folder, replacing a file; an `InUseError` names `output`, by default the target."""
     try:
-        retrying(lambda: source.replace(target))
+        retry_while_denied(lambda: source.replace(target))
     except PermissionError:
         raise InUseError(output or target) from None
 
@@ -50,7 +50,7 @@ def remove(path: Path) -> None:
         else:
             path.unlink(missing_ok=True)
 
-    retrying(attempt)
+    retry_while_denied(attempt)
 
 
 def _remove_folder(folder: Path) -> None:

@@ -15,15 +15,15 @@ from collections.abc import Callable, Sequence
 from functools import cache
 from pathlib import Path
 
-from emdiffuse.runtime.files.outputs import is_own
+from emdiffuse.runtime.files.outputs import is_own_output
 from emdiffuse.runtime.mentions import announce
-from emdiffuse.runtime.wording import first_few
+from emdiffuse.runtime.wording import abbreviated_list
 
 DERIVED_NAME = re.compile(r"(_restored|\.check|\.uncertainty)\.")
 """What emdiffuse adds to the name of an input."""
 
 
-def without_own_files(paths: Sequence[Path], is_own: Callable[[Path], bool] = is_own) -> list[Path]:
+def without_own_files(paths: Sequence[Path], is_own: Callable[[Path], bool] = is_own_output) -> list[Path]:
     """Return the paths, in their order, without the files that emdiffuse wrote among them."""
     series: dict[str, list[Path]] = defaultdict(list)
     for path in paths:
@@ -35,7 +35,7 @@ def without_own_files(paths: Sequence[Path], is_own: Callable[[Path], bool] = is
         own = {path for path in paths if DERIVED_NAME.search(path.name)}
     if len(own) in (0, len(paths)):
         return list(paths)
-    _announce_once(first_few(sorted(own), 1), "them" if len(own) > 1 else "it")
+    _announce_once(abbreviated_list(sorted(own), 1), "them" if len(own) > 1 else "it")
     return [path for path in paths if path not in own]
 
 

@@ -1,12 +1,12 @@
 """The one rule for clearing or replacing a store or a file.
 
 An output may be replaced only if the inputs of the replacement are complete and cover the same region, or if
-the user allows it. `require_replaceable` decides this. Callers describe the `Successor` as far as they know
+the user allows it. `require_replaceable` decides this. Callers describe the `Replacement` as far as they know
 it. They check before the work, to fail early, and again before the exchange, since the user may have changed
 the output meanwhile.
 
-`overwriting` passes on the option ``--overwrite``. Outside such a block there is no option to advise, and the
-output follows a configuration, which may deliberately ask for a smaller region.
+`overwrite_option` passes on the option ``--overwrite``. Outside such a block there is no option to advise,
+and the output follows a configuration, which may deliberately ask for a smaller region.
 """
 
 from __future__ import annotations
@@ -21,16 +21,16 @@ from typing import Protocol
 
 from emdiffuse.runtime.errors import EmdiffuseError, InUseError, OutputError
 from emdiffuse.runtime.files import hdf5_additions
-from emdiffuse.runtime.files.additions import NO_GRID, Grid, first_homeless, grid_of
-from emdiffuse.runtime.files.inputs import require_apart
-from emdiffuse.runtime.files.manifest import Manifest, is_marked
+from emdiffuse.runtime.files.additions import NO_GRID, ImageGrid, first_incompatible_addition, read_grid
+from emdiffuse.runtime.files.inputs import require_not_an_input
+from emdiffuse.runtime.files.manifest import Manifest, is_own_folder
 from emdiffuse.runtime.files.moving import move, unused_name
 from emdiffuse.runtime.mentions import announce
 
 _overwrite: ContextVar[bool | None] = ContextVar("overwrite", default=None)
 
 
-class Origin(Protocol):
+class OutputOrigin(Protocol):
     """What a replacement is made from; see `writers.stamps`."""
 
     def mismatch(self, history: str) -> str | None:
@@ -40,7 +40,7 @@ class Origin(Protocol):
         """Return a clause for a message if the input has lost files since the output was made."""
 
 
-class Tissue(Protocol):
+class TissueFootprint(Protocol):
     """Where the voxels of a replacement lie in its raw data; see `writers.footprints`."""
 
     def movement_in(self, output: Path, added: Sequence[Path]) -> str | None:
@@ -51,7 +51,7 @@ class Tissue(Protocol):
 
 
 @dataclass(frozen=True)
-class Successor:
+class Replacement:
     """What is known of the file or folder that will replace an output.
 
     * inputs: the paths that it is read from, which it must not replace.
@@ -65,14 +65,14 @@ class Successor:
     is_folder: bool = False
     inputs: Iterable[Path | str] = ()
     loss: EmdiffuseError | None = None
-    origin: Origin | None = None
-    grid: Grid | None = None
-    tissue: Tissue | None = None
+    origin: OutputOrigin | None = None
+    grid: ImageGrid | None = None
+    tissue: TissueFootprint | None = None
     finished: Path | None = None
 
 
 @contextmanager
-def overwriting(is_allowed: bool) -> Iterator[None]:
+def overwrite_option(is_allowed: bool) -> Iterator[None]:
     """Run a command that has the option ``--overwrite``. If that was given, it also holds in inner blocks."""
     token = _overwrite.set(is_allowed or may_overwrite())
     try:
@@ -86,12 +86,12 @@ def may_overwrite() -> bool:
     return bool(_overwrite.get())
 
 
-def require_replaceable(output: Path, successor: Successor) -> str | None:
+def require_replaceable(output: Path, successor: Replacement) -> str | None:
     """Raise an error with a remedy unless an output may be replaced.
 
-    If the output must then be kept under another name, as `make_way` does, return the reason.
+    If the output must then be kept under another name, as `prepare_replacement` does, return the reason.
     """
-    require_apart(output, successor.inputs)
+    require_not_an_input(output, successor.inputs)
     if successor.loss and not may_overwrite():
         raise successor.loss
     is_occupied = _is_folder_taken(output) if successor.is_folder else _is_file_taken(output)
@@ -105,7 +105,7 @@ def require_replaceable(output: Path, successor: Successor) -> str | None:
         if not manifest.is_ours:
             raise _refusal_error(output, "this file was not written by emdiffuse")
     _require_additions_fit(output, successor)
-    if file := manifest.changed():
+    if file := manifest.first_changed_file():
         raise _refusal_error(file, "this was changed after emdiffuse wrote it")
 
     # The replacement must cover what the output covered.
@@ -125,24 +125,24 @@ def require_replaceable(output: Path, successor: Successor) -> str | None:
     return None
 
 
-def make_way(output: Path, successor: Successor) -> None:
+def prepare_replacement(output: Path, successor: Replacement) -> None:
     """Check an output just before it is replaced, and keep it under another name if that is required."""
     if reason := require_replaceable(output, successor):
         set_aside(output, why=reason)
 
 
 def set_aside(
-    path: Path, how: Callable[[Path, Path], None] = move, why: str = "was made from something else"
+    path: Path, keep_as: Callable[[Path, Path], None] = move, why: str = "was made from something else"
 ) -> None:
     """Keep an earlier output under an unused name and report it, unless the user allows overwriting.
 
-    * how: function that moves or copies the output to its new path.
+    * keep_as: function that moves or copies the output to its new path.
     * why: the reason for the message, as a clause that follows "the earlier one".
     """
     if may_overwrite():
         return
     aside = unused_name(path if path.name else path.resolve(), tag="-earlier", first=1)
-    how(path, aside)
+    keep_as(path, aside)
     announce("%s: the earlier one %s, and is kept as %s", path, why, aside)
 
 
@@ -160,7 +160,7 @@ def _is_folder_taken(folder: Path) -> bool:
         raise OutputError(f"{folder}: a file is in the way; move it, or choose another output")
     if all(path.is_dir() and not path.is_symlink() for path in folder.rglob("*")):  # as a purge leaves it
         return False
-    if not is_marked(folder):
+    if not is_own_folder(folder):
         raise OutputError(
             f"{folder}: this folder was not made by emdiffuse and will not be replaced; move it, or choose "
             "another output"
@@ -179,26 +179,28 @@ def _require_closed(file: Path) -> None:
         raise InUseError(file)
 
 
-def _require_additions_fit(output: Path, successor: Successor) -> None:
+def _require_additions_fit(output: Path, successor: Replacement) -> None:
     """Refuse a replacement in which users' additions would be lost, or would lie on other tissue."""
     if not (successor.is_folder or hdf5_additions.is_hdf5(output)):
         return
-    find_grid: Callable[[Path], Grid | None] = grid_of if successor.is_folder else hdf5_additions.grid_of
+    find_grid: Callable[[Path], ImageGrid | None] = (
+        read_grid if successor.is_folder else hdf5_additions.read_grid
+    )
     old_grid = find_grid(output)
     new_grid = (find_grid(successor.finished) or NO_GRID) if successor.finished else successor.grid
-    keeps_grid = old_grid is not None and (new_grid is None or old_grid.same(new_grid))
+    keeps_grid = old_grid is not None and (new_grid is None or old_grid.has_same_voxels(new_grid))
     if (successor.tissue or not keeps_grid) and (added := _additions_to(output)):  # this walks a folder
         if not keeps_grid:
             raise _misfit_error(added[0], output)
         if successor.tissue and (movement := successor.tissue.movement_in(output, added)):
             raise _misfit_error(added[0], output, f", because {movement}")
     finished = successor.finished if successor.is_folder else None
-    if finished and (misfit := first_homeless(output, finished, Manifest(output).nodes)):
+    if finished and (misfit := first_incompatible_addition(output, finished, Manifest(output).nodes)):
         raise _misfit_error(misfit, output)
 
 
 def _additions_to(output: Path) -> list[Path]:
-    return Manifest(output).additions if output.is_dir() else hdf5_additions.additions_of(output)
+    return Manifest(output).additions if output.is_dir() else hdf5_additions.find_additions(output)
 
 
 def _refusal_error(path: Path, problem: str) -> OutputError:

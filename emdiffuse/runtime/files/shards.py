@@ -13,32 +13,32 @@ from math import ceil, prod
 from pathlib import Path
 from typing import Any
 
-from emdiffuse.runtime.files.additions import KEPT
-from emdiffuse.runtime.files.truncation import is_shard_cut_short
+from emdiffuse.runtime.files.additions import METADATA_BACKUP
+from emdiffuse.runtime.files.truncation import is_shard_truncated
 
-METADATA = "zarr.json"
+ZARR_METADATA = "zarr.json"
 PATCH_ARRAYS = ("condition", "target", "origin")
 BLOCK_ARRAYS = ("blocks/values", "blocks/origin", "blocks/layout", "blocks/cells")
 
 
-def first_missing(node: Path) -> Path | None:
+def first_lost_file(node: Path) -> Path | None:
     """Return a shard or a file of metadata that a group or an array lacks; None if it is complete."""
     return next(lost_files(node), None)
 
 
 def lost_files(node: Path) -> Iterator[Path]:
     """Yield the shards and the files of metadata of a group or an array that are gone or cut short."""
-    file = node / METADATA
+    file = node / ZARR_METADATA
     try:
         # Snakemake removes the metadata of a store before its job, but not their copy.
-        metadata = json.loads((file if file.exists() else node / KEPT).read_bytes())
+        metadata = json.loads((file if file.exists() else node / METADATA_BACKUP).read_bytes())
     except (FileNotFoundError, ValueError):
         yield file
         return
     if metadata["node_type"] == "array":
         yield from _lost_shards(node, metadata)
-    for member in sorted(members_of(metadata)):
-        files = (node / part / METADATA for part in (Path(member), *Path(member).parents[:-1]))
+    for member in sorted(member_paths(metadata)):
+        files = (node / part / ZARR_METADATA for part in (Path(member), *Path(member).parents[:-1]))
         yield from (file for file in files if not file.exists())
         yield from lost_files(node / member)
 
@@ -52,14 +52,14 @@ def _lost_shards(array: Path, metadata: dict[str, Any]) -> Iterator[Path]:
     for index in product(*(range(count) for count in shard_counts)):
         shard = array.joinpath("c", *map(str, index))
         try:
-            is_lost = is_shard_cut_short(shard, chunks_per_shard)
+            is_lost = is_shard_truncated(shard, chunks_per_shard)
         except (FileNotFoundError, NotADirectoryError):
             is_lost = True
         if is_lost:
             yield shard
 
 
-def members_of(metadata: dict[str, Any]) -> set[str]:
+def member_paths(metadata: dict[str, Any]) -> set[str]:
     """Return the paths of the members named in a group's metadata."""
     attributes = metadata.get("attributes", {})
     images = attributes.get("ome", {}).get("multiscales", [])

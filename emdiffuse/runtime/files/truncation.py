@@ -13,7 +13,7 @@ from math import prod
 from pathlib import Path
 
 from emdiffuse.runtime.files.hdf5_additions import is_hdf5
-from emdiffuse.runtime.progress import silenced
+from emdiffuse.runtime.progress import silence_logging
 
 INDEX_ENTRY = struct.Struct("<QQ")
 """The offset and the length of a chunk in the index of a shard."""
@@ -26,7 +26,7 @@ MRC_MODE_BYTES = {0: 1, 1: 2, 2: 4, 6: 2, 12: 2}
 _PRECOMPUTED_CHUNK = re.compile(r"(\d+)-(\d+)_(\d+)-(\d+)_(\d+)-(\d+)")
 
 
-def is_cut_short(file: Path) -> bool:
+def is_truncated(file: Path) -> bool:
     """Return whether a TIFF, MRC or HDF5 file, or a chunk of Zarr 2 or precomputed, lacks its end."""
     size = file.stat().st_size
     with file.open("rb") as binary:
@@ -45,7 +45,7 @@ def is_cut_short(file: Path) -> bool:
     return file.suffix == ".tif" and _is_tiff_truncated(file, size)
 
 
-def is_shard_cut_short(shard: Path, chunks: int) -> bool:
+def is_shard_truncated(shard: Path, chunks: int) -> bool:
     """Return whether a Zarr 3 shard lacks a valid index at its end; `chunks` is its number of chunks."""
     index_bytes = chunks * INDEX_ENTRY.size
     with shard.open("rb", buffering=0) as file:
@@ -83,7 +83,7 @@ def _is_tiff_truncated(file: Path, size: int) -> bool:
 
     with (
         suppress(tifffile.TiffFileError, struct.error, IndexError),
-        silenced(),
+        silence_logging(),
         tifffile.TiffFile(file) as tif,
     ):
         last_page = tif.pages[-1]

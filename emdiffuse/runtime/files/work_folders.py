@@ -16,13 +16,13 @@ from pathlib import Path
 from emdiffuse.runtime import system
 from emdiffuse.runtime.errors import OutputError
 from emdiffuse.runtime.files.additions import MANIFEST
-from emdiffuse.runtime.files.atomic import NESTED, hidden_name
-from emdiffuse.runtime.files.disks import LONG_PATH
+from emdiffuse.runtime.files.atomic import NESTED_PATH_LENGTH, hidden_name
+from emdiffuse.runtime.files.disks import LONG_PATH_MESSAGE
 from emdiffuse.runtime.files.locks import lock_file
-from emdiffuse.runtime.files.manifest import mark
+from emdiffuse.runtime.files.manifest import write_manifest
 from emdiffuse.runtime.files.moving import remove
-from emdiffuse.runtime.files.outputs import require_own_folder
-from emdiffuse.runtime.paths import absolute
+from emdiffuse.runtime.files.outputs import require_replaceable_folder
+from emdiffuse.runtime.paths import make_absolute
 from emdiffuse.runtime.progress import logger
 
 LOCK_FILE = "lock"
@@ -35,23 +35,25 @@ def work_folder(output: Path, activity: str) -> Path:
         raise OutputError(f"'{output}': this folder cannot be replaced; give the name of a new one")
     work = output.with_name(f".{output.name}.{activity}")
     return (
-        output.with_name(f".{hidden_name(output)}.{activity}") if system.is_too_long(work, NESTED) else work
+        output.with_name(f".{hidden_name(output)}.{activity}")
+        if system.is_path_too_long(work, NESTED_PATH_LENGTH)
+        else work
     )
 
 
-def require_short_path(folder: Path, output: Path, nested: int = NESTED) -> None:
+def require_short_path(folder: Path, output: Path, nested: int = NESTED_PATH_LENGTH) -> None:
     """Refuse an output if the paths in its folder may grow too long for Windows, by `nested` characters.
 
     Within another work folder nothing is refused, since that was checked before the work began.
     """
-    if not system.is_too_long(folder, nested):
+    if not system.is_path_too_long(folder, nested):
         return
-    if not any((outer / MANIFEST).is_file() for outer in absolute(folder).parents):
-        raise OutputError(f"{output}: cannot be written: {LONG_PATH}")
+    if not any((outer / MANIFEST).is_file() for outer in make_absolute(folder).parents):
+        raise OutputError(f"{output}: cannot be written: {LONG_PATH_MESSAGE}")
 
 
 @contextmanager
-def resumed(
+def resumable_work_folder(
     output: Path, activity: str, is_resumable: Callable[[Path], bool] = Path.exists
 ) -> Iterator[Path]:
     """Yield the locked work folder of an output: a new one, or that of an interrupted call.
@@ -66,7 +68,7 @@ def resumed(
     with _hold_lock(work, activity, output):
         if (work / OBSOLETE_MARKER).exists():
             _clear(work)
-        mark(work)
+        write_manifest(work)
         try:
             yield work
         except BaseException:
@@ -80,7 +82,7 @@ def join_work_folder(work: Path) -> Path:
     """Create a work folder that several processes use at once, without its lock, and return it."""
     _create_folder(work)
     if not (work / MANIFEST).is_file():
-        mark(work)
+        write_manifest(work)
     return work
 
 
@@ -114,7 +116,7 @@ def _create_folder(work: Path) -> None:
     broken_link = work.is_symlink() and not work.exists()
     has_foreign_files = bool(names - {LOCK_FILE}) and MANIFEST not in names
     if work.is_file() or broken_link or has_foreign_files:
-        require_own_folder(work)
+        require_replaceable_folder(work)
     work.parent.mkdir(parents=True, exist_ok=True)
     with suppress(FileExistsError):  # `exist_ok` would fail if the folder is removed before its second look
         work.mkdir()

@@ -6,16 +6,16 @@ import os
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
 
-from emdiffuse.runtime.slurm.obstacles import either, suitable_accesses, suitable_partitions
-from emdiffuse.runtime.slurm.requests import Request
+from emdiffuse.runtime.slurm.obstacles import join_with_or, suitable_accesses, suitable_partitions
+from emdiffuse.runtime.slurm.requests import JobRequest
 from emdiffuse.runtime.slurm.site import Site
-from emdiffuse.runtime.slurm.trials import Trials
+from emdiffuse.runtime.slurm.trials import TrialSubmitter
 
 LONG_JOB_MINUTES = 1440
 """Time limit of a test submission that shows where a site sends long jobs, whose limit is what matters."""
 
 
-def completed(site: Site, request: Request, trials: Trials) -> Request:
+def complete_request(site: Site, request: JobRequest, trials: TrialSubmitter) -> JobRequest:
     """Fill in the account, the partition and the QOS. If SLURM refuses our first choice, try the others."""
     if not site.partitions:
         return request
@@ -33,7 +33,7 @@ def completed(site: Site, request: Request, trials: Trials) -> Request:
     return choice
 
 
-def describe_choice(choice: Request, partitions: Iterable[str], setting: str) -> str:
+def describe_choice(choice: JobRequest, partitions: Iterable[str], setting: str) -> str:
     """Describe where jobs run and which other partitions would do, as the rest of a sentence about "jobs".
 
     `setting` is the name of the setting with which the user chooses another partition.
@@ -41,12 +41,12 @@ def describe_choice(choice: Request, partitions: Iterable[str], setting: str) ->
     kind = "with a GPU" if choice.gpus else "without a GPU"
     if choice.is_routed:
         return f"{kind} name no partition, so that the site chooses it"
-    others = either(name for name in partitions if name != choice.partition)
+    others = join_with_or(name for name in partitions if name != choice.partition)
     alternatives = f"; {setting} can also be {others}" if others else ""
     return f"{kind} run in the partition {choice.partition}{alternatives}"
 
 
-def _candidate_requests(site: Site, request: Request, trials: Trials) -> Iterator[Request]:
+def _candidate_requests(site: Site, request: JobRequest, trials: TrialSubmitter) -> Iterator[JobRequest]:
     """Yield the ways to complete a request, the most natural first."""
     if request.is_routed:
         yield request
@@ -62,7 +62,7 @@ def _candidate_requests(site: Site, request: Request, trials: Trials) -> Iterato
         yield routed  # a site that forbids naming its usual partition wants none named
 
 
-def _implied_partition(site: Site, request: Request) -> str:
+def _implied_partition(site: Site, request: JobRequest) -> str:
     """Return the partition of the reservation, or that of the login shell unless it does not suit the job."""
     if reserved_partition := site.reservations.get(request.reservation):
         return reserved_partition
@@ -72,7 +72,7 @@ def _implied_partition(site: Site, request: Request) -> str:
     )
 
 
-def _requests_in_partition(site: Site, request: Request, name: str) -> Iterator[Request]:
+def _requests_in_partition(site: Site, request: JobRequest, name: str) -> Iterator[JobRequest]:
     """Yield requests for a partition, beginning with one that names a QOS if only that QOS works."""
     request = replace(request, partition=name)
     accesses = suitable_accesses(site, request)
@@ -81,7 +81,7 @@ def _requests_in_partition(site: Site, request: Request, name: str) -> Iterator[
     yield request
 
 
-def _site_chooses_partition(site: Site, request: Request, trials: Trials) -> bool:
+def _site_chooses_partition(site: Site, request: JobRequest, trials: TrialSubmitter) -> bool:
     """Return whether a script of the site chooses the partition of a job that names none."""
     if not site.rewrites_jobs:
         return False
@@ -91,13 +91,13 @@ def _site_chooses_partition(site: Site, request: Request, trials: Trials) -> boo
     return any(name not in default_names for name in _routed_partitions(request, trials))
 
 
-def _expected_partition(site: Site, request: Request, trials: Trials) -> str:
+def _expected_partition(site: Site, request: JobRequest, trials: TrialSubmitter) -> str:
     """Return the partition in which a job that names none is expected to run."""
     names = [*_routed_partitions(request, trials), *suitable_partitions(site, request)]
     return next((name for name in names if name), "")
 
 
-def _routed_partitions(request: Request, trials: Trials) -> list[str]:
+def _routed_partitions(request: JobRequest, trials: TrialSubmitter) -> list[str]:
     """Return the partitions that SLURM gives a long and a short job."""
     long_request = replace(request, minutes=LONG_JOB_MINUTES)
     return [trials.verdict(long_request).partition, trials.verdict(request).partition]

@@ -13,7 +13,7 @@ import time
 
 from emdiffuse.runtime.errors import ConfigError
 
-PATIENCE = 10.0
+TIMEOUT_SECONDS = 10.0
 """Timeout of a SLURM command."""
 DISPLAY_VARIABLE_PREFIXES = ("SINFO_", "SQUEUE_", "SCANCEL_", "SLURM_TIME_FORMAT")
 """Prefixes of the environment variables with which users filter or format the output."""
@@ -31,7 +31,7 @@ def require_slurm() -> None:
 
 
 def run(
-    *command: str, cluster: str = "", seconds: float = PATIENCE
+    *command: str, cluster: str = "", seconds: float = TIMEOUT_SECONDS
 ) -> subprocess.CompletedProcess[str] | None:
     """Run a command for this or another `cluster`; return None if it is missing or times out."""
     environment = {
@@ -52,7 +52,7 @@ def run(
         return None
 
 
-def output(*command: str, cluster: str = "", seconds: float = PATIENCE) -> str | None:
+def output(*command: str, cluster: str = "", seconds: float = TIMEOUT_SECONDS) -> str | None:
     """Return the output of a command, or None if it is missing, fails or times out."""
     process = run(*command, cluster=cluster, seconds=seconds)
     if process is None or process.returncode:
@@ -60,7 +60,7 @@ def output(*command: str, cluster: str = "", seconds: float = PATIENCE) -> str |
     return process.stdout
 
 
-def insist(*command: str) -> str | None:
+def output_with_retries(*command: str) -> str | None:
     """Return the output of a command, trying three times, as a busy controller briefly refuses requests."""
     for pause in (1, 1, 0):
         answer = output(*command)

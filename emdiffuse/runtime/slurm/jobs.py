@@ -17,9 +17,9 @@ from typing import NamedTuple
 from emdiffuse.runtime.errors import LaunchError
 from emdiffuse.runtime.slurm import commands
 
-FULL_QUEUE = re.compile(r"\w*(?:Max|Grp)SubmitJob\w*")
+FULL_QUEUE_REASONS = re.compile(r"\w*(?:Max|Grp)SubmitJob\w*")
 """The reasons with which sbatch refuses a job while too many are in the queue."""
-OWN_JOBS = re.compile(r"QOSMax\w+PerUser|AssocMax(Submit)?Job")
+OWN_JOB_LIMIT_REASONS = re.compile(r"QOSMax\w+PerUser|AssocMax(Submit)?Job")
 """The reasons for waiting that last until some of the user's own jobs end."""
 
 
@@ -38,7 +38,7 @@ class JobState(NamedTuple):
     run_time: int | None = None
 
 
-class Queued(NamedTuple):
+class QueuedJob(NamedTuple):
     """A job as listed by squeue, with the `folder` from which it was submitted."""
 
     number: str
@@ -78,30 +78,30 @@ def query_job(job: str) -> JobState | None:
     return parse_job(process.stdout)
 
 
-def own_state(job: str) -> JobState:
+def enclosing_job_state(job: str) -> JobState:
     """Return the state of the enclosing job; it is empty if SLURM does not respond."""
-    return parse_job(commands.insist("scontrol", "--oneliner", "show", "job", job) or "")
+    return parse_job(commands.output_with_retries("scontrol", "--oneliner", "show", "job", job) or "")
 
 
-def queued_jobs(cluster: str = "", states: str = "") -> list[Queued]:
+def queued_jobs(cluster: str = "", states: str = "") -> list[QueuedJob]:
     """Return the user's unfinished jobs, or those in the given comma-separated `states`."""
     options = [f"--states={states}"] if states else []
     text = commands.output(
         "squeue", "--me", "--noheader", "--format=%i|%T|%P|%r|%Z|%k", *options, cluster=cluster
     )
-    return [Queued(**row) for row in commands.parse_table(text or "", Queued._fields)]
+    return [QueuedJob(**row) for row in commands.parse_table(text or "", QueuedJob._fields)]
 
 
 def is_preempted(job: str) -> bool:
     """Return whether a job has been preempted and is in its grace period."""
-    state = own_state(job)
+    state = enclosing_job_state(job)
     # SLURM reports SIGNALING until all nodes have confirmed the signal.
     return state.preempted and state.state in ("RUNNING", "SIGNALING")
 
 
 def requeue(job: str) -> None:
     """Put a running job back into the queue."""
-    commands.insist("scontrol", "requeue", job)
+    commands.output_with_retries("scontrol", "requeue", job)
 
 
 def requeue_if_preempted() -> None:

@@ -13,11 +13,11 @@ from dataclasses import replace
 from math import ceil, inf
 from typing import Literal, NamedTuple
 
-from emdiffuse.runtime.slurm.requests import Request
-from emdiffuse.runtime.slurm.site import GPU, Access, Site
+from emdiffuse.runtime.slurm.requests import JobRequest
+from emdiffuse.runtime.slurm.site import GPU_RESOURCE, PartitionAccess, Site
 from emdiffuse.runtime.wording import plural
 
-Key = Literal[
+RequestField = Literal[
     "partition", "account", "qos", "reservation", "constraint", "gpu_model", "gpus", "nodes", "cores",
     "megabytes", "minutes",
 ]  # fmt: skip
@@ -31,16 +31,16 @@ class Obstacle(NamedTuple):
     * values: the values that would work, as text; empty if there are none.
     """
 
-    key: Key
+    key: RequestField
     reason: str
     values: str
 
 
-def suitable_partitions(site: Site, request: Request) -> list[str]:
+def suitable_partitions(site: Site, request: JobRequest) -> list[str]:
     """Return the partitions that suit a job with or without GPUs, the most natural choice first."""
     usual_name = "gpu" if request.gpus else "cpu"
 
-    def rank(access: Access) -> tuple[object, ...]:
+    def rank(access: PartitionAccess) -> tuple[object, ...]:
         partition = access.partition
         is_usual = partition.name == usual_name
         # Where all nodes have GPUs, the partition named "gpu" is still the one meant for GPU jobs.
@@ -58,7 +58,7 @@ def suitable_partitions(site: Site, request: Request) -> list[str]:
     return list(dict.fromkeys(access.partition.name for access in sorted(ordinary, key=rank)))
 
 
-def granted(site: Site, request: Request) -> list[Access]:
+def granted_accesses(site: Site, request: JobRequest) -> list[PartitionAccess]:
     """Return the access that SLURM would give a request, in each of its partitions that admits it."""
     account = request.account or site.default_account
     if site.associations and not account:
@@ -70,15 +70,15 @@ def granted(site: Site, request: Request) -> list[Access]:
     return granted_so_far
 
 
-def cores_per_gpu(site: Site, request: Request) -> int | None:
+def cores_per_gpu(site: Site, request: JobRequest) -> int | None:
     """Return the maximum number of cores for a job with one GPU, if that is known."""
-    limits = [access.most("cpu") for access in granted(site, request)]
+    limits = [access.max_per_node("cpu") for access in granted_accesses(site, request)]
     if partition := site.partitions.get(request.partition.split(",")[0]):
         limits.append(partition.cores_per_gpu)
     return min((limit for limit in limits if limit), default=None)
 
 
-def find_obstacle(site: Site, request: Request) -> Obstacle | None:
+def find_obstacle(site: Site, request: JobRequest) -> Obstacle | None:
     """Return why a job may never start, if the site shows a reason."""
     if not site.partitions:
         return None
@@ -96,40 +96,40 @@ def find_obstacle(site: Site, request: Request) -> Obstacle | None:
         return Obstacle("reservation", reason, _sorted_alternatives(site.reservations))
     if not names and site.rewrites_jobs:
         return None
-    accesses = [access for access in granted(site, request) if access.suits(bool(request.gpus))]
+    accesses = [access for access in granted_accesses(site, request) if access.suits(bool(request.gpus))]
     if not accesses:
         return _access_obstacle(site, request, names)
     obstacles = [next(_resource_obstacles(request, access), None) for access in accesses]
     return obstacles[0] if all(obstacles) else None
 
 
-def _partition_names(site: Site, request: Request) -> list[str]:
+def _partition_names(site: Site, request: JobRequest) -> list[str]:
     names = request.partition or site.default_partition
     return names.split(",") if names else []
 
 
-def suitable_accesses(site: Site, request: Request) -> list[Access]:
+def suitable_accesses(site: Site, request: JobRequest) -> list[PartitionAccess]:
     """Return the accesses that match a request's partition, account and QOS, and suit its use of GPUs."""
     accesses = site.accesses(request.partition, request.account or site.default_account, request.qos)
     return [access for access in accesses if access.suits(bool(request.gpus))]
 
 
-def _access_obstacle(site: Site, request: Request, names: list[str]) -> Obstacle:
+def _access_obstacle(site: Site, request: JobRequest, names: list[str]) -> Obstacle:
     """Return why none of the named partitions admits or suits a request."""
     account = request.account or site.default_account
     if site.associations and account.lower() not in site.accounts:
         reason = f"you cannot charge the account {account}" if account else "you have no default account"
-        return Obstacle("account", reason, either(site.accounts))
+        return Obstacle("account", reason, join_with_or(site.accounts))
     if not names:
         return _partition_obstacle(site, request, "this cluster has no default partition")
 
     name = names[0]
     where = f"the partition {name}"
-    alternatives: dict[Key, list[Access]] = {
+    alternatives: dict[RequestField, list[PartitionAccess]] = {
         "qos": site.accesses(name, account),
         "account": site.accesses(name),
     }
-    is_admitted = bool(granted(site, request))
+    is_admitted = bool(granted_accesses(site, request))
     if is_admitted:
         reason = f"{where} offers you no GPU" if request.gpus else f"{where} is only for jobs with a GPU"
     elif alternatives["qos"]:
@@ -153,7 +153,7 @@ def _access_obstacle(site: Site, request: Request, names: list[str]) -> Obstacle
     return _partition_obstacle(site, request, reason)
 
 
-def _resource_obstacles(request: Request, access: Access) -> Iterator[Obstacle]:
+def _resource_obstacles(request: JobRequest, access: PartitionAccess) -> Iterator[Obstacle]:
     """Yield an obstacle for hardware that the partition lacks, and for each amount outside its limits."""
     partition = access.partition
     where = f"the partition {partition.name}"
@@ -164,14 +164,16 @@ def _resource_obstacles(request: Request, access: Access) -> Iterator[Obstacle]:
             f"{where} has no node with {request.constraint}",
             _sorted_alternatives(partition.features),
         )
-    models = [model for model in partition.gpu_models if model and access.most(f"{GPU}:{model}")]
+    models = [
+        model for model in partition.gpu_models if model and access.max_per_node(f"{GPU_RESOURCE}:{model}")
+    ]
     if request.gpus and request.gpu_model and request.gpu_model not in models:
         reason = f"{where} offers you no GPU of the type {request.gpu_model}"
-        yield Obstacle("gpu_model", reason, either(models))
+        yield Obstacle("gpu_model", reason, join_with_or(models))
 
     # Check the limits on the whole job.
-    job_limits: list[tuple[Key, int | None, str]] = [
-        ("nodes", access.most_nodes, "node"),
+    job_limits: list[tuple[RequestField, int | None, str]] = [
+        ("nodes", access.max_nodes, "node"),
         ("minutes", access.minutes or None, "minute"),
     ]
     for key, maximum, unit in job_limits:
@@ -179,35 +181,35 @@ def _resource_obstacles(request: Request, access: Access) -> Iterator[Obstacle]:
             yield Obstacle(key, f"{where} allows you {plural(maximum, unit)}", f"at most {maximum}")
 
     # Check the limits on each node.
-    node_resources: list[tuple[Key, str, str]] = [
-        ("gpus", GPU, "GPU"),
+    node_resources: list[tuple[RequestField, str, str]] = [
+        ("gpus", GPU_RESOURCE, "GPU"),
         ("cores", "cpu", "core"),
         ("megabytes", "mem", "megabyte"),
     ]
     if request.gpu_model:
-        node_resources.append(("gpus", f"{GPU}:{request.gpu_model}", "GPU"))
+        node_resources.append(("gpus", f"{GPU_RESOURCE}:{request.gpu_model}", "GPU"))
     for key, resource, unit in node_resources:
         amount = getattr(request, key)
-        maximum = access.most(resource, request.nodes)
-        minimum = ceil(access.least(resource) / request.nodes)
+        maximum = access.max_per_node(resource, request.nodes)
+        minimum = ceil(access.min_per_job(resource) / request.nodes)
         if maximum is not None and amount > maximum:
             yield Obstacle(key, f"{where} allows you {plural(maximum, unit)} per node", f"at most {maximum}")
         if 0 < amount < minimum:
             yield Obstacle(key, f"{where} requires {plural(minimum, unit)} per node", f"at least {minimum}")
 
 
-def _partition_obstacle(site: Site, request: Request, reason: str) -> Obstacle:
+def _partition_obstacle(site: Site, request: JobRequest, reason: str) -> Obstacle:
     names = suitable_partitions(site, request)
     if not names and request.gpus:
         names = suitable_partitions(site, replace(request, gpus=0))
         reason += ", and you may use none with GPUs"
-    return Obstacle("partition", reason, either(names))
+    return Obstacle("partition", reason, join_with_or(names))
 
 
-def either(names: Iterable[str]) -> str:
+def join_with_or(names: Iterable[str]) -> str:
     """Return alternatives, such as "a, b or c"."""
     return " or ".join(", ".join(names).rsplit(", ", 1))
 
 
 def _sorted_alternatives(names: Iterable[str]) -> str:
-    return either(sorted(set(names)))
+    return join_with_or(sorted(set(names)))

@@ -10,12 +10,12 @@ from typing import Any
 
 SBATCH_FIELDS = ("account", "qos", "constraint", "reservation", "exclude", "gres", "nodes")
 """The fields of a request whose sbatch options have the same name."""
-TRIAL_MB = 1000
+TRIAL_MEMORY_MB = 1000
 """The memory of a test submission, if that of the real job is not known yet."""
 
 
 @dataclass(frozen=True)
-class Request:
+class JobRequest:
     """The resources that a job requests. Amounts are per node, and what is empty or 0 is left to SLURM.
 
     * extra: further sbatch options from the user, as they would be typed in a shell.
@@ -55,7 +55,7 @@ class Request:
         return "" if self.is_routed else self.partition
 
     @property
-    def names_gpus(self) -> bool:
+    def has_gpu_option(self) -> bool:
         """Whether `gres` or `extra` asks for GPUs."""
         return bool(re.search(r"--gpus|--gres[= ]+\S*gpu", f"{self.extra} --gres={self.gres}"))
 
@@ -75,7 +75,7 @@ class Request:
         """Return the options for sbatch, without those in `extra`."""
         values = {name: getattr(self, name) for name in SBATCH_FIELDS}
         values |= {"partition": self.named_partition, "clusters": self.cluster, "time": self.minutes or 1}
-        if self.gpus and not self.names_gpus:
+        if self.gpus and not self.has_gpu_option:
             gpus = f"{self.gpu_model}:{self.gpus}".removeprefix(":")
             values["gpus-per-node" if self.is_training else "gpus"] = gpus
         if self.is_training:
@@ -88,17 +88,17 @@ class Request:
         if self.memory_mb_per_cpu:
             values["mem-per-cpu"] = self.memory_mb_per_cpu
         else:
-            values["mem"] = TRIAL_MB if self.memory_mb is None else self.memory_mb
+            values["mem"] = TRIAL_MEMORY_MB if self.memory_mb is None else self.memory_mb
         return {name: value for name, value in values.items() if value}  # --mem=0 would mean all memory
 
-    def extra_words(self) -> list[str]:
+    def extra_arguments(self) -> list[str]:
         """Split `extra` into arguments, as a shell would."""
         try:
             return shlex.split(os.path.expandvars(self.extra))
         except ValueError:  # a profile's text has lost its outer quotes; the planned job has the whole value
             return []
 
-    def with_login_defaults(self) -> Request:
+    def with_login_defaults(self) -> JobRequest:
         """Add the account, the QOS and the reservation that sbatch takes from the environment."""
         names = ("account", "qos", "reservation")
         values: dict[str, Any] = {

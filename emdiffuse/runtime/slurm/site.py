@@ -2,7 +2,8 @@
 
 Conventions
 -----------
-* Every query is open to ordinary users, and all of them together take at most `commands.PATIENCE` seconds.
+* Every query is open to ordinary users, and all of them together take at most `commands.TIMEOUT_SECONDS`
+  seconds.
 * The answers are used to choose defaults and to explain SLURM's refusals, but never to refuse a job.
 * The rules are those of https://slurm.schedmd.com/resource_limits.html.
 """
@@ -19,9 +20,9 @@ from typing import Literal, NamedTuple
 
 from emdiffuse.runtime.slurm import commands
 from emdiffuse.runtime.slurm.commands import parse_minutes, parse_names
-from emdiffuse.runtime.system import own_groups
+from emdiffuse.runtime.system import user_groups
 
-GPU = "gres/gpu"
+GPU_RESOURCE = "gres/gpu"
 LimitScope = Literal["job", "node", "user", "account", "group", "minimum"]
 Limits = Mapping[tuple[LimitScope, str], int]
 """Limits by scope and resource: one of SLURM's, or "minutes", "queued" (jobs) or "running" (jobs)."""
@@ -85,7 +86,9 @@ class Partition:
     def cores_per_gpu(self) -> int | None:
         """The smallest number of cores per GPU among its nodes with GPUs."""
         return _tightest_limit(
-            max(nodes["cpu"] // nodes[GPU], 1) for nodes in self.nodes if nodes[GPU] and nodes["cpu"]
+            max(nodes["cpu"] // nodes[GPU_RESOURCE], 1)
+            for nodes in self.nodes
+            if nodes[GPU_RESOURCE] and nodes["cpu"]
         )
 
     @property
@@ -127,7 +130,7 @@ class Partition:
         is_listed = any(name.lower() in names for name in allowed or self.names(f"Deny{kind}"))
         return is_listed == bool(allowed)
 
-    def largest(self, resource: str) -> int | None:
+    def largest_per_node(self, resource: str) -> int | None:
         """Return the largest amount of a resource that one of its nodes offers, if that is known."""
         amount = max(nodes[resource] for nodes in self.nodes)
         if resource in NODE_LIMITS:
@@ -162,7 +165,7 @@ class Association:
 
 
 @dataclass(frozen=True)
-class Access:
+class PartitionAccess:
     """A partition, an account and a QOS that the user may combine, with the limits and flags that apply.
 
     * has_default_qos: whether `qos` is the one that a job gets if it names none.
@@ -187,7 +190,7 @@ class Access:
         return _tightest_limit([minutes, self.partition.minutes])
 
     @property
-    def most_nodes(self) -> int | None:
+    def max_nodes(self) -> int | None:
         """The maximum number of nodes of a job, if there is one."""
         if "PartitionMaxNodes" in self.flags:
             return self.total("node")
@@ -195,9 +198,9 @@ class Access:
             [self.partition.size("MaxNodes"), self.partition.size("TotalNodes"), self.total("node")]
         )
 
-    def most(self, resource: str, nodes: int = 1) -> int | None:
+    def max_per_node(self, resource: str, nodes: int = 1) -> int | None:
         """Return the maximum amount of a resource per node for a job on `nodes` nodes, if it is limited."""
-        bounds = [self.partition.largest(resource), self.limits.get(("node", resource))]
+        bounds = [self.partition.largest_per_node(resource), self.limits.get(("node", resource))]
         total = self.total(resource)
         if total is not None:
             bounds.append(total // nodes)
@@ -208,13 +211,13 @@ class Access:
         scopes: tuple[LimitScope, ...] = ("job", "user", "account", "group")
         return _tightest_limit(self.limits.get((scope, resource)) for scope in scopes)
 
-    def least(self, resource: str) -> int:
+    def min_per_job(self, resource: str) -> int:
         """Return the amount of a resource that each job must request."""
         return self.limits.get(("minimum", resource), 0)
 
     def suits(self, uses_gpu: bool) -> bool:
         """Return whether it is open to jobs with a GPU, or to those without."""
-        return self.most(GPU) != 0 if uses_gpu else not self.least(GPU)
+        return self.max_per_node(GPU_RESOURCE) != 0 if uses_gpu else not self.min_per_job(GPU_RESOURCE)
 
 
 @dataclass(frozen=True)
@@ -265,9 +268,9 @@ class Site:
         """Return whether SLURM enforces a policy: "associations", "qos" or "limits"."""
         return policy in parse_names(self.settings.get("AccountingStorageEnforce", ""))
 
-    def accesses(self, partition: str = "", account: str = "", qos: str = "") -> list[Access]:
+    def accesses(self, partition: str = "", account: str = "", qos: str = "") -> list[PartitionAccess]:
         """Return all accesses that match the given names, with each partition's default QOS first."""
-        matches: list[Access] = []
+        matches: list[PartitionAccess] = []
         for candidate in self.partitions.values():
             if partition in ("", candidate.name) and self._is_open(candidate):
                 for association in self._associations_in(candidate, account.lower()):
@@ -291,7 +294,9 @@ class Site:
                     by_account[entry.account] = entry
         return list(by_account.values())
 
-    def _accesses(self, partition: Partition, association: Association, qos: str) -> Iterator[Access]:
+    def _accesses(
+        self, partition: Partition, association: Association, qos: str
+    ) -> Iterator[PartitionAccess]:
         is_admitted = partition.admits("Accounts", association.lineage or [association.account])
         if association.lineage and not is_admitted:
             return
@@ -302,7 +307,9 @@ class Site:
             limits = self._limits(partition, association, name)
             flags = self._qos_named(name).flags
             is_default = name == association.default_qos
-            access = Access(partition, association.account, name, is_default, limits, flags, is_doubtful)
+            access = PartitionAccess(
+                partition, association.account, name, is_default, limits, flags, is_doubtful
+            )
             # Sites close an account or a QOS by allowing it no jobs or cores.
             if all(access.total(resource) != 0 for resource in ("queued", "running", "cpu")):
                 yield access
@@ -330,12 +337,12 @@ class Site:
         return self.qualities.get(name.lower(), Qos({}, ()))
 
 
-def most_minutes(accesses: Iterable[Access]) -> int | None:
+def common_time_limit(accesses: Iterable[PartitionAccess]) -> int | None:
     """Return the tightest time limit among the given accesses, in minutes, if there is one."""
     return _tightest_limit(access.minutes or None for access in accesses)
 
 
-def ask_site(cluster: str = "") -> Site:
+def query_site(cluster: str = "") -> Site:
     """Ask SLURM about this machine's cluster, or about another one of the site."""
     query = _query_with_deadline(cluster)
 
@@ -354,7 +361,7 @@ def ask_site(cluster: str = "") -> Site:
     reservations = {
         name: "".join(parse_names(record.get("PartitionName", ""))) for name, record in records.items()
     }
-    site = Site(partitions, settings, groups=own_groups(), reservations=reservations)
+    site = Site(partitions, settings, groups=user_groups(), reservations=reservations)
     if not (site.has_accounting and site.enforces("associations")):
         return site  # without accounting, sacctmgr would wait for a database
 
@@ -368,14 +375,14 @@ def ask_site(cluster: str = "") -> Site:
     return replace(site, associations=associations, qualities=qualities)
 
 
-def ask_clusters() -> list[str]:
+def query_clusters() -> list[str]:
     """Return the names of all clusters of a site with accounting."""
     return [row["Cluster"] for row in _query_database(_query_with_deadline(""), ("Cluster",), "cluster")]
 
 
 def _query_with_deadline(cluster: str) -> Query:
     """Return a function that runs SLURM commands and caches their output, with one deadline for all."""
-    deadline = time.monotonic() + commands.PATIENCE
+    deadline = time.monotonic() + commands.TIMEOUT_SECONDS
 
     @cache
     def query(*command: str) -> str:
@@ -401,7 +408,7 @@ def parse_partitions(text: str) -> dict[str, Partition]:
         label, limit, resources, cores, megabytes, features = (*line.strip().split("|"), "", "", "")[:6]
         nodes = Counter(cpu=_parse_size(cores), mem=_parse_size(megabytes))
         for model, count in commands.parse_gpus(resources).items():
-            nodes.update({GPU: count, f"{GPU}:{model}": count})
+            nodes.update({GPU_RESOURCE: count, f"{GPU_RESOURCE}:{model}": count})
         name = label.removesuffix("*")
         known = partitions.get(name, Partition(name, label.endswith("*"), parse_minutes(limit)))
         partitions[name] = replace(

@@ -7,9 +7,9 @@ from functools import cache
 from typing import Literal, NamedTuple
 
 from emdiffuse.runtime.slurm import commands
-from emdiffuse.runtime.slurm.jobs import FULL_QUEUE
+from emdiffuse.runtime.slurm.jobs import FULL_QUEUE_REASONS
 from emdiffuse.runtime.slurm.obstacles import Obstacle
-from emdiffuse.runtime.slurm.requests import Request
+from emdiffuse.runtime.slurm.requests import JobRequest
 
 INCONCLUSIVE_ERRORS = re.compile(
     r"fatal:|Unable to contact|Communication \w+ failure|Connection refused|timed out|Zero Bytes|standby mode"
@@ -36,21 +36,21 @@ class TrialVerdict(NamedTuple):
         return self.outcome == "refused" or (self.outcome == "no nodes" and obstacle is not None)
 
 
-class Trials:
+class TrialSubmitter:
     """Makes one test submission per request, and none after SLURM has failed to answer."""
 
     def __init__(self) -> None:
         self.verdict = cache(self._submit_trial)
         self._is_unresponsive = False
 
-    def _submit_trial(self, request: Request) -> TrialVerdict:
+    def _submit_trial(self, request: JobRequest) -> TrialVerdict:
         """Return what ``sbatch --test-only`` says about a request."""
         if self._is_unresponsive:
             return TrialVerdict("unknown")
         # The trial has all the options of a real job, as a site's script may require any of them.
         values = {"job-name": "emdiffuse", "comment": "emdiffuse", **request.options()}
         options = [f"--{name}={value}" for name, value in values.items()]
-        trial = commands.run("sbatch", "--test-only", *options, *request.extra_words(), "--wrap=true")
+        trial = commands.run("sbatch", "--test-only", *options, *request.extra_arguments(), "--wrap=true")
         if trial is None:
             self._is_unresponsive = True
             return TrialVerdict("unknown")
@@ -65,7 +65,7 @@ def parse_verdict(exit_code: int, text: str) -> TrialVerdict:
     text = re.sub(r"sbatch: (error: )?|allocation failure: (Unspecified error)?", "", text)
     lines = [line.strip() for line in text.splitlines()]
     message = "; ".join(line for line in lines if line)
-    if not message or INCONCLUSIVE_ERRORS.search(message) or FULL_QUEUE.search(message):
+    if not message or INCONCLUSIVE_ERRORS.search(message) or FULL_QUEUE_REASONS.search(message):
         return TrialVerdict("unknown", message)
     if NO_NODES_ERRORS.search(message):
         return TrialVerdict("no nodes", message)

@@ -7,7 +7,7 @@ from collections.abc import Callable, Hashable
 from functools import cache
 
 from emdiffuse.runtime.slurm import commands
-from emdiffuse.runtime.slurm.jobs import JobState, Queued
+from emdiffuse.runtime.slurm.jobs import JobState, QueuedJob
 from emdiffuse.runtime.wording import plural
 
 PERSISTENT_REASONS = {
@@ -27,11 +27,11 @@ PERSISTENT_REASONS = {
 """Patterns of the pending reasons that seldom go away by waiting, each with what to change in a profile."""
 STUCK_MINUTES = 5
 """How long such a reason must last before a job is cancelled. By default, SLURM checks once a minute."""
-NEVER_STARTS = "can never start"
-NOT_REQUEUED = "was preempted, and SLURM does not run it again"
+NEVER_STARTS_MESSAGE = "can never start"
+NOT_REQUEUED_MESSAGE = "was preempted, and SLURM does not run it again"
 
 
-class Watch:
+class StuckJobMonitor:
     """Tracks how long each job has been in its current situation, and gives each warning once."""
 
     def __init__(self, warn: Callable[[str], object]) -> None:
@@ -39,7 +39,7 @@ class Watch:
         self._enforces_accounts = cache(_enforces_accounts)
         self._situations: dict[str, tuple[Hashable, float]] = {}
 
-    def lasted(self, job: str, situation: Hashable, now: float) -> float:
+    def seconds_in_situation(self, job: str, situation: Hashable, now: float) -> float:
         """Record the situation of a job at time `now`, and return for how many seconds it has been in it."""
         previous, since = self._situations.get(job, (situation, now))
         if situation != previous:
@@ -47,7 +47,7 @@ class Watch:
         self._situations[job] = situation, since
         return now - since
 
-    def gives_up(self, problem: str, remedy: str, seconds: float, minutes: int) -> bool:
+    def warn_and_check_timeout(self, problem: str, remedy: str, seconds: float, minutes: int) -> bool:
         """Warn of a problem, and return whether it has lasted long enough to cancel the job.
 
         * seconds: how long the problem has lasted.
@@ -61,10 +61,13 @@ class Watch:
         self.warn_once(f"{problem}; if this lasts{remedy}.")
         return 0 < 60 * minutes <= seconds
 
-    def hopeless(self, job: JobState | Queued, seconds: float, minutes: int, cluster: str = "") -> str:
+    def cancellation_reason(
+        self, job: JobState | QueuedJob, seconds: float, minutes: int, cluster: str = ""
+    ) -> str:
         """Return why a pending job should be cancelled, or "" if it may still start.
 
-        `seconds` is how long the job has been in its situation, and `minutes` is the limit, as in `gives_up`.
+        `seconds` is how long the job has been in its situation, and `minutes` is the limit, as in
+        `warn_and_check_timeout`.
         """
         remedy = remedy_for(job.reason, job.partition)
         if job.state != "PENDING" or remedy is None:
@@ -72,8 +75,8 @@ class Watch:
         if job.reason == "InvalidAccount" and not self._enforces_accounts(cluster):
             minutes = 0  # SLURM 23.11 then shows this reason for as long as an ordinary job waits
         where = f"in the partition {job.partition} ({job.reason})"
-        if self.gives_up(f"A job is waiting {where}", remedy, seconds, minutes):
-            return f"{NEVER_STARTS} {where}; {remedy}"
+        if self.warn_and_check_timeout(f"A job is waiting {where}", remedy, seconds, minutes):
+            return f"{NEVER_STARTS_MESSAGE} {where}; {remedy}"
         return ""
 
 

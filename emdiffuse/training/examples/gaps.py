@@ -19,24 +19,24 @@ from scipy.spatial.transform import Rotation
 from torch import Tensor
 
 from emdiffuse.config import Model
-from emdiffuse.imaging.slabs import window
-from emdiffuse.patches.gaps import BLOCK_SCALES, cut_gap, draw_thickness
-from emdiffuse.patches.origins import Cut
-from emdiffuse.training.examples.images import choose
+from emdiffuse.imaging.slabs import slab_depth
+from emdiffuse.patches.gaps import BLOCK_SCALE_RANGE, cut_gap, draw_thickness
+from emdiffuse.patches.origins import Patch
+from emdiffuse.training.examples.images import weighted_choice
 
-ROTATED = 0.5
+ROTATED_FRACTION = 0.5
 """Fraction of the examples that are rotated and scaled."""
-PARTICLES = 0.12
+PARTICLE_FRACTION = 0.12
 """Fraction of the examples that get particles."""
-LATTICES = 0.04
+LATTICE_FRACTION = 0.04
 """Fraction of the examples that get a lattice."""
-SCRAMBLED = 0.04
+SCRAMBLED_FRACTION = 0.04
 """Fraction of the examples that are replaced by noise with the same spectrum."""
-NARROWING = 0.8
+MAX_GAP_NARROWING = 0.8
 """Largest amount by which the factor of a rotated block falls short of the whole number, in pixels."""
-MIN_STEPS = 4
+MIN_GAP_STEPS = 4
 """Fewest steps in which such a gap is sampled, so that a narrow one has targets near its slices too."""
-STRETCH = 0.15
+LOG_STRETCH_STD = 0.15
 """Standard deviation of the logarithm of the scale of each axis, relative to that of the block."""
 
 Block = NDArray[np.floating[Any]]
@@ -44,28 +44,31 @@ Block = NDArray[np.floating[Any]]
 
 def simulated_gap(
     volume: NDArray[np.float32], model: Model, depth: int, random: np.random.Generator
-) -> tuple[Cut, float, float]:
+) -> tuple[Patch, float, float]:
     """Return a gap with its target padded to `depth` slices, and its factor and slice thickness."""
-    factor = choose(random, {factor: factor**-0.5 for factor in model.factors})  # wide gaps are rarer
+    # wide gaps are rarer
+    factor = weighted_choice(random, {factor: factor**-0.5 for factor in model.factors})
     permille, is_first_gap = draw_thickness(model, factor, random)
-    is_rotated = random.random() < ROTATED
+    is_rotated = random.random() < ROTATED_FRACTION
     side = model.patches.size
-    steps = max(factor, min(MIN_STEPS, max(model.factors))) if is_rotated else factor
-    narrowing = random.uniform(0, NARROWING)  # drawn for every example, rotated or not
+    steps = max(factor, min(MIN_GAP_STEPS, max(model.factors))) if is_rotated else factor
+    narrowing = random.uniform(0, MAX_GAP_NARROWING)  # drawn for every example, rotated or not
     spacing = factor - narrowing if is_rotated else float(factor)
     # Choose the slice width in steps so that its second moment equals that of whole slices.
-    width = sqrt(1 + (window(spacing, permille / 1000) ** 2 - 1) * (steps / spacing) ** 2)
+    width = sqrt(1 + (slab_depth(spacing, permille / 1000) ** 2 - 1) * (steps / spacing) ** 2)
     shape = (3 * steps + ceil(width), side, side)
     if is_rotated:
-        block = _toned(_rotated_block(torch.from_numpy(volume), shape, spacing / steps, random), random)
+        block = _apply_tone_curve(
+            _rotated_block(torch.from_numpy(volume), shape, spacing / steps, random), random
+        )
         block += random.uniform(0, 0.16) * _grain(shape, random)
     else:
         block = _upright_block(volume, shape, random)
-    if random.random() < SCRAMBLED:
-        block = _scrambled(block, random)
-    if random.random() < LATTICES:
+    if random.random() < SCRAMBLED_FRACTION:
+        block = _noise_with_same_spectrum(block, random)
+    if random.random() < LATTICE_FRACTION:
         block = _with_lattice(block, random)
-    if random.random() < PARTICLES:
+    if random.random() < PARTICLE_FRACTION:
         _add_particles(block, random)
     return (
         cut_gap(block.astype(np.float32), steps, width, bool(is_first_gap), depth),
@@ -87,8 +90,8 @@ def _rotated_block(
 ) -> Block:
     """Sample a block in any orientation and scale; a volume that is too small is mirrored."""
     # Draw the axes of the block: a rotation, a log-uniform scale, and a stretch of each axis.
-    scale = random.uniform(*np.log([BLOCK_SCALES[0] / z_step, BLOCK_SCALES[1]]))
-    axes = Rotation.random(rng=random).as_matrix() * np.exp(random.normal(scale, STRETCH, 3))
+    scale = random.uniform(*np.log([BLOCK_SCALE_RANGE[0] / z_step, BLOCK_SCALE_RANGE[1]]))
+    axes = Rotation.random(rng=random).as_matrix() * np.exp(random.normal(scale, LOG_STRETCH_STD, 3))
     axes[0] *= z_step
     # Draw a centre at which the block fits into the volume, if it can.
     sides = np.array(volume.shape)
@@ -103,7 +106,7 @@ def _rotated_block(
     return sampled[0, 0].numpy()
 
 
-def _toned(block: Block, random: np.random.Generator) -> Block:
+def _apply_tone_curve(block: Block, random: np.random.Generator) -> Block:
     """Apply a random monotonic tone curve, and sometimes invert the contrast."""
     bend = random.uniform(-0.25, 0.25)
     ripple = random.uniform(-0.15, 0.15)
@@ -120,7 +123,7 @@ def _grain(shape: tuple[int, int, int], random: np.random.Generator) -> Block:
     return grain / grain.std()
 
 
-def _scrambled(block: Block, random: np.random.Generator) -> Block:
+def _noise_with_same_spectrum(block: Block, random: np.random.Generator) -> Block:
     """Return Gaussian noise with the mean and the power spectrum of a block."""
     white = fft.rfftn(random.standard_normal(block.shape, np.float32), norm="ortho")
     return block.mean() + fft.irfftn(np.abs(fft.rfftn(block - block.mean())) * white, block.shape)

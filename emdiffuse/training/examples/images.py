@@ -27,27 +27,27 @@ Image = NDArray[np.floating[Any]]
 Pair = tuple[Image, Image]
 Option = TypeVar("Option")
 
-MARGIN = 16
+CANVAS_MARGIN = 16
 """Pixels by which the canvas is larger than the patch."""
-GREY_LEVELS = 100
+GREY_LEVELS_PER_UNIT = 100
 """Grey levels per network unit, at which tissue has a standard deviation of about 40."""
 MAX_CONTRAST = 45
 """Standard deviation to which a scan is scaled down, as restoration scales an image by its range."""
-LEAST_CONTRAST = 20
+MIN_CONTRAST = 20
 """Standard deviation that is assumed for the tissue around a plain patch."""
-GRAIN = 0.08
+KEPT_GRAIN_FRACTION = 0.08
 """Fraction of light noise that stays in the target of a denoiser.
 
 Real specimens have a fine grain that looks like noise, which binned and synthetic targets lack. A network
 that learns to remove all noise erases it.
 """
-HEAVY_FIELDS = 0.15
+HEAVY_FIELD_FRACTION = 0.15
 """Fraction of random fields among the heavy-noise examples of the mean. Without them, `emdiffuse-r` invented
 up to three times as much detail in noise."""
 INTERPOLATIONS = (*(cv2.INTER_LINEAR, cv2.INTER_CUBIC) * 2, cv2.INTER_LANCZOS4, cv2.INTER_NEAREST)
 
 
-class Scans:
+class ScanSimulator:
     """Simulates training examples for a denoiser from one clean patch.
 
     * clean: the patch (y, x), in network units.
@@ -71,8 +71,8 @@ class Scans:
 
     def draw(self, for_mean: bool) -> tuple[NDArray[np.float32], NDArray[np.float32]]:
         """Return a scan and its target, in network units; only the mean learns from Wiener estimates."""
-        truths, estimates = self.kinds()
-        simulate = choose(self.random, truths | estimates if for_mean else truths)
+        truths, estimates = self.example_weights()
+        simulate = weighted_choice(self.random, truths | estimates if for_mean else truths)
         return self.in_network_units(simulate())
 
     def draw_heavy(self, for_mean: bool) -> tuple[NDArray[np.float32], NDArray[np.float32]]:
@@ -82,20 +82,20 @@ class Scans:
         """
         # Enlarged tissue has no fine grain, which the mean must keep.
         is_magnified = not for_mean and self.chance(0.8)
-        clean = self.magnified() if is_magnified else self.clean
+        clean = self.rotated_and_zoomed() if is_magnified else self.clean
         low, high = (0.8, 2.8) if for_mean else (0.5, 2)
-        level = self.random.uniform(low, high) * max(clean.std(), LEAST_CONTRAST)
-        if for_mean and self.chance(HEAVY_FIELDS):
+        level = self.random.uniform(low, high) * max(clean.std(), MIN_CONTRAST)
+        if for_mean and self.chance(HEAVY_FIELD_FRACTION):
             return self.in_network_units(self.fast_scan_of_field(level))
         if not for_mean and self.chance(self.resin_probability):
             resin = clean.mean() + self.random.uniform(0, 60)
-            clean = resin + self.region() * (clean - resin)
-            level *= self.between(0.3, 1)
+            clean = resin + self.random_region_mask() * (clean - resin)
+            level *= self.log_uniform(0.3, 1)
         return self.in_network_units(self.fast_scan(clean, level))
 
     def fast_scan_of_field(self, level: float) -> Pair:
         """Return a fast scan of a Gaussian random field, and its Wiener estimate."""
-        field = self.filtered(self.clean.std() * self.field_filter())
+        field = self.filtered_noise(self.clean.std() * self.field_filter())
         return self.with_wiener_estimate(*self.fast_scan(field, level))
 
     def with_wiener_estimate(self, scan: Image, field: Image) -> Pair:
@@ -109,9 +109,9 @@ class Scans:
         amplitude = self.noise_filter(widest=0.7) if self.chance(0.4) else np.ones_like(self.fx)
         return self.scan(clean, level * amplitude / np.sqrt(amplitude[0, 0]))
 
-    def magnified(self) -> Image:
+    def rotated_and_zoomed(self) -> Image:
         """Return the patch rotated by any angle, and mostly enlarged a little."""
-        centre = (self.side - MARGIN) / 2
+        centre = (self.side - CANVAS_MARGIN) / 2
         zoom = 0.95 + 0.85 * self.random.random() ** 3
         matrix = cv2.getRotationMatrix2D((centre, centre), self.random.uniform(0, 360), zoom)
         size = (self.side, self.side)
@@ -122,21 +122,23 @@ class Scans:
 
     def in_network_units(self, pair: Pair) -> tuple[NDArray[np.float32], NDArray[np.float32]]:
         """Cut a scan and its target from their canvases, and scale them."""
-        scan, target = (image[: self.side - MARGIN, : self.side - MARGIN] for image in pair)
-        unit = GREY_LEVELS * max(1, scan.std() / MAX_CONTRAST)
+        scan, target = (image[: self.side - CANVAS_MARGIN, : self.side - CANVAS_MARGIN] for image in pair)
+        unit = GREY_LEVELS_PER_UNIT * max(1, scan.std() / MAX_CONTRAST)
         return (scan / unit).astype(np.float32), (target / unit).astype(np.float32)
 
-    def kinds(self) -> tuple[dict[Callable[[], Pair], float], dict[Callable[[], Pair], float]]:
+    def example_weights(self) -> tuple[dict[Callable[[], Pair], float], dict[Callable[[], Pair], float]]:
         """Return the percentage of each kind of example: with a true target, and with a Wiener estimate."""
         truths = {self.specimen: 69.0, self.enlarged: 7, self.particles: 2, self.lattice: 2}
         return truths, {self.field: 11, self.scrambled: 9}
 
     def specimen(self) -> Pair:
         """Return the patch with noise, which is mostly light, and sometimes heavy or strongly correlated."""
-        low, high, widest = choose(self.random, {(5, 30, 0.5): 55, (2, 75, 0.6): 30, (5, 45, 0.95): 15})
-        scan, clean = self.scan(self.clean, self.between(low, high) * self.noise_filter(widest))
+        low, high, widest = weighted_choice(
+            self.random, {(5, 30, 0.5): 55, (2, 75, 0.6): 30, (5, 45, 0.95): 15}
+        )
+        scan, clean = self.scan(self.clean, self.log_uniform(low, high) * self.noise_filter(widest))
         noise = scan - clean
-        kept_fraction = GRAIN * clean.var() / (clean.var() + np.var(noise))
+        kept_fraction = KEPT_GRAIN_FRACTION * clean.var() / (clean.var() + np.var(noise))
         return scan, clean + kept_fraction * noise
 
     def field(self) -> Pair:
@@ -145,7 +147,7 @@ class Scans:
         if self.chance(0.9):
             return scan, estimate
         clean = self.clean - self.clean.mean() + self.random.normal(0, 20)
-        mask = self.region()
+        mask = self.random_region_mask()
         return mask * (clean + noise) + (1 - mask) * scan, mask * clean + (1 - mask) * estimate
 
     def scrambled(self) -> Pair:
@@ -159,10 +161,10 @@ class Scans:
             noisy, clean = (_on_canvas(image) for image in self.real_pair())
             if self.chance(0.6):
                 noise = noisy - clean
-                clean = self.clean * self.between(0.25, 2) * noise.std() / (self.clean.std() + 1)
+                clean = self.clean * self.log_uniform(0.25, 2) * noise.std() / (self.clean.std() + 1)
                 noisy = clean + noise
         power, gain = self.wiener_filter(noisy, clean)
-        scan = self.filtered(np.sqrt(power))
+        scan = self.filtered_noise(np.sqrt(power))
         return scan, irfft2(np.minimum(gain, 1) * rfft2(scan))
 
     def wiener_filter(self, noisy: Image, clean: Image) -> Pair:
@@ -176,22 +178,22 @@ class Scans:
 
     def particles(self) -> Pair:
         """Return sparse particles, like ribosomes or gold labels, on a smooth background."""
-        level = self.between(5, 25)
-        radius = self.between(0.7, 2.5)
+        level = self.log_uniform(5, 25)
+        radius = self.log_uniform(0.7, 2.5)
         shape = self.clean.shape
-        centres = self.random.random(shape) < self.between(0.002, 0.04) / radius**2
+        centres = self.random.random(shape) < self.log_uniform(0.002, 0.04) / radius**2
         dots = 2 * np.pi * radius**2 * gaussian_filter(centres * self.random.uniform(0.6, 1.4, shape), radius)
-        clean = level * (self.between(1.5, 8) * dots + self.random.random() * self.smooth_field(sigma=6))
+        clean = level * (self.log_uniform(1.5, 8) * dots + self.random.random() * self.smooth_field(sigma=6))
         return self.scan(clean, level * self.noise_filter())
 
     def lattice(self) -> Pair:
         """Return clearly visible fringes or a lattice: learning faint ones makes them appear in noise."""
-        level = self.between(5, 25)
+        level = self.log_uniform(5, 25)
         noise_filter = self.noise_filter()
-        period = self.between(2.3, 9)
+        period = self.log_uniform(2.3, 9)
         angle = self.random.uniform(0, np.pi)
         count = self.random.choice([1, 1, 2, 2, 3])
-        bend = self.between(0.3, 4) * self.chance(0.5)
+        bend = self.log_uniform(0.3, 4) * self.chance(0.5)
         y, x = (axis + bend * self.smooth_field(sigma=20) for axis in np.indices(self.clean.shape))
         # Sum one to three bent waves, each scaled to stand out from the noise at its frequency.
         pattern = np.zeros(self.clean.shape)
@@ -205,14 +207,14 @@ class Scans:
         if period > 5 and self.chance(0.5):
             pattern += self.random.uniform(-0.3, 0.3) * pattern**2 / pattern.std()
         # Confine some lattices to a region, and add the tissue as a background.
-        mask = self.region() if self.chance(0.6) else 1
+        mask = self.random_region_mask() if self.chance(0.6) else 1
         background = self.clean * max(self.random.uniform(-0.5, 1), 0)
-        return self.scan(level * self.between(0.9, 4) * pattern * mask + background, level * noise_filter)
+        return self.scan(level * self.log_uniform(0.9, 4) * pattern * mask + background, level * noise_filter)
 
     def enlarged(self) -> Pair:
         """Return a noisy image that was enlarged by interpolation, and its target enlarged smoothly."""
-        noisy, target = self.scan(self.clean, self.between(6, 45) * self.noise_filter(widest=0.45))
-        factor = 2 if self.chance(0.35) else self.between(1.2, 4)
+        noisy, target = self.scan(self.clean, self.log_uniform(6, 45) * self.noise_filter(widest=0.45))
+        factor = 2 if self.chance(0.35) else self.log_uniform(1.2, 4)
         method = INTERPOLATIONS[self.random.integers(len(INTERPOLATIONS))]
         smooth = cv2.INTER_LINEAR if method == cv2.INTER_LINEAR else cv2.INTER_CUBIC
         if method == cv2.INTER_NEAREST:
@@ -228,11 +230,11 @@ class Scans:
 
     def random_field(self) -> tuple[Image, Image, Image]:
         """Return the scan of a Gaussian random field, its Wiener estimate, and its noise."""
-        level = self.between(5, 25)
+        level = self.log_uniform(5, 25)
         noise_filter = level * self.noise_filter(widest=1.2)
-        field_filter = level * self.between(0.15, 4) * self.field_filter() * self.chance(0.88)
-        noise = self.filtered(noise_filter)
-        scan = self.filtered(field_filter) + noise
+        field_filter = level * self.log_uniform(0.15, 4) * self.field_filter() * self.chance(0.88)
+        noise = self.filtered_noise(noise_filter)
+        scan = self.filtered_noise(field_filter) + noise
         gain = field_filter**2 / (field_filter**2 + noise_filter**2)
         gain[0, 0] = 1
         return scan, irfft2(gain * rfft2(scan)), noise
@@ -249,8 +251,8 @@ class Scans:
             for sigma, frequency in ((across, self.fy[:, :1]), (along, self.fx[:1]))
         )
         # Add a floor of white noise to half of the spectra.
-        white = self.between(0.003, 0.3) * self.chance(0.5)
-        return _normalised(np.sqrt(_normalised(rows * columns) ** 2 + white))
+        white = self.log_uniform(0.003, 0.3) * self.chance(0.5)
+        return _unit_variance_spectrum(np.sqrt(_unit_variance_spectrum(rows * columns) ** 2 + white))
 
     def field_filter(self) -> Image:
         """Return the amplitude spectrum of a field of unit variance: that of the patch, or a power law."""
@@ -262,39 +264,45 @@ class Scans:
             power = np.abs(_spectrum(self.clean)).ravel() ** 2 + 1e-3
             rings = np.rint(np.hypot(*np.meshgrid(*[fftfreq(side)] * 2)) * side).astype(int).ravel()
             profile = gaussian_filter(np.log(np.bincount(rings, power) / np.bincount(rings)), 1.5)
-            return _normalised(np.exp(np.interp(np.hypot(fy, fx) * side, range(len(profile)), profile) / 2))
+            return _unit_variance_spectrum(
+                np.exp(np.interp(np.hypot(fy, fx) * side, range(len(profile)), profile) / 2)
+            )
         # Use a power law that is stretched in a random direction.
         angle = self.random.uniform(0, np.pi)
-        stretch = self.between(1, 1.5)
+        stretch = self.log_uniform(1, 1.5)
         along = fx * np.cos(angle) + fy * np.sin(angle)
         across = fy * np.cos(angle) - fx * np.sin(angle)
         frequency = np.hypot(along * stretch, across)
-        return _normalised(np.hypot(frequency, self.between(0.01, 0.12)) ** -self.random.uniform(0.9, 2.4))
+        return _unit_variance_spectrum(
+            np.hypot(frequency, self.log_uniform(0.01, 0.12)) ** -self.random.uniform(0.9, 2.4)
+        )
 
     def scan(self, clean: Image, amplitude: Image) -> Pair:
         """Add noise with an amplitude spectrum; some depends on brightness, and some shifts whole lines."""
-        noise = self.filtered(amplitude)
+        noise = self.filtered_noise(amplitude)
         if self.chance(0.5):
-            slope = self.random.uniform(-0.5, 1) / GREY_LEVELS
+            slope = self.random.uniform(-0.5, 1) / GREY_LEVELS_PER_UNIT
             noise *= np.sqrt(np.clip(1 + slope * (clean - clean.mean()), 0.25, 4))
         if self.chance(0.1):
             noise += self.random.normal(0, self.random.uniform(0, 0.4) * noise.std(), (self.side, 1))
         return clean + noise, clean
 
-    def filtered(self, amplitude: Image) -> Image:
+    def filtered_noise(self, amplitude: Image) -> Image:
         """Return Gaussian noise with an amplitude spectrum."""
         return np.asarray(irfft2(amplitude * rfft2(self.random.standard_normal(self.clean.shape))))
 
     def smooth_field(self, sigma: float) -> Image:
         """Return blurred noise of unit variance."""
-        return self.filtered(_normalised(np.exp(-2 * (np.pi * sigma) ** 2 * (self.fx**2 + self.fy**2))))
+        return self.filtered_noise(
+            _unit_variance_spectrum(np.exp(-2 * (np.pi * sigma) ** 2 * (self.fx**2 + self.fy**2)))
+        )
 
-    def region(self) -> Image:
+    def random_region_mask(self) -> Image:
         """Return a mask with a soft, winding edge that covers about half of the canvas."""
-        field = self.smooth_field(self.between(8, 20))
+        field = self.smooth_field(self.log_uniform(8, 20))
         return np.asarray(gaussian_filter((field > np.median(field)).astype(float), 1))
 
-    def between(self, low: float, high: float) -> float:
+    def log_uniform(self, low: float, high: float) -> float:
         """Draw a number from a log-uniform distribution."""
         return float(low * (high / low) ** self.random.random())
 
@@ -303,14 +311,14 @@ class Scans:
         return bool(self.random.random() < probability)
 
 
-class CoarseScans(Scans):
+class CoarseScanSimulator(ScanSimulator):
     """Simulates super-resolution examples: scans with pixels twice as large, enlarged by interpolation."""
 
     scale = 2
     resin_probability = 0.0  # with resin, the later steps learn to add no more than grain
 
-    def kinds(self) -> tuple[dict[Callable[[], Pair], float], dict[Callable[[], Pair], float]]:
-        """See `Scans`."""
+    def example_weights(self) -> tuple[dict[Callable[[], Pair], float], dict[Callable[[], Pair], float]]:
+        """See `ScanSimulator`."""
         truths = {
             self.specimen: 24.0,
             self.clean_specimen: 26,
@@ -323,13 +331,13 @@ class CoarseScans(Scans):
 
     def specimen(self) -> Pair:
         """Return the patch with moderate noise, which is mostly nearly white."""
-        return self.scan(self.clean, self.between(6, 35) * self.noise_filter(widest=0.65))
+        return self.scan(self.clean, self.log_uniform(6, 35) * self.noise_filter(widest=0.65))
 
     def clean_specimen(self) -> Pair:
         """Return the patch with hardly any noise. Some are softened, like the images of a TEM."""
         softening = self.random.uniform(0.3, 0.8) * self.chance(0.35)
         return self.scan(
-            gaussian_filter(self.clean, softening), self.between(0.5, 6) * self.noise_filter(widest=0.5)
+            gaussian_filter(self.clean, softening), self.log_uniform(0.5, 6) * self.noise_filter(widest=0.5)
         )
 
     def dense_texture(self) -> Pair:
@@ -337,15 +345,15 @@ class CoarseScans(Scans):
         contrast = self.clean.std()
         brightness = self.clean.mean() - self.random.uniform(-0.3, 1) * contrast
         flattening = self.random.uniform(0.4, 1) * (brightness - self.clean)
-        texture = self.between(0.25, 0.8) * contrast * self.filtered(self.texture_filter())
-        outline = self.smooth_field(self.between(10, 24)) > self.random.uniform(-0.2, 0.7)
+        texture = self.log_uniform(0.25, 0.8) * contrast * self.filtered_noise(self.texture_filter())
+        outline = self.smooth_field(self.log_uniform(10, 24)) > self.random.uniform(-0.2, 0.7)
         self.clean = self.clean + gaussian_filter(outline.astype(float), 1.5) * (flattening + texture)
         return self.clean_specimen() if self.chance(0.7) else self.specimen()
 
     def texture_filter(self) -> Image:
         """Return the amplitude spectrum of granules (a ring) or lamellae (two spots), with unit variance."""
-        frequency = self.between(0.15, 0.55) / self.scale
-        width = frequency * self.between(0.2, 0.8)
+        frequency = self.log_uniform(0.15, 0.55) / self.scale
+        width = frequency * self.log_uniform(0.2, 0.8)
         if self.chance(0.6):
             distance = np.hypot(self.fx, self.fy) - frequency
         else:
@@ -353,41 +361,41 @@ class CoarseScans(Scans):
             across = self.fx * np.cos(angle) + self.fy * np.sin(angle)
             along = self.fy * np.cos(angle) - self.fx * np.sin(angle)
             distance = np.hypot(abs(across) - frequency, along)
-        return _normalised(np.exp(-0.5 * (distance / width) ** 2))
+        return _unit_variance_spectrum(np.exp(-0.5 * (distance / width) ** 2))
 
     def slow_scan(self) -> Pair:
         """Return smooth tissue with hardly any noise, which must not be sharpened like a `fast_scan`."""
-        clean = gaussian_filter(self.magnified(), self.random.uniform(0, 1.5))
-        return self.scan(clean, self.between(0.2, 4) * self.noise_filter())
+        clean = gaussian_filter(self.rotated_and_zoomed(), self.random.uniform(0, 1.5))
+        return self.scan(clean, self.log_uniform(0.2, 4) * self.noise_filter())
 
     def field(self) -> Pair:
         """Return a Gaussian random field with noise, and its Wiener estimate, both enlarged."""
         scan, estimate, _ = self.random_field()
-        return _doubled(scan), _doubled(estimate)
+        return _enlarge_quarter(scan), _enlarge_quarter(estimate)
 
     def clean_field(self) -> Pair:
         """Return a Gaussian random field with hardly any noise, and its Wiener estimate."""
-        self.clean = self.filtered(self.clean.std() * self.field_filter())
+        self.clean = self.filtered_noise(self.clean.std() * self.field_filter())
         return self.with_wiener_estimate(*self.clean_specimen())
 
     def mottle(self) -> Pair:
         """Return a smooth random field without noise, which must not be sharpened like blurred tissue."""
-        scan = _doubled(MAX_CONTRAST * self.smooth_field(self.between(1, 2)))
+        scan = _enlarge_quarter(MAX_CONTRAST * self.smooth_field(self.log_uniform(1, 2)))
         return scan, scan
 
     def coarse_grain(self) -> Pair:
         """Return a random field under strongly correlated noise, in which a network would draw membranes."""
         grain = self.smooth_field(self.random.uniform(0.35, 1.2))
         grain += self.random.uniform(0, 0.15) * self.smooth_field(sigma=0)
-        field = self.random.uniform(0, 0.8) * self.filtered(self.field_filter())
+        field = self.random.uniform(0, 0.8) * self.filtered_noise(self.field_filter())
         kept_grain = 0.2  # such grain may also be texture
         scan, target = self.with_wiener_estimate(field + grain, field + kept_grain * grain)
-        return _doubled(MAX_CONTRAST * scan), _doubled(MAX_CONTRAST * target)
+        return _enlarge_quarter(MAX_CONTRAST * scan), _enlarge_quarter(MAX_CONTRAST * target)
 
     def scan(self, clean: Image, amplitude: Image) -> Pair:
         """Bin an image before noise is added. A blur would teach the network to oversharpen clean images."""
         coarse = np.tile(block_means(clean, 2), (2, 2))
-        return _doubled(super().scan(coarse, amplitude)[0]), clean
+        return _enlarge_quarter(super().scan(coarse, amplitude)[0]), clean
 
     def fast_scan(self, clean: Image, level: float) -> Pair:
         """Scan with a wide beam, and often interpolate the result, as a registration does.
@@ -395,30 +403,30 @@ class CoarseScans(Scans):
         That blurs tissue and noise alike. A network that has not seen it assumes sharp tissue under
         correlated noise, and so weakens the membranes and keeps the noise.
         """
-        interpolations = choose(self.random, {0: 15, 1: 30, 2: 55})
+        interpolations = weighted_choice(self.random, {0: 15, 1: 30, 2: 55})
         beam = self.random.uniform(1, 2.2) if interpolations else self.random.uniform(0, 0.8)
         coarse = block_means(gaussian_filter(clean, beam), 2)
         weakest = (0.2, 0.25, 0.34)[interpolations]  # interpolation removes much of the noise
-        noise = level * self.between(weakest, 0.5) * self.random.standard_normal(coarse.shape)
+        noise = level * self.log_uniform(weakest, 0.5) * self.random.standard_normal(coarse.shape)
         for _ in range(interpolations):
-            noise = self.interpolated(noise)
+            noise = self.warp_noise(noise)
         # Stain gives more backscattered electrons and thus more noise, whichever way the contrast is shown.
-        slope = self.random.uniform(-1.2, 0.6) / GREY_LEVELS
+        slope = self.random.uniform(-1.2, 0.6) / GREY_LEVELS_PER_UNIT
         noise *= np.sqrt(np.clip(1 + slope * (coarse - coarse.mean()), 0.25, 4))
         return enlarge(coarse + noise, 2), clean
 
-    def interpolated(self, noise: Image) -> Image:
+    def warp_noise(self, noise: Image) -> Image:
         """Warp noise smoothly. It is blurred most where it moves by half a pixel."""
-        bend = self.between(0.1, 0.6)
+        bend = self.log_uniform(0.1, 0.6)
         y, x = (
             (axis + self.random.random() + bend * self.smooth_field(sigma=20)[::2, ::2]).astype(np.float32)
             for axis in np.indices(noise.shape)
         )
-        method = choose(self.random, {cv2.INTER_LINEAR: 65, cv2.INTER_CUBIC: 35})
+        method = weighted_choice(self.random, {cv2.INTER_LINEAR: 65, cv2.INTER_CUBIC: 35})
         return cv2.remap(noise, x, y, method, borderMode=cv2.BORDER_REFLECT).astype(float)
 
 
-def choose(random: np.random.Generator, weights: Mapping[Option, float]) -> Option:
+def weighted_choice(random: np.random.Generator, weights: Mapping[Option, float]) -> Option:
     """Draw a key of a mapping, with a probability proportional to its value."""
     values = np.array(list(weights.values()), float)
     return list(weights)[random.choice(len(values), p=values / values.sum())]
@@ -426,7 +434,7 @@ def choose(random: np.random.Generator, weights: Mapping[Option, float]) -> Opti
 
 def _on_canvas(patch: Image) -> Image:
     """Return a patch in grey levels, mirrored into the margin of the canvas."""
-    return GREY_LEVELS * np.pad(patch.astype(float), (0, MARGIN), "symmetric")
+    return GREY_LEVELS_PER_UNIT * np.pad(patch.astype(float), (0, CANVAS_MARGIN), "symmetric")
 
 
 def _spectrum(image: Image) -> NDArray[np.complex128]:
@@ -435,11 +443,11 @@ def _spectrum(image: Image) -> NDArray[np.complex128]:
     return np.asarray(fft2(window * (image - image.mean())) / np.linalg.norm(window))
 
 
-def _doubled(image: Image) -> Image:
+def _enlarge_quarter(image: Image) -> Image:
     """Enlarge the top left quarter of a canvas to its full size, as restoration does."""
     return enlarge(image[: len(image) // 2, : len(image) // 2], 2)
 
 
-def _normalised(amplitude: Image) -> Image:
+def _unit_variance_spectrum(amplitude: Image) -> Image:
     """Scale an amplitude spectrum (half plane) so that it preserves the variance of white noise."""
     return np.asarray(amplitude / np.sqrt(irfft2(amplitude**2)[0, 0]))

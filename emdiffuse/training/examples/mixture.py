@@ -18,21 +18,23 @@ from emdiffuse.config.shipped import model_folder
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.core.batch import Batch
 from emdiffuse.core.networks.mean import MeanNetwork
-from emdiffuse.models.inference import shared_model
-from emdiffuse.patches.origins import Cut
+from emdiffuse.models.inference import load_cached_model
+from emdiffuse.patches.origins import Patch
 from emdiffuse.runtime.errors import ConfigError, DataError
-from emdiffuse.training.crops import Crops
+from emdiffuse.training.crops import CropSampler
 from emdiffuse.training.examples.gaps import simulated_gap
-from emdiffuse.training.examples.images import CoarseScans, Pair, Scans, choose
+from emdiffuse.training.examples.images import CoarseScanSimulator, Pair, ScanSimulator, weighted_choice
 
-Example = tuple[Cut, float, float]
+Example = tuple[Patch, float, float]
 """A patch, with its anisotropy factor and slice thickness."""
-SCANS = {1: Scans, 2: CoarseScans}
+SIMULATORS_BY_SCALE = {1: ScanSimulator, 2: CoarseScanSimulator}
 TEACHER_WEIGHT = 0.75
 """Weight of the teacher's result in a target; without the truth, a network cannot surpass its teacher."""
 
 
-def draw_examples(crops: Crops, model: Model, seed: int, slots: NDArray[np.int64]) -> tuple[Batch, Tensor]:
+def draw_examples(
+    crops: CropSampler, model: Model, seed: int, slots: NDArray[np.int64]
+) -> tuple[Batch, Tensor]:
     """Return the batch and target (N, D, H, W) for some examples of a step.
 
     * seed: the seed of the step.
@@ -50,7 +52,7 @@ def draw_examples(crops: Crops, model: Model, seed: int, slots: NDArray[np.int64
         random = np.random.default_rng([seed, slot])
         for_mean = slot < round(model.training.mean_share * model.training.batch)
         is_heavy = _is_heavy(model, for_mean, random)
-        draw = _heavy_example if is_heavy else _example
+        draw = _heavy_example if is_heavy else _ordinary_example
         examples.append(draw(crops, model, for_mean, random))
         if for_mean and not is_heavy:
             teacher_rows.append(row)
@@ -61,15 +63,15 @@ def draw_examples(crops: Crops, model: Model, seed: int, slots: NDArray[np.int64
     )
     # Blend the teacher's results into the targets of the mean.
     if model.examples.teacher and teacher_rows:
-        estimates = _estimates_of(model.examples.teacher, condition[teacher_rows])
+        estimates = _teacher_estimates(model.examples.teacher, condition[teacher_rows])
         target[teacher_rows] = torch.lerp(target[teacher_rows], estimates, TEACHER_WEIGHT)
     return Batch(condition, positions, factor, thickness), target
 
 
 @torch.no_grad()
-def _estimates_of(teacher: str, scans: Tensor) -> Tensor:
+def _teacher_estimates(teacher: str, scans: Tensor) -> Tensor:
     """Return the results of a shipped mean network without its filters, which training leaves out too."""
-    network = shared_model(model_folder(teacher), "cpu").network.mean
+    network = load_cached_model(model_folder(teacher), "cpu").network.mean
     if not isinstance(network, MeanNetwork):
         raise ConfigError(f"examples.teacher: {teacher} has no mean network; name a later version")
     return scans - network.residual(scans)
@@ -83,46 +85,50 @@ def _is_heavy(model: Model, for_mean: bool, random: np.random.Generator) -> bool
     if model.network.reverse_process and not for_mean:
         return True
     other_weight = sum(examples.simulated.values()) + sum(examples.recorded.values())
-    return choose(random, {True: sum(examples.heavy.values()), False: other_weight})
+    return weighted_choice(random, {True: sum(examples.heavy.values()), False: other_weight})
 
 
-def _heavy_example(crops: Crops, model: Model, for_mean: bool, random: np.random.Generator) -> Example:
+def _heavy_example(crops: CropSampler, model: Model, for_mean: bool, random: np.random.Generator) -> Example:
     assert model.examples is not None
-    _, clean = _pair(crops, _by_number(model, model.examples.heavy), random)
-    scans = SCANS[TASKS[model.task].scale](clean, real_pair=None, random=random)
-    return _of_image(*scans.draw_heavy(for_mean))
+    _, clean = _recorded_pair(crops, _weights_by_dataset_number(model, model.examples.heavy), random)
+    scans = SIMULATORS_BY_SCALE[TASKS[model.task].scale](clean, real_pair=None, random=random)
+    return _image_example(*scans.draw_heavy(for_mean))
 
 
-def _example(crops: Crops, model: Model, for_mean: bool, random: np.random.Generator) -> Example:
+def _ordinary_example(
+    crops: CropSampler, model: Model, for_mean: bool, random: np.random.Generator
+) -> Example:
     assert model.examples is not None
-    simulated = _by_number(model, model.examples.simulated)
-    recorded = _by_number(model, model.examples.recorded)
-    if choose(random, {True: sum(recorded.values()), False: sum(simulated.values())}):
-        return _stored(crops, recorded, random)
+    simulated = _weights_by_dataset_number(model, model.examples.simulated)
+    recorded = _weights_by_dataset_number(model, model.examples.recorded)
+    if weighted_choice(random, {True: sum(recorded.values()), False: sum(simulated.values())}):
+        return _recorded_example(crops, recorded, random)
     task = TASKS[model.task]
     if task.volumetric:
-        cubes = crops.patches.cubes[choose(random, simulated)]
+        cubes = crops.patches.cubes[weighted_choice(random, simulated)]
         return simulated_gap(cubes[random.integers(len(cubes))], model, crops.patches.target.shape[1], random)
-    real_pair = partial(_pair, crops, recorded, random) if recorded else None
-    scans = SCANS[task.scale](_pair(crops, simulated, random)[1], real_pair, random)
-    return _of_image(*scans.draw(for_mean))
+    real_pair = partial(_recorded_pair, crops, recorded, random) if recorded else None
+    scans = SIMULATORS_BY_SCALE[task.scale](_recorded_pair(crops, simulated, random)[1], real_pair, random)
+    return _image_example(*scans.draw(for_mean))
 
 
-def _by_number(model: Model, weights: Mapping[str, float]) -> dict[int, float]:
+def _weights_by_dataset_number(model: Model, weights: Mapping[str, float]) -> dict[int, float]:
     return {number: weights[name] for number, name in enumerate(model.datasets) if name in weights}
 
 
-def _of_image(scan: NDArray[np.float32], target: NDArray[np.float32]) -> Example:
-    return Cut(scan[None], target[None]), 1, 0
+def _image_example(scan: NDArray[np.float32], target: NDArray[np.float32]) -> Example:
+    return Patch(scan[None], target[None]), 1, 0
 
 
-def _stored(crops: Crops, weights: Mapping[int, float], random: np.random.Generator) -> Example:
+def _recorded_example(
+    crops: CropSampler, weights: Mapping[int, float], random: np.random.Generator
+) -> Example:
     """Return a crop from a dataset that is drawn by weight; `weights` is keyed by dataset number."""
-    batch, target = crops.cut(crops.choose(random, count=1, dataset=choose(random, weights)))
-    cut = Cut(batch.condition[0].numpy(), target[0].numpy(), batch.positions[0].numpy())
+    batch, target = crops.cut(crops.choose(random, count=1, dataset=weighted_choice(random, weights)))
+    cut = Patch(batch.condition[0].numpy(), target[0].numpy(), batch.positions[0].numpy())
     return cut, batch.factor.item(), batch.thickness.item()
 
 
-def _pair(crops: Crops, weights: Mapping[int, float], random: np.random.Generator) -> Pair:
-    (condition, target, _), _, _ = _stored(crops, weights, random)
+def _recorded_pair(crops: CropSampler, weights: Mapping[int, float], random: np.random.Generator) -> Pair:
+    (condition, target, _), _, _ = _recorded_example(crops, weights, random)
     return condition[0], target[0]

@@ -12,7 +12,7 @@ import tifffile
 from emdiffuse.acquisition import acquire as acquisition
 from emdiffuse.acquisition.acquire import acquire, keep_every
 from emdiffuse.acquisition.conversion import streaming
-from emdiffuse.acquisition.defects.screening import screened
+from emdiffuse.acquisition.defects.screening import screen_stack
 from emdiffuse.config.reading import Reading
 from emdiffuse.readers.arrays import ArraySource
 from emdiffuse.runtime.errors import AccessError, DataError, StoreError
@@ -67,8 +67,8 @@ def test_every_source_file_has_its_checksum(tmp_path):
 def test_oversized_slab_uses_a_scratch_file(tmp_path, monkeypatch):
     values = random_volume("uint16", (66, 64, 2100))  # a slab of 17 MB, five shards wide
     tifffile.imwrite(tmp_path / "raw.tif", values, photometric="minisblack")
-    monkeypatch.setattr(streaming, "SLAB_MEMORY", 2**20)
-    screened(ArraySource(values[:3]))  # so that imports do not count
+    monkeypatch.setattr(streaming, "MAX_SLAB_BYTES", 2**20)
+    screen_stack(ArraySource(values[:3]))  # so that imports do not count
     tracemalloc.start()
     acquire(str(tmp_path / "raw.tif"), SIZE, tmp_path / "a.ome.zarr", "a", workers=1)
     peak = tracemalloc.get_traced_memory()[1]
@@ -102,10 +102,10 @@ def test_full_disk_leaves_nothing(tmp_path, monkeypatch, scratch):
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
     if scratch:
-        monkeypatch.setattr(streaming, "SLAB_MEMORY", 1)
+        monkeypatch.setattr(streaming, "MAX_SLAB_BYTES", 1)
         monkeypatch.setattr(streaming.tempfile, "TemporaryFile", full)
     else:
-        monkeypatch.setattr(acquisition, "write_image", full)
+        monkeypatch.setattr(acquisition, "write_image_metadata", full)
     with pytest.raises(AccessError, match=r"\bfull\b"):
         acquired(tmp_path, random_volume("uint8", (5, 40, 600)))
     assert left_in(tmp_path) == ["raw.tif"]

@@ -16,8 +16,8 @@ from pathlib import Path
 from emdiffuse.stores import array
 from emdiffuse.acquisition.conversion import streaming
 from emdiffuse.acquisition.acquire import acquire
-streaming.SLAB_MEMORY = 2**20
-array.shard_shape.__defaults__ = (array.CHUNK, (32, 128, 128))  # small shards, and small volumes of many
+streaming.MAX_SLAB_BYTES = 2**20
+array.shard_shape.__defaults__ = (array.CHUNK_SHAPE, (32, 128, 128))  # small volumes of many shards
 for source in sys.argv[1:]:
     acquire(source, (40, 4, 4), Path(source).with_suffix(".ome.zarr"), "a", workers=1)
     status = Path("/proc/self/status").read_text().split()

@@ -8,14 +8,14 @@ from scipy.ndimage import gaussian_filter
 
 from emdiffuse.acquisition.defects.changes import find_changes
 from emdiffuse.acquisition.defects.odd_slices import OddSlices
-from emdiffuse.acquisition.defects.screening import classify, screened
+from emdiffuse.acquisition.defects.screening import classify_slices, screen_stack
 from emdiffuse.acquisition.defects.stripes import find_artefacts
 from emdiffuse.acquisition.frames.combined import FusedDetectors
-from emdiffuse.acquisition.intensities.brightness import Evened
-from emdiffuse.acquisition.intensities.statistics import Statistics
+from emdiffuse.acquisition.intensities.brightness import EqualisedSource
+from emdiffuse.acquisition.intensities.statistics import StackStatistics
 from emdiffuse.config.reading import Reading
 from emdiffuse.readers.arrays import ArraySource
-from emdiffuse.stores.record import LazyRecord, MeasuredCells
+from emdiffuse.stores.record import CellCache, LazyCellStatistics
 
 pytestmark = pytest.mark.slow
 CANVAS, WIDE = (256, 640), (210, 1400)
@@ -25,12 +25,12 @@ CANVAS, WIDE = (256, 640), (210, 1400)
 def repaired(values):
     source = ArraySource(values)
     source.repair = True
-    return screened(source).read(0, len(values))
+    return screen_stack(source).read(0, len(values))
 
 
 @pytest.mark.parametrize("kind", KINDS)
 def test_intensity_range_covers_the_tissue(kind):
-    volume, statistics = awkward(kind, canvas=WIDE), Statistics(np.dtype(np.uint8))
+    volume, statistics = awkward(kind, canvas=WIDE), StackStatistics(np.dtype(np.uint8))
     for image in volume.values:
         statistics.add_image(image)
     assert not any(statistics.doubtful().values())
@@ -43,7 +43,7 @@ def test_intensity_range_covers_the_tissue(kind):
 
 @pytest.mark.parametrize("kind", marked(KINDS, 3))  # the next two tests also check their intact slices
 def test_intact_slices_are_neither_odd_nor_damaged(kind):
-    assert classify(ArraySource(awkward(kind, canvas=CANVAS).values))[0] == OddSlices()
+    assert classify_slices(ArraySource(awkward(kind, canvas=CANVAS).values))[0] == OddSlices()
 
 
 @pytest.mark.parametrize("kind", KINDS)
@@ -53,8 +53,8 @@ def test_inverted_and_blurred_slices_are_found(kind):
     blurred = gaussian_filter(np.where(imaged, volume.clean[5], 128), 2.5) + values[5] - volume.clean[5]
     values[5][imaged] = blurred[imaged]
     values[9] = 255 - values[9]
-    assert classify(ArraySource(values))[0] == OddSlices(inverted=(9,))
-    findings = find_changes(LazyRecord(values, ArraySource(values).valid, (), MeasuredCells()))
+    assert classify_slices(ArraySource(values))[0] == OddSlices(inverted=(9,))
+    findings = find_changes(LazyCellStatistics(values, ArraySource(values).valid, (), CellCache()))
     assert [finding.slices for finding in findings if finding.kind == "blurred"] == [range(5, 6)]
 
 
@@ -99,7 +99,7 @@ def test_evened_slices_have_the_same_tissue(kind):
     volume = awkward(kind, canvas=CANVAS)
     values = volume.values.copy()
     values[6] = 0.7 * values[6]
-    evened, present = Evened(ArraySource(values), 1).read(0, len(values)), volume.tissue.any((1, 2))
+    evened, present = EqualisedSource(ArraySource(values), 1).read(0, len(values)), volume.tissue.any((1, 2))
     for measure, tolerance in ((np.mean, 0.08), (np.std, 0.2)):
         levels = [measure(evened[z][volume.tissue[z]]) for z in np.flatnonzero(present)]
         assert np.ptp(levels) < tolerance * np.mean(levels)

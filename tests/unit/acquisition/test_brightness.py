@@ -5,7 +5,7 @@ import pytest
 import tifffile
 
 from emdiffuse.acquisition.acquire import acquire
-from emdiffuse.acquisition.intensities.brightness import Evened
+from emdiffuse.acquisition.intensities.brightness import EqualisedSource
 from emdiffuse.evaluation.metrics import psnr
 from emdiffuse.readers.arrays import ArraySource
 from emdiffuse.stores.volume import open_volume
@@ -21,7 +21,7 @@ def tissue(specimen):
 def evened(stack, bar=0):
     source = ArraySource(stack)
     source.bar = bar
-    return Evened(source, 1)
+    return EqualisedSource(source, 1)
 
 
 def disturbed(tissue, kind):

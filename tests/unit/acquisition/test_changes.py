@@ -4,23 +4,23 @@ import numpy as np
 import pytest
 
 from emdiffuse.acquisition.defects import changes
-from emdiffuse.acquisition.defects.evidence import foremost
+from emdiffuse.acquisition.defects.evidence import main_findings
 from emdiffuse.acquisition.defects.examination import _is_only_motion
-from emdiffuse.acquisition.defects.findings import with_rest
+from emdiffuse.acquisition.defects.findings import with_suggested_crop
 from emdiffuse.config.reading import Crop
-from emdiffuse.imaging.measures import Measures
+from emdiffuse.imaging.measures import CellMeasures
 from emdiffuse.readers.arrays import ArraySource
-from emdiffuse.stores.cells import Record
-from emdiffuse.stores.findings import Finding, findings_for
+from emdiffuse.stores.cells import CellStatistics
+from emdiffuse.stores.findings import Finding, findings_for_slices
 
 
-class GivenRecord(Record):
+class GivenRecord(CellStatistics):
     """A record of 200 slices with 2 x 8 cells, whose measures scatter by 4 %."""
 
     def __init__(self):
         super().__init__(np.empty((200, 0, 0)), (slice(0, 512), slice(0, 2048)), ())
-        self.values = np.random.default_rng(0).normal(1, 0.04, (*self.shape, len(Measures._fields)))
-        self.measures = Measures(*np.moveaxis(self.values, -1, 0))
+        self.values = np.random.default_rng(0).normal(1, 0.04, (*self.shape, len(CellMeasures._fields)))
+        self.measures = CellMeasures(*np.moveaxis(self.values, -1, 0))
 
     def _values(self, box):
         return self.values[box]
@@ -66,20 +66,22 @@ def test_resin_is_not_out_of_focus():
 
 
 def test_cells_of_a_huge_stack_are_pooled(monkeypatch):
-    monkeypatch.setattr(changes, "MAX_VALUES", 400)
+    monkeypatch.setattr(changes, "MAX_REGIONS", 400)
     record = GivenRecord()
     record.measures.sharpness[70, :, 6:] /= 2
     assert record.found() == [("blurred", 70, 70, (0, 512, 1536, 2048))]
 
 
 def test_proposed_crop_is_counted_in_the_source_and_keeps_the_other_axes():
-    finding = with_rest(Finding(kind="blurred", first=30, last=49), 50, Crop(z=(100, 150), x=(5, 90)))
+    finding = with_suggested_crop(
+        Finding(kind="blurred", first=30, last=49), 50, Crop(z=(100, 150), x=(5, 90))
+    )
     assert "`crop: {z: [100, 130], x: [5, 90]}`" in finding.advice([])
 
 
 def test_frequent_kind_hides_no_other():
-    findings = findings_for("blank", range(0, 900, 2)) + findings_for("blurred", [950])
-    assert [finding.kind for finding in foremost(findings, 3)] == ["blank", "blank", "blurred"]
+    findings = findings_for_slices("blank", range(0, 900, 2)) + findings_for_slices("blurred", [950])
+    assert [finding.kind for finding in main_findings(findings, 3)] == ["blank", "blank", "blurred"]
 
 
 @pytest.mark.parametrize("dimming", [0, 60])

@@ -104,7 +104,7 @@ def test_bad_pixels_do_not_reach_the_average():
 def test_frames_are_not_aligned_on_a_fixed_pattern(shape):
     frames = noisy(drifting(TISSUE) + noisy(np.zeros(shape), 1, 60), 0)
     result = average(frames)
-    assert result.patterned and result.drift == pytest.approx(6.3, abs=0.4)
+    assert result.has_fixed_pattern and result.drift == pytest.approx(6.3, abs=0.4)
     assert error(result.image) < 0.3 * error(frames[0])
 
 
@@ -112,7 +112,7 @@ def test_frames_are_not_aligned_on_a_fixed_pattern(shape):
 def test_frames_are_not_aligned_on_a_coarse_pattern():
     pattern = ndimage.gaussian_filter(noisy(0 * TISSUE, 1, 300), 2)
     result = average(noisy(drifting(TISSUE, 6) + pattern, 0))
-    assert result.patterned and result.drift == pytest.approx(7.9, abs=0.6)
+    assert result.has_fixed_pattern and result.drift == pytest.approx(7.9, abs=0.6)
 
 
 @pytest.mark.slow
@@ -123,7 +123,7 @@ def test_changing_specimen_is_no_coarse_pattern(change):
         frames[3, 50:110, 50:110] += 120
     else:
         frames += np.arange(5)[:, None, None] * ndimage.gaussian_filter(noisy(0 * TISSUE, 1, 40), 2)
-    assert not average(frames).patterned
+    assert not average(frames).has_fixed_pattern
 
 
 @pytest.mark.slow
@@ -142,7 +142,7 @@ def test_corrections_of_frames_are_logged_and_can_be_switched_off(caplog):
 def test_frames_of_sharp_tissue_show_no_camera_defect():
     for frames in (drifting(TISSUE, 3), np.stack([TISSUE] * 3)):
         result = average(noisy(frames, 0, 2))
-        assert not result.patterned and not result.bad_pixels
+        assert not result.has_fixed_pattern and not result.bad_pixels
 
 
 @pytest.mark.slow

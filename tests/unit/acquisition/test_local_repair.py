@@ -12,18 +12,18 @@ from benchmarks.registration.wide_stacks import Row, recorded
 from emdiffuse.acquisition.acquire import acquire
 from emdiffuse.acquisition.defects import damage_mask, local_repair
 from emdiffuse.acquisition.defects.damage_search import Damage, findings_of_damage
-from emdiffuse.acquisition.defects.evidence import key_of
-from emdiffuse.acquisition.defects.screening import classify, screened
-from emdiffuse.acquisition.defects.thumbnails import Area
+from emdiffuse.acquisition.defects.evidence import picture_key
+from emdiffuse.acquisition.defects.screening import classify_slices, screen_stack
+from emdiffuse.acquisition.defects.thumbnails import BinnedArea
 from emdiffuse.acquisition.frames.sources import open_combined
 from emdiffuse.config.reading import Crop, Reading
 from emdiffuse.evaluation.report.slices import damaged_fractions
 from emdiffuse.readers.arrays import ArraySource
-from emdiffuse.readers.labels import as_setting
+from emdiffuse.readers.labels import mask_as_setting
 from emdiffuse.registration.align_stack import aligned
 from emdiffuse.runtime.errors import EmdiffuseError
 from emdiffuse.runtime.journal import Journal
-from emdiffuse.runtime.mentions import forwarded
+from emdiffuse.runtime.mentions import forward_messages
 from emdiffuse.stores.volume import open_volume
 
 FOLD = np.s_[2, 80:96]
@@ -47,7 +47,7 @@ def saved(path, stack):
 
 
 def corrected(data, repair=False, **reading):
-    source = screened(open_combined(data, Reading(**reading), repair))
+    source = screen_stack(open_combined(data, Reading(**reading), repair))
     return source.read(0, source.shape[0])
 
 
@@ -65,7 +65,7 @@ def test_slices_are_compared_again_if_an_earlier_release_began_the_run(folded, t
     journal = Journal(tmp_path)
     journal.map("comparisons", lambda zs: [(128.0, (), None)] * len(zs), len(folded), "old", "slice", size=64)
     source = open_combined(folded, Reading(), False)
-    assert classify(source, journal) == classify(source)
+    assert classify_slices(source, journal) == classify_slices(source)
 
 
 @pytest.mark.parametrize("jitter", [0, 9])
@@ -83,7 +83,7 @@ def test_tissue_that_a_fold_has_drawn_aside_is_filled_in(specimen, band):
     stack = intact.copy()
     stack[2, :, 120:] = np.roll(intact[2], -40, 1)[:, 120:]
     stack[2, :, 120 - band : 120 + band] //= 4
-    source = screened(open_combined(stack, Reading(), True))
+    source = screen_stack(open_combined(stack, Reading(), True))
     assert [(each.kind, each.first) for each in source.findings] == [("damaged", 2)]
     result = source.read(2, 3)[0]
     assert error(result[:, 130:], intact[2, :, 130:]) < 0.6 * error(stack[2, :, 130:], intact[2, :, 130:])
@@ -110,7 +110,7 @@ def test_tear_is_found_in_any_slice_but_filled_in_only_between_two_others(intact
     stack = intact.copy()
     tear = np.s_[z, :, 70:110]
     stack[tear] = np.random.default_rng(0).normal(np.percentile(stack, 97), 2, stack[tear].shape)
-    source = screened(open_combined(stack, Reading(), True))
+    source = screen_stack(open_combined(stack, Reading(), True))
     assert {(each.kind, each.first) for each in source.findings} == {("damaged", z)}
     if z == 2:
         assert error(source.read(0, 5)[tear], intact[tear]) < 0.8 * error(stack[tear], intact[tear])
@@ -121,7 +121,7 @@ def test_tear_is_found_in_any_slice_but_filled_in_only_between_two_others(intact
 @pytest.mark.parametrize(("corner", "z"), [("sw", 25), ("se", 31)])
 def test_myelin_in_one_of_three_distant_sections_is_reported_but_kept(real_data, corner, z, caplog):
     stack = tifffile.imread(real_data / f"more/mouse_cortex_atum_{corner}_63x480.tif", key=[z - 3, z, z + 3])
-    source = screened(open_combined(stack, Reading(), True))
+    source = screen_stack(open_combined(stack, Reading(), True))
     assert [(each.first, each.uncertain, each.is_open) for each in source.findings] == [(1, True, True)]
     assert "`damage_mask: FILE`" in caplog.text and "`repair: true`" not in caplog.text
     assert not source.corrections.settings()
@@ -130,19 +130,19 @@ def test_myelin_in_one_of_three_distant_sections_is_reported_but_kept(real_data,
 
 def test_real_debris_is_filled_in(real_data):
     stack = tifffile.imread(real_data / "more/mouse_cortex_atum_se_63x480.tif", key=range(11, 14))
-    (finding,) = screened(open_combined(stack, Reading(), True)).findings
+    (finding,) = screen_stack(open_combined(stack, Reading(), True)).findings
     assert (finding.first, finding.action) == (1, "filled in")
 
 
 def test_uncertain_damage_is_reported_unless_it_is_filled_in_with_another_piece():
     square = np.array([[[0, 0]], [[0, 20]], [[20, 20]], [[20, 0]]], np.int32)
-    whole, block = Area(np.s_[0:2048, 0:2048], 8), Area(np.s_[1000:2048, 0:1024], 4)
+    whole, block = BinnedArea(np.s_[0:2048, 0:2048], 8), BinnedArea(np.s_[1000:2048, 0:1024], 4)
     certain = Damage(whole, 3, square + np.int32((0, 130)), True)
     inside, beside = (Damage(block, 3, square + np.int32((x, 15)), False) for x in (5, 35))
     assert [each.action for each in findings_of_damage([certain, inside], "filled in")] == ["filled in"]
     findings = findings_of_damage([certain, beside], "filled in")
     assert [each.action for each in findings] == ["filled in", "kept"]
-    assert len(set(map(key_of, findings))) == 2
+    assert len(set(map(picture_key, findings))) == 2
 
 
 def test_thin_curved_fold_is_found_in_a_binned_section(real_data):
@@ -150,7 +150,7 @@ def test_thin_curved_fold_is_found_in_a_binned_section(real_data):
     y, x = np.indices(section.shape)
     folded = np.where(np.abs(x - 600 + (y - 400) ** 2 / 5000) < 3.5, section // 2, section)
     stack = np.random.default_rng(0).normal([section, folded, section], 8).astype(np.float32)
-    (finding,) = screened(ArraySource(stack)).findings
+    (finding,) = screen_stack(ArraySource(stack)).findings
     top, bottom, left, right = finding.region
     assert finding.first == 1 and bottom - top > 500 and 500 < left < right < 650
 
@@ -175,7 +175,7 @@ def test_narrow_line_is_found_among_membranes(real_data, sign):
     stack = tifffile.imread(real_data / "more/mouse_cortex_atum_nw_63x480.tif", key=range(30, 33))
     y, x = np.indices(stack.shape[1:])
     stack[1, np.abs(0.6 * y + 0.8 * x - 300) < 3] //= 4
-    assert classify(ArraySource(stack * np.float32(sign)))[0].damaged == (1,)
+    assert classify_slices(ArraySource(stack * np.float32(sign)))[0].damaged == (1,)
 
 
 @pytest.mark.parametrize("width", [40, 80, 120, 256])
@@ -183,27 +183,27 @@ def test_last_slice_of_resin_before_a_specimen_is_not_damaged(real_data, width):
     stack = tifffile.imread(real_data / "more/mouse_cortex_atum_sw_63x480.tif", key=range(6))[:, :256, :256]
     stack[:3] = stack[3:5, :, width:] = 200
     noisy = np.random.default_rng(0).normal(stack, 8).astype(np.float32)
-    assert not classify(ArraySource(noisy))[0].damaged
+    assert not classify_slices(ArraySource(noisy))[0].damaged
 
 
 @pytest.mark.parametrize(("corner", "z", "x"), [("sw", 6, 0), ("sw", 20, 224), ("ne", 48, 224)])
 def test_dark_organelle_in_one_section_of_a_small_field_is_not_damage(real_data, corner, z, x):
     sections = tifffile.imread(real_data / f"more/mouse_cortex_atum_{corner}_63x480.tif")
-    assert not classify(ArraySource(sections[z - 1 : z + 2, :256, x : x + 256]))[0].damaged
+    assert not classify_slices(ArraySource(sections[z - 1 : z + 2, :256, x : x + 256]))[0].damaged
 
 
 def test_debris_at_the_edge_is_found_beside_a_blank_slice(specimen):
     stack = specimen[:10:2].astype(np.float32)
     stack[2, :50, 60:120] /= 10
     stack[3] = 0
-    assert classify(ArraySource(stack))[0].damaged == (2,)
+    assert classify_slices(ArraySource(stack))[0].damaged == (2,)
 
 
 @pytest.mark.parametrize("part", [np.s_[:2], np.s_[:, :40, :40]], ids=["few", "small"])
 def test_search_that_gives_up_says_so(intact, part):
     shown = []
-    with forwarded(shown.append):
-        classify(ArraySource(intact[part]))
+    with forward_messages(shown.append):
+        classify_slices(ArraySource(intact[part]))
     assert "can go unnoticed" in shown[0]
 
 
@@ -213,7 +213,7 @@ def test_large_damage_in_a_small_field_is_not_taken_for_resin_or_a_tile(real_dat
     for z in range(0, 6, 2):
         stack = sections[z : z + 3].copy()
         stack[1][box] //= 10
-        assert classify(ArraySource(stack))[0].damaged == (1,)
+        assert classify_slices(ArraySource(stack))[0].damaged == (1,)
 
 
 @pytest.fixture
@@ -226,7 +226,7 @@ def test_debris_is_found_in_a_wide_strip_also_between_two_blocks(wide):
     debris = np.s_[1, 60:100, 7150:7190]
     stack = wide.copy()
     stack[debris] //= 5
-    source = screened(open_combined(stack, Reading(), True))
+    source = screen_stack(open_combined(stack, Reading(), True))
     (finding,) = source.findings
     assert finding.region == pytest.approx((60, 100, 7150, 7190), abs=10)
     assert error(source.read(0, 3)[debris], wide[debris]) < wide.std()
@@ -237,7 +237,7 @@ def test_each_damaged_place_of_a_wide_slice_is_named_once(wide):
     wide[1, 60:100, 7150:7190] //= 5
     wide[1, 50:110, 1350:1410] //= 5
     wide[1, 60:112, 1850:1902] //= 5  # in the same block
-    findings = screened(open_combined(wide, Reading(), True)).findings
+    findings = screen_stack(open_combined(wide, Reading(), True)).findings
     lefts = sorted(left for finding in findings for _, _, left, _ in finding.regions)
     assert lefts == pytest.approx([1350, 1850, 7150], abs=10)
     assert sum(finding.statement.count("around x") for finding in findings) == 3
@@ -262,12 +262,12 @@ def test_intact_tile_at_the_end_of_a_compressed_section_is_never_repaired(specim
 
 @pytest.mark.slow
 def test_stored_and_lazy_repairs_agree_in_any_region(folded, tmp_path, monkeypatch):
-    monkeypatch.setattr(local_repair, "TILE", 90)
+    monkeypatch.setattr(local_repair, "TILE_SIDE", 90)
     path = saved(tmp_path / "a.tif", folded)
     acquire(path, (40, 10, 10), tmp_path / "a.ome.zarr", "a", repair=True)
     stored = open_volume(tmp_path / "a.ome.zarr")
     assert stored.made.settings["corrections"] == {"repaired": [2]}
-    part = screened(open_combined(path, Reading(), True)).read(1, 3, slice(85, 99), slice(70, 120))
+    part = screen_stack(open_combined(path, Reading(), True)).read(1, 3, slice(85, 99), slice(70, 120))
     np.testing.assert_array_equal(part, stored.array[1:3, 85:99, 70:120])
 
 
@@ -287,12 +287,14 @@ def test_damage_mask_replaces_exactly_its_pixels(intact, tmp_path, slices):
 
 
 def test_masked_slices_get_a_finding_that_is_not_open(folded):
-    (finding,) = screened(open_combined(folded, Reading(damage_mask=as_setting(fold_mask(folded))))).findings
+    (finding,) = screen_stack(
+        open_combined(folded, Reading(damage_mask=mask_as_setting(fold_mask(folded))))
+    ).findings
     assert (finding.kind, finding.first, finding.is_open) == ("masked", 2, False)
 
 
 def test_conversion_names_all_slices_of_a_large_mask(tmp_path, monkeypatch):
-    monkeypatch.setattr(damage_mask, "MAX_READ", 2**10)
+    monkeypatch.setattr(damage_mask, "MAX_READ_VOXELS", 2**10)
     mask = np.zeros((90, 8, 8), np.uint8)
     mask[::10, 3, 3] = 1
     source = ArraySource(mask)
@@ -335,7 +337,7 @@ def test_implausible_damage_mask_is_refused(folded, tmp_path, kind):
 
 
 def test_large_damage_mask_is_judged_by_a_sample(tmp_path, monkeypatch):
-    monkeypatch.setattr(damage_mask, "MAX_READ", 2**10)
+    monkeypatch.setattr(damage_mask, "MAX_READ_VOXELS", 2**10)
     stack = np.ones((40, 300, 20), np.uint8)
     with pytest.raises(EmdiffuseError, match="about 100 %"):
         corrected(stack, damage_mask=saved(tmp_path / "mask.tif", stack))
@@ -359,7 +361,7 @@ def test_torn_slice_is_kept_if_the_mask_covers_the_tear(specimen, caplog, marked
     stack[5, :70] = 0
     mask = np.zeros(stack.shape, bool)
     mask[5, marked] = True
-    source = screened(open_combined(stack, Reading(damage_mask=as_setting(mask))))
+    source = screen_stack(open_combined(stack, Reading(damage_mask=mask_as_setting(mask))))
     left_out = marked.start > 0
     assert source.missing == (5,) * left_out and ("partly empty" in caplog.text) == left_out
 

@@ -7,9 +7,9 @@ from scipy import ndimage
 
 from emdiffuse.acquisition.acquire import acquire
 from emdiffuse.acquisition.conversion.on_demand import SourceVolume
-from emdiffuse.acquisition.defects.screening import classify, screened
+from emdiffuse.acquisition.defects.screening import classify_slices, screen_stack
 from emdiffuse.acquisition.intensities import matched_ranges as matching
-from emdiffuse.acquisition.intensities.statistics import Statistics, measure_image
+from emdiffuse.acquisition.intensities.statistics import StackStatistics, measure_image
 from emdiffuse.readers.arrays import ArraySource
 from emdiffuse.stores.volume import open_volume
 
@@ -130,7 +130,7 @@ def test_distant_change_leaves_every_bit_of_the_ranges(long_stack, change):
         after = matching.matched_ranges([*slices[:59], measure_image(3 * long_stack[0])])
     else:
         after = matching.matched_ranges(slices[:60], missing=[59])
-    unaffected = 59 - matching.REACH
+    unaffected = 59 - matching.INFLUENCE_RADIUS
     np.testing.assert_array_equal(np.array(after)[..., :unaffected], before[..., :unaffected])
     assert (np.array(after)[..., :60] != before).any()
 
@@ -140,7 +140,7 @@ def test_verdict_on_a_faint_slice_ignores_distant_contrast(long_stack):
     slices[20] = measure_image(long_stack[20] / 8)
     brighter = [measure_image(20 * plane) for plane in long_stack[:4]] * 100
     for stack in (slices, slices + brighter):
-        assert not Statistics(long_stack.dtype, stack).doubtful()["blank"]
+        assert not StackStatistics(long_stack.dtype, stack).doubtful()["blank"]
 
 
 @pytest.mark.slow
@@ -173,7 +173,7 @@ def test_each_inverted_slice_gets_the_brightness_of_its_neighbours(tissue):
     stack = intact.copy()
     stack[4] = 47000 - stack[4]
     stack[15:17] = 49000 - stack[15:17]
-    corrected = screened(ArraySource(stack.astype(np.uint16))).read(0, len(stack))
+    corrected = screen_stack(ArraySource(stack.astype(np.uint16))).read(0, len(stack))
     assert np.abs((corrected - intact).mean((1, 2))).max() < 2 * 30
 
 
@@ -188,7 +188,7 @@ def test_jittering_platinum_cap_is_no_damage(tissue, jitter):
         ndimage.shift(plane, shift, order=1, mode="nearest")
         for plane, shift in zip(block, shifts, strict=True)
     ]
-    assert not classify(ArraySource(noisy(np.stack(stack), 8)))[0].damaged
+    assert not classify_slices(ArraySource(noisy(np.stack(stack), 8)))[0].damaged
 
 
 @pytest.mark.slow
@@ -196,7 +196,7 @@ def test_noisy_resin_around_the_specimen_is_not_reported(tissue):
     stack = tissue.copy()
     stack[:3] = RESIN
     stack[-3:] = RESIN
-    assert not classify(ArraySource(noisy(stack, 25)))[0].unmatched
+    assert not classify_slices(ArraySource(noisy(stack, 25)))[0].unmatched
 
 
 @pytest.mark.slow
@@ -205,4 +205,4 @@ def test_end_of_a_cell_is_not_another_magnification(specimen, height):
     z, y, x = np.ogrid[0:50:5, :184, :184]
     distance = np.sqrt((z + 130 - height) ** 2 + (y - 92) ** 2 + (x - 90) ** 2) - 130
     stack = RESIN + np.clip(0.5 - distance / 3, 0, 1) * (specimen[:60:6].astype(np.float32) - RESIN - 30)
-    assert not classify(ArraySource(noisy(stack)))[0].unusable
+    assert not classify_slices(ArraySource(noisy(stack)))[0].unusable

@@ -13,14 +13,14 @@ from emdiffuse.acquisition.acquire import acquire
 from emdiffuse.acquisition.conversion import on_demand
 from emdiffuse.acquisition.defects import repair, screening
 from emdiffuse.acquisition.defects.odd_slices import OddSlices, find_odd_slices
-from emdiffuse.acquisition.defects.slice_comparison import Comparer, features_of
+from emdiffuse.acquisition.defects.slice_comparison import SliceComparer, slice_features
 from emdiffuse.config.reading import Reading
-from emdiffuse.config.slice_numbers import in_words, slice_numbers
+from emdiffuse.config.slice_numbers import describe_slices, parse_slice_numbers
 from emdiffuse.enhance.one_file import enhance
-from emdiffuse.imaging.warping import identity, warp
+from emdiffuse.imaging.warping import identity_map, warp
 from emdiffuse.readers.arrays import ArraySource
 from emdiffuse.registration.align_stack import aligned
-from emdiffuse.registration.stacks.spacing import spacing_of
+from emdiffuse.registration.stacks.spacing import slice_spacing
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.stores.volume import open_volume
 
@@ -76,7 +76,7 @@ def test_each_defect_is_classified(specimen, defect):
     stack = specimen[:40:4].astype(np.float32)
     stack[5] = damage(stack)
     stack += np.random.default_rng(0).normal(0, 4, stack.shape)
-    assert screening.classify(ArraySource(stack))[0] == expected
+    assert screening.classify_slices(ArraySource(stack))[0] == expected
 
 
 @pytest.mark.slow
@@ -84,7 +84,9 @@ def test_each_defect_is_classified(specimen, defect):
 def test_slice_of_pure_noise_between_tissue_is_reported(specimen, noise, named):
     stack = specimen[:10].astype(np.float32)
     stack[5] = 20
-    odd, _ = screening.classify(ArraySource(stack + np.random.default_rng(0).normal(0, noise, stack.shape)))
+    odd, _ = screening.classify_slices(
+        ArraySource(stack + np.random.default_rng(0).normal(0, noise, stack.shape))
+    )
     assert odd == (OddSlices(unusable={"blank": (5,)}) if named else OddSlices(unmatched=(5,)))
 
 
@@ -93,7 +95,7 @@ def test_slice_of_pure_noise_between_tissue_is_reported(specimen, noise, named):
 def test_persistent_noise_change_is_not_a_defect(specimen, step):
     stack = specimen[::step][:12].astype(np.float32)
     stack[6:] += np.random.default_rng(0).normal(0, 40, stack[6:].shape)
-    assert screening.classify(ArraySource(stack))[0] == OddSlices()
+    assert screening.classify_slices(ArraySource(stack))[0] == OddSlices()
 
 
 @pytest.mark.slow
@@ -101,7 +103,7 @@ def test_persistent_noise_change_is_not_a_defect(specimen, step):
 def test_padding_does_not_make_slices_look_odd(specimen, side, padding):
     tissue = specimen[26:33, :side, :side]
     padded = np.pad(tissue.astype(np.uint16) * 30 + 30000, ((0, 0), (padding,) * 2, (padding,) * 2))
-    assert screening.classify(ArraySource(padded))[0] == OddSlices()
+    assert screening.classify_slices(ArraySource(padded))[0] == OddSlices()
 
 
 @pytest.mark.slow
@@ -123,14 +125,14 @@ def test_inverted_slice_is_found_where_the_specimen_begins(specimen, z):
     stack = np.where(x < 25 * (depth - 2.5), tissue, 200.0)
     stack[z] = 255 - stack[z]
     stack += np.random.default_rng(0).normal(0, 8, stack.shape)
-    assert screening.classify(ArraySource(stack))[0].inverted == (z,)
+    assert screening.classify_slices(ArraySource(stack))[0].inverted == (z,)
 
 
 def test_chance_peak_does_not_hide_an_inverted_slice(specimen):
     stack = specimen[:40:4].astype(np.float32)
     stack[5] = 255 - stack[5]
-    features = [features_of(image) for image in stack]
-    comparer = Comparer()
+    features = [slice_features(image) for image in stack]
+    comparer = SliceComparer()
     compared = {z: comparer.compare(z, each) for z, each in enumerate(features)}
     # the positive and the negative peak of thick, noisy slices
     compared[5].heights[4, 5] = (4.7, 6.7)
@@ -143,8 +145,8 @@ def test_chance_peak_does_not_hide_an_inverted_slice(specimen):
 def test_coarse_structure_shows_where_an_inversion_ends_if_there_is_no_peak(specimen, weak):
     stack = specimen[:40:4].astype(np.float32)
     stack[5] = 255 - stack[5]
-    features = [features_of(image) for image in stack]
-    comparer = Comparer()
+    features = [slice_features(image) for image in stack]
+    comparer = SliceComparer()
     compared = {z: comparer.compare(z, each) for z, each in enumerate(features)}
     for z, each in compared.items():
         for earlier, _ in each.heights:
@@ -157,7 +159,7 @@ def test_coarse_structure_shows_where_an_inversion_ends_if_there_is_no_peak(spec
 def test_slices_that_are_turned_around_are_not_inverted_for_their_shading(specimen):
     stack = specimen[:40:4] + np.linspace(0, 300, specimen.shape[2])
     stack[5] = stack[5, ::-1, ::-1]
-    assert not screening.classify(ArraySource(stack))[0].inverted
+    assert not screening.classify_slices(ArraySource(stack))[0].inverted
 
 
 @pytest.mark.slow
@@ -168,7 +170,7 @@ def test_growing_droplet_is_not_another_magnification():
     stack = tissue + np.clip(0.5 - distance / 3, 0, 1) * (45 - tissue)
     stack += np.random.default_rng(0).normal(0, 20, stack.shape)
     stack[7] = 0
-    assert screening.classify(ArraySource(stack))[0].unusable == {"blank": (7,)}
+    assert screening.classify_slices(ArraySource(stack))[0].unusable == {"blank": (7,)}
 
 
 @pytest.mark.slow
@@ -178,7 +180,7 @@ def test_first_slice_below_the_surface_is_inverted_back_to_the_brightness_of_the
     stack += np.random.default_rng(0).normal(0, 3, stack.shape)
     intact = stack[4].copy()
     stack[4] = 255 - intact
-    corrected = screening.screened(ArraySource(stack)).read(4, 5)[0]
+    corrected = screening.screen_stack(ArraySource(stack)).read(4, 5)[0]
     assert abs(np.mean(corrected - intact)) < 3
 
 
@@ -186,7 +188,7 @@ def test_first_slice_below_the_surface_is_inverted_back_to_the_brightness_of_the
 def test_section_that_is_much_brighter_and_rotated_is_not_inverted(specimen):
     stack = specimen[:40:4].astype(np.float32)
     stack[5] = np.rot90(stack[5]) + 100
-    assert screening.classify(ArraySource(stack))[0].inverted == ()
+    assert screening.classify_slices(ArraySource(stack))[0].inverted == ()
 
 
 @pytest.mark.slow
@@ -198,7 +200,7 @@ def test_full_scale_is_preferred_only_if_it_explains_an_inverted_slice(specimen,
         intact[[1, 7], :20] -= 2000
     stack = intact.copy()
     stack[4] = level - intact[4].astype(int)
-    corrected = screening.screened(ArraySource(stack)).read(4, 5)[0]
+    corrected = screening.screen_stack(ArraySource(stack)).read(4, 5)[0]
     error = np.mean(corrected - intact[4].astype(float))
     assert error == 0 if level == 65535 else abs(error) < 30
 
@@ -207,7 +209,7 @@ def test_full_scale_is_preferred_only_if_it_explains_an_inverted_slice(specimen,
 def test_runs_of_zero_counts_are_no_padding(specimen):
     dose = (specimen[:40:4] / specimen.mean()) ** 5
     counts = np.random.default_rng(0).poisson(0.2 * dose).astype(np.uint8)
-    assert not screening.classify(ArraySource(counts))[0].unusable
+    assert not screening.classify_slices(ArraySource(counts))[0].unusable
 
 
 @pytest.mark.slow
@@ -216,14 +218,14 @@ def test_thin_cut_is_not_taken_for_a_repeated_block_face(cut, repeated):
     depths = np.cumsum([0, 3, 3, 3, 3, cut, 3, 3, 3, 3])
     stack = simulated.tissue((30, 128, 128))[depths]
     stack = stack + np.random.default_rng(0).normal(0, 2, stack.shape)
-    odd, _ = screening.classify(ArraySource(stack))
+    odd, _ = screening.classify_slices(ArraySource(stack))
     assert odd.unusable.get("repeated", ()) == repeated and odd.thin + repeated == (5,)
 
 
 def test_tissue_after_much_resin_is_not_repeated(intact):
     stack = np.concatenate([np.full((6, 96, 96), 190), intact[:3]])
     stack = stack + np.random.default_rng(0).normal(0, 2, stack.shape)
-    assert screening.classify(ArraySource(stack))[0] == OddSlices()
+    assert screening.classify_slices(ArraySource(stack))[0] == OddSlices()
 
 
 @pytest.mark.slow
@@ -248,8 +250,8 @@ class Counted(ArraySource):
 @pytest.fixture
 def long_stack(specimen, monkeypatch):
     """A stack that counts as large, and runs back and forth through the specimen."""
-    monkeypatch.setattr(repair, "MAX_SLICES", 9)
-    monkeypatch.setattr(on_demand, "PART", 8)
+    monkeypatch.setattr(repair, "MAX_WHOLE_SCREENING_SLICES", 9)
+    monkeypatch.setattr(on_demand, "SCREENED_SLICES", 8)
     return np.stack([specimen[abs(z % 120 - 60), z // 2 :, :64][:64] for z in range(0, 240, 2)])
 
 
@@ -273,17 +275,17 @@ def test_part_of_a_stack_does_not_invert_what_may_be_the_majority(long_stack):
     stack = long_stack[48:104]
     stack[32:] = 255 - stack[32:]
     source = ArraySource(stack)
-    assert screening.classify(source)[0].inverted == tuple(range(32, 56))
-    assert not screening.classify(source, among=range(32, 40))[0].inverted
+    assert screening.classify_slices(source)[0].inverted == tuple(range(32, 56))
+    assert not screening.classify_slices(source, among=range(32, 40))[0].inverted
 
 
 @pytest.mark.parametrize("corrected", [False, True])
 def test_existing_store_is_not_screened_again(damaged, tmp_path, monkeypatch, corrected):
     if not corrected:  # as earlier versions left a large stack
-        monkeypatch.setattr(screening, "screened", lambda source, **_: source)
+        monkeypatch.setattr(screening, "screen_stack", lambda source, **_: source)
     before = acquired(tmp_path, damaged).made.hash
     monkeypatch.undo()
-    monkeypatch.delattr(screening, "classify")
+    monkeypatch.delattr(screening, "classify_slices")
     assert acquired(tmp_path, damaged).made.hash == before
 
 
@@ -309,7 +311,7 @@ def test_slices_that_cannot_be_excluded_are_refused(damaged, tmp_path):
 @settings(max_examples=30)
 @given(st.sets(st.integers(0, 20), min_size=1))
 def test_slice_numbers_in_messages_are_valid_input(numbers):
-    assert slice_numbers(in_words(sorted(numbers)).split(" ", 1)[1]) == tuple(sorted(numbers))
+    assert parse_slice_numbers(describe_slices(sorted(numbers)).split(" ", 1)[1]) == tuple(sorted(numbers))
 
 
 @pytest.mark.slow
@@ -323,15 +325,17 @@ def test_only_the_displaced_slice_of_a_small_field_moves(real_data, name, allowe
     stack = specimen[:36:4, 20:116, 20:116].copy()
     stack[4] = specimen[16, 26:122, 15:111]
     source = ArraySource(stack)
-    assert 3 <= spacing_of(source) <= 6
-    transforms = aligned(source, spacing_of(source))[0].transforms
+    assert 3 <= slice_spacing(source) <= 6
+    transforms = aligned(source, slice_spacing(source))[0].transforms
     assert [z for z in range(9) if transforms.moves(z)] in allowed
 
 
 def test_images_beyond_the_size_limit_of_opencv_are_warped():
     image = np.random.default_rng(0).random((4, 33000), np.float32)
     shift = np.float32([0, 3])[:, None, None]
-    np.testing.assert_allclose(warp(image, identity(image.shape) + shift)[:, :-3], image[:, 3:], atol=1e-6)
+    np.testing.assert_allclose(
+        warp(image, identity_map(image.shape) + shift)[:, :-3], image[:, 3:], atol=1e-6
+    )
 
 
 @pytest.mark.slow
@@ -340,12 +344,12 @@ def test_slices_whose_coarse_structure_continues_are_not_inverted():
     noise = np.random.default_rng(0).normal(size=(2, 96, 256))
     fine, coarse = 20 * noise[0], 400 * cv2.GaussianBlur(noise[1], (0, 0), 8)
     stack = np.stack([128 + coarse + sign * fine for sign in (1, 1, 1, 1, 1, -1, -1, -1)], dtype=np.float32)
-    assert not screening.classify(ArraySource(stack))[0].inverted
+    assert not screening.classify_slices(ArraySource(stack))[0].inverted
     stack[5:] = 255 - stack[0]
-    assert screening.classify(ArraySource(stack))[0].inverted == (5, 6, 7)
+    assert screening.classify_slices(ArraySource(stack))[0].inverted == (5, 6, 7)
 
 
 @pytest.mark.slow
 def test_real_sections_in_a_narrow_field_are_not_inverted(real_data):
     sections = tifffile.imread(real_data / "more/vnc_sections_20x96x256.tif")
-    assert not screening.classify(ArraySource(sections))[0].inverted
+    assert not screening.classify_slices(ArraySource(sections))[0].inverted

@@ -9,10 +9,10 @@ from scipy.ndimage import gaussian_filter
 
 from emdiffuse.acquisition.image_pairs import acquire_pairs
 from emdiffuse.acquisition.pairs.names import files_by_field, possible_roles
-from emdiffuse.acquisition.pairs.purpose import pairs_in
+from emdiffuse.acquisition.pairs.purpose import find_training_pairs
 from emdiffuse.config import Model
 from emdiffuse.config.reading import Crop, Reading
-from emdiffuse.imaging.matching import resized
+from emdiffuse.imaging.matching import rescale_image
 from emdiffuse.patches.images import PairSource
 from emdiffuse.project.creation.initialise import InitOptions, initialise
 from emdiffuse.runtime.errors import DataError
@@ -62,9 +62,9 @@ def test_partners_and_sides_are_found(tmp_path, names):
     for number, (scan, target) in enumerate(expected):
         save(scan, noisy(field(number)))
         save(target, field(number))
-    listing = pairs_in(tmp_path)
-    assert [(pair.moving, pair.fixed) for pair in listing.pairs] == expected and not listing.alone
-    assert pairs_in(tmp_path, listing.roles) == listing
+    listing = find_training_pairs(tmp_path)
+    assert [(pair.moving, pair.fixed) for pair in listing.pairs] == expected and not listing.unpaired
+    assert find_training_pairs(tmp_path, listing.roles) == listing
 
 
 def test_random_roles_are_recovered_from_names():
@@ -84,8 +84,8 @@ def test_missing_file_shifts_no_partner(tmp_path):
         save(tmp_path / f"fast/img_{number}.tif", noisy(image := 0.7 * field(9) + 0.3 * field(number)))
         save(tmp_path / f"slow/img_{number}.tif", image)
     (tmp_path / "slow/img_1.tif").unlink()
-    listing = pairs_in(tmp_path)
-    assert listing.alone == ("fast/img_1.tif",)
+    listing = find_training_pairs(tmp_path)
+    assert listing.unpaired == ("fast/img_1.tif",)
     assert all(pair.moving.name == pair.fixed.name for pair in listing.pairs)
 
 
@@ -96,7 +96,7 @@ def test_missing_file_shifts_no_partner_of_another_name(tmp_path, missing):
         save(tmp_path / f"slow/ref{number}.tif", image)
     for name in missing:
         (tmp_path / f"{name}.tif").unlink()
-    pairs = pairs_in(tmp_path).pairs
+    pairs = find_training_pairs(tmp_path).pairs
     assert len(pairs) == 5 - len(missing) and all(p.moving.stem[-1] == p.fixed.stem[-1] for p in pairs)
 
 
@@ -111,39 +111,39 @@ def test_files_without_common_names_are_paired_in_the_order_of_their_numbers(num
 @pytest.mark.parametrize(("coarse", "fine"), ["ab", "ba"])
 def test_coarser_image_is_the_input_whichever_comes_first(tmp_path, coarse, fine):
     save(tmp_path / coarse / "1.tif", field(0))
-    save(tmp_path / fine / "1.tif", noisy(resized(field(0), 2)))
-    assert pairs_in(tmp_path).roles == (coarse, fine)
+    save(tmp_path / fine / "1.tif", noisy(rescale_image(field(0), 2)))
+    assert find_training_pairs(tmp_path).roles == (coarse, fine)
 
 
 def test_two_numbered_stacks_are_pairs_if_they_show_the_same_fields(tmp_path):
     save(tmp_path / "1us.tif", noisy(np.stack([field(0), field(1)])))
     save(tmp_path / "30us.tif", [field(0), field(1)])
-    assert [(pair.moving.name, pair.page) for pair in pairs_in(tmp_path).pairs] == [
+    assert [(pair.moving.name, pair.page) for pair in find_training_pairs(tmp_path).pairs] == [
         ("1us.tif", z) for z in (0, 1)
     ]
     save(tmp_path / "30us.tif", [field(2), field(3)])
-    assert pairs_in(tmp_path) is None
+    assert find_training_pairs(tmp_path) is None
 
 
 @pytest.mark.parametrize("count", [2, 4, 30])
 def test_numbered_slices_are_no_pairs(tmp_path, specimen, count):
     for z in range(count):
         save(tmp_path / f"slice_{z:03d}.tif", noisy(specimen[z, :96, :96], 20 / (z + 1)))
-    assert pairs_in(tmp_path) is None
+    assert find_training_pairs(tmp_path) is None
 
 
 def test_stacks_whose_noise_falls_are_no_dwell_series(tmp_path):
     for z in range(3):
         save(tmp_path / f"fast/img_{z}.tif", noisy(field(0), 20 / (z + 1)))
         save(tmp_path / f"slow/img_{z}.tif", noisy(field(0), 4 / (z + 1)))
-    assert pairs_in(tmp_path).roles == ("fast", "slow")
+    assert find_training_pairs(tmp_path).roles == ("fast", "slow")
 
 
 def test_different_fields_are_refused(tmp_path):
     save(tmp_path / "fast/1.tif", noisy(field(0)))
     save(tmp_path / "slow/1.tif", field(1))
     with pytest.raises(DataError, match=r"fast/1\.tif"):
-        pairs_in(tmp_path)
+        find_training_pairs(tmp_path)
 
 
 @pytest.mark.parametrize("noises", [(10, 10), (20, 8, 0)])
@@ -151,8 +151,8 @@ def test_ambiguous_sides_must_be_named(tmp_path, noises):
     for name, sigma in zip("abc", noises, strict=False):
         save(tmp_path / name / "1.tif", noisy(field(0) + ord(name) % 3, sigma))
     with pytest.raises(DataError, match="`roles"):
-        pairs_in(tmp_path)
-    assert pairs_in(tmp_path, ("b", "a")).pairs[0].moving == tmp_path / "b/1.tif"
+        find_training_pairs(tmp_path)
+    assert find_training_pairs(tmp_path, ("b", "a")).pairs[0].moving == tmp_path / "b/1.tif"
 
 
 def test_init_takes_the_roles_of_the_folders_that_have_them(tmp_path):
@@ -167,13 +167,13 @@ def test_init_takes_the_roles_of_the_folders_that_have_them(tmp_path):
     ("ratio", "scale"), [(1, 1), (1.5, 2), (2.6, 3), pytest.param(3, 3, marks=pytest.mark.exhaustive), (4, 4)]
 )
 def test_trimmed_target_of_another_type_and_zoom_is_fitted(tmp_path, ratio, scale):
-    tissue = resized(field(0), ratio)
+    tissue = rescale_image(field(0), ratio)
     save(tmp_path / "raw/x/1.tif", noisy(field(0), 3))
     margin = round(10 * ratio)
     save(tmp_path / "raw/y/1.tif", 100 * tissue[margin:-5, : -2 * margin] + 999, np.uint16)
     store, scan, target = acquired(tmp_path)
     assert store.scale == scale and target.dtype == np.uint8
-    assert np.abs(resized(target, 1 / scale) - scan).mean() < 4
+    assert np.abs(rescale_image(target, 1 / scale) - scan).mean() < 4
     assert store.image(store.fields[0], "moving").voxel_size[2] == pytest.approx(4 * ratio, rel=0.01)
 
 

@@ -54,7 +54,7 @@ LAYOUTS = {
 def test_known_layouts_are_found(tmp_path, layout):
     files, count, (name, moving, fixed) = LAYOUTS[layout]
     result = find_pairs(write(tmp_path, files))
-    assert len(result.pairs) == count and not result.alone
+    assert len(result.pairs) == count and not result.unpaired
     first = result.pairs[0]
     assert first.name == name and moving in str(first.moving) and fixed in str(first.fixed)
 

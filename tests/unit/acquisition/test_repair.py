@@ -22,7 +22,7 @@ from emdiffuse.config.settings import parse
 from emdiffuse.enhance.one_file import enhance
 from emdiffuse.patches.gaps import GapSource
 from emdiffuse.runtime.errors import ConfigError, DataError
-from emdiffuse.stores.intensity import from_unit, to_unit
+from emdiffuse.stores.intensity import from_network_units, to_network_units
 from emdiffuse.stores.volume import open_volume
 
 SIZE = (10.0, 10.0, 10.0)
@@ -210,8 +210,12 @@ def test_inverted_contrast_round_trips(tmp_path, dtype):
         np.testing.assert_array_equal(volume.array[:, :, :], values)
         facts.append(volume.intensity)
     plain, inverted = (intensity.at(range(len(values))) for intensity in facts)
-    np.testing.assert_allclose(to_unit(values, inverted), -to_unit(values, plain), atol=1e-6)
-    np.testing.assert_allclose(from_unit(to_unit(values, inverted), inverted), values, atol=1e-4)
+    np.testing.assert_allclose(
+        to_network_units(values, inverted), -to_network_units(values, plain), atol=1e-6
+    )
+    np.testing.assert_allclose(
+        from_network_units(to_network_units(values, inverted), inverted), values, atol=1e-4
+    )
     keep_every(tmp_path / "a.ome.zarr", 3, tmp_path / "thin.ome.zarr", "thin")
     assert open_volume(tmp_path / "thin.ome.zarr").intensity.invert
 
@@ -234,7 +238,7 @@ def test_statistics_are_independent_of_threads_and_read_order(tmp_path, monkeypa
         acquire(source, SIZE, out, "a", workers=workers)
         result.append((out / "zarr.json").read_bytes())
         np.testing.assert_array_equal(open_volume(out).array[:, :, :], values)
-        monkeypatch.setattr(streaming, "SLAB_MEMORY", 2**20)  # the second time through a scratch file
+        monkeypatch.setattr(streaming, "MAX_SLAB_BYTES", 2**20)  # the second time through a scratch file
     assert result[0] == result[1]
 
 

@@ -18,8 +18,10 @@ BOTH = {"specimen", "degradation"}
 @pytest.fixture
 def flat_specimen(monkeypatch):
     """Skip the simulation, where only the files matter."""
-    monkeypatch.setattr(sampling, "_block", lambda seed, depth: np.full((depth, 8, 8), 100, np.uint8))
-    monkeypatch.setattr(sampling, "_section", lambda shape, seed: np.full((8, 8), 100, np.uint8))
+    monkeypatch.setattr(
+        sampling, "_specimen_volume", lambda seed, depth: np.full((depth, 8, 8), 100, np.uint8)
+    )
+    monkeypatch.setattr(sampling, "_specimen_section", lambda shape, seed: np.full((8, 8), 100, np.uint8))
 
 
 @pytest.mark.parametrize(
@@ -56,7 +58,7 @@ def test_other_data_count_as_real(tmp_path):
 def test_islet_keeps_its_credit_and_is_tested_on_held_out_rows(samples):
     with tifffile.TiffFile(samples / "islet/test.tif") as tif:
         assert "Arrojo e Drigo Lab" in tif.pages.first.tags.valueof("Copyright")
-        np.testing.assert_array_equal(tif.asarray()[0], sampling.islet()[704:832, 128:256])
+        np.testing.assert_array_equal(tif.asarray()[0], sampling.load_islet()[704:832, 128:256])
 
 
 @pytest.mark.usefixtures("flat_specimen")

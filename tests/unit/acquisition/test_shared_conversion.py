@@ -53,7 +53,7 @@ def interrupt_after_copying(monkeypatch, raw, out):
 
     with monkeypatch.context() as patch, pytest.raises(KeyboardInterrupt):
         patch.setattr(journal, "GRACE_SECONDS", 0)
-        patch.setattr(streaming, "measure", interrupt)
+        patch.setattr(streaming, "measure_intensities", interrupt)
         acquire(raw, SIZE, out, "a", reading=UNSCREENED)
     assert not out.exists()
 
@@ -115,7 +115,7 @@ def test_error_while_finishing_keeps_the_work_of_workers(tmp_path, raw, written,
     acquire(raw, SIZE, out, "a", reading=UNSCREENED, share=(1, 1))
     written.clear()
     with monkeypatch.context() as patch, pytest.raises(TypeError):
-        patch.setattr("emdiffuse.acquisition.acquire.write_image", None)
+        patch.setattr("emdiffuse.acquisition.acquire.write_image_metadata", None)
         acquire(raw, SIZE, out, "a", reading=UNSCREENED)
     acquire(raw, SIZE, out, "a", reading=UNSCREENED)
     assert not written and open_volume(out).array.shape == (130, 24, 24)
@@ -126,11 +126,11 @@ def test_odd_slices_do_not_depend_on_the_tasks(specimen, tmp_path, monkeypatch):
     values[4:6] = 255 - values[4:6]
     source = ArraySource(values)
     source.missing = (7,)
-    expected = screening.classify(source)
+    expected = screening.classify_slices(source)
     assert expected[0].inverted == (4, 5)
-    monkeypatch.setattr(journal, "MAX_SLICES", 4)
+    monkeypatch.setattr(journal, "MAX_TASK_SLICES", 4)
     for _ in ("computed", "recorded"):
-        assert screening.classify(source, journal.Journal(tmp_path)) == expected
+        assert screening.classify_slices(source, journal.Journal(tmp_path)) == expected
 
 
 @pytest.mark.slow
@@ -141,8 +141,8 @@ def test_huge_file_is_hashed_in_pieces_unless_its_store_is_older(tmp_path, raw, 
         (tmp_path / "raw.tif").read_bytes(),
     )
     acquire(raw, SIZE, old, "a", reading=UNSCREENED)
-    monkeypatch.setattr(checksums, "MAX_WHOLE", 50_000)
-    monkeypatch.setattr(checksums, "PIECE", 30_000)
+    monkeypatch.setattr(checksums, "MAX_WHOLE_FILE_BYTES", 50_000)
+    monkeypatch.setattr(checksums, "PIECE_BYTES", 30_000)
     acquire(raw, SIZE, new, "a", reading=UNSCREENED)
     pieces = "".join(
         hashlib.sha256(content[n : n + 30_000]).hexdigest() for n in range(0, len(content), 30_000)
@@ -181,7 +181,7 @@ def test_another_build_of_the_same_version_starts_a_conversion_again(tmp_path, r
     out = tmp_path / "a.ome.zarr"
     interrupt_after_copying(monkeypatch, raw, out)
     written.clear()
-    monkeypatch.setattr("emdiffuse.acquisition.acquire.this_build", lambda: "another")
+    monkeypatch.setattr("emdiffuse.acquisition.acquire.current_build_digest", lambda: "another")
     acquire(raw, SIZE, out, "a", reading=UNSCREENED)
     first_slices = {box[0].start for box in written if isinstance(box, tuple)}
     assert {0, 64, 128} <= first_slices

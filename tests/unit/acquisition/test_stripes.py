@@ -6,11 +6,11 @@ import simulated
 import tifffile
 
 from emdiffuse.acquisition.acquire import acquire, keep_every
-from emdiffuse.acquisition.defects.stripes import SMALLEST, artefacts, destripe
+from emdiffuse.acquisition.defects.stripes import MIN_IMAGE_SIDE, destripe, detect_artefacts
 from emdiffuse.config import Dataset
 from emdiffuse.config.settings import parse
 from emdiffuse.evaluation.metrics import psnr
-from emdiffuse.evaluation.report.restorations import _artefacts
+from emdiffuse.evaluation.report.restorations import _describe_artefacts
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.stores.facts import Artefact
 from emdiffuse.stores.volume import open_volume
@@ -54,7 +54,7 @@ def detected_amounts(images):
     low, high = np.percentile(images, [0.5, 99.5])
     return {
         detected.kind: detected.amount
-        for detected in artefacts([i.astype(float) for i in images], high - low)
+        for detected in detect_artefacts([i.astype(float) for i in images], high - low)
     }
 
 
@@ -74,7 +74,7 @@ def test_stripes_are_found_measured_and_removed(images, axis, kind, width):
 
 
 def test_data_without_stripes_are_unchanged(images):
-    detected = artefacts([image.astype(float) for image in images], 130.0)
+    detected = detect_artefacts([image.astype(float) for image in images], 130.0)
     assert detected == ()
     assert all(destripe(image, detected) is image for image in images)
 
@@ -137,8 +137,8 @@ def test_acquisition_reports_stripes_and_repairs_on_request(clean, tmp_path, cap
     np.testing.assert_array_equal(plain.array[:, :, :], spoilt)
     expected = np.stack([destripe(image, [detected]) for image in spoilt])
     np.testing.assert_array_equal(mended.array[:, :, :], expected)
-    assert "they were not removed" in _artefacts(plain.facts)[0]
-    assert "stripes were removed" in _artefacts(mended.facts)[0]
+    assert "they were not removed" in _describe_artefacts(plain.facts)[0]
+    assert "stripes were removed" in _describe_artefacts(mended.facts)[0]
     keep_every(mended.path, 2, tmp_path / "thin.ome.zarr", "thin")
     assert open_volume(tmp_path / "thin.ome.zarr").facts.destriped
 
@@ -155,7 +155,7 @@ def test_image_border_is_not_a_stripe(clean, tmp_path):
 
 @pytest.mark.slow
 def test_clean_and_small_data_are_acquired_unchanged(clean, tmp_path):
-    small = clean["slices"][:, : SMALLEST - 1]
+    small = clean["slices"][:, : MIN_IMAGE_SIDE - 1]
     for name, values in (("clean", clean["slices"]), ("small", small)):
         tifffile.imwrite(tmp_path / f"{name}.tif", values, photometric="minisblack")
         acquire(str(tmp_path / f"{name}.tif"), SIZE, tmp_path / f"{name}.ome.zarr", name, stripes=True)

@@ -50,7 +50,7 @@ def save_volume(path, values):
 
 @pytest.fixture(autouse=True)
 def folder(tmp_path, monkeypatch, specimen):
-    monkeypatch.setattr(machine, "gpus", list)
+    monkeypatch.setattr(machine, "gpu_names", list)
     monkeypatch.chdir(tmp_path)
     save_volume("a.tif", specimen[:8:2, :40, :40])
 

@@ -15,7 +15,7 @@ from emdiffuse.config.shipped import model_ref
 from emdiffuse.config.slice_numbers import with_file_names
 from emdiffuse.registration.stacks.coverage import common_box
 from emdiffuse.runtime.errors import ConfigError
-from emdiffuse.stores.transforms import Transforms, matrix_of
+from emdiffuse.stores.transforms import SliceTransforms, rigid_matrix
 
 
 @pytest.fixture(autouse=True)
@@ -67,10 +67,12 @@ def test_folder_of_results_leads_to_its_restored_stores(specimen):
     def restore(dataset):
         layout.plan(layout.RESULTS, dataset, "m").parent.mkdir(parents=True)
         layout.plan(layout.RESULTS, dataset, "m").touch()
-        write_volume(layout.restored(layout.RESULTS, dataset, "m"), specimen[:4, :16, :16], (10, 10, 10))
+        write_volume(
+            layout.restored_store(layout.RESULTS, dataset, "m"), specimen[:4, :16, :16], (10, 10, 10)
+        )
 
     restore("liver")
-    write_volume(layout.acquired(layout.RESULTS, "liver"), specimen[:2, :16, :16], (20, 10, 10))
+    write_volume(layout.acquired_store(layout.RESULTS, "liver"), specimen[:2, :16, :16], (20, 10, 10))
     for number, folder in enumerate(["results", "results/restored/liver/m"]):
         run(f"export {folder} {number}.tif")
         assert len(tifffile.imread(f"{number}.tif")) == 4
@@ -106,7 +108,7 @@ def save_slices(slices):
 
 @pytest.mark.parametrize("command", ["enhance block a.tif --model linear", "init run --yes --raw block"])
 def test_file_that_is_left_out_is_named(command, specimen, monkeypatch):
-    monkeypatch.setattr("emdiffuse.readers.reasons._warned", set())
+    monkeypatch.setattr("emdiffuse.readers.reasons._already_logged", set())
     save_slices(specimen[:5, :32, :32])
     said = run(f"{command} --voxel-size 20,10,10 --crop z=1:5 --without 2")
     assert "leaves out slice 2 (counted from 0: slice_0004.tif)" in said
@@ -114,8 +116,8 @@ def test_file_that_is_left_out_is_named(command, specimen, monkeypatch):
 
 def test_alignment_names_the_file_and_the_crop_that_all_slices_cover(specimen):
     save_slices(specimen[:3, :40, :50].clip(1))
-    transforms = Transforms.still(3, (40, 50))
-    transforms.matrices[1] = matrix_of((40, 50), (4, -3))
+    transforms = SliceTransforms.unmoved(3, (40, 50))
+    transforms.matrices[1] = rigid_matrix((40, 50), (4, -3))
     transforms.write(Path("given.json"))
     for suffix in ("tif", "mrc"):
         said = run(f"align block aligned.{suffix} --transforms given.json --voxel-size 10 --overwrite")
@@ -127,8 +129,8 @@ def test_alignment_names_the_file_and_the_crop_that_all_slices_cover(specimen):
 
 @pytest.mark.parametrize("degrees", [3, 90, 184])
 def test_common_box_lies_within_a_rotated_slice(degrees):
-    transforms = Transforms.still(2, (80, 100))
-    transforms.matrices[1] = matrix_of((80, 100), (2, 1), degrees)
+    transforms = SliceTransforms.unmoved(2, (80, 100))
+    transforms.matrices[1] = rigid_matrix((80, 100), (2, 1), degrees)
     rows, columns = common_box(transforms)
     y, x = transforms.origin(1, np.array(np.meshgrid(rows, columns), float))
     assert len(rows) * len(columns) > 5000

@@ -14,7 +14,7 @@ import tifffile
 
 import emdiffuse
 from emdiffuse.cli import main
-from emdiffuse.runtime.progress import logger, restoring_logger, setup
+from emdiffuse.runtime.progress import logger, preserve_logger, setup_logging
 
 
 @pytest.fixture
@@ -70,9 +70,9 @@ def test_command_restores_the_logger_and_closes_its_log(run, tmp_path, monkeypat
 
 
 def test_messages_outlive_a_redirection_of_standard_error(capsys):
-    with restoring_logger():
+    with preserve_logger():
         with io.StringIO() as redirected, contextlib.redirect_stderr(redirected):
-            setup()
+            setup_logging()
         logger.warning("a later message")
     (line,) = capsys.readouterr().err.splitlines()
     assert line.endswith("WARNING a later message")

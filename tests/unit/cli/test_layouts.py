@@ -91,7 +91,7 @@ class Settled(Exception):
 def datasets_of(raw, tmp_path, monkeypatch):
     """Return a function that runs an entry point, and gives the files of each dataset, or "pairs"."""
     monkeypatch.chdir(raw)
-    monkeypatch.setattr(machine, "gpus", list)
+    monkeypatch.setattr(machine, "gpu_names", list)
     compare_once = functools.cache(pixels.compare_files)  # each cell would compare the same files again
     for module in (pixels, purpose):
         monkeypatch.setattr(module, "compare_files", compare_once)
@@ -108,7 +108,7 @@ def datasets_of(raw, tmp_path, monkeypatch):
         sources.append(source)
         raise Settled
 
-    monkeypatch.setattr("emdiffuse.project.creation.initialise._proposal", settle)
+    monkeypatch.setattr("emdiffuse.project.creation.initialise._choose_models", settle)
     monkeypatch.setattr("emdiffuse.enhance.adapt._proposal", settle)
     monkeypatch.setattr("emdiffuse.enhance.many_files.for_each_file", record_batch)
     monkeypatch.setattr("emdiffuse.enhance.settings.Enhancement.load_model", lambda _: None)

@@ -9,11 +9,11 @@ from typer.main import get_command
 from typer.testing import CliRunner
 
 from emdiffuse.cli import app
-from emdiffuse.cli.values import as_option, parse_factor, parse_range
+from emdiffuse.cli.values import format_option, parse_factor, parse_range
 from emdiffuse.config.notation import parse_crop, parse_raw
 from emdiffuse.config.reading import Raw
 from emdiffuse.runtime.errors import ConfigError
-from emdiffuse.runtime.mentions import Mention, python_wording, respell
+from emdiffuse.runtime.mentions import SettingMention, python_wording, respell_settings
 
 COUNTS = st.integers(1, 10**6)
 
@@ -32,7 +32,7 @@ COUNTS = st.integers(1, 10**6)
 )
 def test_messages_spell_settings_for_each_interface(message, option, keyword):
     available = {"nan", "repair", "samples", "thickness", "crop"}
-    assert respell(message, lambda mention: as_option(mention, available)) == option
+    assert respell_settings(message, lambda mention: format_option(mention, available)) == option
     with pytest.raises(ConfigError) as caught, python_wording():
         raise ConfigError(message)
     assert str(caught.value) == keyword
@@ -66,7 +66,7 @@ def test_export_errors_name_only_its_own_options(tmp_path, specimen):
 @settings(max_examples=20)
 @given(st.dictionaries(st.sampled_from("zyx"), st.tuples(COUNTS, COUNTS), min_size=1))
 def test_suggested_crop_is_valid_input(crop):
-    assert parse_crop(as_option(Mention("crop", crop), {"crop"}).removeprefix("--crop ")) == crop
+    assert parse_crop(format_option(SettingMention("crop", crop), {"crop"}).removeprefix("--crop ")) == crop
 
 
 @settings(max_examples=20)

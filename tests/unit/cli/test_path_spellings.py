@@ -26,7 +26,7 @@ from emdiffuse.cli import app
 from emdiffuse.cli.app import Application
 from emdiffuse.config import Config, Dataset, read_config, validate
 from emdiffuse.config.settings import Section, path_keys
-from emdiffuse.config.shipped import SHIPPED_FOLDER, model_folder, model_ref, newest, versions
+from emdiffuse.config.shipped import SHIPPED_FOLDER, model_folder, model_ref, newest_version, version_names
 from emdiffuse.config.sources import source_text
 from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.runtime.errors import ConfigError
@@ -398,9 +398,9 @@ def test_output_at_a_url_is_refused(arguments, url, remedy, tmp_path, monkeypatc
 
 
 def test_pinned_model_stays_pinned():
-    pinned = model_ref(f"emdiffuse-n@{newest('emdiffuse-n')}")
-    assert versions(model_folder("emdiffuse-n"))
-    assert not versions(Enhancement(model_ref(str(pinned))).model)
+    pinned = model_ref(f"emdiffuse-n@{newest_version('emdiffuse-n')}")
+    assert version_names(model_folder("emdiffuse-n"))
+    assert not version_names(Enhancement(model_ref(str(pinned))).model)
 
 
 def test_folder_with_the_name_of_a_shipped_model(tmp_path, monkeypatch):

@@ -6,7 +6,7 @@ from emdiffuse.config import Sampler, Tiling
 from emdiffuse.config.reading import Reading
 from emdiffuse.config.settings import Record, Section
 from emdiffuse.runtime.errors import ConfigError
-from emdiffuse.stores.facts import VolumeFacts
+from emdiffuse.stores.facts import VolumeMetadata
 
 
 def subclasses(section):
@@ -15,7 +15,7 @@ def subclasses(section):
         yield from subclasses(subclass)
 
 
-@pytest.mark.parametrize("section", [Sampler(), VolumeFacts()], ids=["settings", "record"])
+@pytest.mark.parametrize("section", [Sampler(), VolumeMetadata()], ids=["settings", "record"])
 def test_a_misspelt_key_is_refused(section):
     with pytest.raises(TypeError, match="has no key strenght"):
         section.but(strenght=0.5)

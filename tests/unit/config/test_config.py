@@ -15,7 +15,7 @@ import yaml
 
 from emdiffuse.config import Config, Sampler, anisotropy_factor, json_schema, validate
 from emdiffuse.config.settings import parse
-from emdiffuse.models.description import Description
+from emdiffuse.models.description import ModelDescription
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.stores.provenance import digest
 
@@ -129,7 +129,7 @@ def test_config_error_names_the_key(name):
 
 def test_unknown_key_in_a_member_of_a_union_is_corrected():
     with pytest.raises(ConfigError, match=r"network\.chanels: .*'channels'"):
-        parse(Description, {"task": "emdiffuse-n", "network": {"architecture": "native", "chanels": 8}})
+        parse(ModelDescription, {"task": "emdiffuse-n", "network": {"architecture": "native", "chanels": 8}})
 
 
 def test_text_that_is_not_yaml_is_refused():

@@ -12,7 +12,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from emdiffuse.config.slice_positions import parse_positions
-from emdiffuse.config.units import NAMES, UNITS
+from emdiffuse.config.units import NANOMETERS_BY_SPELLING, UNIT_BY_SPELLING
 
 TABLES = {
     "one column": ("", "{z}"),
@@ -44,7 +44,7 @@ def test_positions_are_read_from_a_spreadsheet(tmp_path, table, delimiter, point
 @settings(max_examples=150)
 @given(
     steps=st.lists(st.integers(40, 400), min_size=4, max_size=8),
-    unit=st.sampled_from(sorted(set(NAMES) - {"\ufffdm"})),
+    unit=st.sampled_from(sorted(set(UNIT_BY_SPELLING) - {"\ufffdm"})),
     heading=st.sampled_from(["z ({})", "Z [{}]", "depth in {}", "z_{}", "position of a slice / {}"]),
     case=st.sampled_from([str.lower, str.capitalize]),
     title=st.sampled_from(
@@ -63,7 +63,7 @@ def test_title_and_unit_are_understood(steps, unit, heading, case, title, others
     csv.writer(text, delimiter=separator).writerows([*title, [*others, heading.format(case(unit))], *rows])
     with TemporaryDirectory() as folder:
         (file := Path(folder, "z.csv")).write_text(text.getvalue(), encoding="utf-8", newline="")
-        np.testing.assert_allclose(parse_positions(file), positions * UNITS[unit])
+        np.testing.assert_allclose(parse_positions(file), positions * NANOMETERS_BY_SPELLING[unit])
 
 
 @settings(max_examples=300)

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from emdiffuse.config import Config
 from emdiffuse.config.settings import parse
-from emdiffuse.config.text import DEEPEST, LARGEST, read_file, read_text
+from emdiffuse.config.text import MAX_NESTING_DEPTH, MAX_VALUE_COUNT, parse_yaml_or_json, read_text_file
 from emdiffuse.runtime.errors import ConfigError
 
 LETTERS = st.text(
@@ -29,18 +29,18 @@ VALUES = st.recursive(
 @example({"<<": None}, False)
 def test_yaml_output_round_trips(values, flow):
     text = yaml.safe_dump(values, allow_unicode=True, default_flow_style=flow)
-    assert read_text(text, "it") == values
+    assert parse_yaml_or_json(text, "it") == values
 
 
 def test_merged_keys_give_way_to_those_of_the_mapping():
     text = "first: &shared {a: 1, b: 2}\nsecond: {<<: *shared, b: 3}"
-    assert read_text(text, "it")["second"] == {"a": 1, "b": 3}
+    assert parse_yaml_or_json(text, "it")["second"] == {"a": 1, "b": 3}
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-32", "cp1252"])
 def test_file_is_read_in_the_encodings_of_editors(tmp_path, encoding):
     (tmp_path / "config.yaml").write_bytes("title: Müller “Café”\r\n".encode(encoding))
-    assert read_text(read_file(tmp_path / "config.yaml"), "it") == {"title": "Müller “Café”"}
+    assert parse_yaml_or_json(read_text_file(tmp_path / "config.yaml"), "it") == {"title": "Müller “Café”"}
 
 
 @pytest.mark.parametrize("name", ["2026-03-14", "012", "7", "3.10", "no", "1e3", "0x1F", "on"])
@@ -73,11 +73,11 @@ TENFOLD = "a: &a [1, 1, 1, 1, 1, 1, 1, 1, 1, 1]\n" + "".join(
 REFUSED = {
     "nested brackets": ("[" * 20_000, "nest"),
     "nested lines": (
-        "\n".join("  " * depth + "a:" for depth in range(DEEPEST + 2)),
-        f"{DEEPEST} levels",
+        "\n".join("  " * depth + "a:" for depth in range(MAX_NESTING_DEPTH + 2)),
+        f"{MAX_NESTING_DEPTH} levels",
     ),
     "nested JSON": ('{"a": ' * 20_000 + "1" + "}" * 20_000, "nest"),
-    "aliases that multiply": (TENFOLD, f"{LARGEST:,}"),
+    "aliases that multiply": (TENFOLD, f"{MAX_VALUE_COUNT:,}"),
     "an alias of itself": ("a: &a [*a]", "line 1: .*`&a`"),
     "a repeated key": ("a: 1\nb: 2\na: 3", "line 3: .*'a'"),
     "an object": ("a: !!python/object/apply:os.getcwd []", "tag"),

@@ -9,8 +9,8 @@ from emdiffuse.config.shipped import model_folder
 from emdiffuse.core.batch import Batch
 from emdiffuse.core.flow import starting_level
 from emdiffuse.core.networks.uncertainty import UncertaintyNetwork
-from emdiffuse.core.process import Draws
-from emdiffuse.core.uncertainty import UncertaintyProcess, gaussian_loss, sample_around
+from emdiffuse.core.process import RandomDraws
+from emdiffuse.core.uncertainty import UncertaintyProcess, gaussian_nll_loss, sample_around_mean
 from emdiffuse.models.networks.build import load_network
 
 
@@ -24,9 +24,9 @@ def test_likelihood_is_highest_at_the_true_deviation_and_ignores_absent_slices()
     error = 0.3 * torch.randn(2, 3, 64, 64, generator=torch.Generator().manual_seed(0))
     error[0, 2] = torch.nan
     deviation = torch.tensor(0.3, requires_grad=True)
-    gaussian_loss(deviation.expand_as(error), error).backward()
+    gaussian_nll_loss(deviation.expand_as(error), error).backward()
     assert abs(deviation.grad) < 0.1
-    assert gaussian_loss(torch.full_like(error, 0.2), error) > gaussian_loss(
+    assert gaussian_nll_loss(torch.full_like(error, 0.2), error) > gaussian_nll_loss(
         deviation.expand_as(error), error
     )
 
@@ -42,7 +42,7 @@ def test_deviation_scales_with_the_contrast_and_has_no_floor(network):
 def test_untrained_sampler_adds_the_predicted_variance_to_the_mean(network, name):
     scan, mean, white = torch.randn(3, 1, 1, 96, 96)
     batch = Batch.of_images(scan)
-    sample = sample_around(network, batch, mean, Sampler(name=name, steps=8), lambda step: white)
+    sample = sample_around_mean(network, batch, mean, Sampler(name=name, steps=8), lambda step: white)
     residual = ((sample - mean) / network.deviation(batch, mean)).detach()
     assert abs(residual.mean()) < 0.05 and residual.std() == pytest.approx(1, abs=0.1)
 
@@ -56,7 +56,7 @@ def test_training_learns_the_size_and_the_grain_of_the_errors(network):
     process = UncertaintyProcess(lambda batch: 0 * batch.condition, network)
     optimizer = torch.optim.Adam(network.parameters(), 3e-3)
     for step in range(70):
-        arguments, wanted = process.example(*scans(), Draws(step, 4))
+        arguments, wanted = process.example(*scans(), RandomDraws(step, 4))
         optimizer.zero_grad()
         process.loss(network(*arguments), wanted).backward()
         optimizer.step()
@@ -82,7 +82,9 @@ def test_map_of_a_gap_is_that_of_its_measured_slices():
 def test_sharpening_starts_from_the_mean_with_only_a_part_of_the_noise(network):
     scan, mean, white = torch.randn(3, 1, 1, 16, 16)
     batch, level = Batch.of_images(scan), starting_level(0.3)
-    sample = sample_around(network, batch, mean, Sampler(name="heun", steps=32), {0: white}.get, time=0.3)
+    sample = sample_around_mean(
+        network, batch, mean, Sampler(name="heun", steps=32), {0: white}.get, time=0.3
+    )
     residual = (sample - mean) / network.deviation(batch, mean)
     torch.testing.assert_close(residual, (1 - level) ** 0.5 * white, atol=0.02, rtol=0.02)
 

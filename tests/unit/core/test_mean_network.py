@@ -11,10 +11,10 @@ from helpers import write_pairs
 
 from emdiffuse.config import Augmentation, Model, Sampler, Training
 from emdiffuse.config.augmentation import ScanNoise
-from emdiffuse.config.shipped import SHIPPED
+from emdiffuse.config.shipped import SHIPPED_TASKS
 from emdiffuse.core.networks.mean import MeanNetwork
-from emdiffuse.core.process import Draws
-from emdiffuse.models.description import Description
+from emdiffuse.core.process import RandomDraws
+from emdiffuse.models.description import ModelDescription
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.networks.build import build_network
 from emdiffuse.models.networks.weights import save_model
@@ -23,7 +23,7 @@ from emdiffuse.models.specs import NativeSpec
 from emdiffuse.patches.cut import PatchStore, cut_patches
 from emdiffuse.training.augmentation import add_scan_noise
 from emdiffuse.training.feed import read_batch
-from emdiffuse.training.optimizers import new_optimizer, orthogonal
+from emdiffuse.training.optimizers import new_optimizer, orthogonalise
 from emdiffuse.training.state import network_spec
 from emdiffuse.training.train import train
 
@@ -60,7 +60,7 @@ def test_tile_with_halo_equals_the_whole_image(network):
 
 def test_mean_and_samples_come_from_separate_networks(network, tmp_path):
     spec = NativeSpec(conditions=1, residual_scale=0.2, mean=SMALL, **SMALL)
-    save_model(tmp_path, network, Description(task="emdiffuse-n", network=spec))
+    save_model(tmp_path, network, ModelDescription(task="emdiffuse-n", network=spec))
     model, batch = RestorationModel.load(tmp_path), Batch.of_images(images())
     white = lambda sample, step: images()  # noqa: E731
     restored, _ = model.restore(batch, Sampler(), white)
@@ -93,14 +93,14 @@ def test_fine_tuned_model_keeps_its_network_for_the_mean():
     ("size", "said"), [(50, "pixels are 50 nm"), (2, "bin the images"), (8, ""), (15, "")]
 )
 def test_model_warns_of_unfamiliar_pixel_sizes(size, said):
-    description = Description(task="emdiffuse-n", network=NativeSpec(conditions=1), pixels=(5, 10))
+    description = ModelDescription(task="emdiffuse-n", network=NativeSpec(conditions=1), pixels=(5, 10))
     sentence = description.pixel_size_warning(size)
     assert said in sentence if said else sentence is None
 
 
 def test_muon_orthogonalises_convolution_updates_and_resumes():
     gradient = torch.randn((8, 16, 3, 3), generator=torch.Generator().manual_seed(0))
-    lengths = torch.linalg.svdvals(orthogonal(gradient[None])[0].flatten(1))
+    lengths = torch.linalg.svdvals(orthogonalise(gradient[None])[0].flatten(1))
     assert 0.6 < lengths.min() < lengths.max() < 1.3
 
     def trained(steps, state=None, weights=None):
@@ -125,7 +125,7 @@ def test_muon_orthogonalises_convolution_updates_and_resumes():
 
 def test_scan_noise_levels_are_log_uniform():
     settings, flat = ScanNoise(level=(0.01, 0.4), correlated=0.5), torch.zeros((400, 1, 32, 32))
-    noise = add_scan_noise(flat, settings, Draws(1, 400)).numpy()[:, 0] / 2
+    noise = add_scan_noise(flat, settings, RandomDraws(1, 400)).numpy()[:, 0] / 2
     levels = np.sort(noise.std((1, 2)))
     expected = 0.01 * 40 ** np.linspace(0, 1, 400)
     assert np.abs(np.log(levels / expected)).max() < 0.35
@@ -181,7 +181,7 @@ sys.exit("torch._dynamo" in sys.modules)
 
 @pytest.mark.slow
 def test_models_load_without_the_compiler_of_pytorch():
-    assert subprocess.run([sys.executable, "-c", LOAD, *SHIPPED]).returncode == 0
+    assert subprocess.run([sys.executable, "-c", LOAD, *SHIPPED_TASKS]).returncode == 0
 
 
 @pytest.mark.parametrize(("multipliers", "shape"), [((1, 2), (16, 24)), ((1,), (10, 14))])

@@ -12,7 +12,7 @@ import torch
 
 from emdiffuse.enhance.one_file import Enhancement, enhance
 from emdiffuse.imaging.specimen import simulate_specimen
-from emdiffuse.models.description import Description
+from emdiffuse.models.description import ModelDescription
 from emdiffuse.models.networks.weights import save_model
 from emdiffuse.models.specs import NativeSpec
 
@@ -50,7 +50,7 @@ def test_example_restores_like_enhance(example, tissue, tmp_path):
     ours = (example.fill_gaps(network, volume[34::4]).numpy() + 1) / 2 * (high - low) + low
 
     spec = NativeSpec(channels=16, multipliers=(1, 2), blocks=1, residual_scale=example.RESIDUAL_SCALE)
-    save_model(tmp_path / "model", network, Description(task="vemdiffuse-i", factors=(4,), network=spec))
+    save_model(tmp_path / "model", network, ModelDescription(task="vemdiffuse-i", factors=(4,), network=spec))
     settings = Enhancement(tmp_path / "model", voxel_size=(40, 10, 10))
     enhance(tissue[34::4], tmp_path / "restored.tif", settings)
 

@@ -6,7 +6,7 @@ import torch
 from benchmarks.support.plain_native import PlainNative
 from benchmarks.support.plain_unet import random_weights
 from emdiffuse.core.batch import Batch, linear_interpolation
-from emdiffuse.models.networks.build import NativeNetwork, grow, load_network
+from emdiffuse.models.networks.build import NativeNetwork, copy_into_deeper_network, load_network
 
 
 @pytest.fixture
@@ -178,7 +178,7 @@ def test_deepened_network_keeps_its_output(conditions, depth, blocks):
     large = healthy(channels=8, multipliers=(1, 2, 2), conditions=conditions, blocks=blocks)
     x, gamma, condition, *rest = inputs(depth=depth)
     arguments = (x, gamma, condition[:, :conditions], *rest)
-    grow(small, large)
+    copy_into_deeper_network(small, large)
     torch.testing.assert_close(large(*arguments), small(*arguments))
     assert sum(p.numel() for p in large.parameters()) > 1.4 * sum(p.numel() for p in small.parameters())
 

@@ -8,8 +8,8 @@ import torch
 from benchmarks.support.plain_unet import PlainUNet, random_weights
 from emdiffuse.core.networks.unet import (
     GroupNorm,
-    double,
     sinusoidal_embedding,
+    upsample_by_two,
     upsampled_convolution,
 )
 from emdiffuse.models.networks.build import UNet, build_network
@@ -111,7 +111,9 @@ def test_embedding_is_cosines_then_sines_of_the_unscaled_value():
 def test_upsampled_convolution_is_one_transposed_convolution():
     convolve = torch.nn.Conv2d(3, 5, 3, padding=1)
     x = torch.randn(2, 3, 6, 4)
-    torch.testing.assert_close(upsampled_convolution(x, convolve), convolve(double(x)), rtol=1e-5, atol=1e-6)
+    torch.testing.assert_close(
+        upsampled_convolution(x, convolve), convolve(upsample_by_two(x)), rtol=1e-5, atol=1e-6
+    )
 
 
 @pytest.mark.slow

@@ -6,9 +6,9 @@ import pytest
 import torch
 
 from emdiffuse.core.objectives import (
-    SMALLEST_DIFFICULTY,
+    MIN_DIFFICULTY,
     as_denoiser,
-    difficulty_aware,
+    difficulty_aware_loss,
     masked_mse,
     split_difficulty,
     training_target,
@@ -77,18 +77,18 @@ def test_difficulty_is_positive_bounded_and_finite_for_any_output():
     raw = torch.tensor([-1e4, -5.0, 0.0, 5.0, 1e4]).reshape(1, 1, 5)
     prediction, difficulty = split_difficulty(torch.cat([torch.ones_like(raw), raw], dim=1))
     assert prediction.shape == difficulty.shape == (1, 1, 5)
-    assert difficulty.min() == pytest.approx(SMALLEST_DIFFICULTY)
+    assert difficulty.min() == pytest.approx(MIN_DIFFICULTY)
     assert difficulty.isfinite().all()
-    assert difficulty[0, 0, 2].item() == pytest.approx(math.log(2) + SMALLEST_DIFFICULTY)
-    loss = difficulty_aware(torch.ones(1, 1, 5), torch.cat([torch.ones_like(raw), raw], dim=1))
-    assert loss >= math.log(SMALLEST_DIFFICULTY)
+    assert difficulty[0, 0, 2].item() == pytest.approx(math.log(2) + MIN_DIFFICULTY)
+    loss = difficulty_aware_loss(torch.ones(1, 1, 5), torch.cat([torch.ones_like(raw), raw], dim=1))
+    assert loss >= math.log(MIN_DIFFICULTY)
 
 
 def test_difficulty_aware_loss_of_a_known_pixel():
     # softplus(log(e - 1)) = 1, so phi = 1.001: (3 - 1)^2 / phi^2 + log(phi)
     output = torch.tensor([1.0, math.log(math.e - 1)]).reshape(1, 2, 1, 1)
     expected = 4 / 1.001**2 + math.log(1.001)
-    assert difficulty_aware(torch.full((1, 1, 1, 1), 3.0), output).item() == pytest.approx(expected)
+    assert difficulty_aware_loss(torch.full((1, 1, 1, 1), 3.0), output).item() == pytest.approx(expected)
 
 
 def test_difficulty_is_learned_from_the_errors():
@@ -99,7 +99,7 @@ def test_difficulty_is_learned_from_the_errors():
     optimizer = torch.optim.Adam([output], lr=0.05)
     for _ in range(300):
         optimizer.zero_grad()
-        difficulty_aware(target, output.expand(512, -1, -1, -1)).backward()
+        difficulty_aware_loss(target, output.expand(512, -1, -1, -1)).backward()
         optimizer.step()
     _, difficulty = split_difficulty(output.detach())
     # the optimum is sqrt(2) times the standard deviation of the error

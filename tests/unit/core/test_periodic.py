@@ -8,7 +8,7 @@ import torch
 from scipy.ndimage import gaussian_filter
 
 from emdiffuse.core.networks.mean import MeanNetwork
-from emdiffuse.core.networks.periodic import HOP, periodic_part
+from emdiffuse.core.networks.periodic import WINDOW_STEP, periodic_part
 
 Y, X = np.mgrid[:128, :128]
 WHITE = np.random.default_rng(0).normal(size=X.shape)
@@ -60,8 +60,10 @@ def test_skipping_windows_without_a_peak_changes_nothing(guided, contrast):
 
 def test_tiled_output_equals_the_whole_image():
     image = batch(fringes(4, 0.3) * (X < 100) + WHITE)
-    whole, tile = periodic_part(image), periodic_part(image[..., HOP:, HOP:])
-    torch.testing.assert_close(tile[..., 2 * HOP :, 2 * HOP :], whole[..., 3 * HOP :, 3 * HOP :])
+    whole, tile = periodic_part(image), periodic_part(image[..., WINDOW_STEP:, WINDOW_STEP:])
+    torch.testing.assert_close(
+        tile[..., 2 * WINDOW_STEP :, 2 * WINDOW_STEP :], whole[..., 3 * WINDOW_STEP :, 3 * WINDOW_STEP :]
+    )
 
 
 @pytest.mark.slow

@@ -3,7 +3,7 @@
 import pytest
 import torch
 
-from emdiffuse.core.batch import Batch, cross, cubic_interpolation, surroundings
+from emdiffuse.core.batch import Batch, blind_spot_mask, cubic_interpolation, mean_of_surroundings
 
 
 def test_image_counts_as_the_middle_of_a_gap_of_one_thin_slice():
@@ -24,11 +24,11 @@ def test_cubic_interpolation_recovers_a_parabola_from_its_averages(thickness):
 
 
 def test_surroundings_leave_out_exactly_the_blind_spot():
-    assert cross((1, 2), 2).nonzero().tolist() == [[1, 2], *([2, x] for x in range(5)), [3, 2]]
+    assert blind_spot_mask((1, 2), 2).nonzero().tolist() == [[1, 2], *([2, x] for x in range(5)), [3, 2]]
     impulse = torch.zeros(1, 1, 17, 17)
     impulse[..., 8, 8] = 1
-    assert (surroundings(impulse, (1, 2))[0, 0, 6:11, 6:11] == 0).equal(cross((1, 2), 2))
-    torch.testing.assert_close(surroundings(0 * impulse + 3, (1, 2)), 0 * impulse + 3)
+    assert (mean_of_surroundings(impulse, (1, 2))[0, 0, 6:11, 6:11] == 0).equal(blind_spot_mask((1, 2), 2))
+    torch.testing.assert_close(mean_of_surroundings(0 * impulse + 3, (1, 2)), 0 * impulse + 3)
 
 
 def test_cubic_interpolation_passes_through_thin_slices_and_stays_there():

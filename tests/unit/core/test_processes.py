@@ -7,8 +7,8 @@ import torch
 
 from emdiffuse.config import Sampler
 from emdiffuse.core.networks.native import NativeNetwork
-from emdiffuse.core.process import Draws
-from emdiffuse.core.schedules import PUBLISHED_TRAIN, linear_gammas
+from emdiffuse.core.process import RandomDraws
+from emdiffuse.core.schedules import PUBLISHED_TRAINING_LEVELS, linear_gammas
 from emdiffuse.models.processes import Batch, NativeProcess, PublishedProcess, published_levels
 from emdiffuse.runtime.errors import DataError
 
@@ -23,7 +23,7 @@ def gaps(count=3, size=8, positions=(1 / 3, 2 / 3), factor=3.0):
 
 
 def draws(batch):
-    return Draws(0, len(batch.condition))
+    return RandomDraws(0, len(batch.condition))
 
 
 def seeded(seed=0):
@@ -50,7 +50,7 @@ def test_published_training_example_is_one_slice_at_a_trained_noise_level():
     (x, gamma, index), eps = PublishedProcess().example(batch, target, draws(batch))
     assert x.shape == (500, 3, 8, 8) and eps.shape == (500, 1, 8, 8)
     assert set(index.tolist()) == {0, 1, 2}
-    assert PUBLISHED_TRAIN[0] <= gamma.min() and gamma.max() <= PUBLISHED_TRAIN[-1]
+    assert PUBLISHED_TRAINING_LEVELS[0] <= gamma.min() and gamma.max() <= PUBLISHED_TRAINING_LEVELS[-1]
     assert torch.equal(x[:, 0], batch.condition[:, 2]) and torch.equal(x[:, 1], batch.condition[:, 1])
     level = gamma[:, None, None]
     clean = (x[:, 2] - (1 - level).sqrt() * eps[:, 0]) / level.sqrt()
@@ -89,7 +89,7 @@ def test_ddpm_follows_the_published_schedule():
     levels = published_levels(Sampler(name="ddpm", steps=1000))
     assert levels.tolist() == linear_gammas(1e-4, 0.09, 1000).tolist()
     few = published_levels(Sampler(name="dpm++", steps=12))
-    assert len(few) == 12 and PUBLISHED_TRAIN[0] <= few[0] and few[-1] <= 1 - 1e-4
+    assert len(few) == 12 and PUBLISHED_TRAINING_LEVELS[0] <= few[0] and few[-1] <= 1 - 1e-4
 
 
 def test_published_network_refuses_fractional_positions():

@@ -11,7 +11,7 @@ import torch
 from emdiffuse.core.objectives import as_denoiser
 from emdiffuse.core.samplers import SAMPLERS, ddim, ddpm, dpm_solver_pp_2m, heun, unipc
 from emdiffuse.core.schedules import (
-    PUBLISHED_TRAIN,
+    PUBLISHED_TRAINING_LEVELS,
     linear_gammas,
     log_snr_levels,
     q_sample,
@@ -174,7 +174,7 @@ SPECTRA = {
 @pytest.mark.parametrize("spectrum", SPECTRA)
 def test_twelve_steps_beat_the_published_thousand(spectrum):
     variance = SPECTRA[spectrum]
-    levels = log_snr_levels(12, PUBLISHED_TRAIN[0], PUBLISHED_TEST[-1])
+    levels = log_snr_levels(12, PUBLISHED_TRAINING_LEVELS[0], PUBLISHED_TEST[-1])
     few = relative_wasserstein(dpm_solver_pp_2m, variance, levels)
     assert few < relative_wasserstein(ddpm, variance, PUBLISHED_TEST)
     assert few < 0.7 * relative_wasserstein(ddpm, variance, PUBLISHED_TEST_VEM)

@@ -5,7 +5,7 @@ import pytest
 import torch
 
 from emdiffuse.core import schedules
-from emdiffuse.core.published import PUBLISHED_GAMMAS
+from emdiffuse.core.published import PUBLISHED_GAMMA_RANGE
 from emdiffuse.models.description import PUBLISHED_SCHEDULE
 
 PUBLISHED_TEST = schedules.linear_gammas(1e-4, 9e-2, 1000)
@@ -18,7 +18,7 @@ def test_linear_gammas_are_products_of_one_minus_beta():
 
 
 def test_published_schedules_match_reference_values():
-    train = schedules.PUBLISHED_TRAIN
+    train = schedules.PUBLISHED_TRAINING_LEVELS
     assert len(train) == 2000
     assert train[-1] == pytest.approx(1 - 1e-6)
     assert train[0] == pytest.approx(4.386e-5, rel=1e-3)
@@ -28,8 +28,10 @@ def test_published_schedules_match_reference_values():
 
 def test_imported_models_name_the_ends_of_the_published_schedules():
     kwargs = PUBLISHED_SCHEDULE.model_dump(exclude={"name"})
-    np.testing.assert_array_equal(schedules.linear_gammas(**kwargs), schedules.PUBLISHED_TRAIN)
-    assert pytest.approx((schedules.PUBLISHED_TRAIN[0], PUBLISHED_TEST[-1])) == PUBLISHED_GAMMAS
+    np.testing.assert_array_equal(schedules.linear_gammas(**kwargs), schedules.PUBLISHED_TRAINING_LEVELS)
+    assert (
+        pytest.approx((schedules.PUBLISHED_TRAINING_LEVELS[0], PUBLISHED_TEST[-1])) == PUBLISHED_GAMMA_RANGE
+    )
 
 
 def test_log_snr_round_trips_including_its_limits():
@@ -51,7 +53,7 @@ def test_levels_increase_from_end_to_end_in_equal_steps_of_log_snr(steps, gamma_
         assert levels[-1] == 0.9999
         log_snr = schedules.log_snr(levels)
         if gamma_min == 0:
-            log_snr[0] = schedules.log_snr(schedules.PURE_NOISE_STANDIN)
+            log_snr[0] = schedules.log_snr(schedules.PURE_NOISE_GAMMA)
         np.testing.assert_allclose(np.diff(log_snr), (log_snr[-1] - log_snr[0]) / (steps - 1))
 
 

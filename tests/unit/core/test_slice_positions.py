@@ -16,14 +16,14 @@ def test_thin_uneven_slices_lie_at_their_offsets():
     assert [z for z in range(grid.length) if grid.real(z) is not None] == [0, 2, 8, 12]
     assert [grid.generated(gap) for gap in range(3)] == [range(1, 2), range(3, 8), range(9, 12)]
     assert [grid.nearest(z) for z in (0, 2, 4, 6, 9, 11)] == [0, 1, 1, 2, 2, 3]
-    assert [grid.preceding(z) for z in (0, 1, 2, 7, 8, 12)] == [0, 0, 1, 1, 2, 3]
+    assert [grid.preceding_slice(z) for z in (0, 1, 2, 7, 8, 12)] == [0, 0, 1, 1, 2, 3]
     assert grid.beside(5) == (1, 2) and grid.position(1, 4) == Fraction(1, 3)
-    assert [grid.window_of(real) for real in range(4)] == [1] * 4
+    assert [grid.slab_depth(real) for real in range(4)] == [1] * 4
 
 
 def test_thick_uneven_slices_reach_to_the_next_one():
     grid = SliceGrid(**UNEVEN, thickness=Fraction(1))
-    assert [grid.window_of(real) for real in range(4)] == [2, 6, 4, 4] and grid.length == 16
+    assert [grid.slab_depth(real) for real in range(4)] == [2, 6, 4, 4] and grid.length == 16
     assert [grid.centre(real) for real in range(4)] == [0.5, 4.5, 9.5, 13.5]
     assert [grid.gap_of(z) for z in (0, 4, 5, 9, 10, 15)] == [0, 0, 1, 1, 2, 2]
     assert [grid.nearest(z) for z in (0, 2, 3, 6, 8, 11, 12, 15)] == [0, 0, 1, 1, 2, 2, 3, 3]
@@ -31,8 +31,8 @@ def test_thick_uneven_slices_reach_to_the_next_one():
 
 def test_slice_is_never_thinner_than_an_output_slice():
     grid = SliceGrid(**UNEVEN, thickness=Fraction(1, 3))
-    assert [grid.window_of(real) for real in range(3)] == [1, 2, Fraction(4, 3)]
-    assert [grid.thickness_of(gap) for gap in (0, 1)] == [Fraction(3, 5), Fraction(5, 17)]
+    assert [grid.slab_depth(real) for real in range(3)] == [1, 2, Fraction(4, 3)]
+    assert [grid.relative_thickness(gap) for gap in (0, 1)] == [Fraction(3, 5), Fraction(5, 17)]
 
 
 @pytest.mark.parametrize(

@@ -12,11 +12,19 @@ from hypothesis import strategies as st
 from emdiffuse.config import Tiling
 from emdiffuse.core.boxes import overlaps, shape_of
 from emdiffuse.core.slice_grid import SliceGrid
-from emdiffuse.core.tiles import TILE_MULTIPLE, BlockGrid, TileAxis, owned, support, tiles_in, tiles_of
+from emdiffuse.core.tiles import (
+    TILE_MULTIPLE,
+    BlockGrid,
+    TileAxis,
+    tile_support,
+    tiles_in_box,
+    tiles_of_block,
+    worker_indices,
+)
 from emdiffuse.models.specs import NativeSpec, UnetSpec
-from emdiffuse.restoration.planning.footprint import NATIVE
+from emdiffuse.restoration.planning.footprint import NATIVE_BYTES_PER_VALUE
 from emdiffuse.restoration.planning.grids import tile_axes
-from emdiffuse.restoration.planning.tile_size import TILE_MEMORY, TOLERANCE, fit_tiling
+from emdiffuse.restoration.planning.tile_size import COST_TOLERANCE, MAX_TILE_BYTES, fit_tiling
 from emdiffuse.restoration.running.noise import cos_sin, device_noise, logarithm, noise_field
 
 factors = st.one_of(
@@ -55,8 +63,10 @@ def test_fitted_tiles_cost_less_within_the_stated_memory(shape, channels):
     )
     tiles, plain = tile_axes(tiling, shape), tile_axes(Tiling(), shape)
     computed, before = (y.count * y.tile * x.count * x.tile for y, x in (tiles, plain))
-    assert computed <= before * TOLERANCE
-    assert tiles[0].tile * tiles[1].tile * NATIVE * channels <= max(TILE_MEMORY, 256**2 * NATIVE * channels)
+    assert computed <= before * COST_TOLERANCE
+    assert tiles[0].tile * tiles[1].tile * NATIVE_BYTES_PER_VALUE * channels <= max(
+        MAX_TILE_BYTES, 256**2 * NATIVE_BYTES_PER_VALUE * channels
+    )
 
 
 def test_fitted_tile_sizes_of_common_images():
@@ -93,22 +103,22 @@ def test_thick_slices_are_centred_on_their_slab():
     assert [list(grid.generated(gap)) for gap in range(2)] == [list(range(6)), list(range(6, 12))]
     np.testing.assert_allclose(grid.positions(0), (np.arange(6) - 1.5) / 4)
     np.testing.assert_allclose(grid.positions(1), (np.arange(6, 12) - 5.5) / 4)
-    first, weights = grid.integrated(1)
+    first, weights = grid.integration_weights(1)
     assert first == 4 and weights.tolist() == [0.25] * 4
 
     half = SliceGrid(3, Fraction(6), thickness=Fraction(1, 2))  # 0 to 2, 6 to 8, 12 to 14
-    assert half.length == 15 and half.thickness_of(0) == Fraction(1, 2)
+    assert half.length == 15 and half.relative_thickness(0) == Fraction(1, 2)
     assert [list(half.generated(gap)) for gap in range(2)] == [list(range(7)), list(range(7, 15))]
     assert half.positions(0)[[0, 1, 4]] == pytest.approx([-1 / 6, 0, 0.5])
 
     uneven = SliceGrid(4, Fraction(9, 4), thickness=Fraction(1))
-    assert uneven.length == 9 and uneven.integrated(1)[0] == 2
-    np.testing.assert_allclose(uneven.integrated(1)[1], np.array([0.75, 1, 0.5]) / 2.25)
+    assert uneven.length == 9 and uneven.integration_weights(1)[0] == 2
+    np.testing.assert_allclose(uneven.integration_weights(1)[1], np.array([0.75, 1, 0.5]) / 2.25)
 
 
 def test_slice_no_thicker_than_the_output_spacing_counts_as_thin():
     grid, thin = SliceGrid(3, Fraction(4), thickness=Fraction(1, 4)), SliceGrid(3, Fraction(4))
-    assert not grid.thick and grid.length == thin.length and grid.thickness_of(0) == 0
+    assert not grid.thick and grid.length == thin.length and grid.relative_thickness(0) == 0
     assert [grid.generated(gap) for gap in range(2)] == [thin.generated(gap) for gap in range(2)]
 
 
@@ -122,10 +132,11 @@ def test_every_output_slice_is_real_or_generated_once(slices, factor, thickness)
     if grid.thick:
         whole = np.zeros(grid.length)
         for real in range(slices):
-            first, weights = grid.integrated(real)
+            first, weights = grid.integration_weights(real)
             assert weights.sum() == pytest.approx(1) and first + len(weights) <= grid.length
             whole[first : first + len(weights)] += weights * float(grid.window)
-        whole = whole[: grid.integrated(slices - 1)[0]]  # the last may be cut off, and counts for all of it
+        # the last may be cut off, and counts for all of it
+        whole = whole[: grid.integration_weights(slices - 1)[0]]
         assert whole.max() < 1 + 1e-9 and (thickness < 1 or whole[:-1].min(initial=1) > 1 - 1e-9)
     made = [z for gap in range(grid.gaps) for z in grid.generated(gap)]
     real = [z for z in range(grid.length) if grid.real(z) is not None]
@@ -134,7 +145,7 @@ def test_every_output_slice_is_real_or_generated_once(slices, factor, thickness)
 
 def test_missing_slices_widen_a_gap():
     grid = SliceGrid(6, Fraction(2), (0, 2, 3))  # slice 0 has one neighbour alone: its copy of slice 1 stays
-    assert list(grid.good) == [0, 1, 4, 5] and grid.gaps == 3 and grid.length == 11
+    assert list(grid.bounding_slices) == [0, 1, 4, 5] and grid.gaps == 3 and grid.length == 11
     assert [list(grid.generated(gap)) for gap in range(3)] == [[1], [3, 4, 5, 6, 7], [9]]
     assert [grid.real(z) for z in range(11)] == [0, None, 1, None, None, None, None, None, 4, None, 5]
     assert [grid.width(gap) for gap in range(3)] == [2, 6, 2]
@@ -223,16 +234,21 @@ def test_overlapping_finds_exactly_the_blocks_that_meet_a_box(grid, data):
     box = tuple(map(slice, begin, end))
     meets = [block.index for block in grid if overlaps(block.box, box)]
     assert [block.index for block in grid.overlapping(box)] == meets
-    tiles = [tile for block in grid for tile in tiles_of(grid, block) if overlaps(support(grid, tile), box)]
-    assert sorted(tiles_in(grid, box)) == sorted(tiles)
+    tiles = [
+        tile
+        for block in grid
+        for tile in tiles_of_block(grid, block)
+        if overlaps(tile_support(grid, tile), box)
+    ]
+    assert sorted(tiles_in_box(grid, box)) == sorted(tiles)
 
 
 @given(st.integers(0, 40), st.integers(1, 9))
 def test_owned_assigns_every_item_once(count, workers):
-    shares = [list(owned(count, worker, workers)) for worker in range(1, workers + 1)]
+    shares = [list(worker_indices(count, worker, workers)) for worker in range(1, workers + 1)]
     assert sorted(n for share in shares for n in share) == list(range(count))
     with pytest.raises(ValueError, match=f"worker {workers + 1}"):
-        owned(count, workers + 1, workers)
+        worker_indices(count, workers + 1, workers)
 
 
 boxes = st.tuples(

@@ -7,18 +7,18 @@ from pathlib import Path
 
 import pytest
 
-from emdiffuse.config.shipped import model_folder, model_ref, newest
-from emdiffuse.decision.decision import decide, stated_chain
-from emdiffuse.decision.keys import denoising_in_keys
-from emdiffuse.decision.steps import Align, Correct, Denoise, DenoiseForNetwork, Fill
+from emdiffuse.config.shipped import model_folder, model_ref, newest_version
+from emdiffuse.decision.decision import decide, explicit_chain
+from emdiffuse.decision.keys import denoising_from_keys
+from emdiffuse.decision.steps import Align, CorrectDefects, Denoise, DenoiseForNetwork, FillGaps
 from emdiffuse.enhance.settings import Enhancement, with_settings
 from emdiffuse.runtime.errors import ConfigError
-from emdiffuse.stores.survey import Survey
+from emdiffuse.stores.survey import InputSurvey
 
 FIB, SBF = {"instrument": "fib-sem"}, {"instrument": "sbf-sem"}
 FIFTH = {"model": "vemdiffuse@5"}
 OWN = "emdiffuse-n@3"
-NAMES = {Correct: "correct", Align: "align", DenoiseForNetwork: "denoise"}
+NAMES = {CorrectDefects: "correct", Align: "align", DenoiseForNetwork: "denoise"}
 
 
 def request(model=None, **options):
@@ -26,7 +26,7 @@ def request(model=None, **options):
 
 
 def stack(factor, **found):
-    return Survey(True, factor, **found)
+    return InputSurvey(True, factor, **found)
 
 
 def summary(decision):
@@ -40,8 +40,8 @@ def summary(decision):
 
 
 TABLE = [
-    ({}, Survey(), "emdiffuse-n"),
-    (SBF, Survey(factor=4), "emdiffuse-n"),
+    ({}, InputSurvey(), "emdiffuse-n"),
+    (SBF, InputSurvey(factor=4), "emdiffuse-n"),
     ({}, stack(4), "emdiffuse-n+"),
     ({"model": "emdiffuse-n"}, stack(4), "emdiffuse-n"),
     ({"denoiser": OWN}, stack(4), f"{OWN}+"),
@@ -81,14 +81,16 @@ def test_steps(options, survey, expected):
     lacks_volume = "instrument" in options and not survey.stack
     assert list(dict(decision.unused)) == (["instrument"] if lacks_volume else [])
     # the keys that a plan hashes stand for the step that its workers execute
-    hashed = denoising_in_keys(decision.sampler, decision.fills_gaps, decision.denoiser is not None)
+    hashed = denoising_from_keys(decision.sampler, decision.fills_gaps, decision.denoiser is not None)
     if decision.step(Denoise) or decision.step(DenoiseForNetwork):
         assert hashed == decision.denoising
     elif decision.fills_gaps:
         assert not hashed.shown_in_result
     # a stopped run finds its steps again from these keys
-    again = stated_chain(decision.model, decision.denoiser, decision.sampler, survey)
-    assert again.steps == tuple(step for step in decision.steps if not isinstance(step, Correct | Align))
+    again = explicit_chain(decision.model, decision.denoiser, decision.sampler, survey)
+    assert again.steps == tuple(
+        step for step in decision.steps if not isinstance(step, CorrectDefects | Align)
+    )
 
 
 OPTIONS = {
@@ -121,7 +123,7 @@ def test_no_pair_of_options_cancels_a_step_or_each_other(instrument, factor):
         survey = stack(factor, uneven="positions" in pair, missing="without" in pair)
         decision = decide(request(instrument=instrument, **{key: OPTIONS[key][0] for key in pair}), survey)
         fills = factor > 1 or survey.uneven or survey.missing
-        assert list(map(type, decision.steps)) == [Correct, Align, Denoise, *[Fill] * fills], pair
+        assert list(map(type, decision.steps)) == [CorrectDefects, Align, Denoise, *[FillGaps] * fills], pair
         by_noise = factor > 1 and "denoise_first" not in pair
         assert decision.step(Denoise).slices == ("noisy" if by_noise else "all"), pair
         assert set(dict(decision.unused)) == {key for key in pair if not OPTIONS[key][1](decision)}, pair
@@ -180,7 +182,7 @@ def test_steps_mention_only_what_is_done(options, survey, word, mentioned):
         (SBF, stack(7), "isotropic voxels from thick slices (7 pixels apart)"),
         (FIB, stack(1.5, pixel_size=8), "gaps of less than 16 nm"),
         (FIB, stack(1, pixel_size=8, missing=True), "the missing slices"),
-        ({"model": "emdiffuse-r"}, Survey(pixel_size=5), "from 5 nm to 2.5 nm pixels"),
+        ({"model": "emdiffuse-r"}, InputSurvey(pixel_size=5), "from 5 nm to 2.5 nm pixels"),
     ],
 )
 def test_steps_give_lengths_in_nanometres_if_they_are_known(options, survey, expected):
@@ -223,7 +225,7 @@ def test_viewer_gets_even_slices_only_where_raw_ones_remain(model, options, even
 def test_shipped_model_gives_the_same_by_default_by_name_and_by_number(survey):
     default = decide(request(**FIB), survey)
     name = default.model.label
-    for model in (name, f"{name}@{newest(name)}"):
+    for model in (name, f"{name}@{newest_version(name)}"):
         named = decide(request(model, **FIB), survey)
         assert named.restoration("a") == default.restoration("a") and named.lines == default.lines
 
@@ -249,7 +251,7 @@ def test_denoiser_that_learned_from_noisy_images_sees_no_neighbours(tmp_path):
 
 def test_denoiser_must_denoise():
     with pytest.raises(ConfigError, match="--denoiser"):
-        decide(request(denoiser="emdiffuse-r"), Survey())
+        decide(request(denoiser="emdiffuse-r"), InputSurvey())
 
 
 def test_request_still_gives_the_settings_of_a_restoration():

@@ -19,23 +19,23 @@ from typer.testing import CliRunner
 
 from emdiffuse.cli import app
 from emdiffuse.config import Model
-from emdiffuse.config.shipped import model_folder, newest
+from emdiffuse.config.shipped import model_folder, newest_version
 from emdiffuse.enhance.adapt import adapt
 from emdiffuse.enhance.one_file import Enhancement
 from emdiffuse.models.description import read_description
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.patches.cut import PatchStore, cut_patches
 from emdiffuse.patches.origins import ORIGIN_COLUMNS, TRAINING, VALIDATION
-from emdiffuse.patches.provenance import patches_link
+from emdiffuse.patches.provenance import patches_provenance
 from emdiffuse.project.creation.initialise import InitOptions, initialise
 from emdiffuse.runtime.errors import EmdiffuseError, OutputError
-from emdiffuse.runtime.files.work_folders import mark
+from emdiffuse.runtime.files.work_folders import write_manifest
 from emdiffuse.runtime.interruption import Interrupted
 from emdiffuse.stores.intensity import network_input
 from emdiffuse.stores.volume import open_volume
 from emdiffuse.training import recipes
 from emdiffuse.training import train as training
-from emdiffuse.training.provenance import record_settings, training_link
+from emdiffuse.training.provenance import record_settings, training_provenance
 from emdiffuse.training.train import train
 
 
@@ -174,7 +174,7 @@ def recipe_of(monkeypatch, *arguments):
 
 def test_work_without_recorded_settings_learns_from_interpolated_planes(thin, tmp_path, monkeypatch):
     (tmp_path / ".mine.adapting/model").mkdir(parents=True)
-    mark(tmp_path / ".mine.adapting")
+    write_manifest(tmp_path / ".mine.adapting")
     settings = Enhancement(model_folder("vemdiffuse"), factor=Fraction(6))
     for _ in range(2):  # the first call stores this recipe
         _, model = recipe_of(monkeypatch, thin, tmp_path / "mine", settings)
@@ -184,7 +184,7 @@ def test_work_without_recorded_settings_learns_from_interpolated_planes(thin, tm
 def test_work_without_a_stored_recipe_resumes_with_that_of_its_provenance(thin, tmp_path, monkeypatch):
     settings = Enhancement(model_folder("vemdiffuse"), factor=Fraction(6))
     _, today = recipe_of(monkeypatch, thin, tmp_path / "mine", settings)
-    assert today.patches.restorer == f"vemdiffuse@{newest('vemdiffuse')}"
+    assert today.patches.restorer == f"vemdiffuse@{newest_version('vemdiffuse')}"
     earlier = today.but(
         patches=today.patches.but(restorer=None, limit=7),
         training=today.training.but(optimizer="adamw", uncertainty_share=0.0, precision="auto"),
@@ -192,7 +192,7 @@ def test_work_without_a_stored_recipe_resumes_with_that_of_its_provenance(thin, 
     state = tmp_path / ".mine.adapting/adapting.json"
     state.write_text(json.dumps({"settings": json.loads(state.read_text())["settings"]}))
     (run := state.with_name("model") / "run").mkdir(parents=True)
-    record_settings(run, training_link(earlier, "mine", patches_link(earlier, [])))
+    record_settings(run, training_provenance(earlier, "mine", patches_provenance(earlier, [])))
     assert recipe_of(monkeypatch, thin, tmp_path / "mine", settings)[1] == earlier
 
 
@@ -212,7 +212,7 @@ def test_adapt_trains_the_task_that_init_proposes(
     values = np.random.default_rng(0).normal(specimen[slices, :64, :64], noise)
     tifffile.imwrite(file, values.clip(0, 255).astype(np.uint8), photometric="minisblack")
     monkeypatch.setattr("emdiffuse.enhance.adapt.OpenedInput.acquire", lambda *_: None)
-    monkeypatch.setattr("emdiffuse.enhance.adapt._distils", lambda *_: False)
+    monkeypatch.setattr("emdiffuse.enhance.adapt._uses_distillation", lambda *_: False)
     _, adapted = recipe_of(monkeypatch, file, tmp_path / "mine", Enhancement(None, **options))
     proposed = initialise(
         tmp_path / "run", InitOptions((str(file),), (options["voxel_size"],), train=True)
@@ -226,7 +226,7 @@ def test_preparation_follows_the_minutes_and_the_stored_recipe_is_resumed(thin, 
     _, short = recipe_of(monkeypatch, thin, tmp_path / "short", settings, 1)
     _, long = recipe_of(monkeypatch, thin, tmp_path / "long", settings, 20)
     assert long.patches.limit == 20 * short.patches.limit
-    monkeypatch.setitem(recipes.COMMON, "optimizer", "adamw")  # as a later version might
+    monkeypatch.setitem(recipes.FINE_TUNING_SETTINGS, "optimizer", "adamw")  # as a later version might
     assert recipe_of(monkeypatch, thin, tmp_path / "short", settings, 1)[1] == short
     assert recipe_of(monkeypatch, thin, tmp_path / "new", settings, 1)[1] != short
 
@@ -293,13 +293,13 @@ def test_self_supervised_denoiser_adapts_to_other_images(specimen, tmp_path, mon
 
 
 def image_model(folder, task, blind_spot=None):
-    from emdiffuse.models.description import Description, NativeSpec
+    from emdiffuse.models.description import ModelDescription, NativeSpec
     from emdiffuse.models.networks.build import build_network
     from emdiffuse.models.networks.weights import save_model
 
     spec = NativeSpec(conditions=1, channels=8, multipliers=(1, 2), blocks=1, blind_spot=blind_spot)
     learned = "hidden pixels" if blind_spot else None
-    save_model(folder, build_network(spec), Description(task=task, network=spec, learned_from=learned))
+    save_model(folder, build_network(spec), ModelDescription(task=task, network=spec, learned_from=learned))
     return folder
 
 

@@ -21,9 +21,9 @@ from emdiffuse.enhance.adapt import adapt
 from emdiffuse.enhance.check_files import check_files
 from emdiffuse.enhance.one_file import enhance
 from emdiffuse.enhance.settings import Enhancement
-from emdiffuse.evaluation.comparison import compare
+from emdiffuse.evaluation.comparison import open_comparison
 from emdiffuse.evaluation.training_history import training_sentences
-from emdiffuse.imaging.matching import resized
+from emdiffuse.imaging.matching import rescale_image
 from emdiffuse.models.description import read_description, weights_hash
 from emdiffuse.models.importing import import_model
 from emdiffuse.patches.cut import cut_patches
@@ -45,7 +45,7 @@ def pair(seed, zoom=1, noise=12, side=64):
     clean = 128 + 25 * tissue / tissue.std()
     return [
         image.clip(0, 255).astype(np.uint8)
-        for image in (random.normal(resized(clean, 1 / zoom), noise), clean)
+        for image in (random.normal(rescale_image(clean, 1 / zoom), noise), clean)
     ]
 
 
@@ -132,7 +132,7 @@ def test_evaluation_at_zoom_three_refuses_only_the_pages_that_were_trained_on(tm
         split_pairs(acquired("only", page), Alignment(method="check"), scan, truth)
         enhance(scan, restored, Enhancement(model))
         assert open_source(restored).voxel_size[1:] == pytest.approx((4, 4))
-        return compare(restored, scan, truth)
+        return open_comparison(restored, scan, truth)
 
     model = trained(acquired("without", 2), "emdiffuse-r", tmp_path / "model")
     assert compared(2).scale == 3
@@ -148,7 +148,7 @@ def test_model_warns_of_other_noise_and_of_losing_to_the_shipped_one(tmp_path, c
         caplog.clear()
         np.asarray(emdiffuse.restore(pair(9, noise=noise)[0], model))
         assert ("noise than" in caplog.text) == (noise != 12)
-        assert read_description(model).deficit_warning in caplog.text
+        assert read_description(model).underperformance_warning in caplog.text
 
 
 @pytest.mark.parametrize("command", ["check", "align a pair", "align a stack"])

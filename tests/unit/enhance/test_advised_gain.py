@@ -20,10 +20,10 @@ from emdiffuse.enhance.adapt_settings import proposed_model
 from emdiffuse.enhance.choosing import Comparison
 from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.evaluation.verdict import Gain
-from emdiffuse.models.description import Description
-from emdiffuse.models.importing import same_weights
+from emdiffuse.models.description import ModelDescription
+from emdiffuse.models.importing import have_same_weights
 from emdiffuse.models.networks.weights import save_model
-from emdiffuse.models.specs import UNCERTAINTY
+from emdiffuse.models.specs import UNCERTAINTY_PREFIX
 
 pytestmark = pytest.mark.slow
 FACTOR = 3
@@ -34,9 +34,9 @@ def _brief(monkeypatch):
     """Take few and large steps, and leave out the comparison with the shipped model."""
     torch.set_num_threads(1)
     train_briefly(monkeypatch, steps=20)
-    monkeypatch.setattr("emdiffuse.patches.held_out.MOST_VOLUMES", 3)
-    monkeypatch.setattr("emdiffuse.enhance.check.WINDOWS", 3)
-    monkeypatch.setattr("emdiffuse.training.result._Comparison.deficit", lambda *_: None)
+    monkeypatch.setattr("emdiffuse.patches.held_out.MAX_VOLUME_REGIONS", 3)
+    monkeypatch.setattr("emdiffuse.enhance.check.LEFT_OUT_WINDOW_COUNT", 3)
+    monkeypatch.setattr("emdiffuse.training.result._ModelComparison.deficit", lambda *_: None)
 
     def hurried(*arguments):
         model = proposed_model(*arguments)
@@ -55,7 +55,7 @@ def poor_model(folder, task):
     network = NativeNetwork(**spec)
     torch.nn.init.normal_(network.head.exit.weight, std=0.3)
     factors = (2, 2 * FACTOR) if fills_gaps else ()
-    description = Description(task=task, factors=factors, network={"architecture": "native", **spec})
+    description = ModelDescription(task=task, factors=factors, network={"architecture": "native", **spec})
     save_model(folder, network, description)
     return folder
 
@@ -139,5 +139,5 @@ def test_start_is_kept_if_the_model_loses_on_the_volume_to_restore(tissue, tmp_p
     monkeypatch.setattr("emdiffuse.enhance.adapt_choice.compare", compare)
     adapt(tmp_path / "data", tmp_path / "mine", Enhancement(start), minutes=1)
     assert tested == [((5, 64, 64), "best", start)]
-    assert same_weights(tmp_path / "mine", start, UNCERTAINTY)
+    assert have_same_weights(tmp_path / "mine", start, UNCERTAINTY_PREFIX)
     assert "no better on sections.tif" in (tmp_path / "mine/README.md").read_text(encoding="utf-8")

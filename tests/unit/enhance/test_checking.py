@@ -22,15 +22,15 @@ from emdiffuse.decision.decision import decide
 from emdiffuse.enhance.check import check_volume
 from emdiffuse.enhance.check_files import check_dataset
 from emdiffuse.enhance.settings import Enhancement
-from emdiffuse.evaluation.checks.answer import RESTORE_AS_CHECKED
+from emdiffuse.evaluation.checks.answer import RESTORE_ADVICE
 from emdiffuse.evaluation.checks.denoising import NoiseCheck
 from emdiffuse.evaluation.checks.removed import measure_removal
 from emdiffuse.evaluation.checks.second_scan import compare_scans, fine_structure
 from emdiffuse.evaluation.checks.spectra import measure_invention
 from emdiffuse.models.importing import import_model
-from emdiffuse.restoration.planning.probes import Window
+from emdiffuse.restoration.planning.probes import ProbeWindow
 from emdiffuse.runtime.errors import ConfigError, DataError
-from emdiffuse.stores.survey import Survey
+from emdiffuse.stores.survey import InputSurvey
 from emdiffuse.stores.volume import open_volume
 
 
@@ -52,7 +52,7 @@ def test_check_measures_the_gain_on_held_out_slices(real_thin):
     assert good.over_linear.low > 0.5 and good.comparisons[1].mean > 0
     assert (good.verdict, good.baseline) == ("better", "smoothed") and str(good).startswith(good.conclusion)
     assert f"PSNR: {good.gain:+.2f} dB" in str(good) and good.shipped is None
-    assert not good.worse and not good.unusual
+    assert not good.worse_regions and not good.unusual_regions
 
 
 @pytest.mark.slow
@@ -62,7 +62,9 @@ def test_overlap_of_membranes_does_not_depend_on_the_polarity(thin, tmp_path):
         file, store = tmp_path / f"{invert}.tif", tmp_path / f"{invert}.ome.zarr"
         tifffile.imwrite(file, part, photometric="minisblack")
         acquire(str(file), (60, 10, 10), store, "a", invert=invert)
-        result = check_volume(open_volume(store), decide(Enhancement(model_folder("linear")), Survey()), "a")
+        result = check_volume(
+            open_volume(store), decide(Enhancement(model_folder("linear")), InputSurvey()), "a"
+        )
         overlaps.append(result.compared[0].overlaps["restored"])
     assert overlaps[1] == pytest.approx(overlaps[0], abs=1)
 
@@ -109,7 +111,7 @@ def test_damaged_slice_is_named(real_thin):
     damaged = real_thin.copy()
     damaged[5] = damaged[5, ::-1]
     result = emdiffuse.check(damaged, "vemdiffuse", factor=6)
-    assert 5 in [window.z for window in result.unusual]
+    assert 5 in [window.z for window in result.unusual_regions]
     assert "slice 5 (rows 0-128" in str(result)
 
 
@@ -121,7 +123,7 @@ def test_check_writes_a_figure_and_json(thin, tmp_path):
     assert result.exit_code == 0, result.output
     figures = json.loads((tmp_path / "figures.json").read_text())
     assert figures["sentence"] in result.stdout and "of sbf.tif" in figures["sentence"]
-    assert figures["advice"] == RESTORE_AS_CHECKED
+    assert figures["advice"] == RESTORE_ADVICE
     assert "To restore it, run: emdiffuse enhance " in result.stdout and "--model vemdiffuse" in result.stdout
     assert len(figures["places"]) == 9
     assert (tmp_path / "sbf.check.png").stat().st_size > 10_000
@@ -138,7 +140,7 @@ def test_removed_structure_is_measured_without_a_clean_image(specimen):
     clean = [gaussian_filter(specimen[z].astype(float), 0.7) for z in (10, 30, 50)]
     random = np.random.default_rng(0)
     scans = [image + random.normal(0, 8, image.shape) for image in clean]
-    window = Window(0, slice(0, 184), slice(0, 184))
+    window = ProbeWindow(0, slice(0, 184), slice(0, 184))
     actual = []
     for sigma in (0.6, 1, 1.5, 2.5):
 
@@ -160,7 +162,7 @@ def test_region_that_loses_most_is_named(specimen):
     granules = gaussian_filter(random.normal(size=(96, 96)), 0.7)
     regions = [specimen[20, :96, :96], 90 + 25 * granules / granules.std(), np.full((96, 96), 100)]
     removals = tuple(
-        measure_removal(Window(z, slice(0, 96), slice(0, 96)), random.normal(region, 12), blur, blur)
+        measure_removal(ProbeWindow(z, slice(0, 96), slice(0, 96)), random.normal(region, 12), blur, blur)
         for z, region in enumerate(regions)
     )
     result = NoiseCheck("a", "b", removals)
@@ -172,7 +174,7 @@ def test_second_scan_separates_noise_from_tissue(specimen):
     clean = gaussian_filter(specimen[20].astype(float), 0.7)
     random = np.random.default_rng(0)
     first, second = (clean + random.normal(0, 20, clean.shape) for _ in range(2))
-    window = Window(0, slice(0, 184), slice(0, 184))
+    window = ProbeWindow(0, slice(0, 184), slice(0, 184))
     removal = measure_removal(window, first, *[lambda image: gaussian_filter(image, 1.5)] * 2)
     removal = replace(
         removal, second=compare_scans(first, second, (removal.restored, gaussian_filter(second, 1.5)))
@@ -215,7 +217,7 @@ def blur(image):
 
 
 def checked(scan, denoise, reference=blur):
-    window = Window(0, *map(slice, scan.shape))
+    window = ProbeWindow(0, *map(slice, scan.shape))
     return NoiseCheck("a", "b", (measure_removal(window, scan, denoise, reference),))
 
 

@@ -12,9 +12,9 @@ import emdiffuse
 from emdiffuse.cli import app
 from emdiffuse.evaluation.checks.binned_copy import measure_enlargement
 from emdiffuse.evaluation.checks.enlargement import EnlargementCheck
-from emdiffuse.evaluation.report.verdicts import verdict_of
-from emdiffuse.imaging.resampling import back_projected, block_means, enlarge
-from emdiffuse.restoration.planning.probes import Window
+from emdiffuse.evaluation.report.verdicts import summary_verdict
+from emdiffuse.imaging.resampling import block_means, enlarge, enlarge_by_back_projection
+from emdiffuse.restoration.planning.probes import ProbeWindow
 from emdiffuse.runtime.errors import ConfigError, DataError
 
 SIDE = 160
@@ -27,7 +27,7 @@ def grain(sigma, seed):
 
 
 def checked(scan, model, scale=2, denoising=1.5):
-    window = Window(0, slice(0, SIDE), slice(0, SIDE))
+    window = ProbeWindow(0, slice(0, SIDE), slice(0, SIDE))
     region = measure_enlargement(window, scan, model, scale, lambda image: gaussian_filter(image, denoising))
     return EnlargementCheck("scan", "model", (region,))
 
@@ -35,7 +35,10 @@ def checked(scan, model, scale=2, denoising=1.5):
 @pytest.mark.parametrize("scale", [2, 3])
 def test_back_projection_gives_the_scan_back_when_binned(scale):
     scan = 40 * grain(1, 0)
-    errors = [np.std(block_means(method(scan, scale), scale) - scan) for method in (enlarge, back_projected)]
+    errors = [
+        np.std(block_means(method(scan, scale), scale) - scan)
+        for method in (enlarge, enlarge_by_back_projection)
+    ]
     assert errors[1] < errors[0] / 20
 
 
@@ -58,11 +61,11 @@ def test_erased_texture_is_named_and_shown(tmp_path):
     scan = 128 + 30 * grain(6, 0) + 4 * grain(0, 1)
     scan[GRANULES] += 20 * grain(0.6, 2)[GRANULES]
     erased = checked(scan, lambda image: enlarge(gaussian_filter(image, 1.5), 2))
-    row, column = erased.worst.centre
+    row, column = erased.worst_region.centre
     assert erased.verdict == "smooths" and 16 <= row < 64 and 96 <= column < 144
     assert f"around row {row}, column {column}" in str(erased)
-    assert verdict_of(erased.as_json()) == "Erases measured detail"
-    assert checked(scan, lambda image: back_projected(image, 2)).lost_contrast < 0.01
+    assert summary_verdict(erased.as_json()) == "Erases measured detail"
+    assert checked(scan, lambda image: enlarge_by_back_projection(image, 2)).lost_contrast < 0.01
 
 
 def test_blank_image_loses_nothing():

@@ -7,14 +7,14 @@ import pytest
 from helpers import write_volume
 
 from emdiffuse.config import Restoration
-from emdiffuse.config.shipped import model_in
+from emdiffuse.config.shipped import model_in_folder
 from emdiffuse.enhance import choosing
 from emdiffuse.enhance.check import volume_to_test
 from emdiffuse.enhance.check_files import check_dataset
-from emdiffuse.enhance.choosing import REMOVED_NOISE, Comparison, judge, verdict_on
+from emdiffuse.enhance.choosing import REMOVED_NOISE_TEST, Comparison, judge, verdict_on
 from emdiffuse.enhance.lazy import Restored
 from emdiffuse.evaluation.verdict import Gain
-from emdiffuse.stores.provenance import made_by
+from emdiffuse.stores.provenance import stage_provenance
 
 
 @pytest.mark.slow
@@ -35,7 +35,7 @@ def test_untrained_network_loses_to_the_shipped_one_and_not_conversely(
     options = {"factor": 4} if shipped == "vemdiffuse" else {"neighbours": values.ndim == 3}
     worse, better = (Restored.of(values, model, **options) for model in (poor, shipped))
     volume = volume_to_test(better)
-    lost = judge(volume, model_in(poor), worse.decision, better.decision)
+    lost = judge(volume, model_in_folder(poor), worse.decision, better.decision)
     won = judge(volume, better.decision.model, better.decision, worse.decision)
     assert won.use_trained and not lost.use_trained and test in lost.reason
 
@@ -50,7 +50,9 @@ def test_check_of_a_project_warns_of_a_named_model_that_loses(specimen, image_mo
 
 
 def trained_on(stage="register", **keys):
-    made = made_by("train", "m", {}, made_by("patches", "m", {}, made_by(stage, "data", {})))
+    made = stage_provenance(
+        "train", "m", {}, stage_provenance("patches", "m", {}, stage_provenance(stage, "data", {}))
+    )
     defaults = {"made": made, "shortfall": None, "learned_from": None, "input_noise": None}
     return SimpleNamespace(**defaults | keys)
 
@@ -63,9 +65,9 @@ def trained_on(stage="register", **keys):
         (trained_on(), -0.5, "", "", False),
         (trained_on(shortfall=0.3), 0.5, "", "", False),
         (trained_on(shortfall=0.3), 2, "", "", True),
-        (trained_on(learned_from="hidden pixels"), 0.5, REMOVED_NOISE, "", False),
-        (trained_on("degrade", input_noise=()), 0.5, REMOVED_NOISE, "", False),
-        (trained_on(input_noise=()), -2, REMOVED_NOISE, "", True),
+        (trained_on(learned_from="hidden pixels"), 0.5, REMOVED_NOISE_TEST, "", False),
+        (trained_on("degrade", input_noise=()), 0.5, REMOVED_NOISE_TEST, "", False),
+        (trained_on(input_noise=()), -2, REMOVED_NOISE_TEST, "", True),
         (trained_on(input_noise=()), -2, "judged by close slices", "", False),
     ],
 )

@@ -18,7 +18,7 @@ from emdiffuse.restoration.planning.planner import make_plan
 from emdiffuse.restoration.running.worker import restore
 from emdiffuse.runtime.errors import DataError, EmdiffuseError
 from emdiffuse.stores.volume import open_volume
-from emdiffuse.writers.tiff_facts import tiff_facts
+from emdiffuse.writers.tiff_facts import read_tiff_metadata
 
 SAMPLER = Sampler(steps=2, samples=2, seed=3)
 
@@ -64,7 +64,7 @@ def test_factor_comes_from_the_file_or_is_required(specimen, small_model, tmp_pa
     tifffile.imwrite(raw, specimen[:3, :40, :40], imagej=True, resolution=(125, 125), metadata=metadata)
     enhance(raw, tmp_path / "out.tif", settings)  # 45 nm slices of 8 nm pixels: a factor of 45/8
     assert tifffile.imread(tmp_path / "out.tif").shape == (12, 40, 40)
-    facts = tiff_facts(tmp_path / "out.tif")
+    facts = read_tiff_metadata(tmp_path / "out.tif")
     assert facts.kind == "imagej" and open_source(tmp_path / "out.tif").voxel_size == pytest.approx((8, 8, 8))
 
 
@@ -88,7 +88,7 @@ def test_image_metadata_are_preserved(specimen, image_models, tmp_path, task, sc
     restored = tifffile.imread(tmp_path / "out.tif")
     assert restored.shape == (40 * scale, 56 * scale) and restored.dtype == np.uint16
     assert np.corrcoef(restored[::scale, ::scale].ravel(), image.ravel())[0, 1] > 0.5
-    facts = tiff_facts(tmp_path / "out.tif")
+    facts = read_tiff_metadata(tmp_path / "out.tif")
     assert facts.kind == kind and open_source(tmp_path / "out.tif").voxel_size[2] == pytest.approx(5 / scale)
     if kind == "plain":
         assert facts.description == "a cell"
@@ -141,6 +141,6 @@ def test_input_pixel_aspect_is_not_copied(specimen, image_models, tmp_path):
     enhance(
         tmp_path / "raw.tif", tmp_path / "out.tif", Enhancement(image_models / "emdiffuse-r", device="cpu")
     )
-    description = tiff_facts(tmp_path / "out.tif").description or ""
+    description = read_tiff_metadata(tmp_path / "out.tif").description or ""
     assert "a person" in description and "shape" not in description
     assert tifffile.imread(tmp_path / "out.tif").shape == (3, 80, 80)

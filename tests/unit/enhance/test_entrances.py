@@ -10,13 +10,13 @@ import yaml
 from typer.testing import CliRunner
 
 import emdiffuse
-from emdiffuse.acquisition.conversion.provenance import conversion_link
+from emdiffuse.acquisition.conversion.provenance import conversion_provenance
 from emdiffuse.cli import app
 from emdiffuse.config import read_config
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.models.description import weights_hash
-from emdiffuse.project.completion import complete
-from emdiffuse.stores.provenance import read_link
+from emdiffuse.project.completion import complete_config
+from emdiffuse.stores.provenance import read_provenance
 
 pytestmark = pytest.mark.slow
 
@@ -51,7 +51,7 @@ def by_hand(folder, **dataset):
 def run_stages(folder):
     """Run the stages of a project as its rules do, with two workers, and return the result."""
     with contextlib.chdir(folder):
-        config = complete(read_config("config.yaml"))
+        config = complete_config(read_config("config.yaml"))
         (item,) = config.restorations
         dataset = config.datasets[item.dataset]
         for name, model in config.models.items():
@@ -90,8 +90,9 @@ def test_entrances_agree(instrument, step, spacing, side, name, specimen, tmp_pa
     )
     options = ["--instrument", instrument]
     run("export", tmp_path / "raw.tif", path := tmp_path / name)
-    monkeypatch.setattr("emdiffuse.acquisition.defects.repair.MAX_SLICES", 4)  # as for a large volume
-    monkeypatch.setattr("emdiffuse.acquisition.conversion.on_demand.PART", 4)
+    # as for a large volume
+    monkeypatch.setattr("emdiffuse.acquisition.defects.repair.MAX_WHOLE_SCREENING_SLICES", 4)
+    monkeypatch.setattr("emdiffuse.acquisition.conversion.on_demand.SCREENED_SLICES", 4)
     requests = []
     monkeypatch.setattr("emdiffuse.viewing.view", lambda *arguments: requests.append(arguments[-1]))
 
@@ -119,11 +120,13 @@ def test_pinned_denoiser_sees_separate_images_in_a_project_too(instrument, shift
     assert not list(tmp_path.glob("run/.*.aligning"))
 
     recorded, dataset = (
-        read_link(tmp_path / "run/a.ome.zarr"),
-        complete(read_config(tmp_path / "run/config.yaml")).datasets["a"],
+        read_provenance(tmp_path / "run/a.ome.zarr"),
+        complete_config(read_config(tmp_path / "run/config.yaml")).datasets["a"],
     )
-    assert conversion_link(dataset, recorded).hash == recorded.hash
-    assert conversion_link(dataset.model_copy(update={"instrument": None}), recorded).hash != recorded.hash
+    assert conversion_provenance(dataset, recorded).hash == recorded.hash
+    assert (
+        conversion_provenance(dataset.model_copy(update={"instrument": None}), recorded).hash != recorded.hash
+    )
 
 
 def test_project_denoises_a_stack_without_an_instrument_as_enhance_does(specimen, tmp_path):
@@ -207,7 +210,7 @@ def test_resumed_run_keeps_its_alignment(specimen, tmp_path, monkeypatch):
     tifffile.imwrite(path := tmp_path / "a.tif", slices)
     command = ["enhance", path, "--instrument", "serial-sections", "--factor", 2, "--model", "linear"]
     with monkeypatch.context() as patch, pytest.raises(ZeroDivisionError):
-        patch.setattr("emdiffuse.enhance.one_file._write", lambda *_: 1 / 0)
+        patch.setattr("emdiffuse.enhance.one_file._write_outputs", lambda *_: 1 / 0)
         run(*command)
-    monkeypatch.delattr("emdiffuse.registration.align_stack.estimate")
+    monkeypatch.delattr("emdiffuse.registration.align_stack.estimate_alignment")
     assert "moved" in run(*command)

@@ -16,7 +16,7 @@ from emdiffuse.config import Dataset, read_config
 from emdiffuse.config.settings import parse
 from emdiffuse.core.slice_grid import SliceGrid
 from emdiffuse.evaluation.baselines import interpolate
-from emdiffuse.project.completion import complete
+from emdiffuse.project.completion import complete_config
 from emdiffuse.runtime.errors import ConfigError, DataError
 
 
@@ -165,7 +165,7 @@ def test_key_of_a_dataset_supplies_defaults():
 def test_new_project_aligns_displaced_slices(options, displaced, tmp_path, monkeypatch):
     output = run("init", tmp_path / "run", "--raw", displaced, *options.split())
     monkeypatch.chdir(tmp_path / "run")
-    (dataset,) = complete(read_config(tmp_path / "run" / "config.yaml")).datasets.values()
+    (dataset,) = complete_config(read_config(tmp_path / "run" / "config.yaml")).datasets.values()
     assert "2. check the alignment" in output and dataset.alignment.method == "if-needed"
     assert dataset.slice_thickness == ("--instrument" in options)
     assert ("thin slices are assumed" in output) == ("--instrument" not in options)

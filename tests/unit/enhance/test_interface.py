@@ -284,7 +284,7 @@ def test_restoration_is_saved_and_not_computed_twice(specimen, small_model, tmp_
     made = emdiffuse.restore(specimen[:19:6, :40, :50], small_model, voxel_size=(60, 10, 10), samples=2)
     spread = np.asarray(made.uncertainty)
     monkeypatch.setattr(
-        "emdiffuse.restoration.running.inference.Inference.restore", None
+        "emdiffuse.restoration.running.inference.TileRunner.restore", None
     )  # nothing is left to compute
     made.save(tmp_path / "a.tif")
     made.save(tmp_path / "a.ome.zarr")
@@ -299,10 +299,10 @@ def test_restoration_is_saved_and_not_computed_twice(specimen, small_model, tmp_
 @pytest.mark.usefixtures("figures")
 def test_notebook_shows_scan_and_result(specimen, small_model, tmp_path, monkeypatch):
     """The preview computes only the central tile."""
-    from emdiffuse.restoration.running.inference import Inference
+    from emdiffuse.restoration.running.inference import TileRunner
 
-    whole, count = Inference.restore, []
-    monkeypatch.setattr(Inference, "restore", lambda *given: count.append(1) or whole(*given))
+    whole, count = TileRunner.restore, []
+    monkeypatch.setattr(TileRunner, "restore", lambda *given: count.append(1) or whole(*given))
     made = emdiffuse.restore(np.tile(specimen[::6], (1, 5, 5)), small_model, factor=6)
     picture = PIL.Image.open(io.BytesIO(made._repr_png_()))
     assert picture.width > 1.5 * picture.height and np.asarray(picture).std() > 20
@@ -313,10 +313,10 @@ def test_notebook_shows_scan_and_result(specimen, small_model, tmp_path, monkeyp
 
 
 def test_interrupted_save_resumes(specimen, small_model, tmp_path, monkeypatch):
-    from emdiffuse.restoration.running.inference import Inference
+    from emdiffuse.restoration.running.inference import TileRunner
 
     made = emdiffuse.restore(np.tile(specimen[::6, :32, :32], (2, 1, 1)), small_model, factor=6)
-    whole, count = Inference.restore, []
+    whole, count = TileRunner.restore, []
 
     def killed(*arguments):
         count.append(1)
@@ -324,7 +324,7 @@ def test_interrupted_save_resumes(specimen, small_model, tmp_path, monkeypatch):
             raise KeyboardInterrupt
         return whole(*arguments)
 
-    monkeypatch.setattr(Inference, "restore", killed)
+    monkeypatch.setattr(TileRunner, "restore", killed)
     with pytest.raises(KeyboardInterrupt):
         made.save(tmp_path / "a.tif")
     assert [path.name for path in tmp_path.iterdir()] == [".a.tif.restoring"]
@@ -358,7 +358,7 @@ def test_docstring_examples_pass(monkeypatch, samples, tmp_path):
 
 @pytest.mark.slow
 def test_only_large_slices_are_viewed_in_small_tiles(specimen, monkeypatch):
-    monkeypatch.setattr("emdiffuse.enhance.lazy.SCREEN", 256**2)
+    monkeypatch.setattr("emdiffuse.enhance.lazy.SCREEN_PIXELS", 256**2)
     small, large = (emdiffuse.restore(np.tile(specimen[0], (n, n))) for n in (1, 2))
     assert small.for_viewing() is small
     viewed = large.for_viewing()

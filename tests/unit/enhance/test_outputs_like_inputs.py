@@ -14,10 +14,10 @@ from PIL import Image
 
 from emdiffuse.config import Sampler
 from emdiffuse.config.reading import Crop, Raw, Reading
-from emdiffuse.decision.request import plain_name
+from emdiffuse.decision.request import ascii_name
 from emdiffuse.enhance.one_file import Enhancement, enhance
 from emdiffuse.readers import open_source
-from emdiffuse.readers.corrected import upright
+from emdiffuse.readers.corrected import as_upright
 from emdiffuse.runtime.errors import ConfigError, DataError
 from emdiffuse.writers import write
 from emdiffuse.writers.output_image import OutputImage
@@ -162,7 +162,7 @@ def test_stated_voxel_size_must_match_the_file(specimen, small_model, tmp_path):
     ],
 )  # fmt: skip
 def test_file_names_become_valid_dataset_names(text, plain):
-    assert plain_name(text, "image") == plain
+    assert ascii_name(text, "image") == plain
 
 
 @pytest.mark.parametrize("name", ["out.tif", "out.mrc", "out.ome.zarr"])
@@ -177,11 +177,11 @@ def test_output_keeps_the_origin_of_its_source(specimen, small_model, tmp_path, 
     )
     part, result = open_source(str(source), reading=reading), open_source(str(tmp_path / name))
     both_ways = kind == "mrc" and name == "out.mrc"  # rows from the bottom, in both
-    place = part.translation if both_ways else upright(part).translation
+    place = part.translation if both_ways else as_upright(part).translation
     assert result.translation == pytest.approx(place, abs=1e-2) and result.voxel_size == pytest.approx(
         (10,) * 3
     )
-    np.testing.assert_array_equal(upright(result).read(6, 7), upright(part).read(1, 2))
+    np.testing.assert_array_equal(as_upright(result).read(6, 7), as_upright(part).read(1, 2))
 
 
 def test_stale_pixel_metadata_are_dropped_and_slice_labels_kept(specimen, small_model, tmp_path):

@@ -55,7 +55,7 @@ def test_own_files_are_passed_over_wherever_a_folder_is_read(run):
     assert len(Path("project/datasets.tsv").read_text(encoding="utf-8").splitlines()) == 4
     shutil.copytree("day1", "pairs/noisy", ignore=shutil.ignore_patterns("*.mrc"))
     shutil.copytree("day2", "pairs/clean")
-    assert find_pairs(Path("pairs")).alone == ()
+    assert find_pairs(Path("pairs")).unpaired == ()
 
 
 def test_results_are_read_where_they_are_meant(run):

@@ -4,7 +4,7 @@ import pytest
 import simulated
 import tifffile
 
-from emdiffuse.compat.unrecorded import denoiser_as_typed
+from emdiffuse.compat.unrecorded import denoiser_name_from_path
 from emdiffuse.config.shipped import model_ref
 from emdiffuse.decision import decision
 from emdiffuse.enhance import one_file
@@ -25,7 +25,7 @@ def test_new_defaults_leave_a_stopped_run_alone(model, options, has_record, tmp_
     scan = simulated.with_noise(simulated.tissue((5, 32, 32)), 25)
     tifffile.imwrite(tmp_path / "a.tif", scan)
     work = tmp_path / ".b.tif.restoring"
-    monkeypatch.setattr(one_file, "_write", lambda *_: 1 / 0)
+    monkeypatch.setattr(one_file, "_write_outputs", lambda *_: 1 / 0)
 
     def stopped(**changes):
         request = with_settings(Enhancement(model_ref(model)), options | changes)
@@ -37,8 +37,8 @@ def test_new_defaults_leave_a_stopped_run_alone(model, options, has_record, tmp_
         return plan, (plan.finest_level / "c/0/0/0").stat().st_mtime_ns
 
     with monkeypatch.context() as earlier_version:
-        earlier_version.setattr(decision, "_sampler", lambda sampler, chain: sampler)
-        earlier_version.setattr(decision, "DENOISER", model_ref("emdiffuse-n@7"))
+        earlier_version.setattr(decision, "_complete_sampler", lambda sampler, chain: sampler)
+        earlier_version.setattr(decision, "SHIPPED_DENOISER", model_ref("emdiffuse-n@7"))
         begun, written = stopped()
     plan, now = stopped()
     assert (plan.as_json(), now) == (begun.as_json(), written)
@@ -56,4 +56,4 @@ def test_new_defaults_leave_a_stopped_run_alone(model, options, has_record, tmp_
     ],
 )
 def test_denoiser_that_was_recorded_by_its_path_is_recognised(recorded, typed):
-    assert denoiser_as_typed(recorded) == typed
+    assert denoiser_name_from_path(recorded) == typed

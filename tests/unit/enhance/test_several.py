@@ -11,12 +11,12 @@ from restoring import image_model
 from typer.testing import CliRunner
 
 import emdiffuse
-from emdiffuse.acquisition.discovery import Input
+from emdiffuse.acquisition.discovery import InputDataset
 from emdiffuse.cli import app
-from emdiffuse.enhance.many_files import beside, enhance_several, output_name
+from emdiffuse.enhance.many_files import default_output, enhance_several, output_name
 from emdiffuse.runtime.errors import ConfigError, OutputError
 from emdiffuse.runtime.files.manifest import Manifest
-from emdiffuse.runtime.files.outputs import is_own
+from emdiffuse.runtime.files.outputs import is_own_output
 
 
 @pytest.fixture(scope="module")
@@ -47,14 +47,14 @@ def enhance(denoiser, *arguments):
 )
 def test_output_is_named_after_its_source(source, name):
     assert output_name(source, "_restored") == name
-    assert beside(source).name == name and "host" not in str(beside(source))
+    assert default_output(source).name == name and "host" not in str(default_output(source))
 
 
 def test_png_output_is_written_beside_its_source(denoiser, specimen, tmp_path):
     Image.fromarray(specimen[0, :48, :64]).save(tmp_path / "scan.png")
     enhance(denoiser, tmp_path / "scan.png")
     result = tmp_path / "scan_restored.png"
-    assert np.array(Image.open(result)).shape == (48, 64) and is_own(result)
+    assert np.array(Image.open(result)).shape == (48, 64) and is_own_output(result)
 
 
 def test_files_and_folders_are_restored_one_by_one(denoiser, specimen, tmp_path):
@@ -175,7 +175,11 @@ def test_earlier_results_are_not_restored_again(denoiser, specimen, tmp_path, ca
     tifffile.imwrite(scan, specimen[0, :32, :32])
     restored = emdiffuse.restore(scan, denoiser)
     restored.save(result)
-    enhance_several([Input.at(scan), Input.at(result)], tmp_path / "cleaned", restored.settings)
+    enhance_several(
+        [InputDataset.from_source(scan), InputDataset.from_source(result)],
+        tmp_path / "cleaned",
+        restored.settings,
+    )
     assert [path.name for path in (tmp_path / "cleaned").iterdir()] == ["scan.tif"]
     assert f"earlier{suffix}: skipped" in caplog.text
     emdiffuse.restore(result, denoiser)

@@ -9,7 +9,7 @@ import emdiffuse
 from emdiffuse.config import Config, Model
 from emdiffuse.enhance import check
 from emdiffuse.patches.cut import PatchStore, cut_patches
-from emdiffuse.readers.tissue import masked
+from emdiffuse.readers.tissue import with_tissue_mask
 from emdiffuse.restoration.planning.probes import spread_windows
 from emdiffuse.stores.volume import open_volume
 
@@ -43,14 +43,14 @@ def test_lazy_array_and_file_agree_and_follow_an_edited_mask(specimen, small_mod
 
 
 def test_windows_lie_within_the_mask_and_shrink_to_fit(volume):
-    windows = spread_windows(masked(open_volume(volume), MASK), range(48), 256, 6)
+    windows = spread_windows(with_tissue_mask(open_volume(volume), MASK), range(48), 256, 6)
     assert len(windows) == 6 and len({(window.y.start, window.x.start) for window in windows}) > 3
     assert all(y.stop - y.start == 64 and lies_within(z, y.start, x.start, 1, 64) for z, y, x in windows)
 
 
 @pytest.mark.slow
 def test_check_looks_only_at_the_tissue(specimen, monkeypatch):
-    monkeypatch.setattr(check, "WINDOWS", 2)
+    monkeypatch.setattr(check, "LEFT_OUT_WINDOW_COUNT", 2)
     result = emdiffuse.check(specimen[:48:4, :160, :160], "linear", factor=4, tissue_mask=MASK)
     windows = [each.window for each in result.compared]
     assert len(windows) == 2 and all(lies_within(4 * z, y.start, x.start, 1, 64) for z, y, x in windows)

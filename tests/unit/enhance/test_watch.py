@@ -14,13 +14,13 @@ import tifffile
 import torch
 from restoring import image_model
 
-from emdiffuse.compat.unrecorded import watch_hashes
+from emdiffuse.compat.unrecorded import legacy_watch_hashes
 from emdiffuse.config import Sampler, Tiling
 from emdiffuse.config.reading import Reading
 from emdiffuse.enhance.one_file import Enhancement, enhance
-from emdiffuse.enhance.resuming import NOT_REQUESTED
-from emdiffuse.enhance.watch import MARK, _claim_folder, _Watcher, watch
-from emdiffuse.models.description import model_link
+from emdiffuse.enhance.resuming import UNRECORDED_FIELDS
+from emdiffuse.enhance.watch import MARKER_FILE, _claim_folder, _Watcher, watch
+from emdiffuse.models.description import model_provenance
 from emdiffuse.runtime.errors import ConfigError, StoreError
 from emdiffuse.runtime.files.leftovers import temporary_name
 
@@ -83,17 +83,20 @@ def test_changing_image_is_detected_with_coarse_file_times(folder, settings, tmp
 
 @pytest.mark.parametrize("era", [0, 1, 2])
 def test_folder_of_an_earlier_version_is_continued(era, settings, tmp_path):
-    link = model_link(settings.model)
+    link = model_provenance(settings.model)
     with _claim_folder(tmp_path, settings):
-        record = (tmp_path / MARK).read_text()
+        record = (tmp_path / MARKER_FILE).read_text()
     defaults = {"default_switches": ["neighbours"], "tiling": {}, "odd_slices": "keep"}
-    earlier = [*watch_hashes(settings, link), json.dumps(json.loads(record.splitlines()[0]) | defaults)]
-    (tmp_path / MARK).write_text(earlier[era])
+    earlier = [
+        *legacy_watch_hashes(settings, link),
+        json.dumps(json.loads(record.splitlines()[0]) | defaults),
+    ]
+    (tmp_path / MARKER_FILE).write_text(earlier[era])
     with pytest.raises(StoreError, match="settings"), _claim_folder(tmp_path, replace(settings, thickness=1)):
         pass
     with _claim_folder(tmp_path, settings) as resumed:
         assert replace(resumed, model=resumed.model.folder) == settings
-    assert (tmp_path / MARK).read_text() == record
+    assert (tmp_path / MARKER_FILE).read_text() == record
 
 
 def test_folder_belongs_to_the_value_of_every_setting(settings, tmp_path):
@@ -101,7 +104,7 @@ def test_folder_belongs_to_the_value_of_every_setting(settings, tmp_path):
     sections["denoiser"] = "emdiffuse-n@3"
     with _claim_folder(tmp_path, settings):
         pass
-    for key in {field.name for field in fields(settings)} - set(NOT_REQUESTED):
+    for key in {field.name for field in fields(settings)} - set(UNRECORDED_FIELDS):
         other = replace(settings, **{key: sections.get(key, not getattr(settings, key))})
         with pytest.raises(StoreError, match="settings"), _claim_folder(tmp_path, other):
             pass

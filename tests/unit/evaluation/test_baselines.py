@@ -12,16 +12,16 @@ from scipy.ndimage import gaussian_filter
 
 from emdiffuse.core.slice_grid import SliceGrid
 from emdiffuse.evaluation.baselines import (
-    denoised,
+    denoise_plane,
     interpolate,
-    kernel,
-    weights_of,
+    interpolation_kernel,
+    interpolation_weights,
 )
-from emdiffuse.evaluation.methods import baselines_of
+from emdiffuse.evaluation.methods import available_baselines
 from emdiffuse.imaging.noise import two_scale_haar_noise
 from emdiffuse.imaging.slice_flow import FlowInterpolator, slice_flow
 
-KINDS = baselines_of("vemdiffuse-i")
+KINDS = available_baselines("vemdiffuse-i")
 
 
 def column(*values: float, dtype: str = "float32") -> np.ndarray:
@@ -51,7 +51,7 @@ def test_cubic_reproduces_parabolas_inside():
 
 @pytest.mark.parametrize("kind", [kind for kind in KINDS if kind != "flow"])
 def test_interpolation_weights_sum_to_one(kind):
-    assert [sum(kernel(kind, t)) for t in (0, 0.125, 0.5, 0.875, 1)] == [1] * 5
+    assert [sum(interpolation_kernel(kind, t)) for t in (0, 0.125, 0.5, 0.875, 1)] == [1] * 5
 
 
 @pytest.mark.parametrize("kind", KINDS)
@@ -75,11 +75,11 @@ THICK = [(Fraction(6), 1), (Fraction(5), Fraction(3, 5)), (Fraction(45, 8), Frac
 @pytest.mark.parametrize("factor, thickness", THICK)
 def test_spline_averages_to_the_thick_slices(factor, thickness):
     grid = SliceGrid(9, factor, thickness=Fraction(thickness))
-    assert {*baselines_of("vemdiffuse-i", grid.thick)} == {*KINDS, "spline"}
+    assert {*available_baselines("vemdiffuse-i", grid.thick)} == {*KINDS, "spline"}
     real = np.random.default_rng(0).random((9, 3, 4)).astype(np.float32)
     result = interpolate(real, grid, range(grid.length), "spline")
     for z, image in enumerate(real):
-        first, weights = grid.integrated(z)
+        first, weights = grid.integration_weights(z)
         average = np.tensordot(weights, result[first : first + len(weights)], 1)
         np.testing.assert_allclose(average, image, atol=2e-3)  # the spline of each gap sees 12 slices
 
@@ -89,7 +89,7 @@ def test_spline_recovers_a_ramp_from_thick_slices(factor, thickness):
     """A linear gradient along z is preserved: by the spline to the ends, by all between centres."""
     grid = SliceGrid(9, factor, thickness=Fraction(thickness))
     z = np.arange(grid.length)
-    windows = [grid.integrated(i) for i in range(9)]
+    windows = [grid.integration_weights(i) for i in range(9)]
     real = column(*(weights @ z[first : first + len(weights)] for first, weights in windows))
     spline = interpolate(real, grid, range(grid.length), "spline").ravel()
     np.testing.assert_allclose(spline, z, atol=1e-3)
@@ -102,8 +102,8 @@ def test_spline_recovers_a_ramp_from_thick_slices(factor, thickness):
 
 def test_spline_of_a_region_equals_the_whole():
     grid = SliceGrid(30, Fraction(4), thickness=Fraction(1))
-    first, weights = weights_of(grid, range(50, 62), "spline")
-    whole_first, all_weights = weights_of(grid, range(grid.length), "spline")
+    first, weights = interpolation_weights(grid, range(50, 62), "spline")
+    whole_first, all_weights = interpolation_weights(grid, range(grid.length), "spline")
     assert whole_first == 0 and weights.shape[1] < 16
     np.testing.assert_array_equal(weights, all_weights[50:62, first : first + weights.shape[1]])
 
@@ -178,9 +178,9 @@ def test_noise_estimate_handles_white_and_smoothed_noise():
 def test_denoising_baselines_reduce_the_error(kind):
     truth = np.kron(np.indices((4, 4)).sum(axis=0) % 2 * 100.0, np.ones((24, 24)))
     noisy = truth + np.random.default_rng(0).normal(0, 15, truth.shape)
-    result = denoised(noisy, kind)
+    result = denoise_plane(noisy, kind)
     assert np.mean((result - truth) ** 2) < np.mean((noisy - truth) ** 2) * (0.45 if kind == "nlm" else 1)
-    np.testing.assert_allclose(denoised(np.full((20, 20), 7.0), kind), 7, atol=1e-3)
+    np.testing.assert_allclose(denoise_plane(np.full((20, 20), 7.0), kind), 7, atol=1e-3)
 
 
 def test_bm3d_receives_the_noise_level(monkeypatch):
@@ -190,5 +190,5 @@ def test_bm3d_receives_the_noise_level(monkeypatch):
     library.bm3d = lambda plane, noise: calls.append(noise) or plane / 2
     monkeypatch.setitem(sys.modules, "bm3d", library)
     noisy = np.random.default_rng(0).normal(100, 15, (64, 64)).astype(np.float32)
-    np.testing.assert_allclose(denoised(noisy, "bm3d"), noisy / 2)
+    np.testing.assert_allclose(denoise_plane(noisy, "bm3d"), noisy / 2)
     assert calls == [two_scale_haar_noise(noisy)]

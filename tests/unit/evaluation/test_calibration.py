@@ -12,15 +12,15 @@ from scipy.stats import binom, norm
 
 from emdiffuse.config import Calibration, Sampler
 from emdiffuse.evaluation.calibration import (
-    SCALES,
+    CANDIDATE_SCALES,
     calibrate,
-    hoeffding_bentkus,
-    losses_of,
-    scale_of,
+    hoeffding_bentkus_p_value,
+    miscoverage_by_scale,
+    smallest_valid_scale,
     units_needed,
 )
-from emdiffuse.evaluation.second_scan import gauss_factor
-from emdiffuse.restoration.output.intervals import interval, read_calibration
+from emdiffuse.evaluation.second_scan import gauss_inequality_factor
+from emdiffuse.restoration.output.intervals import interval_bounds, read_calibration
 from emdiffuse.runtime.errors import DataError, StoreError
 from emdiffuse.stores.provenance import SourceFile
 
@@ -30,28 +30,28 @@ SAMPLER = {"name": "dpm++", "steps": 4, "samples": 4, "seed": 0}
 
 def test_risk_bound_matches_hand_computed_values():
     # Without loss, Hoeffding's form is (1 - alpha)^n = 0.9^22; Bentkus's is e times that.
-    assert hoeffding_bentkus(0, 0.1, 22) == pytest.approx(0.9**22)
+    assert hoeffding_bentkus_p_value(0, 0.1, 22) == pytest.approx(0.9**22)
     # One loss of 0.5 in 10 units, alpha 0.5: h(0.05, 0.5) = 0.05 log 0.1 + 0.95 log 1.9 = 0.494633.
     hoeffding = math.exp(-10 * (0.05 * math.log(0.1) + 0.95 * math.log(1.9)))
     bentkus = math.e * (1 + 10) / 2**10  # P(Binomial(10, 1/2) <= ceil(0.5) = 1)
-    assert hoeffding_bentkus(0.05, 0.5, 10) == pytest.approx(min(hoeffding, bentkus))
+    assert hoeffding_bentkus_p_value(0.05, 0.5, 10) == pytest.approx(min(hoeffding, bentkus))
     assert min(hoeffding, bentkus) == pytest.approx(0.00711, abs=1e-5)
     # Whole losses are those of a coin: ceil(100 * 0.07) is 7, though 100 * 0.07 is a little above it.
-    assert hoeffding_bentkus(0.07, 0.3, 100) <= math.e * binom.cdf(7, 100, 0.3) * (1 + 1e-9)
-    assert hoeffding_bentkus(0.1, 0.1, 50) == pytest.approx(1), "a risk of alpha rules nothing out"
+    assert hoeffding_bentkus_p_value(0.07, 0.3, 100) <= math.e * binom.cdf(7, 100, 0.3) * (1 + 1e-9)
+    assert hoeffding_bentkus_p_value(0.1, 0.1, 50) == pytest.approx(1), "a risk of alpha rules nothing out"
 
 
 def test_minimum_number_of_calibration_units():
     assert units_needed(0.1, 0.1) == 22
-    nothing_lost = np.zeros((22, len(SCALES)))
-    assert scale_of(nothing_lost, 0.1, 0.1) == SCALES[0]
-    assert scale_of(nothing_lost[:21], 0.1, 0.1) is None
+    nothing_lost = np.zeros((22, len(CANDIDATE_SCALES)))
+    assert smallest_valid_scale(nothing_lost, 0.1, 0.1) == CANDIDATE_SCALES[0]
+    assert smallest_valid_scale(nothing_lost[:21], 0.1, 0.1) is None
 
 
 def test_loss_is_the_fraction_outside_the_interval():
-    losses = losses_of(np.array([0.0, 0.5, 2.0, 50.0]))
-    assert losses[SCALES < 0.5][-1] == 0.75
-    assert losses[SCALES >= 50][0] == 0
+    losses = miscoverage_by_scale(np.array([0.0, 0.5, 2.0, 50.0]))
+    assert losses[CANDIDATE_SCALES < 0.5][-1] == 0.75
+    assert losses[CANDIDATE_SCALES >= 50][0] == 0
     assert (np.diff(losses) <= 0).all()
 
 
@@ -61,15 +61,15 @@ def units(rng: np.random.Generator, count: int, understated: float) -> np.ndarra
     for _ in range(count):
         deviation = rng.uniform(0.5, 4) * rng.uniform(0.5, 2, 100)  # units differ, and voxels within them
         error = rng.normal(0, deviation * rng.uniform(0.8, 1.25))
-        rows.append(losses_of(np.abs(error) / (deviation / understated)))
+        rows.append(miscoverage_by_scale(np.abs(error) / (deviation / understated)))
     return np.stack(rows)
 
 
 def test_scale_converges_to_the_gaussian_quantile():
     """Errors are twice the stated: 90 % are within 2 x 1.645 stated deviations, up to units' spread."""
     rng = np.random.default_rng(0)
-    losses = np.stack([losses_of(2 * np.abs(rng.normal(size=500))) for _ in range(4000)])
-    assert scale_of(losses, 0.1, 0.1) == pytest.approx(2 * norm.ppf(0.95), rel=0.04)
+    losses = np.stack([miscoverage_by_scale(2 * np.abs(rng.normal(size=500))) for _ in range(4000)])
+    assert smallest_valid_scale(losses, 0.1, 0.1) == pytest.approx(2 * norm.ppf(0.95), rel=0.04)
 
 
 def test_guarantee_holds_over_repeated_calibrations():
@@ -78,18 +78,18 @@ def test_guarantee_holds_over_repeated_calibrations():
     truth = units(rng, 1000, 1.7).mean(axis=0)
     risks = []
     for _ in range(40):
-        scale = scale_of(units(rng, 60, 1.7), 0.1, 0.1)
-        risks.append(truth[np.searchsorted(SCALES, scale)])
+        scale = smallest_valid_scale(units(rng, 60, 1.7), 0.1, 0.1)
+        risks.append(truth[np.searchsorted(CANDIDATE_SCALES, scale)])
     assert np.mean(np.array(risks) <= 0.1) >= 0.9
     assert 0.01 < np.mean(risks) < 0.09
 
 
 def test_bounds_are_rounded_outwards_and_clipped():
     restored, uncertainty = np.array([2, 100, 250], np.uint8), np.array([0.0, 1.3, 10.0], np.float32)
-    lower, upper = interval(restored, uncertainty, 1.5, 2.0)
+    lower, upper = interval_bounds(restored, uncertainty, 1.5, 2.0)
     assert (lower.tolist(), upper.tolist()) == ([0, 97, 235], [5, 103, 255])
     assert lower.dtype == np.uint8
-    lower, upper = interval(restored.astype(np.float32), uncertainty, 1.5, 0.1)
+    lower, upper = interval_bounds(restored.astype(np.float32), uncertainty, 1.5, 0.1)
     np.testing.assert_allclose(upper - lower, [0.3, 3.9, 30], rtol=1e-5)
 
 
@@ -218,7 +218,7 @@ def test_second_scan_guarantee_holds_over_repeated_calibrations(tmp_path):
 
 
 def test_gauss_inequality_matches_known_values():
-    assert gauss_factor(0.1) == pytest.approx(2.108, abs=1e-3)
-    assert gauss_factor(1 / 3) == pytest.approx(2 / np.sqrt(3)), "where its two forms meet"
+    assert gauss_inequality_factor(0.1) == pytest.approx(2.108, abs=1e-3)
+    assert gauss_inequality_factor(1 / 3) == pytest.approx(2 / np.sqrt(3)), "where its two forms meet"
     # for a uniform error the second form holds: a fraction 1 - x / sqrt(3) exceeds x root mean squares
-    assert gauss_factor(0.5) == pytest.approx(np.sqrt(3) / 2)
+    assert gauss_inequality_factor(0.5) == pytest.approx(np.sqrt(3) / 2)

@@ -4,11 +4,11 @@ import numpy as np
 import pytest
 from PIL import Image
 
-from emdiffuse.evaluation.checks.drawing import WIDTH, Panel, draw
+from emdiffuse.evaluation.checks.drawing import PICTURE_WIDTH, Panel, draw_check_picture
 
 
 def drawn(folder, panel, heading="Müller $1"):
-    draw(folder / "a.png", heading, [[panel] * 3], 4.0)
+    draw_check_picture(folder / "a.png", heading, [[panel] * 3], 4.0)
     with Image.open(folder / "a.png") as picture:
         return np.asarray(picture)
 
@@ -17,7 +17,7 @@ def drawn(folder, panel, heading="Müller $1"):
 @pytest.mark.parametrize(("value", "grey"), [(12, 51), (-5, 0), (np.nan, 0)])
 def test_intensities_are_shown_between_the_limits(shape, value, grey, tmp_path):
     picture = drawn(tmp_path, Panel("", np.full(shape, value), (10, 20)), "")
-    assert set(np.unique(picture[:, WIDTH // 3 :])) == {grey, 255}
+    assert set(np.unique(picture[:, PICTURE_WIDTH // 3 :])) == {grey, 255}
 
 
 def test_marks_are_coloured_and_long_titles_are_wrapped(tmp_path):

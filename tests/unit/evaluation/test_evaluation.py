@@ -15,12 +15,12 @@ from skimage.metrics import peak_signal_noise_ratio, structural_similarity
 from emdiffuse.evaluation import blocks
 from emdiffuse.evaluation.blocks import BlockLayout
 from emdiffuse.evaluation.evaluate import evaluate, measure_baselines
-from emdiffuse.evaluation.methods import absent_baselines, baselines_of
+from emdiffuse.evaluation.methods import absent_baselines, available_baselines
 from emdiffuse.evaluation.metrics import MEASURES, METRICS, Measure, Metric, psnr, ssim
-from emdiffuse.evaluation.metrics.base import ratio
-from emdiffuse.evaluation.report.verdicts import gains_of
-from emdiffuse.evaluation.tables import summary
-from emdiffuse.imaging.resampling import back_projected, enlarge
+from emdiffuse.evaluation.metrics.base import safe_divide
+from emdiffuse.evaluation.report.verdicts import result_gains
+from emdiffuse.evaluation.tables import summarise_values
+from emdiffuse.imaging.resampling import enlarge, enlarge_by_back_projection
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.runtime.progress import logger
 from emdiffuse.stores.intensity import cast_to
@@ -83,8 +83,8 @@ def test_real_slices_are_excluded_from_scores(tmp_path, linear):
 @pytest.mark.parametrize("tile", [20, 256])
 def test_blockwise_scores_equal_whole_plane_scores(tmp_path, monkeypatch, tile):
     """In many blocks or one, the numbers are scikit-image's on whole planes."""
-    monkeypatch.setattr(blocks, "TILE", tile)
-    monkeypatch.setattr(blocks, "DEPTH", 8)
+    monkeypatch.setattr(blocks, "MAX_BLOCK_SIDE", tile)
+    monkeypatch.setattr(blocks, "MAX_BLOCK_DEPTH", 8)
     truth = tissue((21, 44, 50))
     case = Case(tmp_path, truth)
     linear = case.linear()
@@ -190,7 +190,7 @@ def test_nan_voxels_are_refused(tmp_path):
 
 
 def test_summary_matches_hand_computed_values():
-    value = summary(np.array([1.0, 3.0, np.nan, np.inf]), np.array([0, 1, 2, 3]))
+    value = summarise_values(np.array([1.0, 3.0, np.nan, np.inf]), np.array([0, 1, 2, 3]))
     assert value["mean"] == 2
     # Two groups drawn twice: means 1, 2 and 3 with chances 1/4, 1/2 and 1/4.
     assert (value["low"], value["high"]) == (1, 3)
@@ -203,7 +203,7 @@ def test_interval_covers_the_mean_of_the_population():
     groups = np.repeat(np.arange(30), 3)
     hits = 0
     for _ in range(200):
-        value = summary(np.repeat(rng.normal(size=30), 3) + 0.1 * rng.normal(size=90), groups)
+        value = summarise_values(np.repeat(rng.normal(size=30), 3) + 0.1 * rng.normal(size=90), groups)
         hits += value["low"] <= 0 <= value["high"]
     assert 0.89 <= hits / 200 <= 0.99
 
@@ -229,7 +229,7 @@ def test_stored_baselines_without_back_projection_are_completed(specimen, tmp_pa
         write_volume(tmp_path / "truth", truth, (5, 5, 5)),
     )
     with monkeypatch.context() as earlier:
-        earlier.setattr("emdiffuse.evaluation.evaluate.baselines_of", lambda *_: ("nearest", "cubic"))
+        earlier.setattr("emdiffuse.evaluation.evaluate.available_baselines", lambda *_: ("nearest", "cubic"))
         measure_baselines(*data, "emdiffuse-r", tmp_path / "b.json")
     assert "back_projection" in evaluate(restored, *data, tmp_path / "e.json", tmp_path / "b.json")["methods"]
 
@@ -238,7 +238,7 @@ def test_stored_baselines_without_back_projection_are_completed(specimen, tmp_pa
 def test_image_tasks_have_their_own_baselines(specimen, tmp_path, monkeypatch, task, scale):
     """Each kind equals its value on whole images; the restored one is compared with its reference."""
     without_bm3d(monkeypatch)
-    monkeypatch.setattr(blocks, "TILE", 48)
+    monkeypatch.setattr(blocks, "MAX_BLOCK_SIDE", 48)
     truth = specimen[:2, :64, :44]
     coarse = truth.reshape(2, -1, scale, truth.shape[2] // scale, scale).mean((2, 4))
     noise = np.random.default_rng(0).normal(0, 20, coarse.shape)
@@ -256,10 +256,12 @@ def test_image_tasks_have_their_own_baselines(specimen, tmp_path, monkeypatch, t
         "gaussian": cast_to(gaussian_filter(given.astype(np.float32), (0, 1, 1)), given.dtype),
         "nearest": given.repeat(scale, 1).repeat(scale, 2),
         "cubic": cast_to(enlarge(given, scale), given.dtype),
-        "back_projection": cast_to(np.stack([back_projected(image, scale) for image in given]), given.dtype),
+        "back_projection": cast_to(
+            np.stack([enlarge_by_back_projection(image, scale) for image in given]), given.dtype
+        ),
         "restored": better,
     }
-    assert list(result["methods"]) == [*baselines_of(task), "smoothed", "restored"]
+    assert list(result["methods"]) == [*available_baselines(task), "smoothed", "restored"]
     assert result["methods"].keys() >= {"nlm"} if scale == 1 else {"cubic"}
     for method, orientations in result["methods"].items():
         assert list(orientations) == ["xy"]
@@ -274,7 +276,7 @@ def test_image_tasks_have_their_own_baselines(specimen, tmp_path, monkeypatch, t
         fitted.append(psnr(slope * image + offset, wanted, 255))
     assert result["methods"]["restored"]["xy"]["psnr_fitted"]["mean"] == pytest.approx(np.mean(fitted))
     assert result["reference"] == ("input" if scale == 1 else "cubic")
-    outcomes = {gain.measure: gain.outcome for gain in gains_of(result)}
+    outcomes = {gain.measure: gain.outcome for gain in result_gains(result)}
     assert outcomes.get("resolution") == ("better" if scale > 1 else None)
     assert result["beats"] == {"psnr": True, "ssim": True}
 
@@ -308,7 +310,12 @@ def test_gain_is_relative_to_the_best_baseline(linear):
 
 def large(tmp_path, monkeypatch, chosen):
     """A volume treated as large: 16 blocks, of which some are measured."""
-    for name, value in {"TILE": 32, "DEPTH": 8, "BLOCKS": chosen, "COSTLY": 1}.items():
+    for name, value in {
+        "MAX_BLOCK_SIDE": 32,
+        "MAX_BLOCK_DEPTH": 8,
+        "MAX_BLOCKS": chosen,
+        "MIN_COSTLY_VOXELS": 1,
+    }.items():
         monkeypatch.setattr(blocks, name, value)
     return Case(tmp_path, tissue((33, 64, 64)))
 
@@ -351,9 +358,9 @@ def test_costly_metrics_cycle_through_gap_positions(tmp_path, monkeypatch):
     places = np.concatenate(looked)
     assert (places // 4).tolist() == list(range(8)), "one slice of each gap"
     assert sorted(np.bincount(places % 4)[1:]) == [2, 3, 3], "each place in a gap as often as the others"
-    assert "1 of the up to 3 generated slices of each gap" in layout.statement
-    monkeypatch.setattr(blocks, "COSTLY", 10**9)
-    assert BlockLayout(case.grid, case.truth.shape).statement == "", "of a small volume all"
+    assert "1 of the up to 3 generated slices of each gap" in layout.sample_description
+    monkeypatch.setattr(blocks, "MIN_COSTLY_VOXELS", 10**9)
+    assert BlockLayout(case.grid, case.truth.shape).sample_description == "", "of a small volume all"
 
 
 class Brightness(Metric):
@@ -370,27 +377,27 @@ class Brightness(Metric):
             self.sums[name][block.places[0]] += [piece.plane(row).sum() for row in range(len(piece.planes))]
 
     def score(self):
-        return {"xy": {"brightness": ratio(self.sums["ours"], self.sums["true"])}}
+        return {"xy": {"brightness": safe_divide(self.sums["ours"], self.sums["true"])}}
 
 
 @pytest.mark.slow
 def test_custom_metric_needs_only_one_class(tmp_path, monkeypatch):
     """Added to the list of metrics, it is measured over all blocks and listed for all methods."""
-    monkeypatch.setattr(blocks, "TILE", 12)
+    monkeypatch.setattr(blocks, "MAX_BLOCK_SIDE", 12)
     monkeypatch.setattr("emdiffuse.evaluation.evaluate.METRICS", (*METRICS, Brightness))
     monkeypatch.setitem(MEASURES, "brightness", Brightness.measures[0])
     case = Case(tmp_path, tissue((13, 24, 30)), restored=tissue((13, 24, 30)) // 2)
     case.run()
     with (tmp_path / "out.csv").open() as file:
         rows = [row for row in csv.DictReader(file) if row["measure"] == "brightness"]
-    assert [row["method"] for row in rows] == [*baselines_of("vemdiffuse-i"), "smoothed", "restored"]
+    assert [row["method"] for row in rows] == [*available_baselines("vemdiffuse-i"), "smoothed", "restored"]
     wanted = [(case.truth[z] // 2).sum() / case.truth[z].sum() for z in range(13) if z % 4]
     assert float(rows[-1]["mean"]) == pytest.approx(np.mean(wanted))
 
 
 @pytest.mark.slow
 def test_scores_are_independent_of_threads(tmp_path, monkeypatch):
-    monkeypatch.setattr(blocks, "TILE", 12)
+    monkeypatch.setattr(blocks, "MAX_BLOCK_SIDE", 12)
     case = Case(tmp_path, tissue((13, 24, 30)))
     result = []
     for threads in ("1", "3"):

@@ -24,7 +24,7 @@ from emdiffuse.config import Config, validate
 from emdiffuse.evaluation import blocks
 from emdiffuse.evaluation.metrics import perceptual
 from emdiffuse.evaluation.metrics.perceptual import Lpips
-from emdiffuse.evaluation.report.methods import REFERENCES, references
+from emdiffuse.evaluation.report.methods import REFERENCES, cited_references
 from emdiffuse.runtime.errors import ConfigError
 
 
@@ -102,7 +102,7 @@ def test_evaluation_includes_lpips_on_request(tmp_path, backbone, lpips, monkeyp
     assert methods["linear"]["xy"]["lpips"]["mean"] == pytest.approx(np.mean(whole), rel=1e-5)
     assert methods["restored"]["xy"]["lpips"] == methods["linear"]["xy"]["lpips"]
     assert "lpips" not in methods["linear"]["xz"]
-    monkeypatch.setattr(blocks, "TILE", 35)  # of two tiles side by side
+    monkeypatch.setattr(blocks, "MAX_BLOCK_SIDE", 35)  # of two tiles side by side
     CliRunner().invoke(app, ["evaluate", *paths, str(tmp_path / "b.json"), "--lpips", str(backbone)])
     result = json.loads((tmp_path / "b.json").read_text())["methods"]["linear"]["xy"]["lpips"]["mean"]
     halves = [
@@ -133,7 +133,7 @@ def test_torchvision_fetches_the_weights_or_only_lpips_is_left_out(tmp_path, bac
     monkeypatch.setattr(torch.hub, "get_dir", lambda: str(tmp_path / "hub"))
     monkeypatch.setattr(AlexNet_Weights, "get_state_dict", download)
     monkeypatch.setattr(torch.hub, "set_dir", lambda folder: None)
-    monkeypatch.setattr(perceptual, "_lpips", cache(perceptual._lpips.__wrapped__))
+    monkeypatch.setattr(perceptual, "_load_lpips", cache(perceptual._load_lpips.__wrapped__))
     case = Case(tmp_path, tissue((5, 40, 40)))
     case.put("restored", case.linear())
     paths = [str(tmp_path / f"{name}.ome.zarr") for name in ("restored", "thin", "truth")]
@@ -143,9 +143,9 @@ def test_torchvision_fetches_the_weights_or_only_lpips_is_left_out(tmp_path, bac
     scores = evaluation["methods"]["restored"]["xy"]
     online = failure is None
     assert scores["psnr"]["mean"] and bool(scores["lpips"]["mean"]) == online
-    assert timeouts[0] == perceptual.TIMEOUT and socket.getdefaulttimeout() is None
+    assert timeouts[0] == perceptual.DOWNLOAD_TIMEOUT_SECONDS and socket.getdefaulttimeout() is None
     assert any("LPIPS is left out" in note for note in evaluation["notes"]) != online
-    cited = references(Config.model_validate(SMALL), [evaluation])
+    cited = cited_references(Config.model_validate(SMALL), [evaluation])
     assert (REFERENCES["lpips"] in cited) == online
 
 

@@ -29,27 +29,33 @@ from reporting import (
     write,
 )
 
-from emdiffuse.compat.checks import current_check
+from emdiffuse.compat.checks import upgrade_check
 from emdiffuse.config import Config, Model, Restoration, layout
 from emdiffuse.config.settings import parse
-from emdiffuse.config.shipped import newest
+from emdiffuse.config.shipped import newest_version
 from emdiffuse.evaluation.evaluate import evaluate
-from emdiffuse.evaluation.report.captions import ISLET, SIMULATED, caveats, data_kind, faulty_versions
-from emdiffuse.evaluation.report.charts import chart
-from emdiffuse.evaluation.report.overview import Row, summary
-from emdiffuse.evaluation.report.pictures import encode, scale_bar, to_gray
+from emdiffuse.evaluation.report.captions import (
+    ISLET_CAVEAT,
+    SIMULATION_CAVEAT,
+    describe_data_kind,
+    faulty_version_warnings,
+    sample_data_caveats,
+)
+from emdiffuse.evaluation.report.charts import training_chart
+from emdiffuse.evaluation.report.overview import RestorationRow, summarise_restorations
+from emdiffuse.evaluation.report.pictures import encode_webp, scale_bar_fields, to_gray
 from emdiffuse.evaluation.report.pipeline import stage_times
 from emdiffuse.evaluation.report.restorations import model_origin
-from emdiffuse.evaluation.report.settings import flatten, parameters
-from emdiffuse.evaluation.report.shipped import gain_of, gains_on_test_data
-from emdiffuse.evaluation.report.tables import heading, metric_table
-from emdiffuse.evaluation.report.verdicts import gains_of, surpassing, verdict
-from emdiffuse.evaluation.report.viewer import SIDE, sheet
+from emdiffuse.evaluation.report.settings import flatten_settings, settings_groups
+from emdiffuse.evaluation.report.shipped import gain_over_shipped, gains_on_test_data
+from emdiffuse.evaluation.report.tables import metric_heading, metric_table
+from emdiffuse.evaluation.report.verdicts import describe_better_methods, full_verdict, result_gains
+from emdiffuse.evaluation.report.viewer import MAX_SHEET_SIDE, tile_slices
 from emdiffuse.evaluation.tables import as_csv
 from emdiffuse.evaluation.verdict import Gain, short_verdict
-from emdiffuse.readers.simulation import COPYRIGHT, ISLET_CREDIT, SPECIMEN, simulation_tag
+from emdiffuse.readers.simulation import COPYRIGHT_TAG, ISLET_CREDIT, SPECIMEN, simulation_tag
 from emdiffuse.runtime.errors import ConfigError, StoreError
-from emdiffuse.stores.provenance import made_by
+from emdiffuse.stores.provenance import stage_provenance
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -108,7 +114,7 @@ def test_report_text_is_correct_and_escaped(made):
 
 def test_trained_model_without_a_comparison_says_so(made):
     text = made[2]
-    assert "Not compared with the shipped model" in text[: text.index("</table>")]
+    assert "Not compared with the pretrained model" in text[: text.index("</table>")]
     assert text.index("They are not results on test data") < text.index("All 100 steps were completed")
 
 
@@ -117,22 +123,23 @@ def test_sample_does_not_hide_the_gain_of_the_mean(means, monkeypatch):
     config = parse(Config, CONFIG)
     item = config.restorations[0]
     config = config.model_copy(update={"restorations": (item, item.but(name="sample"))})
-    gains = (Gain("PSNR", "the shipped model", mean) for mean in means)
-    monkeypatch.setattr("emdiffuse.evaluation.report.shipped._gain", lambda *_: next(gains))
+    gains = (Gain("PSNR", "the pretrained model", mean) for mean in means)
+    monkeypatch.setattr("emdiffuse.evaluation.report.shipped._gain_on_same_voxels", lambda *_: next(gains))
     assert gains_on_test_data(config, None)[item.model][item.dataset].mean == 0.2
 
 
 def test_trained_model_without_ground_truth_takes_the_best_evidence():
     config = parse(Config, CONFIG)
-    item, tested = config.restorations[0], {"held": Gain("PSNR", "the shipped model", 0.5, 0.4, 0.6)}
+    item, tested = config.restorations[0], {"held": Gain("PSNR", "the pretrained model", 0.5, 0.4, 0.6)}
     unclear, worse = ({"over_shipped": asdict(Gain("PSNR", "", -0.2, -0.4, high))} for high in (0.1, -0.1))
     hopeful = {"over_shipped": asdict(Gain("PSNR", "", 0.1, -0.1, 0.3))}
-    assert gain_of(config, item, tested, hopeful).rival == "the shipped model on held"
-    assert gain_of(config, item, tested, unclear).mean == -0.2
-    assert gain_of(config, item, tested, worse).outcome == "worse"
-    assert gain_of(config, item, {}, unclear).outcome == "same"
+    assert gain_over_shipped(config, item, tested, hopeful).rival == "the pretrained model on held"
+    assert gain_over_shipped(config, item, tested, unclear).mean == -0.2
+    assert gain_over_shipped(config, item, tested, worse).outcome == "worse"
+    assert gain_over_shipped(config, item, {}, unclear).outcome == "same"
     assert (
-        "not of test data" in gain_of(config, item.model_copy(update={"dataset": "train"}), {}, worse).rival
+        "not of test data"
+        in gain_over_shipped(config, item.model_copy(update={"dataset": "train"}), {}, worse).rival
     )
 
 
@@ -159,7 +166,7 @@ def beside_shipped(folder: Path, ours: int, theirs: int, count: int, images: boo
     write(results / "registered/thin.ome.zarr", source, size)
     for model, error in (("net", ours), ("old", theirs)):
         values = (truth + random.integers(-error, error + 1, truth.shape)).astype(np.uint8)
-        restored = layout.restored(results, "thin", model)
+        restored = layout.restored_store(results, "thin", model)
         write(restored, values, dataset="thin", model=model, task=task)
         stores = (results / f"registered/{name}.ome.zarr" for name in ("thin", "whole"))
         evaluate(restored, *stores, layout.evaluation(results, "thin", model))
@@ -179,8 +186,8 @@ def beside_shipped(folder: Path, ours: int, theirs: int, count: int, images: boo
 )
 def test_trained_model_is_compared_with_the_shipped_one(tmp_path, ours, count, images, words):
     text = beside_shipped(tmp_path, ours, 10, count, images)
-    assert text[: text.index("</table>")].count(f"{words} than the shipped model") == 1
-    assert ("use the shipped model" in text) == (ours >= 10)
+    assert text[: text.index("</table>")].count(f"{words} than the pretrained model") == 1
+    assert ("use the pretrained model" in text) == (ours >= 10)
     (gain,) = json.loads((tmp_path / "report.json").read_text())["against_shipped"]
     expected = 10 * np.log10(10 * 11 / (ours * (ours + 1)))  # the ratio of the variances of uniform errors
     assert gain["model"] == "net" and gain["low"] < gain["mean"] < gain["high"]
@@ -324,10 +331,10 @@ def test_uncertainty_is_shown_beside_the_differences(tmp_path):
 
 def test_images_are_lossless_within_the_size_budget():
     noise = np.random.default_rng(0).integers(0, 256, (96, 96), np.uint8)
-    exact = encode([noise], 10**6)[0]
+    exact = encode_webp([noise], 10**6)[0]
     decoded = imagecodecs.webp_decode(base64.b64decode(exact.partition(",")[2]))
     np.testing.assert_array_equal(decoded[..., 0], noise)
-    assert sum(map(len, encode([noise] * 4, 24_000))) * 3 / 4 < 24_200
+    assert sum(map(len, encode_webp([noise] * 4, 24_000))) * 3 / 4 < 24_200
 
 
 def test_contrast_is_linear_and_clipped():
@@ -344,7 +351,7 @@ def test_contrast_is_linear_and_clipped():
     ],
 )
 def test_scale_bars_have_round_and_correct_lengths(pixels, voxel, text, percent):
-    assert scale_bar(pixels, voxel) == {"percent": percent, "text": text}
+    assert scale_bar_fields(pixels, voxel) == {"percent": percent, "text": text}
 
 
 def numbers(psnr: float | None, ssim: float) -> dict:
@@ -372,7 +379,7 @@ def test_table_lists_every_metric_and_method():
         "restored": {"xy": {"nrmse": value(0.1), "psnr": value(30)}, "xz": {"psnr": value(29)}},
     }
     table = metric_table({"methods": methods})
-    assert [(row["plane"], heading(row["measure"]), row["main"]) for row in table] == [
+    assert [(row["plane"], metric_heading(row["measure"]), row["main"]) for row in table] == [
         ("xy", "PSNR (dB)", True),
         ("xy", "NRMSE", False),
         ("xy", "new measure", False),
@@ -409,8 +416,8 @@ def test_times_add_up_over_the_jobs_of_this_run(tmp_path):
 @pytest.mark.parametrize(("shape", "columns"), [((7, 5, 9), 3), ((1, 5, 9), 1), ((61, 300, 300), 8)])
 def test_sprite_sheet_holds_every_slice_at_its_offset(shape, columns):
     stack = np.random.default_rng(0).integers(0, 256, shape, np.uint8)
-    laid = sheet(stack, columns)
-    assert max(laid.shape) <= SIDE
+    laid = tile_slices(stack, columns)
+    assert max(laid.shape) <= MAX_SHEET_SIDE
     for z in range(shape[0]):
         top, left = z // columns * shape[1], z % columns * shape[2]
         np.testing.assert_array_equal(laid[top : top + shape[1], left : left + shape[2]], stack[z])
@@ -463,8 +470,8 @@ def compared(**gains_by_measure) -> dict:
 )
 def test_verdict_follows_the_confidence_interval(psnr, ssim, short, full):
     result = compared(psnr=psnr, ssim=ssim)
-    assert short_verdict(gains_of(result)) == short
-    message = verdict(result)
+    assert short_verdict(result_gains(result)) == short
+    message = full_verdict(result)
     assert full in message
     if psnr[1] is not None:
         assert f"PSNR: {psnr[0]:+.2f} dB ({psnr[1]:+.2f} to {psnr[2]:+.2f}) against linear" in message
@@ -482,13 +489,13 @@ def test_first_screen_has_a_row_for_every_restoration(tmp_path):
     better = compared(psnr=(0.5, 0.4, 0.6), ssim=(0.1, 0.05, 0.2))
     held = {"mean": 0.8, "low": 0.7, "high": 0.85}
     rows = [
-        Row(config, items[0], {}),
-        Row(config, items[1], better | {"trust": {"coverage": [held]}}),
+        RestorationRow(config, items[0], {}),
+        RestorationRow(config, items[1], better | {"trust": {"coverage": [held]}}),
     ]
     assert rows[0].verdict == "Not measured: no ground truth" and rows[0].trust == ""
     assert rows[1].outcome == "better" and rows[1].done == "gaps between slices filled"
     assert rows[1].trust == "Calibrated 90 % intervals, which contain only 80.0 % of the true values"
-    assert summary(rows) == (
+    assert summarise_restorations(rows) == (
         "Of the two restorations, one has not been compared with a ground truth, and one is better "
         "than the best classical method."
     )
@@ -497,15 +504,21 @@ def test_first_screen_has_a_row_for_every_restoration(tmp_path):
         {"kind": "removed noise", "weakening": 0.08},
         {"kind": "none"},
     ]
-    rows = [Row(config, items[0], current_check(test)) for test in tests]
+    rows = [RestorationRow(config, items[0], upgrade_check(test)) for test in tests]
     assert [row.verdict for row in rows] == [
         "Worse (on left-out slices)",
         "Fine structure keeps 92 % of its contrast",
         "Not measured: too little to test on",
     ]
     assert rows[0].gains[0].amount == "-0.42 dB" and rows[0].gains[0].interval == "-0.60 to -0.20"
-    assert summary(rows[:1]) == "The restoration predicts left-out slices worse than interpolation."
-    assert summary(rows[1:2] * 3) == "All three restorations show no fault in a check of the removed noise."
+    assert (
+        summarise_restorations(rows[:1])
+        == "The restoration predicts left-out slices worse than interpolation."
+    )
+    assert (
+        summarise_restorations(rows[1:2] * 3)
+        == "All three restorations show no fault in a check of the removed noise."
+    )
 
 
 @pytest.mark.parametrize(("gain", "listed", "successes"), [(0.0, 2, 1), (0.0, 1, 1), (0.3, 2, 2)])
@@ -514,10 +527,12 @@ def test_headline_counts_an_unchanged_model_once(gain, listed, successes):
     restorations = [{"dataset": "thin", "model": model} for model in models][:listed]
     config = parse(Config, CONFIG | {"models": models, "restorations": restorations})
     better = compared(psnr=(0.5, 0.4, 0.6), ssim=(0.1, 0.05, 0.2))
-    over_shipped = {"net": Gain("PSNR", "the shipped model", gain, gain, gain)}
-    rows = [Row(config, item, better, over_shipped.get(item.model)) for item in config.restorations]
-    assert summary(rows).startswith("Both restorations are better") == (successes == 2)
-    assert ("one is identical" in summary(rows)) == (successes < listed)
+    over_shipped = {"net": Gain("PSNR", "the pretrained model", gain, gain, gain)}
+    rows = [
+        RestorationRow(config, item, better, over_shipped.get(item.model)) for item in config.restorations
+    ]
+    assert summarise_restorations(rows).startswith("Both restorations are better") == (successes == 2)
+    assert ("one is identical" in summarise_restorations(rows)) == (successes < listed)
 
 
 @pytest.mark.parametrize("has_mean", [True, False])
@@ -526,19 +541,22 @@ def test_sample_beside_its_mean_raises_no_alarm(has_mean):
     sample = mean | {"name": "sample", "sampler": {"texture": 1}}
     config = parse(Config, CONFIG | {"restorations": [sample, mean] if has_mean else [sample]})
     worse = compared(psnr=(-2, -2.1, -1.9), ssim=(-0.1, -0.2, -0.05))
-    row = Row(config, config.restorations[0], worse, Gain("PSNR", "the shipped model", 0, 0, 0))
+    row = RestorationRow(config, config.restorations[0], worse, Gain("PSNR", "the pretrained model", 0, 0, 0))
     assert row.warns == bool(row.shipped) == (not has_mean)
-    assert ("diffusion sample" in summary([row])) == has_mean
+    assert ("diffusion sample" in summarise_restorations([row])) == has_mean
 
 
 def test_pictures_say_what_is_simulated(tmp_path):
     tifffile.imwrite(tmp_path / "a.tif", np.zeros((8, 8), np.uint8), extratags=[simulation_tag([SPECIMEN])])
     sample = CONFIG["datasets"]["train"] | {"source": str(tmp_path / "a.tif")}
     config = parse(Config, CONFIG | {"datasets": CONFIG["datasets"] | {"train": sample}})
-    assert data_kind(config, ["whole"]) == "Real specimen, as acquired"
-    assert data_kind(config, ["thin"]) == "Real specimen, simulated degradation"
-    assert data_kind(config, ["train"]) == "Simulated specimen, as acquired"
-    assert data_kind(config, ["train", "whole"], True) == "Real and simulated specimen, simulated degradation"
+    assert describe_data_kind(config, ["whole"]) == "Real specimen, as acquired"
+    assert describe_data_kind(config, ["thin"]) == "Real specimen, simulated degradation"
+    assert describe_data_kind(config, ["train"]) == "Simulated specimen, as acquired"
+    assert (
+        describe_data_kind(config, ["train", "whole"], True)
+        == "Real and simulated specimen, simulated degradation"
+    )
 
 
 def test_gaps_are_shown_beside_smoothed_interpolation(made):
@@ -548,7 +566,7 @@ def test_gaps_are_shown_beside_smoothed_interpolation(made):
 
 def test_report_omits_training_settings_of_imported_model():
     config = parse(Config, CONFIG | {"models": {"net": {"task": "vemdiffuse-i", "weights": "vemdiffuse"}}})
-    shown = {group["name"]: group["values"] for group in parameters(config, [])}
+    shown = {group["name"]: group["values"] for group in settings_groups(config, [])}
     assert shown["Model vemdiffuse"] == {"task": "vemdiffuse-i", "weights": "vemdiffuse"}
 
 
@@ -559,26 +577,29 @@ def test_better_baselines_are_named():
         "restored by other": numbers(None, 0.6),
         "restored": numbers(20.0, 0.55),
     }
-    message = surpassing({"methods": methods})
+    message = describe_better_methods({"methods": methods})
     assert (
         message
         == "Higher on average than the restoration: Along the optical flow (SSIM), Restored by other (PSNR "
         "and SSIM)."
     )
-    assert surpassing({"methods": {"linear": methods["linear"], "restored": methods["restored"]}}) == ""
+    assert (
+        describe_better_methods({"methods": {"linear": methods["linear"], "restored": methods["restored"]}})
+        == ""
+    )
 
 
 def test_charts_omit_nan():
     history = [{"step": 0, "loss": math.nan}, {"step": 10, "loss": 2.0}, {"step": 20, "loss": 1.0}]
-    drawn = chart("Loss", history, {"loss": "training", "other": "missing"})
+    drawn = training_chart("Loss", history, {"loss": "training", "other": "missing"})
     assert list(drawn["lines"]) == ["training"]
     assert [x for x, _ in drawn["lines"]["training"]] == [150, 300]
     assert all(0 <= y <= 150 for _, y in drawn["lines"]["training"])
-    assert chart("Loss", history[:2], {"loss": "training"}) is None
+    assert training_chart("Loss", history[:2], {"loss": "training"}) is None
 
 
 def test_settings_are_flattened():
-    assert flatten({"a": {"b": 0.001, "c": [1, 2]}, "d": None, "e": True, "f": [{"g": 1}]}) == {
+    assert flatten_settings({"a": {"b": 0.001, "c": [1, 2]}, "d": None, "e": True, "f": [{"g": 1}]}) == {
         "a.b": "0.001",
         "a.c": "1, 2",
         "e": "yes",
@@ -606,26 +627,32 @@ def test_samples_come_with_their_caveats(tmp_path):
         whole = CONFIG["datasets"]["whole"] | {"source": str(tmp_path / "b.tif")}
         models = {"net": {"task": "vemdiffuse-i", "weights": weights}}
         datasets = CONFIG["datasets"] | {"whole": whole}
-        return caveats(parse(Config, CONFIG | {"datasets": datasets, "models": models}))
+        return sample_data_caveats(parse(Config, CONFIG | {"datasets": datasets, "models": models}))
 
-    islet = (COPYRIGHT, "s", 0, ISLET_CREDIT, True)
-    assert of_sample("vemdiffuse", simulation_tag([SPECIMEN])) == [SIMULATED]
-    assert of_sample("vemdiffuse", islet) == [ISLET]
+    islet = (COPYRIGHT_TAG, "s", 0, ISLET_CREDIT, True)
+    assert of_sample("vemdiffuse", simulation_tag([SPECIMEN])) == [SIMULATION_CAVEAT]
+    assert of_sample("vemdiffuse", islet) == [ISLET_CAVEAT]
     assert of_sample("vemdiffuse") == of_sample("my/model", islet) == []
 
 
 def test_results_of_faulty_versions_are_named_with_their_remedy():
-    (sentence,) = faulty_versions([("a", "vemdiffuse@7"), ("b", "vemdiffuse@4"), ("c", "vemdiffuse@7")])
+    (sentence,) = faulty_version_warnings(
+        [("a", "vemdiffuse@7"), ("b", "vemdiffuse@4"), ("c", "vemdiffuse@7")]
+    )
     assert "vemdiffuse@7, which restored a, c, erases" in sentence
-    assert f"name vemdiffuse@{newest('vemdiffuse')} as" in sentence
+    assert f"name vemdiffuse@{newest_version('vemdiffuse')} as" in sentence
 
 
 def test_provenance_omits_the_history_of_a_model_and_its_key(tmp_path):
     volume = np.random.default_rng(0).integers(0, 256, (9, 16, 16), np.uint8)
     run(tmp_path, volume, volume)
-    model = made_by("model", "vemdiffuse", {"weights": "abc"}, made_by("train", "ancestor", {}))
-    source = made_by("acquire", "thin", {"crop": None, "bin": 2}, made_by("raw", "b.tif", {}))
-    link = made_by("restore", "thin by restorer", {}, source, model)
+    model = stage_provenance(
+        "model", "vemdiffuse", {"weights": "abc"}, stage_provenance("train", "ancestor", {})
+    )
+    source = stage_provenance(
+        "acquire", "thin", {"crop": None, "bin": 2}, stage_provenance("raw", "b.tif", {})
+    )
+    link = stage_provenance("restore", "thin by restorer", {}, source, model)
     write(
         tmp_path / "results/restored/thin/net/restored.ome.zarr",
         volume,

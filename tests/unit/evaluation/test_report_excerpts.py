@@ -22,17 +22,17 @@ def delete_stores(folder):
 @pytest.fixture
 def folder(tmp_path, monkeypatch):
     """A run whose volumes are larger along every axis than what the report shows."""
-    monkeypatch.setattr(pictures, "SIDE", 16)
-    monkeypatch.setattr(viewer, "DEPTH", 5)
-    monkeypatch.setattr(excerpts, "DEPTH", 5)
+    monkeypatch.setattr(pictures, "MAX_REGION_SIDE", 16)
+    monkeypatch.setattr(viewer, "MAX_VIEWER_SLICES", 5)
+    monkeypatch.setattr(excerpts, "MAX_VIEWER_SLICES", 5)
     truth = np.random.default_rng(0).integers(0, 200, (121, 24, 160), np.uint8)
     run(tmp_path, restored_of(truth), truth)
     return tmp_path
 
 
 def test_report_is_the_same_without_the_stores(folder, monkeypatch):
-    monkeypatch.setattr(blocks, "DEPTH", 4)  # any scores will do, so two gaps are measured
-    monkeypatch.setattr(blocks, "BLOCKS", 2)
+    monkeypatch.setattr(blocks, "MAX_BLOCK_DEPTH", 4)  # any scores will do, so two gaps are measured
+    monkeypatch.setattr(blocks, "MAX_BLOCKS", 2)
     measure(folder)
     before = report(folder)
     with np.load(layout.excerpt(folder / "results", "thin", "net")) as excerpt:
@@ -45,7 +45,7 @@ def test_report_is_the_same_without_the_stores(folder, monkeypatch):
 def test_excerpt_is_narrowed_if_the_report_has_less_room(folder, monkeypatch):
     report(folder)
     delete_stores(folder)
-    monkeypatch.setattr(pictures, "SIDE", 8)
+    monkeypatch.setattr(pictures, "MAX_REGION_SIDE", 8)
     assert '"shape": [5, 8, 8]' in report(folder)
 
 

@@ -16,10 +16,10 @@ from emdiffuse.acquisition.acquire import acquire
 from emdiffuse.acquisition.defects import evidence
 from emdiffuse.cli import app
 from emdiffuse.config import layout
-from emdiffuse.evaluation.findings import findings_of
-from emdiffuse.evaluation.report.charts import BINS, depth_profile
-from emdiffuse.evaluation.report.pictures import encode_within, picture_bytes
-from emdiffuse.evaluation.report.portraits import portrait_of
+from emdiffuse.evaluation.findings import dataset_findings
+from emdiffuse.evaluation.report.charts import MAX_DEPTH_BINS, depth_profile
+from emdiffuse.evaluation.report.pictures import encode_webp_within_budget, picture_bytes
+from emdiffuse.evaluation.report.portraits import load_or_make_portrait
 from emdiffuse.project.running.status.ending import print_findings
 from emdiffuse.stores.volume import open_volume, write_group
 from emdiffuse.viewing.layers import napari_layers
@@ -32,8 +32,8 @@ CONFIG = {
     "restorations": [RESTORATION],
 }
 RESULTS = layout.RESULTS
-STORES = (layout.acquired(RESULTS, "a"), layout.registered(RESULTS, "a"))
-RESULT = layout.restored(RESULTS, "a", "m")
+STORES = (layout.acquired_store(RESULTS, "a"), layout.registered_store(RESULTS, "a"))
+RESULT = layout.restored_store(RESULTS, "a", "m")
 QUALITY = layout.alignment_quality(RESULTS, "a")
 
 
@@ -103,7 +103,7 @@ def test_store_of_an_earlier_version_is_examined_for_the_report(specimen, tmp_pa
     stack = specimen[:26:2, :128, :128].copy()
     stack[3, 40:70, 50:80] = 1
     stack[9] = cv2.GaussianBlur(stack[9], (0, 0), 4)
-    store = layout.acquired(tmp_path, "a")
+    store = layout.acquired_store(tmp_path, "a")
     tifffile.imwrite(tmp_path / "a.tif", stack)
     acquire(tmp_path / "a.tif", (20, 10, 10), store, "a")
     converted = open_volume(store).facts.findings
@@ -111,13 +111,13 @@ def test_store_of_an_earlier_version_is_examined_for_the_report(specimen, tmp_pa
     del attributes["emdiffuse"]["findings"]
     write_group(store, attributes)
 
-    portrait = portrait_of(tmp_path, "a")
+    portrait = load_or_make_portrait(tmp_path, "a")
     assert portrait.header.changes == converted
     assert set(portrait.pictures) == {"damaged 3-3", "blurred 9-9"}
 
 
 def test_picture_shows_a_slice_that_the_store_has_replaced(folder):
-    affected, intact = evidence.load_arrays(STORES[0] / evidence.FILE)["blank 9-9"]
+    affected, intact = evidence.load_arrays(STORES[0] / evidence.PICTURES_FILE)["blank 9-9"]
     assert np.ptp(affected) == 0 < np.ptp(intact)
 
 
@@ -164,7 +164,7 @@ def test_failed_alignment_is_a_finding_unless_a_defect_explains_it(folder):
     failure = {"conclusive": True, "exceeding": [5, 11], "unrelated": [2, 4], "field": [[0, 96], [0, 96]]}
     failure |= {"regions": {"offsets": offsets.tolist()}, "limits": {"jitter": 2}}
     QUALITY.write_text(json.dumps(failure))
-    found = [(each.kind, each.first, each.region) for each in findings_of(RESULTS, "a") if each.is_open]
+    found = [(each.kind, each.first, each.region) for each in dataset_findings(RESULTS, "a") if each.is_open]
     assert found == [("unrelated", 2, None), ("blurred", 5, None), ("displaced", 11, (0, 96, 48, 96))]
 
 
@@ -209,9 +209,9 @@ def test_curve_of_a_long_stack_is_short_and_keeps_a_single_odd_slice():
     values = np.random.default_rng(0).normal(10, 0.1, 5000)
     values[3000] = 30
     (path,) = depth_profile([values])["paths"]
-    assert "L100 600" in path and path.count("L") < 2 * BINS
+    assert "L100 600" in path and path.count("L") < 2 * MAX_DEPTH_BINS
 
 
 def test_pictures_shrink_to_their_budget():
     noise = np.random.default_rng(0).integers(0, 256, (256, 256), np.uint8)
-    assert sum(map(picture_bytes, encode_within([noise, noise], 2000))) <= 2000
+    assert sum(map(picture_bytes, encode_webp_within_budget([noise, noise], 2000))) <= 2000

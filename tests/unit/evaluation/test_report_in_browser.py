@@ -75,7 +75,7 @@ def test_details_are_folded_and_warnings_and_models_are_named(browser, tmp_path)
 
 @pytest.mark.slow
 def test_long_report_has_all_rows_few_sections_and_a_filter(browser, tmp_path, monkeypatch):
-    monkeypatch.setattr("emdiffuse.evaluation.report.restorations.DETAILED", 2)
+    monkeypatch.setattr("emdiffuse.evaluation.report.restorations.MAX_DETAILED_SECTIONS", 2)
     volume = np.random.default_rng(0).integers(0, 256, (9, 16, 16), np.uint8)
     names = [f"stack{number}" for number in range(7)]
     for name in names:

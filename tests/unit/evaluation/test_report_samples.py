@@ -10,7 +10,7 @@ from restoring import run
 from simulated import tissue, with_noise
 
 from emdiffuse.config.shipped import model_folder
-from emdiffuse.evaluation.report.pictures import View, panels
+from emdiffuse.evaluation.report.pictures import RestorationView, panel_rows
 from emdiffuse.evaluation.report.samples import diffusion_sample
 from emdiffuse.stores.volume import open_volume
 
@@ -24,7 +24,7 @@ def view_of(folder, name, model=None, **sampler):
     source = write_volume(folder / "a.ome.zarr", scan, (10 * factor, 10, 10), **facts)
     plan = run(source, model or model_folder(name), folder, **DEFAULTS | sampler)
     volumes = {"input": open_volume(source), "restored": open_volume(plan.restored)}
-    return View(volumes, plan.grid.z, np.s_[0:3, 4:44, 8:48], (factor, 20, 20), (0.0, 255.0))
+    return RestorationView(volumes, plan.grid.z, np.s_[0:3, 4:44, 8:48], (factor, 20, 20), (0.0, 255.0))
 
 
 @pytest.mark.slow
@@ -35,7 +35,7 @@ def test_sample_is_that_of_the_restoration(tmp_path, name):
     assert np.abs(sample - drawn.plane("restored", 0)).mean() < 0.1
     assert np.abs(sample - mean.plane("restored", 0)).mean() > 1
     assert diffusion_sample(drawn) is None
-    rows, _ = panels(replace(mean, sample=sample), ["restored"], 10**6, None)
+    rows, _ = panel_rows(replace(mean, sample=sample), ["restored"], 10**6, None)
     assert list(rows[1]["cells"]) == ["sample", "restored"]
 
 

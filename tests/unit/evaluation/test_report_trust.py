@@ -13,7 +13,7 @@ from reporting import (
 
 from emdiffuse.config import Sampler
 from emdiffuse.evaluation.report.reliability import trust_section
-from emdiffuse.stores.facts import CalibrationFacts, Reliability
+from emdiffuse.stores.facts import CalibrationMetadata, Reliability
 
 
 @pytest.fixture(scope="module")
@@ -54,7 +54,7 @@ def test_report_without_truth_shows_only_reliability_scores():
 
 
 def test_second_scan_calibration_is_reported_with_its_assumption():
-    made = CalibrationFacts(
+    made = CalibrationMetadata(
         dataset="first",
         truth="second",
         scale=2.5,

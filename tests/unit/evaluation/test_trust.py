@@ -8,8 +8,8 @@ import numpy as np
 import pytest
 from helpers import INTENSITY, write_volume
 
-from emdiffuse.evaluation.comparison import compare
-from emdiffuse.evaluation.trust import assess, sparsification
+from emdiffuse.evaluation.comparison import open_comparison
+from emdiffuse.evaluation.trust import assess_uncertainty, sparsification
 
 
 @pytest.mark.parametrize("right", [True, False])
@@ -41,7 +41,7 @@ def test_zero_error_does_not_divide_by_zero():
 def test_restoration_without_uncertainty_is_not_assessed(tmp_path):
     image = np.random.default_rng(0).integers(0, 256, (1, 64, 64), np.uint8)
     paths = [write_volume(tmp_path / n, image, (5, 5, 5), task="emdiffuse-n") for n in ("a", "b", "c")]
-    assert assess(compare(*paths)) is None
+    assert assess_uncertainty(open_comparison(*paths)) is None
 
 
 def assessed(folder, calibration, right_half=1.0):
@@ -61,7 +61,7 @@ def assessed(folder, calibration, right_half=1.0):
     write_volume(
         folder / "restored/uncertainty", deviation.astype(np.float32), (5, 5, 5), intensity=INTENSITY
     )
-    result = assess(compare(*paths))
+    result = assess_uncertainty(open_comparison(*paths))
     assert result is not None
     return result
 

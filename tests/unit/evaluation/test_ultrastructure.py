@@ -5,7 +5,7 @@ import pytest
 import emdiffuse
 from benchmarks.quality import ultrastructure
 from benchmarks.support.data import to_uint8
-from emdiffuse.evaluation.report.verdicts import warning_of
+from emdiffuse.evaluation.report.verdicts import check_warning
 
 pytestmark = pytest.mark.slow
 FIELD = ultrastructure.FIELDS["SEM sections"]
@@ -34,4 +34,4 @@ def test_solid_particles_do_not_become_rings(sections):
 def test_check_and_report_warn_of_erased_detail(sections, model, erases):
     result = emdiffuse.check(to_uint8(sections[:5, :160, :160]), model, factor=FIELD.factor, thickness=1)
     assert ("erases measured detail" in result.conclusion) == erases
-    assert bool(warning_of(result.as_json())) == erases
+    assert bool(check_warning(result.as_json())) == erases

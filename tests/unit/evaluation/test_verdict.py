@@ -9,15 +9,15 @@ import pytest
 from exhaustive import subset
 from scipy.ndimage import gaussian_filter
 
-from emdiffuse.compat.checks import current_check
+from emdiffuse.compat.checks import upgrade_check
 from emdiffuse.evaluation.checks.denoising import NoiseCheck
 from emdiffuse.evaluation.checks.gaps import GapCheck
 from emdiffuse.evaluation.checks.left_out import LeftOutSlice
 from emdiffuse.evaluation.checks.removed import measure_removal
 from emdiffuse.evaluation.metrics.structures import membrane_overlap
-from emdiffuse.evaluation.report.verdicts import gains_of, verdict, verdict_of
-from emdiffuse.evaluation.verdict import Gain, against_shipped
-from emdiffuse.restoration.planning.probes import Window
+from emdiffuse.evaluation.report.verdicts import full_verdict, result_gains, summary_verdict
+from emdiffuse.evaluation.verdict import Gain, verdict_against_shipped
+from emdiffuse.restoration.planning.probes import ProbeWindow
 
 MEANS, SPREADS = (-2, -0.3, -0.02, 0, 0.004, 0.02, 0.3, 2), (0.001, 0.1, 2)
 WORDS = {"better than": "better", "worse than": "worse", "not clearly different from": "same"}
@@ -40,7 +40,7 @@ def read_claims(sentence: str) -> dict[str, str]:
 
 def gap_check(psnr=0.0, overlap=0.0, spread=0.001, model="vemdiffuse", linear=1.0, **fields) -> GapCheck:
     """Return a check with these gains over smoothed interpolation, which beats `linear` by some dB."""
-    one, window = np.ones((1, 1)), Window(1, slice(0, 1), slice(0, 1))
+    one, window = np.ones((1, 1)), ProbeWindow(1, slice(0, 1), slice(0, 1))
     regions = []
     for offset in np.linspace(-spread, spread, 6):
         levels = {"restored": -psnr - offset, "smoothed": 0, "linear": linear}
@@ -55,7 +55,7 @@ def noise_checks(specimen):
     """Checks of filters from too weak to too strong, on single images and on stacks."""
     clean = gaussian_filter(specimen[20, :96, :96].astype(float), 0.7)
     scan = clean + np.random.default_rng(0).normal(0, 15, clean.shape)
-    window, reference = Window(0, slice(0, 96), slice(0, 96)), lambda image: gaussian_filter(image, 1)
+    window, reference = ProbeWindow(0, slice(0, 96), slice(0, 96)), lambda image: gaussian_filter(image, 1)
     filters = [lambda image, s=s: gaussian_filter(image, s) for s in (0.3, 0.6, 1, 2, 4)]
     filters.append(lambda image: clean + 0.1 * (image - clean))
     removals = [measure_removal(window, scan, denoise, reference) for denoise in filters]
@@ -73,9 +73,9 @@ def test_verdict_on_gaps_follows_from_the_printed_figures_in_check_and_report():
         figures = read_figures(str(result))
         assert len(figures) == 2 and read_claims(result.conclusion) == figures, str(result)
         stored = result.as_json()
-        assert gains_of(stored) == result.comparisons
+        assert result_gains(stored) == result.comparisons
         for word in ("better", "worse"):
-            assert (word in verdict_of(stored).lower()) == (word in figures.values())
+            assert (word in summary_verdict(stored).lower()) == (word in figures.values())
         assert ("Restore it with the same" in result.advice) == (result.verdict == "better")
         assert "adapt" not in str(result)
         outcomes.add(result.outcome)
@@ -89,7 +89,7 @@ def test_verdict_on_denoising_follows_from_the_printed_figures(noise_checks):
             continue
         figures = read_figures(str(result))
         assert len(figures) == 2 and read_claims(result.conclusion) == figures, str(result)
-        assert gains_of(result.as_json()) == result.comparisons
+        assert result_gains(result.as_json()) == result.comparisons
     assert {result.outcome for result in noise_checks} == {"better", "worse", "same", "mixed", "ineffective"}
 
 
@@ -99,29 +99,29 @@ def test_verdict_against_ground_truth_follows_from_the_printed_figures():
             key: {"method": "linear", "mean": mean, "low": mean - reach, "high": mean + reach}
             for key, mean, reach in (("psnr", psnr, spread), ("ssim", ssim / 10, spread / 10))
         }
-        text = verdict({"best": best})
+        text = full_verdict({"best": best})
         assert read_claims(text[: text.index(". ") + 1]) == read_figures(text) != {}, text
 
 
 def test_check_of_an_earlier_version_is_judged_by_its_figures():
     stored = {"kind": "left-out slices", "outcome": "same", "gain": 0.4, "interval": [0.1, 0.6]}
-    assert verdict_of(current_check(stored | {"baseline": "smoothed"})) == "Better (on left-out slices)"
+    assert summary_verdict(upgrade_check(stored | {"baseline": "smoothed"})) == "Better (on left-out slices)"
 
 
 @pytest.mark.parametrize(
     ("figures", "words"),
     [
-        ((0.5, 0.4, 0.6), "0.50 dB better than the shipped model (PSNR, +0.40 to +0.60)"),
-        ((0.5, -0.1, 1.1), "No better than the shipped model (PSNR +0.50 dB, -0.10 to +1.10): use the"),
+        ((0.5, 0.4, 0.6), "0.50 dB better than the pretrained model (PSNR, +0.40 to +0.60)"),
+        ((0.5, -0.1, 1.1), "No better than the pretrained model (PSNR +0.50 dB, -0.10 to +1.10): use the"),
         ((0.003, 0.002, 0.004), "No better"),
-        ((0.0, 0.0, 0.0), "No better than the shipped model (the scores are identical): use the"),
-        ((-0.1, -0.15, -0.05), "Worse than the shipped model (PSNR -0.10 dB, -0.15 to -0.05): use the"),
+        ((0.0, 0.0, 0.0), "No better than the pretrained model (the scores are identical): use the"),
+        ((-0.1, -0.15, -0.05), "Worse than the pretrained model (PSNR -0.10 dB, -0.15 to -0.05): use the"),
         ((0.5,), "Too little data"),
         ((None,), "Not compared"),
     ],
 )
 def test_verdict_on_a_trained_model(figures, words):
-    assert against_shipped(Gain("PSNR", "the shipped model", *figures)).startswith(words)
+    assert verdict_against_shipped(Gain("PSNR", "the pretrained model", *figures)).startswith(words)
 
 
 @pytest.mark.parametrize(

@@ -8,7 +8,7 @@ from PIL import Image, ImageDraw, ImageFont
 
 import emdiffuse
 from emdiffuse.imaging.annotations import find_annotations
-from emdiffuse.imaging.ground import with_noisy_ground
+from emdiffuse.imaging.ground import add_background_noise
 from emdiffuse.imaging.mirroring import Annotations
 from emdiffuse.readers.data_bar import detect_data_bar
 
@@ -157,7 +157,7 @@ def test_tissue_in_saturated_resin_is_no_data_bar(tissue):
 @pytest.mark.parametrize("kind", ["tissue", "empty resin", "one value", "few counts", "bright membranes"])
 def test_images_without_a_clipped_ground_get_no_noise(kind):
     image = np.clip(NATURAL[kind], 0, 255).astype(np.uint8)
-    assert with_noisy_ground(image, np.zeros(image.shape, bool), seed=0) is None
+    assert add_background_noise(image, np.zeros(image.shape, bool), seed=0) is None
 
 
 @pytest.mark.parametrize(("level", "stored"), [(256, np.uint8), (-1, np.uint16), (256, np.float32)])

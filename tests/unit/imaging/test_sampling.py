@@ -53,7 +53,7 @@ def test_windows_avoid_the_data_bar():
 
 
 def test_large_slices_are_surveyed_only_where_needed_and_in_bands(monkeypatch):
-    monkeypatch.setattr(sampling, "BAND", 2**19)
+    monkeypatch.setattr(sampling, "MAX_READ_PIXELS", 2**19)
     tissue, sizes = np.tile(awkward("ordinary").values[:1], (1, 13, 13)), []
 
     def read(box):

@@ -13,7 +13,7 @@ from emdiffuse.models import devices, gpus
 def workstation(monkeypatch, tmp_path):
     monkeypatch.setattr(torch.cuda, "is_available", lambda: True)
     monkeypatch.setattr(torch.cuda, "device_count", lambda: 2)
-    monkeypatch.setattr(devices, "unusable", lambda number: None)
+    monkeypatch.setattr(devices, "explain_unusable_gpu", lambda number: None)
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
 
 

@@ -21,16 +21,16 @@ from emdiffuse.core.networks.mean import PlainBlock
 from emdiffuse.core.process import after_each_evaluation
 from emdiffuse.enhance.adapt import adapt
 from emdiffuse.enhance.settings import Enhancement
-from emdiffuse.imaging.warping import identity, resample
+from emdiffuse.imaging.warping import identity_map, resample
 from emdiffuse.models.description import WEIGHTS_FILE, training_sources, weights_hash
-from emdiffuse.models.filters import blur
+from emdiffuse.models.filters import fast_gaussian
 from emdiffuse.models.importing import import_model, imported_version
 from emdiffuse.models.inference import RestorationModel
-from emdiffuse.models.neighbours.bands import CENTRES, Bands, as_tensor
-from emdiffuse.models.neighbours.fusion import draft
+from emdiffuse.models.neighbours.bands import BAND_CENTRES, FrequencyBands, as_tensor
+from emdiffuse.models.neighbours.fusion import make_draft
 from emdiffuse.models.neighbours.student import fuse_by_student, linear_draft
 from emdiffuse.models.neighbours.wiener import WienerFilter
-from emdiffuse.restoration.corrections.denoising import denoise, fuse, fuse_tensors, posterior_mean
+from emdiffuse.restoration.corrections.denoising import denoise, fuse_array, fuse_tensors, posterior_mean
 from emdiffuse.runtime.errors import DataError
 
 TISSUE = simulated.tissue((61, 96, 96))
@@ -54,8 +54,8 @@ def model(request):
 
 @pytest.mark.parametrize("shape", [(31, 48), (32, 47)])
 def test_frequency_bands_divide_the_cosine_transform(shape):
-    image, bands = TISSUE[0, : shape[0], : shape[1]] / 128, Bands(shape)
-    rows, columns = ([np.interp(np.arange(n) / n, CENTRES, peak) for peak in np.eye(6)] for n in shape)
+    image, bands = TISSUE[0, : shape[0], : shape[1]] / 128, FrequencyBands(shape)
+    rows, columns = ([np.interp(np.arange(n) / n, BAND_CENTRES, peak) for peak in np.eye(6)] for n in shape)
     weights = np.einsum("ay,bx->abyx", rows, columns).reshape(-1, *shape)
     expected, spectrum = dctn(image - image.mean(), norm="ortho"), bands.spectra(as_tensor(image[None]))
 
@@ -69,7 +69,9 @@ def test_blur_equals_the_gaussian_of_scipy():
     images = TISSUE[:2, :9, :48] / 128
     for inference in (False, True):
         with torch.inference_mode(inference):
-            assert np.allclose(blur(as_tensor(images), 3), gaussian_filter(images, (0, 3, 3)), atol=1e-5)
+            assert np.allclose(
+                fast_gaussian(as_tensor(images), 3), gaussian_filter(images, (0, 3, 3)), atol=1e-5
+            )
 
 
 @pytest.mark.slow
@@ -101,13 +103,13 @@ def test_noise_is_distinguished_from_fine_grain_of_the_tissue(model, grain):
 def test_network_improves_the_draft_at_any_contrast(model):
     truth = TISSUE[[3, 2, 4, 1, 5, 0, 6]]
     stack = noisy(truth, 30) / 128 - 1
-    alone, refined = denoise(model, as_tensor(stack[0])), fuse(model, stack).denoised
+    alone, refined = denoise(model, as_tensor(stack[0])), fuse_array(model, stack).denoised
     if model.description.student:
         drafted = linear_draft(WienerFilter(stack))
     else:
-        drafted = draft(WienerFilter(stack, alone), alone, partial(denoise, model))
+        drafted = make_draft(WienerFilter(stack, alone), alone, partial(denoise, model))
     assert gain(refined, drafted.estimate.numpy(), truth[0] / 128 - 1) > 0.1
-    assert np.allclose(fuse(model, stack / 10 + 0.3).denoised, refined / 10 + 0.3, atol=1e-4)
+    assert np.allclose(fuse_array(model, stack / 10 + 0.3).denoised, refined / 10 + 0.3, atol=1e-4)
 
 
 def test_network_runs_in_the_precision_of_the_model(model):
@@ -118,9 +120,9 @@ def test_network_runs_in_the_precision_of_the_model(model):
             types.add(output.dtype)
 
     with torch.nn.modules.module.register_module_forward_hook(record):
-        halved = fuse(replace(model, precision="bfloat16"), stack)
+        halved = fuse_array(replace(model, precision="bfloat16"), stack)
     assert halved.share == 1 and types == {torch.bfloat16}
-    assert 128 * np.std(halved.denoised - fuse(model, stack).denoised) < 0.3
+    assert 128 * np.std(halved.denoised - fuse_array(model, stack).denoised) < 0.3
 
 
 def test_separate_images_are_denoised_alone(tmp_path):
@@ -145,7 +147,7 @@ def test_one_odd_neighbour_does_not_cancel_the_gain(model, spoil):
     truth = TISSUE[[3, 2, 4, 1, 5, 0, 6]]
     stack = noisy(truth) / 128 - 1
     stack[1] = spoil(stack)
-    assert gain(fuse(model, stack).denoised, posterior_mean(model, stack[0]), truth[0] / 128 - 1) > 0.7
+    assert gain(fuse_array(model, stack).denoised, posterior_mean(model, stack[0]), truth[0] / 128 - 1) > 0.7
 
 
 @pytest.mark.slow
@@ -183,7 +185,7 @@ def test_ordinary_stack_has_the_same_voxels_in_versions_5_and_6():
 def test_particle_stays_in_its_own_slice(model, z):
     truth = TISSUE[[3, 2, 4, 1, 5, 0, 6]].astype(float)
     truth[z, 40:46, 40:46] += 90  # the tissue is too dark there for a dark particle
-    denoised = (fuse(model, noisy(truth, 16) / 128 - 1).denoised + 1) * 128
+    denoised = (fuse_array(model, noisy(truth, 16) / 128 - 1).denoised + 1) * 128
     assert abs((denoised - truth[0])[41:45, 41:45].mean()) < 12
 
 
@@ -191,9 +193,9 @@ def test_particle_stays_in_its_own_slice(model, z):
 def test_lattice_keeps_its_contrast(model, slices):
     y, x = np.indices((96, 96))
     lattice, stack = 20 * np.sin(1.2 * x + 0.9 * y), noisy(TISSUE[[3, 2, 4, 1, 5, 0, 6]], 16).astype(float)
-    plain = fuse(model, stack).denoised
+    plain = fuse_array(model, stack).denoised
     stack[slices] += lattice
-    assert np.mean((fuse(model, stack).denoised - plain) * lattice) > 0.75 * np.mean(lattice**2)
+    assert np.mean((fuse_array(model, stack).denoised - plain) * lattice) > 0.75 * np.mean(lattice**2)
 
 
 def test_chromatin_that_fills_a_nearly_clean_field_is_not_erased():
@@ -221,7 +223,7 @@ def test_student_keeps_structure_that_its_network_removes():
 @pytest.mark.parametrize("factor", [6, 12])
 def test_distant_sections_are_denoised_after_an_alignment_has_resampled_them(factor):
     def moved(images):
-        return np.stack([resample(image, identity(image.shape) + 0.5) for image in images])
+        return np.stack([resample(image, identity_map(image.shape) + 0.5) for image in images])
 
     truth = TISSUE[:60:15].astype(np.float32)
     scan = moved(truth + np.random.default_rng(0).normal(0, 25, truth.shape))
@@ -233,7 +235,7 @@ def test_distant_sections_are_denoised_after_an_alignment_has_resampled_them(fac
 def test_noise_that_an_alignment_has_damped_is_not_overestimated(real_data, monkeypatch):
     truth = tifffile.imread(real_data / "more/hemibrain_8nm_92x128x128.tif")[[6, 4, 8, 2, 10, 0, 12]]
     scan = truth + np.random.default_rng(0).normal(0, 0.3 * truth.std(), truth.shape)
-    moved = np.stack([resample(image, identity(image.shape) + 0.5) for image in scan])
+    moved = np.stack([resample(image, identity_map(image.shape) + 0.5) for image in scan])
     recorded = WienerFilter(scan).level
     assert WienerFilter(moved).level < recorded
     monkeypatch.setattr(WienerFilter, "as_recorded", lambda self, power: power)
@@ -279,7 +281,7 @@ def test_shared_noise_is_not_mistaken_for_tissue(model, share):
     order, noise = [3, 2, 4, 1, 5, 0, 6], share(np.random.default_rng(0).standard_normal((8, 96, 96)))[:7]
     truth = TISSUE[order] / 128 - 1
     stack = truth + 0.15 * noise[order] / noise.std()
-    assert gain(fuse(model, stack).denoised, posterior_mean(model, stack[0]), truth[0]) > -0.2
+    assert gain(fuse_array(model, stack).denoised, posterior_mean(model, stack[0]), truth[0]) > -0.2
 
 
 def test_blank_and_tiny_stacks_stay_finite():
@@ -322,7 +324,7 @@ def test_even_denoises_thick_slices():
 
 @pytest.mark.slow
 def test_denoiser_adapted_to_a_noisy_volume_is_not_worse(tmp_path, caplog, monkeypatch):
-    monkeypatch.setattr("emdiffuse.training.recipes.steps_in", lambda minutes: 3)
+    monkeypatch.setattr("emdiffuse.training.recipes.steps_for_minutes", lambda minutes: 3)
     monkeypatch.setattr("emdiffuse.enhance.distillation.TRAINING_WINDOWS", 4)
     monkeypatch.setattr("emdiffuse.enhance.distillation.TEST_WINDOWS", 2)
     truth, settings = TISSUE[:8], Enhancement(model_folder("vemdiffuse"), model_named=False)

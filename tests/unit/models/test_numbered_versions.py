@@ -2,8 +2,8 @@
 
 import pytest
 
-from emdiffuse.config.shipped import SHIPPED, SHIPPED_FOLDER, model_folder, versions
-from emdiffuse.models.description import model_link, weights_hash
+from emdiffuse.config.shipped import SHIPPED_FOLDER, SHIPPED_TASKS, model_folder, version_names
+from emdiffuse.models.description import model_provenance, weights_hash
 from emdiffuse.stores.provenance import file_sha256
 
 VERSIONS = {
@@ -44,13 +44,13 @@ SHARED_NETWORKS = {
 
 
 def test_every_version_is_recorded():
-    assert VERSIONS.keys() == {version for model in SHIPPED for version in versions(model)}
+    assert VERSIONS.keys() == {version for model in SHIPPED_TASKS for version in version_names(model)}
 
 
 @pytest.mark.parametrize("version", VERSIONS)
 def test_version_keeps_its_weights_and_settings(version):
     folder = model_folder(version)
-    assert (weights_hash(folder)[:16], model_link(folder).hash[:16]) == VERSIONS[version]
+    assert (weights_hash(folder)[:16], model_provenance(folder).hash[:16]) == VERSIONS[version]
 
 
 def test_shared_networks_keep_their_weights():

@@ -13,7 +13,7 @@ from emdiffuse.config.shipped import model_folder
 from emdiffuse.imaging.resampling import enlarge
 from emdiffuse.models import sharing
 from emdiffuse.models.card import write_card
-from emdiffuse.models.description import Description
+from emdiffuse.models.description import ModelDescription
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.networks.build import build_network
 from emdiffuse.models.networks.weights import save_model
@@ -45,7 +45,7 @@ def make_model(folder, task, factors=(4, 6)):
         "sampler": {"name": "dpm++", "steps": 8},
         "sources": [{"path": "raw/a.tif", "sha256": "0123456789abcdef" * 4}],
     }
-    save_model(folder, network, Description.model_validate(description))
+    save_model(folder, network, ModelDescription.model_validate(description))
     return folder
 
 
@@ -54,8 +54,8 @@ def options(model):
 
 
 def test_exported_mean_equals_the_restoration(model):
-    mean = sharing.load_mean(model, **options(model))
-    condition = sharing.example(mean)
+    mean = sharing.load_posterior_mean(model, **options(model))
+    condition = sharing.example_input(mean)
     large = condition
     if mean.scale > 1:
         large = torch.from_numpy(enlarge(condition.numpy(), mean.scale))
@@ -112,9 +112,9 @@ def test_package_gives_the_same_grey_values_in_tiles(name, factor, tmp_path):
 def test_exported_graph_equals_the_network(model, tmp_path):
     out = tmp_path / "graph.pt2"
     sharing.export_torch(model, out, **options(model), side=48)
-    mean = sharing.load_mean(model, **options(model))
+    mean = sharing.load_posterior_mean(model, **options(model))
     graph = torch.export.load(out).module()
-    condition = torch.rand(sharing.example(mean, 48).shape) * 2 - 1
+    condition = torch.rand(sharing.example_input(mean, 48).shape) * 2 - 1
     with torch.no_grad():
         torch.testing.assert_close(graph(condition), mean(condition), rtol=1e-5, atol=1e-5)
 
@@ -133,7 +133,7 @@ def test_unsupported_export_is_refused_by_name(tmp_path):
             sharing.export_torch(folder, tmp_path / "out.pt2", factor, side)
     published = UnetSpec(in_channels=2, base_channels=16, multipliers=(1, 2))
     network = build_network(published)
-    save_model(tmp_path / "unet", network, Description(task="emdiffuse-n", network=published))
+    save_model(tmp_path / "unet", network, ModelDescription(task="emdiffuse-n", network=published))
     with pytest.raises(ConfigError, match=r"unet: .*native"):
         sharing.export_bioimageio(tmp_path / "unet", tmp_path / "out.zip")
     with pytest.raises(ConfigError, match="--license: 'no such licence'"):

@@ -14,7 +14,7 @@ from typer.testing import CliRunner
 import emdiffuse
 from emdiffuse.cli import app
 from emdiffuse.config import validate
-from emdiffuse.config.shipped import SHIPPED, SHIPPED_FOLDER, TABLE, model_folder
+from emdiffuse.config.shipped import MODEL_TABLE_FILE, SHIPPED_FOLDER, SHIPPED_TASKS, model_folder
 from emdiffuse.models.card import CARD_FILE
 from emdiffuse.models.description import read_description, training_sources
 from emdiffuse.models.importing import import_model
@@ -28,11 +28,11 @@ def _one_thread():
     torch.set_num_threads(1)
 
 
-@pytest.mark.parametrize("name", sorted(SHIPPED.keys() - {"linear"}))
+@pytest.mark.parametrize("name", sorted(SHIPPED_TASKS.keys() - {"linear"}))
 def test_shipped_model_is_small_and_documented(name):
     folder = model_folder(name)
     description = read_description(folder)
-    assert description.task == SHIPPED[name] and description.name == name and training_sources(folder)
+    assert description.task == SHIPPED_TASKS[name] and description.name == name and training_sources(folder)
     places = [*(file.path for file in training_sources(folder)), str(description.training["init_from"])]
     assert not any(Path(place).is_absolute() for place in places), "it names the machine that trained it"
     assert sum(file.stat().st_size for file in folder.iterdir()) < 12 * 2**20
@@ -71,7 +71,7 @@ def test_modified_model_files_are_detected(tmp_path):
 
 @pytest.mark.parametrize("fault", ["missing", "of the next version"])
 def test_version_never_runs_other_weights(fault, tmp_path, monkeypatch):
-    shutil.copy(SHIPPED_FOLDER / TABLE, tmp_path)
+    shutil.copy(SHIPPED_FOLDER / MODEL_TABLE_FILE, tmp_path)
     for version in ("emdiffuse-r@2", "emdiffuse-r@3"):
         shutil.copytree(SHIPPED_FOLDER / version, tmp_path / version)
     monkeypatch.setattr("emdiffuse.config.shipped.SHIPPED_FOLDER", tmp_path)
@@ -89,7 +89,7 @@ def test_models_command_lists_and_verifies():
     listed = CliRunner().invoke(app, ["models"])
     assert listed.exit_code == 0
     lines = [line for line in listed.output.splitlines() if line[:1].strip()]
-    assert [line.split()[0] for line in lines] == list(SHIPPED)
+    assert [line.split()[0] for line in lines] == list(SHIPPED_TASKS)
     assert listed.output.count("licence mit, training data under ") == len(lines) - 1  # but for linear
     assert "are intact" in CliRunner().invoke(app, ["models", "verify"]).output
 

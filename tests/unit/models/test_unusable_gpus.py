@@ -4,12 +4,12 @@ import pytest
 import torch
 
 from emdiffuse.models import cuda_builds, devices
-from emdiffuse.models.cuda_builds import Card
+from emdiffuse.models.cuda_builds import GpuInfo
 from emdiffuse.project.running.cluster.job_warnings import JobWarnings
 from emdiffuse.project.running.status.jobs import Job
 from emdiffuse.runtime import machine
 from emdiffuse.runtime.errors import AccessError
-from emdiffuse.runtime.progress import restoring_logger, setup
+from emdiffuse.runtime.progress import preserve_logger, setup_logging
 from emdiffuse.runtime.status import SNAPSHOT_VARIABLE
 
 A100 = {"name": "NVIDIA A100", "driver_version": "535.104.05", "compute_cap": "8.0"}
@@ -46,7 +46,7 @@ def driver(monkeypatch, tmp_path):
     ],
 )
 def test_remedy_follows_from_the_card_and_its_driver(capability, version, installed, remedy):
-    assert Card("GPU", capability, version).remedy(installed).startswith(remedy)
+    assert GpuInfo("GPU", capability, version).remedy(installed).startswith(remedy)
 
 
 def test_job_stops_if_it_cannot_use_a_real_card(driver):
@@ -81,8 +81,8 @@ def test_run_repeats_once_what_the_jobs_that_go_on_warn_of(driver, tmp_path, mon
     for worker in "12":
         job = Job("restore", {}, [], str(tmp_path / f"{worker}.log"))
         warnings.follow(job)
-        with restoring_logger():
-            setup(tmp_path / f"{worker}.log")
+        with preserve_logger():
+            setup_logging(tmp_path / f"{worker}.log")
             assert devices.resolve_device("auto") == "cpu"
         devices._warned.clear()
     warnings.end()

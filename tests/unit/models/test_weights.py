@@ -12,8 +12,8 @@ from restoring import settings
 from safetensors.torch import load_file, save_file
 
 from benchmarks.support.plain_unet import PlainUNet, random_weights
-from emdiffuse.config.shipped import SHIPPED, model_folder, versions
-from emdiffuse.models.description import Description, read_description
+from emdiffuse.config.shipped import SHIPPED_TASKS, model_folder, version_names
+from emdiffuse.models.description import ModelDescription, read_description
 from emdiffuse.models.importing import import_model
 from emdiffuse.models.networks.build import UNet, build_network, load_network
 from emdiffuse.models.networks.weights import SCHEDULE_BUFFERS, import_published, save_model
@@ -25,7 +25,7 @@ from emdiffuse.restoration.running.worker import restore
 from emdiffuse.runtime.errors import EmdiffuseError, ModelError
 
 SPEC = UnetSpec(in_channels=2, base_channels=8, multipliers=(1, 2), blocks=1, head_channels=8)
-DENOISER = Description(task="emdiffuse-n", network=SPEC)
+DENOISER = ModelDescription(task="emdiffuse-n", network=SPEC)
 
 
 HOSTILE = [("in_channels", True), ("in_channels", 2.5), ("blocks", "1"), ("blocks", 10**6), ("blocks", 0)]
@@ -283,7 +283,7 @@ def test_non_finite_output_names_the_model(small_model, dataset, tmp_path, monke
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", [version for model in SHIPPED for version in versions(model)])
+@pytest.mark.parametrize("name", [version for model in SHIPPED_TASKS for version in version_names(model)])
 def test_import_of_a_shipped_model_has_the_bytes_that_its_network_saves(name, tmp_path):
     """The provenance of a project's results holds the checksum of this file."""
     description = read_description(model_folder(name))

@@ -56,8 +56,8 @@ def test_one_store_holds_several_factors(specimen, tmp_path):
 @pytest.mark.parametrize(("factor", "thickness"), [(6, 1.0), (6, 0.5), (4, 0.6), (5, 1.0), (5, 0.1)])
 def test_thick_slice_is_the_centred_mean_of_its_slab(tmp_path, factor, thickness, monkeypatch):
     """In a volume whose values are z, a slice's value is the position of its centre."""
-    monkeypatch.setattr("emdiffuse.patches.origins.BLANK", 0.0)
-    monkeypatch.setattr("emdiffuse.patches.origins.PADDED", 1.0)
+    monkeypatch.setattr("emdiffuse.patches.origins.MIN_PATCH_STD", 0.0)
+    monkeypatch.setattr("emdiffuse.patches.origins.MAX_PADDING_FRACTION", 1.0)
     depth = np.arange(80, dtype=np.float32)
     ramp = np.broadcast_to(depth[:, None, None], (80, 64, 64)) + np.eye(64, dtype=np.float32)
     volume = write_volume(tmp_path / "a.ome.zarr", ramp.astype(np.float32), (10, 10, 10))

@@ -3,8 +3,8 @@
 import pytest
 
 from emdiffuse.config import validate
-from emdiffuse.project.completion import Project, complete
-from emdiffuse.project.notices import notices
+from emdiffuse.project.completion import Project, complete_config
+from emdiffuse.project.notices import startup_notices
 from emdiffuse.runtime.errors import ConfigError
 
 CUBES, SLABS = {"z": 10, "y": 10, "x": 10}, {"z": 40, "y": 10, "x": 10}
@@ -14,7 +14,7 @@ OWN = {"own": {"task": "vemdiffuse-a", "datasets": ["a"], "factor": 4}}
 
 def project(dataset=None, others=None, **keys):
     datasets = {"a": {"source": "a.tif", "instrument": "fib-sem", "voxel_size": SLABS, **(dataset or {})}}
-    return complete(validate({"datasets": datasets | (others or {}), **keys}, require_raw=False))
+    return complete_config(validate({"datasets": datasets | (others or {}), **keys}, require_raw=False))
 
 
 def summary(config):
@@ -38,7 +38,7 @@ def summary(config):
 )
 def test_expected_models(dataset, restoration, expected):
     config = project(dataset, restorations=[{"dataset": "a", **restoration}])
-    assert summary(config) == [("a", *expected)] and not list(notices(config))
+    assert summary(config) == [("a", *expected)] and not list(startup_notices(config))
     assert Project.model_validate(config.as_snapshot()).as_snapshot() == config.as_snapshot()
 
 
@@ -63,11 +63,11 @@ def test_spelled_out_configuration_is_unchanged_but_gets_one_warning():
     item = {"dataset": "a", "model": "gaps"}
     config = project(models=GAPS, restorations=[item])
     assert summary(config) == [("a", "gaps", "gaps", None)] and "decide" not in config.canonical()
-    (warning,) = notices(config)
+    (warning,) = startup_notices(config)
     assert "`decide: true`" in warning
-    assert not list(notices(project(models=GAPS, restorations=[item | {"decide": False}])))
+    assert not list(startup_notices(project(models=GAPS, restorations=[item | {"decide": False}])))
     asked = project(models=GAPS, restorations=[item | {"decide": True}])
-    assert summary(asked) == [("a", "gaps", "gaps", "emdiffuse-n")] and not list(notices(asked))
+    assert summary(asked) == [("a", "gaps", "gaps", "emdiffuse-n")] and not list(startup_notices(asked))
 
 
 def test_whatever_is_listed_is_made_or_named():
@@ -75,10 +75,10 @@ def test_whatever_is_listed_is_made_or_named():
     keys = {"models": GAPS | OWN, "restorations": [{"dataset": "a", "model": "gaps", "decide": False}]}
     old = project(others=others, **keys)
     assert old.models_to_make() == ["gaps"]
-    assert [notice.split(": ")[1].split(".")[0] for notice in notices(old)] == ["b", "scans", "own"]
+    assert [notice.split(": ")[1].split(".")[0] for notice in startup_notices(old)] == ["b", "scans", "own"]
     new = project(others=others, decide=True, **keys)
     assert "own" in new.models_to_make() and [item.dataset for item in new.restorations] == ["a", "b"]
-    assert [notice.split(": ")[1].split(".")[0] for notice in notices(new)] == ["scans"]
+    assert [notice.split(": ")[1].split(".")[0] for notice in startup_notices(new)] == ["scans"]
 
 
 def test_entry_with_the_name_of_a_shipped_model_is_the_default_unless_it_is_trained():
@@ -90,7 +90,7 @@ def test_entry_with_the_name_of_a_shipped_model_is_the_default_unless_it_is_trai
 
 def test_key_without_effect_is_named():
     config = project({"voxel_size": CUBES}, restorations=[{"dataset": "a", "sampler": {"even": True}}])
-    assert list(notices(config)) == [
+    assert list(startup_notices(config)) == [
         "`even` has no effect on a, because emdiffuse-n fills no gaps between slices; vemdiffuse does."
     ]
 
@@ -120,7 +120,7 @@ def test_impossible_request_names_its_key(restoration, key):
 def test_sheet_takes_the_voxel_size_in_one_cell(cell, tmp_path):
     sheet = tmp_path / "sheet.tsv"
     sheet.write_text(f"name\tsource\tinstrument\tvoxel size\ncell\tcell.mrc\tfib-sem\t{cell}\n")
-    config = complete(validate({"sheet": str(sheet)}, require_raw=False))
+    config = complete_config(validate({"sheet": str(sheet)}, require_raw=False))
     assert config.voxel_size("cell") == (20, 5, 5) and config.restorations[0].model == "vemdiffuse"
 
 

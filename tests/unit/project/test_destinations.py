@@ -8,7 +8,7 @@ from slurm_answers import answer
 from snakemake_executor_plugin_slurm.submit_string import get_submit_command
 from snakemake_executor_plugin_slurm.utils import set_gres_string
 
-from emdiffuse.project.running.cluster.destinations import Destinations
+from emdiffuse.project.running.cluster.destinations import JobDestinations
 from emdiffuse.runtime.errors import ConfigError
 
 PARTITIONS = "cpu*|1:00:00|(null)|8|8000\ngpu|4:00:00|gpu:2|8|8000\nspare|2:00:00|gpu:2|8|8000"
@@ -60,7 +60,7 @@ def site(monkeypatch):
         invocation.limits = limits or {}
         invocation.set_resources = {}
         invocation.profile_files = []
-        return Destinations(
+        return JobDestinations(
             SimpleNamespace(invocation=invocation, rules=["plan", "restore"], name_of=str)
         ), calls
 
@@ -68,7 +68,7 @@ def site(monkeypatch):
 
 
 def partitions(destinations):
-    return [destinations.chosen(rule).get("slurm_partition") for rule in ("plan", "restore")]
+    return [destinations.chosen_resources(rule).get("slurm_partition") for rule in ("plan", "restore")]
 
 
 @pytest.mark.parametrize(

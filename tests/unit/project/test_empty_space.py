@@ -11,10 +11,10 @@ from restoring import plan_in_small_shards, settings, shard_files
 
 from emdiffuse.config import Config
 from emdiffuse.config.shipped import model_folder
-from emdiffuse.project.estimation.costs import Size
+from emdiffuse.project.estimation.costs import WorkSize
 from emdiffuse.project.estimation.estimate import estimate
 from emdiffuse.project.estimation.workload import Workload
-from emdiffuse.project.running.status.progress import stages_of
+from emdiffuse.project.running.status.progress import read_stages
 from emdiffuse.restoration.planning.plan import read_plan
 from emdiffuse.restoration.running.worker import restore
 
@@ -51,7 +51,7 @@ def test_estimate_counts_the_tiles_with_tissue(values, case):
 
 
 def test_requested_time_leaves_out_skipped_tiles():
-    workload = Workload({}, {"a/m": Size(network=1e5)}, {})
+    workload = Workload({}, {"a/m": WorkSize(network=1e5)}, {})
     seconds = workload.seconds("restore", {"dataset": "a", "model": "m"}, skipped=0.9)
     assert seconds == pytest.approx(1e4, rel=0.01)
 
@@ -66,5 +66,5 @@ def test_progress_does_not_count_blank_shards(values, tmp_path):
     for path in shard_files(plan):
         if int(path.name) < 3:
             path.unlink()
-    (stage,) = stages_of(tmp_path, tmp_path / "results")
+    (stage,) = read_stages(tmp_path, tmp_path / "results")
     assert stage.stage == "restore" and stage.percent < 1

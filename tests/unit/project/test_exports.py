@@ -16,7 +16,7 @@ from typer.testing import CliRunner
 import emdiffuse
 from emdiffuse.cli import app
 from emdiffuse.config import Restoration, layout, validate
-from emdiffuse.project.completion import complete
+from emdiffuse.project.completion import complete_config
 from emdiffuse.project.exports import export_result, reason_to_export, unit_notice
 from emdiffuse.runtime.errors import ConfigError, OutputError
 from emdiffuse.writers import tiff
@@ -39,7 +39,7 @@ def project(finished, tmp_path, monkeypatch):
 
 @pytest.mark.parametrize("format", get_args(layout.ExportFormat))
 def test_export_has_the_voxels_and_is_replaced_in_a_moved_project(format, project, tmp_path):
-    out = layout.exported(layout.RESULTS, "liver 1.2", format)
+    out = layout.exported_path(layout.RESULTS, "liver 1.2", format)
     job = (RESTORED, out, format, Path("done"))
     export_result(*job)
     Path.cwd().rename(tmp_path / "moved")
@@ -62,12 +62,12 @@ def test_two_results_cannot_share_a_file(project):
     values = direct_project.settings() | {"export": "tiff", "decide": True}
     values["datasets"]["a-m"] = values["datasets"]["a"]
     with pytest.raises(ConfigError, match="two results would be called 'a-m'"):
-        complete(validate(values))
+        complete_config(validate(values))
 
 
 @pytest.mark.parametrize("format", ["tiff", "tiff-slices"])
 def test_project_says_if_its_tiff_has_the_old_unit(project, monkeypatch, format):
-    def in_nanometers(*arguments, imagej=tiff._imagej):
+    def in_nanometers(*arguments, imagej=tiff._imagej_options):
         options = imagej(*arguments)
         options["metadata"] |= {"unit": "nm", "spacing": 10.0}
         return options
@@ -75,10 +75,10 @@ def test_project_says_if_its_tiff_has_the_old_unit(project, monkeypatch, format)
     dataset, label = RESTORED.parts[-3:-1]
     item = Restoration(dataset=dataset, model=label)
     config = SimpleNamespace(export=format, restorations=[item])
-    out = layout.exported(layout.RESULTS, item.file_name, format)
+    out = layout.exported_path(layout.RESULTS, item.file_name, format)
     assert unit_notice(config, layout.RESULTS) is None
     with monkeypatch.context() as earlier_version:
-        earlier_version.setattr(tiff, "_imagej", in_nanometers)
+        earlier_version.setattr(tiff, "_imagej_options", in_nanometers)
         export_result(RESTORED, out, format, Path("done"))
     assert all(text in unit_notice(config, layout.RESULTS) for text in (str(out), "--forcerun export_result"))
 

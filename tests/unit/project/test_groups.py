@@ -5,9 +5,9 @@ from graphlib import TopologicalSorter
 
 import pytest
 
-from emdiffuse.project.estimation.costs import Size
+from emdiffuse.project.estimation.costs import WorkSize
 from emdiffuse.project.estimation.workload import Workload
-from emdiffuse.project.running.cluster.groups import MAX_JOBS, ShortJob, form_groups
+from emdiffuse.project.running.cluster.groups import MAX_JOBS_PER_GROUP, ShortJob, form_groups
 
 
 @pytest.mark.parametrize("seed", range(20))
@@ -31,7 +31,7 @@ def test_thousand_rows_need_tens_of_groups():
     short = {job: ShortJob(str(job // 6), "gpu" if job % 6 == 3 else "cpu", 6) for job in needs}
     needs[6000], short[6000] = list(range(5, 6000, 6)), ShortJob(None, "cpu", 6)  # the report
     groups = form_groups(needs, short, 3600)
-    assert len(groups) == 60 and sum(map(len, groups)) == 6000 and max(map(len, groups)) <= MAX_JOBS
+    assert len(groups) == 60 and sum(map(len, groups)) == 6000 and max(map(len, groups)) <= MAX_JOBS_PER_GROUP
     rows = {frozenset(job // 6 for job in group) for group in groups}
     assert sum(map(len, rows)) == 1000, "all stages divide the rows alike, so a failure stays in its part"
 
@@ -55,6 +55,9 @@ def test_long_job_holds_up_only_what_needs_it():
     ],
 )
 def test_workers_follow_from_the_size_of_the_work(seconds, percent_of_all_voxels, on_cluster, workers):
-    sizes = {"0/m": Size(network=seconds, restored=percent_of_all_voxels), "": Size(items=4, restored=100)}
+    sizes = {
+        "0/m": WorkSize(network=seconds, restored=percent_of_all_voxels),
+        "": WorkSize(items=4, restored=100),
+    }
     work = Workload({}, sizes, {"restore": 8}, on_cluster=on_cluster)
     assert work.workers("restore", {"dataset": "0", "model": "m"}) == workers

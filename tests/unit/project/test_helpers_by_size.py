@@ -4,7 +4,7 @@ import pytest
 
 from emdiffuse.config import Dataset
 from emdiffuse.evaluation import blocks
-from emdiffuse.project.estimation.costs import SAMPLED_VOXELS, Size
+from emdiffuse.project.estimation.costs import SAMPLED_VOXELS, WorkSize
 from emdiffuse.project.estimation.workload import Workload, requested_minutes
 
 MOVED = {"alignment": {"method": "elastic"}}
@@ -12,7 +12,7 @@ MOVED = {"alignment": {"method": "elastic"}}
 
 def workload(settings, voxels, slices=0, scatter=1):
     dataset = Dataset.model_validate({"source": "a.tif", **settings})
-    return Workload({"a": dataset}, {"a": Size(slices, voxels)}, {"convert": scatter, "align": scatter})
+    return Workload({"a": dataset}, {"a": WorkSize(slices, voxels)}, {"convert": scatter, "align": scatter})
 
 
 def stack(settings, slices):
@@ -44,14 +44,16 @@ def test_only_long_jobs_get_a_second_thread():
 
 @pytest.mark.parametrize("rule", ["calibrate", "baselines", "evaluate"])
 def test_time_of_an_evaluation_is_that_of_its_sample(rule):
-    assert blocks.BLOCKS * blocks.DEPTH * blocks.TILE**2 == SAMPLED_VOXELS
-    work = Workload({}, {"a/sample": Size(restored=SAMPLED_VOXELS), "a/huge": Size(restored=10**13)}, {})
+    assert blocks.MAX_BLOCKS * blocks.MAX_BLOCK_DEPTH * blocks.MAX_BLOCK_SIDE**2 == SAMPLED_VOXELS
+    work = Workload(
+        {}, {"a/sample": WorkSize(restored=SAMPLED_VOXELS), "a/huge": WorkSize(restored=10**13)}, {}
+    )
     assert 11 < minutes(work, rule, model="sample") == minutes(work, rule, model="huge") < 90
 
 
 def test_plan_and_pyramid_request_more_time_for_more_work():
     voxels = {"a/small": 10**9, "a/huge": 10**13, "a/old": 10**11}
-    sizes = {name: Size(0, count // 10, count) for name, count in voxels.items()}
+    sizes = {name: WorkSize(0, count // 10, count) for name, count in voxels.items()}
     work = Workload({}, sizes, {}, unmeasured=["a/old"])
     for rule in ("plan", "pyramid"):
         assert minutes(work, rule, model="small") == 11 and minutes(work, rule, model="huge") > 120
@@ -59,7 +61,7 @@ def test_plan_and_pyramid_request_more_time_for_more_work():
 
 
 def test_gpu_job_requests_less_time_with_more_cores():
-    sizes = {"a/m": Size(0, 10**11, 5 * 10**11)}
+    sizes = {"a/m": WorkSize(0, 10**11, 5 * 10**11)}
     one, eight = (minutes(Workload({}, sizes, {}, cores), "restore", model="m") for cores in (1, 8))
     assert one > 5 * eight
 
@@ -84,7 +86,7 @@ def test_job_without_helpers_requests_the_time_of_all_work():
 
 
 def restoration(voxels, stitch=0, **fields):
-    sizes = {"a/m": Size(0, voxels // 5, voxels), "": Size(1, restored=voxels)}
+    sizes = {"a/m": WorkSize(0, voxels // 5, voxels), "": WorkSize(1, restored=voxels)}
     return Workload({}, sizes, {"stitch": stitch}, **fields)
 
 

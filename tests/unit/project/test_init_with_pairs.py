@@ -7,12 +7,12 @@ import pytest
 import tifffile
 from scipy.ndimage import gaussian_filter
 
-from emdiffuse.acquisition.pairs.layouts import find_pairs, pairs_of
-from emdiffuse.acquisition.pairs.purpose import pairs_in
-from emdiffuse.acquisition.pairs.words import kept_for_testing
+from emdiffuse.acquisition.pairs.layouts import dataset_pairs, find_pairs
+from emdiffuse.acquisition.pairs.purpose import find_training_pairs
+from emdiffuse.acquisition.pairs.words import find_test_names
 from emdiffuse.config import read_config
 from emdiffuse.config.instruments import Instrument
-from emdiffuse.imaging.matching import resized
+from emdiffuse.imaging.matching import rescale_image
 from emdiffuse.project.creation.initialise import InitOptions, initialise
 from emdiffuse.project.creation.proposal import GivenModel
 from emdiffuse.runtime import machine
@@ -21,7 +21,7 @@ from emdiffuse.runtime.errors import DataError
 
 @pytest.fixture(autouse=True)
 def folder(tmp_path, monkeypatch):
-    monkeypatch.setattr(machine, "gpus", list)
+    monkeypatch.setattr(machine, "gpu_names", list)
     monkeypatch.chdir(tmp_path)
 
 
@@ -38,7 +38,7 @@ def save(name, image, noise=0):
 
 def save_pairs(form, numbers=range(3), zoom=1):
     for number in numbers:
-        save(form.format(role="noisy", n=number), resized(field(number, 96 * zoom), 1 / zoom), 10)
+        save(form.format(role="noisy", n=number), rescale_image(field(number, 96 * zoom), 1 / zoom), 10)
         save(form.format(role="clean", n=number), field(number, 96 * zoom), 1)
 
 
@@ -54,7 +54,7 @@ def project(*raw, **options):
 
 
 def files_of(config, *datasets):
-    return {file for name in datasets for file in pairs_of(config.datasets[name]).files()}
+    return {file for name in datasets for file in dataset_pairs(config.datasets[name]).files()}
 
 
 @pytest.mark.parametrize(
@@ -87,7 +87,7 @@ def test_configuration_may_still_pair_two_detectors():
 @pytest.mark.parametrize(("names", "doubted"), [(("fast", "slow"), False), (("upper", "lower"), True)])
 def test_slices_that_were_scanned_twice_are_doubted_only_without_telling_names(names, doubted, caplog):
     save_detectors("run/{role}/slice_{z}.tif", names)
-    assert pairs_in(Path("run")).roles == names
+    assert find_training_pairs(Path("run")).roles == names
     assert ("two detectors" in caplog.text) == doubted
 
 
@@ -96,7 +96,7 @@ def test_pairs_of_each_detector_are_found():
         for number in range(2):
             save(f"run/{detector}/fast/{number}.tif", field(number), 20 if detector == "BSE" else 10)
             save(f"run/{detector}/slow/{number}.tif", field(number), 4 if detector == "BSE" else 2)
-    assert pairs_in(Path("run")).roles == ("fast", "slow")
+    assert find_training_pairs(Path("run")).roles == ("fast", "slow")
 
 
 @pytest.mark.parametrize(
@@ -121,10 +121,10 @@ def _files_with(word):
 
 
 def test_only_telling_names_are_kept_for_testing():
-    assert kept_for_testing(["a/1", "TestSet/1", "a/val/2"]) == {"TestSet/1": "TestSet", "a/val/2": "a/val"}
-    assert not kept_for_testing(["testis/1", "liver/dose_test_1", "contest/1"])
-    assert not kept_for_testing(["train_val/1", "train/1"])
-    assert not kept_for_testing(["test/1", "test/2"])
+    assert find_test_names(["a/1", "TestSet/1", "a/val/2"]) == {"TestSet/1": "TestSet", "a/val/2": "a/val"}
+    assert not find_test_names(["testis/1", "liver/dose_test_1", "contest/1"])
+    assert not find_test_names(["train_val/1", "train/1"])
+    assert not find_test_names(["test/1", "test/2"])
 
 
 @pytest.mark.slow
@@ -187,7 +187,7 @@ def test_each_kind_of_pairs_trains_its_own_model(raw):
 def test_series_with_two_magnifications_trains_two_models():
     for number in range(2):
         wide = field(number, 192)
-        save(f"data/{number}/Brain__2w_01.tif", resized(wide, 0.5), 3)
+        save(f"data/{number}/Brain__2w_01.tif", rescale_image(wide, 0.5), 3)
         save(f"data/{number}/Brain__4w_04.tif", wide[48:144, 48:144], 10)
         save(f"data/{number}/Brain__4w_09.tif", wide[48:144, 48:144], 1)
     config = project("data")

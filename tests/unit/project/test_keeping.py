@@ -35,19 +35,19 @@ from restoring import cut, flip
 
 from emdiffuse.cli import stages
 from emdiffuse.config import Config, layout
-from emdiffuse.evaluation.report.excerpts import keep_metadata
-from emdiffuse.project.completion import complete
+from emdiffuse.evaluation.report.excerpts import copy_store_metadata
+from emdiffuse.project.completion import complete_config
 from emdiffuse.project.running.data import losses, raw_inputs
-from emdiffuse.project.running.data.cleaning import TRASH, Cleaning
-from emdiffuse.project.running.data.remaking import Remaking, obstacle_to_repair
+from emdiffuse.project.running.data.cleaning import TRASH_PREFIX, StoreCleaner
+from emdiffuse.project.running.data.remaking import StoreDependencies, obstacle_to_repair
 from emdiffuse.project.running.forcing import discard_forced, require_remakable
-from emdiffuse.project.running.staleness import Staleness
+from emdiffuse.project.running.staleness import StalenessChecker
 from emdiffuse.project.running.status.jobs import Job
 from emdiffuse.registration.stacks.saved_transforms import SavedTransforms
 from emdiffuse.runtime.errors import DataError, OutputError, StoreError
 from emdiffuse.stores.array import Array
-from emdiffuse.stores.provenance import read_link
-from emdiffuse.stores.transforms import Transforms
+from emdiffuse.stores.provenance import read_provenance
+from emdiffuse.stores.transforms import SliceTransforms
 from emdiffuse.stores.volume import open_volume
 from emdiffuse.writers.footprints import Footprint
 
@@ -77,11 +77,11 @@ def rename_all():
 
 
 def kept(config=None):
-    return {store.path: store.kept for store in Cleaning(config or configured(), Path()).stores()}
+    return {store.path: store.kept for store in StoreCleaner(config or configured(), Path()).stores()}
 
 
 def reason_to_convert(**keys):
-    staleness = Staleness(configured(**keys), Path(), print)
+    staleness = StalenessChecker(configured(**keys), Path(), print)
     return staleness.reason("acquire", {"dataset": "a"}, [ACQUIRED / "zarr.json"])
 
 
@@ -109,7 +109,7 @@ LOSSES = {
 def test_results_stay_finished_if_another_input_is_archived_with_the_raw_data(rule, wildcards, keys):
     messages = []
     job = (rule, {"dataset": "a", **wildcards}, [RESTORED])
-    staleness = Staleness(configured(**keys), Path(), messages.append)
+    staleness = StalenessChecker(configured(**keys), Path(), messages.append)
     assert staleness.reason(*job), "a misspelt path must not go unnoticed"
     shutil.rmtree("stack")
     assert staleness.reason(*job) is None and "'gone." in messages[0]
@@ -248,7 +248,7 @@ def test_loss_is_noticed_without_the_converted_store(deleted):
     assert raw().loss is None
     purge(3)
     assert "03.tif is gone" in raw().refusal
-    raw().put_back()
+    raw().restore_metadata()
     assert ACQUIRED.exists() == (deleted == "metadata")
     assert raw().can_continue() == (ACQUIRED / "zarr.json").exists() == (deleted == "metadata")
 
@@ -303,7 +303,7 @@ def test_data_that_were_never_converted_are_not_lost():
 
 
 def test_outdated_copy_of_the_metadata_is_passed_over():
-    keep_metadata(configured(), layout.RESULTS)
+    copy_store_metadata(configured(), layout.RESULTS)
     save(9)
     run()
     shutil.rmtree(ACQUIRED)
@@ -423,24 +423,24 @@ def test_each_reason_keeps_a_store(reason):
 def test_store_that_is_or_contains_raw_data_or_a_mask_is_kept(key, inside):
     values = settings()
     values["datasets"]["b"] = values["datasets"]["a"] | {key: str(REGISTERED / inside)}
-    reasons = kept(complete(Config.model_validate(values)))
+    reasons = kept(complete_config(Config.model_validate(values)))
     assert reasons == {ACQUIRED: None, REGISTERED: "the configuration names it as raw data or as a mask"}
 
 
 def test_stores_of_other_settings_other_datasets_and_unfinished_models_are_kept():
     values = settings()
     values["restorations"][0]["sampler"] = {"even": True}
-    assert kept(complete(Config.model_validate(values)))[ACQUIRED] == "a/m is not finished"
+    assert kept(complete_config(Config.model_validate(values)))[ACQUIRED] == "a/m is not finished"
     values = settings()
     values["models"]["own"] = {"task": "vemdiffuse-a", "datasets": ["a"], "factor": 2}
     patches = layout.patches(layout.RESULTS, "own")
-    other = layout.acquired(layout.RESULTS, "b")
-    trash = other.with_name(f"{TRASH}1")
+    other = layout.acquired_store(layout.RESULTS, "b")
+    trash = other.with_name(f"{TRASH_PREFIX}1")
     for folder in (patches, other, trash):
         folder.mkdir(parents=True)
     waiting = dict.fromkeys((ACQUIRED, REGISTERED, patches), "the model own is not finished")
     expected = {**waiting, other: "it is not part of the configuration", trash: None}
-    assert kept(complete(Config.model_validate(values))) == expected
+    assert kept(complete_config(Config.model_validate(values))) == expected
 
 
 @pytest.mark.parametrize("pending", ["check", "evaluation"])
@@ -451,7 +451,7 @@ def test_stores_are_kept_for_a_pending_check_or_evaluation(pending):
     else:
         values["datasets"]["b"] = {"source": "b.tif", "voxel_size": {"z": 10, "y": 10, "x": 10}}
         values["restorations"][0]["truth"] = "b"
-    assert kept(complete(Config.model_validate(values)))[REGISTERED] == "a/m is not finished"
+    assert kept(complete_config(Config.model_validate(values)))[REGISTERED] == "a/m is not finished"
 
 
 def test_registered_store_is_kept_if_the_converted_one_lacks_a_later_slab():
@@ -484,10 +484,14 @@ def test_each_store_needs_all_that_it_is_made_from():
     values = settings(tissue_mask="mask.tif", **moved_by(1))
     values["datasets"]["thin"] = {"keep_every": {"dataset": "a", "factor": 2}}
     values["models"]["own"] = {"task": "vemdiffuse-a", "datasets": ["a"], "factor": 2}
-    stores = (REGISTERED, layout.acquired(layout.RESULTS, "thin"), layout.patches(layout.RESULTS, "own"))
+    stores = (
+        REGISTERED,
+        layout.acquired_store(layout.RESULTS, "thin"),
+        layout.patches(layout.RESULTS, "own"),
+    )
 
     def obstacles():
-        return list(map(Remaking(Config.model_validate(values), Path()).obstacle, stores))
+        return list(map(StoreDependencies(Config.model_validate(values), Path()).obstacle, stores))
 
     assert obstacles() == [None, None, "mask.tif is gone"]
     Path("moves.json").rename("mask.tif")
@@ -504,7 +508,7 @@ def test_copy_of_a_url_is_kept_once_that_cannot_be_read(monkeypatch):
 
 
 def test_files_that_vanish_while_clean_asks_stop_it():
-    cleaning = Cleaning(configured(), Path())
+    cleaning = StoreCleaner(configured(), Path())
     stores = [store.path for store in cleaning.stores()]
     purge(3)
     with pytest.raises(StoreError, match="nothing was deleted"):
@@ -573,7 +577,7 @@ def test_remedy_of_the_changelog_brings_a_corrected_conversion_into_the_result(r
 @pytest.mark.parametrize("has_labels", [False, True])
 def test_forced_alignment_keeps_the_transforms_under_labels(has_labels):
     saved = SavedTransforms(QUALITY)
-    saved.write(Transforms.still(6, (32, 32)), read_link(QUALITY), "")
+    saved.write(SliceTransforms.unmoved(6, (32, 32)), read_provenance(QUALITY), "")
     record(REGISTERED, slices_moved={"largest": 3})
     assert kept()[REGISTERED] is None
     if has_labels:
@@ -623,9 +627,9 @@ def test_labels_stop_a_new_alignment():
 def test_result_follows_an_alignment_that_changes_under_the_same_hash():
     keys = moved_by(3)
     run(**keys)
-    transforms = Transforms.still(6, (32, 32))
+    transforms = SliceTransforms.unmoved(6, (32, 32))
     transforms.matrices[:, 0, 2] = 6
-    SavedTransforms(QUALITY).write(transforms, read_link(QUALITY), "")
+    SavedTransforms(QUALITY).write(transforms, read_provenance(QUALITY), "")
     shutil.rmtree(REGISTERED)
     run(**keys)
     np.testing.assert_array_equal(measured_slices()[0, :, :20], scan(3)[:, 6:26])

@@ -9,7 +9,7 @@ import tifffile
 import typer
 from typer.testing import CliRunner
 
-from emdiffuse.acquisition.conversion.provenance import conversion_link
+from emdiffuse.acquisition.conversion.provenance import conversion_provenance
 from emdiffuse.acquisition.conversion.sizes import agreed_voxel_size
 from emdiffuse.acquisition.frames.sources import open_dataset
 from emdiffuse.cli import app
@@ -17,10 +17,10 @@ from emdiffuse.cli.groups import with_options
 from emdiffuse.cli.options import enhancement_options
 from emdiffuse.config import read_config, validate
 from emdiffuse.enhance.inputs import OpenedInput
-from emdiffuse.project.completion import complete
+from emdiffuse.project.completion import complete_config
 from emdiffuse.readers import open_source
 from emdiffuse.runtime.errors import EmdiffuseError
-from emdiffuse.stores.provenance import read_link
+from emdiffuse.stores.provenance import read_provenance
 
 THICK = (40, 10, 10)
 SBF = {"instrument": "sbf-sem", "voxel_size": "40,10,10"}
@@ -120,7 +120,7 @@ def by_enhance(source, keys):
 
 
 def of_project(config):
-    (dataset,) = complete(config).datasets.values()
+    (dataset,) = complete_config(config).datasets.values()
     source = open_dataset(dataset)
     given = dataset.voxel_size and dataset.voxel_size.nanometers
     return source, agreed_voxel_size(source, given, images=dataset.images), dataset.images
@@ -164,7 +164,7 @@ def test_image_where_a_volume_is_needed_does_not_refuse_the_other_datasets():
         "b": {"source": "scan.tif", "repair": True},
         "c": {"source": "scan.tif"},
     }
-    project = complete(
+    project = complete_config(
         validate({"datasets": datasets, "restorations": [{"dataset": "a", "model": "linear"}]})
     )
     assert [dataset.images for dataset in project.datasets.values()] == [False, False, True]
@@ -212,13 +212,13 @@ def test_options_of_init_reach_each_row_of_its_sheet():
 )
 def test_conversion_stays_finished_without_its_source_and_exports_only_known_sizes(entry, size):
     def dataset():
-        return complete(validate({"datasets": {"a": entry}})).datasets["a"]
+        return complete_config(validate({"datasets": {"a": entry}})).datasets["a"]
 
     store = "results/acquired/a.ome.zarr"
     run("acquire", "--settings", dataset().for_conversion(), "a", store)
     Path(entry["source"]).unlink()
-    recorded = read_link(Path(store))
-    assert conversion_link(dataset(), recorded) == recorded
+    recorded = read_provenance(Path(store))
+    assert conversion_provenance(dataset(), recorded) == recorded
     run("export", store, "given.tif")
     assert open_source("given.tif").voxel_size == size
     with tifffile.TiffFile("given.tif") as file:

@@ -14,13 +14,13 @@ from slurm_answers import answer
 from typer.testing import CliRunner
 
 from emdiffuse.cli import app
-from emdiffuse.project.running.configuration import Origin
+from emdiffuse.project.running.configuration import ConfigOrigin
 from emdiffuse.project.running.folder import hold_lock
 from emdiffuse.project.running.status.jobs import Job, JobRecord
-from emdiffuse.project.running.status.progress import stages_of
+from emdiffuse.project.running.status.progress import read_stages
 from emdiffuse.restoration.planning.plan import read_plan
 from emdiffuse.restoration.running.worker import restore
-from emdiffuse.runtime.status import TRAINING_STATUS, Status, status_file
+from emdiffuse.runtime.status import TRAINING_STATUS_FILE, Status, status_file
 
 
 def progress(*options):
@@ -49,7 +49,7 @@ def test_progress_shows_each_state_with_its_reason(monkeypatch):
     }
     jobs["b"].group, jobs["b"].comment = "short-1", "rule_short-1_"
     record = JobRecord(Path())
-    record.begin(Origin([], {}))
+    record.begin(ConfigOrigin([], {}))
     record.add(jobs.values())
     record.update([jobs[name] for name in "abcd"], state="submitted", since=record.now())
     record.update([jobs["e"]], state="failed", reason="e.tif is truncated")
@@ -71,7 +71,7 @@ def test_progress_shows_each_state_with_its_reason(monkeypatch):
 
 def test_progress_works_before_during_and_after_a_training():
     assert "Stages: none has begun" in progress()
-    status = Path("experiments/gaps/run", TRAINING_STATUS)
+    status = Path("experiments/gaps/run", TRAINING_STATUS_FILE)
     status.parent.mkdir(parents=True)
     Status("training", 0.1, 240).write(status)
     assert progress().startswith("gaps: train running, 10 %, 4 min left")
@@ -85,7 +85,7 @@ def test_progress_works_before_during_and_after_a_training():
 @pytest.mark.slow
 def test_progress_follows_a_restoration_outside_the_workflow(dataset, small_model, tmp_path):
     def state():
-        (stage,) = stages_of(tmp_path, tmp_path / "results")
+        (stage,) = read_stages(tmp_path, tmp_path / "results")
         return stage
 
     folder, now = tmp_path / "results/restored/a/m", time.time()

@@ -16,7 +16,7 @@ def project(tmp_path, specimen, monkeypatch):
     tifffile.imwrite(tmp_path / "block.tif", np.asarray(specimen[:18:3]))
 
     def write(listed, usable):
-        monkeypatch.setattr(machine, "gpus", lambda: ["Quadro P4000"] * listed)
+        monkeypatch.setattr(machine, "gpu_names", lambda: ["Quadro P4000"] * listed)
         monkeypatch.setattr(devices, "usable_gpus", lambda: list(range(usable)))
         folder = tmp_path / f"{usable}-of-{listed}"
         initialise(folder, InitOptions((str(tmp_path / "block.tif"),), ((30, 10, 10),), train=True))

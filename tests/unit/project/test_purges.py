@@ -11,12 +11,12 @@ from restoring import cut, flip
 
 from emdiffuse.config import Tiling, layout
 from emdiffuse.project.exports import export_result, reason_to_export
-from emdiffuse.project.rules import Incomplete
+from emdiffuse.project.rules import IncompleteStoreReason
 from emdiffuse.project.running.forcing import require_remakable
-from emdiffuse.project.running.staleness import Staleness
+from emdiffuse.project.running.staleness import StalenessChecker
 from emdiffuse.project.running.status.jobs import Job
 from emdiffuse.restoration.planning.planner import make_plan
-from emdiffuse.runtime.errors import DamagedError, DataError, StoreError
+from emdiffuse.runtime.errors import DamagedChunkError, DataError, StoreError
 from emdiffuse.runtime.files.manifest import Manifest
 from emdiffuse.stores.array import Array
 
@@ -40,7 +40,7 @@ def project(finished, tmp_path, monkeypatch):
 
 
 def reasons() -> dict:
-    staleness = Staleness(direct_project.configured(), Path(), print)
+    staleness = StalenessChecker(direct_project.configured(), Path(), print)
     found = {rule: staleness.reason(rule, names, [Path()]) for rule, names in NAMES.items()}
     return {rule: reason for rule, reason in found.items() if reason}
 
@@ -86,7 +86,7 @@ def test_intermediate_stores_are_made_again_without_changing_the_result():
     for store in (ACQUIRED, REGISTERED):
         (store / FIRST_SHARD).unlink()
     assert {rule: type(reason) for rule, reason in reasons().items()} == dict.fromkeys(
-        ("acquire", "register"), Incomplete
+        ("acquire", "register"), IncompleteStoreReason
     )
     direct_project.run()
     assert not reasons()
@@ -138,7 +138,7 @@ def test_result_is_not_cleared_for_an_input_that_is_not_whole(harm):
     harm(REGISTERED / FIRST_SHARD)
     before = snapshot(RESTORED)
     item = direct_project.configured().restorations[0].but(tiling=Tiling(tile=128))
-    with pytest.raises(DamagedError):
+    with pytest.raises(DamagedChunkError):
         make_plan(REGISTERED, layout.model(Path(), "m"), item, layout.plan(layout.RESULTS, "a", "m"))
     assert snapshot(RESTORED) == before
 
@@ -157,7 +157,7 @@ def test_forcing_is_refused_if_the_inputs_cannot_become_whole(rule):
 
 @pytest.mark.parametrize("format", ["tiff", "mrc", "ome-zarr"])
 def test_export_that_is_the_last_copy_is_never_replaced(format):
-    out = layout.exported(layout.RESULTS, "a-m", format)
+    out = layout.exported_path(layout.RESULTS, "a-m", format)
     export_result(RESTORED, out, format, Path("done"))
     for store in (ACQUIRED, REGISTERED, RESTORED):
         shutil.rmtree(store)

@@ -15,7 +15,7 @@ def warnings(monkeypatch):
     said = []
     monkeypatch.setattr(reruns, "logger", SimpleNamespace(warning=said.append))
     monkeypatch.setattr(DAG, "reason", DAG.reason)  # so that it is restored
-    reruns._warn_of_followers.cache_clear()
+    reruns._warn_of_dependent_reruns.cache_clear()
     return said
 
 
@@ -27,8 +27,8 @@ def test_renamed_attribute_is_named_once_and_snakemake_decides(name, warnings, m
         updated.append(dag)
 
     monkeypatch.setattr(DAG, "update_needrun", update_needrun)
-    reruns.Reruns(None, judge=None)
-    graph = SimpleNamespace(**{known: () for known in reruns.GRAPH if known != name})
+    reruns.RerunPolicy(None, judge=None)
+    graph = SimpleNamespace(**{known: () for known in reruns.DAG_ATTRIBUTES if known != name})
     for _ in range(2):
         asyncio.run(DAG.update_needrun(graph))
     assert updated == [graph, graph]
@@ -37,5 +37,5 @@ def test_renamed_attribute_is_named_once_and_snakemake_decides(name, warnings, m
 
 def test_method_that_is_no_longer_a_coroutine_is_left_alone(warnings, monkeypatch):
     monkeypatch.setattr(DAG, "update_needrun", print)
-    reruns.Reruns(None, judge=None)
+    reruns.RerunPolicy(None, judge=None)
     assert DAG.update_needrun is print and len(warnings) == 1

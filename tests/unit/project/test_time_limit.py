@@ -12,7 +12,7 @@ from emdiffuse.project.running import events
 from emdiffuse.project.running.status.jobs import Job
 from emdiffuse.runtime.journal import partial_store
 from emdiffuse.runtime.slurm import commands
-from emdiffuse.writers import ACTIVITY
+from emdiffuse.writers import WRITING_ACTIVITY
 
 
 @pytest.mark.parametrize(
@@ -37,12 +37,12 @@ def test_job_is_requeued_a_minute_before_its_limit(limit, restarts, file, requeu
             f"JobId=7 Restarts={restarts} RunTime={minutes // 60}:{minutes % 60}:{seconds} TimeLimit={limit}"
         )
 
-    monkeypatch.setattr(commands, "insist", slurm)
+    monkeypatch.setattr(commands, "output_with_retries", slurm)
     monkeypatch.setattr(time, "sleep", pauses.append)
     (tmp_path / file).parent.mkdir(parents=True)
     (tmp_path / file).touch()
     job = Job("acquire", {"dataset": "a"}, [], "")
-    events.watch("7", lambda: events.has_new_files(job.work_folders(tmp_path), since=0))
+    events.watch_time_limit("7", lambda: events.has_new_files(job.work_folders(tmp_path), since=0))
     assert requeues == ([commands.parse_seconds(limit) - 60] if requeued else [])
 
 
@@ -71,8 +71,8 @@ def run_in(folder, **resources):
 def test_export_has_saved_work_once_it_has_recorded_a_band_of_its_own(tmp_path):
     run = run_in(tmp_path)
     own, other = (Job("export_result", {"dataset": name, "model": "m"}, [], "") for name in "ab")
-    out = layout.exported(run.results, run.config.restorations[0].file_name, "hdf5")
-    with partial_store(out, ACTIVITY, "key") as store:
+    out = layout.exported_path(run.results, run.config.restorations[0].file_name, "hdf5")
+    with partial_store(out, WRITING_ACTIVITY, "key") as store:
         (store.path / "output.h5").touch()
         assert not events.has_saved_work(run, own, since=0)
         store.journal.map("bands", list, 1, "writing", "part")
@@ -86,4 +86,4 @@ def test_export_has_saved_work_once_it_has_recorded_a_band_of_its_own(tmp_path):
     [("train", {}, math.inf), ("train", {"requeues": "3"}, 3), ("restore", {}, events.MAX_REQUEUES)],
 )
 def test_only_the_user_limits_the_requeues_of_a_training(tmp_path, rule, resources, limit):
-    assert events.most_requeues(run_in(tmp_path, **resources), [Job(rule, {}, [], "")]) == limit
+    assert events.requeue_limit(run_in(tmp_path, **resources), [Job(rule, {}, [], "")]) == limit

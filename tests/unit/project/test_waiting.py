@@ -62,15 +62,15 @@ def test_stuck_job_is_given_up_and_the_run_ends_after_the_others(
     queue = [f"2|{state}|main|{reason}|/run|rule_a", "3|RUNNING|main|None|/run|rule_b"]
     queue.append("4|PENDING|main|QOSMinGRES|/run|rule_a")  # of another run
     calls = answer(monkeypatch, {"squeue": "\n".join(queue)})
-    assert not watch.look() and not cancelled(calls), "one sighting may be a passing state"
+    assert not watch.check_queue() and not cancelled(calls), "one sighting may be a passing state"
     clock.now = 300
-    assert not watch.look() and cancelled(calls) == ["2"]
+    assert not watch.check_queue() and cancelled(calls) == ["2"]
     assert [job.state for job in jobs] == ["failed", "submitted"]
     assert jobs[0].cause_of_failure("CANCELLED") == jobs[0].reason
     answer(monkeypatch, {"squeue": SNAKEMAKE})
-    assert not watch.look(), "Snakemake has yet to notice the end of the other job"
+    assert not watch.check_queue(), "Snakemake has yet to notice the end of the other job"
     jobs[1].state = "done"
-    assert watch.look()
+    assert watch.check_queue()
 
 
 @pytest.mark.parametrize(
@@ -94,7 +94,7 @@ def test_reason_is_reported_at_once_and_must_last(
     for now, reason in reasons.items():
         clock.now = now
         answers["squeue"] = f"2|PENDING|main|{reason}|/run|rule_a"
-        watch.look()
+        watch.check_queue()
         assert f"({reasons[0]}); if this lasts" in clock.said[0]
     assert bool(cancelled(calls)) == is_cancelled
 
@@ -110,8 +110,8 @@ def test_reason_is_reported_at_once_and_must_last(
 )
 def test_snakemake_ends_if_its_own_job_uses_up_the_users_limit(watch, clock, monkeypatch, others, ends):
     calls = answer(monkeypatch, {"squeue": "\n".join([SNAKEMAKE, *others])})
-    watch.look()
+    watch.check_queue()
     assert not cancelled(calls)
     clock.now = 300
-    watch.look()
+    watch.check_queue()
     assert cancelled(calls) == (["1"] if ends else [])

@@ -11,7 +11,7 @@ from snakemake.profiles import ProfileConfigFileParser
 from snakemake.resources import Resources
 
 from emdiffuse.config import read_config
-from emdiffuse.project.creation.cluster import Cluster
+from emdiffuse.project.creation.cluster import ClusterSettings
 from emdiffuse.project.creation.initialise import InitOptions, initialise
 from emdiffuse.project.creation.proposal import GivenModel
 from emdiffuse.project.creation.write import local_profile, slurm_profile
@@ -28,7 +28,7 @@ def folder(tmp_path, monkeypatch):
     "text", ["012345", "1e3", "0x10", "all", "no", "2024-1", "a: b #c", "l\\1", "?x", "🔬"]
 )
 def test_snakemake_reads_an_account_as_it_was_typed(text, tmp_path):
-    (tmp_path / "profile.yaml").write_text(slurm_profile(Cluster(account=text)), encoding="utf-8")
+    (tmp_path / "profile.yaml").write_text(slurm_profile(ClusterSettings(account=text)), encoding="utf-8")
     with (tmp_path / "profile.yaml").open(encoding="utf-8") as file:
         options = ProfileConfigFileParser().parse(file)["default-resources"]
     account = Resources.parse(options, allow_expressions=True)["slurm_account"]
@@ -61,7 +61,7 @@ def test_numbered_images_of_different_fields_become_a_sheet(step, datasets, spec
 
 
 def test_profile_records_the_time_limits_of_the_partitions():
-    profile = yaml.safe_load(slurm_profile(Cluster("cpu", "gpu", minutes=30, gpu_minutes=240)))
+    profile = yaml.safe_load(slurm_profile(ClusterSettings("cpu", "gpu", minutes=30, gpu_minutes=240)))
     default, rules = profile["default-resources"], profile["set-resources"]
     assert (default["time_limit"], default["runtime"]) == (30, 30)
     assert (rules["restore"]["time_limit"], rules["train"]["time_limit"]) == (240, 240)
@@ -69,7 +69,7 @@ def test_profile_records_the_time_limits_of_the_partitions():
 
 def test_profiles_of_the_repository_are_those_that_init_writes():
     assert (ROOT / "profiles/local/profile.yaml").read_text() == local_profile(2, 0)
-    assert (ROOT / "profiles/slurm/profile.yaml").read_text() == slurm_profile(Cluster())
+    assert (ROOT / "profiles/slurm/profile.yaml").read_text() == slurm_profile(ClusterSettings())
 
 
 SINFO = """CLUSTER: hpc

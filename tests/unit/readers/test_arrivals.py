@@ -11,7 +11,7 @@ from PIL import Image
 
 from emdiffuse.config.reading import Reading
 from emdiffuse.readers import open_source
-from emdiffuse.readers.arrivals import LAST_COMPLETE, ending_at
+from emdiffuse.readers.arrivals import LAST_COMPLETE, stacks_ending_at
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.writers.export import export_volume
 
@@ -49,7 +49,7 @@ def test_incomplete_file_is_refused_with_advice_that_leaves_it_out(kind, share, 
         read(tmp_path)
     crop = re.search("`crop: (.*)`", str(refusal.value))[1]
     np.testing.assert_array_equal(read(tmp_path, crop=crop), STACK[:-1])
-    with ending_at(LAST_COMPLETE):
+    with stacks_ending_at(LAST_COMPLETE):
         np.testing.assert_array_equal(read(tmp_path), STACK[:-1])
 
 
@@ -61,7 +61,7 @@ def test_incomplete_part_of_a_stack_is_refused_or_waits(count, tmp_path):
     with pytest.raises(DataError, match=f"`crop: z=0:{len(complete)}` after moving any earlier output"):
         read(source)
     np.testing.assert_array_equal(read(source, crop={"z": (0, len(complete))}), complete)
-    with ending_at(LAST_COMPLETE):
+    with stacks_ending_at(LAST_COMPLETE):
         np.testing.assert_array_equal(read(source), complete)
 
 
@@ -70,7 +70,7 @@ def test_project_takes_the_files_before_the_first_incomplete_one(incomplete, tmp
     files = save(tmp_path)
     for number in incomplete:
         cut(files[number])
-    with ending_at(LAST_COMPLETE):
+    with stacks_ending_at(LAST_COMPLETE):
         np.testing.assert_array_equal(read(tmp_path), STACK[: incomplete[0]])
     assert f"{files[incomplete[0]]}: this file is incomplete" in caplog.text
 
@@ -81,12 +81,12 @@ def test_project_refuses_other_damage(count, damaged, is_old, tmp_path):
     cut(file)
     if is_old:
         os.utime(file, (0, 0))
-    with pytest.raises(DataError, match=file.name), ending_at(LAST_COMPLETE):
+    with pytest.raises(DataError, match=file.name), stacks_ending_at(LAST_COMPLETE):
         read(tmp_path)
 
 
 def test_files_after_the_given_last_one_are_ignored(tmp_path):
-    with ending_at(save(tmp_path)[4]):
+    with stacks_ending_at(save(tmp_path)[4]):
         np.testing.assert_array_equal(read(tmp_path), STACK[:5])
     assert open_source(tmp_path).shape == STACK.shape
 

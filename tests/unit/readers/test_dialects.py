@@ -28,10 +28,10 @@ from zarr.codecs.numcodecs import Delta
 from emdiffuse.config.reading import Crop, Reading
 from emdiffuse.readers import open_source
 from emdiffuse.readers.arrays import ArraySource
-from emdiffuse.readers.formats.amira import run_lengths
-from emdiffuse.readers.formats.n5 import SEED, unpacked
-from emdiffuse.readers.formats.webknossos import morton
-from emdiffuse.readers.resampled import SquarePixels
+from emdiffuse.readers.formats.amira import decode_run_lengths
+from emdiffuse.readers.formats.n5 import LZ4_CHECKSUM_SEED, decode_lz4_stream
+from emdiffuse.readers.formats.webknossos import morton_index
+from emdiffuse.readers.resampled import SquarePixelSource
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.writers import write
 from emdiffuse.writers.output_image import OutputImage
@@ -251,7 +251,7 @@ def test_hdf5_scales_and_xarray_coordinates_give_size_and_origin(tmp_path):
             dimension.attach_scale(file[f"axes/{axis}"])
     coordinates = {axis: (axis, places, {"units": "nm"}) for axis, places in sides.items()}
     array = ArraySource(xarray.DataArray(VOLUME, coordinates, list("zyx")))
-    for source in (read(tmp_path / "a.h5"), array, SquarePixels(array, (40, 8, 8))):
+    for source in (read(tmp_path / "a.h5"), array, SquarePixelSource(array, (40, 8, 8))):
         assert (source.voxel_size, source.translation) == (SIZE, pytest.approx((400, 400, 400)))
         assert (source.metadata == array.metadata) == (not source.files)
 
@@ -439,7 +439,7 @@ def test_amira_run_length_encoding_is_decoded(runs):
         bytes([128 + len(part)]) + part if literal else bytes([len(part), part[0]]) for literal, part in runs
     )
     expected = b"".join(part if literal else part[:1] * len(part) for literal, part in runs)
-    assert run_lengths(packed) == expected
+    assert decode_run_lengths(packed) == expected
 
 
 @settings(max_examples=50)
@@ -451,13 +451,13 @@ def test_java_lz4_blocks_are_decoded(parts, cut):
     framed = b""
     for plain, content in [*parts, (True, b"")]:
         packed = content if plain else imagecodecs.lz4_encode(content)
-        checksum = xxhash.xxh32_intdigest(content, SEED) & 0x0FFFFFFF if content else 0
+        checksum = xxhash.xxh32_intdigest(content, LZ4_CHECKSUM_SEED) & 0x0FFFFFFF if content else 0
         sizes = len(packed), len(content), checksum
         framed += struct.pack("<8sB3I", b"LZ4Block", 0x10 if plain else 0x20, *sizes) + packed
-    assert unpacked(framed) == b"".join(content for _, content in parts)
+    assert decode_lz4_stream(framed) == b"".join(content for _, content in parts)
     if cut:
         with pytest.raises((EOFError, struct.error)):
-            unpacked(framed[:-cut])
+            decode_lz4_stream(framed[:-cut])
 
 
 @settings(max_examples=50)
@@ -465,7 +465,7 @@ def test_java_lz4_blocks_are_decoded(parts, cut):
 def test_wkw_morton_order_is_decoded(place):
     z, y, x = place
     digits = "".join(f"{c}{b}{a}" for a, b, c in zip(f"{x:016b}", f"{y:016b}", f"{z:016b}", strict=True))
-    assert morton(place) == int(digits, 2)
+    assert morton_index(place) == int(digits, 2)
 
 
 def test_mirrored_fei_files_are_read_upright(tmp_path):

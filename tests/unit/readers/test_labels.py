@@ -10,7 +10,7 @@ from PIL import Image
 
 from emdiffuse.readers import labels as reader
 from emdiffuse.readers import open_source
-from emdiffuse.readers.labels import Nearest, open_labels, open_mask, stretched
+from emdiffuse.readers.labels import NearestNeighbourSource, open_labels, open_mask, resize_labels
 from emdiffuse.runtime.errors import DataError
 
 OBJECTS = np.zeros((5, 24, 32), np.uint8)
@@ -121,16 +121,18 @@ def test_mask_does_not_mark_nan():
 
 def test_stretched_labels_cover_the_same_region():
     fine = OBJECTS.repeat(3, 0).repeat(2, 1).repeat(4, 2)
-    np.testing.assert_array_equal(stretched(open_labels(OBJECTS), fine.shape).read(0, 15), fine)
-    np.testing.assert_array_equal(stretched(open_labels(fine), OBJECTS.shape).read(0, 5), OBJECTS)
+    np.testing.assert_array_equal(resize_labels(open_labels(OBJECTS), fine.shape).read(0, 15), fine)
+    np.testing.assert_array_equal(resize_labels(open_labels(fine), OBJECTS.shape).read(0, 5), OBJECTS)
 
 
 def test_nearest_reads_bounded_regions_and_is_zero_outside(monkeypatch):
     values = np.random.default_rng(0).integers(1, 99, (6, 20, 30))
     source, sizes = open_labels(values), []
     read = source.read
-    monkeypatch.setattr(reader, "MAX_READ", 200)
+    monkeypatch.setattr(reader, "MAX_READ_VOXELS", 200)
     monkeypatch.setattr(source, "read", lambda *box: sizes.append(read(*box).size) or read(*box))
-    view = Nearest(source, [np.arange(-1.0, 7), np.arange(0.0, 20, 3), np.arange(29.0, -1, -2)])
+    view = NearestNeighbourSource(
+        source, [np.arange(-1.0, 7), np.arange(0.0, 20, 3), np.arange(29.0, -1, -2)]
+    )
     np.testing.assert_array_equal(view.read(0, 8), np.pad(values[:, ::3, ::-2], [(1, 1), (0, 0), (0, 0)]))
     assert max(sizes) <= 200

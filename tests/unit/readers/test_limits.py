@@ -71,8 +71,8 @@ def test_huge_empty_store_is_refused_without_listing_its_chunks(tmp_path, store)
 
 @pytest.mark.parametrize("store", STORES)
 def test_huge_empty_store_is_not_searched_for_labels_to_its_end(tmp_path, store, monkeypatch):
-    monkeypatch.setattr("emdiffuse.readers.labels.MAX_SEARCHED", 2**22)
-    monkeypatch.setattr("emdiffuse.readers.chunked.MAX_QUERIED", 2**10)
+    monkeypatch.setattr("emdiffuse.readers.labels.MAX_SEARCHED_VOXELS", 2**22)
+    monkeypatch.setattr("emdiffuse.readers.chunked.MAX_QUERIED_CHUNKS", 2**10)
     with pytest.raises(DataError, match="`missing_chunks"):
         export_volume(STORES[store](tmp_path), tmp_path.with_suffix(".ome.zarr"))
 

@@ -57,8 +57,8 @@ def root(tmp_path_factory):
 
 @pytest.fixture(autouse=True)
 def no_account_and_no_waiting(monkeypatch):
-    monkeypatch.setattr(web, "RETRIES", 2)
-    monkeypatch.setattr(web, "BACKOFF", 0)
+    monkeypatch.setattr(web, "MAX_RETRIES", 2)
+    monkeypatch.setattr(web, "BACKOFF_SECONDS", 0)
     for name in [name for name in os.environ if name.startswith(("AWS_", "GOOGLE_"))]:
         monkeypatch.delenv(name)
 

@@ -5,23 +5,25 @@ import pytest
 
 from emdiffuse.config.reading import Reading
 from emdiffuse.readers import open_source
-from emdiffuse.readers.resampled import SquarePixels
-from emdiffuse.registration.stacks.aligned_source import Aligned
-from emdiffuse.stores.transforms import Transforms, matrix_of
+from emdiffuse.readers.resampled import SquarePixelSource
+from emdiffuse.registration.stacks.aligned_source import AlignedSource
+from emdiffuse.stores.transforms import SliceTransforms, rigid_matrix
 from emdiffuse.writers.views import resample_voxels
 
 SIZE = (150, 210)
 
 
 def aligned(source):
-    matrices = np.stack([matrix_of(SIZE, (0.3 * z, 1.7), 2.5 * z) for z in range(4)])
+    matrices = np.stack([rigid_matrix(SIZE, (0.3 * z, 1.7), 2.5 * z) for z in range(4)])
     bends = np.random.default_rng(0).normal(0, 1, (4, 2, 3, 3)).astype(np.float32)
-    return Aligned(source, Transforms(size=SIZE, matrices=matrices, bends=bends, order=(0, 1, 2, 3))).voxels
+    return AlignedSource(
+        source, SliceTransforms(size=SIZE, matrices=matrices, bends=bends, order=(0, 1, 2, 3))
+    ).voxels
 
 
 VIEWS = {
-    "square rows": lambda source: SquarePixels(source, (8, 7.3, 4)).voxels,
-    "square columns": lambda source: SquarePixels(source, (8, 4, 5.1)).voxels,
+    "square rows": lambda source: SquarePixelSource(source, (8, 7.3, 4)).voxels,
+    "square columns": lambda source: SquarePixelSource(source, (8, 4, 5.1)).voxels,
     "coarser": lambda source: resample_voxels(source.voxels, (1.6, 3.0, 9.7)),
     "finer": lambda source: resample_voxels(source.voxels, (0.3, 1.0, 0.8)),
     "aligned": aligned,

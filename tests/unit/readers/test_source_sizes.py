@@ -12,7 +12,7 @@ from emdiffuse.acquisition.acquire import acquire
 from emdiffuse.acquisition.image_pairs import acquire_pairs
 from emdiffuse.config.reading import Reading
 from emdiffuse.readers import open_source
-from emdiffuse.readers.resampled import SquarePixels
+from emdiffuse.readers.resampled import SquarePixelSource
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.stores.volume import open_volume
 
@@ -250,7 +250,7 @@ def test_non_square_pixels_are_resampled_on_request(tmp_path, longer, given):
     expected = waves(np.arange(75), fine) if longer == "y" else waves(np.arange(75), fine).T
     inner = (slice(3, -3), slice(3, -3))
     np.testing.assert_allclose(read[0][inner], expected[inner], atol=0.02)
-    squared = SquarePixels(open_source(str(tmp_path / "a.tif")), (50, *sides))
+    squared = SquarePixelSource(open_source(str(tmp_path / "a.tif")), (50, *sides))
     np.testing.assert_array_equal(squared.read(1, 2, slice(30, 41), slice(7, 9)), read[1:, 30:41, 7:9])
 
 

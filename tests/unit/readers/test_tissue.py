@@ -9,9 +9,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from emdiffuse.readers import tissue
-from emdiffuse.readers.tissue import tissue_links
+from emdiffuse.readers.tissue import tissue_provenances
 from emdiffuse.runtime.errors import DataError
-from emdiffuse.stores.placement import Placement, Step, VoxelGrid
+from emdiffuse.stores.placement import GridStep, Placement, VoxelGrid
 
 
 def read_tissue_mask(drawn, shape):
@@ -34,7 +34,7 @@ def test_no_marked_voxel_is_lost(shape, scale, depth, max_cells):
     drawn[-1, -1, -1] = True
     with mock.patch.multiple(tissue, PART=(2, 16, 16), MAX_CELLS=max_cells):
         mask = read_tissue_mask(drawn, shape)
-        assert mask.made == tissue_links(drawn.astype(np.uint8) * 255)[0]
+        assert mask.made == tissue_provenances(drawn.astype(np.uint8) * 255)[0]
     nearest = (((np.arange(n) + 0.5) * m / n).astype(int) for n, m in zip(shape, sides, strict=True))
     assert marked_cells(mask, drawn[np.ix_(*nearest)])
 
@@ -62,7 +62,9 @@ def test_useless_masks_are_refused(drawn, message):
 
 
 def test_mask_without_a_voxel_size_is_refused_if_it_could_cover_the_file_or_its_crop():
-    cropped = Placement(raw=VoxelGrid(shape=(2, 64, 64)), steps=[Step(shape=(2, 32, 32), start=(0, 32, 32))])
+    cropped = Placement(
+        raw=VoxelGrid(shape=(2, 64, 64)), steps=[GridStep(shape=(2, 32, 32), start=(0, 32, 32))]
+    )
     with pytest.raises(DataError, match=r"tissue mask: .*crop"):
         tissue.read_tissue_mask(np.eye(16), cropped)
     for side, corner in ((64, 32), (32, 0)):

@@ -5,12 +5,12 @@ import pytest
 import tifffile
 from awkward import KINDS, SPACING, awkward, sections
 
-from emdiffuse.acquisition.discovery import Stated, find_datasets
+from emdiffuse.acquisition.discovery import DiscoveryOptions, find_datasets
 from emdiffuse.readers.arrays import ArraySource
 from emdiffuse.registration.stacks.alignment_check import check_stack
-from emdiffuse.registration.stacks.estimation import estimate
-from emdiffuse.registration.stacks.spacing import spacing_of
-from emdiffuse.stores.transforms import Transforms, matrix_of
+from emdiffuse.registration.stacks.estimation import estimate_alignment
+from emdiffuse.registration.stacks.spacing import slice_spacing
+from emdiffuse.stores.transforms import SliceTransforms, rigid_matrix
 
 WIDE = (210, 1700)
 """A size of slices in which no central window reaches the tissue."""
@@ -28,7 +28,9 @@ def test_check_and_spacing_are_those_of_the_tissue(kind):
     aligned = ArraySource(awkward(kind, canvas=WIDE).values)
     verdict = check_stack(aligned, SPACING)
     assert verdict["conclusive"] and verdict["aligned"]
-    assert spacing_of(aligned) == pytest.approx(spacing_of(ArraySource(awkward("ordinary").values)), abs=1)
+    assert slice_spacing(aligned) == pytest.approx(
+        slice_spacing(ArraySource(awkward("ordinary").values)), abs=1
+    )
     moved = ArraySource(awkward(kind, displaced(sections()), canvas=WIDE).values)
     moved.odd_slices = "keep"
     quality = check_stack(moved, SPACING)
@@ -41,7 +43,7 @@ def test_check_and_spacing_are_those_of_the_tissue(kind):
 @pytest.mark.parametrize("kind", KINDS)
 def test_displaced_slice_is_put_back(kind):
     volume = awkward(kind, displaced(sections()), canvas=(256, 640))
-    transforms = estimate(ArraySource(volume.values[3:10]), SPACING, "rigid").transforms
+    transforms = estimate_alignment(ArraySource(volume.values[3:10]), SPACING, "rigid").transforms
     centre = np.argwhere(volume.tissue[6]).mean(0)[:, None, None]
     moves = np.array([transforms.origin(z, centre) - centre for z in range(7)])[..., 0, 0]
     rounding = 0.5  # a slice that is merely shifted moves by whole pixels
@@ -53,7 +55,7 @@ def test_displaced_slice_is_put_back(kind):
 def test_extended_transforms_move_the_specimen_alike():
     rows, columns = np.mgrid[-1:1:9j, -1:1:9j]
     bends = 2 * np.stack([rows**2, rows * columns], dtype=np.float32)[None]
-    small = Transforms((200, 160), matrix_of((200, 160), (3, -2), 4)[None], bends, (0,))
+    small = SliceTransforms((200, 160), rigid_matrix((200, 160), (3, -2), 4)[None], bends, (0,))
     corner, points = np.array([[50], [700]]), np.random.default_rng(0).uniform(30, 130, (2, 20))
     large = small.extended((50, 700), (400, 1000))
     inner, outer = points[..., None], (points + corner)[..., None]
@@ -67,4 +69,4 @@ def test_init_tells_a_volume_from_separate_images(kind, related, tmp_path):
     specimen = sections() if related else np.stack([np.rot90(s, z) for z, s in enumerate(sections())])
     for z, image in enumerate(awkward(kind, specimen, canvas=(210, 1000)).values):
         tifffile.imwrite(tmp_path / f"{z:02}.tif", image)
-    assert len(find_datasets([str(tmp_path)], Stated())) == (1 if related else len(specimen))
+    assert len(find_datasets([str(tmp_path)], DiscoveryOptions())) == (1 if related else len(specimen))

@@ -12,14 +12,26 @@ from helpers import write_pairs, write_volume
 
 from emdiffuse.acquisition.acquire import acquire
 from emdiffuse.config import Alignment, Model
-from emdiffuse.evaluation.report.tables import field_rows
-from emdiffuse.imaging.warping import composed, correlation, identity, mapped, translation, warp
+from emdiffuse.evaluation.report.tables import pair_rows
+from emdiffuse.imaging.warping import (
+    apply_homography,
+    compose_maps,
+    correlation,
+    identity_map,
+    translation,
+    warp,
+)
 from emdiffuse.patches.cut import PatchStore, cut_patches
 from emdiffuse.registration.pairs import register_pairs
 from emdiffuse.registration.pairs.align_pair import align
-from emdiffuse.registration.pairs.homography import shift_of
-from emdiffuse.registration.pairs.pair import NotRegistered, coarse_homography, match_intensity, register_pair
-from emdiffuse.registration.pairs.raft import Flow
+from emdiffuse.registration.pairs.homography import estimate_shift
+from emdiffuse.registration.pairs.pair import (
+    RegistrationError,
+    coarse_homography,
+    match_intensity,
+    register_pair,
+)
+from emdiffuse.registration.pairs.raft import OpticalFlow
 from emdiffuse.registration.register import register
 from emdiffuse.runtime.errors import ConfigError, DataError
 from emdiffuse.stores.pairs import open_pairs
@@ -29,7 +41,7 @@ from emdiffuse.training.feed import read_batch
 
 @pytest.fixture(scope="module")
 def flow():
-    return Flow()
+    return OpticalFlow()
 
 
 @pytest.fixture(scope="module")
@@ -56,7 +68,7 @@ def deformation(shape, seed, shift=(14, -9), degrees=2.0, local=4.0):
     smooth = np.stack(knots) * local / np.hypot(*knots).max()
     angle, centre = np.deg2rad(degrees), np.array(shape)[:, None, None] / 2
     turn = np.array([[np.cos(angle), -np.sin(angle)], [np.sin(angle), np.cos(angle)]])
-    places = np.einsum("ij,jyx->iyx", turn, identity(shape) + smooth - centre) + centre
+    places = np.einsum("ij,jyx->iyx", turn, identity_map(shape) + smooth - centre) + centre
     return (places + np.array(shift)[:, None, None]).astype(np.float32)
 
 
@@ -64,7 +76,7 @@ def error(displacement, truth, mask):
     """Return the mean end-point error inside a mask, away from the edges."""
     inner = np.zeros_like(mask)
     inner[16:-16, 16:-16] = True
-    apart = np.hypot(*(identity(mask.shape) + displacement - truth))
+    apart = np.hypot(*(identity_map(mask.shape) + displacement - truth))
     return apart[mask & inner].mean()
 
 
@@ -78,12 +90,12 @@ def uint8(image):
 
 
 def test_maps_and_homographies_agree_with_arithmetic():
-    places = identity((3, 4))
+    places = identity_map((3, 4))
     np.testing.assert_array_equal(places[:, 2, 3], [2, 3])
-    moved = mapped(translation(np.array([1.5, -2.0])), places)
+    moved = apply_homography(translation(np.array([1.5, -2.0])), places)
     np.testing.assert_allclose(moved[:, 2, 3], [3.5, 1])
     ramp = np.stack([10 * places[0] + places[1]] * 2)
-    np.testing.assert_allclose(composed(places[:, 1:2, 1:2] + 0.5, ramp)[0], [[16.5]])
+    np.testing.assert_allclose(compose_maps(places[:, 1:2, 1:2] + 0.5, ramp)[0], [[16.5]])
     image = np.arange(12.0).reshape(3, 4)
     np.testing.assert_array_equal(warp(image, places), image)
     assert correlation(image, 5 - 2 * image, np.ones((3, 4), bool)) == pytest.approx(-1)
@@ -95,7 +107,7 @@ def test_shift_of_noisy_images_is_found(scans, shift):
     clean, noisy = scans
     fixed = clean[48:-48, 48:-48]
     moving = noisy[48 - shift[0] : 320 - 48 - shift[0], 48 - shift[1] : 352 - 48 - shift[1]]
-    np.testing.assert_allclose(shift_of(fixed, moving), shift, atol=2)
+    np.testing.assert_allclose(estimate_shift(fixed, moving), shift, atol=2)
 
 
 @pytest.mark.slow
@@ -104,8 +116,11 @@ def test_deformed_noisy_image_is_registered_below_a_third_of_a_pixel(scans, flow
     truth = deformation(clean.shape, 0)
     fixed = warp(clean, truth)
     registered = register_pair(fixed, uint8(noisy), flow)
-    positions = identity(fixed.shape)
-    coarse = mapped(coarse_homography(fixed, uint8(noisy).astype(np.float32)).matrix, positions) - positions
+    positions = identity_map(fixed.shape)
+    coarse = (
+        apply_homography(coarse_homography(fixed, uint8(noisy).astype(np.float32)).matrix, positions)
+        - positions
+    )
     assert error(registered.displacement, truth, registered.mask) < 0.35
     assert error(registered.displacement, truth, registered.mask) * 3 < error(coarse, truth, registered.mask)
     ncc = registered.quality["ncc"]
@@ -132,7 +147,7 @@ def test_small_cell_in_resin_is_registered_by_its_tissue(scans, flow):
     clean[cell] = scans[0][cell]
     streaks = cv2.blur(np.random.default_rng(0).normal(0, 50, clean.shape), (9, 1))
     shift = np.array([2.3, -3.4], np.float32)
-    moving = simulated.with_noise(warp(clean, identity(clean.shape) - shift[:, None, None]), 3)
+    moving = simulated.with_noise(warp(clean, identity_map(clean.shape) - shift[:, None, None]), 3)
     registered = register_pair(simulated.with_noise(clean + streaks, 8), moving, flow)
     assert np.abs(registered.displacement[:, *cell] - shift[:, None, None]).mean() < 0.5
     assert registered.mask.mean() > 0.9
@@ -142,7 +157,7 @@ def test_small_cell_in_resin_is_registered_by_its_tissue(scans, flow):
 def test_subpixel_shift_is_removed(scans, flow):
     clean, noisy = scans
     shift = (0.15, -0.1)
-    moving = warp(noisy, identity(noisy.shape) - np.array(shift, np.float32)[:, None, None])
+    moving = warp(noisy, identity_map(noisy.shape) - np.array(shift, np.float32)[:, None, None])
     registered = register_pair(clean, moving, flow)
     assert registered.quality["changed"]
     np.testing.assert_allclose(registered.displacement.mean((1, 2)), shift, atol=0.04)
@@ -162,12 +177,12 @@ def test_sixteen_bit_image_of_other_contrast_registers_to_eight_bit(scans, flow)
 @pytest.mark.slow
 def test_unregistrable_pair_is_refused_with_its_reason(scans, specimen, flow):
     clean, noisy = (image[:256, :256] for image in scans)
-    with pytest.raises(NotRegistered, match="blank"):
+    with pytest.raises(RegistrationError, match="blank"):
         register_pair(clean, np.zeros_like(noisy), flow)
-    with pytest.raises(NotRegistered, match=r"same field|1 tile"):
+    with pytest.raises(RegistrationError, match=r"same field|1 tile"):
         register_pair(clean[:184, :184], specimen[0], flow)
     wide = cv2.resize(noisy, None, fx=1.5, fy=1.5, interpolation=cv2.INTER_CUBIC)
-    with pytest.raises(NotRegistered, match=r"magnification.* 1\.(4[5-9]|5)"):
+    with pytest.raises(RegistrationError, match=r"magnification.* 1\.(4[5-9]|5)"):
         register_pair(clean, wide, flow)
 
 
@@ -175,7 +190,9 @@ def test_unregistrable_pair_is_refused_with_its_reason(scans, specimen, flow):
 @pytest.mark.usefixtures("figures")
 def test_bad_pairs_are_named_and_the_rest_is_registered(scans, specimen, tmp_path):
     clean, noisy = (uint8(image)[:256, :256] for image in scans)
-    shifted = uint8(warp(scans[1], identity((256, 256)) + np.array([5.3, 3.6], np.float32)[:, None, None]))
+    shifted = uint8(
+        warp(scans[1], identity_map((256, 256)) + np.array([5.3, 3.6], np.float32)[:, None, None])
+    )
     pairs = [(shifted, clean), (np.zeros_like(noisy), clean), (specimen[0], clean[:184, :184])]
     report = run(write_pairs(tmp_path / "a.ome.zarr", pairs), tmp_path)
     good, black, foreign = open_pairs(tmp_path / "out").fields
@@ -183,7 +200,7 @@ def test_bad_pairs_are_named_and_the_rest_is_registered(scans, specimen, tmp_pat
     assert good.quality["displacement"]["median"] == pytest.approx(np.hypot(5.3, 3.6), abs=0.3)
     assert "blank" in black.excluded and foreign.excluded
     assert report["conclusion"].startswith("1 of 3 pairs are aligned, 1 of them after")
-    rows = field_rows(report["fields"])
+    rows = pair_rows(report["fields"])
     assert [row[-1].split()[0] for row in rows] == ["warped", "its", "no"] or "field" in rows[2][-1]
     assert float(rows[0][1]) < float(rows[0][3]) and rows[1][1] == ""
     assert f"cell_1/noise_level_1/image1: {black.excluded}" in report["conclusion"]
@@ -204,7 +221,7 @@ def test_bad_pairs_are_named_and_the_rest_is_registered(scans, specimen, tmp_pat
 @pytest.mark.slow
 def test_fine_image_is_warped_onto_the_coarse_one(scans, tmp_path):
     clean, noisy = scans
-    moved = warp(noisy, identity((320, 352)) + np.array([9.0, -7.0], np.float32)[:, None, None])
+    moved = warp(noisy, identity_map((320, 352)) + np.array([9.0, -7.0], np.float32)[:, None, None])
     coarse = uint8(moved.reshape(160, 2, 176, 2).mean((1, 3)))
     run(write_pairs(tmp_path / "a.ome.zarr", [(coarse, uint8(clean))], scale=2), tmp_path)
     store = open_pairs(tmp_path / "out")
@@ -218,7 +235,8 @@ def test_fine_image_is_warped_onto_the_coarse_one(scans, tmp_path):
 
 @pytest.mark.parametrize("scale", [1, 2])
 def test_check_only_mode_excludes_shifted_and_unrelated_pairs(specimen, tmp_path, scale, monkeypatch):
-    monkeypatch.setattr(register_pairs, "draw_field", lambda *_: None)  # which takes most of the time
+    # which takes most of the time
+    monkeypatch.setattr(register_pairs, "draw_pair_registration", lambda *_: None)
     field, other = specimen[0, :128, :128], specimen[60, 40:168, 40:168]
     shifted = specimen[0, 3 * scale : 128 + 3 * scale, :128]
     noise = np.random.default_rng(0).normal(0, 15, field.shape)
@@ -260,7 +278,7 @@ def test_dataset_without_an_aligned_pair_is_refused(specimen, tmp_path):
 def test_one_pair_is_aligned_without_a_workflow(scans, tmp_path):
     clean = uint8(scans[0])[:256, :288]
     tifffile.imwrite(tmp_path / "clean.tif", clean)
-    moved = warp(scans[1], identity((256, 288)) + np.array([6.4, -3.2], np.float32)[:, None, None])
+    moved = warp(scans[1], identity_map((256, 288)) + np.array([6.4, -3.2], np.float32)[:, None, None])
     tifffile.imwrite(tmp_path / "noisy.tif", uint8(moved))
     align(tmp_path / "noisy.tif", tmp_path / "clean.tif", tmp_path / "out.tif")
     image, moves, mask = (tifffile.imread(tmp_path / f"out{part}.tif") for part in ("", ".flow", ".mask"))

@@ -13,12 +13,12 @@ import emdiffuse
 from benchmarks.registration.needless_alignment import DISPLACED, draw, outcome_of
 from emdiffuse.config import Alignment
 from emdiffuse.config.instruments import Instrument
-from emdiffuse.imaging.slice_matching.matcher import Matcher
+from emdiffuse.imaging.slice_matching.matcher import SliceMatcher
 from emdiffuse.imaging.slice_matching.poses import Pose
 from emdiffuse.readers.arrays import ArraySource
 from emdiffuse.registration.align_stack import aligned
 from emdiffuse.registration.register import register
-from emdiffuse.registration.stacks.estimation import estimate
+from emdiffuse.registration.stacks.estimation import estimate_alignment
 from emdiffuse.registration.stacks.measuring import finest_binning
 
 
@@ -45,7 +45,7 @@ def test_only_displaced_slices_move_and_all_keep_their_values(specimen, jolts):
 @pytest.mark.parametrize("missed", [4, 5])
 def test_half_found_displacement_is_no_jump(specimen, monkeypatch, missed):
     """Of the steps into a displaced slice and back, one is found, and the other is a chance match."""
-    match = Matcher.match
+    match = SliceMatcher.match
 
     def with_chance_match(self, first, second, any_angle=False):
         if (first, second) != (missed - 1, missed):
@@ -53,16 +53,16 @@ def test_half_found_displacement_is_no_jump(specimen, monkeypatch, missed):
         still = match(self, 0, 1)
         return replace(still, correlations=still.correlations / 2)
 
-    monkeypatch.setattr(Matcher, "match", with_chance_match)
+    monkeypatch.setattr(SliceMatcher, "match", with_chance_match)
     stack = specimen[:18:2, 40:168, 40:168].copy()
     stack[4] = specimen[8, 40:168, 8:136]
-    assert estimate(ArraySource(stack), 2).transforms.moved == [4]
+    assert estimate_alignment(ArraySource(stack), 2).transforms.moved == [4]
 
 
 def test_mirrored_block_face_is_not_shifted_to_a_chance_match(specimen):
     stack = specimen[:12:2, :128, :128].copy()
     stack[3] = stack[3, :, ::-1]
-    alignment = estimate(ArraySource(stack), 2, any_angle=False)
+    alignment = estimate_alignment(ArraySource(stack), 2, any_angle=False)
     assert not alignment.transforms.moved and alignment.quality["bridged"] == [3]
 
 
@@ -111,7 +111,7 @@ def test_enlarged_tissue_stays_where_it_is(real_data):
     enlarged = np.stack(
         [cv2.resize(each, None, fx=3, fy=3, interpolation=cv2.INTER_CUBIC) for each in slices]
     )
-    assert not estimate(ArraySource(enlarged), 6, pixel_size=10 / 3).transforms.moved
+    assert not estimate_alignment(ArraySource(enlarged), 6, pixel_size=10 / 3).transforms.moved
 
 
 @pytest.mark.slow
@@ -119,7 +119,7 @@ def test_enlarged_tissue_stays_where_it_is(real_data):
 @pytest.mark.parametrize("side", [160, 256, 512])
 def test_weakly_matching_hippocampus_is_neither_moved_nor_doubted(real_data, side, any_angle):
     slices = tifffile.imread(real_data / "more/hippocampus_every_8th_11x512.tif")[:, :side, -side:]
-    alignment = estimate(ArraySource(slices), 8, any_angle=any_angle, pixel_size=5)
+    alignment = estimate_alignment(ArraySource(slices), 8, any_angle=any_angle, pixel_size=5)
     assert not alignment.transforms.moved and not alignment.warnings
 
 

@@ -7,7 +7,7 @@ from scipy.ndimage import rotate
 
 from emdiffuse.readers.arrays import ArraySource
 from emdiffuse.registration.align_stack import aligned
-from emdiffuse.registration.stacks.estimation import estimate
+from emdiffuse.registration.stacks.estimation import estimate_alignment
 
 pytestmark = pytest.mark.slow
 
@@ -51,7 +51,9 @@ def test_only_the_jump_of_an_aligned_stack_is_removed(specimen):
 def test_rotated_sections_are_turned_back(specimen, spread):
     angles = np.random.default_rng(0).normal(0, spread, 10)
     sections = [rotate(specimen[2 * z], angle, reshape=False, order=1) for z, angle in enumerate(angles)]
-    matrices = estimate(ArraySource(np.stack(sections)[:, 28:156, 28:156]), 2, "rigid").transforms.matrices
+    matrices = estimate_alignment(
+        ArraySource(np.stack(sections)[:, 28:156, 28:156]), 2, "rigid"
+    ).transforms.matrices
     remaining = angles + np.degrees(np.arctan2(matrices[:, 1, 0], matrices[:, 0, 0]))
     between_neighbours = (np.diff(remaining) + 180) % 360 - 180
     assert np.abs(between_neighbours).max() < 1.5
@@ -62,7 +64,7 @@ def test_surface_of_the_specimen_moves_no_slice(specimen, tilt):
     z, y, x = np.ogrid[:28:2, :184, :184]
     share = np.clip(0.5 + (z - 3 - tilt * (x + y / 2)) / 3, 0, 1)
     values = 230 + share * (specimen[:28:2] - 230.0) + np.random.default_rng(0).normal(0, 4, share.shape)
-    transforms = estimate(ArraySource(values.astype(np.float32)), 2, "rigid").transforms
+    transforms = estimate_alignment(ArraySource(values.astype(np.float32)), 2, "rigid").transforms
     assert not any(map(transforms.moves, range(len(values))))
 
 
@@ -78,13 +80,13 @@ def test_displaced_sections_do_not_follow_the_surface_of_the_specimen(real_data)
         shifts = random.integers(-4, 5, (10, 2))
         displaced = np.stack([np.roll(sections[n], shifts[n], (0, 1)) for n in range(10)])
         values = displaced[:, 20:-20, 20:-20] + random.normal(0, 5, (10, 144, 144))
-        transforms = estimate(ArraySource(values.astype(np.float32)), 4).transforms
+        transforms = estimate_alignment(ArraySource(values.astype(np.float32)), 4).transforms
         moves = np.array([transforms.displacement(n).mean((1, 2)) for n in range(10)])
         errors.append(np.hypot(*(moves - shifts)[3:].std(0)))
     assert np.mean(errors) < 1.35  # of 3.6 pixels; patches on the surface would leave 1.55
 
 
 def test_field_of_a_single_patch_is_left_as_it_is(specimen):
-    alignment = estimate(ArraySource(specimen[:24:6, 50:98, 50:98]), 6)
+    alignment = estimate_alignment(ArraySource(specimen[:24:6, 50:98, 50:98]), 6)
     assert not any(map(alignment.transforms.moves, range(4)))
     assert "too small" in alignment.sentence

@@ -7,8 +7,8 @@ import tifffile
 from scipy.ndimage import gaussian_filter, shift
 
 from emdiffuse.imaging.slice_matching import matcher
-from emdiffuse.imaging.slice_matching.patches import RADIUS, SIDE, correlate
-from emdiffuse.imaging.slice_matching.poses import nearby_pose, searched_pose
+from emdiffuse.imaging.slice_matching.patches import PATCH_SIDE, SEARCH_RADIUS, correlate
+from emdiffuse.imaging.slice_matching.poses import find_nearby_pose, search_all_poses
 from emdiffuse.readers.arrays import ArraySource
 from emdiffuse.registration.stacks import measuring
 from emdiffuse.runtime.journal import NO_JOURNAL
@@ -19,12 +19,14 @@ def texture(*size):
 
 
 def links_of(*images):
-    return list(measuring.Measurements(ArraySource(np.stack(images)), NO_JOURNAL))
+    return list(measuring.StackMatches(ArraySource(np.stack(images)), NO_JOURNAL))
 
 
 def test_correlations_are_those_of_opencv():
-    areas = np.random.default_rng(0).standard_normal((3, SIDE + 2 * RADIUS, SIDE + 2 * RADIUS), np.float32)
-    patches = areas[:, 2 : 2 + SIDE, 5 : 5 + SIDE].copy()
+    areas = np.random.default_rng(0).standard_normal(
+        (3, PATCH_SIDE + 2 * SEARCH_RADIUS, PATCH_SIDE + 2 * SEARCH_RADIUS), np.float32
+    )
+    patches = areas[:, 2 : 2 + PATCH_SIDE, 5 : 5 + PATCH_SIDE].copy()
     expected = [cv2.matchTemplate(*pair, cv2.TM_CCORR_NORMED) for pair in zip(areas, patches, strict=True)]
     np.testing.assert_allclose(correlate(patches, areas), expected, atol=1e-4)
 
@@ -55,8 +57,8 @@ def test_slice_that_is_read_in_regions_matches_like_a_whole_one(monkeypatch):
     image = texture(301, 722)
     pair = image, np.roll(image, (7, -90), (0, 1))
     whole = links_of(*pair)[1].matches
-    monkeypatch.setattr(measuring, "OVERVIEW", 10_000)
-    monkeypatch.setattr(measuring, "REGION", 64)
+    monkeypatch.setattr(measuring, "MAX_OVERVIEW_PIXELS", 10_000)
+    monkeypatch.setattr(measuring, "REGION_SIDE", 64)
     in_regions = links_of(*pair)[1].matches
     assert in_regions.grid == whole.grid
     np.testing.assert_allclose(in_regions.shift, (7, -90), atol=0.05)
@@ -82,12 +84,12 @@ def test_weak_match_bridges_only_a_ruined_slice(monkeypatch):
 
 def test_slice_is_mirrored_only_if_that_matches_clearly_better():
     image = texture(96, 96)
-    assert searched_pose(image, image[:, ::-1].copy()).mirrored
+    assert search_all_poses(image, image[:, ::-1].copy()).mirrored
     symmetrical = image + 0.95 * image[:, ::-1]
-    assert searched_pose(symmetrical, symmetrical[:, ::-1].copy()) is None
+    assert search_all_poses(symmetrical, symmetrical[:, ::-1].copy()) is None
 
 
 def test_swirling_tissue_is_not_taken_for_a_rotated_section(real_data):
     volume = tifffile.imread(real_data / "medulla_training1_250.tif", key=range(159, 167))
     sections = volume[:, 63:213, 75:225].reshape(2, 4, 75, 2, 75, 2).mean((1, 3, 5), np.float32)
-    assert nearby_pose(*sections).angle == 0
+    assert find_nearby_pose(*sections).angle == 0

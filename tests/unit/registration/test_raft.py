@@ -7,41 +7,47 @@ import torch
 from safetensors.torch import load_file, save_file
 from torchvision.models.optical_flow import raft_large, raft_small
 
-from emdiffuse.imaging.warping import identity, normalised, warp
-from emdiffuse.registration.pairs.raft import Flow, load
-from emdiffuse.registration.provenance import SHIPPED
+from emdiffuse.imaging.warping import identity_map, normalise_contrast, warp
+from emdiffuse.registration.pairs.raft import OpticalFlow, load_raft
+from emdiffuse.registration.provenance import SHIPPED_WEIGHTS
 from emdiffuse.runtime.errors import ConfigError, DataError
-from emdiffuse.training.raft_training import Micrographs, Recipe, read_sources, sample, train_raft
+from emdiffuse.training.raft_training import (
+    MicrographSource,
+    RaftSettings,
+    draw_sample,
+    read_sources,
+    train_raft,
+)
 
 
 @pytest.mark.parametrize("build", [raft_small, raft_large])
 def test_torchvision_weights_are_read(build, tmp_path):
     weights = build(weights=None).state_dict()
     save_file(weights, tmp_path / "a.safetensors")
-    torch.testing.assert_close(load(str(tmp_path / "a.safetensors")).state_dict(), weights)
+    torch.testing.assert_close(load_raft(str(tmp_path / "a.safetensors")).state_dict(), weights)
 
 
 def test_shipped_weights_are_small_and_half_precision():
-    weights = load_file(SHIPPED)
-    assert SHIPPED.stat().st_size < 2_100_000
+    weights = load_file(SHIPPED_WEIGHTS)
+    assert SHIPPED_WEIGHTS.stat().st_size < 2_100_000
     assert {value.dtype for value in weights.values()} == {torch.float16}
-    assert SHIPPED.with_suffix(".md").read_text().startswith("# raft_small_em")
+    assert SHIPPED_WEIGHTS.with_suffix(".md").read_text().startswith("# raft_small_em")
 
 
 def test_non_raft_weights_are_refused(tmp_path, monkeypatch):
     with pytest.raises(DataError, match=r"nowhere\.pth"):
-        Flow(str(tmp_path / "nowhere.pth"))
+        OpticalFlow(str(tmp_path / "nowhere.pth"))
     (tmp_path / "torn.safetensors").write_bytes(b"torn")
     (tmp_path / "torn.pth").write_bytes(b"torn")
     for name in ("torn.safetensors", "torn.pth"):
         with pytest.raises(DataError, match=f"{name}: .*read"):
-            Flow(str(tmp_path / name))
+            OpticalFlow(str(tmp_path / name))
     torch.save({"a": torch.zeros(1)}, tmp_path / "other.pth")
     with pytest.raises(DataError, match=r"other\.pth: .*RAFT"):
-        Flow(str(tmp_path / "other.pth"))
+        OpticalFlow(str(tmp_path / "other.pth"))
     torch.save({"run": print}, tmp_path / "code.pth")  # would need code: weights_only refuses it
     with pytest.raises(DataError, match=r"code\.pth: .*read"):
-        Flow(str(tmp_path / "code.pth"))
+        OpticalFlow(str(tmp_path / "code.pth"))
 
     def offline(*_, **__):
         raise OSError("no route")
@@ -49,12 +55,12 @@ def test_non_raft_weights_are_refused(tmp_path, monkeypatch):
     monkeypatch.setattr("torch.hub.download_url_to_file", offline)
     monkeypatch.setenv("TORCH_HOME", str(tmp_path / "hub"))
     with pytest.raises(DataError, match=r"'torchvision'.*no route.*'shipped'"):
-        Flow("torchvision")
+        OpticalFlow("torchvision")
 
 
 def test_shipped_network_finds_a_shift(specimen):
     image = specimen[0].astype(np.float32)
-    flow = Flow()(image[8:168, 8:168], image[5:165, 12:172])  # moving lies 3 lower, 4 further left
+    flow = OpticalFlow()(image[8:168, 8:168], image[5:165, 12:172])  # moving lies 3 lower, 4 further left
     assert flow.shape == (2, 160, 160)
     y, x = np.median(flow[:, 16:-16, 16:-16], axis=(1, 2))
     assert (y, x) == pytest.approx((3, -4), abs=1)
@@ -62,10 +68,10 @@ def test_shipped_network_finds_a_shift(specimen):
 
 def test_training_sample_matches_its_flow():
     rng = np.random.default_rng(3)
-    smooth = Micrographs((np.hypot(*np.meshgrid(np.arange(300), np.arange(300)))[None] * 4,))
-    moving, fixed, flow = sample(rng, smooth, 128, 1.0)
+    smooth = MicrographSource((np.hypot(*np.meshgrid(np.arange(300), np.arange(300)))[None] * 4,))
+    moving, fixed, flow = draw_sample(rng, smooth, 128, 1.0)
     assert moving.shape == fixed.shape == (128, 128) and flow.shape == (2, 128, 128)
-    result = warp(moving, identity((128, 128)) + flow)[24:-24, 24:-24]
+    result = warp(moving, identity_map((128, 128)) + flow)[24:-24, 24:-24]
     before, after = (
         np.abs(image - fixed[24:-24, 24:-24]).mean() for image in (moving[24:-24, 24:-24], result)
     )
@@ -79,10 +85,10 @@ def test_raft_training_resumes_and_writes_loadable_weights(specimen, tmp_path):
     tifffile.imwrite(tmp_path / "n.tif", specimen[0])
     sources = read_sources([tmp_path / "a.tif"], [(tmp_path / "n.tif", tmp_path / "n.tif")])
     assert [part.images[0].shape for part in sources[0].split()] == [(61, 161, 184), (61, 23, 184)]
-    train_raft(sources, out, Recipe(minutes=0.01, batch=1, updates=2))
-    assert load(str(out)) is not None and not list(out.parent.glob(".*"))
+    train_raft(sources, out, RaftSettings(minutes=0.01, batch=1, updates=2))
+    assert load_raft(str(out)) is not None and not list(out.parent.glob(".*"))
     with pytest.raises(ConfigError, match="--stack"):
-        train_raft([], out, Recipe())
+        train_raft([], out, RaftSettings())
     tifffile.imwrite(tmp_path / "other.tif", specimen[0, :100])
     with pytest.raises(DataError, match=r"\.tif: .*size"):
         read_sources([], [(tmp_path / "n.tif", tmp_path / "other.tif")])
@@ -90,7 +96,7 @@ def test_raft_training_resumes_and_writes_loadable_weights(specimen, tmp_path):
 
 def test_normalisation_removes_brightness_and_contrast():
     image = np.random.default_rng(0).normal(0, 1, (32, 32)).astype(np.float32)
-    np.testing.assert_allclose(normalised(image), normalised(3 * image + 90), atol=1e-4)
+    np.testing.assert_allclose(normalise_contrast(image), normalise_contrast(3 * image + 90), atol=1e-4)
 
 
 @pytest.mark.parametrize(
@@ -103,4 +109,4 @@ def test_missing_or_incompatible_torchvision_is_reported_with_a_remedy(monkeypat
     monkeypatch.setattr("emdiffuse.runtime.extras.importlib.import_module", fails)
     monkeypatch.setattr(torch, "__version__", "2.13.0+cpu")
     with pytest.raises(ConfigError, match=r"'torchvision==0\.28\.\*' --index-url https://\S+/cpu$"):
-        Flow()
+        OpticalFlow()

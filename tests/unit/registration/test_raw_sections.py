@@ -8,7 +8,7 @@ import tifffile
 
 import emdiffuse
 from benchmarks.registration.damage import across_gap, intact_stacks, open_slices
-from emdiffuse.acquisition.discovery import Stated, find_datasets
+from emdiffuse.acquisition.discovery import DiscoveryOptions, find_datasets
 from emdiffuse.readers import open_source
 from emdiffuse.readers.arrays import ArraySource
 from emdiffuse.registration.align_stack import StackOptions, align_stack, aligned
@@ -64,7 +64,7 @@ def test_pages_of_different_sizes_lie_on_the_canvas_like_files(sections, tmp_pat
 
 
 def test_init_names_the_remedy_for_sections_of_different_sizes(sections, caplog):
-    assert len(find_datasets([str(sections)], Stated())) == len(CUTS)
+    assert len(find_datasets([str(sections)], DiscoveryOptions())) == len(CUTS)
     assert "`emdiffuse align`" in caplog.text
 
 

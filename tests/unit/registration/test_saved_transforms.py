@@ -14,11 +14,11 @@ from emdiffuse.config import Alignment, layout
 from emdiffuse.registration.register import move_slices, register
 from emdiffuse.registration.stacks import register_volume
 from emdiffuse.registration.stacks.saved_transforms import SavedTransforms
-from emdiffuse.stores.provenance import read_link
+from emdiffuse.stores.provenance import read_provenance
 from emdiffuse.stores.volume import open_volume
 
-ACQUIRED = layout.acquired(Path(), "a")
-STORE = layout.registered(Path(), "a")
+ACQUIRED = layout.acquired_store(Path(), "a")
+STORE = layout.registered_store(Path(), "a")
 QUALITY = layout.alignment_quality(Path(), "a")
 SAVED = SavedTransforms(QUALITY)
 ELASTIC = Alignment(method="elastic")
@@ -56,7 +56,7 @@ def _cleaned(first, tmp_path, monkeypatch):
 
 
 def keep_metadata(first):
-    kept = layout.kept_metadata(Path(), STORE)
+    kept = layout.metadata_copy(Path(), STORE)
     kept.mkdir(parents=True)
     shutil.copy(first / STORE / "zarr.json", kept)
 
@@ -64,7 +64,7 @@ def keep_metadata(first):
 def require_as_before(first):
     volume = run()
     np.testing.assert_allclose(volume.array[:, :, :], open_volume(first / STORE).array[:, :, :], atol=0)
-    assert volume.made == read_link(first / STORE)
+    assert volume.made == read_provenance(first / STORE)
 
 
 @pytest.mark.parametrize("situation", ["one job", "workers", "file of an earlier version"])
@@ -87,7 +87,7 @@ def test_lost_transforms_are_recovered_from_the_kept_metadata(first):
     keep_metadata(first)
     SAVED.path.write_bytes(b"")
     require_as_before(first)
-    assert SAVED.read(read_link(QUALITY), (5, 96, 96))
+    assert SAVED.read(read_provenance(QUALITY), (5, 96, 96))
 
 
 def test_other_settings_and_forced_runs_estimate_again(first):

@@ -5,7 +5,7 @@ import pytest
 
 from emdiffuse.readers.arrays import ArraySource
 from emdiffuse.registration.stacks import measuring
-from emdiffuse.registration.stacks.estimation import estimate
+from emdiffuse.registration.stacks.estimation import estimate_alignment
 from emdiffuse.runtime import journal
 
 
@@ -17,12 +17,12 @@ def test_transforms_do_not_depend_on_tasks_and_are_measured_once(specimen, tmp_p
         np.stack([specimen[z, 9 + y :, 9 + x :][:80, :80] for z, (y, x) in enumerate(shifts)])
     )
     source.missing = (31,)
-    expected = estimate(source, 1.0, "rigid").transforms
+    expected = estimate_alignment(source, 1.0, "rigid").transforms
     assert np.ptp(expected.matrices[:, 0, 2]) > 10
-    shared = estimate(source, 1.0, "rigid", journal=journal.Journal(tmp_path, (2, 2))).transforms
+    shared = estimate_alignment(source, 1.0, "rigid", journal=journal.Journal(tmp_path, (2, 2))).transforms
     assert shared.identity == expected.identity
-    monkeypatch.delattr(measuring, "_Stretch")
+    monkeypatch.delattr(measuring, "_StretchMatcher")
     assert (
-        estimate(source, 1.0, "rigid", journal=journal.Journal(tmp_path)).transforms.identity
+        estimate_alignment(source, 1.0, "rigid", journal=journal.Journal(tmp_path)).transforms.identity
         == shared.identity
     )

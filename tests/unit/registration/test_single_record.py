@@ -7,11 +7,11 @@ import pytest
 import tifffile
 from scipy.ndimage import gaussian_filter
 
-from emdiffuse.acquisition.acquire import acquire, convert
-from emdiffuse.acquisition.conversion.provenance import Conversion
+from emdiffuse.acquisition.acquire import acquire, convert_source
+from emdiffuse.acquisition.conversion.provenance import ConversionSettings
 from emdiffuse.config import Alignment, layout
 from emdiffuse.config.datasets import Dataset
-from emdiffuse.evaluation.findings import findings_of
+from emdiffuse.evaluation.findings import dataset_findings
 from emdiffuse.readers import open_source
 from emdiffuse.registration.register import register
 from emdiffuse.registration.stacks import alignment_check, register_volume
@@ -22,7 +22,7 @@ from emdiffuse.stores import cells
 def measured(monkeypatch):
     measure = mock.Mock(side_effect=cells.measure_cell)
     monkeypatch.setattr(cells, "measure_cell", measure)
-    monkeypatch.setattr(register_volume, "draw_paths", lambda *arguments: arguments[-1].touch())
+    monkeypatch.setattr(register_volume, "draw_alignment", lambda *arguments: arguments[-1].touch())
     monkeypatch.setattr(alignment_check, "draw_quality", lambda *arguments: arguments[-1].touch())
     return measure
 
@@ -36,14 +36,14 @@ def test_stack_is_measured_once_and_keeps_its_findings(specimen, tmp_path, measu
     file = str(tmp_path / "a.tif")
     tifffile.imwrite(file, stack)
     settings = {"source": file, "voxel_size": {"z": 10, "y": 10, "x": 10}, "alignment": {"method": "elastic"}}
-    acquired, quality = layout.acquired(tmp_path, "a"), layout.alignment_quality(tmp_path, "a")
-    convert(open_source(file), Conversion.of(Dataset.model_validate(settings)), acquired, "a")
+    acquired, quality = layout.acquired_store(tmp_path, "a"), layout.alignment_quality(tmp_path, "a")
+    convert_source(open_source(file), ConversionSettings.of(Dataset.model_validate(settings)), acquired, "a")
     assert not measured.called
 
-    out = layout.registered(tmp_path, "a")
+    out = layout.registered_store(tmp_path, "a")
     register(acquired, Alignment(method=method), out, quality, quality.with_suffix(".png"))
     assert measured.call_count == len(stack)
-    assert [(each.kind, each.first) for each in findings_of(tmp_path, "a")] == [("blurred", 4)]
+    assert [(each.kind, each.first) for each in dataset_findings(tmp_path, "a")] == [("blurred", 4)]
 
 
 def test_separate_images_get_no_record(specimen, tmp_path, measured):

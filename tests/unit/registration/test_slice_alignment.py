@@ -15,11 +15,11 @@ from emdiffuse.readers import open_source
 from emdiffuse.readers.arrays import ArraySource
 from emdiffuse.registration.align_stack import StackOptions, align_stack, aligned
 from emdiffuse.registration.register import move_slices, register
-from emdiffuse.registration.stacks.aligned_source import Aligned
+from emdiffuse.registration.stacks.aligned_source import AlignedSource
 from emdiffuse.registration.stacks.alignment_check import check_stack
-from emdiffuse.registration.stacks.estimation import estimate
+from emdiffuse.registration.stacks.estimation import estimate_alignment
 from emdiffuse.runtime.errors import DataError, StoreError
-from emdiffuse.stores.transforms import Transforms, matrix_of
+from emdiffuse.stores.transforms import SliceTransforms, rigid_matrix
 from emdiffuse.stores.volume import open_volume
 
 MARGIN = 12
@@ -159,11 +159,11 @@ def test_transforms_can_be_given_by_hand_and_by_other_programs(tmp_path, specime
 @pytest.mark.parametrize("dtype", [np.uint8, np.uint16])
 def test_any_region_of_a_bent_slice_equals_the_whole(specimen, monkeypatch, dtype):
     bends = np.random.default_rng(0).normal(0, 2, (1, 2, 5, 4)).astype(np.float32)
-    moves = Transforms((184, 184), matrix_of((184, 184), (25.3, -1.6), 3)[None], bends, (0,))
-    stack = Aligned(ArraySource(specimen[:1].astype(dtype) * (np.iinfo(dtype).max // 255)), moves)
+    moves = SliceTransforms((184, 184), rigid_matrix((184, 184), (25.3, -1.6), 3)[None], bends, (0,))
+    stack = AlignedSource(ArraySource(specimen[:1].astype(dtype) * (np.iinfo(dtype).max // 255)), moves)
     whole = stack.read(0, 1)
     assert whole[0, 20:160, :140].all() and not whole[0, :80, -3:].any()
-    monkeypatch.setattr("emdiffuse.registration.stacks.aligned_source.TILE", 50)
+    monkeypatch.setattr("emdiffuse.registration.stacks.aligned_source.TILE_SIDE", 50)
     for y, x in (np.s_[:, :], np.s_[40:77, 99:100], np.s_[9:60, 170:], np.s_[7:7, :]):
         np.testing.assert_array_equal(stack.read(0, 1, y, x), whole[:, y, x], strict=True)
 
@@ -173,9 +173,9 @@ def test_any_region_of_a_bent_slice_equals_the_whole(specimen, monkeypatch, dtyp
 def test_padding_does_not_mix_with_the_tissue_of_a_moved_slice(specimen, dtype, ground):
     tissue = specimen[:2, :64, :64].astype(dtype) + 30000
     source = ArraySource(np.pad(tissue, ((0, 0), (0, 0), (0, 5)), constant_values=ground))
-    still = Transforms.still(2, (64, 69))
-    matrices = np.stack([matrix_of((64, 69), (0.4, 0.3), degrees) for degrees in (0, 1)])
-    stack = Aligned(source, replace(still, matrices=matrices))
+    unmoved = SliceTransforms.unmoved(2, (64, 69))
+    matrices = np.stack([rigid_matrix((64, 69), (0.4, 0.3), degrees) for degrees in (0, 1)])
+    stack = AlignedSource(source, replace(unmoved, matrices=matrices))
     whole = stack.read(0, 2)
     assert np.all((whole == ground) | (abs(whole - tissue.mean()) < 200))
     assert np.all(whole[:, :, :60] != ground) and np.all(whole[:, :, 66:] == ground)
@@ -185,11 +185,11 @@ def test_padding_does_not_mix_with_the_tissue_of_a_moved_slice(specimen, dtype, 
 @pytest.mark.parametrize("offset", [(2.3, -7.71), (-3, 0.5)])
 def test_pure_shift_equals_the_general_warp_and_is_the_same_in_any_region(specimen, offset, monkeypatch):
     source = ArraySource(specimen[:1].astype(np.float32))
-    still = Transforms.still(1, source.shape[1:])
-    stack = Aligned(source, replace(still, matrices=matrix_of(still.size, offset)[None]))
+    unmoved = SliceTransforms.unmoved(1, source.shape[1:])
+    stack = AlignedSource(source, replace(unmoved, matrices=rigid_matrix(unmoved.size, offset)[None]))
     whole = stack.read(0, 1)
     np.testing.assert_array_equal(stack.read(0, 1, slice(31, 74), slice(57, 66)), whole[:, 31:74, 57:66])
-    monkeypatch.setattr(Transforms, "pure_shift", lambda *_: None)
+    monkeypatch.setattr(SliceTransforms, "pure_shift", lambda *_: None)
     np.testing.assert_allclose(stack.read(0, 1), whole, atol=0.001)
 
 
@@ -208,15 +208,15 @@ def test_jitter_of_a_pixel_is_corrected_if_needed(specimen):
 def test_short_stack_needs_less_evidence_than_a_long_one(real_data, is_displaced):
     draw = Draw.of(1022) if is_displaced else replace(Draw.of(1022), jitter=0, rotation=0)
     scan = Acquisition(draw, tifffile.imread(real_data / "more/medulla_validation_far_250.tif"))
-    transforms = estimate(ArraySource(scan.stored()), draw.factor).transforms
+    transforms = estimate_alignment(ArraySource(scan.stored()), draw.factor).transforms
     assert (transforms.matrices != np.eye(3)).any() == is_displaced
 
 
 def test_area_outside_a_moved_slice_is_empty(tmp_path, specimen):
     source = open_source(str(saved(tmp_path / "stack.tif", specimen[:2, :64, :80])))
-    moves = Transforms.still(2, (64, 80))
-    moves.matrices[1] = matrix_of((64, 80), (40, 0))
-    result = Aligned(source, moves).read(1, 2)[0]
+    moves = SliceTransforms.unmoved(2, (64, 80))
+    moves.matrices[1] = rigid_matrix((64, 80), (40, 0))
+    result = AlignedSource(source, moves).read(1, 2)[0]
     np.testing.assert_array_equal(result[:, :40], specimen[1, :64, 40:80])
     assert not result[:, 60:].any()
 

@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 from scipy.ndimage import gaussian_filter1d
 
-from emdiffuse.registration.stacks.trajectory import Chain, Trajectory, fading_windows
+from emdiffuse.registration.stacks.trajectory import LinkChain, Trajectory, fading_windows
 
 
 def solved(path, error=0.05, spacing=3, missing=(), removes_drift=False):
@@ -16,7 +16,7 @@ def solved(path, error=0.05, spacing=3, missing=(), removes_drift=False):
     trajectory = Trajectory(1, removes_drift)
     for zs, weights in fading_windows(len(path)):
         ranks = np.arange(zs.start, zs.stop)
-        chain = Chain(list(pairwise(np.flatnonzero(~np.isin(ranks, missing)))), ranks, spacing)
+        chain = LinkChain(list(pairwise(np.flatnonzero(~np.isin(ranks, missing)))), ranks, spacing)
         tissue = chain.tissue(np.full(len(chain.later), error), coherence=100)
         found = trajectory.extend(chain, chain.steps_of(measured[zs]), [*tissue, chain.slope(error)])
         result[zs] += weights[:, None] * found.total
@@ -70,7 +70,7 @@ def test_jump_across_many_missing_slices_is_removed():
 
 
 def test_jitter_of_a_short_stack_leaves_no_false_jump():
-    chain = Chain(list(pairwise(range(9))), np.arange(9), 3)
+    chain = LinkChain(list(pairwise(range(9))), np.arange(9), 3)
     tissue = [*chain.tissue(np.full(8, 0.1), coherence=100), chain.slope(0.1)]
     for jitter in np.random.default_rng(0).normal(0, 2.5, (100, 9, 2)):
         path = Trajectory(1).extend(chain, chain.steps_of(jitter), tissue)
@@ -111,7 +111,7 @@ def test_displaced_slices_are_put_back_and_move_no_others(run):
 def test_intact_slices_among_displaced_ones_stay_at_rest(seed):
     """Also beside two displaced neighbours, and at the ends, where tissue and errors add up most."""
     rng = np.random.default_rng(seed)
-    chain = Chain(list(pairwise(range(12))), np.arange(12), 4)
+    chain = LinkChain(list(pairwise(range(12))), np.arange(12), 4)
     tissue = [*chain.tissue(np.full(11, 0.4), coherence=20), chain.slope(0.4)]
     for _ in range(15):
         zs = rng.choice(12, 3, replace=False)
@@ -166,7 +166,7 @@ def test_sections_at_any_angle_follow_each_other():
 
 
 def test_doubtful_step_tilts_no_short_stack():
-    chain = Chain(list(pairwise(range(12))), np.arange(12), 3)
+    chain = LinkChain(list(pairwise(range(12))), np.arange(12), 3)
     steps, errors = np.zeros((11, 2)), np.full(11, 0.1)
     steps[2], errors[2] = 200, 100
     path = Trajectory(1).extend(chain, steps, chain.tissue(errors, coherence=100))

@@ -13,13 +13,13 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from emdiffuse.config.reading import Reading
-from emdiffuse.imaging.warping import identity
+from emdiffuse.imaging.warping import identity_map
 from emdiffuse.readers import open_source
 from emdiffuse.registration.align_stack import StackOptions, align_stack
-from emdiffuse.registration.provenance import link_of_transforms
+from emdiffuse.registration.provenance import transforms_provenance
 from emdiffuse.registration.stacks.external_transforms import read_transforms, transforms_for
 from emdiffuse.runtime.errors import DataError
-from emdiffuse.stores.transforms import Transforms, matrix_of, meshes_of, unpacked
+from emdiffuse.stores.transforms import SliceTransforms, meshes_path, rigid_matrix, unpack_transforms
 from emdiffuse.writers import write
 from emdiffuse.writers.output_image import OutputImage
 
@@ -51,10 +51,10 @@ def test_imod_rotates_about_the_centre_and_its_y_points_up(tmp_path, upright, ro
 )
 def test_fiji_applies_its_models_in_order_to_slices_in_natural_order(tmp_path, models):
     write_fiji(tmp_path / "s9.xml", ("Translation", "0 0"))
-    before = link_of_transforms(tmp_path)
+    before = transforms_provenance(tmp_path)
     write_fiji(tmp_path / "s10.XML", *models)
     assert moved(read_transforms(tmp_path, (2, 21, 41)), 5, 1, z=1) == (6, 8)
-    assert link_of_transforms(tmp_path).hash != before.hash
+    assert transforms_provenance(tmp_path).hash != before.hash
     with pytest.raises(DataError, match="folder"):
         read_transforms(tmp_path / "s9.xml", SHAPE)
     with pytest.raises(DataError, match="2 transforms"):
@@ -125,11 +125,11 @@ def test_any_numbers_give_finite_transforms_or_a_refusal(tmp_path_factory, words
 
 def bent(nodes):
     bends = np.random.default_rng(0).standard_normal((1, 2, nodes, nodes + 1), np.float32)
-    return Transforms(SHAPE[1:], matrix_of(SHAPE[1:], (0.4, -1.7), 1.5)[None], bends, (0,))
+    return SliceTransforms(SHAPE[1:], rigid_matrix(SHAPE[1:], (0.4, -1.7), 1.5)[None], bends, (0,))
 
 
 def test_origins_of_a_region_are_those_of_its_pixels():
-    expected = bent(4).origin(0, identity(SHAPE[1:]).astype(np.float64))[:, 7:19, 3:]
+    expected = bent(4).origin(0, identity_map(SHAPE[1:]).astype(np.float64))[:, 7:19, 3:]
     np.testing.assert_allclose(bent(4).origins(0, slice(7, 19), slice(3, 41)), expected, atol=1e-3)
 
 
@@ -139,7 +139,7 @@ def test_transforms_are_read_back_exactly_and_large_meshes_lie_in_zarr(tmp_path,
         bent(nodes).write(tmp_path / "a.json")
     assert read_transforms(tmp_path / "a.json", SHAPE).identity == bent(nodes).identity
     assert (tmp_path / "a.json").stat().st_size < 5000
-    assert meshes_of(tmp_path / "a.json").exists() == (nodes > 4)
+    assert meshes_path(tmp_path / "a.json").exists() == (nodes > 4)
 
 
 def test_meshes_that_are_lost_or_belong_to_other_transforms_are_refused(tmp_path):
@@ -148,14 +148,14 @@ def test_meshes_that_are_lost_or_belong_to_other_transforms_are_refused(tmp_path
     bent(171).write(tmp_path / "a.json")
     with pytest.raises(DataError, match="meshes"):
         read_transforms(tmp_path / "copy.json", SHAPE)
-    shutil.rmtree(meshes_of(tmp_path / "a.json") / "c")
+    shutil.rmtree(meshes_path(tmp_path / "a.json") / "c")
     with pytest.raises(DataError, match="meshes"):
         read_transforms(tmp_path / "a.json", SHAPE)
 
 
 def test_placement_of_huge_meshes_is_coarser(monkeypatch):
-    monkeypatch.setattr("emdiffuse.stores.transforms.MAX_PLACED", 200)
-    smooth = replace(bent(4), bends=np.sin(identity((33, 33)) / 16)[None])
-    placed = unpacked(smooth.packed(), SHAPE)
+    monkeypatch.setattr("emdiffuse.stores.transforms.MAX_PACKED_MESH_VALUES", 200)
+    smooth = replace(bent(4), bends=np.sin(identity_map((33, 33)) / 16)[None])
+    placed = unpack_transforms(smooth.packed(), SHAPE)
     assert placed.bends.size <= 200
     np.testing.assert_allclose(placed.displacement(0), smooth.displacement(0), atol=0.1)

@@ -12,10 +12,10 @@ from typer.testing import CliRunner
 import emdiffuse
 from benchmarks.registration.wide_stacks import ROWS, Row, errors, ours, recorded
 from emdiffuse.cli import app
-from emdiffuse.imaging.warping import identity, warp
+from emdiffuse.imaging.warping import identity_map, warp
 from emdiffuse.readers.arrays import ArraySource
 from emdiffuse.registration.stacks.alignment_check import check_stack
-from emdiffuse.registration.stacks.estimation import estimate
+from emdiffuse.registration.stacks.estimation import estimate_alignment
 
 pytestmark = pytest.mark.slow
 
@@ -36,10 +36,10 @@ def test_displaced_outer_tile_is_named_until_it_is_aligned(specimen):
     source = ArraySource(slices)
     sampled = check_stack(source, 2, voxels=slices.size // 3)
     assert sampled["reason"].startswith("slice 3 by ") and "in corners" in sampled["conclusion"]
-    for quality in (check_stack(source, 2), estimate(source, 2, "shift").quality):
+    for quality in (check_stack(source, 2), estimate_alignment(source, 2, "shift").quality):
         assert not quality["aligned"]
         assert quality["reason"].startswith("slice 3 by ") and "near x = " in quality["reason"]
-    quality = estimate(source, 2).quality
+    quality = estimate_alignment(source, 2).quality
     assert quality["aligned"]
     moves = np.array(quality["regions"]["moves"])[3, 0]
     assert moves[0] > 4 and moves[-1] < 0.5
@@ -49,7 +49,7 @@ def test_displaced_outer_tile_is_named_until_it_is_aligned(specimen):
 def test_sphere_stays_round_and_an_oblique_process_keeps_its_slope(jitter):
     rng = np.random.default_rng(0)
     ground, inner = gaussian_filter(rng.standard_normal((2, 384, 768), np.float32), (0, 2, 2))
-    y, x = positions = identity(ground.shape)
+    y, x = positions = identity_map(ground.shape)
     shifts = rng.integers(-jitter, jitter + 1, (24, 2))
     slices = []
     for z, shift in enumerate(shifts):
@@ -65,11 +65,11 @@ def test_sphere_stays_round_and_an_oblique_process_keeps_its_slope(jitter):
 def test_steady_drift_is_stated_in_nanometers_or_removed(specimen):
     source = ArraySource(np.stack([specimen[0, z : z + 128] for z in range(21)]))
     source.voxel_size = (16, 8, 8)
-    kept = estimate(source, 2)
+    kept = estimate_alignment(source, 2)
     assert not kept.transforms.moved
     assert int(re.search(r"drifts by (\d+) nm", kept.sentence)[1]) == pytest.approx(160, rel=0.03)
     assert "--drift remove" in kept.sentence
-    removed = estimate(source, 2, drift="remove")
+    removed = estimate_alignment(source, 2, drift="remove")
     np.testing.assert_allclose(np.diff(removed.transforms.matrices[:, 1, 2]), -1, atol=0.05)
     assert "drift" not in removed.sentence and "none needed elastic warping" in removed.sentence
 

@@ -60,7 +60,7 @@ def test_rest_of_a_stopped_run_gets_the_verdicts_of_its_written_shards(planned, 
 @pytest.mark.slow
 def test_stored_plan_keeps_its_defaults_until_the_request_changes(planned, tmp_path, monkeypatch):
     with monkeypatch.context() as earlier_version:
-        earlier_version.setattr(provenance, "FEWEST_STEPS", 0)
+        earlier_version.setattr(provenance, "MIN_STEPS_FOR_SPREAD", 0)
         begun = planned(samples=2, steps=2).but(matched_ranges=False)
     write_plan(begun, tmp_path / PLAN)
     restore(begun, 1, 1, "cpu")

@@ -12,7 +12,7 @@ from restoring import run
 from emdiffuse.config import Model
 from emdiffuse.enhance.adapt import adapt
 from emdiffuse.enhance.one_file import Enhancement, enhance
-from emdiffuse.models.description import Description
+from emdiffuse.models.description import ModelDescription
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.networks.build import build_network
 from emdiffuse.models.networks.weights import save_model
@@ -21,7 +21,7 @@ from emdiffuse.models.specs import NativeSpec
 from emdiffuse.patches.cut import PatchStore, cut_patches
 from emdiffuse.runtime.errors import DataError
 from emdiffuse.stores.context import context_slices
-from emdiffuse.stores.intensity import from_unit, network_input
+from emdiffuse.stores.intensity import from_network_units, network_input
 from emdiffuse.stores.volume import open_volume
 
 
@@ -35,7 +35,9 @@ def model(tmp_path_factory):
     network = build_network(spec)
     torch.nn.init.normal_(network.head.exit.weight, std=0.1)
     folder = tmp_path_factory.mktemp("context") / "best"
-    save_model(folder, network, Description(task="emdiffuse-n", network=spec, learned_from="hidden pixels"))
+    save_model(
+        folder, network, ModelDescription(task="emdiffuse-n", network=spec, learned_from="hidden pixels")
+    )
     return folder
 
 
@@ -89,7 +91,7 @@ def test_tiles_read_the_neighbours(specimen, model, tmp_path):
     for z in (0, 1, 3):
         known = torch.from_numpy(unit[list(context_slices(z, 4, [2]))])[None]
         alone, _ = opened.restore(Batch.of_images(known), plan.sampler, lambda sample, step: None)
-        wanted = from_unit(alone[0].numpy(), made.intensity.at([z]))
+        wanted = from_network_units(alone[0].numpy(), made.intensity.at([z]))
         inner = slice(24, 40)  # tiles reach past the edges, where the image is mirrored
         actual = made.array[:, :, :][z, inner, inner].astype(float)
         assert np.abs(actual - np.clip(np.rint(wanted[0]), 0, 255)[inner, inner]).max() <= 1, z

@@ -10,20 +10,20 @@ from helpers import write_volume
 
 from emdiffuse.config import Dataset, Restoration, Sampler
 from emdiffuse.config.shipped import model_folder
-from emdiffuse.decision.in_project import ProjectRequest, decision_link
+from emdiffuse.decision.in_project import ProjectRequest, decision_provenance
 from emdiffuse.restoration.planning import dependencies
 from emdiffuse.restoration.planning.planner import make_plan
-from emdiffuse.stores.facts import CalibrationFacts
+from emdiffuse.stores.facts import CalibrationMetadata
 from emdiffuse.stores.intensity import Intensity
-from emdiffuse.stores.placement import Placement, Step, VoxelGrid
-from emdiffuse.stores.provenance import made_by
+from emdiffuse.stores.placement import GridStep, Placement, VoxelGrid
+from emdiffuse.stores.provenance import stage_provenance
 from emdiffuse.stores.tissue import TissueMask
-from emdiffuse.stores.transforms import Transforms
+from emdiffuse.stores.transforms import SliceTransforms
 from emdiffuse.stores.volume import open_volume
 
 SHAPE = (60, 16, 16)
 POSITIONS = tuple(4.0 * z for z in range(60))
-OTHER = made_by("raw", "other", {"sha256": "other"})
+OTHER = stage_provenance("raw", "other", {"sha256": "other"})
 
 
 def per_slice(usual, third=None):
@@ -39,10 +39,10 @@ def mask(third=True, cell=(1, 16, 16)):
 
 
 def alignment(shift=1.0, bend=0.0):
-    transforms = Transforms.still(SHAPE[0], SHAPE[1:])
+    transforms = SliceTransforms.unmoved(SHAPE[0], SHAPE[1:])
     transforms.matrices[2, 0, 2] = shift
     transforms.bends[2] = bend
-    return Placement(raw=VoxelGrid(shape=SHAPE), steps=[Step(shape=SHAPE, alignment=transforms.packed())])
+    return Placement(raw=VoxelGrid(shape=SHAPE), steps=[GridStep(shape=SHAPE, alignment=transforms.packed())])
 
 
 def ranges(third=None):
@@ -75,7 +75,7 @@ def digests(tmp_path_factory, specimen):
         changed = plan.but(
             facts=plan.facts.but(sampler=plan.sampler.but(**fields("sampler")), **fields("result")),
             tiling=plan.tiling.but(**fields("tiling")),
-            restored_by=made_by("restore", "a", {}, source, model or network),
+            restored_by=stage_provenance("restore", "a", {}, source, model or network),
             **fields("plan"),
         )
         stand_ins = {"slice_digests": lambda _: per_slice("pixels", pixels), "this_build": lambda: build}
@@ -106,7 +106,7 @@ OF_ALL_SLICES = {
     "denoiser": {"plan": {"denoiser": "emdiffuse-n@1"}},
     "sampler": {"sampler": {"seed": 5}},
     "tiling": {"tiling": {"tile": 320}},
-    "calibration": {"result": {"calibration": CalibrationFacts(scale=2, sampler=Sampler(), weights="")}},
+    "calibration": {"result": {"calibration": CalibrationMetadata(scale=2, sampler=Sampler(), weights="")}},
     "data bar": {"facts": {"valid": (0, 12, 0, 16)}},
     "voxel size": {"volume": {"voxel_size": (20, 5, 5)}},
     "thickness": {"plan": {"thickness": Fraction(1)}},
@@ -143,7 +143,7 @@ OTHER_REQUESTS = [
 
 
 def test_each_input_of_a_decision_changes_its_hash():
-    usual = made_by("raw", "a", {})
+    usual = stage_provenance("raw", "a", {})
     inputs = [(REQUEST, usual, [usual]), (REQUEST, OTHER, [usual]), (REQUEST, usual, [OTHER])]
     inputs += [(REQUEST.but(**change), usual, [usual]) for change in OTHER_REQUESTS]
-    assert len({decision_link("a", *each).hash for each in inputs}) == len(inputs)
+    assert len({decision_provenance("a", *each).hash for each in inputs}) == len(inputs)

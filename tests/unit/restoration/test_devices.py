@@ -15,13 +15,13 @@ from emdiffuse.core.samplers import SAMPLERS
 from emdiffuse.models.description import read_description
 from emdiffuse.models.devices import resolve_device
 from emdiffuse.models.inference import RestorationModel
-from emdiffuse.models.networks.build import NativeNetwork, UNet, channels_last
+from emdiffuse.models.networks.build import NativeNetwork, UNet, to_channels_last
 from emdiffuse.models.networks.compilation import CompiledNetwork
 from emdiffuse.restoration.output.stitch import pyramid, stitch
-from emdiffuse.restoration.planning.footprint import tile_bytes, tiles_at_once
+from emdiffuse.restoration.planning.footprint import gpu_batch_size, tile_bytes
 from emdiffuse.restoration.planning.plan import read_plan
 from emdiffuse.restoration.planning.planner import make_plan
-from emdiffuse.restoration.running.inference import batch_for
+from emdiffuse.restoration.running.inference import default_batch_size
 from emdiffuse.restoration.running.worker import restore
 from emdiffuse.runtime.errors import ConfigError
 
@@ -55,7 +55,7 @@ def restored(dataset, small_model, folder, model, batch):
 
 
 def test_cpu_batch_size_is_one(small_model, reference):
-    assert batch_for(reference.grid, RestorationModel.load(small_model)) == 1
+    assert default_batch_size(reference.grid, RestorationModel.load(small_model)) == 1
     assert resolve_device("cpu") == "cpu" and resolve_device("auto") in ("cpu", "cuda", "mps")
 
 
@@ -110,8 +110,8 @@ def test_batch_size_follows_the_memory_and_changes_only_rounding(dataset, small_
         make_plan(dataset, small_model, settings((n, n, n)), tmp_path / f"{n}.json").grid for n in (1, 2)
     )
     tile = tile_bytes(eight, description)
-    assert [tiles_at_once(eight, description, n * tile) for n in (1, 12, 16, 1000)] == [1, 2, 4, 8]
-    assert tiles_at_once(alone, description, 1000 * tile) == 1
+    assert [gpu_batch_size(eight, description, n * tile) for n in (1, 12, 16, 1000)] == [1, 2, 4, 8]
+    assert gpu_batch_size(alone, description, 1000 * tile) == 1
     plan = restored(dataset, small_model, tmp_path, counting(small_model), 3)  # the last batch is padded
     difference = np.abs(volumes(plan)[0].astype(int) - volumes(reference)[0])
     assert difference.max() <= 1 and (difference > 0).mean() < 1e-3
@@ -162,7 +162,7 @@ def test_channels_last_gives_the_same_result(dims):
     x, gamma = torch.randn(2, 2, *depth, 32, 32), torch.tensor([0.3, 0.6])
     with torch.inference_mode():
         plain = network(x, gamma)
-        moved = channels_last(network)(x, gamma)
+        moved = to_channels_last(network)(x, gamma)
     assert (plain - moved).abs().max() <= 1e-5 * plain.abs().max()
 
 
@@ -176,7 +176,7 @@ def test_channels_last_native_network_gives_the_same_result():
     arguments = (torch.randn(2, 2, 32, 32), torch.tensor([0.3, 0.0]), *known)
     with torch.inference_mode():
         plain = network(*arguments)
-        moved = channels_last(network)(*arguments)
+        moved = to_channels_last(network)(*arguments)
     assert plain.std() > 0 and (plain - moved).abs().max() <= 1e-5 * plain.abs().max()
 
 

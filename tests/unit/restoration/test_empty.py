@@ -11,10 +11,10 @@ from emdiffuse.config import Sampler
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.evaluation.baselines import interpolate
 from emdiffuse.evaluation.report import restorations as empty_regions
-from emdiffuse.evaluation.report.pictures import View, panels
+from emdiffuse.evaluation.report.pictures import RestorationView, panel_rows
 from emdiffuse.models.description import read_description
 from emdiffuse.restoration.corrections import empty
-from emdiffuse.restoration.corrections.empty import BLOCK, HALO, detect_structure
+from emdiffuse.restoration.corrections.empty import BIN_SIZE, HALO_PIXELS, detect_structure
 from emdiffuse.stores.array import Array
 from emdiffuse.stores.facts import EMPTY_LAYER
 from emdiffuse.stores.volume import open_volume
@@ -30,7 +30,11 @@ def mussel(real_data):
 def seen_at(values, low, high):
     """Return the map of non-empty regions of an image, per pixel."""
     unit = (values.astype(np.float32) - low) / (high - low) * 2 - 1
-    return detect_structure(unit)[0].repeat(BLOCK, 0).repeat(BLOCK, 1)[: values.shape[0], : values.shape[1]]
+    return (
+        detect_structure(unit)[0]
+        .repeat(BIN_SIZE, 0)
+        .repeat(BIN_SIZE, 1)[: values.shape[0], : values.shape[1]]
+    )
 
 
 def ranges(values):
@@ -56,7 +60,7 @@ def test_no_structure_is_generated_in_resin(gap, mussel):
     grid = plans["plain"].grid.z
     linear = interpolate(volume.array[:, :, :], grid, range(grid.length), "linear").astype(float)
     for axis in (0, 1):  # between the middles of blocks there is interpolation
-        resin &= np.roll(resin, BLOCK, axis) & np.roll(resin, -BLOCK, axis)
+        resin &= np.roll(resin, BIN_SIZE, axis) & np.roll(resin, -BIN_SIZE, axis)
     variance = min(image[resin].astype(float).var() for image in mussel)
     for z in (1, 2, 3):
         assert filled["plain"][z][resin].astype(float).var() <= variance
@@ -68,9 +72,9 @@ def test_empty_detection_leaves_tissue_unchanged(gap, mussel):
     _, plans = gap
     filled = [Array(plan.restored / "restored" / "0")[:, :, :] for plan in plans.values()]
     layer = Array(plans["plain"].restored / EMPTY_LAYER / "0")[:, :, :]
-    tissue = (layer == 0).repeat(BLOCK, 1).repeat(BLOCK, 2)
+    tissue = (layer == 0).repeat(BIN_SIZE, 1).repeat(BIN_SIZE, 2)
     for axis in (1, 2):  # between the middles of blocks there is interpolation
-        tissue &= np.roll(tissue, BLOCK, axis) & np.roll(tissue, -BLOCK, axis)
+        tissue &= np.roll(tissue, BIN_SIZE, axis) & np.roll(tissue, -BIN_SIZE, axis)
     assert tissue[1:4].mean() > 0.2
     np.testing.assert_array_equal(filled[0][tissue], filled[1][tissue])
     assert (filled[0] != filled[1])[1:4].mean() > 0.1
@@ -80,15 +84,15 @@ def test_empty_regions_are_marked(gap, mussel):
     _, plans = gap
     plan = plans["plain"]
     layer = open_volume(plan.restored / EMPTY_LAYER)
-    assert layer.voxel_size == (10, 10 * BLOCK, 10 * BLOCK)
+    assert layer.voxel_size == (10, 10 * BIN_SIZE, 10 * BIN_SIZE)
     values = layer.array[:, :, :]
     assert values.shape == (5, 32, 80) and not values[[0, 4]].any()  # real slices are not generated
     facts = open_volume(plan.restored).restoration.empty
     assert facts.share == pytest.approx(values[1:4].mean() / 255, abs=1e-3) and 0.2 < facts.share < 0.8
     root = json.loads((plan.restored / "zarr.json").read_text())
-    assert root["attributes"]["emdiffuse"]["empty"]["block"] == BLOCK
+    assert root["attributes"]["emdiffuse"]["empty"]["block"] == BIN_SIZE
     spread = Array(plan.restored / "uncertainty" / "0")[:, :, :]
-    assert not spread[1][np.kron(values[1] == 255, np.ones((BLOCK, BLOCK))) > 0].mean() > 0.5
+    assert not spread[1][np.kron(values[1] == 255, np.ones((BIN_SIZE, BIN_SIZE))) > 0].mean() > 0.5
     assert not (plans["restore"].restored / EMPTY_LAYER).exists()
 
 
@@ -108,9 +112,14 @@ def test_empty_detection_of_a_region_equals_the_whole(mussel):
     unit = mussel[0].astype(np.float32) / 128 - 1
     whole, _ = detect_structure(unit)
     for top, left in ((32, 48), (64, 160)):
-        part, _ = detect_structure(unit[top - HALO : top + 20 + HALO, left - HALO : left + 40 + HALO])
-        inside = (slice(HALO // BLOCK, HALO // BLOCK + 6), slice(HALO // BLOCK, HALO // BLOCK + 11))
-        there = (slice(top // BLOCK, top // BLOCK + 6), slice(left // BLOCK, left // BLOCK + 11))
+        part, _ = detect_structure(
+            unit[top - HALO_PIXELS : top + 20 + HALO_PIXELS, left - HALO_PIXELS : left + 40 + HALO_PIXELS]
+        )
+        inside = (
+            slice(HALO_PIXELS // BIN_SIZE, HALO_PIXELS // BIN_SIZE + 6),
+            slice(HALO_PIXELS // BIN_SIZE, HALO_PIXELS // BIN_SIZE + 11),
+        )
+        there = (slice(top // BIN_SIZE, top // BIN_SIZE + 6), slice(left // BIN_SIZE, left // BIN_SIZE + 11))
         np.testing.assert_array_equal(part[inside], whole[there])
 
 
@@ -144,13 +153,14 @@ def test_posterior_mean_of_an_image_is_smooth_in_resin_and_only_marked(mussel, t
         np.testing.assert_array_equal(values[key], values[None])
     facts = open_volume(plans[None].restored).restoration
     assert (
-        facts.sampler.empty == "mark" and "restored like the rest" in empty_regions.sentence(facts, True)[0]
+        facts.sampler.empty == "mark"
+        and "restored like the rest" in empty_regions.describe_empty_regions(facts, True)[0]
     )
     assert not (plans["restore"].restored / EMPTY_LAYER).exists()
     (layer,) = Array(plans[None].restored / EMPTY_LAYER / "0")[:, :, :]
     scale = plans[None].scale
-    resin = np.kron(layer == 255, np.ones((BLOCK * scale, BLOCK * scale))) > 0
-    blocks = np.kron(layer == 255, np.ones((BLOCK, BLOCK))) > 0
+    resin = np.kron(layer == 255, np.ones((BIN_SIZE * scale, BIN_SIZE * scale))) > 0
+    blocks = np.kron(layer == 255, np.ones((BIN_SIZE, BIN_SIZE))) > 0
     assert 0.2 < resin.mean() < 0.8
     assert values[None][0][resin].astype(float).var() < mussel[0][blocks].astype(float).var() / 2
     textured = read_description(model_folder(model)).resolve(Sampler(texture=0.5))
@@ -168,10 +178,10 @@ def test_empty_regions_of_an_image_keep_their_local_mean(mussel, tmp_path, task)
     (restored,) = Array(plan.restored / "restored" / "0")[:, :, :]
     (layer,) = Array(plan.restored / EMPTY_LAYER / "0")[:, :, :]
     assert layer.shape == (32, 80) and layer.mean() > 0.2 * 255
-    resin = np.kron(layer == 255, np.ones((BLOCK * scale, BLOCK * scale))) > 0
-    blocks = np.kron(layer == 255, np.ones((BLOCK, BLOCK))) > 0
+    resin = np.kron(layer == 255, np.ones((BIN_SIZE * scale, BIN_SIZE * scale))) > 0
+    blocks = np.kron(layer == 255, np.ones((BIN_SIZE, BIN_SIZE))) > 0
     assert restored[resin].astype(float).var() <= mussel[0][blocks].astype(float).var()
-    assert empty.BLOCK * scale == open_volume(plan.restored).restoration.empty.block
+    assert empty.BIN_SIZE * scale == open_volume(plan.restored).restoration.empty.block
 
 
 def test_report_shows_empty_regions(gap):
@@ -181,12 +191,19 @@ def test_report_shows_empty_regions(gap):
     shape = facts["plain"].array.shape
     box = (slice(0, 5), slice(3, shape[1]), slice(6, shape[2] - 5))
     for key, restored in facts.items():
-        view = View({"input": volume, "restored": restored}, grid, box, (2, 60, 100), (100.0, 250.0))
-        message, shown = empty_regions.sentence(restored.restoration, False), empty_regions.hatched(view)
+        view = RestorationView(
+            {"input": volume, "restored": restored}, grid, box, (2, 60, 100), (100.0, 250.0)
+        )
+        message, shown = (
+            empty_regions.describe_empty_regions(restored.restoration, False),
+            empty_regions.hatch_empty_regions(view),
+        )
         assert bool(message) == (shown is not None) == (key == "plain")
         if shown is not None:
             changed = shown != view.plane("restored", 0)
-            layer = Array(restored.path / EMPTY_LAYER / "0")[:, :, :][2].repeat(BLOCK, 0).repeat(BLOCK, 1)
+            layer = (
+                Array(restored.path / EMPTY_LAYER / "0")[:, :, :][2].repeat(BIN_SIZE, 0).repeat(BIN_SIZE, 1)
+            )
             assert not changed[layer[3:, 6:-5] < 128].any() and changed.any()
-            (first, *_), _ = panels(view, ["input", "restored"], 10**6, shown)
+            (first, *_), _ = panel_rows(view, ["input", "restored"], 10**6, shown)
             assert "was interpolated" in message[0] and first["kind"] == "xy"

@@ -24,7 +24,7 @@ from benchmarks.support.simulated_gpus.cards import A100, GTX, H100, M2, T4, V10
 from emdiffuse.cli import app
 from emdiffuse.config import Sampler
 from emdiffuse.config.shipped import model_folder
-from emdiffuse.models.devices import pinned, ran_out_of_memory, resolve_device
+from emdiffuse.models.devices import pin_if_cuda, ran_out_of_memory, resolve_device
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.networks.precision import dtype_for
 from emdiffuse.models.processes import Batch, NativeProcess
@@ -33,7 +33,7 @@ from emdiffuse.restoration.planning.plan import read_plan
 from emdiffuse.restoration.planning.planner import make_plan
 from emdiffuse.restoration.running.worker import restore
 from emdiffuse.runtime.errors import ConfigError
-from emdiffuse.runtime.interruption import Interrupted, Stop
+from emdiffuse.runtime.interruption import Interrupted, StopRequest
 from emdiffuse.training import validation
 from emdiffuse.training.train import train
 
@@ -186,7 +186,7 @@ def test_network_runs_in_one_thread_on_full_batches(usage, thin, small_model, tm
 @pytest.mark.parametrize("network", NETWORKS)
 @on_each(A100, T4, M2)  # in bfloat16, float16 and float32
 def test_each_network_learns_on_each_device(store, tmp_path, card, usage, network, monkeypatch):
-    monkeypatch.setattr(validation, "PATCHES", 8)
+    monkeypatch.setattr(validation, "PATCHES_PER_VALIDATION", 8)
     model = model_settings(steps=2, batch=2, validate_every=2)
     model = model.model_copy(update={"network": model.network.model_copy(update=NETWORKS[network])})
     train(store, model, "m", tmp_path, "auto")
@@ -201,8 +201,8 @@ def test_each_network_learns_on_each_device(store, tmp_path, card, usage, networ
 def test_training_resumes_on_another_card(store, tmp_path, monkeypatch, caplog):
     """Their default precisions differ, and with them the state of the gradient scaler."""
     caplog.set_level("INFO")
-    monkeypatch.setattr(validation, "PATCHES", 8)
-    model, stop = model_settings(steps=3, batch=2, validate_every=3), Stop()
+    monkeypatch.setattr(validation, "PATCHES_PER_VALIDATION", 8)
+    model, stop = model_settings(steps=3, batch=2, validate_every=3), StopRequest()
     stop.number = signal.SIGTERM  # after each step
     for card, ends in (
         (A100, pytest.raises(Interrupted)),
@@ -272,7 +272,7 @@ def test_work_on_the_cpu_touches_no_gpu(monkeypatch):
     monkeypatch.setattr(torch.cuda, "_lazy_init", lambda: pytest.fail("a GPU was touched"))
     monkeypatch.setattr(torch.cuda, "is_available", lambda: True)
     tensor = torch.zeros(3)
-    assert resolve_device("cpu") == "cpu" and pinned(tensor, torch.device("cpu")) is tensor
+    assert resolve_device("cpu") == "cpu" and pin_if_cuda(tensor, torch.device("cpu")) is tensor
 
 
 @pytest.mark.parametrize(

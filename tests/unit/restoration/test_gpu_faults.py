@@ -17,8 +17,8 @@ from benchmarks.support.simulated_gpus import simulated
 from benchmarks.support.simulated_gpus.cards import A100, GTX, M2
 from emdiffuse.config import Sampler
 from emdiffuse.config.shipped import model_folder
-from emdiffuse.core.networks.mean import faint_part
-from emdiffuse.core.tiles import tiles_in
+from emdiffuse.core.networks.mean import faint_detail
+from emdiffuse.core.tiles import tiles_in_box
 from emdiffuse.decision.decision import decide
 from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.models.inference import RestorationModel
@@ -26,11 +26,11 @@ from emdiffuse.models.processes import Batch
 from emdiffuse.restoration.output import assembly
 from emdiffuse.restoration.planning.plan import read_plan
 from emdiffuse.restoration.planning.planner import make_plan
-from emdiffuse.restoration.running.inference import batch_for
+from emdiffuse.restoration.running.inference import default_batch_size
 from emdiffuse.restoration.running.worker import restore
 from emdiffuse.runtime.errors import EmdiffuseError
-from emdiffuse.stores.survey import Survey
-from emdiffuse.training.optimizers import orthogonal
+from emdiffuse.stores.survey import InputSurvey
+from emdiffuse.training.optimizers import orthogonalise
 
 backends = torch.backends
 MEAN = {"steps": 1, "samples": 1, "texture": None}
@@ -126,10 +126,10 @@ def test_muon_orthogonalises_without_tf32():
     generator = torch.Generator().manual_seed(0)
     gradient = torch.randn(64, 4, generator=generator) @ torch.randn(4, 288, generator=generator)
     gradient += 0.01 * torch.randn(64, 288, generator=generator)
-    expected = orthogonal(gradient[None])
+    expected = orthogonalise(gradient[None])
     CALLERS["allow_tf32"]()
     with simulated(A100):
-        result = orthogonal(gradient[None].to("cuda")).cpu()
+        result = orthogonalise(gradient[None].to("cuda")).cpu()
     assert (result - expected).norm() < 1e-3 * expected.norm()
 
 
@@ -152,8 +152,8 @@ def test_apple_gpu_is_used_by_one_thread_at_a_time(plan, specimen, small_model):
 def test_faint_detail_is_found_on_an_apple_gpu():
     images, noise = torch.randn(2, 2, 1, 48, 48)
     with simulated(M2):
-        result = faint_part(images.to("mps"), noise.to("mps")).cpu()
-    assert torch.allclose(result, faint_part(images, noise), atol=1e-5)
+        result = faint_detail(images.to("mps"), noise.to("mps")).cpu()
+    assert torch.allclose(result, faint_detail(images, noise), atol=1e-5)
 
 
 def test_error_of_cudnn_is_quoted(plan, small_model, caplog):
@@ -189,7 +189,7 @@ def test_batch_follows_the_memory_of_the_card_but_not_what_is_free(tmp_path, mon
         with simulated(card), monkeypatch.context() as patch:
             total = int(card.memory * 2**30)
             patch.setattr(torch.cuda, "mem_get_info", lambda _, sizes=(free * total, total): sizes)
-            batches.append(batch_for(grid, RestorationModel.load(model, "cuda")))
+            batches.append(default_batch_size(grid, RestorationModel.load(model, "cuda")))
     assert batches == [2, 16, 16]
 
 
@@ -225,7 +225,7 @@ def test_launches_and_waits_per_tile_stay_within_their_budget(
     tmp_path, name, stack, sampler, launches, waits
 ):
     model = model_folder(name)
-    restoration = decide(Enhancement(model, Sampler(**sampler)), Survey()).restoration("input")
+    restoration = decide(Enhancement(model, Sampler(**sampler)), InputSurvey()).restoration("input")
     volume = data.write_volume(tmp_path / "input.ome.zarr", membranes(*stack), (60, 10, 10))
     with simulated(A100, dry=True) as usage:
         loaded = RestorationModel.load(model, "cuda")
@@ -233,5 +233,5 @@ def test_launches_and_waits_per_tile_stay_within_their_budget(
             plan = make_plan(volume, model, restoration, tmp_path / run / "plan.json")
             usage.reset()
             restore(read_plan(tmp_path / run / "plan.json"), 1, 1, model=loaded)
-    tiles = len(tiles_in(plan.grid, tuple(map(slice, (0, 0, 0), plan.shape))))
+    tiles = len(tiles_in_box(plan.grid, tuple(map(slice, (0, 0, 0), plan.shape))))
     assert usage.launches <= launches * tiles and usage.waits <= waits * tiles

@@ -40,8 +40,8 @@ from emdiffuse.runtime import journal
 from emdiffuse.runtime.errors import DataError, OutputError, ReplacedError
 from emdiffuse.stores import array, cells, record
 from emdiffuse.stores.array import Array
-from emdiffuse.stores.digests import ATTRIBUTE
-from emdiffuse.stores.provenance import discard_record
+from emdiffuse.stores.digests import DIGESTS_ATTRIBUTE
+from emdiffuse.stores.provenance import discard_provenance
 from emdiffuse.stores.volume import open_volume
 
 HEIGHT, WIDTH = 32, 72
@@ -436,7 +436,7 @@ def test_a_late_worker_of_the_earlier_plan_writes_nothing(project):
 def test_a_result_without_digests_stays_until_its_first_change(project, caplog):
     for metadata in project.store.parent.glob("*.ome.zarr/**/0/zarr.json"):
         record = json.loads(metadata.read_bytes())
-        record["attributes"].pop(ATTRIBUTE, None)
+        record["attributes"].pop(DIGESTS_ATTRIBUTE, None)
         metadata.write_text(json.dumps(record))
     before = project.shards()
     project.run()
@@ -451,7 +451,7 @@ def test_a_result_without_digests_stays_until_its_first_change(project, caplog):
 def test_an_upgrade_redoes_nothing_until_the_first_change(project, caplog):
     before = project.shards()
     with (
-        mock.patch.object(dependencies, "this_build", lambda: "99"),
+        mock.patch.object(dependencies, "current_build_digest", lambda: "99"),
         caplog.at_level(logging.INFO, "emdiffuse"),
     ):
         project.run()
@@ -466,7 +466,7 @@ def convert_counting(project: Project) -> tuple[int, int, int]:
     earlier = {path.stat().st_ino for path in project.acquired.glob("0/c/*/*/*")}
     with (
         mock.patch.object(screening, "_compare_previews", wraps=screening._compare_previews) as compare,
-        mock.patch.object(streaming, "measure", wraps=streaming.measure) as measure,
+        mock.patch.object(streaming, "measure_intensities", wraps=streaming.measure_intensities) as measure,
     ):
         project.acquire()
     shards = {path.stat().st_ino for path in project.acquired.glob("0/c/*/*/*")}
@@ -487,7 +487,7 @@ def test_conversion_repeats_only_the_slabs_that_changed(tmp_path):
     assert convert_counting(project) == (5, 3, 3)
     converted = content(project.acquired)
 
-    discard_record(project.acquired / "zarr.json")  # as `--forcerun` does
+    discard_provenance(project.acquired / "zarr.json")  # as `--forcerun` does
     assert convert_counting(project) == (5, 3, 6)
     assert content(project.acquired) == converted
 
@@ -505,8 +505,8 @@ def test_only_the_slices_around_a_change_are_measured_again(tmp_path):
     project.save(127, scan(127, noise=0))  # the next slice, which is compared with it, begins a part
     assert plan_counting() == 70
     volume = open_volume(project.acquired)
-    anew = record.LazyRecord(volume.array, volume.valid, volume.facts.missing, record.MeasuredCells())
-    np.testing.assert_array_equal(record.record_of(volume).read(range(134)), anew.read(range(134)))
+    anew = record.LazyCellStatistics(volume.array, volume.valid, volume.facts.missing, record.CellCache())
+    np.testing.assert_array_equal(record.cell_statistics(volume).read(range(134)), anew.read(range(134)))
 
 
 def test_one_slice_with_other_verdicts_changes_no_distant_digest(tmp_path):
@@ -540,7 +540,7 @@ def test_a_last_file_that_stays_incomplete_is_named_before_any_work(project, wri
     last.write_bytes(last.read_bytes()[:written])
     os.utime(last, (0, 0))
     with (
-        mock.patch.object(screening, "classify", side_effect=AssertionError),
+        mock.patch.object(screening, "classify_slices", side_effect=AssertionError),
         pytest.raises(DataError, match=r"0069\.tif: "),
     ):
         project.plan()
@@ -587,4 +587,4 @@ def test_alignment_repeats_only_the_stretches_and_shards_that_changed(tmp_path):
 
 
 def test_every_field_with_a_value_for_each_slice_is_found():
-    assert {"denoised", "replaced", "trust"} <= set(dependencies.VERDICTS)
+    assert {"denoised", "replaced", "trust"} <= set(dependencies.PER_SLICE_FIELDS)

@@ -10,7 +10,7 @@ from helpers import write_volume
 
 from emdiffuse.config import Restoration
 from emdiffuse.config.shipped import model_folder
-from emdiffuse.restoration.planning.footprint import LIBRARIES
+from emdiffuse.restoration.planning.footprint import LIBRARY_MB
 from emdiffuse.restoration.planning.planner import make_plan
 from emdiffuse.stores.array import Array
 
@@ -80,5 +80,5 @@ def test_peak_memory_is_bounded_and_within_the_estimate(stage, specimen, tmp_pat
     imported, small, large = json.loads(subprocess.check_output(command).splitlines()[-1])
     assert large - small < (sizes[1] - sizes[0]) / 3
     if stage != "plan":
-        assert large - imported < plan.memory_mb[stage] - LIBRARIES[stage]
+        assert large - imported < plan.memory_mb[stage] - LIBRARY_MB[stage]
         assert large < plan.memory_mb[stage]

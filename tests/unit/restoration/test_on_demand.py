@@ -16,13 +16,13 @@ from scipy.ndimage import gaussian_filter
 import emdiffuse
 from emdiffuse.acquisition.acquire import acquire
 from emdiffuse.acquisition.conversion.on_demand import SourceVolume
-from emdiffuse.config.shipped import model_in
-from emdiffuse.decision.decision import stated_chain
+from emdiffuse.config.shipped import model_in_folder
+from emdiffuse.decision.decision import explicit_chain
 from emdiffuse.readers import open_source
-from emdiffuse.restoration.running.inference import Inference, Stopped
+from emdiffuse.restoration.running.inference import TileRunner, WorkCancelled
 from emdiffuse.restoration.running.on_demand import RestoredVolume
-from emdiffuse.stores.provenance import made_by
-from emdiffuse.stores.survey import Survey
+from emdiffuse.stores.provenance import stage_provenance
+from emdiffuse.stores.survey import InputSurvey
 from emdiffuse.stores.volume import open_volume
 
 KINDS = {
@@ -49,13 +49,13 @@ def _one_thread():
 
 def on_demand(volume, model, wanted, **options):
     z, _, x = volume.header.voxel_size
-    chain = stated_chain(model_in(model), None, wanted.sampler, Survey(True, z / x))
+    chain = explicit_chain(model_in_folder(model), None, wanted.sampler, InputSurvey(True, z / x))
     return RestoredVolume(volume, chain, wanted, **options)
 
 
 def volume_of(path, voxel, images=False, thickness=0.0):
     source = open_source(str(path), repair=not images, images=images)
-    return SourceVolume(source, voxel, made_by("test", "", {}), images, thickness)
+    return SourceVolume(source, voxel, stage_provenance("test", "", {}), images, thickness)
 
 
 @pytest.fixture(scope="module", params=KINDS)
@@ -129,9 +129,9 @@ def test_cancelled_tiles_are_computed_by_next_read(specimen, small_model):
     box = (slice(0, 7), slice(0, 8), slice(0, 8))
 
     def stop(tiles):
-        raise Stopped
+        raise WorkCancelled
 
-    with pytest.raises(Stopped):
+    with pytest.raises(WorkCancelled):
         alone.read("restored", box, stop)
     assert alone.missing(box)
     np.testing.assert_array_equal(alone.read("restored", box), volume.read("restored", box))
@@ -185,13 +185,13 @@ def test_map_of_the_variance_head_is_not_smoothed(specimen):
 def test_saving_reuses_the_tiles_of_a_partly_viewed_block(specimen, small_model, tmp_path, monkeypatch):
     restored = emdiffuse.restore(specimen[:19:6, :48, :48], small_model, factor=6)
     restored[8]
-    gaps, evaluate = [], Inference.restore
+    gaps, evaluate = [], TileRunner.restore
 
     def record(inference, inputs):
         gaps.extend(each.tile.gap for each in inputs)
         return evaluate(inference, inputs)
 
-    monkeypatch.setattr(Inference, "restore", record)
+    monkeypatch.setattr(TileRunner, "restore", record)
     restored.save(tmp_path / "a.tif")
     assert gaps == [0, 2]
     np.testing.assert_array_equal(tifffile.imread(tmp_path / "a.tif"), restored)

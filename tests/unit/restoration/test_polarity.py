@@ -6,7 +6,7 @@ import tifffile
 from awkward import sections
 
 import emdiffuse
-from emdiffuse.imaging.polarity import BRIGHT, membrane_darkness
+from emdiffuse.imaging.polarity import BRIGHT_MEMBRANE_THRESHOLD, membrane_darkness
 
 
 def darkness(image):
@@ -27,7 +27,7 @@ def test_noise_edges_and_blank_images_do_not_count_as_bright():
     noise = np.random.default_rng(0).normal(size=(256, 256))
     edge = 50.0 * (np.arange(256) > 100) + noise
     for image in (noise, edge, -edge, np.zeros((64, 64)), np.eye(5)):
-        assert darkness(image) > BRIGHT
+        assert darkness(image) > BRIGHT_MEMBRANE_THRESHOLD
 
 
 @pytest.mark.slow

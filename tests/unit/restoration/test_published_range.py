@@ -11,14 +11,14 @@ import emdiffuse
 from emdiffuse.cli.app import app
 from emdiffuse.config import Restoration, Sampler
 from emdiffuse.core.networks.unet import UNet
-from emdiffuse.models.description import PUBLISHED_SCHEDULE, Description, Objective
+from emdiffuse.models.description import PUBLISHED_SCHEDULE, ModelDescription, Objective
 from emdiffuse.models.networks.build import build_network
 from emdiffuse.models.networks.weights import save_model
 from emdiffuse.models.specs import UnetSpec
 from emdiffuse.restoration.planning.plan import read_plan, write_plan
 from emdiffuse.restoration.planning.planner import make_plan
 from emdiffuse.restoration.running.worker import restore
-from emdiffuse.stores.intensity import Intensity, to_published_range, to_unit
+from emdiffuse.stores.intensity import Intensity, to_network_units, to_published_range
 
 IMPORTED_EARLIER = {"objective": Objective(prediction="epsilon", schedule=PUBLISHED_SCHEDULE, clip=(-1, 1))}
 TRAINED_EARLIER = {"objective": Objective(prediction="epsilon")}
@@ -47,7 +47,7 @@ def stack(specimen):
 def tiny_model(folder, task="emdiffuse-n", **keys):
     gaps = task.startswith("v")
     spec = UnetSpec(in_channels=2 + gaps, slice_index=gaps, multipliers=(1,), blocks=1)
-    save_model(folder, build_network(spec), Description(task=task, network=spec, **keys))
+    save_model(folder, build_network(spec), ModelDescription(task=task, network=spec, **keys))
     return folder
 
 
@@ -95,7 +95,7 @@ def test_super_resolution_keeps_the_range(tmp_path, stack, seen):
 def test_ends_of_8_bits_are_those_of_the_range_in_either_contrast(dtype, sign):
     scaling = Intensity(low=30, high=90, invert=sign < 0).at()
     gain, offset = to_published_range(scaling, dtype)
-    ends = to_unit([np.iinfo(dtype).min, np.iinfo(dtype).max], scaling)
+    ends = to_network_units([np.iinfo(dtype).min, np.iinfo(dtype).max], scaling)
     np.testing.assert_allclose(gain * ends + offset, [-sign, sign], atol=1e-5)
 
 

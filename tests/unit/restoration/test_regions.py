@@ -16,19 +16,19 @@ import emdiffuse
 from emdiffuse.config import Restoration
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.core.boxes import shape_of
-from emdiffuse.core.tiles import support, tiles_in, tiles_of
+from emdiffuse.core.tiles import tile_support, tiles_in_box, tiles_of_block
 from emdiffuse.restoration.output import stitch as summaries
-from emdiffuse.restoration.output.assembly import Part, assemble, blend
+from emdiffuse.restoration.output.assembly import TileValues, assemble, blend_tiles
 from emdiffuse.restoration.output.stitch import pyramid, stitch
 from emdiffuse.restoration.output.verify import verify_restoration
 from emdiffuse.restoration.planning import planner as planning
 from emdiffuse.restoration.planning.plan import open_input, read_plan
 from emdiffuse.restoration.planning.planner import make_plan
 from emdiffuse.restoration.running import prepared, regions, shards
-from emdiffuse.restoration.running.inference import Inference
-from emdiffuse.restoration.running.shards import Shards
+from emdiffuse.restoration.running.inference import TileRunner
+from emdiffuse.restoration.running.shards import OutputShards
 from emdiffuse.restoration.running.skipping import needed_tiles
-from emdiffuse.restoration.running.strips import pack, unpack
+from emdiffuse.restoration.running.strips import pack_strip, unpack_strip
 from emdiffuse.restoration.running.worker import restore
 from emdiffuse.runtime.errors import ConfigError, StoreError
 from emdiffuse.stores import array
@@ -46,7 +46,7 @@ def _small_shards():
     torch.set_num_threads(1)
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(array, "shard_shape", partial(array.shard_shape, shard=SHARD))
-        patch.setattr(shards, "REGION", (2, 2, 2))
+        patch.setattr(shards, "REGION_SHAPE", (2, 2, 2))
         for module in (planning, summaries):
             patch.setattr(module, "SHARD", SHARD)
         yield
@@ -68,13 +68,13 @@ def undisturbed(stack, tmp_path_factory):
 @pytest.fixture
 def computed(monkeypatch):
     """The tiles that the network has seen."""
-    tiles, original = [], Inference.restore
+    tiles, original = [], TileRunner.restore
 
     def record(inference, inputs):
         tiles.extend(each.tile for each in inputs)
         return original(inference, inputs)
 
-    monkeypatch.setattr(Inference, "restore", record)
+    monkeypatch.setattr(TileRunner, "restore", record)
     return tiles
 
 
@@ -114,12 +114,12 @@ def test_each_tile_is_computed_once_for_any_number_of_workers(
 def test_worker_computes_the_tiles_of_its_neighbours_last(stack, computed, tmp_path):
     """Workers that began with the tiles on their common border would all compute these at the same time."""
     plan = make_plan(stack, LINEAR, settings(**MEAN), tmp_path / "plan.json")
-    layout = Shards(plan)
+    layout = OutputShards(plan)
     workers = len(layout.owned(1, 1)) // 2
     worker = next(n for n in range(1, workers + 1) if (0, 1, 1) in layout.owned(n, workers))
     restore(read_plan(tmp_path / "plan.json"), worker, workers)
-    first = computed[: len(tiles_in(plan.grid, layout.box(layout.owned(worker, workers)[0])))]
-    foreign = [layout.home(tile) not in layout.owned(worker, workers) for tile in first]
+    first = computed[: len(tiles_in_box(plan.grid, layout.box(layout.owned(worker, workers)[0])))]
+    foreign = [layout.central_shard(tile) not in layout.owned(worker, workers) for tile in first]
     assert foreign == sorted(foreign) and set(foreign) == {False, True}
 
 
@@ -131,8 +131,8 @@ def test_each_slice_is_denoised_once_across_slabs_and_gaps_of_two_depths(specime
         denoised.append(noisy.slices[0].numpy().tobytes())
         return noisy.slices[0], noisy.slices[0]
 
-    monkeypatch.setattr(prepared, "denoise_in_part", record)
-    monkeypatch.setattr(shards, "REGION", (4, 4, 4))
+    monkeypatch.setattr(prepared, "denoise_partially", record)
+    monkeypatch.setattr(shards, "REGION_SHAPE", (4, 4, 4))
     values = np.random.default_rng(0).normal(np.tile(specimen[:20, :48], 3)[..., :150], 20)
     volume = write_volume(tmp_path / "a.ome.zarr", values.clip(1, 254).astype(np.uint8), (45, 10, 10))
     restoration = settings(**MEAN, neighbours=True, denoise_first=True).but(denoiser="emdiffuse-n")
@@ -145,7 +145,7 @@ def test_each_slice_is_denoised_once_across_slabs_and_gaps_of_two_depths(specime
 
 
 def test_shares_are_disjoint_and_balanced(undisturbed):
-    layout = Shards(undisturbed)
+    layout = OutputShards(undisturbed)
     shares = [layout.owned(worker, 3) for worker in (1, 2, 3)]
     assert sorted(index for share in shares for index in share) == list(np.ndindex(2, 3, 3))
     voxels = [sum(np.prod([s.stop - s.start for s in layout.box(i)]) for i in share) for share in shares]
@@ -189,7 +189,7 @@ def test_only_the_damaged_block_of_an_old_tile_store_is_recomputed(stack, undist
         stitch(read_plan(tmp_path / "plan.json"), 1, 1)
     computed.clear()
     finish(plan)
-    assert computed == tiles_of(plan.grid, plan.grid.at((1, 0, 1)))
+    assert computed == tiles_of_block(plan.grid, plan.grid.at((1, 0, 1)))
     assert content(plan.restored) == content(undisturbed.restored)
 
 
@@ -216,13 +216,14 @@ def test_packed_tiles_are_small_and_give_the_same_voxels(specimen, tmp_path, dty
     wanted = Restoration.model_validate({"dataset": "a", "model": "m", "sampler": {"even": True}})
     plan = make_plan(path, LINEAR, wanted, tmp_path / "plan.json")
     volume, whole = open_input(plan), tuple(slice(0, n) for n in plan.shape)
-    boxes = {tile: support(plan.grid, tile) for tile in tiles_in(plan.grid, whole)}
+    boxes = {tile: tile_support(plan.grid, tile) for tile in tiles_in_box(plan.grid, whole)}
     torch.manual_seed(0)
-    parts = {tile: Part(box, torch.randn(1, *shape_of(box))) for tile, box in boxes.items()}
-    packed = {tile: pack(plan, volume, tile, part) for tile, part in parts.items()}
-    unpacked = {tile: unpack(plan, arrays, torch.device("cpu")) for tile, arrays in packed.items()}
+    parts = {tile: TileValues(box, torch.randn(1, *shape_of(box))) for tile, box in boxes.items()}
+    packed = {tile: pack_strip(plan, volume, tile, part) for tile, part in parts.items()}
+    unpacked = {tile: unpack_strip(plan, arrays, torch.device("cpu")) for tile, arrays in packed.items()}
     results = (
-        assemble(plan, volume, partial(blend, plan.grid, p), "restored", whole) for p in (parts, unpacked)
+        assemble(plan, volume, partial(blend_tiles, plan.grid, p), "restored", whole)
+        for p in (parts, unpacked)
     )
     np.testing.assert_array_equal(*results)
     size = sum(array.nbytes for arrays in packed.values() for array in arrays.values())
@@ -247,7 +248,7 @@ def test_damaged_strips_are_recomputed(stack, undisturbed, tmp_path, damage):
 )
 def test_interrupted_worker_resumes(stack, undisturbed, computed, tmp_path, monkeypatch, error, seconds):
     """It loses no tile if it can react or was slow; otherwise it loses those in memory."""
-    plan, record = make_plan(stack, LINEAR, settings(**MEAN), tmp_path / "plan.json"), Inference.restore
+    plan, record = make_plan(stack, LINEAR, settings(**MEAN), tmp_path / "plan.json"), TileRunner.restore
 
     def interrupt(inference, inputs):
         if len(computed) == 50:
@@ -256,7 +257,7 @@ def test_interrupted_worker_resumes(stack, undisturbed, computed, tmp_path, monk
 
     with monkeypatch.context() as patch, pytest.raises(error):
         patch.setattr(regions, "CHECKPOINT_SECONDS", seconds)
-        patch.setattr(Inference, "restore", interrupt)
+        patch.setattr(TileRunner, "restore", interrupt)
         restore(read_plan(tmp_path / "plan.json"), 1, 1)
     before = Array(plan.restored / "restored/0").written()
     finish(plan)
@@ -276,14 +277,14 @@ def test_stitch_finds_a_damaged_shard_and_only_that_is_recomputed(stack, undistu
     assert not (tmp_path / "restored-1-of-1.done").exists()
     computed.clear()
     finish(plan)
-    assert computed == needed_tiles(plan, open_input(plan), Shards(plan).box((1, 2, 2)))
+    assert computed == needed_tiles(plan, open_input(plan), OutputShards(plan).box((1, 2, 2)))
     assert content(plan.restored) == content(undisturbed.restored)
 
 
 def test_enhance_recomputes_a_shard_that_was_damaged_after_an_interruption(specimen, tmp_path, monkeypatch):
     restored = emdiffuse.restore(specimen[:13:6, :70, :64], "linear", factor=6)
     with monkeypatch.context() as patch, pytest.raises(ZeroDivisionError):
-        patch.setattr("emdiffuse.enhance.one_file._write", lambda *arguments: 1 / 0)
+        patch.setattr("emdiffuse.enhance.one_file._write_outputs", lambda *arguments: 1 / 0)
         restored.save(tmp_path / "a.tif")
     (shard,) = tmp_path.glob(".*/restored.ome.zarr/restored/0/c/0/1/0")
     flip(shard)
@@ -326,13 +327,13 @@ def test_pyramid_keeps_attributes_that_a_user_added(finished, tmp_path):
 
 
 def test_summary_that_cannot_be_decompressed_is_computed_again(finished):
-    stored = summaries.Summaries(finished, open_input(finished))
-    expected = stored.of_part((0, 0, 0))
+    stored = summaries.SummaryBuilder(finished, open_input(finished))
+    expected = stored.summarise_part((0, 0, 0))
     path = finished.work / "summaries/0/0-0.npz"
     data = bytearray(path.read_bytes())
     data[30 + data[26] + data[28]] = 0xFF  # after the header of the ZIP entry: an invalid type of block
     path.write_bytes(data)
-    assert stored.of_part((0, 0, 0)) == expected
+    assert stored.summarise_part((0, 0, 0)) == expected
 
 
 def test_levels_and_empty_share_agree_with_the_whole_volume(undisturbed, tmp_path):

@@ -14,21 +14,21 @@ from helpers import INTENSITY, write_volume
 from restoring import content, image_model, plan_in_small_shards, run, settings, shard_files, volumes
 
 from emdiffuse.config import Sampler
-from emdiffuse.models.description import Description
+from emdiffuse.models.description import ModelDescription
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.networks.build import UNet
 from emdiffuse.models.networks.weights import save_model
 from emdiffuse.models.processes import Batch
 from emdiffuse.models.specs import UnetSpec
-from emdiffuse.restoration.output.intervals import floors, interval
+from emdiffuse.restoration.output.intervals import interval_bounds, uncertainty_floor
 from emdiffuse.restoration.output.stitch import pyramid, stitch
 from emdiffuse.restoration.planning.plan import read_plan
 from emdiffuse.restoration.planning.planner import make_plan
 from emdiffuse.restoration.running.conditions import read_condition
 from emdiffuse.restoration.running.worker import restore
 from emdiffuse.runtime.errors import ConfigError, ModelError, StoreError
-from emdiffuse.stores.facts import CalibrationFacts
-from emdiffuse.stores.provenance import digest, made_by
+from emdiffuse.stores.facts import CalibrationMetadata
+from emdiffuse.stores.provenance import digest, stage_provenance
 from emdiffuse.stores.volume import open_volume
 
 
@@ -175,7 +175,7 @@ def published(folder, task, **network):
     with torch.no_grad():
         for parameter in net.parameters():
             parameter.add_(0.02 * torch.randn_like(parameter))
-    save_model(folder, net, Description(task=task, network=UnetSpec(**spec)))
+    save_model(folder, net, ModelDescription(task=task, network=UnetSpec(**spec)))
     return folder
 
 
@@ -254,8 +254,8 @@ def test_edited_plan_is_refused(dataset, small_model, tmp_path):
 
 def calibration_for(plan, folder, scale=2.0):
     """Write a calibration of the plan's model and sampler, from other data."""
-    made = made_by("calibrate", "other", {})
-    facts = CalibrationFacts(made=made, scale=scale, sampler=plan.sampler, weights=plan.facts.weights)
+    made = stage_provenance("calibrate", "other", {})
+    facts = CalibrationMetadata(made=made, scale=scale, sampler=plan.sampler, weights=plan.facts.weights)
     path = folder / "calibration.json"
     path.write_text(json.dumps(facts.as_json()))
     return path
@@ -274,8 +274,8 @@ def test_calibrated_restoration_holds_intervals(dataset, small_model, tmp_path):
     made = {name: open_volume(plan.restored / name).array[:, :, :] for name in plan.outputs}
     restored, uncertainty = volumes(mean)
     np.testing.assert_array_equal(made["restored"], restored)
-    floor = floors(plan.intensity.at())
-    bounds = interval(restored, uncertainty, 2.0, floor)
+    floor = uncertainty_floor(plan.intensity.at())
+    bounds = interval_bounds(restored, uncertainty, 2.0, floor)
     for name, bound in zip(("lower", "upper"), bounds, strict=True):
         np.testing.assert_array_equal(made[name][1:6], bound[1:6])
         np.testing.assert_array_equal(made[name][::6], restored[::6])

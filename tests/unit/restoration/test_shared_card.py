@@ -17,12 +17,12 @@ from emdiffuse.config.shipped import model_folder
 from emdiffuse.restoration.planning.plan import read_plan
 from emdiffuse.restoration.planning.planner import make_plan
 from emdiffuse.restoration.running import worker
-from emdiffuse.runtime.progress import followed
+from emdiffuse.runtime.progress import observe_progress
 
 JOB = """
 import signal, sys, time
 from contextlib import closing
-from emdiffuse.runtime.helpers import Helper
+from emdiffuse.runtime.helpers import HelperProcess
 
 def work(advance):
     try:
@@ -33,7 +33,7 @@ def work(advance):
 
 if __name__ == "__main__":
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
-    with closing(Helper(work, lambda count: print("working", flush=True))):
+    with closing(HelperProcess(work, lambda count: print("working", flush=True))):
         time.sleep(600)
 """
 
@@ -45,7 +45,7 @@ def restore_on(card, folder, processes):
     mean = settings(steps=1, samples=1, texture=None)
     make_plan(volume, model_folder("linear"), mean, folder / "plan.json")
     plan, shares = read_plan(folder / "plan.json"), []
-    with simulated(card) as usage, followed(lambda label, share, seconds: shares.append(share)):
+    with simulated(card) as usage, observe_progress(lambda label, share, seconds: shares.append(share)):
         worker.restore(plan, 1, 1, processes=processes)
     return volumes(plan)[0], shares, usage.launches
 
@@ -68,7 +68,7 @@ def test_voxels_and_progress_are_those_of_one_process(alone, tmp_path, monkeypat
 
 @pytest.mark.slow
 def test_small_card_has_one_process(alone, tmp_path, monkeypatch):
-    monkeypatch.delattr(worker, "Helper")
+    monkeypatch.delattr(worker, "HelperProcess")
     voxels, _, _ = restore_on(A100._replace(memory=2.0), tmp_path, 2)
     np.testing.assert_array_equal(voxels, alone[0])
 

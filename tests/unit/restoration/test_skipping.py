@@ -17,9 +17,9 @@ from emdiffuse.restoration.output.stitch import pyramid, stitch
 from emdiffuse.restoration.planning.plan import open_input, read_plan
 from emdiffuse.restoration.planning.planner import make_plan
 from emdiffuse.restoration.running import regions, skipping
-from emdiffuse.restoration.running.inference import Inference, windowed
-from emdiffuse.restoration.running.prepared import Estimate
-from emdiffuse.restoration.running.shards import Shards
+from emdiffuse.restoration.running.inference import TileRunner, apply_window
+from emdiffuse.restoration.running.prepared import SliceEstimate
+from emdiffuse.restoration.running.shards import OutputShards
 from emdiffuse.restoration.running.worker import restore
 from emdiffuse.runtime.errors import StoreError
 from emdiffuse.stores.array import Array
@@ -34,13 +34,13 @@ RANGE = {"low": 20, "high": 235}
 def computed(monkeypatch):
     """The tiles that the network has seen."""
     torch.set_num_threads(1)
-    tiles, original = [], Inference.restore
+    tiles, original = [], TileRunner.restore
 
     def record(inference, inputs):
         tiles.extend(each.tile for each in inputs)
         return original(inference, inputs)
 
-    monkeypatch.setattr(Inference, "restore", record)
+    monkeypatch.setattr(TileRunner, "restore", record)
     return tiles
 
 
@@ -136,7 +136,7 @@ def test_workers_get_equal_shares_of_the_computed_tiles(corner, computed, tmp_pa
     Array(plan.restored / "restored/0").require_whole()
     assert min(counts) > 0.4 * max(counts)
     assert 1 - plan.skipped == pytest.approx(len(computed) / skipping.expected_tiles(plan).size)
-    assert not Shards(plan).work[:, :, 3:].any()
+    assert not OutputShards(plan).work[:, :, 3:].any()
 
 
 @pytest.mark.slow
@@ -208,9 +208,9 @@ def test_restored_voxels_fade_out_without_a_step(tmp_path):
     def brighter(inference, inputs):
         step = 120 / plan.intensity.span
         images = [each.images[each.numbers[0]][None] + step for each in inputs]
-        return list(map(windowed, inputs, map(Estimate.certain, images)))
+        return list(map(apply_window, inputs, map(SliceEstimate.without_error, images)))
 
-    with mock.patch.object(Inference, "restore", brighter):
+    with mock.patch.object(TileRunner, "restore", brighter):
         restore(read_plan(tmp_path / "plan.json"), 1, 1)
     added = volumes(plan)[0].astype(int) - open_input(plan).array[:, :, :]
     assert (added[4, 40:56, 40:56] == 60).all() and not added[0].any() and not added[:, :16].any()

@@ -18,7 +18,7 @@ from emdiffuse.restoration.running.unfamiliar_noise import warn_if_noisy
 def noise_ratio(stack):
     """Return the noise of the first slice relative to its contrast, given its neighbours; None if blank."""
     own, *neighbours = map(Spectra, stack)
-    blocks = own.without_featureless()
+    blocks = own.tissue_blocks()
     if not blocks.any():
         return None
     noise, _ = noise_power(own, neighbours, blocks)
@@ -40,7 +40,9 @@ def noise_of(slices, **options):
     record = volume.record
     noise = np.full(len(slices), np.nan)
     for z in set(range(len(slices))) - set(plan.missing):
-        cells = trust.relative_noise(trust.surroundings(volume, z, record.grid.whole), volume.intensity.span)
+        cells = trust.relative_noise(
+            trust.neighbour_measures(volume, z, record.grid.whole), volume.intensity.span
+        )
         noise[z] = cells.flat[np.nan_to_num(record.read(range(z, z + 1)).tissue).argmax()]
     return noise
 
@@ -127,7 +129,7 @@ def judged(slices, model="vemdiffuse"):
 
 
 def verdicts(plan, slices):
-    return [(plan.denoised_share(z), plan.replaced_share(z), plan.inverts(z)) for z in slices]
+    return [(plan.denoised_weight(z), plan.replaced_weight(z), plan.inverts(z)) for z in slices]
 
 
 @pytest.mark.slow
@@ -145,7 +147,7 @@ def test_slices_of_one_scan_are_treated_alike():
     clean = sections()[:9, :128, :128]
     levels = np.array([0.22, 0.22, 0.22, 0.22, 0.25, 0.22, 0.22, 0.22, 0.22])[:, None, None]
     scan = np.random.default_rng(0).normal(clean, levels * clean.std((1, 2), keepdims=True))
-    shares = list(map(judged(scan.astype(np.float32)).replaced_share, range(9)))
+    shares = list(map(judged(scan.astype(np.float32)).replaced_weight, range(9)))
     assert 0 < np.mean(shares) < 1 and np.ptp(shares) <= 0.125
 
 
@@ -154,7 +156,7 @@ def test_a_slice_with_less_contrast_is_treated_like_the_rest_of_its_scan():
     sigma = 0.21 * clean.std()
     clean[3] = (clean[3] + clean[3].mean()) / 2
     plan = judged(np.random.default_rng(0).normal(clean, sigma).astype(np.float32))
-    assert np.ptp([plan.replaced_share(z) for z in (2, 3, 4)]) <= 0.125
+    assert np.ptp([plan.replaced_weight(z) for z in (2, 3, 4)]) <= 0.125
 
 
 @pytest.mark.slow
@@ -169,14 +171,14 @@ def test_denoised_slices_enter_the_result_gradually():
     clean = partly_noisy(5, []).astype(np.float32)
     noise = np.random.default_rng(0).normal(0, clean.std(), clean.shape).astype(np.float32)
     options = {"instrument": "fib-sem", "factor": 2, "align": False}
-    shares = [judged(clean + level * noise).replaced_share(2) for level in (0, 0.15, 0.21, 0.24, 0.4)]
+    shares = [judged(clean + level * noise).replaced_weight(2) for level in (0, 0.15, 0.21, 0.24, 0.4)]
     assert 0 == shares[0] == shares[1] < shares[2] < shares[3] < shares[4] == 1
     scan = clean + 0.24 * noise
     in_part = emdiffuse.restore(scan, uncertainty=True, **options)
     in_full = emdiffuse.restore(scan, uncertainty=True, denoise_first=True, **options)
     np.testing.assert_allclose(in_part[4] - scan[2], shares[3] * (in_full[4] - scan[2]), atol=0.01)
     assert (in_part.uncertainty[4] >= in_full.uncertainty[4]).all(), "the noise that is left is an error too"
-    assert judged(scan, "vemdiffuse@5").replaced_share(2) == shares[3]
+    assert judged(scan, "vemdiffuse@5").replaced_weight(2) == shares[3]
 
 
 @pytest.mark.parametrize("level", [30, 230])
@@ -222,7 +224,7 @@ def test_thick_slices_are_denoised_at_less_noise_than_thin_ones(
             sections()[:4, :48, :48], "vemdiffuse", factor=factor, thickness=thickness
         )
         plan, _ = restored.volume.around(0, len(restored))
-        assert plan.denoised_share(1) == expected
+        assert plan.denoised_weight(1) == expected
 
 
 @pytest.mark.parametrize(

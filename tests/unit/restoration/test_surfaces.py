@@ -9,7 +9,7 @@ from awkward import sections
 import emdiffuse
 from emdiffuse.core.batch import Batch
 from emdiffuse.imaging.annotations import find_annotations
-from emdiffuse.models.filters import blur
+from emdiffuse.models.filters import fast_gaussian
 from emdiffuse.restoration.corrections.filled_in import filling_error
 from emdiffuse.restoration.corrections.surfaces import with_measured_brightness
 
@@ -81,7 +81,7 @@ def test_measured_slices_are_not_taken_for_filled_in():
 
 def test_clean_slice_that_was_filled_in_with_little_smoothing_is_recognised():
     before, image, after = torch.from_numpy(noisy(sections()[:3, :96, :96], 3))
-    image[30:60] = blur((before + after)[None] / 2, 0.4)[0, 30:60]
+    image[30:60] = fast_gaussian((before + after)[None] / 2, 0.4)[0, 30:60]
     error = filling_error(before, image, after)
     assert (error[40:50] > 0).float().mean() > 0.8 and not error[:20].any()
 

@@ -61,7 +61,7 @@ def test_granules_survive_before_gaps_are_filled():
 
 
 def test_texture_that_fills_its_tile_is_judged_by_the_surroundings(monkeypatch):
-    monkeypatch.setattr(noise_bounds, "BLOCK", 80)
+    monkeypatch.setattr(noise_bounds, "BLOCK_SIZE", 80)
     (scan,), (granules,) = specimen()
     scan = np.pad(scan, ((0, 0), (64, 0)), "symmetric")  # now the first tile shows only granules
     whole = np.asarray(emdiffuse.restore(scan, NEW, tile=128))

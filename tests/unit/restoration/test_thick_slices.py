@@ -11,11 +11,11 @@ from restoring import content, image_model, run, settings
 
 from emdiffuse.acquisition.acquire import keep_every
 from emdiffuse.core.slice_grid import SliceGrid
-from emdiffuse.core.tiles import tiles_in
+from emdiffuse.core.tiles import tiles_in_box
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.restoration.corrections.consistency import smooth_profile
-from emdiffuse.restoration.corrections.reach import thick_slices
-from emdiffuse.restoration.output.assembly import assemble, blend
+from emdiffuse.restoration.corrections.reach import contributing_thick_slices
+from emdiffuse.restoration.output.assembly import assemble, blend_tiles
 from emdiffuse.restoration.planning.plan import write_plan
 from emdiffuse.restoration.planning.planner import make_plan
 from emdiffuse.restoration.running.engine import Engine
@@ -108,12 +108,12 @@ def test_correction_keeps_the_averages_without_steps(grid):
         first, profile = smooth_profile(grid, z)
         row[first : first + len(profile)] = profile
     for z in range(grid.slices):
-        first, weights = grid.integrated(z)
+        first, weights = grid.integration_weights(z)
         np.testing.assert_allclose(shares[:, first:][:, : len(weights)] @ weights, np.eye(9)[z], atol=0.01)
     assert np.abs(np.diff(shares)).max() < 3 / grid.window
     np.testing.assert_allclose(shares.sum(0), 1, err_msg="an offset of all slices is added evenly")
     for z in range(grid.length):
-        assert set(np.flatnonzero(shares[:, z])) <= set(thick_slices(grid, slice(z, z + 1)))
+        assert set(np.flatnonzero(shares[:, z])) <= set(contributing_thick_slices(grid, slice(z, z + 1)))
 
 
 def test_stopped_run_keeps_the_correction_that_it_began_with(thick, small_model, reference, tmp_path):
@@ -140,9 +140,9 @@ def test_result_is_independent_of_blocks_and_workers(thick, small_model, referen
 def test_region_equals_the_whole_volume(thick, reference):
     """Across shard borders, a slice constrains everything it integrates over."""
     volume, whole = open_volume(thick), restored(reference)
-    tiles = tiles_in(reference.grid, tuple(slice(0, n) for n in whole.shape))
+    tiles = tiles_in_box(reference.grid, tuple(slice(0, n) for n in whole.shape))
     parts = Engine(partial(RestorationModel.load, reference.model)).compute(reference, volume, tiles, int)
-    sums = partial(blend, reference.grid, dict(zip(tiles, parts, strict=True)))
+    sums = partial(blend_tiles, reference.grid, dict(zip(tiles, parts, strict=True)))
     for begin, end in ((0, 3), (3, 9), (9, 10), (10, 24)):
         box = (slice(begin, end), slice(8, 40), slice(0, 64))
         part = assemble(reference, volume, sums, "restored", box)

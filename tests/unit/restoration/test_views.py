@@ -11,8 +11,8 @@ from emdiffuse.config import Sampler
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.core.batch import Batch
 from emdiffuse.imaging.noise import is_scanned_along_columns
-from emdiffuse.models.inference import shared_model
-from emdiffuse.restoration.running.views import View, restore_in_views
+from emdiffuse.models.inference import load_cached_model
+from emdiffuse.restoration.running.views import NetworkView, restore_in_views
 
 
 def scanned_along_rows():
@@ -58,9 +58,9 @@ def test_transposed_scan_gives_the_transposed_result_and_map(model, options):
 @pytest.mark.slow
 @torch.inference_mode()
 def test_tiles_of_a_batch_each_keep_their_own_view():
-    model = shared_model(model_folder("vemdiffuse"), "cpu", "float32", "")
+    model = load_cached_model(model_folder("vemdiffuse"), "cpu", "float32", "")
     sampler = model.description.resolve(Sampler(samples=2, steps=2))
-    views = [View(), View(transposed=True), View(inverted=True)]
+    views = [NetworkView(), NetworkView(transposed=True), NetworkView(inverted=True)]
     condition = torch.tensor(scanned_along_rows()[:4, :32, :64] / 128 - 1).expand(3, -1, -1, -1)
     batch = Batch.of_gaps(condition, torch.tensor([0.5]), 2.0)
     noise = torch.randn(batch.shape, generator=torch.Generator().manual_seed(0))
@@ -85,7 +85,7 @@ def test_view_is_undone_and_leaves_the_map_positive(inverted, transposed):
         return seen.condition, seen.condition.abs()
 
     restored, deviation = restore_in_views(
-        network, Batch.of_images(image), None, [View(inverted, transposed)]
+        network, Batch.of_images(image), None, [NetworkView(inverted, transposed)]
     )
     assert torch.equal(restored, image)
     assert torch.equal(deviation, image.abs())

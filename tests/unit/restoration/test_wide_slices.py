@@ -10,12 +10,12 @@ from awkward import sections
 import emdiffuse
 from emdiffuse.acquisition.acquire import acquire
 from emdiffuse.config import Restoration
-from emdiffuse.config.layout import RECORD
+from emdiffuse.config.layout import STATISTICS_FOLDER
 from emdiffuse.config.shipped import model_folder
-from emdiffuse.restoration.corrections.shares import Shares
+from emdiffuse.restoration.corrections.shares import PixelVerdicts
 from emdiffuse.restoration.planning.planner import make_plan
 from emdiffuse.stores.array import Array
-from emdiffuse.stores.record import record_of
+from emdiffuse.stores.record import cell_statistics
 from emdiffuse.stores.volume import open_volume
 
 WIDTH, SEAM = 1536, 340
@@ -43,7 +43,7 @@ def store(tmp_path):
 
 def test_denoising_covers_a_noisy_tile_and_fades_beside_it():
     plan, volume = restore(strip(), "sbf-sem").volume.around(4, 6)
-    share = Shares(plan, volume, 2, volume.valid).denoised_share()
+    share = PixelVerdicts(plan, volume, 2, volume.valid).denoised_weight()
     assert share[:, :SEAM].min() == 1 and not share[:, 768:].any()
     assert np.abs(np.diff(share)).max() < 0.01
 
@@ -66,7 +66,7 @@ def test_planning_reads_no_pixels(store, tmp_path, monkeypatch):
     monkeypatch.delattr(Array, "__getitem__")
     settings = Restoration(dataset="a", model="m")
     plan = make_plan(store, model_folder("vemdiffuse"), settings, tmp_path / "out" / "plan.json")
-    assert 0 < plan.denoised_share(2) < 0.5
+    assert 0 < plan.denoised_weight(2) < 0.5
 
 
 @pytest.mark.parametrize(("noise", "is_denoised"), [(0, False), (20, True), (500, True)])
@@ -97,12 +97,12 @@ def test_planning_knows_the_canvas_from_the_record(model, canvas, tmp_path, monk
 
 @pytest.mark.parametrize("loss", ["earlier version", "damage"])
 def test_lost_record_is_measured_again_and_kept(store, loss):
-    expected = record_of(open_volume(store)).read(range(5))
-    (part,) = (store / "0" / RECORD).iterdir()
+    expected = cell_statistics(open_volume(store)).read(range(5))
+    (part,) = (store / "0" / STATISTICS_FOLDER).iterdir()
     content = part.read_bytes()
     if loss == "damage":
         part.write_bytes(content[:400] + bytes(40) + content[440:])
     else:
         shutil.rmtree(part.parent)
-    np.testing.assert_array_equal(record_of(open_volume(store)).read(range(5)), expected)
+    np.testing.assert_array_equal(cell_statistics(open_volume(store)).read(range(5)), expected)
     assert part.read_bytes() == content

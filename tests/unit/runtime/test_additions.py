@@ -10,9 +10,9 @@ import zarr
 from restoring import run
 
 from emdiffuse.runtime.errors import OutputError
-from emdiffuse.runtime.files.additions import MANIFEST, grid_of, nodes
+from emdiffuse.runtime.files.additions import MANIFEST, list_nodes, read_grid
 from emdiffuse.runtime.files.outputs import prepare_output_folder
-from emdiffuse.runtime.files.replacing import overwriting
+from emdiffuse.runtime.files.replacing import overwrite_option
 from emdiffuse.writers import VolumeFormat, write
 from emdiffuse.writers.output_image import OutputImage
 
@@ -81,11 +81,11 @@ def test_user_additions_are_kept_or_replacement_is_refused(tmp_path, name):
         assert added(path) == something != nothing
     with (
         pytest.raises(OutputError, match=r"a.*(labels|mesh|label|tables)\S*: .*--overwrite"),
-        overwriting(False),
+        overwrite_option(False),
     ):
         write(path, picture(4, (4, 30, 30)), format)
     assert added(path) == something
-    with overwriting(True):
+    with overwrite_option(True):
         write(path, picture(5, (4, 30, 30)), format)
     assert added(path) == nothing
 
@@ -107,8 +107,8 @@ def test_in_place_result_keeps_additions_on_the_same_grid(tmp_path):
     add_to_zarr(path)
     with pytest.raises(OutputError, match="did not write"):
         prepare_output_folder(path)
-    prepare_output_folder(path, grid=grid_of(path))
-    assert nodes(path) == ["labels", "labels/cells"]
+    prepare_output_folder(path, grid=read_grid(path))
+    assert list_nodes(path) == ["labels", "labels/cells"]
     assert json.loads((path / ".added.json").read_text())["attributes"] == {"annotator": "me"}
     shutil.rmtree(path / "labels")
     (path / "tables/cells.csv").unlink()

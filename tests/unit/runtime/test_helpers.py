@@ -15,7 +15,7 @@ REPORT_ONE = methodcaller("__call__", 1)
 
 
 def test_helper_that_finishes_gets_no_warning(caplog):
-    with closing(helpers.Helper(REPORT_ONE, float)) as helper:
+    with closing(helpers.HelperProcess(REPORT_ONE, float)) as helper:
         helper.wait()
     assert helper.reported == 1 and not caplog.messages
 
@@ -24,10 +24,10 @@ def test_helper_that_finishes_gets_no_warning(caplog):
     ("number", "warning"), [(signal.SIGKILL, "killed"), (signal.SIGSTOP, "not advanced")]
 )
 def test_helper_that_never_reads_its_work_blocks_nothing(monkeypatch, caplog, number, warning):
-    monkeypatch.setattr(helpers, "PATIENCE", 0.5)
-    monkeypatch.setattr(helpers, "MAX_SILENCE", 0.5 if number == signal.SIGSTOP else 600)
+    monkeypatch.setattr(helpers, "SHUTDOWN_SECONDS", 0.5)
+    monkeypatch.setattr(helpers, "MAX_SILENCE_SECONDS", 0.5 if number == signal.SIGSTOP else 600)
     more_than_a_pipe_holds = partial(print, bytes(2**22))
-    with closing(helpers.Helper(more_than_a_pipe_holds, float)) as helper:
+    with closing(helpers.HelperProcess(more_than_a_pipe_holds, float)) as helper:
         os.kill(helper._process.pid, number)
         helper.wait()
     (message,) = caplog.messages

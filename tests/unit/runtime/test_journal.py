@@ -38,8 +38,8 @@ def squares(journal, computed, before=lambda number: None, **options):
 @given(RESULTS)
 def test_recorded_results_come_back_unchanged(tmp_path_factory, result):
     journal = Journal(tmp_path_factory.mktemp("journal"))
-    journal.once("step", lambda: result)
-    recorded = journal.once("step", pytest.fail)
+    journal.compute_once("step", lambda: result)
+    recorded = journal.compute_once("step", pytest.fail)
     np.testing.assert_equal(recorded, result)
     assert getattr(recorded, "dtype", None) == getattr(result, "dtype", None)
 
@@ -82,11 +82,15 @@ def test_first_record_counts_if_locks_do_not_exclude(tmp_path, monkeypatch):
     """While a slow process computes a task, another one does the same and goes on to later steps."""
 
     def slow():
-        assert Journal(tmp_path).once("step", lambda: "first") == "first"
+        assert Journal(tmp_path).compute_once("step", lambda: "first") == "first"
         return "computed from what later steps have changed"
 
     monkeypatch.setattr(fcntl, "flock", lambda descriptor, operation: None)
-    assert Journal(tmp_path).once("step", slow) == Journal(tmp_path).once("step", pytest.fail) == "first"
+    assert (
+        Journal(tmp_path).compute_once("step", slow)
+        == Journal(tmp_path).compute_once("step", pytest.fail)
+        == "first"
+    )
 
 
 def test_finishing_process_recomputes_tasks_whose_files_are_lost(tmp_path):

@@ -8,7 +8,7 @@ import zarr
 from scipy import ndimage
 from zarr.codecs import BloscCodec, Crc32cCodec
 
-from emdiffuse.imaging.morphology import close, components, without_specks
+from emdiffuse.imaging.morphology import binary_closing, connected_components, remove_specks
 from emdiffuse.stores.array import create_array
 
 
@@ -17,10 +17,10 @@ def test_morphology_agrees_with_scipy(density):
     mask = np.random.default_rng(0).random((60, 70)) < density
     labels, _ = ndimage.label(mask, np.ones((3, 3)))
     expected = [(box, (labels[box] == n).tolist()) for n, box in enumerate(ndimage.find_objects(labels), 1)]
-    assert sorted((box, pixels.tolist()) for box, pixels in components(mask, 1)) == sorted(expected)
+    assert sorted((box, pixels.tolist()) for box, pixels in connected_components(mask, 1)) == sorted(expected)
     closed = ndimage.binary_closing(np.pad(mask, 4, mode="edge"), np.ones((5, 5)))[4:-4, 4:-4]
-    assert np.array_equal(close(mask, 2), closed)
-    assert np.array_equal(without_specks(mask), ndimage.binary_opening(mask, np.ones((2, 2))))
+    assert np.array_equal(binary_closing(mask, 2), closed)
+    assert np.array_equal(remove_specks(mask), ndimage.binary_opening(mask, np.ones((2, 2))))
 
 
 @pytest.mark.parametrize("dtype", ["bool", "u1", ">u2", "i8", "f2", "f4"])

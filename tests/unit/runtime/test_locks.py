@@ -17,21 +17,21 @@ import tifffile
 
 from emdiffuse.runtime.errors import InUseError, OutputError
 from emdiffuse.runtime.files import atomic, leftovers, locks, moving, work_folders
-from emdiffuse.runtime.files.atomic import replaced_file, scratch
-from emdiffuse.runtime.files.work_folders import resumed
+from emdiffuse.runtime.files.atomic import atomic_file, scratch_folder
+from emdiffuse.runtime.files.work_folders import resumable_work_folder
 from emdiffuse.writers import write
 from emdiffuse.writers.output_image import OutputImage
 
 
-@pytest.mark.parametrize("number", locks.UNSUPPORTED)
+@pytest.mark.parametrize("number", locks.LOCKS_UNSUPPORTED)
 def test_unsupported_locks_give_a_warning(tmp_path, monkeypatch, caplog, number):
     def no_locks(held, operation):
         raise OSError(number, "No locks available")
 
     monkeypatch.setattr(fcntl, "flock", no_locks)
-    monkeypatch.setattr(locks, "_warned", set())
+    monkeypatch.setattr(locks, "_warned_purposes", set())
     for text in ("one", "two"):
-        with atomic.replaced(tmp_path / "a") as work:
+        with atomic.atomic_folder(tmp_path / "a") as work:
             (work / "0").mkdir()
             (work / "0/0").write_text(text)
     assert (tmp_path / "a/0/0").read_text() == "two"
@@ -45,7 +45,7 @@ def test_temporary_files_are_removed_only_if_their_writer_has_ended(tmp_path, mo
         with monkeypatch.context() as patch:
             patch.setattr(os, "getpid", lambda: process)
             if machine:
-                patch.setattr(leftovers, "_machine", lambda: machine)
+                patch.setattr(leftovers, "_machine_id", lambda: machine)
             with leftovers.temporary_name(name) as temporary:
                 (tmp_path / temporary).touch()
         os.utime(tmp_path / temporary, (time.time() - days * 24 * 3600,) * 2)
@@ -56,7 +56,7 @@ def test_temporary_files_are_removed_only_if_their_writer_has_ended(tmp_path, mo
     leave("killed", ended.pid)
     leave("elsewhere", ended.pid, "abcdef", days=6)
     leave("abandoned", ended.pid, "abcdef", days=8)
-    with scratch(tmp_path / "ours"):
+    with scratch_folder(tmp_path / "ours"):
         leftovers.remove_leftovers(tmp_path)
         assert {path.name.split(".")[1] for path in tmp_path.iterdir()} == {"running", "elsewhere", "ours"}
 
@@ -79,14 +79,14 @@ def test_sigterm_during_folder_removal_leaves_nothing(tmp_path, monkeypatch, err
         if request := next(requests, None):
             raise request
 
-    with pytest.raises(error), atomic.scratch(tmp_path / "a") as work:
+    with pytest.raises(error), atomic.scratch_folder(tmp_path / "a") as work:
         for number in range(3):
             (work / str(number)).write_text("")
         monkeypatch.setattr(os, "unlink", interrupted)
     assert list(tmp_path.iterdir()) == []
 
 
-@pytest.mark.parametrize(("output", "creation"), [(scratch, "mkdir"), (replaced_file, "open")])
+@pytest.mark.parametrize(("output", "creation"), [(scratch_folder, "mkdir"), (atomic_file, "open")])
 def test_signal_right_after_creation_leaves_nothing(output, creation, tmp_path, monkeypatch):
     create = getattr(os, creation)
 
@@ -143,7 +143,7 @@ def test_lock_file_admits_one_holder_at_a_time(tmp_path):
 
 def test_work_folder_is_shared_in_turn_and_removed(tmp_path):
     def work(_):
-        with resumed(tmp_path / "a.tif", "restoring") as folder:
+        with resumable_work_folder(tmp_path / "a.tif", "restoring") as folder:
             (folder / "tiles").mkdir()  # fails if another one works here, or has left something
 
     with ThreadPoolExecutor(4) as pool:
@@ -161,13 +161,16 @@ def test_work_folder_that_is_removed_during_its_creation_is_made_again(tmp_path,
         mkdir(path, *arguments)
 
     monkeypatch.setattr(os, "mkdir", existed_a_moment_ago)
-    with resumed(tmp_path / "a.tif", "restoring") as folder:
+    with resumable_work_folder(tmp_path / "a.tif", "restoring") as folder:
         assert folder.is_dir() and os.mkdir is mkdir
 
 
 def test_broken_link_in_place_of_a_work_folder_is_refused(tmp_path):
     work_folders.work_folder(tmp_path / "a.tif", "restoring").symlink_to("nowhere")
-    with pytest.raises(OutputError, match=r"\.a\.tif\.restoring"), resumed(tmp_path / "a.tif", "restoring"):
+    with (
+        pytest.raises(OutputError, match=r"\.a\.tif\.restoring"),
+        resumable_work_folder(tmp_path / "a.tif", "restoring"),
+    ):
         pass
 
 
@@ -175,12 +178,12 @@ def test_half_removed_work_is_not_resumed(tmp_path, monkeypatch):
     def killed(path):
         raise SystemExit
 
-    with pytest.raises(SystemExit), resumed(tmp_path / "a.tif", "restoring") as folder:
+    with pytest.raises(SystemExit), resumable_work_folder(tmp_path / "a.tif", "restoring") as folder:
         (folder / "tiles").touch()
         monkeypatch.setattr(work_folders, "remove", killed)
     monkeypatch.undo()
     assert (folder / "tiles").exists()
-    with resumed(tmp_path / "a.tif", "restoring"):
+    with resumable_work_folder(tmp_path / "a.tif", "restoring"):
         assert not (folder / "tiles").exists()
 
 
@@ -203,7 +206,7 @@ def test_move_outlasts_a_virus_scanner_but_not_a_viewer(tmp_path, monkeypatch, r
         replace(source, target)
 
     monkeypatch.setattr(os, "replace", held)
-    monkeypatch.setattr(moving, "PAUSES", (0, 0, 0))
+    monkeypatch.setattr(moving, "RETRY_DELAY_SECONDS", (0, 0, 0))
     with pytest.raises(InUseError, match=r"a\.ome\.tif") if refusals == 100 else nullcontext():
         write(tmp_path / "a.ome.tif", OutputImage(np.zeros((2, 8, 8), np.uint8)), keep=True)
     assert [path.name for path in tmp_path.iterdir()] == ["a-2.ome.tif" if refusals == 100 else "a.ome.tif"]

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from emdiffuse.runtime.mentions import filtered, with_user_paths
+from emdiffuse.runtime.mentions import filter_messages, with_user_paths
 
 
 @pytest.mark.parametrize("name", ["", "host", "emdiffuse_scripts"])
@@ -13,7 +13,7 @@ def test_messages_of_the_calling_program_are_left_alone(name, caplog):
     with (
         caplog.at_level(logging.INFO),
         with_user_paths({Path("a"): "b"}, quiet=True),
-        filtered(lambda _: False),
+        filter_messages(lambda _: False),
     ):
         logging.getLogger(name).info("a %s", "step")
         logging.getLogger("emdiffuse.stage").info("routine")

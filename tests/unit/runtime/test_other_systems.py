@@ -32,7 +32,7 @@ def mac(monkeypatch):
 @pytest.mark.slow
 def test_mac_prepares_a_run_and_restores_an_image(mac, specimen, tmp_path, monkeypatch, capsys):
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr(streaming, "SLAB_MEMORY", 0)
+    monkeypatch.setattr(streaming, "MAX_SLAB_BYTES", 0)
     tifffile.imwrite("scan.tif", specimen[0, :64, :64])
     tifffile.imwrite("thick.tif", specimen[:13:6, :64, :64], photometric="minisblack")
     for command in (

@@ -5,9 +5,9 @@ import logging
 
 import pytest
 
-from emdiffuse.core.process import after_each_evaluation, evaluated
+from emdiffuse.core.process import after_each_evaluation, report_evaluation
 from emdiffuse.runtime import progress as progress_module
-from emdiffuse.runtime.progress import Progress, clock, fail, logger, progress, setup
+from emdiffuse.runtime.progress import Progress, format_clock, logger, progress, report_error, setup_logging
 
 
 @pytest.fixture
@@ -23,7 +23,7 @@ def lines(path):
 
 @pytest.fixture
 def log(tmp_path):
-    setup(tmp_path / "a.log")
+    setup_logging(tmp_path / "a.log")
     yield tmp_path / "a.log"
     for handler in logger.handlers:
         handler.close()
@@ -54,8 +54,8 @@ def test_progress_advances_within_a_long_item(log, clock_of_steps):
 def test_every_evaluation_of_a_network_is_reported():
     count = []
     with after_each_evaluation(lambda: count.append(1)):
-        evaluated()
-    evaluated()
+        report_evaluation()
+    report_evaluation()
     assert len(count) == 1
 
 
@@ -70,7 +70,7 @@ def test_message_appears_above_a_bar_which_ends_at_100_percent(monkeypatch, cloc
     terminal = io.StringIO()
     monkeypatch.setattr(terminal, "isatty", lambda: True)
     monkeypatch.setattr("sys.stderr", terminal)
-    setup()
+    setup_logging()
     for _ in progress("abc", 3, "restoring", "block"):
         logger.info("a message")
     logger.info("a message")
@@ -81,10 +81,10 @@ def test_message_appears_above_a_bar_which_ends_at_100_percent(monkeypatch, cloc
 
 
 def test_clock_formats_minutes_and_hours():
-    assert [clock(s) for s in (0, 59.6, 61, 3661)] == ["0:00", "1:00", "1:01", "1:01:01"]
+    assert [format_clock(s) for s in (0, 59.6, 61, 3661)] == ["0:00", "1:00", "1:01", "1:01:01"]
 
 
 def test_error_is_printed_once_and_logged(log, capsys):
-    fail(ValueError("a.tif: torn"))
+    report_error(ValueError("a.tif: torn"))
     assert capsys.readouterr().err.splitlines()[-1] == "error: a.tif: torn"
     assert log.read_text().endswith("ERROR a.tif: torn\n")

@@ -8,13 +8,13 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from slurm_answers import answer
 
-from emdiffuse.project.creation.cluster import Cluster, complete_cluster
+from emdiffuse.project.creation.cluster import ClusterSettings, complete_cluster
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.runtime.slurm import choice, commands, jobs, site, watch
-from emdiffuse.runtime.slurm.obstacles import find_obstacle, granted
-from emdiffuse.runtime.slurm.requests import Request
-from emdiffuse.runtime.slurm.site import ask_site
-from emdiffuse.runtime.slurm.trials import Trials, parse_verdict
+from emdiffuse.runtime.slurm.obstacles import find_obstacle, granted_accesses
+from emdiffuse.runtime.slurm.requests import JobRequest
+from emdiffuse.runtime.slurm.site import query_site
+from emdiffuse.runtime.slurm.trials import TrialSubmitter, parse_verdict
 
 quick = settings(max_examples=40)
 NAMES = st.from_regex(r"[a-z][a-z0-9_.-]{0,8}", fullmatch=True).filter(lambda name: name != "none")
@@ -49,7 +49,7 @@ ASSOCIATIONS = [LAB, LAB | {"Account": "grant"}, LAB | {"Cluster": "annex", "Acc
 
 
 def completed(found, request):
-    return choice.completed(found, request, Trials())
+    return choice.complete_request(found, request, TrialSubmitter())
 
 
 def table(columns, rows):
@@ -59,7 +59,7 @@ def table(columns, rows):
 @pytest.fixture
 def university(monkeypatch):
     """A function that simulates a cluster with accounting, and returns what its user finds."""
-    monkeypatch.setattr(site, "own_groups", lambda: frozenset(["users"]))
+    monkeypatch.setattr(site, "user_groups", lambda: frozenset(["users"]))
 
     def simulate(version="22.05", qualities=QUALITIES, associations=ASSOCIATIONS, sbatch="", parents=""):
         listed, records = "CLUSTER: hpc\n", ""
@@ -80,7 +80,7 @@ def university(monkeypatch):
             "show assoc": parents,
         }
         answer(monkeypatch, answers)
-        return ask_site()
+        return query_site()
 
     return simulate
 
@@ -88,38 +88,38 @@ def university(monkeypatch):
 @pytest.mark.parametrize("version", RECORDS)
 def test_the_obvious_choice_is_made(university, version):
     found = university(version, parents="lab|root\nlab|\ngrant|root\n")
-    assert completed(found, Request()) == Request("main", "lab")
-    with_gpu = completed(found, Request(gpus=1))
-    assert with_gpu == Request("accel", "lab", "gpu", gpus=1)
-    (access,) = granted(found, with_gpu)
-    assert (access.minutes, access.most("gres/gpu"), access.total("queued")) == (240, 2, 5)
+    assert completed(found, JobRequest()) == JobRequest("main", "lab")
+    with_gpu = completed(found, JobRequest(gpus=1))
+    assert with_gpu == JobRequest("accel", "lab", "gpu", gpus=1)
+    (access,) = granted_accesses(found, with_gpu)
+    assert (access.minutes, access.max_per_node("gres/gpu"), access.total("queued")) == (240, 2, 5)
     assert find_obstacle(found, with_gpu) is None
 
 
 @pytest.mark.parametrize(
     ("request_", "key", "values"),
     [
-        (Request("cpu"), "partition", "main"),
-        (Request("main,cpu"), "partition", "main"),
-        (Request("gpu", gpus=1), "partition", "accel"),
-        (Request("theirs", gpus=1), "partition", "accel"),
-        (Request("staff", gpus=1), "partition", "accel"),
-        (Request("course", gpus=1), "partition", "accel"),
-        (Request("main", gpus=1), "partition", "accel"),
-        (Request("accel", qos="gpu"), "partition", "main"),
-        (Request("main", "physics"), "account", "grant or lab"),
-        (Request("bigmem"), "account", "grant"),
-        (Request("main", qos="long"), "qos", "gpu or normal"),
-        (Request("accel", gpus=1), "qos", "gpu"),
-        (Request("accel", qos="gpu", gpus=1, gpu_model="h100"), "gpu_model", "a100"),
-        (Request("accel", qos="gpu", gpus=3), "gpus", "at most 2"),
-        (Request("accel", qos="gpu", gpus=2, nodes=2), "gpus", "at most 1"),
-        (Request("accel", qos="gpu", gpus=1, cpus=9), "cores", "at most 8"),
-        (Request("accel", qos="gpu", gpus=1, memory_mb=40000), "megabytes", "at most 32768"),
-        (Request("main", constraint="amd|[arm*2]"), "constraint", "avx2 or intel"),
-        (Request("main", minutes=3000), "minutes", "at most 2880"),
-        (Request("main", nodes=5), "nodes", "at most 4"),
-        (Request("main", cpus=17), "cores", "at most 16"),
+        (JobRequest("cpu"), "partition", "main"),
+        (JobRequest("main,cpu"), "partition", "main"),
+        (JobRequest("gpu", gpus=1), "partition", "accel"),
+        (JobRequest("theirs", gpus=1), "partition", "accel"),
+        (JobRequest("staff", gpus=1), "partition", "accel"),
+        (JobRequest("course", gpus=1), "partition", "accel"),
+        (JobRequest("main", gpus=1), "partition", "accel"),
+        (JobRequest("accel", qos="gpu"), "partition", "main"),
+        (JobRequest("main", "physics"), "account", "grant or lab"),
+        (JobRequest("bigmem"), "account", "grant"),
+        (JobRequest("main", qos="long"), "qos", "gpu or normal"),
+        (JobRequest("accel", gpus=1), "qos", "gpu"),
+        (JobRequest("accel", qos="gpu", gpus=1, gpu_model="h100"), "gpu_model", "a100"),
+        (JobRequest("accel", qos="gpu", gpus=3), "gpus", "at most 2"),
+        (JobRequest("accel", qos="gpu", gpus=2, nodes=2), "gpus", "at most 1"),
+        (JobRequest("accel", qos="gpu", gpus=1, cpus=9), "cores", "at most 8"),
+        (JobRequest("accel", qos="gpu", gpus=1, memory_mb=40000), "megabytes", "at most 32768"),
+        (JobRequest("main", constraint="amd|[arm*2]"), "constraint", "avx2 or intel"),
+        (JobRequest("main", minutes=3000), "minutes", "at most 2880"),
+        (JobRequest("main", nodes=5), "nodes", "at most 4"),
+        (JobRequest("main", cpus=17), "cores", "at most 16"),
     ],
 )
 def test_obstacle_names_what_to_change_and_the_values_that_work(university, request_, key, values):
@@ -128,23 +128,23 @@ def test_obstacle_names_what_to_change_and_the_values_that_work(university, requ
 
 
 def test_constraint_with_a_known_feature_is_left_to_slurm(university):
-    assert find_obstacle(university(), Request("main", constraint="amd|intel")) is None
+    assert find_obstacle(university(), JobRequest("main", constraint="amd|intel")) is None
 
 
 def test_partition_that_is_down_for_a_while_is_still_chosen(university, monkeypatch):
     monkeypatch.setitem(RECORDS, "22.05", RECORDS["22.05"].replace("State=UP", "State=DOWN"))
-    assert completed(university(), Request(gpus=1)).partition == "accel"
+    assert completed(university(), JobRequest(gpus=1)).partition == "accel"
 
 
 def test_one_working_partition_of_several_is_enough(university):
-    assert find_obstacle(university(), Request("theirs,main")) is None
+    assert find_obstacle(university(), JobRequest("theirs,main")) is None
 
 
 @pytest.mark.parametrize("names", ["accel,main", "main,accel"])
 def test_one_large_enough_partition_of_several_is_enough(university, names):
     found = university(qualities=[{"Name": "accel", "MaxTRES": "cpu=8"}])
-    assert find_obstacle(found, Request(names, qos="gpu", cpus=16)) is None
-    assert find_obstacle(found, Request(names, qos="gpu", cpus=17)).key == "cores"
+    assert find_obstacle(found, JobRequest(names, qos="gpu", cpus=16)) is None
+    assert find_obstacle(found, JobRequest(names, qos="gpu", cpus=17)).key == "cores"
 
 
 def test_percentages_are_not_read_as_amounts(university):
@@ -154,20 +154,20 @@ def test_percentages_are_not_read_as_amounts(university):
         "MaxTRESPerUser": "cpu=5,mem=25M",
         "MaxWall": "01:00:00",
     }
-    (access,) = granted(university(qualities=[quality]), Request("main"))
-    assert (access.most("cpu"), access.most("mem"), access.minutes) == (16, 64000, 60)
+    (access,) = granted_accesses(university(qualities=[quality]), JobRequest("main"))
+    assert (access.max_per_node("cpu"), access.max_per_node("mem"), access.minutes) == (16, 64000, 60)
 
 
 @pytest.mark.parametrize(("flags", "nodes"), [("", 1), ("PartitionMaxNodes", 3)])
 def test_qos_may_lift_the_partitions_limit_on_nodes(university, monkeypatch, flags, nodes):
     monkeypatch.setitem(RECORDS, "22.05", RECORDS["22.05"].replace("MaxNodes=UNLIMITED", "MaxNodes=1"))
     found = university(qualities=[{"Name": "normal", "Flags": flags, "MaxTRES": "node=3"}])
-    assert granted(found, Request("main"))[0].most_nodes == nodes
+    assert granted_accesses(found, JobRequest("main"))[0].max_nodes == nodes
 
 
 def test_qos_is_left_to_a_script_that_forbids_naming_it(university):
     found = university(sbatch=lambda line: (int("--qos" in line), "the site sets the QOS"))
-    assert completed(found, Request(gpus=1)) == Request("accel", "lab", gpus=1)
+    assert completed(found, JobRequest(gpus=1)) == JobRequest("accel", "lab", gpus=1)
 
 
 @pytest.mark.parametrize(
@@ -195,7 +195,7 @@ def test_closed_default_account_gives_way_to_the_only_other(university):
     found = university(
         associations=[LAB | {"QOS": "normal", "MaxSubmitJobs": "0"}, LAB | {"Account": "grant"}]
     )
-    assert completed(found, Request()).account == "grant"
+    assert completed(found, JobRequest()).account == "grant"
 
 
 def test_association_for_one_partition_opens_no_other(university):
@@ -211,29 +211,31 @@ def test_later_versions_admit_the_accounts_below_an_allowed_one(university, vers
 
 def test_hidden_parent_accounts_refuse_nothing_and_are_the_last_choice(university):
     found = university("25.11")
-    assert find_obstacle(found, Request("theirs", gpus=1)) is None
-    assert completed(found, Request(gpus=1)).partition == "accel"
+    assert find_obstacle(found, JobRequest("theirs", gpus=1)) is None
+    assert completed(found, JobRequest(gpus=1)).partition == "accel"
 
 
 def test_init_writes_the_limits_of_the_user_and_explains_a_refusal(university):
     university()
-    assert complete_cluster(Cluster(), None) == Cluster("main", "accel", "lab", True, 2880, 240, 4)
+    assert complete_cluster(ClusterSettings(), None) == ClusterSettings(
+        "main", "accel", "lab", True, 2880, 240, 4
+    )
     university(sbatch=lambda line: (1, "allocation failure: Access/permission denied"))
     with pytest.raises(ConfigError, match=r"^--gpu-partition: .*theirs is not open to you; use accel$"):
-        complete_cluster(Cluster(gpu_partition="theirs"), None)
+        complete_cluster(ClusterSettings(gpu_partition="theirs"), None)
     with pytest.raises(ConfigError, match=r"^--account: .*; use grant$"):
-        complete_cluster(Cluster(partition="bigmem"), None)
+        complete_cluster(ClusterSettings(partition="bigmem"), None)
 
 
 @pytest.mark.parametrize("name", ["main", "theirs,staff", "alias"])
 def test_init_takes_whatever_slurm_accepts(university, name):
     university()
-    assert complete_cluster(Cluster(gpu_partition=name), None).gpu_partition == name
+    assert complete_cluster(ClusterSettings(gpu_partition=name), None).gpu_partition == name
 
 
 def test_database_is_not_asked_without_accounting(monkeypatch):
     calls = answer(monkeypatch, {"sinfo": "a*|30:00|(null)", "config": "AccountingStorageType = (null)"})
-    assert [access.minutes for access in ask_site().accesses()] == [30]
+    assert [access.minutes for access in query_site().accesses()] == [30]
     assert not [call for call in calls if call.startswith("sacct")]
 
 
@@ -244,8 +246,8 @@ def test_silent_command_is_given_up_once(silent, tmp_path, monkeypatch):
         (tmp_path / name).write_text(f"#!/bin/sh\n{script}\n")
         (tmp_path / name).chmod(0o755)
     monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
-    monkeypatch.setattr(commands, "PATIENCE", 0.5)
-    assert set(ask_site().partitions) <= {"a"}
+    monkeypatch.setattr(commands, "TIMEOUT_SECONDS", 0.5)
+    assert set(query_site().partitions) <= {"a"}
     calls = tmp_path / "calls"
     assert not calls.exists() or calls.read_text() == "\n"  # a busy machine may not get as far
 
@@ -314,7 +316,7 @@ def test_free_text_changes_no_field_of_a_job(text):
 @given(st.lists(st.text(st.sampled_from("a1|:=,*-+(). G²"), max_size=40), max_size=4).map("\n".join))
 def test_no_output_crashes_a_parser(text):
     for partition in site.parse_partitions(text).values():
-        assert replace(partition, record={"MaxCPUsPerNode": text}).largest("cpu") != 0
+        assert replace(partition, record={"MaxCPUsPerNode": text}).largest_per_node("cpu") != 0
     row = dict.fromkeys((*site.QOS_COLUMNS, *site.ASSOCIATION_COLUMNS), text)
     assert min(site.parse_qos(row).limits.values(), default=0) >= 0
     assert site.parse_association(row, ()).partition == text

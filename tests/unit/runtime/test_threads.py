@@ -5,7 +5,7 @@ import time
 
 import pytest
 
-from emdiffuse.runtime.threads import ahead, background_writer
+from emdiffuse.runtime.threads import background_writer, prefetch
 
 
 def test_items_come_in_order_at_most_two_ahead():
@@ -16,7 +16,7 @@ def test_items_come_in_order_at_most_two_ahead():
             made.append((n, threading.current_thread()))
             yield n
 
-    with ahead(items()) as taken:
+    with prefetch(items()) as taken:
         for n in range(20):
             assert next(taken) == n
             assert len(made) <= n + 4
@@ -26,13 +26,13 @@ def test_items_come_in_order_at_most_two_ahead():
 
 def test_unconsumed_items_are_not_computed():
     made = []
-    with ahead(made.append(n) or n for n in range(100)) as taken:
+    with prefetch(made.append(n) or n for n in range(100)) as taken:
         next(taken)
     assert len(made) <= 4
 
 
 def test_producer_error_is_raised_at_its_item():
-    with ahead(1 // (2 - n) for n in range(4)) as taken:
+    with prefetch(1 // (2 - n) for n in range(4)) as taken:
         assert [next(taken), next(taken)] == [0, 1]
         with pytest.raises(ZeroDivisionError):
             next(taken)

@@ -8,7 +8,7 @@ from emdiffuse.stores import array as arrays
 
 @pytest.mark.parametrize(("rows", "bands"), [(slice(None), 5), (slice(70, 259), 4), (slice(60, 70), 1)])
 def test_bands_of_a_slice_hold_few_chunks_and_add_up_to_it(tmp_path, monkeypatch, rows, bands):
-    monkeypatch.setattr(arrays, "READ_BYTES", 32 * 64 * 100)
+    monkeypatch.setattr(arrays, "MAX_READ_BYTES", 32 * 64 * 100)
     values = np.random.default_rng(0).integers(256, size=(3, 300, 100), dtype=np.uint8)
     array = arrays.create_image_array(tmp_path / "0", values.shape, values.dtype)
     array[:, :, :] = values

@@ -17,14 +17,20 @@ import emdiffuse
 from emdiffuse.acquisition.acquire import acquire, keep_every
 from emdiffuse.acquisition.conversion.on_demand import SourceVolume
 from emdiffuse.acquisition.degradation import degrade
-from emdiffuse.acquisition.intensities.statistics import Statistics
+from emdiffuse.acquisition.intensities.statistics import StackStatistics
 from emdiffuse.config import Degrade, Model
 from emdiffuse.config.reading import Reading
-from emdiffuse.imaging.fill import RUN, fill
+from emdiffuse.imaging.fill import MIN_RUN_LENGTH, fill_mask
 from emdiffuse.patches.gaps import GapSource
 from emdiffuse.readers.arrays import ArraySource
 from emdiffuse.runtime.errors import DataError
-from emdiffuse.stores.intensity import INPUT_LIMIT, Intensity, from_unit, network_input, to_unit
+from emdiffuse.stores.intensity import (
+    MAX_NETWORK_INPUT,
+    Intensity,
+    from_network_units,
+    network_input,
+    to_network_units,
+)
 from emdiffuse.stores.pairs import open_pairs
 from emdiffuse.stores.volume import open_volume
 
@@ -33,7 +39,7 @@ SIZE = (10.0, 10.0, 10.0)
 
 def measured(values, **options):
     """Return the intensity facts of a volume, or of images."""
-    statistics = Statistics(values.dtype)
+    statistics = StackStatistics(values.dtype)
     for image in values:
         statistics.add_image(image)
     return statistics.intensity("a", **options)
@@ -135,7 +141,7 @@ def test_nearly_constant_floats_are_scaled_by_their_own_range():
 
 
 def test_range_maps_to_unit_interval_without_clipping():
-    unit = to_unit(np.array([0, 50, 100, 150, 250], np.uint8), Intensity(low=50, high=150).at())
+    unit = to_network_units(np.array([0, 50, 100, 150, 250], np.uint8), Intensity(low=50, high=150).at())
     assert unit.dtype == np.float32
     np.testing.assert_allclose(unit, [-2, -1, 0, 1, 3], atol=1e-6)
 
@@ -147,9 +153,13 @@ def test_intensity_scaling_round_trips(dtype, invert):
     values = np.arange(limits.min, limits.max + 1).astype(dtype).reshape(2, 16, -1)
     intensity = Intensity(low=1, high=2, lows=(3, 100), highs=(90, 30000), invert=invert)
     scaling = intensity.at(range(2))
-    np.testing.assert_array_equal(np.rint(from_unit(to_unit(values, scaling), scaling)), values)
+    np.testing.assert_array_equal(
+        np.rint(from_network_units(to_network_units(values, scaling), scaling)), values
+    )
     for z in range(2):
-        np.testing.assert_array_equal(to_unit(values[z], intensity.at(z)), to_unit(values, scaling)[z])
+        np.testing.assert_array_equal(
+            to_network_units(values[z], intensity.at(z)), to_network_units(values, scaling)[z]
+        )
 
 
 def test_generated_slices_get_interpolated_ranges():
@@ -157,7 +167,7 @@ def test_generated_slices_get_interpolated_ranges():
     scaling = intensity.at(range(8))
     np.testing.assert_allclose(scaling.low.ravel(), [0, 2, 4, 6, 8, 10, 12, 12])
     np.testing.assert_allclose(scaling.high.ravel(), [100, 110, 120, 130, 140, 150, 160, 160])
-    assert Intensity.model_validate(intensity.as_facts()) == intensity
+    assert Intensity.model_validate(intensity.as_json()) == intensity
 
 
 @pytest.mark.parametrize(
@@ -210,10 +220,10 @@ def test_spikes_are_excluded_from_range_and_network_input(specimen, spike):
     spoilt[4, 0, 0] = spike
     np.testing.assert_allclose(ranges(spoilt), ranges(values), rtol=0.01)
     clean, dirty = seen(values), seen(spoilt)
-    assert np.abs(dirty).max() <= INPUT_LIMIT
+    assert np.abs(dirty).max() <= MAX_NETWORK_INPUT
     assert np.abs(dirty - clean).max() < 1
     assert (dirty != clean).sum() < 10 or np.abs(dirty - clean).mean() < 0.01
-    assert measured(spoilt).as_facts()  # JSON without NaN or infinity
+    assert measured(spoilt).as_json()  # JSON without NaN or infinity
 
 
 def test_nan_region_is_mid_grey_for_the_network(specimen):
@@ -233,10 +243,10 @@ def test_fill_detects_runs_of_equal_pixels(values, y, x, height, width):
     expected = np.zeros(values.shape, bool)
     for rows, mark in ((values, expected), (values.T, expected.T)):
         for row, marked in zip(rows, mark, strict=True):
-            for start in range(len(row) - RUN + 1):
-                if len(set(row[start : start + RUN].tolist())) == 1:
-                    marked[start : start + RUN] = True
-    np.testing.assert_array_equal(fill(values), expected)
+            for start in range(len(row) - MIN_RUN_LENGTH + 1):
+                if len(set(row[start : start + MIN_RUN_LENGTH].tolist())) == 1:
+                    marked[start : start + MIN_RUN_LENGTH] = True
+    np.testing.assert_array_equal(fill_mask(values), expected)
 
 
 @pytest.mark.parametrize("value", [0, 255])

@@ -6,7 +6,7 @@ from scipy.interpolate import Akima1DInterpolator
 
 from emdiffuse.acquisition.pairs.layouts import find_pairs
 from emdiffuse.enhance.watch import output_name
-from emdiffuse.stores.intensity import interpolated
+from emdiffuse.stores.intensity import interpolate_ranges
 
 
 @pytest.mark.parametrize("count", [3, 4, 7, 20])
@@ -15,7 +15,7 @@ def test_range_interpolation_agrees_with_scipy(count):
     low = np.cumsum(random.normal(size=count))
     ranges, places = np.stack([low, low + 50]), np.linspace(0, count - 1, 57)
     known = [Akima1DInterpolator(np.arange(count), ends, method="makima")(places) for ends in ranges]
-    np.testing.assert_allclose(interpolated(ranges, places), known, atol=1e-10)
+    np.testing.assert_allclose(interpolate_ranges(ranges, places), known, atol=1e-10)
 
 
 def test_interpolated_ranges_follow_waves_and_never_invert():
@@ -23,11 +23,11 @@ def test_interpolated_ranges_follow_waves_and_never_invert():
     wave = [np.stack([100 * np.cos(z / 9), 500 + 200 * np.sin(z / 6)]) for z in (at, fine)]
     straight = np.stack([np.interp(fine, at, ends) for ends in wave[0]])
     error, before = (
-        np.abs(result - wave[1]).mean() for result in (interpolated(wave[0], fine / 6), straight)
+        np.abs(result - wave[1]).mean() for result in (interpolate_ranges(wave[0], fine / 6), straight)
     )
     assert error < before / 2
     strange = np.array([[0.0, 90, 0, 0, 95, 0], [1.0, 100, 1, 100, 96, 1]])
-    low, high = interpolated(strange, np.linspace(-1, 6, 200))
+    low, high = interpolate_ranges(strange, np.linspace(-1, 6, 200))
     assert (low < high).all()
 
 

@@ -13,20 +13,20 @@ from emdiffuse.config import Augmentation, Model, Network, Restoration, Sampler,
 from emdiffuse.config.augmentation import ScanNoise
 from emdiffuse.config.models import MeanNetwork
 from emdiffuse.config.settings import Section, added_field, parse
-from emdiffuse.restoration.planning.planner import chain_of_entry, prepare
+from emdiffuse.restoration.planning.planner import chain_from_settings, draft_plan
 from emdiffuse.runtime.errors import StoreError
 from emdiffuse.stores.provenance import (
-    Link,
+    Provenance,
     SourceFile,
-    forget,
-    made_by,
-    raw,
-    read_link,
-    reuse,
-    write_and_keep,
+    raw_provenance,
+    read_provenance,
+    remove_with_backup,
+    reuse_if_current,
+    stage_provenance,
+    write_with_backup,
 )
 from emdiffuse.stores.volume import open_volume
-from emdiffuse.training.provenance import training_link
+from emdiffuse.training.provenance import training_provenance
 
 OTHER = {
     Training: {
@@ -52,7 +52,7 @@ OTHER = {
 """Another value of every key of a training."""
 NO_WEIGHT = {"checkpoint_minutes", "accumulate", "feed", "precision", "checkpointing", "init_from"}
 """These change weights only by rounding, if at all; a starting model is identified by its content."""
-PATCHES = made_by("patches", "", {})
+PATCHES = stage_provenance("patches", "", {})
 KEYS = [(section, key) for section in OTHER for key in section.model_fields]
 
 
@@ -62,7 +62,7 @@ def test_training_hash_depends_on_every_key_that_affects_weights(section, key):
     place = section.__name__.lower()
     assert key in OTHER[section], f"give `{place}.{key}` another value here"
     changed = getattr(model, place).model_copy(update={key: OTHER[section][key]})
-    links = [training_link(m, "m", PATCHES) for m in (model, model.model_copy(update={place: changed}))]
+    links = [training_provenance(m, "m", PATCHES) for m in (model, model.model_copy(update={place: changed}))]
     assert (links[0].hash != links[1].hash) == (key not in NO_WEIGHT)
 
 
@@ -97,7 +97,7 @@ def test_restoration_hash_depends_on_every_sampler_and_tiling_key(thick, small_m
     known = {"sampler": {} if key in MEAN else {"steps": 2, "samples": 2}, "tiling": {"tile": 96, "halo": 8}}
     other = {**known, part: {**known[part], key: OTHER_WAYS[part][key]}}
     entries = [parse(Restoration, {"dataset": "a", "model": "m", **variant}) for variant in (known, other)]
-    plans = [prepare(thick, chain_of_entry(thick, small_model, entry), entry) for entry in entries]
+    plans = [draft_plan(thick, chain_from_settings(thick, small_model, entry), entry) for entry in entries]
     assert plans[0].facts.made.hash != plans[1].facts.made.hash
 
 
@@ -105,32 +105,33 @@ def test_hash_depends_on_content_and_order_but_not_on_names_or_paths():
     one, two = (SourceFile.model_validate(raw_file(name)) for name in ("s/0", "s/1"))
     moved = [file.model_copy(update={"path": f"archive/{file.path}"}) for file in (one, two)]
     swapped = [a.model_copy(update={"sha256": b.sha256}) for a, b in ((one, two), (two, one))]
-    assert raw([one, two]).hash == raw(moved).hash != raw(swapped).hash
+    assert raw_provenance([one, two]).hash == raw_provenance(moved).hash != raw_provenance(swapped).hash
     links = [
-        made_by("acquire", name, {"size": size}, raw([one])) for name, size in (("a", 1), ("b", 1), ("a", 2))
+        stage_provenance("acquire", name, {"size": size}, raw_provenance([one]))
+        for name, size in (("a", 1), ("b", 1), ("a", 2))
     ]
     assert links[0].hash == links[1].hash != links[2].hash
-    assert len({made_by("train", "", {}, link).hash for link in links}) == 2
+    assert len({stage_provenance("train", "", {}, link).hash for link in links}) == 2
 
 
 def test_edited_provenance_is_refused():
-    content = made_by("acquire", "a", {"size": 1}).model_dump(mode="json")
-    assert Link.model_validate(content).hash == content["hash"]
+    content = stage_provenance("acquire", "a", {"size": 1}).model_dump(mode="json")
+    assert Provenance.model_validate(content).hash == content["hash"]
     with pytest.raises(ValidationError, match="edited"):
-        Link.model_validate({**content, "settings": {"size": 2}})
+        Provenance.model_validate({**content, "settings": {"size": 2}})
 
 
 def test_kept_metadata_are_restored_only_if_current(tmp_path):
-    made, other = (made_by("acquire", "a", {"size": size}) for size in (1, 2))
-    assert not reuse(tmp_path, lambda: pytest.fail("nothing is there to be compared with"))
+    made, other = (stage_provenance("acquire", "a", {"size": size}) for size in (1, 2))
+    assert not reuse_if_current(tmp_path, lambda: pytest.fail("nothing is there to be compared with"))
     metadata = {"node_type": "group", "attributes": {"emdiffuse": {"made": made.model_dump(mode="json")}}}
-    write_and_keep(tmp_path / "zarr.json", metadata)
+    write_with_backup(tmp_path / "zarr.json", metadata)
     (tmp_path / "zarr.json").unlink()  # as Snakemake does before a job
-    assert not reuse(tmp_path, lambda: other) and not (tmp_path / "zarr.json").exists()
-    assert reuse(tmp_path, lambda: made)
+    assert not reuse_if_current(tmp_path, lambda: other) and not (tmp_path / "zarr.json").exists()
+    assert reuse_if_current(tmp_path, lambda: made)
     assert json.loads((tmp_path / "zarr.json").read_text()) == metadata
-    forget(tmp_path / "zarr.json")
-    assert not reuse(tmp_path, lambda: made)
+    remove_with_backup(tmp_path / "zarr.json")
+    assert not reuse_if_current(tmp_path, lambda: made)
 
 
 def test_provenance_command_prints_the_chain_or_refuses(tmp_path):
@@ -139,9 +140,9 @@ def test_provenance_command_prints_the_chain_or_refuses(tmp_path):
     assert ran.exit_code == 0 and open_volume(store).made.hash[:12] in ran.output
     (tmp_path / "b.json").write_text("{}")
     with pytest.raises(StoreError, match=r"b\.json: .*provenance"):
-        read_link(tmp_path / "b.json")
+        read_provenance(tmp_path / "b.json")
     with pytest.raises(StoreError, match=r"none: .*read"):
-        read_link(tmp_path / "none")
+        read_provenance(tmp_path / "none")
 
 
 def test_added_key_is_neither_written_nor_hashed_until_used():
@@ -154,6 +155,6 @@ def test_added_key_is_neither_written_nor_hashed_until_used():
 
     before, same, other = Tiling(), Wider(margin=0), Wider(sizes={"edge": 4})
     assert same.canonical() == before.canonical()
-    assert made_by("plan", "", same).hash == made_by("plan", "", before).hash
+    assert stage_provenance("plan", "", same).hash == stage_provenance("plan", "", before).hash
     assert other.canonical() != before.canonical()
     assert parse(Wider, other.canonical()) == other

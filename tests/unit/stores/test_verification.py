@@ -13,13 +13,13 @@ from restoring import cut, flip
 from emdiffuse.acquisition.acquire import keep_every
 from emdiffuse.acquisition.degradation import degrade
 from emdiffuse.config import Alignment, Degrade, Model
-from emdiffuse.config.layout import RECORD
-from emdiffuse.evaluation.comparison import read
+from emdiffuse.config.layout import STATISTICS_FOLDER
+from emdiffuse.evaluation.comparison import read_finite
 from emdiffuse.patches.cut import PatchStore, cut_patches
 from emdiffuse.registration.register import register
-from emdiffuse.runtime.errors import DamagedError, StoreError
-from emdiffuse.stores.array import Array, create_array, link
-from emdiffuse.stores.verification import losses, verify_store
+from emdiffuse.runtime.errors import DamagedChunkError, StoreError
+from emdiffuse.stores.array import Array, create_array, link_array
+from emdiffuse.stores.verification import find_lost_files, verify_store
 from emdiffuse.stores.volume import open_volume
 
 MODEL = {
@@ -58,7 +58,7 @@ def degraded(settings, images):
 
 def measured(store, folder):
     volume = open_volume(store)
-    read(volume, tuple(slice(0, n) for n in volume.array.shape))
+    read_finite(volume, tuple(slice(0, n) for n in volume.array.shape))
 
 
 READERS = {
@@ -79,7 +79,7 @@ def test_stage_refuses_a_store_with_a_lost_shard(specimen, tmp_path, stage, dama
     store = acquired(tmp_path, specimen)
     shard = Array(store / "0").chunk_path((1, 0, 0))
     damage(shard)
-    with pytest.raises(DamagedError, match=f"^{shard}: .*verify {store} --repair"):
+    with pytest.raises(DamagedChunkError, match=f"^{shard}: .*verify {store} --repair"):
         READERS[stage](store, tmp_path)
     assert not list(tmp_path.glob("*.zarr")) and not list(tmp_path.glob("results/patches/*"))
 
@@ -88,7 +88,7 @@ def test_lost_blocks_are_found_and_refused(specimen, tmp_path):
     path = patches(tmp_path, acquired(tmp_path, specimen))
     blocks = PatchStore(path).blocks
     Array(path / "blocks/values").chunk_path((0,)).unlink()
-    with pytest.raises(DamagedError, match=f"values.*missing.*verify {path} --repair`"):
+    with pytest.raises(DamagedChunkError, match=f"values.*missing.*verify {path} --repair`"):
         blocks.read(blocks.layouts[0])
     shutil.rmtree(path / "blocks")
     with pytest.raises(StoreError, match="blocks"):
@@ -102,7 +102,7 @@ def test_lost_shard_of_patches_is_refused_in_training(specimen, tmp_path, array)
     store = PatchStore(path)
     store.read(np.array([0]))
     Array(path / array).chunk_path((0, 0, 0, 0)).unlink()
-    with pytest.raises(DamagedError, match=f"{array}.*missing.*verify {path} --repair`"):
+    with pytest.raises(DamagedChunkError, match=f"{array}.*missing.*verify {path} --repair`"):
         store.read(np.array([0]))
 
 
@@ -110,15 +110,15 @@ def test_chunk_missing_from_a_shard_is_detected(tmp_path):
     array = create_array(tmp_path / "a", (8, 8), np.uint8, chunk=(4, 4), shard=(8, 8))
     array[0:4, 0:4] = np.ones((4, 4), np.uint8)
     assert array[0:4, 0:4].all()
-    with pytest.raises(DamagedError, match=r"c/0/0: .*damaged"):
+    with pytest.raises(DamagedChunkError, match=r"c/0/0: .*damaged"):
         array[:, :]
 
 
 def test_only_complete_stores_are_linked(specimen, tmp_path):
     store = acquired(tmp_path, specimen)
     Array(store / "0").chunk_path((0, 0, 0)).unlink()
-    with pytest.raises(DamagedError, match="missing"):
-        link(store / "0", tmp_path / "0")
+    with pytest.raises(DamagedChunkError, match="missing"):
+        link_array(store / "0", tmp_path / "0")
     assert not (tmp_path / "0").exists()
 
 
@@ -153,15 +153,16 @@ def test_verify_detects_every_lost_file(made, tmp_path, kind, damage, caplog):
     assert "intact" in caplog.text
     # hidden files record the provenance; the store is readable without them
     files = [path for path in sorted(store.rglob("*")) if path.is_file() and path.name[0] != "."]
-    files = [path for path in files if path.parent.name != RECORD]  # which is measured again if it is damaged
+    # which is measured again if it is damaged
+    files = [path for path in files if path.parent.name != STATISTICS_FOLDER]
     assert len(files) > 3
     for file in files:
         content = file.read_bytes()
         # JSON with a flipped bit may still be valid
         (cut if damage is flip and file.name == "zarr.json" else damage)(file)
-        assert [loss.file for loss in losses(store)[0]] == [file]
+        assert [loss.file for loss in find_lost_files(store)[0]] == [file]
         file.write_bytes(content)
-    assert losses(store)[0] == []
+    assert find_lost_files(store)[0] == []
 
 
 @pytest.mark.parametrize("kind", KEPT)
@@ -195,7 +196,7 @@ def test_lost_mask_of_a_registered_pair_is_detected(made, tmp_path):
     metadata = json.loads((store / "zarr.json").read_text())
     metadata["attributes"]["emdiffuse"]["fields"][0]["quality"] = {"changed": True}
     (store / "zarr.json").write_text(json.dumps(metadata))
-    assert [loss.file for loss in losses(store)[0]] == [store / "0000/mask/zarr.json"]
+    assert [loss.file for loss in find_lost_files(store)[0]] == [store / "0000/mask/zarr.json"]
 
 
 def test_verify_ignores_foreign_stores(specimen, tmp_path):

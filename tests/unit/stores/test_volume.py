@@ -11,12 +11,12 @@ import pytest
 import zarr
 
 from emdiffuse.runtime.errors import AccessError, StoreError
-from emdiffuse.runtime.files.atomic import replaced, write_atomically
+from emdiffuse.runtime.files.atomic import atomic_folder, write_atomically
 from emdiffuse.stores.array import Array, create_array, create_image_array
-from emdiffuse.stores.facts import VolumeFacts
+from emdiffuse.stores.facts import VolumeMetadata
 from emdiffuse.stores.intensity import cast_to
 from emdiffuse.stores.pyramid import build_pyramid
-from emdiffuse.stores.volume import multiscale, open_volume, write_group, write_image
+from emdiffuse.stores.volume import multiscale, open_volume, write_group, write_image_metadata
 
 
 @pytest.fixture
@@ -145,7 +145,7 @@ def test_os_error_is_not_reported_as_corruption(tmp_path, cause, shard):
     array = create_array(tmp_path / "a", (2, 64, 64), np.uint8, chunk=(2, 32, 32), shard=shard)
     values = np.random.default_rng(0).integers(0, 255, array.shape, np.uint8)
     array[:, :, :] = values
-    for use in (lambda: array.intact((0, 0, 0)), lambda: array[:, :, :], lambda: array.loss((0, 0, 0))):
+    for use in (lambda: array.is_intact((0, 0, 0)), lambda: array[:, :, :], lambda: array.loss((0, 0, 0))):
         with TROUBLES[cause](array.chunk_path((0, 0, 0))), pytest.raises(AccessError, match=cause):
             use()
     np.testing.assert_array_equal(array[:, :, :], values)
@@ -175,16 +175,16 @@ def write_part(partial, name):
 
 def test_replaced_keeps_the_old_output_until_the_new_is_complete(tmp_path):
     path = tmp_path / "store"
-    with replaced(path) as partial:
+    with atomic_folder(path) as partial:
         write_part(partial, "1")
-    with pytest.raises(RuntimeError), replaced(path) as partial:
+    with pytest.raises(RuntimeError), atomic_folder(path) as partial:
         write_part(partial, "2")
         raise RuntimeError
     assert names(tmp_path) == ["store"] and names(path / "c") == ["1"]
 
 
 def _build(path, text, started, go):
-    with replaced(path) as partial:
+    with atomic_folder(path) as partial:
         write_part(partial, text)
         started.set()
         go.wait(120)
@@ -218,7 +218,7 @@ def test_leftovers_of_a_killed_builder_are_removed(tmp_path):
     builder.kill()
     builder.join()
     assert len(list(tmp_path.glob(".store.partial-*"))) == 1
-    with replaced(path) as partial:
+    with atomic_folder(path) as partial:
         write_part(partial, "3")
     assert names(tmp_path) == ["store"]
 
@@ -236,5 +236,5 @@ def test_cast_rounds_and_clips():
 
 def test_write_image_has_one_level(tmp_path):
     create_image_array(tmp_path / "0", (4, 4, 4), np.uint16)
-    write_image(tmp_path, "a", (1, 2, 2), VolumeFacts())
+    write_image_metadata(tmp_path, "a", (1, 2, 2), VolumeMetadata())
     assert open_volume(tmp_path).voxel_size == (1, 2, 2)

@@ -6,8 +6,8 @@ import torch
 from scipy.ndimage import gaussian_filter
 
 from emdiffuse.config import Augmentation
-from emdiffuse.models.filters import gaussian
-from emdiffuse.training.augmentation import CHOICES, MISSING, Choice, augment
+from emdiffuse.models.filters import reproducible_gaussian
+from emdiffuse.training.augmentation import MISSING_SLICE_FRACTION, RANDOM_COLUMN_COUNT, RandomColumn, augment
 
 ROWS = np.arange(8, dtype=np.float32)
 
@@ -31,10 +31,10 @@ def times(example, count=200, flips=False, missing=False, **keys):
         torch.from_numpy(values).expand(count, *values.shape).clone() for values in example
     )
     generator = torch.Generator().manual_seed(0)
-    choices = torch.rand((count, CHOICES), generator=generator)
+    choices = torch.rand((count, RANDOM_COLUMN_COUNT), generator=generator)
     for wanted, names in (
-        (flips, (Choice.FLIP_Z, Choice.FLIP_Y, Choice.FLIP_X)),
-        (missing, (Choice.NO_FIRST, Choice.NO_LAST)),
+        (flips, (RandomColumn.FLIP_Z, RandomColumn.FLIP_Y, RandomColumn.FLIP_X)),
+        (missing, (RandomColumn.NO_FIRST, RandomColumn.NO_LAST)),
     ):
         choices[:, list(names)] = choices[:, list(names)] if wanted else 0.999
     noise = torch.randn(condition.shape, generator=generator)
@@ -78,7 +78,7 @@ def test_blur_applies_the_published_gaussian_to_a_fraction_of_examples():
 def test_blur_agrees_with_scipy(shape):
     images = np.random.default_rng(3).random(shape, np.float32)
     expected = gaussian_filter(images, (0, 0, 1.5, 1.5))
-    np.testing.assert_allclose(gaussian(torch.from_numpy(images), 1.5), expected, atol=1e-5)
+    np.testing.assert_allclose(reproducible_gaussian(torch.from_numpy(images), 1.5), expected, atol=1e-5)
 
 
 def test_noise_stays_within_its_configured_strength():
@@ -113,7 +113,9 @@ def test_outer_slice_is_dropped_at_the_configured_rate():
     result = times(gap(), 600, missing=True)
     first = [np.array_equal(c[0], c[1]) for c, *_ in result]
     last = [np.array_equal(c[3], c[2]) for c, *_ in result]
-    assert all(300 * MISSING < sum(which) < 900 * MISSING for which in (first, last))
+    assert all(
+        300 * MISSING_SLICE_FRACTION < sum(which) < 900 * MISSING_SLICE_FRACTION for which in (first, last)
+    )
     assert not np.array_equal(condition[0], condition[1])
 
 

@@ -12,17 +12,17 @@ from learning import model_settings, weights
 from benchmarks.support.simulated_gpus import simulated
 from benchmarks.support.simulated_gpus.cards import M2
 from emdiffuse.core.networks.native import NativeNetwork
-from emdiffuse.models.devices import exclusive
+from emdiffuse.models.devices import device_lock
 from emdiffuse.patches.cut import cut_patches
 from emdiffuse.project.running.cluster.sbatch import as_request
 from emdiffuse.training import validation
-from emdiffuse.training.parallel import Ranks
+from emdiffuse.training.parallel import ProcessRank
 from emdiffuse.training.train import train
 
 
 @pytest.fixture
 def patches(specimen, tmp_path, monkeypatch):
-    monkeypatch.setattr(validation, "PATCHES", 1)
+    monkeypatch.setattr(validation, "PATCHES_PER_VALIDATION", 1)
     volume = write_volume(tmp_path / "a.ome.zarr", specimen[:48, :32, :32], (10, 10, 10))
     cut_patches([volume], model_settings(), tmp_path / "p.zarr")
     return tmp_path / "p.zarr"
@@ -58,7 +58,7 @@ def test_batch_that_no_longer_fits_is_split(patches, tmp_path, monkeypatch, erro
 @pytest.mark.slow
 def test_other_threads_can_use_the_gpu_when_the_model_is_judged(patches, tmp_path, monkeypatch):
     def use_gpu():
-        with exclusive(torch.device("mps")):
+        with device_lock(torch.device("mps")):
             return "used"
 
     outcomes = []
@@ -83,7 +83,7 @@ def test_weight_gets_a_gradient_if_any_process_used_it(monkeypatch):
     for rank in range(2):
         network = torch.nn.ParameterList(torch.ones(1) for _ in range(4))
         (network[rank] + network[2]).backward()
-        Ranks(torch.device("cpu"), rank, 2).average_gradients(network)
+        ProcessRank(torch.device("cpu"), rank, 2).average_gradients(network)
     assert [weight.grad for weight in network] == [0.5, 0.5, 1, None]
 
 
@@ -97,5 +97,5 @@ def test_gpus_are_counted_however_they_are_requested():
         extras = [f"{quote}--cpus-per-gpu=9 --{name}{sign}{value}{quote}" for name, value in options.items()]
         for given in ({"gres": gres}, *({"slurm_extra": extra} for extra in extras)):
             request = as_request({"gpu": 1, "nodes": nodes, **given}, {})
-            assert request.names_gpus and request.gpus == count
-    assert not as_request({"gres": "tmp:20", "slurm_extra": "--cpus-per-gpu=9"}, {}).names_gpus
+            assert request.has_gpu_option and request.gpus == count
+    assert not as_request({"gres": "tmp:20", "slurm_extra": "--cpus-per-gpu=9"}, {}).has_gpu_option

@@ -9,10 +9,10 @@ from learning import model_settings
 
 from emdiffuse.config import Model
 from emdiffuse.patches.cut import PatchStore
-from emdiffuse.runtime.interruption import Interrupted, Stop
+from emdiffuse.runtime.interruption import Interrupted, StopRequest
 from emdiffuse.training import checkpoints
 from emdiffuse.training.launch import TrainingJob
-from emdiffuse.training.provenance import record_settings, training_link
+from emdiffuse.training.provenance import record_settings, training_provenance
 from emdiffuse.training.train import train
 
 OTHER = {"accumulate": 2, "feed": "device", "precision": "float16"}
@@ -26,7 +26,7 @@ def settings(checkpointing=False, **training) -> Model:
 
 @pytest.mark.slow
 def test_training_resumes_with_other_rounding(store, tmp_path):
-    stop = Stop()
+    stop = StopRequest()
     stop.number = signal.SIGTERM  # after each step
     for step, model in enumerate([settings(batch=2), settings(True, batch=2, **OTHER), settings(batch=2)], 1):
         with pytest.raises(Interrupted):
@@ -42,7 +42,7 @@ def test_work_of_an_earlier_version_keeps_its_identity(store, tmp_path, folder):
         return TrainingJob(store, model, "m", tmp_path).identity
 
     began, fresh = settings(True, **OTHER), identity(settings())
-    earlier = training_link(began, "m", PatchStore(store).facts.made, began.model_dump(mode="json"))
+    earlier = training_provenance(began, "m", PatchStore(store).facts.made, began.model_dump(mode="json"))
     assert earlier.settings["training"]["accumulate"] == 2 and identity(began) == fresh != earlier.hash
     record_settings(tmp_path / folder, earlier)
     if folder == "best":

@@ -17,17 +17,17 @@ from emdiffuse.config import Model, Sampler
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.enhance.adapt import adapt
 from emdiffuse.enhance.one_file import Enhancement
-from emdiffuse.imaging.warping import identity, warp
+from emdiffuse.imaging.warping import identity_map, warp
 from emdiffuse.models.description import read_description, training_sources
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.patches.cut import cut_patches
 from emdiffuse.patches.held_out import read_regions
 from emdiffuse.runtime.errors import ConfigError
-from emdiffuse.training.comparison import Improvement, Trial, sample_errors, trials_of
-from emdiffuse.training.convergence import score
-from emdiffuse.training.result import _Comparison
+from emdiffuse.training.comparison import HeldOutTrial, Improvement, region_trials, sample_errors
+from emdiffuse.training.convergence import validation_score
+from emdiffuse.training.result import _ModelComparison
 from emdiffuse.training.train import train
-from emdiffuse.training.validation import Restored, _scores
+from emdiffuse.training.validation import RestoredPatch, _validation_metrics
 
 
 def uint8(values):
@@ -42,16 +42,16 @@ def test_equal_models_seldom_differ_clearly():
     random = np.random.default_rng(0)
     difficulty = random.lognormal(0, 0.5, 12)
     gains = [Improvement.of(*(difficulty * random.lognormal(0, 0.1, (2, 12)))) for _ in range(400)]
-    assert np.mean([gain.clear for gain in gains]) < 0.05
+    assert np.mean([gain.is_clear for gain in gains]) < 0.05
     better = Improvement.of(0.9 * difficulty * random.lognormal(0, 0.02, 12), difficulty)
-    assert better.clear and better.decibels == pytest.approx(0.46, abs=better.error + 0.02)
+    assert better.is_clear and better.decibels == pytest.approx(0.46, abs=better.error + 0.02)
 
 
 @pytest.mark.parametrize(
     ("mean", "samples", "kept"), [(1, 0, True), (0, 1, True), (0, 0, False), (1, -1, False), (-1, 1, False)]
 )
 def test_weights_are_kept_if_their_mean_or_their_samples_gain_and_neither_loses(mean, samples, kept):
-    comparison = object.__new__(_Comparison)
+    comparison = object.__new__(_ModelComparison)
     comparison.model = model_settings()
     comparison.patches = SimpleNamespace(facts=SimpleNamespace(lateral=None))
     comparison._gain_of_samples = lambda trained: Improvement(samples, 0.1)
@@ -61,16 +61,16 @@ def test_weights_are_kept_if_their_mean_or_their_samples_gain_and_neither_loses(
 def test_state_with_true_samples_beats_one_with_blurred_samples_of_higher_psnr():
     truth, first, second = np.random.default_rng(0).normal(0, 0.1, (3, 1, 64, 64))
     sharp, blurred = (
-        _scores([Restored(truth[0], truth, spread * first, truth, spread * second)], True)
+        _validation_metrics([RestoredPatch(truth[0], truth, spread * first, truth, spread * second)], True)
         for spread in (1, 0.2)
     )
     assert blurred["validation_psnr"] > sharp["validation_psnr"]
-    assert score(sharp) > score(blurred)
+    assert validation_score(sharp) > validation_score(blurred)
 
 
 def test_spread_of_samples_does_not_count_against_their_mean():
     truth, first, second = np.random.default_rng(0).normal(0, 0.1, (3, 1, 256, 256))
-    samples = Restored(truth[0], truth, first, truth, second)
+    samples = RestoredPatch(truth[0], truth, first, truth, second)
     assert samples.error_of_mean == pytest.approx(samples.error(np.zeros_like(truth)), rel=0.03)
 
 
@@ -87,7 +87,7 @@ def test_held_out_slices_are_restored_as_a_user_would(specimen, tmp_path, task, 
     )
     volume = write_volume(tmp_path / "a.ome.zarr", values, (size, 10, 10), thickness=float(size > 10))
     cut_patches([volume], model, tmp_path / "p.zarr")
-    (trial,) = trials_of(read_regions(tmp_path / "p.zarr"), model, tmp_path / "work")
+    (trial,) = region_trials(read_regions(tmp_path / "p.zarr"), model, tmp_path / "work")
     ours = trial.restore(RestorationModel.load(model_folder("vemdiffuse")), Sampler())
 
     slices, factor = trial.input.array[:, :, :], Fraction(trial.input.voxel_size[0])
@@ -109,10 +109,10 @@ def test_adapting_to_displaced_pairs_states_the_gain_on_new_scans(specimen, tmp_
 
     test, *fields = uint8(gaussian_filter(specimen[:48:12, :128, :128].astype(float), (0, 1, 1)))  # no noise
     for number, clean in enumerate(fields):
-        for role, image in (("noisy", scan(warp(clean, identity(clean.shape) + 2.5))), ("clean", clean)):
+        for role, image in (("noisy", scan(warp(clean, identity_map(clean.shape) + 2.5))), ("clean", clean)):
             (tmp_path / "pairs" / role).mkdir(parents=True, exist_ok=True)
             tifffile.imwrite(tmp_path / "pairs" / role / f"{number}.tif", image)
-    monkeypatch.setattr("emdiffuse.training.recipes.steps_in", lambda minutes: 30)
+    monkeypatch.setattr("emdiffuse.training.recipes.steps_for_minutes", lambda minutes: 30)
     adapt(tmp_path / "pairs", tmp_path / "mine", Enhancement(model_folder("vemdiffuse"), model_named=False))
 
     noisy, models = scan(test), ("emdiffuse-n", tmp_path / "mine")
@@ -155,8 +155,8 @@ def test_noise_of_the_truth_does_not_favour_samples_with_too_much_spread(monkeyp
     def draw(trial, spread, sampler):
         return np.random.default_rng(sampler.seed + 1).normal(0, spread, trial.truth.shape)
 
-    monkeypatch.setattr(Trial, "restore", draw)
+    monkeypatch.setattr(HeldOutTrial, "restore", draw)
     tissue, noise = np.random.default_rng(9).normal(size=(2, 8, 128, 128))
     volume = SimpleNamespace(intensity=SimpleNamespace(span=1))
-    trials = [Trial(volume, tissue + 2 * noise, np.eye(8), noise=4)]
+    trials = [HeldOutTrial(volume, tissue + 2 * noise, np.eye(8), noise=4)]
     assert sample_errors(1, trials).mean() < sample_errors(2.2, trials).mean()

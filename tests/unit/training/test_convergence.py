@@ -7,7 +7,13 @@ import pytest
 from learning import model_settings
 
 from emdiffuse.config import Training
-from emdiffuse.training.convergence import SIGNIFICANCE, Choice, assess, expected, slope
+from emdiffuse.training.convergence import (
+    MIN_SLOPE_SIGNIFICANCE,
+    WeightsChoice,
+    assess_convergence,
+    describe_remaining_time,
+    tail_rise,
+)
 from emdiffuse.training.train import train
 
 
@@ -18,14 +24,16 @@ def curve(values, begun=False, every=100):
 
 def test_slope_is_fitted_to_the_last_third():
     early, late = np.linspace(20, 24, 20), 24 + np.arange(1, 11) * 0.05
-    rise, error = slope(curve([*early, *late]))
+    rise, error = tail_rise(curve([*early, *late]))
     assert rise == pytest.approx(0.5, abs=1e-6) and error == pytest.approx(0, abs=1e-6)
 
 
 def test_slope_error_matches_repeated_curves():
     """Over many curves with the same slope and new noise, the rises scatter by the stated error."""
     rng = np.random.default_rng(0)
-    result = np.array([slope(curve(20 + 0.01 * np.arange(60) + rng.normal(0, 0.1, 60))) for _ in range(400)])
+    result = np.array(
+        [tail_rise(curve(20 + 0.01 * np.arange(60) + rng.normal(0, 0.1, 60))) for _ in range(400)]
+    )
     rises, errors = result.T
     assert rises.mean() == pytest.approx(0.19, abs=0.02)
     assert rises.std() == pytest.approx(np.sqrt(np.mean(errors**2)), rel=0.15)
@@ -47,19 +55,19 @@ def test_slope_error_matches_repeated_curves():
     ],
 )
 def test_assessment_reports_whether_more_steps_would_help(values, verdict, sentence):
-    result = assess(curve(values), "all steps were completed")
+    result = assess_convergence(curve(values), "all steps were completed")
     assert result.verdict == verdict and sentence in result.sentence
     if result.rise is not None:
-        assert (abs(result.rise) > SIGNIFICANCE * result.error) == (verdict != "unclear")
+        assert (abs(result.rise) > MIN_SLOPE_SIGNIFICANCE * result.error) == (verdict != "unclear")
 
 
 def test_earliest_best_step_is_kept_and_gain_is_relative_to_the_start():
     history = curve([21, 20.5, 20.5], begun=True)  # the comparison decides, not these patches
-    better = assess(history, "", Choice(True, 0.3, 0.1, "held-out regions"))
+    better = assess_convergence(history, "", WeightsChoice(True, 0.3, 0.1, "held-out regions"))
     assert (better.kept_step, better.gain) == (100, 0.3) and "0.30 ± 0.10 dB better" in better.kept
-    same = assess(history, "", Choice(False, 0.3, 0.4, "held-out regions"))
+    same = assess_convergence(history, "", WeightsChoice(False, 0.3, 0.4, "held-out regions"))
     assert (same.kept_step, same.gain) == (0, 0) and "unchanged" in same.kept
-    assert assess(curve([20, 21]), "").gain is None
+    assert assess_convergence(curve([20, 21]), "").gain is None
 
 
 @pytest.mark.slow
@@ -79,7 +87,7 @@ def test_stalled_training_stops_and_reports_why(store, tmp_path, monkeypatch, ca
 
 
 def test_training_time_follows_the_nearer_limit():
-    by_steps = expected(Training(steps=1000, patience=None), 1000, 0, 0.0, 2.0)
+    by_steps = describe_remaining_time(Training(steps=1000, patience=None), 1000, 0, 0.0, 2.0)
     assert by_steps == "2 steps per second here: 8:20 for the steps up to 1000"
-    by_time = expected(Training(steps=1000, minutes=1), 1000, 10, 30.0, 2.0)
+    by_time = describe_remaining_time(Training(steps=1000, minutes=1), 1000, 10, 30.0, 2.0)
     assert "0:30 for the steps up to 70, less if 10 validations in a row are no better" in by_time

@@ -12,10 +12,10 @@ from learning import model_settings
 from emdiffuse.config import Model
 from emdiffuse.config.models import Examples
 from emdiffuse.core.boxes import overlaps
-from emdiffuse.patches.cut import PatchStore, _source, cut_patches
-from emdiffuse.patches.origins import Origin
+from emdiffuse.patches.cut import PatchStore, _open_source, cut_patches
+from emdiffuse.patches.origins import PatchOrigin
 from emdiffuse.training import crops
-from emdiffuse.training.crops import Crops
+from emdiffuse.training.crops import CropSampler
 from emdiffuse.training.feed import crops_of_step, draw_batch
 
 SIZE = 16
@@ -71,9 +71,9 @@ def test_crop_is_the_patch_at_its_place_and_avoids_padding_and_validation(kind, 
     path = dataset(kind, values, tmp_path / "a")
     cut_patches([path], model, tmp_path / "p")
     patches = PatchStore(tmp_path / "p")
-    source = _source(path, model, validated=True, tissue_mask=None)
-    held_out = [Origin(*row) for row in patches.origins[patches.validation].tolist()]
-    feed = Crops(patches, model, step=0)
+    source = _open_source(path, model, validated=True, tissue_mask=None)
+    held_out = [PatchOrigin(*row) for row in patches.origins[patches.validation].tolist()]
+    feed = CropSampler(patches, model, step=0)
     chosen = [crop for crop in feed.choose(np.random.default_rng(0), 60) if origin_of(crop, source)]
     batch, target = feed.cut(chosen)
     inside = np.s_[:, 4:-4, 4:-4] if kind == "coarse" else np.s_[:]  # a block is enlarged as a whole
@@ -95,7 +95,7 @@ def test_every_offset_is_cropped_except_at_missing_slices_and_beyond_the_mask(sp
     mask[:, 52:] = False
     path = dataset("thin", specimen[:48, :56, :20], tmp_path / "a", missing=[10])
     cut_patches([path], model, tmp_path / "p", {"a": mask})
-    chosen = Crops(PatchStore(tmp_path / "p"), model, step=0).choose(np.random.default_rng(0), 80_000)
+    chosen = CropSampler(PatchStore(tmp_path / "p"), model, step=0).choose(np.random.default_rng(0), 80_000)
     places = {(c.block.z + c.offset[0], c.block.y + c.offset[1], c.block.x + c.offset[2]) for c in chosen}
     assert places == set(product([*range(4), *range(11, 28)], range(37), range(5)))
 
@@ -114,8 +114,8 @@ def test_pools_of_a_large_store_take_turns_and_need_no_history(specimen, tmp_pat
     volumes = {"large": specimen[:60, :80, :80], "small": specimen[:20, :20, :20]}
     cut_patches([dataset("thick", v, tmp_path / name) for name, v in volumes.items()], model, tmp_path / "p")
     patches = PatchStore(tmp_path / "p")
-    monkeypatch.setattr(crops, "POOL", patches.blocks.size // 3 + 1)
-    monkeypatch.setattr(crops, "TURN", 1e-9)
+    monkeypatch.setattr(crops, "VALUES_PER_POOL", patches.blocks.size // 3 + 1)
+    monkeypatch.setattr(crops, "PASSES_PER_POOL", 1e-9)
     model = model.but(training=model.training.but(batch=2000))
     pools = [{crop.number for crop in crops_of_step(patches, model, step)} for step in range(3)]
     assert set.union(*pools) == set(range(len(patches.blocks.origins))) and pools[0] != pools[1]
@@ -136,7 +136,7 @@ def test_store_without_blocks_gives_its_training_patches(kind, specimen, tmp_pat
     del metadata["attributes"]["emdiffuse"]["blocks"]
     file.write_text(json.dumps(metadata))
     patches = PatchStore(tmp_path / "p")
-    feed = Crops(patches, model, step=0)
+    feed = CropSampler(patches, model, step=0)
     chosen = feed.choose(np.random.default_rng(0), 200)
     rows = patches.training[[crop.number for crop in chosen]]
     batch, target = feed.cut(chosen)

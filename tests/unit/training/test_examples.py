@@ -9,13 +9,13 @@ from learning import model_settings
 
 from emdiffuse.config import Config, Model
 from emdiffuse.config.settings import parse
-from emdiffuse.config.shipped import SHIPPED
+from emdiffuse.config.shipped import SHIPPED_TASKS
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.patches.cut import PatchStore, cut_patches
 from emdiffuse.runtime.errors import ConfigError, DataError
-from emdiffuse.training.examples.images import GREY_LEVELS, CoarseScans, Scans
+from emdiffuse.training.examples.images import GREY_LEVELS_PER_UNIT, CoarseScanSimulator, ScanSimulator
 from emdiffuse.training.feed import draw_batch
-from emdiffuse.training.provenance import training_link
+from emdiffuse.training.provenance import training_provenance
 
 
 def changed(model, **keys):
@@ -38,7 +38,7 @@ def test_recipe_draws_examples_that_depend_only_on_seed_step_and_slot(name, spec
     stages = parse(Config, (ROOT / f"config/pretrained/{name}.yaml").read_text()).models
     recipe = stages[name]
     training, task = recipe.training, TASKS[recipe.task]
-    assert recipe.task == SHIPPED[name]
+    assert recipe.task == SHIPPED_TASKS[name]
     assert any(stage.training.trains_sampler for stage in stages.values()), "the sampler is not trained"
     model = changed(recipe, patches={"size": 16, "overlap": 0, "validation": 0.3, "limit": 160})
     if task.volumetric:
@@ -62,12 +62,12 @@ def test_recipe_draws_examples_that_depend_only_on_seed_step_and_slot(name, spec
     torch.testing.assert_close(examples(3, slots[:0:-2].copy()), whole[slots[:0:-2].copy()])
 
 
-@pytest.mark.parametrize("kind", [Scans, CoarseScans])
+@pytest.mark.parametrize("kind", [ScanSimulator, CoarseScanSimulator])
 @pytest.mark.parametrize("contrast", [0, 1])
 def test_every_kind_of_scan_is_finite_even_for_flat_and_noiseless_patches(kind, contrast, specimen):
-    clean = contrast * (specimen[0, :32, :32] / GREY_LEVELS - 1)
+    clean = contrast * (specimen[0, :32, :32] / GREY_LEVELS_PER_UNIT - 1)
     scans = kind(clean, lambda: (clean, clean), np.random.default_rng(0))
-    for draw in [draw for group in scans.kinds() for draw in group] * 6:
+    for draw in [draw for group in scans.example_weights() for draw in group] * 6:
         scan, target = draw()
         assert min(scan.shape) >= 32 and scan.shape == target.shape, draw.__name__
         assert np.isfinite([scan, target]).all(), draw.__name__
@@ -107,7 +107,7 @@ def test_shares_enter_the_provenance_but_names_do_not(store):
     def link(names, *shares):
         examples = {"recorded": dict(zip(names, shares, strict=True))} if shares else None
         model = changed(model_settings(), datasets=list(names), examples=examples)
-        return training_link(model, "m", PatchStore(store).facts.made)
+        return training_provenance(model, "m", PatchStore(store).facts.made)
 
     assert "examples" not in link("ab").settings
     assert link("ab", 1, 2).hash == link("yx", 1, 2).hash != link("ab", 2, 1).hash

@@ -21,7 +21,7 @@ from emdiffuse.patches.cut import PatchStore, cut_patches
 from emdiffuse.patches.held_out import read_regions
 from emdiffuse.patches.lateral import RestoredSource
 from emdiffuse.patches.origins import TRAINING, VALIDATION
-from emdiffuse.training.comparison import Scores, scores_of, trials_along_z, trials_of
+from emdiffuse.training.comparison import BlockScores, region_trials, restoration_scores, trials_along_z
 from emdiffuse.training.feed import draw_batch
 from emdiffuse.training.lateral import SliceAxis, slice_axis
 from emdiffuse.training.train import train
@@ -69,14 +69,14 @@ def test_loss_averages_along_z_at_every_step(tmp_path, transposition):
 
 @pytest.mark.slow
 def test_patches_come_from_a_few_restored_blocks_of_tissue(tmp_path, monkeypatch):
-    monkeypatch.setattr(lateral, "BLOCK_SIDE", 1)  # as small as the patches allow
-    monkeypatch.setattr(lateral, "MOST_BLOCKS", {TRAINING: 2, VALIDATION: 1})
+    monkeypatch.setattr(lateral, "MAX_BLOCK_SIDE", 1)  # as small as the patches allow
+    monkeypatch.setattr(lateral, "MAX_BLOCKS_PER_SPLIT", {TRAINING: 2, VALIDATION: 1})
     tissue = field(2, (96, 160, 144))
     mask = np.zeros((32, 160, 144), bool)
     mask[:, :, 48:] = True
     source = RestoredSource(thick(tissue, tmp_path, missing=[3]), settings(), tissue_mask=mask)
     source.work = tmp_path
-    origins = [origin for origin in source.origins(0) if source.usable(origin)]
+    origins = [origin for origin in source.origins(0) if source.is_usable(origin)]
     assert len(source._boxes) == 3 and {origin.split for origin in origins} == {TRAINING, VALIDATION}
     for origin in origins:
         slices, rows, columns = source.box(origin)
@@ -86,7 +86,7 @@ def test_patches_come_from_a_few_restored_blocks_of_tissue(tmp_path, monkeypatch
 
 
 def test_larger_budget_restores_more_blocks(tmp_path, monkeypatch):
-    monkeypatch.setattr(lateral, "BLOCK_SIDE", 1)  # as small as the patches allow
+    monkeypatch.setattr(lateral, "MAX_BLOCK_SIDE", 1)  # as small as the patches allow
     volume = thick(field(2, (12, 176, 160)), tmp_path)
     for limit, blocks in ((1500, 2), (9000, 12)):
         model = settings(patches={"size": 16, "limit": limit, "restorer": "vemdiffuse@8"})
@@ -123,7 +123,7 @@ def test_restored_block_has_every_slice_in_its_place(factor, thickness):
     grid = SliceGrid(4, factor, (), Fraction(thickness))
     levels = np.float32([float(grid.centre(z)) / 10 - 0.5 for z in range(4)])
     slices = levels[:, None, None] + np.zeros((4, 21, 30), np.float32)
-    block = restore_block(model_folder(lateral.RESTORER), slices, grid)
+    block = restore_block(model_folder(lateral.DEFAULT_RESTORER), slices, grid)
     assert block.shape == (grid.length, 21, 30)
     np.testing.assert_allclose(block.mean((1, 2))[1:-2], np.arange(1, grid.length - 2) / 10 - 0.5, atol=0.05)
 
@@ -144,7 +144,7 @@ def test_lateral_planes_are_judged_by_the_measured_slices(tmp_path, spacing, thi
     size, model = (10 * spacing, 10, 10), settings(thickness=thickness)
     path = write_volume(tmp_path / "a.ome.zarr", slices, size, thickness=thickness, missing=[17])
     cut_patches([path], model, tmp_path / "p.zarr")
-    trials = list(trials_of(read_regions(tmp_path / "p.zarr"), model, tmp_path / "work"))
+    trials = list(region_trials(read_regions(tmp_path / "p.zarr"), model, tmp_path / "work"))
     intensity = RestoredSource(path, model).volume.intensity
 
     assert len({trial.truth.shape[2] for trial in trials}) == 2  # planes along y and along x
@@ -164,15 +164,15 @@ def test_noise_of_the_slices_is_told_from_the_errors_of_a_model(specimen, tmp_pa
     noise = np.random.default_rng(1).normal(0, 15, tissue[::3].shape).repeat(3, 0)
     path = thick(np.clip(tissue + noise, 0, 255), tmp_path)
     cut_patches([path], model, tmp_path / "p.zarr")
-    trial = next(trials_of(read_regions(tmp_path / "p.zarr"), model, tmp_path / "work"))
-    scores = scores_of(RestorationModel.load(model_folder("vemdiffuse")), [trial])
+    trial = next(region_trials(read_regions(tmp_path / "p.zarr"), model, tmp_path / "work"))
+    scores = restoration_scores(RestorationModel.load(model_folder("vemdiffuse")), [trial])
     span = trial.input.intensity.span * RestoredSource(path, model).volume.intensity.span / 2
     assert np.sqrt(scores.noise.mean()) * span == pytest.approx(15, rel=0.2)
 
 
 def test_noise_of_the_truth_does_not_dilute_a_gain():
     errors, noise = np.random.default_rng(0).lognormal(0, 0.5, (2, 20))
-    better, worse = Scores(errors + noise, noise), Scores(2 * errors + noise, 1.1 * noise)
+    better, worse = BlockScores(errors + noise, noise), BlockScores(2 * errors + noise, 1.1 * noise)
     assert better.gain_over(worse).decibels == pytest.approx(3.01, abs=0.01)
     assert worse.gain_over(better).decibels == pytest.approx(-3.01, abs=0.01)
 
@@ -191,7 +191,8 @@ def planes_of(factory, layered):
 def test_left_out_slices_tell_a_network_from_interpolation(tmp_path_factory, tmp_path):
     trials = list(trials_along_z(read_regions(planes_of(tmp_path_factory, False)), tmp_path))
     shipped, linear = (
-        scores_of(RestorationModel.load(model_folder(name)), trials) for name in ("vemdiffuse", "linear")
+        restoration_scores(RestorationModel.load(model_folder(name)), trials)
+        for name in ("vemdiffuse", "linear")
     )
     assert len(trials[0].truth) == 7 and not np.allclose(shipped.errors, linear.errors, rtol=0.02)
     # In a Gaussian field, interpolation that averages to the slices is nearly the best estimate.
@@ -215,9 +216,9 @@ def test_gain_on_lateral_planes_counts_only_if_it_holds_along_z(
         decibels = 1 if along_z == "better" else -1
         if trials[0].row_weights is not None:  # lateral planes
             decibels = 3
-        return Scores(np.full(8, 1 if model.directory == small_model else 10 ** (-decibels / 10)))
+        return BlockScores(np.full(8, 1 if model.directory == small_model else 10 ** (-decibels / 10)))
 
-    monkeypatch.setattr("emdiffuse.training.result.scores_of", scores)
+    monkeypatch.setattr("emdiffuse.training.result.restoration_scores", scores)
     if along_z == "unknown":
         monkeypatch.setattr("emdiffuse.training.result.trials_along_z", lambda *_: [])
     model = settings(training={"init_from": str(small_model), "steps": 2, "mean_share": 1}, thickness=1)

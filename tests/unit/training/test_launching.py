@@ -23,12 +23,12 @@ from emdiffuse.config import Model
 from emdiffuse.config.settings import parse
 from emdiffuse.runtime.errors import ConfigError, DataError
 from emdiffuse.runtime.interruption import Interrupted
-from emdiffuse.runtime.progress import setup
+from emdiffuse.runtime.progress import setup_logging
 from emdiffuse.runtime.slurm.jobs import JobState, is_preempted, parse_job, requeue_if_preempted
 from emdiffuse.training import launch, submission
 from emdiffuse.training.launch import TrainingJob
-from emdiffuse.training.parallel import Ranks
-from emdiffuse.training.slurm import Log, failure, sbatch_options
+from emdiffuse.training.parallel import ProcessRank
+from emdiffuse.training.slurm import JobLog, failure_reason, sbatch_options
 from emdiffuse.training.submission import Resources
 
 SETTINGS = {
@@ -121,7 +121,7 @@ def test_error_in_a_spawned_process_reaches_the_parent(store, tmp_path, monkeypa
 
 
 def test_rank_parts_partition_the_batch():
-    parts = [Ranks(torch.device("cpu"), rank, 3).part(12) for rank in range(3)]
+    parts = [ProcessRank(torch.device("cpu"), rank, 3).part(12) for rank in range(3)]
     assert sorted(np.concatenate(parts)) == list(range(12)) and {len(part) for part in parts} == {4}
 
 
@@ -151,14 +151,14 @@ def test_slurm_job_state_is_parsed():
     ],
 )
 def test_job_outcome_is_described(state, said):
-    assert re.search(said, failure(state))
+    assert re.search(said, failure_reason(state))
 
 
 @pytest.mark.parametrize(
     "state", ["PENDING", "CONFIGURING", "RUNNING", "COMPLETING", "SUSPENDED", "REQUEUED"]
 )
 def test_running_job_is_not_reported_as_failed(state):
-    assert failure(job(state, "Resources")) is None
+    assert failure_reason(job(state, "Resources")) is None
 
 
 class Waiting(Exception):
@@ -203,7 +203,7 @@ def test_requeue_that_kills_scontrol_is_awaited(tmp_path, monkeypatch, scontrol,
     finally:
         for number, handler in handlers.items():
             signal.signal(number, handler)
-        setup()
+        setup_logging()
 
 
 def test_error_keeps_its_details_across_processes():
@@ -285,7 +285,7 @@ def test_training_waits_while_the_queue_is_full(store, stand_in, tmp_path, monke
     (tmp_path / "sbatch").write_text(f"#!/bin/sh\n{script}\n")
     monkeypatch.setattr(submission, "time", SimpleNamespace(sleep=lambda _: (tmp_path / "room").touch()))
     work = TrainingJob(store, Model.model_validate(SETTINGS), "m", tmp_path / "m")
-    assert submission._wait_for_room(work, Resources(), SimpleNamespace(number=0)) == ("7", True)
+    assert submission._submit_when_accepted(work, Resources(), SimpleNamespace(number=0)) == ("7", True)
     assert (tmp_path / "room").exists()
 
 
@@ -329,12 +329,12 @@ def test_unknown_resource_is_refused_by_name():
 
 def test_log_is_forwarded_once_in_whole_lines(tmp_path):
     source, copy = tmp_path / "job.out", tmp_path / "rule.log"
-    setup(copy)
-    log = Log(source, whole=True)
+    setup_logging(copy)
+    log = JobLog(source, whole=True)
     log.drain()
     for text, expected in (("one\ntw", ["one"]), ("o\n", ["one", "two"]), ("", ["one", "two"])):
         with source.open("a") as file:
             file.write(text)
         log.drain()
         assert copy.read_text().splitlines()[1:] == expected
-    setup()
+    setup_logging()

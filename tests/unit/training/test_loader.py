@@ -36,7 +36,7 @@ def test_loader_draws_with_as_many_threads_as_were_requested(store, monkeypatch,
 def test_announced_time_leaves_out_all_up_to_the_first_step(monkeypatch):
     now = 0.0
     monkeypatch.setattr(convergence.time, "monotonic", lambda: now)
-    timing, sentences = convergence.Timing(Training(patience=None), 1001, 0.0), []
+    timing, sentences = convergence.DurationEstimator(Training(patience=None), 1001, 0.0), []
     for step in range(1, 50):
         now = 100 + step / 2
         sentences.append(timing.after(step))

@@ -11,14 +11,14 @@ from scipy.signal import lfilter
 
 from emdiffuse.acquisition.pairs.layouts import find_pairs
 from emdiffuse.config import Model, Sampler
-from emdiffuse.core.batch import cross, surroundings
-from emdiffuse.core.process import Draws
-from emdiffuse.models.description import Description, read_description
+from emdiffuse.core.batch import blind_spot_mask, mean_of_surroundings
+from emdiffuse.core.process import RandomDraws
+from emdiffuse.models.description import ModelDescription, read_description
 from emdiffuse.models.specs import NativeSpec
-from emdiffuse.patches.correlation import noise_correlation, noise_like, reach
+from emdiffuse.patches.correlation import correlation_length, noise_correlation, noise_like
 from emdiffuse.patches.cut import PatchStore, cut_patches
 from emdiffuse.runtime.errors import ConfigError, DataError
-from emdiffuse.training.blind_spot import blind_spot_of, hide
+from emdiffuse.training.blind_spot import blind_spot_extent, hide_pixels
 from emdiffuse.training.feed import draw_batch
 from emdiffuse.training.train import train
 
@@ -59,7 +59,7 @@ def test_correlation_of_noise_is_measured_without_a_truth(specimen, correlation,
     result = noise_correlation(noisy(clean, 25, correlation).astype(np.float32))
     assert result.x[:3] == pytest.approx([correlation, correlation**2, correlation**3], abs=0.07)
     assert max(map(abs, result.y[:3])) < 0.07
-    assert abs(reach(result.x) - reached) <= 1 and reach(result.y) == 0
+    assert abs(correlation_length(result.x) - reached) <= 1 and correlation_length(result.y) == 0
 
 
 @pytest.mark.parametrize("spot", [(0, 0), (0, 3), (1, 2)])
@@ -67,13 +67,13 @@ def test_hidden_pixel_and_blind_spot_do_not_reach_the_input(spot):
     image = torch.arange(64.0 * 64).view(1, 1, 64, 64)
 
     def hidden(values):
-        return hide(values, values, spot, Draws(3, 1).uniform)
+        return hide_pixels(values, values, spot, RandomDraws(3, 1).uniform)
 
     shown, target = hidden(image)
     centres = (~target[0, 0].isnan()).nonzero()
     assert len(centres) > 10 and torch.equal(target[~target.isnan()], image[~target.isnan()])
     assert torch.equal(shown, hidden(image)[0])  # by the same numbers
-    arms = cross(spot, max(spot)).nonzero() - max(spot)
+    arms = blind_spot_mask(spot, max(spot)).nonzero() - max(spot)
     replaced = {tuple((c + arm).tolist()) for c in centres for arm in arms}
     inside = {place for place in replaced if all(0 <= p < 64 for p in place)}
     assert {tuple(p.tolist()) for p in (shown != image)[0, 0].nonzero()} == inside
@@ -85,7 +85,7 @@ def test_hidden_pixel_and_blind_spot_do_not_reach_the_input(spot):
         again, answer = hidden(other)
         assert answer[0, 0, y, x] == image[0, 0, y, x] + 1e4
         assert again[0, 0, y, x] == shown[0, 0, y, x]
-        assert surroundings(other, spot)[0, 0, y, x] == surroundings(image, spot)[0, 0, y, x]
+        assert mean_of_surroundings(other, spot)[0, 0, y, x] == mean_of_surroundings(image, spot)[0, 0, y, x]
 
 
 def test_blind_spot_follows_scan_direction_through_augmentation(images, tmp_path):
@@ -95,10 +95,10 @@ def test_blind_spot_follows_scan_direction_through_augmentation(images, tmp_path
     patches = cut(tmp_path, [store], settings())
     assert (patches.facts.noisy, patches.facts.measured) == ("hidden pixels", False)
     assert [source.seen_as for source in patches.facts.sources] == ["noisy"]
-    y, x = blind_spot_of(patches, settings().training)
+    y, x = blind_spot_extent(patches, settings().training)
     assert y == 0 and x >= 2
     for model, spot in ((settings(), (y, x)), (settings(blind_spot=[1, 1]), (1, 1))):
-        assert blind_spot_of(patches, model.training) == spot
+        assert blind_spot_extent(patches, model.training) == spot
         batch, target = draw_batch(patches, model, 3, np.arange(8))
         again = draw_batch(patches, model, 3, np.arange(4, 8))  # the share of another process
         assert torch.equal(batch.condition[4:], again[0].condition)
@@ -129,7 +129,7 @@ def test_denoiser_trains_on_noisy_images_alone(specimen, tmp_path):
         description.resolve(Sampler(samples=2))
     assert description.resolve(Sampler()).steps == 1
     assert description.samples_drawn(Sampler()) == 0
-    assert description.shortfall is not None and description.deficit_warning in card
+    assert description.shortfall is not None and description.underperformance_warning in card
 
 
 @pytest.mark.slow
@@ -195,6 +195,6 @@ def test_clean_pairs_beside_noisy_images_are_used_only_for_validation(images, sp
 def test_description_records_a_valid_supervision_mode():
     spec = {"conditions": 1, "channels": 8, "multipliers": (1, 2), "blocks": 1}
     with pytest.raises(ValueError, match=r"`network\.blind_spot`"):
-        Description(task="emdiffuse-n", network=NativeSpec(**spec, blind_spot=(0, 1)))
+        ModelDescription(task="emdiffuse-n", network=NativeSpec(**spec, blind_spot=(0, 1)))
     with pytest.raises(ValueError, match=r"`learned_from`.*emdiffuse-n"):
-        Description(task="emdiffuse-r", network=NativeSpec(**spec), learned_from="second scan")
+        ModelDescription(task="emdiffuse-r", network=NativeSpec(**spec), learned_from="second scan")

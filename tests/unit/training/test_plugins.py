@@ -17,8 +17,8 @@ from emdiffuse.models.networks.plugin import PluginNetwork, plugin_spec
 from emdiffuse.models.processes import Batch
 from emdiffuse.restoration.planning.tile_size import fit_tiling
 from emdiffuse.runtime.errors import ConfigError
-from emdiffuse.stores.provenance import made_by
-from emdiffuse.training.provenance import training_link
+from emdiffuse.stores.provenance import stage_provenance
+from emdiffuse.training.provenance import training_provenance
 from emdiffuse.training.train import train
 
 EXAMPLE = ROOT / "examples/residual_cnn.py"
@@ -116,11 +116,11 @@ def test_entry_point_is_found_and_its_source_is_hashed(tmp_path, monkeypatch):
     plugin_file(metadata, "Name: mine\nVersion: 1\n", "METADATA")
     plugin_file(metadata, "[emdiffuse.networks]\nmine = installed_network:Net\n", "entry_points.txt")
     monkeypatch.syspath_prepend(tmp_path)
-    model, patches = settings({"architecture": "mine"}), made_by("patches", "", {})
-    before = training_link(model, "m", patches)
+    model, patches = settings({"architecture": "mine"}), stage_provenance("patches", "", {})
+    before = training_provenance(model, "m", patches)
     assert "installed_network" not in sys.modules
     module.write_text(f"{NORMALISED}# edited\n")
-    assert training_link(model, "m", patches).hash != before.hash
+    assert training_provenance(model, "m", patches).hash != before.hash
     tiling = fit_tiling(Tiling(), (1000, 1000), plugin_spec("mine", False, {}))
     assert (tiling.halo, tiling.tile) == (70, 336)
 

@@ -12,8 +12,8 @@ from emdiffuse.config import Augmentation, Config, Model
 from emdiffuse.core.batch import plain_estimate
 from emdiffuse.models.description import read_description
 from emdiffuse.patches.cut import PatchStore, cut_patches
-from emdiffuse.patches.origins import Origin
-from emdiffuse.project.patch_settings import model_to_cut
+from emdiffuse.patches.origins import PatchOrigin
+from emdiffuse.project.patch_settings import model_with_patch_settings
 from emdiffuse.training import validation
 from emdiffuse.training.train import train
 
@@ -53,7 +53,7 @@ def test_lateral_planes_hold_the_measured_grey_values(tmp_path, specimen, slices
     for origin, condition, target in zip(
         store.origins, *store.read(np.arange(len(store.origins))), strict=True
     ):
-        _, _, z, y, x, *_ = Origin(*origin)
+        _, _, z, y, x, *_ = PatchOrigin(*origin)
         expected = planes[y : y + 10, z : z + 16, x : x + 16]
         np.testing.assert_allclose(condition, expected[::3], atol=1e-3)
         np.testing.assert_allclose(target, expected[4:6], atol=1e-3)
@@ -62,7 +62,7 @@ def test_lateral_planes_hold_the_measured_grey_values(tmp_path, specimen, slices
 def test_both_images_of_a_pair_hold_their_grey_values(tmp_path, specimen):
     noisy, clean = specimen[:2, :96, :32]
     store = cut(write_pairs(tmp_path / "a", [(noisy, clean)]), DENOISER, tmp_path / "p")
-    origin = Origin(*store.origins[0])
+    origin = PatchOrigin(*store.origins[0])
     for patch, image in zip(store.read(np.arange(1)), (noisy, clean), strict=True):
         np.testing.assert_allclose(
             patch[0, 0], image[origin.y :, origin.x :][:16, :16] / 127.5 - 1, atol=1e-3
@@ -92,7 +92,7 @@ def test_model_of_the_measured_range_is_compared_in_that(tmp_path, volume):
 @pytest.mark.slow
 @pytest.mark.parametrize("is_new", [True, False])
 def test_training_keeps_its_range_and_hands_it_on(tmp_path, volume, monkeypatch, is_new):
-    monkeypatch.setattr(validation, "PATCHES", 8)
+    monkeypatch.setattr(validation, "PATCHES_PER_VALIDATION", 8)
     store = cut(volume, GAPS if is_new else as_before(GAPS), tmp_path / "p")
     experiment = tmp_path / "experiments/m"
     train(store.path, Model.model_validate(GAPS), "m", experiment, "cpu")
@@ -102,7 +102,7 @@ def test_training_keeps_its_range_and_hands_it_on(tmp_path, volume, monkeypatch,
         return {**GAPS, "training": {**SMALL["training"], **training}}
 
     def switches(**models):
-        patches = model_to_cut(project(**models), next(iter(models)), tmp_path).patches
+        patches = model_with_patch_settings(project(**models), next(iter(models)), tmp_path).patches
         return bool(patches.published_range), bool(patches.measured_planes)
 
     assert switches(m=GAPS) == switches(m=continued(extra_steps=5)) == (is_new, is_new)
@@ -119,4 +119,4 @@ def test_training_keeps_its_range_and_hands_it_on(tmp_path, volume, monkeypatch,
 def test_fine_tuning_has_the_range_of_a_checkpoint_that_is_still_to_be_imported(tmp_path):
     tuned = {**GAPS, "recipe": None, "training": {"init_from": "theirs"}}
     config = project(theirs={"task": "vemdiffuse-a", "weights": "theirs.pth"}, tuned=tuned)
-    assert model_to_cut(config, "tuned", tmp_path).patches.published_range
+    assert model_with_patch_settings(config, "tuned", tmp_path).patches.published_range

@@ -14,16 +14,16 @@ from emdiffuse.config.settings import parse
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.core.batch import Batch
-from emdiffuse.core.process import Draws
+from emdiffuse.core.process import RandomDraws
 from emdiffuse.models.description import read_description
 from emdiffuse.models.networks.build import build_network
 from emdiffuse.models.processes import new_process
 from emdiffuse.patches.cut import PatchStore, cut_patches
-from emdiffuse.project.creation.cluster import Cluster
+from emdiffuse.project.creation.cluster import ClusterSettings
 from emdiffuse.project.creation.initialise import InitOptions, initialise
 from emdiffuse.project.workflow import WORKFLOW_ROOT
 from emdiffuse.training.feed import draw_batch
-from emdiffuse.training.recipes import disturbances_of, fine_tuning
+from emdiffuse.training.recipes import fine_tuning_recipe, measure_disturbances
 from emdiffuse.training.state import network_spec
 
 
@@ -35,7 +35,7 @@ def step_flops(model):
     ones = torch.ones(2)
     batch = Batch(torch.zeros(2, slices, side, side), torch.full((2, depth), 0.5), 6 * ones, 0 * ones)
     process = new_process(network, model.training)
-    arguments, _ = process.example(batch, torch.zeros(2, depth, side, side), Draws(0, 2))
+    arguments, _ = process.example(batch, torch.zeros(2, depth, side, side), RandomDraws(0, 2))
     with FlopCounterMode(display=False) as counter:
         network(*arguments).sum().backward()
     return counter.get_total_flops() * model.training.batch / 2
@@ -45,7 +45,7 @@ def step_flops(model):
 @pytest.mark.parametrize("task", ["emdiffuse-n", "vemdiffuse-i"])
 @pytest.mark.parametrize("side", [200, 2000])
 def test_step_on_a_gpu_has_half_a_teraflop(task, side):
-    sections = fine_tuning(task, task.removesuffix("-i"), "gpu", side)
+    sections = fine_tuning_recipe(task, task.removesuffix("-i"), "gpu", side)
     gaps = {"factor": 6} if TASKS[task].volumetric else {}
     assert step_flops(Model(task=task, datasets=("a",), **gaps, **sections)) >= 0.5e12
 
@@ -54,7 +54,9 @@ def test_step_on_a_gpu_has_half_a_teraflop(task, side):
     ("device", "precision"), [("cpu", "auto"), ("cpu with bfloat16", "bfloat16"), ("gpu", "auto")]
 )
 def test_precision_suits_the_device(device, precision):
-    model = Model(task="emdiffuse-n", datasets=("a",), **fine_tuning("emdiffuse-n", "emdiffuse-n", device))
+    model = Model(
+        task="emdiffuse-n", datasets=("a",), **fine_tuning_recipe("emdiffuse-n", "emdiffuse-n", device)
+    )
     assert model.training.precision == precision
 
 
@@ -66,7 +68,7 @@ def test_minutes_of_init_set_steps_and_data_on_either_device(specimen, tmp_path,
 
     def trained(partition, minutes):
         folder = tmp_path / f"{partition}-{minutes}"
-        cluster = Cluster(gpu_partition=partition)
+        cluster = ClusterSettings(gpu_partition=partition)
         options = InitOptions((str(tmp_path / "scans.tif"),), images=True, cluster=cluster, minutes=minutes)
         initialise(folder, replace(options, task="emdiffuse-n"))
         return next(model for model in read_config(folder / "config.yaml").models.values() if model.datasets)
@@ -88,7 +90,9 @@ def test_example_of_a_wider_network_has_twice_the_channels():
 def test_fine_tuned_denoiser_sees_simulated_noise_in_some_examples(specimen, tmp_path):
     clean = specimen[:16:8, :64, :64]
     store = write_pairs(tmp_path / "a.zarr", [(image + np.float32(40), image) for image in clean])
-    model = Model(task="emdiffuse-n", datasets=("a",), **fine_tuning("emdiffuse-n", "emdiffuse-n", "cpu"))
+    model = Model(
+        task="emdiffuse-n", datasets=("a",), **fine_tuning_recipe("emdiffuse-n", "emdiffuse-n", "cpu")
+    )
     cut_patches([store], model, tmp_path / "p.zarr")
     examples = [draw_batch(PatchStore(tmp_path / "p.zarr"), model, step, np.arange(4)) for step in range(20)]
     noise = torch.cat([(batch.condition - target).std((1, 2, 3)) for batch, target in examples])
@@ -98,10 +102,10 @@ def test_fine_tuned_denoiser_sees_simulated_noise_in_some_examples(specimen, tmp
 def test_thin_training_slices_get_only_the_noise_that_they_lack(specimen):
     random = np.random.default_rng(0)
     quiet, noisy = (random.normal(specimen[:8], sigma) for sigma in (9, 15))
-    whole, lacking = (disturbances_of(noisy, False, training)["noise"] for training in (None, quiet))
+    whole, lacking = (measure_disturbances(noisy, False, training)["noise"] for training in (None, quiet))
     assert 0.65 * whole < lacking < 0.85 * whole
-    assert disturbances_of(quiet, False, noisy) == {"noise": 0}
-    assert disturbances_of(noisy, True, quiet)["noise"] == whole
+    assert measure_disturbances(quiet, False, noisy) == {"noise": 0}
+    assert measure_disturbances(noisy, True, quiet)["noise"] == whole
 
 
 @pytest.mark.parametrize("architecture", ["native", "unet"])

@@ -53,14 +53,18 @@ def submit(tmp_path, monkeypatch):
 def test_every_resource_of_the_plugin_is_passed_on_or_named(submit, name):
     value = 37 if re.match("|".join(NUMBERS), name) else "--hint=a37" if name == "slurm_extra" else "a37"
     added = set(submit({name: value}, {})) - set(submit({}, {}))
-    assert ("37" in " ".join(added)) != (sbatch.not_passed_on({name: value}, {}) == [name])
+    assert ("37" in " ".join(added)) != (sbatch.ignored_training_options({name: value}, {}) == [name])
 
 
 @pytest.mark.parametrize("field", SETTINGS, ids=lambda field: field.name)
 def test_every_setting_of_the_plugin_is_passed_on_or_named(submit, field):
     settings = {field.name: True if field.default is False else "a37"}
     options = submit({}, settings)
-    assert f"--{field.name}" in options or options != submit({}, {}) or sbatch.not_passed_on({}, settings)
+    assert (
+        f"--{field.name}" in options
+        or options != submit({}, {})
+        or sbatch.ignored_training_options({}, settings)
+    )
 
 
 @pytest.mark.parametrize(

@@ -11,18 +11,18 @@ from benchmarks.quality.diffusion import scores_of, with_noise
 from benchmarks.quality.faithfulness import read
 from emdiffuse.config import Config, Model, Sampler
 from emdiffuse.config.settings import parse
-from emdiffuse.config.shipped import model_folder, newest
+from emdiffuse.config.shipped import model_folder, newest_version
 from emdiffuse.core.batch import Batch
 from emdiffuse.core.networks.reverse import ReverseNetwork
-from emdiffuse.core.process import Draws, after_each_evaluation
+from emdiffuse.core.process import RandomDraws, after_each_evaluation
 from emdiffuse.core.reverse import ReverseProcess
 from emdiffuse.models.description import read_description
 from emdiffuse.models.inference import RestorationModel
-from emdiffuse.models.sharing import load_mean
+from emdiffuse.models.sharing import load_posterior_mean
 from emdiffuse.patches.cut import PatchStore, cut_patches
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.training.examples.mixture import draw_examples
-from emdiffuse.training.recipes import fine_tuning
+from emdiffuse.training.recipes import fine_tuning_recipe
 from emdiffuse.training.state import network_spec, new_state
 from emdiffuse.training.train import train
 
@@ -70,7 +70,7 @@ def test_states_have_the_noise_that_the_network_is_told():
     clean = noise(64, 1, 32, 32)
     scan = clean + 0.5 * noise(64, 1, 32, 32, seed=1)
     process = ReverseProcess(0.2, mean_share=0.25)
-    (state, _, told, is_scan), wanted = process.example(Batch.of_images(scan), clean, Draws(0, 64))
+    (state, _, told, is_scan), wanted = process.example(Batch.of_images(scan), clean, RandomDraws(0, 64))
     assert torch.equal(state[:16], scan[:16]) and is_scan.sum() == 16
     torch.testing.assert_close(state - 0.2 * wanted, clean)
     ratios = (state - clean).std((1, 2, 3)) / told[:, 0, 0, 0]
@@ -135,7 +135,7 @@ def test_tiles_leave_no_seam_and_a_region_equals_the_whole(specimen, options, sl
 
 @pytest.mark.slow
 def test_recipe_trains_one_network_whose_samples_match_its_error(specimen, tmp_path):
-    keys = fine_tuning("emdiffuse-n", "emdiffuse-n", "cpu")
+    keys = fine_tuning_recipe("emdiffuse-n", "emdiffuse-n", "cpu")
     keys["network"] |= {"multipliers": [1, 1, 1], "blocks": 1, "mean": SMALL}
     keys["augmentation"].pop("scan_noise")
     keys["training"] |= {"init_from": None, "learning_rate": 4e-3, "weight_decay": 0.5}
@@ -145,7 +145,7 @@ def test_recipe_trains_one_network_whose_samples_match_its_error(specimen, tmp_p
     best = tmp_path / "best"
     network = RestorationModel.load(best).network
     assert network.uncertainty.sampler is None and all(layer.weight.any() for layer in network.timing)
-    assert isinstance(load_mean(best).network, ReverseNetwork)
+    assert isinstance(load_posterior_mean(best).network, ReverseNetwork)
 
     truth = specimen[26, :64, :64]
     scan = simulated.with_noise(truth[None], 25)[0]
@@ -206,13 +206,13 @@ def test_denoiser_restores_structure_in_heavy_noise(real_data):
 def test_teacher_of_a_stage_changes_only_targets_of_the_first_step(name, scale, specimen, tmp_path):
     model, *_ = parse(Config, (ROOT / f"config/pretrained/{name}.yaml").read_text()).models.values()
     model = model.but(patches=denoiser().patches, training=model.training.but(batch=16, mean_share=0.6))
-    model = model.but(examples=model.examples.but(teacher=f"{name}@{newest(name)}"))
+    model = model.but(examples=model.examples.but(teacher=f"{name}@{newest_version(name)}"))
     patches = patches_for(model, specimen, tmp_path, scale)
     slots = np.arange(model.training.batch)
     _, taught = draw_examples(patches, model, 0, slots)
     _, true = draw_examples(patches, model.but(examples=model.examples.but(teacher=None)), 0, slots)
     changed = (taught != true).flatten(1).any(1)
-    first = Draws(0, len(slots)).first(model.training.mean_share)
+    first = RandomDraws(0, len(slots)).first(model.training.mean_share)
     assert 0 < changed[first].sum() < first.sum() and not changed[~first].any()
     torch.testing.assert_close(draw_examples(patches, model, 0, slots[1::2])[1], taught[1::2])
 
@@ -238,5 +238,5 @@ def test_interference_that_the_mean_removed_does_not_return():
     scan = wave + 0.3 * noise(1, 1, 128, 128)
     untrained = ReverseNetwork(SMALL, 0.2, 4).requires_grad_(False)
     sampler = Sampler(sharpen=0.3, steps=2)
-    sharpened = ReverseProcess(0.2).go_on(untrained, scan, 0 * scan, 0 * scan + 0.1, sampler, None)
+    sharpened = ReverseProcess(0.2).run_later_steps(untrained, scan, 0 * scan, 0 * scan + 0.1, sampler, None)
     assert (sharpened * wave).mean() / wave.square().mean() < 0.15  # 0.85 if it counted as noise

@@ -10,10 +10,10 @@ from learning import model_settings, weights
 from tensorboard.backend.event_processing.event_accumulator import EventAccumulator
 
 from emdiffuse.models.description import read_description, weights_hash
-from emdiffuse.project.running.status.progress import stages_of
+from emdiffuse.project.running.status.progress import read_stages
 from emdiffuse.runtime.progress import logger
-from emdiffuse.runtime.status import TRAINING_STATUS, Status
-from emdiffuse.stores.provenance import read_link
+from emdiffuse.runtime.status import TRAINING_STATUS_FILE, Status
+from emdiffuse.stores.provenance import read_provenance
 from emdiffuse.training import train as training
 from emdiffuse.training.curve import latest_validation
 from emdiffuse.training.launch import TrainingJob
@@ -26,7 +26,7 @@ def run(store, monkeypatch):
     monkeypatch.setattr(
         training, "update_average", lambda *arguments: (steps.append(arguments[-1]), update(*arguments))
     )
-    monkeypatch.setattr("emdiffuse.training.validation.PATCHES", 2)
+    monkeypatch.setattr("emdiffuse.training.validation.PATCHES_PER_VALIDATION", 2)
 
     def train(folder, **settings):
         steps.clear()
@@ -53,7 +53,7 @@ def test_extra_steps_continue_and_equal_one_run(run, tmp_path):
     assert run(continued, extra_steps=[3, 2]) == []
     assert run(at_once, extra_steps=[3, 2]) == list(range(9))
     torch.testing.assert_close(weights(continued), weights(at_once), rtol=0, atol=0)
-    assert read_link(continued).settings["extra_steps"] == [3, 2]
+    assert read_provenance(continued).settings["extra_steps"] == [3, 2]
     history = json.loads((continued / "best/metrics.json").read_text())["history"]
     assert [entry["step"] for entry in history] == [3, 4, 6, 7, 9]
 
@@ -98,8 +98,8 @@ def test_loss_and_psnr_can_be_watched(run, tmp_path, log):
     step, _, scores = latest_validation(tmp_path / "run").partition(": ")
     assert step == "step 25" and scores.startswith("loss ") and "dB (input " in scores and scores in log.text
     shutil.copytree(tmp_path / "run", running := tmp_path / "project/experiments/m/run")
-    Status("training", 0.5, 3).write(running / TRAINING_STATUS)
-    (stage,) = stages_of(tmp_path / "project", tmp_path / "project/results")
+    Status("training", 0.5, 3).write(running / TRAINING_STATUS_FILE)
+    (stage,) = read_stages(tmp_path / "project", tmp_path / "project/results")
     assert str(stage) == f"train running, 50 %, 3 s left ({step}: {scores})"
     board = EventAccumulator(str(tmp_path / "run/tensorboard")).Reload()
     assert [entry.step for entry in board.Scalars("loss")] == [1, 10, 20, 25]

@@ -15,28 +15,30 @@ from emdiffuse.config.shipped import model_folder
 from emdiffuse.enhance.adapt import adapt
 from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.models.description import read_description, training_sources
-from emdiffuse.models.specs import UNCERTAINTY
+from emdiffuse.models.specs import UNCERTAINTY_PREFIX
 from emdiffuse.patches.cut import cut_patches
-from emdiffuse.runtime.interruption import Interrupted, Stop
+from emdiffuse.runtime.interruption import Interrupted, StopRequest
 from emdiffuse.training import train as training
 
 pytestmark = pytest.mark.slow
 
 
 def of_the_mean(experiment):
-    return {name: value for name, value in weights(experiment).items() if not name.startswith(UNCERTAINTY)}
+    return {
+        name: value for name, value in weights(experiment).items() if not name.startswith(UNCERTAINTY_PREFIX)
+    }
 
 
 @pytest.fixture(autouse=True)
 def _few_validation_patches(monkeypatch):
-    monkeypatch.setattr("emdiffuse.training.validation.PATCHES", 2)
+    monkeypatch.setattr("emdiffuse.training.validation.PATCHES_PER_VALIDATION", 2)
 
 
 def test_round_shares_the_steps_keeps_the_mean_and_resumes(store, tmp_path, monkeypatch):
     shared, steps, stop, update = (
         model_settings(steps=8, uncertainty_share=0.5),
         [],
-        Stop(),
+        StopRequest(),
         training.update_average,
     )
 
@@ -88,7 +90,7 @@ def test_noise_of_the_slices_does_not_inflate_the_map_of_an_adapted_model(
     specimen, tmp_path, monkeypatch, thickness
 ):
     train_briefly(monkeypatch)
-    monkeypatch.setattr("emdiffuse.patches.held_out.MOST_VOLUMES", 2)
+    monkeypatch.setattr("emdiffuse.patches.held_out.MAX_VOLUME_REGIONS", 2)
     truth = specimen[:60, :128, :64].astype(np.float32)
     clean = truth.reshape(10, 6, *truth.shape[1:]).mean(1) if thickness else truth[::6]
     slices = np.random.default_rng(0).normal(clean, 20).astype(np.float32)

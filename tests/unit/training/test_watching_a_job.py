@@ -21,7 +21,7 @@ def cluster(tmp_path, monkeypatch):
     """A cluster whose `report` shows the watch of job 7 a state at some time."""
     cluster = SimpleNamespace(down=[], cancelled=[], warnings=[])
     monkeypatch.setattr(submission.logger, "warning", cluster.warnings.append)
-    watch = submission._Follower("7", "job 7", SimpleNamespace(path=tmp_path / "log"), 5)
+    watch = submission._JobMonitor("7", "job 7", SimpleNamespace(path=tmp_path / "log"), 5)
     monkeypatch.setattr(slurm, "nodes_down", lambda nodes: cluster.down)
     monkeypatch.setattr(slurm, "cancel", cluster.cancelled.append)
 
@@ -79,8 +79,8 @@ def test_training_outlasts_lost_nodes_as_long_as_it_advances(
         if len(submitted) <= 30:
             raise submission.NodeLost("its node was lost")
 
-    monkeypatch.setattr(submission, "_wait_for_room", submit)
-    monkeypatch.setattr(submission, "_follow", follow)
+    monkeypatch.setattr(submission, "_submit_when_accepted", submit)
+    monkeypatch.setattr(submission, "_follow_job", follow)
     monkeypatch.setattr(submission, "saved_steps", lambda run: advances * len(submitted))
     monkeypatch.setattr(TrainingJob, "restore_from_copy", lambda work: False)
     monkeypatch.setattr(TrainingJob, "is_finished", lambda work: True)

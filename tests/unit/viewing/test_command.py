@@ -76,7 +76,7 @@ def test_printed_command_writes_the_voxels_in_the_browser(options, screen, speci
     shown, original = {}, browser.show_restored
     monkeypatch.setattr(browser, "wait", interrupted)
     monkeypatch.setattr(browser, "show_restored", show_restored)
-    monkeypatch.setattr("emdiffuse.enhance.lazy.SCREEN", screen)
+    monkeypatch.setattr("emdiffuse.enhance.lazy.SCREEN_PIXELS", screen)
     values = np.tile(specimen[:13:6, :48, :100], (1, 1, 3))  # wider than a tile
     tifffile.imwrite(tmp_path / "my scan.tif", values, photometric="minisblack")
     output = run("view", str(tmp_path / "my scan.tif"), *options.split())

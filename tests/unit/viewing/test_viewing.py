@@ -26,15 +26,15 @@ import emdiffuse
 from emdiffuse.cli import app
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.core.slice_grid import ImageStack
-from emdiffuse.enhance.arrays import portions
+from emdiffuse.enhance.arrays import dask_chunk_shape
 from emdiffuse.enhance.settings import Enhancement
 from emdiffuse.readers.ome_images import find_images
 from emdiffuse.runtime.errors import DataError, StoreError
-from emdiffuse.runtime.progress import Stopped
+from emdiffuse.runtime.progress import WorkCancelled
 from emdiffuse.viewing import view, view_in_napari
 from emdiffuse.viewing.browser import _set_status, browser, show, show_restored
-from emdiffuse.viewing.layers import layers_of, napari_layers
-from emdiffuse.viewing.levels import Levels, LiveLevels
+from emdiffuse.viewing.layers import napari_layers, source_layers
+from emdiffuse.viewing.levels import LiveVolume, PyramidVolume
 from emdiffuse.viewing.live import LiveView
 from emdiffuse.writers import VolumeFormat, write
 from emdiffuse.writers.output_image import OutputImage
@@ -52,7 +52,7 @@ def test_region_is_read_from_the_matching_level():
     rng = np.random.default_rng(0)
     fine = rng.integers(0, 200, (7, 61, 50)).astype(np.uint8)
     coarse = np.full((7, 30, 25), 250, np.uint8)  # told apart by its value; a row is left out
-    levels = Levels([fine, coarse], (40, 8, 8))
+    levels = PyramidVolume([fine, coarse], (40, 8, 8))
     np.testing.assert_array_equal(levels.part([2, 5, 6], [3, 9, 20], (1, 1, 1)), fine[2:3, 5:9, 6:20])
     assert (levels.part([0, 0, 0], [7, 31, 25], (1, 2, 2)) == 250).all()
     assert levels.part([0, 0, 0], [2, 16, 13], (4, 4, 4)).shape == (2, 16, 13)
@@ -63,7 +63,7 @@ def test_region_is_read_from_the_matching_level():
 @pytest.mark.parametrize("name", ["bool", "float16", "float64", "int64", ">u2", "uint64"])
 def test_neuroglancer_gets_types_that_it_decodes(name):
     values = np.random.default_rng(0).integers(0, 2 if name == "bool" else 200, (3, 40, 50)).astype(name)
-    levels = Levels([values], (40, 8, 8))
+    levels = PyramidVolume([values], (40, 8, 8))
     part = levels.part([1, 0, 0], [2, 40, 50], (1, 1, 1))
     assert part.dtype.name == levels.info()["dataType"] in ("uint8", "uint16", "uint64", "float32")
     np.testing.assert_array_equal(part[0], values[1])
@@ -74,8 +74,8 @@ def test_neuroglancer_gets_types_that_it_decodes(name):
 def test_missing_chunk_raises_instead_of_showing_black(store, tmp_path):
     shutil.copytree(store[0], tmp_path / "cell.ome.zarr")
     shutil.rmtree(tmp_path / "cell.ome.zarr/0/c")
-    (layer,), messages = layers_of(tmp_path / "cell.ome.zarr"), []
-    levels = Levels(layer["data"], (40, 8, 8), on_error=messages.append)
+    (layer,), messages = source_layers(tmp_path / "cell.ome.zarr"), []
+    levels = PyramidVolume(layer["data"], (40, 8, 8), on_error=messages.append)
     with pytest.raises(DataError, match=r"cell\.ome\.zarr/0.*chunk"):
         levels.get_encoded_subvolume("npz", np.array([0, 0, 0]), np.array([1, 9, 9]), "1,1,1")
     assert "cell.ome.zarr/0" in messages[0]
@@ -92,7 +92,7 @@ def test_every_readable_source_can_be_viewed_and_exported(store, tmp_path):
     with served(partial(Files, directory=str(tmp_path))) as address:
         sources = {f"{address}/cell.ome.zarr": 4, archive: 4, str(tmp_path / "cell.ome.zarr/0"): 1}
         for number, (source, levels) in enumerate(sources.items()):
-            (layer,) = layers_of(source)
+            (layer,) = source_layers(source)
             assert (len(layer["data"]), layer["scale"]) == (levels, (40, 8, 8))
             np.testing.assert_array_equal(layer["data"][0][7], values[7])
             result = CliRunner().invoke(app, ["export", source, str(tmp_path / f"{number}.tif")])
@@ -102,15 +102,15 @@ def test_every_readable_source_can_be_viewed_and_exported(store, tmp_path):
 
 def test_dask_gets_few_large_chunks():
     """Dask lists all chunks whenever a slice is read, so there must be few."""
-    chunk = portions((5000, 5000, 4000), (64, 64, 64), 1)
+    chunk = dask_chunk_shape((5000, 5000, 4000), (64, 64, 64), 1)
     assert chunk[0] == 64 and 2**24 <= np.prod(chunk) <= 2**25
-    assert portions((40, 3000, 2000), (1, 3000, 2000), 2) == (2, 3000, 2000)
+    assert dask_chunk_shape((40, 3000, 2000), (1, 3000, 2000), 2) == (2, 3000, 2000)
 
 
 def test_visible_region_is_interpolated_first_and_then_restored(specimen, monkeypatch):
     monkeypatch.setattr("emdiffuse.viewing.levels.PREVIEW_TIMEOUT", 60)
     restored = emdiffuse.restore(specimen[:25:6, :96, :96], "vemdiffuse", voxel_size=(60, 10, 10))
-    live = LiveLevels(LiveView(restored.volume), (10, 10, 10), ("nm",) * 3, (0, 0, 0))
+    live = LiveVolume(LiveView(restored.volume), (10, 10, 10), ("nm",) * 3, (0, 0, 0))
     ask = ([8, 0, 0], [9, 96, 96], (1, 1, 1))
     try:
         first = live.part(*ask)
@@ -146,7 +146,7 @@ class Endless:
             while True:
                 on_progress(1)
                 time.sleep(0.001)
-        except Stopped:
+        except WorkCancelled:
             self.given_up.append(box)
             raise
 

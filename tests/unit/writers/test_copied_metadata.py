@@ -11,7 +11,7 @@ import tifffile
 from emdiffuse.cli.stages import acquire
 from emdiffuse.config.reading import Reading
 from emdiffuse.readers import open_source
-from emdiffuse.runtime.files.outputs import is_own
+from emdiffuse.runtime.files.outputs import is_own_output
 from emdiffuse.writers import write
 from emdiffuse.writers.export import export_volume
 from emdiffuse.writers.output_image import OutputImage
@@ -101,7 +101,7 @@ def test_tilt_angles_stay_with_their_images(tmp_path, header, caplog):
     before, after = (tmp_path / "a.st").read_bytes(), (tmp_path / "b.st").read_bytes()
     assert after[1024 : 1024 + struct.unpack_from("<i", after, 92)[0]] == b"".join(records[1:4])
     assert (after[104:108], after[128:132]) == (before[104:108], before[128:132])
-    assert b"Tilt axis angle = 85.3" in after[:1024] and is_own(tmp_path / "b.st")
+    assert b"Tilt axis angle = 85.3" in after[:1024] and is_own_output(tmp_path / "b.st")
     np.testing.assert_array_equal(open_source(str(tmp_path / "b.st")).read(0, 3), VALUES[1:4])
     assert "extended header" not in caplog.text
 

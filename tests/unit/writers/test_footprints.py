@@ -6,9 +6,9 @@ import pytest
 import zarr
 
 from emdiffuse.runtime.errors import OutputError
-from emdiffuse.runtime.files.replacing import overwriting
-from emdiffuse.stores.placement import Placement, Step, VoxelGrid
-from emdiffuse.stores.transforms import Transforms
+from emdiffuse.runtime.files.replacing import overwrite_option
+from emdiffuse.stores.placement import GridStep, Placement, VoxelGrid
+from emdiffuse.stores.transforms import SliceTransforms
 from emdiffuse.writers import VolumeFormat, write
 from emdiffuse.writers.footprints import Footprint
 from emdiffuse.writers.output_image import OutputImage
@@ -18,10 +18,10 @@ SHAPE = (4, 16, 16)
 
 def placed(shift=0.0, start=(0, 0, 0)):
     """Return the placement of a crop whose slice 2 is then shifted."""
-    transforms = Transforms.still(SHAPE[0], SHAPE[1:])
+    transforms = SliceTransforms.unmoved(SHAPE[0], SHAPE[1:])
     transforms.matrices[2, 0, 2] = shift
-    crop = Placement(raw=VoxelGrid(shape=(6, 32, 32))).then(Step(shape=SHAPE, start=start))
-    return crop.then(Step(shape=SHAPE, alignment=transforms.packed()))
+    crop = Placement(raw=VoxelGrid(shape=(6, 32, 32))).then(GridStep(shape=SHAPE, start=start))
+    return crop.then(GridStep(shape=SHAPE, alignment=transforms.packed()))
 
 
 @pytest.mark.parametrize("record", ["files", "pixels"])
@@ -76,7 +76,7 @@ def test_export_without_a_record_lies_on_its_raw_data():
 def test_each_slice_is_identified_by_its_file_or_its_place_in_a_stack():
     def files(checksums):
         sources = [{"sha256": checksum} for checksum in checksums]
-        return Footprint.of_facts({"sources": sources, "placement": placed().as_json()}).files
+        return Footprint.from_metadata({"sources": sources, "placement": placed().as_json()}).files
 
     assert files("abcdef") == files("abcdefM") == list("abcdef")
     assert len({*files("a"), *files("b")}) == 12
@@ -89,7 +89,7 @@ def test_labels_stop_an_export_with_another_alignment(tmp_path, name):
 
     def export(placement, overwrite=False):
         image = OutputImage(np.ones(SHAPE, np.uint8), (10, 10, 10), placement=placement)
-        with overwriting(overwrite):
+        with overwrite_option(overwrite):
             write(path, image, VolumeFormat[name])
 
     export(None)
@@ -117,9 +117,9 @@ def test_labels_stop_an_export_with_another_alignment(tmp_path, name):
 )
 def test_only_a_slice_without_labels_may_move(labelled, shape, other_file, may_move, zarr_format, tmp_path):
     image = Placement(raw={"shape": (5, 20, 20)})
-    transforms = Transforms.still(5, (20, 20))
+    transforms = SliceTransforms.unmoved(5, (20, 20))
     transforms.matrices[2, 0, 2] = 3
-    moved = image.then(Step(shape=image.shape, alignment=transforms.packed()))
+    moved = image.then(GridStep(shape=image.shape, alignment=transforms.packed()))
     labels = np.zeros(shape, np.uint32)
     labels[labelled, 3, 4] = 7
     cells = zarr.create_group(tmp_path / "labels", zarr_format=zarr_format).create_group("cells")

@@ -28,7 +28,7 @@ def test_named_format_is_written_and_replaced_under_any_name(tmp_path, source, f
     for _ in range(2):
         export_volume(source, tmp_path / name, format, labels=False)
         manifest = Manifest(tmp_path / name)
-        assert manifest.is_ours and manifest.changed() is None
+        assert manifest.is_ours and manifest.first_changed_file() is None
     assert h5py.is_hdf5(tmp_path / name) == (format is VolumeFormat.hdf5)
 
 

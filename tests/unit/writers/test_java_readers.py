@@ -11,7 +11,7 @@ import numpy as np
 import programs
 import pytest
 
-from emdiffuse.stores.facts import Display
+from emdiffuse.stores.facts import DisplayHints
 from emdiffuse.writers import tiff, write
 from emdiffuse.writers.output_image import OutputImage
 
@@ -23,13 +23,13 @@ IMAGES = {
     "a.tif": VOLUME,
     "deep.tif": replace(VOLUME, voxels=VALUES.astype(np.uint16) * 200),
     "float.tif": replace(VOLUME, voxels=VALUES / np.float32(8)),
-    "movie.tif": replace(SINGLE, voxels=VALUES, display=Display(frames=True, interval=0.5)),
+    "movie.tif": replace(SINGLE, voxels=VALUES, display=DisplayHints(frames=True, interval=0.5)),
     "single.tif": SINGLE,
     "unknown.tif": OutputImage(VALUES),
     "slices/slice_0000.tif": replace(VOLUME, voxels=VALUES[:1]),
     "signed.tif": replace(VOLUME, voxels=VALUES.astype(np.int16) - 100),
     "a.ome.tif": VOLUME,
-    "movie.ome.tif": replace(SINGLE, voxels=VALUES, display=Display(frames=True, interval=0.5)),
+    "movie.ome.tif": replace(SINGLE, voxels=VALUES, display=DisplayHints(frames=True, interval=0.5)),
     "big.tif": VOLUME,
     "a.mrc": VOLUME,
     "signed.mrc": replace(VOLUME, voxels=VALUES.astype(np.int16) - 100),

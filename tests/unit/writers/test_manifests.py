@@ -15,7 +15,7 @@ from PIL import Image, PngImagePlugin
 
 from emdiffuse.runtime.errors import OutputError
 from emdiffuse.runtime.files.manifest import Manifest
-from emdiffuse.runtime.files.replacing import overwriting
+from emdiffuse.runtime.files.replacing import overwrite_option
 from emdiffuse.writers import VolumeFormat, write
 from emdiffuse.writers.export import export_volume
 from emdiffuse.writers.output_image import OutputImage
@@ -79,7 +79,7 @@ def export(out: Path, overwrite=False):
     source = out.parent / "raw.tif"
     if not source.exists():
         write(source, OutputImage(VALUES[:1] if out.suffix == ".png" else VALUES, (8.0, 8.0, 8.0)))
-    with overwriting(overwrite):
+    with overwrite_option(overwrite):
         export_volume(source, out, VolumeFormat.ome_zarr_old if out.name == "old.zarr" else None)
 
 
@@ -95,7 +95,7 @@ def test_edited_output_is_replaced_only_with_overwrite(tmp_path, name, edit):
         export(out)
     assert snapshot(tmp_path) == edited
     export(out, overwrite=True)
-    assert Manifest(out).changed() is None
+    assert Manifest(out).first_changed_file() is None
 
 
 @pytest.mark.parametrize(("name", "edit"), [("a.mrc", paint_mrc), ("a.ome.zarr", paint_zarr)])
@@ -108,7 +108,9 @@ def test_edit_during_the_work_on_the_replacement_is_kept(tmp_path, name, edit):
     write(tmp_path / name, OutputImage(VALUES))
     with pytest.raises(OutputError, match="was changed"):
         write(tmp_path / name, OutputImage(VALUES.view(EditedMeanwhile)))
-    assert Manifest(tmp_path / name).changed() and [path.name for path in tmp_path.iterdir()] == [name]
+    assert Manifest(tmp_path / name).first_changed_file() and [path.name for path in tmp_path.iterdir()] == [
+        name
+    ]
 
 
 @pytest.mark.parametrize("name", ["slices", "a.ome.zarr", "old.zarr", "a.precomputed"])

@@ -16,13 +16,13 @@ import emdiffuse
 from emdiffuse.acquisition.acquire import canonical_source
 from emdiffuse.config.reading import Crop, Reading
 from emdiffuse.readers import open_source
-from emdiffuse.readers.corrected import upright
+from emdiffuse.readers.corrected import as_upright
 from emdiffuse.readers.labels import open_labels
 from emdiffuse.registration import align_stack
 from emdiffuse.registration.stacks.estimation import StackAlignment
 from emdiffuse.runtime.errors import DataError
-from emdiffuse.runtime.files.replacing import overwriting
-from emdiffuse.stores.transforms import Transforms, matrix_of
+from emdiffuse.runtime.files.replacing import overwrite_option
+from emdiffuse.stores.transforms import SliceTransforms, rigid_matrix
 from emdiffuse.writers import write
 from emdiffuse.writers.export import export_volume
 from emdiffuse.writers.output_image import OutputImage
@@ -63,7 +63,7 @@ CASES = st.builds(
 
 
 def values_of(path):
-    source = upright(open_labels(path))
+    source = as_upright(open_labels(path))
     return source.read(0, source.shape[0])
 
 
@@ -91,9 +91,11 @@ def random_alignment(source, *_):
     """Stand in for the estimate of an alignment, with shifts, rotations and bends."""
     depth, *size = source.shape
     random = np.random.default_rng(1)
-    matrices = [matrix_of(size, random.uniform(-5, 5, 2), random.uniform(-6, 6)) for _ in range(depth)]
+    matrices = [rigid_matrix(size, random.uniform(-5, 5, 2), random.uniform(-6, 6)) for _ in range(depth)]
     bends = random.uniform(-1.5, 1.5, (depth, 2, 3, 3)).astype(np.float32)
-    return StackAlignment(Transforms(tuple(size), np.stack(matrices), bends, tuple(range(depth))), [], [])
+    return StackAlignment(
+        SliceTransforms(tuple(size), np.stack(matrices), bends, tuple(range(depth))), [], []
+    )
 
 
 def marks_in(result):
@@ -120,7 +122,7 @@ def test_labels_and_masks_land_on_the_marks(tmp_path_factory, case):
     options = {"crop": crop, "align": case.align, "thickness": case.thickness, "auto_correct": False}
     if case.uneven:
         options["positions"] = (size[0] * np.cumsum([0, 1, 1, 0.8, 1.9, 0.7, 1.6, 1])).tolist()
-    with mock.patch.object(align_stack, "estimate", random_alignment):
+    with mock.patch.object(align_stack, "estimate_alignment", random_alignment):
         restored = emdiffuse.restore(raw, "linear", **options)
         restored.save(result := folder / f"result{case.result}")
         tissue = emdiffuse.restore(raw, "linear", tissue_mask=labels, **options).volume.tissue_mask
@@ -141,7 +143,7 @@ def test_labels_and_masks_land_on_the_marks(tmp_path_factory, case):
 
     bright = np.argwhere(restored.scan[:] > 140)
     assert tissue.cells[*(bright // tissue.cell).T].all() and tissue.cells.sum() <= 12 * len(MARKS)
-    damaged = upright(open_source(raw, reading=Reading(crop=crop, damage_mask=labels)))
+    damaged = as_upright(open_source(raw, reading=Reading(crop=crop, damage_mask=labels)))
     np.testing.assert_array_equal(
         damaged.damage.read(0, damaged.shape[0]), damaged.read(0, damaged.shape[0]) > 140
     )
@@ -171,7 +173,7 @@ def test_labels_follow_a_result_of_a_converted_crop_and_its_copy(tmp_path):
     export_volume(tmp_path / "a.ome.zarr", tmp_path / "copy.mrc")
     cropped = LABELS[2:8, 8:60, 20:76]
     for source in (labels, saved(tmp_path / "cropped.tif", cropped)):
-        with overwriting(True):
+        with overwrite_option(True):
             export_volume(source, tmp_path / "out.tif", like=tmp_path / "copy.mrc")
         np.testing.assert_array_equal(values_of(tmp_path / "out.tif"), cropped.repeat(4, 0))
 

@@ -106,7 +106,7 @@ def test_smaller_file_that_another_program_has_saved_is_not_cut_short():
     write(Path("slices"), OutputImage(VALUES))
     tifffile.imwrite("slices/slice_0002.tif", VALUES[2] // 64, compression="zlib")
     manifest = Manifest(Path("slices"))
-    assert manifest.missing() is None and manifest.changed() == Path("slices/slice_0002.tif")
+    assert manifest.missing() is None and manifest.first_changed_file() == Path("slices/slice_0002.tif")
 
 
 def test_hdf5_that_is_being_written_is_neither_foreign_nor_replaced():

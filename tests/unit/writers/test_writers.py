@@ -12,8 +12,8 @@ import zarr
 from emdiffuse.config.reading import Reading
 from emdiffuse.readers import open_source
 from emdiffuse.runtime.errors import DataError, EmdiffuseError, OutputError
-from emdiffuse.runtime.files.replacing import overwriting
-from emdiffuse.stores.facts import Display
+from emdiffuse.runtime.files.replacing import overwrite_option
+from emdiffuse.stores.facts import DisplayHints
 from emdiffuse.writers import VolumeFormat, write
 from emdiffuse.writers.export import export_volume
 from emdiffuse.writers.output_image import OutputImage
@@ -25,11 +25,11 @@ PICTURE = OutputImage(
     VALUES,
     SIZE,
     PLACE,
-    display=Display(window=(1000, 4000), channel="BSE"),
+    display=DisplayHints(window=(1000, 4000), channel="BSE"),
     name="cut",
     history="made by a test",
 )
-MOVIE = OutputImage(VALUES, (None, 8, 8), display=Display(frames=True, interval=0.5), volume=False)
+MOVIE = OutputImage(VALUES, (None, 8, 8), display=DisplayHints(frames=True, interval=0.5), volume=False)
 
 
 def of_tiff(path):
@@ -176,7 +176,7 @@ def test_invalid_output_is_refused_and_leaves_nothing(tmp_path):
     assert not list(tmp_path.iterdir())
     (tmp_path / "mine.h5").write_bytes(b"mine")
     tifffile.imwrite(tmp_path / "raw.tif", VALUES)
-    with pytest.raises(OutputError, match="--overwrite"), overwriting(False):
+    with pytest.raises(OutputError, match="--overwrite"), overwrite_option(False):
         export_volume(tmp_path / "raw.tif", tmp_path / "mine.h5")
     assert (tmp_path / "mine.h5").read_bytes() == b"mine"
 

@@ -15,7 +15,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 import emdiffuse
-from emdiffuse.readers.chunked import StoredArray
+from emdiffuse.readers.chunked import TensorstoreArray
 from emdiffuse.readers.formats.tiff_transform import PixelTransform
 from emdiffuse.runtime.errors import DataError, EmdiffuseError
 from emdiffuse.runtime.files import manifest
@@ -23,7 +23,7 @@ from emdiffuse.runtime.files.manifest import Manifest
 from emdiffuse.writers import bands, hdf5, write
 from emdiffuse.writers.export import export_volume
 from emdiffuse.writers.output_image import OutputImage
-from emdiffuse.writers.tiff_facts import TiffFacts
+from emdiffuse.writers.tiff_facts import TiffMetadata
 
 VALUES = np.random.default_rng(0).integers(1, 250, (40, 150, 70), np.uint8)
 IMAGE = OutputImage(VALUES, (8.0, 8.0, 8.0))
@@ -65,7 +65,7 @@ def written(monkeypatch):
 @given(*[st.tuples(*[st.integers(1, 30)] * 3)] * 2)
 def test_bands_cover_each_voxel_once_and_divide_no_block(shape, block):
     counts = np.zeros(shape, np.uint8)
-    for band in bands.bands_of(OutputImage(counts, block=block)):
+    for band in bands.band_boxes(OutputImage(counts, block=block)):
         counts[band] += 1
         assert not any(side.start % size for side, size in zip(band, block, strict=True))
     assert (counts == 1).all()
@@ -74,7 +74,7 @@ def test_bands_cover_each_voxel_once_and_divide_no_block(shape, block):
 @pytest.mark.parametrize("orientation", range(1, 9))
 @pytest.mark.parametrize("name", ["a.tif", "slices"])
 def test_turned_and_inverted_tiff_has_the_voxels(tmp_path, name, orientation):
-    stored = TiffFacts(shown=PixelTransform(inverted=True, orientation=orientation))
+    stored = TiffMetadata(tiff_transform=PixelTransform(inverted=True, orientation=orientation))
     write(tmp_path / name, replace(IMAGE, voxels=VALUES[:3], tiff_metadata=stored))
     np.testing.assert_array_equal(emdiffuse.open(tmp_path / name, odd_slices="keep")[:], VALUES[:3])
 
@@ -98,7 +98,7 @@ def test_interrupted_export_resumes_unless_something_has_changed(tmp_path, writt
     assert len(written) == (BANDS - 3 if meanwhile == "nothing" else BANDS)
     np.testing.assert_allclose(read(out), VALUES / 2 if options else expected, atol=0.5)
     assert name != "a.mrc" or mrcfile.validate(out)  # which compares the statistics in the header
-    assert Manifest(out).changed() is None and {*tmp_path.iterdir()} == {source, out}
+    assert Manifest(out).first_changed_file() is None and {*tmp_path.iterdir()} == {source, out}
 
 
 @pytest.mark.parametrize("name", FILES)
@@ -112,7 +112,7 @@ def test_export_that_is_stopped_after_its_checksum_writes_no_band_again(tmp_path
         patched.setattr("emdiffuse.writers.move", stop)
         export_volume(source, out, labels=False)
     export_volume(source, out, labels=False)
-    assert len(written) == BANDS and Manifest(out).changed() is None
+    assert len(written) == BANDS and Manifest(out).first_changed_file() is None
     np.testing.assert_array_equal(read(out), VALUES)
 
 
@@ -134,7 +134,7 @@ def test_bands_are_kept_after_an_error_of_the_disk_but_not_of_the_data(tmp_path,
 
 
 def test_bands_are_kept_if_the_source_cannot_be_read_for_a_while(tmp_path, written, monkeypatch):
-    def fail_after_two(array, store, index, read=StoredArray._read):
+    def fail_after_two(array, store, index, read=TensorstoreArray._read):
         if len(written) == 2:
             raise ValueError("UNKNOWN: Error reading local file [os_error_code='5']")  # as tensorstore does
         return read(array, store, index)
@@ -142,7 +142,7 @@ def test_bands_are_kept_if_the_source_cannot_be_read_for_a_while(tmp_path, writt
     source, out = tmp_path / "a.ome.zarr", tmp_path / "a.tif"
     write(source, IMAGE)
     with monkeypatch.context() as patched, pytest.raises(DataError):
-        patched.setattr(StoredArray, "_read", fail_after_two)
+        patched.setattr(TensorstoreArray, "_read", fail_after_two)
         export_volume(source, out, labels=False)
     export_volume(source, out, labels=False)
     assert len(written) == BANDS
@@ -177,7 +177,7 @@ def test_two_threads_write_bands_at_the_same_time(tmp_path, monkeypatch, name):
     monkeypatch.setattr(bands, "BAND_VOXELS", 32 * 150 * 70)  # two bands
     export_volume(source, tmp_path / name, labels=False)
     np.testing.assert_array_equal(read(tmp_path / name), VALUES)
-    assert Manifest(tmp_path / name).changed() is None
+    assert Manifest(tmp_path / name).first_changed_file() is None
 
 
 @settings(max_examples=25, derandomize=True, deadline=None)
@@ -192,7 +192,7 @@ def test_library_reads_the_chunks_that_were_written_without_it(
 ):
     values = np.random.default_rng(0).integers(1, 250, shape).astype(dtype)
     path = tmp_path_factory.mktemp("chunks") / "a.h5"
-    with patch.object(bands, "MAX_BYTES", max_bytes):
+    with patch.object(bands, "MAX_BAND_BYTES", max_bytes):
         write(path, OutputImage(values, block=block))
     np.testing.assert_array_equal(read(path), values)
 
@@ -202,15 +202,17 @@ def test_edit_of_an_uncompressed_hdf5_file_is_noticed(tmp_path):
     with h5py.File(tmp_path / "a.h5", "r+") as file:
         assert file["raw"].compression is None
         file["raw"][-1, -1, -1] = 255
-    assert Manifest(tmp_path / "a.h5").changed()
+    assert Manifest(tmp_path / "a.h5").first_changed_file()
 
 
-@pytest.mark.parametrize("objects", [False, True], ids=["uncompressed", "compressed"])
-def test_checksum_of_hdf5_is_that_of_the_chunks_as_the_library_reads_them(tmp_path, monkeypatch, objects):
+@pytest.mark.parametrize("has_object_ids", [False, True], ids=["uncompressed", "compressed"])
+def test_checksum_of_hdf5_is_that_of_the_chunks_as_the_library_reads_them(
+    tmp_path, monkeypatch, has_object_ids
+):
     """Earlier versions sealed their files with this checksum."""
-    monkeypatch.setattr(manifest, "BLOCK", 10_000)
+    monkeypatch.setattr(manifest, "READ_BLOCK_BYTES", 10_000)
     values = np.random.default_rng(0).integers(1, 250, (70, 330, 330), np.uint8)  # an index of several nodes
-    write(tmp_path / "a.h5", replace(IMAGE, voxels=values, objects=objects))
+    write(tmp_path / "a.h5", replace(IMAGE, voxels=values, has_object_ids=has_object_ids))
     checksum = xxhash.xxh3_64()
     with h5py.File(tmp_path / "a.h5") as file:
         data = file["raw"]

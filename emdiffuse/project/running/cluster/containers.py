@@ -45,7 +45,7 @@ class ContainerDidNotStart(LaunchError):
 
 
 @dataclass(frozen=True)
-class Image:
+class ContainerImage:
     """A container image: its `name` as the user gave it, which may be a URL, and its `path` on disk."""
 
     name: str
@@ -57,7 +57,7 @@ class Image:
         return "://" in self.name and not self.name.startswith("file://")
 
 
-def require_same_build(image: Image, options: str) -> None:
+def require_same_build(image: ContainerImage, options: str) -> None:
     """Raise LaunchError unless a container with these options of Apptainer runs this build of emdiffuse."""
     if not image.path.exists():
         raise LaunchError(
@@ -75,7 +75,7 @@ def require_same_build(image: Image, options: str) -> None:
     raise LaunchError(f"the image {image.name} {difference}; {remedy}, or set EMDIFFUSE_IMAGE to another one")
 
 
-def _query_build(image: Image, options: str) -> tuple[str, str]:
+def _query_build(image: ContainerImage, options: str) -> tuple[str, str]:
     """Return the version and the digest of the emdiffuse in an image."""
     program = "apptainer" if shutil.which("apptainer") else "singularity"
     # Without -P, Python would import a clone in the working directory.

@@ -10,32 +10,32 @@ from dataclasses import replace
 from functools import cache, partial
 from typing import Any
 
-from emdiffuse.project.estimation.costs import MAX_GPU_THREADS, USUAL_CORES
+from emdiffuse.project.estimation.costs import DEFAULT_CORES, MAX_GPU_THREADS
 from emdiffuse.project.running.cluster import sbatch
-from emdiffuse.project.running.invocation import minutes_of
-from emdiffuse.project.running.run import Run
+from emdiffuse.project.running.invocation import parse_minutes
+from emdiffuse.project.running.run import WorkflowRun
 from emdiffuse.runtime.errors import ConfigError
-from emdiffuse.runtime.slurm.choice import completed, describe_choice
+from emdiffuse.runtime.slurm.choice import complete_request, describe_choice
 from emdiffuse.runtime.slurm.obstacles import (
-    Key,
     Obstacle,
+    RequestField,
     cores_per_gpu,
-    either,
     find_obstacle,
-    granted,
+    granted_accesses,
+    join_with_or,
     suitable_partitions,
 )
-from emdiffuse.runtime.slurm.requests import Request
-from emdiffuse.runtime.slurm.site import Access, Site, ask_clusters, ask_site, most_minutes
-from emdiffuse.runtime.slurm.trials import Trials
+from emdiffuse.runtime.slurm.requests import JobRequest
+from emdiffuse.runtime.slurm.site import PartitionAccess, Site, common_time_limit, query_clusters, query_site
+from emdiffuse.runtime.slurm.trials import TrialSubmitter
 from emdiffuse.runtime.slurm.watch import STUCK_MINUTES
 
 GPU_RULES = ("train", "restore")
-AUTOMATIC_KEYS: tuple[Key, ...] = ("partition", "account", "qos")
+AUTOMATIC_KEYS: tuple[RequestField, ...] = ("partition", "account", "qos")
 """The parts of a request that a profile may leave open."""
 OPTIONAL_KEYS = ("constraint", "gpu_model", "reservation")
 """Those that a job can do without."""
-RESOURCE_NAMES: dict[Key, str] = {
+RESOURCE_NAMES: dict[RequestField, str] = {
     "partition": "slurm_partition",
     "account": "slurm_account",
     "qos": "qos",
@@ -54,16 +54,16 @@ UNDETERMINED = "<TBD>"
 """Snakemake's value for a resource that depends on a file that does not exist yet."""
 
 
-class Destinations:
+class JobDestinations:
     """The partitions, accounts and limits of the rules of a `run`.
 
     Only the main process of a run that submits jobs asks SLURM; for all others, nothing is known.
     """
 
-    def __init__(self, run: Run) -> None:
+    def __init__(self, run: WorkflowRun) -> None:
         self.run = run
         self.invocation = run.invocation
-        self._trials = Trials()
+        self._trials = TrialSubmitter()
         self._imposed_partition = cache(sbatch.imposed_partition)
         self._site = cache(self._ask_site)
         self._request = cache(self._complete_request)
@@ -77,7 +77,7 @@ class Destinations:
             given.pop("gpu", None)
         return given
 
-    def stated_request(self, rule: str, gpus: int = 0, threads: int = 1) -> Request:
+    def stated_request(self, rule: str, gpus: int = 0, threads: int = 1) -> JobRequest:
         """Return the request that the profile states for a rule with these GPUs and threads."""
         resources = {"gpu": gpus, "_cores": threads} | self.given(rule)
         request = sbatch.as_request(resources, self.invocation.slurm_settings)
@@ -87,7 +87,7 @@ class Destinations:
         """Return a function for each resource that has no default, which gives our choice."""
 
         def choice(name: str, wildcards: Any) -> str | None:
-            return self.chosen(rule).get(name)
+            return self.chosen_resources(rule).get(name)
 
         if not self.invocation.may_submit:
             return {}
@@ -95,7 +95,7 @@ class Destinations:
         names = [RESOURCE_NAMES[key] for key in AUTOMATIC_KEYS]
         return {name: partial(choice, name) for name in names if name not in defaults}
 
-    def chosen(self, rule: str) -> dict[str, str]:
+    def chosen_resources(self, rule: str) -> dict[str, str]:
         """Return the resources that we add for a rule."""
         stated = self.stated_request(rule)
         request = self._request(rule)
@@ -112,22 +112,23 @@ class Destinations:
 
     def most_minutes(self, rule: str) -> int | None:
         """Return the time that all partitions of a rule allow, if it is limited."""
-        return most_minutes(self._accesses(rule))
+        return common_time_limit(self._accesses(rule))
 
     def max_megabytes(self, rule: str) -> int | None:
         """Return the most memory that a job of a rule can get, if that is known."""
-        return max((access.most("mem") or 0 for access in self._accesses(rule)), default=None)
+        return max((access.max_per_node("mem") or 0 for access in self._accesses(rule)), default=None)
 
     def max_cores(self, rule: str) -> int:
         """Return the cores that a job of a rule can get in each of its partitions, if that is known."""
         return min(
-            (access.most("cpu") or USUAL_CORES for access in self._accesses(rule)), default=USUAL_CORES
+            (access.max_per_node("cpu") or DEFAULT_CORES for access in self._accesses(rule)),
+            default=DEFAULT_CORES,
         )
 
     def cores_per_gpu(self, rule: str) -> int:
         """Return the cores that the nodes of a rule have for each GPU, up to the number that is of use."""
         request = self._request(rule)
-        return min(cores_per_gpu(self._site(request.cluster), request) or USUAL_CORES, MAX_GPU_THREADS)
+        return min(cores_per_gpu(self._site(request.cluster), request) or DEFAULT_CORES, MAX_GPU_THREADS)
 
     def limits_the_queue(self) -> bool:
         """Return whether the site is known to limit the number of queued jobs of any rule."""
@@ -145,7 +146,7 @@ class Destinations:
     def stuck_minutes(self, rule: str = "") -> int:
         """Return the time after which a job that cannot start is cancelled, for a rule or by default."""
         given = self.given(rule) if rule else self.invocation.default_resources
-        return minutes_of((self.invocation.limits | given).get("stuck_minutes", str(STUCK_MINUTES)))
+        return parse_minutes((self.invocation.limits | given).get("stuck_minutes", str(STUCK_MINUTES)))
 
     def check(self, planned: Mapping[str, Mapping[str, Any]]) -> Iterator[str]:
         """Submit a trial job for each rule; raise an error if SLURM refuses any, and yield warnings."""
@@ -186,7 +187,7 @@ class Destinations:
         """Yield what the user should know about our choice for a rule, and about GPUs that stay unused."""
         request = self._request(rule)
         site = self._site(request.cluster)
-        if request.is_routed or "slurm_partition" in self.chosen(rule):
+        if request.is_routed or "slurm_partition" in self.chosen_resources(rule):
             yield f"Jobs {describe_choice(request, suitable_partitions(site, request), '`slurm_partition`')}."
         if rule not in GPU_RULES or "gpu" in self.given(rule) or not self.lacks_gpus(rule):
             return
@@ -204,22 +205,22 @@ class Destinations:
         if any(partition.gpu_models for partition in site.partitions.values()):
             yield f"The rule {rule} runs without a GPU, as no partition with GPUs is open to you."
 
-    def _can_be_tried(self, request: Request) -> bool:
+    def _can_be_tried(self, request: JobRequest) -> bool:
         """Return whether SLURM answers, and the request is the one that it will get."""
         if UNDETERMINED in str(request) or (self._plugin_chooses_partition() and not request.partition):
             return False
         return bool(self._site(request.cluster).partitions or self._site("").partitions)
 
     def _explain_refusal(
-        self, rule: str, resources: Mapping[str, Any], request: Request, obstacle: Obstacle | None
+        self, rule: str, resources: Mapping[str, Any], request: JobRequest, obstacle: Obstacle | None
     ) -> str:
         """Return the end of the sentence about a refusal: its cause, if we see one, and the remedy."""
         if obstacle:
             return f", as {obstacle.reason}: {self._advice(rule, resources, obstacle)}"
         if request.cluster and self._site("").has_accounting and not self._site(request.cluster).partitions:
             key = next(key for key in sbatch.CLUSTER_RESOURCES if resources.get(key))
-            if known := ask_clusters():
-                return f": set `{key}` to {either(known)}{self._profile_lines(key, request.cluster)}"
+            if known := query_clusters():
+                return f": set `{key}` to {join_with_or(known)}{self._profile_lines(key, request.cluster)}"
         if self._trials.verdict(replace(request, is_routed=True)).outcome != "accepted":
             return f": change its resources (under `set-resources`, for `{self.run.name_of(rule)}`)"
         if request.is_routed and (imposed := self._imposed_partition()):
@@ -240,19 +241,21 @@ class Destinations:
                 + self._profile_lines("slurm-status-command", "squeue")
             )
 
-    def _complete_request(self, rule: str) -> Request:
+    def _complete_request(self, rule: str) -> JobRequest:
         """Return the request of a rule, of which `GPU_RULES` take a GPU if there is one."""
         request = self.stated_request(rule, gpus=int(rule in GPU_RULES))
         if not self.invocation.is_for_slurm or self._plugin_chooses_partition():
             return request
         site = self._site(request.cluster)
-        request = completed(site, request, self._trials)
-        return request if request.partition else completed(site, self.stated_request(rule), self._trials)
+        request = complete_request(site, request, self._trials)
+        return (
+            request if request.partition else complete_request(site, self.stated_request(rule), self._trials)
+        )
 
-    def _find_accesses(self, rule: str) -> list[Access]:
+    def _find_accesses(self, rule: str) -> list[PartitionAccess]:
         request = self._request(rule)
         is_unknown = self._plugin_chooses_partition() and not request.partition
-        return [] if is_unknown else granted(self._site(request.cluster), request)
+        return [] if is_unknown else granted_accesses(self._site(request.cluster), request)
 
     def _advice(self, rule: str, resources: Mapping[str, Any], obstacle: Obstacle) -> str:
         """Return the setting to change, with the values that would work and its lines in the profile."""
@@ -298,4 +301,4 @@ class Destinations:
         return has_option or "SNAKEMAKE_SLURM_PARTITIONS" in os.environ
 
     def _ask_site(self, cluster: str) -> Site:
-        return ask_site(cluster) if self.invocation.is_main and self.invocation.submits else Site()
+        return query_site(cluster) if self.invocation.is_main and self.invocation.submits else Site()

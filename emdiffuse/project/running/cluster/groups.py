@@ -15,9 +15,9 @@ from graphlib import TopologicalSorter
 from math import ceil
 from typing import NamedTuple
 
-SHORT_SECONDS = 660
+MAX_SHORT_JOB_SECONDS = 660
 """Longest estimated time of a job that is grouped with others."""
-MAX_JOBS = 150
+MAX_JOBS_PER_GROUP = 150
 """Maximum number of jobs in a group; Snakemake names them all on one command line."""
 TARGET_PART_COUNT = 5
 """Number of parts into which the rows of a sheet are divided; they run in parallel and fail independently."""
@@ -33,7 +33,9 @@ class ShortJob(NamedTuple):
     seconds: float
 
 
-def needs_of_run(needs: Mapping[int, Collection[int]], running: Collection[int]) -> dict[int, list[int]]:
+def dependencies_of_run(
+    needs: Mapping[int, Collection[int]], running: Collection[int]
+) -> dict[int, list[int]]:
     """Return the dependencies among the jobs that are `running`, and the finished ones between them.
 
     A finished job depends on a running one if a deleted store is made again. Snakemake refuses a group that
@@ -94,7 +96,9 @@ def _assign_rows_to_parts(
         times: dict[Hashable, list[float]] = defaultdict(list)
         for number in (number for name in names for number in rows[name]):
             times[classes[number]].append(short[number].seconds)
-        return all(len(values) <= MAX_JOBS and sum(values) <= max_seconds for values in times.values())
+        return all(
+            len(values) <= MAX_JOBS_PER_GROUP and sum(values) <= max_seconds for values in times.values()
+        )
 
     parts: list[list[str]] = [[]]
     for row in sorted(row for row in rows if fits_in_group([row])):

@@ -13,7 +13,7 @@ from typing import Any
 from emdiffuse.runtime.errors import LaunchError
 from emdiffuse.runtime.progress import logger
 from emdiffuse.runtime.slurm import commands
-from emdiffuse.runtime.slurm.requests import TRIAL_MB, Request
+from emdiffuse.runtime.slurm.requests import TRIAL_MEMORY_MB, JobRequest
 
 NO_PARTITION_FILTER = "left-to-the-site"
 """A filter with which sinfo lists no partition."""
@@ -27,7 +27,7 @@ IGNORED_SETTINGS = ("jobname_prefix", "logdir", "partition_config", "efficiency_
 """Options of that plugin that would concern a training job, but are not passed on."""
 
 
-def as_request(resources: Mapping[str, Any], settings: Mapping[str, Any]) -> Request:
+def as_request(resources: Mapping[str, Any], settings: Mapping[str, Any]) -> JobRequest:
     """Translate resources and the plugin's `settings`. A size that is still an expression is left out."""
 
     def text(name: str) -> str:
@@ -40,7 +40,7 @@ def as_request(resources: Mapping[str, Any], settings: Mapping[str, Any]) -> Req
     cores = cores_resource(resources)
     gpus = gpu_count(resources)
     reservation = re.search(r"--reservation[= ]+['\"]?([^\s'\"]+)", text("slurm_extra"))
-    request = Request(
+    request = JobRequest(
         cluster=next((text(name) for name in CLUSTER_RESOURCES if text(name)), ""),
         partition=text("slurm_partition"),
         is_routed=resources.get("slurm_partition") == "",
@@ -58,7 +58,7 @@ def as_request(resources: Mapping[str, Any], settings: Mapping[str, Any]) -> Req
         cpus=number(cores) or 0,  # a negative number leaves them to SLURM
         has_cpus_per_gpu=cores == "cpus_per_gpu" and not is_training(resources),
         memory_mb=number("mem_mb"),
-        memory_mb_per_cpu=(number("mem_mb_per_cpu") or TRIAL_MB) if text("mem_mb_per_cpu") else None,
+        memory_mb_per_cpu=(number("mem_mb_per_cpu") or TRIAL_MEMORY_MB) if text("mem_mb_per_cpu") else None,
         minutes=number("runtime") or 0,
         is_training=is_training(resources),
     ).with_login_defaults()
@@ -77,7 +77,7 @@ def training_request(resources: Mapping[str, Any], settings: Mapping[str, Any]) 
     }
 
 
-def not_passed_on(resources: Mapping[str, Any], settings: Mapping[str, Any]) -> list[str]:
+def ignored_training_options(resources: Mapping[str, Any], settings: Mapping[str, Any]) -> list[str]:
     """Return the given resources and settings that `training_request` leaves out."""
     names = [name for name in IGNORED_RESOURCES if resources.get(name) not in (None, 1)]
     return names + [f"slurm-{name.replace('_', '-')}" for name in IGNORED_SETTINGS if settings.get(name)]

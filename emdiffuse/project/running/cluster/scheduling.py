@@ -17,16 +17,21 @@ from typing import Any, NamedTuple
 from snakemake_interface_common.exceptions import WorkflowError
 
 from emdiffuse.project.estimation import workload
-from emdiffuse.project.estimation.costs import MAX_EXPORT_THREADS, USUAL_CORES
-from emdiffuse.project.rules import PARTS, RULES
+from emdiffuse.project.estimation.costs import DEFAULT_CORES, MAX_EXPORT_THREADS
+from emdiffuse.project.rules import PARENT_RULES, RULES
 from emdiffuse.project.running.cluster import sbatch
-from emdiffuse.project.running.cluster.destinations import GPU_RULES, Destinations
-from emdiffuse.project.running.cluster.groups import SHORT_SECONDS, ShortJob, form_groups, needs_of_run
-from emdiffuse.project.running.data.keeping import jobs_behind, refused_conversions
-from emdiffuse.project.running.invocation import DEFAULTS, THREADS, minutes_of
-from emdiffuse.project.running.run import Run
+from emdiffuse.project.running.cluster.destinations import GPU_RULES, JobDestinations
+from emdiffuse.project.running.cluster.groups import (
+    MAX_SHORT_JOB_SECONDS,
+    ShortJob,
+    dependencies_of_run,
+    form_groups,
+)
+from emdiffuse.project.running.data.keeping import refused_conversions, with_dependent_jobs
+from emdiffuse.project.running.invocation import DEFAULTS_SECTION, THREADS_SECTION, parse_minutes
+from emdiffuse.project.running.run import WorkflowRun
 from emdiffuse.project.running.status.jobs import Job
-from emdiffuse.restoration.planning.footprint import DRIVER_MB, WORKERS_PER_GPU
+from emdiffuse.restoration.planning.footprint import DRIVER_MB, MAX_PROCESSES_PER_GPU
 from emdiffuse.runtime.errors import ConfigError
 from emdiffuse.training.slurm import sbatch_options
 from emdiffuse.training.starting_model import width_notices
@@ -61,12 +66,12 @@ class GroupMember(NamedTuple):
 class Scheduling:
     """The requests of the jobs of a `run`. `limits` has the largest number of workers by rule."""
 
-    def __init__(self, run: Run) -> None:
+    def __init__(self, run: WorkflowRun) -> None:
         self.run = run
         self.invocation = run.invocation
         self.limits = dict[str, int]()
         self._members: dict[Hashable, GroupMember | None] = {}
-        self.destinations = Destinations(run)
+        self.destinations = JobDestinations(run)
 
     @cached_property
     def workload(self) -> workload.Workload:
@@ -75,7 +80,7 @@ class Scheduling:
         submits = self.invocation.submits
 
         def measure() -> dict[str, Any]:
-            fields = workload.measure(run.config, run.folder, lambda name: run.raw(name).paths)
+            fields = workload.measure_workload(run.config, run.folder, lambda name: run.raw(name).paths)
             has_gpu = self.destinations.stated_request("restore", gpus=submits * self.gpus["restore"]).gpus
             threads = self.invocation.set_threads.get(run.name_of("restore"), "")
             offered = self.destinations.cores_per_gpu("restore") if submits else 1
@@ -89,7 +94,7 @@ class Scheduling:
         """Return the cores of a long export. On one machine, Snakemake lowers them to those that it has."""
         format = self.run.config.export
         if not (format and VolumeFormat(format).is_written_in_bands):
-            return USUAL_CORES
+            return DEFAULT_CORES
         offered = self.destinations.max_cores("export_result") if self.invocation.submits else sys.maxsize
         return min(offered, MAX_EXPORT_THREADS)
 
@@ -99,7 +104,10 @@ class Scheduling:
 
         def count(rule: str) -> int:
             return int(
-                not (self.destinations.stated_request(rule).names_gpus or self.destinations.lacks_gpus(rule))
+                not (
+                    self.destinations.stated_request(rule).has_gpu_option
+                    or self.destinations.lacks_gpus(rule)
+                )
             )
 
         return dict(self._frozen("gpus", lambda: {rule: count(rule) for rule in GPU_RULES}))
@@ -123,12 +131,13 @@ class Scheduling:
             return gpus * (needed + DRIVER_MB) or needed
         cores = self.workload.gpu_cores if rule == "restore" else 0
         driver = DRIVER_MB if cores else 0
-        processes = min(cores, WORKERS_PER_GPU) if cores and planned else 1  # fewer run if memory is short
+        # fewer run if memory is short
+        processes = min(cores, MAX_PROCESSES_PER_GPU) if cores and planned else 1
         return max(needed + driver, min(processes * (needed * attempt + driver), largest or sys.maxsize))
 
     def threads(self, name: str, default: int | Callable[..., int]) -> Any:
         """Return the threads that a rule declares: those of the profile, if Snakemake has dropped them."""
-        return self.invocation.declared(THREADS).get(name, default)
+        return self.invocation.declared(THREADS_SECTION).get(name, default)
 
     def resources(self, rule: str, name: str, planned: Mapping[str, Any]) -> dict[str, Any]:
         """Return what a rule of some `name` declares: the `planned` resources, and those of the site."""
@@ -140,7 +149,7 @@ class Scheduling:
             return max(int(default_per_core), math.ceil(needed / cores))
 
         resources = {
-            **self.invocation.declared(DEFAULTS),
+            **self.invocation.declared(DEFAULTS_SECTION),
             **planned,
             **self.destinations.automatic_resources(rule),
         }
@@ -174,7 +183,7 @@ class Scheduling:
     def time_limit(self, rule: str) -> int | None:
         """Return the longest time that the jobs of a rule may request, by the profile and the site."""
         given = (self.invocation.limits | self._resources(rule)).get("time_limit", "0")
-        limits = [minutes_of(given), self.destinations.most_minutes(rule)]
+        limits = [parse_minutes(given), self.destinations.most_minutes(rule)]
         return min((limit for limit in limits if limit), default=None)
 
     def _clip_to_time_limit(self, rule: str, minutes: int) -> int:
@@ -185,7 +194,7 @@ class Scheduling:
         for given in (self.invocation.limits, *(self._resources(rule) for rule in RULES)):
             for name in given.keys() & {"time_limit", "group_minutes", "stuck_minutes"}:
                 try:
-                    minutes_of(given[name])
+                    parse_minutes(given[name])
                 except WorkflowError:
                     raise ConfigError(
                         f"resource `{name}`: '{given[name]}' is not a time; give minutes, or a unit as in 4h"
@@ -233,7 +242,7 @@ class Scheduling:
         if request.is_training:
             processes *= request.nodes
             sbatch_options(request.extra)
-            if ignored := sbatch.not_passed_on(resources, self.invocation.slurm_settings):
+            if ignored := sbatch.ignored_training_options(resources, self.invocation.slurm_settings):
                 yield f"Training jobs are submitted by emdiffuse, which does not pass on {', '.join(ignored)}"
         settings = self.run.config.model_to_train(model, self.run.folder)
         if self.run.config.models[model].training.init_from not in self.run.config.models:
@@ -274,15 +283,15 @@ class Scheduling:
 
         # Find the longest time that a group may take.
         given = self._resources("acquire") | self.invocation.limits
-        minutes = minutes_of(given.get("group_minutes", str(DEFAULT_GROUP_MINUTES)))
+        minutes = parse_minutes(given.get("group_minutes", str(DEFAULT_GROUP_MINUTES)))
         if not (minutes and self.invocation.submits):
             return
         limits = [self.time_limit(rule) or math.inf for rule in run.rules if rule != "train"]
-        max_seconds = 60 * min(minutes, min(limits, default=math.inf) / workload.MARGIN)
+        max_seconds = 60 * min(minutes, min(limits, default=math.inf) / workload.TIME_SAFETY_FACTOR)
 
         # Find the jobs that may be grouped, and their dependencies.
         running = {number for number, job in run.planned.items() if job.runs}
-        needs = needs_of_run({number: job.needs for number, job in run.planned.items()}, running)
+        needs = dependencies_of_run({number: job.needs for number, job in run.planned.items()}, running)
         short = self._short_jobs(new)
         for number, job in short.items():  # a failure stops its whole group, and a check is optional
             if any(run.jobs[other].rule == "check" for other in (number, *needs.get(number, ()))):
@@ -307,13 +316,14 @@ class Scheduling:
             job.wildcards.get("dataset") for job in run.record.read() if job.reason and not job.was_refused
         }
         kinds = {rule: self._grouping_kind(rule) for rule in run.rules if self._is_groupable(rule)}
-        refused = jobs_behind(run, set(refused_conversions(run)))  # a group that fails loses all its outputs
+        # a group that fails loses all its outputs
+        refused = with_dependent_jobs(run, set(refused_conversions(run)))
         for number, job in jobs.items():
             has_several_workers = job.wildcards.get("scatteritem", "1-of-1") != "1-of-1"
             if job.state == "done" or job.rule not in kinds or has_several_workers or number in refused:
                 continue
             seconds = self.workload.seconds(job.rule, job.wildcards)
-            if seconds <= SHORT_SECONDS:
+            if seconds <= MAX_SHORT_JOB_SECONDS:
                 name = job.wildcards.get("dataset", "")
                 short[number] = ShortJob(config.origin(name) if name else None, kinds[job.rule], seconds)
                 if job.rule == "acquire" and not run.raw(name).seems_convertible():
@@ -325,14 +335,14 @@ class Scheduling:
 
     def _is_groupable(self, rule: str) -> bool:
         is_changed = self.run.rules[rule].changes != "nothing" or self._rule_setting(rule, "runtime")
-        return not (rule == "train" or rule in PARTS or self._is_local(rule) or is_changed)
+        return not (rule == "train" or rule in PARENT_RULES or self._is_local(rule) or is_changed)
 
     def _is_local(self, rule: str) -> bool:
         return any(rule in name for name in self._local_rules)  # the user may have renamed it
 
     def _grouping_kind(self, rule: str) -> tuple[object, ...]:
         """Return the resources that the jobs of a group share: all but memory, disk and time."""
-        resources = sorted((self._resources(rule) | self.destinations.chosen(rule)).items())
+        resources = sorted((self._resources(rule) | self.destinations.chosen_resources(rule)).items())
         shared = (item for item in resources if not item[0].startswith(("mem", "disk", "runtime")))
         return rule in GPU_RULES, *shared
 

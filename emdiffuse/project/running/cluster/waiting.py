@@ -25,14 +25,14 @@ from snakemake_interface_logger_plugins.common import LogEvent
 
 from emdiffuse.config import layout
 from emdiffuse.project.rules import RULES
-from emdiffuse.project.running.cluster.destinations import Destinations
+from emdiffuse.project.running.cluster.destinations import JobDestinations
 from emdiffuse.project.running.cluster.sbatch import as_request, hide_default_partition
 from emdiffuse.project.running.invocation import Invocation, once_per_workflow
 from emdiffuse.project.running.status.jobs import Job
 from emdiffuse.runtime.slurm import commands
-from emdiffuse.runtime.slurm.jobs import FULL_QUEUE, OWN_JOBS, Queued, queued_jobs
-from emdiffuse.runtime.slurm.trials import Trials
-from emdiffuse.runtime.slurm.watch import NOT_REQUEUED, Watch, remedy_for
+from emdiffuse.runtime.slurm.jobs import FULL_QUEUE_REASONS, OWN_JOB_LIMIT_REASONS, QueuedJob, queued_jobs
+from emdiffuse.runtime.slurm.trials import TrialSubmitter
+from emdiffuse.runtime.slurm.watch import NOT_REQUEUED_MESSAGE, StuckJobMonitor, remedy_for
 
 SUBMITTED_MESSAGE = re.compile(r"Job \S+ has been submitted with SLURM jobid (\d+)")
 """The message of the plugin."""
@@ -54,7 +54,7 @@ class QueueWatch:
     def __init__(self, invocation: Invocation) -> None:
         self._enclosing_job = os.environ.get("SLURM_JOB_ID", "")  # the plugin will remove the variable
         self._invocation = invocation
-        self._destinations: list[Destinations] = []
+        self._destinations: list[JobDestinations] = []
         self._clusters: set[str] = set()
         self._submitted: set[str] = set()
         self._has_submitted = threading.Event()
@@ -63,10 +63,10 @@ class QueueWatch:
         self._checks_queue_limit = False
         self._full_queue = ""  # the reason, while a job is held back
         self._pause = MIN_POLL_SECONDS
-        self._watch = Watch(logger.warning)
+        self._watch = StuckJobMonitor(logger.warning)
         self._is_giving_up = False
 
-    def add(self, destinations: Destinations) -> None:
+    def add(self, destinations: JobDestinations) -> None:
         """Watch the jobs of a run, which is about to start."""
         self._destinations.append(destinations)
         if destinations.site_routes_jobs():
@@ -120,7 +120,7 @@ class QueueWatch:
                 self._wait_for_room(dict(record.resources.items()))
         elif event in (LogEvent.JOB_ERROR, LogEvent.GROUP_ERROR):
             refusal = f"{getattr(record, 'rule_msg', '')} {getattr(sys.exception(), 'output', '')}"
-            if FULL_QUEUE.search(refusal):  # a limit that we could not see; the retry waits
+            if FULL_QUEUE_REASONS.search(refusal):  # a limit that we could not see; the retry waits
                 self._checks_queue_limit = True
             self._has_submitted.set()
         elif record.levelno == logging.INFO and (submission := SUBMITTED_MESSAGE.match(str(record.msg))):
@@ -143,7 +143,7 @@ class QueueWatch:
     def _limit_reached(self, resources: Mapping[str, Any]) -> str:
         """Return the limit on queued jobs by which sbatch would refuse a job now, if any."""
         request = as_request(resources, self._invocation.slurm_settings)
-        limit = FULL_QUEUE.search(Trials().verdict(request).words)
+        limit = FULL_QUEUE_REASONS.search(TrialSubmitter().verdict(request).words)
         return limit[0] if limit else ""
 
     def _record_submission(self, number: str) -> None:
@@ -172,7 +172,7 @@ class QueueWatch:
             if time.monotonic() - last_query < self._pause:
                 continue
             self._pause = min(1.2 * self._pause, MAX_POLL_SECONDS)
-            is_at_a_standstill = self.look()
+            is_at_a_standstill = self.check_queue()
             last_query = time.monotonic()
             if is_at_a_standstill and was_at_a_standstill:
                 self._is_giving_up = True
@@ -182,7 +182,7 @@ class QueueWatch:
                 self._pause = MIN_POLL_SECONDS
             was_at_a_standstill = is_at_a_standstill
 
-    def look(self) -> bool:
+    def check_queue(self) -> bool:
         """Act on the queue, and return whether only jobs that were given up are left."""
         unfinished = []
         for cluster in self._clusters:
@@ -198,16 +198,18 @@ class QueueWatch:
         is_busy = bool(unfinished) or any(job.state == "submitted" for job in jobs)
         return any(job.is_stuck for job in jobs) and not is_busy
 
-    def _cancel_if_stuck(self, queued: Queued, cluster: str) -> bool:
+    def _cancel_if_stuck(self, queued: QueuedJob, cluster: str) -> bool:
         """Say why a job waits; cancel it and return True once it is clear that it cannot start."""
         destinations, members = self._members(queued.comment)
-        seconds = self._watch.lasted(queued.number, (queued.state, queued.reason), time.monotonic())
+        seconds = self._watch.seconds_in_situation(
+            queued.number, (queued.state, queued.reason), time.monotonic()
+        )
         minutes = destinations.stuck_minutes(members[0].rule if members else "")
-        cause = self._watch.hopeless(queued, seconds, minutes, cluster)
+        cause = self._watch.cancellation_reason(queued, seconds, minutes, cluster)
         if queued.state == "PREEMPTED":
             self._pause = MIN_POLL_SECONDS
             if seconds:  # two queries in a row have shown it
-                cause = f"{NOT_REQUEUED}; start again to resume, or change `slurm_partition`"
+                cause = f"{NOT_REQUEUED_MESSAGE}; start again to resume, or change `slurm_partition`"
         elif queued.state == "PENDING" and not remedy_for(queued.reason, queued.partition):
             reason = queued.reason.partition(",")[0]  # without a list of nodes
             if reason not in TRANSIENT_REASONS:
@@ -224,7 +226,7 @@ class QueueWatch:
         self._submitted.remove(queued.number)
         return True
 
-    def _members(self, comment: str) -> tuple[Destinations, list[Job]]:
+    def _members(self, comment: str) -> tuple[JobDestinations, list[Job]]:
         """Return the destinations of a run and its jobs, in order, for the SLURM job with this comment."""
         for destinations in self._destinations:
             jobs = list(destinations.run.jobs.values())
@@ -232,17 +234,17 @@ class QueueWatch:
                 return destinations, sorted(members, key=lambda job: list(RULES).index(job.rule))
         return self._destinations[0], []
 
-    def _cancel_own_job_if_blocking(self, queue: list[Queued]) -> None:
+    def _cancel_own_job_if_blocking(self, queue: list[QueuedJob]) -> None:
         """Cancel the job that runs Snakemake if it alone uses up the user's limits."""
         others = [job for job in queue if job.number != self._enclosing_job and job.state != "PREEMPTED"]
         reasons = [job.reason for job in others] or [self._full_queue]
         is_blocked = all(job.state == "PENDING" for job in others) and all(
-            OWN_JOBS.match(reason) for reason in reasons
+            OWN_JOB_LIMIT_REASONS.match(reason) for reason in reasons
         )
-        seconds = self._watch.lasted(self._enclosing_job, is_blocked, time.monotonic())
+        seconds = self._watch.seconds_in_situation(self._enclosing_job, is_blocked, time.monotonic())
         problem = f"Snakemake's own job holds up the others ({reasons[0]})"
         remedy = "run Snakemake on the login node, or lower the resources of its jobs"
-        if is_blocked and self._watch.gives_up(
+        if is_blocked and self._watch.warn_and_check_timeout(
             problem, remedy, seconds, self._destinations[0].stuck_minutes()
         ):
             logger.error(
@@ -251,7 +253,7 @@ class QueueWatch:
             commands.run("scancel", self._enclosing_job)
 
 
-def _submitted_jobs(queue: list[Queued], numbers: Collection[str]) -> list[Queued]:
+def _submitted_jobs(queue: list[QueuedJob], numbers: Collection[str]) -> list[QueuedJob]:
     """Return the jobs with some numbers that Snakemake has submitted; another cluster may repeat a number."""
     return [job for job in queue if job.number in numbers and job.comment.startswith("rule_")]
 

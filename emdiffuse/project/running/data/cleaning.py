@@ -19,12 +19,12 @@ from emdiffuse.config import Config, Restoration, layout
 from emdiffuse.config.sources import parse_source
 from emdiffuse.decision.record import with_decisions
 from emdiffuse.evaluation.provenance import has_excerpt
-from emdiffuse.evaluation.report.excerpts import keep_metadata
-from emdiffuse.evaluation.report.portraits import portrait_of, stacks_of
+from emdiffuse.evaluation.report.excerpts import copy_store_metadata
+from emdiffuse.evaluation.report.portraits import load_or_make_portrait, stack_datasets
 from emdiffuse.evaluation.report.write import keep_excerpts
 from emdiffuse.project.running.data.raw_inputs import RawInput
-from emdiffuse.project.running.data.remaking import Remaking
-from emdiffuse.project.running.staleness import Staleness
+from emdiffuse.project.running.data.remaking import StoreDependencies
+from emdiffuse.project.running.staleness import StalenessChecker
 from emdiffuse.runtime.errors import OutputError, StoreError
 from emdiffuse.runtime.files.additions import NO_GRID, added_attributes
 from emdiffuse.runtime.files.manifest import Manifest
@@ -32,7 +32,7 @@ from emdiffuse.runtime.files.replacing import require_replaceable
 from emdiffuse.runtime.paths import files_below
 from emdiffuse.runtime.progress import progress
 
-TRASH = ".deleted-"
+TRASH_PREFIX = ".deleted-"
 """A store is renamed with this prefix before it is deleted, so that a partial store is never found."""
 
 
@@ -44,24 +44,24 @@ class IntermediateStore:
     kept: str | None = None
 
 
-class Cleaning:
+class StoreCleaner:
     """Finds and deletes the intermediate stores of the run in a `folder`."""
 
     def __init__(self, config: Config, folder: Path) -> None:
         self.folder = folder
         self.results = folder / layout.RESULTS
         self.config = config = with_decisions(config, self.results)
-        self._staleness = Staleness(config, folder, notify=lambda message: None)
+        self._staleness = StalenessChecker(config, folder, notify=lambda message: None)
         self._finished = [item for item in config.restorations if self._is_finished(item)]
 
     def stores(self) -> list[IntermediateStore]:
         """Return all intermediate stores that exist, and the remains of an interrupted cleaning."""
         reasons = dict(self._reasons_to_keep())
         named = set(self._configured_inputs())
-        remaking = Remaking(self.config, self.folder)
+        remaking = StoreDependencies(self.config, self.folder)
         stores = []
         for path in self._existing_stores():
-            if path.name.startswith(TRASH):
+            if path.name.startswith(TRASH_PREFIX):
                 reason = None
             elif path not in reasons:
                 reason = "it is not part of the configuration"
@@ -76,32 +76,32 @@ class Cleaning:
 
     def delete(self, stores: Sequence[Path]) -> None:
         """Delete stores, after saving what later reports and runs need of them."""
-        keep_metadata(self.config, self.results)
+        copy_store_metadata(self.config, self.results)
         # Each report keeps excerpts, but those of earlier versions did not, and a run may have had none.
         without_excerpt = [
             item for item in self._finished if not has_excerpt(self.config, item, self.results)
         ]
         keep_excerpts(self.config, without_excerpt, self.results)
-        for name in stacks_of(self.config.but(restorations=tuple(self._finished))):
-            portrait_of(self.results, name)
-        remaking = Remaking(self.config, self.folder)  # the user may have taken long to agree
+        for name in stack_datasets(self.config.but(restorations=tuple(self._finished))):
+            load_or_make_portrait(self.results, name)
+        remaking = StoreDependencies(self.config, self.folder)  # the user may have taken long to agree
         for store in stores:
-            if not store.name.startswith(TRASH):
+            if not store.name.startswith(TRASH_PREFIX):
                 _require_deletable(store, remaking)
         for store in progress(stores, len(stores), "deleting", "store"):
             self._remove_worker_markers(store)
-            trash = store.rename(store.with_name(f"{TRASH}{uuid.uuid4().hex}"))
+            trash = store.rename(store.with_name(f"{TRASH_PREFIX}{uuid.uuid4().hex}"))
             shutil.rmtree(trash)
 
     def _existing_stores(self) -> list[Path]:
-        acquired = layout.acquired(self.results, "*").parent
-        registered = layout.registered(self.results, "*").parent
+        acquired = layout.acquired_store(self.results, "*").parent
+        registered = layout.registered_store(self.results, "*").parent
         patches = layout.patches(self.results, "*").parent
         pair_folders = [registered / name for name, dataset in self.config.datasets.items() if dataset.pairs]
         paths = []
         for folder in (acquired, registered, *pair_folders, patches):
             pattern = "[!.]*.zarr" if folder == patches else "[!.]*.ome.zarr"
-            paths += sorted([*folder.glob(pattern), *folder.glob(f"{TRASH}*")])
+            paths += sorted([*folder.glob(pattern), *folder.glob(f"{TRASH_PREFIX}*")])
         return paths
 
     def _reasons_to_keep(self) -> Iterator[tuple[Path, str | None]]:
@@ -110,8 +110,8 @@ class Cleaning:
         for name in self.config.datasets:
             reason = waiting.get(self.config.origin(name))
             for store in (name, f"{name}/input", f"{name}/truth"):
-                yield layout.registered(self.results, store), reason
-            yield layout.acquired(self.results, name), reason
+                yield layout.registered_store(self.results, store), reason
+            yield layout.acquired_store(self.results, name), reason
         for name in self.config.models:
             reason = None if self._is_trained(name) else f"the model {name} is not finished"
             yield layout.patches(self.results, name), reason
@@ -134,7 +134,7 @@ class Cleaning:
     def _is_finished(self, item: Restoration) -> bool:
         """Return whether a restoration, with its evaluation or check, exists and is up to date."""
         names = (self.results, item.dataset, item.label)
-        outputs = {"plan": layout.plan(*names), "pyramid": layout.restored(*names) / "zarr.json"}
+        outputs = {"plan": layout.plan(*names), "pyramid": layout.restored_store(*names) / "zarr.json"}
         if self.config.truth(item):
             outputs["evaluate"] = layout.evaluation(*names)
         if self.config.is_checked(item):
@@ -170,9 +170,9 @@ class Cleaning:
                 marker.unlink()
 
 
-def _require_deletable(store: Path, remaking: Remaking) -> None:
+def _require_deletable(store: Path, remaking: StoreDependencies) -> None:
     try:
-        require_replaceable(store, replace(remaking.successor(store), grid=NO_GRID))
+        require_replaceable(store, replace(remaking.future_replacement(store), grid=NO_GRID))
     except (StoreError, OutputError) as error:
         raise StoreError(f"nothing was deleted, because of a change meanwhile: {error}", store) from None
 
@@ -190,7 +190,7 @@ def _irreplaceable_content(store: Path) -> str | None:
     return None
 
 
-def listing(stores: Sequence[IntermediateStore]) -> str:
+def format_cleaning_plan(stores: Sequence[IntermediateStore]) -> str:
     """Return which stores are kept and why, and which will be deleted, with their sizes."""
     lines = [f"Keeping {store.path}: {store.kept}." for store in stores if store.kept]
     unneeded = [store.path for store in stores if not store.kept]

@@ -1,23 +1,23 @@
 """Keep a run from replacing what was made from raw data that are lost, while other datasets continue.
 
-If the converted store fits the configuration, the run continues from it (`Run.raw_inputs`). Otherwise the job
-of the conversion refuses to work, so no job that depends on it starts.
+If the converted store fits the configuration, the run continues from it (`WorkflowRun.raw_inputs`). Otherwise
+the job of the conversion refuses to work, so no job that depends on it starts.
 """
 
 from __future__ import annotations
 
-from emdiffuse.project.running.run import Run
+from emdiffuse.project.running.run import WorkflowRun
 from emdiffuse.project.running.status.jobs import with_dependents
 
-CONVERSIONS = ("acquire", "convert")
+CONVERSION_RULES = ("acquire", "convert")
 
 
-def refused_conversions(run: Run) -> dict[int, str]:
+def refused_conversions(run: WorkflowRun) -> dict[int, str]:
     """Return the planned conversions that lack their raw data, by number, with the error of each."""
     refused = {}
     for number, job in run.jobs.items():
         planned = run.planned[number]
-        if job.rule not in CONVERSIONS or not planned.runs:
+        if job.rule not in CONVERSION_RULES or not planned.runs:
             continue
         raw = run.raw(job.name)
         refusal = run.refusal(job.name)
@@ -28,6 +28,6 @@ def refused_conversions(run: Run) -> dict[int, str]:
     return refused
 
 
-def jobs_behind(run: Run, numbers: set[int]) -> set[int]:
+def with_dependent_jobs(run: WorkflowRun, numbers: set[int]) -> set[int]:
     """Return the given job numbers, and those of all jobs that depend on them."""
     return with_dependents(numbers, {number: job.needs for number, job in run.planned.items() if job.runs})

@@ -10,11 +10,11 @@ from collections import Counter
 from collections.abc import Sequence
 from pathlib import Path
 
-from emdiffuse.acquisition.conversion.provenance import selection
+from emdiffuse.acquisition.conversion.provenance import selection_in_file
 from emdiffuse.config import Dataset
 from emdiffuse.config.sources import parse_source
-from emdiffuse.readers.arrivals import readable_slices
-from emdiffuse.readers.state import bytes_in, files_in
+from emdiffuse.readers.arrivals import count_readable_slices
+from emdiffuse.readers.state import files_in, total_bytes
 from emdiffuse.stores.provenance import SourceFile
 
 MAX_HASHED_BYTES = 2**28
@@ -41,7 +41,7 @@ def lost_files(
         if not path.exists():
             absent.append(source)
             continue
-        size = bytes_in(path)
+        size = total_bytes(path)
         if source.bytes in (None, size):
             continue
         has_shrunk = size < (source.bytes or 0)
@@ -69,14 +69,14 @@ def sha256_of(path: Path | str) -> str:
 
 def _is_complete(dataset: Dataset, path: Path, has_shrunk: bool, slices: int) -> bool:
     """Return whether a file or a store of another size was replaced, and did not merely lose a part."""
-    name = dataset.source if dataset.source and selection(dataset.source) else path
+    name = dataset.source if dataset.source and selection_in_file(dataset.source) else path
     if not path.is_dir():
-        return not has_shrunk or readable_slices(name, dataset.reading) >= slices
+        return not has_shrunk or count_readable_slices(name, dataset.reading) >= slices
     if has_shrunk and dataset.reading.missing_chunks == "fill":  # otherwise its reader counts the chunks
         return False
-    if any(file.name[0].isdigit() and not bytes_in(file) for file in files_in(path)):
+    if any(file.name[0].isdigit() and not total_bytes(file) for file in files_in(path)):
         return False
-    return readable_slices(name, dataset.reading) >= slices
+    return count_readable_slices(name, dataset.reading) >= slices
 
 
 def _possible_new_locations(
@@ -97,7 +97,7 @@ def _files_without_copy(
 
     If that is too much to read, name and size must do, provided that the whole dataset has moved.
     """
-    sizes = {path: bytes_in(path) for path in others}
+    sizes = {path: total_bytes(path) for path in others}
     absent_sizes = {source.bytes for source in absent}
     candidates = {path: size for path, size in sizes.items() if size in absent_sizes}
     if sum(candidates.values()) <= MAX_HASHED_BYTES:

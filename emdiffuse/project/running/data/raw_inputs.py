@@ -17,28 +17,38 @@ from math import prod
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from emdiffuse.acquisition.conversion.provenance import Conversion, conversion_link, selection
+from emdiffuse.acquisition.conversion.provenance import (
+    ConversionSettings,
+    conversion_provenance,
+    selection_in_file,
+)
 from emdiffuse.config import Config, Dataset, layout
-from emdiffuse.config.sources import MARKS, is_pattern, parse_source, source_files
-from emdiffuse.project.exports import export_stamp, exports_of
+from emdiffuse.config.sources import MARKER_FILES, is_pattern, parse_source, source_files
+from emdiffuse.project.exports import existing_exports, export_stamp
 from emdiffuse.project.running.data.losses import MAX_HASHED_BYTES, lost_files, sha256_of
-from emdiffuse.readers.arrivals import arrived_files, ending_at, in_order, recent_gaps, waiting_files
+from emdiffuse.readers.arrivals import (
+    arrived_files,
+    ordered_files,
+    recent_gaps,
+    stacks_ending_at,
+    waiting_files,
+)
 from emdiffuse.readers.names import sort_slices
 from emdiffuse.readers.state import files_in
 from emdiffuse.runtime.errors import DataError, EmdiffuseError
 from emdiffuse.runtime.files.additions import json_or_empty
-from emdiffuse.runtime.files.atomic import replaced_file, write_atomically, write_json
+from emdiffuse.runtime.files.atomic import atomic_file, write_atomically, write_json
 from emdiffuse.runtime.files.manifest import Manifest
 from emdiffuse.runtime.files.replacing import set_aside
-from emdiffuse.runtime.progress import silenced
+from emdiffuse.runtime.progress import silence_logging
 from emdiffuse.stores.provenance import (
-    Link,
+    Provenance,
     SourceFile,
+    backup_path,
     digest,
-    kept_copy,
     metadata_file,
-    read_link,
-    read_record,
+    read_provenance,
+    read_raw_metadata,
     recorded_sources,
 )
 
@@ -80,7 +90,7 @@ class RawInput:
     @classmethod
     def of(cls, config: Config, folder: Path, name: str) -> RawInput:
         """Return the raw data of a dataset of the run in a `folder`."""
-        return cls(config.datasets[name], name, layout.acquired(folder / layout.RESULTS, name))
+        return cls(config.datasets[name], name, layout.acquired_store(folder / layout.RESULTS, name))
 
     @property
     def is_remote(self) -> bool:
@@ -93,14 +103,14 @@ class RawInput:
         if self.missing or not self.dataset.source:
             return self.files
         source = parse_source(self.dataset.source)
-        if source.kind in MARKS and not source.remote:
+        if source.kind in MARKER_FILES and not source.remote:
             return [Path(source.path)]
         return self.files
 
     @property
     def last_file(self) -> Path | None:
         """The file with which a stack ends at present; None for other data, or if a rule makes them."""
-        ordered = in_order(self.location, self.inputs() + self.waiting) if self.dataset.source else {}
+        ordered = ordered_files(self.location, self.inputs() + self.waiting) if self.dataset.source else {}
         return list(ordered)[-1 - len(self.waiting)] if ordered else None
 
     @property
@@ -128,12 +138,12 @@ class RawInput:
         """The metadata that list the raw files of the last conversion, even if its store was deleted."""
         stores = [self.store]
         if self._is_in_project:
-            stores.append(layout.registered(self._results, self.name))
+            stores.append(layout.registered_store(self._results, self.name))
             stores += self._later_records()
         for store in stores:
             with suppress(EmdiffuseError):
                 file = metadata_file(store)
-                if read_record(file).get("sources"):
+                if read_raw_metadata(file).get("sources"):
                     return file
         return None
 
@@ -161,7 +171,7 @@ class RawInput:
         has_moved = self._is_in_project and not Path(self._sources[0].path).exists()
         if has_moved and self.difference() is None:  # its receipt saves reading the files in every run
             return {}
-        placement = read_record(self.record).get("placement")
+        placement = read_raw_metadata(self.record).get("placement")
         slices = placement["raw"]["shape"][0] if placement else 1
         return lost_files(self.dataset, self._sources, self.paths, slices)
 
@@ -172,7 +182,7 @@ class RawInput:
             if export_stamp(restored, self.paths).lost_files(Manifest(out).history):
                 return f"some of the raw files of its export {out} are gone"
         # A purge leaves the folders, unlike a user who starts afresh.
-        was_restored = layout.restored(self._results, self.name, "*").parents[1].exists()
+        was_restored = layout.restored_store(self._results, self.name, "*").parents[1].exists()
         seen = json_or_empty(self._receipt).get("entries", {}) if was_restored and self.paths else {}
         present = {self._name_of(path) for path in self.paths}
         gone = [path for path in seen if self._name_of(Path(path)) not in present and not Path(path).exists()]
@@ -181,9 +191,9 @@ class RawInput:
     @cached_property
     def _last_exports(self) -> dict[Path, Path]:
         """The exports, with the paths of their results, if no other record of the raw files is left."""
-        return exports_of(self._results, self.name) if self._is_in_project and not self.record else {}
+        return existing_exports(self._results, self.name) if self._is_in_project and not self.record else {}
 
-    def spare_last_exports(self) -> None:
+    def set_aside_last_exports(self) -> None:
         """Keep the exports under other names, since the present files may no longer cover them."""
         for out in self._last_exports:
             set_aside(out, why="may have been made from other raw files")
@@ -200,7 +210,7 @@ class RawInput:
         if not can_append or self._is_confirmed() or Manifest(self.store).missing():
             return []
         lost = [Path(path) for path in self._lost]
-        with suppress(DataError), silenced():  # unless their names continue the stack
+        with suppress(DataError), silence_logging():  # unless their names continue the stack
             sort_slices(self.location, list({*lost, *self.files}), repair=True)
             return lost
         return []
@@ -257,17 +267,17 @@ class RawInput:
         recorded = self._conversion_provenance()
         return recorded is not None and self.has_settings_of(recorded)
 
-    def has_settings_of(self, recorded: Link) -> bool:
+    def has_settings_of(self, recorded: Provenance) -> bool:
         """Return whether a conversion had the present settings, as far as that shows without the files."""
-        settings = conversion_link(self.dataset, recorded).settings
+        settings = conversion_provenance(self.dataset, recorded).settings
         return all(key == "within" or recorded.settings.get(key) == value for key, value in settings.items())
 
-    def put_back(self) -> None:
+    def restore_metadata(self) -> None:
         """Restore the metadata of the converted store, which Snakemake removes before a job that may fail."""
         file = self.store / "zarr.json"
         if not file.exists() and self._conversion_provenance():
-            with suppress(OSError, EmdiffuseError), replaced_file(file) as temporary:
-                shutil.copy2(kept_copy(file), temporary)  # its time tells which raw files are newer
+            with suppress(OSError, EmdiffuseError), atomic_file(file) as temporary:
+                shutil.copy2(backup_path(file), temporary)  # its time tells which raw files are newer
 
     def inputs(self) -> list[Path]:
         """Return the inputs of the conversion: the files, or the folder in which a rule has made them."""
@@ -282,11 +292,11 @@ class RawInput:
 
     def open_source(self) -> Source:
         """Open the `source` for its conversion."""
-        from emdiffuse.acquisition.conversion.archived import open_continued
+        from emdiffuse.acquisition.conversion.archived import open_with_archived_files
         from emdiffuse.acquisition.frames.sources import open_dataset
 
         if archived := self.archived:
-            return open_continued(self.dataset, [*self.files, *self.waiting], archived, self.store)
+            return open_with_archived_files(self.dataset, [*self.files, *self.waiting], archived, self.store)
         return open_dataset(self.dataset)
 
     def seems_convertible(self) -> bool:
@@ -296,8 +306,13 @@ class RawInput:
         dataset = self.dataset
         if dataset.source is None or dataset.combines:  # only their jobs can tell
             return True
-        settings = Conversion.of(dataset)
-        with suppress(Exception), silenced(), ending_at(self.last_file):  # its job reports what is wrong
+        settings = ConversionSettings.of(dataset)
+        # its job reports what is wrong
+        with (
+            suppress(Exception),
+            silence_logging(),
+            stacks_ending_at(self.last_file),
+        ):
             source = self.open_source()
             canonical_source(
                 source, settings.voxel_size, settings.images, settings.reading, settings.override
@@ -310,12 +325,12 @@ class RawInput:
 
     @property
     def _is_in_project(self) -> bool:
-        return self.store == layout.acquired(self._results, self.name)
+        return self.store == layout.acquired_store(self._results, self.name)
 
-    def _conversion_provenance(self) -> Link | None:
+    def _conversion_provenance(self) -> Provenance | None:
         """Return the provenance of the converted store, if there is one."""
         with suppress(EmdiffuseError):
-            return read_link(metadata_file(self.store))
+            return read_provenance(metadata_file(self.store))
         return None
 
     def _is_confirmed(self) -> bool:
@@ -326,17 +341,19 @@ class RawInput:
 
     def _later_records(self) -> list[Path]:
         """Return the kept metadata of the converted store, unless they are outdated, and the results."""
-        folder = layout.restored(self._results, self.name, "*").parents[1]
-        restored = [layout.restored(self._results, self.name, path.name) for path in sorted(folder.glob("*"))]
-        kept = layout.kept_metadata(self._results, self.store)
+        folder = layout.restored_store(self._results, self.name, "*").parents[1]
+        restored = [
+            layout.restored_store(self._results, self.name, path.name) for path in sorted(folder.glob("*"))
+        ]
+        kept = layout.metadata_copy(self._results, self.store)
         with suppress(EmdiffuseError):
-            converted = read_link(layout.alignment_quality(self._results, self.name)).inputs[0]
-            if read_link(kept).hash != converted.hash:
+            converted = read_provenance(layout.alignment_quality(self._results, self.name)).inputs[0]
+            if read_provenance(kept).hash != converted.hash:
                 return restored
         return [kept, *restored]
 
     def _list_files(self) -> None:
-        from emdiffuse.acquisition.pairs.layouts import pairs_of
+        from emdiffuse.acquisition.pairs.layouts import dataset_pairs
 
         if self.dataset.pairs is None:
             reading = self.dataset.reading
@@ -346,7 +363,7 @@ class RawInput:
             )
             self.files = sorted(set(files).difference(self.waiting))
         else:
-            listing = pairs_of(self.dataset)
+            listing = dataset_pairs(self.dataset)
             self.files = [Path(file) for file in listing.files()]
             self.summary = listing.summary()
 
@@ -399,7 +416,7 @@ class RawFiles:
         self.entries = {str(path): DirectoryEntry.of(path) for path in paths}
         size = list(dataset.voxel_size.nanometers) if dataset.voxel_size else None
         # the provenance does not always show these two settings
-        self.request = {"source": selection(dataset.source), "voxel_size": size}
+        self.request = {"source": selection_in_file(dataset.source), "voxel_size": size}
 
     def change(self, store: Path) -> str | None:
         """Return how the files differ from those that a store was made from, or None if they do not."""

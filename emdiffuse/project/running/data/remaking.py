@@ -1,8 +1,8 @@
 """Answer whether a store of a project can be made again from what exists now.
 
 A store that is deleted, or marked as unfinished, is only replaced by a later run.
-`Remaking.successor` describes that future replacement to `runtime.files.replacing`, based on
-`RawInput.loss`.
+`StoreDependencies.future_replacement` describes that future replacement to `runtime.files.replacing`, based
+on `RawInput.loss`.
 """
 
 from __future__ import annotations
@@ -14,20 +14,20 @@ from pathlib import Path
 from emdiffuse.config import Config, layout
 from emdiffuse.config.sources import parse_source
 from emdiffuse.project.running.data.raw_inputs import RawInput
-from emdiffuse.project.running.folder import entered
+from emdiffuse.project.running.folder import enter_run_folder
 from emdiffuse.runtime.errors import ConfigError, EmdiffuseError, LostPartsError, StoreError
 from emdiffuse.runtime.files.manifest import Manifest
-from emdiffuse.runtime.files.replacing import Successor
-from emdiffuse.runtime.paths import absolute
+from emdiffuse.runtime.files.replacing import Replacement
+from emdiffuse.runtime.paths import make_absolute
 from emdiffuse.stores.array import Array
 from emdiffuse.stores.metadata import is_finished
-from emdiffuse.stores.provenance import file_or_copy, metadata_file, read_link, read_record
-from emdiffuse.stores.verification import losses
+from emdiffuse.stores.provenance import file_or_backup, metadata_file, read_provenance, read_raw_metadata
+from emdiffuse.stores.verification import find_lost_files
 
 NO_TRANSFORMS_REASON = "the transforms of its alignment are not saved anywhere else"
 
 
-class Remaking:
+class StoreDependencies:
     """The stores of the run in a `folder`, and what each is made from.
 
     * must_be_identical: whether the stores must come out as they are. Otherwise changed raw files
@@ -47,33 +47,33 @@ class Remaking:
         self._inputs: dict[Path, list[Path]] = {}
         self._files: dict[Path, list[str | None]] = {}
         for name, dataset in config.datasets.items():
-            acquired = layout.acquired(results, name)
+            acquired = layout.acquired_store(results, name)
             if dataset.derived:
-                self._inputs[acquired] = [layout.acquired(results, config.origin(name))]
+                self._inputs[acquired] = [layout.acquired_store(results, config.origin(name))]
             else:
                 self._converted[acquired] = name
-            registered = layout.registered(results, name)
+            registered = layout.registered_store(results, name)
             self._qualities[registered] = layout.alignment_quality(results, name)
             self._files[registered] = [config.alignment(name).transforms]
             for store in (name, f"{name}/input", f"{name}/truth"):
-                self._inputs[layout.registered(results, store)] = [acquired]
+                self._inputs[layout.registered_store(results, store)] = [acquired]
         for name, model in config.models.items():
-            volumes = [layout.registered(results, dataset) for dataset in model.datasets]
+            volumes = [layout.registered_store(results, dataset) for dataset in model.datasets]
             self._inputs[layout.patches(results, name)] = volumes
             self._files[layout.patches(results, name)] = [
                 config.tissue_mask(dataset_name) for dataset_name in model.datasets
             ]
             self._inputs[layout.model(folder, name)] = [layout.patches(results, name)] if volumes else []
         for item in config.restorations:
-            source = layout.registered(results, config.input_store(item))
-            self._inputs[layout.restored(results, item.dataset, item.label)] = [source]
+            source = layout.registered_store(results, config.input_store(item))
+            self._inputs[layout.restored_store(results, item.dataset, item.label)] = [source]
         self._obstacles: dict[Path, str | None] = {}
 
-    def successor(self, store: Path) -> Successor:
+    def future_replacement(self, store: Path) -> Replacement:
         """Return the replacement that a later run would make for a store."""
         obstacle = self.obstacle(store)
         loss = StoreError(f"{store}: {_irreplaceable_message(obstacle)}", store) if obstacle else None
-        return Successor(is_folder=True, loss=loss)
+        return Replacement(is_folder=True, loss=loss)
 
     def obstacle(self, store: Path) -> str | None:
         """Return why a store could not be made again, or None if it could.
@@ -100,7 +100,7 @@ class Remaking:
         if not self._must_be_identical:
             return None
         try:
-            metadata = read_record(metadata_file(store))
+            metadata = read_raw_metadata(metadata_file(store))
         except StoreError:
             return None
         if store in self._converted:
@@ -113,16 +113,16 @@ class Remaking:
 
 def obstacle_to_repair(store: Path) -> str | None:
     """Return why no run could finish a store of a project again, once it is marked as unfinished."""
-    path = absolute(store)
+    path = make_absolute(store)
     folder = next((parent for parent in path.parents if layout.job_record(parent).exists()), None)
     if folder is None:
         return None
-    with suppress(ConfigError), entered(folder) as (config, run):
+    with suppress(ConfigError), enter_run_folder(folder) as (config, run):
         path = run / path.relative_to(folder)
         converted = path.parents[1] / "acquired" / path.name
         if _shares_shards(path, converted):  # and so its damage
             path = converted
-        return Remaking(config, run, must_be_identical=False).obstacle(path)
+        return StoreDependencies(config, run, must_be_identical=False).obstacle(path)
     return None
 
 
@@ -150,7 +150,7 @@ def _has_transforms(store: Path, quality: Path) -> bool:
 
     try:
         depth, height, width = Array(store / "0").shape
-        alignment = read_link(file_or_copy(quality))
+        alignment = read_provenance(file_or_backup(quality))
     except EmdiffuseError:
         return False
     return SavedTransforms(quality).read(alignment, (depth, height, width)) is not None
@@ -162,5 +162,5 @@ def _is_whole(store: Path, decode: bool) -> bool:
         return False
     if not decode:
         return True
-    lost, _ = losses(store)
+    lost, _ = find_lost_files(store)
     return not lost

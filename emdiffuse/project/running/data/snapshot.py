@@ -1,8 +1,9 @@
 """Let the jobs of a run see what its main process read at the start, whatever is edited meanwhile.
 
-Every cluster job evaluates the Snakefile again. Values that come from files pass through `Snapshot.frozen`:
-the main process computes and saves them, and jobs read them from the file that an environment variable names.
-The next run removes this file, and thereby stops the jobs that have outlived their run.
+Every cluster job evaluates the Snakefile again. Values that come from files pass through
+`RunSnapshot.frozen`: the main process computes and saves them, and jobs read them from the file that an
+environment variable names. The next run removes this file, and thereby stops the jobs that have outlived
+their run.
 """
 
 from __future__ import annotations
@@ -15,9 +16,9 @@ from pathlib import Path
 from typing import Any
 
 from emdiffuse.config import layout
-from emdiffuse.project.running.configuration import stop
+from emdiffuse.project.running.configuration import exit_with_error
 from emdiffuse.runtime.files.atomic import write_atomically
-from emdiffuse.runtime.status import SNAPSHOT_VARIABLE, SUPERSEDED, is_superseded
+from emdiffuse.runtime.status import SNAPSHOT_VARIABLE, SUPERSEDED_MESSAGE, is_superseded
 from emdiffuse.stores.provenance import digest
 
 SNAPSHOT_FOLDER = layout.workflow_state(Path()) / "snapshots"
@@ -25,7 +26,7 @@ MAX_ARGUMENT_LENGTH = 8000
 """Settings with more characters are passed in a file: Linux refuses arguments longer than 128 KiB."""
 
 
-class Snapshot:
+class RunSnapshot:
     """The values that the processes of a run share. `saved` is true in a job, which only reads them."""
 
     def __init__(self, is_main: bool) -> None:
@@ -33,7 +34,7 @@ class Snapshot:
             os.environ[SNAPSHOT_VARIABLE] = ""  # the Snakefile lists it under `envvars`
         self.saved = bool(os.environ[SNAPSHOT_VARIABLE])
         if self.saved and is_superseded():
-            stop(SUPERSEDED)
+            exit_with_error(SUPERSEDED_MESSAGE)
         self._values = json.loads(Path(os.environ[SNAPSHOT_VARIABLE]).read_bytes()) if self.saved else {}
 
     def frozen(self, key: str, compute: Callable[[], Any]) -> Any:

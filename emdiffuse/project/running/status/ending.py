@@ -12,7 +12,7 @@ from emdiffuse.evaluation.findings import finding_lines, findings_by_dataset
 from emdiffuse.project.exports import exported_file
 from emdiffuse.project.running.status.jobs import Job
 
-LISTED = 10
+MAX_LISTED_PATHS = 10
 """Maximum number of paths of one kind."""
 
 
@@ -45,7 +45,7 @@ def print_findings(results: Path, datasets: Iterable[str]) -> None:
 def _format_paths(heading: str, paths: list[Path]) -> list[str]:
     if not paths:
         return []
-    lines = [heading, *(f"  {path}" for path in paths[:LISTED])]
-    if len(paths) > LISTED:
-        lines.append(f"  and {len(paths) - LISTED} more")
+    lines = [heading, *(f"  {path}" for path in paths[:MAX_LISTED_PATHS])]
+    if len(paths) > MAX_LISTED_PATHS:
+        lines.append(f"  and {len(paths) - MAX_LISTED_PATHS} more")
     return lines

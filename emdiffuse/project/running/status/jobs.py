@@ -16,14 +16,14 @@ from pathlib import Path
 from typing import Any, Literal, TypeVar
 
 from emdiffuse.config import layout
-from emdiffuse.project.rules import PARTS
-from emdiffuse.project.running.configuration import Origin
-from emdiffuse.runtime.files.atomic import short
-from emdiffuse.runtime.files.disks import FULL, MIN_FREE_BYTES, describe_failure
-from emdiffuse.runtime.slurm.watch import NEVER_STARTS, NOT_REQUEUED
+from emdiffuse.project.rules import PARENT_RULES
+from emdiffuse.project.running.configuration import ConfigOrigin
+from emdiffuse.runtime.files.atomic import safe_name
+from emdiffuse.runtime.files.disks import DISK_FULL_ERRNOS, MIN_FREE_BYTES, describe_failure
+from emdiffuse.runtime.slurm.watch import NEVER_STARTS_MESSAGE, NOT_REQUEUED_MESSAGE
 from emdiffuse.runtime.status import Status, earlier_log, status_file, warnings_file
 
-State = Literal["waiting", "submitted", "done", "failed"]
+JobState = Literal["waiting", "submitted", "done", "failed"]
 Key = TypeVar("Key")
 REFUSED_PHRASE = "was refused by SLURM"
 FAILURE_EXPLANATIONS = {
@@ -52,14 +52,14 @@ class Job:
     needs: list[str] = field(default_factory=list)
     group: str = ""
     comment: str = ""
-    state: State = "waiting"
+    state: JobState = "waiting"
     since: float = 0.0
     reason: str = ""
 
     @property
     def name(self) -> str:
         """The dataset, model or restoration that the job works on."""
-        return subject(self.wildcards) or self.rule
+        return job_subject(self.wildcards) or self.rule
 
     @property
     def was_refused(self) -> bool:
@@ -69,7 +69,7 @@ class Job:
     @property
     def is_stuck(self) -> bool:
         """Whether the job was given up because waiting for it would never end."""
-        return NEVER_STARTS in self.reason or NOT_REQUEUED in self.reason
+        return NEVER_STARTS_MESSAGE in self.reason or NOT_REQUEUED_MESSAGE in self.reason
 
     def runs_in(self, comment: str) -> bool:
         """Return whether the job is, or is part of, the SLURM job with this comment."""
@@ -113,12 +113,12 @@ class Job:
         if self.rule == "train":
             yield layout.training_run(run, self.name)
         elif self.rule in ("restore", "stitch", "pyramid"):
-            plan = plan_of(self.name, results)
+            plan = plan_path(self.name, results)
             yield from (path for path in plan.parent.glob("*") if path.is_dir())
         elif self.wildcards.keys() - {"scatteritem"} == {"dataset"}:
-            registers = PARTS.get(self.rule, self.rule) in ("register", "split_pairs")
-            store = (layout.registered if registers else layout.acquired)(results, self.name)
-            prefixes = (f".{store.name}.", f".{short(store.name)}.")
+            registers = PARENT_RULES.get(self.rule, self.rule) in ("register", "split_pairs")
+            store = (layout.registered_store if registers else layout.acquired_store)(results, self.name)
+            prefixes = (f".{store.name}.", f".{safe_name(store.name)}.")
             yield from (path for path in store.parent.glob(".*") if path.name.startswith(prefixes))
 
     def cause_of_failure(self, message: str, refusal: str = "") -> str:
@@ -143,7 +143,7 @@ class Job:
                 with tempfile.TemporaryFile(dir=folder) as trial:
                     trial.write(bytes(MIN_FREE_BYTES))
             except OSError as error:
-                if error.errno in FULL:
+                if error.errno in DISK_FULL_ERRNOS:
                     yield describe_failure(path.resolve(), "written", error.errno)
 
 
@@ -154,12 +154,12 @@ class JobRecord:
         self.folder = folder
         self.path = layout.job_record(folder)
 
-    def begin(self, origin: Origin) -> None:
+    def begin(self, origin: ConfigOrigin) -> None:
         """Replace the record of the previous run."""
         self.path.parent.mkdir(parents=True, exist_ok=True)
         # Relative paths let a copy of the folder read its own files.
         files = [_relative_to_cwd(file) for file in origin.files]
-        self._write("w", [{"origin": asdict(Origin(files, origin.values)), "prefix": str(self.folder)}])
+        self._write("w", [{"origin": asdict(ConfigOrigin(files, origin.values)), "prefix": str(self.folder)}])
 
     def add(self, jobs: Iterable[Job]) -> None:
         """Describe jobs that have joined the run."""
@@ -186,12 +186,12 @@ class JobRecord:
             merged.setdefault(event.get("log", ""), {}).update(event)
         return [self._job_from_record(values) for values in merged.values() if "folder" in values]
 
-    def origin(self) -> tuple[Origin, Path]:
+    def origin(self) -> tuple[ConfigOrigin, Path]:
         """Return where the latest run read its configuration, and the `prefix` of its folder."""
         first = next(self._events(), {})
         if "origin" not in first:
-            return Origin(["config.yaml"], {}), Path()
-        return Origin(**first["origin"]), Path(first["prefix"])
+            return ConfigOrigin(["config.yaml"], {}), Path()
+        return ConfigOrigin(**first["origin"]), Path(first["prefix"])
 
     def _events(self) -> Iterator[dict[str, Any]]:
         with suppress(OSError):
@@ -230,13 +230,13 @@ def with_dependents(jobs: set[Key], needs: Mapping[Key, Iterable[Key]]) -> set[K
     return jobs
 
 
-def subject(wildcards: Mapping[str, str]) -> str:
+def job_subject(wildcards: Mapping[str, str]) -> str:
     """Return what a job works on: a dataset, a model, or ``dataset/model``."""
     return "/".join(wildcards[key] for key in ("dataset", "model") if key in wildcards)
 
 
-def plan_of(name: str, results: Path) -> Path:
-    """Return the plan of the restoration that is the `subject` of a job."""
+def plan_path(name: str, results: Path) -> Path:
+    """Return the plan of the restoration that is the `job_subject` of a job."""
     return layout.plan(results, *name.split("/"))
 
 

@@ -19,31 +19,31 @@ from typing import Literal, get_args
 from tqdm import tqdm
 
 from emdiffuse.config import layout
-from emdiffuse.project.rules import PARTS, RULES
-from emdiffuse.project.running.folder import entered, is_running
-from emdiffuse.project.running.staleness import Staleness
-from emdiffuse.project.running.status.jobs import Job, JobRecord, is_newer, plan_of, with_dependents
-from emdiffuse.restoration.output.written import completion, describe_kept
+from emdiffuse.project.rules import PARENT_RULES, RULES
+from emdiffuse.project.running.folder import enter_run_folder, is_running
+from emdiffuse.project.running.staleness import StalenessChecker
+from emdiffuse.project.running.status.jobs import Job, JobRecord, is_newer, plan_path, with_dependents
+from emdiffuse.restoration.output.written import describe_kept, measure_progress
 from emdiffuse.restoration.planning.plan import WORK_PREFIX, Plan, read_plan
 from emdiffuse.runtime.errors import EmdiffuseError, StoreError
 from emdiffuse.runtime.files.additions import json_or_empty
 from emdiffuse.runtime.paths import files_below
-from emdiffuse.runtime.progress import duration
-from emdiffuse.runtime.slurm.jobs import Queued, queued_jobs
-from emdiffuse.runtime.status import TRAINING_STATUS, Status, status_file
-from emdiffuse.runtime.wording import first_few
+from emdiffuse.runtime.progress import format_duration
+from emdiffuse.runtime.slurm.jobs import QueuedJob, queued_jobs
+from emdiffuse.runtime.status import TRAINING_STATUS_FILE, Status, status_file
+from emdiffuse.runtime.wording import abbreviated_list
 from emdiffuse.stores.metadata import is_finished
 from emdiffuse.training.curve import latest_validation
 
-State = Literal["failed", "running", "queued", "stopped", "stale", "waiting", "deleted", "done"]
-STATES: tuple[State, ...] = get_args(State)
+StageState = Literal["failed", "running", "queued", "stopped", "stale", "waiting", "deleted", "done"]
+STATES: tuple[StageState, ...] = get_args(StageState)
 """A stage that several workers share has the first of their states."""
-WINDOW = 600.0
+ACTIVITY_WINDOW_SECONDS = 600.0
 """Work outside the workflow counts as running if it wrote a file within this time."""
 MAX_LINES = 30
 """With more datasets and models than this, those in the same state share a line."""
 ACQUIRING_RULES = ("acquire", "keep_every", "degrade")
-Key = tuple[str, str]
+StageKey = tuple[str, str]
 """What a stage works on, and its rule."""
 
 
@@ -53,7 +53,7 @@ class StageStatus:
 
     name: str
     stage: str
-    state: State
+    state: StageState
     percent: float | None = None
     seconds_left: float | None = None
     detail: str = ""
@@ -64,7 +64,7 @@ class StageStatus:
         if self.percent is not None:
             text += f", {self.percent:.0f} %"
         if self.seconds_left is not None:
-            text += f", {duration(self.seconds_left)} left"
+            text += f", {format_duration(self.seconds_left)} left"
         if self.state == "failed":
             return f"{text}: {self.detail} (see {self.log})" if self.log else f"{text}: {self.detail}"
         return f"{text} ({self.detail})" if self.detail else text
@@ -81,7 +81,7 @@ def run_folder(path: Path) -> tuple[Path, Path]:
     raise StoreError(f"{path}: there is no such folder; give the folder of a run, or its results folder")
 
 
-def stages_of(folder: Path, results: Path) -> list[StageStatus]:
+def read_stages(folder: Path, results: Path) -> list[StageStatus]:
     """Return the states of all stages of a run, sorted by name and then in the order of the pipeline."""
     # Start from the recorded jobs, and add what the results show.
     jobs = JobRecord(folder).read()
@@ -107,7 +107,7 @@ def stages_of(folder: Path, results: Path) -> list[StageStatus]:
             validation = latest_validation(layout.training_run(folder, stage.name))
             stages[key] = replace(stage, detail=validation or stage.detail)
         if stage.stage == "restore" and stage.state in ("running", "stopped", "done"):
-            details = (stage.detail, _describe_reuse(plan_of(stage.name, results)))
+            details = (stage.detail, _describe_reuse(plan_path(stage.name, results)))
             stages[key] = replace(stage, detail="; ".join(detail for detail in details if detail))
     rank = {rule: number for number, rule in enumerate(RULES)}
     return sorted(
@@ -136,12 +136,12 @@ def _add_results(stages: dict[tuple[str, str], StageStatus], folder: Path, resul
             stages[key] = replace(known, percent=stage.percent, seconds_left=stage.seconds_left)
 
 
-def _job_state(job: Job, queued: Queued | None, active: bool) -> StageStatus:
+def _job_state(job: Job, queued: QueuedJob | None, active: bool) -> StageStatus:
     """Return the state of a job; `active` says whether the run's main process lives."""
     stage = StageStatus(job.name, job.rule, "done", log=job.log)
     status = job.status()
     if job.state == "done":
-        is_kept = job.rule in PARTS or all(map(os.path.exists, job.outputs))  # parts leave no outputs
+        is_kept = job.rule in PARENT_RULES or all(map(os.path.exists, job.outputs))  # parts leave no outputs
         return stage if is_kept else replace(stage, state="deleted")
     if job.has_finished() and (job.rule, job.state) != ("report", "waiting"):  # else it is a partial report
         return stage
@@ -188,7 +188,7 @@ def _count_states(stages: Iterable[StageStatus]) -> str:
 
 def _stages_from_files(folder: Path, results: Path, skip: set[str]) -> Iterator[StageStatus]:
     """Yield the states that the results show by themselves, except for the restorations in `skip`."""
-    for rule, store in (("acquire", layout.acquired), ("register", layout.registered)):
+    for rule, store in (("acquire", layout.acquired_store), ("register", layout.registered_store)):
         for path in store(results, "*").parent.glob("*.ome.zarr*"):
             name = path.name.removeprefix(".").rpartition(".ome.zarr")[0]
             if is_finished(store(results, name)):
@@ -200,7 +200,7 @@ def _stages_from_files(folder: Path, results: Path, skip: set[str]) -> Iterator[
                 )
     for experiment in folder.glob("experiments/*"):
         rule = "train" if (experiment / "run").exists() else "import_weights"
-        file = experiment / "run" / TRAINING_STATUS
+        file = experiment / "run" / TRAINING_STATUS_FILE
         if file.exists():
             yield _with_progress(
                 StageStatus(experiment.name, rule, _state_from_file_times([file])), Status.read(file)
@@ -216,19 +216,23 @@ def _stages_from_files(folder: Path, results: Path, skip: set[str]) -> Iterator[
                 yield _restoration_stage(name, read_plan(plan))
 
 
-def _state_from_file_times(files: Iterable[Path]) -> State:
-    return "running" if any(is_newer(file, time.time() - WINDOW) for file in files) else "stopped"
+def _state_from_file_times(files: Iterable[Path]) -> StageState:
+    return (
+        "running"
+        if any(is_newer(file, time.time() - ACTIVITY_WINDOW_SECONDS) for file in files)
+        else "stopped"
+    )
 
 
 def _restoration_stage(name: str, plan: Plan) -> StageStatus:
     """Return the state of a restoration from its store."""
     if is_finished(plan.restored):
         return StageStatus(name, "restore", "done")
-    stage, fraction_done, seconds_left, is_active = completion(plan, WINDOW)
+    stage, fraction_done, seconds_left, is_active = measure_progress(plan, ACTIVITY_WINDOW_SECONDS)
     return StageStatus(name, stage, "running" if is_active else "stopped", 100 * fraction_done, seconds_left)
 
 
-def _find_in_queue(job: Job, queue: list[Queued], folder: Path) -> Queued | None:
+def _find_in_queue(job: Job, queue: list[QueuedJob], folder: Path) -> QueuedJob | None:
     """Return the SLURM job of one of ours: by its comment, or by the number of its training job."""
     number = ""
     if job.rule == "train":
@@ -240,7 +244,7 @@ def _find_in_queue(job: Job, queue: list[Queued], folder: Path) -> Queued | None
     return None
 
 
-def _queued_jobs_of_run(folder: Path) -> list[Queued]:
+def _queued_jobs_of_run(folder: Path) -> list[QueuedJob]:
     """Return the user's SLURM jobs that were submitted from a run's folder, or from one around it."""
     here = folder.resolve()
     return [queued for queued in queued_jobs() if here.is_relative_to(Path(queued.folder).resolve())]
@@ -267,7 +271,7 @@ def disk_use(folder: Path, results: Path) -> dict[str, int]:
     return sizes | {"free": shutil.disk_usage(results if results.exists() else folder).free}
 
 
-def as_text(stages: Sequence[StageStatus], disk: dict[str, int], active: bool) -> str:
+def format_progress(stages: Sequence[StageStatus], disk: dict[str, int], active: bool) -> str:
     """Return an overview: a line for each dataset, model and restoration, the totals, and the disk use."""
     by_name: dict[str, list[StageStatus]] = defaultdict(list)
     for stage in stages:
@@ -275,7 +279,7 @@ def as_text(stages: Sequence[StageStatus], disk: dict[str, int], active: bool) -
     names: dict[tuple[str, str], list[str]] = defaultdict(list)
     for name, its_stages in by_name.items():
         names[_describe(its_stages), name if len(by_name) <= MAX_LINES else ""].append(name)
-    lines = [f"{first_few(same, 1)}: {text}" for (text, _), same in names.items()]
+    lines = [f"{abbreviated_list(same, 1)}: {text}" for (text, _), same in names.items()]
     totals = _count_states(stages) or "none has begun"
     sizes = {name: tqdm.format_sizeof(size, "B") for name, size in disk.items()}
     free = sizes.pop("free")
@@ -292,14 +296,14 @@ def _describe(stages: list[StageStatus]) -> str:
     return "; ".join(f"{', '.join(names)} {state}" for state, names in listed.items())
 
 
-def outdated_jobs(folder: Path, jobs: Sequence[Job], done: Collection[Key]) -> dict[Key, str]:
+def outdated_jobs(folder: Path, jobs: Sequence[Job], done: Collection[StageKey]) -> dict[StageKey, str]:
     """Return why some of the stages that are `done` are out of date; `jobs` are those of the latest run."""
     recorded = {(job.name, job.rule): job for job in jobs}
     outputs = {key: [Path(file).absolute() for file in job.outputs] for key, job in recorded.items()}
     reasons = {}
     try:
-        with entered(folder) as (config, prefix):
-            staleness = Staleness(config, prefix, lambda message: None)
+        with enter_run_folder(folder) as (config, prefix):
+            staleness = StalenessChecker(config, prefix, lambda message: None)
             names = {*config.datasets, *config.models, "report"}
             names |= {f"{item.dataset}/{item.label}" for item in config.restorations}
             for key in (key for key in done if key[0] in names):
@@ -322,7 +326,7 @@ def _rule_and_wildcards(name: str, stage: str) -> tuple[str, dict[str, str]]:
     return stage, {"model" if stage in ("train", "import_weights") else "dataset": name}
 
 
-def _dependent_stages(stages: Collection[Key], jobs: Sequence[Job]) -> set[Key]:
+def _dependent_stages(stages: Collection[StageKey], jobs: Sequence[Job]) -> set[StageKey]:
     """Return the stages that need the results of some others, directly or not."""
     logs = {job.log for job in jobs if (job.name, job.rule) in stages}
     logs = with_dependents(logs, {job.log: job.needs for job in jobs})
