@@ -12,7 +12,7 @@ import json
 import logging
 import re
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from types import SimpleNamespace
@@ -72,7 +72,7 @@ class Trial:
         self.model.parent.mkdir()
         adapt(source, self.model, Enhancement(settings.pop("model", None), **settings), self.minutes)
 
-    def adapt_to_pairs(self, inputs: Sequence[Images], targets: Sequence[Images]) -> None:
+    def adapt_to_pairs(self, inputs: Iterable[Images], targets: Iterable[Images]) -> None:
         for number, (scan, clean) in enumerate(zip(inputs, targets, strict=True)):
             self.write(f"noisy/{number}", scan)
             self.write(f"clean/{number}", clean)
@@ -87,7 +87,7 @@ class Trial:
         return Restored.of(scan, **options)
 
     def gain(
-        self, scans: Sequence[Images], truths: Sequence[Images], fit: bool = False, **options: Any
+        self, scans: Iterable[Images], truths: Iterable[Images], fit: bool = False, **options: Any
     ) -> float:
         """Return the gain of the advice; with `fit`, brightness and contrast are fitted to the truth."""
         errors = np.zeros(2)
@@ -173,7 +173,7 @@ def noisy_alone(trial: Trial) -> Iterator[Row]:
     train(trial.folder / "patches.zarr", model, "denoise", trial.model.parent, "cpu")
     gain = trial.gain(noisy[:4], clean[:4], fit=True)
     name, steps, used, reason, *gains = trial.judged_row("noisy images alone", noisy[0], gain)
-    yield name, steps, used, f"{read_description(trial.model).deficit_warning}; {reason}", *gains
+    yield name, steps, used, f"{read_description(trial.model).underperformance_warning}; {reason}", *gains
 
 
 TRIALS: dict[str, Callable[[Trial], Iterator[Row]]] = {
@@ -184,7 +184,7 @@ TRIALS: dict[str, Callable[[Trial], Iterator[Row]]] = {
 def main(
     data: Path,
     *,
-    trials: Annotated[Sequence[str], "names from TRIALS"] = tuple(TRIALS),
+    trials: Annotated[Iterable[str], "names from TRIALS"] = tuple(TRIALS),
     seconds: float = 75,
 ) -> None:
     torch.set_num_threads(1)

@@ -23,9 +23,10 @@ from __future__ import annotations
 
 from dataclasses import replace
 from functools import partial
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import numpy as np
+from numpy.typing import NDArray
 
 from emdiffuse.config import Sampler
 from emdiffuse.config.shipped import ModelRef
@@ -86,7 +87,7 @@ class Comparison(NamedTuple):
         return f"{self.fault}; {numbers}" if self.fault else numbers
 
 
-def judge(volume: Volume, model: ModelRef, trained: Decision[Request], default: Decision[Request]) -> Verdict:
+def judge(volume: Volume, model: ModelRef, trained: Decision[Any], default: Decision[Any]) -> Verdict:
     """Return whether the steps with a `trained` model restore a volume better than the `default` ones."""
     trained_steps, default_steps = (relevant_steps(model, decision) for decision in (trained, default))
     if have_same_weights(model.folder, default_steps.model.folder, UNCERTAINTY_PREFIX):
@@ -202,7 +203,7 @@ def _compare_by_neighbours(
     if 2 * len(estimators) <= len(stacks):
         return None
 
-    def errors(model: RestorationModel, decision: EnhancementDecision) -> FloatArray:
+    def errors(model: RestorationModel, decision: EnhancementDecision) -> NDArray[np.float64]:
         method = partial(_denoise_stack, model, neighbours=decision.denoising.neighbours)
         return np.array([error(method) for error in estimators])
 

@@ -117,9 +117,7 @@ class Manifest:
         """Return a file that differs from what emdiffuse wrote, if there is any."""
         if self._checksum != NO_CHECKSUM:
             return None if _file_checksum(self.path, self._checksum) == self._checksum else self.path
-            files = {
-                self.path / name: checksum for name, checksum in self._file_checksums.items() if checksum
-            }
+        files = {self.path / name: checksum for name, checksum in self._file_checksums.items() if checksum}
         existing = (file for file in _with_progress(files, self.path) if file.exists())
         differing = (file for file in existing if _file_checksum(file) != files[file])
         return next((file for file in differing if not self._is_part_truncated(file)), None)

@@ -407,7 +407,7 @@ class CoarseScanSimulator(ScanSimulator):
         beam = self.random.uniform(1, 2.2) if interpolations else self.random.uniform(0, 0.8)
         coarse = block_means(gaussian_filter(clean, beam), 2)
         weakest = (0.2, 0.25, 0.34)[interpolations]  # interpolation removes much of the noise
-        noise = level * self.log_uniform(weakest, 0.5) * self.random.standard_normal(coarse.shape)
+        noise: Image = level * self.log_uniform(weakest, 0.5) * self.random.standard_normal(coarse.shape)
         for _ in range(interpolations):
             noise = self.warp_noise(noise)
         # Stain gives more backscattered electrons and thus more noise, whichever way the contrast is shown.
