@@ -49,7 +49,7 @@ from emdiffuse.models.description import read_description
 
 PREDECESSORS = {
     "emdiffuse-n": ("emdiffuse-n@8",),
-    "emdiffuse-r": ("emdiffuse-r@5", "emdiffuse-r@6"),
+    "emdiffuse-r": ("emdiffuse-r@6",),
     "vemdiffuse": ("vemdiffuse@4", "vemdiffuse@7"),
 }
 CLEAN: dict[str, tuple[str, Any]] = {
