@@ -269,7 +269,7 @@ class Blank(Source):
 def test_wrapper_inherits_every_attribute_of_its_source():
     source, wrapper = Blank(), Blank()
     names = ["placement", *(name for name in vars(source) if not name.startswith("_"))]
-    names.remove("recorded")  # it is part of the placement
+    names.remove("placement_record")  # it is part of the placement
     for name in set(names) - {"shape"}:
         setattr(source, name, object())
     wrapper.wrap(source)

@@ -75,7 +75,7 @@ def test_blank_and_ruined_slices_are_bridged():
 
 def test_weak_match_bridges_only_a_ruined_slice(monkeypatch):
     for module in (measuring, matcher):
-        monkeypatch.setattr(module, "SIGNIFICANCE", 7.5)  # so that a reproducible match counts as weak
+        monkeypatch.setattr(module, "MIN_SIGNIFICANCE", 7.5)  # so that a reproducible match counts as weak
     a, b, c = np.split(texture(384, 128), 3)
     noise = np.random.default_rng(1).standard_normal(a.shape, np.float32)
     assert links_of(a + b, noise, c + 0.8 * b)[2].earlier == 0

@@ -78,7 +78,10 @@ def digests(tmp_path_factory, specimen):
             restored_by=stage_provenance("restore", "a", {}, source, model or network),
             **fields("plan"),
         )
-        stand_ins = {"slice_digests": lambda _: per_slice("pixels", pixels), "this_build": lambda: build}
+        stand_ins = {
+            "slice_digests": lambda _: per_slice("pixels", pixels),
+            "current_build_digest": lambda: build,
+        }
         with mock.patch.multiple(dependencies, **stand_ins):
             return dependencies.slab_digests(
                 changed, replace(volume, facts=facts, **fields("volume")), 64

@@ -92,7 +92,7 @@ def test_sampling_works_without_64_bit_types(monkeypatch, sampler):
         return torch.float32
 
     for module in (samplers, schedules, published):
-        monkeypatch.setattr(module, "widest_float", narrow)
+        monkeypatch.setattr(module, "widest_float_dtype", narrow)
     levels = np.linspace(1e-3, 0.999, 4)
     with NoWideNumbers():
         white = torch.ones(1, 3, 4, 4)

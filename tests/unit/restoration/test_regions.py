@@ -48,7 +48,7 @@ def _small_shards():
         patch.setattr(array, "shard_shape", partial(array.shard_shape, shard=SHARD))
         patch.setattr(shards, "REGION_SHAPE", (2, 2, 2))
         for module in (planning, summaries):
-            patch.setattr(module, "SHARD", SHARD)
+            patch.setattr(module, "SHARD_SHAPE", SHARD)
         yield
 
 
