@@ -94,9 +94,9 @@ def restore(
     source : path, URL or array
         Any input of `open`, or its result.
     model : str or path
-        A shipped model ("emdiffuse-n" for noisy images, "emdiffuse-r" for coarse ones, "vemdiffuse" for the
-        gaps between the slices of a volume), or the folder of another one. By default, stacks are denoised
-        with their neighbouring slices. If you name a denoiser, pass `neighbours=True` for that.
+        A pretrained model ("emdiffuse-n" for noisy images, "emdiffuse-r" for coarse ones, "vemdiffuse" for
+        the gaps between the slices of a volume), or the folder of another one. By default, stacks are
+        denoised with their neighbouring slices. If you name a denoiser, pass `neighbours=True` for that.
     instrument : {"fib-sem", "sbf-sem", "serial-sections"}, optional
         How a volume was acquired. It is then corrected, aligned, denoised and filled, as far as it needs.
         `model`, `thickness` and `align` override this.

@@ -146,7 +146,7 @@ def _write_images(
     statistics = copy_into_array(
         array, read, (rows, columns), label, store.journal, default_thread_count(), block
     )
-    if store.journal.worker_slot:
+    if store.journal.share:
         return
 
     # Each binned pixel lies at the centre of the pixels that it averages.
@@ -197,7 +197,7 @@ def _write_pairs(
             }
 
     measurements = store.journal.map("pairs", write_and_measure, len(slices), f"degrade {name}", "slice")
-    if store.journal.worker_slot:
+    if store.journal.share:
         return
     statistics = {}
     for role in sizes:

@@ -62,13 +62,13 @@ class Journal:
     """Records the finished tasks of a job, so that several processes can divide and resume the work.
 
     * folder: an existing folder for the records. If None, nothing is recorded, and this process works alone.
-    * worker_slot: the slot of this worker, which decides at which task it begins; None in the process that
+    * share: the slot of this worker, which decides at which task it begins; None in the process that
       finishes the work.
     * memory: the cache of results that outlive the run, if any.
     """
 
     folder: Path | None = None
-    worker_slot: WorkerSlot | None = None
+    share: WorkerSlot | None = None
     memory: ResultCache | None = field(default=None, repr=False)
 
     def map(
@@ -96,9 +96,9 @@ class Journal:
         """
         size = size or max(-(-count // MAX_TASKS), 1)
         tasks = [range(start, min(start + size, count)) for start in range(0, count, size)]
-        records = _StepRecords(self, step, None if self.worker_slot else is_intact)
+        records = _StepRecords(self, step, None if self.share else is_intact)
         results = {task: records.read(task) for task in tasks}
-        worker, workers = self.worker_slot or (1, 1)
+        worker, workers = self.share or (1, 1)
         # Each worker begins at its own part of the tasks, and then helps with what the others have left.
         first = len(tasks) * (worker - 1) // workers
         pending = [task for task in tasks[first:] + tasks[:first] if results[task] is None]

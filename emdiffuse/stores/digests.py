@@ -96,7 +96,7 @@ def record_pixel_digests(array: Array, label: str, journal: Journal, threads: in
         return (checksum.hexdigest()[:DIGEST_LENGTH] for checksum in checksums)
 
     values = journal.map("digests", digest_slab, slices, label, "slice", size=array.chunk[0], threads=threads)
-    if journal.worker_slot is None:
+    if journal.share is None:
         write_digests(array.path, Digests(depth=1, values=tuple(values)), journal.require_current)
     return values
 
@@ -104,6 +104,6 @@ def record_pixel_digests(array: Array, label: str, journal: Journal, threads: in
 def record_copied_slices(array: Array, sources: Mapping[int, int], journal: Journal) -> None:
     """Update the digests of an array after slices were copied; `sources` maps each copy to its original."""
     digests = read_digests(array.path)
-    if digests is not None and sources and journal.worker_slot is None:
+    if digests is not None and sources and journal.share is None:
         values = tuple(digests.digest_at(sources.get(z, z)) for z in range(array.shape[0]))
         write_digests(array.path, Digests(depth=1, values=values), journal.require_current)

@@ -270,9 +270,10 @@ def test_init_holds_out_whole_fields_or_specimens(cells, names, specimen, tmp_pa
     assert datasets["data"].pairs.without == datasets["data_test"].pairs.only == names
 
 
-def test_init_names_data_that_the_model_cannot_use(raw, tmp_path, caplog):
-    written(tmp_path / "run", raw, "thick.tif", "noisy.tif", sizes=(THICK,))
-    assert "noisy.tif: left out" in caplog.text and "thick.tif: left out" not in caplog.text
+def test_init_also_restores_data_that_the_trained_model_cannot_use(raw, tmp_path, caplog):
+    config = written(tmp_path / "run", raw, "thick.tif", "noisy.tif", sizes=(THICK,))
+    assert {"thick", "noisy"} <= {restoration.dataset for restoration in config.restorations}
+    assert "left out" not in caplog.text
 
 
 def test_init_accepts_any_voxel_size_for_a_denoiser(raw, tmp_path):

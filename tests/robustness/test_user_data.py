@@ -260,7 +260,7 @@ def test_watch_skips_images_that_would_replace_a_foreign_file(workspace):
 def test_replacement_is_atomic(tmp_path, monkeypatch, exchange):
     """Also if the file system cannot exchange paths: the old one is restored if the new one fails."""
     if not exchange:
-        monkeypatch.setattr(atomic.system, "exchange", lambda *_: False)
+        monkeypatch.setattr(atomic.system, "exchange_paths", lambda *_: False)
     for number in "12":
         with atomic_folder(tmp_path / "a.zarr") as partial:
             (partial / "c").mkdir()
