@@ -19,7 +19,7 @@ from torch import Tensor
 from emdiffuse.core.batch import Batch
 from emdiffuse.core.flow import GAMMA_LAST, NativeProcess
 from emdiffuse.core.networks.native import NativeNetwork
-from emdiffuse.core.process import RandomDraws
+from emdiffuse.core.process import Draws
 from emdiffuse.core.samplers import unipc
 from emdiffuse.core.schedules import log_snr_levels
 from emdiffuse.core.slice_grid import SliceGrid
@@ -41,7 +41,7 @@ def train(volume: Tensor, steps: int) -> NativeNetwork:
         # four measured slices are the condition, and those between the middle two the target
         stacks = boxes[tuple(torch.randint(count, (BATCH,)) for count in boxes.shape[:3])]
         batch = Batch.of_gaps(stacks[:, ::FACTOR], torch.arange(1, FACTOR) / FACTOR, FACTOR)
-        arguments, flow = process.example(batch, stacks[:, FACTOR + 1 : 2 * FACTOR], RandomDraws(step, BATCH))
+        arguments, flow = process.example(batch, stacks[:, FACTOR + 1 : 2 * FACTOR], Draws(step, BATCH))
         optimizer.zero_grad()
         process.loss(network(*arguments), flow).backward()
         optimizer.step()

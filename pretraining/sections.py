@@ -33,7 +33,7 @@ from emdiffuse.config.shipped import model_folder
 from emdiffuse.core.batch import Batch
 from emdiffuse.core.flow import NativeProcess
 from emdiffuse.core.networks.native import NativeNetwork
-from emdiffuse.core.process import RandomDraws
+from emdiffuse.core.process import Draws
 from emdiffuse.models.filters import reproducible_gaussian
 from emdiffuse.models.microscope import disturb_gaps
 from emdiffuse.models.networks.build import load_network
@@ -148,7 +148,7 @@ class Examples:
     def _recorded(self, slices: Tensor, truth: Tensor, thickness: Tensor) -> tuple[Tensor, Tensor]:
         """Return slices (1, S, H, W) behind a microscope and the denoiser, and their truth."""
         random = self.random
-        draws = RandomDraws(int(random.integers(2**31)), 1)
+        draws = Draws(int(random.integers(2**31)), 1)
         if random.random() >= GRAINY:
             disturbed = disturb_gaps(slices, thickness, draws)
             return denoise_some_gaps(disturbed, slices, self.denoiser, draws), truth
@@ -178,7 +178,7 @@ def simulated_loss(network: nn.Module, process: NativeProcess, examples: list[Ex
     """Return the usual loss of some gaps with their truth."""
     batches, truths = zip(*examples, strict=True)
     batch = Batch(*map(torch.cat, zip(*batches, strict=True)))
-    arguments, flow = process.example(batch, torch.cat(truths), RandomDraws(seed, len(examples)))
+    arguments, flow = process.example(batch, torch.cat(truths), Draws(seed, len(examples)))
     return process.loss(network(*arguments), flow)
 
 

@@ -32,7 +32,7 @@ from emdiffuse.config.shipped import model_folder
 from emdiffuse.core.batch import Batch, cubic_interpolation
 from emdiffuse.core.flow import NativeProcess
 from emdiffuse.core.networks.native import NativeNetwork
-from emdiffuse.core.process import RandomDraws
+from emdiffuse.core.process import Draws
 from emdiffuse.models.networks.build import load_network
 from emdiffuse.patches.gaps import cut_gap
 from emdiffuse.patches.origins import Patch
@@ -189,7 +189,7 @@ class Learner:
     def _take_step(self, step: int) -> None:
         process = self.experiment.process
         training = self.experiment.model.training
-        arguments, flow = process.example(*self.experiment.examples(step), RandomDraws(step, BATCH))
+        arguments, flow = process.example(*self.experiment.examples(step), Draws(step, BATCH))
         self.optimizer.zero_grad()
         torch.autograd.backward(process.loss(self.network(*arguments), flow))
         warmed_up = min((step + 1) / WARMUP, 1)

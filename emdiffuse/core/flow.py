@@ -12,7 +12,7 @@ from emdiffuse.core.batch import Batch, BlindSpotRadii, plain_estimate
 from emdiffuse.core.devices import to_device
 from emdiffuse.core.networks.native import NativeNetwork
 from emdiffuse.core.objectives import Denoiser, as_denoiser, masked_mse, training_target
-from emdiffuse.core.process import NoiseSource, RandomDraws, SamplerSettings, run_sampler, step_count
+from emdiffuse.core.process import Draws, NoiseSource, SamplerSettings, run_sampler, step_count
 from emdiffuse.core.schedules import log_snr_levels, q_sample
 
 GAMMA_LAST = 0.998
@@ -72,7 +72,7 @@ class NativeProcess:
     blind_spot: BlindSpotRadii | None = None
     even: bool = False
 
-    def example(self, batch: Batch, target: Tensor, draws: RandomDraws) -> tuple[tuple[Tensor, ...], Tensor]:
+    def example(self, batch: Batch, target: Tensor, draws: Draws) -> tuple[tuple[Tensor, ...], Tensor]:
         """See `Process`; the target is the flow ``eps - x0``, at pure noise minus the posterior mean.
 
         Parameters

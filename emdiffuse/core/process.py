@@ -4,7 +4,7 @@ Conventions
 -----------
 * ``process.example(batch, target, draws)`` draws levels and noise, and returns the network's arguments and
   its target output, each with N first, so that a batch can be processed in parts.
-* Random numbers are drawn for a whole batch, of which each worker uses its rows (`RandomDraws`), so splitting
+* Random numbers are drawn for a whole batch, of which each worker uses its rows (`Draws`), so splitting
   a batch among workers changes nothing.
 * ``process.sample(network, batch, sampler, white)`` draws one image of each slice, (N, D, H, W) in [-1, 1];
   ``white(step)`` is standard normal noise of that shape.
@@ -49,7 +49,7 @@ class SamplerSettings(Protocol):
 class Process(Protocol):
     """Training and sampling of a network."""
 
-    def example(self, batch: Batch, target: Tensor, draws: RandomDraws) -> tuple[tuple[Tensor, ...], Tensor]:
+    def example(self, batch: Batch, target: Tensor, draws: Draws) -> tuple[tuple[Tensor, ...], Tensor]:
         """Draw the arguments of the network, and its target output."""
 
     def loss(self, output: Tensor, wanted: Tensor) -> Tensor:
@@ -82,7 +82,7 @@ def run_sampler(sampler: SamplerSettings, denoise: Denoiser, levels: Levels, noi
     return SAMPLERS[sampler.name](denoise_and_report, noise(0), levels)
 
 
-class RandomDraws:
+class Draws:
     """Random numbers for a whole batch, of which each worker takes its own rows.
 
     * count: the size of the whole batch.

@@ -11,7 +11,7 @@ from emdiffuse.core.batch import Batch
 from emdiffuse.core.devices import to_device, widest_float_dtype
 from emdiffuse.core.errors import DataError
 from emdiffuse.core.objectives import NetworkFunction, as_denoiser, difficulty_aware_loss, split_difficulty
-from emdiffuse.core.process import NoiseSource, RandomDraws, SamplerSettings, run_sampler, step_count
+from emdiffuse.core.process import Draws, NoiseSource, SamplerSettings, run_sampler, step_count
 from emdiffuse.core.schedules import (
     PUBLISHED_TRAINING_LEVELS,
     Levels,
@@ -41,7 +41,7 @@ class PublishedProcess:
 
     difficulty_map: bool = False
 
-    def example(self, batch: Batch, target: Tensor, draws: RandomDraws) -> tuple[tuple[Tensor, ...], Tensor]:
+    def example(self, batch: Batch, target: Tensor, draws: Draws) -> tuple[tuple[Tensor, ...], Tensor]:
         """See `Process`; one slice of each gap is drawn, and the target is the noise, (N, 1, H, W)."""
         # Choose one of the present slices of each gap.
         count = len(target)
@@ -144,7 +144,7 @@ class JointProcess(PublishedProcess):
     (N, 3, D, H, W), so that slices are consistent with their neighbours, not only with the real slices.
     """
 
-    def example(self, batch: Batch, target: Tensor, draws: RandomDraws) -> tuple[tuple[Tensor, ...], Tensor]:
+    def example(self, batch: Batch, target: Tensor, draws: Draws) -> tuple[tuple[Tensor, ...], Tensor]:
         """See `Process`; the target is the noise of every slice, (N, 1, D, H, W), NaN if absent."""
         gamma = _draw_training_levels(draws, target.device)
         eps = draws.normal(*target.shape[1:]).to(target.device)
@@ -173,7 +173,7 @@ def published_levels(sampler: SamplerSettings) -> Levels:
     return log_snr_levels(step_count(sampler), *PUBLISHED_GAMMA_RANGE)
 
 
-def _draw_training_levels(draws: RandomDraws, device: torch.device) -> Tensor:
+def _draw_training_levels(draws: Draws, device: torch.device) -> Tensor:
     """Draw levels (N,) between neighbouring ones of the published training schedule."""
     step = draws.integers(1, len(PUBLISHED_TRAINING_LEVELS))
     fraction = draws.uniform(dtype=torch.float64)

@@ -31,7 +31,7 @@ from emdiffuse.core.devices import to_device
 from emdiffuse.core.flow import NativeProcess
 from emdiffuse.core.networks.mean import EPSILON, binomial_filter
 from emdiffuse.core.networks.periodic import periodic_part
-from emdiffuse.core.process import NoiseSource, RandomDraws, SamplerSettings, report_evaluation, step_count
+from emdiffuse.core.process import Draws, NoiseSource, SamplerSettings, report_evaluation, step_count
 
 FIRST_TIME = 1 / 2
 """Time of the state after the first step."""
@@ -56,7 +56,7 @@ level."""
 class ReverseProcess(NativeProcess):
     """The process of a `ReverseNetwork`; the fraction `mean_share` of a batch trains its first step."""
 
-    def example(self, batch: Batch, target: Tensor, draws: RandomDraws) -> tuple[tuple[Tensor, ...], Tensor]:
+    def example(self, batch: Batch, target: Tensor, draws: Draws) -> tuple[tuple[Tensor, ...], Tensor]:
         """See `Process`; the target is the difference of a state from the clean image."""
         scan = batch.condition
         device = scan.device

@@ -20,7 +20,7 @@ from emdiffuse.core.batch import Batch
 from emdiffuse.core.flow import GAMMA_LAST, starting_level
 from emdiffuse.core.networks.uncertainty import UncertaintyNetwork
 from emdiffuse.core.objectives import as_denoiser, masked_mse, training_target
-from emdiffuse.core.process import NoiseSource, RandomDraws, SamplerSettings, run_sampler, step_count
+from emdiffuse.core.process import Draws, NoiseSource, SamplerSettings, run_sampler, step_count
 from emdiffuse.core.schedules import log_snr_levels, q_sample
 
 MAX_RESIDUAL = 6.0
@@ -35,7 +35,7 @@ class UncertaintyProcess:
     network: UncertaintyNetwork
 
     @torch.no_grad()
-    def example(self, batch: Batch, target: Tensor, draws: RandomDraws) -> tuple[tuple[Tensor, ...], Tensor]:
+    def example(self, batch: Batch, target: Tensor, draws: Draws) -> tuple[tuple[Tensor, ...], Tensor]:
         """Return the arguments of the network, and the error and the velocity (N, 2, D, H, W)."""
         mean = self.mean(batch)
         error = target - mean

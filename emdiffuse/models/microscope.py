@@ -24,7 +24,7 @@ from numpy.typing import NDArray
 from torch import Tensor
 
 from emdiffuse.config.datasets import Disturbances
-from emdiffuse.core.process import RandomDraws
+from emdiffuse.core.process import Draws
 
 NODE_SPACING = 8
 """Spacing of the grid of Gaussians whose sum is a smooth field, in pixels."""
@@ -80,11 +80,11 @@ def disturb_slice(
     )
     seed = int(np.random.SeedSequence([settings.seed, number]).generate_state(1)[0])
     slices = torch.from_numpy(image.astype(np.float32))[None, None]
-    return _disturb(slices, strengths, RandomDraws(seed, count=1))[0, 0].numpy()
+    return _disturb(slices, strengths, Draws(seed, count=1))[0, 0].numpy()
 
 
 def disturb_gaps(
-    condition: Tensor, thickness: Tensor, draws: RandomDraws, stated: Disturbances | None = None
+    condition: Tensor, thickness: Tensor, draws: Draws, stated: Disturbances | None = None
 ) -> Tensor:
     """Return the slices (N, 4, H, W) around gaps, in network units, with random disturbances.
 
@@ -103,7 +103,7 @@ def _repeat_end_slices(slices: Tensor, condition: Tensor) -> Tensor:
     return slices
 
 
-def _similar_strengths(stated: Disturbances, draws: RandomDraws) -> DisturbanceStrengths:
+def _similar_strengths(stated: Disturbances, draws: Draws) -> DisturbanceStrengths:
     """Draw disturbances in network units, from 0.7 to 1.3 times as strong as those of a stack."""
 
     def vary(strength: float) -> Tensor:
@@ -122,7 +122,7 @@ def _similar_strengths(stated: Disturbances, draws: RandomDraws) -> DisturbanceS
     )
 
 
-def _random_strengths(draws: RandomDraws, thick: Tensor) -> DisturbanceStrengths:
+def _random_strengths(draws: Draws, thick: Tensor) -> DisturbanceStrengths:
     """Draw the disturbances of training examples in network units; `thick` (N,) says which have thick slices.
 
     Many examples stay undisturbed, or get noise alone: a network that always expects flicker and warps takes
@@ -153,7 +153,7 @@ def _random_strengths(draws: RandomDraws, thick: Tensor) -> DisturbanceStrengths
     )
 
 
-def _disturb(slices: Tensor, strengths: DisturbanceStrengths, draws: RandomDraws) -> Tensor:
+def _disturb(slices: Tensor, strengths: DisturbanceStrengths, draws: Draws) -> Tensor:
     """Return slices (N, S, H, W) as a microscope would record them."""
     count, height, width = slices.shape[1:]
     noise, along_y, along_x, jump, flicker, flicker_width, contrast, warp, warp_width = (
@@ -175,7 +175,7 @@ def _disturb(slices: Tensor, strengths: DisturbanceStrengths, draws: RandomDraws
     return slices + noise * _correlate_noise(_correlate_noise(white, along_x).mT, along_y).mT
 
 
-def _smooth_field(like: Tensor, sigma: Tensor, draws: RandomDraws) -> Tensor:
+def _smooth_field(like: Tensor, sigma: Tensor, draws: Draws) -> Tensor:
     """Return a smooth random field of unit variance for each slice; `sigma` (N, 1, 1, 1) is in pixels."""
 
     def gaussians(side: int) -> Tensor:

@@ -15,7 +15,7 @@ from emdiffuse.core.networks.native import NativeNetwork
 from emdiffuse.core.networks.reverse import ReverseNetwork
 from emdiffuse.core.networks.unet import UNet
 from emdiffuse.core.objectives import masked_mse
-from emdiffuse.core.process import NoiseSource, Process, RandomDraws, SamplerSettings
+from emdiffuse.core.process import Draws, NoiseSource, Process, SamplerSettings
 from emdiffuse.core.published import JointProcess, PublishedProcess, published_levels
 from emdiffuse.core.reverse import ReverseProcess
 from emdiffuse.models.description import ModelDescription
@@ -72,7 +72,7 @@ def new_process(network: nn.Module, training: Training, noisy: bool = False) -> 
 class DirectProcess:
     """The process of plug-in networks: regression from the condition to the target, without noise."""
 
-    def example(self, batch: Batch, target: Tensor, draws: RandomDraws) -> tuple[tuple[Tensor, ...], Tensor]:
+    def example(self, batch: Batch, target: Tensor, draws: Draws) -> tuple[tuple[Tensor, ...], Tensor]:
         """See `Process`."""
         return tuple(batch), target
 

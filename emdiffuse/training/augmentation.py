@@ -27,7 +27,7 @@ from emdiffuse.config import Augmentation
 from emdiffuse.config.augmentation import ScanNoise
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.core.devices import to_device
-from emdiffuse.core.process import RandomDraws
+from emdiffuse.core.process import Draws
 from emdiffuse.core.slice_grid import CONDITION_OFFSETS
 from emdiffuse.models.filters import reproducible_gaussian
 from emdiffuse.models.inference import load_cached_model
@@ -173,7 +173,7 @@ def _adjust_tone(
     return slope * condition + offset, slope * target + offset
 
 
-def add_scan_noise(condition: Tensor, settings: ScanNoise, draws: RandomDraws) -> Tensor:
+def add_scan_noise(condition: Tensor, settings: ScanNoise, draws: Draws) -> Tensor:
     """Add noise to images (N, C, H, W)."""
     _, channels, height, width = condition.shape
     level, correlation_draw, weight_x, weight_y, dependence_draw, slope_draw, streak_draw, streak_strength = (
@@ -201,7 +201,7 @@ def add_scan_noise(condition: Tensor, settings: ScanNoise, draws: RandomDraws) -
     return condition + 2 * low * (high / low) ** level * noise
 
 
-def denoise_some_gaps(slices: Tensor, clean: Tensor, denoiser: str, draws: RandomDraws) -> Tensor:
+def denoise_some_gaps(slices: Tensor, clean: Tensor, denoiser: str, draws: Draws) -> Tensor:
     """Denoise a random subset of gaps, and return the condition (N, 8, H, W): slices, then what was removed.
 
     This imitates the denoising step of a restoration. That step mistakes some fine tissue for noise and

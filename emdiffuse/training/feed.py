@@ -22,7 +22,7 @@ from torch import Tensor
 
 from emdiffuse.config import Augmentation, Model
 from emdiffuse.core.batch import Batch
-from emdiffuse.core.process import RandomDraws
+from emdiffuse.core.process import Draws
 from emdiffuse.models.devices import upload
 from emdiffuse.models.microscope import disturb_gaps
 from emdiffuse.patches.cut import PatchStore
@@ -103,8 +103,8 @@ def _augment_batch(
     shape = batch.condition.shape[1:]
     settings = model.augmentation
 
-    def draws(stream: int, device: torch.device | str = condition.device) -> RandomDraws:
-        return RandomDraws(
+    def draws(stream: int, device: torch.device | str = condition.device) -> Draws:
+        return Draws(
             stream_seed(training.seed, step, stream), training.batch, torch.from_numpy(slots), device
         )
 
@@ -136,7 +136,7 @@ def _augment_batch(
     return _simulate_microscope(batch, is_clean, settings, draws(MICROSCOPE_STREAM)), target
 
 
-def _simulate_microscope(batch: Batch, is_clean: Tensor, settings: Augmentation, draws: RandomDraws) -> Batch:
+def _simulate_microscope(batch: Batch, is_clean: Tensor, settings: Augmentation, draws: Draws) -> Batch:
     """Return a batch with the disturbances of gaps, or with scan noise in the images marked by `is_clean`."""
     condition = batch.condition
     if settings.disturbances:
@@ -165,6 +165,6 @@ def read_batch(patches: PatchStore, row: int, settings: Augmentation | None = No
     columns = (patches.positions, patches.factor, patches.thickness)
     batch = Batch(condition, *(torch.from_numpy(values[rows]) for values in columns))
     if settings is not None:
-        draws = RandomDraws(stream_seed(row, 0, MICROSCOPE_STREAM), 1)
+        draws = Draws(stream_seed(row, 0, MICROSCOPE_STREAM), 1)
         batch = _simulate_microscope(batch, _is_target(condition, target), settings, draws)
     return batch, target

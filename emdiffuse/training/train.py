@@ -24,7 +24,7 @@ from torch import Tensor
 from emdiffuse.config import Model
 from emdiffuse.core.batch import Batch
 from emdiffuse.core.devices import to_device
-from emdiffuse.core.process import RandomDraws
+from emdiffuse.core.process import Draws
 from emdiffuse.models.devices import may_be_out_of_memory
 from emdiffuse.models.networks.precision import arithmetic_settings
 from emdiffuse.runtime.interruption import StopRequest
@@ -135,9 +135,7 @@ def _backward(run: TrainingRun, examples: tuple[Batch, Tensor], micro_batch_size
     target = to_device(examples[1], ranks.device)
     device = ranks.device if ranks.device.type == "cuda" else "cpu"
     rows = torch.from_numpy(ranks.part(training.batch))
-    draws = RandomDraws(
-        stream_seed(training.seed, state.step, DIFFUSION_STREAM), training.batch, rows, device
-    )
+    draws = Draws(stream_seed(training.seed, state.step, DIFFUSION_STREAM), training.batch, rows, device)
     arguments, objective = state.process.example(inputs, target, draws)
     state.optimizer.zero_grad(set_to_none=True)
     torch.manual_seed(stream_seed(training.seed, state.step, DROPOUT_STREAM))

@@ -30,7 +30,7 @@ from emdiffuse.acquisition.intensities.statistics import HIGH_PERCENTILE, LOW_PE
 from emdiffuse.config import Augmentation, Sampler
 from emdiffuse.core.batch import Batch, plain_estimate
 from emdiffuse.core.flow import NativeProcess
-from emdiffuse.core.process import Process, RandomDraws
+from emdiffuse.core.process import Draws, Process
 from emdiffuse.core.published import PublishedProcess
 from emdiffuse.evaluation.metrics import psnr, ssim
 from emdiffuse.models.description import PUBLISHED_SAMPLER
@@ -154,7 +154,7 @@ def restored_patches(
         batch, target = read_batch(patches, row, augmentation if patches.facts.measured else None)
         if spot is not None and not patches.facts.measured:
             condition, target = hide_pixels(
-                batch.condition, target, spot, RandomDraws(stream_seed(row, 0, MASKING_STREAM), 1).uniform
+                batch.condition, target, spot, Draws(stream_seed(row, 0, MASKING_STREAM), 1).uniform
             )
             batch = batch._replace(condition=condition)
         centre, half_range = _measured_range(batch.condition) if stretch else (0.0, 1.0)

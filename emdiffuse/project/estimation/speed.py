@@ -23,7 +23,7 @@ from emdiffuse.config import Model, Sampler
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.core.batch import Batch
 from emdiffuse.core.boxes import central_slice
-from emdiffuse.core.process import RandomDraws
+from emdiffuse.core.process import Draws
 from emdiffuse.core.slice_grid import CONDITION_OFFSETS
 from emdiffuse.models.description import ModelDescription, read_description
 from emdiffuse.models.devices import resolve_device
@@ -112,7 +112,7 @@ class SpeedTrials:
         count = training.batch if self.gpu_cores else min(training.batch, CPU_TRIAL_PIXELS // side**2 + 1)
         batch = _random_batch(description, count, (side, side), max(model.factors) - 1).to(self._device)
         clean = torch.randn(batch.shape).to(self._device)
-        draws = RandomDraws(0, count, device=self._device if self._device.type == "cuda" else "cpu")
+        draws = Draws(0, count, device=self._device if self._device.type == "cuda" else "cpu")
         network = build_network(description.network, model.network.checkpointing).to(self._device)
         process = new_process(network, training)
         optimizer = torch.optim.AdamW(network.parameters(), lr=0)

@@ -9,7 +9,7 @@ from emdiffuse.config.shipped import model_folder
 from emdiffuse.core.batch import Batch
 from emdiffuse.core.flow import starting_level
 from emdiffuse.core.networks.uncertainty import UncertaintyNetwork
-from emdiffuse.core.process import RandomDraws
+from emdiffuse.core.process import Draws
 from emdiffuse.core.uncertainty import UncertaintyProcess, gaussian_nll_loss, sample_around_mean
 from emdiffuse.models.networks.build import load_network
 
@@ -56,7 +56,7 @@ def test_training_learns_the_size_and_the_grain_of_the_errors(network):
     process = UncertaintyProcess(lambda batch: 0 * batch.condition, network)
     optimizer = torch.optim.Adam(network.parameters(), 3e-3)
     for step in range(70):
-        arguments, wanted = process.example(*scans(), RandomDraws(step, 4))
+        arguments, wanted = process.example(*scans(), Draws(step, 4))
         optimizer.zero_grad()
         process.loss(network(*arguments), wanted).backward()
         optimizer.step()

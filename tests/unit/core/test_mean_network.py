@@ -13,7 +13,7 @@ from emdiffuse.config import Augmentation, Model, Sampler, Training
 from emdiffuse.config.augmentation import ScanNoise
 from emdiffuse.config.shipped import SHIPPED_TASKS
 from emdiffuse.core.networks.mean import MeanNetwork
-from emdiffuse.core.process import RandomDraws
+from emdiffuse.core.process import Draws
 from emdiffuse.models.description import ModelDescription
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.networks.build import build_network
@@ -125,7 +125,7 @@ def test_muon_orthogonalises_convolution_updates_and_resumes():
 
 def test_scan_noise_levels_are_log_uniform():
     settings, flat = ScanNoise(level=(0.01, 0.4), correlated=0.5), torch.zeros((400, 1, 32, 32))
-    noise = add_scan_noise(flat, settings, RandomDraws(1, 400)).numpy()[:, 0] / 2
+    noise = add_scan_noise(flat, settings, Draws(1, 400)).numpy()[:, 0] / 2
     levels = np.sort(noise.std((1, 2)))
     expected = 0.01 * 40 ** np.linspace(0, 1, 400)
     assert np.abs(np.log(levels / expected)).max() < 0.35

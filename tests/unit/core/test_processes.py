@@ -7,7 +7,7 @@ import torch
 
 from emdiffuse.config import Sampler
 from emdiffuse.core.networks.native import NativeNetwork
-from emdiffuse.core.process import RandomDraws
+from emdiffuse.core.process import Draws
 from emdiffuse.core.schedules import PUBLISHED_TRAINING_LEVELS, linear_gammas
 from emdiffuse.models.processes import Batch, NativeProcess, PublishedProcess, published_levels
 from emdiffuse.runtime.errors import DataError
@@ -23,7 +23,7 @@ def gaps(count=3, size=8, positions=(1 / 3, 2 / 3), factor=3.0):
 
 
 def draws(batch):
-    return RandomDraws(0, len(batch.condition))
+    return Draws(0, len(batch.condition))
 
 
 def seeded(seed=0):

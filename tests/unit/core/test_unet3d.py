@@ -11,7 +11,7 @@ from restoring import content, run
 import emdiffuse
 from emdiffuse.config import Model, Sampler
 from emdiffuse.config.settings import parse
-from emdiffuse.core.process import RandomDraws
+from emdiffuse.core.process import Draws
 from emdiffuse.evaluation.evaluate import evaluate
 from emdiffuse.models.description import read_description
 from emdiffuse.models.inference import RestorationModel
@@ -150,7 +150,7 @@ def test_network_without_a_residual_is_continued_fine_tuned_and_run(trained, spe
 def test_absent_slice_adds_nothing_to_the_loss(difficult):
     batch, target = gaps()
     process = JointProcess(difficult)
-    (x, gamma), wanted = process.example(batch, target, RandomDraws(0, 2))
+    (x, gamma), wanted = process.example(batch, target, Draws(0, 2))
     assert x.shape == (2, 4, 2, 16, 16) and gamma.shape == (2,) and wanted.shape == (2, 1, 2, 16, 16)
     output = torch.rand(2, 2 if difficult else 1, 2, 16, 16)
     absent = wanted.clone()
@@ -161,7 +161,7 @@ def test_absent_slice_adds_nothing_to_the_loss(difficult):
 
 def test_input_channels_are_the_adjacent_slices_and_positions():
     batch, target = gaps()
-    (x, _), _ = JointProcess().example(batch, target, RandomDraws(0, 2))
+    (x, _), _ = JointProcess().example(batch, target, Draws(0, 2))
     for depth in range(2):
         assert torch.equal(x[:, 0, depth], batch.condition[:, 2])
         assert torch.equal(x[:, 1, depth], batch.condition[:, 1])

@@ -9,7 +9,7 @@ from learning import model_settings
 from emdiffuse.acquisition.acquire import keep_every
 from emdiffuse.config import Augmentation
 from emdiffuse.config.datasets import Disturbances
-from emdiffuse.core.process import RandomDraws
+from emdiffuse.core.process import Draws
 from emdiffuse.models.microscope import disturb_gaps, disturb_slice
 from emdiffuse.patches.cut import PatchStore
 from emdiffuse.stores.volume import open_volume
@@ -66,7 +66,7 @@ def test_thick_slices_are_disturbed_after_averaging(tmp_path):
 def test_some_gaps_stay_clean_and_repeated_slices_stay_repeated():
     condition = torch.rand((200, 4, 16, 16), generator=torch.Generator().manual_seed(0))
     condition[:100, 0] = condition[:100, 1]
-    disturbed = disturb_gaps(condition, torch.ones(200), RandomDraws(0, 200))
+    disturbed = disturb_gaps(condition, torch.ones(200), Draws(0, 200))
     assert 30 < (disturbed == condition).all((1, 2, 3)).sum() < 70
     assert (disturbed[:, 0] == disturbed[:, 1]).all((1, 2)).tolist() == [True] * 100 + [False] * 100
 

@@ -15,7 +15,7 @@ from emdiffuse.config.shipped import model_folder
 from emdiffuse.core.batch import Batch
 from emdiffuse.core.flow import NativeProcess
 from emdiffuse.core.networks.native import NativeNetwork
-from emdiffuse.core.process import RandomDraws
+from emdiffuse.core.process import Draws
 from emdiffuse.models.description import read_description
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.networks.build import build_network
@@ -63,9 +63,9 @@ def shown(monkeypatch, slices, model, **options):
 
 def test_some_gaps_are_denoised_and_the_condition_adds_up_to_the_slices(specimen):
     clean = torch.from_numpy(specimen[:48, :32, :32].astype(np.float32) / 128 - 1).view(12, 4, 32, 32)
-    noisy = clean + 0.3 * RandomDraws(0, 12).normal(4, 32, 32)
+    noisy = clean + 0.3 * Draws(0, 12).normal(4, 32, 32)
     noisy[:, 0] = noisy[:, 1]  # as at the end of a volume
-    denoised, removed = denoise_some_gaps(noisy, clean, DENOISER, RandomDraws(1, 12)).split(4, 1)
+    denoised, removed = denoise_some_gaps(noisy, clean, DENOISER, Draws(1, 12)).split(4, 1)
     torch.testing.assert_close(denoised + removed, noisy)
     assert torch.equal(denoised[:, 0], denoised[:, 1])
     changed = removed.flatten(2).any(2)[:, 1:]
@@ -101,7 +101,7 @@ def test_new_inputs_at_first_change_nothing_and_then_learn():
     start = RestorationModel.load(model_folder("vemdiffuse@4"))
     network = build_network(start.description.network.but(sees_removed=True))
     network.load_state_dict(start.network.state_dict(), strict=False)
-    batch = Batch.of_gaps(0.1 * RandomDraws(0, 1).normal(8, 16, 16), torch.tensor([0.25, 0.5]), 4)
+    batch = Batch.of_gaps(0.1 * Draws(0, 1).normal(8, 16, 16), torch.tensor([0.25, 0.5]), 4)
     mean = NativeProcess(0.2).mean
     restored = mean(network, batch)
     assert torch.equal(restored, mean(start.network, batch._replace(condition=batch.condition[:, :4])))

@@ -13,7 +13,7 @@ from emdiffuse.config import Model
 from emdiffuse.core.batch import Batch
 from emdiffuse.core.flow import NativeProcess
 from emdiffuse.core.networks.native import NativeNetwork
-from emdiffuse.core.process import RandomDraws
+from emdiffuse.core.process import Draws
 from emdiffuse.patches.cut import cut_patches
 from emdiffuse.runtime.interruption import Interrupted
 from emdiffuse.training.train import train
@@ -102,7 +102,7 @@ def test_absent_slices_change_no_gradient_on_a_gpu():
 
     def gradient(device):
         network.to(device).zero_grad()
-        arguments, wanted = process.example(batch.to(device), target.to(device), RandomDraws(0, 2))
+        arguments, wanted = process.example(batch.to(device), target.to(device), Draws(0, 2))
         process.loss(network(*arguments), wanted).backward()
         return torch.cat([weight.grad.cpu().flatten() for weight in network.parameters()])
 

@@ -12,7 +12,7 @@ from scipy.signal import lfilter
 from emdiffuse.acquisition.pairs.layouts import find_pairs
 from emdiffuse.config import Model, Sampler
 from emdiffuse.core.batch import blind_spot_mask, mean_of_surroundings
-from emdiffuse.core.process import RandomDraws
+from emdiffuse.core.process import Draws
 from emdiffuse.models.description import ModelDescription, read_description
 from emdiffuse.models.specs import NativeSpec
 from emdiffuse.patches.correlation import correlation_length, noise_correlation, noise_like
@@ -67,7 +67,7 @@ def test_hidden_pixel_and_blind_spot_do_not_reach_the_input(spot):
     image = torch.arange(64.0 * 64).view(1, 1, 64, 64)
 
     def hidden(values):
-        return hide_pixels(values, values, spot, RandomDraws(3, 1).uniform)
+        return hide_pixels(values, values, spot, Draws(3, 1).uniform)
 
     shown, target = hidden(image)
     centres = (~target[0, 0].isnan()).nonzero()

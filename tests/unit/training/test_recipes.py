@@ -14,7 +14,7 @@ from emdiffuse.config.settings import parse
 from emdiffuse.config.shipped import model_folder
 from emdiffuse.config.tasks import TASKS
 from emdiffuse.core.batch import Batch
-from emdiffuse.core.process import RandomDraws
+from emdiffuse.core.process import Draws
 from emdiffuse.models.description import read_description
 from emdiffuse.models.networks.build import build_network
 from emdiffuse.models.processes import new_process
@@ -35,7 +35,7 @@ def step_flops(model):
     ones = torch.ones(2)
     batch = Batch(torch.zeros(2, slices, side, side), torch.full((2, depth), 0.5), 6 * ones, 0 * ones)
     process = new_process(network, model.training)
-    arguments, _ = process.example(batch, torch.zeros(2, depth, side, side), RandomDraws(0, 2))
+    arguments, _ = process.example(batch, torch.zeros(2, depth, side, side), Draws(0, 2))
     with FlopCounterMode(display=False) as counter:
         network(*arguments).sum().backward()
     return counter.get_total_flops() * model.training.batch / 2

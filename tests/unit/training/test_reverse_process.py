@@ -14,7 +14,7 @@ from emdiffuse.config.settings import parse
 from emdiffuse.config.shipped import model_folder, newest_version
 from emdiffuse.core.batch import Batch
 from emdiffuse.core.networks.reverse import ReverseNetwork
-from emdiffuse.core.process import RandomDraws, after_each_evaluation
+from emdiffuse.core.process import Draws, after_each_evaluation
 from emdiffuse.core.reverse import ReverseProcess
 from emdiffuse.models.description import read_description
 from emdiffuse.models.inference import RestorationModel
@@ -70,7 +70,7 @@ def test_states_have_the_noise_that_the_network_is_told():
     clean = noise(64, 1, 32, 32)
     scan = clean + 0.5 * noise(64, 1, 32, 32, seed=1)
     process = ReverseProcess(0.2, mean_share=0.25)
-    (state, _, told, is_scan), wanted = process.example(Batch.of_images(scan), clean, RandomDraws(0, 64))
+    (state, _, told, is_scan), wanted = process.example(Batch.of_images(scan), clean, Draws(0, 64))
     assert torch.equal(state[:16], scan[:16]) and is_scan.sum() == 16
     torch.testing.assert_close(state - 0.2 * wanted, clean)
     ratios = (state - clean).std((1, 2, 3)) / told[:, 0, 0, 0]
@@ -212,7 +212,7 @@ def test_teacher_of_a_stage_changes_only_targets_of_the_first_step(name, scale, 
     _, taught = draw_examples(patches, model, 0, slots)
     _, true = draw_examples(patches, model.but(examples=model.examples.but(teacher=None)), 0, slots)
     changed = (taught != true).flatten(1).any(1)
-    first = RandomDraws(0, len(slots)).first(model.training.mean_share)
+    first = Draws(0, len(slots)).first(model.training.mean_share)
     assert 0 < changed[first].sum() < first.sum() and not changed[~first].any()
     torch.testing.assert_close(draw_examples(patches, model, 0, slots[1::2])[1], taught[1::2])
 

@@ -13,7 +13,7 @@ from tensorboard.backend.event_processing.event_accumulator import EventAccumula
 from emdiffuse.config import Augmentation, Model, Network, Sampler
 from emdiffuse.config.augmentation import ScanNoise
 from emdiffuse.config.models import MeanNetwork
-from emdiffuse.core.process import RandomDraws
+from emdiffuse.core.process import Draws
 from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.processes import Batch, NativeProcess
 from emdiffuse.patches.cut import PatchStore, cut_patches
@@ -136,7 +136,7 @@ def test_best_weights_are_kept(store, tmp_path):
 def test_pure_noise_example_targets_the_mean():
     condition, target = torch.rand(4, 4, 8, 8), torch.rand(4, 2, 8, 8)
     batch = Batch.of_gaps(condition, torch.tensor([1 / 3, 2 / 3]), 3.0)
-    (x, gamma, *_), wanted = NativeProcess(0.5).example(batch, target, RandomDraws(0, 4))
+    (x, gamma, *_), wanted = NativeProcess(0.5).example(batch, target, Draws(0, 4))
     assert (gamma[:2] == 0).all() and ((gamma[2:] > 0) & (gamma[2:] < 1)).all()
     assert (x[:2] == 0).all() and (x[2:] != 0).any()
     t = batch.positions[0][:, None, None]
