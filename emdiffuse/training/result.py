@@ -49,7 +49,7 @@ from emdiffuse.models.specs import PluginSpec
 from emdiffuse.patches.cut import PatchStore
 from emdiffuse.patches.held_out import read_regions
 from emdiffuse.patches.lateral import DEFAULT_RESTORER
-from emdiffuse.runtime.errors import DataError
+from emdiffuse.runtime.errors import DataError, ModelError
 from emdiffuse.runtime.files.atomic import atomic_file, write_json
 from emdiffuse.runtime.files.moving import remove
 from emdiffuse.runtime.mentions import filter_messages
@@ -188,6 +188,17 @@ class _ModelComparison:
         self, network: nn.Module, description: ModelDescription
     ) -> tuple[ModelDescription, WeightsChoice]:
         """Return the better description of a network, with or without its filter, and whether to keep it."""
+        try:
+            return self._compare(network, description)
+        except ModelError:  # finite weights can still overflow
+            if description.scale != self.start.description.scale:
+                raise
+            reason = "the training diverged, so lower `training.learning_rate`"
+            return description, WeightsChoice.unmeasured(reason)
+
+    def _compare(
+        self, network: nn.Module, description: ModelDescription
+    ) -> tuple[ModelDescription, WeightsChoice]:
         trained = self._save_and_load(network, description, "trained")
         scores = self._scores(trained)
         if with_filter := _with_periodic_filter(description, self.start.description):

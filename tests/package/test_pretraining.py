@@ -106,7 +106,7 @@ def test_prepared_data_serve_the_recipes(real_data, load, monkeypatch):
 @pytest.mark.parametrize("name", ["noise", "refiner", "student_noise", "student.tuning"])
 def test_networks_for_stacks_are_trained(name, real_data, load, tmp_path, monkeypatch):
     neighbours = load("neighbours")
-    shipped = neighbours.FOLDER
+    shipped = neighbours.WEIGHTS_FOLDER
     monkeypatch.setattr(neighbours, "WEIGHTS_FOLDER", shutil.copytree(shipped, tmp_path / "weights"))
     monkeypatch.setattr(neighbours, "keep_freed_memory", lambda: None)  # it would affect later tests
     monkeypatch.setattr(neighbours, "SHARD", 1)

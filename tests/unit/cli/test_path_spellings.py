@@ -356,7 +356,8 @@ def run(specimen, small_model, image_models, tmp_path_factory):
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr("emdiffuse.viewing.browser.wait", lambda: None)
             patch.setattr("emdiffuse.training.raft_training.VALIDATION_SAMPLES", 1)
-            for kind in ("_images", "_volumes"):  # simulating these takes seconds; the islet remains
+            # Simulating these takes seconds; the islet remains.
+            for kind in ("_image_samples", "_volume_samples"):
                 patch.setattr(f"emdiffuse.acquisition.samples.{kind}", tuple)
             without_bm3d(patch)
             return run_everything(

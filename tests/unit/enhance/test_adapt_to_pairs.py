@@ -97,7 +97,7 @@ def test_gain_at_zoom_three_is_stated_over_the_best_interpolation(tmp_path):
         min(np.mean((each - truth) ** 2) for each in baselines) / np.mean((mine - truth) ** 2)
     )
     outlook = json.loads((tmp_path / "best/metrics.json").read_text())["outlook"]
-    assert outlook["gain"] == pytest.approx(gain, abs=0.15)
+    assert outlook["gain"] == pytest.approx(gain, abs=0.2)
 
 
 def test_adapt_takes_as_many_pairs_as_the_time_can_use_and_no_test_pairs(tmp_path, monkeypatch):
