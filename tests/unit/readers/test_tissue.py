@@ -32,7 +32,7 @@ def test_no_marked_voxel_is_lost(shape, scale, depth, max_cells):
     sides = (depth, *(round(n * scale) for n in shape[1:]))
     drawn = np.random.default_rng(0).random(sides) < 0.02
     drawn[-1, -1, -1] = True
-    with mock.patch.multiple(tissue, PART=(2, 16, 16), MAX_CELLS=max_cells):
+    with mock.patch.multiple(tissue, READ_SHAPE=(2, 16, 16), MAX_CELLS=max_cells):
         mask = read_tissue_mask(drawn, shape)
         assert mask.made == tissue_provenances(drawn.astype(np.uint8) * 255)[0]
     nearest = (((np.arange(n) + 0.5) * m / n).astype(int) for n, m in zip(shape, sides, strict=True))
