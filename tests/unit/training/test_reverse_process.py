@@ -21,6 +21,7 @@ from emdiffuse.models.inference import RestorationModel
 from emdiffuse.models.sharing import load_posterior_mean
 from emdiffuse.patches.cut import PatchStore, cut_patches
 from emdiffuse.runtime.errors import ConfigError
+from emdiffuse.training.crops import CropSampler
 from emdiffuse.training.examples.mixture import draw_examples
 from emdiffuse.training.recipes import fine_tuning_recipe
 from emdiffuse.training.state import network_spec, new_state
@@ -207,14 +208,14 @@ def test_teacher_of_a_stage_changes_only_targets_of_the_first_step(name, scale, 
     model, *_ = parse(Config, (ROOT / f"config/pretrained/{name}.yaml").read_text()).models.values()
     model = model.but(patches=denoiser().patches, training=model.training.but(batch=16, mean_share=0.6))
     model = model.but(examples=model.examples.but(teacher=f"{name}@{newest_version(name)}"))
-    patches = patches_for(model, specimen, tmp_path, scale)
+    crops = CropSampler(patches_for(model, specimen, tmp_path, scale), model, 0)
     slots = np.arange(model.training.batch)
-    _, taught = draw_examples(patches, model, 0, slots)
-    _, true = draw_examples(patches, model.but(examples=model.examples.but(teacher=None)), 0, slots)
+    _, taught = draw_examples(crops, model, 0, slots)
+    _, true = draw_examples(crops, model.but(examples=model.examples.but(teacher=None)), 0, slots)
     changed = (taught != true).flatten(1).any(1)
     first = Draws(0, len(slots)).first(model.training.mean_share)
     assert 0 < changed[first].sum() < first.sum() and not changed[~first].any()
-    torch.testing.assert_close(draw_examples(patches, model, 0, slots[1::2])[1], taught[1::2])
+    torch.testing.assert_close(draw_examples(crops, model, 0, slots[1::2])[1], taught[1::2])
 
 
 @pytest.mark.parametrize(

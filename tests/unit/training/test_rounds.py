@@ -88,7 +88,8 @@ def test_previous_model_stays_usable(run, store, tmp_path):
     assert weights_hash(tmp_path / "best") == before
     run(tmp_path, extra_steps=2)
     assert job.is_finished()
-    assert weights_hash(tmp_path / "run/previous") == before != weights_hash(tmp_path / "best")
+    assert weights_hash(tmp_path / "run/previous") == before
+    assert json.loads((tmp_path / "best/metrics.json").read_text())["steps"] == 6
 
 
 @pytest.mark.slow
