@@ -1,0 +1,231 @@
+"""Plant small bugs in source files, and list those that no quick test notices.
+
+    python tests/mutation/run.py --count 100 --seed 1     # a random sample from the areas of `AREAS`
+    python tests/mutation/run.py emdiffuse/stores/digests.py --tests tests/unit/stores/test_digests.py
+
+The tests first run once, to record which lines each one reaches. The record is kept in `build/mutation`, and
+is renewed for the test files that change. Each mutant then runs in a fork of this process, against the tests
+that reach its line, the fastest first. A command that a test starts does not see the mutant. This needs Linux
+and the package `coverage`.
+"""
+
+import argparse
+import contextlib
+import hashlib
+import importlib
+import json
+import os
+import random
+import signal
+import sys
+import tempfile
+import time
+from collections import Counter, defaultdict
+from pathlib import Path
+
+import coverage
+import pytest
+from mutants import mutants_of
+
+AREAS = {
+    "staleness": (
+        "project/running/staleness.py",
+        "project/running/reruns.py",
+        "project/running/forcing.py",
+        "project/exports.py",
+        "stores/provenance.py",
+        "stores/digests.py",
+        "restoration/planning/renewal.py",
+        "restoration/planning/dependencies.py",
+        "restoration/planning/begun.py",
+        "restoration/planning/provenance.py",
+        "runtime/memory.py",
+    ),
+    "alignment": ("registration/stacks/*.py", "imaging/slice_matching/*.py"),
+    "training": ("training/**/*.py",),
+    "metrics": ("evaluation/metrics/*.py",),
+    "deleting": (
+        "project/running/data/*.py",
+        "runtime/files/replacing.py",
+        "runtime/files/manifest.py",
+        "runtime/files/atomic.py",
+        "runtime/files/leftovers.py",
+        "runtime/files/work_folders.py",
+        "runtime/files/own_files.py",
+        "runtime/files/truncation.py",
+        "runtime/files/moving.py",
+        "writers/stamps.py",
+        "writers/footprints.py",
+    ),
+}
+"""The files of the package in which a wrong line does the most harm."""
+RECORDS = Path("build/mutation")
+VERDICTS = {0: "survived", 1: "caught", 2: "not applied", 3: "out of time"}
+"""The exit codes of a mutant's fork. A mutant that crashes or hangs its fork is caught."""
+
+
+class MutationRun:
+    """A plug-in of pytest that runs the collected tests against each mutant, instead of once."""
+
+    def __init__(self, sources, mutants, seconds):
+        self.sources = sources
+        self.mutants = mutants
+        self.seconds = seconds
+        digest = hashlib.sha256(b"".join(path.read_bytes() for path in sources))
+        self.folder = RECORDS / digest.hexdigest()[:16]
+        self.tracer = None
+        self.current_test = None
+        self.has_failed = False
+
+    def pytest_runtest_logreport(self, report):
+        self.has_failed |= report.failed
+
+    @pytest.hookimpl(tryfirst=True)
+    def pytest_report_teststatus(self):
+        """Keep the letters of single tests out of the output."""
+        return "", "", ""
+
+    @pytest.hookimpl(wrapper=True)
+    def pytest_fixture_setup(self, fixturedef):
+        """Record the lines of a shared fixture under its own name, as they count for all of its tests."""
+        if self.tracer is None or fixturedef.scope == "function":
+            return (yield)
+        self.tracer.switch_context(fixturedef.argname)
+        try:
+            return (yield)
+        finally:
+            self.tracer.switch_context(self.current_test)
+
+    def pytest_runtestloop(self, session):
+        if session.testsfailed:
+            return True
+        for path in self.sources:
+            importlib.import_module(".".join(path.with_suffix("").parts).removesuffix(".__init__"))
+        tests = self.recorded_tests(session.items)
+        verdicts = Counter()
+        for mutant in self.mutants:
+            lines = {f"{mutant.path}:{line}" for line in mutant.lines}
+            reaching = [(item, seconds) for item, seconds, reached in tests if lines & reached]
+            verdict = self.judge(mutant, reaching) if reaching else "not reached"
+            verdicts[verdict] += 1
+            print(f"{verdict:<12}{mutant}", flush=True)
+        print(", ".join(f"{verdict}: {count}" for verdict, count in verdicts.most_common()))
+        return True
+
+    def recorded_tests(self, items):
+        """Return the passing tests with their seconds and their lines, the fastest first."""
+        by_file = defaultdict(list)
+        for item in items:
+            by_file[item.path].append(item)
+        paths = {}
+        for file, group in by_file.items():
+            content = file.read_bytes() + "".join(item.nodeid for item in group).encode()
+            paths[file] = self.folder / f"{hashlib.sha256(content).hexdigest()[:16]}.json"
+        missing = {path: by_file[file] for file, path in paths.items() if not path.exists()}
+        if missing:
+            in_fork(lambda: self.record(missing))
+        records = {}
+        for path in paths.values():
+            records |= json.loads(path.read_text())
+        tests = []
+        for item in items:
+            record = records[item.nodeid]
+            if record["failed"]:
+                print(f"{item.nodeid} fails without a mutant, and is left out")
+                continue
+            lines = set(record["lines"])
+            for name in item.fixturenames:
+                lines.update(records.get(name, {}).get("lines", ()))
+            tests.append((item, record["seconds"], lines))
+        return sorted(tests, key=lambda test: test[1])
+
+    def record(self, items_by_record):
+        """Run the tests of some files, and save a record for each file."""
+        self.folder.mkdir(parents=True, exist_ok=True)
+        queue = [item for items in items_by_record.values() for item in items]
+        successors = dict(zip(queue, [*queue[1:], None], strict=True))
+        for path, items in items_by_record.items():
+            records = defaultdict(lambda: {"lines": []})
+            self.tracer = coverage.Coverage(data_file=None, include=[str(each) for each in self.sources])
+            with self.tracer.collect():
+                for item in items:
+                    self.current_test = item.nodeid
+                    self.tracer.switch_context(item.nodeid)
+                    started = time.monotonic()
+                    failed = self.fails(item, successors[item])
+                    records[item.nodeid] |= {"failed": failed, "seconds": time.monotonic() - started}
+            data = self.tracer.get_data()
+            for source in self.sources:
+                for line, contexts in data.contexts_by_lineno(str(source.resolve())).items():
+                    for context in contexts:
+                        records[context]["lines"].append(f"{source}:{line}")
+            path.write_text(json.dumps(records))
+        return 0
+
+    def fails(self, item, successor):
+        self.has_failed = False
+        item.ihook.pytest_runtest_protocol(item=item, nextitem=successor)
+        return self.has_failed
+
+    def judge(self, mutant, tests):
+        """Return the verdict on a mutant, given the tests that reach it with their seconds."""
+
+        def run_tests():
+            try:
+                mutant.apply()
+            except (LookupError, ValueError):
+                return 2
+            successors = [*(item for item, _ in tests[1:]), None]
+            for (item, seconds), successor in zip(tests, successors, strict=True):
+                if time.process_time() > self.seconds:
+                    return 3
+                signal.alarm(round(60 + 10 * seconds))
+                if self.fails(item, successor):
+                    return 1
+            return 0
+
+        return VERDICTS.get(in_fork(run_tests), "caught")
+
+
+def in_fork(function):
+    """Call a function in a fork with its own temporary folder, and return its exit code."""
+    with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as folder:
+        if (pid := os.fork()) == 0:
+            try:
+                os.setsid()
+                os.environ["PYTEST_DEBUG_TEMPROOT"] = folder
+                os._exit(function())
+            finally:
+                os._exit(1)
+        try:
+            return os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
+        finally:
+            with contextlib.suppress(ProcessLookupError):
+                os.killpg(pid, signal.SIGKILL)
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
+    parser.add_argument("sources", nargs="*", type=Path, help="source files; by default those of all areas")
+    parser.add_argument("--tests", nargs="+", default=["tests/unit"], help="the tests, as for pytest")
+    parser.add_argument("--count", type=int, help="the size of a random sample of the mutants")
+    parser.add_argument("--seed", type=int, default=0, help="the seed of that sample")
+    parser.add_argument("--lines", nargs="+", type=int, help="mutate only these lines")
+    parser.add_argument(
+        "--seconds", type=float, default=60, help="the CPU time after which a mutant is given up"
+    )
+    options = parser.parse_args()
+    patterns = [pattern for area in AREAS.values() for pattern in area]
+    sources = options.sources or sorted(path for each in patterns for path in Path("emdiffuse").glob(each))
+    mutants = [mutant for path in sources for mutant in mutants_of(path)]
+    if options.lines:
+        mutants = [mutant for mutant in mutants if mutant.original.lineno in options.lines]
+    print(f"The files have {len(mutants)} mutants.", flush=True)
+    if options.count is not None:
+        mutants = random.Random(options.seed).sample(mutants, min(options.count, len(mutants)))
+    arguments = [*options.tests, "-m", "not slow", "-qq", "--tb=short", "-p", "no:cacheprovider"]
+    sys.exit(pytest.main(arguments, plugins=[MutationRun(sources, mutants, options.seconds)]))
+
+
+if __name__ == "__main__":
+    main()
