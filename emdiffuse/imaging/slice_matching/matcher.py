@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 
 import numpy as np
@@ -94,17 +94,16 @@ class SliceMatcher:
         best = self._refine_pose(first, second, Pose())
         if best.is_convincing:
             return best
-        searches = [partial(find_nearby_pose, may_rotate=self.may_rotate)]
+        searches: list[Callable[[Image, Image], Pose | None]] = [
+            partial(find_nearby_pose, may_rotate=self.may_rotate)
+        ]
         if any_angle and self.may_rotate:
-            searches.append(partial(search_all_poses))
+            searches.append(search_all_poses)
         for find_pose in searches:
-            pose = find_pose(self.overviews[first], self.overviews[second])
-            posed = self._refine_pose(first, second, pose) if pose else best
-            # A large shift leaves fewer patches to agree, so clearly better correlations count too.
-            margin = 0 if posed.similarity > MIN_CONTROL_RATIO * best.similarity else 1
-            covers_field = posed.is_broad and posed.similarity > MIN_KEPT_SIMILARITY * best.similarity
-            if covers_field and posed.significance > max(best.significance + margin, MIN_SIGNIFICANCE / 2):
-                best = posed
+            if pose := find_pose(self.overviews[first], self.overviews[second]):
+                posed = self._refine_pose(first, second, pose)
+                if _is_better(posed, best, is_reoriented=pose.is_reoriented):
+                    best = posed
             if best.significance > MIN_SIGNIFICANCE and self._beats_chance(first, second, best):
                 return best
         return best if self._beats_chance(first, second, best) else None
@@ -157,3 +156,15 @@ class SliceMatcher:
             if result.significance > MIN_SIGNIFICANCE or is_last_resort:
                 matches = result
         return matches
+
+
+def _is_better(posed: PatchMatches, current: PatchMatches, is_reoriented: bool) -> bool:
+    """Return whether the match in a pose that was searched for should replace the current one."""
+    if not posed.is_broad or posed.similarity <= MIN_KEPT_SIMILARITY * current.similarity:
+        return False
+    # A large shift leaves fewer patches to agree, so clearly better correlations count too.
+    if posed.similarity > MIN_CONTROL_RATIO * current.similarity:
+        return posed.significance > max(current.significance, MIN_SIGNIFICANCE / 2)
+    # Among many orientations, one gives a weak match by chance.
+    min_significance = MIN_SIGNIFICANCE if is_reoriented else MIN_SIGNIFICANCE / 2
+    return posed.significance > max(current.significance + 1, min_significance)

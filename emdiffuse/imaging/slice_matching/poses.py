@@ -73,9 +73,14 @@ class Pose(NamedTuple):
         return np.asarray(rotation * [-1 if self.mirrored else 1, 1], np.float64)
 
     @property
+    def is_reoriented(self) -> bool:
+        """Whether it rotates or mirrors the slice."""
+        return bool(self.angle or self.mirrored)
+
+    @property
     def evidence(self) -> float:
         """The significance, discounted for the orientations that were searched."""
-        orientations = (1 + self.mirrored) * 360 / ANGLE_STEP if self.angle or self.mirrored else 1
+        orientations = (1 + self.mirrored) * 360 / ANGLE_STEP if self.is_reoriented else 1
         return float(self.significance / search_discount(orientations))
 
 
@@ -99,7 +104,7 @@ class _Thumbnail:
 
     def rotated(self, pose: Pose) -> _Thumbnail:
         """Resample the image by the mirroring and rotation of a pose."""
-        if not (pose.angle or pose.mirrored):
+        if not pose.is_reoriented:
             return self
         return _Thumbnail(warp_affine(self.image, pose.linear, beyond=float(self.image.mean())))
 
@@ -136,7 +141,7 @@ def _refine_angle(fixed: _Thumbnail, moving: _Thumbnail, start: Pose) -> Pose:
             below, best, above = best, above, match_rotated(above, step)
         else:
             below, best, above = match_rotated(below, -step), below, best
-    if best is start and not (start.angle or start.mirrored):
+    if best is start and not start.is_reoriented:
         return start
 
     # The angle is refined to the vertex of a parabola through the last three steps.

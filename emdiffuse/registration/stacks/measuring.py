@@ -311,12 +311,12 @@ class _StretchMatcher(SliceMatcher):
         A displaced slice has two opposite steps. If only one were found, it would pass for a lasting jump.
         """
         z = link.z
-        if link.earlier != z - 1 or z - 1 not in self.overviews:
+        if z - 1 not in self.overviews:
             return link
         for adjacent in (links[n] for n in (z - 1, z + 1) if n in links):
             step = adjacent.matches
             if step and self._is_far(step) and adjacent.similarity > link.similarity:
-                returning = replace(link, matches=self.match_near(z - 1, z, -step.shift))
+                returning = replace(link, earlier=z - 1, matches=self.match_near(z - 1, z, -step.shift))
                 link = max(link, returning, key=lambda option: option.similarity)
         return link
 

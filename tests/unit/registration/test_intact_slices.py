@@ -137,8 +137,7 @@ def test_seeded_part_of_the_benchmark(real_data, displaced):
     volume = tifffile.imread(real_data / "more/hippocampus_5nm_80x160.tif")
     outcomes = [outcome_of(draw(volume, 5, 1, seed, displaced)) for seed in range(8)]
     harmed = [seed for seed, outcome in enumerate(outcomes) if outcome.is_harmed or outcome.has_warning]
-    known_faults = {"none": [], "one": [1, 4], "several": [4]}  # see the limits in benchmarks/alignment.md
-    assert harmed == known_faults[displaced]
+    assert not harmed
 
 
 @pytest.mark.slow
