@@ -1,6 +1,6 @@
 """The gain that a training on real data states, beside the one that its advice gives on other data.
 
-    python -m benchmarks stated_gain DATA --seconds 75
+    python -m benchmarks stated_gain DATA --seconds 120
 
 DATA is the folder of public files. `adapt` trains each task, and the option that it prints is added to the
 usual call of `enhance`. Noisy images alone are trained as `init` proposes. Times are CPU seconds on one
@@ -122,13 +122,26 @@ def denoising(trial: Trial) -> Iterator[Row]:
     yield trial.row("emdiffuse-n", trial.gain(noisy[9:], clean[9:], fit=True))
 
 
+def with_streaks(clean: Images) -> Images:
+    """Add a noise that the shipped denoiser does not know."""
+    random = np.random.default_rng(0)
+    along_rows = lfilter([0.6], [1, -0.8], random.standard_normal(clean.shape))
+    return to_uint8(random.normal(clean + 14 * along_rows, 6))
+
+
+def streaks(trial: Trial) -> Iterator[Row]:
+    """Pairs of FIB-SEM images, with simulated streaks; the test is a distant part of the volume."""
+    clean = trial.read("medulla_validation_far_250")
+    noisy = with_streaks(clean)
+    trial.adapt_to_pairs(noisy[:120:10], clean[:120:10])
+    yield trial.row("emdiffuse-n on streaks", trial.gain(noisy[200::12], clean[200::12]))
+
+
 def stacks(trial: Trial) -> Iterator[Row]:
-    """Pairs of FIB-SEM stacks, with simulated streaks."""
+    """Pairs of FIB-SEM stacks, with the same streaks."""
     tissue = trial.read("medulla_validation_far_250")
     clean = np.stack([tissue[z : z + 24, y : y + 120, :128] for z, y in ((60, 0), (10, 130), (200, 130))])
-    random = np.random.default_rng(0)
-    streaks = lfilter([0.6], [1, -0.8], random.standard_normal(clean.shape))
-    noisy = to_uint8(random.normal(clean + 14 * streaks, 6))
+    noisy = with_streaks(clean)
     trial.adapt_to_pairs(noisy[:1], clean[:1])
     yield trial.row("emdiffuse-n on stacks", trial.gain(noisy[1:], clean[1:]))
 
@@ -177,7 +190,8 @@ def noisy_alone(trial: Trial) -> Iterator[Row]:
 
 
 TRIALS: dict[str, Callable[[Trial], Iterator[Row]]] = {
-    trial.__name__: trial for trial in (denoising, isotropic, anisotropic, noisy_alone, enlarging, stacks)
+    trial.__name__: trial
+    for trial in (streaks, denoising, isotropic, anisotropic, noisy_alone, enlarging, stacks)
 }
 
 
@@ -185,7 +199,7 @@ def main(
     data: Path,
     *,
     trials: Annotated[Iterable[str], "names from TRIALS"] = tuple(TRIALS),
-    seconds: float = 75,
+    seconds: float = 120,
 ) -> None:
     torch.set_num_threads(1)
     keep_freed_memory()
