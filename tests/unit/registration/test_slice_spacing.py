@@ -1,0 +1,42 @@
+"""The spacing of a stack is the lateral distance at which tissue differs as much as between two slices."""
+
+import numpy as np
+import pytest
+from scipy.ndimage import gaussian_filter
+
+from emdiffuse.readers.arrays import ArraySource
+from emdiffuse.registration.stacks import spacing
+from emdiffuse.registration.stacks.spacing import slice_spacing
+
+VOLUME = gaussian_filter(np.random.default_rng(0).standard_normal((13, 100, 120), np.float32), 3, mode="wrap")
+
+
+def test_stated_spacing_is_counted_in_pixels():
+    source = ArraySource(VOLUME)
+    source.voxel_size = (30, 5, 4)
+    assert slice_spacing(source) == 7.5
+
+
+@pytest.mark.parametrize(("lags", "expected"), [([2, 2, 9], 1), ([1, 3, 9], 3)])
+def test_estimate_is_the_median_of_some_pairs_unless_noise_could_explain_it(
+    lags, expected, monkeypatch, caplog
+):
+    caplog.set_level("INFO")
+    monkeypatch.setattr(spacing, "_equivalent_lag", lambda source, z, y, x: lags[z])
+    assert slice_spacing(ArraySource(VOLUME[:4])) == expected
+    assert ("using 3 pixels" in caplog.text) == (expected == 3)
+
+
+@pytest.mark.parametrize(
+    ("shape", "expected"), [((2, 48, 60), 7), ((1, 48, 60), 1), ((2, 47, 60), 1), ((2, 60, 47), 1)]
+)
+def test_spacing_is_not_estimated_from_too_few_pixels(shape, expected, monkeypatch):
+    monkeypatch.setattr(spacing, "_equivalent_lag", lambda *_: 7)
+    assert slice_spacing(ArraySource(VOLUME[: shape[0], : shape[1], : shape[2]])) == expected
+
+
+@pytest.mark.parametrize("sign", [1, -1])
+@pytest.mark.parametrize("distance", [0, 3, 5])
+def test_distance_in_isotropic_tissue_is_found_despite_a_shift_and_an_inverted_slice(distance, sign):
+    pair = np.stack([VOLUME[0], sign * np.roll(VOLUME[distance], (6, -9), (0, 1))])
+    assert distance <= slice_spacing(ArraySource(pair)) <= distance + 1

@@ -1,0 +1,232 @@
+"""Links that are computed from known displacements give these displacements back."""
+
+from dataclasses import dataclass, replace
+
+import numpy as np
+import pytest
+from scipy.linalg import expm
+from simulated_links import linked
+
+from emdiffuse.registration.stacks import solving
+from emdiffuse.registration.stacks.solving import SolverSettings, solve
+from emdiffuse.runtime.journal import NO_JOURNAL, Journal
+
+SIZE = (300, 480)
+WIDE = (480, 1620)
+"""A size whose mesh has two blocks, and three regions."""
+
+
+@dataclass(frozen=True)
+class Placed:
+    """How the tissue lies in a slice: bent, shifted (y, x), strained, rotated in degrees, and mirrored."""
+
+    shift: tuple = (0, 0)
+    angle: float = 0
+    mirrored: bool = False
+    strain: tuple = ((0, 0), (0, 0))
+    bend: float = 0
+
+    def __call__(self, positions):
+        waves = np.cos(positions[..., ::-1] / (130, 110))
+        bent = positions + self.bend * waves * (1, -0.5) + self.shift
+        y, x = np.moveaxis(bent + bent @ np.transpose(self.strain), -1, 0)
+        rotated = (x + 1j * y) * np.exp(1j * np.deg2rad(self.angle))
+        return np.stack([rotated.imag, -rotated.real if self.mirrored else rotated.real], -1)
+
+
+def stack(depth, changes):
+    return [changes.get(z, Placed()) for z in range(depth)]
+
+
+def solved(links, spacing=1, journal=NO_JOURNAL, **settings):
+    return solve(links, SolverSettings(spacing, **settings), journal)
+
+
+def errors(transforms, truth):
+    """Return the RMS distance of each aligned slice from its true place, in pixels."""
+    half = (np.array(transforms.size) - 1) / 2
+    points = np.moveaxis(np.mgrid[-0.85:0.85:7j, -0.85:0.85:15j], 0, -1) * half
+    distances = []
+    for z, stored in enumerate(transforms.order):
+        found = np.moveaxis(transforms.origin(z, np.moveaxis(points + half, -1, 0)), 0, -1) - half
+        distances.append(np.sqrt(np.square(found - truth[stored](points)).sum(-1).mean()))
+    return np.array(distances)
+
+
+SHEARED = ((0.06, 0.02), (-0.01, -0.04))
+
+
+@pytest.mark.parametrize(
+    "placed",
+    [
+        Placed((20, -35), angle=25),
+        Placed((-12, 7), angle=-170),
+        Placed((6, 30), angle=40, mirrored=True),
+        Placed(mirrored=True),
+        Placed((9, 14), angle=-3, strain=SHEARED),
+    ],
+)
+def test_single_section_returns_to_its_place_and_the_others_stay(placed):
+    truth = stack(7, {3: placed})
+    solution = solved(linked(SIZE, truth))
+    assert solution.transforms.moved == [3] and solution.transforms.bends.shape == (7, 2, 2, 2)
+    assert errors(solution.transforms, truth).max() < 0.15
+    assert np.abs(solution.steps).max() < 0.15 and not solution.survey.residuals.any()
+
+
+@pytest.mark.parametrize(
+    ("method", "placed", "is_undone"),
+    [
+        ("shift", Placed(angle=1.9), False),
+        ("shift", Placed(angle=-2.1), True),
+        ("rigid", Placed(angle=1.9), True),
+        ("rigid", Placed(strain=((0.04, 0), (0, 0.04))), False),
+        ("affine", Placed(strain=((0.04, 0), (0, 0.04))), True),
+        ("affine", Placed(bend=6), False),
+        ("elastic", Placed(bend=6), True),
+    ],
+)
+def test_each_method_undoes_only_its_own_kind_of_displacement(method, placed, is_undone):
+    truth = stack(7, {3: placed})
+    assert (errors(solved(linked(SIZE, truth), method=method).transforms, truth).max() < 1) == is_undone
+
+
+@pytest.mark.parametrize(
+    ("spacing", "is_stretched", "is_bent"), [(6, True, True), (7, True, False), (15, False, False)]
+)
+def test_small_field_is_neither_bent_nor_stretched(spacing, is_stretched, is_bent):
+    transforms = solved(linked(SIZE, stack(7, {3: Placed(strain=SHEARED, bend=9)})), spacing).transforms
+    assert (abs(np.linalg.det(transforms.matrices[3]) - 1) > 1e-6) == is_stretched
+    assert transforms.bends.any() == is_bent
+
+
+def test_swapped_sections_take_their_meshes_with_them():
+    truth = stack(8, {3: Placed((8, -5), angle=3, bend=5), 4: Placed((-6, 11))})
+    links = linked(WIDE, truth)
+    links[4] = replace(links[4], is_swapped=True)
+    transforms = solved(links).transforms
+    assert transforms.order == (0, 1, 2, 4, 3, 5, 6, 7) and transforms.moved == [3, 4]
+    assert errors(transforms, truth).max() < 0.45
+    assert not (transforms.bends * 16 % 1).any()
+
+
+@pytest.mark.parametrize(
+    ("moved", "swapped", "order"),
+    [
+        ({}, [2], (0, 1, 2, 3, 4)),
+        ({1: Placed((9, 0))}, [2], (0, 2, 1, 3, 4)),
+        ({2: Placed((9, 0))}, [2, 3], (0, 2, 1, 3, 4)),
+    ],
+)
+def test_slices_are_swapped_once_and_only_if_one_of_them_is_displaced(moved, swapped, order):
+    links = linked(SIZE, stack(5, moved))
+    for z in swapped:
+        links[z] = replace(links[z], is_swapped=True)
+    assert solved(links, method="shift").transforms.order == order
+
+
+@pytest.mark.parametrize(("count", "mirrored"), [(2, [0, 1]), (3, [3, 4, 5]), (4, [4, 5])])
+def test_minority_of_the_slices_is_mirrored(count, mirrored):
+    truth = [Placed(angle=20 * (z == 4), mirrored=z < count) for z in range(6)]
+    matrices = solved(linked(SIZE, truth), method="rigid").transforms.matrices
+    assert np.flatnonzero(np.linalg.det(matrices) < 0).tolist() == mirrored
+    assert matrices[4, 1, 0] == pytest.approx(np.sin(np.deg2rad(20 if count == 2 else -20)), abs=0.001)
+
+
+@pytest.mark.parametrize(("count", "is_mirrored"), [(3, False), (4, True)])
+def test_slice_without_a_link_lies_like_most_of_the_seven_before(count, is_mirrored):
+    links = linked(SIZE, [Placed(mirrored=z >= 10 - count) for z in range(11)])
+    links[10] = replace(links[10], matches=None)
+    assert solving._find_orientations(links).mirrored[10] == is_mirrored
+
+
+def test_slice_that_lies_upside_down_adds_no_full_turn_to_the_later_ones():
+    angles = [0, 0, 0, 175, -10, 0]
+    rotations = solving._find_orientations(linked(SIZE, [Placed(angle=angle) for angle in angles])).rotations
+    np.testing.assert_allclose(np.degrees(rotations).cumsum(), angles, atol=0.1)
+
+
+def test_linear_map_is_the_exponential_of_the_strain():
+    parameters = np.array([[0, 0, 0, 6, -4.8, 3, 7.2]])
+    (linear,) = solving._linear_maps(SIZE, np.array([False]), parameters)
+    np.testing.assert_allclose(linear, expm(np.array([[0.04, -0.02], [0.02, 0.03]])), atol=2e-5)
+
+
+def test_jittering_stack_is_aligned_as_a_whole():
+    random = np.random.default_rng(1)
+    truth = [
+        Placed(tuple(random.normal(0, 3, 2)), random.normal(0, 0.7), bend=2 * (-1) ** z) for z in range(10)
+    ]
+    solution = solved(linked(SIZE, truth))
+    assert solution.transforms.moved == list(range(10))
+    positions = np.stack([solution.transforms.displacement(z) for z in range(10)])
+    nodes = np.moveaxis(np.mgrid[-149.5:149.5:9j, -239.5:239.5:9j], 0, -1)
+    remaining = np.moveaxis(positions, 1, -1) - [placed(nodes) - nodes for placed in truth]
+    assert np.abs(np.diff(remaining, 2, axis=0))[:, 1:-1, 1:-1].mean() < 0.4
+    assert np.ptp(solution.steps[1:], axis=0).max() < 0.1 and not solution.survey.residuals.any()
+
+
+@pytest.mark.parametrize(
+    ("shift", "tolerance", "moves"), [((3.2, -1.9), 1, (3, -2)), ((3.2, -1.9), 4, (0, 0))]
+)
+def test_single_slice_moves_by_whole_pixels_if_it_is_beyond_the_tolerance(shift, tolerance, moves):
+    transforms = solved(linked(SIZE, stack(7, {3: Placed(shift)})), tolerance=tolerance).transforms
+    assert transforms.pure_shift(3).tolist() == list(moves)
+
+
+@pytest.mark.parametrize(("drift", "slope"), [("keep", 0), ("remove", 0.6)])
+def test_drift_is_removed_on_request(drift, slope):
+    solution = solved(linked(SIZE, [Placed((0.6 * z, 0)) for z in range(8)], scatter=0.1), drift=drift)
+    np.testing.assert_allclose(np.diff(solution.transforms.matrices[:, 1, 2]), slope, atol=0.06)
+    np.testing.assert_allclose(solution.steps[1:], [(0.6 - slope, 0)] * 7, atol=0.06)
+
+
+def test_windows_are_blended_into_one_stack_by_any_worker(tmp_path):
+    truth = [Placed((7, -4) if z >= 40 else (0, 0)) for z in range(70)]
+    truth[5], truth[50], truth[66] = Placed((3, 9)), Placed((20, 0), angle=5), Placed((-5, -4))
+    links = linked((200, 280), truth, blank=[31])
+    solution = solved(links, method="rigid", journal=Journal(tmp_path))
+    assert errors(solution.transforms, truth).max() < 0.15
+    assert solution.transforms.moved == [5, *range(40, 70)]
+    np.testing.assert_allclose(solution.survey.matches[32:], 0.8, atol=0.001)
+    assert (
+        solved(links, method="affine", journal=Journal(tmp_path)).transforms.identity
+        == solution.transforms.identity
+    )
+
+
+def test_survey_states_the_moves_and_the_offsets_from_the_neighbours():
+    correlations = np.where(np.arange(28) < 14, 0.8, 0.5)
+    links = linked(WIDE, stack(8, {2: Placed((6, -8))}), blank=[4], correlations=correlations)
+    survey = solved(links, method="shift").survey
+    assert survey.moves.shape == (8, 1, 3)
+    np.testing.assert_allclose(survey.moves[:, 0].T, [[0, 0, 10, 0, 0, 0, 0, 0]] * 3, atol=1e-6)
+    np.testing.assert_allclose(survey.offsets[:, 0].T, [[0, 5, 10, 5, 0, 0, 0, 0]] * 3, atol=1e-6)
+    np.testing.assert_allclose(
+        survey.matches[:, 0, ::2], np.outer([0, 1, 1, 1, 0, 1, 1, 1], (0.8, 0.5)), atol=0.001
+    )
+
+
+def test_displaced_tile_remains_as_a_residual_unless_a_mesh_moves_it():
+    def tile(positions):
+        return positions + (positions[..., 1:] > 300) * (0, 3)
+
+    links = linked(WIDE, stack(7, {3: tile}), scatter=0.05)
+    residuals = solved(links, method="shift", tolerance=5).survey.residuals[:, 0]
+    np.testing.assert_allclose(residuals[:, 0], 0)
+    np.testing.assert_allclose(residuals[:, 2], [0, 0, 1.2, 2.7, 1.2, 0, 0], atol=0.15)
+    assert solved(links).survey.residuals[3, 0, 2] < 1
+
+
+def test_nodes_include_the_corners_and_regions_have_at_least_five():
+    nodes = solving._mesh_nodes(linked((192, 193), []))
+    assert (nodes[:, 0, 0].tolist(), nodes[0, :, 1].tolist()) == ([-95.5, 0, 95.5], [-96, -32, 32, 96])
+    starts = [[side.tolist() for side in solving._region_starts(shape)] for shape in [(4, 14), (15, 48)]]
+    assert starts == [[[0], [0, 7]], [[0, 5, 10], list(range(0, 48, 6))]]
+
+
+def test_evidence_is_summed_over_sixteen_slices_on_each_side_in_the_worst_place():
+    values = np.zeros((40, 2, 3))
+    values[[0, 10], 1, 2] = 1, 2
+    values[20, 0, 0] = 0.5
+    assert solving._nearby_sums(values).tolist() == [3] * 17 + [2] * 10 + [0.5] * 10 + [0] * 3

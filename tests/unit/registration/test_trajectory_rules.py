@@ -1,0 +1,168 @@
+"""The components of motion, and what a trajectory does with each once they are known."""
+
+from itertools import pairwise
+
+import numpy as np
+import pytest
+
+from emdiffuse.registration.stacks import trajectory
+from emdiffuse.registration.stacks.trajectory import LinkChain, Trajectory, fading_windows
+
+GAPPED = LinkChain([(0, 1), (1, 3), (3, 4), (4, 5)], np.arange(32, 38), spacing=5)
+WINDOW = LinkChain(list(pairwise(range(64))), np.arange(64), spacing=4)
+Z = np.arange(64.0)[:, None]
+
+
+def test_windows_fade_along_a_squared_sine():
+    low, high = np.sin(np.deg2rad([22.5, 67.5])) ** 2
+    (first, falling), (second, rising) = fading_windows(5, step=2)
+    assert (first, second) == (slice(0, 4), slice(2, 5))
+    np.testing.assert_allclose([*falling, *rising], [1, 1, high, low, low, high, 1])
+
+
+def test_each_component_moves_the_slices_in_its_own_way():
+    paths = {name: component.paths.T.tolist() for name, component in GAPPED.components.items()}
+    assert paths["jitter"] == np.eye(6).tolist()
+    assert paths["drift"] == [[0, 1, 2, 3, 4, 5]]
+    assert [path for path in paths["turn"] if any(path)] == [[2, 1, 0, 1, 2, 3], [3, 2, 1, 0, 1, 2]]
+    assert paths["walk"] == paths["jump"] == np.tri(6, k=-1).T.tolist()
+    assert paths["displaced"][1::6] == [[0, 1, 0, 0, 0, 0], [0, 1, 1, 0, 0, 0], [0, 1, 1, 1, 0, 0]]
+    assert paths["gap"] == [[0, 0, 1, 1, 1, 1]] and "gap" not in WINDOW.components
+    events = [name for name, component in GAPPED.components.items() if component.is_event]
+    assert events == ["turn", "displaced", "jump", "gap"]
+    assert GAPPED.components["turn"].limits == (0, 50)
+    candidates = GAPPED.candidates(3, "jitter", "jump")
+    penalties = {component.name: component.penalty for component in candidates}
+    assert penalties == {"drift": 3, "turn": 6, "jitter": 6, "jump": 33}
+
+
+@pytest.mark.parametrize(("coherence", "steadiest"), [(10, 8), (100, 30)])
+def test_tissue_keeps_its_direction_and_its_speed_across_a_gap(coherence, steadiest):
+    erratic, steady = GAPPED.tissue(np.array([2.0, 9, 3, 4]), coherence)
+    np.testing.assert_allclose(erratic.covariance, np.diag([4, 81, 9, 16]))
+    assert (erratic.limits, steady.limits) == ((0.4, 1.5), (2, steadiest))
+    matern = [(1 + lag / 5) * np.exp(-lag / 5) for lag in range(5)]  # the persistence length is five slices
+    expected = [2 * 2, 2 * 2 * (matern[1] + matern[2]), 2 * 3 * matern[3], 2 * 4 * matern[4]]
+    np.testing.assert_allclose(steady.covariance[0], expected)
+
+
+@pytest.mark.parametrize(("error", "slope"), [(0.125, 1.5), (1, 2.5)])
+def test_slope_of_tissue_grows_with_the_error_up_to_half_the_spacing(error, slope):
+    component = GAPPED.slope(error)
+    assert component.limits == (slope**2, slope**2) and component.steps.ravel().tolist() == [1, 2, 1, 1]
+
+
+def test_field_settles_exponentially_after_each_jump():
+    jumps = GAPPED.jumps_among({"jump": np.array([(0, 0)] * 3 + [(3, -4)] * 2 + [(3, -3.5)])})
+    assert jumps == {3: 5, 5: 0.5}
+    settling = GAPPED.settling({3: 5}, penalty=7)
+    expected = 5 * np.expm1(-np.outer([0, 0, 0, 0, 1, 2], [1 / 4, 1 / 12, 1 / 36]))
+    np.testing.assert_allclose(settling.paths, expected)
+    assert (settling.penalty, settling.limits) == (7, trajectory.SETTLING_VARIANCE_RANGE)
+
+
+@pytest.fixture
+def extended(monkeypatch):
+    """A function that extends a trajectory by known motions, of which only the candidates are found."""
+
+    def extend(path, errors=0.125, tissue_steps=0, **motions):
+        def decompose(steps, tissue, candidates, tolerance=None):
+            return {each.name: motions[each.name] for each in candidates if each.name in motions}
+
+        monkeypatch.setattr(trajectory, "decompose", decompose)
+        steps = WINDOW.steps_of(sum(motions.values(), 0 * Z)) + tissue_steps
+        return path.extend(WINDOW, steps, WINDOW.tissue(np.full(63, errors, float), coherence=1))
+
+    return extend
+
+
+def test_deformation_keeps_the_drift_and_the_turns_of_tissue(monkeypatch):
+    motions = {"drift": Z, "turn": abs(Z - 9), "jitter": Z % 2, "displaced": 5 * (Z == 7)}
+    monkeypatch.setattr(trajectory, "decompose", lambda *_: motions)
+    total, isolated = WINDOW.deformation(np.zeros((63, 1)), [], [])
+    np.testing.assert_array_equal(total, motions["jitter"] + motions["displaced"])
+    np.testing.assert_array_equal(isolated, motions["displaced"])
+
+
+@pytest.mark.parametrize(
+    ("error", "slope", "is_removed"), [(0.125, 2, False), (0.125, 2.1, True), (1, 6, False), (1, -6.1, True)]
+)
+def test_drift_is_removed_if_it_is_too_fast_for_tissue_and_for_the_errors(extended, error, slope, is_removed):
+    jitter = Z % 3
+    path = extended(Trajectory(0.5), error, slope, jitter=jitter)
+    np.testing.assert_allclose(path.total, jitter + is_removed * slope * Z, atol=1e-9)
+    assert path.wanders == is_removed
+
+
+def test_drift_is_a_mean_in_which_doubtful_steps_count_by_their_variance(extended):
+    errors, steps = np.full(63, 2.0), np.zeros((63, 1))
+    errors[:2], steps[:2, 0] = (1, 4), (30, 80)
+    path = extended(Trajectory(1, removes_drift=True), errors, steps)
+    np.testing.assert_allclose(path.total, Z * (30 + 80 / 4) / 62.25)
+
+
+@pytest.mark.parametrize(("size", "resting"), [(2.75, 0), (2.8, 3), (-7.2, -7)])
+def test_field_rests_at_whole_pixels_after_a_jump_that_is_beyond_doubt(extended, size, resting):
+    jump, displaced = size * (Z > 20), 4.5 * (Z == 7)
+    path = extended(Trajectory(2), jump=jump, displaced=displaced)
+    np.testing.assert_array_equal(path.total, jump + displaced)
+    np.testing.assert_array_equal(path.resting, resting * (Z > 20))
+    np.testing.assert_array_equal(path.isolated, displaced)
+    assert not path.wanders
+
+
+@pytest.mark.parametrize(("size", "wanders", "first"), [(12, False, 12), (13, True, 16)])
+def test_widely_scattered_stack_wanders_and_begins_at_a_round_position(extended, size, wanders, first):
+    jitter = size * (-1) ** Z
+    path = extended(Trajectory(1), jitter=jitter)
+    np.testing.assert_array_equal(path.total, jitter - size + first)
+    assert path.wanders == wanders
+
+
+def zigzag(step):
+    """Return a walk whose steps have this standard deviation."""
+    return step * (Z % 2)
+
+
+@pytest.mark.parametrize(
+    ("error", "step", "is_followed"), [(0.1, 0.58, False), (0.1, 0.62, True), (1, 2.9, False), (1, 3.1, True)]
+)
+def test_small_random_walk_is_left_alone(extended, error, step, is_followed):
+    path = extended(Trajectory(2), error, walk=zigzag(step))
+    np.testing.assert_array_equal(path.total, is_followed * zigzag(step))
+
+
+def test_walk_makes_a_smaller_one_likely_only_in_the_next_window(extended):
+    path = Trajectory(2)
+    sizes = [np.ptp(extended(path, walk=zigzag(step)).total) for step in (0.25, 1, 0.25, 0.25)]
+    assert sizes == [0, 1, 0.25, 0]
+
+
+@pytest.mark.parametrize(("z", "creeping"), [(32, [True, True, False]), (33, [True, False, False])])
+def test_field_may_creep_after_a_jump_that_the_next_window_does_not_see_itself(extended, z, creeping):
+    path = Trajectory(2)
+    windows = [{"jump": 9.0 * (z <= Z)}, {}, {}]
+    totals = [extended(path, settling=Z / 64, **motions).total for motions in windows]
+    assert [bool(total[1] > total[0]) for total in totals] == creeping
+
+
+@pytest.mark.parametrize(
+    ("kind", "size", "offsets"),
+    [
+        ("walk", 6, [6, 6, 6, 4, 2, 0]),
+        ("walk", -8, [-8, -8, -8, -5, -3, 0]),
+        ("walk", 9.2, [9] * 6),
+        ("jump", 4.2, [4] * 6),
+    ],
+)
+def test_small_moves_of_a_wandering_field_fade_but_large_ones_and_jumps_last(extended, kind, size, offsets):
+    path = Trajectory(1)
+    extended(path, **{kind: size * (Z == 48 if kind == "walk" else Z >= 48)})
+    later = [extended(path) for _ in offsets]
+    assert [window.total[0, 0] for window in later] == [window.resting[0, 0] for window in later] == offsets
+
+
+def test_slow_drift_that_is_removed_continues_through_all_windows(extended):
+    path = Trajectory(1, removes_drift=True)
+    totals = [extended(path, tissue_steps=0.125).total for _ in range(7)]
+    np.testing.assert_allclose(totals, [(Z + 32 * n) / 8 for n in range(7)])
