@@ -105,19 +105,11 @@ def test_similarity_is_the_mean_of_the_patches_that_show_something():
     assert guess.similarity == guess.agreement == guess.significance == significance_of(None) == 0
 
 
-@pytest.mark.parametrize(
-    ("matches", "is_convincing"),
-    [
-        (counted(7), True),
-        (counted(6), False),
-        (counted(20, weak=39), True),
-        (counted(20, weak=40), False),
-        (counted(20, scattered=35), False),
-        (counted(7, grid=SMALL), False),
-    ],
-)
-def test_match_convinces_if_it_is_significant_and_a_third_of_the_field_agrees(matches, is_convincing):
-    assert matches.is_convincing is is_convincing
+def test_match_convinces_if_it_is_significant_and_a_third_of_the_field_agrees():
+    assert counted(7).is_convincing and not counted(6).is_convincing
+    assert counted(20, weak=39).is_convincing and not counted(20, weak=40).is_convincing
+    assert not counted(20, scattered=35).is_convincing
+    assert not counted(7, grid=SMALL).is_convincing
 
 
 def test_match_is_broad_if_its_patches_fill_one_and_a_half_rows():
@@ -162,6 +154,7 @@ def test_local_displacements_skip_outliers_fill_holes_and_fade_far_from_tissue()
     correlations[:, 10:] = 0
     found = matches_with(WIDE, residuals, correlations).local_displacements(WIDE.centres, sigma=0.5)
     np.testing.assert_allclose(found[:, :10], np.broadcast_to((3, -2), (17, 10, 2)), atol=0.2)
+    assert found[..., 0].max() < 3.05
     assert np.abs(found[:, 18:]).max() < 0.01
 
 
@@ -220,6 +213,19 @@ def reader_of(image):
     return lambda box: padded[tuple(slice(side.start + 40, side.stop + 40) for side in box)]
 
 
+def test_search_areas_are_sampled_along_the_axes_of_the_map():
+    image = texture(52, 116)
+    centres = np.array([(20.25, 30.5), (31.75, 90.0)])
+    linear = np.array([[0.75, 0.25], [-0.5, 1.0]])
+    for area, centre in zip(patches._search_areas(reader_of(image), centres, linear), centres, strict=True):
+        expected = ndimage.affine_transform(image, linear, centre - linear @ (15.5, 15.5), (32, 32), order=1)
+        np.testing.assert_allclose(area, expected, atol=1e-4)
+
+
+def test_long_residuals_do_not_overflow():
+    assert matches_with(WIDE, (300, 400), 0.75).spread.scatter == pytest.approx(500 / np.sqrt(2))
+
+
 def searched(first, second, guess, regions=(np.s_[:, :],)):
     search = PatchSearch(SMALL, guess)
     for region in regions:
@@ -236,9 +242,10 @@ def test_search_finds_an_affine_map_in_any_regions_and_batches(signs, monkeypatc
     inverse = np.linalg.inv(linear)
     moved = ndimage.affine_transform(image, inverse, centre - inverse @ (centre + shift / 2))
     guess = PatchMatches.from_affine(SMALL, np.diag(signs) * 1.0, np.array([-1.0, -2.0]))
+    image[:20, :20] = 0
     whole = searched(image, moved, guess)
     np.testing.assert_allclose(whole.affine(SMALL.centres), SMALL.centres @ linear.T + shift, atol=0.3)
-    assert np.abs(whole.residuals).mean() < 0.15 and whole.similarity > 0.9
+    assert np.abs(whole.residuals[2:]).mean() < 0.15 and whole.similarity > 0.85
 
     monkeypatch.setattr(patches, "BATCH_PATCHES", 4)
     in_parts = searched(image, moved, guess, SMALL.regions(200))

@@ -46,10 +46,10 @@ def chosen(monkeypatch):
     """A function that returns which of the matches in three poses is chosen, if any."""
 
     def choose(still, nearby=None, rotated=None, beats_control=True, any_angle=True, **settings):
-        statistics = {Pose(): still, Pose(1): nearby, Pose(90): rotated}
+        statistics = {Pose(): still, Pose(shift=(9, 0)): nearby, Pose(90): rotated}
         names = dict(zip(statistics, ("still", "nearby", "rotated"), strict=True))
         monkeypatch.setattr(
-            matcher, "find_nearby_pose", lambda *_, may_rotate: may_rotate and nearby and Pose(1)
+            matcher, "find_nearby_pose", lambda *_, may_rotate: may_rotate and nearby and Pose(shift=(9, 0))
         )
         monkeypatch.setattr(matcher, "search_all_poses", lambda *_: rotated and Pose(90))
         pair = matcher_of(TISSUE, TISSUE, **settings)
@@ -107,6 +107,16 @@ def test_all_angles_are_searched_if_that_is_allowed_and_nothing_nearer_matches(
     chosen, nearby, settings, expected
 ):
     assert chosen(scored(0), nearby, scored(20), **settings) == expected
+
+
+@pytest.mark.parametrize(
+    ("rotated", "expected"),
+    [(scored(4), None), (scored(4.1), "rotated"), (scored(2.1, 0.7), "rotated"), (scored(2, 0.7), None)],
+)
+def test_other_orientation_needs_a_significant_match_or_clearly_better_correlations(
+    chosen, rotated, expected
+):
+    assert chosen(scored(0), rotated=rotated) == expected
 
 
 @dataclass

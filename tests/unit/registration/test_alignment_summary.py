@@ -8,8 +8,13 @@ from scipy.ndimage import gaussian_filter
 
 from emdiffuse.readers.arrays import ArraySource
 from emdiffuse.registration.stacks import estimation, measuring
-from emdiffuse.registration.stacks.estimation import TOO_SMALL_NOTE, StackAlignment, estimate_alignment
-from emdiffuse.registration.stacks.solving import StackSolution
+from emdiffuse.registration.stacks.estimation import (
+    TOO_SMALL_NOTE,
+    StackAlignment,
+    estimate_alignment,
+    measure_and_solve,
+)
+from emdiffuse.registration.stacks.solving import SolverSettings, StackSolution
 from emdiffuse.runtime.errors import ReplacedError
 from emdiffuse.runtime.journal import Journal
 from emdiffuse.runtime.memory import ResultCache
@@ -145,7 +150,10 @@ def jolted():
 
 def test_small_specimen_is_aligned_by_its_box_and_the_canvas_follows(monkeypatch):
     monkeypatch.setattr(estimation, "tissue_region", lambda _: np.s_[30:130, 200:320])
-    alignment = estimate_alignment(ArraySource(np.pad(jolted(), [(0, 0), (30, 9), (200, 50)])), 1)
+    source = ArraySource(np.pad(jolted(), [(0, 0), (30, 9), (200, 50)]))
+    links, _ = measure_and_solve(source, np.s_[30:90, 200:270], SolverSettings(1, "shift", any_angle=False))
+    assert links.size == (60, 70)
+    alignment = estimate_alignment(source, 1)
     assert alignment.transforms.size == (139, 370) and alignment.transforms.moved == [2]
     assert alignment.transforms.pure_shift(2).tolist() == [5, -3]
     assert alignment.quality["aligned"] and alignment.quality["field"] == [[30, 130], [200, 320]]

@@ -99,3 +99,12 @@ def test_error_of_the_change_is_that_of_a_mean_of_the_independent_patches():
     change, error = _change_of_patches(with_residuals((0, 0)), second)
     assert np.abs(change).max() < 0.3
     assert error == pytest.approx(3 / np.sqrt(48 / GRID.overlap), rel=0.03)
+
+
+@pytest.mark.parametrize(("distance", "is_seen"), [(3, True), (4, False)])
+def test_detail_is_searched_one_pixel_beyond_the_largest_change(distance, is_seen):
+    noise = np.random.default_rng(1).standard_normal(TISSUE.shape, np.float32)
+    matches = PatchMatches.from_affine(GRID, np.eye(2), np.zeros(2))
+    vars(matches)["spread"] = SimpleNamespace(centre=np.zeros(2), error=0.5)
+    change = shift_refinement(noise, np.roll(noise, (1, -distance), (0, 1)), matches)
+    np.testing.assert_allclose(change, (1, -1.5) if is_seen else (0, 0), atol=0.03)

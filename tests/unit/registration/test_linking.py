@@ -248,3 +248,21 @@ def test_gap_is_matched_at_the_finest_binning_that_is_significant(
     )
     source = ArraySource(np.random.default_rng(0).random((3, side, 300), np.float32))
     assert measuring._StretchMatcher(source, [0, 2], None, 2, False).links(0)[2].matches.binning == binning
+
+
+@pytest.mark.parametrize(("blank", "expected"), [((), 2), ((2,), 1)])
+def test_step_back_replaces_a_link_that_skips_a_slice_with_an_image(links_from, blank, expected):
+    pairs = {(1, 3): {"similarity": 0.4}, (3, 4): {"shift": (30, -4)}}
+    assert partner(links_from(pairs, 5, blank, near={"similarity": 0.6})[3]) == expected
+
+
+def test_noise_keeps_the_match_of_the_overview_and_tissue_is_refined_in_regions(monkeypatch):
+    """The second slice has checks that cancel in the overview, and hide its tissue at the finest level."""
+    monkeypatch.setattr(measuring, "MAX_OVERVIEW_PIXELS", 5000)
+    monkeypatch.setattr(measuring, "REGION_SIDE", 64)
+    image = gaussian_filter(np.random.default_rng(0).standard_normal((240, 656), np.float32), 5)
+    checks = 9 * np.float32(-1) ** (np.indices(image.shape) // 4).sum(0)
+    moved = np.roll(image, (8, -16), (0, 1))
+    _, refined, coarse = StackMatches(ArraySource(np.stack([image, moved, moved + checks])), NO_JOURNAL)
+    assert (refined.matches.grid.binning, coarse.matches.grid.binning) == (2, 8)
+    np.testing.assert_allclose([refined.matches.shift, coarse.matches.shift], [(8, -16), (0, 0)], atol=0.1)

@@ -127,10 +127,24 @@ def test_displaced_slice_must_exceed_the_tolerance_by_three_of_its_errors(z, siz
 
 def test_run_of_displaced_slices_drops_an_intact_one_and_takes_in_the_one_beside_it():
     path = np.zeros((9, 2))
-    path[4:6] = (20, 5), (-9, 12)
+    path[4:6] = (20, 0), (-9, 12)
     run = component("displaced", np.eye(9)[:, 3:5])
     model = _MotionModel(np.diff(path, axis=0), {noise(8, 0.01): 0.01, run: 100})
     model = model.without_doubtful_moves(JITTER, tolerance=1)
     _, displaced = model.variances
     assert np.flatnonzero(displaced.paths.any(1)).tolist() == [4, 5]
     np.testing.assert_allclose(model.motion(displaced), path, atol=0.01)
+
+
+@pytest.mark.parametrize(("third", "count"), [(0.4, 2), (0.7, 3)])
+def test_slices_are_split_into_the_two_groups_that_are_most_likely(monkeypatch, third, count):
+    sizes = np.array([0.1] * 6 + [third, 8, 8])
+    monkeypatch.setattr(_MotionModel, "ranked_paths", lambda *_: (list(range(9)), sizes**2))
+
+    def likelihood(outliers):
+        groups = np.split(sizes, [9 - outliers])
+        densities = [stats.norm(0, np.sqrt(np.mean(group**2))).logpdf(group).sum() for group in groups]
+        return 2 * sum(densities) - log(comb(9, outliers))
+
+    _, displaced, *_ = _MotionModel(STEPS, {noise(8): 1, JITTER: 9}).with_sparse_jitter().variances
+    assert displaced.paths.shape[1] == max(range(1, 5), key=likelihood) == count

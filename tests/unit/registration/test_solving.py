@@ -9,6 +9,7 @@ from simulated_links import linked
 
 from emdiffuse.registration.stacks import solving
 from emdiffuse.registration.stacks.solving import SolverSettings, solve
+from emdiffuse.registration.stacks.trajectory import WindowPath
 from emdiffuse.runtime.journal import NO_JOURNAL, Journal
 
 SIZE = (300, 480)
@@ -230,3 +231,114 @@ def test_evidence_is_summed_over_sixteen_slices_on_each_side_in_the_worst_place(
     values[[0, 10], 1, 2] = 1, 2
     values[20, 0, 0] = 0.5
     assert solving._nearby_sums(values).tolist() == [3] * 17 + [2] * 10 + [0.5] * 10 + [0] * 3
+
+
+def test_oblique_process_keeps_its_slope_while_a_warp_is_removed():
+    def with_process(z, placed):
+        return lambda positions: placed(
+            positions + 0.5 * z * np.exp(-np.square(positions / 90).sum(-1, keepdims=True))
+        )
+
+    truth = stack(9, {4: Placed(bend=6)})
+    transforms = solved(
+        linked(WIDE, [with_process(*each) for each in enumerate(truth)]), spacing=3
+    ).transforms
+    assert transforms.moved == [4] and errors(transforms, truth).max() < 0.5
+
+
+def test_mesh_follows_the_tissue_and_ignores_the_patches_of_resin():
+    def placed(positions):
+        return np.where(positions[..., 1:] < 0, Placed(bend=6)(positions), positions)
+
+    links = linked(WIDE, stack(7, {3: placed}), correlations=np.where(np.arange(28) < 14, 0.8, 0.1))
+    displacements = solved(links).transforms.displacement(3)
+    nodes = np.moveaxis(np.mgrid[-239.5:239.5:9j, -809.5:809.5:9j], 0, -1)
+    expected = np.moveaxis(placed(nodes) - nodes, -1, 0)
+    np.testing.assert_allclose(displacements[:, 1:-1, 1:4], expected[:, 1:-1, 1:4], atol=0.8)
+
+
+def test_refinement_is_added_to_the_step_of_a_link():
+    links = linked(SIZE, stack(7, {}))
+    links[3], links[4] = replace(links[3], refinement=(4, -2)), replace(links[4], refinement=(-4, 2))
+    assert solved(links, method="shift").transforms.pure_shift(3).tolist() == [4, -2]
+
+
+def window_of(links, spacing=1, **settings):
+    frame = solving._find_orientations(links)
+    return solving._WindowSolver(links, frame, slice(0, links.depth), SolverSettings(spacing, **settings))
+
+
+@pytest.mark.parametrize(("max_pixels", "joints"), [(300 * 480, [0, 3, 4]), (300 * 480 - 1, None)])
+def test_links_adjust_each_other_if_they_meet_and_span_the_same_distance(monkeypatch, max_pixels, joints):
+    monkeypatch.setattr(solving, "MAX_REFINED_PIXELS", max_pixels)
+    monkeypatch.setattr(solving, "adjust_refinements", lambda refinements, errors, links, joints: joints)
+    links = linked(SIZE, stack(10, {}), blank=[3])
+    links[8] = replace(links[8], matches=None)
+    adjusted = window_of(links)._adjusted_refinements()
+    assert adjusted == joints if joints else not adjusted.any()
+
+
+def test_offset_beside_a_gap_is_measured_from_the_line_between_the_neighbours():
+    window = window_of(linked(SIZE, stack(6, {}), blank=[3]))
+    steps = np.array([(1.0, 0), (3, 0), (6, 4), (0, 2)])
+    expected = [(0, 0), (-1, 0), (0, -1), (0, 0), (1.5, 0), (0, 0)]
+    np.testing.assert_array_equal(window._offsets_from_neighbours(steps), expected)
+    assert window.is_inner.tolist() == [False, True, False, False, False, False]
+
+
+@pytest.mark.parametrize(("spacing", "nodes", "factor"), [(1, 20, 1), (1, 144, 2), (15, 20, 1.5)])
+def test_error_of_a_region_is_that_of_the_worst_link_with_fewer_patches(spacing, nodes, factor):
+    links = linked(SIZE, stack(5, {}), scatter=1, blank=[2])
+    first, second, third = (links[z].matches.spread.error for z in (1, 3, 4))
+    expected = factor * np.array([first, max(first, second), 0, max(second, third), third])
+    found = window_of(links, spacing)._regional_errors(np.arange(200) < nodes)
+    assert found.shape == (5, 1, 1)
+    np.testing.assert_allclose(np.delete(found, 2), np.delete(expected, 2))
+
+
+def test_regions_move_as_their_tissue_does():
+    has_tissue = np.arange(12) < np.full((8, 1), 5)
+    moves = np.where((np.arange(12) < 9)[:, None], (3.0, -4.0), 50) * np.ones((2, 8, 1, 1))
+    moves[1] *= 2
+    np.testing.assert_allclose(solving._regional_rms(moves, has_tissue), [5 * has_tissue, 10 * has_tissue])
+
+
+def test_mean_step_weights_the_nodes_by_their_squared_correlation():
+    steps = np.array([[[(5.0, 0), (0, 10), (99, 99)]]])
+    correlations = np.array([[[0, 0, 0]], [[0.8, 0.4, 0]]])
+    found = window_of(linked(SIZE, stack(2, {})))._mean_steps(steps, correlations)
+    np.testing.assert_allclose(found, [(4, 2)], atol=1e-5)
+
+
+def justified(moves, error, kind, is_isolated=False, spacing=1):
+    """Return which of some moves along x, as a `kind` "shift" or "mesh", are made at a tolerance of 1."""
+    window = window_of(linked(SIZE, stack(len(moves), {})), spacing)
+    parameters, mesh = np.zeros((len(moves), 7)), np.zeros((len(moves), *window.nodes.shape))
+    (parameters if kind == "shift" else mesh).T[1] = moves
+    path = WindowPath(parameters, 0 * parameters, is_isolated * parameters)
+    has_tissue = np.ones(mesh.shape[1:3], bool)
+    errors = np.full((len(moves), 1, 1), float(error))
+    parameters, mesh = window._justified_moves(path, mesh, is_isolated * mesh, has_tissue, errors)
+    return (parameters[:, 1] + mesh[:, 0, 0, 1]).tolist()
+
+
+@pytest.mark.parametrize(("z", "kind", "error"), [(3, "shift", 1), (0, "shift", 0.5), (3, "mesh", 0.5)])
+def test_single_slice_needs_twice_the_evidence_at_an_end_or_for_a_deformation(z, kind, error):
+    moves = [4 * (n == z) for n in range(7)]
+    assert justified(moves, 0.99 * error, kind, is_isolated=True) == moves
+    assert justified(moves, 1.01 * error, kind, is_isolated=True) == [0] * 7
+
+
+@pytest.mark.parametrize(("kind", "error"), [("shift", 5 / 5.5), ("mesh", 2.5 / 5.5)])
+def test_jitter_is_removed_if_its_summed_excess_is_evident(kind, error):
+    """Five inner slices exceed the tolerance by a pixel each, and seven slices need 5.5 standard errors."""
+    moves = [1, -1, 1, -1, 1, -1, 1]
+    assert justified(moves, 0.99 * error, kind) == moves
+    assert justified(moves, 1.01 * error, kind) == [0] * 7
+
+
+@pytest.mark.parametrize(("depth", "spacing", "all_move"), [(8, 1, True), (9, 1, False), (8, 15, False)])
+def test_slices_within_the_tolerance_move_only_if_half_of_the_stack_is_off(depth, spacing, all_move):
+    moves = [3 if z == 3 else 0.75 for z in range(depth)]
+    expected = moves if all_move else [3 * (z == 3) for z in range(depth)]
+    assert justified(moves, 0.2, "shift", spacing=spacing) == expected

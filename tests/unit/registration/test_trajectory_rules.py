@@ -8,9 +8,18 @@ import pytest
 from emdiffuse.registration.stacks import trajectory
 from emdiffuse.registration.stacks.trajectory import LinkChain, Trajectory, fading_windows
 
-GAPPED = LinkChain([(0, 1), (1, 3), (3, 4), (4, 5)], np.arange(32, 38), spacing=5)
-WINDOW = LinkChain(list(pairwise(range(64))), np.arange(64), spacing=4)
 Z = np.arange(64.0)[:, None]
+
+
+@pytest.fixture
+def gapped():
+    """Six slices, of which the third is lost."""
+    return LinkChain([(0, 1), (1, 3), (3, 4), (4, 5)], np.arange(32, 38), spacing=5)
+
+
+@pytest.fixture
+def window():
+    return LinkChain(list(pairwise(range(64))), np.arange(64), spacing=4)
 
 
 def test_windows_fade_along_a_squared_sine():
@@ -20,25 +29,25 @@ def test_windows_fade_along_a_squared_sine():
     np.testing.assert_allclose([*falling, *rising], [1, 1, high, low, low, high, 1])
 
 
-def test_each_component_moves_the_slices_in_its_own_way():
-    paths = {name: component.paths.T.tolist() for name, component in GAPPED.components.items()}
+def test_each_component_moves_the_slices_in_its_own_way(gapped, window):
+    paths = {name: component.paths.T.tolist() for name, component in gapped.components.items()}
     assert paths["jitter"] == np.eye(6).tolist()
     assert paths["drift"] == [[0, 1, 2, 3, 4, 5]]
     assert [path for path in paths["turn"] if any(path)] == [[2, 1, 0, 1, 2, 3], [3, 2, 1, 0, 1, 2]]
     assert paths["walk"] == paths["jump"] == np.tri(6, k=-1).T.tolist()
     assert paths["displaced"][1::6] == [[0, 1, 0, 0, 0, 0], [0, 1, 1, 0, 0, 0], [0, 1, 1, 1, 0, 0]]
-    assert paths["gap"] == [[0, 0, 1, 1, 1, 1]] and "gap" not in WINDOW.components
-    events = [name for name, component in GAPPED.components.items() if component.is_event]
+    assert paths["gap"] == [[0, 0, 1, 1, 1, 1]] and "gap" not in window.components
+    events = [name for name, component in gapped.components.items() if component.is_event]
     assert events == ["turn", "displaced", "jump", "gap"]
-    assert GAPPED.components["turn"].limits == (0, 50)
-    candidates = GAPPED.candidates(3, "jitter", "jump")
+    assert gapped.components["turn"].limits == (0, 50)
+    candidates = gapped.candidates(3, "jitter", "jump")
     penalties = {component.name: component.penalty for component in candidates}
     assert penalties == {"drift": 3, "turn": 6, "jitter": 6, "jump": 33}
 
 
 @pytest.mark.parametrize(("coherence", "steadiest"), [(10, 8), (100, 30)])
-def test_tissue_keeps_its_direction_and_its_speed_across_a_gap(coherence, steadiest):
-    erratic, steady = GAPPED.tissue(np.array([2.0, 9, 3, 4]), coherence)
+def test_tissue_keeps_its_direction_and_its_speed_across_a_gap(gapped, coherence, steadiest):
+    erratic, steady = gapped.tissue(np.array([2.0, 9, 3, 4]), coherence)
     np.testing.assert_allclose(erratic.covariance, np.diag([4, 81, 9, 16]))
     assert (erratic.limits, steady.limits) == ((0.4, 1.5), (2, steadiest))
     matern = [(1 + lag / 5) * np.exp(-lag / 5) for lag in range(5)]  # the persistence length is five slices
@@ -47,22 +56,22 @@ def test_tissue_keeps_its_direction_and_its_speed_across_a_gap(coherence, steadi
 
 
 @pytest.mark.parametrize(("error", "slope"), [(0.125, 1.5), (1, 2.5)])
-def test_slope_of_tissue_grows_with_the_error_up_to_half_the_spacing(error, slope):
-    component = GAPPED.slope(error)
+def test_slope_of_tissue_grows_with_the_error_up_to_half_the_spacing(gapped, error, slope):
+    component = gapped.slope(error)
     assert component.limits == (slope**2, slope**2) and component.steps.ravel().tolist() == [1, 2, 1, 1]
 
 
-def test_field_settles_exponentially_after_each_jump():
-    jumps = GAPPED.jumps_among({"jump": np.array([(0, 0)] * 3 + [(3, -4)] * 2 + [(3, -3.5)])})
+def test_field_settles_exponentially_after_each_jump(gapped):
+    jumps = gapped.jumps_among({"jump": np.array([(0, 0)] * 3 + [(3, -4)] * 2 + [(3, -3.5)])})
     assert jumps == {3: 5, 5: 0.5}
-    settling = GAPPED.settling({3: 5}, penalty=7)
+    settling = gapped.settling({3: 5}, penalty=7)
     expected = 5 * np.expm1(-np.outer([0, 0, 0, 0, 1, 2], [1 / 4, 1 / 12, 1 / 36]))
     np.testing.assert_allclose(settling.paths, expected)
     assert (settling.penalty, settling.limits) == (7, trajectory.SETTLING_VARIANCE_RANGE)
 
 
 @pytest.fixture
-def extended(monkeypatch):
+def extended(window, monkeypatch):
     """A function that extends a trajectory by known motions, of which only the candidates are found."""
 
     def extend(path, errors=0.125, tissue_steps=0, **motions):
@@ -70,16 +79,16 @@ def extended(monkeypatch):
             return {each.name: motions[each.name] for each in candidates if each.name in motions}
 
         monkeypatch.setattr(trajectory, "decompose", decompose)
-        steps = WINDOW.steps_of(sum(motions.values(), 0 * Z)) + tissue_steps
-        return path.extend(WINDOW, steps, WINDOW.tissue(np.full(63, errors, float), coherence=1))
+        steps = window.steps_of(sum(motions.values(), 0 * Z)) + tissue_steps
+        return path.extend(window, steps, window.tissue(np.full(63, errors, float), coherence=1))
 
     return extend
 
 
-def test_deformation_keeps_the_drift_and_the_turns_of_tissue(monkeypatch):
+def test_deformation_keeps_the_drift_and_the_turns_of_tissue(window, monkeypatch):
     motions = {"drift": Z, "turn": abs(Z - 9), "jitter": Z % 2, "displaced": 5 * (Z == 7)}
     monkeypatch.setattr(trajectory, "decompose", lambda *_: motions)
-    total, isolated = WINDOW.deformation(np.zeros((63, 1)), [], [])
+    total, isolated = window.deformation(np.zeros((63, 1)), [], [])
     np.testing.assert_array_equal(total, motions["jitter"] + motions["displaced"])
     np.testing.assert_array_equal(isolated, motions["displaced"])
 
@@ -159,10 +168,22 @@ def test_small_moves_of_a_wandering_field_fade_but_large_ones_and_jumps_last(ext
     path = Trajectory(1)
     extended(path, **{kind: size * (Z == 48 if kind == "walk" else Z >= 48)})
     later = [extended(path) for _ in offsets]
-    assert [window.total[0, 0] for window in later] == [window.resting[0, 0] for window in later] == offsets
+    assert [each.total[0, 0] for each in later] == [each.resting[0, 0] for each in later] == offsets
 
 
 def test_slow_drift_that_is_removed_continues_through_all_windows(extended):
     path = Trajectory(1, removes_drift=True)
     totals = [extended(path, tissue_steps=0.125).total for _ in range(7)]
     np.testing.assert_allclose(totals, [(Z + 32 * n) / 8 for n in range(7)])
+
+
+@pytest.mark.parametrize(("step", "wanders"), [(4, False), (4.1, True)])
+def test_field_wanders_if_it_leaves_its_mean_by_more_than_the_tolerance(extended, step, wanders):
+    assert extended(Trajectory(2), walk=zigzag(step)).wanders == wanders
+
+
+def test_wandering_window_joins_the_previous_one_in_the_middle_of_their_overlap(extended):
+    path = Trajectory(1)
+    first = extended(path, walk=Z + zigzag(2) + 0.25)
+    second = extended(path, walk=3 * Z + zigzag(2) + 5.4)
+    np.testing.assert_allclose([first.total, second.total], np.add([Z, 3 * Z], zigzag(2)), atol=1e-9)

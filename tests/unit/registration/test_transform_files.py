@@ -15,10 +15,13 @@ from hypothesis import strategies as st
 from emdiffuse.config.reading import Reading
 from emdiffuse.imaging.warping import identity_map
 from emdiffuse.readers import open_source
+from emdiffuse.readers.arrays import ArraySource
 from emdiffuse.registration.align_stack import StackOptions, align_stack
 from emdiffuse.registration.provenance import transforms_provenance
+from emdiffuse.registration.stacks import external_transforms
 from emdiffuse.registration.stacks.external_transforms import read_transforms, transforms_for
 from emdiffuse.runtime.errors import DataError
+from emdiffuse.stores.placement import GridStep, Placement, VoxelGrid
 from emdiffuse.stores.transforms import SliceTransforms, meshes_path, rigid_matrix, unpack_transforms
 from emdiffuse.writers import write
 from emdiffuse.writers.output_image import OutputImage
@@ -27,7 +30,7 @@ SHAPE = (1, 21, 41)
 
 
 def moved(transforms, x, y, z=0):
-    return tuple(transforms.destination(z, np.array([y, x], float))[::-1].round(6))
+    return tuple(transforms.destination(z, np.array([[[y]], [[x]]], float))[::-1, 0, 0].round(6))
 
 
 def write_fiji(path, *models):
@@ -159,3 +162,64 @@ def test_placement_of_huge_meshes_is_coarser(monkeypatch):
     placed = unpack_transforms(smooth.packed(), SHAPE)
     assert placed.bends.size <= 200
     np.testing.assert_allclose(placed.displacement(0), smooth.displacement(0), atol=0.1)
+
+
+def test_trakem2_rotates_about_the_corner_of_a_pixel_and_sofima_lists_x_first(tmp_path):
+    (tmp_path / "a.xml").write_bytes(trakem2("0,1,-1,0,31,-10"))
+    assert moved(read_transforms(tmp_path / "a.xml", SHAPE), 25, 10) == (20, 15)
+    np.save(tmp_path / "a.npy", np.broadcast_to(np.reshape([3, -2], (2, 1, 1, 1)), (2, 1, 2, 3)))
+    assert moved(read_transforms(tmp_path / "a.npy", SHAPE), 25, 10) == (22, 12)
+
+
+@pytest.mark.parametrize(("x", "y", "is_kept"), [(10.25, 5.25, True), (10.4, 0, False), (0, -5.4, False)])
+def test_result_follows_images_that_lie_more_than_a_quarter_aside_on_the_canvas(tmp_path, x, y, is_kept):
+    (tmp_path / "a.xml").write_bytes(trakem2(f"1,0,0,1,{x},{y}"))
+    expected = (x, y) if is_kept else (x - round(x), y - round(y))
+    assert moved(read_transforms(tmp_path / "a.xml", SHAPE), 0, 0) == pytest.approx(expected)
+
+
+@pytest.mark.parametrize(
+    ("name", "content", "reason"),
+    [
+        ("a.xf", None, "no such file"),
+        ("a.json", b"{", "not readable as JSON"),
+        ("a.xf", b"1 0 0 1 0", "slice 0 needs six numbers"),
+        ("a.xf", b"1 0 0 1 0 1e9", "slice 0 needs six numbers"),
+        ("a.xf", b"1 2 2 4 0 0", "cannot be inverted"),
+        ("a.xf", b"1000 0 0 1001 0 0", "cannot be inverted"),
+        ("a.xf", b"1 0 0 1 0 0".ljust(1001), "too large"),
+        ("a.xml", trakem2("1,0,0,1,0,0", "1,0,0,1,0,0"), "expected 1 layers"),
+        ("a.xml", b"<t2_layer><t2_patch ><t2_patch ></t2_layer>", "assemble mosaics"),
+        ("a.xml", trakem2("1,0,0,1,0"), "layer 0 has no valid matrix"),
+        ("a.xml", trakem2("1,0,0,1,0,0") + b'<ict_transform class="">', "nonlinear"),
+        ("a.npy", b"text", "not an array"),
+        ("a.npy", np.array([None]), "not an array"),
+        ("a.npy", np.zeros((2, 1, 4)), "expected a coordinate map"),
+        ("a.npy", np.zeros((3, 1, 4, 4)), r"expected a coordinate map \(2, 1, rows"),
+        ("a.npy", np.zeros((2, 1, 1, 4)), "expected a coordinate map"),
+        ("a.npy", np.full((2, 1, 2, 2), (0, np.nan)), "NaN"),
+    ],
+    ids=lambda value: value if isinstance(value, str) else "",
+)
+def test_unusable_file_is_refused_with_its_name(tmp_path, monkeypatch, name, content, reason):
+    monkeypatch.setattr(external_transforms, "MAX_BYTES", 1000)
+    if isinstance(content, np.ndarray):
+        np.save(tmp_path / name, content)
+    elif content:
+        (tmp_path / name).write_bytes(content)
+    with pytest.raises(DataError, match=f"{name}: .*{reason}"):
+        read_transforms(tmp_path / name, SHAPE)
+
+
+@pytest.mark.parametrize("depth", [5, 2], ids=["all slices", "the slices that are read"])
+def test_transforms_follow_a_volume_that_is_cut_and_binned(tmp_path, depth):
+    displacements = np.zeros((2, depth, 3, 3))
+    displacements[:, -1] = np.reshape([6, -4], (2, 1, 1))
+    np.save(tmp_path / "a.npy", displacements)
+    (tmp_path / "a.xf").write_text("1 0 0 1 0 0\n" * (depth - 1) + "1 0 0 1 -6 -4")
+    step = GridStep(shape=(2, 8, 10), start=(3, 2, 4), scale=(1, 2, 3))
+    source = ArraySource(np.zeros(step.shape, np.uint8))
+    source.placement = Placement(raw=VoxelGrid(shape=(5, 21, 41))).then(step)
+    for name in ("a.npy", "a.xf"):
+        transforms = transforms_for(tmp_path / name, source)
+        assert transforms.moved == [1] and moved(transforms, 5, 4, z=1) == (3, 6)
